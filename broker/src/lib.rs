@@ -31,5 +31,8 @@ mod topics;
 pub use listener::proxy;
 pub use metadata::copy::PUBLIC_SECRET;
 pub use server::initialize::{Hooks, Initialize, LocalAccess};
-pub use server::standalone::{Coordination, FirstUser, StandaloneError, is_standalone_dir};
+pub use server::standalone::{
+    Coordination, FirstUser, StandaloneError, has_standalone_copy, is_standalone_dir,
+    was_standalone_dir,
+};
 pub use server::{BrokerError, run};

@@ -1,6 +1,8 @@
 //! The data directory: its lock, its identity file (store, broker and cluster id), and the marker
 //! of a failed sync.
 
+pub(crate) mod restore;
+
 use std::collections::BTreeSet;
 use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};

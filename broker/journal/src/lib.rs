@@ -36,6 +36,7 @@ use bellwether_protocol::ids::{BrokerId, Offset, QueueId, StoreId};
 use rustc_hash::FxHashMap;
 
 pub use config::{JournalConfig, SEGMENT_BYTES_MIN};
+pub use data_dir::restore::{RegisteredIdentity, restore_identity};
 pub use data_dir::{DataDir, OpenError};
 pub use events::{
     Checkpoint, CompactionRequest, CorruptionReport, DiskLevel, JournalEvent, LiveMessages,

@@ -48,7 +48,7 @@ pub(super) async fn join(
     let queues = Vec::from_iter(recovered.iter().map(|log| log.queue));
     let logs = Vec::from_iter(recovered.iter().map(|log| (log.clone(), journal.epochs(log.queue))));
     let logs =
-        move || logs.iter().map(|(log, epochs)| (log.queue.0, report(log, epochs))).collect();
+        move || logs.iter().map(|(log, epochs)| (log.queue.0, log_report(log, epochs))).collect();
     let superseded = Arc::new(OnceLock::new());
     let starting = Some(Starting { logs: Box::new(logs), superseded: Arc::clone(&superseded) });
     let guard = LossGuard::new(config.id, health, move || queues.clone())
@@ -76,7 +76,7 @@ pub(super) async fn keep_beating(beats: &watch::Sender<u64>) -> std::convert::In
     }
 }
 
-fn report(log: &RecoveredLog, epochs: &EpochHistory) -> LogReport {
+pub(super) fn log_report(log: &RecoveredLog, epochs: &EpochHistory) -> LogReport {
     let is_unreadable =
         log.checkpoint.as_ref().is_some_and(|it| Queue::restore(&it.state).is_err());
     LogReport {

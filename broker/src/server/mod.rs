@@ -151,7 +151,8 @@ async fn serve(
     let dir = journal.data_dir();
     let local_queues: Vec<QueueId> = recovered.iter().map(|log| log.queue).collect();
     let copy = joining::open_copy(&journal, metadata_secret).await?;
-    let (connector, mut store_failure) = coordination.open(&config, &journal, &copy).await?;
+    let opening = coordination.open(&config, (&journal, &recovered[..]), &copy);
+    let (connector, mut store_failure) = opening.await?;
     let connector: Arc<dyn Connector> = Arc::new(Timed::new(connector, metrics.clone()));
     let connector: Arc<dyn Connector> = Arc::new(Counted { inner: connector, copy: copy.clone() });
     let logs = (&journal, &mut recovered[..]);
@@ -504,13 +505,20 @@ async fn open_journal(
     journal.disk_low_bytes = config.storage.disk_free_min;
     journal.disk_warn_bytes = config.limits.bounds.disk_free_warn;
     journal.waiting_bytes_max = journal.waiting_bytes_max.min(config.storage.segment_bytes / 2);
-    let id = config.id;
-    tokio::task::spawn_blocking(move || Journal::open(journal, id))
+    let (id, is_standalone) = (config.id, config.standalone);
+    let open = move || {
+        let is_restored = is_standalone && standalone::restore::identity(&journal.dir)?;
+        let opened = Journal::open(journal, id)?;
+        let damage_found = &opened.0.metrics().damage_found;
+        damage_found.fetch_add(is_restored.into(), std::sync::atomic::Ordering::Relaxed);
+        Ok(opened)
+    };
+    tokio::task::spawn_blocking(open)
         .await
         .map_err(|error| BrokerError::Defect(error.to_string()))?
         .map_err(|error| match error {
             OpenError::Damaged { what, .. } if config.standalone => {
-                StandaloneError::Untrusted(what).into()
+                StandaloneError::damaged(what).into()
             }
             OpenError::SyncFailed { what, .. } if config.standalone => {
                 StandaloneError::Untrusted(format!("a sync failed ({what})")).into()

@@ -7,7 +7,7 @@ use clap::ArgMatches;
 use clap::parser::ValueSource;
 
 use crate::serve::layers::{self, FileLayer};
-use crate::serve::standalone::is_standalone_dir;
+use crate::serve::standalone::was_standalone_dir;
 
 /// The image's data directory, unless a volume of RabbitMQ's is mounted.
 pub const DEFAULT_DATA: &str = "/var/lib/bellwether/data";
@@ -58,7 +58,7 @@ impl Given {
         match self.get("standalone") {
             Some(mode) => mode == "true",
             None => {
-                !self.has_cluster_setting || (!self.has("zookeeper") && is_standalone_dir(data))
+                !self.has_cluster_setting || (!self.has("zookeeper") && was_standalone_dir(data))
             }
         }
     }

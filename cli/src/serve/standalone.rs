@@ -2,8 +2,8 @@
 
 use std::net::SocketAddr;
 
-use bellwether_broker::FirstUser;
-pub use bellwether_broker::is_standalone_dir;
+pub use bellwether_broker::was_standalone_dir;
+use bellwether_broker::{FirstUser, has_standalone_copy, is_standalone_dir};
 use bellwether_client::Password;
 
 use super::ServeArgs;
@@ -11,8 +11,8 @@ use super::settings::Settings;
 use crate::commands::login;
 use crate::outcome::Failure;
 
-/// The file that every data directory has once a broker has opened it.
-const IDENTITY_FILE: &str = "store.json";
+/// A data directory that has any of these files was used by a broker.
+const USED_FILES: [&str; 3] = ["store.json", "metadata-0", "metadata-1"];
 
 /// Decides the mode and applies its defaults. Returns a warning about settings that it ignores.
 pub fn resolve(args: &mut ServeArgs) -> Result<Option<String>, Failure> {
@@ -63,18 +63,24 @@ pub fn first_user(settings: &Settings) -> Result<Option<FirstUser>, Failure> {
 
 /// Whether the broker is standalone. A missing setting never changes a data directory's mode.
 fn choose_mode(settings: &Settings, has_coordinator: bool) -> Result<bool, String> {
-    let (was_standalone, data) = (is_standalone_dir(&settings.data), settings.data.display());
+    let (dir, data) = (&settings.data, settings.data.display());
+    let was_standalone =
+        if has_coordinator { is_standalone_dir(dir) } else { was_standalone_dir(dir) };
+    let is_foreign = !was_standalone && USED_FILES.iter().any(|name| dir.join(name).exists());
     match settings.startup.standalone {
         Some(true) if has_coordinator => Err(
             "a standalone broker uses no ZooKeeper: remove --zookeeper, or set --standalone=false"
                 .to_owned(),
         ),
-        Some(true) if !was_standalone && settings.data.join(IDENTITY_FILE).exists() => {
-            Err(format!(
-                "data directory {data} belongs to a cluster: start the broker with its --id and \
+        Some(true) if is_foreign && has_standalone_copy(dir) => Err(format!(
+            "the metadata of data directory {data} is missing: it has no subdirectory `standalone`. \
+             If a standalone broker used it, create that subdirectory empty and start again, which \
+             restores the metadata. If `bellwether dev` used it, start that instead"
+        )),
+        Some(true) if is_foreign => Err(format!(
+            "data directory {data} belongs to a cluster: start the broker with its --id and \
                  --zookeeper instead of --standalone, or choose another directory with --data"
-            ))
-        }
+        )),
         None if was_standalone && has_coordinator => Err(format!(
             "data directory {data} belongs to a standalone broker: remove --zookeeper. To move it \
              onto ZooKeeper, add --standalone=false and then run `bellwether cluster rebuild`"
@@ -120,7 +126,7 @@ mod tests {
         let flags = ["", "--standalone", "--zookeeper h:1", "--zookeeper h:1 --standalone=false"];
         let modes = || flags.map(|it| resolved(dir.path(), it).ok().map(|it| it.is_standalone()));
         assert_eq!(modes(), [Some(false), Some(true), Some(false), Some(false)]);
-        std::fs::write(dir.path().join(IDENTITY_FILE), "").unwrap();
+        std::fs::write(dir.path().join(USED_FILES[0]), "").unwrap();
         assert_eq!(modes(), [Some(false), None, Some(false), Some(false)]);
         std::fs::create_dir(dir.path().join("standalone")).unwrap();
         assert_eq!(modes(), [Some(true), Some(true), None, Some(false)]);

@@ -1,5 +1,7 @@
 //! A standalone broker: its ports, its metadata under faults, and its move into a cluster.
 
+mod restore;
+
 use std::fs;
 use std::os::unix::fs::{FileExt as _, PermissionsExt as _};
 use std::path::PathBuf;
@@ -205,6 +207,9 @@ async fn confirmed_changes_survive_power_loss_and_reach_the_cluster() -> Result<
     machine.run("user list --user late --password-file password").await?;
     broker.kill()?;
     machine.refuses("--standalone", 2, "belongs to a cluster").await?;
+    fs::rename(machine.path("data/store.json"), machine.path("store.json"))?;
+    machine.refuses("--standalone", 2, "belongs to a cluster").await?;
+    fs::rename(machine.path("store.json"), machine.path("data/store.json"))?;
     // As after a crash between the rebuild's fence and the broker's join.
     fs::create_dir(machine.path("data/standalone"))?;
     machine.refuses("--standalone", 1, "has begun to move").await
@@ -231,7 +236,6 @@ async fn failed_sync_and_corruption_are_reported_and_lose_nothing() -> Result<()
     broker.kill()?;
 
     machine.corrupt("tree-0").and_then(|()| machine.corrupt("tree-1"))?;
-    machine.refuses("", 1, "both metadata files").await?;
     let _broker = machine.move_to_zookeeper("--standalone=false").await?;
     assert_eq!(machine.messages("orders").await?, 1);
     Ok(())

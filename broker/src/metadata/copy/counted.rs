@@ -14,6 +14,7 @@ use bellwether_coordinator::{WRITE_BYTES_MAX, paths};
 use tokio::sync::mpsc;
 use tracing::debug;
 
+use super::withdrawals::is_withdrawal;
 use super::{MetadataCopy, is_copied};
 
 /// More than the two counting steps add to a write.
@@ -53,7 +54,11 @@ pub(super) async fn write(
     };
     let revision = Revision { generation, number: Counter(number.0) };
     session.require(paths::stamp(generation, copy.me.broker), stamp);
+    let must_save = is_withdrawal(&edits);
     copy.record_write(revision, Counter(stamp.0), edits, bytes);
+    if must_save {
+        copy.save_withdrawal(Counter(stamp.0)).await;
+    }
     Ok((revision, versions))
 }
 

@@ -156,7 +156,7 @@ fn checksum(seed: u32, length: &[u8], payload: &[u8]) -> [u8; 4] {
     crc32c::crc32c_append(crc32c::crc32c_append(seed, length), payload).to_be_bytes()
 }
 
-fn read(disk: &dyn Disk, name: &str) -> io::Result<Vec<u8>> {
+pub(super) fn read(disk: &dyn Disk, name: &str) -> io::Result<Vec<u8>> {
     let file = disk.open(name)?;
     let mut bytes = vec![0; file.length()? as usize];
     file.read_at(&mut bytes, 0)?;
@@ -191,7 +191,7 @@ fn replay(header: &[u8], mut rest: &[u8]) -> Option<(u64, TreeCopy)> {
     Some((u64::from_be_bytes(*sequence), copy))
 }
 
-fn next_frame<'a>(seed: u32, bytes: &mut &'a [u8]) -> Option<&'a [u8]> {
+pub(super) fn next_frame<'a>(seed: u32, bytes: &mut &'a [u8]) -> Option<&'a [u8]> {
     let (length, rest) = bytes.split_first_chunk()?;
     let (stored, rest) = rest.split_first_chunk()?;
     let (payload, rest) = rest.split_at_checked(u32::from_be_bytes(*length) as usize)?;

@@ -4,7 +4,8 @@
 //! `counted` adds the broker's own writes, `reader` adds everybody else's, and `saver` moves both
 //! to the `file`. The copy starts once the cluster's format keeps older brokers out.
 //!
-//! *Invariant:* no coordinator request waits for the disk.
+//! *Invariant:* no coordinator request waits for the disk, except a standalone broker's
+//! `withdrawals`.
 
 mod counted;
 mod file;
@@ -14,6 +15,7 @@ pub(crate) mod saver;
 mod secrets;
 #[cfg(test)]
 mod tests;
+pub(crate) mod withdrawals;
 
 use std::collections::HashSet;
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
@@ -53,6 +55,8 @@ pub struct MetadataCopy {
     file: Arc<tokio::sync::Mutex<CopyFile>>,
     changed: Notify,
     pinned: Notify,
+    /// Set in a standalone broker.
+    withdrawals: OnceLock<Arc<withdrawals::StampFile>>,
 }
 
 #[derive(Default)]
@@ -93,6 +97,7 @@ impl MetadataCopy {
             file: Arc::new(tokio::sync::Mutex::new(file)),
             changed: Notify::new(),
             pinned: Notify::new(),
+            withdrawals: OnceLock::new(),
         })
     }
 
@@ -173,13 +178,8 @@ impl MetadataCopy {
 
     /// The saved copy, with its secrets decrypted where the key fits.
     pub(crate) async fn decrypted(&self) -> TreeCopy {
-        let mut copy = self.file.lock().await.copy().clone();
-        let written = copy.writes.iter_mut().flat_map(|(_, edits)| edits);
-        let written = written.filter_map(|(path, value)| Some((&*path, value.as_mut()?)));
-        for (path, value) in copy.documents.iter_mut().chain(written) {
-            self.secrets.decrypt(path, value);
-        }
-        copy
+        let copy = self.file.lock().await.copy().clone();
+        self.secrets.decrypt_copy(copy)
     }
 
     /// Records an acknowledged write. Concurrent writes may be recorded in any order.
@@ -209,6 +209,12 @@ impl fmt::Debug for MetadataCopy {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("MetadataCopy").field("generation", &self.generation).finish_non_exhaustive()
     }
+}
+
+/// Reads the saved copy without changing it, and decrypts what the public secret encrypts. Blocks.
+pub(crate) fn read_public(disk: Arc<dyn Disk>) -> Result<TreeCopy, NewerFormat> {
+    let copy = CopyFile::open(disk, false)?.copy().clone();
+    Ok(Secrets::new(Some(PUBLIC_SECRET), &[]).decrypt_copy(copy))
 }
 
 /// Whether the copy holds the document at `path`.

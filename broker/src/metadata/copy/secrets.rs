@@ -9,7 +9,7 @@ use std::num::NonZeroU32;
 
 use bellwether_coordinator::coordinator::Path;
 use bellwether_coordinator::paths;
-use bellwether_coordinator::rebuild::copy::Value;
+use bellwether_coordinator::rebuild::copy::{TreeCopy, Value};
 use bellwether_coordinator::records::ParametersRecord;
 use bellwether_coordinator::users::UserRecord;
 use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
@@ -74,6 +74,15 @@ impl Secrets {
             [&nonce[..], &sealed].concat()
         });
         Value::Secret { redacted, sealed }
+    }
+
+    pub fn decrypt_copy(&self, mut copy: TreeCopy) -> TreeCopy {
+        let written = copy.writes.iter_mut().flat_map(|(_, edits)| edits);
+        let written = written.filter_map(|(path, value)| Some((&*path, value.as_mut()?)));
+        for (path, value) in copy.documents.iter_mut().chain(written) {
+            self.decrypt(path, value);
+        }
+        copy
     }
 
     /// Leaves `value` as it is unless it was encrypted with this key or the public one.

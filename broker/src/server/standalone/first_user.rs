@@ -43,7 +43,7 @@ impl FirstUser {
 }
 
 /// Creates a document and its parents where missing. The root is never stored.
-fn create(documents: &mut Documents, path: Path, bytes: Bytes) {
+pub(super) fn create(documents: &mut Documents, path: Path, bytes: Bytes) {
     if let Some(parent) = path.parent() {
         create(documents, parent, Bytes::new());
         documents.entry(path).or_insert((Version(0), bytes));

@@ -2,10 +2,11 @@
 //!
 //! The coordinator's tree is in the subdirectory `standalone`, whose presence is also the data
 //! directory's mode. It is created before the journal, and removed once the broker has joined a
-//! cluster.
+//! cluster. If it is lost, the file of the last withdrawal still shows the mode.
 
 mod file;
 mod first_user;
+pub(super) mod restore;
 mod store;
 #[cfg(test)]
 mod tests;
@@ -18,18 +19,21 @@ use std::time::Duration;
 
 use bellwether_coordinator::coordinator::Connector;
 use bellwether_coordinator::embedded::{InProcessConnector, WriteLog};
+use bellwether_coordinator::rebuild::report::Report;
 use bellwether_journal::disk::RealDisk;
-use bellwether_journal::{Journal, JournalMetrics, NewerFormat};
+use bellwether_journal::{Journal, JournalMetrics, NewerFormat, RecoveredLog};
 use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use tokio::task::spawn_blocking;
 use tokio::time::{Instant, timeout_at};
-use tracing::{error, info};
+use tracing::{error, info, warn};
 
 pub use self::first_user::FirstUser;
+use self::restore::Sources;
 use self::store::Store;
+use super::joining::log_report;
 use crate::config::BrokerConfig;
-use crate::metadata::copy::MetadataCopy;
+use crate::metadata::copy::{MetadataCopy, withdrawals};
 
 const DIRECTORY: &str = "standalone";
 const SCRUB_INTERVAL: Duration = Duration::from_secs(60);
@@ -45,12 +49,13 @@ pub enum Coordination {
 /// Why a standalone broker's data cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum StandaloneError {
-    #[error(
-        "both metadata files in the data directory's subdirectory `standalone` are damaged ({0}). \
-         They were not changed. Restore a backup, or move the broker onto ZooKeeper with \
-         `bellwether cluster rebuild`, which uses its metadata copy"
-    )]
+    #[error("both metadata files in the subdirectory `standalone` are damaged ({0})")]
     Corrupt(String),
+    #[error(
+        "both metadata files in the data directory's subdirectory `standalone` are missing or \
+         damaged ({0}). Nothing was changed, because {1}"
+    )]
+    Lost(String, String),
     #[error(
         "the data directory cannot be trusted: {0}. A standalone broker has no other replica: keep \
          the directory, check the disk, and restore a backup into an empty one"
@@ -70,6 +75,19 @@ pub enum StandaloneError {
     Io(#[from] io::Error),
 }
 
+impl StandaloneError {
+    /// The error for a journal that cannot be opened. Its `store.json` could not be restored.
+    pub(super) fn damaged(what: String) -> StandaloneError {
+        StandaloneError::Untrusted(match what.contains("store.json") {
+            true => format!(
+                "{what}, and neither the subdirectory `{DIRECTORY}` nor the metadata copy in \
+                 metadata-0 and metadata-1 can restore that file"
+            ),
+            false => what,
+        })
+    }
+}
+
 /// Completes if the metadata can no longer be stored, and the broker must stop (G12).
 type StoreFailure = BoxFuture<'static, StandaloneError>;
 
@@ -77,6 +95,20 @@ type StoreFailure = BoxFuture<'static, StandaloneError>;
 #[must_use]
 pub fn is_standalone_dir(data: &Path) -> bool {
     data.join(DIRECTORY).is_dir()
+}
+
+/// Whether a standalone broker has run in `data`, even if its tree is lost. Release 0.1.3 leaves
+/// this evidence behind when it moves a directory into a cluster.
+#[must_use]
+pub fn was_standalone_dir(data: &Path) -> bool {
+    is_standalone_dir(data) || data.join(withdrawals::NAME).exists()
+}
+
+/// Whether the metadata copy in `data` is that of a standalone broker, or of the only broker of
+/// `bellwether dev`.
+#[must_use]
+pub fn has_standalone_copy(data: &Path) -> bool {
+    restore::identity_in_copy(data).is_some()
 }
 
 /// Records the mode of a new data directory. Call it before the journal is opened.
@@ -93,8 +125,8 @@ impl Coordination {
     pub(super) async fn open(
         self,
         config: &BrokerConfig,
-        journal: &Journal,
-        copy: &MetadataCopy,
+        (journal, recovered): (&Journal, &[RecoveredLog]),
+        copy: &Arc<MetadataCopy>,
     ) -> Result<(Arc<dyn Connector>, StoreFailure), StandaloneError> {
         let (dir, is_new) = (config.data.join(DIRECTORY), journal.data_dir().cluster().is_none());
         // A standalone broker is of the first generation, and a rebuild fences that (G2).
@@ -103,7 +135,17 @@ impl Coordination {
             Coordination::Standalone(_) if is_fenced => Err(StandaloneError::Moved),
             Coordination::Standalone(user) => {
                 let (metrics, timeout) = (journal.metrics(), config.timing.session_timeout);
-                let started = spawn_blocking(move || start(&dir, is_new, user, metrics, timeout));
+                let report = report(journal, recovered, copy).await;
+                let (data, copy) = (journal.data_dir().disk(), Arc::clone(copy));
+                let started = spawn_blocking(move || {
+                    let last_withdrawal = withdrawals::last_stamp(&*data);
+                    let sources = Sources { report, last_withdrawal };
+                    let started = start(&dir, is_new, sources, user, metrics, timeout)?;
+                    if let Err(error) = copy.guard_withdrawals(&*data) {
+                        warn!(%error, "until the next start, the metadata copy may lag behind deletions and users' changes");
+                    }
+                    Ok(started)
+                });
                 started.await.map_err(io::Error::from)?
             }
             Coordination::Cluster(connector) => {
@@ -118,23 +160,37 @@ impl Coordination {
 
 /// Makes the data directory of a broker that has joined a cluster a cluster's for good.
 pub(super) fn finish_move(config: &BrokerConfig, journal: &Journal) -> Result<(), StandaloneError> {
-    if !config.standalone && is_standalone_dir(&config.data) {
-        std::fs::remove_dir_all(config.data.join(DIRECTORY))?;
+    if !config.standalone && was_standalone_dir(&config.data) {
+        let stamp = std::fs::remove_file(config.data.join(withdrawals::NAME));
+        for removed in [stamp, std::fs::remove_dir_all(config.data.join(DIRECTORY))] {
+            match removed {
+                Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error.into()),
+                Ok(()) | Err(_) => {}
+            }
+        }
         journal.data_dir().disk().sync_dir()?;
         info!("this broker is no longer standalone: its data directory belongs to the cluster");
     }
     Ok(())
 }
 
+async fn report(journal: &Journal, recovered: &[RecoveredLog], copy: &MetadataCopy) -> Report {
+    let logs =
+        recovered.iter().map(|log| (log.queue.0, log_report(log, &journal.epochs(log.queue))));
+    let (me, logs) = (copy.member(), logs.collect());
+    Report { broker: me.broker.0, store: me.store.0, copy: copy.decrypted().await, logs }
+}
+
 fn start(
     dir: &Path,
     is_new: bool,
+    sources: Sources,
     user: Option<FirstUser>,
     metrics: Arc<JournalMetrics>,
     session_timeout: Duration,
 ) -> Result<(Arc<dyn Connector>, StoreFailure), StandaloneError> {
     let disk = Arc::new(RealDisk::new(dir)?);
-    let mut loaded = store::load(&*disk, is_new)?;
+    let mut loaded = restore::load_tree(&*disk, is_new, sources)?;
     metrics.damage_found.fetch_add(loaded.is_damaged.into(), Relaxed);
     if let Some(user) = user {
         user.add_to(&mut loaded.documents);

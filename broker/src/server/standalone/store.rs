@@ -43,6 +43,13 @@ pub(super) struct Loaded {
     source: usize,
 }
 
+impl Loaded {
+    /// A tree that is in neither file.
+    pub fn restored(documents: Documents) -> Loaded {
+        Loaded { documents, is_damaged: true, ..Loaded::default() }
+    }
+}
+
 /// Reads the newest intact file, and changes nothing. Only a store that `is_new` may have none.
 pub(super) fn load(disk: &dyn Disk, is_new: bool) -> Result<Loaded, StandaloneError> {
     let (mut intact, mut flaws, mut is_damaged) = (Vec::new(), Vec::new(), false);
