@@ -46,10 +46,9 @@ pub enum OpenError {
         "data directory {dir} cannot be used: {what}. Move the directory away and start with an empty one, which is refilled from the other replicas"
     )]
     Damaged { dir: PathBuf, what: String },
-    /// The kernel may have given up on pages that it could not write, yet serves them from its
-    /// cache until the machine restarts.
+    /// The verification after a failed sync has failed too.
     #[error(
-        "data directory {dir}: a sync failed ({what}), so its contents cannot be trusted. Move the directory away and start with an empty one, which is refilled from the other replicas"
+        "data directory {dir}: a sync failed ({what}). Repair the storage and start the broker again, or move the directory away and start with an empty one, which is refilled from the other replicas"
     )]
     SyncFailed { dir: PathBuf, what: String },
     #[error("journal setting {0}")]
@@ -147,6 +146,8 @@ pub struct DataDir {
     dir: PathBuf,
     disk: Arc<dyn Disk>,
     document: Mutex<Identity>,
+    /// The cause of a failed sync, if the directory was marked when it was opened.
+    failed_sync: Option<String>,
     _lock: Box<dyn Lock>,
 }
 
@@ -162,14 +163,7 @@ impl DataDir {
             LockError::Io(error) => OpenError::io(&dir, "locking it", error),
         })?;
         let names = disk.list_files().map_err(|error| OpenError::io(&dir, "listing it", error))?;
-        if names.iter().any(|name| name == FAILED_NAME) {
-            let bytes = read_all(&*disk, FAILED_NAME);
-            let bytes = bytes.map_err(|error| OpenError::io(&dir, FAILED_NAME, error))?;
-            // A failing disk may keep the marker file and lose its contents.
-            let text = String::from_utf8_lossy(&bytes).trim_matches(['\0', ' ', '\n']).to_owned();
-            let what = if text.is_empty() { "cause unknown".to_owned() } else { text };
-            return Err(OpenError::SyncFailed { dir, what });
-        }
+        let failed_sync = names.iter().any(|name| name == FAILED_NAME).then(|| read_failed(&*disk));
         let document = if names.iter().any(|name| name == NAME) {
             let bytes = read_all(&*disk, NAME).map_err(|error| OpenError::io(&dir, NAME, error))?;
             match recover_from_bit_flip(&dir, &bytes) {
@@ -193,7 +187,36 @@ impl DataDir {
         if of != broker {
             return Err(OpenError::OtherBroker { dir, of, this: broker });
         }
-        Ok(DataDir { dir, disk, document: Mutex::new(document), _lock: lock })
+        Ok(DataDir { dir, disk, document: Mutex::new(document), failed_sync, _lock: lock })
+    }
+
+    pub(crate) fn failed_sync(&self) -> Option<&str> {
+        self.failed_sync.as_deref()
+    }
+
+    /// Removes the marker of a failed sync. Call it once the journal is verified and has a new,
+    /// synced segment.
+    pub(crate) fn clear_failed_sync(&self) -> io::Result<()> {
+        if self.failed_sync.is_none() {
+            return Ok(());
+        }
+        self.disk.remove(FAILED_NAME)?;
+        mark_if_failed(&*self.disk, self.disk.sync_dir())?;
+        tracing::info!(
+            "the journal is verified after a failed sync, and continues in a new segment"
+        );
+        Ok(())
+    }
+
+    /// Describes why recovery has failed in this directory.
+    pub(crate) fn recovery_error(&self, error: RecoveryError) -> OpenError {
+        match (&self.failed_sync, error) {
+            (Some(cause), RecoveryError::Io { what, error }) => {
+                let what = format!("{cause}; the disk still fails: {what}: {error}");
+                OpenError::SyncFailed { dir: self.dir.clone(), what }
+            }
+            (_, error) => OpenError::recovery(&self.dir, error),
+        }
     }
 
     /// Initializes an empty directory for `broker` with the given store id.
@@ -289,6 +312,7 @@ impl DataDir {
         let aside = self.dir.join(format!("set-aside-{}", self.id()));
         let is_ours = |name: &String| {
             others.contains(&name.as_str())
+                || crate::manifest::FILE_NAMES.contains(&name.as_str())
                 || ["segment", "index", "spare"].iter().any(|kind| number_in(name, kind).is_some())
         };
         let move_all = || {
@@ -334,8 +358,7 @@ impl DataDir {
     }
 }
 
-/// Writes the marker of a failed sync, best effort, so that no later incarnation of the broker
-/// trusts the directory.
+/// Writes the marker of a failed sync, best effort, so that the next start verifies the journal.
 pub(crate) fn mark_sync_failed(disk: &dyn Disk, failure: &str) {
     if let Err(error) = write_failed(disk, failure) {
         tracing::error!(%error, "could not mark the data directory as untrustworthy");
@@ -346,6 +369,17 @@ pub(crate) fn mark_sync_failed(disk: &dyn Disk, failure: &str) {
 /// succeed at the next start without writing the lost data (guarantee G1).
 pub(crate) fn mark_if_failed(disk: &dyn Disk, synced: io::Result<()>) -> io::Result<()> {
     synced.inspect_err(|error| mark_sync_failed(disk, &error.to_string()))
+}
+
+/// The cause in the marker. A failing disk may keep the file and lose its contents.
+fn read_failed(disk: &dyn Disk) -> String {
+    match read_all(disk, FAILED_NAME) {
+        Ok(bytes) => match String::from_utf8_lossy(&bytes).trim_matches(['\0', ' ', '\n']) {
+            "" => "cause unknown".to_owned(),
+            text => text.to_owned(),
+        },
+        Err(error) => format!("cause unreadable: {error}"),
+    }
 }
 
 fn write_failed(disk: &dyn Disk, what: &str) -> io::Result<()> {

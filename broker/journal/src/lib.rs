@@ -11,9 +11,11 @@ pub mod disk;
 mod events;
 mod format;
 mod index;
+mod inspect;
 mod log;
 mod log_metadata;
 mod logs;
+mod manifest;
 mod metadata_index;
 mod metrics;
 mod read;
@@ -42,6 +44,7 @@ pub use events::{
     Checkpoint, CompactionRequest, CorruptionReport, DiskLevel, JournalEvent, LiveMessages,
     LogCondition, QueueExtent, ReadResult,
 };
+pub use inspect::{Replay, Replayed};
 pub use logs::{Excess, Headroom, Logs};
 pub use metrics::{JournalMetrics, SYNC_BUCKETS_US};
 pub use read::{ReadError, ReadRequest};
@@ -52,7 +55,8 @@ pub use span::has_sparse_index;
 pub use writer::SteppedJournal;
 
 use self::disk::{Disk, RealDisk};
-use self::recovery::Recovered;
+use self::manifest::{ManifestFiles, ManifestWriter};
+use self::recovery::{BuiltLogs, Recovered, StartMode};
 use self::scrub::Scrubber;
 use self::segment::SegmentCaches;
 use self::shared::Shared;
@@ -67,6 +71,8 @@ pub struct Journal {
     metrics: Arc<JournalMetrics>,
     recovered: Recovered,
     caches: Arc<SegmentCaches>,
+    /// See [`Journal::skip_losses`].
+    first_checkpoints: Vec<(QueueId, Checkpoint)>,
 }
 
 /// What recovery found for one queue. The log itself is in the [`Logs`] of its shard.
@@ -80,6 +86,9 @@ pub struct RecoveredLog {
     pub checkpoint: Option<Checkpoint>,
     pub start: Offset,
     pub end: Offset,
+    /// The end up to which the manifest knew the log to be synced. It lags by about a second, and a
+    /// corrupt log may lack records below it. `None` if the manifest does not know the log.
+    pub synced_end: Option<Offset>,
     pub condition: LogCondition,
 }
 
@@ -88,6 +97,7 @@ pub struct JournalThread {
     shared: Arc<Shared>,
     thread: JoinHandle<()>,
     scrub: JoinHandle<()>,
+    manifest: JoinHandle<()>,
     /// Keeps the data directory locked while the thread may write to it.
     _data_dir: Arc<DataDir>,
 }
@@ -121,11 +131,21 @@ impl Journal {
         let dir = DataDir::open(Arc::clone(&disk), config.dir.clone(), broker)?;
         let free = disk.free_bytes();
         let free = free.map_err(|error| OpenError::io(&config.dir, "measuring it", error))?;
-        let is_full = free < 2 * config.segment_bytes;
+        let mode = match dir.failed_sync() {
+            Some(cause) => {
+                tracing::warn!(
+                    cause,
+                    "a sync failed in this data directory: verifying the whole journal on the disk"
+                );
+                StartMode::AfterFailedSync
+            }
+            None if free < 2 * config.segment_bytes => StartMode::DiskFull,
+            None => StartMode::Normal,
+        };
         let caches = SegmentCaches::new(Arc::clone(&disk));
         let recovered =
-            recovery::recover(&*disk, &caches, &dir.stores(), dir.first_segment(), is_full);
-        let mut recovered = recovered.map_err(|error| OpenError::recovery(&config.dir, error))?;
+            recovery::recover(&*disk, &caches, &dir.stores(), dir.first_segment(), mode);
+        let mut recovered = recovered.map_err(|error| dir.recovery_error(error))?;
         if recovered.unattributed_corruption {
             // A log that was lost entirely would look as if it had always been empty, yet take part
             // in elections as if it held everything it had reported durable (guarantee G1). Under a
@@ -134,10 +154,13 @@ impl Journal {
             tracing::error!(store = %dir.id(), "synced data is damaged and its queue cannot be identified: the data directory continues under a new store id, like a new disk, and is refilled from the other replicas");
         }
         recovered.next_stamp = recovered.next_stamp.max(dir.first_segment().first_stamp());
-        let reports = std::mem::take(&mut recovered.reports);
+        let reports = std::mem::take(&mut recovered.built.reports);
         let metrics = Arc::<JournalMetrics>::default();
         metrics.damage_found.store(recovered.damage_found, Relaxed);
-        Ok((Journal { config, disk, data_dir: Arc::new(dir), metrics, recovered, caches }, reports))
+        let (data_dir, first_checkpoints) = (Arc::new(dir), Vec::new());
+        let journal =
+            Journal { config, disk, data_dir, metrics, recovered, caches, first_checkpoints };
+        Ok((journal, reports))
     }
 
     /// The data directory and its identity, for [`DataDir::claim`].
@@ -154,7 +177,7 @@ impl Journal {
     /// The epochs of a recovered log. Empty if there is no such log.
     #[must_use]
     pub fn epochs(&self, queue: QueueId) -> bellwether_log::EpochHistory {
-        self.recovered.logs.get(&queue).map(|log| log.epochs.clone()).unwrap_or_default()
+        self.recovered.built.logs.get(&queue).map(|log| log.epochs.clone()).unwrap_or_default()
     }
 
     /// Starts a new segment and the journal thread, and returns each shard's logs. `shard_of` is
@@ -171,18 +194,24 @@ impl Journal {
     ) -> io::Result<(Vec<Logs>, JournalThread)> {
         let (disk, scrub_rate) = (Arc::clone(&self.disk), self.config.scrub_bytes_per_second);
         let begun = self.assemble(shards, shard_of, notify, Instant::now())?;
-        let JournalParts { logs, writer, data_dir, shared } = begun;
+        let JournalParts { logs, writer, manifest, data_dir, shared } = begun;
         let thread = std::thread::Builder::new().name("journal".to_owned());
         let panic_reporter = PanicReporter(Arc::clone(&shared));
         let thread = thread.spawn(move || {
             let _panic_reporter = panic_reporter;
             writer.run();
         })?;
+        let panic_reporter = PanicReporter(Arc::clone(&shared));
+        let manifest =
+            std::thread::Builder::new().name("manifest".to_owned()).spawn(move || {
+                let _panic_reporter = panic_reporter;
+                manifest.run();
+            })?;
         shared.scrub.set_rate(scrub_rate);
         let scrub = Scrubber::new(Arc::clone(&shared), disk, Arc::clone(&data_dir));
         let scrub =
             std::thread::Builder::new().name("scrub".to_owned()).spawn(move || scrub.run())?;
-        Ok((logs, JournalThread { shared, thread, scrub, _data_dir: data_dir }))
+        Ok((logs, JournalThread { shared, thread, scrub, manifest, _data_dir: data_dir }))
     }
 
     /// Like `start`, but without a thread: the caller drives the [`SteppedJournal`].
@@ -197,9 +226,9 @@ impl Journal {
         notify: impl Fn(usize) + Send + Sync + 'static,
         now: Instant,
     ) -> io::Result<(Vec<Logs>, SteppedJournal)> {
-        let JournalParts { logs, writer, data_dir, .. } =
+        let JournalParts { logs, writer, manifest, data_dir, .. } =
             self.assemble(shards, shard_of, notify, now)?;
-        let mut steps = SteppedJournal::new(writer, data_dir);
+        let mut steps = SteppedJournal::new(writer, manifest, data_dir);
         steps.maintain()?;
         Ok((logs, steps))
     }
@@ -211,8 +240,12 @@ impl Journal {
         notify: impl Fn(usize) + Send + Sync + 'static,
         now: Instant,
     ) -> io::Result<JournalParts> {
-        let Journal { config, disk, data_dir, metrics, recovered, caches } = self;
-        let Recovered { segments, spares, metadata, logs, next_stamp, next_seq, .. } = recovered;
+        let Journal { config, disk, data_dir, metrics, recovered, caches, first_checkpoints } =
+            self;
+        let Recovered { segments, spares, built, next_stamp, next_seq, .. } = recovered;
+        let BuiltLogs { metadata, logs, deleted, mut listing, .. } = built;
+        // On a full disk a segment may be appended to again, so its scan must not be kept.
+        caches.forget_scan();
         let bytes = config.segment_bytes;
         let start = RecoveredSegments {
             caches,
@@ -222,11 +255,17 @@ impl Journal {
             reopened: recovered.reopened,
         };
         let low = config.disk_low_bytes;
-        let segments = Segments::start(disk, data_dir.id(), bytes, low, start)?;
+        let mut segments = Segments::start(Arc::clone(&disk), data_dir.id(), bytes, low, start)?;
+        segments.list_progress(&mut listing);
+        let mut files = ManifestFiles::new(disk, data_dir.id(), &recovered.stored_manifest, bytes);
+        files.write(&listing)?;
+        data_dir.clear_failed_sync()?;
         let shared =
             Shared::new(shards, Box::new(notify), data_dir.id(), next_stamp, &config, metrics);
         shared.metrics.journal.get_or_init(|| Arc::downgrade(&shared));
 
+        let corrupt = logs.values().filter(|log| log.condition != LogCondition::Ok);
+        let held = corrupt.flat_map(|log| log.segments()).collect();
         let mut by_shard: Vec<FxHashMap<_, _>> =
             (0..shards).map(|_| FxHashMap::default()).collect();
         for (queue, log) in logs {
@@ -235,9 +274,17 @@ impl Journal {
         let by_shard = by_shard.into_iter().enumerate();
         let logs =
             by_shard.map(|(shard, logs)| Logs::new(shard, Arc::clone(&shared), logs, &config));
-        let logs = logs.collect();
-        let writer = Writer::new(Arc::clone(&shared), segments, metadata, &config, now);
-        Ok(JournalParts { logs, writer, data_dir, shared })
+        let mut logs: Vec<Logs> = logs.collect();
+        for queue in deleted {
+            logs[shard_of(queue)].remove(queue);
+        }
+        for (queue, Checkpoint { at, high_watermark, state }) in first_checkpoints {
+            logs[shard_of(queue)].checkpoint(queue, at, high_watermark, state);
+        }
+        logs.iter_mut().for_each(Logs::flush);
+        let writer = Writer::new(Arc::clone(&shared), segments, metadata, held, &config, now);
+        let manifest = ManifestWriter::new(Arc::clone(&shared), files);
+        Ok(JournalParts { logs, writer, manifest, data_dir, shared })
     }
 }
 
@@ -245,6 +292,7 @@ impl Journal {
 struct JournalParts {
     logs: Vec<Logs>,
     writer: Writer,
+    manifest: ManifestWriter,
     data_dir: Arc<DataDir>,
     shared: Arc<Shared>,
 }
@@ -293,6 +341,10 @@ impl JournalThread {
         self.shared.stop();
         if self.thread.join().is_err() {
             tracing::error!("the journal thread panicked");
+        }
+        self.shared.manifest.close();
+        if self.manifest.join().is_err() {
+            tracing::error!("the manifest thread panicked");
         }
         if self.scrub.join().is_err() {
             tracing::error!("the scrub thread panicked");

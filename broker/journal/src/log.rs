@@ -323,6 +323,16 @@ impl Log {
         self.index.find(offset).or_else(|| self.span(offset).map(Span::outline))
     }
 
+    /// Like `find`, or else the first batch or span after `offset`.
+    pub fn find_from(&self, offset: Offset) -> Option<IndexEntry> {
+        let span = self.sparse.as_ref().and_then(|sparse| sparse.spans().find_from(offset));
+        self.index
+            .find_from(offset)
+            .into_iter()
+            .chain(span.map(Span::outline))
+            .min_by_key(|it| it.base)
+    }
+
     /// The batch that holds `offset`, unless it shares a span with others.
     pub fn find_batch(&self, offset: Offset) -> Option<IndexEntry> {
         let alone = || self.span(offset).filter(|span| span.batches == 1).map(Span::outline);
@@ -336,6 +346,11 @@ impl Log {
 
     pub fn segment(&self, seq: SegmentSeq) -> Arc<Segment> {
         Arc::clone(self.usage.segment(seq).expect("every segment in the index has a usage entry"))
+    }
+
+    /// The segments that hold its batches.
+    pub fn segments(&self) -> impl Iterator<Item = SegmentSeq> {
+        self.usage.segments()
     }
 
     /// The log's batches and the outlines of its spans in a segment, ascending.

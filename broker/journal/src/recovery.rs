@@ -7,15 +7,19 @@
 //! - A log that ends below its last truncation is corrupt, because a segment must be missing.
 //! - A log of which only a bad metadata record remains is corrupt, not absent. A deleted log stays
 //!   deleted.
-//! - If a group's contents are unknown, the directory takes a new store id, so that no leader
-//!   relies on its earlier reports. Later logs take generations from `SegmentSeq::first_stamp`, so
-//!   later restarts do not blame them for the old corruption.
+//! - The manifest reveals lost segments, ends and logs, and which logs a corrupt location has hit.
+//! - If a group's contents are unknown and the manifest does not cover it, the directory takes a new
+//!   store id, so that no leader relies on its earlier reports. Later logs take generations from
+//!   `SegmentSeq::first_stamp`, so later restarts do not blame them for the old corruption.
+//! - Scans bypass the page cache, which after a failed sync holds data that the disk lacks.
 
+mod expected;
 pub mod index_file;
 mod log_builder;
 mod reopen;
 pub mod scan;
 
+pub use log_builder::BuiltLogs;
 pub use reopen::ReopenedSegment;
 
 use std::collections::{BTreeSet, HashMap};
@@ -23,20 +27,19 @@ use std::io::{self, IoSlice};
 use std::ops::Range;
 use std::sync::Arc;
 
-use bellwether_protocol::ids::{QueueId, StoreId};
+use bellwether_protocol::ids::StoreId;
 use bytes::Bytes;
-use rustc_hash::FxHashMap;
 use tracing::{error, info, warn};
 
+use self::expected::ExpectedSegments;
 use self::scan::{Corruption, Scan, ScanHints, ScannedEntry};
+use crate::LogCondition;
 use crate::bit_flip::correct_bit_flip;
 use crate::data_dir::mark_if_failed;
 use crate::disk::{Disk, DiskFile, read_skipping_bad_pages};
 use crate::format::{BLOCK, COLD_FORMAT, Nonce, SegmentHeader, SegmentSeq, Stamp, frame_group};
-use crate::log::Log;
-use crate::metadata_index::MetadataIndex;
+use crate::manifest::{SENTINEL_NAME, StoredManifest};
 use crate::segment::{Segment, SegmentCaches, index_file_name, number_in, segment_name};
-use crate::{LogCondition, RecoveredLog};
 use log_builder::LogBuilder;
 
 /// The result of recovery.
@@ -46,17 +49,17 @@ pub struct Recovered {
     pub reopened: Option<ReopenedSegment>,
     /// Names of spare files that may become segments.
     pub spares: Vec<String>,
-    pub metadata: MetadataIndex,
-    pub logs: FxHashMap<QueueId, Log>,
-    pub reports: Vec<RecoveredLog>,
+    pub built: BuiltLogs,
+    /// The state of the manifest's files.
+    pub stored_manifest: StoredManifest,
     /// Higher than every stamp on the disk.
     pub next_stamp: Stamp,
     /// Higher than every segment's number.
     pub next_seq: SegmentSeq,
     /// The store ids in the segment headers.
     pub stores: BTreeSet<StoreId>,
-    /// Data synced under the current store id is corrupt, and its queue cannot be identified. Every
-    /// known log is marked corrupt, but other logs may have been lost entirely.
+    /// Data synced under the current store id is corrupt, and its queue cannot be identified. The
+    /// logs that it may have hit are marked corrupt, but other logs may have been lost entirely.
     pub unattributed_corruption: bool,
     /// Corrupt locations found in synced data, whether or not a log needs them.
     pub damage_found: u64,
@@ -108,11 +111,21 @@ fn with_context<T>(
     result.map_err(|error| RecoveryError::Io { what: what(), error })
 }
 
+/// How a start treats the segments.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum StartMode {
+    Normal,
+    /// The newest segment keeps its unused blocks, and is continued.
+    DiskFull,
+    /// Every segment is verified, and none is continued.
+    AfterFailedSync,
+}
+
 /// A segment being recovered.
 struct OpenedSegment {
     segment: Arc<Segment>,
     length: u64,
-    /// A bit flip in its header was corrected.
+    /// Its header was restored, from its checksum or from the manifest.
     header_repaired: bool,
     /// Its file continues after `length`, with zeros.
     is_reopened: bool,
@@ -133,95 +146,69 @@ impl OpenedSegment {
 /// rest, so that everything reported afterwards is durable.
 ///
 /// `stores` lists the store ids that segments may carry. The first is the current id, in use since
-/// segment `begun`. If the disk `is_full`, the newest segment keeps its unused blocks.
+/// segment `begun`.
 pub fn recover(
     disk: &dyn Disk,
     caches: &Arc<SegmentCaches>,
     stores: &[StoreId],
     begun: SegmentSeq,
-    is_full: bool,
+    mode: StartMode,
 ) -> Result<Recovered, RecoveryError> {
     let store = *stores.first().expect("the data directory has a store id");
-    let (mut opened, spares) = open_files(disk, caches, stores)?;
-    let named: BTreeSet<StoreId> =
-        opened.iter().filter_map(|one| Some(one.header()?.store)).collect();
-    let next_seq = opened.last().map_or(0, |last| last.segment.seq.0 + 1).max(begun.0);
-    let mut tally = LogBuilder::new(store, begun);
+    let stored_manifest = StoredManifest::load(disk, stores);
+    let mut stored_manifest = with_context(|| "reading the manifest".to_owned(), stored_manifest)?;
+    let mut expected = ExpectedSegments::new(&mut stored_manifest);
+    let (opened, spares) = open_files(disk, caches, stores, &expected)?;
+    let stores = opened.iter().filter_map(|one| Some(one.header()?.store)).collect();
+    let after_last = SegmentSeq(opened.last().map_or(0, |last| last.segment.seq.0 + 1));
+    let next_seq = after_last.max(begun).max(expected.next_segment());
+    let repaired_headers = opened.iter().filter(|one| one.header_repaired).count();
+
     // Read the metadata records of all segments first, because they determine which batches are
     // valid.
-    let mut kept: HashMap<SegmentSeq, Vec<ScannedEntry>> = HashMap::new();
-    // A cold segment may hold copies from segments with higher numbers, and originals come first.
-    opened.sort_by_key(|one| one.segment.is_cold());
-    let newest = [false, true].map(|is_cold| {
-        opened.iter().rfind(|one| one.segment.is_cold() == is_cold).map(|last| last.segment.seq)
-    });
-    let mut used = Vec::new();
-    let mut reopened = None;
-    let (mut unattributed_corruption, mut damage_found) = (false, 0);
-    for mut one in opened {
-        let is_newest = newest.contains(&Some(one.segment.seq));
-        let (scan, listed) = read_segment(disk, &mut one, is_newest, is_full)?;
-        tally.metadata(&one.segment, &scan);
-        damage_found += report_corruption(one.segment.seq, &scan) + u64::from(one.header_repaired);
-        // Data written under a former store id is no longer vouched for.
-        let counts =
-            one.segment.seq >= begun && one.header().is_none_or(|header| header.store == store);
-        unattributed_corruption |=
-            counts && scan.corruptions.iter().any(|damage| damage.header.is_none());
-        if one.is_reopened {
-            reopened =
-                Some(ReopenedSegment { seq: one.segment.seq, entries: scan.entries.clone() });
-            kept.insert(one.segment.seq, scan.entries);
-            used.push(one);
-            continue;
-        }
-        if scan.corruptions.is_empty() && scan.entries.is_empty() && one.header().is_some() {
-            remove_empty(disk, one.segment.seq)?;
-            continue;
-        }
-        if listed || (scan.corruptions.is_empty() && write_index_file(disk, &one, &scan.entries)) {
-            used.push(one);
-            continue;
-        }
-        kept.insert(one.segment.seq, scan.entries);
-        used.push(one);
+    let mut tally = LogBuilder::new(store, begun);
+    let ReadSegments { used, mut kept, reopened } =
+        read_segments(disk, opened, mode, &mut expected, &mut tally)?;
+    let (manifest, lost_segments) = expected.finish();
+    if let Some(manifest) = manifest {
+        tally.expect(manifest, lost_segments > 0);
     }
-    with_context(|| "syncing the directory".to_owned(), mark_if_failed(disk, disk.sync_dir()))?;
     tally.resolve_metadata().map_err(RecoveryError::Newer)?;
     for one in &used {
-        let seq = one.segment.seq;
-        let found = kept.remove(&seq).or_else(|| read_index_file(disk, one));
-        // The index file existed a moment ago. If it has been removed since, scan the segment
-        // again.
-        let found =
-            found.map_or_else(|| scan_segment(one, one.length).map(|scan| scan.entries), Ok)?;
-        with_context(|| format!("indexing {}", segment_name(seq)), tally.unfold_around(&found))?;
-        tally.add_batches(&one.segment, &found).map_err(RecoveryError::Newer)?;
-        tally.fold();
+        add_batches(disk, one, kept.remove(&one.segment.seq), &mut tally)?;
     }
-    let segments = used.into_iter().map(|one| SealedSegment {
-        corrupt: tally.is_corrupt(one.segment.seq),
-        segment: one.segment,
-        length: one.length,
+
+    // Data written under a former store id is no longer vouched for.
+    let is_vouched_for = |seq: SegmentSeq| {
+        let header = used.iter().find(|one| one.segment.seq == seq).and_then(OpenedSegment::header);
+        seq >= begun && header.is_none_or(|header| header.store == store)
+    };
+    let unattributed_corruption = tally.damage().iter().any(|(seq, damage)| {
+        damage.header.is_none() && !tally.is_covered(*seq, damage) && is_vouched_for(*seq)
     });
-    let segments = segments.collect();
+    report_corruption(tally.damage());
+    let damage_found = (tally.damage().len() + repaired_headers) as u64
+        + lost_segments
+        + u64::from(stored_manifest.damage.is_some());
     let next_stamp = tally.next_stamp();
-    let (metadata, logs, reports) = tally.finish();
-    for report in &reports {
+    let built = tally.finish();
+    for report in &built.reports {
         if let LogCondition::Corrupt(what) = &report.condition {
             warn!(queue = %report.queue, what, "log found corrupt");
         }
     }
-    let next_seq = SegmentSeq(next_seq);
-    info!(logs = logs.len(), "journal recovered");
-    let stores = named;
+    info!(logs = built.reports.len(), "journal recovered");
+    let segments = used.into_iter().map(|one| SealedSegment {
+        corrupt: built.corrupt_segments.contains(&one.segment.seq),
+        segment: one.segment,
+        length: one.length,
+    });
     Ok(Recovered {
-        segments,
+        segments: segments.collect(),
         reopened,
         spares,
-        metadata,
-        logs,
-        reports,
+        built,
+        stored_manifest,
         next_stamp,
         next_seq,
         stores,
@@ -230,19 +217,82 @@ pub fn recover(
     })
 }
 
-/// Logs the corruption and returns the number of locations. Corrupt data that no log needs is
-/// compacted before the scrubber reaches it, so nothing else would report the bad disk.
-fn report_corruption(seq: SegmentSeq, scan: &Scan) -> u64 {
-    let places = scan.corruptions.len() as u64;
-    if let Some(Corruption { position, what, .. }) = scan.corruptions.first() {
+/// The segments that remain after the first pass, the cold ones last.
+#[derive(Default)]
+struct ReadSegments {
+    used: Vec<OpenedSegment>,
+    /// The entries of those that have no index file.
+    kept: HashMap<SegmentSeq, Vec<ScannedEntry>>,
+    reopened: Option<ReopenedSegment>,
+}
+
+/// Lists each segment's entries, seals the newest segments and removes the empty ones.
+fn read_segments(
+    disk: &dyn Disk,
+    mut opened: Vec<OpenedSegment>,
+    mode: StartMode,
+    expected: &mut ExpectedSegments,
+    tally: &mut LogBuilder,
+) -> Result<ReadSegments, RecoveryError> {
+    // A cold segment may hold copies from segments with higher numbers, and originals come first.
+    opened.sort_by_key(|one| one.segment.is_cold());
+    let newest = [false, true].map(|is_cold| {
+        opened.iter().rfind(|one| one.segment.is_cold() == is_cold).map(|last| last.segment.seq)
+    });
+    let mut read = ReadSegments::default();
+    for mut one in opened {
+        let (seq, synced) = (one.segment.seq, expected.synced(&one));
+        let is_newest = newest.contains(&Some(seq));
+        let (scan, is_indexed) = read_segment(disk, &mut one, is_newest, synced, mode)?;
+        tally.metadata(&one.segment, &scan);
+        expected.add(&one, &scan);
+        let is_valid = scan.corruptions.is_empty();
+        if one.is_reopened {
+            read.reopened = Some(ReopenedSegment { seq, entries: scan.entries.clone() });
+            read.kept.insert(seq, scan.entries);
+        } else if is_valid && scan.entries.is_empty() && synced <= BLOCK {
+            remove_empty(disk, seq)?;
+            continue;
+        } else if !(is_indexed || is_valid && write_index_file(disk, &one, &scan.entries)) {
+            read.kept.insert(seq, scan.entries);
+        }
+        read.used.push(one);
+    }
+    with_context(|| "syncing the directory".to_owned(), mark_if_failed(disk, disk.sync_dir()))?;
+    Ok(read)
+}
+
+/// Adds a segment's batches to their logs. Its entries are `kept`, or else in its index file.
+fn add_batches(
+    disk: &dyn Disk,
+    one: &OpenedSegment,
+    kept: Option<Vec<ScannedEntry>>,
+    tally: &mut LogBuilder,
+) -> Result<(), RecoveryError> {
+    let found = match kept.or_else(|| read_index_file(disk, one)) {
+        Some(found) => found,
+        // The index file existed a moment ago, and has been removed since.
+        None => scan_segment(one, one.length)?.entries,
+    };
+    let name = segment_name(one.segment.seq);
+    with_context(|| format!("indexing {name}"), tally.unfold_around(&found))?;
+    tally.add_batches(&one.segment, &found).map_err(RecoveryError::Newer)?;
+    tally.fold();
+    Ok(())
+}
+
+/// Logs the corruption of each segment. Corrupt data that no log needs is compacted before the
+/// scrubber reaches it, so nothing else would report the bad disk.
+fn report_corruption(damage: &[(SegmentSeq, Corruption)]) {
+    for places in damage.chunk_by(|one, next| one.0 == next.0) {
+        let (seq, Corruption { position, what, .. }) = &places[0];
         error!(
             segment = seq.0,
             position,
-            places,
+            places = places.len(),
             "synced data on this broker's disk is damaged: {what}. Data that is still needed is fetched from other replicas; check the disk"
         );
     }
-    places
 }
 
 /// Removes a segment that was never written to. Every restart leaves one.
@@ -255,6 +305,7 @@ fn open_files(
     disk: &dyn Disk,
     caches: &Arc<SegmentCaches>,
     stores: &[StoreId],
+    expected: &ExpectedSegments,
 ) -> Result<(Vec<OpenedSegment>, Vec<String>), RecoveryError> {
     let names = with_context(|| "listing the directory".to_owned(), disk.list_files())?;
     let mut numbers: Vec<u32> =
@@ -263,22 +314,25 @@ fn open_files(
     let orphan = |name: &&String| {
         number_in(name, "index").is_some_and(|number| numbers.binary_search(&number).is_err())
     };
-    for name in names.iter().filter(orphan) {
+    for name in names.iter().filter(orphan).filter(|name| *name != SENTINEL_NAME) {
         with_context(|| format!("removing {name}"), disk.remove(name))?;
     }
     let mut opened = Vec::new();
     for number in numbers {
-        opened.push(open_segment(disk, caches, stores, SegmentSeq(number))?);
+        let seq = SegmentSeq(number);
+        opened.push(open_segment(disk, caches, stores, seq, expected.header(seq))?);
     }
     let spares = names.into_iter().filter(|name| number_in(name, "spare").is_some()).collect();
     Ok((opened, spares))
 }
 
+/// Opens a segment. `listed` is its header according to the manifest.
 fn open_segment(
     disk: &dyn Disk,
     caches: &Arc<SegmentCaches>,
     stores: &[StoreId],
     seq: SegmentSeq,
+    listed: Option<SegmentHeader>,
 ) -> Result<OpenedSegment, RecoveryError> {
     let name = segment_name(seq);
     let file = with_context(|| format!("opening {name}"), disk.open(&name))?;
@@ -292,6 +346,11 @@ fn open_segment(
     let header = as_it_is.or_else(|| {
         let header = correct_bit_flip(&block, checked)?;
         error!(segment = seq.0, "synced data on this broker's disk is damaged: a bit flipped in a segment header. The checksum identified the bit and nothing is lost; check the disk");
+        Some(header)
+    });
+    let header = header.or_else(|| {
+        let header = listed?;
+        error!(segment = seq.0, "synced data on this broker's disk is damaged: a segment header is unreadable, and is taken from the journal's manifest; check the disk");
         Some(header)
     });
     match header {
@@ -314,33 +373,57 @@ fn open_segment(
 }
 
 /// Lists a segment's entries from its index file. Scans the segment instead if it is the newest or
-/// has no valid index file. The flag is `true` if the index file was used.
+/// has no valid index file. The flag is `true` if the index file was used. The manifest has the
+/// segment as `synced` up to that position.
 fn read_segment(
     disk: &dyn Disk,
     one: &mut OpenedSegment,
     newest: bool,
-    is_full: bool,
+    synced: u64,
+    mode: StartMode,
 ) -> Result<(Scan, bool), RecoveryError> {
     // The newest cold segment is sealed if it has an index file, because it need have no successor.
     if (!newest || one.segment.is_cold())
+        && mode != StartMode::AfterFailedSync
+        && one.length >= synced
         && let Some(entries) = read_index_file(disk, one)
     {
         return Ok((Scan { entries, corruptions: Vec::new(), end: one.length }, true));
     }
-    if !newest {
-        // A segment is fully synced before the next one is started.
-        return Ok((scan_segment(one, one.length)?, false));
+    // A segment is fully synced before the next one is started.
+    let mut scan = scan_segment(one, if newest { synced } else { one.length })?;
+    if one.length < synced {
+        let (position, end) = (one.length, synced);
+        let what = format!("the file ends at {position}, but it was synced up to {synced}");
+        scan.corruptions.insert(0, Corruption { position, end, header: None, what });
     }
-    let scan = scan_segment(one, 0)?;
-    if let Some(nonce) = one.nonce() {
-        if is_full && scan.corruptions.is_empty() {
-            let reopened = reopen(disk, one, nonce, scan.end);
-            with_context(|| format!("reopening {}", segment_name(one.segment.seq)), reopened)?;
-        } else {
-            seal(disk, one, nonce, scan.end)?;
+    let Some(nonce) = one.nonce().filter(|_| newest) else { return Ok((scan, false)) };
+    let name = segment_name(one.segment.seq);
+    match mode {
+        StartMode::DiskFull if scan.corruptions.is_empty() => {
+            with_context(|| format!("reopening {name}"), reopen(disk, one, nonce, scan.end))?;
+            return Ok((scan, false));
         }
+        StartMode::AfterFailedSync if scan.corruptions.is_empty() => {
+            let rewritten = rewrite(&one.segment.file, synced.max(BLOCK)..scan.end);
+            with_context(|| format!("rewriting {name}"), rewritten)?;
+        }
+        StartMode::Normal | StartMode::DiskFull | StartMode::AfterFailedSync => {}
     }
+    // A file that was cut short may end within a block.
+    seal(disk, one, nonce, scan.end.next_multiple_of(BLOCK))?;
     Ok((scan, false))
+}
+
+/// Writes bytes again as they are. Where the page cache cannot be bypassed, it may hold the data of a
+/// failed sync as if that were on the disk, and only a new write makes the next sync cover it.
+fn rewrite(file: &dyn DiskFile, range: Range<u64>) -> io::Result<()> {
+    if range.is_empty() {
+        return Ok(());
+    }
+    let mut bytes = vec![0; (range.end - range.start) as usize];
+    file.read_at(&mut bytes, range.start)?;
+    file.write_at(&[IoSlice::new(&bytes)], range.start)
 }
 
 /// Like `seal`, but needs no free block. Only a cold segment releases its unused blocks.
@@ -382,7 +465,7 @@ fn write_index_file(disk: &dyn Disk, one: &OpenedSegment, found: &[ScannedEntry]
 fn scan_segment(one: &OpenedSegment, synced: u64) -> Result<Scan, RecoveryError> {
     let Some(nonce) = one.nonce() else {
         let what = "the segment header is unreadable".to_owned();
-        let corruptions = vec![scan::Corruption { position: 0, header: None, what }];
+        let corruptions = vec![Corruption { position: 0, end: one.length, header: None, what }];
         return Ok(Scan { entries: Vec::new(), corruptions, end: one.length });
     };
     let read = read_file(&one.segment.file);
@@ -391,11 +474,10 @@ fn scan_segment(one: &OpenedSegment, synced: u64) -> Result<Scan, RecoveryError>
     Ok(scan::scan(&bytes, &nonce, &ScanHints { synced, unreadable }))
 }
 
-/// Reads a whole file. Returns its bytes and its unreadable ranges.
+/// Reads a whole file from the disk itself. Returns its bytes and its unreadable ranges.
 fn read_file(file: &dyn DiskFile) -> io::Result<(Bytes, Vec<Range<u64>>)> {
     let mut bytes = vec![0; file.length()? as usize];
-    let lost =
-        read_skipping_bad_pages(&mut bytes, 0, |into, position| file.read_at(into, position))?;
+    let lost = read_skipping_bad_pages(&mut bytes, 0, |into, at| file.read_uncached(into, at))?;
     Ok((bytes.into(), lost))
 }
 

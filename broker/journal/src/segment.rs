@@ -29,6 +29,10 @@ impl SegmentCaches {
             listings: ListingCache::default(),
         })
     }
+
+    pub fn forget_scan(&self) {
+        self.listings.forget_scan();
+    }
 }
 
 /// A segment file. A holder can read it even after it has been freed, because a file is recycled

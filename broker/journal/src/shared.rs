@@ -14,6 +14,7 @@ use bytes::Bytes;
 
 use crate::format::{EntryHeader, SegmentSeq, Stamp};
 use crate::index::{IndexEntry, Location};
+use crate::manifest::PendingChanges;
 use crate::metrics::JournalMetrics;
 use crate::scrub::ScrubControl;
 use crate::segment::Segment;
@@ -43,11 +44,11 @@ pub enum Work {
     Entries { shard: usize, entries: Vec<Entry> },
     /// The batches of this shard that compaction must copy out of a segment.
     Plan { shard: usize, segment: SegmentSeq, items: Vec<CopyItem> },
-    /// One more shard has dropped all references to the segment.
+    /// One more shard, or the manifest, has dropped all references to the segment.
     Released { segment: SegmentSeq },
     /// The scrubber found these synced bytes of the segment corrupt.
     Corrupt { segment: SegmentSeq, corrupt_ranges: Vec<Range<u64>> },
-    /// The scrubber failed to sync the data directory.
+    /// The scrubber or the manifest's thread failed to sync the data directory.
     SyncFailed(std::io::Error),
 }
 
@@ -162,6 +163,7 @@ pub struct Shared {
     pub is_space_wanted: AtomicBool,
     pub metrics: Arc<JournalMetrics>,
     pub scrub: ScrubControl,
+    pub manifest: PendingChanges,
 }
 
 #[derive(Default)]
@@ -199,6 +201,7 @@ impl Shared {
             is_space_wanted: AtomicBool::new(false),
             metrics,
             scrub: ScrubControl::default(),
+            manifest: PendingChanges::default(),
         })
     }
 
@@ -269,6 +272,7 @@ impl Shared {
     pub fn notify_failure(&self, failure: &str) {
         // A failed store is neither read nor written.
         self.scrub.stop();
+        self.manifest.abort();
         let failed = |shard| (shard, Completion::Failed(failure.to_owned()));
         self.notify_shards((0..self.shards()).map(failed));
     }

@@ -40,6 +40,8 @@ pub struct Span {
     /// The offsets from `base` to the end of the last batch, and of the last batch of messages.
     count: u32,
     message_count: u32,
+    /// The number of messages.
+    pub messages: u32,
     /// The part of the segment that holds the batches, among other entries.
     position: u32,
     pub end_position: u32,
@@ -62,6 +64,7 @@ impl Span {
             fingerprint: fingerprint(entry),
             count,
             message_count: if has_messages { count } else { 0 },
+            messages: if has_messages { count } else { 0 },
             position,
             end_position: position.saturating_add(length),
             batches: 1,
@@ -107,6 +110,7 @@ impl Span {
                 0 => self.message_count,
                 later => count - next.count + later,
             },
+            messages: self.messages + next.messages,
             position: self.position.min(next.position),
             end_position: self.end_position.max(next.end_position),
             batches: self.batches + next.batches,

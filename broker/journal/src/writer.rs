@@ -15,7 +15,7 @@ pub use segments::{RecoveredSegments, Segments, entry_bytes_max};
 #[cfg(any(test, feature = "simulation"))]
 pub use stepped::SteppedJournal;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
@@ -79,14 +79,16 @@ struct Written {
 }
 
 impl Writer {
+    /// `held` are the segments of the logs that recovery has found corrupt.
     pub fn new(
         shared: Arc<Shared>,
         segments: Segments,
         metadata: MetadataIndex,
+        held: BTreeSet<SegmentSeq>,
         config: &JournalConfig,
         now: Instant,
     ) -> Writer {
-        let compactor = Compactor::new(config.dead_bytes_max);
+        let compactor = Compactor::new(config.dead_bytes_max, held);
         let preparer = Preparer::new(config.prepare_bytes);
         let queue = VecDeque::new();
         shared.writable_bytes.store(segments.writable_bytes(), Relaxed);
@@ -162,12 +164,30 @@ impl Writer {
                 self.probe()?;
             }
             if stopping && !wrote {
-                return self.segments.close();
+                return self.close();
             }
             if self.maintenance_due() {
                 self.maintain()?;
             }
         }
+    }
+
+    /// Syncs a final sync marker, and tells the manifest that nothing follows it.
+    fn close(&mut self) -> io::Result<()> {
+        self.segments.close()?;
+        self.shared.manifest.add(self.now, true, |changes| self.segments.list_closed(changes));
+        Ok(())
+    }
+
+    /// Tells the manifest about the segments, and about a `group` that has become durable. Call it only
+    /// when all writes are synced.
+    fn list_progress(&mut self, group: Option<&Group>) {
+        self.shared.manifest.add(self.now, self.segments.has_newly_sealed(), |changes| {
+            self.segments.list_progress(changes);
+            for (header, payload) in group.into_iter().flat_map(Group::submitted) {
+                changes.add_entry(header, payload);
+            }
+        });
     }
 
     /// Measures the disk with one small write and its sync.
@@ -295,7 +315,7 @@ impl Writer {
         group
     }
 
-    /// Reports a durable group to the shards, the compactor and the metadata index.
+    /// Reports a durable group to the shards, the compactor, the metadata index and the manifest.
     fn complete_group(&mut self, segment: &Arc<Segment>, group: Group, positions: &[u32]) {
         let mut placed: Vec<Vec<u32>> = vec![Vec::new(); self.shared.shards()];
         for (index, position) in positions.iter().enumerate() {
@@ -328,6 +348,7 @@ impl Writer {
         let told = placed.into_iter().enumerate().filter(|(_, positions)| !positions.is_empty());
         let outcome = |positions| Completion::Durable { segment: Arc::clone(segment), positions };
         self.shared.notify_shards(told.map(|(shard, positions)| (shard, outcome(positions))));
+        self.list_progress(Some(&group));
     }
 
     /// Writes one group of the copies that wait for the cold segment. Without a cold segment they
@@ -355,6 +376,8 @@ impl Writer {
         if let Some((segment, by_shard, targets)) = self.compactor.finish(&self.metadata) {
             let outcome = |copies| Completion::Moved { segment, targets: targets.clone(), copies };
             self.shared.notify_shards(by_shard.into_iter().map(outcome).enumerate());
+            self.list_progress(None);
+            self.shared.manifest.add(self.now, true, |changes| changes.unlist_segment(segment));
         }
         Ok(())
     }
@@ -398,6 +421,7 @@ impl Writer {
             // Only a sealed segment can be compacted. If the roll fails, a later round retries.
             self.segments.roll()?;
         }
+        self.list_progress(None);
         self.segments.report(&self.shared.metrics);
         if self.shared.scrub.is_on() {
             self.shared.scrub.set_targets(self.segments.scrub_targets());

@@ -593,6 +593,7 @@ mod tests {
             checkpoint: Some(Checkpoint { at, high_watermark, state: state.into() }),
             start: at,
             end: at,
+            synced_end: None,
             condition: LogCondition::Ok,
         }
     }

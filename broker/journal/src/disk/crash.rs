@@ -71,6 +71,8 @@ struct State {
     crashed: bool,
     /// The number of the one sync that fails.
     fail_at: Option<u64>,
+    /// That sync drops the file's unsynced writes, but leaves them in the page cache.
+    drops_pages: bool,
     /// Limit on the total size of all files. `None`: unlimited.
     capacity: Option<u64>,
     read_only: bool,
@@ -89,6 +91,8 @@ struct FileState {
     changes: Vec<Change>,
     /// Numbers of the pages that can no longer be read.
     unreadable_pages: BTreeSet<usize>,
+    /// `now` holds writes that a failed sync has dropped.
+    has_stale_cache: bool,
 }
 
 #[derive(Debug, Clone)]
@@ -245,6 +249,13 @@ impl CrashDisk {
     pub fn fail_next_sync(&self) {
         let mut state = self.locked();
         state.fail_at = Some(state.syncs + 1);
+    }
+
+    /// Makes the next sync fail as on Linux: reads still return the file's unsynced writes, but no
+    /// later sync makes them durable.
+    pub fn fail_next_sync_dropping_pages(&self) {
+        self.fail_next_sync();
+        self.locked().drops_pages = true;
     }
 
     /// Makes one sync fail, after `others` more have succeeded.
@@ -543,6 +554,17 @@ impl DiskFile for CrashFile {
         Ok(())
     }
 
+    fn read_uncached(&self, into: &mut [u8], position: u64) -> io::Result<()> {
+        let mut state = self.disk.locked();
+        let file = &mut state.files[self.file];
+        if std::mem::take(&mut file.has_stale_cache) {
+            file.now.clone_from(&file.synced);
+            file.changes.iter().for_each(|change| change.apply(&mut file.now));
+        }
+        drop(state);
+        self.read_at(into, position)
+    }
+
     fn write_at(&self, parts: &[IoSlice<'_>], position: u64) -> io::Result<()> {
         let bytes: Vec<u8> = parts.iter().flat_map(|part| part.iter().copied()).collect();
         self.check_space(position + bytes.len() as u64)?;
@@ -551,7 +573,12 @@ impl DiskFile for CrashFile {
 
     fn sync(&self) -> io::Result<()> {
         let mut state = self.disk.locked();
-        state.count_sync()?;
+        let result = state.count_sync();
+        if result.is_err() && std::mem::take(&mut state.drops_pages) {
+            state.files[self.file].changes.clear();
+            state.files[self.file].has_stale_cache = true;
+        }
+        result?;
         let file = &mut state.files[self.file];
         let FileState { synced, changes, .. } = file;
         for change in changes.drain(..) {

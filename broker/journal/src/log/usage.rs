@@ -67,6 +67,11 @@ impl Usage {
         self.segments.get(&seq).map(|share| &share.segment)
     }
 
+    /// The segments that the log has used.
+    pub fn segments(&self) -> impl Iterator<Item = SegmentSeq> {
+        self.segments.keys().copied()
+    }
+
     pub fn add(&mut self, segment: &Arc<Segment>, live: Live) {
         let share = self.segments.entry(segment.seq).or_insert_with(|| SegmentUsage {
             segment: Arc::clone(segment),

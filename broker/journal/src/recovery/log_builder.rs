@@ -2,6 +2,7 @@
 //! highest version determines which batches make up a log. Then the batches are added. Finally each
 //! log is checked for gaps and corruption.
 
+mod losses;
 mod unfold;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -14,10 +15,10 @@ use rustc_hash::FxHashMap;
 
 use super::scan::{Corruption, Scan, ScannedEntry, check_payload};
 use crate::format::{EntryKind, SegmentSeq, Stamp};
-use crate::index::Location;
 use crate::log::Log;
 use crate::log_metadata;
 use crate::log_metadata::{Lineage, LogLayout, MetadataError};
+use crate::manifest::{Changes, ListedLog, Manifest};
 use crate::metadata_index::{MetadataIndex, MetadataRef};
 use crate::read::read;
 use crate::recovery::NewerFormat;
@@ -32,15 +33,52 @@ pub struct LogBuilder {
     damage: Vec<(SegmentSeq, Corruption)>,
     highest: u64,
     logs: HashMap<QueueId, PartialLog>,
+    manifest: Option<Manifest>,
+    has_lost_segments: bool,
+}
+
+/// The rebuilt logs, and what the journal's start needs to know about them.
+#[derive(Default)]
+pub struct BuiltLogs {
+    pub metadata: MetadataIndex,
+    pub logs: FxHashMap<QueueId, Log>,
+    pub reports: Vec<RecoveredLog>,
+    /// Those of `logs` that were deleted and need a new tombstone. They have no report.
+    pub deleted: Vec<QueueId>,
+    /// The logs as the next manifest lists them.
+    pub listing: Changes,
+    /// The end of each corrupt log that lacks nothing but known offsets after its checkpoint.
+    pub ends_after_gaps: HashMap<QueueId, Offset>,
+    pub corrupt_batches: Vec<(Arc<Segment>, ScannedEntry)>,
+    /// The segments with corruption, or with batches that a corrupt log's lost layout may include.
+    pub corrupt_segments: BTreeSet<SegmentSeq>,
 }
 
 /// A log being rebuilt.
 struct PartialLog {
+    queue: QueueId,
     log: Log,
     checkpoint: Option<Checkpoint>,
     /// First offsets of the epochs that are newer than those in the metadata record.
     epochs: BTreeMap<Epoch, Offset>,
+    /// The version of the metadata record that the layout is from. `None` if none is left.
+    version: Option<u64>,
+    /// The location of the last appended batch.
+    last_append: Option<(SegmentSeq, u64)>,
+    /// The segments with batches of a generation that is newer than the layout.
+    unplaced: BTreeSet<SegmentSeq>,
+    /// The log is known to have reached this offset.
+    known_end: Offset,
+    /// Why the log cannot be trusted even if it has no gap.
     damage: Option<String>,
+    /// The corrupt location that explains a gap, if there turns out to be one.
+    cause: Option<String>,
+}
+
+/// Why a log could not be built from its metadata records.
+enum BuildError {
+    Newer(NewerFormat),
+    Corrupt(MetadataRef, String),
 }
 
 impl LogBuilder {
@@ -54,6 +92,8 @@ impl LogBuilder {
             damage: Vec::new(),
             highest: 0,
             logs: HashMap::new(),
+            manifest: None,
+            has_lost_segments: false,
         }
     }
 
@@ -82,20 +122,50 @@ impl LogBuilder {
         self.damage.extend(scan.corruptions.iter().map(|damage| (segment.seq, damage.clone())));
     }
 
+    /// Sets the manifest to compare the logs with. Call it before resolving the metadata.
+    pub fn expect(&mut self, manifest: Manifest, has_lost_segments: bool) {
+        // A lost record may hold the highest stamp.
+        for (_, listed) in manifest.logs() {
+            self.highest = self.highest.max(listed.version).max(listed.generation().0);
+        }
+        (self.manifest, self.has_lost_segments) = (Some(manifest), has_lost_segments);
+    }
+
+    /// The corrupt locations found so far.
+    pub fn damage(&self) -> &[(SegmentSeq, Corruption)] {
+        &self.damage
+    }
+
     /// Reads the current metadata records of each queue. Call it after all segments have been
     /// collected.
     pub fn resolve_metadata(&mut self) -> Result<(), NewerFormat> {
         self.metadata.sort_by_key(|register| register.header.version);
-        let mut queues: HashMap<QueueId, Vec<MetadataRef>> = HashMap::new();
+        let mut queues: BTreeMap<QueueId, Vec<MetadataRef>> = BTreeMap::new();
         for register in &self.metadata {
             queues.entry(register.header.queue).or_default().push(*register);
         }
-        for (queue, registers) in queues {
-            if let Some(building) = self.build(queue, &registers)? {
-                self.logs.insert(queue, building);
-            }
+        for (queue, registers) in &mut queues {
+            let built = loop {
+                match self.build(*queue, registers) {
+                    Ok(built) => break built,
+                    Err(BuildError::Newer(newer)) => return Err(newer),
+                    Err(BuildError::Corrupt(at, what)) => self.discard(registers, at, what),
+                }
+            };
+            self.logs.extend(built.map(|building| (*queue, building)));
         }
+        self.add_missing_logs(|queue| Some(queues.get(&queue)?.last()?.header.version));
         Ok(())
+    }
+
+    /// Treats a record that an index file lists like one that a scan has found corrupt.
+    fn discard(&mut self, registers: &mut Vec<MetadataRef>, at: MetadataRef, what: String) {
+        let is_other = |one: &MetadataRef| (one.segment, one.position) != (at.segment, at.position);
+        registers.retain(is_other);
+        self.metadata.retain(is_other);
+        let position = u64::from(at.position);
+        let end = position + u64::from(at.header.length);
+        self.damage.push((at.segment, Corruption { position, end, header: Some(at.header), what }));
     }
 
     /// Builds a log from its metadata records, which ascend by version. `None` if the log was
@@ -104,50 +174,36 @@ impl LogBuilder {
         &self,
         queue: QueueId,
         registers: &[MetadataRef],
-    ) -> Result<Option<PartialLog>, NewerFormat> {
+    ) -> Result<Option<PartialLog>, BuildError> {
+        let read = |at: &MetadataRef| {
+            self.read(at).map_err(|error| match error {
+                MetadataError::Newer(newer) => BuildError::Newer(newer),
+                MetadataError::Malformed(what) => BuildError::Corrupt(*at, what),
+            })
+        };
         let Some(top) = registers.last() else { return Ok(None) };
-        let mut building = match self.read(top) {
+        let mut building = match read(top) {
             Ok((LogLayout::Dropped, _)) => return Ok(None),
             Ok((LogLayout::Live { lineage, epochs }, checkpoint)) => {
                 PartialLog::new(queue, lineage, epochs, checkpoint)
             }
-            Err(MetadataError::Newer(newer)) => return Err(newer),
-            Err(MetadataError::Malformed(_)) if top.is_tombstone() => return Ok(None),
-            Err(MetadataError::Malformed(what)) => {
-                return Ok(Some(self.build_corrupt(queue, registers, what)));
-            }
+            Err(BuildError::Corrupt(..)) if top.is_tombstone() => return Ok(None),
+            Err(error) => return Err(error),
         };
+        building.version = Some(top.header.version);
         if building.checkpoint.is_none() {
             let lineage = &building.log.lineage;
             let counts = |register: &&MetadataRef| {
                 let header = &register.header;
                 header.kind == EntryKind::Checkpoint && header.generation == lineage.root()
             };
-            match registers.iter().rev().find(counts).map(|register| self.read(register)) {
-                Some(Ok((_, checkpoint))) => building.checkpoint = checkpoint,
-                Some(Err(MetadataError::Newer(newer))) => return Err(newer),
-                Some(Err(MetadataError::Malformed(what))) => building.damage = Some(what),
-                None => {}
+            if let Some(register) = registers.iter().rev().find(counts) {
+                building.checkpoint = read(register)?.1;
             }
         }
         let mark = building.checkpoint.as_ref().map(|kept| (kept.at, kept.high_watermark));
         building.log.checkpointed = mark;
         Ok(Some(building))
-    }
-
-    /// Builds a log whose newest metadata record is unreadable. The layout from an older record is
-    /// kept as evidence.
-    fn build_corrupt(&self, queue: QueueId, registers: &[MetadataRef], what: String) -> PartialLog {
-        let older = registers.iter().rev().find_map(|register| match self.read(register) {
-            Ok((LogLayout::Live { lineage, epochs }, _)) => {
-                Some(PartialLog::new(queue, lineage, epochs, None))
-            }
-            Ok((LogLayout::Dropped, _)) | Err(_) => None,
-        });
-        let newest = registers.last().map_or(Stamp(0), |top| top.header.generation);
-        let mut building = older.unwrap_or_else(|| PartialLog::unknown(queue, newest, self.store));
-        building.damage = Some(what);
-        building
     }
 
     fn read(&self, at: &MetadataRef) -> Result<(LogLayout, Option<Checkpoint>), MetadataError> {
@@ -167,28 +223,26 @@ impl LogBuilder {
         segment: &Arc<Segment>,
         found: &[ScannedEntry],
     ) -> Result<(), NewerFormat> {
-        for ScannedEntry { header, position } in found {
+        for entry in found {
+            let header = &entry.header;
             if header.is_metadata() {
                 continue;
             }
             let Some(building) = self.logs.get_mut(&header.queue) else { continue };
             if !building.log.lineage.includes(header.generation, header.base, header.end()) {
+                if header.generation > building.log.lineage.last() || building.version.is_none() {
+                    building.unplaced.insert(segment.seq);
+                }
                 continue;
             }
-            let Some(kind) = RecordKind::from_number(header.record_kind) else {
+            if RecordKind::from_number(header.record_kind).is_none() {
                 // The checksum is valid, so a later version wrote this record, and its effect on
                 // the queue is unknown.
                 let what = format!("a record of queue {}", header.queue);
                 let (found, known) = (header.record_kind.into(), RecordKind::NEWEST.into());
                 return Err(NewerFormat { what, found, known });
-            };
-            let place = Location {
-                segment: segment.seq,
-                position: *position,
-                length: header.length,
-                count: header.count,
-                has_messages: kind.holds_messages(),
-            };
+            }
+            let place = entry.located_in(segment.seq).location;
             let copy = header.kind == EntryKind::Copy || header.base < building.log.end;
             // The crash interrupted compaction. Prefer the original, which is intact, to its
             // possibly incomplete copies.
@@ -198,102 +252,47 @@ impl LogBuilder {
             }
             if !copy {
                 building.log.end = header.end();
+                building.last_append = Some((segment.seq, entry.position.into()));
             }
             building.log.add_recovered(header.base, segment, place, copy);
-            let epoch = Epoch(header.version);
-            if building.log.epochs.last().is_none_or(|last| epoch > last) {
-                let first = building.epochs.entry(epoch).or_insert(header.base);
-                *first = header.base.min(*first);
-            }
+            building.add_epoch(Epoch(header.version), header.base);
         }
         Ok(())
-    }
-
-    pub fn is_corrupt(&self, segment: SegmentSeq) -> bool {
-        self.damage.iter().any(|(damaged, _)| *damaged == segment)
     }
 
     pub fn next_stamp(&self) -> Stamp {
         Stamp(self.highest + 1)
     }
 
-    /// Returns the metadata index, the logs and a report for each. Call it after all batches have
-    /// been added.
-    pub fn finish(mut self) -> (MetadataIndex, FxHashMap<QueueId, Log>, Vec<RecoveredLog>) {
+    /// Call it after all batches have been added.
+    pub fn finish(mut self) -> BuiltLogs {
+        let mut built = BuiltLogs::default();
+        for PartialLog { queue, log, .. } in self.take_deleted_logs() {
+            built.logs.insert(queue, log);
+            built.deleted.push(queue);
+        }
         self.attribute_corruption();
-        let mut registers = MetadataIndex::default();
-        for register in self.metadata {
-            registers.insert(register);
+        for register in &self.metadata {
+            built.metadata.insert(*register);
         }
         for (segment, damage) in &self.damage {
-            if let Some(header) = damage.header.filter(|header| header.is_metadata()) {
-                registers.unreadable(header.queue, *segment);
-            }
-        }
-        let mut logs = FxHashMap::default();
-        let mut reports = Vec::new();
-        for (queue, building) in self.logs {
-            let (log, checkpoint) = building.finish();
-            let (start, end, condition) = (log.start, log.end, log.condition.clone());
-            let store = log.lineage.store();
-            reports.push(RecoveredLog { queue, store, checkpoint, start, end, condition });
-            logs.insert(queue, log);
-        }
-        reports.sort_by_key(|report| report.queue);
-        (registers, logs, reports)
-    }
-
-    /// Marks every log that a corrupt location may have affected.
-    fn attribute_corruption(&mut self) {
-        let damage = std::mem::take(&mut self.damage);
-        self.add_missing_logs(&damage);
-        for (segment, Corruption { position, header, what }) in &damage {
-            let what = format!("segment {} at {position}: {what}", segment.0);
-            let Some(header) = header else {
-                // The entry may have been a batch, a truncation or a copied message of any queue.
-                // Trusting any log could mean serving one that lacks confirmed messages.
-                for building in self.logs.values_mut() {
-                    // The exception is a log created or rebuilt since the store id changed, which
-                    // has nothing in the older segments.
-                    if *segment < self.first_segment
-                        && building.log.lineage.root() >= self.first_segment.first_stamp()
-                    {
-                        continue;
-                    }
-                    building.damage.get_or_insert_with(|| {
-                        format!("{what}; the data may have belonged to this log")
-                    });
+            built.corrupt_segments.insert(*segment);
+            match damage.header {
+                Some(header) if header.is_metadata() => {
+                    built.metadata.unreadable(header.queue, *segment);
                 }
-                continue;
-            };
-            let Some(building) = self.logs.get_mut(&header.queue) else { continue };
-            if building.is_affected_by(header, &self.metadata) {
-                building.damage.get_or_insert(what);
+                Some(header) => {
+                    let found = ScannedEntry { header, position: damage.position as u32 };
+                    built.corrupt_batches.push((Arc::clone(&self.segments[segment]), found));
+                }
+                None => {}
             }
         }
-        self.damage = damage;
-    }
-
-    /// Adds the logs of which only corrupt metadata remains. They must not look as if they had
-    /// never existed, because an empty log would take part in elections as if it held everything.
-    ///
-    /// If the corruption cannot be attributed to a queue, the new store id prevents that instead.
-    /// Batches without a metadata record add no log even then: most belong to deleted queues, which
-    /// could not be rebuilt from any replica (guarantee G8).
-    fn add_missing_logs(&mut self, damage: &[(SegmentSeq, Corruption)]) {
-        for header in damage.iter().filter_map(|(_, damage)| damage.header) {
-            if !header.is_metadata() || self.logs.contains_key(&header.queue) {
-                continue;
-            }
-            let known = self.metadata.iter().filter(|one| one.header.queue == header.queue);
-            let newest = known.map(|one| one.header.version).max();
-            if newest.is_none_or(|newest| header.version > newest) {
-                self.logs.insert(
-                    header.queue,
-                    PartialLog::unknown(header.queue, header.generation, self.store),
-                );
-            }
+        for (queue, building) in std::mem::take(&mut self.logs) {
+            building.finish(self.listed(queue), &mut built);
         }
+        built.reports.sort_by_key(|report| report.queue);
+        built
     }
 }
 
@@ -311,39 +310,90 @@ impl PartialLog {
     ) -> PartialLog {
         let mut log = Log::new(queue, lineage);
         log.epochs = epochs;
-        PartialLog { log, checkpoint, epochs: BTreeMap::new(), damage: None }
-    }
-
-    /// Whether a corrupt entry belonged to the current log.
-    fn is_affected_by(&self, header: &crate::format::EntryHeader, known: &[MetadataRef]) -> bool {
-        if !header.is_metadata() {
-            return self.log.lineage.includes(header.generation, header.base, header.end());
-        }
-        let of_queue = known.iter().filter(|one| one.header.queue == header.queue);
-        let newest = |kind: Option<EntryKind>| {
-            let of_kind =
-                of_queue.clone().filter(|one| kind.is_none_or(|kind| one.header.kind == kind));
-            of_kind.map(|one| one.header.version).max().unwrap_or(0)
-        };
-        // A record older than the newest valid one is obsolete.
-        match header.kind {
-            EntryKind::Checkpoint => header.version > newest(Some(EntryKind::Checkpoint)),
-            EntryKind::Layout | EntryKind::Batch | EntryKind::Copy => header.version > newest(None),
+        PartialLog {
+            queue,
+            log,
+            checkpoint,
+            epochs: BTreeMap::new(),
+            version: None,
+            last_append: None,
+            unplaced: BTreeSet::new(),
+            known_end: Offset(0),
+            damage: None,
+            cause: None,
         }
     }
 
-    fn finish(mut self) -> (Log, Option<Checkpoint>) {
-        let mut damage = self.damage;
-        let starts: BTreeSet<(Epoch, Offset)> = self.epochs.into_iter().collect();
-        let known = self.log.epochs.starts().to_vec();
-        match EpochHistory::new(known.into_iter().chain(starts).collect()) {
+    /// Notes that the log has a batch of `epoch` at `base`.
+    fn add_epoch(&mut self, epoch: Epoch, base: Offset) {
+        if self.log.epochs.last().is_none_or(|last| epoch > last) {
+            let first = self.epochs.entry(epoch).or_insert(base);
+            *first = base.min(*first);
+        }
+    }
+
+    /// Decides the log's condition, and adds it to `built`. `listed` is the manifest's entry for it.
+    fn finish(mut self, listed: Option<ListedLog>, built: &mut BuiltLogs) {
+        let queue = self.queue;
+        let listed = listed.filter(|listed| !self.supersedes(listed));
+        let known = self.log.epochs.starts().iter().copied();
+        match EpochHistory::new(known.chain(std::mem::take(&mut self.epochs)).collect()) {
             Ok(epochs) => self.log.epochs = epochs,
-            Err(error) => damage = damage.or(Some(error.to_string())),
+            Err(error) => self.damage = self.damage.or(Some(error.to_string())),
         }
-        let whole = self.log.finish_recovery();
-        if let Some(what) = damage.or(whole.err()) {
+        if listed.is_some_and(|listed| listed.is_suspect) {
+            let what = "an earlier start found corrupt data that may have belonged to this log";
+            self.damage.get_or_insert_with(|| what.to_owned());
+        }
+        let gap = self.first_gap(listed);
+        let lost_layout = listed.filter(|listed| self.lacks_layout_of(listed)).map(|_| match self
+            .version
+        {
+            Some(_) => "the record of its last truncation or snapshot is missing".to_owned(),
+            None => "the journal's manifest lists this log, but its records are missing".to_owned(),
+        });
+
+        let (generation, version) = (self.log.lineage.last(), self.version.unwrap_or(0));
+        let mut listing = listed.unwrap_or(ListedLog::new(generation, version, Offset(0)));
+        listing.is_suspect = self.damage.is_some();
+        built.listing.list_log(queue, listing);
+        if self.damage.is_some() || lost_layout.is_some() {
+            built.corrupt_segments.append(&mut self.unplaced);
+        } else {
+            built.listing.list_log(queue, ListedLog::new(generation, version, self.known_end));
+            if gap.is_some() {
+                built.ends_after_gaps.insert(queue, self.known_end);
+            }
+        }
+
+        let loss = lost_layout.or(gap).map(|loss| match &self.cause {
+            Some(cause) => format!("{loss} ({cause})"),
+            None => loss,
+        });
+        if let Some(what) = self.damage.or(loss) {
             self.log.condition = LogCondition::Corrupt(what);
         }
-        (self.log, self.checkpoint)
+        built.reports.push(RecoveredLog {
+            queue,
+            store: self.log.lineage.store(),
+            checkpoint: self.checkpoint,
+            start: self.log.start,
+            end: self.log.end,
+            synced_end: listed.map(|listed| listed.end()),
+            condition: self.log.condition.clone(),
+        });
+        built.logs.insert(queue, self.log);
+    }
+
+    /// Derives the log's offsets, and describes the first records that a replay would lack.
+    fn first_gap(&mut self, listed: Option<ListedLog>) -> Option<String> {
+        let gap = self.log.finish_recovery().err();
+        let end = self.log.end;
+        let listed_end = listed.map_or(Offset(0), |listed| listed.end());
+        let known_end = self.known_end.max(listed_end).max(self.log.lineage.truncated_at());
+        self.known_end = known_end.max(end);
+        let lost_end =
+            || format!("records from {end} are missing, but it was synced to {known_end}");
+        gap.or_else(|| (end < known_end).then(lost_end))
     }
 }

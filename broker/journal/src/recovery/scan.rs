@@ -7,10 +7,13 @@
 
 use std::ops::Range;
 
-use bellwether_log::Batch;
+use bellwether_log::{Batch, RecordKind};
 use bytes::Bytes;
 
-use crate::format::{BLOCK, ENTRY_BYTES, EntryHeader, GROUP_HEADER_BYTES, GroupHeader, Nonce};
+use crate::format::{
+    BLOCK, ENTRY_BYTES, EntryHeader, GROUP_HEADER_BYTES, GroupHeader, Nonce, SegmentSeq,
+};
+use crate::index::{IndexEntry, Location};
 
 /// An entry and the position of its payload.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -19,10 +22,25 @@ pub struct ScannedEntry {
     pub position: u32,
 }
 
+impl ScannedEntry {
+    /// The index entry of a batch.
+    pub fn located_in(&self, segment: SegmentSeq) -> IndexEntry {
+        let EntryHeader { length, count, base, record_kind, .. } = self.header;
+        let has_messages =
+            RecordKind::from_number(record_kind).is_some_and(RecordKind::holds_messages);
+        IndexEntry {
+            base,
+            location: Location { segment, position: self.position, length, count, has_messages },
+        }
+    }
+}
+
 /// Synced bytes that differ from what was written.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Corruption {
     pub position: u64,
+    /// The end of the affected entry, or of the bytes whose contents are unknown.
+    pub end: u64,
     /// The affected entry. `None` if it cannot be identified, so it may have belonged to any queue.
     pub header: Option<EntryHeader>,
     pub what: String,
@@ -82,8 +100,13 @@ fn scan_group(
             return None;
         }
         let what = "both the header and the trailer of a group are unreadable".to_owned();
-        scan.corruptions.push(Corruption { position, header: None, what });
-        return Some(next.unwrap_or(segment.len() as u64));
+        let mut end = next.unwrap_or(segment.len() as u64);
+        if known.synced > position {
+            // What follows may be a torn write, or unused space.
+            end = end.min(known.synced.next_multiple_of(BLOCK));
+        }
+        scan.corruptions.push(Corruption { position, end, header: None, what });
+        return Some(end);
     };
     let end = position + header.length();
     let (mut found, mut damage) = (Vec::new(), Vec::new());
@@ -91,7 +114,7 @@ fn scan_group(
         Some(entries) => check_entries(segment, &header, entries, &mut found, &mut damage),
         None => {
             let what = "both copies of a group's directory are unreadable".to_owned();
-            damage.push(Corruption { position, header: None, what });
+            damage.push(Corruption { position, end, header: None, what });
         }
     }
     let whole = damage.is_empty() && front_whole;
@@ -168,7 +191,7 @@ fn check_entries(
         let payload = segment.slice(position as usize..(end as usize).min(segment.len()));
         match check_payload(&header, payload) {
             Ok(()) => found.push(ScannedEntry { header, position: position as u32 }),
-            Err(what) => damage.push(Corruption { position, header: Some(header), what }),
+            Err(what) => damage.push(Corruption { position, end, header: Some(header), what }),
         }
         position = end;
     }

@@ -60,6 +60,7 @@ fn end_of_an_older_cold_segment_is_never_treated_as_a_torn_write() {
     let mut fixture = stream_beside_a_busy_queue(tight(), 80);
     fixture.stop();
     let disk = fixture.disk.restarted();
+    super::corruption::remove_manifest(&disk);
     let oldest = cold_segments(&disk).into_iter().min().unwrap();
     disk.remove(&oldest.replace("segment", "index")).unwrap();
     let end = disk.content(&oldest).len() as u64;

@@ -8,10 +8,12 @@ use std::time::Instant;
 
 use bellwether_protocol::ids::{Offset, StoreId};
 
+use super::failed_sync::is_marked;
 use super::fixture::{BROKER, Fixture, config, message, queue, range, store};
 use crate::disk::Disk;
 use crate::disk::crash::CrashDisk;
 use crate::format::GROUP_HEADER_BYTES;
+use crate::manifest::{FILE_NAMES, SENTINEL_NAME};
 use crate::scrub::Scrubber;
 use crate::{Journal, JournalConfig, LogCondition, ReadError, RecoveredLog};
 
@@ -48,9 +50,17 @@ pub(super) fn find(disk: &CrashDisk, text: &str) -> (String, u64) {
     panic!("{text:?} is not on the disk");
 }
 
+/// Makes the directory look as an older release leaves it.
+pub(super) fn remove_manifest(disk: &CrashDisk) {
+    for name in FILE_NAMES.into_iter().chain([SENTINEL_NAME]) {
+        disk.remove(name).unwrap();
+    }
+}
+
 /// Corrupts the header and the trailer of the one-block group that contains byte `at`, so that
-/// recovery cannot tell whose entries the group held.
+/// recovery cannot tell whose entries the group held. Also removes the manifest, which could tell.
 fn corrupt_header_and_trailer(disk: &CrashDisk, name: &str, at: u64) {
+    remove_manifest(disk);
     let group = at / 512 * 512;
     disk.flip_bit(name, group * 8 + 77);
     disk.flip_bit(name, (group + 512 - 30) * 8);
@@ -178,9 +188,9 @@ fn a_group_with_a_corrupt_header_is_recovered_from_its_trailer() {
 }
 
 #[test]
-fn every_log_is_marked_corrupt_when_the_owner_of_lost_data_is_unknown() {
+fn every_log_without_a_later_append_is_corrupt_when_the_owner_of_lost_data_is_unknown() {
     let disk = written().disk.restarted();
-    let (name, at) = find(&disk, "body 1 of 2");
+    let (name, at) = find(&disk, "body 2 of 2");
     corrupt_header_and_trailer(&disk, &name, at);
     let mut fixture = Fixture::on(disk, config());
     for number in [1, 2] {
@@ -224,7 +234,7 @@ fn losing_a_log_without_a_trace_changes_the_store_id() {
         fixture.recovered.iter().all(|log| log.queue != queue(1)),
         "queue 1 must not be recovered"
     );
-    assert!(matches!(condition(&fixture.recovered, 2), LogCondition::Corrupt(_)));
+    assert_eq!(condition(&fixture.recovered, 2), &LogCondition::Ok);
     drop(fixture);
     assert_ne!(store_of(&disk), store_before, "the store id must change, as after a disk loss");
 }
@@ -368,6 +378,7 @@ fn lost_data_of_unknown_owner_does_not_affect_logs_created_later() {
 #[test]
 fn a_corrupt_segment_header_changes_the_store_id_only_once() {
     let disk = written().disk.restarted();
+    remove_manifest(&disk);
     let before = store_of(&disk.restarted());
     disk.flip_bit("segment-00000000", 20 * 8);
     disk.flip_bit("segment-00000000", 21 * 8);
@@ -571,14 +582,10 @@ fn a_log_removed_after_its_layout_was_corrupted_stays_removed() {
 /// durable (G1).
 #[test]
 fn a_failed_sync_during_startup_marks_the_directory_failed() {
-    for others in 0..2 {
+    for others in 0..8 {
         let disk = written().disk.restarted();
         disk.fail_sync_after(others);
         assert!(Fixture::try_on(disk.clone(), config()).is_err());
-        let opened = Journal::open_on(Arc::new(disk.restarted()), config(), BROKER);
-        assert!(
-            matches!(opened.err(), Some(crate::OpenError::SyncFailed { .. })),
-            "after {others} successful syncs"
-        );
+        assert!(is_marked(&disk), "after {others} successful syncs");
     }
 }

@@ -27,12 +27,7 @@ fn a_failed_sync_is_reported_once_and_nothing_is_durable_after_it() {
     assert_eq!(fixture.disk.syncs(), syncs);
     assert!(fixture.logs.poll_events().is_empty());
     assert_eq!(fixture.logs.durable(orders), Offset(1));
-
-    // A later incarnation of the broker refuses the directory as well.
-    let Err(error) = Fixture::try_on(fixture.disk.restarted(), super::fixture::config()) else {
-        panic!("opening the journal must fail");
-    };
-    assert!(error.to_string().contains("a sync failed"), "{error}");
+    assert!(super::failed_sync::is_marked(&fixture.disk));
 }
 
 #[test]

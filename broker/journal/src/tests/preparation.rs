@@ -9,7 +9,7 @@ use bellwether_protocol::ids::Offset;
 use super::fixture::{BROKER, Fixture, TIMEOUT, config, message, queue};
 use crate::disk::Disk;
 use crate::disk::crash::{CrashDisk, CrashMode};
-use crate::{Journal, JournalConfig, LogCondition, Logs, OpenError, SteppedJournal};
+use crate::{Journal, JournalConfig, LogCondition, Logs, SteppedJournal};
 
 const SEGMENT: u64 = 64 * 1024;
 
@@ -117,8 +117,7 @@ fn a_failed_sync_during_preparation_is_final() {
         disk.fail_sync_after(others);
         journal.prepare_all();
         assert!(journal.steps.has_failed());
-        let opened = Journal::open_on(Arc::new(disk.restarted()), config(), BROKER);
-        assert!(matches!(opened.err(), Some(OpenError::SyncFailed { .. })));
+        assert!(super::failed_sync::is_marked(&disk));
     }
 }
 

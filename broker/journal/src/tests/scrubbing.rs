@@ -267,7 +267,7 @@ fn an_unreadable_identity_file_is_rewritten() {
     });
 }
 
-/// The broker must not keep confirming into a directory that its next startup refuses (G1).
+/// The broker must not keep confirming into a directory whose names may not be durable (G1).
 #[test]
 fn a_failed_directory_sync_during_a_scrub_fails_the_journal() {
     let mut test = ScrubTest::begin();

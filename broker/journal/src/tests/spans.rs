@@ -248,7 +248,8 @@ fn open_files_are_bounded() {
     assert!(store.index_files().len() > 2 * OPEN_FILES_MAX);
     for store in [store.after_power_loss(0, NO_COMPACTION), store] {
         store.assert_intact();
-        assert!(store.disk.open_files() <= OPEN_FILES_MAX + 1, "{}", store.disk.open_files());
+        // The active segment and the manifest's two files stay open.
+        assert!(store.disk.open_files() <= OPEN_FILES_MAX + 3, "{}", store.disk.open_files());
     }
 }
 

@@ -9,12 +9,13 @@ use bellwether_protocol::ids::{Offset, QueueId};
 use bytes::Bytes;
 
 use super::corruption::find;
+use super::failed_sync::is_marked;
 use super::fixture::{BROKER, Fixture, config, message, queue, range, settle, store};
 use crate::disk::Disk;
 use crate::disk::crash::CrashDisk;
 use crate::{
     CompactionRequest, Journal, JournalConfig, JournalEvent, LiveMessages, LogCondition, Logs,
-    OpenError, SteppedJournal,
+    SteppedJournal,
 };
 
 fn begin(disk: &CrashDisk) -> (Logs, SteppedJournal) {
@@ -65,14 +66,13 @@ fn no_sync_follows_a_failed_one() {
     logs.append(message(queue(1), 1, 0, "a"));
     logs.flush();
     assert!(!steps.begin_sync(Instant::now()));
-    let opened = Journal::open_on(Arc::new(disk.restarted()), config(), BROKER);
-    assert!(matches!(opened.err(), Some(OpenError::SyncFailed { .. })));
+    assert!(is_marked(&disk));
 }
 
 /// Any sync may fail, including the directory sync after a segment is renamed. The next startup
-/// must refuse the directory, because the kernel still shows data that it never wrote (G1).
+/// must verify the journal, because the kernel still shows data that it never wrote (G1).
 #[test]
-fn a_directory_is_refused_after_any_failed_sync() {
+fn a_directory_is_marked_after_any_failed_sync_and_opens_again() {
     let body = "x".repeat(7 * 1024);
     for others in 0..60 {
         let disk = CrashDisk::default();
@@ -97,11 +97,10 @@ fn a_directory_is_refused_after_any_failed_sync() {
             }
             logs.mark_settled(queue(1), range(0, end.0));
         }
-        let opened = Journal::open_on(Arc::new(disk.restarted()), config(), BROKER);
-        assert!(
-            matches!(opened.err(), Some(OpenError::SyncFailed { .. })),
-            "after {others} successful syncs"
-        );
+        assert!(is_marked(&disk), "after {others} successful syncs");
+        let restarted = begin(&disk).0;
+        assert_eq!(restarted.condition(queue(1)), Some(&LogCondition::Ok));
+        assert!(restarted.end(queue(1)) >= logs.durable(queue(1)));
     }
 }
 

@@ -347,6 +347,9 @@ pub fn matches_one_of<'a>(fixture: &Fixture, models: &'a [Model]) -> Result<&'a 
 }
 
 fn matches_model(fixture: &Fixture, model: &Model) -> Result<(), String> {
+    if fixture.metrics().damage_found.load(std::sync::atomic::Ordering::Relaxed) > 0 {
+        return Err("the start has reported damage".to_owned());
+    }
     let found: BTreeSet<QueueId> = fixture.logs.queues().collect();
     let expected: BTreeSet<QueueId> = model.keys().copied().collect();
     if found != expected {

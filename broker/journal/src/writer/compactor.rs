@@ -6,7 +6,7 @@
 //! `SHORT_LIVED_LOGS_MAX` logs were both created and dropped is sealed early, and compacted if less
 //! than half of it is live, so that short-lived queues do not accumulate in memory.
 
-use std::collections::{HashMap, VecDeque};
+use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
@@ -45,6 +45,9 @@ pub struct Compactor {
     pub state: CompactionState,
     pub dead_bytes_max: u64,
     declined: HashMap<SegmentSeq, Instant>,
+    /// The segments of the logs that recovery has found corrupt. A salvage reads them, so they stay
+    /// while any log is corrupt. On a full disk, compaction moves those logs' batches instead.
+    held: BTreeSet<SegmentSeq>,
 }
 
 /// The state machine for compacting one segment.
@@ -57,7 +60,7 @@ pub enum CompactionState {
         items: VecDeque<(usize, CopyItem)>,
     },
     Copying(Copying),
-    /// Waiting for `missing` shards to release the segment.
+    /// Waiting for the shards and the manifest to release the segment. `missing` of them have not.
     Releasing {
         segment: SegmentSeq,
         missing: usize,
@@ -84,8 +87,8 @@ pub struct Copying {
 pub type CompactedSegment = (SegmentSeq, Vec<Vec<Copied>>, Vec<Arc<Segment>>);
 
 impl Compactor {
-    pub fn new(dead_bytes_max: u64) -> Compactor {
-        Compactor { state: CompactionState::Idle, dead_bytes_max, declined: HashMap::new() }
+    pub fn new(dead_bytes_max: u64, held: BTreeSet<SegmentSeq>) -> Compactor {
+        Compactor { state: CompactionState::Idle, dead_bytes_max, declined: HashMap::new(), held }
     }
 
     /// Chooses the next segment to compact, if any. While any log is corrupt, corrupt segments are
@@ -98,6 +101,9 @@ impl Compactor {
         has_corrupt_logs: bool,
     ) -> Option<Arc<Segment>> {
         self.declined.retain(|_, since| now.saturating_duration_since(*since) < RETRY_BACKOFF);
+        if !has_corrupt_logs {
+            self.held.clear();
+        }
         let tried = |seq| self.declined.contains_key(&seq);
         // Once all corrupt logs are rebuilt, corrupt segments go first. Their unreadable data would
         // mark the logs corrupt again at the next start.
@@ -127,7 +133,8 @@ impl Compactor {
             let seq = one.segment.seq;
             let worth =
                 one.segment.live_bytes() < copied_max(one.length, is_thorough) || small(one.length);
-            !one.corrupt && worth && !tried(seq) && (too_much || small(one.length))
+            let is_kept = one.corrupt || (level == DiskLevel::Ok && self.held.contains(&seq));
+            !is_kept && worth && !tried(seq) && (too_much || small(one.length))
         });
         // Prefer the fewest live bytes, then the oldest segment: newer ones let returning followers
         // catch up.
@@ -146,6 +153,7 @@ impl Compactor {
             metadata.has_many_short_lived_logs(seq)
                 && one.segment.live_bytes() < one.length / 2
                 && !one.corrupt
+                && !self.held.contains(&seq)
                 && !self.declined.contains_key(&seq)
         })?;
         Some(Arc::clone(&chosen.segment))
@@ -301,8 +309,8 @@ impl Compactor {
         if !done || !metadata.needed_in(copying.segment).is_empty() {
             return None;
         }
-        let (segment, missing) = (copying.segment, copying.shards);
-        let mut by_shard = vec![Vec::new(); missing];
+        let (segment, missing) = (copying.segment, copying.shards + 1);
+        let mut by_shard = vec![Vec::new(); copying.shards];
         for (shard, copied) in copying.copied.drain(..) {
             by_shard[shard].push(copied);
         }
@@ -311,7 +319,7 @@ impl Compactor {
         Some((segment, by_shard, targets))
     }
 
-    /// Records that a shard has released the segment. Returns whether it was the last.
+    /// Records that a shard or the manifest has released the segment. Returns whether it was the last.
     pub fn record_release(&mut self, segment: SegmentSeq) -> bool {
         let CompactionState::Releasing { segment: releasing, missing } = &mut self.state else {
             return false;

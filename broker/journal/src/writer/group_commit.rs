@@ -73,6 +73,12 @@ impl Group {
         self.payloads.push(entry.payload);
     }
 
+    /// The entries that the shards have submitted, with their payloads.
+    pub fn submitted(&self) -> impl Iterator<Item = (&EntryHeader, &Bytes)> {
+        let entries = self.headers.iter().zip(&self.payloads).zip(&self.origins);
+        entries.filter(|(_, origin)| matches!(origin, Origin::Shard(_))).map(|(entry, _)| entry)
+    }
+
     /// Size on disk in bytes.
     pub fn length(&self) -> u64 {
         group_length(self.headers.len() as u64, self.payload_bytes)

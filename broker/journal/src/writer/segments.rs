@@ -28,6 +28,7 @@ use crate::DiskLevel;
 use crate::data_dir::mark_sync_failed;
 use crate::disk::{Disk, DiskFile, is_media_error, is_out_of_space, is_starved};
 use crate::format::{BLOCK, FORMAT, Nonce, SegmentHeader, SegmentSeq, frame_group};
+use crate::manifest::Changes;
 use crate::metrics::JournalMetrics;
 use crate::recovery::index_file;
 use crate::recovery::scan::ScannedEntry;
@@ -82,6 +83,8 @@ pub struct Segments {
     pub stalled: bool,
     /// A segment was sealed or freed since the last maintenance.
     pub changed: bool,
+    /// The sealed segments that the manifest does not know as complete yet.
+    newly_sealed: Vec<SegmentSeq>,
     sync_failed: bool,
     /// The next segment or a spare file is waiting for a file descriptor.
     starved: bool,
@@ -104,6 +107,8 @@ struct ActiveSegment {
     zero_fill_bytes: u64,
     /// Whether a sync marker is written at `position`.
     marked: bool,
+    /// The position that the manifest was last given. 0 if it does not know the segment.
+    listed: u64,
 }
 
 impl ActiveSegment {
@@ -197,6 +202,7 @@ impl Segments {
             disk_low_bytes,
             active,
             cold: None,
+            newly_sealed: start.sealed.iter().map(|one| one.segment.seq).collect(),
             sealed: start.sealed.into_iter().map(|one| (one.segment.seq, one)).collect(),
             spares,
             next_spare: made,
@@ -246,14 +252,13 @@ impl Segments {
         self.record_sync_result(synced)
     }
 
-    /// Remembers a failed sync, after which nothing on this disk can be trusted.
+    /// Remembers a failed sync, after which the page cache cannot be trusted.
     pub fn record_sync_result(&mut self, synced: io::Result<()>) -> io::Result<()> {
         self.sync_failed |= synced.is_err();
         synced
     }
 
-    /// Marks the data directory if a sync failed, so that no later incarnation of the broker trusts
-    /// it.
+    /// Marks the data directory if a sync failed, so that the next start verifies the journal.
     pub fn persist_sync_failure(&self, failure: &str) {
         if self.sync_failed {
             mark_sync_failed(&*self.disk, failure);
@@ -338,7 +343,39 @@ impl Segments {
         last.segment.seal();
         let sealed = SealedSegment { segment: last.segment, length, corrupt: false };
         self.sealed.insert(seq, sealed);
+        self.newly_sealed.push(seq);
         self.changed = true;
+    }
+
+    /// Whether a segment was sealed since the last [`Segments::list_progress`].
+    pub fn has_newly_sealed(&self) -> bool {
+        !self.newly_sealed.is_empty()
+    }
+
+    /// Lists the segments that have changed since the last call. Call it only when all writes are
+    /// synced.
+    pub fn list_progress(&mut self, changes: &mut Changes) {
+        for seq in self.newly_sealed.drain(..) {
+            if let Some(sealed) = self.sealed.get(&seq)
+                && let Some(header) = sealed.segment.header
+            {
+                changes.list_segment(header, sealed.length.saturating_sub(BLOCK), true);
+            }
+        }
+        for open in self.cold.iter_mut().chain([&mut self.active]) {
+            if let Some(header) = open.segment.header.filter(|_| open.listed != open.position) {
+                open.listed = open.position;
+                changes.list_segment(header, open.position, false);
+            }
+        }
+    }
+
+    /// Lists the segments after [`Segments::close`], when nothing follows in the active one.
+    pub fn list_closed(&mut self, changes: &mut Changes) {
+        self.list_progress(changes);
+        if let Some(header) = self.active.segment.header {
+            changes.list_segment(header, self.active.position, true);
+        }
     }
 
     /// The active segment, and the cold one if it is open.
@@ -578,6 +615,7 @@ fn activate(
         written: *written,
         zero_fill_bytes,
         marked,
+        listed: 0,
     })
 }
 

@@ -7,10 +7,12 @@ use std::time::{Duration, Instant};
 
 use super::{Writer, Written};
 use crate::data_dir::DataDir;
+use crate::manifest::ManifestWriter;
 
 /// A journal without a thread.
 pub struct SteppedJournal {
     writer: Writer,
+    manifest: ManifestWriter,
     /// The group whose sync is in progress.
     written: Option<Written>,
     failed: bool,
@@ -19,8 +21,12 @@ pub struct SteppedJournal {
 }
 
 impl SteppedJournal {
-    pub(crate) fn new(writer: Writer, dir: Arc<DataDir>) -> SteppedJournal {
-        SteppedJournal { writer, written: None, failed: false, _data_dir: dir }
+    pub(crate) fn new(
+        writer: Writer,
+        manifest: ManifestWriter,
+        dir: Arc<DataDir>,
+    ) -> SteppedJournal {
+        SteppedJournal { writer, manifest, written: None, failed: false, _data_dir: dir }
     }
 
     /// Runs the maintenance that the journal thread runs at startup.
@@ -59,6 +65,7 @@ impl SteppedJournal {
         let written = self.writer.write_some(work)?;
         if written.is_none() {
             self.writer.segments.write_sync_marker()?;
+            self.manifest.write_if_due(now)?;
         }
         Ok(written)
     }
@@ -68,7 +75,8 @@ impl SteppedJournal {
     pub fn finish_sync(&mut self) {
         if let Some(written) = self.written.take() {
             let synced = self.writer.sync(written);
-            self.or_fail(synced);
+            let listed = synced.and_then(|()| self.manifest.write_if_due(self.writer.now));
+            self.or_fail(listed);
         }
     }
 
@@ -90,7 +98,7 @@ impl SteppedJournal {
             self.finish_sync();
         }
         if !self.failed {
-            let closed = self.writer.segments.close();
+            let closed = self.writer.close().and_then(|()| self.manifest.write_if_due(now));
             self.or_fail(closed);
         }
     }

@@ -20,7 +20,15 @@ impl World {
     pub(super) fn starts_with_log(&mut self, store: StoreId, condition: LogCondition) {
         self.shard.context.logs.create_as(QUEUE, store);
         let (checkpoint, start, end) = (None, Offset(0), Offset(0));
-        self.shard.recover(RecoveredLog { queue: QUEUE, store, checkpoint, start, end, condition });
+        self.shard.recover(RecoveredLog {
+            queue: QUEUE,
+            store,
+            checkpoint,
+            start,
+            end,
+            synced_end: None,
+            condition,
+        });
         self.shard.end_turn();
     }
 

@@ -134,5 +134,6 @@ pub(super) fn resume(
         written: last.length,
         zero_fill_bytes: 0,
         marked: true,
+        listed: 0,
     }))
 }
