@@ -1,4 +1,4 @@
-//! The `[oauth]` and `[ldap]` sections of the configuration file. docs/operate/logins.md describes
+//! The `[oauth]` and `[ldap]` sections of the configuration file. docs/operate/oauth-ldap.md describes
 //! each key.
 
 use std::collections::BTreeMap;

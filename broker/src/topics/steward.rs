@@ -70,7 +70,8 @@ impl Snapshots {
         self.untrimmed.push_back((at, now + TRIM_DELAY));
     }
 
-    /// What the state has shrunk by counts like records, so draining a backlog frees its disk space.
+    /// If the state has shrunk since the last snapshot, the difference counts like appended records,
+    /// so that draining a backlog frees its disk space.
     fn is_due(&self, state_bytes: u64) -> bool {
         let drained = self.state_bytes.unwrap_or(0).saturating_sub(state_bytes);
         self.bytes_since + drained >= SNAPSHOT_AFTER_BYTES.max(2 * state_bytes)

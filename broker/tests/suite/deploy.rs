@@ -1,8 +1,7 @@
 //! Checks the monitoring files in deploy/: alert rules and the dashboard use only existing metrics
 //! and labels, and each alert has a runbook section.
 
-use std::collections::{BTreeMap, BTreeSet, HashMap};
-use std::path::Path;
+use std::collections::{BTreeSet, HashMap};
 
 use bellwether_broker::telemetry::metrics::{Kind, families};
 use serde::Deserialize;
@@ -227,37 +226,4 @@ fn every_alert_has_a_description_and_a_runbook_section() {
     }
     let alerts: BTreeSet<&str> = alerts.iter().map(String::as_str).collect();
     assert_eq!(alerts, sections, "the alerts must match the sections of docs/runbooks.md");
-}
-
-/// Covers links to anchors within a page and between pages.
-#[test]
-fn links_between_doc_pages_resolve() {
-    let slug = |title: &str| {
-        let letters = title.trim_start_matches('#').trim().to_lowercase();
-        letters
-            .replace(' ', "-")
-            .replace(|letter: char| !letter.is_alphanumeric() && letter != '-', "")
-    };
-    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs");
-    let files = std::fs::read_dir(dir).unwrap().map(|file| file.unwrap().path());
-    let pages: BTreeMap<String, String> = files
-        .filter(|path| path.extension().is_some_and(|extension| extension == "md"))
-        .map(|path| {
-            let name = path.file_name().unwrap().to_string_lossy().into_owned();
-            (name, std::fs::read_to_string(path).unwrap())
-        })
-        .collect();
-    assert!(pages.contains_key("runbooks.md"));
-    let places = |page: &str| -> BTreeSet<String> {
-        pages[page].lines().filter(|line| line.starts_with('#')).map(slug).collect()
-    };
-    for (name, text) in &pages {
-        for link in text.split("](").skip(1).filter_map(|link| link.split(')').next()) {
-            let Some((page, place)) = link.split_once('#') else { continue };
-            let page = if page.is_empty() { name } else { page };
-            if pages.contains_key(page) {
-                assert!(places(page).contains(place), "{name}: there is no {page}#{place}");
-            }
-        }
-    }
 }

@@ -69,7 +69,7 @@ pub fn refusal(text: &str) -> Option<&'static str> {
     } else if has(&LOGIN_WORDS) {
         Some(
             "configures logins in a way that Bellwether cannot apply. Remove it, and manage users \
-             with `bellwether user` or a definitions file. For OAuth 2 and LDAP, see docs/operate/logins.md",
+             with `bellwether user` or a definitions file. For OAuth 2 and LDAP, see docs/operate/oauth-ldap.md",
         )
     } else if has(&TLS_WORDS) {
         Some(

@@ -30,7 +30,7 @@ const NEAR_ERRORS_MS: [i64; 4] = [250, 900, 1_001, 1_500];
 
 const ONE_WAY_US_MAX: u64 = 3_000;
 
-/// The tolerances across a leader change in docs/use/messaging.md, "Clocks".
+/// The tolerances across a leader change in docs/internals/clocks.md.
 const FAR_TOLERANCE_US: u64 = 100_000 + 2 * ONE_WAY_US_MAX;
 const NEAR_TOLERANCE_US: u64 = 2_000_000;
 

@@ -208,7 +208,7 @@ methods! {
     TxRollback(90, 30, "tx.rollback");
     TxRollbackOk(90, 31, "tx.rollback-ok");
 
-    // Bellwether's own class: see `LINK_CAPABILITY` and docs/operate/link-guarantees.md.
+    // Bellwether's own class: see `LINK_CAPABILITY` and docs/internals/link-protocol.md.
     LinkSelect(200, 10, "link.select") { name: String };
     LinkSelectOk(200, 11, "link.select-ok") { enabled: bool };
     LinkPosition(200, 20, "link.position") {

@@ -19,7 +19,8 @@ edit the settings' doc comments. -->
 
 Every setting has three forms: the config file key `session-timeout-ms` is also the flag
 `--session-timeout-ms` and the environment variable `BELLWETHER_SESSION_TIMEOUT_MS`.
-The sections `[oauth]` and `[ldap]` exist only in the file; [logins.md](../operate/logins.md) lists their keys.
+The sections `[oauth]` and `[ldap]` exist only in the file; [OAuth 2 and LDAP](../operate/oauth-ldap.md) lists
+their keys.
 
 The order of precedence, highest first, is: flags, environment, config file, cluster-wide settings,
 defaults. `bellwether serve --config FILE --print-config` shows the values from flags, environment
