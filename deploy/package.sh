@@ -73,7 +73,6 @@ expected() {
 -rw-r--r-- 0/0 ./usr/lib/systemd/system/bellwether.service
 -rw-r--r-- 0/0 ./usr/share/bash-completion/completions/bellwether
 -rw-r--r-- 0/0 ./usr/share/doc/bellwether/changelog.Debian.gz
--rw-r--r-- 0/0 ./usr/share/doc/bellwether/CHANGELOG.md
 -rw-r--r-- 0/0 ./usr/share/doc/bellwether/copyright
 -rw-r--r-- 0/0 ./usr/share/doc/bellwether/examples/alerts.yml
 -rw-r--r-- 0/0 ./usr/share/doc/bellwether/examples/grafana.json
@@ -82,9 +81,8 @@ expected() {
 -rw-r--r-- 0/0 ./usr/share/zsh/vendor-completions/_bellwether
 END
     local file
-    for file in "$root"/docs/*.md "$root"/docs/*/*.md; do
-        echo "-rw-r--r-- 0/0 ./usr/share/doc/bellwether/${file#"$root"/}"
-    done
+    (cd "$root" && find ./*.md ./LICENSE ./docs ./client/README.md ./client/examples/*.rs ./integration-tests/README.md \
+        ./protocol/tests/golden.txt ./verification/mutants/README.md -type f) | sed 's|^\./|-rw-r--r-- 0/0 ./usr/share/doc/bellwether/|'
     for file in "$generated"/man/*.1.gz; do
         echo "-rw-r--r-- 0/0 ./usr/share/man/man1/${file##*/}"
     done
@@ -101,13 +99,26 @@ generate() {
     done
 }
 
+# Prints each link in the pages below directory $1 whose file is missing.
+broken_links() {
+    local page link
+    find "$1" -name '*.md' | while read -r page; do
+        { grep -oP '\]\(\K(?!\w+://)[^)#]+' "$page" || [ $? -eq 1 ]; } | while read -r link; do
+            [ -e "${page%/*}/$link" ] || echo "${page#"$1"/}: $link"
+        done
+    done
+}
+
 check() {
-    local control
+    local control broken
     control="$(mktemp -d)"
     # shellcheck disable=SC2064
     trap "rm -rf '$control'" RETURN
     diff <(expected | sort -k3) <(contents "$1") || { echo "package.sh: the package does not hold what it should (< expected, > found)" >&2; return 1; }
     dpkg-deb -e "$1" "$control"
+    dpkg-deb --fsys-tarfile "$1" | tar -x -C "$control" ./usr/share/doc
+    broken="$(broken_links "$control/usr/share/doc/bellwether")"
+    [ -z "$broken" ] || { printf 'package.sh: the manual links to files that the package lacks:\n%s\n' "$broken" >&2; return 1; }
     [ "$(cat "$control/conffiles")" = /etc/bellwether/bellwether.toml ] || { echo "package.sh: its configuration is not marked as such" >&2; return 1; }
     for script in postinst prerm postrm; do
         sh -n "$control/$script"
