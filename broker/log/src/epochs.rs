@@ -11,6 +11,17 @@ pub struct EpochHistory {
     starts: Vec<(Epoch, Offset)>,
 }
 
+/// How recent a log's contents are: its last epoch and its end, without the final epochs that hold
+/// only their start record. Of two logs of one queue, the one with the higher rank holds every
+/// committed message and settle that the other holds.
+///
+/// Start records do not count, because a replica that lost data can start an epoch on its own.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct LogRank {
+    pub epoch: Epoch,
+    pub end: Offset,
+}
+
 /// An epoch history that does not strictly ascend.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("epoch {} at {} follows epoch {} at {}", .next.0, .next.1, .previous.0, .previous.1)]
@@ -44,6 +55,43 @@ impl EpochHistory {
     #[must_use]
     pub fn last(&self) -> Option<Epoch> {
         self.starts.last().map(|(epoch, _)| *epoch)
+    }
+
+    /// The rank of a log with these epochs that ends at `end`.
+    #[must_use]
+    pub fn rank(&self, end: Offset) -> LogRank {
+        self.rank_with_commits(end, Offset(0))
+    }
+
+    /// Like [`EpochHistory::rank`], but a start record below `high_watermark` counts. No replica
+    /// can commit one on its own, and a replica that has applied it cannot truncate it.
+    #[must_use]
+    pub fn rank_with_commits(&self, mut end: Offset, high_watermark: Offset) -> LogRank {
+        for (epoch, start) in self.starts.iter().rev() {
+            let has_records = end.0 > start.0 + 1;
+            let is_committed = *start < high_watermark.min(end);
+            if has_records || is_committed {
+                return LogRank { epoch: *epoch, end };
+            }
+            end = end.min(*start);
+        }
+        LogRank { epoch: Epoch(0), end }
+    }
+
+    /// Whether a log with these epochs that ends at `log_end` holds all of another log's records up
+    /// to that log's `rank`.
+    #[must_use]
+    pub fn covers(&self, log_end: Offset, rank: LogRank) -> bool {
+        let shared = self.end_of(rank.epoch, log_end);
+        let is_held = shared.is_some_and(|(epoch, end)| epoch == rank.epoch && end >= rank.end);
+        is_held || rank.end == Offset(0)
+    }
+
+    /// Whether every record from `from` up to `to` is an epoch start.
+    #[must_use]
+    pub fn has_only_starts(&self, from: Offset, to: Offset) -> bool {
+        let starts = self.starts.iter().filter(|(_, start)| (from..to).contains(start));
+        starts.count() as u64 == to.0.saturating_sub(from.0)
     }
 
     /// Whether [`EpochHistory::append`] accepts a batch of `epoch` at `base`.
@@ -116,6 +164,22 @@ mod tests {
         assert_eq!(leader.end_of(Epoch(5), end), Some((Epoch(3), Offset(25))));
         assert_eq!(leader.end_of(Epoch(6), end), Some((Epoch(6), Offset(40))));
         assert_eq!(leader.end_of(Epoch(9), end), Some((Epoch(6), Offset(40))));
+    }
+
+    #[test]
+    fn rank_ignores_final_epochs_that_hold_only_their_start() {
+        let rank = |epoch, end| LogRank { epoch: Epoch(epoch), end: Offset(end) };
+        let log = history(&[(1, 0), (3, 10), (4, 11)]);
+        assert_eq!(log.rank(Offset(12)), rank(1, 10));
+        assert_eq!(log.rank(Offset(13)), rank(4, 13));
+        assert_eq!(history(&[(1, 0), (2, 1)]).rank(Offset(2)), LogRank::default());
+        assert!(history(&[(1, 0)]).rank(Offset(11)) > log.rank(Offset(12)));
+        assert_eq!(log.rank_with_commits(Offset(12), Offset(11)), rank(3, 11));
+        assert!(log.covers(Offset(12), rank(1, 10)) && log.covers(Offset(12), rank(0, 0)));
+        assert!(!log.covers(Offset(12), rank(1, 11)) && !log.covers(Offset(12), rank(2, 10)));
+        assert!(log.has_only_starts(Offset(10), Offset(12)));
+        assert!(!log.has_only_starts(Offset(9), Offset(12)));
+        assert!(!log.has_only_starts(Offset(10), Offset(13)));
     }
 
     #[test]

@@ -17,7 +17,7 @@ pub use backup::{BackupRecord, Import, MessageState};
 pub use batch::{BATCH_BYTES_MAX, Batch, BatchError, HEADER_BYTES};
 pub use cursor::{CURSOR_GAPS_MAX, Cursor};
 pub use delivery_window::DeliveryWindow;
-pub use epochs::{EpochHistory, EpochOrderError};
+pub use epochs::{EpochHistory, EpochOrderError, LogRank};
 pub use record::{
     Attached, ClockOffset, Consumers, DelayedRun, Enqueue, GroupId, MessageAttributes,
     ProducerSequence, Record, RecordError, RecordKind, RemovalReason, SettleKind, TargetProgress,
