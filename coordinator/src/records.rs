@@ -148,8 +148,11 @@ pub const FEATURE_LEVEL_LINKS: u32 = FEATURE_LEVEL_CLUSTER_TIME;
 /// The feature level that added topic logs, for MQTT and STOMP.
 pub const FEATURE_LEVEL_TOPIC_LOGS: u32 = FEATURE_LEVEL_CLUSTER_TIME;
 
+/// Adds the verification of a restarted replica's log, and the record of sole survivors.
+pub const FEATURE_LEVEL_VERIFIED_LOGS: u32 = 11;
+
 /// The feature level that this version supports.
-pub const FEATURE_LEVEL: u32 = FEATURE_LEVEL_CLUSTER_TIME;
+pub const FEATURE_LEVEL: u32 = FEATURE_LEVEL_VERIFIED_LOGS;
 
 impl BrokerRecord {
     /// The address advertised to clients.
