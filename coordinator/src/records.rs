@@ -6,6 +6,7 @@ mod compatibility;
 mod history;
 mod json;
 mod parameters;
+mod survivor;
 mod unknown_fields;
 
 pub use history::{
@@ -14,6 +15,7 @@ pub use history::{
 };
 pub use json::{LimitsJson, OverflowJson, RecordError, arguments_from_json, arguments_to_json};
 pub use parameters::{ParametersRecord, ShovelProgress, StoredParameter, has_masked_password};
+pub use survivor::SoleSurvivor;
 pub use unknown_fields::{UnknownEntryFields, UnknownStateFields};
 
 use std::collections::BTreeMap;

@@ -171,7 +171,7 @@ impl Replica {
     // Step down before writing the resignation. Otherwise, if the sync completed in between, this
     // leader could confirm records that an immediately elected successor lacks (guarantee G2), or
     // deliver concurrently with it (G3).
-    fn step_down(&mut self, now: Instant, why: &str, effects: &mut Vec<Effect>) {
+    pub(crate) fn step_down(&mut self, now: Instant, why: &str, effects: &mut Vec<Effect>) {
         self.leave_role(now, effects);
         self.resign_reason = Some(why.to_owned());
         self.resign(now, effects);

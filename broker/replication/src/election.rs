@@ -23,6 +23,7 @@ use bellwether_coordinator::records::{QueueState, Trigger};
 use bellwether_protocol::ids::{BrokerId, BrokerLife, Epoch};
 use bellwether_protocol::peer::Position;
 
+use crate::verification::{Clearance, rank_of};
 use crate::{CasOutcome, Effect, Guard, Replica, Role};
 
 /// Election stagger: the extra wait per rank for each queue that lost the same leader. The
@@ -51,7 +52,7 @@ pub(crate) struct CandidateState {
     pub resend_at: Option<Instant>,
     /// The old leader resigned, so it no longer delivers.
     pub after_resignation: bool,
-    /// The old leader, if a majority cannot reach it.
+    /// The old leader, if a majority cannot reach it or it did not reply to an unverified candidate.
     pub unreachable_leader: Option<BrokerId>,
 }
 
@@ -127,11 +128,16 @@ impl Replica {
     pub(crate) fn maybe_start_election(&mut self, now: Instant, effects: &mut Vec<Effect>) {
         if self.defers_campaign(now) || !self.can_campaign() {
             self.candidacy = None;
+            self.comparison = None;
             if let Some(guard) = self.campaign_blocker() {
                 self.guards.held(guard);
             }
             return;
         }
+        let Some(clearance) = self.seek_clearance(now, effects) else {
+            self.candidacy = None;
+            return;
+        };
         let Some(seen) = &self.metadata else { return };
         let version = seen.version;
         if self.candidacy.as_ref().is_none_or(|candidacy| candidacy.version != version) {
@@ -144,12 +150,14 @@ impl Replica {
             self.candidacy =
                 Some(Candidacy { version, since: now, noticed, awaiting_reply, positions });
         }
-        self.campaign_when_due(now, effects);
+        self.campaign_when_due(now, clearance, effects);
     }
 
-    /// The other members of the ISR that may be alive.
+    /// The other members of the ISR that may be alive. After this broker's restart, the former
+    /// leader may have restarted too.
     fn other_members(&self, state: &QueueState) -> Vec<BrokerId> {
         let leader = state.leader.map(|incarnation| incarnation.broker);
+        let leader = leader.filter(|_| self.is_verified);
         state
             .isr
             .iter()
@@ -170,10 +178,13 @@ impl Replica {
             self.refresh_metadata(now, effects);
         }
         self.force_handle_position(now, from, position.member, effects);
+        self.record_reply(now, position.member, Some(&position));
         if let Some(candidacy) = &mut self.candidacy {
             candidacy.awaiting_reply.retain(|broker| *broker != position.member.broker);
             candidacy.positions.retain(|heard| heard.member != position.member);
             candidacy.positions.push(position);
+        }
+        if self.candidacy.is_some() || self.comparison.is_some() {
             self.maybe_start_election(now, effects);
         }
     }
@@ -188,7 +199,7 @@ impl Replica {
 
     /// Campaigns in rank order: after a wait for replies, the longest log goes at once and each
     /// later rank one step after the previous.
-    fn campaign_when_due(&mut self, now: Instant, effects: &mut Vec<Effect>) {
+    fn campaign_when_due(&mut self, now: Instant, clearance: Clearance, effects: &mut Vec<Effect>) {
         let (Some(candidacy), Some(seen)) = (&self.candidacy, &self.metadata) else { return };
         let step = self.timing.election_step;
         let stagger =
@@ -205,7 +216,7 @@ impl Replica {
         let rank = u32::try_from(self.rank(candidacy, &seen.state)).unwrap_or(u32::MAX);
         let due = candidacy.since + reply_wait + (step + stagger) * rank;
         if now >= due {
-            self.become_candidate(now, effects);
+            self.become_candidate(now, clearance, effects);
         } else if now < candidacy.since + reply_wait {
             self.guards.held(Guard::ListensBeforeStanding);
         } else {
@@ -232,13 +243,13 @@ impl Replica {
     /// set order.
     fn rank(&self, candidacy: &Candidacy, state: &QueueState) -> usize {
         let me = self.identity.member;
-        let mine = (self.log.epochs.last().unwrap_or_default(), self.log.end);
+        let mine = self.log_rank();
         candidacy
             .positions
             .iter()
             .filter(|other| state.isr.contains(&other.member) && other.member != me)
             .filter(|other| {
-                let theirs = (other.last_epoch, other.log_end);
+                let theirs = rank_of(other);
                 let earlier =
                     preference_rank(state, other.member.broker) < preference_rank(state, me.broker);
                 theirs > mine || (theirs == mine && earlier)
@@ -246,7 +257,7 @@ impl Replica {
             .count()
     }
 
-    fn become_candidate(&mut self, now: Instant, effects: &mut Vec<Effect>) {
+    fn become_candidate(&mut self, now: Instant, clearance: Clearance, effects: &mut Vec<Effect>) {
         let (Some(seen), Some(incarnation)) = (self.metadata.clone(), self.incarnation) else {
             return;
         };
@@ -255,11 +266,14 @@ impl Replica {
         let me = self.identity.member;
         let leader =
             seen.state.leader.map(|leader| leader.broker).filter(|leader| *leader != me.broker);
-        let Ok(proposal) =
-            elected(&seen.state, incarnation, me, |member| Some(member.broker) == leader)
+        // An unverified candidate keeps the whole ISR, because any member may hold what it lacks.
+        let dropped = leader.filter(|_| self.is_verified);
+        let Ok(mut proposal) =
+            elected(&seen.state, incarnation, me, |member| Some(member.broker) == dropped)
         else {
             return;
         };
+        self.record_clearance(&mut proposal, clearance, effects);
         let noticed = self.candidacy.as_ref().map_or(now, |candidacy| candidacy.noticed);
         let proposal = with_election_recorded(
             &seen.state,
@@ -280,7 +294,11 @@ impl Replica {
             self.guards.held(Guard::KeepsDeadAboveFloor);
         }
         self.fence_epoch(now, old_epoch);
+        let is_lost =
+            |leader: &BrokerId| self.is_leader_outvoted() || self.awaits_reply_of(*leader);
+        let unreachable_leader = leader.filter(is_lost);
         self.candidacy = None;
+        self.comparison = None;
         let candidate = CandidateState {
             old_epoch,
             version: seen.version,
@@ -289,7 +307,7 @@ impl Replica {
             followed_since,
             resend_at: None,
             after_resignation,
-            unreachable_leader: leader.filter(|_| self.is_leader_outvoted()),
+            unreachable_leader,
         };
         effects.push(candidate.cas());
         self.role = Role::Candidate(candidate);

@@ -222,6 +222,8 @@ pub enum Effect {
     LeaseChanged,
     /// The leader's ISR changed. For logging and metrics.
     IsrChanged { from: Vec<BrokerId>, to: Vec<BrokerId> },
+    /// A disk has lost data, or may have. For logging and metrics.
+    Warn(Warning),
     /// The replica stopped and needs an operator's attention (guarantee G12).
     Stopped { why: String },
     /// A leadership move was aborted. Handle or refuse the requests held back during it as if they
@@ -232,10 +234,31 @@ pub enum Effect {
     /// The result of [`Event::ForceLeader`]: the proposed state. The coordinator decides whether it
     /// is applied.
     ForceResult(Result<Box<QueueState>, ForceError>),
-    /// An unclean election chose a leader that lacks records committed here. Set this log aside and
-    /// send [`Event::LogLost`].
+    /// The leader lacks records that are or may be committed here, after an unclean election or
+    /// that of a sole survivor. Set this log aside and send [`Event::LogLost`].
     Superseded { why: String },
     /// A replica that stopped because of a corrupt log rejoins as a new member. Its log and state
     /// will come from a snapshot.
     RebuildStarted,
+}
+
+/// Evidence that a disk has lost synced data, or a risk that it has.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Warning {
+    #[error(
+        "the disk of broker {broker} has lost synced data: its log ends at {end}, but it had acknowledged {acknowledged}. It leaves the ISR until it has caught up"
+    )]
+    FollowerLostData { broker: BrokerId, end: Offset, acknowledged: Offset },
+    #[error(
+        "this replica campaigns as the sole survivor: no other in-sync replica can verify its log"
+    )]
+    SoleSurvivor,
+    #[error(
+        "this replica lacks committed records, and no other in-sync replica is left; marking the queue as tainted"
+    )]
+    LeaderLacksRecords,
+    #[error(
+        "broker {broker} has returned with records that a sole survivor lacked; marking the queue as tainted"
+    )]
+    SurvivorLackedRecords { broker: BrokerId },
 }

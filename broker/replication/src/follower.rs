@@ -22,6 +22,8 @@ pub(crate) struct FollowerState {
     pub pre_votes: PreVotes,
     /// When it began to follow. The leader had stopped granting leases to its predecessor by then.
     pub since: Instant,
+    /// The highest high watermark that this leader has sent.
+    pub high_watermark: Option<Offset>,
     phase: Phase,
 }
 
@@ -135,6 +137,7 @@ impl Replica {
             leader,
             pre_votes: PreVotes::default(),
             since: now,
+            high_watermark: None,
             phase: Phase::Waiting { retry_at: None },
         });
         self.subscribe(now, effects);
@@ -157,6 +160,7 @@ impl Replica {
             last_epoch: self.log.epochs.last(),
             log_end: self.log.end,
             number: self.subscription_number,
+            rank: self.reported_rank(),
         };
         effects.push(Effect::Subscribe { leader, subscription });
         self.set_phase(Phase::AwaitingEpochEnd);
@@ -250,6 +254,7 @@ impl Replica {
             }
         } else if self.log.epochs.last() == last_epoch {
             self.set_phase(Phase::Replicating);
+            self.verify_if_caught_up();
             self.report_durable(effects);
         } else {
             self.subscribe(now, effects);
@@ -257,16 +262,11 @@ impl Replica {
     }
 
     /// Truncates the log at `to` and returns `true`. Never truncates below the high watermark: the
-    /// replica stops instead, or is superseded after an unclean election.
+    /// replica stops instead, or is superseded.
     fn truncate_log(&mut self, to: Offset, effects: &mut Vec<Effect>) -> bool {
-        if to < self.log.high_watermark && self.is_superseded() {
-            // Applied records cannot be undone by truncation. Set the log aside and rebuild.
+        if let Some(why) = self.reason_to_set_aside(to) {
             self.guards.held(Guard::SupersededKeptAside);
             self.set_phase(Phase::Waiting { retry_at: None });
-            let why = format!(
-                "an unclean election forced a leader whose log ends at {to}, but this replica is committed up to {}",
-                self.log.high_watermark
-            );
             effects.push(Effect::Superseded { why });
             return false;
         }
@@ -286,6 +286,28 @@ impl Replica {
         self.log.end = to;
         self.log.durable = self.log.durable.min(to);
         true
+    }
+
+    /// Why the log must be set aside and rebuilt instead of truncated at `to`, if it must. Truncation
+    /// cannot undo applied records, and must not erase what may have been confirmed.
+    fn reason_to_set_aside(&self, to: Offset) -> Option<String> {
+        let (rank, committed) = (self.log_rank(), self.log.high_watermark);
+        if to < rank.end && self.survivor_behind(rank).is_some() {
+            return Some(format!(
+                "a sole survivor was elected with a log that ends at {to}, but this replica reaches {}",
+                rank.end
+            ));
+        }
+        if to >= committed {
+            return None;
+        }
+        if self.is_superseded() {
+            return Some(format!(
+                "an unclean election forced a leader whose log ends at {to}, but this replica is committed up to {committed}"
+            ));
+        }
+        let why = format!("the leader lacks committed epoch starts from {to} on, and nothing else");
+        self.log.epochs.has_only_starts(to, committed).then_some(why)
     }
 
     /// Reports the durable offset to the leader, but only once the logs agree.
@@ -390,6 +412,12 @@ impl Replica {
             return self.guards.held(Guard::OldCommittedIgnored);
         };
         self.known_committed = self.known_committed.max(high_watermark);
+        if let Role::Follower(following) = &mut self.role
+            && !self.is_verified
+        {
+            following.high_watermark = following.high_watermark.max(Some(high_watermark));
+            self.verify_if_caught_up();
+        }
         if phase != Phase::Replicating {
             return self.guards.held(Guard::CommittedWaitsForAgreement);
         }

@@ -28,6 +28,13 @@ bellwether_log::guards! {
     KeepsDeadAboveFloor: "a new leader keeps a dead member in the ISR rather than go below min_isr",
     LedOnce: "an epoch that was led or abandoned is never led again",
     StoppedEpochNotFollowed: "a fenced epoch is not followed",
+    // Unverified logs.
+    UnverifiedDoesNotCampaign: "a restarted member does not campaign until it is not behind another ISR member",
+    UnvouchedLeaderAnswersNobody: "an unverified leader answers no follower until an ISR member that is not ahead has subscribed",
+    UnverifiedLeaderResigns: "an unverified leader that has committed nothing resigns for an ISR member that holds more",
+    SoleSurvivorIsRecorded: "the state records a member that is elected without a comparison",
+    LateMemberTaints: "the queue is tainted before a replica gives up records that a sole survivor lacked",
+    ForgetfulFollowerFails: "a member that has less than it acknowledged counts as failed until it has caught up",
     // Follower.
     StreamOfOtherDropped: "batches from anyone but the followed leader are dropped",
     StreamBeforeAgreementDropped: "batches streamed before the logs agree are dropped",

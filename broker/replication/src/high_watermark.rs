@@ -80,12 +80,7 @@ impl Replica {
         match &self.role {
             Role::Follower(_) => self.follower_durable(effects),
             Role::Leader(leading) if self.log.durable > leading.start => {
-                let epoch = leading.epoch;
-                for (from, subscription) in std::mem::take(&mut self.deferred_subscriptions) {
-                    if subscription.epoch == epoch {
-                        self.answer_subscription(now, from, subscription, effects);
-                    }
-                }
+                self.answer_deferred_subscriptions(now, effects);
                 self.advance_high_watermark(effects);
                 self.maybe_change_isr(now, effects);
             }
@@ -131,6 +126,8 @@ impl Replica {
         }
         if !leading.serves && self.log.high_watermark > leading.start {
             leading.serves = true;
+            leading.provisional = None;
+            self.is_verified = true;
             effects
                 .push(Effect::Serve { epoch: leading.epoch, deliver_from: leading.deliver_from });
             effects.push(Effect::LeaseChanged);

@@ -16,6 +16,7 @@ use bellwether_protocol::ids::{BrokerId, BrokerLife, Epoch, Member, Offset};
 
 use crate::isr::{MemberHealth, triggered_guards};
 use crate::progress::{FollowerProgress, Lag};
+use crate::provisional::Provisional;
 use crate::slow_members::next_isr_avoiding;
 use crate::{CasOutcome, Effect, Guard, LogState, Replica, Role, Timing};
 
@@ -26,6 +27,8 @@ pub(crate) struct LeaderState {
     /// Offset of this epoch's first record.
     pub start: Offset,
     pub serves: bool,
+    /// Set while the log is unverified.
+    pub provisional: Option<Provisional>,
     pub deliver_from: Instant,
     /// The ISR the coordinator is known to hold.
     pub committed_isr: Vec<Member>,
@@ -210,6 +213,7 @@ impl Replica {
             epoch: state.epoch,
             start: self.log.end,
             serves: false,
+            provisional: self.provisional_in(&state),
             // A restarted broker has forgotten the lease grants of its previous incarnation.
             deliver_from: promised_until
                 .unwrap_or(now)
@@ -224,7 +228,7 @@ impl Replica {
             next_move_at: now,
         };
         for member in state.isr.iter().filter(|member| **member != me) {
-            let dead = known_dead.contains(member);
+            let dead = known_dead.contains(member) || leading.is_sole_survivor();
             let in_sync_since = Some(now);
             leading.followers.push(FollowerProgress {
                 dead,
@@ -357,6 +361,7 @@ impl Replica {
         }
         if leading.pending.is_some()
             || leading.is_handing_over()
+            || leading.awaits_voucher()
             || self.log.durable <= leading.start
             || !self.connected
         {
@@ -368,7 +373,9 @@ impl Replica {
         for guard in triggered_guards(&members, next.as_deref(), replicas).into_iter().flatten() {
             self.guards.held(guard);
         }
-        let Some(isr) = next else { return };
+        let Some(isr) = next.filter(|isr| leading.may_propose(self.identity.member, isr)) else {
+            return;
+        };
         let proposal = QueueState { isr, ..seen.state.clone() };
         leading.pending = Some(PendingCas::new(seen.version, proposal.clone()));
         // Update the lease first: once the CAS is sent, the joining member could become the next
@@ -425,6 +432,7 @@ impl Replica {
         leading.min_isr = usize::from(seen.state.min_isr);
         effects.push(Effect::LeaseChanged);
         self.advance_high_watermark(effects);
+        self.answer_deferred_subscriptions(now, effects);
         self.maybe_change_isr(now, effects);
     }
 
@@ -463,6 +471,8 @@ impl Replica {
             self.guards.held(Guard::UndecidedIsSentAgain);
             effects.extend(leading.pending_cas());
         }
+        self.answer_deferred_subscriptions(now, effects);
+        self.resign_without_voucher(now, effects);
         self.maybe_change_isr(now, effects);
     }
 

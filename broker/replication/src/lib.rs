@@ -7,6 +7,8 @@
 //!
 //! Where to look:
 //! - An election starts in `maybe_start_election` (module `election`).
+//! - A restarted member's log is checked in `seek_clearance` (module `verification`) before an
+//!   election, and in `compare_with_subscribers` (module `provisional`) after it.
 //! - A follower truncates in `reconcile` and `truncate_log` (module `follower`).
 //! - The high watermark advances in `advance_high_watermark` (module `high_watermark`).
 //! - The ISR changes in `maybe_change_isr` (module `leader`), by the rules of `next_isr`.
@@ -23,6 +25,7 @@ mod leader;
 mod metadata;
 mod partition;
 mod progress;
+mod provisional;
 mod rebuild;
 mod removal;
 mod slow_members;
@@ -31,6 +34,7 @@ mod stall_detector;
 mod stop;
 mod subscriptions;
 mod unclean_election;
+mod verification;
 
 use std::time::{Duration, Instant};
 
@@ -40,7 +44,7 @@ use bellwether_log::EpochHistory;
 use bellwether_protocol::ids::{BrokerId, BrokerLife, Epoch, Member, Offset, QueueId};
 use bellwether_protocol::peer::{NoPosition, Position, Subscription};
 
-pub use event::{CasOutcome, Effect, Event};
+pub use event::{CasOutcome, Effect, Event, Warning};
 pub use follower::Admit;
 pub use guard::{Guard, Guards};
 pub use isr::MemberHealth;
@@ -49,6 +53,7 @@ pub use progress::Lag;
 pub use slowness::{Judge, Observer, SlownessLimits};
 pub use stall_detector::{StallDetector, StallStatus};
 pub use unclean_election::{ForceError, ForceRequest};
+pub use verification::Membership;
 
 use election::CandidateState;
 use follower::FollowerState;
@@ -71,6 +76,8 @@ pub struct Timing {
     /// How long the preferred leader must be in sync, and the current leader must have led, before
     /// leadership moves.
     pub rebalance_delay: Duration,
+    /// How long an unverified member waits for another ISR member before it leads without one.
+    pub replace_after: Option<Duration>,
 }
 
 impl Default for Timing {
@@ -81,6 +88,7 @@ impl Default for Timing {
             election_step: Duration::from_millis(30),
             retry: Duration::from_millis(30),
             rebalance_delay: Duration::from_secs(5),
+            replace_after: Some(Duration::from_secs(600)),
         }
     }
 }
@@ -157,6 +165,11 @@ pub struct Replica {
     /// Whether the local disk is stalled or full.
     disk: disk_stall::DiskHealth,
     log_health: LogHealth,
+    /// Whether the log is known to hold everything that this member acknowledged.
+    is_verified: bool,
+    /// Set while the queue needs a leader and the log is unverified.
+    comparison: Option<verification::Comparison>,
+    membership: Membership,
     /// Whether the replica was rebuilt as a new member since the process started. The state may
     /// still list the old member.
     rebuilt: bool,
@@ -207,14 +220,15 @@ const DEPARTED_MAX: usize = 16;
 const DEFERRED_SUBSCRIPTIONS_MAX: usize = 8;
 
 impl Replica {
-    /// Changes the lag limit and the rebalance delay. Both affect only when an action is tried,
-    /// never what may be confirmed. The lease duration is fixed: a successor that waited less than
-    /// its predecessor assumes would deliver concurrently with it (guarantee G3).
-    pub fn set_timing(&mut self, lag_limit: Duration, settle: Duration) {
-        (self.timing.lag_limit, self.timing.rebalance_delay) = (lag_limit, settle);
+    /// Changes the limits that affect only when an action is tried, never what may be confirmed.
+    /// The lease duration is fixed: a successor that waited less than its predecessor assumes would
+    /// deliver concurrently with it (guarantee G3).
+    pub fn set_timing(&mut self, timing: Timing) {
+        self.timing = Timing { lease_grant: self.timing.lease_grant, ..timing };
     }
 
-    /// Creates a replica for a log that has been verified and is durable up to `log.durable`.
+    /// Creates a replica for a log that has valid checksums and is durable up to `log.durable`.
+    /// After a restart, also call [`Replica::unverified`].
     #[must_use]
     pub fn new(identity: Identity, timing: Timing, log: LogState) -> Replica {
         Replica {
@@ -229,6 +243,9 @@ impl Replica {
             resign_reason: None,
             disk: disk_stall::DiskHealth::default(),
             log_health: LogHealth::Valid,
+            is_verified: true,
+            comparison: None,
+            membership: Membership::default(),
             rebuilt: false,
             fenced_at: None,
             deliver_from: None,
@@ -290,7 +307,10 @@ impl Replica {
             Event::OutboundDown { peer } => self.handle_outbound_down(now, peer),
             Event::InboundDown { peer } => self.handle_inbound_down(now, peer, effects),
             Event::PeerUnreachable { peer } => self.handle_peer_unreachable(now, peer, effects),
-            Event::PositionRequested { from } => self.handle_pre_vote(now, from.broker, effects),
+            Event::PositionRequested { from } => {
+                self.ask_in_return(from, effects);
+                self.handle_pre_vote(now, from.broker, effects)
+            }
             Event::Subscribe { from, subscription } => {
                 self.handle_subscribe(now, from, subscription, effects)
             }
@@ -324,7 +344,11 @@ impl Replica {
                 self.handle_position(now, from, position, effects)
             }
             Event::NoPosition { from, without } => {
-                self.handle_no_position(now, from, without, effects)
+                self.handle_no_position(now, from, without, effects);
+                if self.comparison.is_some() {
+                    self.record_reply(now, without.member, None);
+                    self.maybe_start_election(now, effects);
+                }
             }
             Event::Appended { end } => self.handle_appended(now, end),
             Event::LocalDurable { end } => self.handle_local_durable(now, end, effects),
@@ -379,6 +403,14 @@ impl Replica {
     #[must_use]
     pub fn has_lagging_follower(&self) -> bool {
         matches!(&self.role, Role::Leader(leading) if leading.has_lagging_follower(&self.log))
+    }
+
+    /// Whether the replica needs [`Event::Tick`] several times per lag limit: for a lagging
+    /// follower, a subscriber that waits for its answer, or a comparison of logs.
+    #[must_use]
+    pub fn wants_slow_ticks(&self) -> bool {
+        let has_subscriber = self.is_leading() && !self.deferred_subscriptions.is_empty();
+        self.has_lagging_follower() || has_subscriber || self.comparison.is_some()
     }
 
     /// The state machine's view of the local log.
@@ -479,6 +511,7 @@ impl Replica {
             seen: self.highest_epoch(),
             last_epoch: self.log.epochs.last().unwrap_or_default(),
             log_end: self.log.end,
+            rank: self.reported_rank(),
         })
     }
 
@@ -514,6 +547,7 @@ impl Replica {
 
     /// Leaves the current role and becomes idle. A leader or candidate fences its epoch.
     fn leave_role(&mut self, now: Instant, effects: &mut Vec<Effect>) {
+        self.comparison = None;
         match std::mem::replace(&mut self.role, Role::Idle) {
             Role::Idle => {}
             Role::Follower(following) => {

@@ -149,6 +149,8 @@ impl Replica {
                 if self.decline_if_stalled(now, won, effects) {
                     return self.guards.held(Guard::StallsAndDeclines);
                 }
+                // A leader hands over only to a follower that holds its whole log.
+                self.is_verified |= !won;
                 self.become_leader(now, state.clone(), won, effects);
             }
             Some(leader)

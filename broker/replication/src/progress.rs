@@ -29,6 +29,8 @@ pub(crate) struct FollowerProgress {
     pub subscribed: bool,
     /// The durable offset that it reported in this epoch.
     pub durable: Option<Offset>,
+    /// What it had acknowledged, if it subscribed with less. It has failed until it is back there.
+    pub owed: Option<Offset>,
     /// Where corruption in the leader's log last blocked its stream.
     pub blocked_at: Option<Offset>,
     /// When it was last caught up with the log end.
@@ -48,6 +50,7 @@ impl FollowerProgress {
             dead: false,
             subscribed: false,
             durable: None,
+            owed: None,
             blocked_at: None,
             caught_up_at: now,
             catch_up_target: (end, now),
@@ -55,9 +58,15 @@ impl FollowerProgress {
         }
     }
 
+    /// Whether its disk has lost acknowledged records that it has not fetched again.
+    pub fn owes_records(&self) -> bool {
+        self.durable < self.owed
+    }
+
     pub fn has_failed(&self, now: Instant, timing: &Timing, log_end: Offset) -> bool {
         let caught_up = self.subscribed && self.durable >= Some(log_end);
         self.dead
+            || self.owes_records()
             || !caught_up && now.saturating_duration_since(self.caught_up_at) > timing.lag_limit
     }
 

@@ -130,6 +130,8 @@ impl Replica {
         self.guards.held(Guard::DamagedBeginsAnew);
         self.log_health = LogHealth::AwaitingSnapshot;
         self.rebuilt = true;
+        // The new member has acknowledged nothing.
+        self.is_verified = true;
         self.resign_reason = None;
         self.identity.member.store = store;
         // As after a restart, wait out the old member's lease grants.

@@ -99,6 +99,7 @@ impl Replica {
             Role::Idle | Role::Candidate(_) | Role::Removing(_) | Role::Stopped { .. } => {}
         }
         self.candidacy = None;
+        self.comparison = None;
         if self.pending_force.take().is_some() {
             self.reject_force(ForceError::Unusable { why: why.clone() }, effects);
         }

@@ -7,7 +7,7 @@ use bellwether_protocol::ids::{BrokerLife, Epoch, Member, Offset};
 use bellwether_protocol::peer::Subscription;
 
 use crate::progress::FollowerProgress;
-use crate::{DEFERRED_SUBSCRIPTIONS_MAX, Effect, Guard, Replica, Role};
+use crate::{DEFERRED_SUBSCRIPTIONS_MAX, Effect, Guard, Replica, Role, Warning};
 
 impl Replica {
     pub(crate) fn handle_subscribe(
@@ -30,13 +30,11 @@ impl Replica {
         }
         match &self.role {
             Role::Leader(leading) if leading.epoch == subscription.epoch => {
-                if self.log.durable > leading.start {
-                    self.answer_subscription(now, from, subscription, effects);
-                } else {
-                    // Answer no follower until the epoch start record is durable.
+                if self.log.durable <= leading.start {
                     self.guards.held(Guard::EpochStartSyncedFirst);
-                    self.defer_subscription(from, subscription);
                 }
+                self.defer_subscription(from, subscription);
+                self.answer_deferred_subscriptions(now, effects);
             }
             _ => {
                 self.guards.held(Guard::OldSubscriptionRefused);
@@ -53,9 +51,62 @@ impl Replica {
         }
     }
 
+    /// Answers the subscriptions to this leader's epoch that need not wait any longer. All of them
+    /// wait until the epoch start record is durable.
+    pub(crate) fn answer_deferred_subscriptions(
+        &mut self,
+        now: Instant,
+        effects: &mut Vec<Effect>,
+    ) {
+        let Role::Leader(leading) = &self.role else { return };
+        if self.deferred_subscriptions.is_empty() || self.log.durable <= leading.start {
+            return;
+        }
+        self.deferred_subscriptions.retain(|(_, subscription)| subscription.epoch == leading.epoch);
+        if !self.compare_with_subscribers(now, effects) {
+            return;
+        }
+        for (from, subscription) in std::mem::take(&mut self.deferred_subscriptions) {
+            if self.taint_before_answering(&subscription, effects) {
+                self.defer_subscription(from, subscription);
+                continue;
+            }
+            let has_lost_data = self.check_for_lost_data(&subscription, effects);
+            self.answer_subscription(now, from, subscription, effects);
+            if has_lost_data {
+                self.maybe_change_isr(now, effects);
+            }
+        }
+    }
+
+    /// Voids the durable offset that an ISR member reported before this subscription. Returns
+    /// `true` on finding that its log no longer reaches that offset or the high watermark.
+    fn check_for_lost_data(
+        &mut self,
+        subscription: &Subscription,
+        effects: &mut Vec<Effect>,
+    ) -> bool {
+        let Role::Leader(leading) = &mut self.role else { return false };
+        let (member, end) = (subscription.member, subscription.log_end);
+        let is_counted = leading.maximal_isr().any(|counted| counted == member);
+        let follower = leading.followers.iter_mut().find(|follower| follower.member == member);
+        let Some(follower) = follower.filter(|_| is_counted) else { return false };
+        let was_known = follower.owes_records();
+        let reported = follower.durable.take().max(follower.owed);
+        let acknowledged = reported.unwrap_or_default().max(self.log.high_watermark);
+        follower.owed = (end < acknowledged).then_some(acknowledged);
+        if was_known || follower.owed.is_none() {
+            return false;
+        }
+        self.guards.held(Guard::ForgetfulFollowerFails);
+        let broker = member.broker;
+        effects.push(Effect::Warn(Warning::FollowerLostData { broker, end, acknowledged }));
+        true
+    }
+
     /// Tells the follower where its log diverges, and starts streaming if its log is a prefix of
     /// this one.
-    pub(crate) fn answer_subscription(
+    fn answer_subscription(
         &mut self,
         now: Instant,
         from: BrokerLife,

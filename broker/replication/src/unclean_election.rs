@@ -29,6 +29,7 @@ use bellwether_protocol::peer::NoPosition;
 
 use crate::election::CandidateState;
 use crate::leader::PendingCas;
+use crate::verification::Clearance;
 use crate::{Effect, Guard, Replica, Role};
 
 /// How many election steps (about two seconds) a request waits for replies from the live brokers of
@@ -147,7 +148,8 @@ impl Replica {
         request: ForceRequest,
         effects: &mut Vec<Effect>,
     ) {
-        if self.pending_force.is_some() || matches!(self.role, Role::Candidate(_)) {
+        let is_provisional = matches!(&self.role, Role::Leader(one) if one.awaits_voucher());
+        if self.pending_force.is_some() || is_provisional || self.is_candidate() {
             let what = "an election is under way".to_owned();
             return self.reject_force(ForceError::Changed { what }, effects);
         }
@@ -277,7 +279,7 @@ impl Replica {
             {
                 return Err(ForceError::LeaderAlive(leader));
             }
-            Some(_) | None if counts => {
+            Some(_) | None if counts && self.verification_wait().is_none() => {
                 let why = "that replica is in sync and will campaign by itself".to_owned();
                 return Err(ForceError::NotNeeded { why });
             }
@@ -339,10 +341,15 @@ impl Replica {
             committed: None,
             ..LeaderHistory::clone(&seen.state.history)
         };
-        let history = Box::new(history);
-        self.known_committed = Offset(0);
+        // An unverified ISR member probably holds everything. It leads as a sole survivor.
+        let is_survivor = seen.state.isr.contains(&me) && request.lost == 0;
+        let history = if is_survivor { seen.state.history.clone() } else { Box::new(history) };
         let (epoch, leader) = (seen.state.epoch.next(), Some(incarnation));
-        let proposal = QueueState { epoch, leader, given_up: Vec::new(), history, ..alone };
+        let mut proposal = QueueState { epoch, leader, given_up: Vec::new(), history, ..alone };
+        if is_survivor {
+            self.record_clearance(&mut proposal, Clearance::SoleSurvivor, effects);
+        }
+        self.known_committed = Offset(0);
         let proposal = with_election_recorded(
             &seen.state,
             proposal,

@@ -548,6 +548,7 @@ fn timing(config: &BrokerConfig) -> bellwether_replication::Timing {
         lag_limit: config.timing.lag_limit,
         lease_grant: config.timing.lease,
         rebalance_delay: config.timing.leader_settle,
+        replace_after: config.timing.replace_after,
         ..bellwether_replication::Timing::default()
     }
 }

@@ -43,8 +43,9 @@ pub(crate) async fn apply_reloads(
         targets.peers.set_snapshot_rate(now.storage.snapshot_bytes_per_second);
         let (lag_limit, settle) = (now.timing.lag_limit, now.timing.leader_settle);
         targets.peers.set_lag_limit(lag_limit);
+        let replace_after = now.timing.replace_after;
         for shard in targets.shards.all() {
-            shard.send(ShardInput::UpdateTiming { lag_limit, settle }).await;
+            shard.send(ShardInput::UpdateTiming { lag_limit, settle, replace_after }).await;
         }
         tokio::select! {
             changed = config.changed() => if changed.is_err() { return },

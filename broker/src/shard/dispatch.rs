@@ -125,7 +125,8 @@ impl Shard {
                 self.with_queue(queue, |queue, ctx| queue.on_log_corrupt(ctx, &what));
             }
             ShardInput::Ping { reply } => send_reply(reply, ()),
-            ShardInput::UpdateTiming { lag_limit, settle } => {
+            ShardInput::UpdateTiming { lag_limit, settle, replace_after } => {
+                self.context.timing.replace_after = replace_after;
                 (self.context.timing.lag_limit, self.context.timing.rebalance_delay) =
                     (lag_limit, settle);
                 self.for_each_queue(|queue, ctx| queue.log_mut().set_timing(ctx));

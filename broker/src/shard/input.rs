@@ -22,7 +22,7 @@ use bellwether_protocol::peer::PeerFrame;
 use bellwether_protocol::stream::{ReadTerms, ReaderAttached};
 use bellwether_protocol::topic_log::is_topic_log_id;
 use bellwether_queue::ClockOffsets;
-use bellwether_replication::{ForceError, ForceRequest};
+use bellwether_replication::{ForceError, ForceRequest, Membership};
 use tokio::sync::oneshot;
 
 use super::dead_letter_port::TransferResult;
@@ -130,7 +130,7 @@ pub enum ShardInput {
     CoordinatorReachable(bool),
     /// New settings: the follower lag limit, and how long a preferred leader must be in sync before
     /// it takes over.
-    UpdateTiming { lag_limit: Duration, settle: Duration },
+    UpdateTiming { lag_limit: Duration, settle: Duration, replace_after: Option<Duration> },
 
     /// An event from a peer connection.
     Peer(PeerEvent),
@@ -206,6 +206,9 @@ pub struct LiveBrokers {
     pub consumer_records: bool,
     /// The same for `Clock` records. `None` until the metadata format has been read.
     pub clock_records: Option<bool>,
+    pub membership: Membership,
+    /// The shards have received every queue that existed when this process started.
+    pub has_all_queues: bool,
 }
 
 impl LiveBrokers {

@@ -44,9 +44,7 @@ impl Shard {
                 let start = queue.log().current_term().map(|term| term.deliver_from());
                 let start = start.filter(|start| *start > ctx.now);
                 delivery_start = delivery_start.into_iter().chain(start).min();
-                if queue.log().replica().wants_ticks()
-                    || queue.log().replica().has_lagging_follower()
-                {
+                if queue.log().replica().wants_ticks() || queue.log().replica().wants_slow_ticks() {
                     queue.step(ctx, Event::Tick);
                     queue.redirect_clients_if_isolated(ctx);
                     queue.note_isolation(ctx);

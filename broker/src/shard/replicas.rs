@@ -18,6 +18,13 @@ use super::queue::LocalQueue;
 use super::turn::Shard;
 use crate::telemetry::health::HealthIssue;
 
+/// Whether a replica may have acknowledged records before it is opened.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Origin {
+    New,
+    EarlierProcess,
+}
+
 impl Shard {
     /// Removes the local replica. The metadata refresh recreates it if the replica set includes
     /// this broker again.
@@ -86,7 +93,10 @@ impl Shard {
             if !self.context.logs.contains(id) {
                 self.context.logs.create_as(id, store);
             }
-            self.open(definition.clone(), store, LogState::default(), Queue::new());
+            // A queue from before this start may have had a log here that the disk has lost.
+            let is_new = self.context.brokers.has_all_queues || store != me.store;
+            let origin = if is_new { Origin::New } else { Origin::EarlierProcess };
+            self.open(definition.clone(), store, origin, LogState::default(), Queue::new());
         }
         let leader = state.leader;
         let live =
@@ -118,6 +128,9 @@ impl Shard {
                 ctx.touch(queue.log().id());
             });
             self.unready = unready;
+        }
+        if live.membership != before.membership {
+            self.for_each_queue(|queue, _| queue.log_mut().set_membership(&live.membership));
         }
         let slow = live.slow();
         if slow != before.slow() {
@@ -203,7 +216,13 @@ impl Shard {
             };
             self.context.logs.reset_live_bytes(id, below, &live);
         }
-        self.open(Arc::new(placeholder_definition(id)), log.store, facts, machine);
+        self.open(
+            Arc::new(placeholder_definition(id)),
+            log.store,
+            Origin::EarlierProcess,
+            facts,
+            machine,
+        );
         if let Some(what) = corruption {
             self.with_log(id, |log, ctx| log.on_log_unusable(ctx, &what));
         }
@@ -213,6 +232,7 @@ impl Shard {
         &mut self,
         definition: Arc<QueueDefinition>,
         store: StoreId,
+        origin: Origin,
         facts: LogState,
         machine: Queue,
     ) {
@@ -223,6 +243,10 @@ impl Shard {
             started: environment.started,
         };
         let mut replica = Replica::new(identity, self.context.timing, facts);
+        if origin == Origin::EarlierProcess {
+            replica = replica.unverified();
+        }
+        replica.set_membership(&self.context.brokers.membership);
         replica.set_unready_brokers(&self.unready);
         replica.set_slow_brokers(&self.context.brokers.slow());
         let id = definition.queue;

@@ -24,7 +24,7 @@ pub(super) struct Timers {
     /// time or lease, or a delete waiting for the coordinator.
     ticking: QueueSet,
     /// Queues led here with a lagging or absent follower. Under load that is every queue, and it
-    /// matters only if it persists.
+    /// matters only if it persists. Also unverified replicas that wait for another member.
     lag_checks: QueueSet,
     /// Queues led here whose preferred leader is another broker.
     misplaced: BTreeSet<QueueId>,
@@ -44,7 +44,7 @@ impl Timers {
     pub fn update(&mut self, queue: &LocalQueue) {
         let id = queue.log().id();
         set_membership(&mut self.ticking, id, queue.wants_ticks());
-        set_membership(&mut self.lag_checks, id, queue.log().replica().has_lagging_follower());
+        set_membership(&mut self.lag_checks, id, queue.log().replica().wants_slow_ticks());
         set_membership(
             &mut self.unrecorded_commits,
             id,

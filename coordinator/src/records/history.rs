@@ -1,11 +1,12 @@
 //! The leadership history in a queue's state: recent elections, the last resignation, the last
-//! recorded committed offset, and any unclean leader election. The protocol acts only on the
-//! unclean election; the rest is for operators.
+//! recorded committed offset, any unclean leader election, and the elections of sole survivors. The
+//! elections and the resignation are for operators; the protocol acts on the rest.
 
 use bellwether_protocol::ids::{BrokerLife, Epoch, Offset};
 use serde::{Deserialize, Serialize};
 
 use super::UnknownFields;
+use super::survivor::{SoleSurvivor, SoleSurvivorJson};
 use super::unknown_fields::UnknownStateFields;
 use crate::paths;
 
@@ -24,6 +25,8 @@ pub struct LeaderHistory {
     pub resignation: Option<Resignation>,
     pub committed: Option<Committed>,
     pub unclean_election: Option<UncleanElection>,
+    /// Oldest first.
+    pub sole_survivors: Vec<SoleSurvivor>,
     /// Unknown fields that a newer version wrote inside the state's entries.
     pub entry_fields: Option<Box<UnknownStateFields>>,
 }
@@ -125,7 +128,8 @@ pub struct Committed {
     pub term: Option<(Epoch, Offset)>,
 }
 
-/// An unclean leader election: an operator forced a leader that may lack confirmed messages.
+/// An unclean leader election: an operator forced a leader that may lack confirmed messages, or a
+/// sole survivor turned out to lack records.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct UncleanElection {
     /// The first epoch of the forced leader.
@@ -276,6 +280,8 @@ pub(super) struct PastJson {
     committed: Option<CommittedJson>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     tainted: Option<TaintJson>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    sole_survivors: Vec<SoleSurvivorJson>,
 }
 
 impl From<&LeaderHistory> for PastJson {
@@ -322,6 +328,7 @@ impl From<&LeaderHistory> for PastJson {
                 }),
                 unknown: later.taint(taint),
             }),
+            sole_survivors: past.sole_survivors.iter().map(SoleSurvivorJson::from).collect(),
         }
     }
 }
@@ -361,6 +368,8 @@ impl PastJson {
             }
             tainted = Some(taint);
         }
+        let sole_survivors = self.sole_survivors.into_iter().map(SoleSurvivor::try_from);
+        let sole_survivors = sole_survivors.collect::<Result<_, _>>()?;
         let entry_fields =
             (entry_fields != UnknownStateFields::default()).then(|| Box::new(entry_fields));
         Ok(LeaderHistory {
@@ -368,6 +377,7 @@ impl PastJson {
             resignation,
             committed: noted,
             unclean_election: tainted,
+            sole_survivors,
             entry_fields,
         })
     }
@@ -404,6 +414,6 @@ fn taint(json: TaintJson) -> Result<(UncleanElection, UnknownFields, UnknownFiel
     Ok((taint, json.unknown, of_cleared))
 }
 
-fn life(text: &str) -> Result<BrokerLife, String> {
+pub(super) fn life(text: &str) -> Result<BrokerLife, String> {
     paths::parse_incarnation(text).ok_or_else(|| format!("{text:?} is not a broker incarnation"))
 }

@@ -271,6 +271,9 @@ fn without_leader(facts: &Facts) -> Explanation {
             format!("Broker {} resigned as leader: {}.", resigned.by.broker, resigned.why),
         );
     }
+    if let Some(survivor) = facts.sole_survivor() {
+        return awaiting_verification(facts, survivor.member.broker, missing);
+    }
     if let Some(fit) = condition.isr.iter().find(|member| facts.usable(**member).is_some()) {
         return Explanation {
             verdict: Verdict::Electing,
@@ -329,10 +332,32 @@ fn without_leader(facts: &Facts) -> Explanation {
                 brokers(&in_sync),
                 match in_sync.len() {
                     1 => "original disk",
-                    _ => "original disks (one is enough to elect a leader)",
+                    _ => "original disks (any two are enough to elect a leader)",
                 }
             ),
             recover,
+        ],
+    }
+}
+
+fn awaiting_verification(facts: &Facts, survivor: BrokerId, missing: Vec<String>) -> Explanation {
+    let name = &facts.condition.queue.name;
+    let in_sync = facts.condition.isr.iter().map(|member| member.broker);
+    let others: Vec<BrokerId> = in_sync.filter(|broker| *broker != survivor).collect();
+    Explanation {
+        verdict: Verdict::NoLeader,
+        sentence: format!(
+            "Queue {name} has no leader: broker {survivor} has restarted, and waits for another \
+             in-sync replica to verify that its disk has lost nothing."
+        ),
+        missing,
+        advice: vec![
+            format!("Start {} with the original disk; one is enough.", brokers(&others)),
+            format!(
+                "Only if that is impossible: `bellwether recover {} --force` lets broker \
+                 {survivor} lead without the comparison.",
+                quote_for_shell(name.as_str())
+            ),
         ],
     }
 }

@@ -98,6 +98,13 @@ impl Facts {
         (fit && copy.member == member).then_some(copy)
     }
 
+    /// The only usable ISR member, if it may not campaign because no other can verify its log.
+    pub fn sole_survivor(&self) -> Option<&CopyStatus> {
+        let mut usable = self.condition.isr.iter().filter_map(|member| self.usable(*member));
+        let first = usable.next().filter(|replica| replica.is_unverified())?;
+        usable.next().is_none().then_some(first)
+    }
+
     /// Whether the leader's disk is too full for this queue's class. Always `false` for class
     /// vital, whose lower threshold only shows when a publish is refused.
     pub fn refuses_publishes(&self) -> bool {

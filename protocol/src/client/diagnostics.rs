@@ -106,6 +106,18 @@ pub struct ReplicaStatus {
     pub copy: Option<CopyStatus>,
 }
 
+impl CopyStatus {
+    /// How [`CopyStatus::why`] begins while a restarted replica may not campaign.
+    pub const UNVERIFIED: &str = "its log is unverified";
+
+    /// Whether the queue needs a leader, and this restarted replica waits to compare its log with
+    /// that of another in-sync replica.
+    #[must_use]
+    pub fn is_unverified(&self) -> bool {
+        self.why.as_deref().is_some_and(|why| why.starts_with(CopyStatus::UNVERIFIED))
+    }
+}
+
 /// The details of one replica.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CopyStatus {

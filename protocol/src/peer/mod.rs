@@ -237,6 +237,9 @@ pub struct Subscription {
     pub log_end: Offset,
     /// Increases with each subscription from the follower's process. Echoed in the response.
     pub number: u64,
+    /// The last epoch and the end of its log without the final epochs that hold only an uncommitted
+    /// start record. `None` if there are no such epochs, or the sender is older than 0.1.4.
+    pub rank: Option<(Epoch, Offset)>,
 }
 
 /// A run of whole batches of one queue's log.
@@ -265,6 +268,8 @@ pub struct Position {
     pub last_epoch: Epoch,
     /// The end of its log.
     pub log_end: Offset,
+    /// As in [`Subscription::rank`].
+    pub rank: Option<(Epoch, Offset)>,
 }
 
 /// A replica, existing or not yet created, whose log end position is unavailable.

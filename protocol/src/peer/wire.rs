@@ -27,9 +27,9 @@ wire_struct!(PeerHello {
 });
 wire_struct!(PeerDelay { round_trip_us, sync_us });
 wire_struct!(DelayComparison { yours, others });
-wire_struct!(Subscription { queue, epoch, member, last_epoch, log_end, number });
+wire_struct!(Subscription { queue, epoch, member, last_epoch, log_end, number; rank });
 wire_struct!(AppendRun { queue, epoch, high_watermark, batches });
-wire_struct!(Position { queue, member, seen, last_epoch, log_end });
+wire_struct!(Position { queue, member, seen, last_epoch, log_end; rank });
 wire_struct!(NoPosition { queue, member, stopped });
 wire_struct!(Forward {
     token,

@@ -51,6 +51,7 @@ counted! {
         Expired: "sessions expired",
         WrongEvidence: "live brokers reported dead",
         DiskLost: "disks lost",
+        DiskReverted: "disks that silently lost synced data",
         SyncFailed: "syncs failed",
         Stalled: "disks stalled",
         StalledLong: "disks stalled for longer than the limit",

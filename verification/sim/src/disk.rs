@@ -102,7 +102,7 @@ pub struct Loss {
 }
 
 /// A data directory.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Disk {
     /// The store id under which the log takes part in replication.
     store: StoreId,

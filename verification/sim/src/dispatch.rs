@@ -100,10 +100,13 @@ impl World {
             }
             Fact::Applied { batch } => self.checker.applied(incarnation, &batch),
             Fact::Confirms { epoch, end } => {
-                let nodes = &self.nodes;
+                self.check_forgetful_disk();
+                let (nodes, forgetful) = (&self.nodes, self.forgetful_node());
                 let disk_of = |member: Member| {
-                    let disk = &nodes[member.broker.0 as usize - 1].disk;
-                    (disk.store() == Some(member.store)).then(|| disk.synced())
+                    let index = member.broker.0 as usize - 1;
+                    let disk = &nodes[index].disk;
+                    let is_intact = disk.store() == Some(member.store) && forgetful != Some(index);
+                    is_intact.then(|| disk.synced())
                 };
                 self.checker.confirms(epoch, end, &self.ensemble, disk_of);
             }

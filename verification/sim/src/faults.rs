@@ -26,7 +26,11 @@ impl World {
         if self.shape.spares > 0 && self.random.chance(10) {
             return self.move_replicas();
         }
-        match self.random.between(0, 116) {
+        self.check_forgetful_disk();
+        if self.nodes[node].backup.is_none() || self.random.chance(30) {
+            self.save_backup(node);
+        }
+        match self.random.between(0, 124) {
             0..7 => self.kill_for_a_while(node),
             7..12 => self.isolate_leader(),
             12..15 => self.partition_leader(),
@@ -64,7 +68,8 @@ impl World {
             100..103 => self.stall(node),
             103..107 => self.stall_leader(),
             107..112 => self.one_way(node),
-            _ => self.fill(node),
+            112..117 => self.fill(node),
+            _ => self.forget(node),
         }
     }
 
@@ -353,7 +358,9 @@ impl World {
         };
         let present = self.ensemble.version();
         let in_flight = self.in_flight.iter().filter(|cas| cas.version == present);
-        kept(self.ensemble.state()) && in_flight.into_iter().all(|cas| kept(&cas.state))
+        self.forgetful.is_none()
+            && kept(self.ensemble.state())
+            && in_flight.into_iter().all(|cas| kept(&cas.state))
     }
 
     fn wipe(&mut self, node: usize) {
@@ -372,6 +379,7 @@ impl World {
         let store = self.new_store();
         self.nodes[node].disk = Disk::new(store);
         self.nodes[node].store = None;
+        self.nodes[node].backup = None;
         self.nodes[node].filling += 1;
         self.nodes[node].store_failed = false;
     }

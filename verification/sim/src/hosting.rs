@@ -4,12 +4,23 @@
 use bellwether_coordinator::records::QueueState;
 use bellwether_protocol::ids::{Member, StoreId};
 use bellwether_queue::Queue;
-use bellwether_replication::{Event, LogState, Replica};
+use bellwether_replication::{Event, LogState, Membership, Replica};
 
 use crate::disk::{Disk, Image, Write};
 use crate::process::{Process, STORE_FAILED};
 
+/// No broker is ever retired. Most count as live, so that a short `replace-after` applies.
+pub(crate) const MEMBERSHIP: Membership =
+    Membership { retired: Vec::new(), is_majority_live: true };
+
 impl Process {
+    /// Creates the state machine for a log that an earlier process may have held.
+    pub(crate) fn open_replica(&mut self, log: LogState) {
+        let replica = Replica::new(self.identity.clone(), self.timing, log);
+        self.replica = if self.trusts_logs { replica } else { replica.unverified() };
+        self.replica.set_membership(&MEMBERSHIP);
+    }
+
     /// Whether this broker hosts a replica of the queue.
     pub fn hosts(&self) -> bool {
         self.hosts
@@ -32,7 +43,7 @@ impl Process {
         }
         self.machine = Queue::new();
         self.log = Image::default();
-        self.replica = Replica::new(self.identity.clone(), self.timing, LogState::default());
+        self.open_replica(LogState::default());
         self.step(disk, Event::Connected(self.connected));
         self.step(disk, Event::Incarnation(self.incarnation));
         if self.store_failed {

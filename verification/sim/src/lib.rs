@@ -24,6 +24,7 @@ mod dispatch;
 mod embedded;
 pub mod events;
 mod faults;
+mod forgetful_disk;
 pub mod full_broker;
 pub mod group_rule;
 pub mod guards;
@@ -119,6 +120,16 @@ impl Outcome {
 #[must_use]
 pub fn run_history(seed: u64, mode: Mode) -> Outcome {
     let mut world = World::new(seed, false);
+    let settled_after_us = run(&mut world, mode);
+    outcome(&world, mode, settled_after_us)
+}
+
+/// Like [`run_history`], but restarted brokers trust their logs, as before release 0.1.4. It shows
+/// that the simulator finds the loss that verification prevents.
+#[must_use]
+pub fn run_history_trusting_logs(seed: u64, mode: Mode) -> Outcome {
+    let mut world = World::new(seed, false);
+    world.trusts_logs = true;
     let settled_after_us = run(&mut world, mode);
     outcome(&world, mode, settled_after_us)
 }

@@ -12,6 +12,7 @@ use crate::counts::Mishap;
 use crate::degraded::Degradation;
 use crate::disk::Disk;
 use crate::events::SimEvent;
+use crate::forgetful_disk::Backup;
 use crate::full_broker::{FullBroker, Store};
 use crate::ports::Input;
 use crate::process::{Process, QUEUE};
@@ -25,6 +26,8 @@ pub struct Node {
     pub process: Option<Running>,
     /// The store left by a full broker's last process, and whether it was installing a snapshot.
     pub(crate) store: Option<(Store, bool)>,
+    /// An earlier state that the disk may revert to.
+    pub(crate) backup: Option<Backup>,
     /// Identifies the current process. Events addressed to an earlier one are dropped.
     pub generation: u64,
     /// The last registered incarnation, even if it has ended.
@@ -87,11 +90,12 @@ impl World {
         // Reserve more store ids than one process can use in a history.
         let stores = self.next_store;
         self.next_store += 1_000;
+        let replace_after = self.has_short_replace_after().then_some(Duration::from_millis(500));
         let it = &mut self.nodes[node];
         let identity = Identity { queue: QUEUE, member: member_of(node, &it.disk), started: now };
         // A short delay gives each history many leadership moves.
         let rebalance_delay = Duration::from_millis(500);
-        let timing = Timing { rebalance_delay, ..Timing::default() };
+        let timing = Timing { rebalance_delay, replace_after, ..Timing::default() };
         if it.disk.verify_at_start(&mut self.random) {
             self.counts.mishap(Mishap::DamageAtStart);
         }
@@ -112,6 +116,8 @@ impl World {
         } else {
             let began = self.schedule.began();
             let mut process = Process::start((began, now), identity, timing, &it.disk, stores);
+            process.trusts_logs = self.trusts_logs;
+            process.open_replica(process.replica.log().clone());
             process.delivery_limit = if self.numbers.some_expire { 2 } else { 0 };
             Running::Plain(Box::new(process))
         });
@@ -169,6 +175,7 @@ impl Node {
             disk: Disk::new(StoreId(uuid::Uuid::from_u128(store))),
             process: None,
             store: None,
+            backup: None,
             generation: 0,
             incarnation: None,
             connected: false,

@@ -52,6 +52,8 @@ pub struct Process {
     pub(crate) now: Instant,
     /// The delivery limit, or 0 for unlimited requeues.
     pub(crate) delivery_limit: u32,
+    /// The log counts as verified after a restart.
+    pub(crate) trusts_logs: bool,
     /// The origin of the process's clock.
     began: Instant,
     last_tick: Instant,
@@ -105,6 +107,7 @@ impl Process {
             disk_monitor: DiskMonitor::begins(now),
             now,
             delivery_limit: 0,
+            trusts_logs: false,
             began,
             last_tick: now,
             out: Vec::new(),
@@ -239,6 +242,7 @@ impl Process {
             Effect::Stream { to, from } => {
                 if let Some(leader) = &mut self.leader {
                     leader.streams.insert(to, from);
+                    leader.committed_changed = true;
                 }
             }
             Effect::StopStream { to } => {
@@ -271,7 +275,10 @@ impl Process {
             }
             Effect::Serve { epoch, deliver_from } => self.serve(disk, epoch, deliver_from),
             Effect::StopLeading { epoch: _ } => self.stop_leading(),
-            Effect::LeaseChanged | Effect::IsrChanged { .. } | Effect::ForceResult(_) => {}
+            Effect::LeaseChanged
+            | Effect::IsrChanged { .. }
+            | Effect::ForceResult(_)
+            | Effect::Warn(_) => {}
             Effect::Superseded { why } => {
                 self.next_store += 1;
                 let store = StoreId(uuid::Uuid::from_u128(self.next_store));
@@ -343,7 +350,7 @@ impl Process {
         if self.replica.leadership_move_target(self.now).is_some() {
             self.step(disk, Event::MoveLeadership);
         }
-        if self.replica.wants_ticks() || self.replica.has_lagging_follower() {
+        if self.replica.wants_ticks() || self.replica.wants_slow_ticks() {
             self.step(disk, Event::Tick);
         }
         self.resume_consumers();

@@ -79,6 +79,10 @@ impl World {
 
     /// The broker reads the state and the live brokers itself, and queries those brokers.
     fn execute_order(&mut self, node: usize, order: ForceRequest) {
+        if self.forgetful.is_some() {
+            // Giving up the intact members would be a second disk fault.
+            return;
+        }
         let (state, version) = (self.ensemble.state().clone(), self.ensemble.version());
         let others = (0..self.nodes.len()).filter(|other| *other != node && self.counts(*other));
         let must_reply = others.filter_map(|other| self.live_incarnation(other)).collect();
@@ -139,12 +143,16 @@ impl World {
             taint.epoch == cas.state.epoch && cas.state.leader == Some(taint.by)
         });
         let epoch = cas.state.epoch;
-        if !forced || self.checker.given_up_in() == Some(epoch) {
+        // A sole survivor is in the ISR, so it must lose nothing, even if the queue gets tainted.
+        let is_survivor = cas.state.history.sole_survivors.iter().any(|one| one.epoch == epoch);
+        if !forced || is_survivor || self.checker.given_up_in() == Some(epoch) {
             return;
         }
         let it = &self.nodes[node];
         let log = it.process.as_ref().map_or_else(|| it.disk.synced().clone(), Running::log);
         self.checker.forced(epoch, &log);
+        // A reverted disk could bring back what the election has discarded.
+        self.nodes.iter_mut().for_each(|node| node.backup = None);
         for client in &mut self.clients {
             if let Kind::Consumer(consumer) = &mut client.kind {
                 consumer.forgets();

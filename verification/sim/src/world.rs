@@ -13,6 +13,7 @@ use crate::coordinator::{Cas, Ensemble};
 use crate::counts::{Counts, Mishap};
 use crate::disk::Image;
 use crate::events::SimEvent;
+use crate::forgetful_disk::Forgetful;
 use crate::mode::Mode;
 use crate::network::Connection;
 use crate::nodes::{Node, member_of};
@@ -58,6 +59,9 @@ pub struct World {
     pub(crate) random: Random,
     pub(crate) schedule: Schedule<SimEvent>,
     pub nodes: Vec<Node>,
+    pub(crate) forgetful: Option<Forgetful>,
+    /// Plain brokers do not verify their logs after a restart.
+    pub(crate) trusts_logs: bool,
     pub(crate) wall_clocks: Option<WallClocks>,
     pub(crate) connections: BTreeMap<u64, Connection>,
     pub(crate) next_connection: u64,
@@ -124,6 +128,8 @@ impl World {
             random,
             schedule: Schedule::new(),
             nodes,
+            forgetful: None,
+            trusts_logs: false,
             wall_clocks: None,
             connections: BTreeMap::new(),
             next_connection: 0,
@@ -247,6 +253,7 @@ impl World {
             Mode::Safety => None,
             Mode::Liveness => self.unsettled(),
         };
+        self.check_forgetful_disk();
         let mut checker = std::mem::take(&mut self.checker);
         checker.nothing_is_lost();
         let isr = self.ensemble.state().isr.iter();
@@ -270,8 +277,10 @@ impl World {
 
     /// The durable contents of a member's disk, if it still has that store and the data is usable.
     pub(crate) fn disk_of(&self, member: Member) -> Option<&Image> {
-        let node = &self.nodes[member.broker.0 as usize - 1];
-        let intact = !node.store_failed && node.disk.holds();
+        let index = member.broker.0 as usize - 1;
+        let node = &self.nodes[index];
+        let intact =
+            !node.store_failed && node.disk.holds() && self.forgetful_node() != Some(index);
         (intact && node.disk.store() == Some(member.store)).then(|| node.disk.synced())
     }
 

@@ -13,7 +13,7 @@ use bellwether_protocol::ids::{
 };
 use bellwether_protocol::peer::{NoPosition, Position, Subscription};
 use bellwether_replication::{
-    Admit, CasOutcome, Effect, Event, Guard, Identity, LogState, Replica, Timing,
+    Admit, CasOutcome, Effect, Event, Guard, Identity, LogState, Membership, Replica, Timing,
 };
 use uuid::Uuid;
 
@@ -159,6 +159,19 @@ impl Fixture {
         *self = Fixture::replica(self.me.broker.0, self.me.store.0.as_u128(), log);
     }
 
+    /// A replica after a restart, whose log is unverified and has no known high watermark.
+    pub fn restarted(broker: u32, epochs: &[(u64, u64)], end: u64) -> Fixture {
+        let mut fixture = Fixture::replica(broker, u128::from(broker), LogState::default());
+        fixture.restart_with_log(epochs, end, 0);
+        fixture.replica = fixture.replica.unverified();
+        fixture
+    }
+
+    pub fn set_membership(&mut self, membership: &Membership) {
+        self.replica.set_membership(membership);
+        self.handle(Event::Tick);
+    }
+
     /// Compaction has removed every record below `start`.
     pub fn log_starts(&mut self, start: u64) {
         self.replica.set_log_start(Offset(start));
@@ -265,6 +278,17 @@ impl Fixture {
         last_epoch: Option<u64>,
         log_end: u64,
     ) {
+        self.follower_subscribes(incarnation(broker), epoch, last_epoch, log_end);
+    }
+
+    pub fn follower_subscribes(
+        &mut self,
+        from: BrokerLife,
+        epoch: Epoch,
+        last_epoch: Option<u64>,
+        log_end: u64,
+    ) {
+        let broker = from.broker.0;
         let subscription = Subscription {
             queue: QueueId(Uuid::from_u128(7)),
             epoch,
@@ -272,8 +296,9 @@ impl Fixture {
             last_epoch: last_epoch.map(Epoch),
             log_end: Offset(log_end),
             number: 1,
+            rank: None,
         };
-        self.handle(Event::Subscribe { from: incarnation(broker), subscription });
+        self.handle(Event::Subscribe { from, subscription });
     }
 
     /// The `others` report the same log end as this replica.
@@ -291,6 +316,7 @@ impl Fixture {
             seen: Epoch(1),
             last_epoch: Epoch(last_epoch),
             log_end: Offset(end),
+            rank: None,
         };
         self.handle(Event::Position { from: incarnation(broker), position });
     }
@@ -400,7 +426,7 @@ impl Fixture {
     }
 
     pub fn wants_ticks(&self) -> bool {
-        self.replica.wants_ticks() || self.replica.has_lagging_follower()
+        self.replica.wants_ticks() || self.replica.wants_slow_ticks()
     }
 
     pub fn lacks_min_isr(&self) -> bool {

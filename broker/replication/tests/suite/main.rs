@@ -15,6 +15,7 @@ mod slowness;
 mod stalls;
 mod streams;
 mod unclean_election;
+mod verification;
 
 use std::time::Duration;
 

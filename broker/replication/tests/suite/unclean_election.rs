@@ -273,7 +273,8 @@ fn a_broker_with_a_replaced_disk_does_not_block_the_request() {
     three
         .handle(Event::ForceLeader(ForceRequest { must_reply: vec![incarnation(2)], ..request() }));
     let (seen, last_epoch, log_end) = (Epoch(1), Epoch(0), Offset(0));
-    let position = Position { queue: queue(), member: emptied, seen, last_epoch, log_end };
+    let position =
+        Position { queue: queue(), member: emptied, seen, last_epoch, log_end, rank: None };
     three.handle(Event::Position { from: incarnation(2), position });
     assert!(three.cas().is_some());
 

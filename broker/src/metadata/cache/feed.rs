@@ -9,6 +9,7 @@ use bellwether_coordinator::records::{
     QueueDefinition, QueueState,
 };
 use bellwether_protocol::ids::{BrokerId, QueueId};
+use bellwether_replication::Membership;
 
 use super::Shared;
 use super::tree::{Changes, Tree};
@@ -22,11 +23,18 @@ const EVENTS_MAX: usize = 1_024;
 pub(super) struct Feed {
     /// Queues with a replica or a log on this broker.
     local: HashSet<QueueId>,
+    /// Whether the shards have received the first full read.
+    has_sent_all_queues: bool,
 }
 
 impl Feed {
     pub fn new(local: impl IntoIterator<Item = QueueId>) -> Feed {
-        Feed { local: local.into_iter().collect() }
+        Feed { local: local.into_iter().collect(), has_sent_all_queues: false }
+    }
+
+    /// Records that every queue has been read and sent.
+    pub fn finish_full_read(&mut self) {
+        self.has_sent_all_queues = true;
     }
 
     /// Queues with a replica or a log on this broker.
@@ -112,7 +120,7 @@ impl Feed {
     /// Sends the live brokers to the peer links and shards. Call it after [`Feed::send_queue_events`] for any
     /// states that were read earlier.
     pub async fn send_live_brokers(&self, shared: &Shared) {
-        let live = Arc::new(live_brokers(&shared.tree()));
+        let live = Arc::new(live_brokers(&shared.tree(), self.has_sent_all_queues));
         shared.keyed_records.store(live.keyed_records, Ordering::Release);
         shared.peers.brokers(&live);
         for shard in 0..shared.shards.shards() {
@@ -137,7 +145,13 @@ fn has_replica_on(state: &QueueState, broker: BrokerId) -> bool {
     state.replicas.contains(&broker) || state.isr.iter().any(|member| member.broker == broker)
 }
 
-fn live_brokers(tree: &Tree) -> LiveBrokers {
+fn live_brokers(tree: &Tree, has_all_queues: bool) -> LiveBrokers {
+    let retired = tree.retired.iter().copied().filter(|one| tree.broker_by_id(*one).is_none());
+    let membership = Membership {
+        retired: retired.collect(),
+        // The absent brokers are known only once every queue has been read.
+        is_majority_live: has_all_queues && tree.brokers.len() > tree.absent().len(),
+    };
     let brokers: Vec<_> = tree.brokers.values().map(|record| BrokerRecord::clone(record)).collect();
     LiveBrokers {
         keyed_records: tree.format.guarantees(FEATURE_LEVEL_AMQP, &brokers),
@@ -145,6 +159,8 @@ fn live_brokers(tree: &Tree) -> LiveBrokers {
         clock_records: (tree.format.current() > 0)
             .then(|| tree.format.guarantees(FEATURE_LEVEL_CLUSTER_TIME, &brokers)),
         brokers,
+        membership,
+        has_all_queues,
     }
 }
 

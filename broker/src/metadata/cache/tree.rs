@@ -186,7 +186,7 @@ impl Tree {
             }
             PathKind::Drained(broker) => {
                 let record = bytes.map(DrainRecord::parse).transpose()?;
-                match record.as_ref().is_some_and(|record| record.retired) {
+                changes.brokers |= match record.as_ref().is_some_and(|record| record.retired) {
                     true => self.retired.insert(broker),
                     false => self.retired.remove(&broker),
                 };

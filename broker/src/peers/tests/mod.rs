@@ -159,6 +159,7 @@ impl Broker {
             keyed_records: false,
             consumer_records: false,
             clock_records: Some(false),
+            ..LiveBrokers::default()
         });
     }
 
@@ -170,6 +171,7 @@ impl Broker {
             keyed_records: false,
             consumer_records: false,
             clock_records: Some(false),
+            ..LiveBrokers::default()
         });
     }
 
@@ -312,7 +314,15 @@ async fn eventually(what: &str, mut holds: impl FnMut() -> bool) {
 
 fn subscription(queue: QueueId, epoch: Epoch) -> Subscription {
     let member = Member { broker: BrokerId(2), store: store(2) };
-    Subscription { queue, epoch, member, last_epoch: None, log_end: Offset(0), number: 1 }
+    Subscription {
+        queue,
+        epoch,
+        member,
+        last_epoch: None,
+        log_end: Offset(0),
+        number: 1,
+        rank: None,
+    }
 }
 
 fn batch_of(queue: QueueId, base: u64, bytes: usize) -> Batch {

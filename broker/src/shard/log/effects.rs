@@ -4,7 +4,7 @@ use std::time::Instant;
 
 use bellwether_protocol::ids::Offset;
 use bellwether_protocol::peer::PeerFrame;
-use bellwether_replication::{Effect, Event};
+use bellwether_replication::{Effect, Event, Warning};
 
 use super::ReplicatedLog;
 use crate::shard::context::ShardContext;
@@ -102,6 +102,12 @@ impl ReplicatedLog {
                     ctx.environment.metrics.isr_expands.increment();
                 }
                 log_in_burst!(ctx.log_bursts.isr_changed, ctx.now, queue = %self.definition.name, from = ?ids(&from), to = ?ids(&to), "the in-sync set changed");
+            }
+            Effect::Warn(warning) => {
+                if let Warning::FollowerLostData { .. } = warning {
+                    ctx.environment.metrics.followers_lost_data.increment();
+                }
+                tracing::error!(queue = %self.definition.name, queue.id = %queue, "{warning}");
             }
             Effect::Stopped { why } => {
                 self.abandon_snapshot(ctx);

@@ -104,6 +104,8 @@ impl ReplicatedLog {
             sent_high_watermark: Offset(0),
         };
         term.followers.streams.insert(to, stream);
+        // A restarted follower verifies its log against the high watermark, even in an idle queue.
+        term.followers.high_watermark_moved = true;
         ctx.touch(self.id);
         None
     }

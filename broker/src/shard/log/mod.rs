@@ -44,7 +44,7 @@ use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::{BrokerId, BrokerLife, Offset, QueueId};
 use bellwether_protocol::names::QueueName;
 use bellwether_queue::{self as queue, Queue};
-use bellwether_replication::{self as replication, Event, ForceError, Replica};
+use bellwether_replication::{self as replication, Event, ForceError, Membership, Replica};
 use tokio::sync::oneshot;
 
 use super::background_io::ReadPurpose;
@@ -183,7 +183,11 @@ impl ReplicatedLog {
     }
 
     pub fn set_timing(&mut self, ctx: &ShardContext) {
-        self.replica.set_timing(ctx.timing.lag_limit, ctx.timing.rebalance_delay);
+        self.replica.set_timing(ctx.timing);
+    }
+
+    pub fn set_membership(&mut self, membership: &Membership) {
+        self.replica.set_membership(membership);
     }
 
     pub fn set_unready_brokers(&mut self, brokers: &[BrokerId]) {
@@ -246,11 +250,12 @@ impl ReplicatedLog {
             .and_then(|(state, _)| state.leader)
             .filter(|leader| Some(*leader) != ctx.incarnation)
             .and_then(|leader| ctx.address_of(leader.broker));
+        let waits = self.replica.verification_wait();
         let text = match &leader {
             Some(leader) => {
                 format!("queue {name} is led by broker {} at {}", leader.broker, leader.address)
             }
-            None => match self.corruption.description().or(stopped) {
+            None => match self.corruption.description().or(stopped).or(waits.as_deref()) {
                 Some(why) => format!(
                     "queue {name} has no leader at the moment, and its replica on this broker is out of use: {why}"
                 ),

@@ -126,6 +126,7 @@ async fn publishes_are_rejected_when_a_follower_needed_for_min_isr_is_full() {
             keyed_records: false,
             consumer_records: false,
             clock_records: Some(false),
+            ..LiveBrokers::default()
         })));
         let (producer, end) = (Arc::new(OutcomeRecorder::default()), world.end());
         world.publishes_for(&producer, 1);

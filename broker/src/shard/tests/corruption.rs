@@ -115,8 +115,15 @@ async fn corrupt_leader_confirms_replicated_publishes_before_resigning() {
     let end = world.end();
     world.until(|world| world.shard.queues[&QUEUE].log().replica().log().durable >= end).await;
     let (epoch, last_epoch) = (Epoch(1), Some(Epoch(1)));
-    let subscription =
-        Subscription { queue: QUEUE, epoch, member: member(2), last_epoch, log_end, number: 2 };
+    let subscription = Subscription {
+        queue: QUEUE,
+        epoch,
+        member: member(2),
+        last_epoch,
+        log_end,
+        number: 2,
+        rank: None,
+    };
     world.hears_on(PeerFrame::Subscribe(vec![subscription]), connection);
     assert!(
         world.shard.queues[&QUEUE].log().replica().leader_epoch().is_some(),

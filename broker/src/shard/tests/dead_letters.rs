@@ -256,6 +256,7 @@ async fn nothing_is_dead_lettered_while_a_live_broker_lacks_the_feature_level() 
             keyed_records: false,
             consumer_records: false,
             clock_records: Some(false),
+            ..LiveBrokers::default()
         }))
     };
     world.shard.handle_input(brokers(FEATURE_LEVEL_LIMITS));

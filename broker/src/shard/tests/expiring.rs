@@ -127,6 +127,7 @@ async fn ttl_is_rejected_while_a_live_broker_lacks_the_feature_level() {
         keyed_records: false,
         consumer_records: false,
         clock_records: Some(false),
+        ..LiveBrokers::default()
     })));
     let refused = world.takes(&[None, Some(5)]).await.unwrap_err();
     assert_eq!((refused.code, refused.outcome), (ErrorCode::NotAllowed, Outcome::NotDone));

@@ -235,6 +235,7 @@ async fn follower_report_inside_a_batch_is_ignored() {
         last_epoch: (log_end > 0).then_some(Epoch(1)),
         log_end: Offset(log_end),
         number: 1,
+        rank: None,
     };
     let (peer, side, store) = (incarnation(2), Side::Accepted, StoreId(Uuid::nil()));
     world.shard.handle_input(ShardInput::Peer(PeerEvent::Up { peer, store, side, promises: None }));

@@ -128,6 +128,7 @@ impl World {
             last_epoch: None,
             log_end: Offset(0),
             number: 1,
+            rank: None,
         };
         self.hears_on(PeerFrame::Subscribe(vec![subscription]), connection);
         self.has_everything(connection);

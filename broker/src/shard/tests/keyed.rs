@@ -70,6 +70,7 @@ impl World {
             keyed_records,
             consumer_records: false,
             clock_records: Some(false),
+            ..LiveBrokers::default()
         });
         world.shard.handle_input(ShardInput::Brokers(live));
         world

@@ -51,7 +51,15 @@ impl World {
         let store = member.store;
         self.shard.handle_input(ShardInput::Peer(PeerEvent::Up { peer, store, side, promises }));
         let (last_epoch, log_end) = (None, Offset(0));
-        let asked = Subscription { queue: QUEUE, epoch, member, last_epoch, log_end, number: 1 };
+        let asked = Subscription {
+            queue: QUEUE,
+            epoch,
+            member,
+            last_epoch,
+            log_end,
+            number: 1,
+            rank: None,
+        };
         self.hears(side, PeerFrame::Subscribe(vec![asked]));
     }
 

@@ -54,6 +54,7 @@ async fn idle_queue_is_marked_for_handover_when_the_disk_is_full() {
         keyed_records: false,
         consumer_records: false,
         clock_records: Some(false),
+        ..LiveBrokers::default()
     })));
     world.shard.end_turn();
     assert_eq!(world.shard.timers.misplaced(), [QUEUE]);

@@ -78,6 +78,7 @@ impl FrameFuzzer {
                 last_epoch: self.perhaps_epoch(),
                 log_end: self.offset(),
                 number: self.number(),
+                rank: None,
             }]),
             2 => PeerFrame::Unsubscribe(vec![(queue, epoch)]),
             3 => PeerFrame::NotLeading { queue, epoch, seen: self.epoch() },
@@ -102,6 +103,7 @@ impl FrameFuzzer {
                     seen: self.epoch(),
                     last_epoch: self.epoch(),
                     log_end: self.offset(),
+                    rank: None,
                 };
                 let silent = NoPosition { queue, member: self.member(), stopped: self.0.random() };
                 PeerFrame::Positions(vec![position], vec![silent])

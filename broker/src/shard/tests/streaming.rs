@@ -21,6 +21,7 @@ impl World {
             last_epoch: None,
             log_end: Offset(0),
             number: 1,
+            rank: None,
         };
         self.hears(side, PeerFrame::Subscribe(vec![subscription]));
     }

@@ -143,6 +143,7 @@ pub(super) fn live_at(brokers: &[u32], is_current: bool) -> ShardInput {
         keyed_records: true,
         consumer_records: true,
         clock_records: Some(is_current),
+        ..LiveBrokers::default()
     };
     ShardInput::Brokers(Arc::new(live))
 }

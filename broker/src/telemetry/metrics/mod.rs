@@ -295,6 +295,7 @@ metrics! {
     Counter leases_withdrawn "bellwether_leases_withdrawn_total" "Times that a queue led by this broker lost its delivery lease because the replicas that granted it changed or left.";
     Counter isr_shrinks "bellwether_isr_shrinks_total" "Replicas removed from the in-sync replicas (ISR) of queues led by this broker.";
     Counter isr_expands "bellwether_isr_expands_total" "Replicas added to the in-sync replicas (ISR) of queues led by this broker.";
+    Counter followers_lost_data "bellwether_followers_lost_data_total" "Followers that returned to a leader on this broker with less than they had acknowledged. The leader's log names the broker whose disk lost the data.";
     Counter truncations "bellwether_truncations_total" "Log truncations performed by followers on this broker to match their leader.";
     Counter snapshots_sent "bellwether_snapshots_sent_total" "Snapshots sent to rebuild a replica on another broker.";
     Counter snapshots_received "bellwether_snapshots_received_total" "Snapshots received that rebuilt a replica on this broker.";

@@ -184,6 +184,9 @@ async fn force_election(
         }));
     }
     let cost = match (chosen.lost, chosen.more) {
+        (0, false) if chosen.replica.is_unverified() => {
+            "nothing was lost, unless its disk had lost data".to_owned()
+        }
         (0, false) => "nothing was lost".to_owned(),
         (lost, _) => format!(
             "{} confirmed messages are known to be lost, possibly more; the queue is marked as \

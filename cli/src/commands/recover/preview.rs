@@ -106,7 +106,8 @@ fn obstacle(facts: &Facts, prospects: &[Candidate]) -> Option<String> {
             )),
         };
     }
-    if let Some(fit) = condition.isr.iter().find(|member| facts.usable(**member).is_some()) {
+    let fit = condition.isr.iter().find(|member| facts.usable(**member).is_some());
+    if let Some(fit) = fit.filter(|_| facts.sole_survivor().is_none()) {
         return Some(format!(
             "broker {} is live with a usable in-sync replica: it is about to become leader \
              without data loss",
@@ -140,6 +141,13 @@ impl Candidate {
     /// Describes this candidate's data loss, with exact numbers where they are known.
     pub fn description(&self, facts: &Facts) -> String {
         let broker = self.broker;
+        if self.in_sync && self.replica.is_unverified() {
+            return format!(
+                "with broker {broker} no confirmed message is lost, unless its disk has lost \
+                 data: its replica is in sync, but no other replica has verified it since its \
+                 restart."
+            );
+        }
         if !self.more {
             return format!(
                 "with broker {broker} exactly 0 confirmed messages are lost: its replica is in \

@@ -63,6 +63,13 @@ fn leader_history() -> LeaderHistory {
             maybe_more_lost: true,
             cleared: Some(Cleared { at_ms: 7, by: "user ops".to_owned() }),
         }),
+        sole_survivors: vec![crate::records::SoleSurvivor {
+            epoch: Epoch(3),
+            by: incarnation,
+            last_epoch: Epoch(1),
+            end: Offset(4),
+            unknown: UnknownFields::new(),
+        }],
         entry_fields: None,
     }
 }

@@ -99,7 +99,7 @@ impl Store {
     }
 
     /// The store after a crash: all synced data, and a random part of the rest, torn anywhere.
-    pub(super) fn crashed(&self, random: &mut Random) -> Store {
+    pub(crate) fn crashed(&self, random: &mut Random) -> Store {
         let store = Store { disk: self.disk.image(random.number()), ..*self };
         store.set_free_space(FreeSpace::Enough);
         store

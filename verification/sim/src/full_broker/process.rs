@@ -463,6 +463,8 @@ impl FullBroker {
             keyed_records: self.workload.has_groups(),
             consumer_records: true,
             clock_records: Some(self.clock_records),
+            membership: crate::hosting::MEMBERSHIP,
+            has_all_queues: false,
         })));
     }
 

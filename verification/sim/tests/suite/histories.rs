@@ -93,6 +93,18 @@ fn regression_seeds_violate_no_guarantee() {
     }
 }
 
+/// The same histories with and without the verification of restarted logs.
+#[test]
+fn disk_that_forgets_loses_confirmed_data_only_if_its_log_is_trusted() {
+    let loses_data = |seed: &u64| {
+        let outcome = bellwether_sim::run_history_trusting_logs(*seed, Safety);
+        let has_forgotten = outcome.counts.faults.contains_key(&Fault::DiskReverted);
+        has_forgotten && outcome.violation.is_some_and(|violation| violation.guarantee == "G1")
+    };
+    let seed = (0..100).find(loses_data).expect("no history loses data with trusted logs");
+    run_and_check(seed, Safety);
+}
+
 #[test]
 fn same_seed_gives_the_same_history() {
     for (seed, mode) in [(3, Liveness), (4, Safety), (5, Liveness), (6, Safety)] {

@@ -73,6 +73,7 @@ impl Watcher {
             self.shared.tree().brokers.keys().map(|incarnation| paths::live_broker(*incarnation)),
         );
         self.read_unlisted(session, events, &listed).await?;
+        self.feed.finish_full_read();
         self.feed.send_live_brokers(&self.shared).await;
         self.shared.complete.store(true, Ordering::Release);
         // Wake the tasks that wait for the initial load, even if the cluster is empty.

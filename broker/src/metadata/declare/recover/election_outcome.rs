@@ -37,6 +37,12 @@ impl ForcedElection<'_> {
             return ElectionOutcome::NotDone;
         }
         let begins_epoch = self.proposal.epoch > self.before.epoch;
+        let survivor = self.proposal.history.sole_survivors.last();
+        if let Some(survivor) = survivor.filter(|one| begins_epoch && one.epoch > self.before.epoch)
+        {
+            let is_recorded = now.history.sole_survivors.contains(survivor);
+            return if is_recorded { ElectionOutcome::Done } else { ElectionOutcome::Unknown };
+        }
         match &self.proposal.history.unclean_election {
             Some(taint) if begins_epoch => unclean_election_outcome(taint, now),
             Some(_) | None => self.isr_shrink_outcome(now),

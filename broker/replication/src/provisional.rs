@@ -1,0 +1,218 @@
+//! Leading with an unverified log (guarantees G1 and G3).
+//!
+//! The comparison before an election can be stale: a deposed leader may still commit with an
+//! acknowledgement that this member sent before its disk lost the data. An unverified leader is
+//! therefore *provisional*. It keeps the whole ISR and answers no follower, so that nobody
+//! truncates, until an ISR member *vouches* for it by subscribing with a log that is not ahead. A
+//! member that has subscribed no longer follows the old leader. If a member has more, the leader
+//! resigns, and that member takes over.
+//!
+//! A sole survivor leads without a voucher, and the queue state records the rank of its log. If a
+//! replica with more returns too late to take over, the leader marks the queue as tainted, and the
+//! replica sets its log aside.
+
+use std::time::Instant;
+
+use bellwether_coordinator::records::{QueueState, SoleSurvivor, UncleanElection, UnknownFields};
+use bellwether_log::LogRank;
+use bellwether_protocol::ids::{BrokerLife, Epoch, Member};
+use bellwether_protocol::peer::Subscription;
+
+use crate::leader::{LeaderState, PendingCas};
+use crate::verification::Clearance;
+use crate::{Effect, Guard, Replica, Role, Warning};
+
+/// How many lag limits a provisional leader waits for a voucher. It then resigns and waits as a
+/// possible sole survivor, because the member that it compared its log with has died.
+const VOUCHER_WAIT_LAG_LIMITS: u32 = 10;
+
+/// The resignation reasons stored in the queue state, for operators.
+const REASON_BEHIND: &str = "its log is unverified, and another in-sync replica holds more";
+const REASON_NO_VOUCHER: &str = "its log is unverified, and no other in-sync replica follows it";
+
+/// An unverified leader, until its epoch start is committed.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Provisional {
+    /// The rank of the log that it was elected with.
+    inherited: LogRank,
+    standing: Standing,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Standing {
+    AwaitingVoucher,
+    Vouched,
+    SoleSurvivor,
+}
+
+impl LeaderState {
+    pub fn awaits_voucher(&self) -> bool {
+        self.standing() == Some(Standing::AwaitingVoucher)
+    }
+
+    pub fn is_sole_survivor(&self) -> bool {
+        self.standing() == Some(Standing::SoleSurvivor)
+    }
+
+    /// Whether the ISR may change to `isr`. A sole survivor gives up a member only for an ISR that
+    /// can commit, because until then that member can still take over without loss.
+    pub fn may_propose(&self, me: Member, isr: &[Member]) -> bool {
+        let follows = |member: &Member| {
+            *member == me || self.progress(*member).is_some_and(|follower| follower.subscribed)
+        };
+        !self.is_sole_survivor() || isr.iter().all(follows)
+    }
+
+    fn standing(&self) -> Option<Standing> {
+        self.provisional.map(|provisional| provisional.standing)
+    }
+}
+
+impl Replica {
+    /// Adds to the proposal of an unverified candidate what its clearance requires.
+    pub(crate) fn record_clearance(
+        &mut self,
+        proposal: &mut QueueState,
+        clearance: Clearance,
+        effects: &mut Vec<Effect>,
+    ) {
+        let Some(by) = proposal.leader else { return };
+        let epoch = proposal.epoch;
+        match clearance {
+            Clearance::Verified | Clearance::Compared => return,
+            Clearance::OnlyMember => {}
+            Clearance::SoleSurvivor => {
+                self.guards.held(Guard::SoleSurvivorIsRecorded);
+                let LogRank { epoch: last_epoch, end } = self.log_rank();
+                let unknown = UnknownFields::new();
+                let survivor = SoleSurvivor { epoch, by, last_epoch, end, unknown };
+                proposal.history.add_sole_survivor(survivor);
+                effects.push(Effect::Warn(Warning::SoleSurvivor));
+            }
+        }
+        if self.lacks_committed_records(proposal) {
+            taint(proposal, epoch, by, self.log_rank(), self.wall_ms);
+            self.known_committed = self.log.high_watermark;
+            effects.push(Effect::Warn(Warning::LeaderLacksRecords));
+        }
+    }
+
+    /// The standing of this replica as the leader that `state` names, unless its log is verified.
+    pub(crate) fn provisional_in(&self, state: &QueueState) -> Option<Provisional> {
+        if self.is_verified || state.isr.len() == 1 {
+            return None;
+        }
+        let survivors = &state.history.sole_survivors;
+        let standing = if survivors.iter().any(|survivor| survivor.epoch == state.epoch) {
+            Standing::SoleSurvivor
+        } else {
+            Standing::AwaitingVoucher
+        };
+        Some(Provisional { inherited: self.log_rank(), standing })
+    }
+
+    /// Compares the local log with those of the waiting subscribers, and resigns if one of them
+    /// should lead instead. Returns whether followers may be answered.
+    pub(crate) fn compare_with_subscribers(
+        &mut self,
+        now: Instant,
+        effects: &mut Vec<Effect>,
+    ) -> bool {
+        let Role::Leader(leading) = &self.role else { return false };
+        if leading.serves {
+            return true;
+        }
+        let subscribers = self.deferred_subscriptions.iter().map(|(_, subscription)| subscription);
+        let members = subscribers.filter(|one| leading.stays_in_sync(one.member));
+        let (ahead, vouchers): (Vec<&Subscription>, Vec<_>) =
+            members.partition(|one| self.is_outranked_by(leading, rank_of(one)));
+        let has_voucher = !vouchers.is_empty() || leading.standing() == Some(Standing::Vouched);
+        // A member with disk trouble may never campaign, and the voucher shows that nothing is lost.
+        let is_successor =
+            |one: &&Subscription| !has_voucher || !self.unready.contains(&one.member.broker);
+        if ahead.iter().any(is_successor) {
+            self.guards.held(Guard::UnverifiedLeaderResigns);
+            self.step_down(now, REASON_BEHIND, effects);
+            return false;
+        }
+        let Role::Leader(leading) = &mut self.role else { return false };
+        if let Some(provisional) = leading.provisional.as_mut().filter(|_| has_voucher) {
+            provisional.standing = Standing::Vouched;
+        }
+        if leading.awaits_voucher() {
+            self.guards.held(Guard::UnvouchedLeaderAnswersNobody);
+        }
+        !leading.awaits_voucher()
+    }
+
+    fn is_outranked_by(&self, leading: &LeaderState, rank: LogRank) -> bool {
+        let is_ahead = leading.provisional.is_some_and(|one| rank > one.inherited);
+        let is_missing = !self.log.epochs.covers(self.log.end, rank);
+        is_missing && (is_ahead || self.survivor_behind(rank).is_some())
+    }
+
+    pub(crate) fn resign_without_voucher(&mut self, now: Instant, effects: &mut Vec<Effect>) {
+        let Role::Leader(leading) = &self.role else { return };
+        let deadline = leading.since + self.timing.lag_limit * VOUCHER_WAIT_LAG_LIMITS;
+        if leading.awaits_voucher() && now >= deadline {
+            self.step_down(now, REASON_NO_VOUCHER, effects);
+        }
+    }
+
+    /// The latest sole survivor that was elected with less than a log of `rank` held by then.
+    pub(crate) fn survivor_behind(&self, rank: LogRank) -> Option<&SoleSurvivor> {
+        let survivors = &self.metadata.as_ref()?.state.history.sole_survivors;
+        let was_behind =
+            |one: &&SoleSurvivor| rank.epoch < one.epoch && rank > rank_at_election(one);
+        survivors.iter().rfind(was_behind)
+    }
+
+    /// Marks the queue as tainted if the subscriber holds records that a sole survivor lacked.
+    /// Returns whether the answer must wait for that mark, so that no loss is silent (G12).
+    pub(crate) fn taint_before_answering(
+        &mut self,
+        subscription: &Subscription,
+        effects: &mut Vec<Effect>,
+    ) -> bool {
+        let rank = rank_of(subscription);
+        let (Some(survivor), Some(seen)) = (self.survivor_behind(rank), &self.metadata) else {
+            return false;
+        };
+        let is_marked = self.last_forced_epoch() >= survivor.epoch;
+        if is_marked || self.log.epochs.covers(self.log.end, rank) {
+            return false;
+        }
+        let mut proposal = seen.state.clone();
+        taint(&mut proposal, survivor.epoch, survivor.by, rank_at_election(survivor), self.wall_ms);
+        let Role::Leader(leading) = &mut self.role else { return true };
+        if leading.pending.is_none() && !leading.is_handing_over() {
+            self.guards.held(Guard::LateMemberTaints);
+            leading.pending = Some(PendingCas::new(seen.version, proposal));
+            effects.extend(leading.pending_cas());
+            let broker = subscription.member.broker;
+            effects.push(Effect::Warn(Warning::SurvivorLackedRecords { broker }));
+        }
+        true
+    }
+}
+
+fn rank_of(subscription: &Subscription) -> LogRank {
+    let last = (subscription.last_epoch.unwrap_or_default(), subscription.log_end);
+    let (epoch, end) = subscription.rank.unwrap_or(last);
+    LogRank { epoch, end }
+}
+
+fn rank_at_election(survivor: &SoleSurvivor) -> LogRank {
+    LogRank { epoch: survivor.last_epoch, end: survivor.end }
+}
+
+/// Marks the election of `by` for `epoch`, with a log of `rank`, as unclean.
+fn taint(state: &mut QueueState, epoch: Epoch, by: BrokerLife, rank: LogRank, at_ms: u64) {
+    let history = &mut state.history;
+    let lost = history.uncleared_unclean_election().map_or(0, |before| before.lost);
+    let (end, maybe_more_lost, cleared) = (rank.end, true, None);
+    history.unclean_election =
+        Some(UncleanElection { epoch, by, at_ms, end, lost, maybe_more_lost, cleared });
+    // The log may not reach the recorded offset, and later leaders would be compared against it.
+    history.committed = None;
+}
