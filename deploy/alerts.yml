@@ -93,6 +93,15 @@ groups:
           summary: "A broker found corrupt data"
           description: "{{ $labels.instance }} found corruption on its disk in the last hour. The broker repairs the affected replicas automatically. Check the disk."
           runbook_url: docs/runbooks.md#bellwetherdamagefound
+      - alert: BellwetherDiskLostData
+        expr: 'increase(bellwether_followers_lost_data_total{job="bellwether"}[1h]) > 0'
+        for: 0m
+        labels:
+          severity: warning
+        annotations:
+          summary: "A follower's disk has lost synced data"
+          description: "A follower of {{ $labels.instance }} returned with less than it had acknowledged. The log of {{ $labels.instance }} names that broker. Check its disk."
+          runbook_url: docs/runbooks.md#bellwetherdisklostdata
       - alert: BellwetherDiskFull
         expr: 'bellwether_disk_free_bytes{job="bellwether"} and bellwether_disk_full{job="bellwether"} > 0'
         for: 0m

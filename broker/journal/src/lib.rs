@@ -45,7 +45,7 @@ pub use events::{
     LogCondition, QueueExtent, ReadResult,
 };
 pub use inspect::{Replay, Replayed};
-pub use logs::{Excess, Headroom, Logs};
+pub use logs::{Excess, Headroom, Logs, SetAside};
 pub use metrics::{JournalMetrics, SYNC_BUCKETS_US};
 pub use read::{ReadError, ReadRequest};
 pub use recovery::NewerFormat;

@@ -8,10 +8,12 @@ mod corruption;
 mod deferred;
 mod memory;
 mod reading;
+mod set_aside;
 mod size_limit;
 mod snapshot;
 mod space;
 
+pub use set_aside::SetAside;
 pub use size_limit::Excess;
 pub use space::Headroom;
 

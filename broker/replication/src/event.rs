@@ -235,8 +235,9 @@ pub enum Effect {
     /// is applied.
     ForceResult(Result<Box<QueueState>, ForceError>),
     /// The leader lacks records that are or may be committed here, after an unclean election or
-    /// that of a sole survivor. Set this log aside and send [`Event::LogLost`].
-    Superseded { why: String },
+    /// that of a sole survivor. Set aside this log's records from `from` on, and send
+    /// [`Event::LogLost`].
+    Superseded { from: Offset, why: String },
     /// A replica that stopped because of a corrupt log rejoins as a new member. Its log and state
     /// will come from a snapshot.
     RebuildStarted,

@@ -267,7 +267,7 @@ impl Replica {
         if let Some(why) = self.reason_to_set_aside(to) {
             self.guards.held(Guard::SupersededKeptAside);
             self.set_phase(Phase::Waiting { retry_at: None });
-            effects.push(Effect::Superseded { why });
+            effects.push(Effect::Superseded { from: to, why });
             return false;
         }
         if to < self.log.high_watermark {

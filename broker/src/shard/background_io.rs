@@ -6,10 +6,11 @@ use std::time::Duration;
 
 use bellwether_coordinator::coordinator::Version;
 use bellwether_coordinator::records::QueueState;
-use bellwether_journal::{ReadError, ReadRequest};
+use bellwether_journal::{ReadError, ReadRequest, SetAside};
 use bellwether_log::Batch;
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::{BrokerLife, QueueId};
+use bellwether_protocol::names::QueueName;
 use bellwether_replication::CasOutcome;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 
@@ -82,6 +83,8 @@ pub trait BackgroundIo: Send {
         version: Version,
         state: QueueState,
     );
+    /// Writes the messages of a superseded log to their file, and logs the result.
+    fn set_aside(&self, queue: QueueName, messages: SetAside);
     /// Deletes the queue if [`super::ShardInput::PrepareAutoDelete`] confirms that it is still unused.
     fn delete_unused(&self, queue: QueueId);
     /// Syncs with the coordinator, then reads these queues' states and then the live brokers. The
@@ -168,6 +171,16 @@ impl BackgroundIo for TokioBackgroundIo {
             let held = handles.reserve_read(request.bytes()).await;
             let result = blocking_read(request).await;
             forward(&completions, IoCompletion::Read { queue, purpose, result, held }).await;
+        });
+    }
+
+    fn set_aside(&self, queue: QueueName, messages: SetAside) {
+        self.handles.runtime.spawn_blocking(move || {
+            let file = messages.name().to_owned();
+            match messages.write() {
+                Ok(()) => tracing::warn!(%queue, file, "set aside the messages that the queue's leader lacks, in the data directory"),
+                Err(error) => tracing::error!(%queue, file, %error, "failed to set aside the messages that the queue's leader lacks"),
+            }
         });
     }
 

@@ -10,6 +10,7 @@ use bellwether_coordinator::records::QueueState;
 use bellwether_journal::{Logs, ReadRequest};
 use bellwether_protocol::error::{BrokerAddress, ErrorBody};
 use bellwether_protocol::ids::{BrokerId, BrokerLife, Epoch, Member, Offset, QueueId};
+use bellwether_protocol::names::QueueName;
 use bellwether_protocol::peer::{AppendRun, PeerFrame};
 use bellwether_replication::Timing;
 use indexmap::IndexMap;
@@ -246,6 +247,13 @@ impl ShardContext {
     /// Starts a disk read, which completes with [`super::IoCompletion::Read`].
     pub fn read_on_disk(&self, queue: QueueId, purpose: ReadPurpose, request: ReadRequest) {
         self.background_io.read(queue, purpose, request);
+    }
+
+    /// Saves the log's messages from offset `from` on to a file, for the operator.
+    pub fn set_aside(&self, queue: QueueId, name: &QueueName, from: Offset) {
+        if let Some(messages) = self.logs.set_aside(queue, from) {
+            self.background_io.set_aside(name.clone(), messages);
+        }
     }
 
     /// Schedules [`super::IoCompletion::RetryRead`] for a read that hit corruption. By then the data may

@@ -279,7 +279,7 @@ impl Process {
             | Effect::IsrChanged { .. }
             | Effect::ForceResult(_)
             | Effect::Warn(_) => {}
-            Effect::Superseded { why } => {
+            Effect::Superseded { from: _, why } => {
                 self.next_store += 1;
                 let store = StoreId(uuid::Uuid::from_u128(self.next_store));
                 self.step(disk, Event::LogLost { store, why });

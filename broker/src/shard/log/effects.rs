@@ -120,7 +120,8 @@ impl ReplicatedLog {
                     send_reply(reply, outcome);
                 }
             }
-            Effect::Superseded { why } => {
+            Effect::Superseded { from, why } => {
+                ctx.set_aside(queue, &self.definition.name, from);
                 return self.on_log_superseded(ctx, &why).map(FollowUp::Step);
             }
             Effect::MoveAborted => return Some(FollowUp::Resume),

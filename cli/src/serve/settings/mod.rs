@@ -246,7 +246,8 @@ pub struct TimingSettings {
     /// means never
     ///
     /// Set it longer than a reboot takes, and shorter than you are willing to run with a missing
-    /// replica.
+    /// replica. A restarted broker also waits this long for a second in-sync replica before it
+    /// leads without one.
     #[arg(long, value_name = "TIME", env = "BELLWETHER_REPLACE_AFTER", default_value_t = DurationOrOff(Timing::default().replace_after))]
     pub replace_after: DurationOrOff,
     /// Client heartbeat interval; a connection that is silent for twice this long is closed

@@ -33,6 +33,7 @@ mod rebalancing;
 mod rebuild;
 mod recovery;
 mod request_reply;
+mod reverted_disk;
 mod scenario;
 mod scheduled_and_groups;
 mod status;

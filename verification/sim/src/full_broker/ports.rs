@@ -16,6 +16,7 @@ use bellwether_coordinator::coordinator::Version;
 use bellwether_coordinator::records::QueueState;
 use bellwether_journal::ReadRequest;
 use bellwether_protocol::ids::{BrokerId, BrokerLife, Epoch, QueueId, StoreId};
+use bellwether_protocol::names::QueueName;
 use bellwether_protocol::peer::PeerFrame;
 
 use crate::ports::{Fact, Output, Side};
@@ -201,6 +202,9 @@ impl BackgroundIo for SimBackgroundIo {
         asked.reads.insert(number, (queue, purpose, None));
         asked.out.push(Output::ReadAgainLater { number });
     }
+
+    /// The file is only for operators, and would change how full the simulated disk is.
+    fn set_aside(&self, _: QueueName, _: bellwether_journal::SetAside) {}
 
     fn browse(&self, _: QueueId, _: ReadRequest, _: Box<BrowseResult>, _: BrowseReply) {
         unreachable!("nobody browses in the simulation");

@@ -1,0 +1,155 @@
+//! G1, G3 and G10 when one broker's data directory silently reverts to an earlier state.
+
+use std::path::PathBuf;
+
+use anyhow::{Context as _, ensure};
+use bellwether_integration_tests::damage::files::copy_directory;
+use bellwether_integration_tests::eventually::eventually;
+
+use super::scenario::{Scenario, TIMEOUT, body};
+
+const EARLY: u64 = 100;
+const ALL: u64 = 200;
+
+impl Scenario {
+    /// Publishes the early messages, copies the directory of `broker`, and publishes the rest.
+    async fn publish_around_a_backup(&mut self, broker: u32) -> PathBuf {
+        self.publish("orders", EARLY).await;
+        let backup = self.cluster.folder().join("backup");
+        self.cluster.broker(broker).kill().unwrap();
+        copy_directory(self.cluster.broker(broker).data(), &backup).unwrap();
+        self.start_broker_alone(broker).await;
+        self.wait_until_all_hold(EARLY).await;
+        self.publish("orders", ALL).await;
+        self.wait_until_all_hold(ALL).await;
+        backup
+    }
+
+    async fn wait_until_all_hold(&self, messages: u64) {
+        let held = eventually("three in-sync replicas with all messages", TIMEOUT, async || {
+            let explained = self.run_cli_json(&["queue", "explain", "orders"]).await.json();
+            ensure!(explained["verdict"] == "healthy", "{explained:#}");
+            ensure!(self.queue_depth("orders").await == messages);
+            Ok(())
+        });
+        held.await.unwrap();
+    }
+
+    async fn start_broker_alone(&mut self, broker: u32) {
+        self.cluster.broker(broker).start().unwrap();
+        self.cluster.broker(broker).ready().await.unwrap();
+    }
+
+    /// Kills all brokers, reverts the directory of broker 3 and starts only that broker.
+    async fn start_reverted_broker_first(&mut self) {
+        self.queue("orders").await;
+        let backup = self.publish_around_a_backup(3).await;
+        self.cluster.kill_all().unwrap();
+        copy_directory(&backup, self.cluster.broker(3).data()).unwrap();
+        self.start_broker_alone(3).await;
+        let explained = eventually("the wait to be explained", TIMEOUT, async || {
+            let explained = self.run_cli_json(&["queue", "explain", "orders"]).await.json();
+            ensure!(explained["verdict"] == "no leader", "{explained:#}");
+            ensure!(explained["missing"].to_string().contains("unverified"), "{explained:#}");
+            Ok(())
+        });
+        explained.await.unwrap();
+    }
+
+    async fn is_tainted(&self) -> bool {
+        self.driver.client().queue_condition("orders").await.unwrap().taint.is_some()
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn reverted_broker_that_starts_first_waits_and_erases_nothing() {
+    let mut scenario = Scenario::start().await;
+    scenario.start_reverted_broker_first().await;
+    scenario.cluster.start_brokers().await.unwrap();
+    scenario.cluster.whole(&["orders"]).await.unwrap();
+    assert_eq!(scenario.drain("orders").await, (0..ALL).collect::<Vec<_>>());
+    assert!(!scenario.is_tainted().await);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn forced_survivor_that_lacked_messages_taints_the_queue_when_the_others_return() {
+    let mut scenario = Scenario::start().await;
+    scenario.start_reverted_broker_first().await;
+    let forced = eventually("the forced election to be accepted", TIMEOUT, async || {
+        let output = scenario.run_cli(&["recover", "orders", "--force", "--yes"]).await;
+        ensure!(output.code == Some(0), "{}", output.stderr);
+        Ok(())
+    });
+    forced.await.unwrap();
+    assert_eq!(scenario.queue_depth("orders").await, EARLY);
+    assert!(!scenario.is_tainted().await, "nothing shows a loss yet");
+
+    scenario.cluster.start_brokers().await.unwrap();
+    scenario.cluster.whole(&["orders"]).await.unwrap();
+    assert!(scenario.is_tainted().await);
+    assert_eq!(scenario.drain("orders").await, (0..EARLY).collect::<Vec<_>>());
+    let data = scenario.cluster.broker(1).data();
+    let kept = eventually("the lost messages to be set aside", TIMEOUT, async || {
+        let paths = std::fs::read_dir(data)?.flatten().map(|entry| entry.path());
+        let mut files = paths.filter(|path| path.extension().is_some_and(|one| one == "batches"));
+        let bytes = std::fs::read(files.next().context("there is no such file")?)?;
+        let holds = |number| bytes.windows(body(number).len()).any(|part| part == body(number));
+        ensure!((EARLY..ALL).all(holds));
+        Ok(())
+    });
+    kept.await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn restarted_survivor_leads_when_the_other_members_have_new_disks() {
+    let mut scenario = Scenario::start().await;
+    scenario.queue("orders").await;
+    let all = scenario.publish("orders", ALL).await;
+    scenario.cluster.kill_all().unwrap();
+    for broker in [1, 2] {
+        scenario.cluster.broker(broker).wipe().unwrap();
+    }
+    scenario.cluster.start_brokers().await.unwrap();
+    scenario.wait_until_all_hold(ALL).await;
+    assert_eq!(scenario.drain("orders").await, all);
+    assert!(!scenario.is_tainted().await);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn restarted_survivor_leads_after_replace_after() {
+    let mut scenario = Scenario::with_flags(&["--replace-after", "3s"]).await;
+    scenario.queue("orders").await;
+    let all = scenario.publish("orders", ALL).await;
+    scenario.cluster.kill_all().unwrap();
+    // Broker 1 never returns, and broker 2 makes a majority but cannot verify anything.
+    scenario.cluster.broker(2).wipe().unwrap();
+    scenario.start_broker_alone(2).await;
+    scenario.start_broker_alone(3).await;
+    scenario.wait_for_new_leader("orders", 1).await;
+    assert_eq!(scenario.drain("orders").await, all);
+    let logged = scenario.cluster.broker(3).logged().unwrap();
+    assert!(logged.contains("campaigns as the sole survivor"), "{logged}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn leader_names_a_follower_that_returns_with_less_than_it_acknowledged() {
+    // With `min_isr` 3, the follower is still in the ISR when it returns.
+    let mut scenario = Scenario::start().await;
+    scenario.driver.declare_queue("orders", 3, Some(3)).await.unwrap();
+    scenario.cluster.whole(&["orders"]).await.unwrap();
+    let follower = scenario.cluster.leader_of("orders").await.unwrap() % 3 + 1;
+    let backup = scenario.publish_around_a_backup(follower).await;
+    let leader = scenario.cluster.leader_of("orders").await.unwrap();
+    scenario.cluster.broker(follower).kill().unwrap();
+    copy_directory(&backup, scenario.cluster.broker(follower).data()).unwrap();
+    scenario.start_broker_alone(follower).await;
+    let named = format!("the disk of broker {follower} has lost synced data");
+    let leader = scenario.cluster.broker(leader);
+    let logged = eventually("the leader to name the follower", TIMEOUT, async || {
+        ensure!(leader.logged()?.contains(&named));
+        ensure!(leader.metric("bellwether_followers_lost_data_total").await? == 1.0);
+        Ok(())
+    });
+    logged.await.unwrap();
+    scenario.wait_until_all_hold(ALL).await;
+}
