@@ -84,14 +84,15 @@ groups:
           summary: "The last in-sync replica of a queue is corrupt"
           description: "{{ $labels.instance }} has {{ $value }} corrupt replicas with no other in-sync replica available. It serves the readable messages and cannot deliver the corrupt ones."
           runbook_url: docs/runbooks.md#bellwetherdamagedcopykept
+      # What a start finds is counted before the first scrape, so it may show no increase.
       - alert: BellwetherDamageFound
-        expr: 'increase(bellwether_damage_found_total{job="bellwether"}[1h]) + increase(bellwether_damaged_copies_total{job="bellwether"}[1h]) > 0'
+        expr: 'increase(bellwether_damage_found_total{job="bellwether"}[1h]) + increase(bellwether_damaged_copies_total{job="bellwether"}[1h]) > 0 or (bellwether_damage_found_total{job="bellwether"} > 0 and time() - process_start_time_seconds{job="bellwether"} < 3600)'
         for: 0m
         labels:
           severity: warning
         annotations:
           summary: "A broker found corrupt data"
-          description: "{{ $labels.instance }} found corruption on its disk in the last hour. The broker repairs the affected replicas automatically. Check the disk."
+          description: "{{ $labels.instance }} found corrupt or missing data on its disk in the last hour. The broker rebuilds the affected replicas if others are intact. Check the disk."
           runbook_url: docs/runbooks.md#bellwetherdamagefound
       - alert: BellwetherDiskLostData
         expr: 'increase(bellwether_followers_lost_data_total{job="bellwether"}[1h]) > 0'

@@ -11,6 +11,7 @@ pub(crate) mod format_compatibility;
 pub(crate) mod initialize;
 mod joining;
 pub(crate) mod liveness;
+mod recovery;
 mod relay;
 mod reload;
 mod shutdown;
@@ -146,8 +147,10 @@ async fn serve(
         // Serve probes and metrics from the start, because recovery can take a long time.
         tracker.spawn(admin(listener, scraper.clone(), health.clone(), stop.clone()));
     }
-    let (journal, mut recovered) = open_journal(&config).await?;
+    let (journal, recovered) = open_journal(&config).await?;
     check_checkpoints(&recovered)?;
+    let (mut journal, mut recovered, bridges) =
+        recovery::check(journal, recovered, config.standalone).await?;
     let dir = journal.data_dir();
     let local_queues: Vec<QueueId> = recovered.iter().map(|log| log.queue).collect();
     let copy = joining::open_copy(&journal, metadata_secret).await?;
@@ -163,6 +166,7 @@ async fn serve(
         () = shutdown.cancelled() => return Ok(()),
     };
     dir.claim(cluster)?;
+    recovery::bridge_sole_members(&*coordinator, &mut journal, &mut recovered, bridges).await;
     standalone::finish_move(&config, &journal)?;
     let sources = memory::Sources { metrics: metrics.clone(), journal: journal.metrics() };
     tracker.spawn(memory::watch(sources, stop.clone()));

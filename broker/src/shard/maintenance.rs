@@ -122,6 +122,27 @@ impl Shard {
         self.write_checkpoint(id);
     }
 
+    /// Checkpoints the queues at a clean stop, as far as that delays it little. The next start then
+    /// replays nothing, so damage to settled messages and to other records cannot matter.
+    pub(super) fn checkpoint_before_stop(&mut self) {
+        // A full disk needs its reserve for freeing space.
+        if self.store_failed.is_some() || self.context.logs.disk_level() != DiskLevel::Ok {
+            return;
+        }
+        let durable = self.queues.keys().filter(|id| !QueueKind::of(**id).is_ephemeral());
+        for id in Vec::from_iter(durable.copied()) {
+            if !self.context.logs.has_capacity() {
+                break;
+            }
+            if self.context.logs.contains(id)
+                && self.queues[&id].log().machine().applied() > Offset(0)
+            {
+                self.checkpoint(id);
+            }
+        }
+        self.context.logs.flush();
+    }
+
     fn write_checkpoint(&mut self, id: QueueId) {
         let Some(queue) = self.queues.get_mut(&id) else { return };
         if QueueKind::of(id).is_stream() {
@@ -166,7 +187,7 @@ impl Shard {
                     }
                 }
                 JournalEvent::Failed(why) => {
-                    tracing::error!(%why, "the journal failed: all replicas in this store are stopped; restart the broker with a healthy disk");
+                    tracing::error!(%why, "the journal failed: all replicas in this store are stopped; repair the storage and restart the broker");
                     self.context.guards.held(Guard::FailedStoreStops);
                     self.context.environment.metrics.journal_failed.set(1);
                     self.context.environment.health.raise(HealthIssue::StoreFailed(why.clone()));

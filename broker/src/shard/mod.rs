@@ -24,6 +24,7 @@ mod inspect;
 mod lease;
 mod log;
 mod log_bursts;
+pub mod log_check;
 pub mod mailbox;
 mod maintenance;
 pub(crate) mod pacer;

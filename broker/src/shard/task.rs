@@ -51,10 +51,10 @@ impl ShardTask {
                 _ = ticker.tick() => wake_reason = WakeReason::Tick,
                 taken = self.mailbox.recv_many(&mut inputs, TURN_INPUTS_MAX) => {
                     if taken == 0 {
-                        return;
+                        break;
                     }
                 }
-                () = self.shutdown.cancelled() => return,
+                () = self.shutdown.cancelled() => break,
                 () = tokio::task::yield_now(), if self.shard.has_more_work() => {}
             }
             batch_inputs_after_settles(&mut self.mailbox, &mut inputs).await;
@@ -78,6 +78,7 @@ impl ShardTask {
                 false => {}
             }
         }
+        self.shard.checkpoint_before_stop();
     }
 }
 

@@ -30,7 +30,7 @@ pub enum HealthIssue {
     DiskFull,
     /// A shard has stopped responding, so its queues serve no client.
     ShardHung,
-    /// A write or sync failed. The store is unusable until the disk is replaced.
+    /// A write or sync failed. The store is unusable until a restart has verified it.
     StoreFailed(String),
 }
 

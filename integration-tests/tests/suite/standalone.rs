@@ -1,5 +1,6 @@
 //! A standalone broker: its ports, its metadata under faults, and its move into a cluster.
 
+mod damage;
 mod restore;
 
 use std::fs;

@@ -20,9 +20,9 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(3);
 
 const COORDINATOR: &str = "The coordinator cannot be reached: elections and declarations are \
     blocked, and the status below may be stale.";
-const FAILED_DISK: &str = "has a failed disk: replace it and restart the broker";
-const CORRUPTION: &str = "has detected data corruption since it started: the affected data was \
-    recovered elsewhere or is being fetched again; see its log for the location, and check the disk";
+const FAILED_DISK: &str = "has a failed disk: repair or replace it, and restart the broker";
+const CORRUPTION: &str = "has detected corrupt or missing data since it started: what a queue still \
+    needs is fetched again if another replica has it; see its log for the location, and check the disk";
 const NO_DESCRIPTOR: &str = "has no file descriptor left for its journal and refuses publishes: \
     raise the open file limit (LimitNOFILE), or lower connections-max";
 const LOW_DISK: &str =

@@ -540,6 +540,7 @@ fn a_corrupt_tombstone_does_not_resurrect_its_log_at_startup() {
             fixture.stop();
         }
         let disk = fixture.disk.restarted();
+        remove_manifest(&disk);
         corrupt_last_layout(&disk);
         let fixture = Fixture::on(disk, config());
         assert!(!fixture.logs.contains(queue(2)), "indexed: {is_indexed}");

@@ -246,6 +246,18 @@ fn a_lost_truncation_stops_its_log_although_the_old_records_are_complete() {
     assert_eq!(findings(&disk, 3), (vec![2], true));
 }
 
+/// G1: the old records reach the listed end, so only the corrupt record itself shows the loss.
+#[test]
+fn a_corrupt_truncation_of_the_last_second_stops_its_log() {
+    let mut store = Store::filled();
+    store.wait(1);
+    store.logs.truncate(queue(2), Offset(2));
+    store.round();
+    let disk = store.disk.restarted();
+    disk.flip_bit("segment-00000000", (10 * 512 + 64 + 56 + 6) * 8);
+    assert_eq!(findings(&disk, 3), (vec![2], true));
+}
+
 /// G8.
 #[test]
 fn a_lost_tombstone_does_not_bring_its_log_back() {

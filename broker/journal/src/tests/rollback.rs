@@ -3,7 +3,7 @@
 
 use std::io::IoSlice;
 
-use super::corruption::{condition, find, rebuild_from_snapshot, written_and};
+use super::corruption::{condition, find, rebuild_from_snapshot, remove_manifest, written_and};
 use super::fixture::{Fixture, config, queue};
 use crate::LogCondition;
 use crate::disk::Disk;
@@ -33,6 +33,7 @@ fn a_log_with_a_corrupt_snapshot_is_marked_corrupt() {
 #[test]
 fn the_end_of_a_sealed_segment_is_never_treated_as_a_torn_write() {
     let disk = written_and(|_| {}).disk.restarted();
+    remove_manifest(&disk);
     let (name, at) = find(&disk, "body 2 of 2");
     disk.remove(&name.replace("segment", "index")).unwrap();
     let group = at / 512 * 512;

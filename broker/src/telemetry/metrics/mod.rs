@@ -309,12 +309,12 @@ metrics! {
     Gauge journal_segments "bellwether_journal_segments" "Journal segment files in use.";
     Gauge journal_live_bytes "bellwether_journal_live_bytes" "Bytes of journal records that are still needed.";
     Counter journal_relocated_bytes "bellwether_journal_relocated_bytes_total" "Bytes relocated by compaction to free segments.";
-    Gauge journal_failed "bellwether_journal_failed" "1 once a journal write or sync has failed. The store is unusable until it is replaced.";
+    Gauge journal_failed "bellwether_journal_failed" "1 once a journal write or sync has failed. The store is unusable until the broker restarts.";
     Gauge journal_segments_damaged "bellwether_journal_segments_damaged" "Corrupt segment files that are not yet emptied. They are kept while a replica on this broker is corrupt.";
     Counter scrub_bytes "bellwether_scrub_bytes_total" "Bytes of segments read by the scrub to verify their checksums.";
     Counter scrub_passes "bellwether_scrub_passes_total" "Completed scrub passes over the data directory.";
     Seconds shard_turn_max "bellwether_shard_turn_max_seconds" "The longest time since startup for which a shard worked without a break, delaying all of its queues.";
-    Counter damage_found "bellwether_damage_found_total" "Corrupt locations in synced data found by the scrub or at startup. Check the disk.";
+    Counter damage_found "bellwether_damage_found_total" "Corrupt or missing parts of synced data found by the scrub or at startup. Check the disk.";
     Counter damaged_copies "bellwether_damaged_copies_total" "Replicas with corrupt live data, found by the scrub, a read or a restart, that were discarded and fetched again.";
     Gauge damaged_copies_kept "bellwether_damaged_copies_kept" "Corrupt replicas on this broker that remain in use, as far as they are readable, because no other in-sync replica is known to be available.";
     Gauge slow "bellwether_slow" "1 while this broker is judged much slower than its peers, and during its probation afterwards.";

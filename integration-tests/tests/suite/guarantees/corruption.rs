@@ -1,5 +1,6 @@
 //! Disk corruption: data that was synced reads back differently.
 
+use bellwether_integration_tests::broker::{BrokerOptions, Failing};
 use bellwether_integration_tests::eventually::eventually;
 use bytes::Bytes;
 
@@ -165,6 +166,71 @@ async fn last_replica_serves_the_messages_that_it_can_read() {
     scenario.cluster.whole(&["orders"]).await.unwrap();
     assert_eq!(scenario.take("orders", 100).await, (0..100).collect::<Vec<_>>());
     assert_eq!(scenario.queue_depth("orders").await, 2, "the corrupt message was skipped");
+}
+
+/// G12: every checksum is valid, and the queue's checkpoint is in a later segment.
+#[tokio::test(flavor = "multi_thread")]
+async fn replica_that_lacks_a_segment_is_rebuilt() {
+    let mut scenario = Scenario::start().await;
+    let confirmed = publish_with_marker(&mut scenario).await;
+    let seen = scenario.driver.describe("orders").await.unwrap();
+    let damaged = seen.leader.unwrap();
+    scenario.cluster.broker(damaged).kill().unwrap();
+    scenario.cluster.start_brokers().await.unwrap();
+    scenario.cluster.whole(&["orders"]).await.unwrap();
+    let broker = scenario.cluster.broker(damaged);
+    broker.terminate().unwrap();
+    broker.end(TIMEOUT).await.unwrap();
+    std::fs::remove_file(broker.data().join("segment-00000000")).unwrap();
+    broker.start().unwrap();
+    wait_for_rebuild(&mut scenario, damaged).await;
+
+    let others = seen.replicas.iter().copied().filter(|id| *id != damaged);
+    scenario.kill_each_in_turn("orders", others).await;
+    assert_eq!(scenario.drain("orders").await, confirmed);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_replica_continues_past_a_bit_flip_in_a_settled_message_after_a_crash() {
+    let mut scenario = Scenario::with_brokers(1, &[]).await;
+    scenario.driver.declare_queue("orders", 1, None).await.unwrap();
+    scenario.cluster.whole(&["orders"]).await.unwrap();
+    let sender = scenario.driver.producer("marks", "", "orders", 1).await.unwrap();
+    sender.send(Bytes::from(MARKED.to_string())).await.unwrap().outcome().await.unwrap();
+    sender.close().await;
+    assert_eq!(scenario.drain("orders").await, [MARKED]);
+    let confirmed = scenario.publish("orders", 100).await;
+    let broker = scenario.cluster.broker(1);
+    broker.kill().unwrap();
+    broker.turn_a_bit_of(MARKED.to_string().as_bytes()).unwrap();
+    scenario.cluster.start_brokers().await.unwrap();
+    scenario.cluster.whole(&["orders"]).await.unwrap();
+    assert_eq!(scenario.drain("orders").await, confirmed);
+}
+
+/// G10: shared storage has a hiccup, so a sync fails on every broker.
+#[tokio::test(flavor = "multi_thread")]
+async fn cluster_returns_with_a_restart_after_a_sync_failed_on_every_broker() {
+    let mut scenario = Scenario::with(BrokerOptions { bad_disk: true, ..Default::default() }).await;
+    let confirmed = publish_with_marker(&mut scenario).await;
+    let sender = scenario.driver.producer("late", "", "orders", 1).await.unwrap();
+    for id in 1..=3 {
+        scenario.cluster.broker(id).disk_fails(Failing::Syncs).unwrap();
+    }
+    let _unconfirmed = sender.send(Bytes::from("0")).await.unwrap();
+    for id in 1..=3 {
+        let broker = scenario.cluster.broker(id);
+        let failed = eventually("the journal to fail", TIMEOUT, async || {
+            anyhow::ensure!(broker.metric("bellwether_journal_failed").await? == 1.0);
+            Ok(())
+        });
+        failed.await.unwrap();
+        broker.disk_is_mended().unwrap();
+    }
+    scenario.cluster.kill_all().unwrap();
+    scenario.cluster.start_brokers().await.unwrap();
+    scenario.cluster.whole(&["orders"]).await.unwrap();
+    assert_eq!(scenario.take("orders", confirmed.len() as u64).await, confirmed);
 }
 
 async fn wait_for_rebuild(scenario: &mut Scenario, id: u32) {
