@@ -352,6 +352,17 @@ impl Broker {
         }
     }
 
+    /// Waits until all its replicas have been in sync since it started.
+    pub async fn in_sync(&self) -> Result<()> {
+        let name = format!("the replicas of broker {} to be in sync", self.id);
+        eventually(&name, READY_WITHIN, async || {
+            let (status, why) = http::get(&self.admin.address(), "/readyz/copies").await?;
+            ensure!(status == 200, "{status} {why}");
+            Ok(())
+        })
+        .await
+    }
+
     /// Waits until `/readyz` asks for a rebuild of ZooKeeper.
     pub async fn awaits_rebuild(&self) -> Result<()> {
         let name = format!("broker {} to wait for a rebuild", self.id);

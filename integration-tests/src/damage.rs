@@ -1,8 +1,9 @@
 //! Injects silent disk corruption. `stopped.rs` corrupts any part of a stopped broker's data
 //! directory. For a running broker, this file corrupts a synced batch, and `anywhere.rs` any synced
-//! byte.
+//! byte. `files.rs` loses synced data without leaving a bad checksum.
 
 mod anywhere;
+pub mod files;
 mod segment;
 mod stopped;
 

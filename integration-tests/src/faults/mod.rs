@@ -55,6 +55,10 @@ pub enum FaultKind {
     Corrupt,
     /// A bit of a running broker's synced data is flipped. The scrub or a read must find it.
     CorruptLive,
+    /// A broker is killed, and its files lose synced data.
+    Files(FileDamage),
+    /// The same while all brokers are down. They start in a seeded order.
+    FilesAllDown(FileDamage),
     /// Some of a broker's links are blocked in one or both directions. Connections stay open, and
     /// connects hang.
     Partition,
@@ -76,9 +80,20 @@ pub enum FaultKind {
     Combo,
 }
 
+/// How a data directory loses synced data without a bad checksum.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum FileDamage {
+    /// The newest segment loses its end.
+    Truncate,
+    /// A segment or another file disappears.
+    Remove,
+    /// The directory goes back to an earlier copy.
+    Revert,
+}
+
 impl FaultKind {
     /// Every kind there is.
-    pub const ALL: [FaultKind; 28] = [
+    pub const ALL: [FaultKind; 34] = [
         FaultKind::Kill,
         FaultKind::Pause,
         FaultKind::Term,
@@ -98,6 +113,12 @@ impl FaultKind {
         FaultKind::FsyncError,
         FaultKind::Corrupt,
         FaultKind::CorruptLive,
+        FaultKind::Files(FileDamage::Truncate),
+        FaultKind::Files(FileDamage::Remove),
+        FaultKind::Files(FileDamage::Revert),
+        FaultKind::FilesAllDown(FileDamage::Truncate),
+        FaultKind::FilesAllDown(FileDamage::Remove),
+        FaultKind::FilesAllDown(FileDamage::Revert),
         FaultKind::Partition,
         FaultKind::SlowLink,
         FaultKind::ClockJump,
@@ -132,6 +153,12 @@ impl FaultKind {
             FaultKind::FsyncError => "fsync-error",
             FaultKind::Corrupt => "corrupt",
             FaultKind::CorruptLive => "corrupt-live",
+            FaultKind::Files(FileDamage::Truncate) => "truncate",
+            FaultKind::Files(FileDamage::Remove) => "remove",
+            FaultKind::Files(FileDamage::Revert) => "revert",
+            FaultKind::FilesAllDown(FileDamage::Truncate) => "truncate-all-down",
+            FaultKind::FilesAllDown(FileDamage::Remove) => "remove-all-down",
+            FaultKind::FilesAllDown(FileDamage::Revert) => "revert-all-down",
             FaultKind::Partition => "partition",
             FaultKind::SlowLink => "slow-link",
             FaultKind::ClockJump => "clock-jump",
@@ -167,6 +194,8 @@ impl FaultKind {
             | FaultKind::FsyncError
             | FaultKind::Corrupt
             | FaultKind::CorruptLive
+            | FaultKind::Files(_)
+            | FaultKind::FilesAllDown(_)
             | FaultKind::Partition
             | FaultKind::SlowLink
             | FaultKind::ClockJump
@@ -184,7 +213,12 @@ impl FaultKind {
     pub fn loses_disk(self) -> bool {
         matches!(
             self,
-            FaultKind::Wipe | FaultKind::Corrupt | FaultKind::CorruptLive | FaultKind::FsyncError
+            FaultKind::Wipe
+                | FaultKind::Corrupt
+                | FaultKind::CorruptLive
+                | FaultKind::FsyncError
+                | FaultKind::Files(_)
+                | FaultKind::FilesAllDown(_)
         )
     }
 
@@ -223,6 +257,8 @@ impl FaultKind {
             | FaultKind::Drain
             | FaultKind::Membership
             | FaultKind::DiskBacklog
+            | FaultKind::Files(_)
+            | FaultKind::FilesAllDown(_)
             | FaultKind::ZkWipe
             | FaultKind::ZkRollback
             | FaultKind::Combo => false,

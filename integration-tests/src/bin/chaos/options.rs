@@ -27,7 +27,8 @@ pub struct Options {
     pub brokers: u32,
     /// Comma-separated faults: kill, pause, term, zk-kill, zk-all, restart-all, rolling-restart,
     /// power-loss, wipe, drain, membership, disk-slow, disk-full, fsync-error, corrupt,
-    /// corrupt-live, partition, slow-link, clock-jump, wrong-clock, degraded-disk, degraded-cpu,
+    /// corrupt-live, truncate, remove, revert, truncate-all-down, remove-all-down, revert-all-down,
+    /// partition, slow-link, clock-jump, wrong-clock, degraded-disk, degraded-cpu,
     /// degraded-links, disk-backlog, zk-wipe, zk-rollback, starve, combo; or all, or none [default:
     /// all; with --attach none, and only drain is possible]
     #[arg(long, value_parser = Kinds::parse)]

@@ -7,6 +7,7 @@ mod commands;
 mod cpu;
 mod damage;
 mod disks;
+mod files;
 mod lasting;
 mod members;
 mod network;

@@ -50,6 +50,9 @@ impl Injector {
             }
             FaultKind::Membership => self.swap_a_member(injection.victim, lasts).await,
             FaultKind::DiskBacklog => self.overfill_a_disk(injection, lasts).await,
+            FaultKind::Files(damage) | FaultKind::FilesAllDown(damage) => {
+                self.damage_files(injection, damage, lasts).await
+            }
             FaultKind::ZkWipe => self.wipe_zookeeper(lasts).await,
             FaultKind::ZkRollback => self.roll_zookeeper_back(injection, lasts).await,
             kind => bail!("{kind} is not a one-step fault"),
