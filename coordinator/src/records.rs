@@ -19,6 +19,7 @@ pub use survivor::SoleSurvivor;
 pub use unknown_fields::{UnknownEntryFields, UnknownStateFields};
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use bellwether_protocol::arguments::Arguments;
 use bellwether_protocol::client::{
@@ -91,11 +92,22 @@ pub struct BrokerRecord {
     /// The setting and address of each port that other machines can use without a login. Older
     /// versions omit this.
     pub open_ports: Vec<(String, String)>,
+    /// The leaderless queues whose ISR names this broker although its replica cannot lead. Older
+    /// versions omit this.
+    pub unusable_replicas: UnusableReplicas,
     /// The [`FEATURE_LEVEL`] of its version. Older versions omit this: they support only direct and
     /// fanout exchanges, bindings by routing key, and delivery to all consumers.
     pub feature_level: u32,
     pub unknown: UnknownFields,
 }
+
+/// Queues, each with the version of the state for which its replica was found unusable. Shared,
+/// because broker records are cloned for every metadata refresh.
+pub type UnusableReplicas = Arc<BTreeMap<QueueId, Version>>;
+
+/// Maximum entries in [`UnusableReplicas`]. They take up to 50 bytes each, so the record stays
+/// within half of ZooKeeper's write limit.
+pub const UNUSABLE_REPLICAS_MAX: usize = 10_000;
 
 /// Adds topic, headers, alternate, internal and auto-delete exchanges, exchange-to-exchange
 /// bindings, and single active consumer.

@@ -2,6 +2,7 @@
 //! own producer, so that they can overtake messages that wait for disk space. They wait for any
 //! other earlier message, so a subscription or a will follows what its client has published.
 
+use bellwether_protocol::error::ErrorBody;
 use bellwether_protocol::ids::QueueId;
 use bellwether_protocol::message::MessageBlock;
 
@@ -19,6 +20,10 @@ pub(super) struct AfterMessages<'a> {
 impl Leaders for AfterMessages<'_> {
     fn leader(&self, queue: QueueId) -> Leadership {
         self.ports.leader(queue)
+    }
+
+    fn stopped_error(&self, queue: QueueId) -> ErrorBody {
+        self.ports.stopped_error(queue)
     }
 
     fn rejects_overflow(&self, queue: QueueId) -> bool {

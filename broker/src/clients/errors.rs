@@ -15,6 +15,7 @@ pub(crate) fn exception(error: ErrorBody) -> Exception {
         | ErrorCode::InUse
         | ErrorCode::LimitReached
         | ErrorCode::TooFewBrokers
+        | ErrorCode::QueueStopped
         | ErrorCode::MessageTooLarge => ReplyCode::PreconditionFailed,
         ErrorCode::ConnectionLimit | ErrorCode::BrokerLimit => ReplyCode::NotAllowed,
         ErrorCode::ShuttingDown => ReplyCode::ConnectionForced,

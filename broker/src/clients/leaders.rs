@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use bellwether_protocol::client::Overflow;
+use bellwether_protocol::error::ErrorBody;
 use bellwether_protocol::ids::QueueId;
 use bellwether_protocol::message::MessageBlock;
 
@@ -21,6 +22,10 @@ pub(crate) struct Ports<'a> {
 impl Leaders for Ports<'_> {
     fn leader(&self, queue: QueueId) -> Leadership {
         self.service.catalog.leader(queue)
+    }
+
+    fn stopped_error(&self, queue: QueueId) -> ErrorBody {
+        self.service.catalog.stopped_error(queue)
     }
 
     fn rejects_overflow(&self, queue: QueueId) -> bool {

@@ -229,7 +229,7 @@ impl Service {
     pub(crate) fn unconfirmed_refused(&self, reason: &str, client: &Client) {
         if let Some(times) = self.refusal_log.record() {
             let user = client.rights.user_name().map(|user| user.as_str());
-            warn!(?reason, user, times, "refused publishes that were sent without confirms");
+            warn!(?reason, user, times, "refused publishes without telling the client why");
         }
     }
 

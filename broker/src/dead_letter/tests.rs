@@ -41,6 +41,10 @@ impl LeaderLookup for FakeCatalog {
         self.queues.get(&queue).copied().unwrap_or(Leadership::Deleted)
     }
 
+    fn stopped_error(&self, _queue: QueueId) -> ErrorBody {
+        ErrorBody::not_done(ErrorCode::QueueStopped, "the queue has stopped")
+    }
+
     fn is_current(&self) -> bool {
         !self.isolated
     }

@@ -97,6 +97,7 @@ impl Transfers {
                 _ if request.behind.contains(&target) => Obstacle::Behind,
                 Leadership::Deleted => self.judge_missing(now, lookup, target),
                 Leadership::Vacant => failed(ErrorCode::NotLeader, "it has no leader"),
+                Leadership::Stopped => failed(ErrorCode::QueueStopped, "it has stopped"),
                 Leadership::Led(_) if is_busy => {
                     failed(ErrorCode::TimedOut, "too many transfers are waiting for an answer")
                 }

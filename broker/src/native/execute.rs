@@ -57,8 +57,12 @@ pub(super) async fn execute(
             service.declare(declarations.declare_queue(host, &queue, options)).await
         }
         Request::DeleteQueue { queue, if_unused, if_empty } => {
-            find_led_queue(service, host, &queue).await?;
-            declarations.delete_queue(host, &queue, if_unused, if_empty).await.map(done)
+            match find_led_queue(service, host, &queue).await {
+                Err(error) if error.code != ErrorCode::QueueStopped => Err(error),
+                Ok(_) | Err(_) => {
+                    declarations.delete_queue(host, &queue, if_unused, if_empty).await.map(done)
+                }
+            }
         }
         Request::PurgeQueue { queue } => {
             let purge = |queue, reply| ShardInput::Purge { queue, reply };

@@ -161,6 +161,8 @@ pub(super) struct Lane {
     /// For an unnamed producer: the leader has accepted a part, so further parts may be pipelined.
     may_pipeline: bool,
     pub gap: Option<SequenceGap>,
+    /// The queue had stopped at the last dispatch.
+    has_stopped: bool,
     /// A part has been addressed to the queue by name.
     pub addressed_by_name: bool,
     /// The lane is in the publisher's ready list.
@@ -186,6 +188,7 @@ impl Lane {
             rejections: 0,
             may_pipeline: false,
             gap,
+            has_stopped: false,
             addressed_by_name: false,
             in_ready_list: false,
             in_blocked_list: false,
@@ -217,7 +220,10 @@ impl Lane {
     /// Adds a part, or rejects it because of a sequence gap.
     pub fn push(&mut self, part: Part) -> Option<PartOutcome> {
         self.pass = part.pass;
-        if let Some(broken) = self.gap.as_ref().filter(|broken| broken.invalidates(part.pass)) {
+        // A stopped queue's own error is final, and spares the client a rewind for each part. If
+        // the queue is back, the next dispatch rejects the part because of the gap.
+        let gap = self.gap.as_ref().filter(|_| !self.has_stopped);
+        if let Some(broken) = gap.filter(|broken| broken.invalidates(part.pass)) {
             return Some(broken.reject_part(part));
         }
         self.unsent += 1;
@@ -261,9 +267,14 @@ impl Lane {
         answers: &mut Vec<PartOutcome>,
     ) {
         self.expire(now, answers);
-        let lead = match leaders.leader(self.queue) {
+        let leadership = leaders.leader(self.queue);
+        self.has_stopped = leadership == Leadership::Stopped;
+        let lead = match leadership {
             Leadership::Led(lead) => lead,
             Leadership::Vacant => return self.wait_or_redirect(now, leaders, answers),
+            Leadership::Stopped => {
+                return self.fail_all(&leaders.stopped_error(self.queue), answers);
+            }
             Leadership::Deleted => {
                 let text = "the queue was deleted before the message was confirmed";
                 return self.fail_all_as_deleted(text, answers);
@@ -555,18 +566,23 @@ impl Lane {
     }
 
     fn fail_all_as_deleted(&mut self, text: &str, answers: &mut Vec<PartOutcome>) {
+        self.fail_all(&ErrorBody::not_done(ErrorCode::NoSuchQueue, text), answers);
+    }
+
+    fn fail_all(&mut self, error: &ErrorBody, answers: &mut Vec<PartOutcome>) {
         self.unsent = 0;
         self.scattered = false;
         self.unreachable_since = None;
-        // A new queue may reuse the name, and a reply queue may only have been unreachable.
-        // Record a gap, so that a resend after an unknown or missing outcome cannot find later
-        // sequence numbers there and be mistaken for a duplicate.
+        self.backoff_until = None;
+        self.leader_changed_at = None;
+        // A new queue may reuse the name, a stopped queue may be recovered, and a reply queue may
+        // only have been unreachable. Record a gap, so that a resend after an unknown or missing
+        // outcome cannot find later sequence numbers there and be mistaken for a duplicate.
         if self.is_named() {
             self.gap = self.outstanding_gap();
         }
         for part in self.parts.drain(..) {
-            let error = ErrorBody::not_done(ErrorCode::NoSuchQueue, text);
-            answers.push(part.fail(error));
+            answers.push(part.fail(error.clone()));
         }
     }
 

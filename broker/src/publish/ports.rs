@@ -1,6 +1,6 @@
 //! The publisher's ports: leader lookup, and the links to other brokers.
 
-use bellwether_protocol::error::BrokerAddress;
+use bellwether_protocol::error::{BrokerAddress, ErrorBody};
 use bellwether_protocol::ids::{BrokerLife, Epoch, QueueId};
 use bellwether_protocol::names::RoutingKey;
 
@@ -20,6 +20,8 @@ pub enum Leadership {
     Led(LeaderTerm),
     /// The queue has no leader, or its state has not been read yet.
     Vacant,
+    /// No member of the queue's ISR can lead, so the queue waits for an operator (G12).
+    Stopped,
     /// The queue no longer exists.
     Deleted,
 }
@@ -27,6 +29,9 @@ pub enum Leadership {
 /// Looks up leaders in the cached metadata. Fast, but possibly slightly stale.
 pub trait LeaderLookup: Send + Sync {
     fn leader(&self, queue: QueueId) -> Leadership;
+
+    /// The error for the clients of a queue that is [`Leadership::Stopped`].
+    fn stopped_error(&self, queue: QueueId) -> ErrorBody;
 
     /// Whether the coordinator is reachable, or was until very recently. If not, leaders may have
     /// changed unnoticed.

@@ -508,6 +508,10 @@ impl Publisher {
                         "only some of the queues it was routed to stored it: {}",
                         error.message
                     );
+                    // Clients resend after every other unknown outcome, until their timeout.
+                    if error.code == ErrorCode::QueueStopped {
+                        error.code = ErrorCode::Rerouted;
+                    }
                 }
                 match error.outcome {
                     Outcome::NotDone if producer.is_caused_by_rerouting(&error) => {}

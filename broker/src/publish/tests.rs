@@ -37,6 +37,10 @@ impl LeaderLookup for Led {
         self.of.get(&queue).copied().unwrap_or(Leadership::Deleted)
     }
 
+    fn stopped_error(&self, _queue: QueueId) -> ErrorBody {
+        ErrorBody::not_done(ErrorCode::QueueStopped, "the queue has stopped")
+    }
+
     fn is_current(&self) -> bool {
         self.in_touch
     }

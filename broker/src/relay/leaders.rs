@@ -5,6 +5,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use bellwether_coordinator::records::{FEATURE_LEVEL_AMQP, FEATURE_LEVEL_REQUEUE_CAUSES};
+use bellwether_protocol::error::ErrorBody;
 use bellwether_protocol::ids::{BrokerLife, QueueId};
 use rustc_hash::FxHashMap;
 use tokio::sync::{oneshot, watch};
@@ -27,6 +28,12 @@ const PAUSE_MAX: Duration = Duration::from_millis(20);
 pub(super) trait ClusterView: Send + Sync {
     fn leadership(&self, queue: QueueId) -> Leadership;
 
+    /// The error for a queue that is [`Leadership::Stopped`].
+    fn stopped_error(&self, queue: QueueId) -> ErrorBody;
+
+    /// This broker's incarnation, if it is registered.
+    fn own_incarnation(&self) -> Option<BrokerLife>;
+
     /// A counter that changes whenever a leadership does.
     fn versions(&self) -> watch::Receiver<u64>;
 
@@ -42,8 +49,20 @@ impl ClusterView for Catalog {
         match self.leader(queue) {
             // A queue that is missing from a partly loaded cache may still exist.
             Leadership::Deleted if !self.is_complete() => Leadership::Vacant,
-            known @ (Leadership::Led(_) | Leadership::Vacant | Leadership::Deleted) => known,
+            known @ (Leadership::Led(_)
+            | Leadership::Vacant
+            | Leadership::Stopped
+            | Leadership::Deleted) => known,
         }
+    }
+
+    fn stopped_error(&self, queue: QueueId) -> ErrorBody {
+        LeaderLookup::stopped_error(self, queue)
+    }
+
+    fn own_incarnation(&self) -> Option<BrokerLife> {
+        let mut live = self.live_brokers().into_iter().map(|record| record.incarnation);
+        live.find(|incarnation| incarnation.broker == self.me())
     }
 
     fn versions(&self) -> watch::Receiver<u64> {
@@ -111,12 +130,12 @@ impl Leaders {
         }
     }
 
-    /// Waits until the queue is deleted or led by a broker other than `leader`.
+    /// Waits until the queue is deleted, has stopped, or is led by a broker other than `leader`.
     pub async fn replaced(&self, queue: QueueId, leader: BrokerLife) {
         let is_replaced = |leadership| match leadership {
             Leadership::Led(term) => term.incarnation != leader,
             Leadership::Vacant => false,
-            Leadership::Deleted => true,
+            Leadership::Stopped | Leadership::Deleted => true,
         };
         self.until(queue, is_replaced).await;
     }

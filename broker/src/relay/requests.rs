@@ -134,6 +134,7 @@ impl Relay {
             let answer = match leadership {
                 Leadership::Led(term) => self.attempt(term.incarnation, host, queue, request).await,
                 Leadership::Vacant => Err(retry::no_leader()),
+                Leadership::Stopped => self.attempt_stopped(host, queue, request).await,
                 Leadership::Deleted => return Err(retry::queue_deleted()),
             };
             match answer {
@@ -145,6 +146,21 @@ impl Relay {
             }
             backoff.wait(leaders, queue, leadership).await;
         }
+    }
+
+    /// A stopped queue can only be deleted, which this broker does itself.
+    async fn attempt_stopped(
+        &self,
+        host: &VirtualHost,
+        queue: QueueId,
+        request: &RelayRequest,
+    ) -> Result<Response, ErrorBody> {
+        let cluster = &self.inner.leaders.cluster;
+        if !matches!(request, RelayRequest::Delete { .. }) {
+            return Err(cluster.stopped_error(queue));
+        }
+        let me = cluster.own_incarnation().ok_or_else(retry::no_leader)?;
+        self.inner.links.to(me, host).call(Request::Relay(request.clone())).await
     }
 
     /// Asks one leader. Gives up when the catalog names another, because a frozen broker's socket

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bellwether_coordinator::coordinator::{ReadError, Write, WriteError};
 use bellwether_coordinator::paths;
-use bellwether_coordinator::records::BrokerRecord;
+use bellwether_coordinator::records::{BrokerRecord, UnusableReplicas};
 use bellwether_protocol::ids::BrokerLife;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -25,6 +25,7 @@ pub(crate) struct Condition {
     pub slow: Option<String>,
     pub clock_skew_ms: Option<i64>,
     pub clock_disputed: bool,
+    pub unusable_replicas: UnusableReplicas,
 }
 
 /// Writes every change of the condition to the current incarnation's record, until `stop`.
@@ -64,18 +65,22 @@ pub(crate) async fn announce(
 
 /// Idempotent, so it is safe to retry after a lost response. A stale read only fails the write.
 async fn write(incarnation: &IncarnationSession, condition: Condition) -> Result<(), String> {
-    let Condition { stalls: disk_stalls, full: disk_full, slow, clock_skew_ms, clock_disputed } =
-        condition;
     let path = paths::live_broker(incarnation.id);
     let text = |error: ReadError| error.to_string();
     let Some(document) = incarnation.coordinator.read(&path).await.map_err(text)? else {
         return Err("this incarnation is no longer registered".to_owned());
     };
     let record = BrokerRecord::parse(&document.bytes).map_err(|error| error.to_string())?;
-    let bytes =
-        BrokerRecord { disk_stalls, disk_full, slow, clock_skew_ms, clock_disputed, ..record }
-            .to_bytes();
-    let set = Write::Set { path, bytes, version: document.version };
+    let record = BrokerRecord {
+        disk_stalls: condition.stalls,
+        disk_full: condition.full,
+        slow: condition.slow,
+        clock_skew_ms: condition.clock_skew_ms,
+        clock_disputed: condition.clock_disputed,
+        unusable_replicas: condition.unusable_replicas,
+        ..record
+    };
+    let set = Write::Set { path, bytes: record.to_bytes(), version: document.version };
     let written = incarnation.coordinator.write(vec![set]).await;
     written.map(drop).map_err(|error: WriteError| error.to_string())
 }
@@ -99,6 +104,7 @@ mod tests {
                     slow: one.slow.clone(),
                     clock_skew_ms: one.clock_skew_ms,
                     clock_disputed: one.clock_disputed,
+                    unusable_replicas: one.unusable_replicas.clone(),
                 };
                 (announced == condition).then_some(())
             }

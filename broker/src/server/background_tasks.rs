@@ -33,6 +33,7 @@ const CATCH_UP_WARN_AFTER: Duration = Duration::from_secs(600);
 /// can declare, route and redirect; an earlier client would be told that no broker is live.
 pub(super) async fn become_ready(
     catalog: Catalog,
+    shards: Shards,
     health: Arc<Health>,
     lag_limit: Duration,
     stop: CancellationToken,
@@ -42,7 +43,7 @@ pub(super) async fn become_ready(
     }
     health.clear(&HealthIssue::Starting);
     tokio::select! {
-        () = catch_up(&catalog, lag_limit) => health.clear(&HealthIssue::CatchingUp),
+        () = catch_up(&catalog, &shards, lag_limit) => health.clear(&HealthIssue::CatchingUp),
         () = stop.cancelled() => {}
     }
 }
@@ -59,13 +60,15 @@ pub(super) async fn until_registered(catalog: &Catalog) {
 /// Waits until all local replicas have stayed in sync for twice `lag_limit`, since a leader can
 /// take `lag_limit` to notice that this broker was down. Until then, stopping another broker could
 /// stall confirms or remove the last complete replica.
-async fn catch_up(catalog: &Catalog, lag_limit: Duration) {
+async fn catch_up(catalog: &Catalog, shards: &Shards, lag_limit: Duration) {
     let began = tokio::time::Instant::now();
     let (mut in_sync_since, mut warned) = (None, false);
     let mut every = tokio::time::interval(CATCH_UP_POLL_INTERVAL);
     loop {
         let now = every.tick().await;
-        let behind = catalog.replicas_out_of_sync();
+        // Shards end only when the broker stops.
+        let Some(unusable) = super::unusable_replicas::list(shards).await else { continue };
+        let behind = catalog.replicas_out_of_sync(|queue| unusable.contains_key(&queue));
         if !behind.is_empty() {
             in_sync_since = None;
         } else if now - *in_sync_since.get_or_insert(now) >= lag_limit * 2 {

@@ -78,7 +78,8 @@ impl Monitor {
         let (clock_skew_ms, clock_disputed) =
             (self.cluster_time.skew_ms(), self.cluster_time.is_disputed());
         self.condition.send_if_modified(|condition| {
-            let now = Condition { slow: evidence, clock_skew_ms, clock_disputed, ..*condition };
+            let now =
+                Condition { slow: evidence, clock_skew_ms, clock_disputed, ..condition.clone() };
             std::mem::replace(condition, now) != *condition
         });
     }

@@ -17,6 +17,7 @@ mod reload;
 mod shutdown;
 pub(crate) mod standalone;
 mod statistics;
+mod unusable_replicas;
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -282,6 +283,8 @@ async fn serve(
         condition: disk_status.clone(),
     };
     tracker.spawn(stop.clone().run_until_cancelled_owned(monitor.run()));
+    let reporting = unusable_replicas::report(shards.clone(), catalog.clone(), disk_status.clone());
+    tracker.spawn(stop.clone().run_until_cancelled_owned(reporting));
     let watched = disk_stall::StallContext {
         journal: journal.metrics(),
         shards: shards.clone(),
@@ -295,6 +298,7 @@ async fn serve(
     mailboxes.start(logs, recovered, &wakes, &shards, &environment, &means, &tracker, &stop);
     tracker.spawn(become_ready(
         catalog.clone(),
+        shards.clone(),
         health.clone(),
         config.timing.lag_limit,
         stop.clone(),
@@ -577,6 +581,7 @@ fn record(
         clock_skew_ms: None,
         clock_disputed: false,
         open_ports: config.open_ports.clone(),
+        unusable_replicas: Default::default(),
         feature_level: FEATURE_LEVEL,
         unknown: UnknownFields::new(),
     }

@@ -160,6 +160,7 @@ impl Shard {
             ShardInput::StoppedReplicas { limit, reply } => {
                 send_reply(reply, self.stopped_replicas(limit))
             }
+            ShardInput::UnusableReplicas { reply } => send_reply(reply, self.unusable_replicas()),
             ShardInput::Force(order) => self.force(*order),
             ShardInput::DiskStalls(stalls) => {
                 self.disk_stalls = stalls;

@@ -164,6 +164,9 @@ pub enum ShardInput {
     },
     /// Replies with the number of stopped replicas and the details of up to `limit` of them.
     StoppedReplicas { limit: usize, reply: oneshot::Sender<(u64, Vec<StoppedCopy>)> },
+    /// Replies with the queues whose ISR names this broker although its replica cannot lead, each
+    /// with the version of its state.
+    UnusableReplicas { reply: oneshot::Sender<Vec<(QueueId, Version)>> },
     /// An operator forces the local replica to lead (unclean leader election).
     Force(Box<ForceLeaderRequest>),
     /// The disk has stalled (`true`), or has been healthy for long enough again (`false`).

@@ -1,6 +1,7 @@
 //! Shard-wide work for operators: lists stopped replicas, starts unclean leader elections, and
 //! records the commit positions from which their data loss is estimated.
 
+use bellwether_coordinator::coordinator::Version;
 use bellwether_protocol::client::StoppedCopy;
 use bellwether_protocol::ids::QueueId;
 use bellwether_replication::{Event, ForceError};
@@ -44,6 +45,15 @@ impl Shard {
         let count = named.len() as u64;
         named.truncate(limit);
         (count, named)
+    }
+
+    pub(super) fn unusable_replicas(&self) -> Vec<(QueueId, Version)> {
+        let with_version = |id: QueueId| {
+            let log = self.queues.get(&id)?.log();
+            let (_, version) = log.replica().state()?;
+            log.is_unusable_isr_member().then_some((id, version))
+        };
+        self.timers.unusable().filter_map(with_version).collect()
     }
 
     pub(super) fn force(&mut self, asked: ForceLeaderRequest) {

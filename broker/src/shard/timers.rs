@@ -37,6 +37,8 @@ pub(super) struct Timers {
     /// Queues led with an incomplete ISR that have committed beyond the position recorded in the
     /// coordinator.
     unrecorded_commits: QueueSet,
+    /// Queues whose ISR names this broker although its replica cannot lead.
+    unusable: QueueSet,
 }
 
 impl Timers {
@@ -50,6 +52,7 @@ impl Timers {
             id,
             queue.log().replica().should_record_committed(),
         );
+        set_membership(&mut self.unusable, id, queue.log().is_unusable_isr_member());
         let of_service = queue.service().and_then(|service| service.next_deadline(queue.log()));
         self.deadline(id, of_service.into_iter().chain(queue.log().next_pause_end()).min());
         match queue.log().replica().is_non_preferred_leader() {
@@ -64,6 +67,7 @@ impl Timers {
         self.lag_checks.swap_remove(&id);
         self.misplaced.remove(&id);
         self.unrecorded_commits.swap_remove(&id);
+        self.unusable.swap_remove(&id);
         self.deadline(id, None);
     }
 
@@ -103,6 +107,11 @@ impl Timers {
     /// The queues that should record their commit position in the coordinator.
     pub fn unrecorded_commits(&self) -> impl Iterator<Item = QueueId> + '_ {
         self.unrecorded_commits.iter().copied()
+    }
+
+    /// The queues whose ISR names this broker although its replica cannot lead.
+    pub fn unusable(&self) -> impl Iterator<Item = QueueId> + '_ {
+        self.unusable.iter().copied()
     }
 
     /// Counts the misplaced queues for which `is_moving` is true.

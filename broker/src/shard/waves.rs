@@ -228,6 +228,7 @@ fn may_overtake_publishes(input: &ShardInput) -> bool {
         ShardInput::Settle(_)
             | ShardInput::Drained { .. }
             | ShardInput::Regulate { .. }
+            | ShardInput::UnusableReplicas { .. }
             | ShardInput::Peer(PeerEvent::Frames { .. } | PeerEvent::OutboxDrained { .. })
     )
 }

@@ -38,6 +38,7 @@ use tracing::warn;
 
 use crate::clients::Service;
 use crate::metadata::TopicSubscribers;
+use crate::publish::{LeaderLookup, Leadership};
 pub(crate) use commands::Commit;
 use discards::Discards;
 use hub::Hub;
@@ -88,8 +89,24 @@ impl Topics {
             }
         };
         let mut slot = self.0.slot(host, queue);
-        let ready = timeout(OPEN_TIMEOUT, slot.wait_for(Option::is_some)).await;
-        ready.ok().and_then(|log| log.ok()?.clone()).ok_or_else(unavailable)
+        let ready = async {
+            let ready = timeout(OPEN_TIMEOUT, slot.wait_for(Option::is_some)).await;
+            ready.ok().and_then(|log| log.ok()?.clone()).ok_or_else(unavailable)
+        };
+        tokio::select! {
+            biased;
+            error = self.stopped(queue) => Err(error),
+            log = ready => log,
+        }
+    }
+
+    /// Completes with the error for clients once the topic log has stopped.
+    async fn stopped(&self, queue: QueueId) -> ErrorBody {
+        let catalog = &self.0.service.catalog;
+        while catalog.leader(queue) != Leadership::Stopped {
+            sleep(RETRY_INTERVAL).await;
+        }
+        catalog.stopped_error(queue)
     }
 
     /// Like [`Topics::open`], but creates nothing.

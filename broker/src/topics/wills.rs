@@ -95,7 +95,10 @@ impl Forwarder {
         let mut total: u64 = self.lanes.values().map(|lane| lane.bytes_in_flight).sum();
         for (&queue, lane) in &mut self.lanes {
             while lane.bytes_in_flight < lane_bytes_max(total)
-                && hub.service.catalog.leader(queue) != Leadership::Vacant
+                && !matches!(
+                    hub.service.catalog.leader(queue),
+                    Leadership::Vacant | Leadership::Stopped
+                )
                 && let Some(id) = lane.unsent.pop_front()
             {
                 let Some(will) = hub.machine().will(id).cloned() else {

@@ -30,6 +30,11 @@ pub(super) fn failure(fate: &PublishOutcome, may_be_stored: bool) -> Option<Publ
     Some(match (fate, may_be_stored) {
         (PublishOutcome::Confirmed | PublishOutcome::Cancelled, _) => return None,
         (PublishOutcome::Refused(error), false) => error.clone(),
+        // The broker's own message says why the outcome is unknown.
+        (
+            PublishOutcome::Refused(PublishError::Refused { code: ErrorCode::Rerouted, message }),
+            true,
+        ) => PublishError::Unconfirmed { message: message.clone() },
         (PublishOutcome::Refused(error), true) => PublishError::Unconfirmed {
             message: format!("an earlier attempt got no response, and the retry failed: {error}"),
         },

@@ -267,6 +267,45 @@ async fn queue_whose_only_log_is_corrupt_can_be_deleted_and_declared_again() -> 
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn backup_saves_the_other_queues_and_names_a_stopped_one() -> Result<()> {
+    let machine = Machine::new()?;
+    let mut broker = machine.serve(FIRST_START, vec![]).await?;
+    machine.admin("queue declare orders").await?;
+    machine.admin("publish --queue orders marked").await?;
+    machine.fill("other").await?;
+    broker.kill()?;
+    let files = fs::read_dir(machine.path("data"))?.flatten();
+    let segments = files.filter(|file| file.file_name().to_string_lossy().starts_with("segment"));
+    let first = segments.map(|file| file.path()).min().context("there is no segment")?;
+    let at = fs::read(&first)?.windows(6).position(|it| it == b"marked").context("no message")?;
+    fs::File::options().write(true).open(first)?.write_all_at(b"p", at as u64)?;
+
+    let _broker = machine.serve("", vec![]).await?;
+    for (line, result) in [
+        ("publish --queue orders more", "queue orders has stopped"),
+        ("backup --all nightly", "have stopped: orders in virtual host /"),
+        ("backup --data some", "the backup was written, but it is incomplete"),
+        ("backup --data none --queue orders", "nothing was written"),
+    ] {
+        let said = machine.admin(line).await.expect_err(line).to_string();
+        assert!(said.contains(result) && said.contains("bellwether queue explain"), "{said}");
+    }
+    assert!(machine.path("some").exists() && !machine.path("none").exists());
+    let manifest = fs::read(machine.path("nightly/manifest.json"))?;
+    let manifest: serde_json::Value = serde_json::from_slice(&manifest)?;
+    // Older releases refuse a higher format.
+    assert_eq!(manifest["format"], 1);
+    assert_eq!(manifest["virtual_hosts"][0]["stopped_queues"], json!(["orders"]));
+
+    machine.admin("queue delete orders").await?;
+    machine.admin("queue delete other").await?;
+    let said = machine.admin("restore --all nightly").await?;
+    assert!(said.contains("which had stopped: orders"), "{said}");
+    assert_eq!((machine.messages("orders").await?, machine.messages("other").await?), (0, 1));
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn directory_of_dev_moves_with_its_messages_and_passwords() -> Result<()> {
     let machine = Machine::new()?;
     let ports = "--base-port 0 --amqp-base-port 0 --http-base-port 0";

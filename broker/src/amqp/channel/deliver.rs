@@ -91,7 +91,8 @@ impl Channel {
         self.consumers.delivered(slot, ids(taken), no_ack, cx.now)
     }
 
-    /// Tells the client that a consumer's queue was deleted. A change of leader ends no consumer.
+    /// Tells the client that a consumer's queue was deleted or has stopped. A change of leader ends
+    /// no consumer.
     fn notify_if_ended(&mut self, slot: Slot, cx: &mut Context) {
         let Some(consumer) = self.consumers.by_slot.get_mut(&slot) else { return };
         let Role::Active(tag) = &consumer.role else { return };

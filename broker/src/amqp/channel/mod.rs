@@ -19,6 +19,7 @@ use std::collections::VecDeque;
 use std::time::Instant;
 
 use bellwether_amqp::{Exception, Frame, Method, ReplyCode};
+use bellwether_protocol::error::ErrorBody;
 use bytes::Bytes;
 use futures::FutureExt;
 
@@ -32,6 +33,7 @@ use transaction::Transaction;
 
 use super::connection::Context;
 use super::failure::Failure;
+use crate::clients::errors::exception;
 use crate::clients::outbound::{ChannelId, Receipt};
 use crate::relay::Taken;
 use crate::stats::ClientMeters;
@@ -100,6 +102,8 @@ pub(super) struct Channel {
     last_queue: Option<String>,
     incoming: Incoming,
     confirms: Confirms,
+    /// Why a stopped queue refused a publish that gets no confirm.
+    stopped_target: Option<Box<Exception>>,
     transaction: Option<Transaction>,
     consumers: Consumers,
     link: Option<Box<LinkChannel>>,
@@ -122,6 +126,7 @@ impl Channel {
             last_queue: None,
             incoming: Incoming::default(),
             confirms: Confirms::default(),
+            stopped_target: None,
             transaction: None,
             consumers: Consumers::default(),
             link: None,
@@ -187,6 +192,7 @@ impl Channel {
     /// Continues after a timer, a confirm or a delivery. An error closes the connection.
     pub fn advance(&mut self, cx: &mut Context) -> Result<(), Failure> {
         self.confirms.flush(cx.now, |confirm| cx.send(self.id, &confirm));
+        self.check_stopped_target().or_else(|exception| self.fail(exception, cx))?;
         self.end_wait(cx).or_else(|exception| self.fail(exception, cx))?;
         while self.wait.is_none()
             && let Some(frame) = self.backlog.pop_front()
@@ -246,6 +252,23 @@ impl Channel {
             if let Some(transaction) = &mut self.transaction {
                 transaction.has_failed |= !stored;
             }
+        }
+    }
+
+    /// Notes that a stopped queue has refused publishes. The channel's next advance reports that.
+    pub fn note_stopped_target(&mut self, receipt: &Receipt, refusal: &ErrorBody) {
+        if receipt.channel == self.id && receipt.tags.is_empty() {
+            self.stopped_target.get_or_insert_with(|| Box::new(exception(refusal.clone())));
+        }
+    }
+
+    /// Without confirms, only closing the channel can report that a publish met a stopped queue.
+    fn check_stopped_target(&mut self) -> Result<(), Exception> {
+        // A running operation must complete on the channel that started it.
+        let is_busy = matches!(self.wait, Some(Wait::Operation));
+        match self.stopped_target.take_if(|_| !is_busy) {
+            Some(error) if self.state == State::Open => Err(*error),
+            Some(_) | None => Ok(()),
         }
     }
 

@@ -2,7 +2,7 @@
 //! channels, and applies backpressure.
 
 use bellwether_amqp::Method;
-use bellwether_protocol::error::ErrorBody;
+use bellwether_protocol::error::{ErrorBody, ErrorCode};
 
 use super::Connection;
 use crate::clients::leaders::Ports;
@@ -45,7 +45,8 @@ impl Connection {
             }
             Some(error) => {
                 metrics.refused_messages.add(receipt.messages);
-                if receipt.tags.is_empty() {
+                // A nack cannot say that the queue needs an operator, so the log does.
+                if receipt.tags.is_empty() || error.code == ErrorCode::QueueStopped {
                     self.cx.client.service.unconfirmed_refused(&error.message, &self.cx.client);
                 }
             }
@@ -53,6 +54,9 @@ impl Connection {
         if let Some(channel) = self.channels.get_mut(&receipt.channel.number) {
             channel.report_to_link(&finished, &mut self.cx);
             channel.finish(receipt, refusal.is_none());
+            if let Some(error) = refusal.as_ref().filter(|it| it.code == ErrorCode::QueueStopped) {
+                channel.note_stopped_target(receipt, error);
+            }
             self.touched.insert(receipt.channel.number);
         }
     }

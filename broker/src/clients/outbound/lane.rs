@@ -2,8 +2,8 @@
 //! leader changes (guarantees G1, G5 and G7).
 //!
 //! An AMQP client never resends, so a lane retries until the queue stores a batch, refuses it for
-//! good, or is deleted. Each batch names its unconfirmed predecessor, and the leader refuses a
-//! batch whose predecessor it lacks. A retry can therefore never be mistaken for a duplicate.
+//! good, stops or is deleted. Each batch names its unconfirmed predecessor, and the leader refuses
+//! a batch whose predecessor it lacks. A retry can therefore never be mistaken for a duplicate.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -25,6 +25,7 @@ pub(super) struct Lane {
     retry_at: Option<Instant>,
     /// Failures since the last success. After one, batches are sent one at a time.
     failures: u32,
+    has_sent: bool,
     /// The index of the unsealed batch that is routed to this queue.
     pub open: Option<usize>,
 }
@@ -73,6 +74,12 @@ impl Lane {
     /// Records that the batch returned by [`Lane::next`] is in flight.
     pub fn sent(&mut self, token: u64) {
         self.tokens.push_back(token);
+        self.has_sent = true;
+    }
+
+    /// Whether the lane has made any attempt, so that the queue may have stored its batches.
+    pub fn has_sent(&self) -> bool {
+        self.has_sent
     }
 
     pub fn batch_of(&self, token: u64) -> Option<&Arc<Sealed>> {
@@ -108,7 +115,7 @@ impl Lane {
         self.failures = self.failures.saturating_add(1);
     }
 
-    /// Removes all batches, because the queue was deleted.
+    /// Removes all batches, because the queue was deleted or has stopped.
     pub fn clear(&mut self) -> (VecDeque<Arc<Sealed>>, VecDeque<u64>) {
         (std::mem::take(&mut self.batches), std::mem::take(&mut self.tokens))
     }

@@ -6,6 +6,7 @@ mod dead_letters;
 mod lane;
 mod link;
 mod producers;
+mod stopped;
 #[cfg(test)]
 mod tests;
 
@@ -36,6 +37,8 @@ const LANE_ENTRY_BYTES: u64 = 128;
 /// How the publishes reach their queues.
 pub(crate) trait Leaders {
     fn leader(&self, queue: QueueId) -> Leadership;
+    /// The error for a queue that is [`Leadership::Stopped`].
+    fn stopped_error(&self, queue: QueueId) -> ErrorBody;
     /// Whether the queue's owner asked for publishes to be refused at its length limit.
     fn rejects_overflow(&self, queue: QueueId) -> bool;
     /// The dead letters for messages that the queue has refused at its length limit.
@@ -198,6 +201,7 @@ impl Outbound {
             match leaders.leader(*queue) {
                 Leadership::Led(leader) => self.send_lane(now, *queue, Some(leader), leaders),
                 Leadership::Vacant => self.send_lane(now, *queue, None, leaders),
+                Leadership::Stopped => self.handle_stopped(now, *queue, leaders),
                 Leadership::Deleted => self.drop_lane(*queue),
             }
             self.lanes.get(queue).is_some_and(Lane::has_unsent)

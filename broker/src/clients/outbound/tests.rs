@@ -4,6 +4,7 @@ use std::cell::{Cell, RefCell};
 use std::time::Duration;
 
 use bellwether_log::{Enqueue, ProducerSequence, Record};
+use bellwether_protocol::error::Outcome;
 use bellwether_protocol::ids::{BrokerId, BrokerLife, Epoch, Incarnation};
 use bellwether_protocol::names::{ExchangeName, RoutingKey};
 use bellwether_queue::{Admission, Queue};
@@ -18,17 +19,23 @@ const CHANNEL: ChannelId = ChannelId { number: 1, opening: 1 };
 struct Cluster {
     epoch: Cell<u64>,
     deleted: Cell<bool>,
+    stopped: Cell<Option<QueueId>>,
     in_flight: RefCell<Vec<Dispatch>>,
     queues: FxHashMap<QueueId, (Queue, Vec<u8>)>,
 }
 
 impl Leaders for Cluster {
-    fn leader(&self, _: QueueId) -> Leadership {
+    fn leader(&self, queue: QueueId) -> Leadership {
         let incarnation = BrokerLife { broker: BrokerId(1), incarnation: Incarnation(1) };
         match self.deleted.get() {
             true => Leadership::Deleted,
+            false if self.stopped.get() == Some(queue) => Leadership::Stopped,
             false => Leadership::Led(LeaderTerm { incarnation, epoch: Epoch(self.epoch.get()) }),
         }
+    }
+
+    fn stopped_error(&self, _queue: QueueId) -> ErrorBody {
+        ErrorBody::not_done(ErrorCode::QueueStopped, "the queue has stopped")
     }
 
     fn rejects_overflow(&self, _: QueueId) -> bool {
@@ -262,4 +269,38 @@ fn keyed_batches_stay_within_what_followers_accept_and_count_their_keys() {
         }
         assert_eq!(outbound.bytes(), 0);
     }
+}
+
+#[test]
+fn a_stopped_queue_refuses_and_the_outcome_is_unknown_only_after_an_attempt() {
+    let (cluster, now) = (Cluster::default(), Instant::now());
+    let mut outbound = Outbound::new(Arc::default());
+    publish(&mut outbound, now, 1, &[1]);
+    outbound.dispatch(now, &cluster);
+    cluster.stopped.set(Some(queue(1)));
+    outbound.recheck_leaders();
+    outbound.dispatch(now, &cluster);
+    publish(&mut outbound, now, 2, &[1]);
+    outbound.dispatch(now, &cluster);
+    let outcomes = outbound.take_finished().into_iter().map(|it| it.refusal.unwrap().outcome);
+    assert_eq!(Vec::from_iter(outcomes), [Outcome::Unknown, Outcome::NotDone]);
+    assert_eq!(outbound.bytes(), 0);
+}
+
+#[test]
+fn a_link_waits_for_a_stopped_queue_and_says_why() {
+    let (cluster, now) = (Cluster::default(), Instant::now());
+    let mut outbound = Outbound::new(Arc::default());
+    outbound.serve_link();
+    cluster.stopped.set(Some(queue(1)));
+    publish(&mut outbound, now, 1, &[1]);
+    outbound.dispatch(now, &cluster);
+    assert_eq!(finished(&mut outbound), []);
+    assert_eq!(outbound.link_refusal(), Some("the queue has stopped"));
+    cluster.stopped.set(None);
+    outbound.dispatch(now, &cluster);
+    let token = cluster.in_flight.take().pop().unwrap().token;
+    outbound.handle_outcome(now, (token, Ok(())), &cluster);
+    assert_eq!(finished(&mut outbound), [(1, true)]);
+    assert!(!outbound.is_out_of_space());
 }

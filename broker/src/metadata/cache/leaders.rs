@@ -6,6 +6,7 @@ use bellwether_protocol::names::{QueueName, RoutingKey, VirtualHost};
 
 use super::Catalog;
 use super::lookups::no_such_queue;
+use crate::names::shell_quote::{quote_for_shell, vhost_flag};
 use crate::publish::{LeaderLookup, Leadership};
 
 impl Catalog {
@@ -13,6 +14,13 @@ impl Catalog {
     #[must_use]
     pub fn leads_any_queue(&self) -> bool {
         self.shared.tree().leads_any_queue(self.me())
+    }
+
+    /// Whether the queue's state names a leader that is live.
+    #[must_use]
+    pub fn has_live_leader(&self, queue: QueueId) -> bool {
+        let tree = self.shared.tree();
+        tree.queue(queue).is_some_and(|(_, state, _)| tree.is_led(state))
     }
 
     /// The client address of a queue's leader, if it has a registered one.
@@ -23,22 +31,24 @@ impl Catalog {
             Leadership::Led(lead) => {
                 tree.brokers.get(&lead.incarnation).map(|record| record.address())
             }
-            Leadership::Vacant | Leadership::Deleted => None,
+            Leadership::Vacant | Leadership::Stopped | Leadership::Deleted => None,
         }
     }
 
     /// Looks up a queue that this broker leads.
     ///
     /// # Errors
-    /// There is no such queue, or it is not led here. The error names the leader, if known.
+    /// There is no such queue, it has stopped, or it is not led here. The error names the leader,
+    /// if known.
     pub fn led_here(&self, host: &VirtualHost, name: &QueueName) -> Result<QueueId, ErrorBody> {
         let unknown = || self.not_found_or_unavailable(no_such_queue(host, name));
         let queue = self.queue_named(host, name).ok_or_else(unknown)?;
-        match self.shared.tree().leader(queue) {
+        match self.leader(queue) {
             Leadership::Led(lead) if lead.incarnation.broker == self.shared.config.me => {
                 return Ok(queue);
             }
             Leadership::Led(_) | Leadership::Vacant => {}
+            Leadership::Stopped => return Err(self.stopped_error(queue)),
             Leadership::Deleted => return Err(unknown()),
         }
         Err(self.not_leader(queue, name))
@@ -70,6 +80,19 @@ impl Catalog {
 impl LeaderLookup for Catalog {
     fn leader(&self, queue: QueueId) -> Leadership {
         self.shared.tree().leader(queue)
+    }
+
+    fn stopped_error(&self, queue: QueueId) -> ErrorBody {
+        let Some(definition) = self.effective_queue(queue) else {
+            return ErrorBody::not_done(ErrorCode::NoSuchQueue, "the queue was deleted");
+        };
+        let (name, host) = (&definition.name, vhost_flag(&definition.virtual_host));
+        let text = format!(
+            "queue {name} has stopped, because no in-sync replica is usable; run `bellwether queue \
+             explain{host} {}`",
+            quote_for_shell(name.as_str())
+        );
+        ErrorBody::not_done(ErrorCode::QueueStopped, text)
     }
 
     fn is_current(&self) -> bool {

@@ -14,7 +14,7 @@ use bellwether_coordinator::records::{
 };
 use bellwether_protocol::client::{Destination, Drain, VirtualHostOptions};
 use bellwether_protocol::delayed_exchange::delay_queue_of;
-use bellwether_protocol::ids::{BrokerId, BrokerLife, Epoch, QueueId, StoreId};
+use bellwether_protocol::ids::{BrokerId, BrokerLife, Epoch, Member, QueueId, StoreId};
 use bellwether_protocol::names::{ExchangeName, PolicyName, QueueName, VirtualHost};
 use bellwether_routing::{RoutingTable, Target};
 use tracing::{error, warn};
@@ -422,6 +422,8 @@ impl Tree {
         if !same {
             self.count_load(before.as_ref(), Some(&state));
         }
+        // The members' announcements may have arrived before this version.
+        changes.leaders |= self.has_stopped(id, &state, version);
         changes.queues.insert(id);
     }
 
@@ -555,11 +557,31 @@ impl Tree {
         }
         let Some(entry) = self.queues.get(&id) else { return Leadership::Deleted };
         match &entry.state {
+            Some((state, version)) if self.has_stopped(id, state, *version) => Leadership::Stopped,
             Some((QueueState { leader: Some(incarnation), epoch, .. }, _)) => {
                 Leadership::Led(LeaderTerm { incarnation: *incarnation, epoch: *epoch })
             }
             _ => Leadership::Vacant,
         }
+    }
+
+    /// Whether the state names a leader that is live.
+    pub fn is_led(&self, state: &QueueState) -> bool {
+        state.leader.is_some_and(|leader| self.brokers.contains_key(&leader))
+    }
+
+    /// Whether no member of the ISR can lead. A member that is merely down may return, so it counts
+    /// only once it is retired. An announcement holds for one version of the state, so an outdated
+    /// one never stops a queue whose replica has been rebuilt since.
+    fn has_stopped(&self, id: QueueId, state: &QueueState, version: Version) -> bool {
+        let is_lost = |member: &Member| match self.broker_by_id(member.broker) {
+            Some(record) => record.unusable_replicas.get(&id) == Some(&version),
+            None => self.retired.contains(&member.broker),
+        };
+        !self.is_led(state)
+            && QueueKind::of(id).is_replicated()
+            && !state.isr.is_empty()
+            && state.isr.iter().all(is_lost)
     }
 
     /// The record of the newest registered incarnation of this broker.

@@ -1,6 +1,6 @@
 //! Queue deletion, fenced like an election. Only a leader that has stopped serving the queue
 //! deletes it, conditional on the state version under which it leads. That leader is always told
-//! the outcome eventually. The one exception is a standalone broker's queue whose leader has ended.
+//! the outcome eventually. The exception is a queue that has stopped, which any broker deletes.
 //!
 //! The tombstone lists every store in the cluster, including former ones, read after a sync. An
 //! unreadable store record fails the delete. The write checks that the queue state is unchanged and
@@ -27,6 +27,7 @@ use super::tombstones::KnownStores;
 use super::writes::Decision;
 use crate::metadata::cache::refresh::{REQUEST_TIMEOUT, RETRY_DELAY, unavailable};
 use crate::names::QueueKind;
+use crate::publish::Leadership;
 use crate::shard::input::{DeletePermit, ShardInput};
 
 /// The condition under which a queue is deleted.
@@ -52,8 +53,8 @@ enum Deletion {
 }
 
 impl Declarations {
-    /// Deletes a queue that this broker leads. Runs to completion even if the caller is dropped,
-    /// because a leader that has stopped for the delete must learn the outcome.
+    /// Deletes a queue that this broker leads or that has stopped. Runs to completion even if the
+    /// caller is dropped, because a leader that has stopped for the delete must learn the outcome.
     ///
     /// # Errors
     /// The queue is in use or not led here, or the coordinator is unreachable. The outcome is
@@ -65,7 +66,12 @@ impl Declarations {
         if_unused: bool,
         if_empty: bool,
     ) -> Result<(), ErrorBody> {
-        let queue = self.catalog.led_here(host, name)?;
+        // Without a leader, nobody can tell whether a condition holds.
+        let stopped = self.permit_if_stopped(host, name).filter(|_| !if_unused && !if_empty);
+        let queue = match &stopped {
+            Some((queue, _)) => *queue,
+            None => self.catalog.led_here(host, name)?,
+        };
         if self.catalog.connected().is_none() {
             return Err(unavailable());
         }
@@ -73,22 +79,28 @@ impl Declarations {
         let (declarations, tombstone) = (self.clone(), tombstone(queue, host, name));
         // Run every step in a separate task, because the caller may be dropped at any point.
         let condition = DeleteCondition::Unless { used: if_unused, not_empty: if_empty };
-        match self.permit_without_leader(queue).filter(|_| !if_unused && !if_empty) {
-            Some(permit) => tokio::spawn(declarations.execute_delete(tombstone, permit, result_tx)),
+        match stopped {
+            Some((_, permit)) => {
+                tokio::spawn(declarations.execute_delete(tombstone, permit, result_tx))
+            }
             None => tokio::spawn(declarations.begin_delete(tombstone, condition, result_tx)),
         };
         decided.await.map_err(|_| shutting_down(name))?
     }
 
-    /// A standalone broker's queue whose log was corrupt at the start never gets a leader again,
-    /// and would keep its name forever. No other process can be serving it, and an election would
-    /// change the state's version, so nothing is confirmed after the delete (G1, G8).
-    fn permit_without_leader(&self, queue: QueueId) -> Option<DeletePermit> {
+    /// A queue that has stopped would otherwise keep its name forever. No replica serves it at this
+    /// version of its state, and an election would change the version, so nothing is confirmed
+    /// after the delete (G1, G8).
+    fn permit_if_stopped(
+        &self,
+        host: &VirtualHost,
+        name: &QueueName,
+    ) -> Option<(QueueId, DeletePermit)> {
+        let queue = self.catalog.queue_named(host, name)?;
         let tree = self.catalog.tree();
-        let (_, state, version) = tree.queue(queue).filter(|_| tree.is_standalone)?;
-        let has_ended = state.leader? != tree.broker_by_id(self.catalog.me())?.incarnation;
+        let (_, state, version) = tree.queue(queue)?;
         let permit = DeletePermit { version, epoch: state.epoch, declared: None };
-        (has_ended && QueueKind::of(queue).is_replicated()).then_some(permit)
+        (tree.leader(queue) == Leadership::Stopped).then_some((queue, permit))
     }
 
     pub(crate) async fn begin_delete(

@@ -11,7 +11,7 @@ use bellwether_coordinator::records::QueueState;
 use bellwether_coordinator::stuck::{StuckKind, active_brokers, stuck};
 use bellwether_protocol::client::{Drain, Moved, PlannedMove, Stuck, StuckQueues, Troubled};
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
-use bellwether_protocol::ids::{BrokerId, BrokerLife, Member, QueueId};
+use bellwether_protocol::ids::{BrokerId, BrokerLife, QueueId};
 
 use super::listings::PAGE_MAX;
 use crate::metadata::cache::Catalog;
@@ -82,19 +82,17 @@ impl Catalog {
     /// queues without a live leader: their replicas cannot catch up, and restarting another broker
     /// cannot interrupt them.
     #[must_use]
-    pub fn replicas_out_of_sync(&self) -> Vec<QueueId> {
+    pub fn replicas_out_of_sync(&self, is_unusable: impl Fn(QueueId) -> bool) -> Vec<QueueId> {
         let (me, tree) = (self.me(), self.tree());
-        // Match the store too: an ISR entry for a previous disk of this broker does not count.
-        let here = Member { broker: me, store: self.config().store };
         let states = tree.queues.keys().filter_map(|id| Some((*id, tree.queue(*id)?.1)));
-        let is_behind =
-            |state: &&QueueState| state.replicas.contains(&me) && !state.isr.contains(&here);
-        let is_led = |state: &&QueueState| {
-            state
-                .leader
-                .is_some_and(|leader| tree.brokers.values().any(|live| live.incarnation == leader))
+        // A rebuilt replica has a store id of its own, so only its shard can tell whether the ISR
+        // means this replica or an earlier one.
+        let is_behind = |id: QueueId, state: &QueueState| {
+            let is_named = state.isr.iter().any(|member| member.broker == me);
+            state.replicas.contains(&me) && (!is_named || is_unusable(id))
         };
-        states.filter(|(_, state)| is_behind(state) && is_led(state)).map(|(id, _)| id).collect()
+        let behind = states.filter(|(id, state)| is_behind(*id, state) && tree.is_led(state));
+        behind.map(|(id, _)| id).collect()
     }
 
     /// Plans the next changes, at most one per queue. `given_up` selects the brokers that have been

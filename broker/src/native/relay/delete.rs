@@ -33,8 +33,8 @@ enum Failed {
     Final(ErrorBody),
 }
 
-/// Deletes a queue led here and returns the number of its ready messages, or 0 if a concurrent
-/// delete removed it.
+/// Deletes a queue led here and returns the number of its ready messages, or 0 if it had stopped
+/// or a concurrent delete removed it.
 pub(in crate::native) async fn delete(
     service: &Service,
     host: &VirtualHost,
@@ -65,6 +65,13 @@ async fn try_delete(
     if_unused: bool,
     if_empty: bool,
 ) -> Result<u64, Failed> {
+    let catalog = &service.catalog;
+    if catalog.leader(queue) == Leadership::Stopped
+        && catalog.queue_named(host, name) == Some(queue)
+    {
+        let deleted = service.declarations.delete_queue(host, name, if_unused, if_empty).await;
+        return deleted.map(|()| 0).map_err(Failed::Final);
+    }
     check_led_here(service, host, queue, name)?;
     // A leader that has stopped for a delete refuses to count.
     let ready = count_ready(service, queue).await.map_err(Failed::Busy)?;

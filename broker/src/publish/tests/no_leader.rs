@@ -57,6 +57,43 @@ fn connected_broker_waits_for_the_next_leader() {
 }
 
 #[test]
+fn stopped_queue_refuses_each_publish_and_other_queues_go_on() {
+    let mut world = World::named();
+    world.publish(1, 1, &[ORDERS]);
+    world.dispatch();
+    world.leader_changes(ORDERS, Leadership::Stopped);
+    world.dispatch();
+    assert_eq!(world.failed(), [(1, ErrorCode::Unconfirmed, Outcome::Unknown)]);
+
+    world.publish(2, 1, &[ORDERS]);
+    world.publish(3, 1, &[ORDERS, AUDIT]);
+    world.publish(4, 1, &[AUDIT]);
+    assert_eq!(world.dispatch().len(), 2);
+    world.answer(AUDIT, 3, Ok(()));
+    let partly_stored = (3, ErrorCode::Rerouted, Outcome::Unknown);
+    assert_eq!(world.failed(), [(2, ErrorCode::QueueStopped, Outcome::NotDone), partly_stored]);
+    world.answer(AUDIT, 4, Ok(()));
+    assert_eq!(world.confirmed(), [(4, 4)]);
+}
+
+/// The client may have missed the refusal of 1. If 2 were stored, a resend of 1 would be confirmed
+/// as a duplicate (G1, G7).
+#[test]
+fn recovered_queue_stores_nothing_behind_a_refused_publish_until_the_client_rewinds() {
+    let mut world = World::named();
+    world.leader_changes(ORDERS, Leadership::Stopped);
+    world.publish(1, 1, &[ORDERS]);
+    world.dispatch();
+    assert_eq!(world.failed(), [(1, ErrorCode::QueueStopped, Outcome::NotDone)]);
+    world.publish(2, 1, &[ORDERS]);
+    world.leader_changes(ORDERS, led_by(1, 2));
+    assert_eq!(world.dispatch(), []);
+    assert_eq!(world.failed(), [(2, ErrorCode::OutOfSequence, Outcome::NotDone)]);
+    world.publish(2, 1, &[ORDERS]);
+    assert_eq!(world.dispatch(), [seen(1, 2, None, false)]);
+}
+
+#[test]
 fn isolated_broker_does_not_wait_for_an_election() {
     let mut world = World::named();
     world.leader_changes(ORDERS, Leadership::Vacant);

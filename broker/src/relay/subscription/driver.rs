@@ -68,6 +68,7 @@ async fn keep_attached(shared: &Arc<Shared>) -> ErrorBody {
                 (backoff, refused_since) = (Backoff::new(), None);
                 continue;
             }
+            Leadership::Stopped => return leaders.cluster.stopped_error(queue),
             Leadership::Deleted => return retry::queue_deleted(),
         };
         let started = Instant::now();

@@ -45,6 +45,14 @@ impl ClusterView for FakeCluster {
         *self.leadership.lock().unwrap()
     }
 
+    fn stopped_error(&self, _queue: QueueId) -> ErrorBody {
+        ErrorBody::not_done(ErrorCode::QueueStopped, "the queue has stopped")
+    }
+
+    fn own_incarnation(&self) -> Option<BrokerLife> {
+        Some(incarnation_of(1))
+    }
+
     fn versions(&self) -> watch::Receiver<u64> {
         self.versions.subscribe()
     }

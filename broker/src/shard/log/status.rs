@@ -98,6 +98,17 @@ impl ReplicatedLog {
         }
     }
 
+    /// Whether the ISR names this broker, but its replica has stopped or no longer has that
+    /// member's log. Only another member or an operator can change that.
+    pub fn is_unusable_isr_member(&self) -> bool {
+        let (replica, me) = (&self.replica, self.replica.member());
+        let Some((state, _)) = replica.state() else { return false };
+        let is_usable = state.isr.contains(&me)
+            && !replica.awaits_snapshot()
+            && replica.stop_reason().is_none();
+        !is_usable && state.isr.iter().any(|member| member.broker == me.broker)
+    }
+
     /// Whether the commit position should be recorded now.
     pub fn should_record_commit(&self, ctx: &ShardContext) -> bool {
         let early = self.commit_recorded_at.is_some_and(|at| ctx.now < at + COMMIT_RECORD_INTERVAL);

@@ -7,6 +7,7 @@ pub mod definitions;
 mod own_permissions;
 mod rabbitmq;
 mod sessions;
+mod stopped;
 mod users;
 
 use std::path::PathBuf;

@@ -8,7 +8,7 @@
 use std::io::{Read, Write as _};
 use std::path::Path;
 
-use bellwether_client::Client;
+use bellwether_client::{Client, ErrorCode, ManageError};
 use bellwether_management::operations::text::size;
 use bytes::{Buf as _, Bytes};
 use serde_json::json;
@@ -24,7 +24,8 @@ const HEADER_BYTES: usize = 20;
 
 /// Runs `backup --sessions`.
 pub async fn backup(args: &BackupArgs) -> Result<(), Failure> {
-    let snapshot = export(&args.client.client().await?).await?;
+    let client = args.client.client().await?;
+    let snapshot = client.export_sessions().await.map_err(Failure::not_done)?;
     write(&args.file, &snapshot)?;
     if args.client.json {
         return print_json(&json!({ "file": args.file, "bytes": snapshot.len() }));
@@ -52,9 +53,12 @@ pub fn added_line(added: u64) -> String {
     format!("MQTT sessions and retained messages added: {}", grouped(added))
 }
 
-/// The snapshot of the client's virtual host.
-pub async fn export(client: &Client) -> Result<Bytes, Failure> {
-    client.export_sessions().await.map_err(Failure::not_done)
+/// The snapshot of the client's virtual host, or `None` if its topic log has stopped.
+pub async fn export_unless_stopped(client: &Client) -> Result<Option<Bytes>, Failure> {
+    match client.export_sessions().await {
+        Err(ManageError::Refused { code: ErrorCode::QueueStopped, .. }) => Ok(None),
+        exported => exported.map(Some).map_err(Failure::not_done),
+    }
 }
 
 /// Writes a new file of mode 0600, which gets its name only once it is complete.

@@ -1,13 +1,15 @@
 //! The JSON forms of the cluster, broker, drain, controller and settings records.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use bellwether_protocol::client::Drain;
-use bellwether_protocol::ids::{BrokerId, BrokerLife, ClusterId, Incarnation, StoreId};
+use bellwether_protocol::ids::{BrokerId, BrokerLife, ClusterId, Incarnation, QueueId, StoreId};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use super::document;
+use crate::coordinator::Version;
 use crate::paths;
 use crate::records::{
     BrokerRecord, ClusterRecord, ControllerRecord, DrainRecord, SettingsRecord, UnknownFields,
@@ -47,6 +49,8 @@ struct BrokerJson {
     clock_disputed: bool,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     open_ports: Vec<(String, String)>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    unusable_replicas: BTreeMap<Uuid, i32>,
     #[serde(default, skip_serializing_if = "says_nothing")]
     model: u32,
     #[serde(flatten)]
@@ -117,6 +121,9 @@ impl From<&BrokerRecord> for BrokerJson {
             clock_skew_ms: record.clock_skew_ms,
             clock_disputed: record.clock_disputed,
             open_ports: record.open_ports.clone(),
+            unusable_replicas: BTreeMap::from_iter(
+                record.unusable_replicas.iter().map(|(queue, version)| (queue.0, version.0)),
+            ),
             model: record.feature_level,
             unknown: record.unknown.clone(),
         }
@@ -147,6 +154,11 @@ impl TryFrom<BrokerJson> for BrokerRecord {
             clock_skew_ms: json.clock_skew_ms,
             clock_disputed: json.clock_disputed,
             open_ports: json.open_ports,
+            unusable_replicas: Arc::new(BTreeMap::from_iter(
+                json.unusable_replicas
+                    .iter()
+                    .map(|(id, version)| (QueueId(*id), Version(*version))),
+            )),
             feature_level: json.model,
             unknown: json.unknown,
         })

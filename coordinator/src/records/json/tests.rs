@@ -129,6 +129,9 @@ fn every_record_round_trips() {
         clock_skew_ms: Some(-90_000),
         clock_disputed: true,
         open_ports: vec![("listen".into(), "h:1".into())],
+        unusable_replicas: std::sync::Arc::new(
+            [(QueueId(uuid(7)), crate::coordinator::Version(3))].into(),
+        ),
         feature_level: 1,
         unknown: unknown.clone(),
     };

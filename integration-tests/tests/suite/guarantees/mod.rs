@@ -37,6 +37,7 @@ mod reverted_disk;
 mod scenario;
 mod scheduled_and_groups;
 mod status;
+mod stopped_queues;
 mod streams;
 mod tls;
 mod tls_rollout;

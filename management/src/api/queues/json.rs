@@ -59,7 +59,8 @@ impl Presenter {
         }
         Err(ApiError::unavailable(format!(
             "the length of queue '{}' in vhost '{}' is unknown because no leader answered; try \
-             again, or add allow_unknown=true to get the other fields",
+             again, or add allow_unknown=true to get the other fields. If this persists, \
+             `bellwether queue explain` says why",
             queue.summary.name, queue.virtual_host
         )))
     }

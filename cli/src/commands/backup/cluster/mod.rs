@@ -34,9 +34,22 @@ struct SavedHost {
     /// Whether it has a file of sessions and retained messages.
     #[serde(default)]
     has_sessions: bool,
+    /// The queues whose messages are missing because they had stopped. The topic log stands for the
+    /// MQTT sessions. Older releases ignore this, and restore everything else.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    stopped_queues: Vec<String>,
 }
 
 impl Manifest {
+    /// The virtual host and name of every queue that had stopped.
+    fn stopped_queues(&self) -> Vec<(&str, &str)> {
+        let mut queues = Vec::new();
+        for host in &self.virtual_hosts {
+            queues.extend(host.stopped_queues.iter().map(|it| (host.name.as_str(), it.as_str())));
+        }
+        queues
+    }
+
     fn read(dir: &Path) -> Result<Manifest, Failure> {
         let path = dir.join(MANIFEST);
         let invalid = |why: String| Failure::Usage(format!("{}: {why}", path.display()));

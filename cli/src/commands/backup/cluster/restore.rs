@@ -10,8 +10,8 @@ use serde_json::json;
 use super::{Connector, Manifest, SavedHost, definitions_path, messages_path, sessions_path};
 use crate::commands::backup::data::{self, Contents, Progress, expiry_note};
 use crate::commands::backup::definitions::{self, Definitions, Planned};
-use crate::commands::backup::{RestoreArgs, own_permissions, sessions};
-use crate::commands::table::{counted, print_json, print_line, print_notice};
+use crate::commands::backup::{RestoreArgs, own_permissions, sessions, stopped};
+use crate::commands::table::{counted, print_json, print_line, print_notice, print_warning};
 use crate::outcome::Failure;
 use crate::signals::Signals;
 
@@ -24,7 +24,6 @@ struct Host {
 }
 
 /// What the restored virtual hosts leave behind.
-#[derive(Default)]
 struct Restored {
     /// These files stay until the end, so that a repeated command skips the finished queues.
     progress: Vec<Progress>,
@@ -32,7 +31,10 @@ struct Restored {
 }
 
 pub async fn restore(args: &RestoreArgs) -> Result<(), Failure> {
-    let (hosts, last) = tokio::task::block_in_place(|| read(args))?;
+    let manifest = Manifest::read(&args.file)?;
+    let (hosts, last) = tokio::task::block_in_place(|| read(args, &manifest))?;
+    let warnings = Vec::from_iter(incomplete_warning(&manifest));
+    warnings.iter().for_each(|warning| print_warning(warning));
     let connector = Connector(&args.client, args.client.builder()?);
     for wanted in hosts.iter().map(|host| &host.definitions).chain([&last]) {
         let client = connector.connect(&wanted.virtual_host).await?;
@@ -43,9 +45,10 @@ pub async fn restore(args: &RestoreArgs) -> Result<(), Failure> {
         }
     }
     if args.dry_run {
-        return print_report(args, &hosts, &last, &[]);
+        return print_report(args, &hosts, &last, &warnings);
     }
-    let (mut signals, mut restored) = (Signals::catch()?, Restored::default());
+    let (mut signals, mut restored) =
+        (Signals::catch()?, Restored { progress: Vec::new(), warnings });
     for (index, host) in hosts.iter().enumerate() {
         let name = &host.definitions.virtual_host;
         print_notice(&format!("restoring virtual host {name} ({} of {})", index + 1, hosts.len()));
@@ -73,11 +76,19 @@ pub async fn restore(args: &RestoreArgs) -> Result<(), Failure> {
     print_report(args, &hosts, &last, &restored.warnings)
 }
 
+fn incomplete_warning(manifest: &Manifest) -> Option<String> {
+    let queues = manifest.stopped_queues();
+    let names = stopped::names(&queues);
+    (!queues.is_empty()).then(|| {
+        format!("the backup lacks the messages of these queues, which had stopped: {names}")
+    })
+}
+
 /// Validates every file. Returns the virtual hosts, and the definitions to restore after them.
-fn read(args: &RestoreArgs) -> Result<(Vec<Host>, Definitions), Failure> {
+fn read(args: &RestoreArgs, manifest: &Manifest) -> Result<(Vec<Host>, Definitions), Failure> {
     let (mut hosts, mut last) = (Vec::new(), Definitions::default());
-    for (index, SavedHost { name, has_queues, has_sessions }) in
-        Manifest::read(&args.file)?.virtual_hosts.iter().enumerate()
+    for (index, SavedHost { name, has_queues, has_sessions, .. }) in
+        manifest.virtual_hosts.iter().enumerate()
     {
         let mut definitions = definitions::load(&definitions_path(&args.file, index), name)?;
         if args.without_links {

@@ -5,6 +5,7 @@ use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
+use bellwether_protocol::topic_log;
 use serde_json::json;
 use tempfile::TempDir;
 
@@ -14,7 +15,7 @@ use super::{
 };
 use crate::commands::backup::data::{self, already_exists, sync_parent_dir};
 use crate::commands::backup::definitions::ParameterJson;
-use crate::commands::backup::{BackupArgs, definitions, sessions, users};
+use crate::commands::backup::{BackupArgs, definitions, sessions, stopped, users};
 use crate::commands::table::{counted, print_json, print_line, print_notice};
 use crate::outcome::Failure;
 use crate::signals::Signals;
@@ -44,10 +45,14 @@ pub async fn backup(args: &BackupArgs) -> Result<(), Failure> {
             hosts.len()
         ));
         let client = signals.interruptible(connector.connect(host.name.as_str())).await?;
-        let saved =
+        let mut saved =
             data::save(&client, &messages_path(part.path(), index), &[], &mut signals).await?;
         // A message can move from a queue to a session, so this order cannot miss one.
-        let snapshot = signals.interruptible(sessions::export(&client)).await?;
+        let snapshot = signals.interruptible(sessions::export_unless_stopped(&client)).await?;
+        if snapshot.is_none() {
+            saved.stopped.push(topic_log::QUEUE.to_owned());
+        }
+        let snapshot = snapshot.unwrap_or_default();
         let has_sessions = !snapshot.is_empty();
         if has_sessions {
             sessions::write(&sessions_path(part.path(), index), &snapshot)?;
@@ -61,25 +66,32 @@ pub async fn backup(args: &BackupArgs) -> Result<(), Failure> {
             name: host.name.to_string(),
             has_queues: !saved.kept.is_empty(),
             has_sessions,
+            stopped_queues: std::mem::take(&mut saved.stopped),
         });
         messages += saved.messages();
         warnings.extend(saved.warnings);
     }
-    finish(part, &Manifest { format: FORMAT, virtual_hosts }, &args.file)?;
+    let manifest = Manifest { format: FORMAT, virtual_hosts };
+    finish(part, &manifest, &args.file)?;
 
+    let stopped = manifest.stopped_queues();
     if args.client.json {
-        return print_json(&json!({
+        let as_json =
+            |(host, queue): &(&str, &str)| json!({ "virtual_host": host, "queue": queue });
+        print_json(&json!({
             "file": args.file, "virtual_hosts": hosts.len(), "users": users, "messages": messages,
-            "warnings": warnings,
-        }));
+            "stopped": Vec::from_iter(stopped.iter().map(as_json)), "warnings": warnings,
+        }))?;
+    } else {
+        print_line(&format!(
+            "Wrote {}, {} and {} to {}.",
+            counted(hosts.len() as u64, "virtual host", "virtual hosts"),
+            counted(users, "user", "users"),
+            counted(messages, "message", "messages"),
+            args.file.display()
+        ))?;
     }
-    print_line(&format!(
-        "Wrote {}, {} and {} to {}.",
-        counted(hosts.len() as u64, "virtual host", "virtual hosts"),
-        counted(users, "user", "users"),
-        counted(messages, "message", "messages"),
-        args.file.display()
-    ))
+    stopped::check(stopped::INCOMPLETE, &stopped)
 }
 
 /// A private directory beside `dir`, which is removed when it is dropped.

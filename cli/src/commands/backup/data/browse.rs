@@ -6,24 +6,24 @@ use bellwether_protocol::delayed_exchange::{DELAY_HEADER, delay_ms, exchange_of_
 use bellwether_protocol::headers::find_header;
 use bytes::Bytes;
 
-use super::format::{BackupMessage, QueueBegin, QueueEnd};
+use super::format::{BackupMessage, QueueBegin};
 use super::now_ms;
-use super::write::BackupWriter;
+use super::write::{BackupWriter, Turn};
 use crate::outcome::Failure;
 use crate::progress::Meter;
 
-/// Returns `None` if the queue was deleted before its turn.
 pub async fn save(
     client: &Client,
     name: &QueueName,
     part: &mut BackupWriter,
     meter: &mut Meter,
-) -> Result<Option<QueueEnd>, Failure> {
+) -> Result<Turn, Failure> {
     let within = |error: QueryError| Failure::NotDone(format!("queue {name}: {error}"));
     let mut browser = client.browse(name.as_str()).map_err(within)?;
     let mut page = match browser.next_page().await {
         Ok(page) => page,
-        Err(QueryError::NoSuchQueue { .. }) => return Ok(None),
+        Err(QueryError::NoSuchQueue { .. }) => return Ok(Turn::Deleted),
+        Err(QueryError::QueueStopped { .. }) => return Ok(Turn::Stopped),
         Err(error) => return Err(within(error)),
     };
     let id = browser.queue_id().map(|id| id.to_string()).unwrap_or_default();
@@ -41,7 +41,7 @@ pub async fn save(
         written?;
         page = next.map_err(within)?;
     }
-    part.end_queue().map(Some)
+    part.end_queue().map(Turn::Saved)
 }
 
 fn kept(message: &BrowsedMessage, is_delay_queue: bool) -> BackupMessage {

@@ -6,24 +6,24 @@ use bellwether_client::backup::QueueBackup;
 use bellwether_client::{Client, Offset, QueryError, QueueSummary};
 use bellwether_protocol::ids::{OffsetRange, POSITION_MAX};
 
-use super::format::{QueueBegin, QueueEnd};
+use super::format::QueueBegin;
 use super::outline::Outline;
-use super::write::BackupWriter;
+use super::write::{BackupWriter, Turn};
 use crate::outcome::Failure;
 use crate::progress::Meter;
 
-/// Returns `None` if the queue was deleted before its turn.
 pub async fn save(
     client: &Client,
     summary: &QueueSummary,
     part: &mut BackupWriter,
     meter: &mut Meter,
-) -> Result<Option<QueueEnd>, Failure> {
+) -> Result<Turn, Failure> {
     let QueueSummary { name, id, .. } = summary;
     let failed = |error: QueryError| Failure::NotDone(format!("queue {name}: {error}"));
     let mut queue = QueueBackup::new(client, summary);
     let outline = match queue.outline().await {
-        Err(QueryError::NoSuchQueue { .. }) => return Ok(None),
+        Err(QueryError::NoSuchQueue { .. }) => return Ok(Turn::Deleted),
+        Err(QueryError::QueueStopped { .. }) => return Ok(Turn::Stopped),
         outline => outline.map_err(failed)?,
     };
     let (end, outline) = (outline.end, Some(Outline::of(outline, QueueKind::of(*id).is_stream())));
@@ -41,5 +41,5 @@ pub async fn save(
             page = next.map_err(failed)?;
         }
     }
-    part.end_queue().map(Some)
+    part.end_queue().map(Turn::Saved)
 }

@@ -40,18 +40,18 @@ impl Pauses {
 
     pub async fn add(&self, queues: Vec<QueueBackup>) -> Result<(), Failure> {
         self.queues.lock().await.extend(queues.iter().cloned());
-        each(queues, async |queue| queue.pause(self.holder).await).await
+        self.each(queues, async |queue| queue.pause(self.holder).await).await
     }
 
     /// Fails unless every pause has lasted until now.
     pub async fn check(&self) -> Result<(), Failure> {
         let queues = self.queues.lock().await.clone();
-        each(queues, async |queue| queue.renew(self.holder).await).await
+        self.each(queues, async |queue| queue.renew(self.holder).await).await
     }
 
     pub async fn end(&self) -> Result<(), Failure> {
         let queues = self.queues.lock().await.clone();
-        each(queues, async |queue| match queue.resume(self.holder).await {
+        self.each(queues, async |queue| match queue.resume(self.holder).await {
             // The pause was refused for the same reason.
             Err(QueryError::Refused { code: ErrorCode::AccessRefused, .. })
                 if self.holder != RESTORE_HOLDER =>
@@ -61,6 +61,24 @@ impl Pauses {
             result => result,
         })
         .await
+    }
+
+    /// Takes a step on every queue that still exists. A backup also skips the stopped ones, which
+    /// transfer nothing.
+    async fn each(
+        &self,
+        queues: Vec<QueueBackup>,
+        step: impl AsyncFn(&mut QueueBackup) -> Result<(), QueryError>,
+    ) -> Result<(), Failure> {
+        let (step, is_backup) = (&step, self.holder != RESTORE_HOLDER);
+        let steps = stream::iter(queues).map(|mut queue| async move {
+            match step(&mut queue).await {
+                Ok(()) | Err(QueryError::NoSuchQueue { .. }) => Ok(()),
+                Err(QueryError::QueueStopped { .. }) if is_backup => Ok(()),
+                Err(error) => Err(Failure::NotDone(format!("queue {}: {error}", queue.name()))),
+            }
+        });
+        steps.buffer_unordered(CONCURRENCY).try_collect().await
     }
 }
 
@@ -81,21 +99,6 @@ pub fn why_unsupported(error: &QueryError) -> Option<String> {
         }
         _ => None,
     }
-}
-
-/// Takes a step on every queue that still exists.
-async fn each(
-    queues: Vec<QueueBackup>,
-    step: impl AsyncFn(&mut QueueBackup) -> Result<(), QueryError>,
-) -> Result<(), Failure> {
-    let step = &step;
-    let steps = stream::iter(queues).map(|mut queue| async move {
-        match step(&mut queue).await {
-            Ok(()) | Err(QueryError::NoSuchQueue { .. }) => Ok(()),
-            Err(error) => Err(Failure::NotDone(format!("queue {}: {error}", queue.name()))),
-        }
-    });
-    steps.buffer_unordered(CONCURRENCY).try_collect().await
 }
 
 async fn keep_renewing(holder: u64, queues: Arc<Mutex<Vec<QueueBackup>>>) {

@@ -13,9 +13,9 @@ use uuid::Uuid;
 
 use super::format::{Begin, QueueEnd};
 use super::pauses::{Pauses, why_unsupported};
-use super::write::BackupWriter;
+use super::write::{BackupWriter, Turn};
 use super::{browse, export, now_ms};
-use crate::commands::backup::{BackupArgs, is_selected};
+use crate::commands::backup::{BackupArgs, is_selected, stopped};
 use crate::commands::table::{counted, grouped, print_json, print_line, print_warning};
 use crate::outcome::Failure;
 use crate::progress::Meter;
@@ -35,6 +35,8 @@ pub struct Saved {
     pub kept: Vec<(QueueName, QueueEnd)>,
     /// The queues that were deleted before their turn.
     left_out: Vec<String>,
+    /// The queues that had stopped at their turn.
+    pub stopped: Vec<String>,
     pub warnings: Vec<String>,
 }
 
@@ -50,8 +52,13 @@ pub async fn backup(args: &BackupArgs) -> Result<(), Failure> {
     let client = signals.interruptible(args.client.client()).await?;
     let (saved, host) =
         (save(&client, &args.file, &args.queues, &mut signals).await?, &args.client.vhost);
+    let stopped = Vec::from_iter(saved.stopped.iter().map(|name| (host.as_str(), name.as_str())));
     match saved.left_out.join(", ") {
-        _ if !saved.kept.is_empty() => print_report(args, &saved),
+        _ if !saved.kept.is_empty() => {
+            print_report(args, &saved)?;
+            stopped::check(stopped::INCOMPLETE, &stopped)
+        }
+        _ if !stopped.is_empty() => stopped::check("nothing was written", &stopped),
         names if !names.is_empty() => Err(Failure::NotDone(format!(
             "nothing was written: all selected queues were deleted during the backup ({names})"
         ))),
@@ -107,19 +114,20 @@ async fn write(
     saved.warnings.iter().for_each(|warning| print_warning(warning));
     let mut meter = Meter::start("read", None);
     for queue in queues {
-        let end = match unsupported {
+        let turn = match unsupported {
             Some(_) => browse::save(client, &queue.name, &mut part, &mut meter).await?,
             None => export::save(client, &queue, &mut part, &mut meter).await?,
         };
-        match end {
-            Some(end) => saved.kept.push((queue.name, end)),
-            None if patterns.iter().any(|exact| exact == queue.name.as_str()) => {
+        match turn {
+            Turn::Saved(end) => saved.kept.push((queue.name, end)),
+            Turn::Stopped => saved.stopped.push(queue.name.to_string()),
+            Turn::Deleted if patterns.iter().any(|exact| exact == queue.name.as_str()) => {
                 return Err(Failure::NotDone(format!(
                     "queue {} was deleted during the backup",
                     queue.name
                 )));
             }
-            None => saved.left_out.push(queue.name.to_string()),
+            Turn::Deleted => saved.left_out.push(queue.name.to_string()),
         }
     }
     pauses.check().await?;
@@ -147,7 +155,7 @@ async fn probe(client: &Client, queues: &[QueueSummary]) -> Result<Option<String
     for queue in queues {
         match QueueBackup::new(client, queue).outline().await {
             Ok(_) => break,
-            Err(QueryError::NoSuchQueue { .. }) => {}
+            Err(QueryError::NoSuchQueue { .. } | QueryError::QueueStopped { .. }) => {}
             Err(error) => {
                 let failed = || Failure::NotDone(format!("queue {}: {error}", queue.name));
                 return why_unsupported(&error).map(Some).ok_or_else(failed);
@@ -180,13 +188,13 @@ async fn pause_all(
 }
 
 fn print_report(args: &BackupArgs, saved: &Saved) -> Result<(), Failure> {
-    let Saved { kept, left_out, warnings } = saved;
+    let Saved { kept, left_out, stopped, warnings } = saved;
     if args.client.json {
         let queues: Vec<Value> = kept.iter().map(|(name, end)| as_json(name, end)).collect();
         return print_json(&json!({
             "file": args.file, "virtual_host": args.client.vhost.as_str(),
             "messages": saved.messages(), "queues": queues, "left_out": left_out,
-            "warnings": warnings,
+            "stopped": stopped, "warnings": warnings,
         }));
     }
     for (name, end) in kept {

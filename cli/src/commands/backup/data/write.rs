@@ -177,3 +177,11 @@ pub fn already_exists(path: &Path) -> Failure {
 fn failed(path: &Path, error: &std::io::Error) -> Failure {
     Failure::NotDone(format!("{}: {error}", path.display()))
 }
+
+/// What became of a queue when its turn came.
+pub enum Turn {
+    Saved(QueueEnd),
+    Deleted,
+    /// No replica can serve the queue without an operator.
+    Stopped,
+}

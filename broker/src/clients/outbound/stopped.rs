@@ -1,0 +1,33 @@
+//! Publishes to a queue that has stopped. They are refused, so that they do not hold up the
+//! connection's other queues until an operator arrives.
+
+use std::time::Instant;
+
+use bellwether_protocol::error::Outcome;
+use bellwether_protocol::ids::QueueId;
+
+use super::{Leaders, Outbound};
+
+impl Outbound {
+    pub(super) fn handle_stopped(&mut self, now: Instant, queue: QueueId, leaders: &impl Leaders) {
+        let error = leaders.stopped_error(queue);
+        // A link's messages wait, as they do for a full queue, so that they keep their order (G19).
+        if let Some(why) = &mut self.link_refusal {
+            *why = error.message;
+            self.out_of_space.insert(queue);
+            return self.send_lane(now, queue, None, leaders);
+        }
+        let Some(lane) = self.lanes.get_mut(&queue) else { return };
+        let outcome = if lane.has_sent() { Outcome::Unknown } else { Outcome::NotDone };
+        let (batches, tokens) = lane.clear();
+        self.forget(tokens);
+        for batch in batches {
+            let mut refusal = error.clone();
+            refusal.outcome = outcome;
+            if batch.route.queues.len() > 1 {
+                refusal.message.push_str(". Other queues may have stored the message");
+            }
+            self.answer(queue, &batch, Some(refusal));
+        }
+    }
+}
