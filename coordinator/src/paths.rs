@@ -10,6 +10,7 @@
 //! /loss-accepted                   an operator gave up the cluster's earlier state
 //! /generation                      rises with each rebuild
 //! /revisions/<generation>[.<id>]   empty; the version counts all writes, or one broker's
+//! /revisions/<generation>.<id>.sessions   the broker's last sessions, which identify the history
 //! /outdated                        no broker may use this tree until it is rebuilt
 //! /rebuild/<id>.<session>.<part>   ephemeral; a waiting broker's report
 //! /superseded/<page>               logs that a rebuild has ruled out
@@ -230,6 +231,11 @@ pub fn revision(generation: u64) -> Path {
 #[must_use]
 pub fn stamp(generation: u64, broker: BrokerId) -> Path {
     revisions().child(&format!("{generation}.{broker}"))
+}
+
+/// The last sessions of one broker.
+pub fn sessions(generation: u64, broker: BrokerId) -> Path {
+    revisions().child(&format!("{generation}.{broker}.sessions"))
 }
 
 /// The directory of the waiting brokers' reports.

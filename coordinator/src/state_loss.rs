@@ -37,6 +37,8 @@ pub enum StateLoss {
          one with an empty data directory"
     )]
     Diverged,
+    #[error("it has moved on while this broker ran on another copy of it")]
+    Stray,
 }
 
 /// Why a tree cannot be accepted.

@@ -365,10 +365,19 @@ impl Broker {
 
     /// Waits until `/readyz` asks for a rebuild of ZooKeeper.
     pub async fn awaits_rebuild(&self) -> Result<()> {
-        let name = format!("broker {} to wait for a rebuild", self.id);
+        self.awaits("cluster rebuild").await
+    }
+
+    /// Waits until the broker reports that it is stray.
+    pub async fn awaits_rejoin(&self) -> Result<()> {
+        self.awaits("cluster rejoin").await
+    }
+
+    async fn awaits(&self, command: &str) -> Result<()> {
+        let name = format!("broker {} to wait for `{command}`", self.id);
         let waits = eventually(&name, READY_WITHIN, async || {
             let (status, why) = http::get(&self.admin.address(), "/readyz").await?;
-            ensure!(status == 503 && why.contains("cluster rebuild"), "{status} {why}");
+            ensure!(status == 503 && why.contains(command), "{status} {why}");
             Ok(())
         });
         waits.await.with_context(|| self.tail())

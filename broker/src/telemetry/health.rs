@@ -20,6 +20,8 @@ pub enum HealthIssue {
     /// The coordinator has lost the cluster's state. An operator must rebuild it or accept the
     /// loss; restarting the broker does not help.
     CoordinatorStateLost,
+    /// The broker has run on another copy of the coordinator. An operator must let it rejoin.
+    Stray,
     /// The replicas assigned to this broker have not all been in sync since it started. Clients may
     /// connect, but a rolling restart must wait for this to clear.
     CatchingUp,
@@ -43,6 +45,7 @@ impl HealthIssue {
             | HealthIssue::Stopping
             | HealthIssue::NoSession
             | HealthIssue::CoordinatorStateLost
+            | HealthIssue::Stray
             | HealthIssue::CatchingUp
             | HealthIssue::DiskFull
             | HealthIssue::DiskStalls => false,
@@ -69,6 +72,10 @@ HealthIssue::Importing => f.write_str("starting: the definitions are not importe
             HealthIssue::CoordinatorStateLost => f.write_str(
                 "the coordinator has lost the cluster's state: run `bellwether cluster rebuild`, or \
                  give up all data with `bellwether cluster accept-empty`",
+            ),
+            HealthIssue::Stray => f.write_str(
+                "stray: this broker has run on another copy of the coordinator; run `bellwether \
+                 cluster rejoin`",
             ),
             HealthIssue::CatchingUp => f.write_str(
                 "catching up: the replicas on this broker have not been in sync since it started",

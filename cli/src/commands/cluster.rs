@@ -8,6 +8,7 @@ use serde_json::json;
 
 use super::accept_empty::{self, AcceptEmptyArgs};
 use super::explain::diagnosis::brokers;
+use super::rebuild::rejoin::{self, RejoinArgs};
 use super::rebuild::{self, RebuildArgs};
 use super::table::{
     counted, print_json, print_line, print_notice, print_table, print_warning, table,
@@ -75,6 +76,11 @@ enum ClusterCommand {
     /// messages, and the exchanges, bindings, policies, users and settings. It can be interrupted
     /// and repeated.
     Rebuild(Box<RebuildArgs>),
+    /// Let a stray broker join again, after it ran on another copy of ZooKeeper
+    ///
+    /// The broker gives up what it did there, and fetches the affected logs again. The other
+    /// brokers keep serving.
+    Rejoin(Box<RejoinArgs>),
     /// Continue with a ZooKeeper that has lost the cluster's state, giving up all queues, exchanges
     /// and users
     ///
@@ -131,11 +137,12 @@ struct DrainOptions {
 
 /// Runs a `cluster` subcommand.
 pub async fn run(args: ClusterArgs) -> Result<(), Failure> {
-    // Connects only when awaited: `rebuild` and `accept-empty` talk to ZooKeeper.
+    // Connects only when awaited: `rebuild`, `rejoin` and `accept-empty` talk to ZooKeeper.
     let connect = args.client.client();
     let json = args.client.json;
     match args.command {
         ClusterCommand::Rebuild(flags) => rebuild::run(&flags, &args.client).await,
+        ClusterCommand::Rejoin(flags) => rejoin::run(&flags, &args.client).await,
         ClusterCommand::AcceptEmpty(accept) => accept_empty::run(&accept, &args.client).await,
         ClusterCommand::Status { check } => cluster_status::run(&connect.await?, json, check).await,
         ClusterCommand::FinalizeUpgrade => finalize_upgrade::run(&connect.await?, json).await,

@@ -11,8 +11,11 @@ use std::collections::{BTreeMap, VecDeque};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
-/// The version of the stored copy and of the uploaded report.
-pub const COPY_FORMAT: u8 = 1;
+use super::history::History;
+
+/// The newest version of the stored copy and of the uploaded report. Version 2 appends the
+/// [`History`] to version 1, and is used only for a copy that has one.
+pub const COPY_FORMAT: u8 = 2;
 
 /// Maximum own writes kept between two reads of the tree, which are normally under a second apart.
 const WRITES_MAX: usize = 16 * 1024;
@@ -94,6 +97,9 @@ pub struct TreeCopy {
     /// Documents of new local queues that `documents` may lack, each with the last revision that
     /// the broker knew when it added them.
     pub pinned: BTreeMap<String, (Option<Revision>, Value)>,
+    /// The tree's history as last read. [`TreeCopy::encode_in`] stores it.
+    #[serde(skip)]
+    pub history: Option<History>,
 }
 
 /// A change to a [`TreeCopy`].
@@ -108,6 +114,8 @@ pub enum Change {
     },
     Written(Revision, Edits),
     Pinned(Option<Revision>, Documents),
+    /// Needs version 2.
+    History(History),
 }
 
 impl TreeCopy {
@@ -139,7 +147,36 @@ impl TreeCopy {
                 let known = known.max(self.revision);
                 self.pinned.extend(documents.into_iter().map(|(path, it)| (path, (known, it))));
             }
+            Change::History(history) => self.history = Some(history),
         }
+    }
+
+    /// Encodes `whole`, which is or contains this copy. Returns the version and the bytes.
+    ///
+    /// # Panics
+    /// If `whole` has a type that postcard cannot encode.
+    pub fn encode_in(&self, whole: &impl Serialize) -> (u8, Vec<u8>) {
+        let encoded = match &self.history {
+            None => postcard::to_allocvec(whole).map(|bytes| (1, bytes)),
+            Some(history) => postcard::to_allocvec(&(whole, history)).map(|bytes| (2, bytes)),
+        };
+        encoded.expect("maps, lists and numbers always encode")
+    }
+
+    /// Decodes the result of [`TreeCopy::encode_in`]. `copy_in` finds the copy in the whole.
+    ///
+    /// # Errors
+    /// The bytes are not of that type and version.
+    pub fn decode_in<T: serde::de::DeserializeOwned>(
+        format: u8,
+        bytes: &[u8],
+        copy_in: fn(&mut T) -> &mut TreeCopy,
+    ) -> postcard::Result<T> {
+        let (mut whole, rest) = postcard::take_from_bytes(bytes)?;
+        if format > 1 {
+            copy_in(&mut whole).history = Some(postcard::from_bytes(rest)?);
+        }
+        Ok(whole)
     }
 
     /// A document that was read or pinned.

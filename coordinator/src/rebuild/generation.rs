@@ -14,7 +14,9 @@ use super::copy::Counter;
 use super::{RebuildError, from_json, to_json};
 use crate::coordinator::{Conflict, Coordinator, Path, Version, Write, WriteError};
 use crate::paths;
-use crate::records::{ClusterRecord, FEATURE_LEVEL_REBUILD, format_of};
+use crate::records::{
+    ClusterRecord, FEATURE_LEVEL_REBUILD, FEATURE_LEVEL_VERIFIED_LOGS, format_of,
+};
 
 /// `/generation`
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -66,6 +68,12 @@ impl Head {
     #[must_use]
     pub fn has_copies(&self) -> bool {
         self.cluster.as_ref().is_some_and(|it| it.format >= format_of(FEATURE_LEVEL_REBUILD))
+    }
+
+    /// Whether the cluster's format keeps out brokers that cannot read a copy with a history.
+    #[must_use]
+    pub fn has_histories(&self) -> bool {
+        self.cluster.as_ref().is_some_and(|it| it.format >= format_of(FEATURE_LEVEL_VERIFIED_LOGS))
     }
 
     /// Marks the tree as outdated or replaces its mark, and returns the mark's version.

@@ -14,12 +14,11 @@ use tokio::time::Instant;
 use super::generation::{Head, Mark, put};
 use super::plan::Plan;
 use super::report::Upload;
-use super::{RebuildError, listing, to_json};
+use super::{POLL_INTERVAL, RebuildError, listing, to_json};
 use crate::coordinator::{Conflict, Coordinator, Path, Version, Write, WriteError};
 use crate::paths;
 use crate::state_loss::{self, AcceptError, Waiting};
 
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Documents per pipelined read.
 const READS_MAX: usize = 1_024;
 

@@ -1,14 +1,16 @@
 //! A queue's state after a rebuild. Pure.
 //!
-//! The leader of an epoch had every record that was committed before it. The log with the last
-//! epoch, and among those the longest, therefore has every confirmed message (G1). Only such logs
-//! form the new ISR, which then elects its leader as usual. The copied ISR decides nothing.
+//! The leader of an epoch had every record that was committed before it. The log with the highest
+//! rank therefore has every confirmed message (G1), unless a disk has lost synced data or the epoch
+//! was elected in another tree. Only such logs form the new ISR, which then elects its leader as
+//! usual. Whenever another log holds records that they lack and that may be confirmed, the choice
+//! names a risk.
 
 use bellwether_protocol::ids::{BrokerId, BrokerLife, Epoch, Incarnation, Member, Offset};
 
-use super::report::LogReport;
+use super::replica::{LogPosition, Replica};
 use crate::election::resigned;
-use crate::records::{Election, QueueState, UncleanElection};
+use crate::records::{QueueState, UncleanElection};
 
 /// Why a queue may lose confirmed messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -17,25 +19,33 @@ pub enum Risk {
     NoInSyncReplica,
     #[error("it stored records under the outdated tree that conflict with its real history")]
     Forked,
+    #[error(
+        "its last epoch is on one replica alone, which lacks earlier records that others hold; a \
+         disk may have lost synced data"
+    )]
+    Contested,
+    #[error("its best intact log ends before a corrupt log, or before its last committed offset")]
+    Shortened,
     #[error("another queue has its name, so its logs are kept but not served")]
     NameTaken,
-}
-
-/// One reported log of the queue.
-pub(super) struct Replica<'a> {
-    pub member: Member,
-    pub log: &'a LogReport,
-    pub is_usable: bool,
-    /// For a broker that may have used an outdated tree, the elections that it knows.
-    pub suspect_elections: Option<Vec<Election>>,
+    #[error(
+        "it is deleted in the newest copy, but most brokers saw another tree that still has it"
+    )]
+    Deleted,
 }
 
 pub(super) struct Choice {
     pub state: QueueState,
     /// The last epoch and the end of the chosen logs.
-    pub position: (u64, u64),
+    pub position: LogPosition,
     pub superseded: Vec<Member>,
     pub risk: Option<Risk>,
+}
+
+/// The logs of one queue, and its state in the newest copy.
+struct Logs<'a> {
+    copied: &'a QueueState,
+    all: &'a [Replica<'a>],
 }
 
 /// Chooses the state. `present` has the data directories that take part, and is not empty.
@@ -45,10 +55,17 @@ pub(super) fn choose(
     present: &[Member],
     now_ms: u64,
 ) -> Choice {
-    let usable = || replicas.iter().filter(|replica| replica.is_usable);
-    let rank = |replica: &Replica<'_>| (replica.real_position(copied), replica.position());
-    let best = usable().map(rank).max();
-    let (winners, losers): (Vec<_>, Vec<_>) = usable().partition(|it| Some(rank(it)) == best);
+    let logs = Logs { copied, all: replicas };
+    let highest = logs.usable().max_by_key(|replica| replica.key(copied));
+    let is_contested = highest.is_some_and(|highest| logs.is_contested(highest));
+    let best = match highest {
+        Some(lone) if is_contested && logs.is_uncommitted(lone) => {
+            logs.dropped_by(lone).max_by_key(|replica| replica.key(copied))
+        }
+        highest => highest,
+    };
+    let is_best = |it: &&Replica<'_>| best.is_some_and(|best| best.key(copied) == it.key(copied));
+    let (winners, losers): (Vec<_>, Vec<_>) = logs.usable().partition(is_best);
 
     let mut state = resigned(copied, "the coordinator was rebuilt");
     let last_epoch = replicas.iter().map(|replica| Epoch(replica.position().0)).max();
@@ -63,21 +80,96 @@ pub(super) fn choose(
     let order = |member: &Member| state.replicas.iter().position(|it| *it == member.broker);
     state.isr.sort_by_key(|member| order(member).unwrap_or(usize::MAX));
 
-    let position = best.unwrap_or_default().1;
-    // An in-sync replica that never created its log shows that nothing was confirmed.
-    let is_intact = |member: &Member| match replicas.iter().find(|it| it.member == *member) {
-        Some(replica) => replica.is_usable,
-        None => present.contains(member),
-    };
-    let risk = match copied.isr.iter().any(is_intact) {
-        false => Some(Risk::NoInSyncReplica),
-        true => losers.iter().any(|it| it.has_forked_records(copied)).then_some(Risk::Forked),
-    };
+    let position = best.map(Replica::position).unwrap_or_default();
+    let risk = logs.risk(best, present).or(is_contested.then_some(Risk::Contested));
     if risk.is_some() && (!winners.is_empty() || replicas.is_empty()) {
         state.history.unclean_election = Some(taint(&state, Offset(position.1), now_ms));
     }
-    let superseded = losers.iter().filter(|replica| replica.may_conflict(copied));
+    // Truncation relies on each epoch having one leader, and on no committed record being dropped.
+    let cannot_truncate = |loser: &Replica<'_>| {
+        let is_irregular = |best: &&Replica<'_>| is_contested || best.has_forked_epochs(copied);
+        best.filter(is_irregular).is_some_and(|it| loser.log.end > loser.shared_end(it, copied))
+    };
+    let superseded = losers.iter().filter(|it| it.may_conflict(copied) || cannot_truncate(it));
     Choice { state, position, superseded: superseded.map(|it| it.member).collect(), risk }
+}
+
+impl<'a> Logs<'a> {
+    fn usable(&self) -> impl Iterator<Item = &'a Replica<'a>> + use<'a> {
+        self.all.iter().filter(|replica| replica.is_usable)
+    }
+
+    fn is_usable(&self, member: &Member) -> bool {
+        self.usable().any(|replica| replica.member == *member)
+    }
+
+    /// The logs that lose more than start records if `winner` leads.
+    fn dropped_by(&self, winner: &Replica<'_>) -> impl Iterator<Item = &'a Replica<'a>> {
+        let others = self.usable().filter(move |other| other.member != winner.member);
+        others.filter(move |other| other.rank().1 > other.shared_end(winner, self.copied))
+    }
+
+    /// Whether `highest` may owe its rank to an election that it won with a shortened log: nobody
+    /// followed it in that epoch, and it lacks records of an ISR member or of several replicas.
+    fn is_contested(&self, highest: &Replica<'_>) -> bool {
+        let mut epochs = highest.log.epochs.iter();
+        let Some((_, start)) = epochs.find(|(epoch, _)| *epoch == highest.rank().0) else {
+            return false;
+        };
+        let mut others = self.usable().filter(|other| other.member != highest.member);
+        let has_follower = others.any(|other| other.shared_end(highest, self.copied) > *start);
+        let dropped = Vec::from_iter(self.dropped_by(highest));
+        let is_in_sync = |replica: &&Replica<'_>| self.copied.isr.contains(&replica.member);
+        !has_follower && (dropped.len() > 1 || dropped.iter().any(is_in_sync))
+    }
+
+    /// Whether the ISR shows that nothing was committed in an epoch that only `lone` holds.
+    fn is_uncommitted(&self, lone: &Replica<'_>) -> bool {
+        let isr = &self.copied.isr;
+        isr.iter().all(|member| self.is_usable(member)) && *isr != [lone.member]
+    }
+
+    fn risk(&self, best: Option<&Replica<'_>>, present: &[Member]) -> Option<Risk> {
+        // An in-sync replica without a log shows that nothing was confirmed, or has lost its log.
+        let has_records = best.is_some_and(|best| best.rank().1 > 0);
+        let has_no_log = |member: &Member| self.all.iter().all(|it| it.member != *member);
+        let is_intact = |member: &Member| {
+            self.is_usable(member) || !has_records && has_no_log(member) && present.contains(member)
+        };
+        if !self.copied.isr.iter().any(is_intact) {
+            return Some(Risk::NoInSyncReplica);
+        }
+        if best.is_some_and(|best| self.drops_a_fork(best)) {
+            return Some(Risk::Forked);
+        }
+        self.is_shortened(best).then_some(Risk::Shortened)
+    }
+
+    /// Whether `best` lacks records that may have been confirmed under another tree: in one of its
+    /// epochs, or by the whole ISR that it named.
+    fn drops_a_fork(&self, best: &Replica<'_>) -> bool {
+        let dropped = Vec::from_iter(self.dropped_by(best));
+        let may_hold = |member: &Member| {
+            !self.is_usable(member) || dropped.iter().any(|replica| replica.member == *member)
+        };
+        dropped.iter().any(|replica| {
+            let isr = replica.suspect.as_ref().map_or(&[][..], |suspect| &suspect.isr);
+            replica.has_forked_records(self.copied) || !isr.is_empty() && isr.iter().all(may_hold)
+        })
+    }
+
+    /// Two intact ISR members cannot both have lost synced data (G1), but a single one can.
+    fn is_shortened(&self, best: Option<&Replica<'_>>) -> bool {
+        let history = &self.copied.history;
+        let forced_epoch = history.unclean_election.as_ref().map(|unclean| unclean.epoch);
+        let committed = history.committed.filter(|it| it.term.map(|term| term.0) >= forced_epoch);
+        if committed.is_some_and(|it| it.end.0 > best.map_or(0, |best| best.log.end)) {
+            return true;
+        }
+        let intact = self.copied.isr.iter().filter(|member| self.is_usable(member)).count();
+        let mut corrupt = self.all.iter().filter(|replica| replica.log.is_corrupt);
+        intact < 2 && best.is_some_and(|best| corrupt.any(|it| it.rank() > best.rank()))
+    }
 }
 
 /// The ISR of a queue without any log. It moves the queue if all its brokers are missing.
@@ -92,45 +184,4 @@ fn taint(state: &QueueState, end: Offset, at_ms: u64) -> UncleanElection {
     let by = BrokerLife { broker: state.isr[0].broker, incarnation: Incarnation(0) };
     let epoch = state.epoch.next();
     UncleanElection { epoch, by, at_ms, end, lost: 0, maybe_more_lost: true, cleared: None }
-}
-
-impl Replica<'_> {
-    fn position(&self) -> (u64, u64) {
-        (self.log.epochs.last().map_or(0, |(epoch, _)| *epoch), self.log.end)
-    }
-
-    /// The position before the first epoch that was elected in an outdated tree. Such an epoch's
-    /// leader may have lacked confirmed messages.
-    fn real_position(&self, real: &QueueState) -> (u64, u64) {
-        let (kept, forked) = self.log.epochs.split_at(self.real_epochs(real));
-        let end = forked.first().map_or(self.log.end, |(_, start)| *start);
-        (kept.last().map_or(0, |(epoch, _)| *epoch), end)
-    }
-
-    fn real_epochs(&self, real: &QueueState) -> usize {
-        let Some(elections) = &self.suspect_elections else { return self.log.epochs.len() };
-        let oldest = real.history.elections.first().map_or(real.epoch, |election| election.epoch);
-        let is_forked = |epoch: Epoch| {
-            let mut own = elections.iter().filter(|election| election.epoch == epoch);
-            epoch > real.epoch || epoch >= oldest && own.any(|election| !is_in(real, election))
-        };
-        self.log.epochs.iter().take_while(|(epoch, _)| !is_forked(Epoch(*epoch))).count()
-    }
-
-    /// Whether the forked epochs hold more than their start records.
-    fn has_forked_records(&self, real: &QueueState) -> bool {
-        let starts = (self.log.epochs.len() - self.real_epochs(real)) as u64;
-        self.log.end > self.real_position(real).1 + starts
-    }
-
-    /// Whether the log's last epoch is not proven to be part of the real history.
-    fn may_conflict(&self, real: &QueueState) -> bool {
-        let last = Epoch(self.position().0);
-        let proves = |election: &Election| election.epoch == last && is_in(real, election);
-        self.log.end > 0 && self.suspect_elections.as_ref().is_some_and(|it| !it.iter().any(proves))
-    }
-}
-
-fn is_in(real: &QueueState, election: &Election) -> bool {
-    real.history.elections.iter().any(|it| (it.epoch, it.to) == (election.epoch, election.to))
 }

@@ -27,7 +27,8 @@ impl<'a> Merged<'a> {
         // Revisions that were counted in an outdated tree say nothing about the real history.
         let rank = |report: &&Report| {
             let revision = report.copy.revision;
-            (revision.map(|it| it.generation), !report.followed_outdated(), revision)
+            let is_stray = reports.iter().any(|other| report.has_strayed_from(other));
+            (revision.map(|it| it.generation), !is_stray, !report.followed_outdated(), revision)
         };
         let source = reports.iter().max_by_key(rank).filter(|it| it.copy.revision.is_some());
         let source = source.ok_or(RebuildError::NoCopy)?;
@@ -36,8 +37,10 @@ impl<'a> Merged<'a> {
             return Err(RebuildError::OtherLineage);
         }
         let mut merged = Merged { source, position, documents: Documents::new(), reports: vec![] };
-        let (trusted, suspects): (Vec<_>, Vec<_>) =
+        let (trusted, mut suspects): (Vec<_>, Vec<_>) =
             reports.iter().partition(|it| merged.trusts(it));
+        // The others may have left the real history long before the marked tree was copied from it.
+        suspects.retain(|report| report.followed_outdated());
         merged.documents = newest_documents(source, &trusted, &suspects);
         for report in reports {
             let joined = report.copy.position.map_or(0, |position| position.generation);
@@ -50,7 +53,16 @@ impl<'a> Merged<'a> {
 
     /// Whether the broker's writes and elections belong to the same history as the newest copy.
     pub fn trusts(&self, report: &Report) -> bool {
-        !report.followed_outdated() || self.source.followed_outdated()
+        (!report.followed_outdated() || self.source.followed_outdated())
+            && !report.has_forked_from(self.source)
+    }
+
+    /// Whether the broker has another history than the newest copy, with as good a claim.
+    pub fn is_rival(&self, report: &Report) -> bool {
+        let saw_the_mark = report.followed_outdated() && !self.source.followed_outdated();
+        report.has_forked_from(self.source)
+            && !report.has_strayed_from(self.source)
+            && !saw_the_mark
     }
 
     /// Whether the report is of the data directory with which its broker last registered.

@@ -7,15 +7,21 @@
 //! 3. The operator's command makes a [`plan`] from the reports, fences the brokers, and
 //!    [`install`]s the next generation.
 //!
+//! A broker that has run on another copy of the tree finds that out from the tree's [`history`]. It
+//! waits alone until the operator lets it [`rejoin`].
+//!
 //! *Invariant:* no broker registers in a tree that is marked as outdated or is partly written.
 
 pub mod copy;
 pub mod generation;
+pub mod history;
 pub mod install;
 mod leaders;
 pub mod listing;
 mod merge;
 pub mod plan;
+pub mod rejoin;
+mod replica;
 pub mod report;
 pub mod superseded;
 #[cfg(test)]
@@ -27,11 +33,21 @@ use bellwether_protocol::ids::{BrokerId, ClusterId};
 use crate::coordinator::{ReadError, WriteError};
 use crate::records::RecordError;
 
+/// How often a command checks whether the brokers have answered.
+const POLL_INTERVAL: std::time::Duration = std::time::Duration::from_millis(100);
+
 /// Why a step of a rebuild failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RebuildError {
-    #[error("this tree is current: no broker has found it empty or outdated")]
+    #[error(
+        "this tree is current: no broker has found it empty or outdated. A stray broker needs \
+         `bellwether cluster rejoin` instead"
+    )]
     Current,
+    #[error("broker {0} is not waiting here: check its id and the chroot, and start it first")]
+    NotWaiting(BrokerId),
+    #[error("broker {0} is not stray: its log says why it waits")]
+    NotStray(BrokerId),
     #[error("no broker is waiting here: check the chroot, and start the brokers first")]
     NobodyWaits,
     #[error("clusters {0} and {1} both use this chroot: give each cluster its own")]

@@ -10,8 +10,9 @@ use super::RebuildError;
 use super::copy::{Documents, Value};
 use super::generation::Generation;
 pub use super::leaders::Risk;
-use super::leaders::{Replica, choose};
+use super::leaders::choose;
 use super::merge::{Merged, Queue, parsed, replay};
+use super::replica::{Replica, Suspect};
 use super::report::Report;
 use super::superseded::{self, Superseded};
 use crate::coordinator::Path;
@@ -33,6 +34,8 @@ pub struct Plan {
     pub missing: Vec<BrokerId>,
     /// The brokers that may have used the outdated tree.
     pub suspects: Vec<BrokerId>,
+    /// Those of them whose history may just as well be the real one.
+    pub rivals: Vec<BrokerId>,
     pub queues: Vec<QueuePlan>,
     /// The users that lose their passwords.
     pub without_password: Vec<UserName>,
@@ -70,12 +73,14 @@ impl Plan {
         let number = fences.fold(last_generation, u64::max) + 1;
         let (queues, displaced) = merged.queues()?;
         let suspects = merged.reports.iter().filter(|report| !merged.trusts(report));
+        let rivals = merged.reports.iter().filter(|report| merged.is_rival(report));
         let mut plan = Plan {
             generation: Generation { lineage: merged.position.lineage, number },
             source: BrokerId(merged.source.broker),
             present: merged.reports.iter().map(|report| member(report, report.store)).collect(),
             missing: missing(&merged, &queues)?,
             suspects: suspects.map(|report| BrokerId(report.broker)).collect(),
+            rivals: rivals.map(|report| BrokerId(report.broker)).collect(),
             queues: Vec::new(),
             without_password: Vec::new(),
             links_without_password: Vec::new(),
@@ -97,7 +102,7 @@ impl Plan {
     #[must_use]
     pub fn needs_force(&self) -> bool {
         let has_risk = self.queues.iter().any(|queue| queue.risk.is_some());
-        has_risk || self.has_wrong_key || !self.missing.is_empty()
+        has_risk || self.has_wrong_key || !self.missing.is_empty() || !self.rivals.is_empty()
     }
 
     /// Adds everything except the queues. Only the present stores are recorded, which tells any
@@ -163,7 +168,43 @@ impl Plan {
             let (position, risk) = (choice.position, choice.risk);
             self.queues.push(QueuePlan { virtual_host, name, candidates, position, risk });
         }
-        self.documents.extend(superseded::pages(&superseded));
+        self.documents.extend(superseded::pages(&superseded, ""));
+        self.add_disputed_deletions(merged, &brokers)
+    }
+
+    /// Without a history, or with a wrong clock, a stray broker's copy can pass for the newest. A
+    /// queue that it deleted is then still whole on the brokers that outnumber it.
+    fn add_disputed_deletions(
+        &mut self,
+        merged: &Merged<'_>,
+        brokers: &[(&Report, Option<Documents>)],
+    ) -> Result<(), RecordError> {
+        if 2 * self.suspects.len() <= brokers.len() {
+            return Ok(());
+        }
+        let suspects = brokers.iter().filter_map(|(report, tree)| Some((*report, tree.as_ref()?)));
+        let mut disputed = BTreeMap::new();
+        for (report, tree) in suspects.clone() {
+            for id in report.logs.keys().copied().map(QueueId) {
+                let definition = parsed(tree.get(&paths::queue(id).0), QueueDefinition::parse)?;
+                let state = parsed(tree.get(&paths::queue_state(id).0), QueueState::parse)?;
+                let Some((definition, state)) = definition.zip(state) else { continue };
+                let has_log = |member: &Member| {
+                    suspects
+                        .clone()
+                        .any(|it| it.0.broker == member.broker.0 && it.0.logs.contains_key(&id.0))
+                };
+                if merged.documents.contains_key(&paths::deleted(id).0)
+                    && state.isr.iter().all(has_log)
+                {
+                    disputed.insert(id, definition);
+                }
+            }
+        }
+        for QueueDefinition { virtual_host, name, .. } in disputed.into_values() {
+            let (candidates, position, risk) = (Vec::new(), (0, 0), Some(Risk::Deleted));
+            self.queues.push(QueuePlan { virtual_host, name, candidates, position, risk });
+        }
         Ok(())
     }
 
@@ -192,18 +233,13 @@ fn replicas<'a>(
     let mut replicas = Vec::new();
     for (report, own_tree) in brokers {
         let Some(log) = report.logs.get(&queue.0) else { continue };
-        let mut suspect_elections = None;
+        let mut suspect = None;
         if let Some(documents) = own_tree {
             let state = parsed(documents.get(&paths::queue_state(queue).0), QueueState::parse)?;
-            suspect_elections = Some(state.map(|it| it.history.elections).unwrap_or_default());
+            suspect = Some(Suspect::new(state));
         }
         let is_usable = !log.is_corrupt && !superseded.contains(&(queue.0, log.store));
-        replicas.push(Replica {
-            member: member(report, log.store),
-            log,
-            is_usable,
-            suspect_elections,
-        });
+        replicas.push(Replica { member: member(report, log.store), log, is_usable, suspect });
     }
     Ok(replicas)
 }

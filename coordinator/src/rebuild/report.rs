@@ -6,6 +6,7 @@
 //! /rebuild/<id>.<session>.<n>                part n of: | format: u8 | postcard |
 //! /rebuild/<id>.<session>.complete           all parts are there
 //! /rebuild/<id>.<session>.fenced-<number>    the broker is durably fenced below that generation
+//! /rebuild/<id>.<session>.rejoin             the command permits the stray broker to join
 //! ```
 
 use std::collections::BTreeMap;
@@ -17,7 +18,7 @@ use uuid::Uuid;
 
 use super::RebuildError;
 use super::copy::{COPY_FORMAT, TreeCopy};
-use crate::coordinator::{Conflict, Coordinator, Path, Write, WriteError};
+use crate::coordinator::{Conflict, Coordinator, Path, Version, Write, WriteError};
 use crate::paths;
 use crate::records::RecordError;
 use crate::state_loss::tolerate;
@@ -50,14 +51,17 @@ pub struct LogReport {
 
 impl Report {
     pub(super) fn encode(&self) -> Vec<u8> {
-        postcard::to_extend(self, vec![COPY_FORMAT]).expect("maps, lists and numbers always encode")
+        let (format, mut bytes) = self.copy.encode_in(self);
+        bytes.insert(0, format);
+        bytes
     }
 
     pub(super) fn decode(bytes: &[u8]) -> Result<Report, RecordError> {
         let unreadable = |reason| RecordError { what: "broker's report", reason };
         match bytes {
-            [COPY_FORMAT, rest @ ..] => {
-                postcard::from_bytes(rest).map_err(|error| unreadable(error.to_string()))
+            [format @ 1..=COPY_FORMAT, rest @ ..] => {
+                TreeCopy::decode_in(*format, rest, |report: &mut Report| &mut report.copy)
+                    .map_err(|error| unreadable(error.to_string()))
             }
             _ => Err(unreadable("use the same version as the brokers".to_owned())),
         }
@@ -65,6 +69,21 @@ impl Report {
 
     pub(super) fn followed_outdated(&self) -> bool {
         self.copy.position.is_some_and(|position| position.followed_outdated)
+    }
+
+    /// Whether each broker has made a write that the other did not see afterwards.
+    pub(super) fn has_forked_from(&self, other: &Report) -> bool {
+        self.copy.history.as_ref().zip(other.copy.history.as_ref()).is_some_and(|(ours, theirs)| {
+            ours.is_ahead_of(theirs, BrokerId(self.broker))
+                && theirs.is_ahead_of(ours, BrokerId(other.broker))
+        })
+    }
+
+    pub(super) fn has_strayed_from(&self, other: &Report) -> bool {
+        let (histories, me) =
+            (self.copy.history.as_ref().zip(other.copy.history.as_ref()), self.broker);
+        self.has_forked_from(other)
+            && histories.is_some_and(|(ours, theirs)| ours.has_strayed_from(theirs, BrokerId(me)))
     }
 }
 
@@ -116,6 +135,14 @@ impl Upload {
         Ok(())
     }
 
+    /// Whether an operator has permitted the broker, which is stray, to discard its copy and join.
+    ///
+    /// # Errors
+    /// The coordinator did not answer.
+    pub async fn is_permitted(self, session: &dyn Coordinator) -> Result<bool, RebuildError> {
+        Ok(session.read(&self.permit()).await?.is_some())
+    }
+
     /// Removes the broker's documents. The last broker also removes the request.
     ///
     /// # Errors
@@ -144,6 +171,15 @@ impl Upload {
         }
         session.read(&self.path(COMPLETE)).await?.ok_or(RebuildError::Silent(self.broker))?;
         Ok(Report::decode(&bytes)?)
+    }
+
+    pub(super) fn permit(self) -> Path {
+        self.path("rejoin")
+    }
+
+    /// The condition that the broker still waits with the logs that it reported.
+    pub(super) fn is_current(self) -> Write {
+        Write::Check { path: self.path(COMPLETE), version: Version(0) }
     }
 
     pub(super) fn fence(self, generation: u64) -> Path {

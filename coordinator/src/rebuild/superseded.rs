@@ -44,8 +44,9 @@ pub(super) fn in_copy(documents: &Documents) -> Result<Superseded, RecordError> 
     Ok(all)
 }
 
-pub(super) fn pages(all: &Superseded) -> Vec<(Path, Bytes)> {
+/// The documents, whose names begin with `prefix`.
+pub(super) fn pages(all: &Superseded, prefix: &str) -> Vec<(Path, Bytes)> {
     let all = Vec::from_iter(all);
-    let path = |number: usize| paths::all_superseded().child(&number.to_string());
+    let path = |number: usize| paths::all_superseded().child(&format!("{prefix}{number}"));
     all.chunks(PAGE_ENTRIES).enumerate().map(|(at, page)| (path(at), to_json(&page))).collect()
 }

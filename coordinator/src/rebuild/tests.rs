@@ -1,5 +1,6 @@
 //! Tests of the plan, the verdict and the installation, on the embedded coordinator.
 
+mod forks;
 mod planning;
 mod trees;
 
@@ -85,7 +86,7 @@ fn report_of_format_1_is_read_and_a_newer_one_is_refused() {
     let report = Report::decode(&stored).unwrap();
     assert_eq!((&report.logs, report.encode()), (&healthy()[0].logs, stored.clone()));
     assert_eq!(plan::Plan::new(&[report], 0, 0).unwrap().queues[0].name.as_str(), "orders");
-    stored[0] += 1;
+    stored[0] = copy::COPY_FORMAT + 1;
     assert!(Report::decode(&stored).is_err());
 }
 

@@ -1,13 +1,15 @@
 //! Whether a broker may use a tree, judged by the position in its copy.
 //!
 //! A verdict of [`StateLoss::Outdated`] stops the whole cluster, so it needs proof: the tree lacks
-//! a write that the coordinator acknowledged to this broker, or the broker was fenced.
+//! a write that the coordinator acknowledged to this broker, or the broker was fenced. A broker
+//! that has strayed from the tree proves nothing about it, and waits alone.
 
 use bellwether_protocol::ids::Member;
 
 use super::RebuildError;
 use super::copy::{Counter, Position};
 use super::generation::Head;
+use super::history::History;
 use crate::coordinator::Coordinator;
 use crate::paths;
 use crate::records::StoreRecord;
@@ -28,6 +30,9 @@ pub struct Evidence {
     pub head: Head,
     position: Option<Position>,
     stamp: Option<Counter>,
+    /// The tree lacks a session or a write that is part of the broker's history.
+    lacks_history: bool,
+    has_strayed: bool,
     knows_store: bool,
     is_loss_accepted: bool,
 }
@@ -41,6 +46,7 @@ impl Evidence {
         session: &dyn Coordinator,
         me: Member,
         position: Option<Position>,
+        history: Option<History>,
     ) -> Result<Evidence, RebuildError> {
         let head = Head::read(session).await?;
         let joined = position.map_or(0, |position| position.generation);
@@ -53,15 +59,32 @@ impl Evidence {
         let knows_store =
             store.is_some_and(|it| it.store == me.store || it.former.contains(&me.store));
         let is_loss_accepted = documents.next().flatten().is_some();
-        Ok(Evidence { head, position, stamp, knows_store, is_loss_accepted })
+        let (mut lacks_history, mut has_strayed) = (false, false);
+        let generation = head.generation.map(|(generation, _)| generation);
+        if let Some(own) = history.filter(|own| Some(own.generation) == generation) {
+            let found = History::read(session, own.generation).await?;
+            lacks_history = own.is_ahead_of(&found, me.broker);
+            has_strayed = own.has_strayed_from(&found, me.broker);
+        }
+        Ok(Evidence {
+            head,
+            position,
+            stamp,
+            lacks_history,
+            has_strayed,
+            knows_store,
+            is_loss_accepted,
+        })
     }
 
     /// Whether the tree has all writes of the broker, and is of a generation that it may join.
     #[must_use]
     pub fn has_own_writes(&self) -> bool {
-        self.position.zip(self.stamp).is_some_and(|(position, stamp)| {
-            position.fenced_below == position.generation && stamp.compare(position.stamp).is_ge()
-        })
+        !self.lacks_history
+            && self.position.zip(self.stamp).is_some_and(|(position, stamp)| {
+                position.fenced_below == position.generation
+                    && stamp.compare(position.stamp).is_ge()
+            })
     }
 
     #[must_use]
@@ -90,8 +113,11 @@ impl Evidence {
                 false => Verdict::Wait(StateLoss::Replaced),
             };
         }
+        let is_stray = position.fenced_below == position.generation
+            && (self.has_strayed || position.followed_outdated);
         match position.generation.cmp(&number) {
             std::cmp::Ordering::Equal if self.has_own_writes() => Verdict::Join,
+            std::cmp::Ordering::Equal if is_stray => Verdict::Wait(StateLoss::Stray),
             std::cmp::Ordering::Less if position.fenced_below <= number || !self.knows_store => {
                 as_newcomer
             }

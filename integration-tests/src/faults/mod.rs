@@ -28,6 +28,8 @@ pub enum FaultKind {
     /// The ensemble is restored from a copy whose ISRs name a broker that has since fallen behind,
     /// and is rebuilt.
     ZkRollback,
+    /// One broker runs on such a copy, and the ensemble then returns to its newer data.
+    ZkReturn,
     /// All brokers are killed and started again, one after the other.
     RestartAll,
     /// Brokers are stopped gracefully and restarted in turn, each once the previous one is ready,
@@ -93,7 +95,7 @@ pub enum FileDamage {
 
 impl FaultKind {
     /// Every kind there is.
-    pub const ALL: [FaultKind; 34] = [
+    pub const ALL: [FaultKind; 35] = [
         FaultKind::Kill,
         FaultKind::Pause,
         FaultKind::Term,
@@ -101,6 +103,7 @@ impl FaultKind {
         FaultKind::ZkAll,
         FaultKind::ZkWipe,
         FaultKind::ZkRollback,
+        FaultKind::ZkReturn,
         FaultKind::RestartAll,
         FaultKind::RollingRestart,
         FaultKind::PowerLoss,
@@ -141,6 +144,7 @@ impl FaultKind {
             FaultKind::ZkAll => "zk-all",
             FaultKind::ZkWipe => "zk-wipe",
             FaultKind::ZkRollback => "zk-rollback",
+            FaultKind::ZkReturn => "zk-return",
             FaultKind::RestartAll => "restart-all",
             FaultKind::RollingRestart => "rolling-restart",
             FaultKind::PowerLoss => "power-loss",
@@ -176,7 +180,9 @@ impl FaultKind {
     pub fn target(self) -> Target {
         match self {
             FaultKind::ZkKill => Target::Server,
-            FaultKind::ZkAll | FaultKind::ZkWipe | FaultKind::ZkRollback => Target::Ensemble,
+            FaultKind::ZkAll | FaultKind::ZkWipe | FaultKind::ZkRollback | FaultKind::ZkReturn => {
+                Target::Ensemble
+            }
             FaultKind::RestartAll
             | FaultKind::RollingRestart
             | FaultKind::PowerLoss
@@ -261,6 +267,7 @@ impl FaultKind {
             | FaultKind::FilesAllDown(_)
             | FaultKind::ZkWipe
             | FaultKind::ZkRollback
+            | FaultKind::ZkReturn
             | FaultKind::Combo => false,
         }
     }

@@ -97,7 +97,7 @@ impl Plan {
             FaultKind::Pause => 200..=5_000,
             FaultKind::ZkKill => 500..=5_000,
             FaultKind::ZkAll => 2_000..=12_000,
-            FaultKind::ZkWipe | FaultKind::ZkRollback => 0..=4_000,
+            FaultKind::ZkWipe | FaultKind::ZkRollback | FaultKind::ZkReturn => 0..=4_000,
             FaultKind::RestartAll | FaultKind::PowerLoss => 0..=1_500,
             FaultKind::RollingRestart | FaultKind::Membership | FaultKind::DiskBacklog => 0..=3_000,
             FaultKind::Wipe | FaultKind::Corrupt | FaultKind::CorruptLive => 0..=3_000,

@@ -15,7 +15,7 @@ use bellwether_coordinator::rebuild::superseded::{self, Superseded};
 use bellwether_coordinator::rebuild::verdict::{Evidence, Verdict};
 use bellwether_coordinator::state_loss::StateLoss;
 use bellwether_protocol::ids::ClusterId;
-use tracing::error;
+use tracing::{error, warn};
 use uuid::Uuid;
 
 use super::registration::RegisterError;
@@ -46,8 +46,8 @@ impl CopyCheck {
         detected: Option<StateLoss>,
     ) -> Result<Option<StateLoss>, RegisterError> {
         loop {
-            let evidence =
-                Evidence::read(session, self.copy.member(), self.copy.position()).await?;
+            let (me, position) = (self.copy.member(), self.copy.position());
+            let evidence = Evidence::read(session, me, position, self.copy.history()).await?;
             let head = &evidence.head;
             if head.cluster.as_ref().is_some_and(|found| found.cluster != cluster) {
                 // Joining reports this.
@@ -64,6 +64,9 @@ impl CopyCheck {
                 head.set_mark(session, &Mark::default()).await?;
             }
             if let Some(starting) = &self.starting {
+                if verdict == Verdict::Wait(StateLoss::Stray) && self.rejoin(session).await? {
+                    continue;
+                }
                 return self.act(session, starting, &evidence, verdict).await;
             }
             let found = head.generation.map(|(generation, _)| generation);
@@ -81,6 +84,18 @@ impl CopyCheck {
     /// Removes the report of a broker that no longer waits.
     pub(super) async fn withdraw(&self, session: &dyn Coordinator) -> Result<(), RegisterError> {
         Ok(Upload::of(session, self.copy.member().broker).withdraw(session).await?)
+    }
+
+    /// Discards the copy of a stray broker, if `cluster rejoin` has ruled out its forked logs.
+    async fn rejoin(&self, session: &dyn Coordinator) -> Result<bool, RegisterError> {
+        if !Upload::of(session, self.copy.member().broker).is_permitted(session).await? {
+            return Ok(false);
+        }
+        self.copy.discard().await.map_err(not_saved)?;
+        warn!(
+            "`bellwether cluster rejoin` has run: this broker gives up what it did on the other copy of the coordinator"
+        );
+        Ok(true)
     }
 
     async fn act(
@@ -137,9 +152,12 @@ impl CopyCheck {
 
     async fn store(&self, position: Position) -> Result<(), RegisterError> {
         self.copy.set_position(position);
-        let failed = |error| format!("the metadata copy cannot be saved: {error}");
-        self.copy.save().await.map_err(|error| RegisterError::Refused(failed(error)))
+        self.copy.save().await.map_err(not_saved)
     }
+}
+
+fn not_saved(error: std::io::Error) -> RegisterError {
+    RegisterError::Refused(format!("the metadata copy cannot be saved: {error}"))
 }
 
 impl From<RebuildError> for RegisterError {

@@ -59,7 +59,16 @@ impl LossGuard {
         loop {
             match self.check(session, cluster, &queues, &mut announced).await {
                 Ok(None) => break,
+                Ok(Some(state_loss::StateLoss::Stray)) => {
+                    self.health.raise(HealthIssue::Stray);
+                    self.health.clear(&HealthIssue::CoordinatorStateLost);
+                    if lost_log.record(Instant::now()).is_some() {
+                        let broker = self.broker;
+                        error!(%cluster, "this broker is stray: it has run on another copy of the coordinator, while other brokers went on with this one. It keeps its data and serves nothing; the others are not affected. If this coordinator is the right one, run `bellwether cluster rejoin {broker}`");
+                    }
+                }
                 Ok(Some(loss)) => {
+                    self.health.clear(&HealthIssue::Stray);
                     self.health.raise(HealthIssue::CoordinatorStateLost);
                     if lost_log.record(Instant::now()).is_some() {
                         error!(%cluster, evidence = %loss, "the coordinator lacks the state of this data directory's cluster: it was restored empty, it was restored to an older state, or the chroot is wrong. This broker keeps its data and serves nothing. Check --zookeeper, start all brokers and run `bellwether cluster rebuild`. To give up all data instead, run `bellwether cluster accept-empty`");
@@ -78,6 +87,7 @@ impl LossGuard {
             info!("the coordinator's state was restored or its loss accepted: joining the cluster");
         }
         self.health.clear(&HealthIssue::CoordinatorStateLost);
+        self.health.clear(&HealthIssue::Stray);
         Ok(())
     }
 

@@ -52,7 +52,7 @@ pub enum RegisterError {
     #[error("the coordinator session has expired")]
     SessionOver,
     #[error(
-        "the coordinator is empty, outdated or replaced: restarting to wait for `bellwether cluster rebuild`"
+        "the coordinator is empty, outdated or replaced: restarting to wait for `bellwether cluster rebuild` or `rejoin`"
     )]
     Restart,
     #[error("`bellwether cluster rebuild` ran without this broker: restarting without its logs")]

@@ -78,8 +78,14 @@ impl CopyFile {
         if self.is_saved {
             return Ok(());
         }
-        let is_full = changes.iter().any(|it| matches!(it, Change::Read { is_full: true, .. }));
-        let tail = self.tail.take().filter(|_| !is_full);
+        let needs_snapshot = |change: &Change| match change {
+            Change::Read { is_full, .. } => *is_full,
+            // The first history changes the file's format.
+            Change::History(_) => self.copy.history.is_none(),
+            Change::Position(_) | Change::Written(..) | Change::Pinned(..) => false,
+        };
+        let needs_snapshot = changes.iter().any(needs_snapshot);
+        let tail = self.tail.take().filter(|_| !needs_snapshot);
         let appended = tail.map(|tail| (frame(tail.seed, &encode(&changes)), tail));
         changes.into_iter().for_each(|change| self.copy.apply(change));
         if self.has_failed_sync {
@@ -96,13 +102,22 @@ impl CopyFile {
         Ok(())
     }
 
+    /// Makes an empty copy durable. After an error, the copy is as before.
+    pub fn discard(&mut self) -> io::Result<()> {
+        let empty = TreeCopy { salt: self.copy.salt, ..TreeCopy::default() };
+        let before = std::mem::replace(&mut self.copy, empty);
+        (self.tail, self.is_saved) = (None, false);
+        self.save(Vec::new()).inspect_err(|_| self.copy = before)
+    }
+
     fn write_snapshot(&mut self) -> io::Result<()> {
         if self.files.is_empty() {
             self.open_files()?;
         }
         let (sequence, seed) = (self.sequence + 1, rand::random::<u32>());
-        let header = [&[COPY_FORMAT][..], &sequence.to_be_bytes(), &seed.to_be_bytes()].concat();
-        let bytes = [frame(0, &header), frame(seed, &encode(&self.copy))].concat();
+        let (format, snapshot) = self.copy.encode_in(&self.copy);
+        let header = [&[format][..], &sequence.to_be_bytes(), &seed.to_be_bytes()].concat();
+        let bytes = [frame(0, &header), frame(seed, &snapshot)].concat();
         let at = bytes.len() as u64;
         let wanted = at + at.max(HEADROOM_BYTES_MIN);
         for file in &self.files {
@@ -167,7 +182,7 @@ pub(super) fn read(disk: &dyn Disk, name: &str) -> io::Result<Vec<u8>> {
 fn parse(name: &str, bytes: &[u8]) -> Result<Option<(u64, TreeCopy)>, NewerFormat> {
     let mut rest = bytes;
     let parsed = match next_frame(0, &mut rest) {
-        Some([COPY_FORMAT, header @ ..]) => replay(header, rest),
+        Some([format @ 1..=COPY_FORMAT, header @ ..]) => replay(*format, header, rest),
         Some([found, ..]) => {
             let (found, known) = (u32::from(*found), u32::from(COPY_FORMAT));
             return Err(NewerFormat { what: format!("the metadata copy {name}"), found, known });
@@ -180,10 +195,11 @@ fn parse(name: &str, bytes: &[u8]) -> Result<Option<(u64, TreeCopy)>, NewerForma
     Ok(parsed)
 }
 
-fn replay(header: &[u8], mut rest: &[u8]) -> Option<(u64, TreeCopy)> {
+fn replay(format: u8, header: &[u8], mut rest: &[u8]) -> Option<(u64, TreeCopy)> {
     let (sequence, seed) = header.split_first_chunk()?;
     let seed = u32::from_be_bytes(seed.try_into().ok()?);
-    let mut copy: TreeCopy = postcard::from_bytes(next_frame(seed, &mut rest)?).ok()?;
+    let snapshot = next_frame(seed, &mut rest)?;
+    let mut copy = TreeCopy::decode_in::<TreeCopy>(format, snapshot, |copy| copy).ok()?;
     while let Some(payload) = next_frame(seed, &mut rest) {
         let changes: Vec<Change> = postcard::from_bytes(payload).ok()?;
         changes.into_iter().for_each(|change| copy.apply(change));

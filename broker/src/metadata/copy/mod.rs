@@ -4,11 +4,12 @@
 //! `counted` adds the broker's own writes, `reader` adds everybody else's, and `saver` moves both
 //! to the `file`. The copy starts once the cluster's format keeps older brokers out.
 //!
-//! *Invariant:* no coordinator request waits for the disk, except a standalone broker's
-//! `withdrawals`.
+//! *Invariant:* no coordinator request waits for the disk, except a process's first registration
+//! (`history`) and a standalone broker's `withdrawals`.
 
 mod counted;
 mod file;
+mod history;
 pub(crate) mod reader;
 mod replace;
 pub(crate) mod saver;
@@ -28,6 +29,7 @@ use bellwether_coordinator::rebuild::copy::{
     Change, Counter, Documents, Edits, Position, Revision, TreeCopy, Value,
 };
 use bellwether_coordinator::rebuild::generation::{Generation, Head};
+use bellwether_coordinator::rebuild::history::History;
 use bellwether_coordinator::records::{QueueDefinition, QueueState};
 use bellwether_journal::NewerFormat;
 use bellwether_journal::disk::Disk;
@@ -62,6 +64,10 @@ pub struct MetadataCopy {
 #[derive(Default)]
 struct State {
     position: Option<Position>,
+    history: Option<History>,
+    /// Whether this process has added a session to the history.
+    has_session: bool,
+    is_standalone: bool,
     /// The revision of this process's last write.
     revision: Option<Revision>,
     unsaved: Vec<Change>,
@@ -88,7 +94,8 @@ impl MetadataCopy {
                 Some(PathKind::QueueState(id)) => copy.get(&paths::queue(id).0).map(|_| id),
                 _ => None,
             });
-        let state = State { position: copy.position, known: known.collect(), ..State::default() };
+        let (position, history) = (copy.position, copy.history.clone());
+        let state = State { position, history, known: known.collect(), ..State::default() };
         Ok(MetadataCopy {
             me,
             secrets: Secrets::new(secret, &copy.salt),
@@ -136,6 +143,7 @@ impl MetadataCopy {
         self.set_position(Position { lineage, generation, stamp, fenced_below, followed_outdated });
         session.require(paths::stamp(number, self.me.broker), Version(stamp.0));
         self.generation.get_or_init(|| joined);
+        self.add_session(session, head, joined).await?;
         Ok(true)
     }
 

@@ -71,6 +71,7 @@ pub(super) async fn follow(
         };
         let edits = read(copy, &**session, changed).await?;
         copy.state().unsaved.push(Change::Read { revision, is_full, edits });
+        copy.follow_history(&**session).await?;
         if copy.save().await.is_err() {
             // The saver tries again, and reports the failure.
             copy.changed.notify_one();

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bellwether_coordinator::coordinator::{Connector, Write};
 use bellwether_coordinator::embedded::{Embedded, EmbeddedConfig};
-use bellwether_coordinator::records::{ClusterRecord, FORMAT};
+use bellwether_coordinator::records::{ClusterRecord, FEATURE_LEVEL_REBUILD, FORMAT, format_of};
 use bellwether_coordinator::users::UserRecord;
 use bellwether_journal::disk::crash::CrashDisk;
 use bellwether_protocol::ids::{BrokerId, ClusterId, StoreId};
@@ -112,7 +112,22 @@ async fn copy_of_format_1_opens_and_gives_its_verifiers_only_to_the_right_key() 
         let copy = open(&disk, other).decrypted().await;
         assert!(matches!(copy.documents["/users/shop"], Value::Secret { sealed: Some(_), .. }));
     }
-    assert!(CopyFile::open(Arc::new(disk_with(&file::frame(0, &[2]))), false).is_err());
+}
+
+#[test]
+fn copy_of_format_2_opens_with_its_last_history_and_a_newer_one_is_refused() {
+    let disk = disk_with(include_bytes!("../../../fixtures/metadata-copy-format-2"));
+    let mut file = open_file(&disk);
+    let history = file.copy().history.clone().unwrap();
+    assert_eq!(history.clone().as_seen_by(ME.broker, Counter(7)), history);
+    file.save(read(3, 1)).unwrap();
+    assert_eq!(open_file(&disk).copy(), file.copy());
+    file.discard().unwrap();
+    assert_eq!(
+        *open_file(&disk).copy(),
+        TreeCopy { salt: file.copy().salt, ..TreeCopy::default() }
+    );
+    assert!(CopyFile::open(Arc::new(disk_with(&file::frame(0, &[3]))), false).is_err());
 }
 
 #[test]
@@ -135,8 +150,9 @@ async fn copy_starts_with_the_finalized_upgrade_and_then_follows_every_write() {
         ClusterRecord { cluster: ClusterId(Uuid::nil()), format, unknown: Default::default() }
             .to_bytes()
     };
+    let copies = format_of(FEATURE_LEVEL_REBUILD);
     let create = |path, bytes| vec![Write::Create { path, bytes, ephemeral: false }];
-    own.write(create(paths::cluster(), record(FORMAT - 1))).await.unwrap();
+    own.write(create(paths::cluster(), record(copies - 1))).await.unwrap();
     let mut following = std::pin::pin!(reader::follow(&copy, &own));
     let mut a_second_later = async || {
         assert!(tokio::time::timeout(Duration::from_secs(1), &mut following).await.is_err());
@@ -145,9 +161,17 @@ async fn copy_starts_with_the_finalized_upgrade_and_then_follows_every_write() {
     assert_eq!((a_second_later().await.position, disk.used()), (None, 0));
 
     let finalize =
-        Write::Set { path: paths::cluster(), bytes: record(FORMAT), version: Version(0) };
+        Write::Set { path: paths::cluster(), bytes: record(copies), version: Version(0) };
     other.write(vec![finalize]).await.unwrap();
     assert!(a_second_later().await.get("/cluster").is_some());
+    // Release 0.1.3 can read the copy until the next upgrade is finalized.
+    let formats = || FILE_NAMES.map(|name| disk.content(name).get(8).copied()).into_iter().max();
+    assert_eq!(formats(), Some(Some(1)));
+    let finalize =
+        Write::Set { path: paths::cluster(), bytes: record(FORMAT), version: Version(1) };
+    other.write(vec![finalize]).await.unwrap();
+    assert!(a_second_later().await.history.is_some());
+    assert_eq!(formats(), Some(Some(2)));
     other.write(create(paths::settings(), "{}".into())).await.unwrap();
     let followed = a_second_later().await;
     assert!(followed.get("/config").is_some());

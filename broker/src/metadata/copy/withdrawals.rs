@@ -49,6 +49,7 @@ pub(super) fn is_withdrawal(edits: &Edits) -> bool {
 impl MetadataCopy {
     /// Makes every later withdrawal wait for the disk. Blocks.
     pub(crate) fn guard_withdrawals(&self, disk: &dyn Disk) -> io::Result<()> {
+        self.state().is_standalone = true;
         let is_intact = last_stamp(disk).is_some();
         let file = if is_intact { disk.open(NAME)? } else { disk.create(NAME)? };
         let file = StampFile { file, written: Mutex::default() };

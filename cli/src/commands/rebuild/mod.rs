@@ -1,6 +1,7 @@
 //! `bellwether cluster rebuild`: restores an empty or outdated ZooKeeper from the brokers' copies.
 
 mod preview;
+pub mod rejoin;
 
 use std::time::{Duration, Instant, SystemTime};
 
@@ -71,7 +72,10 @@ async fn rebuild(
         outcome.map_err(|error| Failure::NotDone(format!("--from: {error}")))?;
     }
     if args.yes {
-        rebuild.install(session, client.timeout.0).await.map_err(interrupted)?;
+        rebuild
+            .install(session, client.timeout.0)
+            .await
+            .map_err(|error| interrupted("rebuild", error))?;
     }
     if client.json {
         return print_json(&preview::json(&rebuild, args.yes));
@@ -116,8 +120,8 @@ fn unchanged(why: impl std::fmt::Display) -> Failure {
     Failure::NotDone(format!("{why}. Nothing was changed"))
 }
 
-fn interrupted(error: RebuildError) -> Failure {
-    let text = format!("the rebuild was interrupted: {error}. Repeat the command");
+fn interrupted(what: &str, error: RebuildError) -> Failure {
+    let text = format!("the {what} was interrupted: {error}. Repeat the command");
     match error {
         RebuildError::Write(WriteError::Undecided(_) | WriteError::SessionOver) => {
             Failure::Unknown(text)

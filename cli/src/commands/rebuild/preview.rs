@@ -31,6 +31,13 @@ pub fn lines(Rebuild { cluster, plan, .. }: &Rebuild) -> Vec<String> {
             |risk| format!("At risk:     queue {name} in virtual host {virtual_host}: {risk}");
         lines.extend(risk.map(line));
     }
+    if !plan.rivals.is_empty() {
+        lines.push(format!(
+            "At risk:     the metadata changes of {}, made on another copy of the tree. Nothing \
+             shows which copy was the real one, so deleted queues and withdrawn access may come back.",
+            brokers(&plan.rivals)
+        ));
+    }
     if !plan.suspects.is_empty() {
         lines.push(format!(
             "Note:        {} may have used the outdated tree. Of the changes made there, only new \
@@ -75,6 +82,7 @@ pub fn json(Rebuild { cluster, plan, .. }: &Rebuild, is_rebuilt: bool) -> Value 
         "present": ids(&present(plan)),
         "missing": ids(&plan.missing),
         "used_outdated_tree": ids(&plan.suspects),
+        "rival_history": ids(&plan.rivals),
         "queues": Vec::from_iter(plan.queues.iter().map(queue)),
         "exchanges": exchanges,
         "users": users,

@@ -58,7 +58,10 @@ impl World {
     async fn verdict(&self, broker: u32, stamp: i32, fenced_below: u64) -> Verdict {
         let stamp = Counter(stamp);
         let position = Position { generation: 1, stamp, fenced_below, ..Position::default() };
-        Evidence::read(&*self.session, member(broker), Some(position)).await.unwrap().verdict(true)
+        Evidence::read(&*self.session, member(broker), Some(position), None)
+            .await
+            .unwrap()
+            .verdict(true)
     }
 
     /// Plans with the report of broker 1, which confirms the fence at once.

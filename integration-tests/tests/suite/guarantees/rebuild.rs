@@ -1,5 +1,7 @@
 //! `cluster rebuild`: a lost, outdated or moved ZooKeeper loses no confirmed message.
 
+mod stray;
+
 use std::os::unix::fs::PermissionsExt;
 
 use bellwether_integration_tests::broker::BrokerOptions;
@@ -156,12 +158,7 @@ async fn epochs_that_a_stale_broker_won_in_an_outdated_tree_do_not_count() {
     for epoch in [2, 3] {
         scenario.cluster.kill_all().unwrap();
         scenario.cluster.broker(stale).start().unwrap();
-        let elected = eventually("the stale broker's election", TIMEOUT, async || {
-            let elections = scenario.driver.client().elections(Some(QUEUE), 1).await?;
-            anyhow::ensure!(elections[0].epoch.0 >= epoch, "{elections:?}");
-            Ok(())
-        });
-        elected.await.unwrap();
+        scenario.make_lone_broker_lead(epoch).await;
     }
     assert_eq!(scenario.cluster.rebuild().await.unwrap()["used_outdated_tree"], json!([stale]));
     // It is the preferred leader, so the messages are read from its new log.

@@ -55,6 +55,7 @@ impl Injector {
             }
             FaultKind::ZkWipe => self.wipe_zookeeper(lasts).await,
             FaultKind::ZkRollback => self.roll_zookeeper_back(injection, lasts).await,
+            FaultKind::ZkReturn => self.return_to_newer_zookeeper(injection, lasts).await,
             kind => bail!("{kind} is not a one-step fault"),
         }
     }
