@@ -19,6 +19,7 @@ pub mod native;
 pub mod peers;
 pub mod publish;
 pub mod relay;
+mod salvage;
 mod server;
 pub mod shard;
 pub mod stats;

@@ -104,7 +104,7 @@ pub enum Command {
     Migrate(Box<MigrateArgs>),
     /// List recent leader elections: time, old and new leader, trigger and duration
     Elections(ElectionsArgs),
-    /// Preview the data loss of an unclean leader election; with --force, perform it
+    /// Preview the data loss of an unclean leader election or a salvage; with --force, perform it
     Recover(RecoverArgs),
     /// Generate TLS certificates for testing and small installations
     Certs(CertsArgs),

@@ -5,7 +5,8 @@ use std::time::Duration;
 use bellwether_protocol::client::stats::{BlockedTransfer, BrokerConditions};
 use bellwether_protocol::client::{
     Attention, ClusterStatus, Drain, ElectionReport, MoveProgress, Number, PlannedMove,
-    QueueCondition, QueueSummary, Recover, ReplicaStatus, Request, Response, Stuck, Troubled,
+    QueueCondition, QueueSummary, Recover, ReplicaStatus, Request, Response, SalvageReport,
+    SalvageRequest, Stuck, Troubled,
 };
 use bellwether_protocol::error::BrokerAddress;
 use bellwether_protocol::ids::{BrokerId, ClusterId, Epoch, Offset};
@@ -314,6 +315,27 @@ impl Client {
         let timeout = self.cluster.config.deadline;
         match self.cluster.call_broker(broker, Request::Recover(order), timeout).await? {
             Response::Recovered(queue) => Ok(*queue),
+            other => Err(unexpected(&other).into()),
+        }
+    }
+
+    /// Previews the salvage of a queue that has no whole replica, or performs the `accepted`
+    /// preview. Send it to a broker whose replica [is damaged](crate::CopyStatus::is_damaged), and
+    /// to the leader if there is one. It reads the queue on all brokers, so `timeout` must allow
+    /// for the queue's size.
+    ///
+    /// # Errors
+    /// Returns [`RecoverError`]. A salvage that has failed can be repeated.
+    pub async fn salvage(
+        &self,
+        broker: &BrokerAddress,
+        queue: &QueueName,
+        accepted: Option<SalvageReport>,
+        timeout: Duration,
+    ) -> Result<SalvageReport, RecoverError> {
+        let request = Request::Salvage(Box::new(SalvageRequest { queue: queue.clone(), accepted }));
+        match self.cluster.call_broker(broker, request, timeout).await? {
+            Response::Salvaged(report) => Ok(*report),
             other => Err(unexpected(&other).into()),
         }
     }

@@ -77,6 +77,7 @@ mod users;
 pub use bellwether_protocol::arguments::{
     Argument, Arguments, InvalidArguments, MatchMode, Real, X_MATCH,
 };
+pub use bellwether_protocol::client::SalvageReport;
 pub use bellwether_protocol::client::{
     AbsentBroker, AffectedQueues, AmqpDeclaration, Attention, Backlog, Binding, BrokerStatus,
     ClusterStatus, CommittedNote, CopyHealth, CopyRole, CopyStatus, DeadLetters, Destination,

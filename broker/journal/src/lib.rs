@@ -20,6 +20,7 @@ mod metadata_index;
 mod metrics;
 mod read;
 mod recovery;
+mod remnant;
 mod scrub;
 mod segment;
 mod shared;
@@ -49,6 +50,7 @@ pub use logs::{Excess, Headroom, Logs, SetAside};
 pub use metrics::{JournalMetrics, SYNC_BUCKETS_US};
 pub use read::{ReadError, ReadRequest};
 pub use recovery::NewerFormat;
+pub use remnant::{DamagedBatches, EpochSpan, Remnant, RemnantCheckpoint, RemnantPage};
 pub use shared::ENTRY_COST;
 pub use span::has_sparse_index;
 #[cfg(any(test, feature = "simulation"))]
@@ -172,6 +174,12 @@ impl Journal {
     #[must_use]
     pub fn metrics(&self) -> Arc<JournalMetrics> {
         Arc::clone(&self.metrics)
+    }
+
+    /// The files of the data directory, for [`Remnant::scan`].
+    #[must_use]
+    pub fn disk(&self) -> Arc<dyn Disk> {
+        Arc::clone(&self.disk)
     }
 
     /// The epochs of a recovered log. Empty if there is no such log.

@@ -50,6 +50,11 @@ impl Lineage {
         self.root
     }
 
+    /// Each generation with the offset from which it counts.
+    pub fn generations(&self) -> &[(Stamp, Offset)] {
+        &self.generations
+    }
+
     pub fn generation_count(&self) -> usize {
         self.generations.len()
     }

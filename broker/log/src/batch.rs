@@ -201,6 +201,13 @@ impl Batch {
         prefix.first_chunk().map(|first| u32::from_be_bytes(*first) as usize)
     }
 
+    /// A quick test of whether `bytes` may start with a batch, for a search in damaged data.
+    #[must_use]
+    pub fn may_start_at(bytes: &[u8]) -> bool {
+        bytes.get(VERSION_AT) == Some(&VERSION)
+            && bytes.get(KIND_AT).is_some_and(|kind| RecordKind::from_number(*kind).is_some())
+    }
+
     #[must_use]
     pub fn queue(&self) -> QueueId {
         self.queue

@@ -180,6 +180,41 @@ impl DeadLetters {
         Ok(outcome)
     }
 
+    /// Ends the current transfer as if no target had stored anything.
+    pub fn recall_transfer(&mut self) -> TransferOutcome {
+        let runs = self.transfer.take().map_or(Vec::new(), |post| post.runs);
+        self.recall(runs.iter().map(|letter| (letter.run, letter.why)))
+    }
+
+    /// The same for the backlogs.
+    pub fn recall_backlogs(&mut self) -> TransferOutcome {
+        let backlogs = std::mem::take(&mut self.backlogs);
+        self.recall(backlogs.runs().map(|(_, deferred)| (deferred.run, deferred.why)))
+    }
+
+    fn recall(
+        &mut self,
+        runs: impl Iterator<Item = (OffsetRange, RemovalReason)>,
+    ) -> TransferOutcome {
+        let mut outcome = TransferOutcome::default();
+        for (run, why) in runs {
+            self.end(run, why, End::Orphaned, (&mut Vec::new(), &mut outcome));
+        }
+        outcome
+    }
+
+    /// Whether all of `run` waits for a transfer, for the reason `why`.
+    pub fn is_waiting(&self, why: RemovalReason, run: OffsetRange) -> bool {
+        self.waiting[reason_index(why)].contains(run)
+    }
+
+    /// Removes the dead letters in `range` that are in no transfer, and returns their number.
+    pub fn discard_waiting(&mut self, range: OffsetRange) -> u64 {
+        let removed: u64 = self.waiting.iter_mut().map(|set| set.remove(range)).sum();
+        self.count -= removed;
+        removed
+    }
+
     fn take_transfer(&mut self, base: Offset) -> Result<Transfer, BrokenInvariant> {
         self.transfer.take().ok_or_else(|| {
             let what = "a dead-letter transfer completes, but none is in progress".to_owned();

@@ -46,6 +46,7 @@ mod requeue_counts;
 mod requeued;
 mod retries;
 mod retry_delays;
+mod salvage;
 mod schedule;
 mod sizes;
 mod state;
@@ -81,6 +82,7 @@ pub use producers::{PRODUCER_RETENTION_MS, PRODUCERS_MAX};
 pub use ranges::merged;
 pub use requeued::LOW_PRIORITY_MIN;
 pub use retry_delays::{DELAYS_MAX, LinearDelays};
+pub use salvage::{LogUse, Salvage, Salvaged};
 pub use schedule::SCHEDULED_MAX;
 
 use leader::LeaderState;

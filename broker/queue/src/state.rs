@@ -238,7 +238,7 @@ impl State {
         Ok(())
     }
 
-    fn count_transferred(&mut self, outcome: TransferOutcome) {
+    pub fn count_transferred(&mut self, outcome: TransferOutcome) {
         self.dead_lettered += outcome.dead_lettered;
         self.dropped += outcome.cyclic;
         self.settled += outcome.moved;

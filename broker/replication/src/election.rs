@@ -126,7 +126,7 @@ impl Replica {
     }
 
     pub(crate) fn maybe_start_election(&mut self, now: Instant, effects: &mut Vec<Effect>) {
-        if self.defers_campaign(now) || !self.can_campaign() {
+        if self.defers_campaign(now) || !self.can_campaign() || self.awaits_snapshot() {
             self.candidacy = None;
             self.comparison = None;
             if let Some(guard) = self.campaign_blocker() {
@@ -315,6 +315,7 @@ impl Replica {
 
     fn trigger(&self, state: &QueueState) -> Trigger {
         match state.leader {
+            None if self.last_forced_epoch() > state.epoch => Trigger::Forced,
             None => Trigger::Resigned,
             Some(leader) if self.suspected_dead.contains(&leader) => Trigger::ProcessGone,
             Some(leader) if self.is_leader_outvoted() && !self.has_departed(leader) => {

@@ -389,6 +389,8 @@ impl Replica {
         // Any subscription sent meanwhile, to this leader or the next, described the replaced log
         // (guarantee G10).
         self.subscribe(now, effects);
+        // A salvage installs its log after it has made this member the ISR.
+        self.maybe_start_election(now, effects);
     }
 
     pub(crate) fn handle_snapshot_failed(&mut self, now: Instant, epoch: Epoch) {

@@ -6,6 +6,7 @@ use std::net::IpAddr;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Instant;
 
+use bellwether_protocol::client::SalvageReport;
 use bellwether_protocol::client::stats::StatsRequest;
 use bellwether_protocol::client::{
     AccountRequest, BacklogRequest, BackupStep, Drain, Put, Request, Response, SessionsRequest,
@@ -71,6 +72,12 @@ pub(crate) fn audit_event_for(request: &Request) -> Option<AuditEvent> {
                 recover.queue, recover.given_up, recover.lost
             ),
         ),
+        Request::Salvage(request) => {
+            let SalvageReport { sources, lost, unreadable, .. } = request.accepted.as_ref()?;
+            let (queue, sources) = (&request.queue, Vec::from_iter(sources.iter().map(|id| id.0)));
+            let loss = format!("lost {lost}, unreadable {unreadable}");
+            event("salvage", format!("queue {queue} from brokers {sources:?}, {loss}"))
+        }
         Request::Retire { broker } => event("retire", format!("broker {broker}")),
         Request::FinalizeUpgrade => event("finalize the upgrade", String::new()),
         Request::ClearTaint { queue, epoch } => {
@@ -136,6 +143,7 @@ pub(crate) fn audit_event_for(request: &Request) -> Option<AuditEvent> {
         | Request::Elections { .. }
         | Request::BlockedTransfers { .. }
         | Request::IndexOverruns { .. }
+        | Request::ReadRemnant(_)
         | Request::Attention { .. }
         | Request::ListUsers
         | Request::Browse(_)

@@ -88,6 +88,14 @@ pub(super) async fn execute(
             let response = Box::pin(super::backup::execute(service, host, *request)).await?;
             Ok(Response::Backup(Box::new(response)))
         }
+        Request::Salvage(request) => {
+            let report = Box::pin(service.salvager()?.execute(host, *request)).await?;
+            Ok(Response::Salvaged(Box::new(report)))
+        }
+        Request::ReadRemnant(_) if !service.serves_relay => Err(super::relay::not_a_relay()),
+        Request::ReadRemnant(request) => {
+            Box::pin(service.salvager()?.read_remnant(request)).await.map(Response::Remnant)
+        }
         Request::Browse(browse) => super::browse::browse(service, host, browse).await,
         Request::ListQueues { after, limit } => {
             let shown = |name: &QueueName| rights.can_see(name.as_str());

@@ -245,6 +245,11 @@ fn response_size(response: &Response) -> usize {
         Response::Declared { warning, .. } => ENTRY + warning.as_ref().map_or(0, String::len),
         Response::Queue { summary, .. } => queue(summary),
         Response::Recovered(_) => ENTRY,
+        Response::Salvaged(report) => {
+            let ranges = report.lost_offsets.len() + report.unreadable_offsets.len();
+            (1 + ranges + report.kept_files.len()) * ENTRY
+        }
+        Response::Remnant(chunk) => chunk.bytes.len(),
         Response::Done
         | Response::Purged { .. }
         | Response::UpgradeFinalized { .. }

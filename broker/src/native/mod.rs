@@ -64,6 +64,7 @@ use crate::listener::fd_limit;
 use crate::metadata::{Catalog, Declarations};
 use crate::publish::{PeerPort, PublishLimits, ShardPort};
 use crate::relay::Relay;
+use crate::salvage::Salvager;
 use crate::shard::input::{ConsumerKey, ShardInput};
 use crate::stats::Statistics;
 use crate::telemetry::memory::Pool;
@@ -133,6 +134,7 @@ pub struct Service {
     relay_origin: Option<BrokerId>,
     statistics: Option<Arc<Statistics>>,
     topics: Option<Arc<TopicOperator>>,
+    salvager: Option<Arc<Salvager>>,
     /// Whether other brokers may open sessions for the guest of a development cluster.
     admits_guest: bool,
 }
@@ -172,6 +174,7 @@ impl Service {
             relay_origin: None,
             statistics: None,
             topics: None,
+            salvager: None,
             admits_guest: false,
         }
     }
@@ -242,6 +245,17 @@ impl Service {
     #[must_use]
     pub(crate) fn with_topics(self, topics: Arc<TopicOperator>) -> Service {
         Service { topics: Some(topics), ..self }
+    }
+
+    /// Salvages damaged queues, and reads this broker's logs for other brokers that do.
+    #[must_use]
+    pub(crate) fn with_salvager(self, salvager: Salvager) -> Service {
+        Service { salvager: Some(Arc::new(salvager)), ..self }
+    }
+
+    fn salvager(&self) -> Result<&Salvager, ErrorBody> {
+        let missing = || ErrorBody::not_done(ErrorCode::NotAllowed, "salvage is not enabled");
+        self.salvager.as_deref().ok_or_else(missing)
     }
 
     fn topics(&self) -> Result<&TopicOperator, ErrorBody> {

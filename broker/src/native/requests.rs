@@ -241,6 +241,7 @@ fn is_for_relays(request: &Request) -> bool {
         request,
         Request::Relay(_)
             | Request::Stats(_)
+            | Request::ReadRemnant(_)
             | Request::Pull { .. }
             | Request::DetachConsumer { .. }
     )

@@ -52,6 +52,7 @@ use crate::metadata::{CatalogConfig, Declarations};
 use crate::native::Service;
 use crate::peers::{self, Peers, PeersConfig};
 use crate::relay::Relay;
+use crate::salvage::Salvager;
 use crate::shard::input::Leases;
 use crate::shard::ports::SystemClockAndIds;
 use crate::shard::{Environment, IoHandles, Shards};
@@ -294,6 +295,7 @@ async fn serve(
     };
     tracker.spawn(announce::announce(disk_status_rx, incarnations.clone(), stop.clone()));
     tracker.spawn(disk_stall::watch(watched, config.timing.session_timeout, stop.clone()));
+    let disk = journal.disk();
     let (logs, thread) = start_journal(journal, &shards, &wakes)?;
     mailboxes.start(logs, recovered, &wakes, &shards, &environment, &means, &tracker, &stop);
     tracker.spawn(become_ready(
@@ -374,6 +376,8 @@ async fn serve(
     let operator = TopicOperator::new(topics.clone());
     let sampling = operator.clone().keep_sampling(metrics.clone());
     tracker.spawn(stop.clone().run_until_cancelled_owned(sampling));
+    let salvager =
+        Salvager::new(declarations.clone(), Arc::new(shards.clone()), relay.clone(), disk);
     let service = Service::new(
         declarations,
         Arc::new(shards.clone()),
@@ -386,6 +390,7 @@ async fn serve(
     .with_traces(traces)
     .with_statistics(statistics)
     .with_topics(operator)
+    .with_salvager(salvager)
     .with_relay(relay)
     .with_tls(listeners.tls.client(), listeners.tls.accepts_plain_clients())
     .with_guest(config.amqp.guest)

@@ -162,6 +162,11 @@ impl Shard {
             }
             ShardInput::UnusableReplicas { reply } => send_reply(reply, self.unusable_replicas()),
             ShardInput::Force(order) => self.force(*order),
+            ShardInput::Salvage { queue, step, reply } => {
+                let mut answer = Ok(None);
+                self.with_queue(queue, |queue, ctx| answer = queue.salvage(ctx, step).map(Some));
+                send_reply(reply, answer);
+            }
             ShardInput::DiskStalls(stalls) => {
                 self.disk_stalls = stalls;
                 self.for_each_queue(|queue, ctx| queue.step(ctx, Event::DiskStalled(stalls)));

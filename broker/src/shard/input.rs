@@ -26,6 +26,7 @@ use bellwether_replication::{ForceError, ForceRequest, Membership};
 use tokio::sync::oneshot;
 
 use super::dead_letter_port::TransferResult;
+use super::salvage::{SalvageAnswer, SalvageStep};
 use super::statistics::StatisticsQuery;
 use crate::telemetry::metrics::queues::{QueueSelection, ShardSample};
 
@@ -169,6 +170,8 @@ pub enum ShardInput {
     UnusableReplicas { reply: oneshot::Sender<Vec<(QueueId, Version)>> },
     /// An operator forces the local replica to lead (unclean leader election).
     Force(Box<ForceLeaderRequest>),
+    /// A step of the salvage of a damaged queue.
+    Salvage { queue: QueueId, step: SalvageStep, reply: oneshot::Sender<SalvageAnswer> },
     /// The disk has stalled (`true`), or has been healthy for long enough again (`false`).
     DiskStalls(bool),
     /// Syncs complete again after a stall, but have not been healthy for long enough yet.

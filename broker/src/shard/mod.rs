@@ -36,6 +36,7 @@ mod removal_log;
 mod replicas;
 mod reply_queue;
 mod request;
+pub mod salvage;
 mod sample;
 mod service;
 pub mod statistics;

@@ -19,6 +19,7 @@ use super::guard::Guard;
 use super::log::{DeleteRequest, Fault, FollowUp, ReplicatedLog};
 use super::removal_log::Removal;
 use super::request::{Request, send_reply};
+use super::salvage::{SalvageStatus, SalvageStep};
 use super::service::{KindBehavior, Service};
 use super::stream::STREAM;
 use super::work_queue::WORK_QUEUE;
@@ -237,6 +238,17 @@ impl LocalQueue {
         if let Some(what) = corruption {
             self.on_log_corrupt(ctx, &what);
         }
+    }
+
+    /// Takes one step of a salvage, and returns the replica's condition afterwards.
+    pub fn salvage(
+        &mut self,
+        ctx: &mut ShardContext,
+        step: SalvageStep,
+    ) -> Result<SalvageStatus, ErrorBody> {
+        let event = self.log.salvage(ctx, step)?;
+        self.step(ctx, event);
+        Ok(self.log.salvage_status(ctx))
     }
 
     /// Tells the service if the leader is isolated.

@@ -224,7 +224,8 @@ impl Shard {
             machine,
         );
         if let Some(what) = corruption {
-            self.with_log(id, |log, ctx| log.on_log_unusable(ctx, &what));
+            let synced_end = log.synced_end;
+            self.with_log(id, |log, ctx| log.on_log_unusable(ctx, &what, synced_end));
         }
     }
 

@@ -10,7 +10,7 @@
 //!
 //! The *forced epoch* is that of the last unclean election before the node started, or zero.
 
-use bellwether_protocol::client::DeliveredRun;
+use bellwether_protocol::client::{DeliveredRun, PLACEHOLDER_EXCHANGE};
 use bellwether_protocol::ids::Epoch;
 use bellwether_protocol::message::Properties;
 use bellwether_protocol::names::{ExchangeName, RoutingKey};
@@ -185,6 +185,13 @@ impl Record {
             let content = Content { exchange, routing_key, headers, properties, body };
             Record { offset, time_ms: run.time_ms, content }
         })
+    }
+
+    /// If it is the placeholder of a lost record, the first epoch after the salvage.
+    pub(crate) fn salvage_epoch(&self) -> Option<u64> {
+        let Content { exchange, routing_key, .. } = &self.content;
+        let is_placeholder = exchange.as_str() == PLACEHOLDER_EXCHANGE;
+        is_placeholder.then(|| routing_key.as_str().parse().unwrap_or(0))
     }
 
     /// Its commands, or `None` for a published message.

@@ -22,8 +22,11 @@ pub type StreamMessage = BrowsedMessage;
 #[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ReadError {
-    /// Retention removed these messages before they were read. The reader goes on after them.
-    #[error("retention removed the messages from offset {first} up to {end} before they were read")]
+    /// Retention or a salvage removed these messages before they were read. The reader goes on
+    /// after them.
+    #[error(
+        "retention or a salvage removed the messages from offset {first} up to {end} before they were read"
+    )]
     Overtaken {
         /// The first offset that was missed.
         first: u64,

@@ -2,6 +2,7 @@
 
 mod damage;
 mod restore;
+mod salvage;
 
 use std::fs;
 use std::os::unix::fs::{FileExt as _, PermissionsExt as _};

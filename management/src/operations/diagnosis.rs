@@ -27,7 +27,7 @@ pub enum Verdict {
     Electing,
     /// Every in-sync replica is on a broker that is down.
     NoLeader,
-    /// A broker in the ISR is live, but its replica is unusable.
+    /// A broker in the ISR is live, but its replica is unusable, or damaged with none to replace it.
     Stopped,
     /// The coordinator is unreachable, so the state may be stale.
     CoordinatorUnreachable,
@@ -70,6 +70,7 @@ pub struct Explanation {
 pub fn explain(facts: &Facts) -> Explanation {
     let mut explanation = match (facts.condition.fresh, facts.leader()) {
         (false, _) => unreachable_coordinator(facts),
+        (true, _) if !facts.salvage_brokers().is_empty() => without_whole_replica(facts),
         (true, None) => without_leader(facts),
         (true, Some(leader)) => with_leader(facts, leader),
     };
@@ -258,6 +259,37 @@ fn with_leader(facts: &Facts, leader: BrokerId) -> Explanation {
         missing,
         advice: Vec::new(),
     }
+}
+
+/// A replica is damaged, and no live in-sync replica can replace it.
+fn without_whole_replica(facts: &Facts) -> Explanation {
+    let name = &facts.condition.queue.name;
+    let damaged = brokers(&facts.salvage_brokers());
+    let sentence = match facts.leader() {
+        Some(_) => format!(
+            "Queue {name} delivers only up to its unreadable messages: the log on {damaged} is \
+             damaged, and no other in-sync replica is available."
+        ),
+        None => format!(
+            "Queue {name} has no leader: the log on {damaged} is damaged, and no live in-sync \
+             replica is whole."
+        ),
+    };
+    let members = facts.condition.isr.iter().map(|member| member.broker);
+    let down: Vec<BrokerId> = members.filter(|broker| !facts.is_live(*broker)).collect();
+    let mut advice = Vec::new();
+    if !down.is_empty() {
+        advice.push(format!(
+            "First start {}: if that in-sync replica is whole, no data is lost.",
+            brokers(&down)
+        ));
+    }
+    advice.push(format!(
+        "`bellwether recover {}` lists the messages that are intact and those that are lost. \
+         With --force it salvages the intact ones, and keeps the damaged files.",
+        quote_for_shell(name.as_str())
+    ));
+    Explanation { verdict: Verdict::Stopped, sentence, missing: replica_problems(facts), advice }
 }
 
 fn without_leader(facts: &Facts) -> Explanation {

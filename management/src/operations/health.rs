@@ -21,8 +21,9 @@ const QUERY_TIMEOUT: Duration = Duration::from_secs(3);
 const COORDINATOR: &str = "The coordinator cannot be reached: elections and declarations are \
     blocked, and the status below may be stale.";
 const FAILED_DISK: &str = "has a failed disk: repair or replace it, and restart the broker";
-const CORRUPTION: &str = "has detected corrupt or missing data since it started: what a queue still \
-    needs is fetched again if another replica has it; see its log for the location, and check the disk";
+const CORRUPTION: &str = "has detected corrupt or missing data since it started: see its log for the \
+    location, and check the disk. A damaged replica is fetched again from a whole one; for a queue \
+    that has none, `bellwether recover` salvages the intact messages";
 const NO_DESCRIPTOR: &str = "has no file descriptor left for its journal and refuses publishes: \
     raise the open file limit (LimitNOFILE), or lower connections-max";
 const LOW_DISK: &str =

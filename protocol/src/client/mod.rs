@@ -24,6 +24,7 @@ mod request;
 mod request_codec;
 mod response;
 mod response_codec;
+mod salvage;
 mod sessions;
 pub mod stats;
 mod wire;
@@ -75,6 +76,10 @@ pub use response::{
     AbsentBroker, BrokerStatus, ClusterStatus, ConsumerAttached, DeadLetters, Moved, Overflow,
     PlannedMove, QueueClass, QueueCounts, QueueLimits, QueueOptions, QueueSummary, Response,
     RetryDelays, Stuck, StuckQueues,
+};
+pub use salvage::{
+    DAMAGED_LOG, PLACEHOLDER_EXCHANGE, RemnantChunk, RemnantPart, RemnantRequest, SalvageReport,
+    SalvageRequest,
 };
 pub use sessions::{
     RetainedMessage, SessionSummary, SessionsRequest, SessionsResponse, SnapshotPart, TopicPage,

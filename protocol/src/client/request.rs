@@ -337,6 +337,10 @@ pub enum Request {
     Sessions(Box<super::SessionsRequest>),
     /// Starts a reader of a stream. Leader only. Older brokers reject this request.
     AttachReader(Box<super::AttachReader>),
+    /// Previews or performs the salvage of a queue that has no whole replica.
+    Salvage(Box<super::SalvageRequest>),
+    /// Reads what is left of a queue's log, for another broker's salvage.
+    ReadRemnant(super::RemnantRequest),
 }
 
 /// Deliveries from an earlier attachment that are unsettled, or whose settle is unconfirmed.

@@ -8,6 +8,7 @@ use super::backlog::{put_backlog_request, take_backlog_request};
 use super::backup::BACKUP;
 use super::dry_run::{DRY_RUN, put_dry_run, take_dry_run};
 use super::relay_codec::{put_relay_request, take_relay_request};
+use super::salvage::{READ_REMNANT, SALVAGE};
 use super::sessions::SESSIONS;
 use super::stats::{put_stats_request, take_stats_request};
 use super::wire::{check_ranges, unknown};
@@ -205,6 +206,8 @@ impl Wire for Request {
             Request::Amqp(request) => put_amqp_request(out, request),
             Request::Sessions(request) => put_variant(out, SESSIONS, &[request]),
             Request::Backup(request) => put_struct_variant(out, BACKUP, &**request),
+            Request::Salvage(request) => put_struct_variant(out, SALVAGE, &**request),
+            Request::ReadRemnant(request) => put_struct_variant(out, READ_REMNANT, request),
             Request::Backlog(request) => put_backlog_request(out, request),
             Request::AttachReader(attach) => put_struct_variant(out, ATTACH_READER, &**attach),
             Request::DryRun(dry_run) => put_dry_run(out, dry_run),
@@ -252,6 +255,8 @@ impl Wire for Request {
             }
             SESSIONS => Request::Sessions(items.next("Sessions.operation")?),
             BACKUP => Request::Backup(Box::new(items.fields()?)),
+            SALVAGE => Request::Salvage(Box::new(items.fields()?)),
+            READ_REMNANT => Request::ReadRemnant(items.fields()?),
             kind @ 60..=64 => Request::Backlog(take_backlog_request(&mut items, kind)?),
             ATTACH_READER => {
                 let mut attach: super::AttachReader = items.fields()?;

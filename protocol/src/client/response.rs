@@ -139,6 +139,10 @@ pub enum Response {
     Sessions(Box<super::SessionsResponse>),
     /// A reader of a stream is attached.
     ReaderAttached(crate::stream::ReaderAttached),
+    /// What a salvage keeps and loses.
+    Salvaged(Box<super::SalvageReport>),
+    /// A piece of what is left of a queue's log.
+    Remnant(super::RemnantChunk),
 }
 
 /// The result of attaching a consumer.

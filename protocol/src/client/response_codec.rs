@@ -5,6 +5,7 @@ use bytes::BytesMut;
 use super::account_requests::{put_account_response, take_account_response};
 use super::backlog::{put_backlog_response, take_backlog_response};
 use super::backup::BACKUP;
+use super::salvage::{READ_REMNANT, SALVAGE};
 use super::sessions::SESSIONS;
 use super::stats::{put_stats_response, take_stats_response};
 use super::wire::unknown;
@@ -151,6 +152,8 @@ impl Wire for Response {
             Response::Policies(policies) => put_variant(out, kind::POLICIES, &[policies]),
             Response::Sessions(response) => put_variant(out, SESSIONS, &[response]),
             Response::Backup(response) => put_variant(out, BACKUP, &[response]),
+            Response::Salvaged(report) => put_variant(out, SALVAGE, &[report]),
+            Response::Remnant(chunk) => put_variant(out, READ_REMNANT, &[chunk]),
             Response::Backlog(response) => put_backlog_response(out, response),
             Response::ReaderAttached(attached) => {
                 put_struct_variant(out, READER_ATTACHED, attached);
@@ -195,6 +198,8 @@ impl Wire for Response {
             READER_ATTACHED => Response::ReaderAttached(items.fields()?),
             SESSIONS => Response::Sessions(items.next("Sessions.result")?),
             BACKUP => Response::Backup(items.next("Backup.result")?),
+            SALVAGE => Response::Salvaged(items.next("Salvaged.report")?),
+            READ_REMNANT => Response::Remnant(items.next("Remnant.chunk")?),
             kind @ 60..=63 => Response::Backlog(take_backlog_response(&mut items, kind)?),
             kind @ (46 | 78 | 100..=104) => {
                 Response::Accounts(take_account_response(&mut items, kind)?)

@@ -22,6 +22,7 @@ mod producers;
 mod pulls;
 mod reference_model;
 mod retries;
+mod salvage;
 mod schedules;
 mod serving;
 mod streams;

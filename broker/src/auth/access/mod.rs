@@ -190,7 +190,10 @@ impl Rights {
                 true => Ok(()),
                 false => self.may_read(queue),
             },
-            Request::Recover(_) | Request::ClearTaint { .. } => {
+            Request::Recover(_)
+            | Request::ClearTaint { .. }
+            | Request::Salvage(_)
+            | Request::ReadRemnant(_) => {
                 self.require_tag(&[UserTag::Administrator], "recover queues with data loss")
             }
             // A restore chooses routing keys and target queues.

@@ -6,7 +6,7 @@ use bellwether_coordinator::users::UserRecord;
 use bellwether_protocol::client::{
     AmqpDeclaration, Backlog, BacklogRequest, BackupRequest, BackupStep, Binding, Browse,
     ConsumerTerms, Drain, DryRun, ExchangeKind, ExchangeOptions, Extend, Grant, Permissions,
-    Policy, PolicyOptions, QueueOptions, RESTORE_HOLDER, Recover, SessionsRequest,
+    Policy, PolicyOptions, QueueOptions, RESTORE_HOLDER, Recover, SalvageRequest, SessionsRequest,
 };
 use bellwether_protocol::ids::{BrokerId, ConsumerHandle, Epoch, Offset, ProducerHandle, Seq};
 use bellwether_protocol::names::PolicyName;
@@ -105,6 +105,8 @@ fn needs(request: &Request) -> Needs {
         | Request::ClearTaint { .. }
         | Request::ChangeSetting { .. }
         | Request::Recover(_)
+        | Request::Salvage(_)
+        | Request::ReadRemnant(_)
         | Request::SetPolicy(_)
         | Request::DeletePolicy { .. }
         | Request::AddUser { .. }
@@ -260,6 +262,7 @@ fn requests() -> Vec<Request> {
         Request::Elections { queue: Some(q()), limit: 1 },
         Request::Elections { queue: None, limit: 1 },
         Request::Recover(recover),
+        Request::Salvage(Box::new(SalvageRequest { queue: q(), accepted: None })),
         Request::BlockedTransfers { limit: 1 },
         Request::IndexOverruns { limit: 1 },
         Request::Attention { limit: 1 },

@@ -30,6 +30,7 @@ mod queue_state;
 pub(super) mod queues;
 mod quotas;
 mod recover;
+mod salvage;
 mod scram_keys;
 mod settings;
 pub(super) mod streams;

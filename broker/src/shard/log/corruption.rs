@@ -4,6 +4,8 @@
 
 use std::sync::Arc;
 
+use bellwether_protocol::client::DAMAGED_LOG;
+use bellwether_protocol::ids::Offset;
 use bellwether_replication::Event;
 
 use super::ReplicatedLog;
@@ -17,11 +19,18 @@ pub(super) struct Corruption {
     description: Option<String>,
     /// Set while the log stays in use because no other in-sync replica is available.
     retained: Option<RetainedCorruptLog>,
+    /// Set for a log that was corrupt at startup, with the end that it is known to have reached.
+    found_at_start: Option<Option<Offset>>,
 }
 
 impl Corruption {
     pub fn description(&self) -> Option<&str> {
         self.description.as_deref()
+    }
+
+    /// The end that the log reached before it was damaged, if that is known. `end` is its end now.
+    pub fn former_end(&self, end: Offset) -> Option<Offset> {
+        self.found_at_start.unwrap_or(Some(end))
     }
 
     /// Forgets the corruption of a log that was replaced.
@@ -69,18 +78,26 @@ impl ReplicatedLog {
     /// log is usable. The data stays on disk until it is replaced, because it may be the last
     /// replica.
     #[must_use]
-    pub fn on_log_unusable(&mut self, ctx: &mut ShardContext, what: &str) -> Option<Event> {
+    pub fn on_log_unusable(
+        &mut self,
+        ctx: &mut ShardContext,
+        what: &str,
+        synced_end: Option<Offset>,
+    ) -> Option<Event> {
+        self.corruption.found_at_start = Some(synced_end);
         ctx.environment.metrics.damaged_copies.increment();
         self.abandon_corrupt_log(ctx, what)
     }
 
     fn abandon_corrupt_log(&mut self, ctx: &mut ShardContext, what: &str) -> Option<Event> {
         ctx.guards.held(Guard::DamagedGivenUp);
-        tracing::error!(queue = %self.definition.name, queue.id = %self.id, what, "a queue's log on this broker is damaged; fetching it again from the leader");
+        tracing::error!(queue = %self.definition.name, queue.id = %self.id, what, "a queue's log on this broker is damaged; it is fetched again from another replica, and if none is whole, `bellwether recover` salvages the intact messages");
         let why = format!(
-            "its log on this broker is damaged: {what}. The other replicas continue, and the log is fetched again from the leader; nothing of it is deleted until then"
+            "{DAMAGED_LOG}: {what}. Nothing of it is deleted until it is fetched again from another replica. If none is whole, `bellwether recover` salvages the intact messages"
         );
-        self.abandon_log(ctx, what, why)
+        let lost = self.abandon_log(ctx, what, why.clone())?;
+        self.corruption.description = Some(why);
+        Some(lost)
     }
 
     /// Abandons the log after an unclean leader election chose a replica that lacks records
@@ -117,12 +134,12 @@ impl ReplicatedLog {
     // G10).
     fn retain_corrupt_log(&mut self, ctx: &mut ShardContext, what: &str) {
         ctx.guards.held(Guard::LastCopyKept);
-        tracing::error!(queue = %self.definition.name, queue.id = %self.id, what, "a queue's log on this broker is damaged and no other in-sync replica is available; serving the readable messages and holding the rest. If this persists, bring the other brokers back");
+        tracing::error!(queue = %self.definition.name, queue.id = %self.id, what, "a queue's log on this broker is damaged and no other in-sync replica is available; serving the readable messages and holding the rest. Bring the other brokers back, or salvage the intact messages with `bellwether recover`");
         let metrics = ctx.environment.metrics.clone();
         metrics.damaged_copies_kept.add(1);
         self.corruption.retained = Some(RetainedCorruptLog { what: what.to_owned(), metrics });
         self.corruption.description = Some(format!(
-            "its log on this broker is damaged: {what}. No other in-sync replica is available, so readable messages are served and the rest are held. Bring the other brokers back; the log is then fetched again"
+            "{DAMAGED_LOG}: {what}. No other in-sync replica is available, so readable messages are served and the rest are held. The log is fetched again when such a replica returns. If there is none, `bellwether recover` salvages the intact messages"
         ));
         ctx.logs.keep_corrupt(self.id);
     }

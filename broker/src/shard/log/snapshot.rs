@@ -4,6 +4,8 @@
 //! A follower installs a snapshot only while it is waiting for one. A late second snapshot could
 //! otherwise remove records that it has already reported durable (guarantee G1).
 
+mod salvage;
+
 use bellwether_log::{Batch, EpochHistory};
 use bellwether_protocol::error::ErrorBody;
 use bellwether_protocol::ids::{BrokerLife, Epoch, Offset, OffsetRange};
@@ -48,6 +50,8 @@ struct IncomingSnapshot {
     refusals: u8,
     /// Corruption that was found during the install, in a log that the snapshot extends.
     corruption: Option<String>,
+    /// The ticket of the salvage that supplies the snapshot in place of a leader.
+    salvage: Option<u64>,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -122,6 +126,9 @@ impl ReplicatedLog {
         leader: BrokerLife,
         epoch: Epoch,
     ) {
+        if self.is_being_salvaged() {
+            return;
+        }
         tracing::debug!(queue = %self.definition.name, leader = %leader, "fetching a snapshot");
         self.interrupt_snapshot(ctx);
         // Use a new ticket, so that late parts of an earlier fetch are dropped.
@@ -286,6 +293,7 @@ impl ReplicatedLog {
             phase: Phase::Receiving,
             refusals,
             corruption: None,
+            salvage: None,
         }));
         Ok(None)
     }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bellwether_journal::ReadResult;
 use bellwether_log::{Batch, Cursor};
-use bellwether_protocol::client::{DeliveredRun, Flow, Settlement};
+use bellwether_protocol::client::{DeliveredRun, Flow, PLACEHOLDER_EXCHANGE, Settlement};
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::{Offset, OffsetRange};
 use bellwether_protocol::names::CursorName;
@@ -294,8 +294,17 @@ impl Reader {
             let mut slicer = BatchSlicer::new(batch, clock);
             let slice = slicer.slice(range, false, 0).map_err(Fault)?;
             let Some(run) = slice.filter(|_| credit > 0) else { break };
-            let passed =
-                self.select(DeliveredRun { first: self.next, ..run }, &mut credit, &mut runs);
+            // A topic log's readers need to know where records are lost.
+            let is_lost =
+                run.exchange.as_str() == PLACEHOLDER_EXCHANGE && !is_topic_log_id(log.id());
+            let passed = match is_lost {
+                // The reader must get the earlier messages before it learns of the loss.
+                true if !runs.is_empty() => break,
+                true => self.report_lost(count),
+                false => {
+                    self.select(DeliveredRun { first: self.next, ..run }, &mut credit, &mut runs)
+                }
+            };
             (self.next, from) = (self.next.plus(passed), range.first.plus(passed));
         }
         self.next_in_log = Some(from);
@@ -354,6 +363,14 @@ impl Reader {
             }
         }
         run.first.0 - start.0
+    }
+
+    /// Reports the next `count` messages as missed, because a salvage found them lost.
+    fn report_lost(&self, count: u64) -> u64 {
+        if self.relayed.is_none() {
+            self.sink.revoked(vec![OffsetRange::new(self.next, self.next.plus(count))]);
+        }
+        count
     }
 
     /// Moves a reader that retention has overtaken to the oldest message, and reports the gap.

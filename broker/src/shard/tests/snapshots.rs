@@ -103,7 +103,7 @@ async fn replica_resubscribes_after_installing_a_snapshot() {
 #[tokio::test]
 async fn late_snapshot_is_not_installed_once_the_replica_follows_again() {
     let mut world = World::follows();
-    world.shard.with_log(QUEUE, |log, ctx| log.on_log_unusable(ctx, "a flipped bit"));
+    world.shard.with_log(QUEUE, |log, ctx| log.on_log_unusable(ctx, "a flipped bit", None));
     world.reads(QueueState { epoch: EPOCH, ..state(Some(2), &[2]) }, 1);
     assert!(world.fetches(of_an_empty_queue()));
     let epoch = Epoch(EPOCH.0 + 1);

@@ -3,6 +3,7 @@
 mod deliveries;
 mod nodes;
 mod reports;
+mod salvaged;
 mod saved;
 mod sessions;
 mod subscriptions;
@@ -60,6 +61,9 @@ pub struct Machine {
     snapshots: Sequence,
     /// The offset of the last record that advanced the time.
     batch_start: u64,
+    /// Records are lost that preceded the commands with a lower forced epoch than this. No snapshot
+    /// needs it, because whoever writes one has joined with this epoch or a later one.
+    salvaged_in: u64,
     effects: Vec<Effect>,
 }
 
@@ -110,6 +114,7 @@ impl Machine {
             index: Index::default(),
             snapshots: Sequence::default(),
             batch_start: 0,
+            salvaged_in: 0,
             effects: Vec::new(),
         }
     }
@@ -119,6 +124,12 @@ impl Machine {
     /// # Errors
     /// It is not the next one, or cannot be decoded. The state is then unchanged.
     pub fn apply(&mut self, record: Record, emit: &mut dyn FnMut(Effect)) -> Result<(), LogError> {
+        if let Some(epoch) = record.salvage_epoch().filter(|_| record.offset >= self.state.offset) {
+            // The snapshot of the records before a placeholder may be lost as well.
+            self.state.offset = record.offset + 1;
+            self.salvaged_in = self.salvaged_in.max(epoch);
+            return Ok(());
+        }
         if record.offset != self.state.offset {
             return Err(LogError::Gap { expected: self.state.offset, found: record.offset });
         }
@@ -135,7 +146,11 @@ impl Machine {
             return Ok(());
         };
         self.note_forced_epoch(batch.forced_epoch);
+        let follows_loss = batch.forced_epoch < self.salvaged_in;
         for (command, number) in batch.commands.into_iter().zip(batch.first..) {
+            if follows_loss && !self.admit_after_loss(batch.node, &command) {
+                continue;
+            }
             let answer = self.execute(batch.node, number, command);
             self.pass_deadlines(emit);
             if batch.node == self.node {

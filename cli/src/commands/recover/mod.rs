@@ -1,7 +1,9 @@
 //! `bellwether recover`: unclean leader election for a queue whose in-sync replicas are permanently
-//! lost. Previews the data loss, asks for confirmation, and forces a replica to lead.
+//! lost. Previews the data loss, asks for confirmation, and forces a replica to lead. If no replica
+//! is whole, it [salvages](salvage) the queue instead.
 
 pub mod preview;
+mod salvage;
 mod tails;
 #[cfg(test)]
 mod tests;
@@ -26,8 +28,8 @@ use crate::outcome::Failure;
 pub struct RecoverArgs {
     /// Queue to recover
     queue: QueueName,
-    /// Elect a replica that may lack confirmed messages. Without this flag, only preview the data
-    /// loss
+    /// Elect a replica that may lack confirmed messages, or salvage damaged ones. Without this
+    /// flag, only preview the data loss
     #[arg(long)]
     force: bool,
     /// Broker whose replica becomes the leader [default: the one that loses the least]
@@ -48,6 +50,11 @@ pub async fn run(args: RecoverArgs) -> Result<(), Failure> {
     let client = args.client.client().await?;
     if args.clear_taint {
         return clear_taint(&client, &args.queue, args.client.json).await;
+    }
+    // Counting the messages of a damaged log would fail.
+    let facts = gather(&client, args.queue.as_str(), false).await?;
+    if let Some(broker) = salvage::broker_for(&facts, args.broker.map(BrokerId)) {
+        return salvage::run(&client, &facts, broker, &args).await;
     }
     let mut facts = gather(&client, args.queue.as_str(), true).await?;
     tails::count(&client, &mut facts).await;
@@ -96,6 +103,18 @@ fn confirm_with_operator(
     terminal: Option<impl BufRead>,
     text: &mut impl Write,
 ) -> Result<(), Failure> {
+    let name = &facts.condition.queue.name;
+    let question = format!("Make broker {} the leader of queue {name}?", chosen.broker);
+    confirm(warning(facts, chosen.replica.member), &question, yes, terminal, text)
+}
+
+fn confirm(
+    warning: Option<String>,
+    question: &str,
+    yes: bool,
+    terminal: Option<impl BufRead>,
+    text: &mut impl Write,
+) -> Result<(), Failure> {
     let asked = match (yes, terminal) {
         (true, _) => None,
         (false, Some(terminal)) => Some(terminal),
@@ -105,12 +124,11 @@ fn confirm_with_operator(
             return Err(Failure::Usage(text.to_owned()));
         }
     };
-    if let Some(warning) = warning(facts, chosen.replica.member) {
+    if let Some(warning) = warning {
         writeln!(text, "\n{warning}")?;
     }
     let Some(mut asked) = asked else { return Ok(()) };
-    let name = &facts.condition.queue.name;
-    write!(text, "Make broker {} the leader of queue {name}? [y/N] ", chosen.broker)?;
+    write!(text, "{question} [y/N] ")?;
     text.flush()?;
     let mut answer = String::new();
     asked.read_line(&mut answer)?;

@@ -34,6 +34,7 @@ mod rebuild;
 mod recovery;
 mod request_reply;
 mod reverted_disk;
+mod salvage;
 mod scenario;
 mod scheduled_and_groups;
 mod status;

@@ -4,6 +4,7 @@ mod failover;
 mod faults;
 mod operations;
 mod protocol;
+mod salvage;
 mod topic_log;
 mod unclean;
 mod wills;

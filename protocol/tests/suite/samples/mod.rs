@@ -5,6 +5,7 @@ mod backup;
 mod broker;
 mod client;
 mod peer;
+mod salvage;
 mod sessions;
 mod stats;
 
