@@ -15,7 +15,7 @@ use tokio::time::{Instant, sleep};
 use super::local::LocalReplica;
 use super::wire::{self, Head};
 use crate::publish::ShardPort;
-use crate::shard::salvage::SalvageStep;
+use crate::shard::salvage::{FORKED_LOG, SalvageStep};
 
 /// The bytes of an answer in one response, which fits into any frame limit.
 const CHUNK_BYTES: usize = 48 * 1024;
@@ -77,6 +77,14 @@ impl Remnants {
         let local = LocalReplica::new(Arc::clone(&self.shards), request.queue);
         // The scan comes second, so that it finds everything that the replica reports.
         let status = local.ask(SalvageStep::Inspect).await?;
+        if status.is_some_and(|status| status.is_forked) {
+            // Its epochs would pass for the real ones with the same numbers (G2).
+            let text = format!(
+                "its log cannot be salvaged, because {FORKED_LOG}; start the queue's other \
+                 replicas, and stop this broker if they need a salvage"
+            );
+            return Err(ErrorBody::not_done(ErrorCode::CopyUnusable, text));
+        }
         let disk = Arc::clone(&self.disk);
         let remnant = blocking(move || Remnant::scan(disk, request.queue)).await?;
         let remnants = Arc::downgrade(self);

@@ -20,6 +20,7 @@ use crate::cluster::session::{
 };
 use crate::config::BrokerConfig;
 use crate::metadata::copy::{FILE_NAMES, MetadataCopy};
+use crate::shard::salvage::FORKED_LOG;
 use crate::telemetry::health::Health;
 
 const BEAT_INTERVAL: Duration = Duration::from_secs(1);
@@ -61,8 +62,7 @@ pub(super) async fn join(
     }
     for log in recovered {
         if superseded.get().is_some_and(|all| all.contains(&(log.queue.0, log.store.0))) {
-            let what = "it may hold an epoch that was elected in an outdated coordinator";
-            log.condition = LogCondition::Corrupt(what.to_owned());
+            log.condition = LogCondition::Corrupt(FORKED_LOG.to_owned());
         }
     }
     Ok(joined?)

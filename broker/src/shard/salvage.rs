@@ -5,6 +5,9 @@ use bellwether_protocol::error::ErrorBody;
 use bellwether_protocol::ids::{Member, Offset};
 use bytes::Bytes;
 
+/// The damage of a log that `cluster rebuild` or `cluster rejoin` has ruled out.
+pub const FORKED_LOG: &str = "it may hold an epoch that was elected in an outdated coordinator";
+
 /// A salvaged log is staged and installed like a snapshot. `ticket` identifies one attempt.
 pub enum SalvageStep {
     /// Changes nothing.
@@ -31,6 +34,8 @@ pub type SalvageAnswer = Result<Option<SalvageStatus>, ErrorBody>;
 pub struct SalvageStatus {
     pub member: Member,
     pub is_damaged: bool,
+    /// Its damage is [`FORKED_LOG`].
+    pub is_forked: bool,
     /// It takes part in replication with the log that it has.
     pub is_in_use: bool,
     /// It has become a new member, and waits for a log.

@@ -12,7 +12,7 @@ use bytes::Bytes;
 
 use super::{Holdings, IncomingSnapshot, Phase, ReplicatedLog, Target};
 use crate::shard::context::ShardContext;
-use crate::shard::salvage::{SalvageStatus, SalvageStep};
+use crate::shard::salvage::{FORKED_LOG, SalvageStatus, SalvageStep};
 
 impl ReplicatedLog {
     pub fn salvage_status(&self, ctx: &ShardContext) -> SalvageStatus {
@@ -22,6 +22,7 @@ impl ReplicatedLog {
         SalvageStatus {
             member: self.replica.member(),
             is_damaged: description.is_some_and(|why| why.starts_with(DAMAGED_LOG)),
+            is_forked: description.is_some_and(|why| why.contains(FORKED_LOG)),
             is_in_use: is_running && !is_discarded,
             awaits_log: is_running && is_discarded && !self.is_installing(),
             former_end: self.corruption.former_end(ctx.logs.durable(self.id)),

@@ -27,12 +27,16 @@ impl Scenario {
             if elections[0].epoch.0 >= epoch {
                 return Ok(());
             }
-            let mut recover = tokio::process::Command::new(binary::bellwether()?);
-            recover.args(["recover", QUEUE, "--force", "--yes", "--connect"]);
-            recover.arg(self.cluster.addresses().join(",")).env_remove("BELLWETHER_BIN");
-            anyhow::bail!("{elections:?} {:?}", recover.kill_on_drop(true).output().await?)
+            anyhow::bail!("{elections:?} {:?}", self.force_recovery().await?)
         });
         elected.await.unwrap();
+    }
+
+    async fn force_recovery(&self) -> anyhow::Result<std::process::Output> {
+        let mut recover = tokio::process::Command::new(binary::bellwether()?);
+        recover.args(["recover", QUEUE, "--force", "--yes", "--connect"]);
+        recover.arg(self.cluster.addresses().join(",")).env_remove("BELLWETHER_BIN");
+        Ok(recover.kill_on_drop(true).output().await?)
     }
 
     async fn drain_through(&self, leader: u32) -> Vec<u64> {
@@ -76,7 +80,7 @@ async fn rejoining_broker_replaces_a_forked_log_and_needs_force_to_give_up_messa
     scenario.publish("ghost", 1).await;
     scenario.cluster.kill_all().unwrap();
     scenario.cluster.restore_zookeeper("newer").await.unwrap();
-    scenario.cluster.brokers().iter_mut().for_each(|broker| broker.start().unwrap());
+    scenario.cluster.broker(stray).start().unwrap();
     scenario.cluster.broker(stray).awaits_rejoin().await.unwrap();
 
     let zookeeper = scenario.cluster.zookeeper();
@@ -86,6 +90,14 @@ async fn rejoining_broker_replaces_a_forked_log_and_needs_force_to_give_up_messa
     let queues = outcome["queues"].as_array().unwrap();
     let log_of = |name: &str| &queues.iter().find(|it| it["name"] == name).unwrap()["log"];
     assert_eq!([log_of(QUEUE), log_of("ghost")], ["replaced", "unserved"]);
+    let refused = eventually("the salvage to be refused", TIMEOUT, async || {
+        let output = scenario.force_recovery().await?;
+        assert!(!output.status.success(), "{output:?}");
+        let said = String::from_utf8([output.stdout, output.stderr].concat())?;
+        anyhow::ensure!(said.contains("cannot be salvaged"), "{said}");
+        Ok(())
+    });
+    refused.await.unwrap();
     scenario.cluster.start_brokers().await.unwrap();
     assert_eq!(scenario.drain_through(stray).await, confirmed);
 }
