@@ -240,6 +240,8 @@ async fn this_version_writes_the_format_of_the_newest_fixture() {
     let sizes = |dir: &Path| {
         let mut files = files(dir);
         assert!(files.remove("store.json").is_some());
+        // The manifest has a version of its own, and its fixture is in the journal's crate.
+        files.retain(|name, _| !name.starts_with("manifest-") && name != "index-ffffffff");
         files
     };
     assert_eq!(sizes(dir.path()), sizes(&fixture(1)));

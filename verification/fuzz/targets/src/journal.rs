@@ -9,7 +9,7 @@ mod scenario;
 use std::collections::BTreeMap;
 
 use bellwether_journal::disk::crash::CrashDisk;
-use bellwether_journal::{JournalConfig, LogCondition, OpenError};
+use bellwether_journal::{Checkpoint, JournalConfig, LogCondition, OpenError};
 use bellwether_log::Batch;
 use bellwether_protocol::ids::{BrokerId, Offset, QueueId};
 
@@ -93,7 +93,11 @@ fn check(
         if severity == Severity::Bytes && queue != scenario::marker() {
             let log = world.get(&queue).unwrap_or_else(|| panic!("{queue} was removed"));
             assert_complete(log, queue, report.start, &read);
-            assert_eq!(report.checkpoint, log.checkpoint, "{queue}");
+            // If the newest checkpoint is corrupt, the replay may begin at an older one.
+            let at = |kept: &Option<Checkpoint>| kept.as_ref().map_or(Offset(0), |kept| kept.at);
+            let is_replayable = report.start <= at(&report.checkpoint)
+                && at(&report.checkpoint) <= at(&log.checkpoint);
+            assert!(report.checkpoint == log.checkpoint || is_replayable, "{queue}");
         }
         intact.insert(queue, read);
     }

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Instant;
 
+use bellwether_broker::shard::log_check::{ReplayCheck, check_logs};
 use bellwether_journal::disk::crash::CrashDisk;
 use bellwether_journal::{DataDir, Journal, JournalConfig, Logs, RecoveredLog, SteppedJournal};
 use bellwether_protocol::ids::{BrokerId, StoreId};
@@ -57,8 +58,9 @@ impl Store {
         asked: Arc<Requests>,
     ) -> (Logs, Vec<RecoveredLog>, SteppedJournal) {
         let disk = Arc::new(self.disk.clone());
-        let (journal, recovered) =
+        let (mut journal, mut recovered) =
             Journal::open_on(disk, config(), broker).expect("the journal opens after a crash");
+        check_logs(&mut journal, &mut recovered, ReplayCheck::KnownLosses).expect("reads succeed");
         assert_eq!(journal.data_dir().id(), self.id, "the store id changed");
         let notify = move |_| asked.woken.store(true, Relaxed);
         let started = journal.start_stepped(1, |_| 0, notify, now);

@@ -15,7 +15,7 @@ pub(super) const REPORTED_WITHIN: Duration = Duration::from_secs(15);
 /// The metric that is 1 once the broker has abandoned its store.
 const GIVEN_UP: &str = "bellwether_journal_failed";
 /// The broker's message about a directory in which a sync has failed.
-const NOT_TRUSTED: &str = "cannot be trusted";
+const VERIFYING: &str = "verifying the whole journal";
 
 impl Injector {
     /// Fills the broker's file system if it has its own, and otherwise simulates a full disk.
@@ -73,35 +73,27 @@ impl Injector {
             recorder.broken(Violation::SyncRetried { what });
         }
         broker.kill()?;
+        let earlier = broker.logged()?.matches(VERIFYING).count();
         broker.start()?;
         if syncs.failed.is_empty() {
             self.missed(format!("broker {id} made no sync that could have failed"));
         } else {
-            self.check_start_refused(id).await?;
+            self.check_start_verifies(id, earlier).await;
         }
         Ok(())
     }
 
-    /// After a failed sync, the page cache differs from the disk. Checks that the broker refuses to
-    /// start on that directory, then starts it with an empty one.
-    async fn check_start_refused(&mut self, id: u32) -> Result<()> {
+    /// After a failed sync, the page cache differs from the disk. Checks that the broker verifies its
+    /// journal, which it has done `earlier` times before.
+    async fn check_start_verifies(&mut self, id: u32, earlier: usize) {
         let broker = self.cluster.broker(id);
-        match broker.end(REPORTED_WITHIN).await {
-            Ok(status) => {
-                ensure!(
-                    !status.success(),
-                    "broker {id} exited successfully on a directory that cannot be trusted"
-                );
-                ensure!(broker.tail().contains(NOT_TRUSTED), "broker {id}:\n{}", broker.tail());
-            }
-            Err(_) => {
-                broker.kill()?;
-                let what = format!("broker {id} started on a directory in which a sync had failed");
-                self.recorder.broken(Violation::Unsaid { what });
-            }
+        let verifies = eventually("the journal's verification", REPORTED_WITHIN, async || {
+            ensure!(broker.logged()?.matches(VERIFYING).count() > earlier, "{}", broker.tail());
+            Ok(())
+        });
+        if let Err(error) = verifies.await {
+            let what = format!("broker {id} trusted a directory in which a sync failed: {error:#}");
+            self.recorder.broken(Violation::Unsaid { what });
         }
-        let broker = self.cluster.broker(id);
-        broker.wipe()?;
-        broker.start()
     }
 }
