@@ -41,7 +41,7 @@ impl Injector {
         let (id, mut random) = (self.id(injection.victim), StdRng::seed_from_u64(injection.draw));
         let prepared = self.prepare(id, damage, &mut random)?;
         tokio::time::sleep(lasts).await;
-        self.all_in_sync().await;
+        self.all_in_sync().await?;
         self.whole().await?;
         if matches!(injection.kind, FaultKind::FilesAllDown(_)) {
             self.cluster.kill_all()?;
@@ -54,8 +54,7 @@ impl Injector {
         }
         self.start_in_drawn_order(id, &mut random).await?;
         self.await_start(id).await?;
-        self.all_in_sync().await;
-        Ok(())
+        self.all_in_sync().await
     }
 
     fn prepare(&mut self, id: u32, damage: FileDamage, random: &mut StdRng) -> Result<Prepared> {
@@ -138,11 +137,14 @@ impl Injector {
 
     /// Waits until every broker has all its replicas in sync, also those of queues that the
     /// scenario does not list. The next damage is then again the only one.
-    async fn all_in_sync(&mut self) {
-        let mut errors = Vec::new();
-        for broker in self.cluster.brokers() {
-            errors.extend(broker.in_sync().await.err());
+    async fn all_in_sync(&mut self) -> Result<()> {
+        for place in 0..self.cluster.brokers().len() {
+            if let Err(error) = self.cluster.brokers()[place].in_sync().await {
+                // Further damage would exceed the guarantee, so the run ends here.
+                self.stuck("all", &format!("{error:#}"));
+                return Err(error);
+            }
         }
-        errors.iter().for_each(|error| self.stuck("all", &format!("{error:#}")));
+        Ok(())
     }
 }
