@@ -365,7 +365,7 @@ impl Protocol {
         let asks = &world.brokers[broker];
         asks.is_up()
             && asks.seen.version == world.state.version
-            && asks.verified
+            && asks.metadata_synced
             && !asks.expired
             && asks.pending.is_none()
             && world.in_flight[broker].is_none()
@@ -485,7 +485,7 @@ impl Protocol {
         let reads = &world.brokers[broker];
         let undecided = reads.pending.is_some() && self.rules.take_old_read_for_refusal;
         let outdated = world.state.version > reads.seen.version
-            || !reads.verified
+            || !reads.metadata_synced
             || reads.abandoned.is_some();
         reads.is_up() && !reads.expired && (outdated || undecided)
     }
@@ -508,8 +508,8 @@ impl Protocol {
             // The broker never returns to a lower epoch.
             (broker.stopped, broker.abandoned) = (0, None);
         }
-        broker.verified |= synced || self.rules.believe_stale_read;
-        if !broker.verified {
+        broker.metadata_synced |= synced || self.rules.believe_stale_read;
+        if !broker.metadata_synced {
             return;
         }
         let decided = broker.pending.is_none_or(|cas| state.version > cas.version);
@@ -701,7 +701,7 @@ impl Protocol {
     fn may_drop(&self, world: &World, broker: Id) -> bool {
         let drops = &world.brokers[broker];
         // Only a tombstone justifies dropping a replica, never "not found".
-        drops.is_up() && drops.verified && drops.seen.deleted.is_some() && !drops.log.is_empty()
+        drops.is_up() && drops.metadata_synced && drops.seen.deleted.is_some() && !drops.log.is_empty()
     }
 
     fn drop_replica(&self, world: &mut World, broker: Id) {
@@ -740,7 +740,7 @@ impl Protocol {
         }
         broker.high_watermark = broker.high_watermark.min(broker.log.len());
         (broker.role, broker.pending, broker.abandoned) = (Role::Down, None, None);
-        (broker.verified, broker.expired, broker.stopped) = (false, false, 0);
+        (broker.metadata_synced, broker.expired, broker.stopped) = (false, false, 0);
         broker.reports = [None; BROKERS];
         broker.waits = LeaseGrants::default();
         if !self.rules.adopt_old_ephemeral {
@@ -806,7 +806,7 @@ impl Protocol {
             _ => {}
         }
         (broker.role, broker.pending) = (Role::Idle, None);
-        (broker.verified, broker.expired) = (false, false);
+        (broker.metadata_synced, broker.expired) = (false, false);
         broker.reports = [None; BROKERS];
         broker.incarnation += 1;
         self.read_first(world, id);

@@ -118,7 +118,7 @@ pub struct Broker {
     /// The last state that the broker has read.
     pub seen: State,
     /// This incarnation has made a synced read.
-    pub verified: bool,
+    pub metadata_synced: bool,
     /// The session has expired, and the broker does not know yet.
     pub expired: bool,
     /// The highest epoch that the broker has stopped answering, or 0.
@@ -235,7 +235,7 @@ impl World {
             incarnation: 1,
             role: Role::Follows { agreed: true },
             seen: state,
-            verified: true,
+            metadata_synced: true,
             expired: false,
             stopped: 0,
             abandoned: None,
