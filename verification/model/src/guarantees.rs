@@ -9,11 +9,13 @@ use crate::partitions;
 use crate::world::{BROKERS, Id, World};
 
 /// G1: everything that was ever committed is on the disk of every member of the present ISR whose
-/// disk survives.
+/// disk survives undamaged.
 pub const ON_EVERY_DISK: &str = "G1: confirmed records are on the disk of every in-sync replica";
-/// G1: as long as fewer than `min_isr` disks were lost, a member of the ISR is left.
+/// G1: as long as fewer than `min_isr` disks were lost or damaged, an intact member of the ISR is left.
 pub const A_REPLICA_SURVIVES: &str =
     "G1: while fewer than min_isr disks are lost, an in-sync replica survives";
+/// G1 is waived for a damaged sole survivor, but the operator learns of the loss.
+pub const NEVER_SILENT: &str = "G1: no replica drops confirmed records unless the queue is tainted";
 /// G2: the first half.
 pub const ONE_LEADER: &str = "G2: at most one broker leads an epoch";
 /// G2: the second half. G1 ensures that the successor has what the deposed leader confirms, because
@@ -52,15 +54,22 @@ pub(crate) fn all(checked: &Checked) -> Vec<Property<Checked>> {
         Property::always(ONE_LEADER, |_, world: &World| !world.past.broken.two_leaders),
         Property::always(DEPOSED, |_, world: &World| !world.past.broken.confirmed_after_deposition),
         Property::always(NEVER_REFUSED, |_, world: &World| !world.past.broken.confirmed_refused),
-        Property::always(IN_ORDER, |_, world: &World| !world.past.broken.reordered),
+        Property::always(IN_ORDER, |_, world: &World| {
+            world.past.waived || !world.past.broken.reordered
+        }),
         Property::always(NEVER_TRUNCATED, |_, world: &World| {
-            !world.past.broken.truncated_committed
+            world.past.waived || !world.past.broken.truncated_committed
         }),
         Property::sometimes(LAST_EPOCH_CONFIRMS, last_epoch_confirms),
     ];
     if checked.protocol.bounds.deliveries {
         properties.push(Property::always(SETTLED, settled_are_not_delivered));
         properties.push(Property::always(ONLY_COMMITTED, only_committed_are_delivered));
+    }
+    if checked.protocol.bounds.verification {
+        properties.push(Property::always(NEVER_SILENT, |_, world: &World| {
+            !world.past.broken.lost_silently
+        }));
     }
     if checked.protocol.bounds.deletes {
         properties.push(Property::always(NOT_INTO_DELETED, |_, world: &World| {
@@ -86,20 +95,24 @@ pub(crate) fn all(checked: &Checked) -> Vec<Property<Checked>> {
 }
 
 fn on_every_disk(world: &World) -> bool {
-    // An epoch start carries no client data, so only the log up to the last message or settle
-    // counts.
-    let starts = world.past.committed.trailing_epoch_starts();
-    let confirmed = world.past.committed.prefix(world.past.committed.len() - starts);
+    let confirmed = world.past.confirmed();
     world.state.deleted.is_some()
+        || world.past.waived
         || world.state.isr.members().all(|(member, store)| {
             let broker = &world.brokers[member];
-            broker.store != store || broker.disk.starts_with(confirmed)
+            broker.store != store || broker.faulty || broker.disk.starts_with(confirmed)
         })
 }
 
 fn a_replica_survives(checked: &Checked, world: &World) -> bool {
-    let left = |(member, store): (Id, u8)| world.brokers[member].store == store;
-    world.spent.wipes >= checked.protocol.bounds.min_isr || world.state.isr.members().any(left)
+    let left = |(member, store): (Id, u8)| {
+        world.brokers[member].store == store && !world.brokers[member].faulty
+    };
+    let has_faulty_disk = world.brokers.iter().any(|broker| broker.faulty);
+    let lost = if has_faulty_disk { 1 } else { world.spent.wipes };
+    lost >= checked.protocol.bounds.min_isr
+        || world.past.waived
+        || world.state.isr.members().any(left)
 }
 
 /// Whether `is_valid` holds for every leader that may deliver.

@@ -4,7 +4,8 @@
 //! defines the state, and [`guarantees`] what must hold in every state. [`liveness`] checks that a
 //! leader emerges when faults end, and [`partitions`] when links stay broken. [`searches`] lists
 //! the bounds. [`mutants`] removes guards one at a time to show that each property can fail.
-//! [`checked`] passes all of this to the checker.
+//! [`checked`] passes all of this to the checker. `damage` lets one disk lose synced data, and
+//! `verification` has the rules that make the queue survive it.
 //!
 //! # What the abstraction may hide
 //!
@@ -23,12 +24,15 @@
 //!   "small steps" search does not use them.
 //! - A lease grant expires for both sides at the same moment. Clock drift and grants that cover
 //!   many queues are not modelled.
-//! - Also not modelled: snapshots, corrupt logs, failed stores that stay mounted, replica
-//!   reassignment, unclean elections, restored ensembles, producer retries, consumers and what they
-//!   hold. A new queue with a deleted queue's name is a different queue, whose logs have another
-//!   id.
+//! - A damaged log can revert only to the tail that it truncated last, and keeps its store id.
+//! - A candidate knows at once which members have new disks.
+//! - Also not modelled: snapshots, logs that are known to be corrupt, failed stores that stay
+//!   mounted, replica reassignment, unclean elections, restored ensembles, producer retries,
+//!   consumers and what they hold. A new queue with a deleted queue's name is a different queue,
+//!   whose logs have another id.
 
 pub mod checked;
+mod damage;
 pub mod guarantees;
 pub mod liveness;
 pub mod log;
@@ -39,4 +43,5 @@ pub mod rules;
 pub mod searches;
 mod symmetry;
 pub mod trace;
+mod verification;
 pub mod world;

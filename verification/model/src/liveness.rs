@@ -12,6 +12,8 @@ use crate::world::{BROKERS, Id, Isr, Role, World};
 
 /// The step limit for recovery: about ten steps per broker, several times over.
 const STEPS_MAX: usize = 120;
+/// Ends a run of endless elections before it exceeds the epochs that a state can record.
+const LAST_EPOCH: u8 = 6;
 
 /// Whether the queue gets a leader that all ISR members follow and that has confirmed its entire
 /// log. Also true if no ISR member has its disk, because G10 does not apply then.
@@ -21,7 +23,7 @@ pub fn finds_a_leader(protocol: &Protocol, world: &World) -> bool {
     if world.state.deleted.is_some() || !world.state.isr.members().any(survives) {
         return true;
     }
-    is_settled(protocol, &run(protocol, world, Partition::NONE, u8::MAX), Partition::NONE)
+    is_settled(protocol, &run(protocol, world, Partition::NONE, LAST_EPOCH), Partition::NONE)
 }
 
 /// Takes the steps that `partition` allows, until the queue has settled, no step is left or the
@@ -97,6 +99,8 @@ fn next(protocol: &Protocol, world: &World, partition: Partition) -> Option<Step
     })
     .or_else(|| match leader(world) {
         Some(leader) => replicate(protocol, world, |id| partition.connects(id, leader))
+            .or_else(|| everybody(&|follower| protocol.reaction_to(world, follower)))
+            .or_else(|| protocol.voucher_timeout(world, leader))
             .or_else(|| change(protocol, world, leader, partition))
             .or_else(|| campaign(protocol, world, |id| partition.outvotes(protocol, id, leader))),
         None => campaign(protocol, world, |_| true),
@@ -133,9 +137,8 @@ fn change(protocol: &Protocol, world: &World, leader: Id, partition: Partition) 
 }
 
 fn campaign(protocol: &Protocol, world: &World, has_cause: impl Fn(Id) -> bool) -> Option<Step> {
-    let place = |id: &Id| (world.brokers[*id].log.last_epoch(), world.brokers[*id].log.len());
     let candidate = (0..BROKERS)
         .filter(|id| has_cause(*id) && protocol.may_campaign(world, *id))
-        .max_by_key(place)?;
+        .max_by_key(|id| protocol.position(world, *id))?;
     Some(Step::Campaign { candidate })
 }

@@ -42,6 +42,13 @@ impl Record {
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Log(u128);
 
+/// How recent a log's contents are. See [`Log::rank`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
+pub struct Rank {
+    pub epoch: u8,
+    pub end: u8,
+}
+
 /// The capacity of a log. All bounds stay below it.
 pub const RECORDS_MAX: u8 = 16;
 
@@ -112,6 +119,14 @@ impl Log {
         let is_start =
             |at: &u8| self.get(*at).is_some_and(|record| record.what == RecordKind::EpochStart);
         (0..self.len()).rev().take_while(is_start).map(|_| 1).sum()
+    }
+
+    /// The last epoch and the end, without the final epoch starts from `high_watermark` on. An
+    /// uncommitted start proves nothing, because a damaged replica can write one on its own.
+    #[must_use]
+    pub fn rank(self, high_watermark: u8) -> Rank {
+        let end = (self.len() - self.trailing_epoch_starts()).max(high_watermark.min(self.len()));
+        Rank { epoch: self.prefix(end).last_epoch(), end }
     }
 
     #[must_use]

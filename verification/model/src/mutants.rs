@@ -3,8 +3,8 @@
 
 use crate::guarantees::{
     A_REPLICA_SURVIVES, DEPOSED, IN_ORDER, LEADER_FOUND, MAJORITY_CONFIRMS, NEVER_REFUSED,
-    NEVER_TRUNCATED, NO_FLAPPING, NO_REPLICA_LEFT, NOT_INTO_DELETED, ON_EVERY_DISK, ONE_LEADER,
-    ONLY_COMMITTED, SETTLED,
+    NEVER_SILENT, NEVER_TRUNCATED, NO_FLAPPING, NO_REPLICA_LEFT, NOT_INTO_DELETED, ON_EVERY_DISK,
+    ONE_LEADER, ONLY_COMMITTED, SETTLED,
 };
 use crate::rules::{Bounds, Rules};
 
@@ -40,9 +40,17 @@ const LEASES: Bounds =
     Bounds { epochs: 2, deliveries: true, settles: 1, coarse: true, ..Bounds::named("leases") };
 const DELETION: Bounds = Bounds { epochs: 1, deletes: true, ..Bounds::named("a deletion") };
 const PARTITIONS: Bounds = Bounds { partitions: true, coarse: true, ..Bounds::named("partitions") };
+const DAMAGE: Bounds = Bounds {
+    epochs: 2,
+    crashes: 1,
+    verification: true,
+    damages: 1,
+    coarse: true,
+    ..Bounds::named("a damaged disk")
+};
 
 /// All mutants.
-pub const ALL: [Mutant; 29] = [
+pub const ALL: [Mutant; 43] = [
     mutant(
         "confirm_without_one_isr_member",
         Rules { confirm_without_one_isr_member: true, ..CORRECT },
@@ -206,5 +214,92 @@ pub const ALL: [Mutant; 29] = [
         Rules { campaign_without_majority: true, ..CORRECT },
         NO_FLAPPING,
         PARTITIONS,
+    ),
+    mutant(
+        "trust_restarted_log",
+        Rules { trust_restarted_log: true, ..CORRECT },
+        ON_EVERY_DISK,
+        Bounds { crashes: 0, blackouts: 1, ..DAMAGE },
+    ),
+    mutant(
+        "lead_without_voucher",
+        Rules { lead_without_voucher: true, ..CORRECT },
+        ON_EVERY_DISK,
+        DAMAGE,
+    ),
+    mutant(
+        "vouch_from_outside_isr",
+        Rules { vouch_from_outside_isr: true, ..CORRECT },
+        ON_EVERY_DISK,
+        Bounds { isr_changes: 1, ..DAMAGE },
+    ),
+    mutant(
+        "shrink_in_unverified_election",
+        Rules { shrink_in_unverified_election: true, ..CORRECT },
+        IN_ORDER,
+        Bounds { min_isr: 1, isr_changes: 1, ..DAMAGE },
+    ),
+    mutant(
+        "change_isr_without_voucher",
+        Rules { change_isr_without_voucher: true, ..CORRECT },
+        IN_ORDER,
+        Bounds { min_isr: 1, isr_changes: 2, ..DAMAGE },
+    ),
+    mutant(
+        "verify_below_high_watermark",
+        Rules { verify_below_high_watermark: true, ..CORRECT },
+        ON_EVERY_DISK,
+        DAMAGE,
+    ),
+    mutant(
+        "verify_before_epoch_start",
+        Rules { verify_before_epoch_start: true, ..CORRECT },
+        ON_EVERY_DISK,
+        Bounds { epochs: 3, ..DAMAGE },
+    ),
+    mutant("keep_old_report", Rules { keep_old_report: true, ..CORRECT }, ON_EVERY_DISK, DAMAGE),
+    mutant(
+        "rank_every_epoch_start",
+        Rules { rank_every_epoch_start: true, ..CORRECT },
+        ON_EVERY_DISK,
+        Bounds { epochs: 3, ..DAMAGE },
+    ),
+    mutant(
+        "rank_no_epoch_start",
+        Rules { rank_no_epoch_start: true, ..CORRECT },
+        A_REPLICA_SURVIVES,
+        Bounds { epochs: 3, ..DAMAGE },
+    ),
+    mutant(
+        "step_down_at_once",
+        Rules { step_down_at_once: true, ..CORRECT },
+        SETTLED,
+        Bounds { epochs: 3, damages: 0, isr_changes: 1, deliveries: true, settles: 1, ..DAMAGE },
+    ),
+    mutant(
+        "never_step_down",
+        Rules { never_step_down: true, ..CORRECT },
+        LEADER_FOUND,
+        Bounds { calm: true, ..DAMAGE },
+    ),
+    mutant(
+        "wait_for_lost_disks",
+        Rules { wait_for_lost_disks: true, ..CORRECT },
+        LEADER_FOUND,
+        Bounds {
+            crashes: 0,
+            blackouts: 1,
+            damages: 0,
+            isr_changes: 1,
+            wipes: 1,
+            calm: true,
+            ..DAMAGE
+        },
+    ),
+    mutant(
+        "truncate_for_sole_survivor",
+        Rules { truncate_for_sole_survivor: true, ..CORRECT },
+        NEVER_SILENT,
+        Bounds { survivors: 1, isr_changes: 1, ..DAMAGE },
     ),
 ];

@@ -8,7 +8,9 @@
 
 use crate::log::{Log, Record, RecordKind};
 use crate::rules::{Bounds, Rules};
-use crate::world::{BROKERS, Cas, Id, Incarnation, Isr, LeaseGrants, Report, Role, State, World};
+use crate::world::{
+    BROKERS, Cas, Id, Incarnation, Isr, LeaseGrants, Report, Role, State, Trust, World,
+};
 
 /// A step of the model.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -125,6 +127,34 @@ pub enum Step {
     NewIncarnation {
         broker: Id,
     },
+    /// All brokers lose power.
+    Blackout,
+    /// A broker restarts with this log and high watermark in place of those that it had synced.
+    Damage {
+        broker: Id,
+        log: Log,
+        high_watermark: u8,
+    },
+    /// A follower learns its leader's high watermark without new records.
+    Learn {
+        follower: Id,
+    },
+    /// A follower's subscription shows a provisional leader that its log is whole.
+    Vouch {
+        follower: Id,
+    },
+    /// An unverified leader resigns.
+    StepDown {
+        leader: Id,
+    },
+    /// An unverified member stops waiting for the others, and campaigns as a sole survivor.
+    CampaignAlone {
+        candidate: Id,
+    },
+    /// A leader proposes to mark the queue as tainted.
+    Taint {
+        leader: Id,
+    },
 }
 
 /// The rules and the bounds of a search.
@@ -139,7 +169,7 @@ pub struct Protocol {
 impl Protocol {
     /// The leader that a broker follows, if it still leads in the epoch and incarnation that the
     /// follower has read.
-    fn leader_of(&self, world: &World, follower: Id) -> Option<Id> {
+    pub(crate) fn leader_of(&self, world: &World, follower: Id) -> Option<Id> {
         let broker = &world.brokers[follower];
         let follows = match broker.role {
             Role::Follows { .. } => true,
@@ -170,7 +200,9 @@ impl Protocol {
     fn report(&self, world: &mut World, follower: Id, durable: u8) {
         let Some(leader) = self.agreed_leader_of(world, follower) else { return };
         let store = world.brokers[follower].store;
-        world.brokers[leader].reports[follower] = Some(Report { store, durable });
+        let report = &mut world.brokers[leader].reports[follower];
+        let kept = report.filter(|_| self.rules.keep_old_report).map_or(0, |old| old.durable);
+        *report = Some(Report { store, durable: durable.max(kept) });
         self.learn_high_watermark(world, follower, leader);
     }
 
@@ -178,6 +210,7 @@ impl Protocol {
         let committed = world.brokers[leader].high_watermark;
         let broker = &mut world.brokers[follower];
         broker.high_watermark = broker.high_watermark.max(committed.min(broker.log.len()));
+        self.verify_follower(world, follower, leader);
     }
 }
 
@@ -269,6 +302,9 @@ impl Protocol {
             return false;
         }
         let Some(leader) = self.leader_of(world, follower) else { return false };
+        if !self.may_answer_subscription(world, follower, leader) {
+            return false;
+        }
         let leader = &world.brokers[leader];
         let Role::Leads { start } = leader.role else { return false };
         // The start of an epoch is synced before any follower is answered.
@@ -280,7 +316,10 @@ impl Protocol {
     fn agree(&self, world: &mut World, follower: Id) {
         let Some(leader) = self.leader_of(world, follower) else { return };
         let theirs = world.brokers[leader].log;
+        let held = world.brokers[follower].log.shared_with(world.past.confirmed());
+        self.rebuild_if_superseded(world, follower, leader);
         let broker = &mut world.brokers[follower];
+        let before = broker.log;
         if self.rules.truncate_to_high_watermark {
             broker.log = broker.log.prefix(broker.high_watermark);
         }
@@ -309,6 +348,10 @@ impl Protocol {
         }
         broker.role = Role::Follows { agreed: true };
         let durable = broker.durable();
+        // A leader that has the dropped records streams them again.
+        let is_lost = theirs.shared_with(world.past.confirmed()) < held;
+        world.past.broken.lost_silently |= is_lost && !world.state.tainted;
+        self.remember_truncation(world, follower, before);
         self.report(world, follower, durable);
     }
 
@@ -361,7 +404,7 @@ impl Protocol {
 impl Protocol {
     /// Requests with an old version are left out. They are always refused, and until then they only
     /// keep the sender from confirming, following or asking again, as slowness would.
-    fn may_ask(&self, world: &World, broker: Id) -> bool {
+    pub(crate) fn may_ask(&self, world: &World, broker: Id) -> bool {
         let asks = &world.brokers[broker];
         asks.is_up()
             && asks.seen.version == world.state.version
@@ -378,6 +421,9 @@ impl Protocol {
         let broker = &world.brokers[leader];
         let Role::Leads { start } = broker.role else { return };
         if !self.may_ask(world, leader) || broker.durable() <= start {
+            return;
+        }
+        if self.is_provisional(world, leader) && !self.rules.change_isr_without_voucher {
             return;
         }
         let isr = broker.seen.isr;
@@ -411,6 +457,7 @@ impl Protocol {
     }
 
     fn ask(&self, world: &mut World, broker: Id, proposal: State) {
+        self.waive_for_only_member(world, broker, proposal);
         let cas = Cas { version: world.brokers[broker].seen.version, proposal };
         world.brokers[broker].pending = Some(cas);
         world.in_flight[broker] = Some(cas);
@@ -431,10 +478,11 @@ impl Protocol {
         self.may_ask(world, candidate)
             && in_sync
             && !leads
+            && self.passes_comparison(world, candidate)
             && matches!(broker.role, Role::Idle | Role::Follows { .. })
     }
 
-    fn campaign(&self, world: &mut World, candidate: Id) {
+    pub(crate) fn campaign(&self, world: &mut World, candidate: Id, stopped_waiting: bool) {
         let granted = world.grants;
         let broker = &mut world.brokers[candidate];
         let seen = broker.seen;
@@ -463,7 +511,9 @@ impl Protocol {
         let isr =
             if self.rules.stand_outside_isr { isr.with(candidate, broker.store) } else { isr };
         let leader = Some(Incarnation { broker: candidate as u8, number: broker.incarnation });
-        self.ask(world, candidate, State { epoch: seen.epoch + 1, leader, isr, ..seen });
+        let proposal = State { epoch: seen.epoch + 1, leader, isr, ..seen };
+        let proposal = self.amend_election(world, candidate, proposal, stopped_waiting);
+        self.ask(world, candidate, proposal);
     }
 
     fn decide(&self, world: &mut World, asked_by: Id) {
@@ -666,6 +716,8 @@ impl Protocol {
     }
 
     fn hand_over(&self, world: &mut World, leader: Id, to: Id) {
+        // The successor holds the whole log. The broker draws that conclusion later, once named.
+        world.brokers[to].trust = Trust::Verified;
         let number = world.brokers[to].incarnation;
         let seen = world.brokers[leader].seen;
         let named = Some(Incarnation { broker: to as u8, number });
@@ -701,7 +753,10 @@ impl Protocol {
     fn may_drop(&self, world: &World, broker: Id) -> bool {
         let drops = &world.brokers[broker];
         // Only a tombstone justifies dropping a replica, never "not found".
-        drops.is_up() && drops.metadata_synced && drops.seen.deleted.is_some() && !drops.log.is_empty()
+        drops.is_up()
+            && drops.metadata_synced
+            && drops.seen.deleted.is_some()
+            && !drops.log.is_empty()
     }
 
     fn drop_replica(&self, world: &mut World, broker: Id) {
@@ -724,9 +779,11 @@ impl Protocol {
 // ---- Faults -------------------------------------------------------------------------------------
 
 impl Protocol {
-    fn crash(&self, world: &mut World, id: Id, power: bool) {
-        world.spent.crashes += 1;
+    pub(crate) fn crash(&self, world: &mut World, id: Id, power: bool) {
         let broker = &mut world.brokers[id];
+        if self.verifies_logs() {
+            broker.trust = Trust::Unverified;
+        }
         if power {
             // The high watermark is persisted in order with the log's records, so never ahead of a
             // truncation.
@@ -759,7 +816,7 @@ impl Protocol {
 
     /// Restarts a broker after its previous session, and any request in it, has ended. The broker
     /// does nothing until it has made a synced read.
-    fn restart(&self, world: &mut World, id: Id) {
+    pub(crate) fn restart(&self, world: &mut World, id: Id) {
         let granted = world.grants;
         let broker = &mut world.brokers[id];
         broker.role = Role::Idle;
@@ -785,6 +842,8 @@ impl Protocol {
         world.spent.wipes += 1;
         let broker = &mut world.brokers[id];
         (broker.disk, broker.log, broker.high_watermark) = (Log::default(), Log::default(), 0);
+        broker.faulty = self.bounds.verification;
+        broker.before_truncation = Log::default();
         if !self.rules.skip_store_id {
             broker.store += 1;
         }
@@ -828,7 +887,14 @@ impl Protocol {
             if self.bounds.deletes {
                 self.enabled_for_deletes(world, id, steps);
             }
+            if self.bounds.verification {
+                self.enabled_for_verification(world, id, steps);
+                self.enabled_damage(world, id, steps);
+            }
             self.enabled_faults(world, id, steps);
+        }
+        if world.spent.blackouts < self.bounds.blackouts {
+            steps.push(Step::Blackout);
         }
     }
 
@@ -933,7 +999,7 @@ impl Protocol {
         let (broker, spent) = (&world.brokers[id], &world.spent);
         if broker.role == Role::Down {
             steps.push(Step::Restart { broker: id });
-            if spent.wipes < self.bounds.wipes {
+            if spent.wipes < self.bounds.wipes && self.may_fail_disk(world, id) {
                 steps.push(Step::Wipe { broker: id });
             }
             return;
@@ -978,7 +1044,7 @@ impl Protocol {
                 let seen = w.brokers[leader].seen;
                 self.ask(w, leader, State { isr, ..seen });
             }
-            Step::Campaign { candidate } => self.campaign(w, candidate),
+            Step::Campaign { candidate } => self.campaign(w, candidate, false),
             Step::Decide { asked_by } => self.decide(w, asked_by),
             Step::Read { broker } => self.read(w, broker, world.state, true),
             Step::SendDelayed { to } => {
@@ -1014,15 +1080,35 @@ impl Protocol {
                 self.drop_replica(w, broker);
                 self.sync(w, broker);
             }
-            Step::Crash { broker, power } => self.crash(w, broker, power),
+            Step::Crash { broker, power } => {
+                w.spent.crashes += 1;
+                self.crash(w, broker, power);
+            }
             Step::Restart { broker } => self.restart(w, broker),
             Step::Wipe { broker } => self.wipe(w, broker),
             Step::Expire { broker } => self.expire(w, broker),
             Step::NewIncarnation { broker } => self.new_incarnation(w, broker),
+            Step::Blackout => self.blackout(w),
+            Step::Damage { broker, log, high_watermark } => {
+                self.damage(w, broker, log, high_watermark)
+            }
+            Step::Learn { follower } => {
+                if let Some(leader) = self.agreed_leader_of(w, follower) {
+                    self.learn_high_watermark(w, follower, leader);
+                }
+            }
+            Step::Vouch { follower } => self.vouch(w, follower),
+            Step::StepDown { leader } => self.resign(w, leader),
+            Step::CampaignAlone { candidate } => self.campaign_alone(w, candidate),
+            Step::Taint { leader } => {
+                let seen = w.brokers[leader].seen;
+                self.ask(w, leader, State { tainted: true, ..seen });
+            }
         }
         if self.bounds.coarse {
             (0..BROKERS).for_each(|leader| self.confirm(w, leader));
         }
+        self.verify_leaders(w);
         next
     }
 }

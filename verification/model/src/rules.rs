@@ -64,6 +64,34 @@ pub struct Rules {
     pub keep_unreachable_leader: bool,
     /// A member campaigns as soon as it has lost the leader itself.
     pub campaign_without_majority: bool,
+    /// A restarted replica trusts its log, as releases before 0.1.4 do.
+    pub trust_restarted_log: bool,
+    /// An unverified member leads once it has found another member that is not ahead of it.
+    pub lead_without_voucher: bool,
+    /// A replica outside the ISR vouches for a provisional leader.
+    pub vouch_from_outside_isr: bool,
+    /// An unverified candidate removes the old leader from the ISR.
+    pub shrink_in_unverified_election: bool,
+    /// A provisional leader changes the ISR.
+    pub change_isr_without_voucher: bool,
+    /// A follower is verified before it reaches its leader's high watermark.
+    pub verify_below_high_watermark: bool,
+    /// A follower is verified before it holds its leader's epoch start.
+    pub verify_before_epoch_start: bool,
+    /// A leader keeps a follower's earlier report when it answers a new subscription.
+    pub keep_old_report: bool,
+    /// Uncommitted epoch starts count towards a log's rank.
+    pub rank_every_epoch_start: bool,
+    /// Committed epoch starts do not count towards a log's rank.
+    pub rank_no_epoch_start: bool,
+    /// An unverified leader resigns while its predecessor may still hold a lease.
+    pub step_down_at_once: bool,
+    /// An unverified leader never resigns.
+    pub never_step_down: bool,
+    /// An unverified member waits for a voucher although all other members have new disks.
+    pub wait_for_lost_disks: bool,
+    /// A replica truncates what a sole survivor lacked, and the queue is not marked as tainted.
+    pub truncate_for_sole_survivor: bool,
 }
 
 impl Rules {
@@ -100,6 +128,20 @@ impl Rules {
             never_swap: false,
             keep_unreachable_leader: false,
             campaign_without_majority: false,
+            trust_restarted_log: false,
+            lead_without_voucher: false,
+            vouch_from_outside_isr: false,
+            shrink_in_unverified_election: false,
+            change_isr_without_voucher: false,
+            verify_below_high_watermark: false,
+            verify_before_epoch_start: false,
+            keep_old_report: false,
+            rank_every_epoch_start: false,
+            rank_no_epoch_start: false,
+            step_down_at_once: false,
+            never_step_down: false,
+            wait_for_lost_disks: false,
+            truncate_for_sole_survivor: false,
         }
     }
 }
@@ -120,6 +162,14 @@ pub struct Bounds {
     pub crashes: u8,
     /// Disks that are lost, while their broker is down.
     pub wipes: u8,
+    /// Whether restarted replicas verify their logs. Damage and lost disks then hit one broker only.
+    pub verification: bool,
+    /// Restarts with a log that silently lost synced data. Needs `verification`.
+    pub damages: u8,
+    /// Power failures of all brokers at once.
+    pub blackouts: u8,
+    /// Elections of a sole survivor that has stopped waiting for the other members.
+    pub survivors: u8,
     /// Session expiries of running brokers.
     pub expiries: u8,
     /// Reads and responses that arrive after later events.
@@ -154,6 +204,10 @@ impl Bounds {
             isr_changes: 0,
             crashes: 0,
             wipes: 0,
+            verification: false,
+            damages: 0,
+            blackouts: 0,
+            survivors: 0,
             expiries: 0,
             late_answers: 0,
             deliveries: false,
@@ -178,6 +232,9 @@ impl std::fmt::Display for Bounds {
             (self.isr_changes, "changes of the in-sync set"),
             (self.crashes, "crashes with or without loss of the tail"),
             (self.wipes, "lost disks"),
+            (self.damages, "silent losses of synced data"),
+            (self.blackouts, "power failures of all brokers"),
+            (self.survivors, "sole survivors that stop waiting"),
             (self.expiries, "expired sessions"),
             (self.late_answers, "stale reads or late answers"),
             (self.settles, "settles"),
@@ -188,6 +245,7 @@ impl std::fmt::Display for Bounds {
             }
         }
         for (there, what) in [
+            (self.verification, "log verification"),
             (self.deliveries, "leases"),
             (self.deletes, "a deletion"),
             (self.partitions, "every lasting partition"),

@@ -79,6 +79,11 @@ fn sentence(before: &World, step: Step, after: &World) -> String {
             log(leader).prefix(after.brokers[leader].high_watermark),
             epoch(leader)
         ),
+        Step::Agree { follower }
+            if after.brokers[follower].store != before.brokers[follower].store =>
+        {
+            format!("{} sets its log aside, and starts over as a new member.", NAMES[follower])
+        }
         Step::Agree { follower } => format!(
             "{} reconciles its log with the leader of epoch {} and keeps {:?}.",
             NAMES[follower],
@@ -147,6 +152,25 @@ fn sentence(before: &World, step: Step, after: &World) -> String {
         }
         Step::Restart { broker } => format!("{} starts again.", NAMES[broker]),
         Step::Wipe { broker } => format!("{} gets an empty disk.", NAMES[broker]),
+        Step::Blackout => "All brokers lose power.".to_owned(),
+        Step::Damage { broker, log, high_watermark } => format!(
+            "{} starts again with a damaged disk: {log:?}, high watermark {high_watermark}.",
+            NAMES[broker]
+        ),
+        Step::Learn { follower } => format!(
+            "{} learns the high watermark {}.",
+            NAMES[follower], after.brokers[follower].high_watermark
+        ),
+        Step::Vouch { follower } => {
+            format!("{} vouches for the leader of epoch {}.", NAMES[follower], epoch(follower))
+        }
+        Step::StepDown { leader } => format!("{} is unverified, and resigns.", NAMES[leader]),
+        Step::CampaignAlone { candidate } => format!(
+            "{} campaigns for epoch {} as a sole survivor.",
+            NAMES[candidate],
+            epoch(candidate) + 1
+        ),
+        Step::Taint { leader } => format!("{} asks to mark the queue as tainted.", NAMES[leader]),
         Step::Expire { broker } => format!("The session of {} expires.", NAMES[broker]),
         Step::NewIncarnation { broker } => {
             format!("{} notices the expiry, and starts a new incarnation.", NAMES[broker])

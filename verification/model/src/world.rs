@@ -1,7 +1,7 @@
 //! The model's state: the coordinator's document, the brokers and their disks, requests in flight,
 //! and history variables.
 
-use crate::log::{Log, Record, RecordKind};
+use crate::log::{Log, Rank, Record, RecordKind};
 
 /// The number of brokers, each with one replica of the queue.
 pub const BROKERS: usize = 3;
@@ -65,6 +65,27 @@ pub struct State {
     pub isr: Isr,
     /// Set once a tombstone has replaced the queue: one bit for each broker that it still lists.
     pub deleted: Option<u8>,
+    /// The last two elections of sole survivors, newest first.
+    pub survivors: [Option<Survivor>; 2],
+    /// A replica has returned with records that a sole survivor lacked.
+    pub tainted: bool,
+}
+
+/// The election of a sole survivor: the epoch that it won, and the rank of its log then.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct Survivor {
+    pub epoch: u8,
+    pub rank: Rank,
+}
+
+/// What a broker knows about the completeness of its log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum Trust {
+    Verified,
+    /// The broker has restarted, and its disk may have lost synced data.
+    Unverified,
+    /// The broker leads unverified, and an ISR member has vouched for it in this epoch.
+    Vouched,
 }
 
 /// A compare-and-set: `proposal` if the version still is `version`.
@@ -132,6 +153,11 @@ pub struct Broker {
     pub reports: [Option<Report>; BROKERS],
     /// The lease grants that must expire before this broker delivers.
     pub waits: LeaseGrants,
+    pub trust: Trust,
+    /// History variable: this is the one broker whose disk fails in a search with damage.
+    pub faulty: bool,
+    /// History variable: the log before its last truncation, to which damage can revert it.
+    pub before_truncation: Log,
 }
 
 /// Lease grants, one bit per ordered pair of brokers. The grantor does not deliver as a successor
@@ -174,6 +200,9 @@ pub struct Spent {
     pub settles: u8,
     pub moves: u8,
     pub deletes: u8,
+    pub damages: u8,
+    pub blackouts: u8,
+    pub survivors: u8,
 }
 
 /// History variables: invisible to the brokers, and used only to check the guarantees.
@@ -189,7 +218,17 @@ pub struct Past {
     pub refused: u8,
     /// The leader of each epoch, as the broker's index plus one.
     pub leaders: [u8; 8],
+    /// The queue has relied on one replica alone, so damage to that replica may lose data.
+    pub waived: bool,
     pub broken: Broken,
+}
+
+impl Past {
+    /// The committed log up to its last message or settle. An epoch start carries no client data.
+    #[must_use]
+    pub fn confirmed(&self) -> Log {
+        self.committed.prefix(self.committed.rank(0).end)
+    }
 }
 
 /// Violations that occur during a step and are not visible in the resulting state.
@@ -201,6 +240,7 @@ pub struct Broken {
     pub truncated_committed: bool,
     pub confirmed_after_delete: bool,
     pub confirmed_refused: bool,
+    pub lost_silently: bool,
 }
 
 /// The complete state of the model.
@@ -225,8 +265,13 @@ impl World {
         let mut log = Log::default();
         log.push(Record { epoch: 1, what: RecordKind::EpochStart });
         let leader = Some(Incarnation { broker: 0, number: 1 });
-        let state =
-            State { version: 1, epoch: 1, leader, isr: Isr([Some(0); BROKERS]), deleted: None };
+        let state = State {
+            version: 1,
+            epoch: 1,
+            leader,
+            isr: Isr([Some(0); BROKERS]),
+            ..State::default()
+        };
         let follower = Broker {
             store: 0,
             disk: log,
@@ -242,6 +287,9 @@ impl World {
             pending: None,
             reports: [None; BROKERS],
             waits: LeaseGrants::default(),
+            trust: Trust::Verified,
+            faulty: false,
+            before_truncation: Log::default(),
         };
         let report = Some(Report { store: 0, durable: 1 });
         let first =

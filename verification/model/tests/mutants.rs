@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bellwether_model::checked::search;
 use bellwether_model::checked::search_without;
-use bellwether_model::guarantees::{DEPOSED, LAST_EPOCH_CONFIRMS};
+use bellwether_model::guarantees::{DEPOSED, LAST_EPOCH_CONFIRMS, ON_EVERY_DISK};
 use bellwether_model::mutants::{ALL, Mutant};
 use bellwether_model::rules::{Bounds, Rules};
 use bellwether_model::searches::QUICK;
@@ -59,6 +59,23 @@ fn trace_names_the_brokers_and_omits_irrelevant_steps() {
             && trace.contains("A confirms [e1 m1] in epoch 1."),
         "{trace}"
     );
+}
+
+#[test]
+fn trusting_restarted_logs_lets_one_damaged_disk_erase_an_intact_replica() {
+    let mutant =
+        ALL.iter().find(|mutant| mutant.name == "trust_restarted_log").expect("the mutant exists");
+    assert_eq!(mutant.guarantee, ON_EVERY_DISK);
+    let trace = trace(mutant);
+    let events = [
+        "All brokers lose power.",
+        "starts again with a damaged disk",
+        "reconciles its log with the leader of epoch 2",
+        "committed: [e1 m1]",
+    ];
+    for event in events {
+        assert!(trace.contains(event), "no {event:?} in\n{trace}");
+    }
 }
 
 #[test]

@@ -34,13 +34,17 @@ struct Arguments {
 type Setter = fn(&mut Bounds, u8);
 
 /// The bounds that `--set` accepts. Boolean bounds take 1 or 0.
-const SETTERS: [(&str, Setter); 14] = [
+const SETTERS: [(&str, Setter); 18] = [
     ("min_isr", |bounds, value| bounds.min_isr = value),
     ("messages", |bounds, value| bounds.messages = value),
     ("epochs", |bounds, value| bounds.epochs = value),
     ("isr_changes", |bounds, value| bounds.isr_changes = value),
     ("crashes", |bounds, value| bounds.crashes = value),
     ("wipes", |bounds, value| bounds.wipes = value),
+    ("verification", |bounds, value| bounds.verification = value > 0),
+    ("damages", |bounds, value| bounds.damages = value),
+    ("blackouts", |bounds, value| bounds.blackouts = value),
+    ("survivors", |bounds, value| bounds.survivors = value),
     ("expiries", |bounds, value| bounds.expiries = value),
     ("late_answers", |bounds, value| bounds.late_answers = value),
     ("deliveries", |bounds, value| bounds.deliveries = value > 0),
