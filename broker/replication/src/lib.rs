@@ -547,7 +547,9 @@ impl Replica {
 
     /// Leaves the current role and becomes idle. A leader or candidate fences its epoch.
     fn leave_role(&mut self, now: Instant, effects: &mut Vec<Effect>) {
-        self.comparison = None;
+        if !matches!(self.role, Role::Idle) {
+            self.comparison = None;
+        }
         match std::mem::replace(&mut self.role, Role::Idle) {
             Role::Idle => {}
             Role::Follower(following) => {

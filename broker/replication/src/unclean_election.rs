@@ -377,7 +377,8 @@ impl Replica {
 
     /// Whether an unclean election happened after this log's last epoch, so that records committed
     /// here may be missing from the leader's log.
-    pub(crate) fn is_superseded(&self) -> bool {
+    #[must_use]
+    pub fn is_superseded(&self) -> bool {
         self.log.epochs.last().is_some_and(|last| last < self.last_forced_epoch())
     }
 }

@@ -173,10 +173,11 @@ impl Replica {
         let clearance = self.clearance_by(now, &comparison, &seen.state);
         if clearance.is_none() {
             self.guards.held(Guard::UnverifiedDoesNotCampaign);
-            if must_ask {
-                comparison.asked_at = now;
-                effects.push(Effect::RequestPositions { brokers });
-            }
+        }
+        // Also with a clearance, or its replies could expire before this member's turn (G10).
+        if must_ask {
+            comparison.asked_at = now;
+            effects.push(Effect::RequestPositions { brokers });
         }
         self.comparison = Some(comparison);
         clearance

@@ -88,6 +88,25 @@ fn restarted_member_campaigns_only_when_it_is_not_behind() {
     assert!(three.cas().is_some());
 }
 
+/// Broker 2 ranks first but never campaigns, and this member's turn comes after the replies expire.
+#[test]
+fn member_keeps_asking_while_it_waits_for_its_turn() {
+    let mut three = restarted_in(&[1, 2, 3]);
+    three.set_election_stagger(1, 10_000);
+    three.position_of(2, 1, SHORT);
+    for _ in 0..8 {
+        three.take_effects();
+        three.advance(Duration::from_millis(500));
+        if three.cas().is_some() {
+            return;
+        }
+        let has_asked = |effect: &Effect| matches!(effect, Effect::RequestPositions { .. });
+        assert!(three.effects().iter().any(has_asked));
+        three.position_of(2, 1, SHORT);
+    }
+    panic!("the member never campaigned");
+}
+
 #[test]
 fn epoch_start_does_not_make_a_short_log_the_longest() {
     let mut three = Fixture::restarted(3, &[(1, 0), (2, SHORT)], SHORT + 1);
