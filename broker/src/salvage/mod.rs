@@ -80,28 +80,43 @@ impl Salvager {
         let local = LocalReplica::new(Arc::clone(&self.shards), id);
         let brokers = self.choose_sources(&name, &local, &state, &live).await?;
         let ids: Vec<BrokerId> = brokers.iter().map(|broker| broker.broker).collect();
-        if let Some(accepted) = &accepted {
-            if (accepted.epoch, &accepted.sources) != (state.epoch, &ids) {
-                return Err(outdated("the queue's replicas have changed"));
-            }
-            // The log must stand still while it is read.
-            local.discard().await?;
+        if accepted.as_ref().is_some_and(|it| (it.epoch, &it.sources) != (state.epoch, &ids)) {
+            return Err(outdated("the queue's replicas have changed"));
         }
-        let open = |broker: &BrokerLife| self.open_source(*broker, id);
-        let sources = try_join_all(brokers.iter().map(open)).await?;
-        self.check_none_is_whole(&state, &sources)?;
-        let history = History::of(&sources, &state);
-        let mut salvaged = replay(id, &sources, &history).await?;
-        (salvaged.report.epoch, salvaged.report.sources) = (state.epoch, ids);
-        let Some(accepted) = accepted else { return Ok(salvaged.report) };
-        if salvaged.report.lost > accepted.lost || salvaged.report.unreadable > accepted.unreadable
-        {
-            return Err(outdated("more is lost than the preview showed"));
+        let Some(accepted) = accepted else {
+            return Ok(self.read(id, &state, &brokers).await?.salvaged.report);
+        };
+        if local.step(SalvageStep::Inspect).await?.is_in_use {
+            // The next step stops the queue, so first find out whether the salvage would be refused.
+            self.read(id, &state, &brokers).await?.check_losses(&accepted)?;
         }
-        let report = self.install(local, &sources, &history, salvaged).await?;
+        // The log must stand still while it is read.
+        local.discard().await?;
+        let reading = self.read(id, &state, &brokers).await.map_err(still_stopped)?;
+        reading.check_losses(&accepted).map_err(still_stopped)?;
+        let Reading { sources, history, salvaged } = reading;
+        let report =
+            self.install(local, &sources, &history, salvaged).await.map_err(still_stopped)?;
         let SalvageReport { messages, lost, unreadable, may_lack_tail, may_repeat, .. } = report;
         tracing::warn!(queue = %name, queue.id = %id, messages, lost, unreadable, may_lack_tail, may_repeat, lost_offsets = ?report.lost_offsets, kept_files = ?report.kept_files, "an operator salvaged the queue");
         Ok(report)
+    }
+
+    /// Merges and replays what the `brokers` can read of the queue's log.
+    async fn read(
+        &self,
+        id: QueueId,
+        state: &QueueState,
+        brokers: &[BrokerLife],
+    ) -> Result<Reading, ErrorBody> {
+        let open = |broker: &BrokerLife| self.open_source(*broker, id);
+        let sources = try_join_all(brokers.iter().map(open)).await?;
+        self.check_none_is_whole(state, &sources)?;
+        let history = History::of(&sources, state);
+        let mut salvaged = replay(id, &sources, &history).await?;
+        salvaged.report.epoch = state.epoch;
+        salvaged.report.sources = brokers.iter().map(|broker| broker.broker).collect();
+        Ok(Reading { sources, history, salvaged })
     }
 
     /// The live brokers that may have a replica, if a salvage may start on this one.
@@ -189,6 +204,23 @@ impl Salvager {
     }
 }
 
+/// One pass over the replicas' logs.
+struct Reading {
+    sources: Vec<Source>,
+    history: History,
+    salvaged: Salvaged,
+}
+
+impl Reading {
+    fn check_losses(&self, accepted: &SalvageReport) -> Result<(), ErrorBody> {
+        let report = &self.salvaged.report;
+        if report.lost > accepted.lost || report.unreadable > accepted.unreadable {
+            return Err(outdated("more is lost than the preview showed"));
+        }
+        Ok(())
+    }
+}
+
 async fn replay(id: QueueId, sources: &[Source], history: &History) -> Result<Salvaged, ErrorBody> {
     let usage = match QueueKind::of(id).is_stream() {
         true if is_topic_log_id(id) => LogUse::TopicLog,
@@ -224,4 +256,10 @@ async fn newest_checkpoint(sources: &[Source], history: &History) -> Result<Queu
 
 fn outdated(what: &str) -> ErrorBody {
     ErrorBody::not_done(ErrorCode::Changed, format!("{what}; run the preview again"))
+}
+
+/// Adds that a salvage has failed after its log was taken out of use.
+fn still_stopped(error: ErrorBody) -> ErrorBody {
+    let message = format!("{}. The queue is stopped until a salvage succeeds", error.message);
+    ErrorBody { message, ..error }
 }

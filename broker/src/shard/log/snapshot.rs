@@ -306,7 +306,9 @@ impl ReplicatedLog {
         target: &Target,
         state_bytes: usize,
     ) -> Result<(Holdings, u8), String> {
+        // A salvage keeps the epochs, but puts placeholders where this log has records (G16).
         let can_extend = !self.replica.awaits_snapshot()
+            && !self.replica.is_superseded()
             && ctx.logs.can_extend(self.id, target.epochs.starts().len(), state_bytes);
         let is_usable = |holdings: &Holdings, epochs: &EpochHistory| {
             (can_extend || !holdings.extends_log())
