@@ -52,6 +52,8 @@ pub enum Fate {
     Replaced,
     /// The same, although it may hold messages that were confirmed under the other tree.
     ReplacedWithRecords,
+    /// The same, although the real ISR relies on it and may have no other usable member.
+    ReplacedInSync,
     /// The real tree has no such queue.
     Unserved,
 }
@@ -62,7 +64,7 @@ impl Fate {
     pub fn is_risk(self) -> bool {
         match self {
             Fate::Kept | Fate::Replaced => false,
-            Fate::ReplacedWithRecords | Fate::Unserved => true,
+            Fate::ReplacedWithRecords | Fate::ReplacedInSync | Fate::Unserved => true,
         }
     }
 }
@@ -154,7 +156,10 @@ impl Rejoin {
                     [_, _, None] if replica.rank().1 > 0 => (own_definition, Some(Fate::Unserved)),
                     _ => continue,
                 };
-                if matches!(fate, Some(Fate::Replaced | Fate::ReplacedWithRecords)) {
+                if matches!(
+                    fate,
+                    Some(Fate::Replaced | Fate::ReplacedWithRecords | Fate::ReplacedInSync)
+                ) {
                     replaced.insert((id.0, log.store));
                 }
                 if let Some((QueueDefinition { virtual_host, name, .. }, fate)) =
@@ -194,7 +199,12 @@ fn fate(replica: &Replica<'_>, real: &QueueState) -> Option<Fate> {
     if has_confirmed_alone && replica.rank().1 > 0 || replica.has_forked_records(real) {
         return Some(Fate::ReplacedWithRecords);
     }
-    replica.may_conflict(real).then_some(Fate::Replaced)
+    let is_in_sync = real.isr.contains(&replica.member);
+    replica.may_conflict(real).then_some(if is_in_sync {
+        Fate::ReplacedInSync
+    } else {
+        Fate::Replaced
+    })
 }
 
 /// The state whose next epoch follows those of a log that is kept (G2).

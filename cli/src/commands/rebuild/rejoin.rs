@@ -112,6 +112,10 @@ fn describe(fate: Fate) -> (&'static str, &'static str) {
             "replaced",
             "its log is fetched again, and messages that were confirmed on the other copy are lost",
         ),
+        Fate::ReplacedInSync => (
+            "replaced",
+            "its log is fetched again although it is in sync, so another in-sync replica must be intact",
+        ),
         Fate::Unserved => {
             ("unserved", "it exists only on the other copy, so its log is kept but not served")
         }
