@@ -187,7 +187,7 @@ impl Segments {
         let active = match reserve::resume(&*disk, store, &mut start)? {
             Some(resumed) => resumed,
             None => {
-                let make = || make_spare(&*disk, &mut made, segment_bytes);
+                let make = || reserve::make_first_spare(&*disk, &mut made, segment_bytes);
                 let spare = spares.pop_front().map_or_else(make, Ok)?;
                 activate_first(&*disk, &start.caches, store, start.next_seq, &spare)?
             }

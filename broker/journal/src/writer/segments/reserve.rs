@@ -108,6 +108,25 @@ impl Segments {
     }
 }
 
+/// Makes the file for the first segment of a start. On a full disk, where a failed sync keeps the
+/// last segment from being continued, a short one lets compaction free space.
+pub(super) fn make_first_spare(
+    disk: &dyn Disk,
+    made: &mut u32,
+    segment_bytes: u64,
+) -> io::Result<Spare> {
+    let mut length = segment_bytes;
+    loop {
+        let shorter = length / 2 / BLOCK * BLOCK;
+        match make_spare(disk, made, length) {
+            Err(error) if is_out_of_space(&error) && shorter >= segment_bytes / 32 => {
+                length = shorter
+            }
+            result => return result,
+        }
+    }
+}
+
 /// Makes the segment that recovery has reopened, if any, the active one. A segment of a former store
 /// id is trimmed instead.
 pub(super) fn resume(
