@@ -242,12 +242,16 @@ fn all_package_assets_exist_and_the_maintainer_scripts_parse() {
         let name = if to.ends_with('/') { from.rsplit('/').next().unwrap() } else { "" };
         let is_pattern = name.starts_with('*');
         let listed = if is_pattern { "${file##*/}\"" } else { name };
+        // The script finds the manual and its linked files under their paths in the repository.
+        let in_repository = from.trim_start_matches("../").trim_end_matches("/**/*");
+        let is_manual =
+            to.starts_with("usr/share/doc/") && script.contains(&format!(" ./{in_repository} "));
         assert!(
-            script.contains(&format!(" ./{to}{listed}\n")),
+            is_manual || script.contains(&format!(" ./{to}{listed}\n")),
             "package.sh does not expect {from}"
         );
         if !from.starts_with("target/") {
-            let path = root().join("cli").join(from);
+            let path = root().join("cli").join(from.replace("/**/", "/"));
             let exists = if is_pattern { path.parent().unwrap().is_dir() } else { path.is_file() };
             assert!(exists, "{from}");
         }

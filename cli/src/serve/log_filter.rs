@@ -63,6 +63,7 @@ const BROKER_MODULES: &[&str] = &[
     "peers",
     "publish",
     "relay",
+    "salvage",
     "server",
     "shard",
     "stats",

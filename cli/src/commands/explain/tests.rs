@@ -90,12 +90,21 @@ fn losing_the_only_in_sync_replica_names_the_broker_whose_disk_is_needed() {
 
 #[test]
 fn a_stopped_in_sync_replica_is_reported_with_its_reason() {
-    for why in ["its log on this broker is damaged: a bad checksum", "a write failed: I/O error"] {
-        let explanation = explained(&Fixture::healthy().in_sync(&[1, 2]).down(1).stopped(2, why));
-        assert_eq!(explanation.verdict, Verdict::Stopped);
-        assert!(explanation.sentence.contains("although broker 2 with an in-sync replica is live"));
-        assert!(explanation.sentence.contains(why), "{}", explanation.sentence);
-    }
+    let why = "a write failed: I/O error";
+    let explanation = explained(&Fixture::healthy().in_sync(&[1, 2]).down(1).stopped(2, why));
+    assert_eq!(explanation.verdict, Verdict::Stopped);
+    assert!(explanation.sentence.contains("although broker 2 with an in-sync replica is live"));
+    assert!(explanation.sentence.contains(why), "{}", explanation.sentence);
+}
+
+#[test]
+fn damaged_in_sync_replica_points_to_the_other_member_and_to_a_salvage() {
+    let why = "its log on this broker is damaged: a bad checksum";
+    let explanation = explained(&Fixture::healthy().in_sync(&[1, 2]).down(1).stopped(2, why));
+    assert_eq!(explanation.verdict, Verdict::Stopped);
+    assert_mentions(&explanation.missing, why);
+    assert_mentions(&explanation.advice, "First start broker 1");
+    assert_mentions(&explanation.advice, "salvages the intact ones");
 }
 
 /// Once another broker leads, only this reason explains the leader change or the small ISR.
