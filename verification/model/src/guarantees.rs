@@ -137,7 +137,9 @@ fn settled_are_not_delivered(checked: &Checked, world: &World) -> bool {
 }
 
 fn only_committed_are_delivered(checked: &Checked, world: &World) -> bool {
-    all_deliveries(checked, world, |_, log| world.past.committed.starts_with(log))
+    all_deliveries(checked, world, |_, log| {
+        world.past.committed.starts_with(log.without_final_starts())
+    })
 }
 
 fn no_replica_is_left(world: &World) -> bool {

@@ -129,6 +129,12 @@ impl Log {
         Rank { epoch: self.prefix(end).last_epoch(), end }
     }
 
+    /// The log up to its last message or settle. An epoch start carries no client data.
+    #[must_use]
+    pub fn without_final_starts(self) -> Log {
+        self.prefix(self.len() - self.trailing_epoch_starts())
+    }
+
     #[must_use]
     pub fn holds(self, what: RecordKind) -> bool {
         self.records().any(|record| record.what == what)

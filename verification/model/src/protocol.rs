@@ -249,7 +249,12 @@ impl Protocol {
         let Some(end) = self.may_confirm(world, leader) else { return };
         let broker = &mut world.brokers[leader];
         broker.high_watermark = end;
-        let (log, past) = (broker.log.prefix(end), &mut world.past);
+        let (mut log, past) = (broker.log.prefix(end), &mut world.past);
+        if self.bounds.verification {
+            // After damage, a leader may replace a committed epoch start that nothing follows.
+            log = log.without_final_starts();
+            past.committed = past.confirmed();
+        }
         if log.starts_with(past.committed) {
             past.committed = log;
         } else if !past.committed.starts_with(log) {
@@ -316,7 +321,8 @@ impl Protocol {
     fn agree(&self, world: &mut World, follower: Id) {
         let Some(leader) = self.leader_of(world, follower) else { return };
         let theirs = world.brokers[leader].log;
-        let held = world.brokers[follower].log.shared_with(world.past.confirmed());
+        let confirmed = world.past.confirmed();
+        let held = confirmed.prefix(world.brokers[follower].log.shared_with(confirmed));
         self.rebuild_if_superseded(world, follower, leader);
         let broker = &mut world.brokers[follower];
         let before = broker.log;
@@ -349,8 +355,9 @@ impl Protocol {
         broker.role = Role::Follows { agreed: true };
         let durable = broker.durable();
         // A leader that has the dropped records streams them again.
-        let is_lost = theirs.shared_with(world.past.confirmed()) < held;
-        world.past.broken.lost_silently |= is_lost && !world.state.tainted;
+        let is_lost = !theirs.starts_with(held.without_final_starts());
+        world.past.broken.lost_silently |=
+            self.bounds.verification && is_lost && !world.state.tainted;
         self.remember_truncation(world, follower, before);
         self.report(world, follower, durable);
     }

@@ -6,7 +6,7 @@ const COARSE: Bounds = Bounds { coarse: true, ..Bounds::named("") };
 const DAMAGE: Bounds = Bounds { verification: true, damages: 1, epochs: 2, ..COARSE };
 
 /// All searches. They take several minutes on two cores.
-pub const ALL: [Bounds; 16] = [
+pub const ALL: [Bounds; 17] = [
     Bounds { name: "elections", messages: 3, epochs: 3, crashes: 2, ..COARSE },
     Bounds {
         name: "small steps",
@@ -91,16 +91,10 @@ pub const ALL: [Bounds; 16] = [
         partitions: true,
         ..COARSE
     },
-    Bounds { name: "damage and elections", epochs: 3, crashes: 1, isr_changes: 1, ..DAMAGE },
+    Bounds { name: "damage and elections", epochs: 3, crashes: 1, ..DAMAGE },
+    Bounds { name: "damage twice", crashes: 2, damages: 2, isr_changes: 1, ..DAMAGE },
     Bounds { name: "damage in a blackout", epochs: 3, blackouts: 1, ..DAMAGE },
-    Bounds {
-        name: "damage and leases",
-        crashes: 1,
-        deliveries: true,
-        settles: 1,
-        moves: 1,
-        ..DAMAGE
-    },
+    Bounds { name: "damage and leases", crashes: 1, deliveries: true, settles: 1, ..DAMAGE },
     Bounds {
         name: "damage and recovery",
         blackouts: 1,

@@ -224,10 +224,10 @@ pub struct Past {
 }
 
 impl Past {
-    /// The committed log up to its last message or settle. An epoch start carries no client data.
+    /// The committed log up to its last message or settle.
     #[must_use]
     pub fn confirmed(&self) -> Log {
-        self.committed.prefix(self.committed.rank(0).end)
+        self.committed.without_final_starts()
     }
 }
 
