@@ -9,7 +9,7 @@ use crate::partitions;
 use crate::world::{BROKERS, Id, World};
 
 /// G1: everything that was ever committed is on the disk of every member of the present ISR whose
-/// disk survives undamaged.
+/// disk survives undamaged, and on the disk of the leader that serves.
 pub const ON_EVERY_DISK: &str = "G1: confirmed records are on the disk of every in-sync replica";
 /// G1: as long as fewer than `min_isr` disks were lost or damaged, an intact member of the ISR is left.
 pub const A_REPLICA_SURVIVES: &str =
@@ -100,7 +100,9 @@ fn on_every_disk(world: &World) -> bool {
         || world.past.waived
         || world.state.isr.members().all(|(member, store)| {
             let broker = &world.brokers[member];
-            broker.store != store || broker.faulty || broker.disk.starts_with(confirmed)
+            let serves = broker.serves().is_some() && broker.seen.epoch == world.state.epoch;
+            let may_lack_records = broker.faulty && !serves;
+            broker.store != store || may_lack_records || broker.disk.starts_with(confirmed)
         })
 }
 

@@ -236,13 +236,13 @@ pub const ALL: [Mutant; 43] = [
     mutant(
         "shrink_in_unverified_election",
         Rules { shrink_in_unverified_election: true, ..CORRECT },
-        IN_ORDER,
+        ON_EVERY_DISK,
         Bounds { min_isr: 1, isr_changes: 1, ..DAMAGE },
     ),
     mutant(
         "change_isr_without_voucher",
         Rules { change_isr_without_voucher: true, ..CORRECT },
-        IN_ORDER,
+        ON_EVERY_DISK,
         Bounds { min_isr: 1, isr_changes: 2, ..DAMAGE },
     ),
     mutant(
