@@ -50,7 +50,7 @@ const DAMAGE: Bounds = Bounds {
 };
 
 /// All mutants.
-pub const ALL: [Mutant; 43] = [
+pub const ALL: [Mutant; 42] = [
     mutant(
         "confirm_without_one_isr_member",
         Rules { confirm_without_one_isr_member: true, ..CORRECT },
@@ -269,12 +269,6 @@ pub const ALL: [Mutant; 43] = [
         Rules { rank_no_epoch_start: true, ..CORRECT },
         A_REPLICA_SURVIVES,
         Bounds { epochs: 3, ..DAMAGE },
-    ),
-    mutant(
-        "step_down_at_once",
-        Rules { step_down_at_once: true, ..CORRECT },
-        SETTLED,
-        Bounds { epochs: 3, damages: 0, isr_changes: 1, deliveries: true, settles: 1, ..DAMAGE },
     ),
     mutant(
         "never_step_down",

@@ -84,8 +84,6 @@ pub struct Rules {
     pub rank_every_epoch_start: bool,
     /// Committed epoch starts do not count towards a log's rank.
     pub rank_no_epoch_start: bool,
-    /// An unverified leader resigns while its predecessor may still hold a lease.
-    pub step_down_at_once: bool,
     /// An unverified leader never resigns.
     pub never_step_down: bool,
     /// An unverified member waits for a voucher although all other members have new disks.
@@ -138,7 +136,6 @@ impl Rules {
             keep_old_report: false,
             rank_every_epoch_start: false,
             rank_no_epoch_start: false,
-            step_down_at_once: false,
             never_step_down: false,
             wait_for_lost_disks: false,
             truncate_for_sole_survivor: false,

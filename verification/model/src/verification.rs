@@ -185,7 +185,7 @@ impl Protocol {
     fn may_step_down(&self, world: &World, leader: Id) -> bool {
         let waited = world.brokers[leader].waits == LeaseGrants::default()
             || !self.bounds.deliveries
-            || self.rules.step_down_at_once;
+            || self.rules.pass_on_at_once;
         waited && self.may_ask(world, leader) && !self.rules.never_step_down
     }
 }
