@@ -394,8 +394,9 @@ impl World {
             connection,
             frames,
         }));
-        let sent = self.sent.0.lock().unwrap().pop();
-        sent.expect("the shard should answer the position request")
+        let sent = std::mem::take(&mut *self.sent.0.lock().unwrap());
+        let answer = sent.into_iter().rfind(|frame| matches!(frame, PeerFrame::Positions(..)));
+        answer.expect("the shard should answer the position request")
     }
 }
 

@@ -12,6 +12,13 @@ const EARLY: u64 = 100;
 const ALL: u64 = 200;
 
 impl Scenario {
+    /// A restarted follower stays in this ISR, and no leader records a committed offset that would
+    /// reveal the loss.
+    async fn queue_whose_isr_never_shrinks(&self) {
+        self.driver.declare_queue("orders", 3, Some(3)).await.unwrap();
+        self.cluster.whole(&["orders"]).await.unwrap();
+    }
+
     /// Publishes the early messages, copies the directory of `broker`, and publishes the rest.
     async fn publish_around_a_backup(&mut self, broker: u32) -> PathBuf {
         self.publish("orders", EARLY).await;
@@ -42,7 +49,7 @@ impl Scenario {
 
     /// Kills all brokers, reverts the directory of broker 3 and starts only that broker.
     async fn start_reverted_broker_first(&mut self) {
-        self.queue("orders").await;
+        self.queue_whose_isr_never_shrinks().await;
         let backup = self.publish_around_a_backup(3).await;
         self.cluster.kill_all().unwrap();
         copy_directory(&backup, self.cluster.broker(3).data()).unwrap();
@@ -133,10 +140,8 @@ async fn restarted_survivor_leads_after_replace_after() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn leader_names_a_follower_that_returns_with_less_than_it_acknowledged() {
-    // With `min_isr` 3, the follower is still in the ISR when it returns.
     let mut scenario = Scenario::start().await;
-    scenario.driver.declare_queue("orders", 3, Some(3)).await.unwrap();
-    scenario.cluster.whole(&["orders"]).await.unwrap();
+    scenario.queue_whose_isr_never_shrinks().await;
     let follower = scenario.cluster.leader_of("orders").await.unwrap() % 3 + 1;
     let backup = scenario.publish_around_a_backup(follower).await;
     let leader = scenario.cluster.leader_of("orders").await.unwrap();
