@@ -349,7 +349,7 @@ fn streams_and_scheduled_messages_need_no_consumer() {
 
 /// For each rule, the values that make it fire when substituted into a real page. A metric name may
 /// be followed by a substring of its labels.
-const ALERT_TRIGGERS: [(&str, &[(&str, &str)]); 49] = [
+const ALERT_TRIGGERS: [(&str, &[(&str, &str)]); 50] = [
     ("BrokerDown", &[("up", "0+0x180")]),
     ("QueueWithoutLeader", &[("bellwether_queues_without_leader", "2+0x180")]),
     ("QueueBelowMinIsr", &[("bellwether_queues_below_min_isr", "1+0x180")]),
@@ -360,6 +360,7 @@ const ALERT_TRIGGERS: [(&str, &[(&str, &str)]); 49] = [
     ("DiskStalls", &[("bellwether_disk_stalled", "1+0x180")]),
     ("DamagedCopyKept", &[("bellwether_damaged_copies_kept", "1+0x180")]),
     ("DamageFound", &[("bellwether_damage_found_total", "0+1x180")]),
+    ("DiskLostData", &[("bellwether_followers_lost_data_total", "0+1x180")]),
     ("DiskFull", &[("bellwether_disk_full", "1+0x180")]),
     ("DiskLow", &[("bellwether_disk_low", "1+0x180")]),
     ("DiskFillsUp", &[("bellwether_disk_free_bytes", "1000000000000-5000000000x180")]),
