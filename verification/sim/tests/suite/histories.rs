@@ -45,9 +45,9 @@ fn every_guarantee_holds_through_crashes_and_partitions_4() {
 
 /// Seeds that together reach every guard, fault and consequence that the simulator can produce. If
 /// a change to the simulator alters their histories, `sim-soak --cover` finds new ones.
-const COVER: [u64; 19] = [
-    28324, 26085, 25774, 25600, 25490, 25173, 25130, 25117, 25113, 25072, 25058, 25042, 25038,
-    25034, 25033, 25030, 25021, 25020, 25014,
+const COVER: [u64; 16] = [
+    25037, 25186, 25191, 25210, 25214, 25244, 25279, 25323, 25340, 25402, 25534, 26159, 26175,
+    26276, 26965, 27121,
 ];
 
 #[test]
