@@ -189,10 +189,12 @@ async fn earlier_version_refuses_to_start_on_metadata_that_it_would_misread() {
     broker.start().unwrap();
     assert!(!broker.end(READY_WITHIN).await.unwrap().success());
     let output = broker.logged().unwrap();
-    assert!(
-        output.contains(&format!("format {FORMAT}")) && output.contains("upgrade this broker"),
-        "{output}"
-    );
+    let names_tree =
+        output.contains(&format!("format {FORMAT}")) && output.contains("upgrade this broker");
+    // Release 0.1.3 reads its metadata copy first, which has a newer format too.
+    let names_copy = output.contains("the metadata copy metadata-")
+        && output.contains("Start the later version again");
+    assert!(names_tree || names_copy, "{output}");
 
     start_from(broker, None).await;
     scenario.cluster.whole(&[QUEUE]).await.unwrap();
@@ -203,6 +205,9 @@ async fn earlier_version_refuses_to_start_on_metadata_that_it_would_misread() {
 #[ignore = "needs the previous release's binary; ./test.sh --full runs it"]
 async fn backups_work_and_say_what_they_lack_until_the_upgrade_is_final() {
     let old = binary::older().unwrap().expect("BELLWETHER_OLD_BIN names the earlier version");
+    let version = std::process::Command::new(&old).arg("--version").output().unwrap().stdout;
+    let version = String::from_utf8(version).unwrap();
+    let lacks_pauses = [" 0.1.0", " 0.1.2"].iter().any(|early| version.contains(early));
     let mut scenario = Scenario::with_binary(Some(old)).await;
     scenario.queue(QUEUE).await;
     let waiting = scenario.publish(QUEUE, 10).await;
@@ -215,13 +220,17 @@ async fn backups_work_and_say_what_they_lack_until_the_upgrade_is_final() {
         format!("{} {}", saved["warnings"], restored["warnings"])
     };
     let said = warnings_of_round_trip(&mut scenario).await;
-    assert!(said.contains("older than 0.1.3") && said.contains("older format"), "{said}");
+    if lacks_pauses {
+        assert!(said.contains("older than 0.1.3") && said.contains("older format"), "{said}");
+    } else {
+        assert_eq!(said, "[] []");
+    }
     for id in 1..=3 {
         restart_with(scenario.cluster.broker(id), None).await;
         scenario.cluster.whole(&[QUEUE]).await.unwrap();
     }
     let said = warnings_of_round_trip(&mut scenario).await;
-    assert!(said.contains("finalize-upgrade"), "{said}");
+    assert_eq!(said.contains("finalize-upgrade"), lacks_pauses, "{said}");
     assert_eq!(scenario.drain(QUEUE).await, waiting);
 }
 
