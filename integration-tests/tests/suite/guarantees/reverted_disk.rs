@@ -112,6 +112,7 @@ async fn restarted_survivor_leads_when_the_other_members_have_new_disks() {
     let mut scenario = Scenario::start().await;
     scenario.queue("orders").await;
     let all = scenario.publish("orders", ALL).await;
+    scenario.wait_until_all_hold(ALL).await;
     scenario.cluster.kill_all().unwrap();
     for broker in [1, 2] {
         scenario.cluster.broker(broker).wipe().unwrap();
@@ -127,6 +128,7 @@ async fn restarted_survivor_leads_after_replace_after() {
     let mut scenario = Scenario::with_flags(&["--replace-after", "3s"]).await;
     scenario.queue("orders").await;
     let all = scenario.publish("orders", ALL).await;
+    scenario.wait_until_all_hold(ALL).await;
     scenario.cluster.kill_all().unwrap();
     // Broker 1 never returns, and broker 2 makes a majority but cannot verify anything.
     scenario.cluster.broker(2).wipe().unwrap();
