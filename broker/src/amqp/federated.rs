@@ -1,11 +1,11 @@
 //! Describes a federated exchange or queue to its link, which declares the same upstream.
 
 use bellwether_amqp::{Field, Table, table_of};
-use bellwether_link::LocalExchange;
 use bellwether_protocol::arguments::Argument;
 use bellwether_protocol::client::Binding;
 use bellwether_protocol::hash_exchange::TYPE_ARGUMENT;
 use bellwether_protocol::names::{ExchangeName, QueueName, VirtualHost};
+use bellwether_shovel::LocalExchange;
 
 use crate::clients::topology::standard_exchange;
 use crate::metadata::{Catalog, declared_type};

@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use bellwether_coordinator::records::{ShovelProgress, StoredParameter};
-use bellwether_link::{Kind, Link, ShovelSource, ShovelTarget, Uri};
 use bellwether_protocol::client::stats::LinkKind;
 use bellwether_protocol::client::{Component, Parameter};
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::names::{ExchangeName, ParameterName, RoutingKey, UserName, VirtualHost};
+use bellwether_shovel::{Kind, Link, ShovelSource, ShovelTarget, Uri};
 use serde_json::{Value, json};
 
 use super::{plan, shovel, upstream};

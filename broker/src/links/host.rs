@@ -6,12 +6,12 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use async_trait::async_trait;
 use bellwether_amqp::Table;
 use bellwether_coordinator::records::ShovelProgress;
-use bellwether_link::{
-    Bookmark, Host, LocalExchange, Progress, Socket, StoreError, WINDOW_BYTES_MAX,
-};
 use bellwether_protocol::client::Component;
 use bellwether_protocol::error::ErrorCode;
 use bellwether_protocol::names::VirtualHost;
+use bellwether_shovel::{
+    Bookmark, Host, LocalExchange, Progress, Socket, StoreError, WINDOW_BYTES_MAX,
+};
 
 use crate::amqp;
 use crate::amqp::listener::InternalPort;

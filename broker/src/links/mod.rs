@@ -1,5 +1,5 @@
 //! Shovels and federation links: which exist, who may define them, and which broker runs each. The
-//! `bellwether-link` crate moves their messages.
+//! `bellwether-shovel` crate moves their messages.
 //!
 //! ```text
 //! admission ──> parameters, policies ──> plan ──> supervisor ──> runner ──> engine

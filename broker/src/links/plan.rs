@@ -3,11 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bellwether_coordinator::records::StoredParameter;
-use bellwether_link::{Kind, Link, Uri};
 use bellwether_protocol::client::Component;
 use bellwether_protocol::client::stats::{LinkKind, LinkStats};
 use bellwether_protocol::ids::BrokerId;
 use bellwether_protocol::names::VirtualHost;
+use bellwether_shovel::{Kind, Link, Uri};
 use sha2::{Digest, Sha256};
 
 use super::fields::Parsed;

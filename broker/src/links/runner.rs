@@ -4,9 +4,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use bellwether_link::{Ended, Monitor, State};
 use bellwether_protocol::client::Component;
 use bellwether_protocol::client::stats::{LinkActivity, LinkState, LinkStats};
+use bellwether_shovel::{Ended, Monitor, State};
 use futures::FutureExt as _;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
@@ -109,13 +109,13 @@ impl Shared {
                 return self.stop.cancelled().await;
             }
         };
-        match bellwether_link::run(link, &host, &self.monitor, &self.stop).await {
+        match bellwether_shovel::run(link, &host, &self.monitor, &self.stop).await {
             Ended::Finished => self.delete_parameter(&host).await,
             Ended::Stopped => {}
         }
         self.stop.cancelled().await;
         if self.is_abandoned.load(Ordering::Acquire) {
-            bellwether_link::clean_up(link, &host).await;
+            bellwether_shovel::clean_up(link, &host).await;
         }
     }
 

@@ -2,10 +2,10 @@
 
 use bellwether_amqp::BasicProperties;
 use bellwether_amqp::options::integer;
-use bellwether_link::{
+use bellwether_protocol::names::VirtualHost;
+use bellwether_shovel::{
     AckMode, DeleteAfter, Kind, Link, QueueEnd, Shovel, ShovelSource, ShovelTarget, Uri,
 };
-use bellwether_protocol::names::VirtualHost;
 use bytes::Bytes;
 use serde_json::Value;
 

@@ -4,11 +4,11 @@ use bellwether_amqp::options::key;
 use bellwether_amqp::{Field, Table};
 use bellwether_coordinator::records::{ParametersRecord, StoredParameter};
 use bellwether_coordinator::users::Pattern;
-use bellwether_link::{FederatedExchange, FederatedQueue, Kind, Link};
 use bellwether_protocol::client::Component;
 use bellwether_protocol::client::stats::LinkKind;
 use bellwether_protocol::message::TTL_MS_MAX;
 use bellwether_protocol::names::VirtualHost;
+use bellwether_shovel::{FederatedExchange, FederatedQueue, Kind, Link};
 use serde_json::Value;
 
 use super::fields::{Fields, Parsed};

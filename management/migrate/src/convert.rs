@@ -3,8 +3,8 @@
 use bellwether_amqp::message::{Imported, import};
 use bellwether_amqp::{BasicProperties, Exception};
 use bellwether_client::{InvalidMessage, Message};
-use bellwether_link::without_redelivery_headers;
 use bellwether_protocol::message::size_limit_needed;
+use bellwether_shovel::without_redelivery_headers;
 use bytes::{Bytes, BytesMut};
 
 use crate::source::Delivery;

@@ -1,10 +1,10 @@
 //! The source: an AMQP broker, reached with the link engine's client.
 
-pub use bellwether_link::client::{
+pub use bellwether_shovel::client::{
     AmqpError as SourceError, Endpoint as Source, InvalidEndpoint as InvalidSource,
     TlsOptions as SourceTls, Url as SourceUrl,
 };
-pub(crate) use bellwether_link::client::{
+pub(crate) use bellwether_shovel::client::{
     Connection, Delivery, Event, QueueCounts as SourceCounts,
 };
 

@@ -1,9 +1,9 @@
 //! Compares the queue state machine with the reference queue from its tests. Both must agree after
 //! any sequence of steps.
 
-#[path = "../../../../broker/queue/tests/suite/fixture/mod.rs"]
+#[path = "../../../../broker/core/queue/tests/suite/fixture/mod.rs"]
 mod fixture;
-#[path = "../../../../broker/queue/tests/suite/reference_model/mod.rs"]
+#[path = "../../../../broker/core/queue/tests/suite/reference_model/mod.rs"]
 mod reference_model;
 
 use reference_model::{CONSUMERS_MAX, PRODUCERS, Step, World};

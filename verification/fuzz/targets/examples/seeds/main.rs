@@ -25,7 +25,7 @@ fn main() -> std::io::Result<()> {
     let here = Path::new(env!("CARGO_MANIFEST_DIR"));
     let corpus = Corpus(here.join("../corpus"));
     let read = |path: &str| fs::read_to_string(here.join("../../..").join(path));
-    amqp::seeds(&corpus, &read("broker/amqp/tests/golden.txt")?)?;
+    amqp::seeds(&corpus, &read("broker/codec/amqp/tests/golden.txt")?)?;
     frames(&corpus, &read("protocol/tests/golden.txt")?)?;
     batches(&corpus)?;
     checkpoints(&corpus)?;
