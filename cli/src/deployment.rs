@@ -64,7 +64,7 @@ fn port(matches: &clap::ArgMatches, id: &str) -> u64 {
 
 /// The default drain timeout of a stopping broker.
 fn drain_timeout() -> Duration {
-    bellwether_broker::config::Timing::default().drain_timeout
+    bellwether_cluster::config::Timing::default().drain_timeout
 }
 
 /// The `BELLWETHER_` variables that the Dockerfile sets.

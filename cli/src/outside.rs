@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::path::Path;
 
-use bellwether_broker::config::Addresses;
+use bellwether_cluster::config::Addresses;
 use bellwether_protocol::ids::BrokerId;
 use clap::FromArgMatches as _;
 

@@ -5,7 +5,7 @@
 
 use std::sync::OnceLock;
 
-use bellwether_broker::names::shell_quote::flag_for_shell;
+use bellwether_shard::names::shell_quote::flag_for_shell;
 use clap::ArgMatches;
 use clap::parser::ValueSource;
 

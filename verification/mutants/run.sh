@@ -24,7 +24,7 @@ here="$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)"
 root="$(cd "$here/../.." && pwd)"
 work="${MUTANTS_DIR:-${CARGO_TARGET_DIR:-$root/target}/mutants}"
 cargo="${CARGO:-cargo}"
-guards=("$root"/broker/{replication/src,queue/src,src/shard}/guard.rs)
+guards=("$root"/broker/{core/replication/src,core/queue/src,shard/src/shard}/guard.rs)
 # shellcheck source=verification/mutants/tree.sh
 source "$here/tree.sh"
 # shellcheck source=verification/mutants/rings.sh

@@ -4,6 +4,7 @@
 
 use std::time::Duration;
 
+use bellwether_cluster::metadata::session::IncarnationSession;
 use bellwether_coordinator::coordinator::{ReadError, Write, WriteError};
 use bellwether_coordinator::paths;
 use bellwether_coordinator::records::{BrokerRecord, UnusableReplicas};
@@ -11,8 +12,6 @@ use bellwether_protocol::ids::BrokerLife;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tracing::debug;
-
-use crate::metadata::session::IncarnationSession;
 
 /// Delay before retrying after a transient coordinator error.
 const RETRY: Duration = Duration::from_millis(200);
@@ -87,13 +86,13 @@ async fn write(incarnation: &IncarnationSession, condition: Condition) -> Result
 
 #[cfg(test)]
 mod tests {
-    use crate::metadata::test_support::{TestBroker, incarnation_of};
+    use bellwether_cluster::metadata::test_support::{TestBroker, incarnation_of};
 
     use super::*;
 
     /// Waits until broker 1's condition is announced as `condition`.
     async fn wait_announced(world: &TestBroker, condition: Condition) {
-        use crate::shard::input::ShardInput;
+        use bellwether_shard::shard::input::ShardInput;
         let is_announced = |input: ShardInput| match input {
             ShardInput::Brokers(live) => {
                 let one =

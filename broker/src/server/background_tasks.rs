@@ -5,19 +5,18 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use bellwether_cluster::metadata::Catalog;
+use bellwether_cluster::metadata::session::IncarnationSession;
+use bellwether_cluster::monitoring::{Health, HealthIssue, Scraper};
 use bellwether_journal::{JournalMetrics, SYNC_BUCKETS_US};
 use bellwether_protocol::client::NumberOf;
 use bellwether_protocol::ids::BrokerLife;
+use bellwether_shard::shard::Shards;
+use bellwether_shard::shard::input::ShardInput;
+use bellwether_shard::telemetry::metrics::Metrics;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tracing::{error, info, warn};
-
-use crate::http::{Health, HealthIssue, Scraper};
-use crate::metadata::Catalog;
-use crate::metadata::session::IncarnationSession;
-use crate::shard::Shards;
-use crate::shard::input::ShardInput;
-use crate::telemetry::metrics::Metrics;
 
 /// How often the journal's counters are copied into the metrics.
 const JOURNAL_METRICS_INTERVAL: Duration = Duration::from_secs(1);
@@ -141,7 +140,9 @@ pub(super) async fn admin(
     health: Arc<Health>,
     stop: CancellationToken,
 ) {
-    if let Err(failure) = crate::http::serve(listener, scraper, health, stop).await {
+    if let Err(failure) =
+        bellwether_cluster::monitoring::serve(listener, scraper, health, stop).await
+    {
         error!(%failure, "the admin endpoint failed");
     }
 }

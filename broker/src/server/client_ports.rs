@@ -3,17 +3,16 @@
 
 use std::sync::Arc;
 
+use bellwether_cluster::config::{AmqpListener, BrokerConfig, PortProtocol, ProtocolListener};
+use bellwether_cluster::listener::admission::Admission;
+use bellwether_frontends::common::port::{self, Gate, Handler};
+use bellwether_frontends::common::{self, Entrance, Protocol, WebSockets};
+use bellwether_frontends::native::Service;
+use bellwether_frontends::topics::Topics;
+use bellwether_frontends::{amqp, mqtt, stomp};
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
-
-use crate::clients::port::{self, Gate, Handler};
-use crate::clients::{self, Entrance, Protocol, WebSockets};
-use crate::config::{AmqpListener, BrokerConfig, PortProtocol, ProtocolListener};
-use crate::listener::admission::Admission;
-use crate::native::Service;
-use crate::topics::Topics;
-use crate::{amqp, mqtt, stomp};
 
 /// The bound ports.
 pub(super) struct Ports {
@@ -27,7 +26,7 @@ pub(super) async fn serve(
     ports: Ports,
     service: Service,
     admission: Arc<Admission>,
-    sessions: Arc<clients::Service>,
+    sessions: Arc<common::Service>,
     topics: Topics,
     config: watch::Receiver<Arc<BrokerConfig>>,
     shutdown: CancellationToken,

@@ -4,12 +4,11 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant, UNIX_EPOCH};
 
+use bellwether_cluster::metadata::Catalog;
 use bellwether_protocol::ids::BrokerId;
+use bellwether_shard::cluster_time::{ClusterTime, Timeline};
+use bellwether_shard::telemetry::metrics::Metrics;
 use tracing::{info, warn};
-
-use crate::cluster_time::{ClusterTime, Timeline};
-use crate::metadata::Catalog;
-use crate::telemetry::metrics::Metrics;
 
 const INTERVAL: Duration = Duration::from_millis(100);
 

@@ -4,16 +4,16 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use bellwether_cluster::config::BrokerConfig;
+use bellwether_cluster::peers::{Probes, Verdict};
 use bellwether_journal::JournalMetrics;
 use bellwether_replication::SlownessLimits;
+use bellwether_shard::cluster_time::ClusterTime;
+use bellwether_shard::telemetry::metrics::Metrics;
 use tokio::sync::watch;
 use tracing::{info, warn};
 
 use super::announce::Condition;
-use crate::cluster_time::ClusterTime;
-use crate::config::BrokerConfig;
-use crate::peers::{Probes, Verdict};
-use crate::telemetry::metrics::Metrics;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 

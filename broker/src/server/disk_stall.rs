@@ -5,17 +5,17 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use bellwether_cluster::monitoring::{Health, HealthIssue};
 use bellwether_journal::JournalMetrics;
 use bellwether_replication::{StallDetector, StallStatus};
+use bellwether_shard::shard::Shards;
+use bellwether_shard::shard::input::ShardInput;
+use bellwether_shard::telemetry::metrics::Metrics;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tracing::{info, warn};
 
 use super::announce::Condition;
-use crate::http::{Health, HealthIssue};
-use crate::shard::Shards;
-use crate::shard::input::ShardInput;
-use crate::telemetry::metrics::Metrics;
 
 /// The stall timeout is the session timeout divided by this: short enough for elections to finish
 /// before the session would expire, and long enough to tolerate a slow sync on a busy disk.

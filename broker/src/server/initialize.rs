@@ -5,19 +5,19 @@ use std::fmt;
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
+use bellwether_cluster::auth::Delegation;
+use bellwether_cluster::listener::Duplex;
+use bellwether_frontends::gateway::StartHttp;
+use bellwether_frontends::native::{self, Service};
 use bellwether_protocol::client::LoginStart;
 use bellwether_protocol::ids::BrokerId;
+use bellwether_shard::telemetry::health::{Health, HealthIssue};
 use futures::future::LocalBoxFuture;
 use tokio_util::sync::CancellationToken;
 use tracing::warn;
 
 use super::BrokerError;
 use super::background_tasks::until_registered;
-use crate::auth::Delegation;
-use crate::gateway::StartHttp;
-use crate::listener::Duplex;
-use crate::native::{self, Service};
-use crate::telemetry::health::{Health, HealthIssue};
 
 const PIPE_BYTES: usize = 64 * 1024;
 

@@ -4,24 +4,24 @@
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use bellwether_cluster::config::BrokerConfig;
+use bellwether_cluster::membership::session::{
+    CopyCheck, LossGuard, RegisterError, SessionError, Starting, connect_and_join,
+};
+use bellwether_cluster::metadata::copy::{FILE_NAMES, MetadataCopy};
 use bellwether_coordinator::coordinator::{Connector, Coordinator};
 use bellwether_coordinator::rebuild::report::LogReport;
 use bellwether_journal::{Journal, LogCondition, RecoveredLog};
 use bellwether_log::EpochHistory;
 use bellwether_protocol::ids::{ClusterId, Member};
 use bellwether_queue::Queue;
+use bellwether_shard::shard::salvage::FORKED_LOG;
+use bellwether_shard::telemetry::health::Health;
 use tokio::sync::watch;
 use tracing::warn;
 use zeroize::Zeroizing;
 
 use super::BrokerError;
-use crate::cluster::session::{
-    CopyCheck, LossGuard, RegisterError, SessionError, Starting, connect_and_join,
-};
-use crate::config::BrokerConfig;
-use crate::metadata::copy::{FILE_NAMES, MetadataCopy};
-use crate::shard::salvage::FORKED_LOG;
-use crate::telemetry::health::Health;
 
 const BEAT_INTERVAL: Duration = Duration::from_secs(1);
 

@@ -6,13 +6,12 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bellwether_shard::shard::Shards;
+use bellwether_shard::shard::input::ShardInput;
+use bellwether_shard::telemetry::health::{Health, HealthIssue};
 use tokio::sync::{oneshot, watch};
 use tokio_util::sync::CancellationToken;
 use tracing::{error, info};
-
-use crate::shard::Shards;
-use crate::shard::input::ShardInput;
-use crate::telemetry::health::{Health, HealthIssue};
 
 /// Interval between pings.
 const PING_INTERVAL: Duration = Duration::from_secs(1);

@@ -22,55 +22,53 @@ mod unusable_replicas;
 use std::sync::Arc;
 use std::time::Instant;
 
+use background_tasks::{
+    admin, become_ready, broadcast_session_state, update_journal_metrics, update_queue_metrics,
+};
+use bellwether_cluster::config::reload::LiveConfig;
+use bellwether_cluster::config::{BrokerConfig, Listeners};
+use bellwether_cluster::dead_letter;
+use bellwether_cluster::listener::fd_limit;
+use bellwether_cluster::membership::controller;
+use bellwether_cluster::membership::session;
+use bellwether_cluster::membership::session::{
+    CopyCheck, LossGuard, RegisterError, Registration, SessionError, Timed,
+};
+use bellwether_cluster::metadata::copy::{Counted, reader, saver};
+use bellwether_cluster::metadata::{CatalogConfig, Declarations};
+use bellwether_cluster::monitoring::{Health, HealthIssue, Scraper};
+use bellwether_cluster::peers::{self, Peers, PeersConfig};
+use bellwether_cluster::relay::Relay;
+use bellwether_cluster::salvage::Salvager;
+use bellwether_cluster::stats::{self, Statistics};
 use bellwether_coordinator::coordinator::Connector;
 use bellwether_coordinator::records::{BrokerRecord, FEATURE_LEVEL, UnknownFields};
+use bellwether_frontends::amqp;
+use bellwether_frontends::common;
+use bellwether_frontends::gateway::{self, Gateway};
+use bellwether_frontends::links::{self, Supervisor};
+use bellwether_frontends::native::Service;
+use bellwether_frontends::topics::Topics;
+use bellwether_frontends::topics::operator::TopicOperator;
 use bellwether_journal::{Journal, JournalConfig, JournalThread, NewerFormat, OpenError};
 use bellwether_protocol::ids::{BrokerLife, Incarnation, Member, QueueId};
 use bellwether_queue::CHECKPOINT_VERSION;
+use bellwether_shard::cluster_time::ClusterTime;
+use bellwether_shard::shard::input::Leases;
+use bellwether_shard::shard::ports::SystemClockAndIds;
+use bellwether_shard::shard::{Environment, IoHandles, Shards};
+use bellwether_shard::telemetry::memory;
+use bellwether_shard::telemetry::memory::PoolLimits;
+use bellwether_shard::telemetry::metrics::Metrics;
+use bellwether_shard::telemetry::traces::{ExportError, Exporter, Traces};
+use initialize::{Hooks, serve_when_ready};
+use reload::ReloadTargets;
+use shutdown::{drain, save_copy, shut_down};
+use standalone::{Coordination, StandaloneError};
 use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tracing::info;
-
-use crate::amqp;
-use crate::clients;
-use crate::cluster::controller;
-use crate::cluster::session;
-use crate::cluster::session::{
-    CopyCheck, LossGuard, RegisterError, Registration, SessionError, Timed,
-};
-use crate::cluster_time::ClusterTime;
-use crate::config::reload::LiveConfig;
-use crate::config::{BrokerConfig, Listeners};
-use crate::dead_letter;
-use crate::gateway::{self, Gateway};
-use crate::http::{Health, HealthIssue, Scraper};
-use crate::links::{self, Supervisor};
-use crate::listener::fd_limit;
-use crate::metadata::copy::{Counted, reader, saver};
-use crate::metadata::{CatalogConfig, Declarations};
-use crate::native::Service;
-use crate::peers::{self, Peers, PeersConfig};
-use crate::relay::Relay;
-use crate::salvage::Salvager;
-use crate::shard::input::Leases;
-use crate::shard::ports::SystemClockAndIds;
-use crate::shard::{Environment, IoHandles, Shards};
-use crate::stats::{self, Statistics};
-use crate::telemetry::memory;
-use crate::telemetry::memory::PoolLimits;
-use crate::telemetry::metrics::Metrics;
-use crate::telemetry::traces::{ExportError, Exporter, Traces};
-use crate::topics::Topics;
-use crate::topics::operator::TopicOperator;
-use initialize::{Hooks, serve_when_ready};
-use reload::ReloadTargets;
-use standalone::{Coordination, StandaloneError};
-
-use background_tasks::{
-    admin, become_ready, broadcast_session_state, update_journal_metrics, update_queue_metrics,
-};
-use shutdown::{drain, save_copy, shut_down};
 
 /// Why a broker could not start or had to stop.
 #[derive(Debug, thiserror::Error)]
@@ -219,7 +217,7 @@ async fn serve(
         stop.clone(),
     );
     let traces = start_traces(&config, &metrics, &tracker, &stop)?;
-    tracker.spawn(crate::config::tls::watch_certificates(
+    tracker.spawn(bellwether_cluster::config::tls::watch_certificates(
         listeners.tls.clone(),
         metrics.clone(),
         stop.clone(),
@@ -358,7 +356,7 @@ async fn serve(
     };
     let statistics = Statistics::new(sources, relay.clone());
     tracker.spawn(stop.clone().run_until_cancelled_owned(statistics.clone().keep_history()));
-    let parts = clients::Parts {
+    let parts = common::Parts {
         cluster_time,
         registry: statistics.registry().clone(),
         declarations: declarations.clone(),
@@ -368,7 +366,7 @@ async fn serve(
         metrics: metrics.clone(),
         incarnations: incarnations.clone(),
     };
-    let (sessions, links) = (clients::Service::new(parts, stop.child_token()), peers.clone());
+    let (sessions, links) = (common::Service::new(parts, stop.child_token()), peers.clone());
     let (dialed, session_timeout) = (peers.clone(), config.timing.session_timeout);
     let partitioned = move || dialed.partitioned(session_timeout);
     tracker.spawn(sessions.clone().watch_isolation(move || links.has_links(), partitioned));

@@ -6,10 +6,10 @@ use bellwether_coordinator::paths;
 use bellwether_coordinator::records::QueueState;
 use bellwether_journal::{Journal, RecoveredLog};
 use bellwether_protocol::ids::{Member, QueueId};
+use bellwether_shard::shard::log_check::{Bridge, ReplayCheck, check_logs};
 use tracing::warn;
 
 use super::BrokerError;
-use crate::shard::log_check::{Bridge, ReplayCheck, check_logs};
 
 /// Checks the logs. A standalone broker bridges its losses at once; any other gets them returned.
 pub(super) async fn check(

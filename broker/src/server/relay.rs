@@ -5,17 +5,16 @@ use std::io;
 use std::sync::{Arc, OnceLock};
 
 use async_trait::async_trait;
+use bellwether_cluster::listener::Duplex;
+use bellwether_cluster::peers::Peers;
+use bellwether_cluster::relay::{Relay, RelayDialer};
+use bellwether_frontends::native::{self, Service};
 use bellwether_protocol::ids::{BrokerId, BrokerLife, Epoch, QueueId};
+use bellwether_shard::publish::ShardPort;
+use bellwether_shard::shard::input::ShardInput;
+use bellwether_shard::shard::ports::RelayPort;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
-
-use crate::listener::Duplex;
-use crate::native::{self, Service};
-use crate::peers::Peers;
-use crate::publish::ShardPort;
-use crate::relay::{Relay, RelayDialer};
-use crate::shard::input::ShardInput;
-use crate::shard::ports::RelayPort;
 
 /// The capacity of the pipe to a local leader, in each direction.
 const PIPE_BYTES: usize = 256 * 1024;

@@ -1,24 +1,23 @@
 //! Applies a reloaded configuration to the running components, and watches the cluster-wide
 //! settings on behalf of the owner of the configuration layers, which validates and merges them.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
-use bellwether_journal::JournalTuner;
-use tokio::sync::watch;
-use tokio_util::sync::CancellationToken;
-
-use crate::config::BrokerConfig;
-use crate::config::reload::ClusterSettings;
-use crate::metadata::session::IncarnationSession;
-use crate::peers::Peers;
-use crate::shard::Shards;
-use crate::shard::input::ShardInput;
+use bellwether_cluster::config::BrokerConfig;
+use bellwether_cluster::config::reload::ClusterSettings;
+use bellwether_cluster::metadata::session::IncarnationSession;
+use bellwether_cluster::peers::Peers;
 use bellwether_coordinator::coordinator::Coordinator;
 use bellwether_coordinator::coordinator::SessionEvent;
 use bellwether_coordinator::paths;
 use bellwether_coordinator::records::SettingsRecord;
-use std::collections::BTreeMap;
-use std::time::Duration;
+use bellwether_journal::JournalTuner;
+use bellwether_shard::shard::Shards;
+use bellwether_shard::shard::input::ShardInput;
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
 use tracing::debug;
 use tracing::warn;
 
@@ -161,10 +160,10 @@ async fn read(
 
 #[cfg(test)]
 mod tests {
+    use bellwether_cluster::metadata::test_support::{TEST_TIMEOUT, TestBroker};
     use tokio::sync::mpsc;
 
     use super::*;
-    use crate::metadata::test_support::{TEST_TIMEOUT, TestBroker};
 
     /// Records the settings that it receives.
     struct Recorder(mpsc::Sender<BTreeMap<String, String>>);

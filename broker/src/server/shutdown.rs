@@ -2,15 +2,14 @@
 
 use std::time::{Duration, Instant};
 
+use bellwether_cluster::metadata::copy::MetadataCopy;
+use bellwether_cluster::metadata::session::IncarnationSession;
 use bellwether_journal::JournalThread;
+use bellwether_shard::shard::Shards;
+use bellwether_shard::shard::input::ShardInput;
 use tokio::sync::oneshot;
 use tokio_util::task::TaskTracker;
 use tracing::{error, info, warn};
-
-use crate::metadata::copy::MetadataCopy;
-use crate::metadata::session::IncarnationSession;
-use crate::shard::Shards;
-use crate::shard::input::ShardInput;
 
 /// How often a stopping broker checks whether its queues have been handed over.
 const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(20);

@@ -2,10 +2,9 @@
 
 use std::net::SocketAddr;
 
+use bellwether_cluster::config::{BrokerConfig, Listeners};
+use bellwether_cluster::stats::Registry;
 use tokio::net::TcpListener;
-
-use crate::config::{BrokerConfig, Listeners};
-use crate::stats::Registry;
 
 /// The protocol and the address of each listener.
 pub(super) fn listeners(listeners: &Listeners) -> Vec<(String, String)> {

@@ -5,15 +5,15 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bellwether_cluster::metadata::Catalog;
 use bellwether_coordinator::coordinator::Version;
 use bellwether_coordinator::records::UNUSABLE_REPLICAS_MAX;
 use bellwether_protocol::ids::QueueId;
+use bellwether_shard::shard::Shards;
+use bellwether_shard::shard::input::ShardInput;
 use tokio::sync::{oneshot, watch};
 
 use super::announce::Condition;
-use crate::metadata::Catalog;
-use crate::shard::Shards;
-use crate::shard::input::ShardInput;
 
 /// Bounds both the wait of a stopped queue's clients and the rate of coordinator writes.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);

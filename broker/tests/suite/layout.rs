@@ -1,38 +1,85 @@
-//! The top-level modules of the broker, queue and client crates import each other without a cycle,
-//! and so do the submodules of `metadata`.
+//! The layers of ARCHITECTURE.md: a crate of the broker depends only on lower layers, and the
+//! top-level modules of a crate import each other without a cycle.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 /// For each child of a module, the other children that it names.
 type Imports = BTreeMap<String, BTreeSet<String>>;
 
+/// The directories of the broker's crates by layer, lowest first.
+const LAYERS: &[&[&str]] = &[
+    &["core/log", "core/routing", "core/topics", "codec/amqp", "identity"],
+    &["core/journal", "core/queue", "core/replication", "codec/mqtt", "codec/stomp", "shovel"],
+    &["shard"],
+    &["cluster"],
+    &["frontends"],
+    &["."],
+];
+
+/// The crates outside `broker/` that every layer may use.
+const SHARED: &[&str] = &["protocol", "tls", "net", "coordinator"];
+
+/// The crates that speak to clients or other clusters, of which the queues know nothing.
+const PROTOCOL_CRATES: &[&str] = &["amqp", "mqtt", "stomp", "shovel", "identity"];
+
+#[test]
+fn a_crate_depends_only_on_lower_layers() {
+    let mut allowed = SHARED.to_vec();
+    for layer in LAYERS {
+        for directory in *layer {
+            for dependency in dependencies_of(directory) {
+                assert!(allowed.contains(&dependency.as_str()), "{directory} uses {dependency}");
+            }
+        }
+        allowed.extend(layer.iter().map(|directory| directory.rsplit('/').next().unwrap()));
+    }
+}
+
+#[test]
+fn every_crate_of_the_broker_has_a_layer() {
+    for parent in ["", "core/", "codec/"] {
+        for entry in fs::read_dir(in_broker(parent)).unwrap().map(Result::unwrap) {
+            let directory = format!("{parent}{}", entry.file_name().display());
+            let is_crate = entry.path().join("Cargo.toml").exists();
+            assert!(!is_crate || LAYERS.concat().contains(&directory.as_str()), "{directory}");
+        }
+    }
+}
+
+#[test]
+fn the_core_and_the_shards_know_no_client_protocol() {
+    let layers = LAYERS.concat();
+    for directory in layers.iter().filter(|one| one.starts_with("core/") || **one == "shard") {
+        for dependency in dependencies_of(directory) {
+            assert!(!PROTOCOL_CRATES.contains(&dependency.as_str()), "{directory}: {dependency}");
+        }
+    }
+}
+
 #[test]
 fn top_level_modules_form_no_cycle() {
-    for source in ["src", "queue/src", "../client/src"] {
-        let imports = imports_of(&Path::new(env!("CARGO_MANIFEST_DIR")).join(source), "crate::");
-        assert!(imports.values().flatten().count() > 20, "{source}: too few imports: {imports:?}");
-        assert_eq!(in_cycles(imports), Imports::new(), "{source} has an import cycle");
+    for directory in ["shard", "cluster", "frontends", "core/queue", "../client"] {
+        let imports = imports_of(&in_broker(directory).join("src"), "crate::");
+        assert!(imports.values().flatten().count() > 4, "{directory}: too few: {imports:?}");
+        assert_eq!(in_cycles(imports), Imports::new(), "{directory} has an import cycle");
     }
 }
 
 #[test]
 fn client_protocols_share_one_layer_and_do_not_import_each_other() {
-    let imports = imports_of(&Path::new(env!("CARGO_MANIFEST_DIR")).join("src"), "crate::");
+    let imports = imports_of(&in_broker("frontends/src"), "crate::");
     let protocols = BTreeSet::from(["amqp", "mqtt", "stomp"].map(str::to_owned));
     for protocol in &protocols {
         let named = &imports[protocol];
-        assert!(
-            named.contains("clients") && named.is_disjoint(&protocols),
-            "{protocol}: {named:?}"
-        );
+        assert!(named.contains("common") && named.is_disjoint(&protocols), "{protocol}: {named:?}");
     }
 }
 
 #[test]
 fn metadata_submodules_form_no_cycle() {
-    let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/metadata");
+    let source = in_broker("cluster/src/metadata");
     let imports = imports_of(&source, "crate::metadata::");
     assert!(imports["declare"].contains("cache"), "too few imports: {imports:?}");
     for (module, named) in &imports {
@@ -52,6 +99,21 @@ fn a_cycle_is_reported_without_the_modules_below_it() {
         module("c", "// crate::a\n#[cfg(test)]\nmod tests {\n use crate::b; }"),
     ]);
     assert_eq!(in_cycles(imports).into_keys().collect::<Vec<_>>(), ["a", "b"]);
+}
+
+fn in_broker(path: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join(path)
+}
+
+/// The crates of this repository that ship with the crate in `directory`, without `bellwether-`.
+fn dependencies_of(directory: &str) -> Vec<String> {
+    let manifest = fs::read_to_string(in_broker(directory).join("Cargo.toml")).unwrap();
+    let shipped = manifest.split("[dev-dependencies]").next().unwrap();
+    let lines = shipped.lines().filter_map(|line| line.strip_prefix("bellwether-"));
+    let names: Vec<String> =
+        lines.map(|line| line.split(['.', ' ']).next().unwrap().to_owned()).collect();
+    assert!(!names.is_empty(), "every crate uses at least one other, but {directory} does not");
+    names
 }
 
 /// The imports among the children of the module in the directory `source`, whose path is `root`.

@@ -3,12 +3,12 @@
 
 use std::time::{Duration, Instant};
 
-use bellwether_broker::names::shell_quote::{flag_for_shell, quote_for_shell};
 use bellwether_client::{
     BrokerId, Client, ClusterStatus, Drain, ErrorCode, Moved, QueryError, QueueName, Stuck,
     StuckQueues,
 };
 use bellwether_protocol::names::VirtualHost;
+use bellwether_shard::names::shell_quote::{flag_for_shell, quote_for_shell};
 use indicatif::ProgressBar;
 
 use super::explain::diagnosis::brokers;

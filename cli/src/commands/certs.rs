@@ -6,7 +6,7 @@ use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use bellwether_broker::names::shell_quote::flag_for_shell;
+use bellwether_shard::names::shell_quote::flag_for_shell;
 use bellwether_tls::BrokerName;
 use bellwether_tls::make::{Authority, MakeError, Pair};
 use clap::{Args, Subcommand};

@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use bellwether_amqp::options::key;
-use bellwether_broker::names::shell_quote::quote_for_shell;
 use bellwether_client::stats::QueueStats;
 use bellwether_client::{
     Binding, Client, Described, Overflow, QueueCounts, QueueLimits, QueueName, QueueSummary,
     TaintNote,
 };
+use bellwether_shard::names::shell_quote::quote_for_shell;
 use serde_json::{Value, json};
 
 use super::exchange;

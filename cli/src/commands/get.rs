@@ -3,8 +3,8 @@
 
 use std::time::{Duration, Instant};
 
-use bellwether_broker::names::shell_quote::quote_for_shell;
 use bellwether_client::{Client, QueueName};
+use bellwether_shard::names::shell_quote::quote_for_shell;
 use clap::Args;
 
 use super::consume::write_bodies;

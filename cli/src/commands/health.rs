@@ -1,11 +1,11 @@
 //! Formats the cluster's health issues for the top of `cluster status`.
 
-use bellwether_broker::names::shell_quote::quote_for_shell;
 pub use bellwether_management::operations::conditions::Conditions;
 pub use bellwether_management::operations::health::{HealthView, query_brokers};
 use bellwether_management::operations::health::{Issue, Subject};
 use bellwether_protocol::ids::BrokerId;
 use bellwether_protocol::names::VirtualHost;
+use bellwether_shard::names::shell_quote::quote_for_shell;
 
 use super::blocked_moves::in_command;
 use super::table::listed;

@@ -1,7 +1,6 @@
 //! `bellwether policy`: manages policies, which apply options to queues and exchanges by name
 //! pattern.
 
-use bellwether_broker::names::QueueKind;
 use bellwether_client::{
     Client, ExchangeName, ManageError, Policy, PolicyDetails, PolicyName, PolicyOptions, Put,
     RoutingKey,
@@ -10,6 +9,7 @@ use bellwether_coordinator::users::Pattern;
 use bellwether_definitions::pattern;
 use bellwether_definitions::policy::{definition, parse};
 use bellwether_protocol::stream::interval_text;
+use bellwether_shard::names::QueueKind;
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 

@@ -6,8 +6,8 @@ use std::pin::pin;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use bellwether_broker::names::shell_quote::quote_for_shell;
 use bellwether_client::{Producer, QueueName};
+use bellwether_shard::names::shell_quote::quote_for_shell;
 use indicatif::ProgressBar;
 
 use super::table::{counted, print_notice};

@@ -4,8 +4,8 @@
 use std::io::Write as _;
 use std::path::Path;
 
-use bellwether_broker::config::PortProtocol;
-use bellwether_broker::names::shell_quote::quote_for_shell;
+use bellwether_cluster::config::PortProtocol;
+use bellwether_shard::names::shell_quote::quote_for_shell;
 use clap::Args;
 use serde_json::json;
 

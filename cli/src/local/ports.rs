@@ -1,6 +1,6 @@
 //! The choice of the optional ports for a local cluster.
 
-use bellwether_broker::config::PortProtocol;
+use bellwether_cluster::config::PortProtocol;
 
 /// The ports that `dev` opens and `demo` does not.
 #[derive(Clone, Copy, Debug)]

@@ -7,8 +7,8 @@
 
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs};
 
-use bellwether_broker::config::tls::Tls;
-use bellwether_broker::config::{
+use bellwether_cluster::config::tls::Tls;
+use bellwether_cluster::config::{
     Addresses, AmqpListener, HttpListener, Listeners, PortProtocol, ProtocolListener,
 };
 use bellwether_tls::ClientCertificates;

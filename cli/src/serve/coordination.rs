@@ -51,7 +51,7 @@ pub fn connector(args: &ServeArgs) -> Result<Arc<dyn Connector>, Failure> {
 pub fn metadata_secret(args: &ServeArgs) -> Option<String> {
     let settings = &args.settings;
     if settings.is_standalone() || args.embedded_coordinator.is_some() {
-        return Some(bellwether_broker::PUBLIC_SECRET.to_owned());
+        return Some(bellwether_cluster::metadata::copy::PUBLIC_SECRET.to_owned());
     }
     let login = settings.zookeeper_auth.as_deref().filter(|auth| auth.contains(':'));
     let secret = settings.metadata_secret.as_deref().filter(|it| !it.is_empty()).or(login);

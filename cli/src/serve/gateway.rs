@@ -5,13 +5,13 @@ use std::time::Duration;
 use std::{fmt, io};
 
 use async_trait::async_trait;
-use bellwether_broker::auth::User;
-use bellwether_broker::config::{Listeners, PortProtocol, ProtocolListener};
-use bellwether_broker::gateway::{
-    self as broker, Duplex, HttpPeer, HttpService, OutsideCaller, StartHttp,
-};
 use bellwether_client::dialer::{Dialed, Dialer};
 use bellwether_client::{BrokerId, Client, ConnectError, UserName, VirtualHost};
+use bellwether_cluster::auth::User;
+use bellwether_cluster::config::{Listeners, PortProtocol, ProtocolListener};
+use bellwether_frontends::gateway::{
+    self as broker, Duplex, HttpPeer, HttpService, OutsideCaller, StartHttp,
+};
 use bellwether_management::{
     AuthorizationCode, AuthorizationServer, Gateway, Identity, Listener, LoginError, Management,
     Node, Options, OutsideLogin, Peer, SignIn, Tag,

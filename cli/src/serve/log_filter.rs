@@ -6,6 +6,8 @@ use tracing::level_filters::LevelFilter;
 use tracing::warn;
 use tracing_subscriber::EnvFilter;
 
+use super::log_targets;
+
 /// Added to a bare log level to limit libraries to errors. The broker logs the same events with
 /// more context.
 const LIBRARY_DIRECTIVES: &str = "zookeeper=error,zookeeper_client=error,hyper=error,ldap3=error";
@@ -27,13 +29,17 @@ const TARGETS: &[&str] = &[
     "bellwether_broker",
     "bellwether_cli",
     "bellwether_client",
+    "bellwether_cluster",
     "bellwether_coordinator",
     "bellwether_definitions",
+    "bellwether_frontends",
     "bellwether_identity",
     "bellwether_journal",
     "bellwether_link",
     "bellwether_management",
     "bellwether_migrate",
+    "bellwether_shard",
+    "bellwether_shovel",
     "bellwether_tls",
     "hyper",
     "hyper_util",
@@ -41,55 +47,6 @@ const TARGETS: &[&str] = &[
     "tokio",
     "zookeeper",
     "zookeeper_client",
-];
-
-/// The broker's top-level modules.
-const BROKER_MODULES: &[&str] = &[
-    "amqp",
-    "auth",
-    "clients",
-    "cluster",
-    "cluster_time",
-    "config",
-    "dead_letter",
-    "gateway",
-    "http",
-    "links",
-    "listener",
-    "metadata",
-    "mqtt",
-    "names",
-    "native",
-    "peers",
-    "publish",
-    "relay",
-    "salvage",
-    "server",
-    "shard",
-    "stats",
-    "stomp",
-    "telemetry",
-    "topics",
-];
-
-/// Top-level modules of the broker in release 0.1.0, with their present paths. A log filter may use
-/// either.
-const RENAMED_MODULES: &[(&str, &str)] = &[
-    ("admin", "http"),
-    ("catalog", "metadata"),
-    ("connection", "native"),
-    ("controller", "cluster::controller"),
-    ("descriptors", "listener::fd_limit"),
-    ("letters", "dead_letter"),
-    ("live", "server::reload"),
-    ("login", "auth"),
-    ("memory", "telemetry::memory"),
-    ("pulse", "server::liveness"),
-    ("run", "server"),
-    ("session", "cluster::session"),
-    ("stall", "server::disk_stall"),
-    ("tls", "config::tls"),
-    ("traces", "telemetry::traces"),
 ];
 
 /// A parsed `log` setting.
@@ -105,11 +62,11 @@ pub fn parse(given: Option<&str>) -> Result<LogFilter, String> {
     let text = given.map(str::to_owned).or_else(|| std::env::var("RUST_LOG").ok());
     let text = text.unwrap_or_default();
     let given = text.split(',').map(str::trim).filter(|directive| !directive.is_empty());
-    let mut directives: Vec<String> =
-        given.map(with_standard_level).map(with_current_module).collect();
-    let warnings: Vec<String> = directives.iter().filter_map(|one| warn_if_unknown(one)).collect();
+    let given: Vec<String> = given.map(with_standard_level).collect();
+    let warnings: Vec<String> = given.iter().filter_map(|one| warn_if_unknown(one)).collect();
     // A filter that selects nothing would silence the broker.
-    let selects_nothing = warnings.len() == directives.len();
+    let selects_nothing = warnings.len() == given.len();
+    let mut directives = log_targets::with_current_paths(given);
     if selects_nothing {
         directives.push("info".to_owned());
     }
@@ -139,25 +96,12 @@ fn with_standard_level(directive: &str) -> String {
     format!("{target}{}", alias.map_or(level, |(_, standard)| standard))
 }
 
-/// Replaces a target from [`RENAMED_MODULES`] in one directive.
-fn with_current_module(directive: String) -> String {
-    let renamed = RENAMED_MODULES.iter().find_map(|(old, new)| {
-        let rest = directive.strip_prefix("bellwether_broker::")?.strip_prefix(old)?;
-        let is_whole_name = rest.is_empty() || rest.starts_with(['=', ':', '[']);
-        is_whole_name.then(|| format!("bellwether_broker::{new}{rest}"))
-    });
-    renamed.unwrap_or(directive)
-}
-
 fn warn_if_unknown(directive: &str) -> Option<String> {
-    let target = directive.split(['=', '[']).next().unwrap_or_default();
+    let target = log_targets::target_of(directive);
     let mut path = target.split("::");
     let is_known = match (path.next(), path.next()) {
         _ if target.is_empty() || directive.parse::<LevelFilter>().is_ok() => true,
-        // A target selects every module whose path starts with it.
-        (Some("bellwether_broker"), Some(module)) => {
-            BROKER_MODULES.iter().any(|known| known.starts_with(module))
-        }
+        (Some("bellwether_broker"), Some(module)) => log_targets::is_broker_module(module),
         (root, _) => root.is_some_and(|root| TARGETS.contains(&root)),
     };
     (!is_known).then(|| {
@@ -180,7 +124,7 @@ mod tests {
     fn a_filter_with_a_released_module_name_selects_the_renamed_module() {
         let given = "info,bellwether_broker::connection=debug,bellwether_broker::running=trace";
         let parsed = directives(given).join(",");
-        assert!(parsed.contains("bellwether_broker::native=debug"), "{parsed}");
+        assert!(parsed.contains("bellwether_frontends::native=debug"), "{parsed}");
         assert!(parsed.contains("bellwether_broker::running=trace"), "{parsed}");
     }
 
@@ -203,15 +147,6 @@ mod tests {
         for given in ["verbose", "peers=debug", "info,bellwether_broker::raft=debug"] {
             assert_eq!(parse(Some(given)).unwrap().warnings.len(), 1, "{given}");
             assert!(directives(given).contains(&"info".to_owned()), "{given}");
-        }
-    }
-
-    #[test]
-    fn every_module_of_the_broker_is_a_known_target() {
-        let source = concat!(env!("CARGO_MANIFEST_DIR"), "/../broker/src");
-        for path in std::fs::read_dir(source).unwrap().map(|entry| entry.unwrap().path()) {
-            let module = path.file_name().unwrap().to_str().unwrap();
-            assert!(!path.is_dir() || BROKER_MODULES.contains(&module), "add {module}");
         }
     }
 }

@@ -7,6 +7,7 @@ mod gateway;
 mod identity;
 pub mod layers;
 mod log_filter;
+mod log_targets;
 pub mod logs;
 mod notify;
 mod open_ports;
@@ -25,11 +26,11 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bellwether_broker::config::reload::LiveConfig;
-use bellwether_broker::config::{Addresses, BrokerConfig};
-use bellwether_broker::http::Health;
 use bellwether_broker::{Coordination, Hooks};
+use bellwether_cluster::config::reload::LiveConfig;
+use bellwether_cluster::config::{Addresses, BrokerConfig};
 use bellwether_protocol::ids::BrokerId;
+use bellwether_shard::telemetry::health::Health;
 use clap::{ArgMatches, Args};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
@@ -105,7 +106,7 @@ pub async fn run(
     }
     if args.print_metrics {
         std::io::stdout()
-            .write_all(bellwether_broker::telemetry::metrics::reference().as_bytes())?;
+            .write_all(bellwether_shard::telemetry::metrics::reference().as_bytes())?;
         return Ok(());
     }
     let log = logs::start(args.settings.log_format, args.settings.log.as_deref())?;

@@ -4,7 +4,7 @@
 use std::fmt;
 use std::str::FromStr;
 
-use bellwether_broker::config::{BrokerConfig, Listeners, PortProtocol};
+use bellwether_cluster::config::{BrokerConfig, Listeners, PortProtocol};
 use tokio::net::TcpListener;
 
 /// The id and addresses of a ready broker.

@@ -9,8 +9,8 @@ use std::ffi::OsString;
 use std::fmt::Write as _;
 use std::sync::{Arc, Mutex, PoisonError};
 
-use bellwether_broker::config::reload::{ClusterSettings, RELOADABLE};
-use bellwether_broker::config::{Addresses, BrokerConfig};
+use bellwether_cluster::config::reload::{ClusterSettings, RELOADABLE};
+use bellwether_cluster::config::{Addresses, BrokerConfig};
 use bellwether_protocol::ids::BrokerId;
 use clap::{Args as _, FromArgMatches as _};
 use tokio::sync::watch;

@@ -6,10 +6,10 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
-use bellwether_broker::shard;
 use bellwether_coordinator::records::QueueState;
 use bellwether_queue as queue;
 use bellwether_replication as replication;
+use bellwether_shard::shard;
 
 use crate::guards::{Guard, Guards};
 

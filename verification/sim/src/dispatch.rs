@@ -1,8 +1,8 @@
 //! Dispatch: delivers inputs to a process, and routes its outputs to the ensemble, other brokers,
 //! the disk, clients and the invariant checker.
 
-use bellwether_broker::shard::READ_RETRY_DELAY;
 use bellwether_protocol::ids::Member;
+use bellwether_shard::shard::READ_RETRY_DELAY;
 
 use crate::counts::Mishap;
 use crate::events::SimEvent;

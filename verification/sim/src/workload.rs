@@ -6,9 +6,9 @@
 
 use std::fmt;
 
-use bellwether_broker::names::QueueKind;
 use bellwether_protocol::groups::GroupBy;
 use bellwether_protocol::ids::QueueId;
+use bellwether_shard::names::QueueKind;
 
 use crate::client_protocol::{GROUP_HEADER, MessageId};
 use crate::process::QUEUE;

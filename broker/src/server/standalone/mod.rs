@@ -17,6 +17,8 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Duration;
 
+use bellwether_cluster::config::BrokerConfig;
+use bellwether_cluster::metadata::copy::{MetadataCopy, withdrawals};
 use bellwether_coordinator::coordinator::Connector;
 use bellwether_coordinator::embedded::{InProcessConnector, WriteLog};
 use bellwether_coordinator::rebuild::report::Report;
@@ -32,8 +34,6 @@ pub use self::first_user::FirstUser;
 use self::restore::Sources;
 use self::store::Store;
 use super::joining::log_report;
-use crate::config::BrokerConfig;
-use crate::metadata::copy::{MetadataCopy, withdrawals};
 
 const DIRECTORY: &str = "standalone";
 const SCRUB_INTERVAL: Duration = Duration::from_secs(60);

@@ -8,6 +8,7 @@ use std::path::Path as FilePath;
 use std::sync::Arc;
 use std::time::SystemTime;
 
+use bellwether_cluster::metadata::copy::{read_public, withdrawals};
 use bellwether_coordinator::coordinator::{Path, Version};
 use bellwether_coordinator::embedded::Documents;
 use bellwether_coordinator::paths::{self, PathKind};
@@ -25,7 +26,6 @@ use tracing::error;
 use super::first_user::create;
 use super::store::{self, Loaded};
 use super::{DIRECTORY, StandaloneError};
-use crate::metadata::copy::{read_public, withdrawals};
 
 /// What a lost tree is restored from.
 pub(super) struct Sources {

@@ -5,9 +5,9 @@ mod runner;
 
 use std::collections::BTreeMap;
 
-use bellwether_broker::names::shell_quote::quote_for_shell;
 use bellwether_client::{Client, Headers, QueueName};
 use bellwether_management::operations::moving::{ARRIVAL_TIMEOUT, Death, POLL_INTERVAL, REASONS};
+use bellwether_shard::names::shell_quote::quote_for_shell;
 use clap::Args;
 use serde_json::json;
 use tokio::time::Instant;

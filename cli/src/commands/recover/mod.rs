@@ -10,8 +10,8 @@ mod tests;
 
 use std::io::{BufRead, IsTerminal as _, Write};
 
-use bellwether_broker::names::shell_quote::quote_for_shell;
 use bellwether_client::{BrokerId, Client, QueueName, Recover};
+use bellwether_shard::names::shell_quote::quote_for_shell;
 use clap::Args;
 use serde_json::{Value, json};
 

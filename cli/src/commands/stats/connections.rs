@@ -1,10 +1,10 @@
 //! `bellwether connection`: lists and closes the client connections of all brokers.
 
-use bellwether_broker::names::shell_quote::quote_for_shell;
 use bellwether_client::stats::{
     ClientProtocol, ClientQuery, ClientSort, ConnectionStats, NameFilter,
 };
 use bellwether_client::{Client, Outcome, UserName};
+use bellwether_shard::names::shell_quote::quote_for_shell;
 use clap::{Args, Subcommand};
 use serde_json::{Value, json};
 

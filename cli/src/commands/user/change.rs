@@ -1,9 +1,9 @@
 //! A requested change to a user: its messages, and how a broker applies it.
 
-use bellwether_broker::names::shell_quote::quote_for_shell;
 use bellwether_client::{
     AccountUpdate, Client, Password, Permissions, Put, UserName, UserTag, VirtualHost,
 };
+use bellwether_shard::names::shell_quote::quote_for_shell;
 use serde_json::json;
 
 use crate::commands::table::listed;

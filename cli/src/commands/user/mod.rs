@@ -8,8 +8,8 @@ mod list;
 use std::collections::BTreeSet;
 use std::path::PathBuf;
 
-use bellwether_broker::names::shell_quote::quote_for_shell;
 use bellwether_client::{Permissions, UserName, tag};
+use bellwether_shard::names::shell_quote::quote_for_shell;
 use clap::builder::BoolishValueParser;
 use clap::{ArgAction, Args, Subcommand, ValueEnum};
 

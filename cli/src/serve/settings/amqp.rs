@@ -1,6 +1,6 @@
 //! The settings of the AMQP ports.
 
-use bellwether_broker::config::AmqpConfig;
+use bellwether_cluster::config::AmqpConfig;
 use clap::Args;
 
 /// AMQP 0-9-1 listen addresses and their options.

@@ -1,6 +1,6 @@
 //! Broker-wide resource limits: memory, connections, handshakes, slow clients and low disk space.
 
-use bellwether_broker::config::Bounds;
+use bellwether_cluster::config::Bounds;
 use clap::Args;
 
 use crate::values::{ByteSize, DurationArg};

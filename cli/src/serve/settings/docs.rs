@@ -4,7 +4,7 @@
 
 use std::fmt::Write as _;
 
-use bellwether_broker::config::reload::{RELOADABLE, TakesEffect};
+use bellwether_cluster::config::reload::{RELOADABLE, TakesEffect};
 use clap::{Arg, Args as _, Command};
 
 use super::{Settings, ranges};

@@ -16,7 +16,7 @@ mod tls;
 
 use std::path::PathBuf;
 
-use bellwether_broker::config::{
+use bellwether_cluster::config::{
     Addresses, BrokerConfig, FRAME_OVERHEAD_BYTES, Limits, LinkHosts, Storage, Timing,
 };
 use bellwether_protocol::ids::BrokerId;

@@ -1,6 +1,6 @@
 //! Monitoring settings: per-queue metrics and OpenTelemetry tracing.
 
-use bellwether_broker::config::{Ratio, TelemetryConfig};
+use bellwether_cluster::config::{Ratio, TelemetryConfig};
 use clap::Args;
 
 /// Metrics and tracing settings.

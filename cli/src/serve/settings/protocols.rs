@@ -1,6 +1,6 @@
 //! The settings of MQTT, STOMP and WebSockets.
 
-use bellwether_broker::config::{
+use bellwether_cluster::config::{
     AllowedOrigins, PortOptions, ProtocolConfig, ProtocolsConfig, SessionLimits,
 };
 use bellwether_coordinator::users::Pattern;

@@ -1,6 +1,6 @@
 //! Cluster quotas: the maximum numbers of queues, exchanges and bindings.
 
-use bellwether_broker::config::Quotas;
+use bellwether_cluster::config::Quotas;
 use clap::Args;
 
 /// Cluster quotas. Each broker enforces its own values on declarations, so set them cluster-wide.

@@ -1,7 +1,7 @@
 //! The allowed range of each numeric setting, for the reference page. It is taken from the broker's
 //! own check, so the page cannot disagree with it.
 
-use bellwether_broker::config::Addresses;
+use bellwether_cluster::config::Addresses;
 use bellwether_protocol::ids::BrokerId;
 use clap::{Arg, FromArgMatches as _};
 

@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use bellwether_broker::config::tls::Tls;
+use bellwether_cluster::config::tls::Tls;
 use bellwether_coordinator::zookeeper::ZooKeeperTls;
 use bellwether_protocol::ids::{BrokerId, ClusterId};
 use bellwether_tls::{ClientCertificates, Files};

@@ -7,7 +7,7 @@ use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
 use std::pin::{Pin, pin};
 use std::task::{Context, Poll, Waker};
 
-use bellwether_broker::proxy::{Peek, read_header};
+use bellwether_cluster::listener::proxy::{Peek, read_header};
 use tokio::io::{AsyncRead, ReadBuf};
 
 use crate::choices::Choices;

@@ -5,10 +5,6 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::{Arc, Mutex};
 use std::time::Instant;
 
-use bellwether_broker::shard::input::{
-    AttachConsumer, ConsumerKey, ConsumerSettle, ConsumerSink, Lease, PublishOrigin, QueuePublish,
-    ShardInput,
-};
 use bellwether_protocol::client::{
     BacklogRequest, Claim, ConsumerAttached, ConsumerHistory, DeliveredRun,
 };
@@ -16,6 +12,10 @@ use bellwether_protocol::error::ErrorBody;
 use bellwether_protocol::ids::{Epoch, Offset, OffsetRange};
 use bellwether_protocol::names::{ExchangeName, QueueName};
 use bellwether_protocol::stream::ReaderAttached;
+use bellwether_shard::shard::input::{
+    AttachConsumer, ConsumerKey, ConsumerSettle, ConsumerSink, Lease, PublishOrigin, QueuePublish,
+    ShardInput,
+};
 use tokio::sync::oneshot;
 use tokio::sync::oneshot::error::TryRecvError;
 

@@ -1,10 +1,10 @@
 //! Derives the invariant checker's observations from the shard's state after each turn.
 
-use bellwether_broker::shard::input::ShardInput;
 use bellwether_journal::LogCondition;
 use bellwether_log::Batch;
 use bellwether_protocol::ids::{Epoch, Offset};
 use bellwether_replication::{StallDetector, StallStatus};
+use bellwether_shard::shard::input::ShardInput;
 use std::time::Instant;
 
 use super::process::FullBroker;

@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::Instant;
 
-use bellwether_broker::shard::log_check::{ReplayCheck, check_logs};
 use bellwether_journal::disk::crash::CrashDisk;
 use bellwether_journal::{DataDir, Journal, JournalConfig, Logs, RecoveredLog, SteppedJournal};
 use bellwether_protocol::ids::{BrokerId, StoreId};
+use bellwether_shard::shard::log_check::{ReplayCheck, check_logs};
 
 use super::ports::Requests;
 use crate::disk::FreeSpace;

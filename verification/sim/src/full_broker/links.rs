@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Instant;
 
-use bellwether_broker::shard::input::{self, ConnectionId, LeaseGrants, PeerEvent, ShardInput};
 use bellwether_protocol::ids::{BrokerLife, StoreId};
 use bellwether_protocol::peer::PeerFrame;
+use bellwether_shard::shard::input::{self, ConnectionId, LeaseGrants, PeerEvent, ShardInput};
 
 use super::process::FullBroker;
 use crate::ports::{Output, Side};

@@ -1,5 +1,5 @@
 //! Full-broker simulation (`sim-soak --whole`): the production shards and journals, under the same
-//! faults and invariant checker as plain brokers. `bellwether_broker::shard` runs the state
+//! faults and invariant checker as plain brokers. `bellwether_shard::shard` runs the state
 //! machines, logs, streams, deliveries and snapshots, and `bellwether_journal` writes the segments.
 //!
 //! The disk (with torn writes, and syncs that stall or fail), the peer and client connections, the

@@ -6,18 +6,18 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
-use bellwether_broker::cluster_time::Timeline;
-use bellwether_broker::shard::browse::{BrowseReply, BrowseResult};
-use bellwether_broker::shard::ports::{
-    ClockAndIds, FetchGuard, NeededFrom, PeerLinks, RelayPort, SendOutcome,
-};
-use bellwether_broker::shard::{BackgroundIo, ReadPurpose};
 use bellwether_coordinator::coordinator::Version;
 use bellwether_coordinator::records::QueueState;
 use bellwether_journal::ReadRequest;
 use bellwether_protocol::ids::{BrokerId, BrokerLife, Epoch, QueueId, StoreId};
 use bellwether_protocol::names::QueueName;
 use bellwether_protocol::peer::PeerFrame;
+use bellwether_shard::cluster_time::Timeline;
+use bellwether_shard::shard::browse::{BrowseReply, BrowseResult};
+use bellwether_shard::shard::ports::{
+    ClockAndIds, FetchGuard, NeededFrom, PeerLinks, RelayPort, SendOutcome,
+};
+use bellwether_shard::shard::{BackgroundIo, ReadPurpose};
 
 use crate::ports::{Fact, Output, Side};
 

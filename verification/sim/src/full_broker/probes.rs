@@ -1,10 +1,10 @@
 //! Operations that depend on consumers, sent to each new leader as soon as it serves. The checker
 //! judges their answers by G13.
 
-use bellwether_broker::shard::input::{DeletePermit, ShardInput};
 use bellwether_protocol::client::QueueCounts;
 use bellwether_protocol::error::ErrorBody;
 use bellwether_protocol::ids::Epoch;
+use bellwether_shard::shard::input::{DeletePermit, ShardInput};
 use tokio::sync::oneshot::{Receiver, channel};
 
 use super::process::FullBroker;

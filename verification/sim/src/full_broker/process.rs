@@ -6,15 +6,6 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
-use bellwether_broker::cluster_time::{ClusterTime, Timeline};
-use bellwether_broker::http::Health;
-use bellwether_broker::shard::input::{
-    ForceLeaderRequest, Leases, LiveBrokers, PeerEvent, QueueUpdate, ShardInput,
-};
-use bellwether_broker::shard::{
-    Environment, Guards, IoCompletion, ReadPurpose, Shard, WakeReason, WaveThreshold,
-};
-use bellwether_broker::telemetry::metrics::Metrics;
 use bellwether_coordinator::coordinator::Version;
 use bellwether_coordinator::records::{
     BrokerRecord, FEATURE_LEVEL, QueueBehavior, QueueDefinition, QueueState, UnknownFields,
@@ -27,6 +18,15 @@ use bellwether_queue as queue;
 use bellwether_queue::Queue;
 use bellwether_replication as replication;
 use bellwether_replication::{CasOutcome, Replica, Timing};
+use bellwether_shard::cluster_time::{ClusterTime, Timeline};
+use bellwether_shard::shard::input::{
+    ForceLeaderRequest, Leases, LiveBrokers, PeerEvent, QueueUpdate, ShardInput,
+};
+use bellwether_shard::shard::{
+    Environment, Guards, IoCompletion, ReadPurpose, Shard, WakeReason, WaveThreshold,
+};
+use bellwether_shard::telemetry::health::Health;
+use bellwether_shard::telemetry::metrics::Metrics;
 use tokio::sync::oneshot;
 
 use super::clients::{Consumer, Origin};
@@ -117,7 +117,7 @@ impl FullBroker {
             clock_and_ids: clock.clone(),
             cluster_time: cluster_time.clone(),
             peers: Arc::new(SimPeers(Arc::clone(&asked))),
-            dead_letters: Arc::new(bellwether_broker::shard::dead_letter_port::NullDeadLetterPort),
+            dead_letters: Arc::new(bellwether_shard::shard::dead_letter_port::NullDeadLetterPort),
             relays: Arc::new(SimRelays(Arc::clone(&asked))),
             leases: leases.clone(),
             metrics,

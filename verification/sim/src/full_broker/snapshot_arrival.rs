@@ -5,11 +5,11 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use bellwether_broker::shard::input::{PeerEvent, ShardInput};
-use bellwether_broker::shard::ports::SnapshotPart;
 use bellwether_journal::{LogCondition, ReadResult};
 use bellwether_log::Batch;
 use bellwether_protocol::ids::Offset;
+use bellwether_shard::shard::input::{PeerEvent, ShardInput};
+use bellwether_shard::shard::ports::SnapshotPart;
 
 use super::process::FullBroker;
 use crate::client_protocol::{MessageId, messages_of};

@@ -3,11 +3,11 @@
 
 use std::collections::BTreeMap;
 
-use bellwether_broker::shard::input::ShardInput;
-use bellwether_broker::shard::ports::{SnapshotBatches, SnapshotHead};
 use bellwether_log::{Batch, EpochHistory};
 use bellwether_protocol::error::ErrorBody;
 use bellwether_protocol::ids::{BrokerLife, Epoch, OffsetRange};
+use bellwether_shard::shard::input::ShardInput;
+use bellwether_shard::shard::ports::{SnapshotBatches, SnapshotHead};
 use tokio::sync::oneshot::{self, error::TryRecvError};
 
 use super::process::FullBroker;

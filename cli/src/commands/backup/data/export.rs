@@ -1,10 +1,10 @@
 //! Saves a paused queue with its state: first the messages in transfer, then all others up to the
 //! end that the queue had when its turn began.
 
-use bellwether_broker::names::QueueKind;
 use bellwether_client::backup::QueueBackup;
 use bellwether_client::{Client, Offset, QueryError, QueueSummary};
 use bellwether_protocol::ids::{OffsetRange, POSITION_MAX};
+use bellwether_shard::names::QueueKind;
 
 use super::format::QueueBegin;
 use super::outline::Outline;

@@ -3,13 +3,13 @@
 
 use std::collections::BTreeMap;
 
-use bellwether_broker::names::QueueKind;
 use bellwether_client::backup::QueueBackup;
 use bellwether_client::{
     Backlog, Client, Described, DryRun, DryRunAnswer, QueryError, QueueSummary,
 };
 use bellwether_protocol::client::QueueOutline;
 use bellwether_protocol::saved::PAGE_BYTES;
+use bellwether_shard::names::QueueKind;
 
 use super::contents::{Contents, SavedQueue, Volume};
 use super::progress::{Progress, QueueProgress};

@@ -4,10 +4,10 @@ use std::collections::HashSet;
 use std::path::Path;
 use std::time::Duration;
 
-use bellwether_broker::names::QueueKind;
 use bellwether_client::backup::QueueBackup;
 use bellwether_client::{Client, QueryError, QueueName, QueueSummary};
 use bellwether_protocol::client::BACKUP_LEASE;
+use bellwether_shard::names::QueueKind;
 use serde_json::{Value, json};
 use uuid::Uuid;
 

@@ -4,11 +4,11 @@
 
 use std::collections::BTreeMap;
 
-use bellwether_broker::metadata::{POLICIES_MAX, check_binding_arguments};
 use bellwether_client::{
     Binding, Client, Destination, Drain, DryRun, DryRunAnswer, ExchangeName, ManageError, Number,
     NumberOf, Put, QueueName,
 };
+use bellwether_cluster::metadata::{POLICIES_MAX, check_binding_arguments};
 use bellwether_coordinator::records::{self, BINDINGS_BYTES_MAX, BindingsRecord, ExchangeRecord};
 
 use super::amqp::DeclarationJson;

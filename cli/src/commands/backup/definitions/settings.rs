@@ -3,8 +3,8 @@
 
 use std::collections::BTreeMap;
 
-use bellwether_broker::config::Quotas;
 use bellwether_client::{Number, NumberOf};
+use bellwether_cluster::config::Quotas;
 
 use crate::serve::reconfigure::{check_changeable, judge};
 

@@ -1,0 +1,63 @@
+//! Permission checks for outside users, whose grants have globs for virtual hosts and exchanges.
+
+use bellwether_identity::Permission;
+use bellwether_protocol::error::{ErrorBody, ErrorCode};
+
+use super::{Operation, Resource, Rights};
+use crate::auth::Outside;
+
+impl From<Operation> for Permission {
+    fn from(operation: Operation) -> Permission {
+        match operation {
+            Operation::Configure => Permission::Configure,
+            Operation::Write => Permission::Write,
+            Operation::Read => Permission::Read,
+        }
+    }
+}
+
+impl Outside {
+    pub(super) fn has_any_permission(&self, host: &str, name: &str) -> bool {
+        let all = [Permission::Configure, Permission::Write, Permission::Read];
+        all.into_iter().any(|permission| self.identity.grants.permits(permission, host, name))
+    }
+
+    pub(super) fn check(
+        &self,
+        operation: Operation,
+        host: &str,
+        resource: Resource<'_>,
+    ) -> Result<(), ErrorBody> {
+        if self.identity.grants.permits(operation.into(), host, resource.name()) {
+            return Ok(());
+        }
+        let (operation, kind, name) = (operation.name(), resource.kind(), resource.name());
+        Err(self.refusal(&format!("{operation} {kind} {name} in virtual host {host}")))
+    }
+
+    pub(super) fn check_key(
+        &self,
+        operation: Operation,
+        host: &str,
+        exchange: &str,
+        key: &str,
+    ) -> Result<(), ErrorBody> {
+        if self.identity.grants.permits_key(operation.into(), host, exchange, key) {
+            return Ok(());
+        }
+        let verb = operation.name();
+        let action = format!("{verb} topic {key:?} of exchange {exchange} in virtual host {host}");
+        Err(self.refusal(&action))
+    }
+
+    pub(super) fn refusal(&self, action: &str) -> ErrorBody {
+        let text = format!("user {} may not {action}; {}", self.principal, self.rights_hint());
+        ErrorBody::not_done(ErrorCode::AccessRefused, text)
+    }
+}
+
+impl Rights {
+    pub fn outside(&self) -> Option<&Outside> {
+        self.user()?.outside()
+    }
+}

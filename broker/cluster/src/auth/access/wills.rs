@@ -1,0 +1,20 @@
+//! The rights for an MQTT will whose client's login has ended.
+
+use std::sync::Arc;
+
+use super::Rights;
+use crate::auth::Users;
+
+impl Rights {
+    /// The rights that remain after the login has ended for `reason`. An expiry or a new password
+    /// revokes none. A user that was deleted, or that the directory refuses, has none left.
+    pub fn after_logout(&self, users: &Users, reason: &str) -> Option<Rights> {
+        let before = self.user.as_ref()?;
+        let user = match before.outside() {
+            Some(outside) => (reason == outside.expiry_reason()).then_some(before)?,
+            None => users.get(&before.name)?,
+        };
+        let (host, client_id) = (self.host.clone(), self.client_id.clone());
+        Some(Rights { user: Some(Arc::clone(user)), host, client_id })
+    }
+}

@@ -1,0 +1,451 @@
+//! The audit log: one line per administrative change, with the user, client address, action and
+//! outcome. Lines have the target `audit` and also the field `audit`, because text logs do not show
+//! targets.
+
+use std::net::IpAddr;
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::Instant;
+
+use bellwether_protocol::client::SalvageReport;
+use bellwether_protocol::client::stats::StatsRequest;
+use bellwether_protocol::client::{
+    AccountRequest, BacklogRequest, BackupStep, Drain, Put, Request, Response, SessionsRequest,
+    UserTag,
+};
+use bellwether_protocol::error::{ErrorBody, ErrorCode, Outcome};
+use bellwether_protocol::names::UserName;
+use bellwether_shard::telemetry::log_rate_limit::LogRateLimiter;
+
+use super::{Rights, Users};
+
+/// An audited action and its object. Never contains keys or passwords.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct AuditEvent {
+    what: &'static str,
+    with: String,
+}
+
+/// The audit event for a request, if it is audited: changes to users, permissions, policies and
+/// settings, and drains, recoveries, deletions and purges.
+pub fn audit_event_for(request: &Request) -> Option<AuditEvent> {
+    let event = |what, with: String| Some(AuditEvent { what, with });
+    match request {
+        Request::AddUser { user, tags, credentials: _ } => {
+            let tags: Vec<&str> = tags.iter().copied().map(UserTag::name).collect();
+            event("add user", format!("{user}, tags {tags:?}"))
+        }
+        Request::SetPassword { user, credentials: _ } => {
+            event("change the password of", user.to_string())
+        }
+        Request::SetTags { user, tags, force: _ } => {
+            let tags: Vec<&str> = tags.iter().copied().map(UserTag::name).collect();
+            event("change the tags of", format!("{user} to {tags:?}"))
+        }
+        // The response is as sensitive as the users' keys.
+        Request::ListCredentials => event("read the credentials of all users", String::new()),
+        Request::DeleteUser { user, force: _ } => event("delete user", user.to_string()),
+        Request::SetPermissions { user, virtual_host, permissions: Some(permissions) } => event(
+            "permit",
+            format!(
+                "{user} in {virtual_host}: configure {:?}, write {:?}, read {:?}",
+                permissions.configure, permissions.write, permissions.read
+            ),
+        ),
+        Request::SetPermissions { user, virtual_host, permissions: None } => {
+            event("deny", format!("{user} in {virtual_host}"))
+        }
+        Request::ChangeSetting { key, value } => {
+            event("change setting", format!("{key:?} to {value:?}"))
+        }
+        Request::Drain { broker, drain } => {
+            let what = match drain {
+                Some(Drain::Leaderships) => "drain of leaderships",
+                Some(Drain::Copies) => "drain of replicas",
+                None => "end the drain of",
+            };
+            event(what, format!("broker {broker}"))
+        }
+        Request::Recover(recover) => event(
+            "recover",
+            format!(
+                "queue {}, giving up {:?}, lost {}",
+                recover.queue, recover.given_up, recover.lost
+            ),
+        ),
+        Request::Salvage(request) => {
+            let SalvageReport { sources, lost, unreadable, .. } = request.accepted.as_ref()?;
+            let (queue, sources) = (&request.queue, Vec::from_iter(sources.iter().map(|id| id.0)));
+            let loss = format!("lost {lost}, unreadable {unreadable}");
+            event("salvage", format!("queue {queue} from brokers {sources:?}, {loss}"))
+        }
+        Request::Retire { broker } => event("retire", format!("broker {broker}")),
+        Request::FinalizeUpgrade => event("finalize the upgrade", String::new()),
+        Request::ClearTaint { queue, epoch } => {
+            event("clear the taint of", format!("queue {queue}, epoch {epoch}"))
+        }
+        Request::DeleteQueue { queue, .. } => event("delete queue", queue.to_string()),
+        Request::PurgeQueue { queue } => event("purge queue", queue.to_string()),
+        Request::Backlog(BacklogRequest::ChangeScheduled { queue, cancel, .. }) => match cancel {
+            true => event("cancel scheduled messages of", queue.to_string()),
+            false => event("release scheduled messages of", queue.to_string()),
+        },
+        Request::Backlog(BacklogRequest::SetCursor { queue, cursor, offset }) => match offset {
+            Some(offset) => event("set cursor", format!("{cursor} of {queue} to offset {offset}")),
+            None => event("delete cursor", format!("{cursor} of {queue}")),
+        },
+        Request::Sessions(request) => sessions_event(request),
+        Request::Backup(request) => match request.step {
+            BackupStep::Pause(_) if request.step.is_of_restore() => {
+                event("restore queue", request.queue.to_string())
+            }
+            BackupStep::Pause(_) => event("pause for a backup", format!("queue {}", request.queue)),
+            _ => None,
+        },
+        Request::DeleteExchange { exchange, .. } => event("delete exchange", exchange.to_string()),
+        Request::SetPolicy(policy) => event(
+            "set policy",
+            format!("{} for {:?}: {:?}", policy.name, policy.pattern, policy.options),
+        ),
+        // Neither text has been validated yet, so both are cut short and escaped.
+        Request::Stats(StatsRequest::CloseConnection { name, reason }) => {
+            let [name, reason] = [name, reason].map(|text| format!("{text:.255}"));
+            event("close connection", format!("{name:?}: {reason:?}"))
+        }
+        Request::DeletePolicy { policy } => event("delete policy", policy.to_string()),
+        Request::Accounts(request) => account_event(request),
+        // The relaying broker knows the user, so it audits relayed deletions and purges.
+        Request::Relay(_)
+        | Request::DeclareExclusive
+        | Request::DeclareEphemeral { .. }
+        | Request::DeleteEphemeral { .. }
+        | Request::ListPolicies
+        | Request::DeclareExchange { .. }
+        | Request::DeclareQueue { .. }
+        | Request::Bind(_)
+        | Request::Unbind(_)
+        | Request::ListExchanges
+        | Request::DescribeExchanges
+        | Request::ListAllBindings { .. }
+        | Request::ListQueues { .. }
+        | Request::DescribeQueue { .. }
+        | Request::ListBindings { .. }
+        | Request::ClusterStatus
+        | Request::ListDefinitions { .. }
+        | Request::Amqp(_)
+        | Request::Stats(_)
+        | Request::ListSettings
+        | Request::CountObjects
+        | Request::DryRun(_)
+        | Request::Backlog(_)
+        | Request::AttachReader(_)
+        | Request::QueueCondition { .. }
+        | Request::ReplicaStatus { .. }
+        | Request::Elections { .. }
+        | Request::BlockedTransfers { .. }
+        | Request::IndexOverruns { .. }
+        | Request::ReadRemnant(_)
+        | Request::Attention { .. }
+        | Request::ListUsers
+        | Request::Browse(_)
+        | Request::AttachProducer { .. }
+        | Request::DetachProducer { .. }
+        | Request::AttachConsumer { .. }
+        | Request::AttachConsumerWith(_)
+        | Request::AttachConsumerWithHistory(..)
+        | Request::Pull { .. }
+        | Request::Extend(_)
+        | Request::Take { .. }
+        | Request::DetachConsumer { .. }
+        | Request::Plan
+        | Request::MoveProgress
+        | Request::BrokerConditions { .. }
+        | Request::Stuck { .. } => None,
+    }
+}
+
+fn sessions_event(request: &SessionsRequest) -> Option<AuditEvent> {
+    let (what, with) = match request {
+        SessionsRequest::DeleteSession(client_id) => ("delete session", Some(client_id)),
+        SessionsRequest::DeleteRetained(filter) => ("delete retained messages", Some(filter)),
+        SessionsRequest::Export { offset: 0, .. } => ("back up sessions", None),
+        SessionsRequest::Import(part) if part.is_last() => ("restore sessions", None),
+        SessionsRequest::Totals
+        | SessionsRequest::Sessions(_)
+        | SessionsRequest::Retained(_)
+        | SessionsRequest::Export { .. }
+        | SessionsRequest::Import(_) => return None,
+    };
+    let with = with.map(|text| format!("{text:.255}")).map(|text| format!("{text:?}"));
+    Some(AuditEvent { what, with: with.unwrap_or_default() })
+}
+
+fn account_event(request: &AccountRequest) -> Option<AuditEvent> {
+    let event = |what, with: String| Some(AuditEvent { what, with });
+    match request {
+        AccountRequest::ListAccounts { secrets: true, after } => {
+            let after = after.as_ref().map(|name| format!("after {name}"));
+            event("read the credentials of all users", after.unwrap_or_default())
+        }
+        AccountRequest::GetAccount { secrets: true, user } => event(
+            "read the credentials of",
+            user.as_ref().map_or("itself", UserName::as_str).into(),
+        ),
+        AccountRequest::Put { put, dry_run: false } => Some(put_event(put)),
+        AccountRequest::DeleteVirtualHost(host) => event("delete virtual host", host.to_string()),
+        AccountRequest::ListParameters { secrets: true } => {
+            event("read the passwords of links", String::new())
+        }
+        AccountRequest::PutParameter { parameter, dry_run: false } => {
+            event("put parameter", parameter.to_string())
+        }
+        AccountRequest::DeleteParameter(component, name) => {
+            event("delete parameter", format!("{} {name}", component.name()))
+        }
+        AccountRequest::RestartLinks(component, name) => {
+            event("restart", format!("{} {name}", component.name()))
+        }
+        AccountRequest::ListAccounts { secrets: false, .. }
+        | AccountRequest::GetAccount { secrets: false, .. }
+        | AccountRequest::Put { dry_run: true, .. }
+        | AccountRequest::ListParameters { secrets: false }
+        | AccountRequest::PutParameter { dry_run: true, .. }
+        | AccountRequest::ListVirtualHosts { .. }
+        | AccountRequest::GetVirtualHost(_)
+        | AccountRequest::RenewToken(_)
+        | AccountRequest::ListPolicyDetails => None,
+    }
+}
+
+fn put_event(put: &Put) -> AuditEvent {
+    let (what, with) = match put {
+        Put::Account(update) => {
+            let parts = [
+                Some(update.user.to_string()),
+                update.secret.as_ref().map(|_| "password".to_owned()),
+                update.tags.as_ref().map(|tags| format!("tags {tags:?}")),
+                update.loopback_only.map(|only| format!("loopback only {only}")),
+                (update.set_topics.len() + update.clear_topics.len() > 0)
+                    .then(|| "topic permissions".to_owned()),
+            ];
+            ("put user", parts.into_iter().flatten().collect::<Vec<_>>().join(", "))
+        }
+        Put::Grant(user, grant) => {
+            let (host, may) = (&grant.virtual_host, &grant.permissions);
+            let (configure, write, read) = (&may.configure, &may.write, &may.read);
+            let patterns = format!("configure {configure:?}, write {write:?}, read {read:?}");
+            ("permit", format!("{user} in {host}: {patterns}"))
+        }
+        Put::VirtualHost(host, _) => ("put virtual host", host.to_string()),
+        Put::Policy(details) => {
+            let policy = &details.policy;
+            (
+                "set policy",
+                format!("{} for {:?}: {:?}", policy.name, policy.pattern, policy.options),
+            )
+        }
+    };
+    AuditEvent { what, with }
+}
+
+impl AuditEvent {
+    /// Logs the event. A redirected request is logged by the broker that executes it. A repeated
+    /// failure is rate-limited, and logged at once when its outcome changes.
+    pub fn log(
+        &self,
+        rights: &Rights,
+        from: Option<IpAddr>,
+        done: &Result<Response, ErrorBody>,
+        audit_limiter: &AuditLimiter,
+    ) {
+        let Some(times) = audit_limiter.record(self, done, Instant::now()) else { return };
+        let from = from.map(tracing::field::display);
+        let user = rights.user_name().map_or("nobody", |user| user.as_str());
+        let (what, with) = (self.what, self.with.as_str());
+        let outcome = match done {
+            Ok(_) => "done".to_owned(),
+            Err(error) => {
+                let known = if error.outcome == Outcome::Unknown { "unknown" } else { "not done" };
+                format!("{known}: {:?}", error.code)
+            }
+        };
+        tracing::info!(target: "audit", audit = true, user, virtual_host = rights.host_name(), from, what, with, outcome, times);
+    }
+}
+
+/// Remembers a connection's last failed request, so that a client that retries 30 times a second
+/// does not flood the log.
+#[derive(Debug, Default)]
+pub struct AuditLimiter(Mutex<Option<LastFailure>>);
+
+#[derive(Debug)]
+struct LastFailure {
+    event: AuditEvent,
+    code: ErrorCode,
+    limiter: LogRateLimiter,
+}
+
+impl AuditLimiter {
+    /// Records an outcome. If it should be logged, returns how often it has occurred since the last
+    /// line.
+    fn record(
+        &self,
+        event: &AuditEvent,
+        done: &Result<Response, ErrorBody>,
+        now: Instant,
+    ) -> Option<u64> {
+        let mut last = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let code = match done {
+            Ok(_) => {
+                *last = None;
+                return Some(1);
+            }
+            Err(error) if is_redirect(error) => return None,
+            Err(error) => error.code,
+        };
+        match last.as_mut().filter(|last| last.event == *event && last.code == code) {
+            Some(last) => last.limiter.record(now),
+            None => {
+                let mut limiter = LogRateLimiter::default();
+                let times = limiter.record(now);
+                *last = Some(LastFailure { event: event.clone(), code, limiter });
+                times
+            }
+        }
+    }
+}
+
+/// Whether the error only redirects the client to another broker, which then logs the outcome.
+fn is_redirect(error: &ErrorBody) -> bool {
+    error.code == ErrorCode::NotLeader
+        && error.outcome == Outcome::NotDone
+        && error.leader.is_some()
+}
+
+/// Logs every change to the users, whoever made it. Even a direct write to the ensemble leaves a
+/// line on every broker.
+pub fn log_user_changes(before: &Users, now: &Users) {
+    for (user, what) in changes(before, now) {
+        tracing::info!(target: "audit", audit = true, %user, what, "a user was changed in the coordinator");
+    }
+}
+
+fn changes(before: &Users, now: &Users) -> Vec<(UserName, String)> {
+    let mut names: Vec<&UserName> = before.names().chain(now.names()).collect();
+    names.sort_unstable();
+    names.dedup();
+    let change = |name: &UserName| match (before.get(name), now.get(name)) {
+        (Some(before), Some(now)) if Arc::ptr_eq(before, now) => None,
+        (None, None) => None,
+        (None, Some(_)) => Some("created".to_owned()),
+        (Some(_), None) => Some("deleted or unreadable".to_owned()),
+        (Some(before), Some(now)) => {
+            let (before, now) = (&before.record, &now.record);
+            let parts = [
+                (!before.secret.is_same_password(&now.secret), "password"),
+                (before.loopback_only != now.loopback_only, "loopback only"),
+                (before.tags != now.tags, "tags"),
+                (before.grants != now.grants, "permissions"),
+                (before.topics != now.topics, "topic permissions"),
+            ];
+            let parts: Vec<&str> =
+                parts.into_iter().filter(|(other, _)| *other).map(|(_, part)| part).collect();
+            (!parts.is_empty()).then(|| format!("changed {}", parts.join(", ")))
+        }
+    };
+    let changed = names.into_iter().filter_map(|name| Some((name.clone(), change(name)?)));
+    changed.collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::HashMap;
+
+    use bellwether_coordinator::users::UserRecord;
+    use bellwether_protocol::names::QueueName;
+    use bellwether_protocol::scram::Credentials;
+
+    use super::*;
+
+    #[test]
+    fn persistent_changes_are_audited_without_key_material() {
+        let user = UserName::new("bob").unwrap();
+        let credentials =
+            Credentials { stored_key: [0xAB; 32], ..Credentials::decoy(b"secret", "bob") };
+        let add = Request::AddUser {
+            user: user.clone(),
+            credentials: credentials.clone(),
+            tags: vec![UserTag::Administrator],
+        };
+        assert_eq!(
+            audit_event_for(&add).unwrap(),
+            AuditEvent { what: "add user", with: "bob, tags [\"administrator\"]".to_owned() }
+        );
+        let password = Request::SetPassword { user, credentials };
+        assert_eq!(audit_event_for(&password).unwrap().with, "bob");
+        let queue = QueueName::new("q").unwrap();
+        assert!(audit_event_for(&Request::PurgeQueue { queue: queue.clone() }).is_some());
+        assert_eq!(audit_event_for(&Request::DescribeQueue { queue }), None);
+    }
+
+    /// A client retries a `purge` below min-isr many times a second, which would flood the audit
+    /// log. A redirect is not logged, because "not done" would be misleading for a request that
+    /// then succeeds on the leader.
+    #[test]
+    fn repeated_failures_are_rate_limited_and_redirects_are_not_audited() {
+        use std::time::Duration;
+
+        use bellwether_protocol::error::BrokerAddress;
+        use bellwether_protocol::ids::BrokerId;
+
+        let (audit_limiter, now) = (AuditLimiter::default(), Instant::now());
+        let purge =
+            audit_event_for(&Request::PurgeQueue { queue: QueueName::new("q").unwrap() }).unwrap();
+        let refused = |code| Err(ErrorBody::not_done(code, "x"));
+        let stuck = refused(ErrorCode::NotEnoughReplicas);
+        assert_eq!(audit_limiter.record(&purge, &stuck, now), Some(1));
+        for _ in 0..30 {
+            assert_eq!(audit_limiter.record(&purge, &stuck, now), None);
+        }
+        assert_eq!(audit_limiter.record(&purge, &stuck, now + Duration::from_secs(11)), Some(31));
+        assert_eq!(audit_limiter.record(&purge, &refused(ErrorCode::AccessRefused), now), Some(1));
+        assert_eq!(audit_limiter.record(&purge, &Ok(Response::Done), now), Some(1));
+
+        let leader = BrokerAddress { broker: BrokerId(2), address: "h:1".to_owned() };
+        let elsewhere =
+            ErrorBody { leader: Some(leader), ..ErrorBody::not_done(ErrorCode::NotLeader, "x") };
+        assert_eq!(audit_limiter.record(&purge, &Err(elsewhere), now), None);
+        assert_eq!(audit_limiter.record(&purge, &refused(ErrorCode::NotLeader), now), Some(1));
+    }
+
+    #[test]
+    fn user_changes_are_derived_by_comparing_user_lists() {
+        let user = |name: &str, tags: &[UserTag], password: &[u8]| {
+            let record = UserRecord {
+                secret: Credentials::decoy(password, name).into(),
+                tags: tags.iter().map(|tag| tag.name().to_owned()).collect(),
+                ..UserRecord::default()
+            };
+            let name = UserName::new(name).unwrap();
+            Arc::new(crate::auth::User::new(name, record))
+        };
+        let users = |all: &[&Arc<crate::auth::User>]| {
+            let by_name = all.iter().map(|user| (user.name.clone(), Arc::clone(user)));
+            Users::new(1, by_name.collect::<HashMap<_, _>>(), [0; 32])
+        };
+        let (ann, bob) = (user("ann", &[], b"a"), user("bob", &[], b"b"));
+        let cat = user("cat", &[], b"c");
+        let bob_now = user("bob", &[UserTag::Administrator], b"other");
+        let logged = changes(&users(&[&ann, &bob]), &users(&[&bob_now, &cat]));
+        let logged: Vec<(&str, &str)> =
+            logged.iter().map(|(name, what)| (name.as_str(), what.as_str())).collect();
+        assert_eq!(
+            logged,
+            [
+                ("ann", "deleted or unreadable"),
+                ("bob", "changed password, tags"),
+                ("cat", "created"),
+            ]
+        );
+        assert_eq!(changes(&users(&[&ann, &bob]), &users(&[&ann, &bob])), []);
+    }
+}

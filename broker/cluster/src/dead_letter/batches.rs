@@ -1,0 +1,111 @@
+//! Builds the outgoing batches of a transfer. Dead letters get a new `x-death` entry and lose their
+//! TTL, so that they do not expire again. Moved messages are sent unchanged.
+
+use bellwether_log::{RemovalReason, Transfer};
+use bellwether_protocol::ids::{OffsetRange, QueueId, Seq};
+use bellwether_protocol::message::{
+    MESSAGE_BYTES_MAX, Message, MessageBlock, MessageBlockBuilder, Properties, size_limit_needed,
+};
+use bellwether_protocol::names::{ExchangeName, QueueName, RoutingKey};
+use bellwether_shard::shard::dead_letter_port::{
+    DeadMessages, SourceQueue, TransferRequest, extract_messages,
+};
+
+use super::delayed::with_ended_delays;
+use super::departure::Departure;
+use super::moved::restore_addresses;
+
+/// Maximum size of an outgoing batch with more than one message. `x-death` makes messages larger,
+/// so one log batch may have to be split.
+const OUTGOING_BYTES_MAX: usize = 256 * 1024;
+
+/// Messages with the same targets and routing key, and with consecutive offsets and sequence
+/// numbers.
+pub struct OutgoingBatch {
+    pub first: Seq,
+    pub exchange: ExchangeName,
+    pub routing_key: RoutingKey,
+    pub messages: MessageBlock,
+    pub queues: Vec<QueueId>,
+}
+
+/// Builds all batches of the transfer, in order. `name_of` resolves the names of target queues.
+///
+/// # Errors
+/// If a range covers a record that holds no messages.
+pub fn build_batches(
+    letters: &TransferRequest,
+    name_of: impl Fn(QueueId) -> Option<QueueName>,
+) -> Result<Vec<OutgoingBatch>, String> {
+    let mut built = Vec::new();
+    for part in &letters.parts {
+        built.extend(build_part(letters, part, &name_of)?);
+    }
+    Ok(built)
+}
+
+fn build_part(
+    TransferRequest { source, batches, .. }: &TransferRequest,
+    transfer: &Transfer,
+    name_of: impl Fn(QueueId) -> Option<QueueName>,
+) -> Result<Vec<OutgoingBatch>, String> {
+    let numbers: Vec<_> = transfer.numbered_runs().map(|(first, _)| first.0).collect();
+    let mut sheets = Vec::new();
+    for dead in extract_messages(&transfer.runs, batches)? {
+        let letter = &transfer.runs[dead.letter_index];
+        let addressed = match dead.reason {
+            RemovalReason::Moved => {
+                let queue = transfer.route_of(letter).first().and_then(|queue| name_of(*queue));
+                restore_addresses(&dead, queue.as_ref())
+            }
+            _ if source.is_delay_queue => {
+                let messages = with_ended_delays(&dead);
+                vec![(dead.exchange.clone(), dead.routing_key.clone(), messages)]
+            }
+            _ => {
+                let key = source.routing_key.as_ref().unwrap_or(&dead.routing_key);
+                let each = with_deaths(source, &dead, transfer.time_ms).into_iter();
+                each.map(|messages| (source.exchange.clone(), key.clone(), messages)).collect()
+            }
+        };
+        let mut first = dead.first;
+        for (exchange, routing_key, messages) in addressed {
+            let run = OffsetRange::new(first, first.plus(u64::from(messages.count())));
+            first = run.end;
+            sheets.push(OutgoingBatch {
+                first: Seq(numbers[dead.letter_index] + (run.first.0 - letter.run.first.0)),
+                messages,
+                exchange,
+                routing_key,
+                queues: transfer.route_of(letter).to_vec(),
+            });
+        }
+    }
+    Ok(sheets)
+}
+
+/// The messages as they leave their queue, in blocks of limited size.
+pub(super) fn with_deaths(
+    source: &SourceQueue,
+    dead: &DeadMessages,
+    time_ms: u64,
+) -> Vec<MessageBlock> {
+    let (departure, messages) = (Departure::new(source, dead), &dead.messages);
+    let (mut blocks, mut block) = (Vec::new(), MessageBlockBuilder::default());
+    for (Message { headers, body }, asked) in messages.iter().zip(messages.properties()) {
+        let grown = departure.for_transfer(headers.clone(), asked.ttl_ms, time_ms);
+        // Leave out a history with which the message could be neither delivered nor restored.
+        let bytes = grown.as_ref().map_or(0, |headers| headers.len()) + body.len();
+        let fits = size_limit_needed(bytes, body.len()) <= MESSAGE_BYTES_MAX;
+        let headers = if fits { grown } else { headers };
+        let bytes = headers.as_ref().map_or(0, |headers| headers.len()) + body.len();
+        if !block.is_empty() && block.len() + bytes > OUTGOING_BYTES_MAX {
+            blocks.push(block.finish());
+        }
+        // Drop the TTL: it has expired or no longer applies.
+        let asks = Properties { priority: asked.priority, ..Properties::default() };
+        block.push_with_properties(headers.as_deref(), &body, asks);
+    }
+    blocks.push(block.finish());
+    blocks
+}

@@ -1,0 +1,86 @@
+//! The dead-letter router: routes dead letters by the catalog's bindings and queues transfers for
+//! the forwarder.
+
+use std::sync::Arc;
+
+use bellwether_protocol::headers::Headers;
+use bellwether_shard::publish::{PeerPort, ShardPort};
+use bellwether_shard::shard::dead_letter_port::{
+    DeadLetterPort, DeadLetterRoute, DeadMessages, SourceQueue, TransferRequest,
+};
+use tokio::sync::mpsc;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+
+use super::departure::Departure;
+use super::forwarder::Forwarder;
+use super::x_death::{headers, is_cycle};
+use crate::metadata::Catalog;
+
+/// Maximum requests waiting for the forwarder. Backlogs may fill only half of the mailbox.
+const MAILBOX_TRANSFERS_MAX: usize = 256;
+
+/// The production implementation of `DeadLetterPort`.
+pub struct DeadLetterRouter {
+    catalog: Catalog,
+    mailbox: mpsc::Sender<TransferRequest>,
+}
+
+impl DeadLetterRouter {
+    /// Creates the router and spawns its forwarder.
+    pub fn start(
+        catalog: Catalog,
+        shards: Arc<dyn ShardPort>,
+        peers: Arc<dyn PeerPort>,
+        tracker: &TaskTracker,
+        stop: CancellationToken,
+    ) -> Arc<DeadLetterRouter> {
+        let (mailbox, letters) = mpsc::channel(MAILBOX_TRANSFERS_MAX);
+        let forwarder = Forwarder::new(catalog.clone(), shards, peers);
+        tracker.spawn(forwarder.run(letters, stop));
+        Arc::new(DeadLetterRouter { catalog, mailbox })
+    }
+}
+
+impl DeadLetterPort for DeadLetterRouter {
+    fn routing_version(&self) -> u64 {
+        // Nothing is routable until the catalog has loaded, and nothing is dropped while it is out
+        // of touch with the coordinator. Neither event changes the catalog's routing version.
+        let state =
+            u64::from(self.catalog.is_complete()) * 2 + u64::from(self.catalog.is_up_to_date());
+        self.catalog.routing_version() * 4 + state
+    }
+
+    fn routes(&self, sender: &SourceQueue, dead: &DeadMessages) -> Vec<(u32, DeadLetterRoute)> {
+        route(&self.catalog, sender, dead)
+    }
+
+    fn submit(&self, letters: TransferRequest) -> bool {
+        let fits = letters.backlog.is_none() || self.mailbox.capacity() > MAILBOX_TRANSFERS_MAX / 2;
+        fits && self.mailbox.try_send(letters).is_ok()
+    }
+}
+
+/// Routes dead letters, as consecutive runs of `(count, route)`.
+pub(super) fn route(
+    catalog: &Catalog,
+    sender: &SourceQueue,
+    dead: &DeadMessages,
+) -> Vec<(u32, DeadLetterRoute)> {
+    let departure = Departure::new(sender, dead);
+    let letters = dead.messages.iter().map(|message| departure.for_routing(headers(&message)));
+    let letters: Vec<_> = letters.collect();
+    let goes_round = |headers: &Headers, name: &str| {
+        !sender.is_delay_queue
+            && is_cycle(headers, dead.from_dead_lettering, sender.name.as_str(), dead.reason, name)
+    };
+    let ways = catalog.route_dead_letters(sender, &letters, goes_round);
+    let mut runs: Vec<(u32, DeadLetterRoute)> = Vec::new();
+    for way in ways {
+        match runs.last_mut() {
+            Some((count, same)) if *same == way => *count += 1,
+            _ => runs.push((1, way)),
+        }
+    }
+    runs
+}

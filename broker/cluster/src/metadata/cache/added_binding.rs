@@ -1,0 +1,103 @@
+//! Announced bindings of durable queues. The broker that added a binding to a page tells the other
+//! brokers, so that the bind costs them no sync, and many binds share one read of the page.
+//!
+//! *Invariants:*
+//! - A write that adds a binding changes nothing else in its page. The previous version of the page
+//!   plus that binding is therefore the announced version. No other version is changed, so a late
+//!   announcement restores neither a removed binding nor a deleted queue (G8).
+//! - The cache may then be ahead of this broker's coordinator server. `Tree::apply` ignores the
+//!   older versions that the server returns meanwhile.
+
+use bellwether_coordinator::coordinator::{Document, Version};
+use bellwether_coordinator::paths;
+use bellwether_protocol::client::{AddedBinding, Binding, RelayRequest};
+use bellwether_protocol::error::ErrorBody;
+use bellwether_protocol::names::VirtualHost;
+use bellwether_shard::names::QueueKind;
+use tokio::time::Instant;
+
+use super::Catalog;
+use super::feed::publish;
+use super::tree::{Changes, Tree, without_destination};
+
+impl Catalog {
+    /// The cheapest request after which another broker routes by `binding`, which is committed.
+    #[must_use]
+    pub fn request_to_load(&self, host: &VirtualHost, binding: &Binding) -> RelayRequest {
+        if let Some(queue) = self.announcement(binding) {
+            return RelayRequest::Announce(Box::new(queue));
+        }
+        let added = describe(&self.shared.tree(), host, binding);
+        added.map_or(RelayRequest::CatchUp, |added| RelayRequest::AnnounceBinding(Box::new(added)))
+    }
+
+    /// Returns once this broker routes by the added binding, or has loaded a later state.
+    ///
+    /// # Errors
+    /// The coordinator is unreachable.
+    pub async fn load_added_binding(
+        &self,
+        added: &AddedBinding,
+        deadline: Instant,
+    ) -> Result<(), ErrorBody> {
+        let mut changes = Changes::default();
+        // A full read may have synced before the write, and would then undo the change.
+        let is_routed =
+            self.is_up_to_date() && apply(&mut self.shared.tree_mut(), added, &mut changes);
+        if !is_routed {
+            return self.catch_up(deadline).await;
+        }
+        // The watcher may have applied the binding without having published it yet.
+        publish(&self.shared, &Changes { routing: true, ..changes });
+        Ok(())
+    }
+}
+
+/// `None` unless the cache shows `binding` in a page of a durable queue.
+fn describe(tree: &Tree, host: &VirtualHost, binding: &Binding) -> Option<AddedBinding> {
+    let queue = tree.routing.queue(host, binding.destination.queue()?)?;
+    let stored = tree.queue_bindings(queue).filter(|_| !QueueKind::of(queue).is_ephemeral())?;
+    let page = stored.page_of(&without_destination(binding))?;
+    let version = u32::try_from(stored.page(page)?.version.0).ok()?;
+    let source_kind = tree.routing.options(host, &binding.exchange)?.kind;
+    Some(AddedBinding { queue, page, version, binding: binding.clone(), source_kind })
+}
+
+/// Adds the binding if the cache has the previous version of its page. Returns whether the binding
+/// routes as it does on the announcing broker.
+fn apply(tree: &mut Tree, added: &AddedBinding, changes: &mut Changes) -> bool {
+    let Some(definition) = tree.as_declared(added.queue) else { return false };
+    let (host, binding) = (definition.virtual_host.clone(), &added.binding);
+    // The cached queue or exchange may still be an earlier one of that name.
+    let named = binding.destination.queue().and_then(|name| tree.routing.queue(&host, name));
+    let source_kind = tree.routing.options(&host, &binding.exchange).map(|source| source.kind);
+    if (named, source_kind) != (Some(added.queue), Some(added.source_kind)) {
+        return false;
+    }
+    if let Some(document) = announced_page(tree, added) {
+        tree.apply(&paths::bindings_page(added.queue, added.page), Some(&document), false, changes);
+    }
+    // An older page may hold the binding from before an unbind, which a read would then apply.
+    let page = tree.queue_bindings(added.queue).and_then(|stored| stored.page(added.page));
+    page.is_some_and(|page| i64::from(page.version.0) >= i64::from(added.version))
+        && tree.has_binding(&host, binding)
+}
+
+/// The announced version of the page, if the write that made it is the one that added the binding.
+fn announced_page(tree: &Tree, added: &AddedBinding) -> Option<Document> {
+    let (stored, binding) =
+        (tree.queue_bindings(added.queue)?, without_destination(&added.binding));
+    let (page, version) = (stored.page(added.page)?, Version(added.version.try_into().ok()?));
+    // The first binding from an exchange may have raced its redeclaration. One that is cached in
+    // another page has an unbind that is still unread.
+    let has_source = page.record.bindings.iter().any(|held| held.exchange == binding.exchange);
+    if page.version.0 != version.0 - 1 || !has_source || stored.page_of(&binding).is_some() {
+        return None;
+    }
+    let mut record = page.record.clone();
+    record.bindings.push(binding);
+    Some(Document { bytes: record.to_bytes(), version, own_ephemeral: false })
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,60 @@
+//! Feature levels: what the cluster's live brokers support.
+
+use std::sync::atomic::Ordering;
+
+use bellwether_coordinator::records::{FEATURE_LEVEL_CLUSTER_TIME, FEATURE_LEVEL_POLICIES};
+use bellwether_protocol::error::{ErrorBody, ErrorCode};
+use bellwether_protocol::ids::{BrokerId, QueueId};
+use bellwether_protocol::names::VirtualHost;
+use bellwether_shard::names::reply;
+
+use super::Catalog;
+
+impl Catalog {
+    /// Whether messages with different routing keys may share a forward and a log record: no broker
+    /// of release 0.1.0 is a member or can become one. Each broker learns this separately, so
+    /// another broker, or a shard of this one, may not know it yet.
+    #[must_use]
+    pub fn allows_keyed_records(&self) -> bool {
+        self.shared.keyed_records.load(Ordering::Acquire)
+    }
+
+    /// Allocates the id of a reply queue on this broker. The queue must be created on its
+    /// shard before its name is disclosed.
+    ///
+    /// # Errors
+    /// A live broker is too old to route to reply queues.
+    pub fn new_reply_queue_id(&self, host: &VirtualHost) -> Result<QueueId, ErrorBody> {
+        self.check_live_feature_level(FEATURE_LEVEL_POLICIES, "reply queues")?;
+        Ok(reply::id(self.me(), host, rand::random()))
+    }
+
+    /// The brokers of which a majority decides the cluster time, once the metadata is loaded: all
+    /// known ones, except those that are retired and gone, or live and too old to report a time.
+    pub fn clock_voters(&self) -> Option<Vec<BrokerId>> {
+        let tree = self.is_complete().then(|| self.shared.tree())?;
+        let mut known = tree.joined.clone();
+        known.extend(tree.replica_holders().chain(tree.brokers.keys().map(|live| live.broker)));
+        let votes = |broker: &BrokerId| match tree.broker_by_id(*broker) {
+            Some(live) => live.feature_level >= FEATURE_LEVEL_CLUSTER_TIME,
+            None => !tree.retired.contains(broker),
+        };
+        Some(known.into_iter().filter(votes).collect())
+    }
+
+    /// Checks that every live broker supports the feature level that `what` needs.
+    pub fn check_live_feature_level(
+        &self,
+        feature_level: u32,
+        what: &str,
+    ) -> Result<(), ErrorBody> {
+        let tree = self.shared.tree();
+        let before = tree.brokers.values().find(|record| record.feature_level < feature_level);
+        let Some(before) = before else { return Ok(()) };
+        let text = format!(
+            "broker {} runs version {}, which does not support {what}; upgrade all brokers first",
+            before.incarnation.broker, before.version
+        );
+        Err(ErrorBody::not_done(ErrorCode::NotAllowed, text))
+    }
+}

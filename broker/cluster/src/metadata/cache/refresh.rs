@@ -1,0 +1,110 @@
+//! Refreshing the cache on demand, and reads that go to the coordinator instead of the cache.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bellwether_coordinator::coordinator::{Coordinator, Path, ReadError};
+use bellwether_protocol::error::{ErrorBody, ErrorCode};
+use tokio::sync::oneshot;
+use tokio::time::Instant;
+
+use super::own_write::OwnWrite;
+use super::{Catalog, Command};
+
+/// Deadline of a declaration. Below the client's default of 30 s, so that the client gets the
+/// response.
+pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// Delay before retrying a read or checking an undecided write again.
+pub const RETRY_DELAY: Duration = Duration::from_millis(50);
+
+impl Catalog {
+    /// Catches up for at most `time` after a cache miss, in case the object was just declared
+    /// through another broker.
+    pub async fn try_catch_up(&self, time: Duration) {
+        if self.shared.connected().is_some()
+            && let Err(error) = self.catch_up(Instant::now() + time).await
+        {
+            tracing::debug!(error = %error.message, "the metadata cache did not catch up in time");
+        }
+    }
+
+    /// Brings the cache up to date with everything committed before this call, unless the server
+    /// follows a deposed ZooKeeper leader. A decision that must hold then needs a conditional write.
+    pub async fn catch_up(&self, deadline: Instant) -> Result<(), ErrorBody> {
+        let (reply, done) = oneshot::channel();
+        self.shared.commands.send(Command::CatchUp(reply)).await.map_err(|_| unavailable())?;
+        match tokio::time::timeout_at(deadline, done).await {
+            Ok(Ok(())) => Ok(()),
+            Ok(Err(_)) | Err(_) => Err(unavailable()),
+        }
+    }
+
+    /// Reads these paths into the cache, so that a declaration can be used immediately.
+    pub(crate) async fn refresh_paths(&self, paths: Vec<Path>, deadline: Instant) {
+        if !self.try_refresh_paths(paths, deadline).await {
+            tracing::debug!("the declaration is not in the cache yet; the watch will load it");
+        }
+    }
+
+    /// Like [`Catalog::refresh_paths`]. Returns whether the paths were read before the deadline.
+    pub(crate) async fn try_refresh_paths(&self, paths: Vec<Path>, deadline: Instant) -> bool {
+        self.update_cache(|reply| Command::Refresh(paths, reply), deadline).await
+    }
+
+    /// Puts a committed write into the cache. Returns whether it got there before the deadline;
+    /// otherwise the watch loads it later.
+    pub(crate) async fn cache_own_write(&self, write: OwnWrite, deadline: Instant) -> bool {
+        self.update_cache(|reply| Command::Written(write, reply), deadline).await
+    }
+
+    /// Sends a command to the watcher. Returns whether it replied before the deadline.
+    pub(super) async fn update_cache(
+        &self,
+        command: impl FnOnce(oneshot::Sender<()>) -> Command,
+        deadline: Instant,
+    ) -> bool {
+        let (reply, entered) = oneshot::channel();
+        self.shared.commands.send(command(reply)).await.is_ok()
+            && matches!(tokio::time::timeout_at(deadline, entered).await, Ok(Ok(())))
+    }
+
+    /// Runs `read`, retrying while the session is reported as connected, since it may be switching
+    /// servers.
+    ///
+    /// # Errors
+    /// The coordinator is unreachable.
+    pub(crate) async fn read_with_retry<T, R, F>(
+        &self,
+        deadline: Instant,
+        read: R,
+    ) -> Result<T, ErrorBody>
+    where
+        R: Fn(Arc<dyn Coordinator>) -> F,
+        F: Future<Output = Result<T, ReadError>>,
+    {
+        loop {
+            let session = self.shared.connected().ok_or_else(unavailable)?;
+            match read(session).await {
+                Ok(found) => return Ok(found),
+                Err(ReadError::Denied(why)) => {
+                    return Err(ErrorBody::not_done(ErrorCode::Internal, why));
+                }
+                Err(ReadError::Unavailable(_) | ReadError::SessionOver) => {}
+            }
+            if Instant::now() + RETRY_DELAY >= deadline {
+                return Err(unavailable());
+            }
+            tokio::time::sleep(RETRY_DELAY).await;
+        }
+    }
+}
+
+/// The error for an unreachable coordinator when nothing was sent.
+pub fn unavailable() -> ErrorBody {
+    ErrorBody::not_done(
+        ErrorCode::CoordinatorUnavailable,
+        "the coordinator cannot be reached; publishing and consuming continue, but declarations must \
+         wait: try again",
+    )
+}

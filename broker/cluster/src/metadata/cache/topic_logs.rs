@@ -1,0 +1,67 @@
+//! Topic logs in the cache. A topic log gets every message of `amq.topic`, so only its subscriptions
+//! tell whether a message that reaches no other queue is unroutable.
+
+use std::sync::Weak;
+
+use bellwether_protocol::ids::{BrokerId, Epoch, QueueId};
+use bellwether_protocol::names::{RoutingKey, VirtualHost};
+use bellwether_protocol::topic_log::{is_topic_log_id, queue_name};
+use bellwether_shard::publish::Leadership;
+
+use super::Catalog;
+
+/// This broker's view of the MQTT and STOMP subscriptions.
+pub trait TopicSubscribers: Send + Sync {
+    /// Whether a subscription in this topic log may match the key. It must not read the catalog.
+    fn may_exist(&self, queue: QueueId, key: &RoutingKey) -> bool;
+}
+
+impl Catalog {
+    pub fn topic_log(&self, host: &VirtualHost) -> Option<QueueId> {
+        self.queue_named(host, &queue_name()).filter(|queue| is_topic_log_id(*queue))
+    }
+
+    pub fn topic_logs(&self) -> Vec<(VirtualHost, QueueId)> {
+        let (tree, name) = (self.shared.tree(), queue_name());
+        let named = tree
+            .names
+            .iter()
+            .filter_map(|(host, queues)| Some((host.clone(), *queues.get(&name)?)));
+        named.filter(|(_, queue)| is_topic_log_id(*queue)).collect()
+    }
+
+    /// The epoch of a queue's last unclean election, or zero. `None` until its state is loaded.
+    pub fn last_forced_epoch(&self, queue: QueueId) -> Option<Epoch> {
+        let tree = self.shared.tree();
+        let (_, state, _) = tree.queue(queue)?;
+        Some(state.history.unclean_election.as_ref().map_or(Epoch(0), |taint| taint.epoch))
+    }
+
+    /// Whether a queue's leader, or a follower that it needs, has announced a full disk. This
+    /// broker's own announcement may lag, so `is_own_full` replaces it.
+    pub fn lacks_disk_space(&self, queue: QueueId, is_own_full: bool) -> bool {
+        let tree = self.shared.tree();
+        let is_full = |broker: BrokerId| match broker == self.me() {
+            true => is_own_full,
+            false => {
+                tree.brokers.values().any(|it| it.disk_full && it.incarnation.broker == broker)
+            }
+        };
+        let Some((_, state, _)) = tree.queue(queue) else { return false };
+        let spared = state.isr.len().saturating_sub(usize::from(state.min_isr));
+        state.isr.iter().filter(|member| is_full(member.broker)).count() > spared
+            || matches!(tree.leader(queue), Leadership::Led(it) if is_full(it.incarnation.broker))
+    }
+
+    pub fn set_topic_subscribers(&self, subscribers: Weak<dyn TopicSubscribers>) {
+        self.shared.topic_subscribers.get_or_init(|| subscribers);
+    }
+
+    /// Whether a message that is routed to these queues would reach neither a queue nor a subscriber.
+    pub fn reaches_nobody(&self, queues: &[QueueId], key: &RoutingKey) -> bool {
+        let subscribers = || self.shared.topic_subscribers.get()?.upgrade();
+        queues.iter().all(|queue| {
+            is_topic_log_id(*queue) && subscribers().is_some_and(|it| !it.may_exist(*queue, key))
+        })
+    }
+}

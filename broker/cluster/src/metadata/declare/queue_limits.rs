@@ -1,0 +1,294 @@
+//! Queue limits (message TTL, delivery limit, maximum length, priorities, retries) and dead-
+//! lettering options: validation, comparison and feature-level checks.
+
+use bellwether_amqp::options::DEFAULT_DELIVERY_LIMIT;
+use bellwether_coordinator::records::{
+    FEATURE_LEVEL_DEAD_LETTERS, FEATURE_LEVEL_LENGTHS, FEATURE_LEVEL_LIMITS,
+    FEATURE_LEVEL_PRIORITIES,
+};
+use bellwether_protocol::client::{DeadLetters, Overflow, QueueLimits, QueueOptions, RetryDelays};
+use bellwether_protocol::error::{ErrorBody, ErrorCode};
+use bellwether_protocol::ids::POSITION_MAX;
+use bellwether_protocol::message::{PRIORITY_MAX, TTL_MS_MAX};
+use tokio::time::Instant;
+
+use super::Declarations;
+
+impl Declarations {
+    /// Ensures that all current and future brokers support these limits. The queue's log will
+    /// contain records that older versions cannot read.
+    pub(crate) async fn allow_limits(
+        &self,
+        options: &QueueOptions,
+        deadline: Instant,
+    ) -> Result<(), ErrorBody> {
+        let Some((level, what)) = feature_level(options) else { return Ok(()) };
+        self.require_feature_level(level, what, deadline).await
+    }
+}
+
+/// Whether a native declaration leaves the delivery limit to the default.
+pub(super) fn has_default_delivery_limit(options: &QueueOptions) -> bool {
+    options.limits.delivery_limit.is_none() && options.dead_letters.exchange.is_some()
+}
+
+/// The limits that a declaration stores. They include the default delivery limit, which older
+/// brokers expect there.
+pub(super) fn stored(options: &QueueOptions) -> QueueLimits {
+    let default = has_default_delivery_limit(options).then_some(DEFAULT_DELIVERY_LIMIT);
+    QueueLimits { delivery_limit: options.limits.delivery_limit.or(default), ..options.limits }
+}
+
+/// The feature level that the limits and dead-lettering options need, with the feature's name.
+pub(super) fn feature_level(options: &QueueOptions) -> Option<(u32, &'static str)> {
+    let QueueLimits {
+        message_ttl_ms,
+        delivery_limit,
+        max_length,
+        max_bytes,
+        overflow: _,
+        max_priority,
+        retries,
+    } = options.limits;
+    if max_priority.is_some() || retries.is_some() {
+        let what = "queues with priorities or delayed retries (max_priority, retries)";
+        return Some((FEATURE_LEVEL_PRIORITIES, what));
+    }
+    if options.dead_letters != DeadLetters::default() {
+        return Some((FEATURE_LEVEL_DEAD_LETTERS, "queues with a dead-letter exchange"));
+    }
+    if max_length.is_some() || max_bytes.is_some() {
+        return Some((FEATURE_LEVEL_LENGTHS, "queues with a length limit (max_length, max_bytes)"));
+    }
+    let has_limits = message_ttl_ms.is_some() || delivery_limit.is_some();
+    has_limits.then_some((FEATURE_LEVEL_LIMITS, "queues with limits"))
+}
+
+/// Validates the limits and dead-lettering options. Returns the normalized limits.
+pub fn checked(options: &QueueOptions) -> Result<QueueLimits, ErrorBody> {
+    let limits = checked_limits(options.limits)?;
+    let invalid = |text: String| Err(ErrorBody::not_done(ErrorCode::InvalidOption, text));
+    if options.single_active_consumer && limits.retries.is_some() {
+        return invalid("a queue with a single active consumer delivers in order, and delayed retries would reorder messages; omit single_active_consumer or retries".to_owned());
+    }
+    let DeadLetters { exchange, routing_key } = &options.dead_letters;
+    match (exchange, routing_key) {
+        (None, Some(key)) => invalid(format!(
+            "dead_letter_routing_key is {key:?}, but there is no dead_letter_exchange; set one, or \
+             omit the key"
+        )),
+        (Some(exchange), None) if exchange.is_default() => invalid(
+            "dead_letter_exchange is the default exchange, which routes by queue name; set dead_letter_routing_key to the name of a queue".to_owned(),
+        ),
+        (Some(_), _) => Ok(options.limits),
+        (None, None) => Ok(limits),
+    }
+}
+
+fn checked_limits(asked: QueueLimits) -> Result<QueueLimits, ErrorBody> {
+    let invalid = |text: String| Err(ErrorBody::not_done(ErrorCode::InvalidOption, text));
+    let QueueLimits {
+        message_ttl_ms, max_length, max_bytes, overflow, max_priority, retries, ..
+    } = asked;
+    if let Some(ttl) = message_ttl_ms.filter(|ttl| *ttl == 0 || *ttl > TTL_MS_MAX) {
+        return invalid(format!(
+            "message_ttl_ms is {ttl}; 1 to {TTL_MS_MAX} are allowed (3,650 days), or omit it for \
+             messages that do not expire"
+        ));
+    }
+    for (what, max) in [("max_length", max_length), ("max_bytes", max_bytes)] {
+        if let Some(max) = max.filter(|max| *max == 0 || *max > POSITION_MAX) {
+            return invalid(format!(
+                "{what} is {max}; 1 to {POSITION_MAX} are allowed, or omit it for no limit"
+            ));
+        }
+    }
+    if overflow != Overflow::default() && max_length.is_none() && max_bytes.is_none() {
+        return invalid(format!(
+            "overflow is {overflow}, but the queue has no length limit; set max_length or max_bytes, \
+             or omit overflow"
+        ));
+    }
+    if let Some(max) = max_priority.filter(|max| !(1..=PRIORITY_MAX).contains(max)) {
+        return invalid(format!(
+            "max_priority is {max}; 1 to {PRIORITY_MAX} are allowed, or omit it for delivery in \
+             arrival order"
+        ));
+    }
+    retries.map_or(Ok(()), check_retries)?;
+    Ok(QueueLimits { delivery_limit: asked.delivery_limit.filter(|limit| *limit > 0), ..asked })
+}
+
+/// Maximum retry delay: 30 days.
+const RETRY_MS_MAX: u64 = 30 * 24 * 60 * 60 * 1000;
+
+/// Maximum backoff factor: 100 times the previous delay.
+const RETRY_FACTOR_PERCENT_MAX: u32 = 10_000;
+
+pub(super) fn check_retries(delays: RetryDelays) -> Result<(), ErrorBody> {
+    let RetryDelays { first_ms, factor_percent, jitter_percent, most_ms } = delays;
+    let text = if first_ms == 0 || first_ms > most_ms {
+        format!("retries.first_ms is {first_ms}; 1 to {most_ms} (retries.most_ms) are allowed")
+    } else if most_ms > RETRY_MS_MAX {
+        format!("retries.most_ms is {most_ms}; up to {RETRY_MS_MAX} are allowed (30 days)")
+    } else if !(100..=RETRY_FACTOR_PERCENT_MAX).contains(&factor_percent) {
+        format!(
+            "retries.factor_percent is {factor_percent}; 100 to {RETRY_FACTOR_PERCENT_MAX} are \
+             allowed (200 doubles the delay each time)"
+        )
+    } else if jitter_percent > 100 {
+        format!("retries.jitter_percent is {jitter_percent}; 0 to 100 are allowed")
+    } else {
+        return Ok(());
+    };
+    Err(ErrorBody::not_done(ErrorCode::InvalidOption, text))
+}
+
+/// Describes how a queue's limits and dead-lettering options differ from the requested ones. Both
+/// must be as they are [`stored`].
+pub(crate) fn differences(
+    is: (QueueLimits, &DeadLetters),
+    asked: (QueueLimits, &DeadLetters),
+) -> impl Iterator<Item = String> {
+    let each = |(limits, dead): (QueueLimits, &DeadLetters)| {
+        let number = |number: Option<u64>| number.map(|number| number.to_string());
+        [
+            ("message_ttl_ms", number(limits.message_ttl_ms)),
+            ("delivery_limit", number(limits.delivery_limit.map(u64::from))),
+            ("max_length", number(limits.max_length)),
+            ("max_bytes", number(limits.max_bytes)),
+            ("overflow", Some(limits.overflow.to_string())),
+            ("max_priority", number(limits.max_priority.map(u64::from))),
+            ("retries", limits.retries.map(|delays| delays.to_string())),
+            ("dead_letter_exchange", dead.exchange.as_ref().map(|name| format!("{name:?}"))),
+            ("dead_letter_routing_key", dead.routing_key.as_ref().map(|key| format!("{key:?}"))),
+        ]
+    };
+    let both = each(is).into_iter().zip(each(asked));
+    both.filter(|((_, is), (_, asked))| is != asked).map(|((what, is), (_, asked))| {
+        format!("{what} is {}, not {}", or_none(is), or_none(asked))
+    })
+}
+
+fn or_none(value: Option<String>) -> String {
+    value.unwrap_or_else(|| "none".to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use bellwether_protocol::names::{ExchangeName, RoutingKey};
+
+    use super::*;
+
+    #[test]
+    fn invalid_ttl_is_refused_with_the_allowed_range() {
+        let limits = |ttl| QueueLimits { message_ttl_ms: Some(ttl), ..QueueLimits::default() };
+        for ttl in [1, TTL_MS_MAX] {
+            assert_eq!(checked_limits(limits(ttl)), Ok(limits(ttl)));
+        }
+        for ttl in [0, TTL_MS_MAX + 1] {
+            let error = checked_limits(limits(ttl)).unwrap_err();
+            assert_eq!(error.code, ErrorCode::InvalidOption);
+            let text = format!("message_ttl_ms is {ttl}; 1 to 315360000000 are allowed");
+            assert!(error.message.starts_with(&text), "{}", error.message);
+        }
+    }
+
+    #[test]
+    fn differing_options_are_reported_with_both_values() {
+        let limits = |message_ttl_ms, delivery_limit| QueueLimits {
+            message_ttl_ms,
+            delivery_limit,
+            ..QueueLimits::default()
+        };
+        let none = DeadLetters::default();
+        let text = |is, asked| differences((is, &none), (asked, &none)).collect::<Vec<_>>();
+        let is = limits(Some(5), Some(3));
+        assert_eq!(text(is, is), [""; 0]);
+        let asked = limits(None, None);
+        assert_eq!(
+            text(is, asked),
+            ["message_ttl_ms is 5, not none", "delivery_limit is 3, not none"]
+        );
+    }
+
+    #[test]
+    fn invalid_length_limits_are_refused_with_the_allowed_range() {
+        let none = QueueLimits::default();
+        let refuses = Overflow::RejectPublish;
+        for (limits, text) in [
+            (QueueLimits { max_length: Some(0), ..none }, "max_length is 0; 1 to "),
+            (QueueLimits { max_bytes: Some(u64::MAX), ..none }, "max_bytes is 184467440737095516"),
+            (
+                QueueLimits { overflow: refuses, ..none },
+                "overflow is reject-publish, but the queue",
+            ),
+        ] {
+            let error = checked_limits(limits).unwrap_err();
+            assert_eq!(error.code, ErrorCode::InvalidOption);
+            assert!(error.message.starts_with(text), "{}", error.message);
+        }
+        let limits = QueueLimits { max_length: Some(1), overflow: refuses, ..none };
+        assert_eq!(checked_limits(limits), Ok(limits));
+        let asked = QueueLimits { max_bytes: Some(7), ..none };
+        let dead =
+            DeadLetters { exchange: Some(ExchangeName::new("lost").unwrap()), routing_key: None };
+        assert_eq!(
+            differences((limits, &dead), (asked, &DeadLetters::default())).collect::<Vec<_>>(),
+            [
+                "max_length is 1, not none",
+                "max_bytes is none, not 7",
+                "overflow is reject-publish, not drop-head",
+                "dead_letter_exchange is \"lost\", not none"
+            ]
+        );
+    }
+
+    #[test]
+    fn delivery_limit_of_zero_means_unlimited() {
+        let limits = QueueLimits { delivery_limit: Some(0), ..QueueLimits::default() };
+        assert_eq!(checked_limits(limits), Ok(QueueLimits::default()));
+    }
+
+    fn dying(
+        exchange: Option<&str>,
+        key: Option<&str>,
+        delivery_limit: Option<u32>,
+    ) -> QueueOptions {
+        QueueOptions {
+            limits: QueueLimits { delivery_limit, ..QueueLimits::default() },
+            dead_letters: DeadLetters {
+                exchange: exchange.map(|name| ExchangeName::new(name).unwrap()),
+                routing_key: key.map(|key| RoutingKey::new(key).unwrap()),
+            },
+            ..QueueOptions::default()
+        }
+    }
+
+    /// Without a dead-letter exchange, a default limit would discard messages although the user
+    /// never asked for that.
+    #[test]
+    fn delivery_limit_defaults_to_twenty_only_with_a_dead_letter_exchange() {
+        let limit = |exchange, asked| {
+            let options = dying(exchange, None, asked);
+            stored(&QueueOptions { limits: checked(&options).unwrap(), ..options }).delivery_limit
+        };
+        assert_eq!(limit(None, None), None);
+        assert_eq!(limit(Some("lost"), None), Some(20));
+        assert_eq!(limit(Some("lost"), Some(3)), Some(3));
+        assert_eq!(limit(Some("lost"), Some(0)), Some(0), "an explicit 0 must stay unlimited");
+    }
+
+    #[test]
+    fn incomplete_dead_letter_target_is_refused_with_the_missing_option() {
+        for (exchange, key, text) in [
+            (None, Some("orders"), "dead_letter_routing_key is \"orders\", but there is no"),
+            (Some(""), None, "dead_letter_exchange is the default exchange, which"),
+        ] {
+            let error = checked(&dying(exchange, key, None)).unwrap_err();
+            assert_eq!(error.code, ErrorCode::InvalidOption);
+            assert!(error.message.starts_with(text), "{}", error.message);
+        }
+        checked(&dying(Some(""), Some("graveyard"), None)).unwrap();
+    }
+}

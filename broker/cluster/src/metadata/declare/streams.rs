@@ -1,0 +1,57 @@
+//! Declaring streams: the options that a stream cannot have, and redeclarations.
+
+use bellwether_amqp::options::{Kind, QueueType, Settings, Spec};
+use bellwether_coordinator::records::{AmqpDeclaration, QueueDefinition};
+use bellwether_protocol::client::{Lifetime, QueueLimits, QueueOptions};
+use bellwether_protocol::error::{ErrorBody, ErrorCode};
+use bellwether_protocol::stream::{QUEUE_TYPE_ARGUMENT, STREAM_TYPE};
+use bellwether_shard::names::QueueKind;
+
+const MAX_AGE: &str = "x-max-age";
+
+/// Whether this declares a stream. A virtual host's default type never makes one.
+pub(super) fn is_stream(amqp: Option<&AmqpDeclaration>) -> bool {
+    amqp.and_then(|amqp| amqp.arguments.get(QUEUE_TYPE_ARGUMENT))
+        .is_some_and(|it| it == STREAM_TYPE)
+}
+
+/// Validates the declaration of a stream.
+pub(super) fn check(options: &QueueOptions, amqp: &AmqpDeclaration) -> Result<(), ErrorBody> {
+    let invalid = |text: String| Err(ErrorBody::not_done(ErrorCode::InvalidOption, text));
+    if let Some(Err(problem)) = amqp.arguments.get(MAX_AGE).map(|age| Kind::Interval.read(age)) {
+        return invalid(format!("{MAX_AGE} {problem}"));
+    }
+    let implied = Settings::of_options(options).to_arguments();
+    let is_foreign = |name: &&String| {
+        Spec::of_argument(name).is_some_and(|spec| {
+            !matches!(spec.kind, Kind::Ignored(_)) && !spec.is_argument_of(QueueType::Stream)
+        })
+    };
+    if let Some(name) = amqp.arguments.keys().chain(implied.keys()).find(is_foreign) {
+        return invalid(format!(
+            "a stream cannot have {name}; its limits are {MAX_AGE} and x-max-length-bytes"
+        ));
+    }
+    let limits = QueueLimits { max_bytes: options.limits.max_bytes, ..QueueLimits::default() };
+    if !amqp.durable || options.lifetime != Lifetime::default() || options.limits != limits {
+        return invalid(
+            "a stream must be durable, and cannot be auto-delete or have retry delays".to_owned(),
+        );
+    }
+    Ok(())
+}
+
+/// For the declaration of a stream, whether `found` is that stream, whichever protocol created it.
+/// `None` for another declaration.
+pub fn is_same_stream(
+    found: &QueueDefinition,
+    options: &QueueOptions,
+    amqp: &AmqpDeclaration,
+) -> Option<bool> {
+    let found_age = found.amqp.as_ref().and_then(|found| found.arguments.get(MAX_AGE));
+    is_stream(Some(amqp)).then(|| {
+        QueueKind::of(found.queue).is_stream()
+            && (found.limits.max_bytes, found_age)
+                == (options.limits.max_bytes, amqp.arguments.get(MAX_AGE))
+    })
+}

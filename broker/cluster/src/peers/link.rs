@@ -1,0 +1,509 @@
+//! A replication link: one peer connection after its handshake. Dispatches received frames to the
+//! shards, writes the frames that they queue, and requests and issues lease grants.
+
+use std::sync::{Arc, Mutex, PoisonError};
+use std::time::{Duration, Instant};
+
+use bellwether_protocol::error::{ErrorBody, ErrorCode};
+use bellwether_protocol::ids::{BrokerLife, StoreId};
+use bellwether_protocol::peer::{PeerFrame, PeerHello};
+use bellwether_protocol::{CodecError, Frame, FrameCodec};
+use bellwether_shard::shard::input::{
+    ConnectionId, LeaseGrants, PeerEvent, PublishOrigin, ShardInput, Side,
+};
+use bellwether_shard::telemetry::metrics::Metrics;
+use bytes::BytesMut;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::sync::mpsc;
+use tokio_util::codec::Decoder;
+use tokio_util::sync::CancellationToken;
+
+use super::Shared;
+use super::demux::{Demux, ForShard};
+use super::forward::{ForwardOrigin, PendingForwards};
+use super::fragment::Reassembler;
+use super::handshake::Framed;
+use super::lease::{LeaseRequests, effective_grant_duration};
+use super::outbox::Outbox;
+use super::transport::Stream;
+
+/// A heartbeat is sent after this long without another frame.
+const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The longest idle timeout. A link that receives nothing for the timeout is closed, because the
+/// peer is frozen or partitioned. That is not evidence of its death.
+const IDLE_TIMEOUT_MAX: Duration = Duration::from_secs(5);
+
+/// The shortest idle timeout, which allows for one late heartbeat.
+const IDLE_TIMEOUT_MIN: Duration = Duration::from_secs(2);
+
+/// The idle timeout of a link for a given coordinator session timeout.
+pub fn idle_timeout(session_timeout: Duration) -> Duration {
+    session_timeout.clamp(IDLE_TIMEOUT_MIN, IDLE_TIMEOUT_MAX)
+}
+
+/// Reads that may be queued for the shards. When the queue is full the socket is not read, which
+/// also delays lease grants.
+const INBOX_READS_MAX: usize = 64;
+
+/// Size of a read buffer, in bytes.
+const READ_BYTES: usize = 256 * 1024;
+
+/// A new buffer is allocated when less than this is left. Cached batches keep their read buffer
+/// alive, so with one buffer per read each small batch would pin a whole buffer while being counted
+/// only for its own size.
+const READ_BYTES_MIN: usize = READ_BYTES / 8;
+
+/// Timeout for sending a `Goodbye`.
+const GOODBYE_TIMEOUT: Duration = Duration::from_millis(200);
+
+/// The shared handle to a peer connection.
+pub(super) struct Link {
+    /// The incarnation of this broker that performed the handshake.
+    pub local: BrokerLife,
+    pub peer: BrokerLife,
+    pub store: StoreId,
+    pub side: Side,
+    pub connection: ConnectionId,
+    pub outbox: Arc<Outbox>,
+    pub forwards: PendingForwards,
+    /// Closes the link from this side.
+    pub cancel: CancellationToken,
+    /// Cancelled once the shards have been told that the link is down.
+    pub finished: CancellationToken,
+    lease_grants: Arc<LeaseGrants>,
+    /// How long the peer honours its lease grants: its own T.
+    peer_grant_duration: Duration,
+    clock: Mutex<LeaseRequests>,
+}
+
+/// How a link ended.
+#[derive(Debug)]
+pub(super) enum LinkEnd {
+    /// The peer or its host closed the connection. This is half of the evidence of its death.
+    Reset,
+    /// The link timed out.
+    Silent,
+    /// This broker closed the link, or the peer sent a `Goodbye`.
+    Closed,
+    /// The peer violated the protocol.
+    Broken(ErrorBody),
+}
+
+impl LinkEnd {
+    /// What to tell the peer. In a one-way partition the peer still hears this broker, and without
+    /// a goodbye it might notice only after an idle timeout of its own.
+    fn goodbye(&self) -> Option<ErrorBody> {
+        match self {
+            LinkEnd::Broken(error) => Some(error.clone()),
+            LinkEnd::Silent => {
+                Some(ErrorBody::not_done(ErrorCode::TimedOut, "nothing arrives on this connection"))
+            }
+            LinkEnd::Reset | LinkEnd::Closed => None,
+        }
+    }
+}
+
+impl Link {
+    pub fn new(
+        local: BrokerLife,
+        theirs: &PeerHello,
+        side: Side,
+        bulk_bytes_max: usize,
+        metrics: &Arc<Metrics>,
+    ) -> Link {
+        Link {
+            local,
+            peer: theirs.life,
+            store: theirs.store,
+            side,
+            connection: ConnectionId::next(),
+            outbox: Arc::new(Outbox::with_metrics(bulk_bytes_max, metrics.clone())),
+            forwards: PendingForwards::default(),
+            cancel: CancellationToken::new(),
+            finished: CancellationToken::new(),
+            lease_grants: Arc::new(LeaseGrants::none()),
+            peer_grant_duration: Duration::from_millis(theirs.promise_ms.into()),
+            clock: Mutex::default(),
+        }
+    }
+
+    /// Runs the link until it ends. On return, the shards have been told that it is down.
+    pub async fn run(self: &Arc<Link>, shared: &Arc<Shared>, framed: Framed<Stream>) -> LinkEnd {
+        let (inbox, read_buffer) = mpsc::channel(INBOX_READS_MAX);
+        let hand_on =
+            shared.tracker.spawn(dispatch_to_shards(self.clone(), shared.clone(), read_buffer));
+        let Framed { stream, read_buffer, codec } = framed;
+        let (read_half, mut write_half) = stream.into_split();
+        let mut reader = Reader {
+            link: self.clone(),
+            shared: shared.clone(),
+            stream: read_half,
+            read_buffer,
+            codec,
+            reassembler: Reassembler::default(),
+            demux: Demux::new(shared.shards.clone()),
+            forward_origin: Arc::new(ForwardOrigin(self.outbox.clone())),
+        };
+        let mut is_mid_write = false;
+        let is_acceptor = self.side == Side::Accepted;
+        let end = tokio::select! {
+            end = reader.run(inbox) => end,
+            end = self.write(shared, &mut write_half, &mut is_mid_write) => end,
+            () = self.request_lease_grants(shared) => LinkEnd::Closed,
+            () = shared.probes.keep_probing(self.peer, &self.outbox), if is_acceptor => LinkEnd::Closed,
+            () = shared.incarnation_ended(self.local) => LinkEnd::Closed,
+            () = self.cancel.cancelled() => LinkEnd::Closed,
+            () = shared.shutdown.cancelled() => LinkEnd::Closed,
+        };
+        // End the lease first: nothing may be delivered on a grant from an unreachable peer.
+        self.lease_grants.end();
+        self.outbox.close();
+        // After an interrupted write, the peer would read the goodbye as the rest of a frame.
+        if let Some(error) = end.goodbye().filter(|_| !is_mid_write) {
+            send_goodbye(&mut write_half, &error).await;
+        }
+        drop((reader, write_half));
+        self.forwards.abandon();
+        if is_acceptor {
+            shared.probes.forget(self.peer.broker);
+        }
+        if hand_on.await.is_err() {
+            tracing::error!(peer = %self.peer, "the task that dispatches a peer's frames panicked");
+        }
+        end
+    }
+
+    async fn write<W: AsyncWrite + Unpin>(
+        &self,
+        shared: &Shared,
+        socket: &mut W,
+        is_mid_write: &mut bool,
+    ) -> LinkEnd {
+        let mut out = BytesMut::new();
+        loop {
+            let outgoing = match tokio::time::timeout(HEARTBEAT_INTERVAL, self.outbox.next()).await
+            {
+                Ok(Some(outgoing)) => outgoing,
+                Ok(None) => {
+                    tracing::warn!(peer = %self.peer, "the peer is not reading; closing its connection");
+                    return LinkEnd::Closed;
+                }
+                Err(_) => super::outbox::Outgoing {
+                    frames: vec![PeerFrame::Heartbeat],
+                    has_capacity: false,
+                },
+            };
+            out.clear();
+            for frame in &outgoing.frames {
+                frame.encode(&mut out);
+            }
+            count_sent(shared, &outgoing.frames);
+            drop(outgoing.frames);
+            *is_mid_write = true;
+            // Flush, because TLS may buffer the end of the write.
+            let written = match socket.write_all(&out).await {
+                Ok(()) => socket.flush().await,
+                error => error,
+            };
+            if let Err(error) = written {
+                return classify_error(&error);
+            }
+            *is_mid_write = false;
+            if outgoing.has_capacity {
+                self.notify_capacity(shared);
+            }
+        }
+    }
+
+    /// Tells the shards that the outbox has capacity. Uses a separate task so that a full mailbox
+    /// cannot delay lease grants.
+    fn notify_capacity(&self, shared: &Shared) {
+        let (shards, peer) = (shared.shards.clone(), self.peer);
+        shared.tracker.spawn(async move {
+            for shard in 0..shards.shards() {
+                shards.send(shard, ShardInput::Peer(PeerEvent::OutboxDrained { peer })).await;
+            }
+        });
+    }
+
+    /// Requests lease grants periodically. Only the accepting (leader) side does this.
+    async fn request_lease_grants(&self, shared: &Shared) {
+        if self.side == Side::Dialed {
+            return std::future::pending().await;
+        }
+        // Request every T/6, so that three consecutive grants may be late before the lease of 2T/3
+        // expires.
+        let every = (self.grant_duration(shared) / 6).max(Duration::from_millis(1));
+        let mut ticker = tokio::time::interval(every);
+        ticker.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+        loop {
+            ticker.tick().await;
+            // Read the clock before sending the request. A lease that counted from a later time
+            // would last too long.
+            let number = self.clock().record_request(Instant::now());
+            if self.outbox.push(PeerFrame::PromiseAsk { number })
+                == super::outbox::PushResult::Closed
+            {
+                return;
+            }
+        }
+    }
+
+    fn clock(&self) -> std::sync::MutexGuard<'_, LeaseRequests> {
+        self.clock.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn handle_lease_grant(&self, shared: &Shared, number: u64) {
+        if let Some(until) = self.clock().record_grant(number, self.grant_duration(shared)) {
+            self.lease_grants.extend(until);
+        }
+    }
+
+    /// How long a grant from the peer is relied on: never longer than the peer honours it, since
+    /// its T may differ.
+    fn grant_duration(&self, shared: &Shared) -> Duration {
+        effective_grant_duration(shared.config.lease_grant, self.peer_grant_duration)
+    }
+}
+
+fn count_sent(shared: &Shared, frames: &[PeerFrame]) {
+    let bytes: usize = frames
+        .iter()
+        .map(|frame| match frame {
+            PeerFrame::Append(runs) => runs.iter().map(|run| run.batches.len()).sum(),
+            PeerFrame::AppendPart { bytes, .. } => bytes.len(),
+            _ => 0,
+        })
+        .sum();
+    if bytes > 0 {
+        shared.metrics.replication_bytes_sent.add(bytes as u64);
+    }
+}
+
+async fn send_goodbye<W: AsyncWrite + Unpin>(socket: &mut W, error: &ErrorBody) {
+    let mut out = BytesMut::new();
+    PeerFrame::Goodbye(error.clone()).encode(&mut out);
+    let sending = async {
+        socket.write_all(&out).await?;
+        socket.flush().await
+    };
+    match tokio::time::timeout(GOODBYE_TIMEOUT, sending).await {
+        Ok(Ok(())) => {}
+        Ok(Err(error)) => tracing::debug!(%error, "could not send the goodbye to the peer"),
+        Err(_) => tracing::debug!("timed out sending the goodbye to the peer"),
+    }
+}
+
+/// Only an error that comes from the other host counts as a reset. A network timeout counts as
+/// silence.
+fn classify_error(error: &std::io::Error) -> LinkEnd {
+    use std::io::ErrorKind;
+    match error.kind() {
+        ErrorKind::ConnectionReset
+        | ErrorKind::ConnectionAborted
+        | ErrorKind::BrokenPipe
+        | ErrorKind::UnexpectedEof
+        | ErrorKind::NotConnected => LinkEnd::Reset,
+        _ => {
+            tracing::debug!(%error, "peer connection failed");
+            LinkEnd::Silent
+        }
+    }
+}
+
+struct Reader<R> {
+    link: Arc<Link>,
+    shared: Arc<Shared>,
+    stream: R,
+    read_buffer: BytesMut,
+    codec: FrameCodec<PeerFrame>,
+    reassembler: Reassembler,
+    demux: Demux,
+    forward_origin: Arc<dyn PublishOrigin>,
+}
+
+impl<R: AsyncRead + Unpin> Reader<R> {
+    async fn run(&mut self, inbox: mpsc::Sender<Vec<ForShard>>) -> LinkEnd {
+        loop {
+            loop {
+                let taken = match self.codec.decode(&mut self.read_buffer) {
+                    Ok(None) => break,
+                    Ok(Some(frame)) => self.handle_frame(frame),
+                    Err(CodecError::Frame(error)) => Err(LinkEnd::Broken(error.into())),
+                    Err(CodecError::Io(error)) => Err(classify_error(&error)),
+                };
+                if let Err(end) = taken {
+                    return end;
+                }
+            }
+            if let Some(sorted) = self.demux.take()
+                && inbox.send(sorted).await.is_err()
+            {
+                return LinkEnd::Closed;
+            }
+            if self.read_buffer.capacity() - self.read_buffer.len() < READ_BYTES_MIN {
+                self.read_buffer.reserve(READ_BYTES);
+            }
+            let silence = self.shared.idle_timeout(self.link.side);
+            match tokio::time::timeout(silence, self.stream.read_buf(&mut self.read_buffer)).await {
+                Ok(Ok(0)) => return LinkEnd::Reset,
+                Ok(Ok(_)) => {}
+                Ok(Err(error)) => return classify_error(&error),
+                Err(_) => return LinkEnd::Silent,
+            }
+        }
+    }
+
+    fn handle_frame(&mut self, frame: PeerFrame) -> Result<(), LinkEnd> {
+        check_direction(self.link.side, &frame).map_err(LinkEnd::Broken)?;
+        match frame {
+            PeerFrame::Heartbeat => {}
+            PeerFrame::Goodbye(error) => {
+                tracing::warn!(peer = %self.link.peer, reason = error.message, "the peer is closing the connection");
+                return Err(LinkEnd::Closed);
+            }
+            PeerFrame::PromiseAsk { number } => {
+                // Grant at once, independently of the shards. An incarnation that has ended grants
+                // nothing, and its links close.
+                if self.shared.is_current(self.link.local) {
+                    (self.shared.granted_at.lock().unwrap_or_else(PoisonError::into_inner))
+                        .insert(self.link.peer.broker, Instant::now());
+                    self.link.outbox.push(PeerFrame::Promise { number });
+                }
+            }
+            PeerFrame::Promise { number } => self.link.handle_lease_grant(&self.shared, number),
+            PeerFrame::Probe { token, comparison } => {
+                let reply = self.shared.probes.answer(self.link.peer.broker, token, comparison);
+                self.link.outbox.push(reply);
+            }
+            PeerFrame::ProbeReply { token, wall_ms, sync_us } => {
+                self.shared.probes.handle_reply(self.link.peer.broker, token, wall_ms, sync_us);
+            }
+            PeerFrame::Forward(forward) => self.demux.publish(forward, self.forward_origin.clone()),
+            PeerFrame::Forwarded(results) => self.link.forwards.complete(results),
+            PeerFrame::ForwardPart { last, bytes } => {
+                let whole =
+                    self.reassembler.forward(last, &bytes).map_err(|error| broken(&error))?;
+                if let Some(PeerFrame::Forward(forward)) = whole {
+                    self.demux.publish(forward, self.forward_origin.clone());
+                }
+            }
+            PeerFrame::AppendPart { queue, epoch, high_watermark, last, bytes } => {
+                self.count_received(bytes.len());
+                let place = (queue, epoch);
+                let whole = self.reassembler.append(place, high_watermark, last, &bytes);
+                if let Some(append) = whole.map_err(|error| broken(&error))? {
+                    self.demux.frame(append);
+                }
+            }
+            PeerFrame::Unsubscribe(queues) => {
+                for (queue, _) in &queues {
+                    // Withdraw before reading the next frame: later lease grants no longer cover
+                    // these queues.
+                    self.shared.leases.withdraw(*queue, self.link.connection);
+                }
+                self.demux.frame(PeerFrame::Unsubscribe(queues));
+            }
+            PeerFrame::Append(runs) => {
+                self.count_received(runs.iter().map(|run| run.batches.len()).sum());
+                self.demux.frame(PeerFrame::Append(runs));
+            }
+            other => self.demux.frame(other),
+        }
+        Ok(())
+    }
+
+    fn count_received(&self, bytes: usize) {
+        self.shared.metrics.replication_bytes_received.add(bytes as u64);
+    }
+}
+
+fn broken(error: &super::fragment::ReassemblyError) -> LinkEnd {
+    LinkEnd::Broken(ErrorBody::not_done(ErrorCode::MalformedFrame, error.to_string()))
+}
+
+/// Checks that this side may receive the frame. Hellos are over by now, and snapshots use their own
+/// connection.
+fn check_direction(side: Side, frame: &PeerFrame) -> Result<(), ErrorBody> {
+    let from_dialer = match frame {
+        PeerFrame::Subscribe(_)
+        | PeerFrame::Unsubscribe(_)
+        | PeerFrame::Durable(_)
+        | PeerFrame::Promise { .. }
+        | PeerFrame::ProbeReply { .. }
+        | PeerFrame::Forward(_)
+        | PeerFrame::ForwardPart { .. } => Some(true),
+        PeerFrame::NotLeading { .. }
+        | PeerFrame::EpochEnd { .. }
+        | PeerFrame::SnapshotNeeded { .. }
+        | PeerFrame::Append(_)
+        | PeerFrame::AppendPart { .. }
+        | PeerFrame::Committed(_)
+        | PeerFrame::PromiseAsk { .. }
+        | PeerFrame::Probe { .. }
+        | PeerFrame::Forwarded(_) => Some(false),
+        PeerFrame::Goodbye(_)
+        | PeerFrame::Heartbeat
+        | PeerFrame::PositionAsk(_)
+        | PeerFrame::Positions(..)
+        | PeerFrame::StateChanged(_) => return Ok(()),
+        PeerFrame::Hello(_)
+        | PeerFrame::SnapshotAsk { .. }
+        | PeerFrame::SnapshotResume { .. }
+        | PeerFrame::SnapshotStart { .. }
+        | PeerFrame::SnapshotPart(_)
+        | PeerFrame::SnapshotEnd => None,
+    };
+    if from_dialer == Some(side == Side::Accepted) {
+        return Ok(());
+    }
+    Err(ErrorBody::not_done(
+        ErrorCode::UnexpectedFrame,
+        "this frame is not allowed in this direction of a peer connection",
+    ))
+}
+
+/// Sends received frames to the shards in order, preceded by `Up` and followed by `Down`.
+async fn dispatch_to_shards(
+    link: Arc<Link>,
+    shared: Arc<Shared>,
+    mut arrived: mpsc::Receiver<Vec<ForShard>>,
+) {
+    let shards = &shared.shards;
+    shared.register_link(&link).await;
+    let (peer, side, connection) = (link.peer, link.side, link.connection);
+    shared.metrics.peer_connections.add(1);
+    for shard in 0..shards.shards() {
+        let promises = (side == Side::Accepted).then(|| link.lease_grants.clone());
+        let up = PeerEvent::Up { peer, store: link.store, side, promises };
+        shards.send(shard, ShardInput::Peer(up)).await;
+    }
+    while let Some(sorted) = arrived.recv().await {
+        if side == Side::Dialed {
+            shared.wait_for_journal(|| arrived.is_closed()).await;
+        }
+        for (shard, for_shard) in sorted.into_iter().enumerate() {
+            let ForShard { frames, publishes } = for_shard;
+            if !frames.is_empty() {
+                shards
+                    .send(
+                        shard,
+                        ShardInput::Peer(PeerEvent::Frames { peer, side, connection, frames }),
+                    )
+                    .await;
+            }
+            if !publishes.is_empty() {
+                shards.send(shard, ShardInput::Publish(publishes)).await;
+            }
+        }
+    }
+    for shard in 0..shards.shards() {
+        shards.send(shard, ShardInput::Peer(PeerEvent::Down { peer, side, connection })).await;
+    }
+    // Unregister only now. The next link waits for the registered one, so no shard can see this
+    // `Down` after that link's `Up`.
+    shared.unregister_link(&link);
+    shared.metrics.peer_connections.subtract(1);
+    link.finished.cancel();
+}

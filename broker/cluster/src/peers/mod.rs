@@ -1,0 +1,493 @@
+//! Peer connections: one stream per ordered pair of brokers, multiplexing all their queues, plus
+//! one connection per snapshot and per relay. The dialer follows and forwards publishes, and the
+//! acceptor leads. Received frames go to the shards, and outgoing frames use two priority lanes.
+//! This module also detects that a peer's process has died, or that it stays unreachable.
+
+mod accept;
+mod demux;
+mod dial;
+mod forward;
+mod fragment;
+mod handshake;
+mod lease;
+mod link;
+mod outbox;
+mod pending_handshakes;
+mod probes;
+mod reachability;
+mod relay;
+mod snapshot_fetch;
+mod snapshot_resume;
+mod snapshot_serve;
+#[cfg(test)]
+mod tests;
+mod transport;
+mod unreachable;
+
+use std::collections::HashMap;
+use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
+use std::time::Duration;
+
+use bellwether_journal::JournalMetrics;
+use bellwether_net::Resolver;
+use bellwether_protocol::ids::{BrokerId, BrokerLife, ClusterId, Epoch, QueueId, StoreId};
+use bellwether_protocol::peer::PeerFrame;
+use bellwether_shard::publish::{PeerPort, ShardPort};
+use bellwether_shard::shard::input::{
+    Leases, LiveBrokers, PeerEvent, QueuePublish, ShardInput, Side,
+};
+use bellwether_shard::shard::pacer::Pacer;
+use bellwether_shard::shard::ports::{FetchGuard, PeerLinks, SendOutcome};
+use bellwether_shard::telemetry::log_rate_limit::SharedLogRateLimiter;
+use bellwether_shard::telemetry::metrics::Metrics;
+use dial::{Suspect, Target};
+use handshake::Framed;
+pub use link::idle_timeout;
+use link::{Link, LinkEnd};
+use outbox::PushResult;
+use pending_handshakes::PendingHandshakes;
+pub use probes::{Probes, Verdict};
+use reachability::Outages;
+use relay::RelayHandler;
+pub use relay::RelayStream;
+use rustc_hash::FxHashMap;
+use tokio::net::TcpListener;
+use tokio::sync::{Semaphore, watch};
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+use transport::Stream;
+
+use crate::config::tls::PeerTls;
+use crate::metadata::session::IncarnationSession;
+
+/// Concurrent snapshot fetches by this broker. Further ones wait.
+const FETCHES_MAX: usize = 4;
+
+/// The shortest silence after which followers give up a leader. They replace it 0.4 s later.
+const LEADER_SILENCE_MIN: Duration = Duration::from_millis(1_200);
+
+/// Bytes that may wait for the journal before this broker stops reading replicated data. Confirms do
+/// not wait for a replica outside the ISR, so nothing else bounds its memory if its disk is slow.
+const JOURNAL_BACKLOG_MAX: u64 = 48 * 1024 * 1024;
+const JOURNAL_POLL_INTERVAL: Duration = Duration::from_millis(2);
+
+/// Peer settings, fixed at startup.
+#[derive(Clone, Debug)]
+pub struct PeersConfig {
+    /// This broker's cluster. Peers from other clusters are rejected.
+    pub cluster: ClusterId,
+    /// This broker's store.
+    pub store: StoreId,
+    /// T: the duration of a lease grant.
+    pub lease_grant: Duration,
+    /// The peer TLS configuration, if any.
+    pub tls: Option<Arc<PeerTls>>,
+    /// For migrating to TLS: also accept brokers without TLS, and dial them in plaintext.
+    pub allow_plaintext: bool,
+    /// Log bytes that may be queued for one follower before replication to it pauses.
+    pub outbox_bytes_max: usize,
+    /// The snapshot rate limit per peer.
+    pub snapshot_bytes_per_second: u64,
+    /// A connection is closed after this long without data.
+    pub idle_timeout: Duration,
+}
+
+/// This broker's current incarnation.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct LocalBroker {
+    incarnation: BrokerLife,
+    /// Whether the broker has checked its leftover replicas. Until then it answers only hellos.
+    ready: bool,
+}
+
+/// What this module needs from the rest of the broker.
+struct Dependencies {
+    probes: Arc<Probes>,
+    journal: Arc<JournalMetrics>,
+    me: watch::Receiver<Option<LocalBroker>>,
+    shards: Arc<dyn ShardPort>,
+    leases: Arc<Leases>,
+    metrics: Arc<Metrics>,
+    tracker: TaskTracker,
+    shutdown: CancellationToken,
+}
+
+/// The connections to other brokers.
+pub struct Peers {
+    shared: Arc<Shared>,
+}
+
+/// State shared by all peer tasks.
+pub struct Shared {
+    config: PeersConfig,
+    /// The lag limit in milliseconds, which sets [`Shared::idle_timeout`].
+    lag_limit_ms: AtomicU64,
+    probes: Arc<Probes>,
+    journal: Arc<JournalMetrics>,
+    me: watch::Receiver<Option<LocalBroker>>,
+    shards: Arc<dyn ShardPort>,
+    leases: Arc<Leases>,
+    metrics: Arc<Metrics>,
+    tracker: TaskTracker,
+    shutdown: CancellationToken,
+    /// At most one link per peer and side.
+    links: RwLock<FxHashMap<(BrokerId, Side), Arc<Link>>>,
+    /// The target of each dial task. There is one per broker that has ever been live.
+    targets: Mutex<HashMap<BrokerId, watch::Sender<Option<Target>>>>,
+    suspects: Mutex<HashMap<BrokerId, Suspect>>,
+    /// When each broker was last granted a lease. The time is stored before the grant is sent.
+    granted_at: Mutex<HashMap<BrokerId, std::time::Instant>>,
+    resolver: Resolver,
+    outages: Outages,
+    pacer: Arc<Pacer>,
+    fetches: Semaphore,
+    resumable: snapshot_resume::Resumable,
+    pending_handshakes: PendingHandshakes,
+    /// Rate-limits the log of rejected connections, which anyone can trigger.
+    rejection_log: SharedLogRateLimiter,
+    /// Serves accepted relay connections. Set once at startup.
+    relay_handler: OnceLock<RelayHandler>,
+}
+
+impl Peers {
+    /// Accepts connections on `listener` and dials the brokers passed to [`PeerPort::brokers`]. The
+    /// tasks run in `tracker` until `shutdown`.
+    #[must_use]
+    #[expect(
+        clippy::too_many_arguments,
+        reason = "constructor: each argument is a separate broker component"
+    )]
+    pub fn start(
+        config: PeersConfig,
+        listener: Option<TcpListener>,
+        incarnations: watch::Receiver<Option<IncarnationSession>>,
+        starting: watch::Receiver<Option<BrokerLife>>,
+        shards: Arc<dyn ShardPort>,
+        leases: Arc<Leases>,
+        metrics: Arc<Metrics>,
+        probes: Arc<Probes>,
+        journal: Arc<JournalMetrics>,
+        tracker: &TaskTracker,
+        shutdown: CancellationToken,
+    ) -> Arc<Peers> {
+        let (present, me) = watch::channel(None);
+        tracker.spawn(track_incarnation(incarnations, starting, present, shutdown.clone()));
+        let tracker = tracker.clone();
+        Peers::start_with(
+            config,
+            listener,
+            Dependencies { probes, journal, me, shards, leases, metrics, tracker, shutdown },
+        )
+    }
+
+    fn start_with(
+        config: PeersConfig,
+        listener: Option<TcpListener>,
+        dependencies: Dependencies,
+    ) -> Arc<Peers> {
+        let Dependencies { probes, journal, me, shards, leases, metrics, tracker, shutdown } =
+            dependencies;
+        let pacer = Arc::new(Pacer::new(config.snapshot_bytes_per_second));
+        let shared = Arc::new(Shared {
+            config,
+            lag_limit_ms: AtomicU64::new(u64::MAX),
+            probes,
+            journal,
+            me,
+            shards,
+            leases,
+            metrics,
+            tracker,
+            shutdown,
+            links: RwLock::default(),
+            targets: Mutex::default(),
+            suspects: Mutex::default(),
+            granted_at: Mutex::default(),
+            resumable: snapshot_resume::Resumable::default(),
+            resolver: Resolver::default(),
+            outages: Outages::default(),
+            pacer,
+            fetches: Semaphore::new(FETCHES_MAX),
+            pending_handshakes: PendingHandshakes::default(),
+            rejection_log: SharedLogRateLimiter::default(),
+            relay_handler: OnceLock::new(),
+        });
+        if let Some(listener) = listener {
+            shared.tracker.spawn(accept::accept(shared.clone(), listener));
+        }
+        shared.tracker.spawn(reachability::monitor(shared.clone()));
+        Arc::new(Peers { shared })
+    }
+
+    /// Changes the snapshot rate limit. See [`PeersConfig::snapshot_bytes_per_second`].
+    pub fn set_snapshot_rate(&self, bytes_per_second: u64) {
+        self.shared.pacer.set(bytes_per_second);
+    }
+
+    /// Changes the lag limit, from which follows how long a leader may be silent.
+    pub fn set_lag_limit(&self, lag_limit: Duration) {
+        let ms = u64::try_from(lag_limit.as_millis()).unwrap_or(u64::MAX);
+        self.shared.lag_limit_ms.store(ms, Relaxed);
+    }
+
+    /// Whether any peer link is up. A link closes itself after the idle timeout, so a silent peer
+    /// stops counting then.
+    #[must_use]
+    pub fn has_links(&self) -> bool {
+        !self.shared.links.read().unwrap_or_else(PoisonError::into_inner).is_empty()
+    }
+
+    /// The rate limiter for data sent to new replicas.
+    pub fn pacer(&self) -> Arc<Pacer> {
+        self.shared.pacer.clone()
+    }
+
+    /// Dials all other live brokers. A connection to a broker that is no longer listed stays open
+    /// until it ends by itself, because the list may be stale.
+    fn update_targets(&self, live: &LiveBrokers) {
+        let mut targets = self.shared.targets.lock().unwrap_or_else(PoisonError::into_inner);
+        for record in live.brokers.iter().filter(|record| record.store != self.shared.config.store)
+        {
+            let target = Target {
+                incarnation: record.incarnation,
+                address: record.peer_address.clone(),
+                tls: record.peer_tls,
+            };
+            let broker = record.incarnation.broker;
+            let sender = targets.entry(broker).or_insert_with(|| {
+                let (sender, receiver) = watch::channel(None);
+                self.shared.tracker.spawn(dial::keep_dialing(
+                    self.shared.clone(),
+                    broker,
+                    receiver,
+                ));
+                sender
+            });
+            set_target(sender, Some(target));
+        }
+        for (broker, sender) in targets.iter() {
+            if !live.brokers.iter().any(|record| record.incarnation.broker == *broker) {
+                set_target(sender, None);
+            }
+        }
+    }
+
+    fn forward_to(&self, to: BrokerLife, publish: QueuePublish) -> Result<(), Box<QueuePublish>> {
+        match self.shared.link(to, Side::Dialed) {
+            None => Err(Box::new(publish)),
+            Some(link) => {
+                let messages = u64::from(publish.messages.count());
+                link.forwards.send(&link.outbox, publish)?;
+                self.shared.metrics.forwarded_messages.add(messages);
+                Ok(())
+            }
+        }
+    }
+}
+
+/// Tracks this broker's incarnation and readiness. Other changes are filtered out, so a temporary
+/// coordinator disconnect closes no link.
+async fn track_incarnation(
+    mut incarnations: watch::Receiver<Option<IncarnationSession>>,
+    mut starting: watch::Receiver<Option<BrokerLife>>,
+    present: watch::Sender<Option<LocalBroker>>,
+    shutdown: CancellationToken,
+) {
+    loop {
+        let starting_incarnation = *starting.borrow_and_update();
+        let me = match incarnations.borrow_and_update().as_ref() {
+            Some(incarnation) => Some(LocalBroker { incarnation: incarnation.id, ready: true }),
+            // Leftover replicas are not checked yet, so the broker only identifies itself.
+            None => {
+                starting_incarnation.map(|incarnation| LocalBroker { incarnation, ready: false })
+            }
+        };
+        present.send_if_modified(|now| {
+            let changed = *now != me;
+            *now = me;
+            changed
+        });
+        tokio::select! {
+            changed = incarnations.changed() => if changed.is_err() { return },
+            changed = starting.changed() => if changed.is_err() { return },
+            () = shutdown.cancelled() => return,
+        }
+    }
+}
+
+fn set_target(sender: &watch::Sender<Option<Target>>, target: Option<Target>) {
+    sender.send_if_modified(|now| {
+        let changed = *now != target;
+        *now = target;
+        changed
+    });
+}
+
+impl PeerPort for Peers {
+    fn forward(&self, to: BrokerLife, publish: QueuePublish) -> Result<(), Box<QueuePublish>> {
+        self.forward_to(to, publish)
+    }
+
+    fn is_linked(&self, to: BrokerLife) -> bool {
+        self.shared.link(to, Side::Dialed).is_some()
+    }
+
+    fn brokers(&self, live: &LiveBrokers) {
+        let others = live.brokers.iter().filter(|record| record.store != self.shared.config.store);
+        self.shared.probes.set_peers(others);
+        self.update_targets(live);
+    }
+}
+
+impl PeerLinks for Peers {
+    fn to_leader(&self, to: BrokerLife, frame: PeerFrame) -> bool {
+        self.shared
+            .link(to, Side::Dialed)
+            .is_some_and(|link| link.outbox.push(frame) == PushResult::Queued)
+    }
+
+    fn to_follower(&self, to: BrokerLife, frame: PeerFrame) -> SendOutcome {
+        match self.shared.link(to, Side::Accepted).map(|link| link.outbox.push(frame)) {
+            Some(PushResult::Queued) => SendOutcome::Sent,
+            Some(PushResult::Full) => SendOutcome::Full,
+            Some(PushResult::Closed) | None => SendOutcome::Down,
+        }
+    }
+
+    fn to_broker(&self, to: BrokerId, frame: PeerFrame) -> bool {
+        let link = self
+            .shared
+            .link_of(to, Side::Dialed)
+            .or_else(|| self.shared.link_of(to, Side::Accepted));
+        link.is_some_and(|link| link.outbox.push(frame) == PushResult::Queued)
+    }
+
+    fn last_lease_grant(&self, to: BrokerId) -> Option<std::time::Instant> {
+        self.shared.granted_at.lock().unwrap_or_else(PoisonError::into_inner).get(&to).copied()
+    }
+
+    fn fetch_snapshot(
+        &self,
+        from: BrokerLife,
+        queue: QueueId,
+        epoch: Epoch,
+        fetch: u64,
+    ) -> FetchGuard {
+        let unwanted = self.shared.shutdown.child_token();
+        let guard = FetchGuard::from(unwanted.clone());
+        let (shared, needed_from) = (self.shared.clone(), guard.needed_from.clone());
+        let fetch =
+            snapshot_fetch::Fetch { shared, from, queue, epoch, ticket: fetch, needed_from };
+        self.shared.tracker.spawn(unwanted.run_until_cancelled_owned(fetch.run()));
+        guard
+    }
+}
+
+impl Shared {
+    /// The silence after which a link closes. An acceptor requests a lease grant at least twelve
+    /// times per second, so its silence shows much sooner than a dialer's.
+    fn idle_timeout(&self, side: Side) -> Duration {
+        let lag_limit = Duration::from_millis(self.lag_limit_ms.load(Relaxed));
+        match side {
+            Side::Dialed => lag_limit.max(LEADER_SILENCE_MIN).min(self.config.idle_timeout),
+            Side::Accepted => self.config.idle_timeout,
+        }
+    }
+
+    /// Waits while the journal works through a backlog, unless `is_abandoned`. A full or failed
+    /// journal is idle, and its shards must still hear from their leaders.
+    async fn wait_for_journal(&self, is_abandoned: impl Fn() -> bool) {
+        while self.journal.waiting_bytes.load(Relaxed) > JOURNAL_BACKLOG_MAX
+            && self.journal.busy_for().is_some()
+            && !is_abandoned()
+        {
+            tokio::time::sleep(JOURNAL_POLL_INTERVAL).await;
+        }
+    }
+
+    fn link_of(&self, broker: BrokerId, side: Side) -> Option<Arc<Link>> {
+        self.links.read().unwrap_or_else(PoisonError::into_inner).get(&(broker, side)).cloned()
+    }
+
+    fn link(&self, incarnation: BrokerLife, side: Side) -> Option<Arc<Link>> {
+        self.link_of(incarnation.broker, side).filter(|link| link.peer == incarnation)
+    }
+
+    /// Registers the link for its peer. Closes any older link first, so that the shards see the old
+    /// `Down` before the new `Up`.
+    async fn register_link(&self, link: &Arc<Link>) {
+        let key = (link.peer.broker, link.side);
+        loop {
+            let older = {
+                let mut links = self.links.write().unwrap_or_else(PoisonError::into_inner);
+                match links.get(&key) {
+                    Some(older) => older.clone(),
+                    None => {
+                        links.insert(key, link.clone());
+                        return;
+                    }
+                }
+            };
+            older.cancel.cancel();
+            older.finished.cancelled().await;
+        }
+    }
+
+    fn unregister_link(&self, link: &Arc<Link>) {
+        self.links
+            .write()
+            .unwrap_or_else(PoisonError::into_inner)
+            .remove(&(link.peer.broker, link.side));
+    }
+
+    fn suspect(&self, broker: BrokerId, suspect: Suspect) {
+        self.suspects.lock().unwrap_or_else(PoisonError::into_inner).insert(broker, suspect);
+    }
+
+    /// Removes and returns the suspicion recorded for a broker.
+    fn take_suspect(&self, broker: BrokerId) -> Option<Suspect> {
+        self.suspects.lock().unwrap_or_else(PoisonError::into_inner).remove(&broker)
+    }
+
+    fn target_of(&self, broker: BrokerId) -> Option<Target> {
+        let targets = self.targets.lock().unwrap_or_else(PoisonError::into_inner);
+        targets.get(&broker)?.borrow().clone()
+    }
+
+    async fn broadcast(&self, event: impl Fn() -> PeerEvent) {
+        for shard in 0..self.shards.shards() {
+            self.shards.send(shard, ShardInput::Peer(event())).await;
+        }
+    }
+
+    /// Whether this is the broker's current incarnation.
+    fn is_current(&self, mine: BrokerLife) -> bool {
+        self.me.borrow().as_ref().is_some_and(|me| me.incarnation == mine)
+    }
+
+    /// Waits until this incarnation has ended.
+    async fn incarnation_ended(&self, mine: BrokerLife) {
+        let mut me = self.me.clone();
+        let over = me.wait_for(|me| me.as_ref().is_none_or(|me| me.incarnation != mine)).await;
+        if over.is_err() {
+            tracing::debug!("the incarnation channel closed: the broker is stopping");
+        }
+    }
+}
+
+impl Link {
+    async fn run_logged(self: Arc<Link>, shared: &Arc<Shared>, framed: Framed<Stream>) -> LinkEnd {
+        tracing::debug!(peer = %self.peer, side = ?self.side, "peer connected");
+        let end = self.run(shared, framed).await;
+        match &end {
+            LinkEnd::Broken(error) => {
+                tracing::warn!(peer = %self.peer, side = ?self.side, reason = error.message, "closed a peer connection after a protocol error");
+            }
+            LinkEnd::Reset | LinkEnd::Silent | LinkEnd::Closed => {
+                tracing::info!(peer = %self.peer, side = ?self.side, ?end, "peer disconnected");
+            }
+        }
+        end
+    }
+}

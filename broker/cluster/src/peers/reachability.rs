@@ -1,0 +1,159 @@
+//! Reachability of live brokers: notices that one has had no outbound link for a while, and tells
+//! the shards, whose followers may then replace it as leader.
+//!
+//! Time is counted in checks, so a pause of this process makes no peer look unreachable.
+
+use std::collections::HashMap;
+use std::io::ErrorKind;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use bellwether_protocol::ids::BrokerLife;
+use bellwether_replication::UNREACHABLE_REPORT_INTERVAL;
+use bellwether_shard::shard::input::{PeerEvent, Side};
+
+use super::dial::DialError;
+use super::{Peers, Shared};
+
+const CHECK_INTERVAL: Duration = Duration::from_millis(100);
+
+/// Consecutive checks without a link before the first report. They span 300 ms, in which a
+/// connection that was merely reset is dialed several times.
+const CHECKS_BEFORE_REPORT: u32 = 4;
+
+const CHECKS_PER_REPORT: u32 =
+    (UNREACHABLE_REPORT_INTERVAL.as_millis() / CHECK_INTERVAL.as_millis()) as u32;
+
+/// Time for the news of an expired session to reach this broker.
+const EXPIRY_NOTICE: Duration = Duration::from_millis(250);
+
+/// The live brokers to which there is no outbound link.
+#[derive(Default)]
+pub(super) struct Outages(Mutex<HashMap<BrokerLife, Outage>>);
+
+#[derive(Clone, Copy, Default)]
+struct Outage {
+    checks: u32,
+    /// The peer's host did not answer the last dial. Its link then ended by the idle timeout, not
+    /// because a process died.
+    is_host_silent: bool,
+    /// The link ended by the idle timeout. Behind a proxy, dials do not show that.
+    has_timed_out: bool,
+}
+
+impl Outages {
+    /// Records that the link to `peer` ended by the idle timeout.
+    pub fn record_silent_link(&self, peer: BrokerLife) {
+        self.lock().entry(peer).or_default().has_timed_out = true;
+    }
+
+    /// Records why a dial failed.
+    pub fn record_failed_dial(&self, peer: BrokerLife, error: &DialError) {
+        if let Some(outage) = self.lock().get_mut(&peer) {
+            outage.is_host_silent = matches!(error, DialError::Io(io) if is_silence(io.kind()));
+        }
+    }
+
+    /// Counts one check that found exactly `unlinked` without a link. Returns those to report.
+    fn count_check(&self, mut unlinked: Vec<BrokerLife>) -> Vec<BrokerLife> {
+        let mut outages = self.lock();
+        outages.retain(|peer, _| unlinked.contains(peer));
+        unlinked.retain(|peer| {
+            let outage = outages.entry(*peer).or_default();
+            outage.checks = outage.checks.saturating_add(1);
+            let since_first = outage.checks.checked_sub(CHECKS_BEFORE_REPORT);
+            since_first.is_some_and(|checks| checks.is_multiple_of(CHECKS_PER_REPORT))
+        });
+        unlinked
+    }
+
+    /// The peers that have not been heard for `limit`.
+    fn silent_for(&self, limit: Duration, idle_timeout: Duration) -> Vec<BrokerLife> {
+        let silence = |outage: &Outage| {
+            // A link also times out when this process was paused, and is then redialed at once.
+            let stays_down = outage.has_timed_out && outage.checks >= CHECKS_BEFORE_REPORT;
+            let before =
+                if outage.is_host_silent || stays_down { idle_timeout } else { Duration::ZERO };
+            before + CHECK_INTERVAL * outage.checks
+        };
+        let outages = self.lock();
+        let silent = outages.iter().filter(|(_, outage)| silence(outage) >= limit);
+        silent.map(|(peer, _)| *peer).collect()
+    }
+
+    fn lock(&self) -> MutexGuard<'_, HashMap<BrokerLife, Outage>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Peers {
+    /// The brokers that run but are partitioned from this one: they are still registered after a
+    /// silence that the session of a dead or frozen broker would not have survived.
+    #[must_use]
+    pub fn partitioned(&self, session_timeout: Duration) -> Vec<BrokerLife> {
+        // ZooKeeper rounds an expiry up to its next tick, which is at most half a session timeout.
+        let limit = session_timeout * 3 / 2 + EXPIRY_NOTICE;
+        self.shared.outages.silent_for(limit, self.shared.idle_timeout(Side::Dialed))
+    }
+}
+
+/// Reports unreachable brokers to the shards until this broker stops.
+pub(super) async fn monitor(shared: Arc<Shared>) {
+    let next_check = || shared.shutdown.run_until_cancelled(tokio::time::sleep(CHECK_INTERVAL));
+    while next_check().await.is_some() {
+        for peer in shared.outages.count_check(unlinked(&shared)) {
+            shared.broadcast(|| PeerEvent::Unreachable { peer }).await;
+        }
+    }
+}
+
+/// The live brokers that this broker dials without success.
+fn unlinked(shared: &Shared) -> Vec<BrokerLife> {
+    if !shared.me.borrow().is_some_and(|me| me.ready) {
+        return Vec::new();
+    }
+    let mut peers: Vec<BrokerLife> = {
+        let targets = shared.targets.lock().unwrap_or_else(PoisonError::into_inner);
+        let live = targets.values().map(|one| one.borrow().as_ref().map(|to| to.incarnation));
+        live.flatten().collect()
+    };
+    peers.retain(|peer| shared.link(*peer, Side::Dialed).is_none());
+    peers
+}
+
+fn is_silence(kind: ErrorKind) -> bool {
+    matches!(kind, ErrorKind::TimedOut | ErrorKind::HostUnreachable | ErrorKind::NetworkUnreachable)
+}
+
+#[cfg(test)]
+mod tests {
+    use bellwether_protocol::ids::{BrokerId, Incarnation};
+
+    use super::*;
+
+    const PEER: BrokerLife = BrokerLife { broker: BrokerId(1), incarnation: Incarnation(1) };
+
+    /// The checks, out of `checks` without a link, that report the peer.
+    fn reporting(outages: &Outages, checks: u32) -> Vec<u32> {
+        (1..=checks).filter(|_| outages.count_check(vec![PEER]) == [PEER]).collect()
+    }
+
+    #[test]
+    fn outage_is_reported_after_a_delay_and_repeatedly_until_a_link_is_up() {
+        let outages = Outages::default();
+        assert_eq!(reporting(&outages, 15), [4, 9, 14]);
+        assert_eq!(outages.count_check(Vec::new()), []);
+        assert_eq!(reporting(&outages, 5), [4]);
+    }
+
+    #[test]
+    fn idle_timeout_counts_as_silence_if_the_host_does_not_answer() {
+        let (outages, second) = (Outages::default(), Duration::from_secs(1));
+        reporting(&outages, 10);
+        outages.record_failed_dial(PEER, &DialError::Refused);
+        assert_eq!(outages.silent_for(second, 2 * second), [PEER]);
+        assert_eq!(outages.silent_for(3 * second, 2 * second), []);
+        outages.record_failed_dial(PEER, &DialError::Io(ErrorKind::TimedOut.into()));
+        assert_eq!(outages.silent_for(3 * second, 2 * second), [PEER]);
+    }
+}

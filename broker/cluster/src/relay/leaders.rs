@@ -1,0 +1,192 @@
+//! Leader lookup, and waiting for a queue's leader to change. One task checks all waiters when the
+//! catalog changes, so that a declaration does not wake every subscription of the broker.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use bellwether_coordinator::records::{FEATURE_LEVEL_AMQP, FEATURE_LEVEL_REQUEUE_CAUSES};
+use bellwether_protocol::error::ErrorBody;
+use bellwether_protocol::ids::{BrokerLife, QueueId};
+use bellwether_shard::publish::{LeaderLookup, Leadership};
+use rustc_hash::FxHashMap;
+use tokio::sync::{oneshot, watch};
+use tokio::time::Instant;
+use tokio_util::sync::CancellationToken;
+
+use crate::metadata::Catalog;
+
+/// After a check of the waiters, the task pauses for this many times as long as the check took.
+const PAUSE_FACTOR: u32 = 10;
+
+/// A shorter pause is skipped, because the timer would round it up.
+const PAUSE_MIN: Duration = Duration::from_millis(1);
+
+/// Keeps the pause short, because a new leader delivers nothing until its consumers are back.
+const PAUSE_MAX: Duration = Duration::from_millis(20);
+
+/// The relay's view of the cluster metadata.
+pub(super) trait ClusterView: Send + Sync {
+    fn leadership(&self, queue: QueueId) -> Leadership;
+
+    /// The error for a queue that is [`Leadership::Stopped`].
+    fn stopped_error(&self, queue: QueueId) -> ErrorBody;
+
+    /// This broker's incarnation, if it is registered.
+    fn own_incarnation(&self) -> Option<BrokerLife>;
+
+    /// A counter that changes whenever a leadership does.
+    fn versions(&self) -> watch::Receiver<u64>;
+
+    /// The other live brokers that accept relay connections.
+    fn other_brokers(&self) -> Vec<BrokerLife>;
+
+    /// Whether the broker accepts `Requeue`, `Close` and a prefetch of 0.
+    fn knows_requeue_causes(&self, broker: BrokerLife) -> bool;
+}
+
+impl ClusterView for Catalog {
+    fn leadership(&self, queue: QueueId) -> Leadership {
+        match self.leader(queue) {
+            // A queue that is missing from a partly loaded cache may still exist.
+            Leadership::Deleted if !self.is_complete() => Leadership::Vacant,
+            known @ (Leadership::Led(_)
+            | Leadership::Vacant
+            | Leadership::Stopped
+            | Leadership::Deleted) => known,
+        }
+    }
+
+    fn stopped_error(&self, queue: QueueId) -> ErrorBody {
+        LeaderLookup::stopped_error(self, queue)
+    }
+
+    fn own_incarnation(&self) -> Option<BrokerLife> {
+        let mut live = self.live_brokers().into_iter().map(|record| record.incarnation);
+        live.find(|incarnation| incarnation.broker == self.me())
+    }
+
+    fn versions(&self) -> watch::Receiver<u64> {
+        self.changes()
+    }
+
+    fn other_brokers(&self) -> Vec<BrokerLife> {
+        let live = self.live_brokers();
+        let capable = live.iter().filter(|record| record.feature_level >= FEATURE_LEVEL_AMQP);
+        capable.map(|record| record.incarnation).filter(|other| other.broker != self.me()).collect()
+    }
+
+    fn knows_requeue_causes(&self, broker: BrokerLife) -> bool {
+        let record = self.live_brokers().into_iter().find(|record| record.incarnation == broker);
+        record.is_some_and(|record| record.feature_level >= FEATURE_LEVEL_REQUEUE_CAUSES)
+    }
+}
+
+/// The cluster view, and those who wait for it to change.
+pub(super) struct Leaders {
+    pub cluster: Arc<dyn ClusterView>,
+    waiters: Mutex<Waiters>,
+}
+
+/// Holds at most one entry per subscription or open request.
+#[derive(Default)]
+struct Waiters {
+    last_key: u64,
+    by_key: FxHashMap<u64, Waiter>,
+}
+
+struct Waiter {
+    queue: QueueId,
+    seen: Leadership,
+    /// Dropping the sender wakes the waiter.
+    _wake: oneshot::Sender<()>,
+}
+
+/// Removes a waiter when its future is dropped.
+struct Registration<'a> {
+    leaders: &'a Leaders,
+    key: u64,
+}
+
+impl Leaders {
+    /// Spawns the task that wakes waiters until `shutdown`.
+    pub fn start(cluster: Arc<dyn ClusterView>, shutdown: CancellationToken) -> Arc<Leaders> {
+        let versions = cluster.versions();
+        let leaders = Arc::new(Leaders { cluster, waiters: Mutex::default() });
+        tokio::spawn(shutdown.run_until_cancelled_owned(Arc::clone(&leaders).run(versions)));
+        leaders
+    }
+
+    pub fn of(&self, queue: QueueId) -> Leadership {
+        self.cluster.leadership(queue)
+    }
+
+    /// Waits until the queue's leadership differs from `seen`.
+    pub async fn changed(&self, queue: QueueId, seen: Leadership) {
+        let (wake, woken) = oneshot::channel();
+        let _registration = self.register(Waiter { queue, seen, _wake: wake });
+        // Check after registering, so that no change is missed.
+        if self.of(queue) == seen {
+            let _sender_dropped = woken.await;
+        }
+    }
+
+    /// Waits until the queue is deleted, has stopped, or is led by a broker other than `leader`.
+    pub async fn replaced(&self, queue: QueueId, leader: BrokerLife) {
+        let is_replaced = |leadership| match leadership {
+            Leadership::Led(term) => term.incarnation != leader,
+            Leadership::Vacant => false,
+            Leadership::Stopped | Leadership::Deleted => true,
+        };
+        self.until(queue, is_replaced).await;
+    }
+
+    /// Waits until the queue's leadership satisfies `holds`.
+    pub async fn until(&self, queue: QueueId, holds: impl Fn(Leadership) -> bool) {
+        loop {
+            let seen = self.of(queue);
+            if holds(seen) {
+                return;
+            }
+            self.changed(queue, seen).await;
+        }
+    }
+
+    fn register(&self, waiter: Waiter) -> Registration<'_> {
+        let mut waiters = self.waiters();
+        waiters.last_key += 1;
+        let key = waiters.last_key;
+        waiters.by_key.insert(key, waiter);
+        Registration { leaders: self, key }
+    }
+
+    async fn run(self: Arc<Self>, mut versions: watch::Receiver<u64>) {
+        while versions.changed().await.is_ok() {
+            let started = Instant::now();
+            self.wake_outdated();
+            let pause = started.elapsed() * PAUSE_FACTOR;
+            if pause >= PAUSE_MIN {
+                tokio::time::sleep(pause.min(PAUSE_MAX)).await;
+            }
+        }
+    }
+
+    fn wake_outdated(&self) {
+        let entry = |(key, waiter): (&u64, &Waiter)| (*key, waiter.queue, waiter.seen);
+        let mut outdated: Vec<_> = self.waiters().by_key.iter().map(entry).collect();
+        outdated.retain(|(_, queue, seen)| self.of(*queue) != *seen);
+        let mut waiters = self.waiters();
+        for (key, ..) in outdated {
+            waiters.by_key.remove(&key);
+        }
+    }
+
+    fn waiters(&self) -> MutexGuard<'_, Waiters> {
+        self.waiters.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl Drop for Registration<'_> {
+    fn drop(&mut self) {
+        self.leaders.waiters().by_key.remove(&self.key);
+    }
+}

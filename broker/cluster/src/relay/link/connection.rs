@@ -1,0 +1,314 @@
+//! A link's I/O: the handshake, the reader that passes frames to their recipients, and the writer
+//! that sends all queued work in one write.
+
+use std::io;
+use std::time::Duration;
+
+use bellwether_protocol::client::{
+    BrokerFrame, ClientFrame, DeliveredRun, Hello, RelayRequest, RelayRequeue, Request, Response,
+    Settle, VERSIONS,
+};
+use bellwether_protocol::error::{ErrorBody, ErrorCode};
+use bellwether_protocol::ids::{BrokerLife, ConsumerHandle, RequestId};
+use bellwether_protocol::names::VirtualHost;
+use bellwether_protocol::{Frame, FrameCodec, Limits};
+use bellwether_shard::telemetry::memory::{Memory, Pool};
+use bytes::BytesMut;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
+use tokio::time::{Instant, timeout};
+use tokio_util::codec::Decoder;
+
+use super::{Item, Link, Pending};
+use crate::listener::Duplex;
+use crate::relay::direct::LINK_NAME_PREFIX;
+use crate::relay::state::{Event, Output};
+use crate::relay::{RelayDialer, retry};
+
+/// The time allowed for dialling and the handshake together.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The heartbeat interval requested from the other broker. It is long because failover does not
+/// depend on it, and because dropping the link to a live leader requeues the consumers' messages.
+const HEARTBEAT_MS: u32 = 10_000;
+
+/// A link is dead after two silent heartbeat intervals.
+const SILENCE_MAX: Duration = Duration::from_millis(2 * HEARTBEAT_MS as u64);
+
+/// Bounds on the interval between this side's heartbeats, which it sends only when it has nothing
+/// else to send. A leader soon drops the silent link of a broker whose session has expired.
+const SEND_INTERVAL_MIN: Duration = Duration::from_millis(10);
+const SEND_INTERVAL_MAX: Duration = Duration::from_millis(400);
+
+/// A link without requests or consumers closes after this long.
+const IDLE_MAX: Duration = Duration::from_secs(60);
+
+/// The size of a read buffer. A new one is allocated when less than an eighth is left.
+const READ_BYTES: usize = 256 * 1024;
+
+/// A run smaller than this is copied out of the read buffer. Otherwise each small message that
+/// waits for a slow consumer could keep a whole buffer allocated.
+const SHARED_RUN_BYTES_MIN: usize = 16 * 1024;
+
+/// A write buffer that has grown beyond this is freed.
+const WRITE_BYTES_KEPT_MAX: usize = 64 * 1024;
+
+/// A stream that has completed the handshake.
+pub(super) struct Connection {
+    stream: Box<dyn Duplex>,
+    reader: FrameReader,
+    heartbeat: Duration,
+}
+
+struct FrameReader {
+    codec: FrameCodec<BrokerFrame>,
+    buffer: BytesMut,
+}
+
+impl Connection {
+    pub async fn open(
+        dialer: &dyn RelayDialer,
+        to: BrokerLife,
+        host: &VirtualHost,
+    ) -> io::Result<Connection> {
+        let name =
+            dialer.origin().map_or("relay".to_owned(), |me| format!("{LINK_NAME_PREFIX}{me}"));
+        let connect = async { Connection::handshake(dialer.dial(to).await?, name, host).await };
+        timeout(CONNECT_TIMEOUT, connect).await?
+    }
+
+    async fn handshake(
+        mut stream: Box<dyn Duplex>,
+        client_name: String,
+        host: &VirtualHost,
+    ) -> io::Result<Connection> {
+        let hello = Hello {
+            version_min: *VERSIONS.start(),
+            version_max: *VERSIONS.end(),
+            client_name,
+            heartbeat_ms: HEARTBEAT_MS,
+            virtual_host: host.clone(),
+            login: None,
+        };
+        let mut bytes = BytesMut::new();
+        ClientFrame::Hello(hello).encode(&mut bytes);
+        stream.write_all(&bytes).await?;
+        stream.flush().await?;
+        let codec = FrameCodec::new(Limits::CLIENT);
+        let mut reader = FrameReader { codec, buffer: BytesMut::new() };
+        let BrokerFrame::Welcome(welcome) = reader.next(&mut stream).await? else {
+            return Err(io::Error::other("the broker did not answer Hello with Welcome"));
+        };
+        let heartbeat = Duration::from_millis(u64::from(welcome.heartbeat_ms) / 2);
+        let heartbeat = heartbeat.clamp(SEND_INTERVAL_MIN, SEND_INTERVAL_MAX);
+        Ok(Connection { stream, reader, heartbeat })
+    }
+
+    /// Serves `link` until the connection fails or is idle.
+    pub async fn serve(self, link: &Link, memory: &Memory, is_remote: bool) -> io::Result<()> {
+        let Connection { stream, mut reader, heartbeat } = self;
+        let (mut input, output) = tokio::io::split(stream);
+        let read = async {
+            loop {
+                let mut frame = reader.next(&mut input).await?;
+                if let BrokerFrame::Deliver(deliver) = &mut frame {
+                    // A local leader has already taken this broker's permit.
+                    if is_remote {
+                        let bytes = deliver.runs.iter().map(|run| run.messages.len() as u64).sum();
+                        memory.admit_relayed(bytes).await;
+                    }
+                    detach_small_runs(&mut deliver.runs, memory);
+                }
+                handle_frame(link, frame)?;
+            }
+        };
+        tokio::select! {
+            failed = read => failed,
+            ended = write(link, output, heartbeat) => ended,
+        }
+    }
+}
+
+impl FrameReader {
+    /// Reads the next frame. `Goodbye` is returned as an error.
+    async fn next(&mut self, input: &mut (impl AsyncRead + Unpin)) -> io::Result<BrokerFrame> {
+        loop {
+            match self.codec.decode(&mut self.buffer).map_err(io::Error::other)? {
+                Some(BrokerFrame::Goodbye(error)) => return Err(io::Error::other(error.message)),
+                Some(frame) => return Ok(frame),
+                None => {}
+            }
+            // The codec grows the buffer for a large frame.
+            if self.buffer.capacity() < READ_BYTES / 8 {
+                self.buffer.reserve(READ_BYTES - self.buffer.len());
+            }
+            if timeout(SILENCE_MAX, input.read_buf(&mut self.buffer)).await?? == 0 {
+                return Err(io::ErrorKind::UnexpectedEof.into());
+            }
+        }
+    }
+}
+
+/// While memory is short, no run may keep more allocated than it is charged for.
+fn detach_small_runs(runs: &mut [DeliveredRun], memory: &Memory) {
+    let shared_min = if memory.is_full(Pool::Outboxes) { READ_BYTES } else { SHARED_RUN_BYTES_MIN };
+    for run in runs.iter_mut().filter(|run| run.messages.len() < shared_min) {
+        run.messages = run.messages.detached();
+    }
+}
+
+fn handle_frame(link: &Link, frame: BrokerFrame) -> io::Result<()> {
+    match frame {
+        BrokerFrame::Response { id, response } => handle_answer(link, id, Ok(response)),
+        BrokerFrame::Failure { id, error } => handle_answer(link, id, Err(error)),
+        BrokerFrame::Deliver(deliver) => {
+            notify(link, deliver.consumer, Event::Delivered(deliver.epoch, deliver.runs));
+        }
+        BrokerFrame::Settled { consumer, up_to } => notify(link, consumer, Event::Settled(up_to)),
+        // After any of these, only a new claim can establish what the consumer still holds.
+        BrokerFrame::SettleFailed { consumer, error, .. }
+        | BrokerFrame::ConsumerClosed { consumer, error } => {
+            notify(link, consumer, Event::Lost(error));
+        }
+        BrokerFrame::TakenBack { consumer, .. } => {
+            let error = ErrorBody::not_done(ErrorCode::Stale, "the leader revoked deliveries");
+            notify(link, consumer, Event::Lost(error));
+        }
+        BrokerFrame::Heartbeat => {}
+        BrokerFrame::Welcome(_)
+        | BrokerFrame::Challenge(_)
+        | BrokerFrame::Goodbye(_)
+        | BrokerFrame::Confirmed { .. }
+        | BrokerFrame::Routed { .. }
+        | BrokerFrame::PublishFailed { .. }
+        | BrokerFrame::PublishCredit { .. } => {
+            return Err(io::Error::other("the broker sent a frame that a relay never requests"));
+        }
+    }
+    Ok(())
+}
+
+fn handle_answer(link: &Link, id: RequestId, answer: Result<Response, ErrorBody>) {
+    let pending = link.state().pending.remove(&id);
+    match (pending, answer) {
+        (Some(Pending::Call(reply)), answer) => {
+            let _caller_gone = reply.send(answer);
+        }
+        (Some(Pending::Attach(consumer)), Ok(Response::ConsumerAttached(attached))) => {
+            notify(link, consumer, Event::Attached(attached));
+        }
+        (Some(Pending::Attach(consumer)), Ok(Response::ReaderAttached(attached))) => {
+            notify(link, consumer, Event::ReaderAttached(attached));
+        }
+        (Some(Pending::Attach(consumer)), Ok(other)) => {
+            notify(link, consumer, Event::Lost(retry::unexpected_response(&other)));
+        }
+        (Some(Pending::Regulate { consumer, cancels: true }), Ok(_)) => {
+            notify(link, consumer, Event::Cancelled);
+        }
+        (Some(Pending::Regulate { consumer, cancels: false }), Ok(_)) => {
+            notify(link, consumer, Event::Regulated);
+        }
+        (
+            Some(
+                Pending::Attach(consumer)
+                | Pending::Regulate { consumer, .. }
+                | Pending::Requeue(consumer),
+            ),
+            Err(error),
+        ) => notify(link, consumer, Event::Lost(error)),
+        (Some(Pending::Requeue(_)), Ok(_)) | (Some(Pending::Detach) | None, _) => {}
+    }
+}
+
+/// Passes an event to a consumer, unless it has detached.
+fn notify(link: &Link, handle: ConsumerHandle, event: Event) {
+    let consumer = link.state().consumers.get(&handle).cloned();
+    if let Some(consumer) = consumer {
+        consumer.handle_event(event);
+    }
+}
+
+/// Writes queued work and heartbeats. Returns `Ok` when the link is idle.
+async fn write(
+    link: &Link,
+    mut output: impl AsyncWrite + Unpin,
+    heartbeat: Duration,
+) -> io::Result<()> {
+    let mut bytes = BytesMut::new();
+    let mut ticks = tokio::time::interval_at(Instant::now() + heartbeat, heartbeat);
+    ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    let (mut used_at, mut last_request) = (Instant::now(), 0);
+    let mut has_sent = false;
+    loop {
+        tokio::select! {
+            () = link.queued.notified() => {
+                encode_queued(link, &mut bytes);
+                has_sent |= !bytes.is_empty();
+            }
+            now = ticks.tick() => {
+                let state = link.state();
+                if !state.is_unused() || state.last_request != last_request {
+                    (used_at, last_request) = (now, state.last_request);
+                }
+                if now.saturating_duration_since(used_at) >= IDLE_MAX {
+                    break;
+                }
+                if !std::mem::take(&mut has_sent) {
+                    ClientFrame::Heartbeat.encode(&mut bytes);
+                }
+            }
+        }
+        output.write_all(&bytes).await?;
+        output.flush().await?;
+        bytes.clear();
+        if bytes.capacity() > WRITE_BYTES_KEPT_MAX {
+            bytes = BytesMut::new();
+        }
+    }
+    ClientFrame::Goodbye.encode(&mut bytes);
+    output.write_all(&bytes).await?;
+    output.shutdown().await
+}
+
+fn encode_queued(link: &Link, bytes: &mut BytesMut) {
+    let items = link.state().take_queue();
+    let mut outputs = Vec::new();
+    for item in items {
+        match item {
+            Item::Request(id, request) => {
+                ClientFrame::Request { id, request: *request }.encode(bytes);
+            }
+            Item::Poll(handle, consumer) => {
+                consumer.poll_output(&mut outputs);
+                for output in outputs.drain(..) {
+                    frame_for(link, handle, output).encode(bytes);
+                }
+            }
+        }
+    }
+}
+
+fn frame_for(link: &Link, consumer: ConsumerHandle, output: Output) -> ClientFrame {
+    match output {
+        Output::Settle { number, epoch, settlement, ranges } => ClientFrame::Settle(Settle {
+            consumer,
+            number,
+            epoch,
+            settlement,
+            ranges,
+            to: None,
+            take_backs: None,
+        }),
+        Output::Requeue { number, epoch, cause, ranges } => {
+            let id = link.state().expect_answer(Pending::Requeue(consumer));
+            let requeue = RelayRequeue { consumer, number, epoch, cause, ranges };
+            ClientFrame::Request { id, request: Request::Relay(RelayRequest::Requeue(requeue)) }
+        }
+        Output::Regulate(flow) => {
+            let pending = Pending::Regulate { consumer, cancels: flow.cancelled };
+            let id = link.state().expect_answer(pending);
+            let request = Request::Relay(RelayRequest::Regulate { consumer, flow });
+            ClientFrame::Request { id, request }
+        }
+    }
+}

@@ -1,0 +1,125 @@
+//! The relay: consumes from queues and manages them on behalf of clients that cannot follow a
+//! redirect. It speaks the native protocol to each queue's leader and follows leader changes, so
+//! that its callers never see a failover.
+//!
+//! - `link` is one connection to a broker, shared by everything in one virtual host.
+//! - `leaders` wakes those who wait for a queue's leader to change.
+//! - `requests`, `propagate`, `flush` and `direct` send single requests.
+//! - `subscription` keeps a consumer attached, and `state` is its pure state machine.
+//! - `takeover` tells a new leader when this broker's consumers have returned.
+//!
+//! *Invariant:* no lock of this module is held while another is taken or a callback runs.
+
+mod direct;
+mod flush;
+mod leaders;
+mod link;
+mod propagate;
+mod requests;
+mod retry;
+mod state;
+mod subscription;
+mod takeover;
+#[cfg(test)]
+mod tests;
+
+use std::io;
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use bellwether_protocol::client::DeliveredRun;
+use bellwether_protocol::ids::{BrokerId, BrokerLife};
+use bellwether_shard::telemetry::log_rate_limit::SharedLogRateLimiter;
+use bellwether_shard::telemetry::metrics::Metrics;
+pub use direct::link_origin;
+use leaders::{ClusterView, Leaders};
+use link::Links;
+pub use subscription::{InboxBudget, Subscription};
+use tokio_util::sync::CancellationToken;
+
+use crate::listener::Duplex;
+use crate::metadata::Catalog;
+
+/// Opens relay connections.
+#[async_trait]
+pub trait RelayDialer: Send + Sync {
+    /// Connects to this incarnation of a broker, which may be the local one. The stream carries the
+    /// native client protocol, starting with `Hello`.
+    async fn dial(&self, to: BrokerLife) -> io::Result<Box<dyn Duplex>>;
+
+    /// The broker that dials. A link tells it to the other end, for the statistics.
+    fn origin(&self) -> Option<BrokerId> {
+        None
+    }
+}
+
+/// Handle to this broker's relay. Clones share its links.
+#[derive(Clone)]
+pub struct Relay {
+    inner: Arc<Inner>,
+}
+
+struct Inner {
+    leaders: Arc<Leaders>,
+    links: Arc<Links>,
+    subscriptions: takeover::Subscriptions,
+    metrics: Arc<Metrics>,
+    shutdown: CancellationToken,
+    missed_declarations: SharedLogRateLimiter,
+}
+
+/// The options of a [`Subscription`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct SubscribeOptions {
+    /// Maximum unsettled messages: at least 1, or `u32::MAX` for no limit.
+    pub prefetch: u32,
+    /// The subscription receives nothing while a higher-priority consumer has capacity.
+    pub priority: i16,
+    /// The subscription must be the queue's only consumer.
+    pub exclusive: bool,
+    /// The subscription receives only what [`Subscription::get`] requests.
+    pub pulls: bool,
+    /// The id of the shovel or federation link that the subscription is for.
+    pub link: Option<u64>,
+}
+
+/// Messages taken from a [`Subscription`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Taken {
+    /// Message `i` of the run has the id `first_id + i`. Ids ascend, are never reused within a
+    /// subscription and stay valid across leader changes.
+    pub first_id: u64,
+    /// The messages.
+    pub run: DeliveredRun,
+}
+
+impl Relay {
+    /// Starts the relay on the current runtime. `shutdown` closes its links and ends its
+    /// subscriptions without waiting for their settles.
+    #[must_use]
+    pub fn new(
+        catalog: Catalog,
+        dialer: Arc<dyn RelayDialer>,
+        metrics: Arc<Metrics>,
+        shutdown: CancellationToken,
+    ) -> Relay {
+        Relay::start(Arc::new(catalog), dialer, metrics, shutdown)
+    }
+
+    fn start(
+        cluster: Arc<dyn ClusterView>,
+        dialer: Arc<dyn RelayDialer>,
+        metrics: Arc<Metrics>,
+        shutdown: CancellationToken,
+    ) -> Relay {
+        let inner = Inner {
+            leaders: Leaders::start(cluster, shutdown.clone()),
+            links: Links::new(dialer, Arc::clone(&metrics), shutdown.clone()),
+            subscriptions: takeover::Subscriptions::default(),
+            metrics,
+            shutdown,
+            missed_declarations: SharedLogRateLimiter::default(),
+        };
+        Relay { inner: Arc::new(inner) }
+    }
+}

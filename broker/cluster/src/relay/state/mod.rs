@@ -1,0 +1,515 @@
+//! The state machine of a subscription. It has no I/O and no clock.
+//!
+//! A message moves from the inbox (received) to the ids (taken) to the settles, and is forgotten
+//! when its settle is committed. Each *attachment* to a leader starts with a claim of all three.
+//!
+//! *Invariants:*
+//! - A message is taken twice only if it was requeued or its claim failed.
+//! - A settle names only messages that the current attachment holds.
+//! - Events of an earlier attachment have no effect.
+
+mod ids;
+mod inbox;
+mod ranges;
+mod settles;
+#[cfg(test)]
+pub(super) mod tests;
+
+use std::ops::{Range, RangeInclusive};
+
+use bellwether_protocol::client::{
+    Claim, ConsumerAttached, DeliveredRun, Flow, RelayAttach, RequeueCause, SETTLE_RANGES_MAX,
+    Settlement,
+};
+use bellwether_protocol::error::{ErrorBody, ErrorCode};
+use bellwether_protocol::ids::{BrokerLife, ConsumerHandle, Epoch, Offset, OffsetRange, QueueId};
+use bellwether_protocol::stream::{ReadTerms, ReaderAttached};
+use bellwether_queue::{LINK_MESSAGES_REMEMBERED, merged};
+use ids::Ids;
+use inbox::Inbox;
+pub(super) use settles::SettleMark;
+use settles::Settles;
+
+use super::{SubscribeOptions, Taken};
+
+/// Identifies one attempt to attach, and the attachment that results from it.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct AttachmentId(u64);
+
+/// What a leader or the link reports about one attachment.
+#[derive(Debug)]
+pub(super) enum Event {
+    Attached(ConsumerAttached),
+    ReaderAttached(ReaderAttached),
+    Delivered(Epoch, Vec<DeliveredRun>),
+    /// Settles up to this number are committed.
+    Settled(u64),
+    /// The leader has applied new limits, and its earlier deliveries have arrived.
+    Regulated,
+    /// The same for the cancellation.
+    Cancelled,
+    /// The attachment was refused or has ended.
+    Lost(ErrorBody),
+}
+
+/// A frame for the leader.
+#[derive(Debug, PartialEq, Eq)]
+pub(super) enum Output {
+    Settle { number: u64, epoch: Epoch, settlement: Settlement, ranges: Vec<OffsetRange> },
+    Requeue { number: u64, epoch: Epoch, cause: RequeueCause, ranges: Vec<OffsetRange> },
+    Regulate(Flow),
+}
+
+#[derive(Debug)]
+pub(super) struct SubscriptionState {
+    queue: QueueId,
+    options: SubscribeOptions,
+    /// Set for a reader of a stream, with its progress.
+    read: Option<Box<ReadTerms>>,
+    /// What the reader claimed when the current attachment began.
+    claimed: Vec<OffsetRange>,
+    phase: Phase,
+    attachment: AttachmentId,
+    /// The epoch of the latest successful attachment.
+    epoch: Option<Epoch>,
+    /// The broker that the current attachment goes to.
+    leader: Option<BrokerLife>,
+    /// How often the subscription has taken a new place among the queue's consumers. A new leader
+    /// keeps its place, but a leader that has lost it puts it behind the others.
+    places: u64,
+    /// Whether a message has arrived since it took its place.
+    was_served: bool,
+    /// The limits last sent on this attachment.
+    flow: Flow,
+    /// How many of those the leader has not confirmed.
+    unconfirmed_flows: u32,
+    /// The leader knows requeue causes and a prefetch of 0.
+    states_causes: bool,
+    /// What this attachment has delivered.
+    received: Received,
+    cancellation: Cancellation,
+    inbox: Inbox,
+    ids: Ids,
+    settles: Settles,
+    /// How often acks or rejects were dropped because their messages were no longer held.
+    settle_losses: u64,
+    /// Why the latest attachment was lost.
+    failure: Option<ErrorBody>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Phase {
+    Detached,
+    Attaching,
+    Attached,
+    Ended,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Cancellation {
+    None,
+    Requested,
+    Applied,
+}
+
+#[derive(Debug, Default)]
+struct Received {
+    messages: u64,
+    bytes: u64,
+}
+
+impl SubscriptionState {
+    pub fn new(queue: QueueId, options: SubscribeOptions) -> SubscriptionState {
+        SubscriptionState {
+            queue,
+            options,
+            read: None,
+            claimed: Vec::new(),
+            phase: Phase::Detached,
+            attachment: AttachmentId::default(),
+            epoch: None,
+            leader: None,
+            places: 0,
+            was_served: false,
+            flow: Flow { prefetch: options.prefetch, bytes_total: 0, cancelled: false },
+            unconfirmed_flows: 0,
+            states_causes: false,
+            received: Received::default(),
+            cancellation: Cancellation::None,
+            inbox: Inbox::default(),
+            ids: Ids::default(),
+            settles: Settles::default(),
+            settle_losses: 0,
+            failure: None,
+        }
+    }
+
+    /// Makes this a reader of a stream, before its first attachment.
+    pub fn set_read_terms(&mut self, terms: Option<Box<ReadTerms>>) {
+        self.read = terms;
+    }
+
+    /// A reader's terms for the attachment that opens with `claim`.
+    pub fn read_terms(&mut self, claim: Option<&Claim>) -> Option<Box<ReadTerms>> {
+        self.read.as_ref()?;
+        self.claimed = claim.map(|claim| claim.ranges.clone()).unwrap_or_default();
+        // The leader takes what is not claimed for settled, and the cursor must not pass it.
+        let unclaimed = self.unsettled().get(self.claimed.len()).copied();
+        let terms = self.read.as_mut()?;
+        unclaimed.into_iter().for_each(|range| terms.on_requeued(range.first));
+        Some(terms.clone())
+    }
+
+    /// Abandons the current attachment and starts the next.
+    pub fn begin_attachment(&mut self) -> AttachmentId {
+        if self.phase != Phase::Ended {
+            self.phase = Phase::Attaching;
+        }
+        self.attachment.0 += 1;
+        (self.received, self.unconfirmed_flows) = (Received::default(), 0);
+        self.attachment
+    }
+
+    /// Sets whether the current attachment's leader knows requeue causes and a prefetch of 0.
+    pub fn set_states_causes(&mut self, states_causes: bool) {
+        self.states_causes = states_causes;
+    }
+
+    pub fn set_leader(&mut self, leader: BrokerLife) {
+        self.leader = Some(leader);
+    }
+
+    /// Whether `leader`, which leads in `epoch`, need not wait for this subscription. A first attach
+    /// to an earlier leader may still succeed, so it counts.
+    pub fn is_known_to(&self, leader: BrokerLife, epoch: Epoch) -> bool {
+        match self.epoch {
+            _ if self.phase == Phase::Ended => true,
+            Some(attached_in) => attached_in >= epoch,
+            None => self.phase == Phase::Detached || self.leader == Some(leader),
+        }
+    }
+
+    pub fn places(&self) -> u64 {
+        self.places
+    }
+
+    pub fn was_served(&self) -> bool {
+        self.was_served
+    }
+
+    /// The request that opens the current attachment. `window` is the byte window: the most that
+    /// may be in transit and in the inbox together.
+    pub fn attach_request(&mut self, consumer: ConsumerHandle, window: u64) -> RelayAttach {
+        self.flow = self.wanted_flow(window);
+        self.flow.prefetch = self.flow.prefetch.max(1);
+        let SubscribeOptions { priority, pulls, exclusive, .. } = self.options;
+        RelayAttach {
+            consumer,
+            queue: self.queue,
+            claim: self.claim(),
+            priority,
+            pulls,
+            exclusive: exclusive && !self.flow.cancelled,
+            flow: self.flow,
+        }
+    }
+
+    pub fn handle_event(&mut self, attachment: AttachmentId, event: Event) {
+        if !self.is_current(attachment) {
+            return;
+        }
+        let attached = self.phase == Phase::Attached;
+        match event {
+            Event::Attached(answer) if !attached => self.handle_attached(&answer),
+            Event::ReaderAttached(answer) if !attached => self.handle_reader_attached(answer),
+            Event::Delivered(epoch, runs) if attached && Some(epoch) == self.epoch => {
+                self.was_served = true;
+                for run in runs {
+                    self.received.messages += u64::from(run.messages.count());
+                    self.received.bytes += run.messages.len() as u64;
+                    if let Some(terms) = &mut self.read {
+                        terms.on_delivered(inbox::offsets_of(&run).end);
+                    }
+                    self.inbox.push(run);
+                }
+            }
+            Event::Settled(up_to) if attached => self.settles.confirm(up_to),
+            Event::Regulated => self.unconfirmed_flows = self.unconfirmed_flows.saturating_sub(1),
+            Event::Cancelled if attached => self.cancellation = Cancellation::Applied,
+            Event::Lost(error) => self.lose(error),
+            // Dropping a delivery would leave its messages held forever, so attach again.
+            Event::Attached(_)
+            | Event::ReaderAttached(_)
+            | Event::Delivered(..)
+            | Event::Settled(_)
+            | Event::Cancelled => {
+                let text = "the queue's leader sent a frame that does not match the attachment";
+                self.lose(ErrorBody::unknown(ErrorCode::Internal, text));
+            }
+        }
+    }
+
+    /// Takes messages from the inbox. While a claim is undecided they stay there, because another
+    /// consumer may get them (G6). A cancelled subscription is exempt: its owner drains it once.
+    pub fn take(&mut self, max_messages: u32) -> Option<Taken> {
+        if self.phase != Phase::Attached && self.cancellation != Cancellation::Applied {
+            return None;
+        }
+        let run = self.inbox.pop(max_messages)?;
+        Some(Taken { first_id: self.ids.assign(inbox::offsets_of(&run)), run })
+    }
+
+    /// Takes messages only if they were delivered in one of `epochs`, and no more than a link's
+    /// target remembers. Any message without a committed ack may be delivered again (G19).
+    pub fn take_for_link(&mut self, max: u32, epochs: &RangeInclusive<Epoch>) -> Option<Taken> {
+        self.epoch.filter(|epoch| epochs.contains(epoch))?;
+        let settling: u64 = self.settles.claimable().map(|range| range.count()).sum();
+        let room = LINK_MESSAGES_REMEMBERED.saturating_sub(self.ids.count() + settling);
+        self.take(max.min(room as u32))
+    }
+
+    pub fn link_id(&self) -> Option<u64> {
+        self.options.link
+    }
+
+    /// For a reader of a stream, the offset of its first message that was not taken.
+    pub fn read_position(&self) -> Option<Offset> {
+        let next = self.read.as_ref()?.progress?.next;
+        Some(self.inbox.offsets().next().map_or(next, |run| run.first))
+    }
+
+    pub fn settle(&mut self, settlement: Settlement, ids: &[Range<u64>]) {
+        self.settle_as((settlement, RequeueCause::Failed), ids);
+    }
+
+    pub fn settle_as(&mut self, kind: (Settlement, RequeueCause), ids: &[Range<u64>]) {
+        for ids in ids {
+            let held = self.ids.count();
+            self.ids.remove(ids.clone(), |offsets| {
+                if let Some(terms) = self.read.as_mut().filter(|_| kind.0 == Settlement::Return) {
+                    terms.on_requeued(offsets.first);
+                }
+                self.settles.add(kind, offsets);
+            });
+            let is_lost = held - self.ids.count() < ids.end.saturating_sub(ids.start);
+            self.settle_losses += u64::from(is_lost && kind.0 != Settlement::Return);
+        }
+    }
+
+    /// Forgets taken messages that never reached the client. The detach returns them.
+    pub fn forget(&mut self, ids: Range<u64>) {
+        self.ids.remove(ids, |offsets| {
+            self.read.iter_mut().for_each(|terms| terms.on_requeued(offsets.first));
+        });
+    }
+
+    /// Frees the inbox of a subscription that is about to close. The detach returns its messages,
+    /// and a cursor does not pass them (G17).
+    pub fn discard_inbox(&mut self) {
+        for offsets in std::mem::take(&mut self.inbox).offsets() {
+            self.read.iter_mut().for_each(|terms| terms.on_requeued(offsets.first));
+        }
+    }
+
+    /// Returns the inbox to the queue, and tells whether it held anything. It does nothing while
+    /// deliveries may be in transit, because they would overtake the returned messages (G5).
+    pub fn release_inbox(&mut self) -> bool {
+        let is_quiet = self.phase == Phase::Attached
+            && self.unconfirmed_flows == 0
+            && self.flow.prefetch == self.options.prefetch;
+        // A stream would not send them again.
+        if !self.states_causes || !is_quiet || self.read.is_some() || self.inbox.is_empty() {
+            return false;
+        }
+        for offsets in std::mem::take(&mut self.inbox).offsets() {
+            self.settles.add((Settlement::Return, RequeueCause::Unsent), offsets);
+        }
+        true
+    }
+
+    /// The unsettled offsets that reached the client, if a detach can state them.
+    pub fn delivered(&self) -> Option<Vec<OffsetRange>> {
+        let ranges = merged(self.ids.offsets().chain(self.settles.claimable()).collect());
+        (self.states_causes && ranges.len() <= SETTLE_RANGES_MAX).then_some(ranges)
+    }
+
+    pub fn set_prefetch(&mut self, prefetch: u32) {
+        self.options.prefetch = prefetch;
+    }
+
+    pub fn cancel(&mut self) {
+        if self.cancellation == Cancellation::None {
+            self.cancellation = Cancellation::Requested;
+        }
+    }
+
+    /// Ends the subscription and forgets its messages. The first error is kept.
+    pub fn end(&mut self, error: ErrorBody) {
+        if self.phase != Phase::Ended {
+            (self.phase, self.failure) = (Phase::Ended, Some(error));
+            self.settle_losses += u64::from(self.settles.has_final_outside(&[]));
+            self.retain(&[]);
+        }
+    }
+
+    /// Whether [`SubscriptionState::poll_output`] would produce anything.
+    pub fn has_output(&self, window: u64) -> bool {
+        self.phase == Phase::Attached
+            && (self.settles.has_unsent() || self.flow_update(window).is_some())
+    }
+
+    /// Appends the frames to send on `attachment`.
+    pub fn poll_output(&mut self, attachment: AttachmentId, window: u64, output: &mut Vec<Output>) {
+        let Some(epoch) = self.epoch.filter(|_| self.attached() == Some(attachment)) else {
+            return;
+        };
+        // The stricter limits apply to the capacity that the settles free.
+        let update = self.flow_update(window);
+        let restricts = update
+            .is_some_and(|new| new.cancelled || new.prefetch < self.flow.prefetch || window == 0);
+        output.extend(update.filter(|_| restricts).map(Output::Regulate));
+        self.settles.send(epoch, self.states_causes, output);
+        output.extend(update.filter(|_| !restricts).map(Output::Regulate));
+        self.flow = update.unwrap_or(self.flow);
+        self.unconfirmed_flows += u32::from(update.is_some());
+    }
+
+    /// The current attachment, if the leader has accepted it.
+    pub fn attached(&self) -> Option<AttachmentId> {
+        (self.phase == Phase::Attached).then_some(self.attachment)
+    }
+
+    /// Whether `attachment` is neither lost nor replaced.
+    pub fn is_current(&self, attachment: AttachmentId) -> bool {
+        attachment == self.attachment && matches!(self.phase, Phase::Attaching | Phase::Attached)
+    }
+
+    pub fn has_ever_attached(&self) -> bool {
+        self.epoch.is_some()
+    }
+
+    pub fn failure(&self) -> Option<&ErrorBody> {
+        self.failure.as_ref()
+    }
+
+    pub fn ended(&self) -> Option<&ErrorBody> {
+        self.failure().filter(|_| self.phase == Phase::Ended)
+    }
+
+    /// Whether nothing more will be delivered.
+    pub fn is_cancelled(&self) -> bool {
+        self.cancellation == Cancellation::Applied || self.phase == Phase::Ended
+    }
+
+    pub fn has_messages(&self) -> bool {
+        !self.inbox.is_empty()
+    }
+
+    /// The taken, unsettled messages, without those whose claim has failed.
+    pub fn held(&self) -> u64 {
+        self.ids.count()
+    }
+
+    /// The memory used by the messages that were not taken.
+    pub fn inbox_bytes(&self) -> u64 {
+        self.inbox.bytes()
+    }
+
+    /// The number of messages delivered on the current attachment.
+    pub fn received_messages(&self) -> u64 {
+        self.received.messages
+    }
+
+    pub fn has_pending_settles(&self) -> bool {
+        !self.settles.is_empty()
+    }
+
+    pub fn settle_losses(&self) -> u64 {
+        self.settle_losses
+    }
+
+    pub fn settle_mark(&self) -> SettleMark {
+        self.settles.mark()
+    }
+
+    /// Whether every settle up to `mark` is committed or can no longer be applied.
+    pub fn is_flushed(&self, mark: SettleMark) -> bool {
+        self.settles.is_done_up_to(mark)
+    }
+
+    fn unsettled(&self) -> Vec<OffsetRange> {
+        let all = self.inbox.offsets().chain(self.ids.offsets()).chain(self.settles.claimable());
+        merged(all.collect())
+    }
+
+    fn claim(&self) -> Option<Claim> {
+        let ranges = ranges::within_claim_limits(self.unsettled());
+        let epoch = self.epoch.filter(|_| !ranges.is_empty())?;
+        Some(Claim { queue: self.queue, epoch, ranges })
+    }
+
+    fn handle_attached(&mut self, answer: &ConsumerAttached) {
+        // A deposed leader could deliver messages that its successor has settled (G3).
+        if self.epoch.is_some_and(|newest| answer.epoch < newest) {
+            let text = "the broker that answered no longer leads the queue";
+            return self.lose(ErrorBody::not_done(ErrorCode::NotLeader, text));
+        }
+        if self.epoch.is_none_or(|before| before == answer.epoch) {
+            (self.places, self.was_served) = (self.places + 1, false);
+        }
+        (self.phase, self.epoch) = (Phase::Attached, Some(answer.epoch));
+        self.failure = None;
+        let kept = merged([&answer.held[..], &answer.settled[..]].concat());
+        self.settle_losses += u64::from(self.settles.has_final_outside(&kept));
+        self.retain(&answer.held);
+        if self.flow.cancelled {
+            self.cancellation = Cancellation::Applied;
+        }
+    }
+
+    fn handle_reader_attached(&mut self, ReaderAttached { progress, has_resumed }: ReaderAttached) {
+        let mut held = std::mem::take(&mut self.claimed);
+        held.retain(|_| has_resumed);
+        let Some(terms) = &mut self.read else { return };
+        // The answer lacks what was requeued during the attach.
+        let requeued = terms.progress.and_then(|before| before.requeued).filter(|_| has_resumed);
+        terms.progress = Some(progress);
+        requeued.into_iter().for_each(|offset| terms.on_requeued(offset));
+        let (epoch, queue) = (progress.epoch, progress.queue);
+        self.handle_attached(&ConsumerAttached { epoch, queue, held, settled: Vec::new() });
+    }
+
+    fn lose(&mut self, error: ErrorBody) {
+        (self.phase, self.failure) = (Phase::Detached, Some(error));
+    }
+
+    fn retain(&mut self, held: &[OffsetRange]) {
+        self.inbox.retain(held);
+        self.ids.retain(held);
+        self.settles.restart(held);
+    }
+
+    fn wanted_flow(&self, window: u64) -> Flow {
+        let bytes_total = match self.options.pulls {
+            // Each pull is for one message, which is taken at once.
+            true => u64::MAX,
+            false => (self.received.bytes + window).saturating_sub(self.inbox.bytes()),
+        };
+        let cancelled = self.cancellation != Cancellation::None;
+        let prefetch = self.options.prefetch.max((!self.states_causes).into());
+        Flow { prefetch, bytes_total, cancelled }
+    }
+
+    /// The limits to send, if they have changed or half of the window can be renewed. A `window` of
+    /// 0 revokes the bytes that were granted and have not arrived.
+    fn flow_update(&self, window: u64) -> Option<Flow> {
+        let (sent, wanted) = (self.flow, self.wanted_flow(window));
+        let revokes = window == 0 && !self.options.pulls && sent.bytes_total > self.received.bytes;
+        let is_due = wanted.cancelled
+            || revokes
+            || wanted.prefetch != sent.prefetch
+            || window > 0 && wanted.bytes_total.saturating_sub(sent.bytes_total) >= window / 2;
+        let bytes_total = wanted.bytes_total.max(if revokes { 0 } else { sent.bytes_total });
+        (is_due && !sent.cancelled).then_some(Flow { bytes_total, ..wanted })
+    }
+}

@@ -1,0 +1,243 @@
+//! What a subscription's handles, its driver and its link share: the state machine behind a lock,
+//! and the notifications that follow a change.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use bellwether_protocol::client::ConsumerHistory;
+use bellwether_protocol::error::ErrorBody;
+use bellwether_protocol::ids::{BrokerLife, ConsumerHandle, OffsetRange, QueueId};
+use bellwether_protocol::names::VirtualHost;
+use bellwether_shard::telemetry::memory::{MemoryCharge, Pool};
+use tokio::sync::Notify;
+use tokio::time::Instant;
+
+use super::InboxBudget;
+use crate::relay::link::{Link, LinkConsumer};
+use crate::relay::state::{AttachmentId, Event, Output, SubscriptionState};
+use crate::relay::{Relay, SubscribeOptions};
+
+/// The most bytes that may be in transit to one subscription or waiting to be taken.
+const WINDOW_BYTES: u64 = 1024 * 1024;
+
+/// The window while the outbox memory pool is full.
+const WINDOW_BYTES_LOW_MEMORY: u64 = 64 * 1024;
+
+pub(in crate::relay) struct Shared {
+    pub relay: Relay,
+    pub host: VirtualHost,
+    pub queue: QueueId,
+    locked: Mutex<Locked>,
+    budget: Arc<InboxBudget>,
+    wake: Arc<dyn Fn() + Send + Sync>,
+    /// Notified after every event.
+    progress: Notify,
+    /// Notified when an attachment ends. Deliveries do not wake those who wait here.
+    losses: Notify,
+}
+
+struct Locked {
+    state: SubscriptionState,
+    route: Option<Route>,
+    /// The route's link is going to poll for output.
+    scheduled: bool,
+    charge: MemoryCharge,
+    /// When the subscription took its place among the queue's consumers.
+    placed_at: Option<Instant>,
+}
+
+/// Where an attachment's frames go.
+#[derive(Clone)]
+pub(in crate::relay) struct Route {
+    pub link: Arc<Link>,
+    pub consumer: ConsumerHandle,
+    pub attachment: AttachmentId,
+}
+
+/// One attachment, as registered with its link.
+struct Attachment {
+    shared: Arc<Shared>,
+    id: AttachmentId,
+}
+
+impl Shared {
+    pub fn new(
+        relay: Relay,
+        host: VirtualHost,
+        queue: QueueId,
+        options: SubscribeOptions,
+        budget: Arc<InboxBudget>,
+        wake: Arc<dyn Fn() + Send + Sync>,
+    ) -> Arc<Shared> {
+        let locked = Mutex::new(Locked {
+            state: SubscriptionState::new(queue, options),
+            route: None,
+            scheduled: false,
+            placed_at: None,
+            charge: MemoryCharge::new(&relay.inner.metrics, Pool::Outboxes, 0),
+        });
+        let (progress, losses) = (Notify::new(), Notify::new());
+        let shared =
+            Arc::new(Shared { relay, host, queue, locked, budget, wake, progress, losses });
+        shared.budget.add_member(&shared);
+        shared
+    }
+
+    pub fn read<T>(&self, read: impl FnOnce(&SubscriptionState) -> T) -> T {
+        read(&self.lock().state)
+    }
+
+    /// Changes the state, and schedules any resulting output on the link.
+    pub fn update<T>(&self, change: impl FnOnce(&mut SubscriptionState) -> T) -> T {
+        let mut locked = self.lock();
+        let (places, bytes_before) = (locked.state.places(), locked.state.inbox_bytes());
+        let result = change(&mut locked.state);
+        if self.budget.is_revoked() {
+            locked.state.discard_inbox();
+        }
+        if locked.state.places() != places {
+            locked.placed_at = Some(Instant::now());
+        }
+        let bytes = locked.state.inbox_bytes();
+        locked.charge.set(bytes);
+        let has_output = !locked.scheduled && locked.state.has_output(self.window());
+        let route = locked.route.as_ref().filter(|_| has_output).cloned();
+        locked.scheduled |= route.is_some();
+        drop(locked);
+        if let Some(route) = route {
+            route.link.schedule(route.consumer);
+        }
+        if bytes != bytes_before {
+            self.budget.record(bytes_before, bytes, self.is_memory_low());
+        }
+        result
+    }
+
+    /// Waits until `check` returns something.
+    pub async fn wait<T>(&self, check: impl Fn(&SubscriptionState) -> Option<T>) -> T {
+        self.wait_on(&self.progress, check).await
+    }
+
+    /// Waits until `attachment` is lost or replaced.
+    pub async fn lost(&self, attachment: AttachmentId) {
+        let is_lost = |state: &SubscriptionState| (!state.is_current(attachment)).then_some(());
+        self.wait_on(&self.losses, is_lost).await;
+    }
+
+    /// Waits until the settles made so far are committed or can no longer be applied.
+    pub async fn flush(&self) {
+        let mark = self.read(SubscriptionState::settle_mark);
+        self.wait(|state| state.is_flushed(mark).then_some(())).await;
+    }
+
+    pub fn route(&self) -> Option<Route> {
+        self.lock().route.clone()
+    }
+
+    /// Starts an attachment to `leader`. The caller must [`Shared::detach`] before the next one.
+    pub fn attach(self: &Arc<Self>, leader: BrokerLife) -> AttachmentId {
+        let states_causes = self.relay.inner.leaders.cluster.knows_requeue_causes(leader);
+        let link = self.relay.inner.links.to(leader, &self.host);
+        self.lock().state.set_leader(leader);
+        let attachment = self.lock().state.begin_attachment();
+        match link.register(Arc::new(Attachment { shared: Arc::clone(self), id: attachment })) {
+            Ok(consumer) => {
+                let mut locked = self.lock();
+                locked.state.set_states_causes(states_causes);
+                let request = locked.state.attach_request(consumer, self.window());
+                locked.route = Some(Route { link: Arc::clone(&link), consumer, attachment });
+                locked.scheduled = false;
+                let history = locked.placed_at.map(|at| ConsumerHistory {
+                    age_ms: Some(u64::try_from(at.elapsed().as_millis()).unwrap_or(u64::MAX)),
+                    was_served: locked.state.was_served(),
+                });
+                let read = locked.state.read_terms(request.claim.as_ref());
+                let link_id = locked.state.link_id();
+                drop(locked);
+                link.attach(request, history, read, link_id);
+            }
+            Err(error) => self.handle_event(attachment, Event::Lost(error)),
+        }
+        attachment
+    }
+
+    /// Leaves the current link, if there is one. `delivered` is as for [`Link::detach`].
+    pub fn detach(&self, delivered: Option<Vec<OffsetRange>>) {
+        let route = self.lock().route.take();
+        if let Some(route) = route {
+            route.link.detach(route.consumer, delivered);
+        }
+    }
+
+    pub fn handle_event(&self, attachment: AttachmentId, event: Event) {
+        let offers_messages = match &event {
+            Event::Attached(_)
+            | Event::ReaderAttached(_)
+            | Event::Delivered(..)
+            | Event::Regulated => true,
+            Event::Settled(_) | Event::Cancelled | Event::Lost(_) => false,
+        };
+        let (has_messages, is_current) = self.update(|state| {
+            state.handle_event(attachment, event);
+            (state.has_messages(), state.is_current(attachment))
+        });
+        self.progress.notify_waiters();
+        if !is_current {
+            self.losses.notify_waiters();
+        }
+        if offers_messages && has_messages {
+            (self.wake)();
+        }
+    }
+
+    pub fn end(&self, error: ErrorBody) {
+        self.update(|state| state.end(error));
+        self.progress.notify_waiters();
+        self.losses.notify_waiters();
+        (self.wake)();
+    }
+
+    async fn wait_on<T>(
+        &self,
+        changes: &Notify,
+        check: impl Fn(&SubscriptionState) -> Option<T>,
+    ) -> T {
+        loop {
+            // Created before the check, so that no notification is missed.
+            let changed = changes.notified();
+            if let Some(found) = self.read(&check) {
+                return found;
+            }
+            changed.await;
+        }
+    }
+
+    fn window(&self) -> u64 {
+        match self.is_memory_low() {
+            _ if self.budget.is_exhausted() || self.budget.is_revoked() => 0,
+            true => WINDOW_BYTES_LOW_MEMORY,
+            false => WINDOW_BYTES,
+        }
+    }
+
+    fn is_memory_low(&self) -> bool {
+        self.relay.inner.metrics.memory.is_full(Pool::Outboxes)
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Locked> {
+        self.locked.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl LinkConsumer for Attachment {
+    fn handle_event(&self, event: Event) {
+        self.shared.handle_event(self.id, event);
+    }
+
+    fn poll_output(&self, output: &mut Vec<Output>) {
+        let mut locked = self.shared.lock();
+        if locked.state.is_current(self.id) {
+            locked.scheduled = false;
+            locked.state.poll_output(self.id, self.shared.window(), output);
+        }
+    }
+}

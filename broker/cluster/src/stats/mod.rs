@@ -1,0 +1,150 @@
+//! Cluster-wide statistics. Each broker reports on itself, and the broker that a client asks
+//! gathers the reports over relay links.
+//!
+//! ```text
+//! shards ──▶ tracker ──┐                          ┌─▶ snapshot ──▶ queues, overview
+//!                      ├─▶ local ──▶ peers ───────┤
+//! connections ─▶ registry                         └─▶ clients
+//! ```
+//!
+//! *Invariants:* only the meters run per message. Every wait for a shard, a connection or a
+//! broker has a time limit, after which that part is unknown.
+
+mod clients;
+mod filter;
+mod heads;
+mod history;
+mod links;
+mod local;
+mod local_clients;
+mod meters;
+mod overview;
+mod peers;
+mod queues;
+mod registry;
+mod size;
+mod snapshot;
+mod tracker;
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant, SystemTime};
+
+use bellwether_protocol::client::stats::{StatsRequest, StatsResponse};
+use bellwether_protocol::error::{ErrorBody, ErrorCode};
+use bellwether_protocol::names::VirtualHost;
+use bellwether_shard::publish::ShardPort;
+use bellwether_shard::telemetry::health::Health;
+use bellwether_shard::telemetry::metrics::Metrics;
+pub use links::LinkDirectory;
+pub use meters::{ClientMeters, ExchangeCounts, RateMeter};
+use peers::Peers;
+pub use registry::{Command, Inspection, ListedConnection, Registration, Registry};
+pub use size::response_size;
+use snapshot::SnapshotCache;
+use tokio::sync::{Semaphore, watch};
+use tracker::Tracker;
+
+use crate::auth::Rights;
+use crate::config::BrokerConfig;
+use crate::metadata::Catalog;
+use crate::relay::Relay;
+
+/// How long a shard or a connection of this broker may take to answer.
+const LOCAL_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The parts of the broker that the statistics read.
+pub struct Sources {
+    pub catalog: Catalog,
+    pub shards: Arc<dyn ShardPort>,
+    pub registry: Arc<Registry>,
+    pub links: Arc<dyn LinkDirectory>,
+    pub metrics: Arc<Metrics>,
+    pub health: Arc<Health>,
+    pub config: watch::Receiver<Arc<BrokerConfig>>,
+    /// The protocol and the address of each listener.
+    pub listeners: Vec<(String, String)>,
+    pub started: Instant,
+}
+
+/// Answers statistics requests. [`Statistics::keep_history`] must be running.
+pub struct Statistics {
+    sources: Sources,
+    peers: Peers,
+    tracker: Mutex<Tracker>,
+    snapshots: SnapshotCache,
+    /// Allows one blocking read at a time, so that a stalled disk holds one thread.
+    disk: Arc<Semaphore>,
+}
+
+impl Statistics {
+    #[must_use]
+    pub fn new(sources: Sources, relay: Relay) -> Arc<Statistics> {
+        Arc::new(Statistics {
+            peers: Peers::new(relay, sources.catalog.clone()),
+            tracker: Mutex::new(Tracker::new(sources.started)),
+            snapshots: SnapshotCache::default(),
+            disk: Arc::new(Semaphore::new(1)),
+            sources,
+        })
+    }
+
+    /// This broker's client connections.
+    #[must_use]
+    pub fn registry(&self) -> &Arc<Registry> {
+        &self.sources.registry
+    }
+
+    /// Answers a client's request for the whole cluster, as far as `rights` allow.
+    ///
+    /// # Errors
+    /// The request is invalid or not permitted, or names a queue that does not exist.
+    pub async fn answer_client(
+        &self,
+        host: &VirtualHost,
+        rights: &Rights,
+        request: StatsRequest,
+    ) -> Result<StatsResponse, ErrorBody> {
+        use StatsResponse as Answer;
+        Ok(match request {
+            StatsRequest::Queues(query) => Answer::Queues(self.queues(rights, &query).await?),
+            StatsRequest::Queue { queue } => {
+                Answer::Queue(Box::new(self.queue(host, rights, &queue).await?))
+            }
+            StatsRequest::Overview { virtual_host } => {
+                Answer::Overview(Box::new(self.overview(rights, virtual_host.as_ref()).await))
+            }
+            StatsRequest::Connections(query) => {
+                Answer::Connections(self.list(rights, query).await?)
+            }
+            StatsRequest::Channels(query) => Answer::Channels(self.list(rights, query).await?),
+            StatsRequest::Consumers(query) => Answer::Consumers(self.list(rights, query).await?),
+            StatsRequest::Links { virtual_host, offset } => {
+                Answer::Links(self.links(rights, virtual_host.as_ref(), offset).await)
+            }
+            StatsRequest::CloseConnection { name, reason } => {
+                Answer::Closed(self.close_connection(rights, name, reason).await?)
+            }
+            StatsRequest::Report(_) => {
+                let text = "reports are given only to other brokers, on the peer port";
+                return Err(ErrorBody::not_done(ErrorCode::NotAllowed, text));
+            }
+        })
+    }
+
+    fn tracker(&self) -> MutexGuard<'_, Tracker> {
+        lock(&self.tracker)
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+fn millis(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
+}
+
+/// The time in Unix milliseconds.
+fn now_ms() -> u64 {
+    SystemTime::UNIX_EPOCH.elapsed().map_or(0, millis)
+}

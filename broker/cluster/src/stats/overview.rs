@@ -1,0 +1,121 @@
+//! The overview: totals over what the user may see, their history, and the brokers.
+
+use std::collections::BTreeMap;
+
+use bellwether_protocol::client::stats::{
+    BrokerStats, ExchangeStats, Overview, Totals, VirtualHostStats,
+};
+use bellwether_protocol::ids::BrokerId;
+use bellwether_protocol::names::VirtualHost;
+use bellwether_shard::names::QueueKind;
+
+use super::meters::EXCHANGES_MAX;
+use super::snapshot::{BrokerPart, Row, Snapshot};
+use super::{Statistics, history};
+use crate::auth::Rights;
+
+impl Statistics {
+    pub(super) async fn overview(&self, rights: &Rights, only: Option<&VirtualHost>) -> Overview {
+        let (catalog, snapshot) = (&self.sources.catalog, self.snapshot().await);
+        let is_shown = |host: &VirtualHost| {
+            only.is_none_or(|only| only == host) && rights.in_host(host).is_some()
+        };
+        let mut overview = Overview::new(catalog.cluster(), catalog.me());
+        env!("CARGO_PKG_VERSION").clone_into(&mut overview.version);
+        overview.listeners.clone_from(&self.sources.listeners);
+        (overview.at_ms, overview.unanswered) = (snapshot.at_ms, snapshot.unanswered());
+        for (name, totals) in self.host_totals(&snapshot, rights, only) {
+            if is_shown(&name) {
+                let mut host = VirtualHostStats::new(name);
+                host.totals = totals;
+                overview.totals += totals;
+                overview.virtual_hosts.push(host);
+            }
+        }
+        let parts = snapshot.answered().chain(&snapshot.former);
+        overview.history =
+            history::sum(&parts.map(BrokerPart::history).collect::<Vec<_>>(), is_shown);
+        overview.exchanges =
+            only.map(|host| exchanges(&snapshot, rights, host)).unwrap_or_default();
+        if rights.sees_cluster() {
+            snapshot.answered().for_each(|part| overview.churn += part.facts.churn);
+            overview.brokers = self.brokers(&snapshot);
+        }
+        overview
+    }
+
+    /// The totals of every virtual host that holds something. Only `only` is complete, if given.
+    fn host_totals(
+        &self,
+        snapshot: &Snapshot,
+        rights: &Rights,
+        only: Option<&VirtualHost>,
+    ) -> BTreeMap<VirtualHost, Totals> {
+        let mut hosts: BTreeMap<VirtualHost, Totals> = BTreeMap::new();
+        for row in snapshot.visible(rights, only) {
+            add_queue(hosts.entry(row.host().clone()).or_default(), row);
+        }
+        for host in snapshot.answered().flat_map(|part| part.hosts.iter()) {
+            let totals = hosts.entry(host.name.clone()).or_default();
+            for (user, connections, channels) in &host.clients {
+                if rights.sees_connections_of(user.as_ref()) {
+                    totals.connections += connections;
+                    totals.channels += channels;
+                }
+            }
+        }
+        for (host, exchanges) in self.sources.catalog.exchange_counts() {
+            hosts.entry(host).or_default().exchanges = exchanges;
+        }
+        // The default exchange is not declared.
+        hosts.values_mut().for_each(|totals| totals.exchanges += 1);
+        hosts
+    }
+
+    fn brokers(&self, snapshot: &Snapshot) -> Vec<BrokerStats> {
+        let mut leaderships: BTreeMap<BrokerId, u64> = BTreeMap::new();
+        for leader in snapshot.queues.iter().filter_map(|row| row.record.summary.leader) {
+            *leaderships.entry(leader).or_default() += 1;
+        }
+        let brokers = snapshot.brokers.iter().map(|(id, part)| {
+            let mut broker = self.sources.catalog.describe_broker(*id);
+            broker.leaderships = leaderships.get(id).copied().unwrap_or_default();
+            broker.facts = part.as_ref().map(|part| part.facts.clone());
+            broker
+        });
+        brokers.collect()
+    }
+}
+
+/// The sums over the brokers, for the exchanges of `host` that the user may see.
+fn exchanges(snapshot: &Snapshot, rights: &Rights, host: &VirtualHost) -> Vec<ExchangeStats> {
+    let Some(rights) = rights.in_host(host) else { return Vec::new() };
+    let mut sums = BTreeMap::new();
+    for part in snapshot.exchanges.iter().filter(|part| part.virtual_host == *host) {
+        if part.name.is_default() || rights.can_see(part.name.as_str()) {
+            let zero = || ExchangeStats::new(host.clone(), part.name.clone());
+            let sum = sums.entry(&part.name).or_insert_with(zero);
+            sum.published += part.published;
+            sum.routed += part.routed;
+        }
+    }
+    sums.into_values().take(EXCHANGES_MAX).collect()
+}
+
+fn add_queue(totals: &mut Totals, row: &Row) {
+    totals.queues += 1;
+    let Some(activity) = &row.activity else {
+        totals.queues_unknown += 1;
+        return;
+    };
+    totals.consumers += u64::from(activity.consumers);
+    match QueueKind::of(row.record.summary.id).is_stream() {
+        true => totals.retained += activity.ready,
+        false => totals.ready += activity.due(),
+    }
+    totals.delayed += activity.delayed;
+    totals.unacked += activity.unacked;
+    totals.bytes += activity.bytes;
+    totals.traffic += activity.traffic;
+    totals.rates += activity.rates;
+}

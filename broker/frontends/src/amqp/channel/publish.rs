@@ -1,0 +1,386 @@
+//! `basic.publish`: assembles a message from its frames, checks and routes it, and returns it if it
+//! is mandatory and unroutable.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use bellwether_amqp::message::{self, Imported};
+use bellwether_amqp::{ContentHeader, Exception, Frame, Method, ReplyCode, encode_content};
+use bellwether_protocol::groups::GROUP_KEY_BYTES_MAX;
+use bellwether_protocol::ids::QueueId;
+use bellwether_protocol::message::MESSAGE_BYTES_MAX;
+use bellwether_shard::telemetry::memory::{MemoryCharge, Pool};
+use bytes::Bytes;
+
+use super::Channel;
+use super::routes::{Address, Flushed, Lookup};
+use crate::amqp::connection::Context;
+use crate::common::errors::precondition;
+use crate::common::outbound::{Message, Receipt, Route};
+
+/// The class and method of `basic.publish`.
+const PUBLISH: (u16, u16) = (60, 40);
+/// The same, as a method frame begins with it.
+const PUBLISH_PREFIX: [u8; 4] = [0, 60, 0, 40];
+/// How often a channel that waits for memory checks it.
+const MEMORY_CHECK_INTERVAL: Duration = Duration::from_millis(20);
+/// How far the pool for large frames may be exceeded by connections that interleave bodies on
+/// several channels. They cannot wait, because the bodies that they have begun would wait too.
+const INTERLEAVE_FACTOR: u64 = 4;
+/// Minimum transfer rate of a body, on top of the frame timeout.
+const BODY_BYTES_PER_SECOND: u64 = 256 * 1024;
+
+/// The message that a channel is receiving.
+#[derive(Default)]
+pub(super) struct Incoming {
+    expected: Expected,
+    /// The properties of the latest message. Most producers send the same ones every time.
+    properties: Option<Arc<Properties>>,
+}
+
+#[derive(Default)]
+enum Expected {
+    #[default]
+    Method,
+    Header(Arc<Address>),
+    Body(Publish, usize),
+    /// The rest of a body that spans several frames.
+    More(Box<PartialBody>),
+}
+
+struct PartialBody {
+    publish: Publish,
+    size: usize,
+    received: Vec<u8>,
+    deadline: Instant,
+    _reserved: MemoryCharge,
+    _counted: Arc<()>,
+}
+
+struct Properties {
+    encoded: Box<[u8]>,
+    imported: Imported,
+}
+
+/// A routed message, without its body.
+pub(super) struct Publish {
+    address: Arc<Address>,
+    route: Arc<Route>,
+    properties: Arc<Properties>,
+}
+
+impl Publish {
+    /// The queues that the message was routed to when it arrived.
+    pub fn queues(&self) -> &[QueueId] {
+        &self.route.queues
+    }
+
+    /// Approximate memory, for a transaction that holds it.
+    pub fn bytes(&self) -> usize {
+        let headers = self.properties.imported.headers.as_ref().map_or(0, Bytes::len);
+        size_of::<Properties>() + self.properties.encoded.len() + headers
+    }
+}
+
+impl Incoming {
+    pub fn deadline(&self) -> Option<Instant> {
+        match &self.expected {
+            Expected::More(partial) => Some(partial.deadline),
+            Expected::Method | Expected::Header(_) | Expected::Body(..) => None,
+        }
+    }
+}
+
+impl Channel {
+    /// Handles a frame of an open channel.
+    pub(super) fn handle_open(&mut self, frame: Frame, cx: &mut Context) -> Result<(), Exception> {
+        let unexpected = |text: &str| Err(Exception::new(ReplyCode::UnexpectedFrame, text));
+        match (std::mem::take(&mut self.incoming.expected), frame) {
+            (Expected::Method, Frame::Method { payload, .. })
+                if payload.starts_with(&PUBLISH_PREFIX) =>
+            {
+                self.begin_publish(payload, cx)
+            }
+            (Expected::Method, Frame::Method { payload, .. }) => {
+                self.handle_method(Method::decode(payload)?, cx)
+            }
+            (Expected::Header(address), Frame::Header { payload, .. }) => {
+                self.handle_header(address, payload, cx)
+            }
+            (Expected::Body(publish, size), Frame::Body { payload, .. })
+                if payload.len() == size =>
+            {
+                self.accept(publish, &payload, cx)
+            }
+            (Expected::Body(publish, size), Frame::Body { payload, .. }) => {
+                self.begin_partial_body(publish, size, payload, cx)
+            }
+            (Expected::More(partial), Frame::Body { payload, .. }) => {
+                self.extend_body(partial, &payload, cx)
+            }
+            (Expected::Method, _) => {
+                unexpected("expected method frame, got non method frame instead")
+            }
+            (Expected::Header(_), _) => unexpected(
+                "expected content header for class 60, got non content header frame instead",
+            ),
+            (Expected::Body(..) | Expected::More(_), _) => {
+                unexpected("expected content body, got non content body frame instead")
+            }
+        }
+    }
+
+    fn begin_publish(&mut self, payload: Bytes, cx: &mut Context) -> Result<(), Exception> {
+        self.method = PUBLISH;
+        let frame = |payload| Frame::Method { channel: 0, payload };
+        cx.blocked_by_memory =
+            cx.client.service.metrics.memory.is_above_limit() && !cx.has_partial_body();
+        // Reading pauses at the credit, but one read can fan out to far more than that.
+        if cx.blocked_by_memory || cx.outbound.bytes() > 2 * cx.limits().producer_credit_bytes {
+            self.retry_after(frame(payload), cx, check_memory_later());
+            return Ok(());
+        }
+        let caught_up = self.is_caught_up.then_some(&self.flushed);
+        match cx.routes.look_up(&payload, caught_up, (&cx.client, &mut cx.access))? {
+            Lookup::Found(address) => self.incoming.expected = Expected::Header(address),
+            Lookup::Unknown { exchange, key, mandatory, server_named } => {
+                let flushed = Flushed::pending(server_named.into_iter().collect());
+                let (client, is_silent) = (cx.client.clone(), self.is_silent(mandatory));
+                self.retry_caught_up((frame(payload), flushed), cx, async move {
+                    match exchange.is_default() {
+                        true if is_silent => {
+                            client.wait_for_queues(Some(&key), server_named.as_slice()).await
+                        }
+                        true => Ok(client.catch_up_on_queues(server_named.as_slice()).await),
+                        false => client.find_exchange(&exchange).await.map(|_| true),
+                    }
+                });
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether the client would not learn that a publish was refused.
+    fn is_silent(&self, mandatory: bool) -> bool {
+        !mandatory && !self.confirms.enabled && self.transaction.is_none()
+    }
+
+    fn handle_header(
+        &mut self,
+        mut address: Arc<Address>,
+        payload: Bytes,
+        cx: &mut Context,
+    ) -> Result<(), Exception> {
+        let ContentHeader { body_size, properties } = ContentHeader::decode(payload.clone())?;
+        let properties = self.import(&properties, cx)?;
+        let headers = properties.imported.headers.as_ref().map_or(0, Bytes::len);
+        let max = cx.limits().message_bytes_max.min((MESSAGE_BYTES_MAX - headers) as u64);
+        if body_size > max {
+            return Err(precondition(format!(
+                "message size {body_size} is larger than configured max size {max}"
+            )));
+        }
+        let missing = address.missing_server_named(&properties.imported, &cx.client);
+        let is_flushed = missing.is_empty() || self.is_caught_up && self.flushed.covers(&missing);
+        if !is_flushed {
+            let is_silent = self.is_silent(address.mandatory);
+            self.incoming.expected = Expected::Header(address);
+            let retry = (Frame::Header { channel: 0, payload }, Flushed::pending(missing.clone()));
+            let client = cx.client.clone();
+            let catch_up = async move {
+                match is_silent {
+                    true => client.wait_for_queues(None, &missing).await,
+                    false => Ok(client.catch_up_on_queues(&missing).await),
+                }
+            };
+            self.retry_caught_up(retry, cx, catch_up);
+            return Ok(());
+        }
+        let mut route =
+            address.route_message(&properties.imported, (&cx.client, &mut cx.access))?;
+        if let Some(large) =
+            properties.imported.headers.as_ref().filter(|_| headers > GROUP_KEY_BYTES_MAX)
+        {
+            let checked = cx.client.service.catalog.check_group_keys(&route.queues, large);
+            checked.map_err(|error| precondition(error.message))?;
+        }
+        // A confirm would promise a copy in a queue that may exist (G1).
+        if !missing.is_empty() && !self.flushed.is_written {
+            address = address.refused(&cx.client);
+            route = Arc::clone(&address.route);
+        }
+        let publish = Publish { address, route, properties };
+        match body_size as usize {
+            0 => return self.accept(publish, &[], cx),
+            size => self.incoming.expected = Expected::Body(publish, size),
+        }
+        Ok(())
+    }
+
+    /// Converts and checks a message's properties, unless they equal the previous message's.
+    fn import(&mut self, encoded: &Bytes, cx: &Context) -> Result<Arc<Properties>, Exception> {
+        let reusable =
+            |last: &&Arc<Properties>| *last.encoded == encoded[..] && !last.imported.direct_reply;
+        if let Some(last) = self.incoming.properties.as_ref().filter(reusable) {
+            return Ok(Arc::clone(last));
+        }
+        let reply_address = self.consumers.reply_address();
+        let mut imported = message::import(encoded, reply_address)?;
+        if imported.direct_reply && reply_address.is_none() {
+            return Err(precondition("fast reply consumer does not exist"));
+        }
+        let foreign = imported.user_id.take().filter(|user| user != cx.login.as_bytes());
+        if let Some(claimed) = &foreign
+            && !cx.client.rights.may_impersonate()
+            && !cx.is_unrestricted_link
+        {
+            let (claimed, login) = (String::from_utf8_lossy(claimed), &cx.login);
+            return Err(precondition(format!(
+                "user_id property set to '{claimed}' but authenticated user was '{login}'"
+            )));
+        }
+        let properties = Arc::new(Properties { encoded: encoded[..].into(), imported });
+        // Reusing them would skip the check after the user has lost its tag.
+        if foreign.is_some() {
+            return Ok(properties);
+        }
+        Ok(Arc::clone(self.incoming.properties.insert(properties)))
+    }
+
+    /// Reserves memory for the whole body, so that bodies in progress cannot block each other.
+    fn begin_partial_body(
+        &mut self,
+        publish: Publish,
+        size: usize,
+        payload: Bytes,
+        cx: &mut Context,
+    ) -> Result<(), Exception> {
+        let metrics = &cx.client.service.metrics;
+        let (held, limit) =
+            (metrics.memory.held(Pool::Frames).get(), metrics.memory.limit_of(Pool::Frames));
+        if cx.has_partial_body() && limit.is_some_and(|limit| held > limit * INTERLEAVE_FACTOR) {
+            let text = "too many large messages are being sent at once (memory-limit)";
+            return Err(Exception::new(ReplyCode::ResourceError, text));
+        }
+        if metrics.memory.is_full(Pool::Frames) && !cx.has_partial_body() {
+            self.incoming.expected = Expected::Body(publish, size);
+            self.retry_after(Frame::Body { channel: 0, payload }, cx, check_memory_later());
+            return Ok(());
+        }
+        let transfer = Duration::from_secs(size as u64 / BODY_BYTES_PER_SECOND);
+        let partial = PartialBody {
+            publish,
+            size,
+            received: Vec::new(),
+            deadline: cx.now + cx.limits().bounds.frame_timeout + transfer,
+            _reserved: MemoryCharge::new(metrics, Pool::Frames, size as u64),
+            _counted: Arc::clone(&cx.partial_bodies),
+        };
+        self.extend_body(Box::new(partial), &payload, cx)
+    }
+
+    fn extend_body(
+        &mut self,
+        mut partial: Box<PartialBody>,
+        more: &[u8],
+        cx: &mut Context,
+    ) -> Result<(), Exception> {
+        if partial.received.len() + more.len() > partial.size {
+            let text = format!(
+                "the body is longer than the {} bytes that its header announced",
+                partial.size
+            );
+            return Err(Exception::new(ReplyCode::FrameError, text));
+        }
+        partial.received.extend_from_slice(more);
+        if partial.received.len() == partial.size {
+            return self.accept(partial.publish, &partial.received, cx);
+        }
+        self.incoming.expected = Expected::More(partial);
+        Ok(())
+    }
+
+    /// Fails if a body has been incomplete for too long. Time in which the broker did not read does
+    /// not count.
+    pub(super) fn check_content_deadline(&mut self, cx: &Context) -> Result<(), Exception> {
+        let Expected::More(partial) = &mut self.incoming.expected else { return Ok(()) };
+        partial.deadline = partial.deadline.max(cx.paused_at + cx.limits().bounds.frame_timeout);
+        if cx.now < partial.deadline {
+            return Ok(());
+        }
+        let text = format!("a body of {} bytes was not sent in time (frame-timeout)", partial.size);
+        self.incoming.expected = Expected::Method;
+        Err(Exception::new(ReplyCode::FrameError, text))
+    }
+
+    fn accept(&mut self, publish: Publish, body: &[u8], cx: &mut Context) -> Result<(), Exception> {
+        match &mut self.transaction {
+            Some(transaction) => transaction.add_publish(publish, body, cx)?,
+            None => self.publish(&publish, body, cx),
+        }
+        Ok(())
+    }
+
+    pub(super) fn publish(&mut self, publish: &Publish, body: &[u8], cx: &mut Context) {
+        let Imported { headers, properties, .. } = &publish.properties.imported;
+        let tag = self.confirms.add();
+        let needs_queue = publish.address.mandatory || publish.address.is_uncertain;
+        if let Some(link) = &mut self.link
+            && link.refuses(self.id, &publish.route, needs_queue, cx)
+        {
+            return self.finish_one(tag, false);
+        }
+        let stamp = self.link.as_mut().and_then(|link| link.next_stamp());
+        cx.published.0 += 1;
+        cx.published.1 += body.len() as u64;
+        cx.exchange_counts.add(&publish.route.exchange, 1, publish.route.queues.len());
+        self.meters.published.add(cx.now, 1);
+        let (catalog, route) = (&cx.client.service.catalog, &publish.route);
+        if route.queues.is_empty()
+            || (publish.address.mandatory
+                && catalog.reaches_nobody(&route.queues, &route.routing_key))
+        {
+            return self.drop_unroutable(publish, body, tag, cx);
+        }
+        let message = Message { headers: headers.as_deref(), properties: *properties, body };
+        cx.outbound.publish_stamped(cx.now, (self.id, tag), &publish.route, &message, stamp);
+    }
+
+    /// The return precedes the confirm, as clients expect.
+    fn drop_unroutable(
+        &mut self,
+        publish: &Publish,
+        body: &[u8],
+        tag: Option<u64>,
+        cx: &mut Context,
+    ) {
+        let (address, metrics) = (&publish.address, &cx.client.service.metrics);
+        match address.is_uncertain {
+            true => metrics.refused_messages.increment(),
+            false => metrics.unroutable_messages.increment(),
+        }
+        if address.mandatory {
+            let returned = Method::BasicReturn {
+                reply_code: ReplyCode::NoRoute.number(),
+                reply_text: ReplyCode::NoRoute.name().to_owned(),
+                exchange: publish.route.exchange.to_string(),
+                routing_key: publish.route.routing_key.to_string(),
+            };
+            cx.send(self.id, &returned);
+            encode_content(&mut cx.output, self.id.number, cx.frame_max, body, |out| {
+                out.extend_from_slice(&publish.properties.encoded);
+            });
+        }
+        self.finish_one(tag, !address.is_uncertain);
+    }
+
+    fn finish_one(&mut self, tag: Option<u64>, stored: bool) {
+        let tags = tag.map(|tag| tag..tag + 1).into_iter().collect();
+        self.finish(&Receipt { channel: self.id, messages: 1, tags }, stored);
+    }
+}
+
+async fn check_memory_later() -> Result<(), Exception> {
+    tokio::time::sleep(MEMORY_CHECK_INTERVAL).await;
+    Ok(())
+}

@@ -1,0 +1,181 @@
+//! What the channels of a connection share: the client, the output, the publishes in flight and the
+//! inbox through which other tasks wake the connection.
+
+use std::collections::BTreeSet;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Instant;
+
+use bellwether_amqp::{Exception, Field, Method, ReplyCode, Table};
+use bellwether_cluster::auth::Access;
+use bellwether_cluster::config::{BrokerConfig, Limits};
+use bellwether_cluster::stats::{ClientMeters, ExchangeCounts};
+use bellwether_protocol::error::ErrorBody;
+use bellwether_shard::shard::input::PublishOrigin;
+use bellwether_shard::telemetry::memory::Pool;
+use bytes::BytesMut;
+use futures::future::BoxFuture;
+use futures::stream::FuturesUnordered;
+use tokio::sync::Notify;
+
+use super::unwritten::Unwritten;
+use crate::amqp::channel::{Completion, Routes};
+use crate::common::outbound::{ChannelId, Outbound};
+use crate::common::topology::Client;
+
+/// Unwritten bytes at which deliveries pause. One run may cross the limit.
+const OUTPUT_BYTES_MAX: usize = 256 * 1024;
+
+/// A running operation. It yields its channel's number and its result.
+pub(in crate::amqp) type Operation = BoxFuture<'static, (u16, Result<Completion, Exception>)>;
+/// Wakes the channel of a subscription.
+pub(in crate::amqp) type Waker = Arc<dyn Fn() + Send + Sync>;
+
+/// The state of a connection that its channels use.
+pub(in crate::amqp) struct Context {
+    pub client: Client,
+    pub access: Access,
+    pub login: String,
+    pub is_unrestricted_link: bool,
+    pub capabilities: Capabilities,
+    pub config: Arc<BrokerConfig>,
+    pub frame_max: usize,
+    pub now: Instant,
+    /// The last time at which the broker was not reading from the socket.
+    pub paused_at: Instant,
+    /// Encoded frames that the socket has not accepted yet.
+    pub output: BytesMut,
+    /// The length of the prefix of `output` that ends with the last delivery.
+    pub delivery_bytes: usize,
+    pub unwritten: Unwritten,
+    /// Cleared when the connection begins to close.
+    pub delivers: bool,
+    /// Channels that have messages for which the output had no capacity.
+    pub starved: BTreeSet<u16>,
+    pub routes: Routes,
+    pub outbound: Outbound,
+    /// Messages and bytes published since the metrics were last updated.
+    pub published: (u64, u64),
+    pub exchange_counts: ExchangeCounts,
+    pub meters: ClientMeters,
+    /// A publish is waiting for the memory alarm to clear.
+    pub blocked_by_memory: bool,
+    /// Each body that is partly received holds a reference.
+    pub partial_bodies: Arc<()>,
+    /// At most one per channel.
+    pub operations: FuturesUnordered<Operation>,
+    /// The memory of all channels' backlogs.
+    pub backlog_bytes: usize,
+    pub inbox: Arc<Inbox>,
+    pub last_opening: u64,
+}
+
+impl Context {
+    pub fn limits(&self) -> &Limits {
+        &self.config.limits
+    }
+
+    pub fn has_partial_body(&self) -> bool {
+        Arc::strong_count(&self.partial_bodies) > 1
+    }
+
+    pub fn send(&mut self, channel: ChannelId, method: &Method) {
+        method.encode(channel.number, &mut self.output);
+    }
+
+    pub fn new_channel_id(&mut self, number: u16) -> ChannelId {
+        self.last_opening += 1;
+        ChannelId { number, opening: self.last_opening }
+    }
+
+    /// Whether deliveries must wait for the socket. When memory is short they go one run at a time.
+    pub fn is_output_full(&self) -> bool {
+        let is_short = || self.client.service.metrics.memory.is_full(Pool::Outboxes);
+        self.output.len() >= OUTPUT_BYTES_MAX || (!self.output.is_empty() && is_short())
+    }
+
+    pub fn wake_when_drained(&mut self, channel: ChannelId) {
+        self.starved.insert(channel.number);
+    }
+
+    /// The waker for a new subscription. It counts against the consumer limit until it is dropped.
+    /// A channel's first one is exempt, because the client was offered that channel.
+    pub fn consumer_waker(&self, channel: ChannelId, is_first: bool) -> Result<Waker, Exception> {
+        let max = self.limits().consumers_per_connection_max;
+        let registration = Registration(Arc::clone(&self.inbox));
+        if self.inbox.subscriptions.fetch_add(1, Ordering::Relaxed) >= max && !is_first {
+            let text = format!(
+                "this connection has {max} consumers, the maximum allowed (consumers-per-connection-max)"
+            );
+            return Err(Exception::new(ReplyCode::NotAllowed, text));
+        }
+        Ok(Arc::new(move || registration.wake(channel.number)))
+    }
+}
+
+struct Registration(Arc<Inbox>);
+
+impl Registration {
+    fn wake(&self, channel: u16) {
+        self.0.events().channels.insert(channel);
+        self.0.arrived.notify_one();
+    }
+}
+
+impl Drop for Registration {
+    fn drop(&mut self) {
+        self.0.subscriptions.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+/// Events from other tasks. Bounded by the publishes in flight and by the number of channels.
+#[derive(Default)]
+pub(in crate::amqp) struct Inbox {
+    events: Mutex<Events>,
+    pub arrived: Notify,
+    subscriptions: AtomicUsize,
+}
+
+#[derive(Default)]
+pub(super) struct Events {
+    pub outcomes: Vec<(u64, Result<(), ErrorBody>)>,
+    /// Channels whose subscriptions have news.
+    pub channels: BTreeSet<u16>,
+}
+
+impl Inbox {
+    pub(super) fn events(&self) -> MutexGuard<'_, Events> {
+        self.events.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl PublishOrigin for Inbox {
+    fn outcomes(&self, outcomes: Vec<(u64, Result<(), ErrorBody>)>) {
+        self.events().outcomes.extend(outcomes);
+        self.arrived.notify_one();
+    }
+}
+
+/// What a client announced about itself.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::amqp) struct Capabilities {
+    pub cancel_notify: bool,
+    pub blocked_notify: bool,
+    /// The client expects `basic.qos` without `global` to reach running consumers. py-amqp, under
+    /// kombu and Celery, does so with any server but RabbitMQ.
+    pub live_prefetch: bool,
+}
+
+impl Capabilities {
+    pub fn of(properties: &Table) -> Capabilities {
+        let has = |name: &str| match properties.get("capabilities") {
+            Some(Field::Table(all)) => all.get(name) == Some(&Field::Bool(true)),
+            _ => false,
+        };
+        Capabilities {
+            cancel_notify: has("consumer_cancel_notify"),
+            blocked_notify: has("connection.blocked"),
+            live_prefetch: properties.get("product").and_then(Field::as_str) == Some("py-amqp"),
+        }
+    }
+}

@@ -1,0 +1,413 @@
+//! An AMQP connection after its handshake: one task that reads frames, advances its channels and
+//! writes their output.
+//!
+//! *Invariant:* the loop waits only in its one `select!`. Whatever else takes time is an operation
+//! of a channel, so heartbeats, confirms and other channels never wait for it. The exception
+//! is the check of the login after its user has changed, during which nothing may be served.
+
+mod close;
+mod context;
+mod flood;
+mod health;
+mod input;
+mod listing;
+mod output_memory;
+mod publishing;
+mod unwritten;
+mod user;
+
+use std::collections::{BTreeSet, HashMap};
+use std::future::poll_fn;
+use std::sync::Arc;
+use std::task::Poll;
+use std::time::{Duration, Instant};
+
+use async_trait::async_trait;
+use bellwether_amqp::{Exception, Frame, Method, ReplyCode, decode_frame};
+use bellwether_cluster::auth::Access;
+use bellwether_cluster::listener::Duplex;
+use bellwether_cluster::stats::Registration;
+use bellwether_protocol::names::VirtualHost;
+use bellwether_shard::telemetry::memory::{MemoryCharge, Pool};
+use bytes::{Bytes, BytesMut};
+use close::Ending;
+use context::Capabilities;
+pub(super) use context::{Context, Waker};
+use futures::StreamExt;
+use output_memory::OutputMemory;
+use rustc_hash::FxHashMap;
+use tokio::sync::watch;
+use user::SavedLogin;
+
+use super::channel::{Channel, Routes};
+use super::failure::Failure;
+use super::listener::{Opened, Sessions};
+use crate::common::Service;
+use crate::common::outbound::Outbound;
+use crate::common::socket::{Socket, Transfer};
+use crate::common::topology::Client;
+
+/// Bytes in the channels' backlogs at which reading pauses.
+const BACKLOG_BYTES_MAX: usize = 1024 * 1024;
+/// Unwritten replies, confirms and returns at which reading pauses. Deliveries do not count: a
+/// blocking client may be unable to read them until its own write has finished.
+const UNREAD_BYTES_MAX: usize = 4 * 1024 * 1024;
+/// The same limit while the outbox memory pool is full.
+const UNREAD_BYTES_LOW_MEMORY: usize = 64 * 1024;
+/// Consecutive reads before publishes are dispatched. More input makes larger batches.
+const READS_MAX: usize = 8;
+
+/// One client connection.
+pub(super) struct Connection {
+    cx: Context,
+    socket: Socket,
+    /// Set while the connection is listed in the statistics.
+    registration: Option<Registration>,
+    /// Bounded by `channel_max`.
+    channels: FxHashMap<u16, Box<Channel>>,
+    channel_max: u16,
+    /// Channels to advance before the loop waits again.
+    touched: BTreeSet<u16>,
+    /// Where the next round of the touched channels begins.
+    first_channel: u16,
+    /// Channels that have a deadline.
+    timed: HashMap<u16, Instant>,
+    /// Channels that cannot track more confirms.
+    full: BTreeSet<u16>,
+    changes: watch::Receiver<u64>,
+    /// Zero if heartbeats are off.
+    heartbeat: Duration,
+    next_check: Instant,
+    /// Since when every check has found unwritten output.
+    unread_since: Option<Instant>,
+    /// The version of the users that the connection was last authorized against.
+    users_version: u64,
+    login: SavedLogin,
+    is_blocked: bool,
+    /// The first failure after the connection began to close.
+    late_failure: Option<Failure>,
+    /// This connection's share of the broker's unconfirmed bytes.
+    counted_bytes: u64,
+    input_memory: MemoryCharge,
+    output_memory: OutputMemory,
+    /// Reading is paused until then, after a flood of methods.
+    flooded_until: Option<Instant>,
+}
+
+#[async_trait]
+impl Sessions for Service {
+    async fn admit(&self, host: &VirtualHost) -> Result<(), Exception> {
+        Service::admit(self, host).await
+    }
+
+    async fn serve(self: Arc<Self>, socket: Box<dyn Duplex>, opened: Opened) {
+        let _open = self.track_connection();
+        Box::new(Connection::new(self, socket, opened)).run().await;
+    }
+}
+
+impl Connection {
+    pub fn new(service: Arc<Service>, stream: Box<dyn Duplex>, opened: Opened) -> Connection {
+        let stats = listing::describe(&service.registry, &opened);
+        let is_unrestricted_link = opened.is_unrestricted_link();
+        let Opened { user, proof, logins, login, host, origin, frame_max, config, .. } = opened;
+        let (now, access) = (Instant::now(), Access::new(user, host.clone()));
+        let (rights, owned_max) =
+            (Arc::clone(access.rights()), config.limits.consumers_per_connection_max);
+        let cx = Context {
+            client: Client::new(Arc::clone(&service), host, rights, origin.address, owned_max),
+            access,
+            login,
+            is_unrestricted_link,
+            capabilities: Capabilities::of(&opened.client_properties),
+            config,
+            frame_max,
+            now,
+            paused_at: now,
+            output: BytesMut::new(),
+            delivery_bytes: 0,
+            unwritten: Default::default(),
+            delivers: true,
+            starved: BTreeSet::new(),
+            routes: Routes::default(),
+            outbound: Outbound::new(Arc::clone(&service.producers)),
+            published: (0, 0),
+            exchange_counts: Default::default(),
+            meters: Default::default(),
+            blocked_by_memory: false,
+            partial_bodies: Arc::default(),
+            operations: Default::default(),
+            backlog_bytes: 0,
+            inbox: Arc::default(),
+            last_opening: 0,
+        };
+        Connection {
+            registration: stats.map(|stats| listing::register(stats, &cx)),
+            output_memory: OutputMemory::new(&cx),
+            cx,
+            socket: Socket::new(stream, opened.read_buffer, now),
+            channels: FxHashMap::default(),
+            channel_max: opened.channel_max,
+            touched: BTreeSet::new(),
+            first_channel: 0,
+            timed: HashMap::new(),
+            full: BTreeSet::new(),
+            changes: service.catalog.changes(),
+            heartbeat: opened.heartbeat,
+            next_check: now,
+            unread_since: None,
+            users_version: u64::MAX,
+            login: SavedLogin { logins, proof, address: origin.address, new_secret: None },
+            is_blocked: false,
+            late_failure: None,
+            counted_bytes: 0,
+            input_memory: MemoryCharge::new(&service.metrics, Pool::Connections, 0),
+            flooded_until: None,
+        }
+    }
+
+    /// Serves the client until the connection has closed.
+    pub async fn run(mut self: Box<Self>) {
+        let closing = self.cx.client.service.closing();
+        let mut stepped = Ok(());
+        let ending = loop {
+            if stepped.is_ok() && self.has_user_changes() {
+                let applied = Box::pin(self.apply_user_changes()).await;
+                stepped = applied.map_err(Ending::from).and_then(|()| self.handle_input());
+                continue;
+            }
+            let advanced = stepped.and_then(|()| self.advance().map_err(Ending::Failed));
+            if let Err(ending) = advanced.and_then(|()| self.check_evicted()) {
+                break ending;
+            }
+            let (reads, login_changed) = (self.may_read(), self.login.proof.changed());
+            stepped = tokio::select! {
+                biased;
+                () = closing.cancelled() => Err(self.cx.client.service.closing_reason().into()),
+                () = login_changed => {
+                    self.cx.now = Instant::now();
+                    Ok(())
+                }
+                stepped = self.wait(reads) => stepped,
+            };
+        };
+        self.registration = None;
+        // Boxed, so that an open connection does not carry the memory of its close.
+        Box::pin(self.close(ending)).await;
+    }
+
+    /// Waits for the next event and handles it.
+    async fn wait(&mut self, reads: bool) -> Result<(), Ending> {
+        let timers = self.timed.values().copied().chain(self.cx.outbound.wake_at());
+        let wake_at = timers.chain(self.flooded_until).fold(self.next_check, Instant::min);
+        let (socket, cx) = (&mut self.socket, &mut self.cx);
+        let publishes = cx.outbound.bytes() > 0;
+        let transfer = tokio::select! {
+            transfer = poll_fn(|task| socket.poll_transfer(task, &mut cx.output, reads)) => Some(transfer),
+            () = cx.inbox.arrived.notified() => None,
+            Some((number, result)) = cx.operations.next() => {
+                cx.now = Instant::now();
+                self.touched.insert(number);
+                if let Some(channel) = self.channels.get_mut(&number) {
+                    channel.complete(result, cx)?;
+                }
+                None
+            }
+            // Only connections with publishes in flight are woken by a change of the topology.
+            Ok(()) = self.changes.changed(), if publishes => {
+                cx.outbound.recheck_leaders();
+                None
+            }
+            () = tokio::time::sleep_until(wake_at.into()) => None,
+        };
+        self.cx.now = Instant::now();
+        self.flooded_until.take_if(|until| *until <= self.cx.now);
+        if !reads {
+            self.cx.paused_at = self.cx.now;
+        }
+        transfer.map_or(Ok(()), |transfer| self.handle_transfer(transfer))
+    }
+
+    fn handle_transfer(&mut self, mut transfer: Transfer) -> Result<(), Ending> {
+        for reads in 1.. {
+            match transfer {
+                Transfer::Ended => return Err(Ending::Disconnected),
+                Transfer::Wrote(bytes) => {
+                    self.cx.delivery_bytes = self.cx.delivery_bytes.saturating_sub(bytes);
+                    self.cx.unwritten.advance(self.socket.written);
+                    self.cx.delivers &= !self.socket.is_broken;
+                    self.shrink_output();
+                    break;
+                }
+                // The loop handles this input once it has applied the changes.
+                Transfer::Read(_) if self.has_user_changes() => break,
+                Transfer::Read(more) => {
+                    self.handle_input()?;
+                    self.account_input();
+                    if !more
+                        || reads == READS_MAX
+                        || self.login.new_secret.is_some()
+                        || !self.may_read()
+                    {
+                        break;
+                    }
+                }
+            }
+            // The loop polls the socket again with its own waker before it waits.
+            let mut task = std::task::Context::from_waker(std::task::Waker::noop());
+            let Poll::Ready(next) = self.socket.poll_read(&mut task) else { break };
+            transfer = next;
+        }
+        Ok(())
+    }
+
+    fn may_read(&self) -> bool {
+        let unread = self.cx.output.len() - self.cx.delivery_bytes;
+        let is_memory_low = || self.cx.client.service.metrics.memory.is_full(Pool::Outboxes);
+        self.cx.backlog_bytes < BACKLOG_BYTES_MAX
+            && !self.lacks_input_memory()
+            && (unread < UNREAD_BYTES_LOW_MEMORY || unread < UNREAD_BYTES_MAX && !is_memory_low())
+            && self.full.is_empty()
+            && self.flooded_until.is_none()
+            && !self.has_too_many_publishes()
+    }
+
+    /// Handles all complete frames of the input.
+    fn handle_input(&mut self) -> Result<(), Ending> {
+        let (mut last, mut answered) = (0, 0);
+        let frame_max = self.input_frame_max();
+        // What follows a new secret is handled with the new rights.
+        while self.login.new_secret.is_none()
+            && let Some(frame) = decode_frame(&mut self.socket.input, frame_max)?
+        {
+            let number = match frame {
+                Frame::Heartbeat => continue,
+                Frame::Method { channel: 0, payload } => {
+                    self.handle_control(payload)?;
+                    answered += 1;
+                    continue;
+                }
+                Frame::Method { channel, .. }
+                | Frame::Header { channel, .. }
+                | Frame::Body { channel, .. } => channel,
+            };
+            if std::mem::replace(&mut last, number) != number || number == 0 {
+                self.touch(number)?;
+            }
+            if let Some(channel) = self.channels.get_mut(&number) {
+                let (is_method, output) =
+                    (matches!(frame, Frame::Method { .. }), self.cx.output.len());
+                channel.receive(frame, &mut self.cx)?;
+                answered += u32::from(is_method && self.cx.output.len() > output);
+            }
+        }
+        if let Some(until) = flood::pause_until(self.cx.now, answered) {
+            self.flooded_until = Some(until);
+            self.socket.shrink();
+        }
+        Ok(())
+    }
+
+    /// Schedules a channel to advance, and creates it if its number is unused.
+    fn touch(&mut self, number: u16) -> Result<(), Exception> {
+        if number == 0 {
+            return Err(Exception::new(ReplyCode::UnexpectedFrame, "content frame on channel 0"));
+        }
+        // As in RabbitMQ, the limit applies to the number of channels, not to their numbers.
+        let max = self.channel_max;
+        if self.channels.len() >= usize::from(max) && !self.channels.contains_key(&number) {
+            let text =
+                format!("number of channels opened has reached the negotiated channel_max ({max})");
+            return Err(Exception::new(ReplyCode::NotAllowed, text));
+        }
+        self.channels.entry(number).or_insert_with(|| {
+            self.cx.client.service.metrics.amqp_channels.add(1);
+            self.registration.iter().for_each(Registration::channel_opened);
+            Box::new(Channel::new(self.cx.new_channel_id(number)))
+        });
+        self.touched.insert(number);
+        Ok(())
+    }
+
+    /// Handles a method of channel 0.
+    fn handle_control(&mut self, payload: Bytes) -> Result<(), Ending> {
+        match Method::decode(payload)? {
+            Method::ConnectionClose { .. } => return Err(Ending::Requested),
+            Method::ConnectionUpdateSecret { new_secret, .. } => self.update_secret(new_secret),
+            other => {
+                let text = format!("unexpected method {} on channel 0", other.name());
+                let exception = Exception::new(ReplyCode::ChannelError, text);
+                return Err(Failure { exception, method: other.id() }.into());
+            }
+        }
+        Ok(())
+    }
+
+    fn advance(&mut self) -> Result<(), Failure> {
+        self.advance_work()?;
+        self.notify_blocked();
+        self.handle_commands()?;
+        self.check_health()?;
+        self.account_input();
+        self.account_output();
+        Ok(())
+    }
+
+    /// Does all the work of the channels that needs no waiting.
+    fn advance_work(&mut self) -> Result<(), Failure> {
+        let events = std::mem::take(&mut *self.cx.inbox.events());
+        self.touched.extend(events.channels);
+        self.touched.extend(
+            self.timed.iter().filter(|(_, at)| **at <= self.cx.now).map(|(number, _)| number),
+        );
+        if !self.cx.starved.is_empty() && !self.cx.is_output_full() {
+            self.touched.append(&mut self.cx.starved);
+        }
+        self.pump_publishes(events.outcomes);
+        while !self.touched.is_empty() {
+            self.advance_channels()?;
+            self.pump_publishes(Vec::new());
+        }
+        if self.cx.starved.is_empty() && !self.cx.is_output_full() {
+            self.cx.client.inbox_budget.caught_up();
+        }
+        Ok(())
+    }
+
+    /// Advances the touched channels, beginning after the one that last filled the output.
+    fn advance_channels(&mut self) -> Result<(), Failure> {
+        let mut before = std::mem::take(&mut self.touched);
+        let after = before.split_off(&self.first_channel);
+        for number in after.into_iter().chain(before) {
+            let Some(channel) = self.channels.get_mut(&number) else { continue };
+            if !self.cx.is_output_full() {
+                self.first_channel = number.wrapping_add(1);
+            }
+            channel.advance(&mut self.cx)?;
+            match channel.wake_at() {
+                Some(at) => self.timed.insert(number, at),
+                None => self.timed.remove(&number),
+            };
+            if channel.is_full() {
+                self.full.insert(number)
+            } else {
+                self.full.remove(&number)
+            };
+            if channel.is_closed() {
+                self.channels.remove(&number);
+                self.cx.client.service.metrics.amqp_channels.subtract(1);
+                self.registration.iter().for_each(Registration::channel_closed);
+            }
+        }
+        Ok(())
+    }
+}
+
+impl Drop for Connection {
+    fn drop(&mut self) {
+        let metrics = &self.cx.client.service.metrics;
+        metrics.amqp_channels.subtract(self.channels.len() as u64);
+        metrics.publish_bytes_in_flight.subtract(self.counted_bytes);
+        metrics.producers_withheld.subtract(self.is_blocked.into());
+    }
+}

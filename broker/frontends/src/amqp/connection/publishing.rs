@@ -1,0 +1,98 @@
+//! The publish side of a connection's loop: sends batches to their leaders, passes outcomes to the
+//! channels, and applies backpressure.
+
+use bellwether_amqp::Method;
+use bellwether_protocol::error::{ErrorBody, ErrorCode};
+
+use super::Connection;
+use crate::common::leaders::Ports;
+use crate::common::outbound::Finished;
+
+impl Connection {
+    /// Handles the leaders' outcomes, sends what is due, and updates the channels and the metrics.
+    pub(super) fn pump_publishes(&mut self, outcomes: Vec<(u64, Result<(), ErrorBody>)>) {
+        let cx = &mut self.cx;
+        if cx.outbound.bytes() == 0 && cx.published.0 == 0 {
+            return;
+        }
+        let ports = Ports { service: &cx.client.service, origin: cx.inbox.clone() };
+        for outcome in outcomes {
+            cx.outbound.handle_outcome(cx.now, outcome, &ports);
+        }
+        cx.outbound.dispatch(cx.now, &ports);
+        for finished in cx.outbound.take_finished() {
+            self.finish_publishes(finished);
+        }
+        let cx = &mut self.cx;
+        cx.client.service.registry.exchanges.add(&cx.client.host, &mut cx.exchange_counts);
+        cx.meters.published.add(cx.now, cx.published.0);
+        let (metrics, published) =
+            (&self.cx.client.service.metrics, std::mem::take(&mut self.cx.published));
+        metrics.published_messages.add(published.0);
+        metrics.published_bytes.add(published.1);
+        metrics.publish_bytes_in_flight.add(self.cx.outbound.bytes());
+        metrics.publish_bytes_in_flight.subtract(self.counted_bytes);
+        self.counted_bytes = self.cx.outbound.bytes();
+    }
+
+    fn finish_publishes(&mut self, finished: Finished) {
+        let Finished { ref receipt, created_at, ref refusal, .. } = finished;
+        let metrics = &self.cx.client.service.metrics;
+        match refusal {
+            None => {
+                metrics.confirmed_messages.add(receipt.messages);
+                metrics.confirm_seconds.observe_many(self.cx.now - created_at, receipt.messages);
+            }
+            Some(error) => {
+                metrics.refused_messages.add(receipt.messages);
+                // A nack cannot say that the queue needs an operator, so the log does.
+                if receipt.tags.is_empty() || error.code == ErrorCode::QueueStopped {
+                    self.cx.client.service.unconfirmed_refused(&error.message, &self.cx.client);
+                }
+            }
+        }
+        if let Some(channel) = self.channels.get_mut(&receipt.channel.number) {
+            channel.report_to_link(&finished, &mut self.cx);
+            channel.finish(receipt, refusal.is_none());
+            if let Some(error) = refusal.as_ref().filter(|it| it.code == ErrorCode::QueueStopped) {
+                channel.note_stopped_target(receipt, error);
+            }
+            self.touched.insert(receipt.channel.number);
+        }
+    }
+
+    /// Whether the unconfirmed bytes of this connection or the broker have reached their limit.
+    pub(super) fn has_too_many_publishes(&self) -> bool {
+        let (own, limits) = (self.cx.outbound.bytes(), self.cx.limits());
+        let all = self.cx.client.service.metrics.publish_bytes_in_flight.get();
+        own >= limits.producer_credit_bytes || (own > 0 && all > limits.publish_bytes_in_flight_max)
+    }
+
+    /// Sends `connection.blocked` and `connection.unblocked`.
+    pub(super) fn notify_blocked(&mut self) {
+        let cx = &mut self.cx;
+        cx.blocked_by_memory =
+            cx.blocked_by_memory && cx.client.service.metrics.memory.is_above_limit();
+        let reason = match (cx.blocked_by_memory, cx.outbound.is_out_of_space()) {
+            (true, _) => Some("low on memory"),
+            (false, true) => {
+                cx.outbound.link_refusal().or(Some("low on disk or memory at a queue's leader"))
+            }
+            (false, false) => None,
+        };
+        if std::mem::replace(&mut self.is_blocked, reason.is_some()) == reason.is_some() {
+            return;
+        }
+        let gauge = &cx.client.service.metrics.producers_withheld;
+        if self.is_blocked {
+            gauge.add(1)
+        } else {
+            gauge.subtract(1)
+        }
+        if cx.capabilities.blocked_notify {
+            let blocked =
+                reason.map(|reason| Method::ConnectionBlocked { reason: reason.to_owned() });
+            blocked.unwrap_or(Method::ConnectionUnblocked).encode(0, &mut cx.output);
+        }
+    }
+}

@@ -1,0 +1,131 @@
+//! The AMQP handshake: the client logs in, accepts the limits and opens a virtual host.
+
+use std::sync::Arc;
+
+use bellwether_amqp::{Method, ReplyCode, Table};
+use bellwether_cluster::auth::Origin;
+use bellwether_cluster::config::BrokerConfig;
+use bellwether_protocol::names::VirtualHost;
+use bytes::{Bytes, BytesMut};
+
+use super::negotiation::{self, AUTHENTICATION_FAILURE_CLOSE, Tuning};
+use super::sasl::{self, LoginError};
+use super::wire::{Failure, Wire};
+use super::{Opened, Port};
+use crate::common::login::{Authenticator, Identity};
+
+/// One connection's handshake. The caller sets the time limit.
+pub(super) struct Handshake<'a> {
+    pub wire: &'a mut Wire,
+    pub port: &'a Port,
+    pub origin: Origin,
+    pub config: Arc<BrokerConfig>,
+}
+
+/// The contents of `connection.start-ok`.
+struct StartOk {
+    /// The client properties, encoded. A decoded table can be thirty times as large, which is too
+    /// much to hold for a client that has not logged in.
+    properties: Bytes,
+    wants_failure_close: bool,
+    mechanism: String,
+    response: Bytes,
+}
+
+impl Handshake<'_> {
+    pub async fn run(self) -> Result<Opened, Failure> {
+        self.run_as(None).await
+    }
+
+    /// With a `known` identity, the client's credentials are ignored.
+    pub async fn run_as(mut self, known: Option<Identity>) -> Result<Opened, Failure> {
+        self.wire.read_protocol_header().await?;
+        let mut start = self.start().await?;
+        let identity = match known {
+            Some(identity) => identity,
+            None => self.log_in(&start).await?,
+        };
+        let Tuning { channel_max, frame_max, heartbeat } = self.tune().await?;
+        let host = self.open(&identity).await?;
+        Ok(Opened {
+            user: identity.user,
+            proof: identity.proof,
+            logins: Arc::clone(&self.port.gate.login),
+            login: identity.name.to_string(),
+            mechanism: start.mechanism,
+            host,
+            origin: self.origin,
+            frame_max,
+            channel_max,
+            heartbeat,
+            client_properties: Table::decode(&mut start.properties)?,
+            read_buffer: self.wire.unread(),
+            config: self.config,
+        })
+    }
+
+    async fn start(&mut self) -> Result<StartOk, Failure> {
+        self.wire.frame_max = self.port.gate.login.frame_bytes_max(self.wire.frame_max);
+        let cluster = self.port.gate.catalog.cluster();
+        self.wire.send(&negotiation::start(cluster, sasl::mechanisms(&self.origin))).await?;
+        match self.wire.read_method().await? {
+            Method::ConnectionStartOk { client_properties, mechanism, response, .. } => {
+                let mut properties = BytesMut::new();
+                client_properties.encode(&mut properties);
+                let wants_failure_close =
+                    negotiation::has_capability(&client_properties, AUTHENTICATION_FAILURE_CLOSE);
+                let properties = properties.freeze();
+                Ok(StartOk { properties, wants_failure_close, mechanism, response })
+            }
+            other => Err(unexpected("connection.start-ok", &other)),
+        }
+    }
+
+    fn logins(&self) -> Authenticator<'_> {
+        Authenticator { gate: &self.port.gate, origin: &self.origin, config: &self.config }
+    }
+
+    async fn log_in(&mut self, start: &StartOk) -> Result<Identity, Failure> {
+        let logins = self.logins();
+        sasl::authenticate(&logins, &start.mechanism, &start.response).await.map_err(|error| {
+            match error {
+                LoginError::Refused(refusal) if !start.wants_failure_close => {
+                    Failure::Silent(refusal)
+                }
+                LoginError::Refused(exception) | LoginError::NotChecked(exception) => {
+                    Failure::Close(exception)
+                }
+            }
+        })
+    }
+
+    async fn tune(&mut self) -> Result<Tuning, Failure> {
+        self.wire.send(&negotiation::tune()).await?;
+        match self.wire.read_method().await? {
+            Method::ConnectionTuneOk { channel_max, frame_max, heartbeat } => {
+                Ok(negotiation::check_tuning(channel_max, frame_max, heartbeat)?)
+            }
+            other => Err(unexpected("connection.tune-ok", &other)),
+        }
+    }
+
+    async fn open(&mut self, identity: &Identity) -> Result<VirtualHost, Failure> {
+        let name = match self.wire.read_method().await? {
+            Method::ConnectionOpen { virtual_host } => virtual_host,
+            other => return Err(unexpected("connection.open", &other)),
+        };
+        let host = VirtualHost::new(&name).map_err(|error| {
+            Failure::close(ReplyCode::NotAllowed, format!("vhost not found: {error}"))
+        })?;
+        let permitted = self.logins().check_vhost(identity, &host);
+        permitted.map_err(|refusal| Failure::close(ReplyCode::NotAllowed, refusal.text))?;
+        self.port.sessions.admit(&host).await?;
+        self.wire.send(&Method::ConnectionOpenOk).await?;
+        Ok(host)
+    }
+}
+
+fn unexpected(expected: &str, received: &Method) -> Failure {
+    let text = format!("expected '{expected}', but received '{}'", received.name());
+    Failure::close(ReplyCode::CommandInvalid, text)
+}

@@ -1,0 +1,313 @@
+//! An open MQTT or STOMP connection, without its protocol. The protocol's loop parses `socket.input`,
+//! appends to `output` and calls [`Connection::wait`], which does everything else.
+//!
+//! *Invariant:* `wait` reports no input before it has applied the changes of the connection's user.
+
+mod buffers;
+mod health;
+mod publishing;
+mod user;
+mod window;
+
+use std::future::poll_fn;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{self, Poll};
+use std::time::{Duration, Instant};
+
+use bellwether_cluster::auth::Access;
+use bellwether_cluster::config::{BrokerConfig, PortProtocol};
+use bellwether_cluster::stats::{
+    ClientMeters, Command, Inspection, ListedConnection, Registration,
+};
+use bellwether_protocol::client::stats::{ClientKind, ConnectionStats};
+use bellwether_protocol::names::UserName;
+use bellwether_shard::publish::RETRY_TIMEOUT;
+use bytes::BytesMut;
+pub(crate) use publishing::Confirm;
+use tokio::sync::oneshot;
+use tokio::time::Sleep;
+use tokio_util::sync::WaitForCancellationFutureOwned;
+use tokio_util::task::task_tracker::TaskTrackerToken;
+pub(super) use user::SavedLogin;
+
+use super::MEMORY_CHECK_INTERVAL;
+use super::arrival::{Admitted, Arrival};
+use super::flood::FloodLimit;
+use super::inbox::Inbox;
+use super::socket::{Socket, Transfer};
+use super::topology::Client;
+
+/// How long a client may take to read the last frames.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a broker that is stopping or isolated waits for a closed connection's publishes.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Why [`Connection::wait`] has returned.
+pub enum Event {
+    /// There may be input, confirms, room in the output, a wake-up or a timer that is due.
+    Progress,
+    /// Like `Progress`, but subscriptions must first be checked against the new permissions.
+    RightsChanged,
+    /// An operator is listing connections.
+    Inspect(ClientKind, oneshot::Sender<Inspection>),
+}
+
+/// Why a connection must end.
+#[derive(Debug, thiserror::Error)]
+pub enum Ending {
+    #[error("the client disconnected")]
+    Disconnected,
+    #[error("the client missed its heartbeats")]
+    Silent,
+    /// The broker is stopping or cut off, so the client should try another one.
+    #[error("{0}")]
+    Unavailable(String),
+    /// An operator closed the connection.
+    #[error("{0}")]
+    Closed(String),
+    #[error("{0}")]
+    NotAuthorized(String),
+    #[error("{0}")]
+    Limit(String),
+}
+
+/// One client connection.
+pub struct Connection {
+    pub client: Client,
+    pub access: Access,
+    /// The name that the client logged in with.
+    pub login: UserName,
+    pub config: Arc<BrokerConfig>,
+    pub socket: Socket,
+    /// Whole frames that the socket has not accepted yet.
+    pub output: BytesMut,
+    pub now: Instant,
+    pub meters: ClientMeters,
+    protocol: PortProtocol,
+    inbox: Arc<Inbox>,
+    saved: SavedLogin,
+    publishing: publishing::Publishing,
+    buffers: buffers::Buffers,
+    health: health::Health,
+    flood: FloodLimit,
+    /// The last read filled the buffer, so other tasks run before the next one.
+    must_yield: bool,
+    signals: Signals,
+}
+
+/// The sources of events other than the socket and the inbox.
+struct Signals {
+    timer: Pin<Box<Sleep>>,
+    closing: Pin<Box<WaitForCancellationFutureOwned>>,
+    /// Set while the connection is listed in the statistics.
+    registration: Option<Registration>,
+    commands: Vec<Command>,
+    _open: TaskTrackerToken,
+}
+
+impl Connection {
+    pub(super) fn new(
+        arrival: Arrival,
+        admitted: Admitted,
+        stats: Option<ConnectionStats>,
+    ) -> Connection {
+        let mut buffers = buffers::Buffers::new(&arrival.service.metrics, &arrival.config);
+        buffers.large.waits = !arrival.is_websocket();
+        let Arrival { mut socket, origin, config, service, protocol, .. } = arrival;
+        let Admitted { access, login, host, saved, .. } = admitted;
+        let (rights, owned_max) =
+            (Arc::clone(access.rights()), config.limits.consumers_per_connection_max);
+        let client = Client::new(Arc::clone(&service), host, rights, origin.address, owned_max);
+        let (now, inbox) = (Instant::now(), Arc::new(Inbox::new(client.clone())));
+        service.metrics.memory.clients.track(&inbox);
+        // The buffer held the password, and more frames may have followed it.
+        socket.shrink();
+        inbox.wake();
+        let signals = Signals {
+            timer: Box::pin(tokio::time::sleep_until(now.into())),
+            closing: Box::pin(service.closing().cancelled_owned()),
+            registration: stats.map(|stats| service.registry.register(stats, inbox.clone())),
+            commands: Vec::new(),
+            _open: service.track_connection(),
+        };
+        Connection {
+            buffers,
+            client,
+            access,
+            login,
+            config,
+            socket,
+            output: BytesMut::new(),
+            now,
+            meters: ClientMeters::default(),
+            protocol,
+            inbox,
+            saved,
+            publishing: publishing::Publishing::default(),
+            health: health::Health::new(now),
+            flood: FloodLimit::default(),
+            must_yield: false,
+            signals,
+        }
+    }
+
+    /// Writes the output and, if `reads` is set, reads. Returns at the next event, or at `wake_at`.
+    /// Cancel-safe.
+    pub async fn wait(&mut self, reads: bool, wake_at: Option<Instant>) -> Result<Event, Ending> {
+        tokio::task::coop::consume_budget().await;
+        if std::mem::take(&mut self.must_yield) {
+            tokio::task::yield_now().await;
+        }
+        if !self.has_user_changes() {
+            let polled = poll_fn(|task| self.poll_events(task, reads, wake_at)).await;
+            self.now = Instant::now();
+            polled?;
+        }
+        if self.has_user_changes() {
+            // The other events are looked at in the next call.
+            self.inbox.wake();
+            return Box::pin(self.apply_user_changes()).await;
+        }
+        self.check_health()?;
+        self.next_command()
+    }
+
+    /// Counts a frame that carries no work. A flood of them pauses reading.
+    pub fn count_idle_frame(&mut self) {
+        if self.flood.count() {
+            self.socket.shrink();
+        }
+    }
+
+    /// A function that makes [`Connection::wait`] return.
+    pub fn waker(&self) -> Arc<dyn Fn() + Send + Sync> {
+        let inbox = Arc::clone(&self.inbox);
+        Arc::new(move || inbox.wake())
+    }
+
+    /// The answer to [`Event::Inspect`], without consumers.
+    pub fn inspection(&self) -> Inspection {
+        let (blocked, meters) = (self.publishing.is_blocked, Some(self.meters));
+        Inspection { blocked, meters, ..Inspection::default() }
+    }
+
+    pub fn registration(&self) -> Option<&Registration> {
+        self.signals.registration.as_ref()
+    }
+
+    /// Counts and logs why the broker closes the connection, unless the broker is stopping.
+    pub fn log_failure(&self, reason: &str) {
+        let service = &self.client.service;
+        if !service.is_closing_connections() || service.is_isolated() {
+            service.count_error(self.protocol);
+            let closed = format!("a connection over {}", self.protocol.key().to_uppercase());
+            service.log(&closed, reason, &self.client);
+        }
+    }
+
+    /// Writes the output and closes the socket.
+    pub async fn hang_up(&mut self) {
+        self.signals.registration = None;
+        self.socket.close(&mut self.output, CLOSE_TIMEOUT).await;
+        self.socket.release().await;
+        self.free_buffers();
+    }
+
+    /// Waits, for a limited time, until all publishes are answered.
+    pub async fn finish_publishes(&mut self) {
+        let closing = self.client.service.closing();
+        let give_up = async {
+            closing.run_until_cancelled(tokio::time::sleep(RETRY_TIMEOUT)).await;
+            tokio::time::sleep(SHUTDOWN_TIMEOUT).await;
+        };
+        let mut give_up = std::pin::pin!(give_up);
+        self.collect_answers();
+        while self.publishing.window.messages() > 0 {
+            tokio::select! {
+                () = poll_fn(|task| self.inbox.poll_woken(task)) => self.collect_answers(),
+                () = &mut give_up => return,
+            }
+        }
+    }
+
+    /// Closes the socket, deletes the exclusive queues and waits for the publishes.
+    pub async fn close(mut self) {
+        self.hang_up().await;
+        self.client.delete_owned_queues().await;
+        self.finish_publishes().await;
+    }
+
+    fn poll_events(
+        &mut self,
+        task: &mut task::Context<'_>,
+        reads: bool,
+        wake_at: Option<Instant>,
+    ) -> Poll<Result<(), Ending>> {
+        if self.signals.closing.as_mut().poll(task).is_ready() {
+            return Poll::Ready(Err(Ending::Unavailable(
+                self.client.service.closing_reason().text,
+            )));
+        }
+        let mut is_ready = self.inbox.poll_woken(task).is_ready();
+        is_ready |= self.saved.poll_changed(task).is_ready() || self.has_user_changes();
+        self.check_evicted()?;
+        self.collect_answers();
+        let was_blocked = self.publishing.is_blocked;
+        is_ready |= was_blocked && self.may_publish();
+        let has_memory = self.account_input()?;
+        let reads =
+            self.account_output() && has_memory && reads && self.flood.poll_open(task).is_ready();
+        if !std::mem::replace(&mut self.health.reads, reads) {
+            self.health.paused_at = Instant::now();
+        }
+        if self.poll_socket(task, reads)?.is_ready() || is_ready {
+            return Poll::Ready(Ok(()));
+        }
+        self.free_empty_input();
+        let recheck_at = (was_blocked || !has_memory).then(|| self.now + MEMORY_CHECK_INTERVAL);
+        let due = wake_at.into_iter().chain(recheck_at).fold(self.health.next_check, Instant::min);
+        if self.signals.timer.deadline().into_std() != due {
+            self.signals.timer.as_mut().reset(due.into());
+        }
+        self.signals.timer.as_mut().poll(task).map(Ok)
+    }
+
+    /// Writes and also reads, so that a steady stream of deliveries cannot keep acks unread.
+    fn poll_socket(
+        &mut self,
+        task: &mut task::Context<'_>,
+        reads: bool,
+    ) -> Poll<Result<(), Ending>> {
+        let wrote =
+            self.socket.poll_transfer(task, &mut self.output, false).map(|_| self.note_write());
+        match if reads { self.socket.poll_read(task) } else { Poll::Pending } {
+            Poll::Ready(Transfer::Ended) => Poll::Ready(Err(Ending::Disconnected)),
+            Poll::Ready(transfer) => {
+                self.must_yield = matches!(transfer, Transfer::Read(true));
+                Poll::Ready(Ok(()))
+            }
+            Poll::Pending => wrote.map(Ok),
+        }
+    }
+
+    fn next_command(&mut self) -> Result<Event, Ending> {
+        let Signals { registration, commands, .. } = &mut self.signals;
+        commands.extend(registration.iter().flat_map(Registration::take_commands));
+        match commands.pop() {
+            None => Ok(Event::Progress),
+            Some(Command::Close(reason)) => Err(Ending::Closed(reason)),
+            Some(Command::Inspect(kind, reply)) => {
+                commands.shrink_to_fit();
+                self.inbox.wake();
+                Ok(Event::Inspect(kind, reply))
+            }
+        }
+    }
+}
+
+impl Drop for Connection {
+    fn drop(&mut self) {
+        self.client.service.metrics.producers_withheld.subtract(self.publishing.is_blocked.into());
+    }
+}

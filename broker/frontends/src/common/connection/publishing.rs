@@ -1,0 +1,221 @@
+//! The publish side of a connection: routing, its budget at the shared publisher, and confirms.
+
+use std::sync::Arc;
+
+use bellwether_amqp::Exception;
+use bellwether_cluster::stats::ListedConnection;
+use bellwether_protocol::error::{ErrorBody, ErrorCode};
+use bellwether_protocol::groups::GROUP_KEY_BYTES_MAX;
+use bellwether_protocol::message::{HEADERS_BYTES_MAX, MESSAGE_BYTES_MAX};
+use bellwether_protocol::names::{ExchangeName, RoutingKey};
+use bellwether_routing::Route::{ByHeaders, To};
+use bellwether_shard::names::ephemeral;
+use bytes::Bytes;
+use futures::future::BoxFuture;
+
+use super::Connection;
+use super::window::Window;
+use crate::common::errors::{exception, not_found, precondition};
+use crate::common::outbound::{Message, Route};
+use crate::common::publisher::{Publisher, Sender, TRACKING_BYTES};
+use crate::common::topology::Client;
+
+/// The answer to a publish. Without a refusal, all its queues have committed the message (G1).
+#[derive(Debug)]
+pub struct Confirm {
+    pub tag: u64,
+    pub refusal: Option<ErrorBody>,
+}
+
+#[derive(Default)]
+pub(super) struct Publishing {
+    publisher: Option<Arc<Publisher>>,
+    pub window: Window,
+    confirms: Vec<Confirm>,
+    /// The latest permitted route, and the version of the topology that it holds for.
+    pub last_route: Option<(u64, Arc<Route>)>,
+    /// A publish is waiting for the budget or for memory.
+    pub is_blocked: bool,
+}
+
+impl Connection {
+    /// Whether the next publish may go ahead. If not, [`Connection::wait`] returns when it may,
+    /// and the caller must limit what it reads until then.
+    pub fn may_publish(&mut self) -> bool {
+        let (metrics, limits) = (&self.client.service.metrics, &self.config.limits);
+        let (own, all) = (self.publishing.window.bytes(), metrics.publish_bytes_in_flight.get());
+        // Holding back a large message that has arrived would keep the memory alarm on.
+        let is_blocked = (metrics.memory.is_above_limit() && self.buffers.large.bytes() == 0)
+            || own >= limits.producer_credit_bytes
+            || (own > 0 && all > limits.publish_bytes_in_flight_max);
+        match (std::mem::replace(&mut self.publishing.is_blocked, is_blocked), is_blocked) {
+            (false, true) => metrics.producers_withheld.add(1),
+            (true, false) => metrics.producers_withheld.subtract(1),
+            (false, false) | (true, true) => {}
+        }
+        !is_blocked
+    }
+
+    /// Whether [`Connection::may_publish`] has held back a publish.
+    pub fn is_blocked(&self) -> bool {
+        self.publishing.is_blocked
+    }
+
+    /// Checks the permission and routes a message. `None` if this broker's cache lacks the exchange
+    /// or the queue, in which case [`Connection::route_caught_up`] decides.
+    pub fn route(
+        &mut self,
+        exchange: &ExchangeName,
+        key: &RoutingKey,
+        headers: Option<&Bytes>,
+    ) -> Result<Option<Arc<Route>>, Exception> {
+        let version = self.client.service.catalog.routing_version();
+        if let Some((known, route)) = &self.publishing.last_route
+            && (*known, &route.exchange, &route.routing_key) == (version, exchange, key)
+        {
+            return Ok(Some(Arc::clone(route)));
+        }
+        self.client.permit(self.access.may_publish(exchange, key))?;
+        let Ok((route, is_reusable)) = look_up(&self.client, exchange, key, headers) else {
+            return Ok(None);
+        };
+        self.publishing.last_route = is_reusable.then(|| (version, Arc::clone(&route)));
+        Ok(Some(route))
+    }
+
+    /// Routes a message after loading what other brokers have declared. A missing exchange is an
+    /// error, and a missing queue gives a route without queues.
+    pub fn route_caught_up(
+        &self,
+        exchange: ExchangeName,
+        key: RoutingKey,
+        headers: Option<Bytes>,
+    ) -> BoxFuture<'static, Result<Arc<Route>, Exception>> {
+        let client = self.client.clone();
+        Box::pin(async move {
+            client.permit(client.rights.may_publish(&exchange, &key))?;
+            if exchange.is_default() {
+                let server_named = ephemeral::named(key.as_str());
+                client.wait_for_queues(Some(&key), server_named.as_slice()).await?;
+            } else {
+                client.find_exchange(&exchange).await?;
+            }
+            match look_up(&client, &exchange, &key, headers.as_ref()) {
+                Ok((route, _)) => Ok(route),
+                Err(_) if exchange.is_default() => {
+                    let queues = Vec::new();
+                    Ok(Arc::new(Route { exchange, routing_key: key, queues, run_limit: None }))
+                }
+                Err(error) if error.code == ErrorCode::NoSuchExchange => {
+                    Err(not_found("exchange", exchange.as_str(), &client.host))
+                }
+                Err(error) => Err(exception(error)),
+            }
+        })
+    }
+
+    /// Publishes a message. It is retried across failovers, also after the connection has ended.
+    /// With a `tag`, it gets a [`Confirm`].
+    pub fn publish(
+        &mut self,
+        route: &Arc<Route>,
+        message: &Message<'_>,
+        tag: Option<u64>,
+    ) -> Result<(), Exception> {
+        let bytes = self.check_message(route, message)?;
+        let Client { service, host, .. } = &self.client;
+        let tracking = TRACKING_BYTES * route.queues.len().max(1) as u64;
+        let number = self.publishing.window.push(tag, route, bytes + tracking);
+        let publisher =
+            self.publishing.publisher.get_or_insert_with(|| Publisher::of(service, host));
+        publisher.publish(
+            self.now,
+            Sender::Connection(Arc::clone(&self.inbox), number),
+            route,
+            message,
+        );
+        self.meters.published.add(self.now, 1);
+        if route.queues.is_empty() {
+            service.metrics.unroutable_messages.increment();
+            self.inbox.wake();
+        }
+        Ok(())
+    }
+
+    /// Like [`Connection::publish`] on a route without queues, for a message that the caller stores
+    /// after its confirm. It does not count as unroutable.
+    pub fn confirm_unsent(
+        &mut self,
+        route: &Arc<Route>,
+        message: &Message<'_>,
+        tag: Option<u64>,
+    ) -> Result<(), Exception> {
+        debug_assert!(route.queues.is_empty());
+        let bytes = self.check_message(route, message)?;
+        self.publishing.window.push(tag, route, bytes);
+        self.meters.published.add(self.now, 1);
+        self.inbox.wake();
+        Ok(())
+    }
+
+    /// The new confirms, in the order of the publishes.
+    pub fn take_confirms(&mut self) -> Vec<Confirm> {
+        self.collect_answers();
+        std::mem::take(&mut self.publishing.confirms)
+    }
+
+    /// Returns the message's size. A leader would refuse the whole batch for an invalid message,
+    /// and with it the messages of other clients.
+    pub fn check_message(&self, route: &Route, message: &Message<'_>) -> Result<u64, Exception> {
+        let (headers, size) = (message.headers.unwrap_or_default(), message.body.len() as u64);
+        if headers.len() > HEADERS_BYTES_MAX {
+            return Err(precondition(format!("the headers exceed {HEADERS_BYTES_MAX} bytes")));
+        }
+        let max =
+            self.config.limits.message_bytes_max.min((MESSAGE_BYTES_MAX - headers.len()) as u64);
+        if size > max {
+            let text = format!("message size {size} is larger than configured max size {max}");
+            return Err(precondition(text));
+        }
+        if headers.len() > GROUP_KEY_BYTES_MAX {
+            let catalog = &self.client.service.catalog;
+            let checked = catalog.check_group_keys(&route.queues, &Bytes::copy_from_slice(headers));
+            checked.map_err(|error| precondition(error.message))?;
+        }
+        Ok(size + headers.len() as u64)
+    }
+
+    pub(super) fn collect_answers(&mut self) {
+        let Publishing { window, confirms, .. } = &mut self.publishing;
+        if window.messages() == 0 {
+            return;
+        }
+        self.inbox.take_answers().into_iter().for_each(|answer| window.answer(answer));
+        while let Some(entry) = window.pop() {
+            if let Some(tag) = entry.tag {
+                confirms.push(Confirm { tag, refusal: entry.refusal.map(Arc::unwrap_or_clone) });
+            } else if let Some(refusal) = entry.refusal {
+                self.client.service.unconfirmed_refused(&refusal.message, &self.client);
+            }
+        }
+    }
+}
+
+/// A message's route, and whether it holds for every message with this address.
+fn look_up(
+    client: &Client,
+    exchange: &ExchangeName,
+    key: &RoutingKey,
+    headers: Option<&Bytes>,
+) -> Result<(Arc<Route>, bool), ErrorBody> {
+    let (catalog, host) = (&client.service.catalog, &client.host);
+    let (targets, is_reusable) = match catalog.route(host, exchange, key)? {
+        To(targets) => (targets, true),
+        ByHeaders => {
+            (catalog.route_keys(host, exchange, std::slice::from_ref(key), headers)?, false)
+        }
+    };
+    let (exchange, routing_key) = (exchange.clone(), key.clone());
+    let run_limit = catalog.run_limit(&targets);
+    Ok((Arc::new(Route { exchange, routing_key, queues: targets.queues, run_limit }), is_reusable))
+}

@@ -1,0 +1,70 @@
+//! Attaching a client's consumer to a queue, and deleting the queues that end with their consumer.
+
+use std::sync::Arc;
+
+use bellwether_amqp::{Exception, ReplyCode};
+use bellwether_cluster::relay::{SubscribeOptions, Subscription};
+use bellwether_protocol::error::ErrorCode;
+use bellwether_protocol::ids::QueueId;
+use bellwether_protocol::names::QueueName;
+use bellwether_protocol::stream::ReadTerms;
+use bellwether_shard::names::QueueKind;
+use bellwether_shard::shard::input::ShardInput;
+
+use super::errors::exception;
+use super::topology::Client;
+
+/// How a consumer would use a stream, and whether it can use another queue.
+pub struct Uses {
+    pub stream: Result<Box<ReadTerms>, Exception>,
+    pub queue: Result<(), Exception>,
+}
+
+impl Client {
+    /// Opens a reply queue on this broker. The caller must attach to it.
+    pub async fn open_reply_queue(&self) -> Result<QueueId, Exception> {
+        let queue = self.service.catalog.new_reply_queue_id(&self.host).map_err(exception)?;
+        let shards = &self.service.shards;
+        shards.send(shards.shard_of(queue), ShardInput::OpenReplyQueue { queue }).await;
+        Ok(queue)
+    }
+
+    /// Attaches a consumer. The caller has checked the permission.
+    pub async fn attach(
+        &self,
+        (queue, name): (QueueId, &QueueName),
+        (options, uses): (SubscribeOptions, Uses),
+        waker: Arc<dyn Fn() + Send + Sync>,
+    ) -> Result<Subscription, Exception> {
+        let read = match QueueKind::of(queue) {
+            QueueKind::Stream => Some(uses.stream?),
+            QueueKind::Durable | QueueKind::Ephemeral => uses.queue.map(|()| None)?,
+            QueueKind::Reply => None,
+        };
+        let (relay, budget) = (&self.service.relay, Arc::clone(&self.inbox_budget));
+        match relay.subscribe_or_read(&self.host, queue, (options, read), budget, waker).await {
+            Ok(subscription) => Ok(subscription),
+            Err(error) if QueueKind::of(queue).is_reply() => {
+                self.delete_with_consumer(queue).await;
+                Err(exception(error))
+            }
+            Err(error) if error.code == ErrorCode::InUse => {
+                let text = format!("queue '{name}' in vhost '{}' in exclusive use", self.host);
+                Err(Exception::new(ReplyCode::AccessRefused, text))
+            }
+            Err(error) => Err(self.queue_exception(name, error)),
+        }
+    }
+
+    /// Deletes a reply queue, or an auto-delete queue that has no other consumer. A broker that is
+    /// stopping leaves the latter to its leader, because the client will reconnect.
+    pub async fn delete_with_consumer(&self, queue: QueueId) {
+        let service = &self.service;
+        if QueueKind::of(queue).is_reply() {
+            let end = ShardInput::EndReplyQueues { queues: vec![queue] };
+            service.shards.send(service.shards.shard_of(queue), end).await;
+        } else if !service.is_closing_connections() {
+            self.auto_delete(queue).await;
+        }
+    }
+}

@@ -1,0 +1,78 @@
+//! The inbox of an MQTT or STOMP connection: how the publisher, the registry, the memory monitor and
+//! its subscriptions reach its task.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
+use std::task::{self, Poll};
+
+use bellwether_cluster::stats::ListedConnection;
+use bellwether_protocol::error::ErrorBody;
+use bellwether_protocol::ids::QueueId;
+use bellwether_shard::telemetry::memory::ClientOutput;
+use bellwether_shard::telemetry::metrics::Gauge;
+use futures::task::AtomicWaker;
+
+use super::lock;
+use super::topology::Client;
+
+/// The number of a publish, and why a queue refused it, if one did.
+pub(super) type Answer = (u64, Option<Arc<ErrorBody>>);
+
+pub(super) struct Inbox {
+    client: Client,
+    waker: AtomicWaker,
+    is_woken: AtomicBool,
+    /// Bounded by the connection's publish budget.
+    answers: Mutex<Vec<Answer>>,
+    pub unwritten: Gauge,
+    pub written: Gauge,
+}
+
+impl Inbox {
+    pub fn new(client: Client) -> Inbox {
+        let (waker, is_woken, answers, unwritten, written) = Default::default();
+        Inbox { client, waker, is_woken, answers, unwritten, written }
+    }
+
+    pub fn answer(&self, number: u64, refusal: Option<Arc<ErrorBody>>) {
+        lock(&self.answers).push((number, refusal));
+        self.wake();
+    }
+
+    pub fn take_answers(&self) -> Vec<Answer> {
+        std::mem::take(&mut lock(&self.answers))
+    }
+
+    /// Ready if the inbox was woken since it was last ready.
+    pub fn poll_woken(&self, task: &task::Context<'_>) -> Poll<()> {
+        self.waker.register(task.waker());
+        if self.is_woken.swap(false, Ordering::AcqRel) { Poll::Ready(()) } else { Poll::Pending }
+    }
+}
+
+impl ListedConnection for Inbox {
+    fn wake(&self) {
+        if !self.is_woken.swap(true, Ordering::AcqRel) {
+            self.waker.wake();
+        }
+    }
+
+    fn ephemeral_queues(&self) -> Vec<QueueId> {
+        self.client.exclusive_queues()
+    }
+}
+
+impl ClientOutput for Inbox {
+    fn unread_bytes(&self) -> u64 {
+        self.unwritten.get() + self.client.inbox_budget.bytes()
+    }
+
+    fn written_bytes(&self) -> u64 {
+        self.written.get()
+    }
+
+    fn evict(&self) {
+        self.client.inbox_budget.revoke();
+        self.wake();
+    }
+}

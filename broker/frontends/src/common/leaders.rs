@@ -1,0 +1,56 @@
+//! How publishes reach the queue leaders: through a local shard or a peer link.
+
+use std::sync::Arc;
+
+use bellwether_cluster::dead_letter::{Refused, dead_letter_refused};
+use bellwether_protocol::client::Overflow;
+use bellwether_protocol::error::ErrorBody;
+use bellwether_protocol::ids::QueueId;
+use bellwether_protocol::message::MessageBlock;
+use bellwether_shard::publish::{Dispatch, LeaderLookup, Leadership};
+use bellwether_shard::shard::input::{PublishOrigin, ShardInput};
+
+use super::Service;
+use super::outbound::{Leaders, Route};
+
+/// The local shards and the peer links, with the connection that their outcomes return to.
+pub struct Ports<'a> {
+    pub service: &'a Service,
+    pub origin: Arc<dyn PublishOrigin>,
+}
+
+impl Leaders for Ports<'_> {
+    fn leader(&self, queue: QueueId) -> Leadership {
+        self.service.catalog.leader(queue)
+    }
+
+    fn stopped_error(&self, queue: QueueId) -> ErrorBody {
+        self.service.catalog.stopped_error(queue)
+    }
+
+    fn rejects_overflow(&self, queue: QueueId) -> bool {
+        let definition = self.service.catalog.effective_queue(queue);
+        definition.is_some_and(|queue| queue.limits.overflow == Overflow::RejectPublish)
+    }
+
+    fn dead_letters(&self, queue: QueueId, route: &Route, messages: &MessageBlock) -> Vec<Refused> {
+        dead_letter_refused(
+            &self.service.catalog,
+            &self.service.cluster_time,
+            queue,
+            (&route.exchange, &route.routing_key),
+            messages,
+        )
+    }
+
+    fn send(&self, attempt: Dispatch) -> bool {
+        let (Service { catalog, shards, peers, .. }, to) = (self.service, attempt.to.incarnation);
+        let publish = attempt.into_publish(Arc::clone(&self.origin));
+        match to.broker == catalog.me() {
+            true => shards
+                .try_send(shards.shard_of(publish.queue), ShardInput::Publish(vec![publish]))
+                .is_ok(),
+            false => peers.forward(to, publish).is_ok(),
+        }
+    }
+}

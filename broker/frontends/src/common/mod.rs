@@ -1,0 +1,60 @@
+//! The layer below AMQP, MQTT and STOMP. A protocol adds a codec and a session.
+//!
+//! ```text
+//! port ──> (websocket) ──> arrival ──> connection ──> publisher ──> outbound ──> leaders
+//!                             └──> login        └──> topology
+//! ```
+//!
+//! AMQP has its own handshake and loop, because of its channels, and an `Outbound` per connection.
+//! All protocols report errors as AMQP's `Exception`, whose codes they translate.
+
+mod arrival;
+mod command_order;
+mod connection;
+pub(crate) mod consuming;
+pub(crate) mod errors;
+mod flood;
+mod inbox;
+pub(crate) mod leaders;
+pub mod login;
+pub(crate) mod outbound;
+mod partial_frame;
+pub mod port;
+mod publisher;
+mod service;
+pub mod socket;
+pub(crate) mod topology;
+mod websocket;
+
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+pub(crate) use arrival::Admitted;
+pub use arrival::{Arrival, Entrance, Protocol};
+pub(crate) use connection::{Confirm, Connection, Ending, Event};
+pub(crate) use login::{Refusal, RefusalKind};
+pub use service::{Parts, Service};
+pub use websocket::WebSockets;
+
+/// How often a connection that waits for memory checks it. Thousands may be waiting.
+const MEMORY_CHECK_INTERVAL: Duration = Duration::from_millis(200);
+
+/// A name that no other client will generate or guess.
+pub(crate) fn generated_name(prefix: &str) -> String {
+    format!("{prefix}{:032x}", rand::random::<u128>())
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+#[cfg(test)]
+fn test_config() -> bellwether_cluster::config::BrokerConfig {
+    let addresses =
+        bellwether_cluster::config::Addresses { client: String::new(), peer: String::new() };
+    bellwether_cluster::config::BrokerConfig::new(
+        bellwether_protocol::ids::BrokerId(1),
+        "unused".into(),
+        addresses,
+    )
+}

@@ -1,0 +1,251 @@
+//! The shared publisher: one [`Outbound`] per virtual host for all MQTT and STOMP connections of
+//! this broker. Their messages share batches and one producer name, so a queue's work does not grow
+//! with the number of devices.
+//!
+//! Connections add messages under a lock, within their own budgets. One task sends the batches and
+//! returns the answers. It also finishes the publishes of connections that have ended.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+use bellwether_cluster::stats::ExchangeCounts;
+use bellwether_protocol::error::{ErrorBody, ErrorCode};
+use bellwether_protocol::ids::QueueId;
+use bellwether_protocol::names::VirtualHost;
+use bellwether_shard::shard::input::PublishOrigin;
+use futures::future::BoxFuture;
+use rustc_hash::FxHashMap;
+use tokio::sync::{Notify, oneshot};
+
+use super::command_order::AfterMessages;
+use super::inbox::Inbox;
+use super::leaders::Ports;
+use super::outbound::{ChannelId, Finished, Message, Outbound, Route};
+use super::{Service, lock};
+
+/// All messages have the same channel, so that any two can share a batch.
+const CHANNEL: ChannelId = ChannelId { number: 0, opening: 0 };
+/// How long an unused publisher is kept.
+const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
+/// Approximate memory that tracks one message until it is answered.
+pub(super) const TRACKING_BYTES: u64 = 256;
+
+/// The publishers that are in use, at most one per virtual host.
+pub(super) type Publishers = Mutex<HashMap<VirtualHost, Arc<Publisher>>>;
+
+/// The publisher of one virtual host.
+pub(super) struct Publisher {
+    state: Mutex<State>,
+    outcomes: Arc<Outcomes>,
+    command_outcomes: Arc<Outcomes>,
+}
+
+/// Who gets the answer to a message.
+pub(super) enum Sender {
+    /// With the message's number in that connection.
+    Connection(Arc<Inbox>, u64),
+    Broker(oneshot::Sender<Result<(), ErrorBody>>),
+}
+
+struct State {
+    outbound: Outbound,
+    /// The topic log's commands; see [`AfterMessages`].
+    commands: Outbound,
+    /// The sender of each unanswered message, by tag.
+    senders: FxHashMap<u64, Sender>,
+    last_tag: u64,
+    /// Messages and bytes published since the metrics were last updated.
+    published: (u64, u64),
+    /// Whether any message was added since then.
+    has_new: bool,
+    exchange_counts: ExchangeCounts,
+    /// This publisher's share of the broker's unconfirmed bytes.
+    counted_bytes: u64,
+}
+
+#[derive(Default)]
+struct Outcomes {
+    waiting: Mutex<Vec<(u64, Result<(), ErrorBody>)>>,
+    /// Also notified when there are new messages.
+    arrived: Notify,
+}
+
+impl Outcomes {
+    fn pass_to(&self, outbound: &mut Outbound, now: Instant, ports: &Ports<'_>) {
+        let outcomes = std::mem::take(&mut *lock(&self.waiting));
+        for outcome in outcomes {
+            outbound.handle_outcome(now, outcome, ports);
+        }
+    }
+}
+
+impl PublishOrigin for Outcomes {
+    fn outcomes(&self, outcomes: Vec<(u64, Result<(), ErrorBody>)>) {
+        lock(&self.waiting).extend(outcomes);
+        self.arrived.notify_one();
+    }
+}
+
+impl Service {
+    /// Publishes a message of the broker itself, in the order of the calls. The caller bounds the
+    /// unanswered messages, and need not poll the result.
+    pub fn publish(
+        self: &Arc<Self>,
+        host: &VirtualHost,
+        route: &Arc<Route>,
+        message: &Message<'_>,
+    ) -> BoxFuture<'static, Result<(), ErrorBody>> {
+        if route.queues.is_empty() {
+            return Box::pin(std::future::ready(Ok(())));
+        }
+        let ((reply, answer), closed) = (oneshot::channel(), self.closed.clone());
+        Publisher::of(self, host).publish(Instant::now(), Sender::Broker(reply), route, message);
+        Box::pin(async move {
+            match closed.run_until_cancelled(answer).await {
+                Some(Ok(result)) => result,
+                Some(Err(_)) | None => {
+                    Err(ErrorBody::unknown(ErrorCode::ShuttingDown, "this broker is stopping"))
+                }
+            }
+        })
+    }
+
+    /// Whether a queue has no space for messages, as far as this broker knows.
+    pub(crate) fn lacks_space(&self, host: &VirtualHost, queue: QueueId) -> bool {
+        let publisher = lock(&self.publishers).get(host).cloned();
+        publisher.is_some_and(|it| lock(&it.state).outbound.lacks_space_in(queue))
+            || self.catalog.lacks_disk_space(queue, self.metrics.disk_full.get() > 0)
+    }
+}
+
+impl Publisher {
+    /// The publisher of `host`, which is started if necessary.
+    pub fn of(service: &Arc<Service>, host: &VirtualHost) -> Arc<Publisher> {
+        let start = || {
+            let state = Mutex::new(State {
+                outbound: Outbound::new(Arc::clone(&service.producers)),
+                commands: Outbound::new(Arc::clone(&service.producers)),
+                senders: FxHashMap::default(),
+                last_tag: 0,
+                published: (0, 0),
+                has_new: false,
+                exchange_counts: ExchangeCounts::default(),
+                counted_bytes: 0,
+            });
+            let (outcomes, command_outcomes) = Default::default();
+            let publisher = Arc::new(Publisher { state, outcomes, command_outcomes });
+            let running = Arc::clone(&publisher).run(Arc::clone(service), host.clone());
+            tokio::spawn(service.closed.clone().run_until_cancelled_owned(running));
+            publisher
+        };
+        Arc::clone(lock(&service.publishers).entry(host.clone()).or_insert_with(start))
+    }
+
+    /// Adds a message. Unless `route` has no queues, `sender` gets an answer.
+    pub fn publish(&self, now: Instant, sender: Sender, route: &Arc<Route>, message: &Message<'_>) {
+        let state = &mut *lock(&self.state);
+        if !std::mem::replace(&mut state.has_new, true) {
+            self.outcomes.arrived.notify_one();
+        }
+        // A topic log's commands are not messages of users.
+        if matches!(sender, Sender::Connection(..)) {
+            state.published.0 += 1;
+            state.published.1 += message.body.len() as u64;
+            state.exchange_counts.add(&route.exchange, 1, route.queues.len());
+        }
+        if !route.queues.is_empty() {
+            let is_command = matches!(sender, Sender::Broker(_)) && route.exchange.is_default();
+            let outbound = if is_command { &mut state.commands } else { &mut state.outbound };
+            state.last_tag += 1;
+            state.senders.insert(state.last_tag, sender);
+            outbound.publish(now, (CHANNEL, Some(state.last_tag)), route, message);
+        }
+    }
+
+    async fn run(self: Arc<Self>, service: Arc<Service>, host: VirtualHost) {
+        let mut changes = service.catalog.changes();
+        loop {
+            // The connections that are ready to run add their messages first, for larger batches.
+            tokio::task::yield_now().await;
+            let (is_busy, retry_at) = {
+                let mut state = lock(&self.state);
+                state.pump(&self, &service);
+                state.update_metrics(&service, &host);
+                let retries = state.outbound.wake_at().into_iter().chain(state.commands.wake_at());
+                (state.counted_bytes > 0, retries.min())
+            };
+            let wake_at = retry_at.unwrap_or_else(|| Instant::now() + IDLE_TIMEOUT);
+            tokio::select! {
+                () = self.outcomes.arrived.notified() => {}
+                () = self.command_outcomes.arrived.notified() => {}
+                Ok(()) = changes.changed(), if is_busy => {
+                    let mut state = lock(&self.state);
+                    state.outbound.recheck_leaders();
+                    state.commands.recheck_leaders();
+                }
+                () = tokio::time::sleep_until(wake_at.into()) => {
+                    if !is_busy && self.retire(&service, &host) {
+                        return;
+                    }
+                }
+            }
+        }
+    }
+
+    /// Removes the publisher if it has no new message, and only its task and the table hold it.
+    fn retire(self: &Arc<Self>, service: &Service, host: &VirtualHost) -> bool {
+        let mut publishers = lock(&service.publishers);
+        let is_unused = Arc::strong_count(self) == 2 && !lock(&self.state).has_new;
+        is_unused && publishers.remove(host).is_some()
+    }
+}
+
+impl State {
+    /// Handles the leaders' outcomes, sends what is due and answers the connections.
+    fn pump(&mut self, publisher: &Publisher, service: &Service) {
+        let (now, metrics) = (Instant::now(), &service.metrics);
+        let ports = &Ports { service, origin: publisher.outcomes.clone() };
+        publisher.outcomes.pass_to(&mut self.outbound, now, ports);
+        self.outbound.dispatch(now, ports);
+        let ports = &Ports { service, origin: publisher.command_outcomes.clone() };
+        publisher.command_outcomes.pass_to(&mut self.commands, now, ports);
+        self.commands.dispatch(now, &AfterMessages { ports, messages: &self.outbound });
+        let finished = [self.outbound.take_finished(), self.commands.take_finished()];
+        for Finished { receipt, created_at, refusal, .. } in finished.into_iter().flatten() {
+            let mut of_users = 0;
+            let (refusal, tags) = (refusal.map(Arc::new), receipt.tags.into_iter().flatten());
+            for sender in tags.filter_map(|tag| self.senders.remove(&tag)) {
+                match sender {
+                    Sender::Connection(inbox, number) => {
+                        of_users += 1;
+                        inbox.answer(number, refusal.clone());
+                    }
+                    Sender::Broker(reply) => {
+                        let _caller_gone =
+                            reply.send(refusal.as_deref().cloned().map_or(Ok(()), Err));
+                    }
+                }
+            }
+            if refusal.is_some() {
+                metrics.refused_messages.add(receipt.messages);
+            } else {
+                metrics.confirmed_messages.add(of_users);
+                metrics.confirm_seconds.observe_many(now - created_at, of_users);
+            }
+        }
+    }
+
+    fn update_metrics(&mut self, service: &Service, host: &VirtualHost) {
+        let (metrics, published) = (&service.metrics, std::mem::take(&mut self.published));
+        service.registry.exchanges.add(host, &mut self.exchange_counts);
+        self.has_new = false;
+        metrics.published_messages.add(published.0);
+        metrics.published_bytes.add(published.1);
+        let bytes = self.outbound.bytes()
+            + self.commands.bytes()
+            + TRACKING_BYTES * self.senders.len() as u64;
+        metrics.publish_bytes_in_flight.add(bytes);
+        metrics.publish_bytes_in_flight.subtract(std::mem::replace(&mut self.counted_bytes, bytes));
+    }
+}

@@ -1,0 +1,270 @@
+//! What all AMQP, MQTT and STOMP connections share, and when the broker closes them.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use arc_swap::ArcSwap;
+use bellwether_amqp::{Exception, ReplyCode};
+use bellwether_cluster::config::PortProtocol;
+use bellwether_cluster::metadata::session::IncarnationSession;
+use bellwether_cluster::metadata::{Catalog, Declarations};
+use bellwether_cluster::relay::Relay;
+use bellwether_cluster::stats::Registry;
+use bellwether_protocol::ids::{BrokerLife, QueueId};
+use bellwether_protocol::names::VirtualHost;
+use bellwether_shard::cluster_time::ClusterTime;
+use bellwether_shard::publish::{LeaderLookup, Leadership, PeerPort, ShardPort};
+use bellwether_shard::telemetry::log_rate_limit::SharedLogRateLimiter;
+use bellwether_shard::telemetry::metrics::Metrics;
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+use tokio_util::task::task_tracker::TaskTrackerToken;
+use tracing::{info, warn};
+
+use super::outbound::ProducerPool;
+use super::publisher::Publishers;
+use super::topology::Client;
+
+/// How often the broker checks whether it is isolated.
+const ISOLATION_CHECK_INTERVAL: Duration = Duration::from_millis(250);
+/// Consecutive checks that must find it isolated. A broker that was paused reconnects sooner.
+const ISOLATED_CHECKS: u32 = 4;
+/// How long a new connection waits for the catalog to load or catch up.
+const CATALOG_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// How long a broker that is stopping waits for its connections to close.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The parts of the broker that the connections use.
+pub struct Parts {
+    pub declarations: Declarations,
+    pub shards: Arc<dyn ShardPort>,
+    pub peers: Arc<dyn PeerPort>,
+    pub relay: Relay,
+    pub registry: Arc<Registry>,
+    pub metrics: Arc<Metrics>,
+    pub cluster_time: Arc<ClusterTime>,
+    pub incarnations: watch::Receiver<Option<IncarnationSession>>,
+}
+
+/// The state that the connections share.
+pub struct Service {
+    pub catalog: Catalog,
+    pub declarations: Declarations,
+    pub shards: Arc<dyn ShardPort>,
+    pub peers: Arc<dyn PeerPort>,
+    pub relay: Relay,
+    pub registry: Arc<Registry>,
+    pub metrics: Arc<Metrics>,
+    pub cluster_time: Arc<ClusterTime>,
+    pub producers: Arc<ProducerPool>,
+    pub(super) publishers: Publishers,
+    /// Cancelled once the connections of a stopping broker have closed, or have had their time.
+    pub(super) closed: CancellationToken,
+    incarnations: watch::Receiver<Option<IncarnationSession>>,
+    shutdown: CancellationToken,
+    /// Cancelled while the broker is stopping or isolated.
+    closing: Mutex<CancellationToken>,
+    /// The brokers that reach the coordinator, but that this broker cannot reach.
+    partitioned: ArcSwap<Vec<BrokerLife>>,
+    connections: TaskTracker,
+    error_log: SharedLogRateLimiter,
+    refusal_log: SharedLogRateLimiter,
+}
+
+impl Service {
+    /// Connections are closed at `shutdown`.
+    #[must_use]
+    pub fn new(parts: Parts, shutdown: CancellationToken) -> Arc<Service> {
+        let Parts { declarations, shards, peers, relay, registry, metrics, incarnations, .. } =
+            parts;
+        Arc::new(Service {
+            catalog: declarations.catalog().clone(),
+            declarations,
+            shards,
+            peers,
+            relay,
+            registry,
+            metrics,
+            cluster_time: parts.cluster_time,
+            producers: Arc::default(),
+            publishers: Publishers::default(),
+            closed: CancellationToken::new(),
+            incarnations,
+            closing: Mutex::new(shutdown.child_token()),
+            shutdown,
+            partitioned: ArcSwap::default(),
+            connections: TaskTracker::new(),
+            error_log: SharedLogRateLimiter::default(),
+            refusal_log: SharedLogRateLimiter::default(),
+        })
+    }
+
+    /// Closes and refuses connections while this broker reaches neither the coordinator nor any
+    /// peer, or is partitioned from all of two or more peers and leads no queue, so that clients
+    /// move to another broker. A cluster's only broker goes on serving.
+    pub async fn watch_isolation(
+        self: Arc<Self>,
+        has_peers: impl Fn() -> bool,
+        partitioned: impl Fn() -> Vec<BrokerLife>,
+    ) {
+        let mut isolated_checks = 0;
+        while self
+            .shutdown
+            .run_until_cancelled(tokio::time::sleep(ISOLATION_CHECK_INTERVAL))
+            .await
+            .is_some()
+        {
+            let (is_current, live) = (self.catalog.is_current(), self.catalog.live_brokers().len());
+            // Without the coordinator, a peer that is still listed may have died.
+            let partitioned = if is_current { partitioned() } else { Vec::new() };
+            // A queue that is still led here may confirm alone, and no other broker can serve it.
+            let is_stranded =
+                live > 2 && partitioned.len() + 1 >= live && !self.catalog.leads_any_queue();
+            self.partitioned.store(Arc::new(partitioned));
+            let is_isolated = !is_current && !has_peers() && live > 1;
+            isolated_checks =
+                if is_isolated { ISOLATED_CHECKS.min(isolated_checks + 1) } else { 0 };
+            let mut closing = self.closing_token();
+            if (is_stranded || isolated_checks == ISOLATED_CHECKS) && !closing.is_cancelled() {
+                warn!("this broker reaches none of its peers; closing its client connections");
+                closing.cancel();
+            } else if !is_stranded && !is_isolated && closing.is_cancelled() {
+                *closing = self.shutdown.child_token();
+            }
+        }
+    }
+
+    /// Fails if a partition separates this broker from the leader of one of these queues, so that
+    /// the client tries another broker. Unreplicated queues do not count: they are down whenever
+    /// their broker is cut off, which must not disconnect the clients of healthy brokers.
+    pub(crate) fn check_leaders_reachable(
+        &self,
+        mut queues: impl Iterator<Item = QueueId>,
+    ) -> Result<(), Exception> {
+        let partitioned = self.partitioned.load();
+        if partitioned.is_empty() {
+            return Ok(());
+        }
+        let unreachable = queues.find_map(|id| {
+            let Leadership::Led(leader) = self.catalog.leader(id) else { return None };
+            let is_cut_off = partitioned.contains(&leader.incarnation);
+            self.catalog.effective_queue(id).filter(|queue| is_cut_off && queue.replicas_wanted > 1)
+        });
+        unreachable.map_or(Ok(()), |queue| {
+            let text = format!(
+                "this broker cannot reach the leader of queue '{}'; connect to another broker",
+                queue.name
+            );
+            Err(Exception::new(ReplyCode::ConnectionForced, text))
+        })
+    }
+
+    /// Closes all connections, and waits briefly for their last publishes and acks. Call it while
+    /// the rest of the broker still runs.
+    pub async fn close_connections(&self) {
+        self.shutdown.cancel();
+        self.connections.close();
+        if tokio::time::timeout(CLOSE_TIMEOUT, self.connections.wait()).await.is_err() {
+            info!(
+                connections = self.connections.len(),
+                "some client connections did not close in time"
+            );
+        }
+        self.closed.cancel();
+    }
+
+    fn closing_token(&self) -> MutexGuard<'_, CancellationToken> {
+        self.closing.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// A token of its own for one connection, so that connections share no lock when they poll it.
+    pub fn closing(&self) -> CancellationToken {
+        self.closing_token().child_token()
+    }
+
+    pub(crate) fn is_closing_connections(&self) -> bool {
+        self.closing_token().is_cancelled()
+    }
+
+    /// Whether connections are closed because this broker reaches none of its peers.
+    pub(crate) fn is_isolated(&self) -> bool {
+        self.is_closing_connections() && !self.shutdown.is_cancelled()
+    }
+
+    pub(crate) fn closing_reason(&self) -> Exception {
+        let text = match self.shutdown.is_cancelled() {
+            true => "broker forced connection closure with reason 'shutdown'",
+            false => "this broker is cut off from its cluster; connect to another broker",
+        };
+        Exception::new(ReplyCode::ConnectionForced, text)
+    }
+
+    pub fn incarnation(&self) -> Option<BrokerLife> {
+        self.incarnations.borrow().as_ref().map(|incarnation| incarnation.id)
+    }
+
+    pub(crate) fn channel_failed(&self, exception: &Exception, client: &Client) {
+        self.metrics.amqp_channel_errors.increment();
+        self.log("an AMQP channel", &exception.reply_text(), client);
+    }
+
+    pub(crate) fn connection_failed(&self, exception: &Exception, client: &Client) {
+        if !self.shutdown.is_cancelled() {
+            self.metrics.amqp_connection_errors.increment();
+            self.log("an AMQP connection", &exception.reply_text(), client);
+        }
+    }
+
+    /// Counts an MQTT or STOMP connection that this broker closed with an error.
+    pub(super) fn count_error(&self, protocol: PortProtocol) {
+        match protocol == PortProtocol::Mqtt {
+            true => self.metrics.mqtt_connection_errors.increment(),
+            false => self.metrics.stomp_connection_errors.increment(),
+        }
+    }
+
+    /// Logs a refusal of publishes for which the client asked for no confirm.
+    pub(crate) fn unconfirmed_refused(&self, reason: &str, client: &Client) {
+        if let Some(times) = self.refusal_log.record() {
+            let user = client.rights.user_name().map(|user| user.as_str());
+            warn!(?reason, user, times, "refused publishes without telling the client why");
+        }
+    }
+
+    pub(super) fn log(&self, closed: &str, reason: &str, client: &Client) {
+        if let Some(times) = self.error_log.record() {
+            let user = client.rights.user_name().map(|user| user.as_str());
+            info!(?reason, user, times, "closed {closed}");
+        }
+    }
+
+    /// Decides whether a client that has logged in may open `host` now.
+    pub(crate) async fn admit(&self, host: &VirtualHost) -> Result<(), Exception> {
+        if self.is_closing_connections() {
+            return Err(self.closing_reason());
+        }
+        let catalog = &self.catalog;
+        let declarations = &self.declarations;
+        if !catalog.is_complete() || !catalog.virtual_host_exists(host) {
+            catalog.try_catch_up(CATALOG_TIMEOUT).await;
+        }
+        if !catalog.is_complete() {
+            let text = "this broker has just started and has not loaded its metadata; try again";
+            return Err(Exception::new(ReplyCode::ConnectionForced, text));
+        }
+        if !catalog.virtual_host_exists(host) || catalog.is_being_deleted(host) {
+            return Err(Exception::new(ReplyCode::NotAllowed, format!("vhost {host} not found")));
+        }
+        declarations
+            .allow_amqp()
+            .await
+            .map_err(|error| Exception::new(ReplyCode::NotAllowed, error.message))
+    }
+
+    /// Makes a broker that is stopping wait for a connection, until the token is dropped.
+    pub(crate) fn track_connection(&self) -> TaskTrackerToken {
+        self.connections.token()
+    }
+}

@@ -1,0 +1,173 @@
+//! The checks before a parameter is stored, and the listing of the stored ones.
+
+use std::sync::Arc;
+
+use bellwether_cluster::auth::{Access, ResourceKind, Rights, User};
+use bellwether_cluster::metadata::{Catalog, ParameterChange};
+use bellwether_coordinator::records::{ShovelProgress, StoredParameter};
+use bellwether_protocol::client::stats::LinkKind;
+use bellwether_protocol::client::{Component, Parameter};
+use bellwether_protocol::error::{ErrorBody, ErrorCode};
+use bellwether_protocol::names::{ExchangeName, ParameterName, RoutingKey, UserName, VirtualHost};
+use bellwether_shovel::{Kind, Link, ShovelSource, ShovelTarget, Uri};
+use serde_json::{Value, json};
+
+use super::{plan, shovel, upstream};
+
+/// The longest definition, as JSON.
+const VALUE_BYTES_MAX: usize = 16 * 1024;
+
+/// The deepest definition. The stored document, a backup and an AMQP table each add levels to it,
+/// and their parsers have limits.
+const VALUE_DEPTH_MAX: usize = 8;
+
+pub(crate) fn list_parameters(
+    catalog: &Catalog,
+    host: &VirtualHost,
+    secrets: bool,
+) -> Vec<Parameter> {
+    // A later version's components are left out.
+    let listed = |stored: &StoredParameter| {
+        let value = if secrets { stored.value.clone() } else { stored.masked_value() };
+        let name = ParameterName::new(&stored.name).ok()?;
+        let mut parameter =
+            Parameter::new(Component::from_name(&stored.component)?, name, value.to_string());
+        parameter.owner = stored.owner.as_ref().map(UserName::new).transpose().ok()?;
+        parameter.is_masked = value != stored.value;
+        parameter.progress = saved_progress(stored);
+        Some(parameter)
+    };
+    catalog.parameters(host).parameters.iter().filter_map(listed).collect()
+}
+
+/// Validates a put by a caller whose tag has been checked.
+pub(crate) fn admit(
+    catalog: &Catalog,
+    host: &VirtualHost,
+    rights: &Rights,
+    parameter: &Parameter,
+) -> Result<ParameterChange, ErrorBody> {
+    let (name, value) = (parameter.name.as_str(), read_value(&parameter.value)?);
+    let link = match parameter.component {
+        Component::Shovel => shovel::parse(host, name, &value).map(Some),
+        Component::Upstream => upstream::parse(host, name, &value, (LinkKind::Queue, "")).map(Some),
+        _ => upstream::check_set(host, name, &value).map(|()| None),
+    };
+    let Some(link) = link.map_err(invalid)? else {
+        return Ok(ParameterChange::Put { value, owner: None, progress: None });
+    };
+    plan::check_hosts(&link, &catalog.broker_config().link_hosts).map_err(invalid)?;
+    if plan::uris(&link).any(Uri::reads_files) {
+        rights.require_administrator("make a link read certificates or keys on the brokers")?;
+    }
+    let users = catalog.users()?;
+    let owner = owner(rights, parameter)?;
+    if let Some(name) = owner.filter(|_| !parameter.is_imported) {
+        let user =
+            users.get(name).ok_or_else(|| invalid(format!("the owner {name} is no user")))?;
+        check_local_ends(user, &link)?;
+    }
+    let progress = parameter.progress.as_deref().map(read_progress).transpose()?;
+    Ok(ParameterChange::Put { value, owner: owner.map(ToString::to_string), progress })
+}
+
+/// A source queue may be a stream in which the shovel has stored no position yet. Unless its start
+/// is a fixed offset, only 0 is then sure to skip nothing (G19).
+fn saved_progress(stored: &StoredParameter) -> Option<String> {
+    let ShovelProgress { remaining, stream_offset, stream_checksum, .. } =
+        stored.progress.unwrap_or_default();
+    let may_skip = stored.value["src-queue"].is_string()
+        && !stored.value["src-consumer-args"]["x-stream-offset"].is_number();
+    let offset = stream_offset.or(may_skip.then_some(0));
+    let saved = json!({
+        "remaining": remaining, "stream_offset": offset, "stream_checksum": stream_checksum,
+    });
+    (remaining.is_some() || offset.is_some()).then(|| saved.to_string())
+}
+
+fn read_progress(text: &str) -> Result<ShovelProgress, ErrorBody> {
+    let why = "the progress is not as a backup writes it; remove it to start the shovel afresh";
+    let progress = serde_json::from_str(text).map_err(|_| invalid(why))?;
+    Ok(ShovelProgress { runner: None, ..progress })
+}
+
+fn read_value(text: &str) -> Result<Value, ErrorBody> {
+    if text.len() > VALUE_BYTES_MAX {
+        return Err(invalid(format!("the value is longer than {VALUE_BYTES_MAX} bytes")));
+    }
+    let value: Value = text.parse().map_err(|error| invalid(format!("invalid JSON: {error}")))?;
+    match depth(&value) <= VALUE_DEPTH_MAX {
+        true => Ok(value),
+        false => Err(invalid(format!("the value nests more than {VALUE_DEPTH_MAX} levels"))),
+    }
+}
+
+fn depth(value: &Value) -> usize {
+    let fields = value.as_object().into_iter().flat_map(|fields| fields.values());
+    fields.chain(value.as_array().into_iter().flatten()).map(|it| 1 + depth(it)).max().unwrap_or(0)
+}
+
+/// An outside identity expires, and must not stand for the stored user of the same name.
+fn owner<'a>(
+    rights: &'a Rights,
+    parameter: &'a Parameter,
+) -> Result<Option<&'a UserName>, ErrorBody> {
+    let is_stored = rights.outside().is_none();
+    match &parameter.owner {
+        Some(owner) if is_stored && Some(owner) == rights.user_name() => Ok(Some(owner)),
+        Some(owner) => rights.require_administrator("choose a link's owner").map(|()| Some(owner)),
+        None if is_stored => Ok(rights.user_name()),
+        None => Err(invalid(
+            "a link outlives a login through an identity provider; an administrator must name a \
+             stored user as its owner, with --owner or \"owner\"",
+        )),
+    }
+}
+
+/// Refuses early what the link's connections would be refused.
+fn check_local_ends(owner: &Arc<User>, link: &Link) -> Result<(), ErrorBody> {
+    let Kind::Shovel(shovel) = &link.kind else {
+        return local_access(owner, &link.source).map(drop);
+    };
+    for access in local_access(owner, &link.source)? {
+        let (kind, name) = match &shovel.from {
+            ShovelSource::Queue(queue) => (ResourceKind::Queue, &queue.name),
+            ShovelSource::Exchange { name, .. } => (ResourceKind::Exchange, name),
+        };
+        access.rights().may_read_named(kind, name)?;
+    }
+    for mut access in local_access(owner, &shovel.target)? {
+        match &shovel.to {
+            ShovelTarget::Queue(queue) => {
+                let key = RoutingKey::new(&queue.name).map_err(invalid)?;
+                access.may_publish(&ExchangeName::default(), &key)?;
+            }
+            ShovelTarget::Exchange { name: Some(name), .. } if !name.is_empty() => {
+                access.rights().may_write(ResourceKind::Exchange, name)?;
+            }
+            ShovelTarget::Exchange { .. } => {}
+        }
+    }
+    Ok(())
+}
+
+/// The owner's access to the virtual host of each URI without a host.
+fn local_access(owner: &Arc<User>, uris: &[Uri]) -> Result<Vec<Access>, ErrorBody> {
+    let access = |name: &str| {
+        let host = VirtualHost::new(name).map_err(invalid)?;
+        if !owner.may_access_vhost(&host) {
+            let text = format!("user {} has no permission in virtual host {host}", owner.name);
+            return Err(ErrorBody::not_done(ErrorCode::AccessRefused, text));
+        }
+        Ok(Access::new(Some(Arc::clone(owner)), host))
+    };
+    uris.iter()
+        .filter(|uri| uri.address().is_none())
+        .filter_map(Uri::virtual_host)
+        .map(access)
+        .collect()
+}
+
+fn invalid(why: impl ToString) -> ErrorBody {
+    ErrorBody::not_done(ErrorCode::InvalidOption, why.to_string())
+}

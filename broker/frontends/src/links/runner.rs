@@ -1,0 +1,137 @@
+//! One link on this broker: its task and its status.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use bellwether_cluster::metadata::ParameterChange;
+use bellwether_cluster::stats::RateMeter;
+use bellwether_protocol::client::Component;
+use bellwether_protocol::client::stats::{LinkActivity, LinkState, LinkStats};
+use bellwether_shovel::{Ended, Monitor, State};
+use futures::FutureExt as _;
+use tokio::task::JoinHandle;
+use tokio_util::sync::CancellationToken;
+use tracing::{Instrument as _, info, warn, warn_span};
+
+use super::host::{Context, LinkHost};
+use super::plan::Planned;
+
+/// The pause before a finished shovel tries again to delete its parameter.
+const DELETE_RETRY_DELAY: Duration = Duration::from_secs(2);
+
+/// Another broker chooses part of a reason's text.
+const REASON_CHARS_MAX: usize = 1_000;
+
+pub(super) struct Runner {
+    shared: Arc<Shared>,
+    task: JoinHandle<()>,
+    meter: RateMeter,
+}
+
+struct Shared {
+    planned: Planned,
+    monitor: Monitor,
+    stop: CancellationToken,
+    is_abandoned: AtomicBool,
+}
+
+impl Runner {
+    pub fn start(planned: Planned, context: Arc<Context>) -> Runner {
+        let (virtual_host, owner) = (planned.row.virtual_host.clone(), planned.owner.clone());
+        let span = warn_span!("link", name = planned.row.to_string(), %virtual_host);
+        let (name, revision) = (planned.row.name.clone(), planned.revision);
+        let runner = rand::random::<u64>().into();
+        let host = LinkHost { context, virtual_host, owner, name, revision, runner };
+        let (monitor, stop, is_abandoned) = Default::default();
+        let shared = Arc::new(Shared { planned, monitor, stop, is_abandoned });
+        let task = Arc::clone(&shared).run(host).boxed();
+        Runner { shared, task: tokio::spawn(task.instrument(span)), meter: RateMeter::default() }
+    }
+
+    pub fn planned(&self) -> &Planned {
+        &self.shared.planned
+    }
+
+    /// Asks the link to stop. An abandoned one then deletes what it has created at its source.
+    pub fn stop(&self, is_abandoned: bool) {
+        self.shared.is_abandoned.store(is_abandoned, Ordering::Release);
+        self.shared.stop.cancel();
+    }
+
+    pub fn is_stopping(&self) -> bool {
+        self.shared.stop.is_cancelled()
+    }
+
+    pub fn has_ended(&self) -> bool {
+        self.task.is_finished()
+    }
+
+    /// The present status. Its rate is right if this is called about once a second.
+    pub fn sample(&mut self) -> LinkStats {
+        let (status, now) = (self.shared.monitor.status(), Instant::now());
+        let counted = self.meter.read(now).total;
+        self.meter.add(now, status.forwarded.saturating_sub(counted));
+        let mut row = self.planned().row.clone();
+        let (state, reason) = match (&self.planned().link, &status.state) {
+            (Err(reason), _) | (_, State::Failed(reason)) => (LinkState::Down, Some(reason)),
+            (_, State::Blocked(reason)) => (LinkState::Blocked, Some(reason)),
+            (_, State::Starting) => (LinkState::Starting, None),
+            (_, State::Running) => (LinkState::Running, None),
+        };
+        row.state = state;
+        row.reason = reason.map(|reason| reason.chars().take(REASON_CHARS_MAX).collect());
+        let ends = [(&mut row.source, status.source_uri), (&mut row.target, status.target_uri)];
+        ends.into_iter().filter(|(_, uri)| !uri.is_empty()).for_each(|(end, uri)| end.uri = uri);
+        let activity = row.activity.insert(LinkActivity::default());
+        activity.state_ms = status.since.elapsed().map_or(0, |it| it.as_millis() as u64);
+        (activity.forwarded, activity.rate) = (status.forwarded, self.meter.read(now).rate);
+        (activity.pending, activity.backlog) = (status.pending, status.backlog);
+        activity.possible_duplicates = status.possible_duplicates;
+        activity.exactly_once = status.exactly_once;
+        row
+    }
+}
+
+impl Drop for Runner {
+    fn drop(&mut self) {
+        self.task.abort();
+    }
+}
+
+impl Shared {
+    /// Returns only once it is stopped, so that the supervisor does not start a finished link again.
+    async fn run(self: Arc<Self>, host: LinkHost) {
+        let link = match &self.planned.link {
+            Ok(link) => link,
+            Err(reason) => {
+                warn!(reason, "a link may not run");
+                return self.stop.cancelled().await;
+            }
+        };
+        match bellwether_shovel::run(link, &host, &self.monitor, &self.stop).await {
+            Ended::Finished => self.delete_parameter(&host).await,
+            Ended::Stopped => {}
+        }
+        self.stop.cancelled().await;
+        if self.is_abandoned.load(Ordering::Acquire) {
+            bellwether_shovel::clean_up(link, &host).await;
+        }
+    }
+
+    /// Goes on after a stop, because the next runner would need both ends in order to finish.
+    async fn delete_parameter(&self, LinkHost { context, virtual_host, .. }: &LinkHost) {
+        let Planned { row: link, revision, .. } = &self.planned;
+        let key = (Component::Shovel, link.name.as_str());
+        loop {
+            let change = ParameterChange::Delete { revision: Some(*revision) };
+            match context.declarations.change_parameter(virtual_host, key, change, false).await {
+                Ok(_) => return info!("a shovel has finished and is deleted"),
+                Err(error) => {
+                    warn!(reason = error.message, "cannot delete a finished shovel")
+                }
+            }
+            tokio::time::sleep(DELETE_RETRY_DELAY).await;
+        }
+    }
+}

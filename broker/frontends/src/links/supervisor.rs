@@ -1,0 +1,125 @@
+//! The supervisor: keeps this broker's running links equal to its share of the plan.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use bellwether_cluster::stats::LinkDirectory;
+use bellwether_protocol::client::stats::LinkStats;
+use tokio::time::{sleep, timeout};
+use tracing::info;
+
+use super::host::Context;
+use super::plan::{Inputs, Plan};
+use super::runner::Runner;
+
+/// How often the catalog's version is checked. Changes in between share one new plan.
+const TICK: Duration = Duration::from_millis(50);
+
+/// How often the rates and the metrics are updated.
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
+
+/// After a scan of the catalog, the next one waits this many times as long as it took.
+const SCAN_PAUSE_FACTOR: u32 = 20;
+
+#[derive(Default)]
+pub struct Supervisor(Mutex<State>);
+
+#[derive(Default)]
+struct State {
+    plan: Plan,
+    /// By id. A link restarts only once its earlier runner has ended.
+    runners: BTreeMap<String, Runner>,
+    is_closed: bool,
+}
+
+impl Supervisor {
+    /// Never returns.
+    pub async fn run(self: Arc<Self>, context: Context) {
+        let context = Arc::new(context);
+        let catalog = context.declarations.catalog();
+        let (mut seen, mut inputs, mut sampled_at) = (None, Inputs::default(), Instant::now());
+        loop {
+            let (began, version) = (Instant::now(), catalog.link_sources_version());
+            let now = (version, catalog.link_runners(), catalog.broker_config().link_hosts.clone());
+            let mut plan = None;
+            if catalog.is_complete() && seen.as_ref() != Some(&now) {
+                let (_, brokers, hosts) = seen.insert(now).clone();
+                let next = Inputs { sources: catalog.link_sources(), brokers, hosts };
+                plan = (next != inputs).then(|| Plan::new(&next));
+                inputs = next;
+            }
+            self.state().reconcile(plan, &context);
+            if sampled_at.elapsed() >= SAMPLE_INTERVAL {
+                sampled_at = began;
+                let samples = self.state().runners.values_mut().map(Runner::sample).collect();
+                context.metrics.links.store(Arc::new(samples));
+            }
+            sleep((began.elapsed() * SCAN_PAUSE_FACTOR).clamp(TICK, SAMPLE_INTERVAL)).await;
+        }
+    }
+
+    /// Stops all links for good, and gives them `limit` to ack what their targets have confirmed.
+    pub async fn close(&self, limit: Duration) {
+        let runners = {
+            let mut state = self.state();
+            state.is_closed = true;
+            std::mem::take(&mut state.runners)
+        };
+        runners.values().filter(|it| !it.is_stopping()).for_each(|runner| runner.stop(false));
+        let ended = async {
+            while !runners.values().all(Runner::has_ended) {
+                sleep(TICK).await;
+            }
+        };
+        if timeout(limit, ended).await.is_err() {
+            info!("some links did not stop in time");
+        }
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl State {
+    fn reconcile(&mut self, new_plan: Option<Plan>, context: &Arc<Context>) {
+        let before = self.runners.len();
+        self.runners.retain(|_, runner| !runner.has_ended());
+        match new_plan {
+            Some(plan) => self.plan = plan,
+            None if self.runners.len() == before => return,
+            None => {}
+        }
+        for (id, runner) in &self.runners {
+            if runner.is_stopping() || self.plan.links.get(id) != Some(runner.planned()) {
+                runner.stop(self.plan.has_abandoned(runner.planned()));
+            }
+        }
+        let me = Some(context.declarations.catalog().me());
+        for (id, planned) in &self.plan.links {
+            if planned.row.broker == me && !self.is_closed && !self.runners.contains_key(id) {
+                self.runners.insert(id.clone(), Runner::start(planned.clone(), context.clone()));
+            }
+        }
+        context.links.store(self.runners.len() as u64, Ordering::Relaxed);
+    }
+}
+
+impl LinkDirectory for Supervisor {
+    fn planned(&self) -> Vec<LinkStats> {
+        fn order(link: &LinkStats) -> impl Ord {
+            (&link.virtual_host, link.kind, &link.name, link.target.resource())
+        }
+        let mut rows = Vec::from_iter(self.state().plan.links.values().map(|it| it.row.clone()));
+        rows.sort_by(|one, two| order(one).cmp(&order(two)));
+        rows
+    }
+
+    fn report(&self, ids: &[String]) -> Vec<LinkStats> {
+        let mut state = self.state();
+        let asked = state.runners.iter_mut().filter(|(id, _)| ids.contains(id));
+        asked.map(|(_, runner)| runner.sample()).collect()
+    }
+}

@@ -1,0 +1,103 @@
+//! Definitions, and the plan that follows from them.
+
+use std::sync::Arc;
+
+use bellwether_amqp::options::key;
+use bellwether_cluster::metadata::{Federated, LinkSources};
+use bellwether_protocol::client::stats::LinkKind;
+use bellwether_protocol::ids::BrokerId;
+use bellwether_protocol::names::VirtualHost;
+use serde_json::{Value, json};
+
+use super::plan::{HOST_LINKS_MAX, Inputs, Plan};
+use super::{shovel, upstream};
+
+/// Three brokers, the upstreams `east` and `west`, a set, and a policy for `queues` queues.
+fn inputs(key: &'static str, choice: &str, queues: usize) -> Inputs {
+    let stored = |component: &str, name: &str, value: Value| json!({ "component": component, "name": name, "value": value, "revision": 1 });
+    let members = json!([{ "upstream": "west", "queue": "other" }, { "upstream": "gone" }]);
+    let parameters = [
+        stored("federation-upstream", "east", json!({ "uri": "amqp://ann:iris@east" })),
+        stored("federation-upstream", "west", json!({ "uri": "amqp://west" })),
+        stored("federation-upstream-set", "some", members),
+    ];
+    let parameters = Arc::new(serde_json::from_value(json!({ "parameters": parameters })).unwrap());
+    let resources = (0..queues).map(|n| (LinkKind::Queue, format!("q{n}"))).collect();
+    let federated = vec![Federated { choice: (key, choice.to_owned()), resources }];
+    let sources = vec![LinkSources { host: VirtualHost::default(), parameters, federated }];
+    Inputs { sources, brokers: (1..=3).map(BrokerId).collect(), ..Inputs::default() }
+}
+
+#[test]
+fn a_policy_chooses_upstreams_by_name_pattern_or_set() {
+    for (key, choice, expected) in [
+        (key::UPSTREAM, "east", &["east q0"][..]),
+        (key::UPSTREAM_PATTERN, "^w", &["west q0"]),
+        (key::UPSTREAM_SET, "all", &["east q0", "west q0"]),
+        (key::UPSTREAM_SET, "some", &["west other"]),
+        (key::UPSTREAM_SET, "missing", &[]),
+    ] {
+        let links = Plan::new(&inputs(key, choice, 1)).links;
+        let rows = links.values().map(|it| format!("{} {}", it.row.name, it.row.source.resource()));
+        let mut rows = Vec::from_iter(rows);
+        rows.sort();
+        assert_eq!(rows, expected);
+        assert!(!format!("{links:?}").contains("iris"));
+    }
+}
+
+#[test]
+fn a_lost_broker_moves_only_its_own_links() {
+    let mut inputs = inputs(key::UPSTREAM, "east", 90);
+    let (before, lost) = (Plan::new(&inputs), inputs.brokers.pop());
+    let after = Plan::new(&inputs);
+    assert!((15..45).contains(&before.links.values().filter(|it| it.row.broker == lost).count()));
+    for (id, old) in &before.links {
+        assert_eq!(after.links[id] != *old, old.row.broker == lost);
+        assert!(!after.has_abandoned(old));
+    }
+}
+
+#[test]
+fn a_link_that_is_forbidden_or_over_the_limit_keeps_its_waiting_messages() {
+    let mut west = inputs(key::UPSTREAM, "west", 2);
+    let running = Plan::new(&west);
+    west.hosts = "east".parse().unwrap();
+    let forbidden = Plan::new(&west);
+    let crowded = Plan::new(&inputs(key::UPSTREAM_SET, "all", HOST_LINKS_MAX));
+    assert_eq!(crowded.links.len(), HOST_LINKS_MAX + 1);
+    for (id, old) in &running.links {
+        assert!(forbidden.links[id].link.is_err() && !forbidden.has_abandoned(old));
+        assert!(crowded.links.get(id).is_none_or(|it| it.link.is_err()));
+        assert!(!crowded.has_abandoned(old) && Plan::default().has_abandoned(old));
+    }
+}
+
+#[test]
+fn a_mistake_in_a_shovel_is_named_without_its_value() {
+    let valid = json!({ "src-uri": "amqp://", "src-queue": "a", "dest-uri": ["amqp://"] });
+    shovel::parse(&VirtualHost::default(), "s", &valid).unwrap();
+    for (key, value, expected) in [
+        ("src-uri", json!("http://ann:iris@west"), "src-uri"),
+        ("src-uri", json!("amqp://ann:***@west"), "masked"),
+        ("dest-uri", json!([]), "1 to 16"),
+        ("dest-protocol", json!("amqp10"), "amqp091 or local"),
+        ("dest-queue", json!("a"), "circle"),
+        ("src-exchange", json!("x"), "exactly one"),
+        ("prefetch-count", json!(65_536), "0 to 65535"),
+        ("dest-publish-properties", json!({ "expiration": "iris" }), "expiration"),
+        ("password", json!("iris"), "unknown"),
+    ] {
+        let mut definition = valid.clone();
+        definition[key] = value;
+        let error = shovel::parse(&VirtualHost::default(), "s", &definition).unwrap_err();
+        assert!(error.contains(expected) && !error.contains("iris"), "{error}");
+    }
+}
+
+#[test]
+fn a_set_cannot_point_an_upstream_elsewhere() {
+    let check = |member: Value| upstream::check_set(&VirtualHost::default(), "s", &json!([member]));
+    assert_eq!(check(json!({ "upstream": "west", "max-hops": 2 })), Ok(()));
+    assert!(check(json!({ "upstream": "west", "uri": "amqp:///other" })).is_err());
+}

@@ -1,0 +1,128 @@
+//! PUBLISH from a client: backpressure, routing, and the choice of its answer.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bellwether_amqp::Exception;
+use bellwether_mqtt::{Ack, Error, Message, Publish, Reason};
+use bellwether_topics::Content;
+use bytes::Bytes;
+
+use super::Connection;
+use crate::common::outbound::{self, Route};
+use crate::mqtt::answers::State;
+use crate::mqtt::content;
+use crate::mqtt::errors::of_exception;
+
+/// How often a QoS 2 message that waits for disk space checks again.
+const SPACE_CHECK_INTERVAL: Duration = Duration::from_millis(500);
+
+/// What a PUBLISH says beside its content.
+#[derive(Clone, Copy)]
+struct Flags {
+    id: u16,
+    qos: u8,
+    retain: bool,
+}
+
+impl Connection {
+    /// Whether a PUBLISH may go ahead. If not, the connection gets a turn when that may change.
+    pub(super) fn may_publish(&mut self, qos: u8) -> bool {
+        if !self.link.may_publish()
+            || self.answers.is_full()
+            || (qos < 2 && self.answers.has_staged())
+        {
+            return false;
+        }
+        // A staged message travels as a command, which a full disk would not hold back.
+        if qos == 2 && self.session.is_persistent() && self.log.lacks_space() {
+            self.start(tokio::time::sleep(SPACE_CHECK_INTERVAL), |_, ()| Ok(()));
+            return false;
+        }
+        let is_behind = self.log.is_behind();
+        if is_behind {
+            let log = self.log.clone();
+            self.start(async move { log.caught_up().await }, |_, ()| Ok(()));
+        }
+        !is_behind
+    }
+
+    pub(super) fn publish(&mut self, Publish { id, message, .. }: Publish) -> Result<(), Error> {
+        let flags = Flags { id, qos: message.qos, retain: message.retain };
+        if flags.qos == 2 && self.answers.is_unreleased(id) {
+            return self.answer(flags, Ok(State::Repeat));
+        }
+        let content = match self.import(message) {
+            Ok(content) => content,
+            Err(error) => return self.answer(flags, Err(error)),
+        };
+        let Content { exchange, routing_key, headers, .. } = &content;
+        if let Some(route) = self.link.route(exchange, routing_key, headers.as_ref()).transpose() {
+            return self.routed(flags, content, route);
+        }
+        let route =
+            self.link.route_caught_up(exchange.clone(), routing_key.clone(), headers.clone());
+        self.start(route, move |connection, route| connection.routed(flags, content, route));
+        Ok(())
+    }
+
+    fn import(&mut self, message: Message) -> Result<Content, Error> {
+        let imported = self.importer.import(&message)?;
+        if message.retain && !self.log.may_retain(&message.topic, message.payload.len()) {
+            let text = "no space for retained messages; delete some, or raise mqtt-state-bytes-max";
+            return Err(Reason::QuotaExceeded.because(text));
+        }
+        Ok(content(self.permissions.exchange(), imported, message.payload))
+    }
+
+    fn routed(
+        &mut self,
+        flags: Flags,
+        content: Content,
+        route: Result<Arc<Route>, Exception>,
+    ) -> Result<(), Error> {
+        let state = route.and_then(|route| self.send(flags, content, route));
+        self.answer(flags, state.map_err(of_exception))
+    }
+
+    fn send(
+        &mut self,
+        flags: Flags,
+        content: Content,
+        mut route: Arc<Route>,
+    ) -> Result<State, Exception> {
+        let is_staged = flags.qos == 2 && self.session.is_persistent();
+        let log = self.log.id();
+        if is_staged {
+            Arc::make_mut(&mut route).queues.retain(|queue| *queue != log);
+        } else if flags.retain && !route.queues.contains(&log) {
+            // The log is bound only once there has been a subscriber.
+            Arc::make_mut(&mut route).queues.push(log);
+        }
+        let (headers, properties) = (content.headers.as_deref(), content.properties);
+        let message = outbound::Message { headers, properties, body: &content.body };
+        let tag = (flags.qos > 0).then(|| self.answers.next_tag());
+        if is_staged && route.queues.is_empty() {
+            self.link.confirm_unsent(&route, &message, tag)?;
+        } else {
+            self.link.publish(&route, &message, tag)?;
+        }
+        if !is_staged {
+            return Ok(State::Publishing);
+        }
+        // A shared body would keep the whole read buffer allocated.
+        let body = Bytes::copy_from_slice(&content.body);
+        Ok(State::Staged(Box::new(Content { body, ..content })))
+    }
+
+    /// At QoS 0, only closing the connection can report a refusal.
+    fn answer(&mut self, flags: Flags, state: Result<State, Error>) -> Result<(), Error> {
+        let step = match flags.qos {
+            0 => return state.map(drop),
+            1 => Ack::Puback,
+            _ => Ack::Pubrec,
+        };
+        self.answers.push(step, flags.id, state.unwrap_or_else(|error| State::Done(Err(error))));
+        Ok(())
+    }
+}

@@ -1,0 +1,53 @@
+//! Client connections over MQTT 3.1, 3.1.1 and 5.
+//!
+//! `clients` provides the socket, the login and publishing, and `topics` the replicated session.
+//! This module translates between those and packets. It keeps nothing that outlasts a connection.
+
+mod answers;
+mod connection;
+mod errors;
+mod handshake;
+mod permissions;
+
+use std::sync::Arc;
+
+use bellwether_mqtt::message::Imported;
+use bellwether_protocol::names::ExchangeName;
+use bellwether_protocol::topic_log::EXCHANGE;
+use bellwether_topics::Content;
+use bytes::{Bytes, BytesMut};
+use futures::future::BoxFuture;
+
+use crate::common::{Arrival, Protocol};
+use crate::topics::Topics;
+
+/// Serves the MQTT clients of all ports.
+pub struct Server {
+    topics: Topics,
+    exchange: ExchangeName,
+}
+
+impl Server {
+    pub fn new(topics: Topics) -> Arc<Server> {
+        let exchange = ExchangeName::new(EXCHANGE).expect("a standard exchange has a valid name");
+        Arc::new(Server { topics, exchange })
+    }
+}
+
+#[async_trait::async_trait]
+impl Protocol for Server {
+    /// The form of a CONNACK depends on the version, which is not known yet.
+    fn refusal(&self, _reason: &str) -> BytesMut {
+        BytesMut::new()
+    }
+
+    async fn handshake(self: Arc<Self>, arrival: Arrival) -> Option<BoxFuture<'static, ()>> {
+        let connection = handshake::accept(&self, arrival).await?;
+        Some(Box::pin(connection.run()))
+    }
+}
+
+fn content(exchange: &ExchangeName, imported: Imported, body: Bytes) -> Content {
+    let Imported { routing_key, headers, properties } = imported;
+    Content { exchange: exchange.clone(), routing_key, headers, properties, body }
+}

@@ -1,0 +1,97 @@
+//! The permissions that a connection needs for longer than one packet: those for its subscriptions,
+//! their messages and its will.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use bellwether_cluster::auth::{ResourceKind, Rights, Users};
+use bellwether_mqtt::{Error, topic};
+use bellwether_protocol::names::{ExchangeName, RoutingKey};
+use bellwether_topics::Message;
+
+use super::errors::of_broker;
+
+pub(super) struct Permissions {
+    rights: Arc<Rights>,
+    exchange: ExchangeName,
+    will: Option<RoutingKey>,
+    /// The session's filters, all of which are permitted. The topic log limits their number.
+    filters: BTreeSet<String>,
+    reads_every_topic: bool,
+}
+
+impl Permissions {
+    pub fn new(
+        rights: &Arc<Rights>,
+        exchange: &ExchangeName,
+        will: Option<RoutingKey>,
+    ) -> Permissions {
+        Permissions {
+            rights: Arc::clone(rights),
+            exchange: exchange.clone(),
+            will,
+            filters: BTreeSet::new(),
+            reads_every_topic: reads_every_topic(rights, exchange),
+        }
+    }
+
+    pub fn exchange(&self) -> &ExchangeName {
+        &self.exchange
+    }
+
+    /// Applies the user's new rights. Fails if the will or a subscription is no longer permitted.
+    pub fn update(&mut self, rights: &Arc<Rights>) -> Result<(), Error> {
+        self.rights = Arc::clone(rights);
+        self.reads_every_topic = reads_every_topic(rights, &self.exchange);
+        self.check_will()?;
+        self.filters.iter().try_for_each(|filter| self.check_filter(filter))
+    }
+
+    pub fn check_will(&self) -> Result<(), Error> {
+        let Some(key) = &self.will else { return Ok(()) };
+        self.rights.may_publish(&self.exchange, key).map_err(of_broker)
+    }
+
+    /// Keeps the will only if its permission outlasts the login (MQTT-3.1.2-8).
+    pub fn log_out(&mut self, users: Option<&Users>, reason: &str) {
+        match users.and_then(|users| self.rights.after_logout(users, reason)) {
+            Some(rights) => self.rights = Arc::new(rights),
+            None => self.will = None,
+        }
+    }
+
+    /// Returns whether there was a will.
+    pub fn forget_will(&mut self) -> bool {
+        self.will.take().is_some()
+    }
+
+    pub fn has_permitted_will(&self) -> bool {
+        self.will.is_some() && self.check_will().is_ok()
+    }
+
+    /// Adds a filter if it is permitted. Returns whether it is new.
+    pub fn add(&mut self, filter: &str) -> Result<bool, Error> {
+        self.check_filter(filter)?;
+        Ok(self.filters.insert(filter.to_owned()))
+    }
+
+    pub fn remove(&mut self, filter: &str) {
+        self.filters.remove(filter);
+    }
+
+    /// A session may still hold messages from a subscription that has lost its permission.
+    pub fn may_receive(&self, message: &Message) -> bool {
+        self.reads_every_topic
+            || self.rights.may_subscribe(&self.exchange, &message.content.routing_key).is_ok()
+            || self.filters.iter().any(|filter| topic::matches(filter, &message.topic))
+    }
+
+    fn check_filter(&self, filter: &str) -> Result<(), Error> {
+        self.rights.may_subscribe(&self.exchange, &topic::binding_key(filter)?).map_err(of_broker)
+    }
+}
+
+fn reads_every_topic(rights: &Rights, exchange: &ExchangeName) -> bool {
+    !rights.depends_on_key(exchange)
+        && rights.may_read_named(ResourceKind::Exchange, exchange.as_str()).is_ok()
+}

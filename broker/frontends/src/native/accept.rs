@@ -1,0 +1,74 @@
+//! The native client port: accepts connections within the connection and rate limits until the
+//! broker stops.
+
+use std::sync::Arc;
+
+use bellwether_cluster::config::BrokerConfig;
+use bellwether_cluster::listener::accept::Acceptor;
+use bellwether_cluster::listener::admission::Admission;
+use bellwether_cluster::listener::transport::Transport;
+use tokio::net::TcpListener;
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+
+use super::Service;
+use super::tls_accept::{goodbye, serve_socket};
+
+/// Serves a port that shares its connection limits with no other. See `Service::accept_clients`.
+pub async fn serve(
+    listener: TcpListener,
+    service: Service,
+    config: watch::Receiver<Arc<BrokerConfig>>,
+    shutdown: CancellationToken,
+) {
+    let admission = service.new_admission();
+    service.accept_clients(listener, admission, config, shutdown).await;
+}
+
+impl Service {
+    /// Admission control with this service's limits and no connections.
+    pub fn new_admission(&self) -> Arc<Admission> {
+        Admission::new(&self.limits, Arc::clone(&self.metrics), self.tls.is_some())
+    }
+
+    /// The transport that the client port accepts.
+    pub fn transport(&self) -> Transport {
+        Transport::new(self.tls.clone(), self.allow_plaintext)
+    }
+
+    /// Accepts clients until `shutdown`, then waits for all connections to close. Applies reloaded
+    /// limits to `admission`.
+    pub async fn accept_clients(
+        self,
+        listener: TcpListener,
+        admission: Arc<Admission>,
+        mut config: watch::Receiver<Arc<BrokerConfig>>,
+        shutdown: CancellationToken,
+    ) {
+        let rate = self.limits.bounds.accepts_per_second_max;
+        let mut acceptor = Acceptor::new(listener, rate, Arc::clone(&self.metrics));
+        let mut service = Arc::new(self);
+        loop {
+            let (socket, from) = tokio::select! {
+                accepted = acceptor.accept() => accepted,
+                Ok(()) = config.changed() => {
+                    service = Arc::new(service.reconfigured(&config.borrow_and_update()));
+                    admission.reconfigure(&service.limits);
+                    continue;
+                }
+                () = shutdown.cancelled() => break,
+            };
+            match admission.admit(from.ip()) {
+                Ok(permit) => {
+                    let (service, shutdown) = (Arc::clone(&service), shutdown.clone());
+                    acceptor.spawn(serve_socket(socket, from.ip(), permit, service, shutdown));
+                }
+                Err(reason) => {
+                    let farewell = service.transport().reject(socket, goodbye(reason.clone()));
+                    acceptor.reject(from, &reason, farewell);
+                }
+            }
+        }
+        acceptor.close().await;
+    }
+}

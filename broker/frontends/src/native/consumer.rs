@@ -1,0 +1,268 @@
+//! The connection's side of a consumer: the sink that the queue's shard delivers to.
+
+use std::collections::VecDeque;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+use std::time::Instant;
+
+use bellwether_protocol::client::{
+    BrokerFrame, ConsumerAttached, ConsumerTerms, DeliveredRun, Response,
+};
+use bellwether_protocol::error::{ErrorBody, ErrorCode};
+use bellwether_protocol::ids::{BrokerId, ConsumerHandle, Epoch, OffsetRange, QueueId, RequestId};
+use bellwether_protocol::names::QueueName;
+use bellwether_protocol::stream::ReaderAttached;
+use bellwether_shard::shard::input::{ConsumerKey, ConsumerSink, Lease, ReadPermit};
+use bellwether_shard::telemetry::memory::{PermitWaiter, PlaceInLine};
+
+use super::Service;
+use super::outbox::{Delivery, Outbox};
+
+/// An emptied list of unwritten runs keeps room for this many.
+const UNWRITTEN_KEPT_MAX: usize = 64;
+
+/// One consumer, shared by the connection's reader and writer and the queue's shard.
+pub(super) struct ClientConsumer {
+    pub key: ConsumerKey,
+    pub handle: ConsumerHandle,
+    /// The queue name that the client gave.
+    pub queue_name: QueueName,
+    pub terms: ConsumerTerms,
+    weak_self: Weak<ClientConsumer>,
+    queue: OnceLock<QueueId>,
+    /// The attach request, until it is answered. The response precedes the first delivery.
+    attach_request: Mutex<Option<RequestId>>,
+    /// Unanswered pull requests, oldest first.
+    pulls: Mutex<VecDeque<RequestId>>,
+    /// The runs in the outbox whose write has not begun, in order.
+    unwritten: Mutex<VecDeque<OffsetRange>>,
+    /// Once set, this consumer's deliveries that are still in the outbox are dropped.
+    closed: AtomicBool,
+    /// The highest [`bellwether_protocol::client::Settle::number`] received so far.
+    last_settle_number: AtomicU64,
+    place: PlaceInLine,
+    outbox: Arc<Outbox>,
+    service: Arc<Service>,
+}
+
+impl ClientConsumer {
+    pub fn new(
+        key: ConsumerKey,
+        handle: ConsumerHandle,
+        queue_name: QueueName,
+        terms: ConsumerTerms,
+        request: RequestId,
+        outbox: Arc<Outbox>,
+        service: Arc<Service>,
+    ) -> Arc<ClientConsumer> {
+        service.metrics.consumers.add(1);
+        Arc::new_cyclic(|me| ClientConsumer {
+            key,
+            handle,
+            queue_name,
+            terms,
+            weak_self: me.clone(),
+            queue: OnceLock::new(),
+            attach_request: Mutex::new(Some(request)),
+            pulls: Mutex::default(),
+            unwritten: Mutex::default(),
+            closed: AtomicBool::new(false),
+            last_settle_number: AtomicU64::new(0),
+            place: PlaceInLine::default(),
+            outbox,
+            service,
+        })
+    }
+
+    /// The consumer's queue, once its name has been resolved.
+    pub fn queue(&self) -> Option<QueueId> {
+        self.queue.get().copied()
+    }
+
+    pub fn set_queue(&self, queue: QueueId) {
+        self.queue.get_or_init(|| queue);
+    }
+
+    /// Closes the consumer. Returns `false` if it was already closed.
+    pub fn close(&self) -> bool {
+        let first = !self.closed.swap(true, Ordering::AcqRel);
+        if first {
+            self.service.metrics.consumers.subtract(1);
+            self.fail_open_pulls();
+        }
+        first
+    }
+
+    pub fn is_closed(&self) -> bool {
+        self.closed.load(Ordering::Acquire)
+    }
+
+    /// Records a settle number and returns whether it is higher than all earlier ones.
+    pub fn accept_settle_number(&self, number: u64) -> bool {
+        self.last_settle_number.fetch_max(number, Ordering::AcqRel) < number
+    }
+
+    /// Registers a pull request. It is answered by [`ConsumerSink::pulled`], or fails when the
+    /// consumer closes.
+    pub fn pulls(&self, id: RequestId) {
+        self.open_pulls().push_back(id);
+        if self.is_closed() {
+            self.fail_open_pulls();
+        }
+    }
+
+    fn open_pulls(&self) -> MutexGuard<'_, VecDeque<RequestId>> {
+        self.pulls.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Records that the socket has accepted the first bytes of the next `runs` runs.
+    pub fn begin_writing(&self, runs: usize) {
+        let mut unwritten = self.unwritten_runs();
+        let runs = runs.min(unwritten.len());
+        unwritten.drain(..runs);
+        if unwritten.is_empty() {
+            unwritten.shrink_to(UNWRITTEN_KEPT_MAX);
+        }
+    }
+
+    fn unwritten_runs(&self) -> MutexGuard<'_, VecDeque<OffsetRange>> {
+        self.unwritten.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn fail_open_pulls(&self) {
+        let open = std::mem::take(&mut *self.open_pulls());
+        self.outbox.push_all(open.into_iter().map(closed_failure));
+    }
+
+    /// Fails a request about this consumer because the consumer has ended.
+    pub fn fail_request(&self, id: RequestId) {
+        self.outbox.push(closed_failure(id));
+    }
+
+    /// Closes the consumer and fails its attach request.
+    pub fn fail_attach(&self, error: ErrorBody) {
+        self.close();
+        if let Some(id) = self.take_attach_request() {
+            self.outbox.push(BrokerFrame::Failure { id, error });
+        }
+    }
+
+    /// Asks for the broker's permit to read `bytes`. Without it, the consumer is resumed later.
+    pub fn take_permit(&self, bytes: u64) -> bool {
+        self.service.metrics.memory.permit_delivery((self, &self.weak_self), bytes)
+    }
+
+    fn take_attach_request(&self) -> Option<RequestId> {
+        self.attach_request.lock().unwrap_or_else(PoisonError::into_inner).take()
+    }
+}
+
+fn closed_failure(id: RequestId) -> BrokerFrame {
+    let text = "the consumer was closed; its unsettled messages are requeued";
+    BrokerFrame::Failure { id, error: ErrorBody::not_done(ErrorCode::Stale, text) }
+}
+
+impl PermitWaiter for ClientConsumer {
+    fn place(&self) -> &PlaceInLine {
+        &self.place
+    }
+
+    fn resume(&self) {
+        if let Some(consumer) = self.weak_self.upgrade() {
+            self.outbox.resume(consumer);
+        }
+    }
+}
+
+impl ConsumerSink for ClientConsumer {
+    fn relayed_by(&self) -> Option<(BrokerId, ConsumerHandle)> {
+        self.service.relay_origin.map(|broker| (broker, self.handle))
+    }
+
+    fn attached(&self, attached: ConsumerAttached) {
+        if let Some(id) = self.take_attach_request() {
+            let response = Response::ConsumerAttached(attached);
+            self.outbox.push(BrokerFrame::Response { id, response });
+        }
+    }
+
+    fn reader_attached(&self, attached: ReaderAttached) {
+        if let Some(id) = self.take_attach_request() {
+            let response = Response::ReaderAttached(attached);
+            self.outbox.push(BrokerFrame::Response { id, response });
+        }
+    }
+
+    fn deliver(&self, epoch: Epoch, lease: Lease, runs: Vec<DeliveredRun>) -> bool {
+        let Some(outlet) = self.weak_self.upgrade() else { return false };
+        let offsets = |run: &DeliveredRun| {
+            OffsetRange::new(run.first, run.first.plus(run.messages.count().into()))
+        };
+        self.unwritten_runs().extend(runs.iter().map(offsets));
+        let messages = runs.iter().map(|run| u64::from(run.messages.count())).sum();
+        self.outbox.delivery_meter().add(Instant::now(), messages);
+        self.outbox.deliver(Delivery { outlet, epoch, lease, runs })
+    }
+
+    fn has_capacity(&self) -> bool {
+        self.weak_self.upgrade().is_some_and(|outlet| self.outbox.has_capacity_for(outlet))
+    }
+
+    fn permit_cached(&self, bytes: u64) -> bool {
+        self.take_permit(bytes)
+    }
+
+    fn reserve_read(&self, bytes: u64) -> Option<ReadPermit> {
+        let bytes = usize::try_from(bytes).unwrap_or(usize::MAX);
+        Some(Box::new(self.outbox.reserve_read(self.weak_self.upgrade()?, bytes)?))
+    }
+
+    fn take_unwritten(&self) -> Vec<OffsetRange> {
+        // A write that is under way ends first. Later ones skip a closed consumer.
+        let _no_write = self.outbox.lock_writing();
+        if self.is_closed() {
+            std::mem::take(&mut *self.unwritten_runs()).into()
+        } else {
+            Vec::new()
+        }
+    }
+
+    fn settled(&self, up_to: u64) {
+        if !self.is_closed() {
+            self.outbox.push_settled(self.handle, up_to);
+        }
+    }
+
+    fn settle_failed(&self, number: u64, error: ErrorBody) {
+        if !self.is_closed() {
+            self.outbox.push(BrokerFrame::SettleFailed { consumer: self.handle, number, error });
+        }
+    }
+
+    fn pulled(&self, total: u64) {
+        let open = self.open_pulls().pop_front();
+        if let Some(id) = open {
+            self.outbox.push(BrokerFrame::Response { id, response: Response::Pulled { total } });
+        }
+    }
+
+    fn revoked(&self, ranges: Vec<OffsetRange>) {
+        if !self.is_closed() {
+            self.outbox.push(BrokerFrame::TakenBack { consumer: self.handle, ranges });
+        }
+    }
+
+    fn closed(&self, error: ErrorBody) {
+        let error = match self.queue() {
+            Some(queue) => self.service.catalog.with_leader(queue, error),
+            None => error,
+        };
+        if !self.close() {
+            return;
+        }
+        match self.take_attach_request() {
+            Some(id) => self.outbox.push(BrokerFrame::Failure { id, error }),
+            None => self.outbox.push(BrokerFrame::ConsumerClosed { consumer: self.handle, error }),
+        }
+    }
+}

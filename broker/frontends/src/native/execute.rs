@@ -1,0 +1,284 @@
+//! Executes the requests that concern the cluster rather than one connection: declarations,
+//! listings and administration. The caller has already checked the user's permissions.
+
+use bellwether_cluster::auth::Rights;
+use bellwether_cluster::metadata::{Catalog, Unless};
+use bellwether_coordinator::users::UserChange;
+use bellwether_protocol::client::{
+    AmqpRequest, Binding, Destination, Drain, ExchangeSummary, QueueBinding, Request, Response,
+};
+use bellwether_protocol::error::{ErrorBody, ErrorCode, Outcome};
+use bellwether_protocol::names::{QueueName, VirtualHost};
+use bellwether_shard::shard::input::ShardInput;
+use futures::TryFutureExt;
+
+use super::shard_requests::{ask_shard, find_led_queue};
+use super::{Service, operator_requests};
+
+pub(super) async fn execute(
+    service: &Service,
+    host: &VirtualHost,
+    rights: &Rights,
+    request: Request,
+) -> Result<Response, ErrorBody> {
+    let catalog = &service.catalog;
+    let declarations = &service.declarations;
+    let done = |()| Response::Done;
+    match request {
+        Request::DeclareExchange { exchange, options } => {
+            service
+                .declare(declarations.declare_exchange(host, &exchange, options).map_ok(done))
+                .await
+        }
+        Request::DeleteExchange { exchange, if_unused } => {
+            let unless = if if_unused { Unless::Used } else { Unless::Nothing };
+            declarations.delete_exchange(host, &exchange, unless).await.map(done)
+        }
+        Request::ListExchanges
+        | Request::DescribeExchanges
+        | Request::ListAllBindings { .. }
+        | Request::ListQueues { .. }
+        | Request::ListDefinitions { .. }
+        | Request::Amqp(AmqpRequest::ListDeclarations { .. })
+        | Request::DryRun(_)
+        | Request::ListBindings { .. }
+            if !catalog.is_complete() =>
+        {
+            Err(catalog_not_loaded())
+        }
+        Request::ListExchanges => {
+            let exchanges = exchanges(catalog, host, rights).into_iter();
+            Ok(Response::Exchanges(exchanges.map(|one| (one.name, one.options.kind)).collect()))
+        }
+        Request::DescribeExchanges => {
+            Ok(Response::ExchangeSummaries(exchanges(catalog, host, rights)))
+        }
+        Request::DeclareQueue { queue, options } => {
+            service.declare(declarations.declare_queue(host, &queue, options)).await
+        }
+        Request::DeleteQueue { queue, if_unused, if_empty } => {
+            match find_led_queue(service, host, &queue).await {
+                Err(error) if error.code != ErrorCode::QueueStopped => Err(error),
+                Ok(_) | Err(_) => {
+                    declarations.delete_queue(host, &queue, if_unused, if_empty).await.map(done)
+                }
+            }
+        }
+        Request::PurgeQueue { queue } => {
+            let purge = |queue, reply| ShardInput::Purge { queue, reply };
+            let (_, messages) = ask_shard(service, host, &queue, Outcome::Unknown, purge).await?;
+            Ok(Response::Purged { messages })
+        }
+        Request::Backlog(request) => {
+            let late = if request.is_change() { Outcome::Unknown } else { Outcome::NotDone };
+            let name = request.queue().clone();
+            let ask =
+                |queue, reply| ShardInput::Backlog { queue, request: Box::new(request), reply };
+            Ok(Response::Backlog(ask_shard(service, host, &name, late, ask).await?.1))
+        }
+        Request::Backup(_) | Request::Sessions(_) if !catalog.is_complete() => {
+            Err(catalog_not_loaded())
+        }
+        Request::Sessions(request) => {
+            let answer =
+                service.topics()?.answer(host, *request, service.frame_limits().frame_bytes_max);
+            Ok(Response::Sessions(Box::new(Box::pin(answer).await?)))
+        }
+        Request::Backup(request) => {
+            let response = Box::pin(super::backup::execute(service, host, *request)).await?;
+            Ok(Response::Backup(Box::new(response)))
+        }
+        Request::Salvage(request) => {
+            let report = Box::pin(service.salvager()?.execute(host, *request)).await?;
+            Ok(Response::Salvaged(Box::new(report)))
+        }
+        Request::ReadRemnant(_) if !service.serves_relay => Err(super::relay::not_a_relay()),
+        Request::ReadRemnant(request) => {
+            Box::pin(service.salvager()?.read_remnant(request)).await.map(Response::Remnant)
+        }
+        Request::Browse(browse) => super::browse::browse(service, host, browse).await,
+        Request::ListQueues { after, limit } => {
+            let shown = |name: &QueueName| rights.can_see(name.as_str());
+            Ok(Response::Queues(catalog.queues(host, after, limit, shown).await))
+        }
+        Request::DescribeQueue { queue } => {
+            let describe = |queue, reply| ShardInput::Describe { queue, reply };
+            let (id, counts) = ask_shard(service, host, &queue, Outcome::NotDone, describe).await?;
+            let summary = catalog.summary(id).ok_or_else(|| catalog.not_leader(id, &queue))?;
+            Ok(Response::Queue { summary: Box::new(summary), counts: Box::new(counts) })
+        }
+        Request::Bind(binding) => {
+            service.declare(declarations.bind(host, &binding).map_ok(done)).await
+        }
+        Request::Unbind(binding) => declarations.unbind(host, &binding).await.map(done),
+        Request::ListAllBindings { destination } => {
+            Ok(Response::AllBindings(bindings(catalog, host, rights, destination.as_ref())))
+        }
+        Request::ListBindings { queue } => {
+            let queue = queue.map(Destination::Queue);
+            let plain = bindings(catalog, host, rights, queue.as_ref()).into_iter();
+            Ok(Response::Bindings(plain.filter_map(queue_binding).collect()))
+        }
+        Request::ListDefinitions { after, limit } => Ok(Response::Definitions(
+            catalog.definitions(host, after.as_ref(), limit, |name| rights.can_see(name)),
+        )),
+        Request::Amqp(request) => {
+            super::amqp_declarations::execute(declarations, host, rights, request).await
+        }
+        Request::Accounts(request) => {
+            Box::pin(super::accounts::execute(service, host, rights, request))
+                .await
+                .map(Response::Accounts)
+        }
+        Request::DryRun(dry_run) => super::dry_run::execute(service, host, dry_run).await,
+        Request::Stats(_) if !catalog.is_complete() => Err(catalog_not_loaded()),
+        Request::Stats(request) => {
+            let answer = service.statistics()?.answer_client(host, rights, request);
+            Box::pin(answer).await.map(Response::Stats)
+        }
+        Request::CountObjects => Ok(Response::Counted(catalog.quota_usage())),
+        Request::ListPolicies if !catalog.is_complete() => Err(catalog_not_loaded()),
+        Request::ListPolicies => Ok(Response::Policies(catalog.policies(host))),
+        Request::SetPolicy(policy) => declarations.set_policy(host, policy).await.map(done),
+        Request::DeletePolicy { policy } => {
+            declarations.delete_policy(host, &policy).await.map(done)
+        }
+        Request::ListSettings => {
+            let settings = declarations.cluster_settings().await?;
+            Ok(Response::Settings(settings.into_iter().collect()))
+        }
+        Request::ChangeSetting { key, value } => {
+            if let Err(why) = service.settings.validate(&key, value.as_deref()) {
+                // Any stored setting can be unset, including one that only a later version knows.
+                let set =
+                    value.is_none() && declarations.cluster_settings().await?.contains_key(&key);
+                if !set {
+                    return Err(ErrorBody::not_done(ErrorCode::SettingRefused, why));
+                }
+            }
+            declarations.change_setting(key, value).await.map(done)
+        }
+        Request::Drain { broker, drain } => {
+            declarations.drain(broker, drain, false).await.map(done)
+        }
+        Request::Retire { broker } => {
+            declarations.drain(broker, Some(Drain::Copies), true).await.map(done)
+        }
+        Request::FinalizeUpgrade => declarations.finalize_upgrade().await,
+        Request::ClearTaint { queue, epoch } => {
+            declarations.clear_taint(host, &queue, epoch, rights.user_name()).await.map(done)
+        }
+        Request::ClusterStatus | Request::Attention { .. } if !catalog.is_complete() => {
+            // An incomplete catalog would report unloaded objects as missing.
+            Err(catalog_not_loaded())
+        }
+        Request::Plan | Request::Stuck { .. } | Request::BrokerConditions { queue: None, .. }
+            if !catalog.is_complete() =>
+        {
+            Err(catalog_not_loaded())
+        }
+        Request::MoveProgress => Ok(Response::MoveProgress(declarations.move_progress())),
+        Request::Plan => {
+            catalog.planned_moves().await.map(|(moves, more)| Response::Plan { moves, more })
+        }
+        Request::Stuck { suppose, limit } => {
+            catalog.stuck(suppose, limit).await.map(Response::Stuck)
+        }
+        Request::AddUser { .. }
+        | Request::SetPassword { .. }
+        | Request::DeleteUser { .. }
+        | Request::ListUsers
+        | Request::SetTags { .. }
+        | Request::ListCredentials
+        | Request::SetPermissions { .. } => execute_user_request(service, request).await,
+        Request::ClusterStatus => Ok(Response::Cluster(catalog.status())),
+        Request::QueueCondition { .. }
+        | Request::ReplicaStatus { .. }
+        | Request::Elections { .. }
+        | Request::BrokerConditions { .. }
+        | Request::Recover(_)
+        | Request::BlockedTransfers { .. }
+        | Request::IndexOverruns { .. }
+        | Request::Attention { .. } => operator_requests::execute(service, host, request).await,
+        Request::AttachProducer { .. }
+        | Request::DetachProducer { .. }
+        | Request::AttachConsumer { .. }
+        | Request::DeclareExclusive
+        | Request::DeclareEphemeral { .. }
+        | Request::DeleteEphemeral { .. }
+        | Request::Relay(_)
+        | Request::AttachConsumerWith(_)
+        | Request::AttachReader(_)
+        | Request::AttachConsumerWithHistory(..)
+        | Request::Pull { .. }
+        | Request::Extend(_)
+        | Request::Take { .. }
+        | Request::DetachConsumer { .. } => {
+            let text = "internal error: a connection-level request reached the cluster request handler; please report this";
+            Err(ErrorBody::not_done(ErrorCode::Internal, text))
+        }
+    }
+}
+
+/// The exchanges that are visible to the user.
+fn exchanges(catalog: &Catalog, host: &VirtualHost, rights: &Rights) -> Vec<ExchangeSummary> {
+    let mut exchanges = catalog.exchanges(host);
+    exchanges.retain(|one| one.name.is_default() || rights.can_see(one.name.as_str()));
+    exchanges
+}
+
+/// The bindings whose source and destination are both visible to the user.
+fn bindings(
+    catalog: &Catalog,
+    host: &VirtualHost,
+    rights: &Rights,
+    end: Option<&Destination>,
+) -> Vec<Binding> {
+    let mut bindings = catalog.bindings(host, end);
+    bindings.retain(|binding| {
+        rights.can_see(binding.destination.name()) && rights.can_see(binding.exchange.as_str())
+    });
+    bindings
+}
+
+/// Converts a binding to the original listing format, which has only queue bindings without
+/// arguments.
+fn queue_binding(binding: Binding) -> Option<QueueBinding> {
+    let Binding { exchange, destination, routing_key, arguments } = binding;
+    let queue = destination.queue().filter(|_| arguments.is_empty())?.clone();
+    Some(QueueBinding { exchange, queue, routing_key })
+}
+
+fn catalog_not_loaded() -> ErrorBody {
+    let text = "this broker has just started and has not yet loaded the catalog from the coordinator; try again";
+    ErrorBody::not_done(ErrorCode::CoordinatorUnavailable, text)
+}
+
+/// Executes a user management request. The caller has already checked the administrator tag.
+async fn execute_user_request(service: &Service, request: Request) -> Result<Response, ErrorBody> {
+    let catalog = &service.catalog;
+    let declarations = &service.declarations;
+    let mut keep_administrator = true;
+    let (user, change) = match request {
+        Request::AddUser { user, credentials, tags } => {
+            (user, UserChange::Add { credentials, tags: tags.into_iter().collect() })
+        }
+        Request::SetPassword { user, credentials } => (user, UserChange::SetPassword(credentials)),
+        Request::DeleteUser { user, force } => {
+            keep_administrator = !force;
+            (user, UserChange::Delete)
+        }
+        Request::SetTags { user, tags, force } => {
+            keep_administrator = !force;
+            (user, UserChange::SetTags(tags.into_iter().collect()))
+        }
+        Request::ListCredentials => {
+            return Ok(Response::Credentials(catalog.users()?.all_credentials()));
+        }
+        Request::SetPermissions { user, virtual_host, permissions } => {
+            (user, UserChange::SetPermissions(virtual_host, permissions))
+        }
+        _ => return Ok(Response::Users(catalog.users()?.list())),
+    };
+    declarations.change_user(&user, &change, keep_administrator).await.map(|()| Response::Done)
+}

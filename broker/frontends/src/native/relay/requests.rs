@@ -1,0 +1,189 @@
+//! Handlers of relay requests.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bellwether_protocol::client::{
+    ConsumerHistory, ConsumerTerms, Flow, RelayAttach, RelayRequest, RelayRequeue, Response,
+    Settle, Settlement,
+};
+use bellwether_protocol::error::{ErrorBody, ErrorCode, Outcome};
+use bellwether_protocol::ids::{ConsumerHandle, QueueId, RequestId};
+use bellwether_protocol::names::QueueName;
+use bellwether_protocol::stream::ReadTerms;
+use bellwether_shard::names::{QueueKind, reply};
+use bellwether_shard::shard::input::{AttachConsumer, ConsumerSink, ShardInput};
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::sync::oneshot;
+use tokio::time::Instant;
+
+use super::delete::delete;
+use crate::native::Service;
+use crate::native::attach::await_attach;
+use crate::native::requests::answer;
+use crate::native::session::{Finished, Session};
+use crate::native::shard_requests::await_shard;
+
+/// How long a catch-up waits for the coordinator. The asking broker waits no longer either.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
+
+impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
+    /// Starts a relay request. Waits only for a shard's mailbox.
+    pub(in crate::native) async fn handle_relay_request(
+        &mut self,
+        id: RequestId,
+        request: RelayRequest,
+    ) {
+        let service = Arc::clone(&self.service);
+        match request {
+            RelayRequest::Attach(attach) => self.attach_relayed(id, attach, None, None, None).await,
+            RelayRequest::Read(attach, terms) => {
+                self.attach_relayed(id, attach, None, Some(terms), None).await
+            }
+            RelayRequest::Reattach(attach, history) => {
+                self.attach_relayed(id, attach, Some(history), None, None).await;
+            }
+            RelayRequest::AttachLink(attach, history, link) => {
+                self.attach_relayed(id, attach, history, None, Some(link)).await;
+            }
+            RelayRequest::AwaitConsumers { queue, leader, epoch } => {
+                self.answer_later(id, async move {
+                    if let Some(relay) = &service.relay {
+                        relay.reattached(queue, leader, epoch).await?;
+                    }
+                    Ok(Response::Done)
+                });
+            }
+            RelayRequest::Regulate { consumer, flow } => self.regulate(id, consumer, flow).await,
+            RelayRequest::Requeue(RelayRequeue { consumer, number, epoch, cause, ranges }) => {
+                let (settlement, to, take_backs) = (Settlement::Return, None, None);
+                self.settle(
+                    Settle { consumer, number, epoch, settlement, ranges, to, take_backs },
+                    cause,
+                );
+                self.outbox.push(answer(id, Ok(Response::Done)));
+            }
+            RelayRequest::Close { consumer, delivered } => {
+                let closed = self.detach_consumer(consumer, Some(delivered)).await;
+                self.outbox.push(answer(id, closed.map(|()| Response::Done)));
+            }
+            RelayRequest::Counts { queue, touch, committed } => {
+                let (reply, answered) = oneshot::channel();
+                service.send_to(queue, ShardInput::Counts { queue, touch, committed, reply }).await;
+                self.answer_later(id, async move {
+                    let counts = await_shard(&service, queue, Outcome::NotDone, answered).await;
+                    counts.map(Response::RelayCounts)
+                });
+            }
+            RelayRequest::Purge { queue } => {
+                let (reply, answered) = oneshot::channel();
+                service.send_to(queue, ShardInput::Purge { queue, reply }).await;
+                self.answer_later(id, async move {
+                    let messages = await_shard(&service, queue, Outcome::Unknown, answered).await?;
+                    Ok(Response::Purged { messages })
+                });
+            }
+            RelayRequest::Delete { queue, if_unused, if_empty } => {
+                let host = self.host.clone();
+                self.answer_later(id, async move {
+                    let messages = delete(&service, &host, queue, if_unused, if_empty).await?;
+                    Ok(Response::Purged { messages })
+                });
+            }
+            // The catalog answers all catch-ups that are waiting with one coordinator sync.
+            RelayRequest::CatchUp => self.answer_later(id, async move {
+                service.catalog.catch_up(Instant::now() + CATCH_UP_TIMEOUT).await?;
+                Ok(Response::Done)
+            }),
+            RelayRequest::Announce(announcement) => self.answer_later(id, async move {
+                let deadline = Instant::now() + CATCH_UP_TIMEOUT;
+                service.catalog.load_announced(*announcement, deadline).await?;
+                Ok(Response::Done)
+            }),
+            RelayRequest::AnnounceBinding(added) => self.answer_later(id, async move {
+                let deadline = Instant::now() + CATCH_UP_TIMEOUT;
+                service.catalog.load_added_binding(&added, deadline).await?;
+                Ok(Response::Done)
+            }),
+            RelayRequest::Flush => self.answer_later(id, async move {
+                let is_written =
+                    service.declarations.flush_deferred(Instant::now() + CATCH_UP_TIMEOUT);
+                let text = "the coordinator cannot be reached";
+                let unwritten = || ErrorBody::unknown(ErrorCode::CoordinatorUnavailable, text);
+                is_written.await.then_some(Response::Done).ok_or_else(unwritten)
+            }),
+        }
+    }
+
+    async fn attach_relayed(
+        &mut self,
+        id: RequestId,
+        wanted: RelayAttach,
+        history: Option<ConsumerHistory>,
+        read: Option<Box<ReadTerms>>,
+        link: Option<u64>,
+    ) {
+        let RelayAttach { consumer, queue, claim, priority, pulls, exclusive, flow } = wanted;
+        let terms = ConsumerTerms { pulls, ..ConsumerTerms::default() };
+        let name = self.service.display_name(queue);
+        let outlet = match self.register_consumer(id, consumer, name, flow.prefetch, terms) {
+            Ok(outlet) => outlet,
+            Err(error) => return self.outbox.push(answer(id, Err(error))),
+        };
+        outlet.set_queue(queue);
+        let (reply, attached) = oneshot::channel();
+        let attach = AttachConsumer {
+            queue,
+            consumer: outlet.key,
+            prefetch: flow.prefetch,
+            prefetch_bytes: 0,
+            claim: claim.map(Box::new),
+            history,
+            priority,
+            terms,
+            sink: Arc::clone(&outlet) as Arc<dyn ConsumerSink>,
+            reply,
+        };
+        let service = Arc::clone(&self.service);
+        let input = match read {
+            Some(terms) => {
+                ShardInput::AttachReader { attach: Box::new(attach), terms, flow: Some(flow) }
+            }
+            None => ShardInput::AttachRelayed { attach: Box::new(attach), exclusive, flow, link },
+        };
+        service.send_to(queue, input).await;
+        self.requests.spawn(async move {
+            await_attach(&service, &outlet, queue, attached).await;
+            Finished::Other
+        });
+    }
+
+    async fn regulate(&mut self, id: RequestId, handle: ConsumerHandle, flow: Flow) {
+        let (outlet, queue) = match self.attached_consumer(handle) {
+            Ok(found) => found,
+            Err(error) => return self.outbox.push(answer(id, Err(error))),
+        };
+        let (reply, answered) = oneshot::channel();
+        let (service, outbox) = (Arc::clone(&self.service), Arc::clone(&self.outbox));
+        let consumer = outlet.key;
+        service.send_to(queue, ShardInput::Regulate { queue, consumer, flow, reply }).await;
+        self.requests.spawn(async move {
+            match await_shard(&service, queue, Outcome::Unknown, answered).await {
+                Ok(()) => outbox.push_done_behind_deliveries(handle, id),
+                Err(error) => outbox.push(answer(id, Err(error))),
+            }
+            Finished::Other
+        });
+    }
+}
+
+impl Service {
+    /// A queue's name for messages, or its id if the catalog does not have it.
+    pub(in crate::native) fn display_name(&self, queue: QueueId) -> QueueName {
+        if QueueKind::of(queue).is_reply() {
+            return reply::name(queue);
+        }
+        let by_id = || QueueName::new(queue.0.to_string()).expect("a UUID is a valid name");
+        self.catalog.queue_name(queue).unwrap_or_else(by_id)
+    }
+}

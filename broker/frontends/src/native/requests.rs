@@ -1,0 +1,255 @@
+//! Client request handling. Requests run as a bounded number of separate tasks, so a slow one does
+//! not block the connection.
+
+use std::sync::Arc;
+
+use bellwether_cluster::auth::audit_event_for;
+use bellwether_protocol::client::{
+    AccountRequest, AmqpRequest, AttachConsumerWith, BrokerFrame, ConsumerTerms, Request, Response,
+};
+use bellwether_protocol::error::{ErrorBody, ErrorCode};
+use bellwether_protocol::ids::RequestId;
+use bellwether_shard::names::reply;
+use tokio::io::{AsyncRead, AsyncWrite};
+
+use super::execute::execute;
+use super::lookups::{Lookup, LookupQueue};
+use super::relay;
+use super::session::{Finished, Session};
+
+impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
+    /// Starts a request. Requests that affect only this connection are answered at once.
+    pub(super) async fn handle_request(&mut self, id: RequestId, request: Request) {
+        if let Err(refused) = self.access.rights().check(&request) {
+            self.service.metrics.access_refused.increment();
+            return self.answer(id, Err(refused));
+        }
+        match request {
+            Request::Relay(_) if !self.service.serves_relay => {
+                self.answer(id, Err(relay::not_a_relay()));
+            }
+            _ if self.service.serves_relay && !is_for_relays(&request) => {
+                self.answer(id, Err(relay::not_for_relays()));
+            }
+            Request::AttachProducer { producer, name, next: _, routes } => {
+                let attached = self.attach_producer(producer, name, routes);
+                self.answer(id, attached);
+            }
+            Request::Amqp(AmqpRequest::AttachImporter { producer, name, queue }) => {
+                let attached = self.attach_importer(producer, name, &queue);
+                self.answer(id, attached);
+            }
+            Request::DetachProducer { producer } => {
+                let detached = self.publisher.detach(producer);
+                if detached.is_ok() {
+                    self.service.metrics.producers.subtract(1);
+                }
+                self.answer(id, detached.map(|()| Response::Done));
+            }
+            Request::DetachConsumer { consumer } => {
+                let detached = self.detach_consumer(consumer, None).await;
+                self.answer(id, detached.map(|()| Response::Done));
+            }
+            Request::DeclareExclusive => {
+                let declared = self.declare_reply_queue().await;
+                self.answer(id, declared);
+            }
+            Request::ListCredentials
+            | Request::Accounts(
+                AccountRequest::ListAccounts { secrets: true, .. }
+                | AccountRequest::ListParameters { secrets: true }
+                | AccountRequest::GetAccount { secrets: true, .. },
+            ) if !self.secured => {
+                self.answer(id, Err(credentials_need_tls()));
+            }
+            _ if self.open_requests() >= self.service.limits.requests_in_flight_max => {
+                let text = format!(
+                    "{} requests are open on this connection; wait for responses before sending more",
+                    self.open_requests()
+                );
+                self.answer(id, Err(ErrorBody::not_done(ErrorCode::ConnectionLimit, text)));
+            }
+            Request::DeclareEphemeral { queue, options } => {
+                let (queues, rights) =
+                    (Arc::clone(&self.ephemeral), Arc::clone(self.access.rights()));
+                self.answer_later(id, async move { queues.declare(&rights, queue, options).await });
+            }
+            Request::DeleteEphemeral { queue } => {
+                let queues = Arc::clone(&self.ephemeral);
+                self.answer_later(id, async move { queues.delete(queue).await });
+            }
+            Request::Stats(request) if self.service.serves_relay => {
+                let service = Arc::clone(&self.service);
+                self.answer_later(id, async move {
+                    service.statistics()?.answer_broker(request).await.map(Response::Stats)
+                });
+            }
+            Request::Relay(request) => self.handle_relay_request(id, request).await,
+            Request::AttachConsumer {
+                consumer,
+                queue,
+                prefetch,
+                prefetch_bytes,
+                claim,
+                priority,
+            } => {
+                let terms = ConsumerTerms::default();
+                let attach = AttachConsumerWith {
+                    consumer,
+                    queue,
+                    prefetch,
+                    prefetch_bytes,
+                    claim,
+                    priority,
+                    terms,
+                };
+                self.attach_consumer(id, attach, None);
+            }
+            Request::AttachConsumerWith(attach) => self.attach_consumer(id, attach, None),
+            Request::AttachConsumerWithHistory(attach, history) => {
+                self.attach_consumer(id, attach, Some(history));
+            }
+            Request::AttachReader(attach) => self.attach_reader(id, *attach),
+            Request::Pull { consumer, messages, waits } => {
+                self.pull(id, consumer, messages, waits).await;
+            }
+            Request::Extend(extend) => self.extend(id, extend),
+            Request::Take { consumer, ranges } => self.take_by_offset(id, consumer, ranges),
+            Request::DeleteQueue { queue, .. } if reply::is_reserved(queue.as_str()) => {
+                let own = match self.find_owned_reply_queue(&queue) {
+                    Ok(Some(own)) => own,
+                    Ok(None) => return,
+                    Err(error) => return self.answer(id, Err(error)),
+                };
+                self.delete_reply_queue(own).await;
+                self.answer(id, Ok(Response::Done));
+            }
+            request if LookupQueue::is_lookup(&request) => {
+                let rights = Arc::clone(self.access.rights());
+                self.lookups.add(Lookup { id, request, rights });
+                self.start_next_lookup();
+            }
+            request => {
+                let (service, host, outbox) =
+                    (Arc::clone(&self.service), self.host.clone(), Arc::clone(&self.outbox));
+                let (rights, from) = (Arc::clone(self.access.rights()), self.from);
+                let audit_limiter = Arc::clone(&self.audit_limiter);
+                let permitted = self.ephemeral.check_request(&request);
+                self.requests.spawn(async move {
+                    let audit_event = audit_event_for(&request);
+                    let must_propagate = changes_routing(&request) || changes_user(&request);
+                    let bound = match &request {
+                        Request::Bind(binding) => Some(binding.clone()),
+                        _ => None,
+                    };
+                    let done = match permitted {
+                        Ok(()) => execute(&service, &host, &rights, request).await,
+                        Err(refused) => Err(refused),
+                    };
+                    if let Some(audit_event) = audit_event {
+                        audit_event.log(&rights, from, &done, &audit_limiter);
+                    }
+                    if must_propagate && done.is_ok() {
+                        match bound {
+                            Some(binding) => service.propagate_binding(&host, &binding).await,
+                            None => service.propagate().await,
+                        }
+                    }
+                    outbox.push(answer(id, done));
+                    Finished::Other
+                });
+            }
+        }
+    }
+
+    /// Starts the next lookup, unless the client must read its responses first.
+    pub(super) fn start_next_lookup(&mut self) {
+        if !self.lookups.can_start_next() {
+            return;
+        }
+        if self.outbox.pause_reader_if_behind() {
+            self.reading_paused = true;
+            return;
+        }
+        let Some(lookup) = self.lookups.start_next() else { return };
+        let (service, host, outbox) =
+            (Arc::clone(&self.service), self.host.clone(), Arc::clone(&self.outbox));
+        self.requests.spawn(async move {
+            lookup.answer(&service, &host, &outbox).await;
+            Finished::Lookup
+        });
+    }
+
+    /// The number of unanswered requests.
+    pub(super) fn open_requests(&self) -> usize {
+        self.requests.len() + self.lookups.waiting()
+    }
+
+    /// Answers a request from a task of its own.
+    pub(super) fn answer_later(
+        &mut self,
+        id: RequestId,
+        result: impl Future<Output = Result<Response, ErrorBody>> + Send + 'static,
+    ) {
+        let outbox = Arc::clone(&self.outbox);
+        self.requests.spawn(async move {
+            outbox.push(answer(id, result.await));
+            Finished::Other
+        });
+    }
+
+    pub(super) fn answer(&self, id: RequestId, result: Result<Response, ErrorBody>) {
+        self.outbox.push(answer(id, result));
+    }
+}
+
+pub(super) fn answer(id: RequestId, result: Result<Response, ErrorBody>) -> BrokerFrame {
+    match result {
+        Ok(response) => BrokerFrame::Response { id, response },
+        Err(error) => BrokerFrame::Failure { id, error },
+    }
+}
+
+/// Whether every broker must know the request's effect before it is answered. A publish through a
+/// broker that lacks a new binding would be confirmed without reaching the bound queue.
+fn changes_routing(request: &Request) -> bool {
+    matches!(
+        request,
+        Request::Bind(_)
+            | Request::Unbind(_)
+            | Request::DeclareExchange { .. }
+            | Request::Amqp(AmqpRequest::DeclareExchange { .. })
+            | Request::DeleteExchange { .. }
+            | Request::DeleteQueue { .. }
+    )
+}
+
+/// Like [`changes_routing`], for a login through another broker right after the answer.
+fn changes_user(request: &Request) -> bool {
+    matches!(
+        request,
+        Request::AddUser { .. }
+            | Request::SetPassword { .. }
+            | Request::DeleteUser { .. }
+            | Request::SetTags { .. }
+            | Request::SetPermissions { .. }
+    )
+}
+
+fn is_for_relays(request: &Request) -> bool {
+    matches!(
+        request,
+        Request::Relay(_)
+            | Request::Stats(_)
+            | Request::ReadRemnant(_)
+            | Request::Pull { .. }
+            | Request::DetachConsumer { .. }
+    )
+}
+
+/// An eavesdropper could use stored credentials to guess passwords offline and to impersonate a
+/// broker.
+fn credentials_need_tls() -> ErrorBody {
+    let text = "password credentials are not sent to another machine without TLS; connect with TLS, or over loopback from the broker's own machine";
+    ErrorBody::not_done(ErrorCode::AccessRefused, text)
+}

@@ -1,0 +1,385 @@
+//! The publish path of a connection: routing, parking, dispatch to leaders, confirms, credit and
+//! memory accounting.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use bellwether_cluster::metadata::MessageOption;
+use bellwether_cluster::stats::{ExchangeCounts, RateMeter};
+use bellwether_protocol::client::BrokerFrame;
+use bellwether_protocol::client::Publish;
+use bellwether_protocol::error::{ErrorBody, ErrorCode};
+use bellwether_protocol::ids::{Offset, QueueId};
+use bellwether_routing::Targets;
+use bellwether_shard::names::ephemeral;
+use bellwether_shard::publish::{
+    CachedRoute, CreditPolicy, Dispatch, Dispatcher, RouteCache, Stalled, TracedPublish,
+};
+use bellwether_shard::telemetry::metrics::Metrics;
+use bellwether_shard::telemetry::traces::{Parent, Step};
+use opentelemetry::KeyValue;
+use tokio::io::{AsyncRead, AsyncWrite};
+
+use super::{CATALOG_REFRESH_TIMEOUT, Finished, Session};
+use crate::native::Service;
+
+/// Bytes of publishes that may wait for a catalog refresh before reading pauses. One refresh serves
+/// them all.
+const PARKED_BYTES_MAX: usize = 256 * 1024;
+
+/// The publishing state of a connection, beside its `Publisher`.
+pub(super) struct PublishState {
+    /// Producers are waiting for credit that only the periodic check will grant.
+    credit_owed: bool,
+    /// The number of this connection's producers that were told that their credit is withheld.
+    withheld_producers: u64,
+    /// Time from receipt to confirm of the most recently confirmed frame.
+    last_confirm_latency: Duration,
+    dispatcher: Dispatcher,
+    dispatches: Vec<Dispatch>,
+    stalled: Stalled,
+    pub routes: RouteCache,
+    /// Publishes to unknown names, and all later ones, waiting for a catalog refresh.
+    parked: Vec<Publish>,
+    parked_bytes: usize,
+    /// The server-named queue whose owner the last refresh flushed.
+    flushed: Option<QueueId>,
+    /// The parked publishes are now waiting for a message option to be enabled, not for names.
+    enabling: Option<MessageOption>,
+    bytes_open: u64,
+    frames: Vec<BrokerFrame>,
+    meter: RateMeter,
+    exchange_counts: ExchangeCounts,
+}
+
+impl PublishState {
+    pub fn new(dispatcher: Dispatcher) -> PublishState {
+        PublishState {
+            credit_owed: false,
+            withheld_producers: 0,
+            last_confirm_latency: Duration::ZERO,
+            dispatcher,
+            dispatches: Vec::new(),
+            stalled: Stalled::default(),
+            routes: RouteCache::default(),
+            parked: Vec::new(),
+            parked_bytes: 0,
+            flushed: None,
+            enabling: None,
+            bytes_open: 0,
+            frames: Vec::new(),
+            meter: RateMeter::default(),
+            exchange_counts: ExchangeCounts::default(),
+        }
+    }
+
+    /// Removes this connection's share from the broker's gauges when the connection closes.
+    pub fn release_gauges(&self, metrics: &Metrics) {
+        metrics.publish_bytes_in_flight.subtract(self.bytes_open);
+        metrics.producers_withheld.subtract(self.withheld_producers);
+    }
+
+    pub fn has_parked(&self) -> bool {
+        !self.parked.is_empty()
+    }
+
+    pub fn credit_owed(&self) -> bool {
+        self.credit_owed
+    }
+
+    pub fn last_confirm_latency(&self) -> Duration {
+        self.last_confirm_latency
+    }
+
+    /// A shard whose mailbox was too full for this connection's publishes.
+    pub fn stalled_shard(&self) -> Option<usize> {
+        self.stalled.shards.first().copied()
+    }
+}
+
+impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
+    /// Routes a publish. An unknown name may have just been declared on another broker, so the
+    /// publish is parked while the catalog refreshes. Later publishes are parked behind it to
+    /// preserve order. The first messages with a TTL or a schedule are parked in the same way.
+    pub(super) fn publish(&mut self, publish: Publish) {
+        if publish.messages.is_keyed() {
+            return self.publish_keyed(publish);
+        }
+        if self.publishing.parked.is_empty() {
+            let (exchange, routing_key) = self.publisher.address_of(&publish);
+            if let Err(refused) = self.access.may_publish(exchange, routing_key) {
+                self.service.metrics.access_refused.increment();
+                self.publisher.publish(Instant::now(), publish, Err(refused));
+                return;
+            }
+            let route = self.route(&publish);
+            let option = self.service.declarations.option_to_enable(&publish.messages);
+            if route.is_ok() && option.is_none() {
+                return self.publish_routed(publish, route);
+            }
+            let (_, routing_key) = self.publisher.address_of(&publish);
+            self.refresh_catalog(ephemeral::named(routing_key.as_str()));
+        }
+        self.publishing.parked_bytes += publish.messages.len();
+        self.publishing.parked.push(publish);
+    }
+
+    /// Finds the route of a publish. An importer's route stays out of the cache, which the other
+    /// producers share.
+    fn route(&mut self, publish: &Publish) -> Result<CachedRoute, ErrorBody> {
+        let (exchange, routing_key) = self.publisher.address_of(publish);
+        let (catalog, host) = (&self.service.catalog, &self.host);
+        if exchange.is_default() && self.publisher.is_importer(publish.producer) {
+            return catalog.route_import(host, routing_key);
+        }
+        let look_up = || catalog.route_with_limit(host, exchange, routing_key);
+        let routes = &mut self.publishing.routes;
+        match routes.route(catalog.routing_version(), exchange, routing_key, look_up)? {
+            CachedRoute::To(targets)
+                if publish.mandatory && catalog.reaches_nobody(&targets.queues, routing_key) =>
+            {
+                Ok(CachedRoute::To(Arc::new(Targets::none())))
+            }
+            route => Ok(route),
+        }
+    }
+
+    /// Passes a publish to the publisher. With header routing, each message is routed separately.
+    pub(super) fn publish_routed(
+        &mut self,
+        publish: Publish,
+        route: Result<CachedRoute, ErrorBody>,
+    ) {
+        let traced = traced(&self.service, &publish);
+        let now = Instant::now();
+        let route = self.service.declarations.check_message_options(&publish.messages).and(route);
+        let (counts, messages) = (&mut self.publishing.exchange_counts, publish.messages.count());
+        if let Ok(CachedRoute::To(targets) | CachedRoute::InRuns(targets, _)) = &route {
+            counts.add(self.publisher.address_of(&publish).0, messages, targets.queues.len());
+        }
+        self.publishing.meter.add(now, messages.into());
+        match route {
+            Ok(CachedRoute::To(targets)) => {
+                self.publisher.publish_traced(now, publish, Ok(&targets), traced);
+            }
+            Ok(CachedRoute::InRuns(targets, most)) => {
+                let runs =
+                    |publish: &Publish| Ok(most.split(publish, publish.messages.count(), &targets));
+                self.publisher.publish_each(now, publish, runs, traced);
+            }
+            Ok(CachedRoute::ByHeaders) => {
+                let (catalog, host) = (&self.service.catalog, &self.host);
+                let name = self.publisher.name_of(publish.producer).cloned();
+                let route = |publish: &Publish| {
+                    let Publish { exchange, routing_key, messages, first, .. } = publish;
+                    let producer = name.as_ref().map(|name| (name, *first));
+                    let mut runs =
+                        catalog.route_each(host, exchange, routing_key, messages, producer)?;
+                    for (_, to) in
+                        runs.iter_mut().filter(|(_, to)| publish.mandatory && !to.queues.is_empty())
+                    {
+                        if catalog.reaches_nobody(&to.queues, routing_key) {
+                            *to = Targets::none();
+                        }
+                    }
+                    runs.iter()
+                        .for_each(|(count, to)| counts.add(exchange, *count, to.queues.len()));
+                    let cut = |(count, targets)| match catalog.run_limit(&targets) {
+                        Some(most) => most.split(publish, count, &targets),
+                        None => vec![(count, targets)],
+                    };
+                    Ok(runs.into_iter().flat_map(cut).collect())
+                };
+                self.publisher.publish_each(now, publish, route, traced);
+            }
+            Err(error) => self.publisher.publish_traced(now, publish, Err(error), traced),
+        }
+    }
+
+    pub(in crate::native) fn publish_meter(&self) -> RateMeter {
+        self.publishing.meter
+    }
+
+    /// Whether enough is parked that reading must pause.
+    pub(super) fn parked_limit_reached(&self) -> bool {
+        self.publishing.parked_bytes >= PARKED_BYTES_MAX
+    }
+
+    fn refresh_catalog(&mut self, server_named: Option<QueueId>) {
+        self.publishing.flushed = server_named;
+        let (service, inbox) = (Arc::clone(&self.service), Arc::clone(&self.inbox));
+        self.requests.spawn(async move {
+            if let (Some(queue), Some(relay)) = (server_named, &service.relay) {
+                let deadline = tokio::time::Instant::now() + CATALOG_REFRESH_TIMEOUT;
+                service.declarations.finish_create(queue, None, deadline).await;
+                relay.flush_owners(&[queue]).await;
+            }
+            service.catalog.try_catch_up(CATALOG_REFRESH_TIMEOUT).await;
+            inbox.add(|events| events.catalog_refreshed = true);
+            Finished::Other
+        });
+    }
+
+    fn enable_option(&mut self, option: MessageOption) {
+        let (declarations, inbox) = (self.service.declarations.clone(), Arc::clone(&self.inbox));
+        self.requests.spawn(async move {
+            declarations.enable_option(option, CATALOG_REFRESH_TIMEOUT).await;
+            inbox.add(|events| events.catalog_refreshed = true);
+            Finished::Other
+        });
+    }
+
+    /// Publishes what was parked. A name that is still unknown does not exist.
+    pub(super) fn publish_parked(&mut self) {
+        let declarations = &self.service.declarations;
+        let needs = |publish: &Publish| declarations.option_to_enable(&publish.messages);
+        // Try to enable an option only once. If that fails, the publishes are refused.
+        let option = self.publishing.parked.iter().filter_map(needs).max();
+        let option = option.filter(|option| Some(*option) > self.publishing.enabling);
+        self.publishing.enabling = option;
+        if let Some(option) = option {
+            return self.enable_option(option);
+        }
+        self.publishing.parked_bytes = 0;
+        let mut parked = std::mem::take(&mut self.publishing.parked).into_iter();
+        while let Some(publish) = parked.next() {
+            let (exchange, routing_key) = self.publisher.address_of(&publish);
+            let ephemeral_queue = ephemeral::named(routing_key.as_str());
+            let permitted = self.access.may_publish(exchange, routing_key);
+            let route = permitted.and_then(|()| self.route(&publish));
+            // The refresh flushed only the owner of the first publish's queue.
+            if route.as_ref().is_err_and(|error| error.code == ErrorCode::NoSuchQueue)
+                && let Some(queue) = ephemeral_queue
+                && self.publishing.flushed != Some(queue)
+            {
+                let rest: Vec<_> = std::iter::once(publish).chain(parked).collect();
+                self.publishing.parked_bytes = rest.iter().map(|one| one.messages.len()).sum();
+                self.publishing.parked = rest;
+                return self.refresh_catalog(Some(queue));
+            }
+            self.publish_routed(publish, route);
+        }
+    }
+
+    /// Accounts for publishes that were read but not yet dispatched, and returns whether reading
+    /// may continue.
+    pub(super) fn may_keep_reading(&mut self) -> bool {
+        self.count_bytes();
+        self.apply_backpressure();
+        self.read_limiter.may_read()
+    }
+
+    /// Sends pending publishes to their queues' leaders.
+    pub(super) fn dispatch(&mut self) {
+        let now = Instant::now();
+        self.publisher.dispatch(now, &self.service.catalog, &mut self.publishing.dispatches);
+        if !self.publishing.dispatches.is_empty() || !self.publishing.stalled.shards.is_empty() {
+            self.publishing.dispatcher.send(
+                now,
+                &mut self.publishing.dispatches,
+                &mut self.publisher,
+                &mut self.publishing.stalled,
+            );
+        }
+    }
+
+    /// Moves the publisher's output along: publishes to leaders, and confirms and credit to the
+    /// client.
+    pub(super) fn pump(&mut self) {
+        self.dispatch();
+        self.count_bytes();
+        self.apply_backpressure();
+        let grants = self.grants();
+        let stopped = grants == CreditPolicy::Stopped;
+        self.publisher.frames(grants, &mut self.publishing.frames);
+        if stopped || self.publishing.credit_owed {
+            self.count_withheld();
+        }
+        self.publishing.credit_owed = stopped && self.publisher.attached() > 0;
+        if !self.publishing.frames.is_empty() {
+            self.outbox.push_all(self.publishing.frames.drain(..));
+        }
+        let counts = &mut self.publishing.exchange_counts;
+        match &self.service.statistics {
+            Some(statistics) => statistics.registry().exchanges.add(&self.host, counts),
+            None => *counts = ExchangeCounts::default(),
+        }
+        let metrics = &self.service.metrics;
+        let tally = self.publisher.counters();
+        metrics.published_messages.add(tally.published_messages);
+        metrics.published_bytes.add(tally.published_bytes);
+        metrics.confirmed_messages.add(tally.confirmed_messages);
+        metrics.refused_messages.add(tally.refused_messages);
+        metrics.unknown_messages.add(tally.unknown_messages);
+        metrics.unroutable_messages.add(tally.unroutable_messages);
+        if let Some(after) = tally.confirm_latency {
+            self.publishing.last_confirm_latency = after;
+            metrics.confirm_seconds.observe_many(after, tally.confirmed_messages);
+        }
+        if let Some(traces) = &self.service.traces {
+            for TracedPublish { parents, received_at, confirmed } in self.publisher.take_traced() {
+                for parent in parents {
+                    let about = vec![KeyValue::new("messaging.confirmed", confirmed)];
+                    traces.record_span(parent, Step::Publish, received_at, about);
+                }
+            }
+        }
+    }
+
+    /// How much credit producers may be granted now.
+    fn grants(&self) -> CreditPolicy {
+        let metrics = &self.service.metrics;
+        let full =
+            metrics.publish_bytes_in_flight.get() > self.service.limits.publish_bytes_in_flight_max;
+        if metrics.memory.is_above_limit() {
+            CreditPolicy::Stopped
+        } else if full || metrics.disk_low.get() > 0 || !self.publishing.stalled.shards.is_empty() {
+            CreditPolicy::WhenIdle
+        } else {
+            CreditPolicy::Unrestricted
+        }
+    }
+
+    /// Pauses reading while the broker is above its hard publish limit and this connection has
+    /// unconfirmed publishes. Each outcome wakes the reader. Settles wait too, which cannot
+    /// deadlock because no confirm depends on a settle. Reading also pauses while the client has
+    /// too many unread responses, until the writer wakes the reader.
+    fn apply_backpressure(&mut self) {
+        let metrics = &self.service.metrics;
+        let too_much = self.publisher.bytes_in_flight() > 0
+            && metrics.publish_bytes_in_flight.get() > self.service.publish_bytes_hard_max();
+        // Publish failures count as responses too.
+        self.reading_paused = self.reading_paused || self.must_pause_reading();
+        if self.read_limiter.set_paused(too_much || self.reading_paused) {
+            self.last_received_at = tokio::time::Instant::now();
+        }
+        self.read_limiter.count_requests(self.open_requests());
+    }
+
+    /// Updates the gauge of producers whose credit is withheld.
+    fn count_withheld(&mut self) {
+        let now = self.publisher.withheld() as u64;
+        let gauge = &self.service.metrics.producers_withheld;
+        gauge.add(now);
+        gauge.subtract(self.publishing.withheld_producers);
+        self.publishing.withheld_producers = now;
+    }
+
+    fn count_bytes(&mut self) {
+        let open = self.publisher.bytes_in_flight() + self.publishing.parked_bytes as u64;
+        let gauge = &self.service.metrics.publish_bytes_in_flight;
+        if open > self.publishing.bytes_open {
+            gauge.add(open - self.publishing.bytes_open);
+        } else {
+            gauge.subtract(self.publishing.bytes_open - open);
+        }
+        self.publishing.bytes_open = open;
+    }
+}
+
+/// The producer spans in this frame that request tracing.
+fn traced(service: &Service, publish: &Publish) -> Vec<Parent> {
+    let Some(traces) = &service.traces else { return Vec::new() };
+    let traced = traces.sampled_messages(Offset(0), &publish.messages);
+    traced.into_iter().map(|(_, parent)| parent).collect()
+}

@@ -1,0 +1,68 @@
+//! The settle path of a connection: validates settles, batches them per read and sends them to the
+//! shards.
+
+use bellwether_protocol::client::{BrokerFrame, RequeueCause, Settle};
+use bellwether_protocol::error::{ErrorBody, ErrorCode};
+use bellwether_protocol::ids::ConsumerHandle;
+use bellwether_shard::shard::input::{ConsumerSettle, ShardInput};
+use tokio::io::{AsyncRead, AsyncWrite};
+
+use super::Session;
+
+impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
+    pub(in super::super) fn settle(&mut self, settle: Settle, cause: RequeueCause) {
+        let terms = self.consumers.get(&settle.consumer).map(|outlet| outlet.terms);
+        let to = self.move_target(&settle, terms.unwrap_or_default());
+        let Settle {
+            consumer,
+            number,
+            epoch,
+            settlement,
+            ranges,
+            to: _,
+            take_backs: revocations_seen,
+        } = settle;
+        let outlet = self.consumers.get(&consumer).filter(|outlet| !outlet.is_closed());
+        let refused = match outlet.and_then(|outlet| Some((outlet, outlet.queue()?))) {
+            Some((outlet, _)) if !outlet.accept_settle_number(number) => {
+                let text = format!("settle number {number} is not higher than the previous one");
+                ErrorBody::not_done(ErrorCode::InvalidOption, text)
+            }
+            Some((outlet, queue)) if to.is_ok() => {
+                let settle = ConsumerSettle {
+                    queue,
+                    consumer: outlet.key,
+                    number,
+                    epoch,
+                    settlement,
+                    cause,
+                    ranges,
+                    to: to.ok().flatten(),
+                    revocations_seen,
+                };
+                self.settles[self.service.shards.shard_of(queue)].push(settle);
+                return;
+            }
+            Some(_) => to.err().unwrap_or_else(|| no_such_consumer(consumer)),
+            None if self.consumers.contains_key(&consumer) => {
+                let text = "the consumer was closed; its unsettled messages are requeued";
+                ErrorBody::not_done(ErrorCode::Stale, text)
+            }
+            None => no_such_consumer(consumer),
+        };
+        self.outbox.push(BrokerFrame::SettleFailed { consumer, number, error: refused });
+    }
+
+    pub(in super::super) async fn send_settles(&mut self) {
+        for (shard, settles) in self.settles.iter_mut().enumerate() {
+            if !settles.is_empty() {
+                self.service.shards.send(shard, ShardInput::Settle(std::mem::take(settles))).await;
+            }
+        }
+    }
+}
+
+pub(in super::super) fn no_such_consumer(handle: ConsumerHandle) -> ErrorBody {
+    let text = format!("no consumer with handle {} is attached on this connection", handle.0);
+    ErrorBody::not_done(ErrorCode::NoSuchConsumer, text)
+}

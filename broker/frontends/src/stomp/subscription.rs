@@ -1,0 +1,209 @@
+//! One subscription: it writes its messages as `MESSAGE` frames, and settles them.
+
+use std::collections::VecDeque;
+use std::ops::Range;
+use std::sync::Arc;
+
+use bellwether_amqp::{BasicProperties, Exception, message};
+use bellwether_cluster::relay::Taken;
+use bellwether_protocol::client::{RequeueCause, Settlement};
+use bellwether_protocol::message::Properties;
+use bellwether_shard::names::QueueKind;
+use bellwether_stomp::{AckMode, Buffer, MessageId, Outgoing, Unacked, Version, destination_of};
+use bellwether_topics::{Content, Message};
+use bytes::{Bytes, BytesMut};
+
+use super::Slot;
+use super::consumer::Consumer;
+use super::declare::Reads;
+use crate::common::Connection;
+
+/// Messages that a queue's subscription is sent before the next one has its turn.
+const RUN_MESSAGES_MAX: u32 = 64;
+
+/// What all `MESSAGE` frames of a connection have in common.
+#[derive(Clone, Copy)]
+pub(super) struct Style {
+    pub version: Version,
+    pub session: u64,
+}
+
+pub(super) enum Source {
+    Queue(Consumer),
+    Topic(Buffer<Arc<Message>>),
+}
+
+pub(super) struct Subscription {
+    id: Option<String>,
+    destination: String,
+    pub ack: AckMode,
+    pub reads: Reads,
+    pub source: Source,
+    pub unacked: Unacked,
+    /// Deliveries that the socket may not have taken, with the position at which each frame ends.
+    unwritten: VecDeque<(u64, u64)>,
+}
+
+/// A message from either source.
+struct Delivery<'a> {
+    id: u64,
+    destination: &'a str,
+    redelivered: bool,
+    /// AMQP's encoding.
+    properties: BytesMut,
+    body: &'a [u8],
+}
+
+impl Subscription {
+    pub fn new(
+        id: Option<String>,
+        destination: &str,
+        ack: AckMode,
+        reads: Reads,
+        source: Source,
+    ) -> Subscription {
+        let (destination, unacked) = (destination.to_owned(), Unacked::default());
+        Subscription { id, destination, ack, reads, source, unacked, unwritten: VecDeque::new() }
+    }
+
+    /// What the client calls it. Version 1.0 may use the destination.
+    pub fn name(&self) -> &str {
+        self.id.as_deref().unwrap_or(&self.destination)
+    }
+
+    pub fn consumer(&self) -> Option<&Consumer> {
+        match &self.source {
+            Source::Queue(consumer) => Some(consumer),
+            Source::Topic(_) => None,
+        }
+    }
+
+    pub fn buffer(&mut self) -> Option<&mut Buffer<Arc<Message>>> {
+        match &mut self.source {
+            Source::Queue(_) => None,
+            Source::Topic(buffer) => Some(buffer),
+        }
+    }
+
+    /// Writes the next messages, and returns whether there were any. Fails if the queue is gone.
+    pub fn deliver(
+        &mut self,
+        to: (Style, Slot),
+        connection: &mut Connection,
+    ) -> Result<bool, Exception> {
+        let ids = match &mut self.source {
+            Source::Queue(Consumer { relayed, queue, name, .. }) => {
+                let Some(taken) = relayed.take(RUN_MESSAGES_MAX) else {
+                    let failed = |error| Err(connection.client.queue_exception(name, error));
+                    return relayed.ended().map_or(Ok(false), failed);
+                };
+                let is_stream = QueueKind::of(*queue).is_stream();
+                self.write_run(&taken, is_stream, to, connection)?
+            }
+            Source::Topic(buffer) => {
+                let Some((id, message, redelivered)) = buffer.take() else { return Ok(false) };
+                let message = Arc::clone(message);
+                let Content { exchange, routing_key, headers, properties, body } = &message.content;
+                let destination =
+                    &destination_of(exchange.as_str(), routing_key.as_str(), &self.destination);
+                let properties = export(headers.as_ref(), *properties, 0);
+                self.write(
+                    Delivery { id, destination, redelivered, properties, body },
+                    to,
+                    connection,
+                )?;
+                id..id + 1
+            }
+        };
+        connection.meters.delivered.add(connection.now, ids.end - ids.start);
+        match self.ack {
+            AckMode::Auto => self.settle_ranges(&[ids], Settlement::Ack),
+            AckMode::Cumulative | AckMode::Individual => self.unacked.insert(ids, connection.now),
+        }
+        Ok(true)
+    }
+
+    pub fn settle(&mut self, id: u64, settlement: Settlement) {
+        let ids = self.unacked.remove(id, self.ack == AckMode::Cumulative);
+        if !ids.is_empty() {
+            self.settle_ranges(&ids, settlement);
+        }
+    }
+
+    /// Keeps the deliveries beyond `written` from counting toward their delivery limit (G5).
+    pub fn forget_unwritten(&self, written: u64) {
+        let Some(consumer) = self.consumer() else { return };
+        for (id, _) in self.unwritten.iter().filter(|(_, end)| *end > written) {
+            consumer.relayed.forget(*id..id + 1);
+        }
+    }
+
+    fn write_run(
+        &mut self,
+        Taken { first_id, run }: &Taken,
+        is_stream: bool,
+        to: (Style, Slot),
+        connection: &mut Connection,
+    ) -> Result<Range<u64>, Exception> {
+        let written = self.unwritten.partition_point(|(_, end)| *end <= connection.socket.written);
+        self.unwritten.drain(..written);
+        let destination =
+            &destination_of(run.exchange.as_str(), run.routing_key.as_str(), &self.destination);
+        let mut all_properties = run.messages.properties();
+        for (at, one) in (0..).zip(run.messages.iter()) {
+            let native = all_properties.next().unwrap_or_default();
+            let mut properties = export(one.headers.as_ref(), native, run.returns);
+            if is_stream {
+                message::add_stream_offset(&mut properties, 0, run.first.0 + at);
+            }
+            let (id, redelivered, body) = (first_id + at, run.redelivered, &one.body[..]);
+            self.write(
+                Delivery { id, destination, redelivered, properties, body },
+                to,
+                connection,
+            )?;
+            if self.ack != AckMode::Auto {
+                self.unwritten
+                    .push_back((id, connection.socket.written + connection.output.len() as u64));
+            }
+        }
+        Ok(*first_id..first_id + u64::from(run.messages.count()))
+    }
+
+    fn write(
+        &self,
+        delivery: Delivery<'_>,
+        (style, slot): (Style, Slot),
+        connection: &mut Connection,
+    ) -> Result<(), Exception> {
+        let message = Outgoing {
+            id: MessageId { session: style.session, subscription: slot, delivery: delivery.id },
+            subscription: self.id.as_deref(),
+            destination: delivery.destination,
+            needs_ack: self.ack != AckMode::Auto,
+            redelivered: delivery.redelivered,
+            properties: &BasicProperties::decode(&delivery.properties.freeze())?,
+            body: delivery.body,
+        };
+        message.encode(style.version, &mut connection.output);
+        Ok(())
+    }
+
+    /// A `NACK` counts toward the delivery limit as AMQP's `basic.nack` does.
+    fn settle_ranges(&mut self, ids: &[Range<u64>], settlement: Settlement) {
+        let requeues = settlement == Settlement::Return;
+        let cause = if requeues { RequeueCause::Returned } else { RequeueCause::Failed };
+        match &mut self.source {
+            Source::Queue(consumer) => consumer.relayed.settle_as((settlement, cause), ids),
+            Source::Topic(buffer) => {
+                ids.iter().for_each(|ids| buffer.settle(ids.clone(), requeues))
+            }
+        }
+    }
+}
+
+fn export(headers: Option<&Bytes>, properties: Properties, returns: u32) -> BytesMut {
+    let mut encoded = BytesMut::new();
+    message::export(headers, properties, returns, &mut encoded);
+    encoded
+}

@@ -1,0 +1,83 @@
+//! Creating a topic log and its binding. These are the only coordinator writes that MQTT and STOMP
+//! topics ever need.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use bellwether_coordinator::records::AmqpDeclaration;
+use bellwether_protocol::arguments::Arguments;
+use bellwether_protocol::client::{Binding, Destination, ExchangeKind, QueueOptions};
+use bellwether_protocol::error::{ErrorBody, ErrorCode};
+use bellwether_protocol::ids::QueueId;
+use bellwether_protocol::names::{ExchangeName, RoutingKey, VirtualHost};
+use bellwether_protocol::stream::{QUEUE_TYPE_ARGUMENT, STREAM_TYPE};
+use bellwether_protocol::topic_log::{EXCHANGE, is_topic_log_id, queue_name};
+
+use crate::common::Service;
+
+/// Creates the stream unless it exists.
+pub(super) async fn create(service: &Service, host: &VirtualHost) -> Result<QueueId, ErrorBody> {
+    let arguments = [(QUEUE_TYPE_ARGUMENT.to_owned(), STREAM_TYPE.into())].into_iter().collect();
+    let (name, amqp) = (queue_name(), Some(AmqpDeclaration { arguments, ..durable() }));
+    let (found, _) = service
+        .declarations
+        .create_queue(host, &name, QueueOptions::default(), amqp, false)
+        .await?;
+    if !is_topic_log_id(found.queue) {
+        let text = format!("MQTT and STOMP need the name of queue {name}; delete that queue");
+        return Err(ErrorBody::not_done(ErrorCode::NotAllowed, text));
+    }
+    Ok(found.queue)
+}
+
+/// The binding that feeds a topic log. Until the first subscription needs it, publishes to
+/// `amq.topic` do not wait for the log.
+pub(super) struct Feed {
+    binding: Binding,
+    /// Whether the other brokers were asked to load it.
+    is_propagated: AtomicBool,
+    turn: tokio::sync::Mutex<()>,
+}
+
+impl Feed {
+    pub fn new() -> Feed {
+        let binding = Binding {
+            exchange: ExchangeName::new(EXCHANGE).expect("the name is valid"),
+            destination: Destination::Queue(queue_name()),
+            routing_key: RoutingKey::new("#").expect("the key is valid"),
+            arguments: Arguments::default(),
+        };
+        Feed { binding, is_propagated: AtomicBool::new(false), turn: tokio::sync::Mutex::default() }
+    }
+
+    /// Returns once every broker routes to the log.
+    pub async fn ensure(&self, service: &Service, host: &VirtualHost) -> Result<(), ErrorBody> {
+        let holds = || {
+            service.catalog.has_binding(host, &self.binding)
+                && self.is_propagated.load(Ordering::Acquire)
+        };
+        if holds() {
+            return Ok(());
+        }
+        let _turn = self.turn.lock().await;
+        if holds() { Ok(()) } else { Box::pin(self.bind(service, host)).await }
+    }
+
+    async fn bind(&self, service: &Service, host: &VirtualHost) -> Result<(), ErrorBody> {
+        self.is_propagated.store(false, Ordering::Release);
+        if !service.catalog.has_binding(host, &self.binding) {
+            let (exchange, options) = (&self.binding.exchange, ExchangeKind::Topic.into());
+            service.declarations.create_exchange(host, exchange, options, durable()).await?;
+            service.declarations.bind(host, &self.binding).await?;
+        }
+        // Also for an existing binding: the broker that created it may still be waiting for this.
+        if service.catalog.is_connected() {
+            service.relay.propagate().await;
+        }
+        self.is_propagated.store(true, Ordering::Release);
+        Ok(())
+    }
+}
+
+fn durable() -> AmqpDeclaration {
+    AmqpDeclaration { durable: true, ..AmqpDeclaration::default() }
+}

@@ -1,0 +1,191 @@
+//! A hub: one node of one topic log. It lasts until it can no longer follow the log, and then ends
+//! its connections (guarantee G12).
+//!
+//! *Invariant:* locks are taken in the order machine, mailbox table, inbox, commands. None of them
+//! is held while the catalog is read.
+
+use std::convert::Infallible;
+use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
+use std::time::{Duration, Instant};
+
+use bellwether_protocol::error::{ErrorBody, ErrorCode};
+use bellwether_protocol::ids::{Epoch, QueueId};
+use bellwether_protocol::names::VirtualHost;
+use bellwether_shard::telemetry::memory::Pool;
+use bellwether_topics::{Command, Content, Machine, NodeId};
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use tokio::sync::watch;
+
+use super::barriers::Propagation;
+use super::commands::Commands;
+use super::declare::Feed;
+use super::mailboxes::Mailboxes;
+use super::steward::{self, Snapshots};
+use super::{Slot, TopicLog, reader, unavailable};
+use crate::common::Service;
+use crate::common::outbound::{Message, Route};
+
+/// How often a hub checks that it still follows the log.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The checks for which a command may wait while the log stands still. A failover takes far fewer.
+const STALLED_CHECKS_MAX: u32 = 60;
+
+pub(super) struct Hub {
+    pub service: Arc<Service>,
+    pub host: VirtualHost,
+    pub queue: QueueId,
+    pub node: NodeId,
+    pub commands: Commands,
+    pub mailboxes: Mailboxes,
+    pub feed: Feed,
+    pub propagation: tokio::sync::Mutex<Propagation>,
+    pub snapshots: Mutex<Snapshots>,
+    /// Whether the log grows faster than this hub delivers.
+    pub behind: watch::Sender<bool>,
+    /// A node can collect one import at a time.
+    pub importing: tokio::sync::Mutex<()>,
+    /// Lets the reader wait for a snapshot without blocking its thread.
+    pub applying: tokio::sync::Mutex<()>,
+    machine: RwLock<Machine>,
+    /// The epoch of the last unclean election before this hub. If the catalog lacked it, the
+    /// stream's leader refuses this hub's `Join`, and the broker starts another hub.
+    forced_epoch: Epoch,
+    started_at: Instant,
+    /// The log time at `started_at`, according to the last record.
+    started_ms: AtomicI64,
+}
+
+impl Hub {
+    pub fn new(service: Arc<Service>, host: VirtualHost, queue: QueueId) -> Arc<Hub> {
+        let node = NodeId(rand::random());
+        let forced_epoch = service.catalog.last_forced_epoch(queue).unwrap_or_default();
+        Arc::new(Hub {
+            commands: Commands::new(node, forced_epoch, Arc::clone(&service)),
+            mailboxes: Mailboxes::new(Arc::clone(&service.metrics)),
+            service,
+            host,
+            queue,
+            node,
+            feed: Feed::new(),
+            propagation: tokio::sync::Mutex::default(),
+            snapshots: Mutex::default(),
+            behind: watch::Sender::new(false),
+            importing: tokio::sync::Mutex::default(),
+            applying: tokio::sync::Mutex::default(),
+            machine: RwLock::new(Machine::new(node)),
+            forced_epoch,
+            started_at: Instant::now(),
+            started_ms: AtomicI64::new(0),
+        })
+    }
+
+    /// Loads the state, fills `slot`, and follows the log. Returns why it has failed.
+    pub async fn run(self: &Arc<Self>, slot: &Slot) -> ErrorBody {
+        let joined = self.commands.ask(&Command::Join { broker: self.service.catalog.me().0 });
+        let serving = async {
+            joined.answer().await?;
+            if self.is_outdated() {
+                return self.watch_elections().await;
+            }
+            slot.send_replace(Some(TopicLog { hub: Arc::clone(self) }));
+            tokio::select! {
+                failed = steward::run(self) => failed,
+                failed = self.watch_progress() => failed,
+            }
+        };
+        let append = |content: &Content| self.publish(content, vec![self.queue]);
+        let Err(error) = tokio::select! {
+            failed = reader::run(self) => failed,
+            failed = self.commands.append_all(append) => failed,
+            failed = serving => failed,
+            failed = self.watch_elections() => failed,
+        };
+        error
+    }
+
+    /// Fails every command, and ends every connection.
+    pub fn close(&self) {
+        self.commands.close();
+        self.mailboxes.close();
+        self.behind.send_replace(false);
+        *self.machine_mut() = Machine::new(self.node);
+    }
+
+    pub fn machine(&self) -> RwLockReadGuard<'_, Machine> {
+        self.machine.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    pub fn machine_mut(&self) -> RwLockWriteGuard<'_, Machine> {
+        self.machine.write().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The trim offset and the encoded state. A large state would hold up the runtime.
+    pub async fn snapshot(self: &Arc<Self>) -> Result<(u64, Bytes), ErrorBody> {
+        let (hub, _paused) = (Arc::clone(self), self.applying.lock().await);
+        let encode = move || {
+            let machine = hub.machine();
+            (machine.trim_offset(), machine.snapshot())
+        };
+        tokio::task::spawn_blocking(encode).await.map_err(|_| unavailable())
+    }
+
+    /// The log time. It is never ahead, so nothing expires early (G15).
+    pub fn now_ms(&self) -> u64 {
+        self.elapsed_ms().saturating_add_signed(self.started_ms.load(Ordering::Relaxed))
+    }
+
+    pub fn set_time(&self, log_ms: u64) {
+        let started_ms = log_ms.cast_signed() - self.elapsed_ms().cast_signed();
+        self.started_ms.store(started_ms, Ordering::Relaxed);
+    }
+
+    /// The most memory for the state, and as much again for the connections' inboxes.
+    pub fn memory_share(&self) -> u64 {
+        self.service.metrics.memory.limit_of(Pool::Topics).unwrap_or(u64::MAX) / 2
+    }
+
+    pub fn publish(
+        &self,
+        content: &Content,
+        queues: Vec<QueueId>,
+    ) -> BoxFuture<'static, Result<(), ErrorBody>> {
+        let Content { exchange, routing_key, headers, properties, body } = content.clone();
+        let route = Arc::new(Route { exchange, routing_key, queues, run_limit: None });
+        let message = Message { headers: headers.as_deref(), properties, body: &body };
+        self.service.publish(&self.host, &route, &message)
+    }
+
+    /// Whether an unclean election may have removed records that this hub has applied.
+    pub fn is_outdated(&self) -> bool {
+        self.service.catalog.last_forced_epoch(self.queue) > Some(self.forced_epoch)
+    }
+
+    /// The reader would notice only at the next record, which a lost subscription never gets.
+    async fn watch_elections(&self) -> Result<Infallible, ErrorBody> {
+        while !self.is_outdated() {
+            tokio::time::sleep(CHECK_INTERVAL).await;
+        }
+        Err(ErrorBody::unknown(ErrorCode::Stale, "it has had an unclean leader election"))
+    }
+
+    /// Fails if the clients would be better off on another broker.
+    async fn watch_progress(&self) -> Result<Infallible, ErrorBody> {
+        let (mut offset, mut stalled_checks) = (0, 0);
+        while stalled_checks < STALLED_CHECKS_MAX
+            && self.service.check_leaders_reachable(std::iter::once(self.queue)).is_ok()
+        {
+            tokio::time::sleep(CHECK_INTERVAL).await;
+            let before = std::mem::replace(&mut offset, self.machine().offset());
+            let is_stalled = before == offset && self.commands.has_unanswered();
+            stalled_checks = if is_stalled { stalled_checks + 1 } else { 0 };
+        }
+        Err(ErrorBody::unknown(ErrorCode::TimedOut, "its leader is unreachable or stores nothing"))
+    }
+
+    fn elapsed_ms(&self) -> u64 {
+        self.started_at.elapsed().as_millis() as u64
+    }
+}

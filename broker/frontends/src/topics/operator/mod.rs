@@ -1,0 +1,187 @@
+//! Answers operators' requests for sessions and retained messages from this broker's hubs. The
+//! caller has checked the permissions.
+
+mod pages;
+mod replay;
+mod snapshots;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bellwether_protocol::client::{SessionsRequest, SessionsResponse, SnapshotPart, TopicTotals};
+use bellwether_protocol::error::{ErrorBody, ErrorCode, Outcome};
+use bellwether_protocol::names::VirtualHost;
+use bellwether_shard::telemetry::metrics::Metrics;
+use bellwether_topics::Machine;
+use bytes::BytesMut;
+pub(crate) use pages::response_size;
+use snapshots::Snapshots;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::{TopicLog, Topics, unavailable};
+
+/// The size of a page or of a snapshot's part, unless frames are smaller.
+const PART_BYTES_MAX: usize = 512 * 1024;
+
+/// How long a listing waits for the log. The connection's other lookups wait behind it.
+const LIST_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How long any other request waits for the log.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(120);
+
+/// How long an import waits for a changed limit to reach the state, and how often it checks.
+const LIMIT_UPDATE_TIMEOUT: Duration = Duration::from_secs(3);
+const LIMIT_CHECK_INTERVAL: Duration = Duration::from_millis(50);
+
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
+
+pub struct TopicOperator {
+    topics: Topics,
+    snapshots: Snapshots,
+}
+
+impl TopicOperator {
+    pub fn new(topics: Topics) -> Arc<TopicOperator> {
+        Arc::new(TopicOperator { topics, snapshots: Snapshots::default() })
+    }
+
+    /// Keeps the gauges current.
+    pub async fn keep_sampling(self: Arc<Self>, metrics: Arc<Metrics>) {
+        loop {
+            metrics.topics.store(Arc::new(self.totals()));
+            sleep(SAMPLE_INTERVAL).await;
+        }
+    }
+
+    pub async fn answer(
+        &self,
+        host: &VirtualHost,
+        request: SessionsRequest,
+        frame_bytes_max: usize,
+    ) -> Result<SessionsResponse, ErrorBody> {
+        let work = self.execute(host, request, PART_BYTES_MAX.min(frame_bytes_max / 2));
+        timeout(REQUEST_TIMEOUT, work).await.unwrap_or_else(|_| Err(unavailable()))
+    }
+
+    async fn execute(
+        &self,
+        host: &VirtualHost,
+        request: SessionsRequest,
+        bytes_max: usize,
+    ) -> Result<SessionsResponse, ErrorBody> {
+        match request {
+            SessionsRequest::Totals => Ok(SessionsResponse::Totals(self.totals())),
+            SessionsRequest::Sessions(query) => {
+                let page = self.read(host, |machine| pages::sessions(machine, &query, bytes_max));
+                page.await.map(SessionsResponse::Sessions)
+            }
+            SessionsRequest::Retained(query) => {
+                pages::check_filter(&query.filter)?;
+                let page = self.read(host, |machine| pages::retained(machine, &query, bytes_max));
+                page.await.map(SessionsResponse::Retained)
+            }
+            SessionsRequest::DeleteSession(client_id) => match self.working_log(host).await? {
+                Some(log) if client_id.len() <= usize::from(u16::MAX) => {
+                    Ok(SessionsResponse::Changed(log.remove_session(&client_id).await?.into()))
+                }
+                _ => Ok(SessionsResponse::Changed(0)),
+            },
+            SessionsRequest::DeleteRetained(filter) => {
+                pages::check_filter(&filter)?;
+                match self.working_log(host).await? {
+                    Some(log) => log.remove_retained(&filter).await.map(SessionsResponse::Changed),
+                    None => Ok(SessionsResponse::Changed(0)),
+                }
+            }
+            SessionsRequest::Export { id, offset } => {
+                let part = self.export(host, id, offset, bytes_max).await;
+                part.map(SessionsResponse::Exported).map_err(not_done)
+            }
+            SessionsRequest::Import(part) => self.import(host, part, bytes_max).await,
+        }
+    }
+
+    fn totals(&self) -> Vec<TopicTotals> {
+        let mut hosts: Vec<_> = self.topics.totals().into_iter().map(pages::totals).collect();
+        hosts.sort_by(|one, other| one.virtual_host.cmp(&other.virtual_host));
+        // The hub of a deleted log may still run beside its successor's.
+        hosts.dedup_by(|one, other| one.virtual_host == other.virtual_host);
+        hosts
+    }
+
+    /// Reads the current state. The result for a virtual host without a log is the default.
+    async fn read<T: Default>(
+        &self,
+        host: &VirtualHost,
+        read: impl FnOnce(&Machine) -> T,
+    ) -> Result<T, ErrorBody> {
+        let reading = async {
+            match self.topics.existing(host).await? {
+                Some(log) => log.read(read).await,
+                None => Ok(T::default()),
+            }
+        };
+        let text = "the topic log does not commit; see `bellwether cluster status`";
+        let stalled = |_| ErrorBody::not_done(ErrorCode::TimedOut, text);
+        timeout(LIST_TIMEOUT, reading).await.map_err(stalled)?.map_err(not_done)
+    }
+
+    /// The log, if it commits. A deletion that waited in a stalled log could take effect much later.
+    async fn working_log(&self, host: &VirtualHost) -> Result<Option<TopicLog>, ErrorBody> {
+        self.read(host, |_| ()).await?;
+        self.topics.existing(host).await.map_err(not_done)
+    }
+
+    async fn export(
+        &self,
+        host: &VirtualHost,
+        id: u64,
+        offset: u64,
+        bytes_max: usize,
+    ) -> Result<SnapshotPart, ErrorBody> {
+        let taken = match offset {
+            0 => Some(match self.working_log(host).await {
+                Ok(Some(log)) => BytesMut::from(log.export().await?),
+                Ok(None) => BytesMut::new(),
+                Err(_stalled) => replay::export(&self.topics.0.service, host).await?.into(),
+            }),
+            _ => None,
+        };
+        self.snapshots.read(host, id, taken, offset, bytes_max)
+    }
+
+    async fn import(
+        &self,
+        host: &VirtualHost,
+        part: SnapshotPart,
+        bytes_max: usize,
+    ) -> Result<SessionsResponse, ErrorBody> {
+        let log = self.topics.open(host).await.map_err(not_done)?;
+        let limit = || log.hub.machine().limits().state_bytes;
+        // A restore may just have raised the setting, or created the log with the default.
+        let setting = log.hub.service.catalog.broker_config().protocols.sessions.state_bytes_max;
+        // A changed setting reaches this broker after its answer, so a refusal waits as well.
+        let expected = setting.min(log.hub.memory_share()).max(part.total);
+        let deadline = Instant::now() + LIMIT_UPDATE_TIMEOUT;
+        while part.bytes.is_empty() && limit() < expected && Instant::now() < deadline {
+            sleep(LIMIT_CHECK_INTERVAL).await;
+        }
+        let limit = limit();
+        if part.total > limit {
+            let text = format!(
+                "the saved sessions take {} bytes, but the limit is {limit}; raise mqtt-state-bytes-max, and memory-limit to eight times as much",
+                part.total
+            );
+            return Err(ErrorBody::not_done(ErrorCode::LimitReached, text));
+        }
+        match self.snapshots.append(host, &part)? {
+            Some(snapshot) => log.import(snapshot).await.map(SessionsResponse::Changed),
+            None => Ok(SessionsResponse::Received(bytes_max as u32)),
+        }
+    }
+}
+
+/// For a failure before anything was changed.
+fn not_done(error: ErrorBody) -> ErrorBody {
+    ErrorBody { outcome: Outcome::NotDone, ..error }
+}

@@ -1,0 +1,182 @@
+//! A hub's reading of the log: it loads the newest snapshot, and then applies the records in turns.
+//! Connections are woken at the end of a turn, so each writes many messages at once.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use bellwether_protocol::error::{ErrorBody, ErrorCode};
+use bellwether_protocol::stream::{StreamFilter, StreamPosition};
+use bellwether_shard::telemetry::memory::{MemoryCharge, Pool};
+use bellwether_topics::{Command, Count, Effect, ITEM_BYTES, Limits, Loader, Machine};
+use tokio::sync::Notify;
+use tokio::time::sleep;
+
+use super::hub::Hub;
+use super::mailboxes::Table;
+use super::source::Source;
+use super::{lock, steward};
+
+/// A turn ends after this time, or after this many bytes of records.
+const TURN_MAX: Duration = Duration::from_millis(10);
+const TURN_BYTES_MAX: u64 = 2 * 1024 * 1024;
+
+/// A hub is behind once it has had no break for this long.
+const BUSY_MAX: Duration = Duration::from_millis(50);
+
+/// While more messages wait in inboxes, the log is the cheaper place for the next ones.
+const WAITING_MAX: u64 = 128 * 1024;
+
+/// The reader pauses again only if the connections took this many messages during its pause, so
+/// slow ones hold up nobody.
+const PAUSE: Duration = Duration::from_millis(5);
+const TAKEN_PER_PAUSE_MIN: u64 = 256;
+
+/// The inboxes' memory while the hubs of all virtual hosts together fill their pool.
+const INBOX_BYTES_LOW_MEMORY: u64 = 8 * 1024 * 1024;
+
+/// One record can cause any number of deliveries, so memory is also checked after this many.
+const EVENTS_PER_CHECK: u64 = 64 * 1024;
+
+pub(super) async fn run(hub: &Hub) -> Result<Infallible, ErrorBody> {
+    let machine = load(hub).await?;
+    let start = StreamPosition::Offset(machine.offset());
+    *hub.machine_mut() = machine;
+    let mut source = Source::open(hub, start, StreamFilter::default()).await?;
+    let mut reader = Reader {
+        hub,
+        charge: MemoryCharge::new(&hub.service.metrics, Pool::Topics, 0),
+        has_joined: false,
+        counts: false,
+        events: 0,
+        wakes: Vec::new(),
+        failure: None,
+    };
+    loop {
+        let busy_since = Instant::now();
+        while reader.turn(&mut source).await? {
+            set_behind(hub, busy_since.elapsed() > BUSY_MAX);
+            pause(hub).await;
+        }
+        set_behind(hub, false);
+        source.wait().await?;
+    }
+}
+
+async fn load(hub: &Hub) -> Result<Machine, ErrorBody> {
+    let mut source = Source::open(hub, StreamPosition::First, Loader::filter()).await?;
+    let mut loader = Loader::new(hub.node);
+    loop {
+        match source.next() {
+            Some(record) if loader.read(&record).map_err(failure)? => break,
+            Some(_) => {}
+            None => source.wait().await?,
+        }
+    }
+    tokio::task::spawn_blocking(|| loader.finish()).await.map_err(failure)?.map_err(failure)
+}
+
+/// Lets the connections send what they have, for as long as they are quick about it.
+async fn pause(hub: &Hub) {
+    tokio::task::yield_now().await;
+    let mut waiting = hub.mailboxes.waiting();
+    while waiting > WAITING_MAX.min(hub.memory_share() / ITEM_BYTES / 4) {
+        sleep(PAUSE).await;
+        let before = std::mem::replace(&mut waiting, hub.mailboxes.waiting());
+        if waiting + TAKEN_PER_PAUSE_MIN > before {
+            return;
+        }
+    }
+}
+
+fn set_behind(hub: &Hub, is_behind: bool) {
+    hub.behind.send_if_modified(|was| std::mem::replace(was, is_behind) != is_behind);
+}
+
+fn failure(reason: impl ToString) -> ErrorBody {
+    ErrorBody::unknown(ErrorCode::Stale, reason.to_string())
+}
+
+struct Reader<'a> {
+    hub: &'a Hub,
+    charge: MemoryCharge,
+    has_joined: bool,
+    /// Whether this broker counts the events that all brokers see.
+    counts: bool,
+    events: u64,
+    wakes: Vec<Arc<Notify>>,
+    failure: Option<&'static str>,
+}
+
+impl Reader<'_> {
+    /// Returns whether more records may be waiting.
+    async fn turn(&mut self, source: &mut Source) -> Result<bool, ErrorBody> {
+        let hub = self.hub;
+        let _applying = hub.applying.lock().await;
+        self.counts = steward::leads(hub);
+        let has_more = self.apply(source)?;
+        self.wakes.drain(..).for_each(|wake| wake.notify_one());
+        self.failure.map_or(Ok(has_more), |reason| Err(failure(reason)))
+    }
+
+    fn apply(&mut self, source: &mut Source) -> Result<bool, ErrorBody> {
+        let (hub, began, mut bytes) = (self.hub, Instant::now(), 0);
+        let (mut machine, table) = (hub.machine_mut(), hub.mailboxes.table());
+        let has_more = loop {
+            let Some(record) = source.next() else { break false };
+            let limits = machine.limits();
+            bytes += record.content.bytes();
+            hub.set_time(record.time_ms);
+            machine.apply(record, &mut |it| self.handle(it, &table, &limits)).map_err(failure)?;
+            if bytes >= TURN_BYTES_MAX || began.elapsed() >= TURN_MAX {
+                break true;
+            }
+        };
+        lock(&hub.snapshots).add_bytes(bytes, machine.totals().bytes);
+        let used = || machine.unstored_bytes() + ITEM_BYTES * hub.mailboxes.waiting();
+        self.limit_memory(&table, used);
+        self.charge.set(machine.totals().bytes + used());
+        Ok(has_more)
+    }
+
+    fn handle(&mut self, effect: Effect, table: &Table, limits: &Limits) {
+        let (hub, metrics) = (self.hub, &self.hub.service.metrics);
+        match effect {
+            Effect::Connection(connection, event) => {
+                let Some(mailbox) = table.get(&connection) else { return };
+                if hub.mailboxes.update(mailbox, |inbox| inbox.handle(event, limits)) {
+                    self.wakes.push(Arc::clone(&mailbox.wake));
+                }
+                self.events += 1;
+                if self.events.is_multiple_of(EVENTS_PER_CHECK) {
+                    self.limit_memory(table, || ITEM_BYTES * hub.mailboxes.waiting());
+                }
+            }
+            Effect::Answer(number, answer) => {
+                self.has_joined = true;
+                if !hub.commands.answer(number, answer) {
+                    self.failure = Some("the log has lost commands of this broker");
+                }
+            }
+            Effect::Probed => hub.commands.tell(&Command::Tick),
+            Effect::Pinged(node, number) => hub.commands.tell(&Command::Pong(node, number)),
+            Effect::Evicted => self.failure = Some("the other brokers took this one for dead"),
+            Effect::Snapshot(at) => lock(&hub.snapshots).complete(at, Instant::now()),
+            Effect::Count(_) if !self.counts || !self.has_joined => {}
+            Effect::Count(Count::Dropped) => metrics.topic_dropped_session_full.increment(),
+            Effect::Count(Count::Expired) => metrics.topic_dropped_expired.increment(),
+            Effect::Count(Count::Will) => metrics.mqtt_wills_published.increment(),
+            Effect::Count(Count::Takeover) => metrics.mqtt_session_takeovers.increment(),
+        }
+    }
+
+    fn limit_memory(&self, table: &Table, used: impl Fn() -> u64) {
+        let budget = match self.hub.service.metrics.memory.is_full(Pool::Topics) {
+            true => INBOX_BYTES_LOW_MEMORY,
+            false => self.hub.memory_share(),
+        };
+        if used() > budget {
+            self.hub.mailboxes.shed(table, budget, used);
+        }
+    }
+}

@@ -1,0 +1,183 @@
+//! A connection's hold on its session.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use bellwether_protocol::error::{ErrorBody, ErrorCode};
+use bellwether_protocol::message::{HEADERS_ALLOWANCE_BYTES, MESSAGE_BYTES_MAX};
+use bellwether_topics::{
+    Answer, Command, Connect, ConnectionId, Content, End, Filter, Inbox, Outgoing, RetainHandling,
+    Step, Subscription,
+};
+use tokio::sync::Notify;
+use tokio::time::timeout;
+
+use super::hub::Hub;
+use super::mailboxes::Mailbox;
+use super::{Commit, barriers, lock, unavailable};
+
+/// The most filters in one command, so that no packet makes a command too large for the log.
+const FILTERS_PER_COMMAND: usize = 128;
+
+/// The largest message that fits into a batch of commands.
+const CONTENT_BYTES_MAX: usize = MESSAGE_BYTES_MAX + HEADERS_ALLOWANCE_BYTES / 4;
+
+/// How long a connection's messages wait while other brokers read its new subscription.
+const PAUSE_MAX: Duration = Duration::from_millis(100);
+
+/// Dropping it counts as a lost connection, which publishes the will.
+pub struct Session {
+    hub: Arc<Hub>,
+    id: ConnectionId,
+    mailbox: Arc<Mailbox>,
+    /// Unset until the connect is answered, because a refused client leaves no will.
+    pub(super) with_will: bool,
+    expiry_s: Option<u32>,
+    /// Keeps a new subscription's messages behind its answer.
+    is_paused: AtomicBool,
+}
+
+impl Session {
+    pub(super) fn open(
+        hub: &Arc<Hub>,
+        request: Connect,
+        wake: Arc<Notify>,
+    ) -> Result<(Session, Commit), ErrorBody> {
+        // Only MQTT, whose sessions have client ids, allows dropping messages.
+        let inbox = Mutex::new(Inbox::new(!request.client_id.is_empty()));
+        let mailbox = Arc::new(Mailbox { inbox, wake });
+        // The reader needs the table, so the mailbox is there before its first event.
+        let mut table = hub.mailboxes.table();
+        let commit = hub.commands.ask(&Command::Connect(Box::new(request)));
+        let id = ConnectionId(commit.number()?);
+        table.insert(id, Arc::clone(&mailbox));
+        let (hub, is_paused) = (Arc::clone(hub), AtomicBool::new(false));
+        Ok((Session { hub, id, mailbox, with_will: false, expiry_s: None, is_paused }, commit))
+    }
+
+    /// Returns which subscriptions were within the limits. They then hold on every broker.
+    pub async fn subscribe(
+        &self,
+        wanted: Vec<(Subscription, RetainHandling)>,
+    ) -> Result<Vec<bool>, ErrorBody> {
+        self.hub.feed.ensure(&self.hub.service, &self.hub.host).await?;
+        let stored = self.ask_each(wanted, Step::Subscribe).await?;
+        self.is_paused.store(true, Ordering::Relaxed);
+        let propagated = self.propagate().await;
+        self.is_paused.store(false, Ordering::Relaxed);
+        self.mailbox.wake.notify_one();
+        propagated.map(|()| stored)
+    }
+
+    /// Returns which subscriptions existed.
+    pub async fn unsubscribe(&self, filters: Vec<Filter>) -> Result<Vec<bool>, ErrorBody> {
+        self.ask_each(filters, Step::Unsubscribe).await
+    }
+
+    /// The next packet to send, while fewer than `receive_max` deliveries are in flight. Call it
+    /// after a wake, after an acknowledgement, and whenever there is space again for its result.
+    pub fn next(&self, receive_max: u16) -> Option<Outgoing> {
+        if self.is_paused.load(Ordering::Relaxed) {
+            return None;
+        }
+        let next = self.update(|inbox| inbox.next(receive_max, || self.hub.now_ms()));
+        if let Some(Outgoing::Publish(_)) = next {
+            self.hub.service.metrics.topic_delivered.increment();
+        }
+        next
+    }
+
+    /// Finishes a delivery. Returns whether it was in flight.
+    pub fn acknowledge(&self, packet_id: u16) -> bool {
+        self.update(|inbox| inbox.acknowledge(packet_id))
+    }
+
+    /// Handles PUBREC. [`Session::next`] returns the PUBREL once that is safe to send.
+    pub fn received(&self, packet_id: u16) -> bool {
+        self.update(|inbox| inbox.received(packet_id))
+    }
+
+    /// Publishes to the subscribers, unless the session has this packet id already.
+    pub fn publish_once(&self, packet_id: u16, content: Content) -> Commit {
+        if content.bytes() > CONTENT_BYTES_MAX as u64 {
+            let text = format!(
+                "a QoS 2 message has at most {MESSAGE_BYTES_MAX} bytes with its properties"
+            );
+            return Commit::refused(ErrorBody::not_done(ErrorCode::MessageTooLarge, text));
+        }
+        self.ask(Step::PublishOnce(packet_id, Box::new(content)))
+    }
+
+    /// Handles PUBREL.
+    pub fn release(&self, packet_id: u16) -> Commit {
+        self.ask(Step::Release(packet_id))
+    }
+
+    pub fn discard_will(&self) {
+        self.hub.commands.tell(&Command::Session(self.id, Step::DiscardWill));
+    }
+
+    pub fn ended(&self) -> Option<End> {
+        lock(&self.mailbox.inbox).ended()
+    }
+
+    pub fn is_persistent(&self) -> bool {
+        lock(&self.mailbox.inbox).is_persistent()
+    }
+
+    /// Ends the connection. `expiry_s` replaces a persistent session's expiry.
+    pub fn disconnect(mut self, with_will: bool, expiry_s: Option<u32>) {
+        (self.with_will, self.expiry_s) = (with_will, expiry_s);
+    }
+
+    /// Waits for the other brokers, but never lets a slow one fill this session to its limits.
+    async fn propagate(&self) -> Result<(), ErrorBody> {
+        // Other connections share the round, so it must go on when this one stops waiting.
+        let hub = Arc::clone(&self.hub);
+        let mut round = tokio::spawn(async move { barriers::propagate(&hub).await });
+        loop {
+            match timeout(PAUSE_MAX, &mut round).await {
+                Ok(result) => return result.map_err(|_| unavailable())?,
+                Err(_) if lock(&self.mailbox.inbox).waiting() > 0 => return Ok(()),
+                Err(_) => {}
+            }
+        }
+    }
+
+    fn ask(&self, step: Step) -> Commit {
+        self.hub.commands.ask(&Command::Session(self.id, step))
+    }
+
+    async fn ask_each<T: Clone>(
+        &self,
+        all: Vec<T>,
+        step: fn(Vec<T>) -> Step,
+    ) -> Result<Vec<bool>, ErrorBody> {
+        let mut results = Vec::new();
+        for some in all.chunks(FILTERS_PER_COMMAND) {
+            let commit = self.ask(step(some.to_vec()));
+            let Answer::Each(each) = commit.answer().await? else { return Err(unavailable()) };
+            results.extend(each);
+        }
+        Ok(results)
+    }
+
+    fn update<T>(&self, change: impl FnOnce(&mut Inbox) -> T) -> T {
+        self.hub.mailboxes.update(&self.mailbox, |inbox| {
+            let result = change(inbox);
+            for step in std::mem::take(&mut inbox.steps) {
+                self.hub.commands.tell(&Command::Session(self.id, step));
+            }
+            result
+        })
+    }
+}
+
+impl Drop for Session {
+    fn drop(&mut self) {
+        let last = self.update(|inbox| inbox.disconnect(self.with_will, self.expiry_s));
+        self.hub.commands.tell(&Command::Session(self.id, last));
+        self.hub.mailboxes.table().remove(&self.id);
+    }
+}

@@ -1,0 +1,70 @@
+//! The records of a topic log, as the relay delivers them from its leader.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bellwether_cluster::relay::{SubscribeOptions, Subscription, Taken};
+use bellwether_protocol::client::Settlement;
+use bellwether_protocol::error::ErrorBody;
+use bellwether_protocol::stream::{ReadTerms, StreamFilter, StreamPosition};
+use bellwether_topics::Record;
+use tokio::sync::Notify;
+use tokio::time::timeout;
+
+use super::hub::Hub;
+
+/// The records that are settled together. A settle only frees the relay's memory of them.
+const SETTLE_RECORDS: u64 = 1024;
+
+/// How often an idle reader updates its memory charge.
+const IDLE_INTERVAL: Duration = Duration::from_secs(1);
+
+pub(super) struct Source {
+    subscription: Subscription,
+    arrived: Arc<Notify>,
+    /// The rest of the last run.
+    records: std::vec::IntoIter<Record>,
+    first_unsettled: Option<u64>,
+}
+
+impl Source {
+    pub async fn open(
+        hub: &Hub,
+        start: StreamPosition,
+        filter: StreamFilter,
+    ) -> Result<Source, ErrorBody> {
+        let options = SubscribeOptions {
+            prefetch: u32::MAX,
+            priority: 0,
+            exclusive: false,
+            pulls: false,
+            link: None,
+        };
+        let terms = ReadTerms { reader: rand::random(), start, filter, ..ReadTerms::default() };
+        let (read, arrived) = ((options, Some(Box::new(terms))), Arc::new(Notify::new()));
+        let notify = Arc::clone(&arrived);
+        let (relay, wake) = (&hub.service.relay, Arc::new(move || notify.notify_one()));
+        let subscription =
+            relay.subscribe_or_read(&hub.host, hub.queue, read, Arc::default(), wake).await?;
+        Ok(Source { subscription, arrived, records: Vec::new().into_iter(), first_unsettled: None })
+    }
+
+    pub fn next(&mut self) -> Option<Record> {
+        if self.records.as_slice().is_empty() {
+            let Taken { first_id, run } = self.subscription.take(SETTLE_RECORDS as u32)?;
+            let ids = *self.first_unsettled.get_or_insert(first_id)
+                ..first_id + u64::from(run.messages.count());
+            if ids.end - ids.start >= SETTLE_RECORDS {
+                self.subscription.settle(Settlement::Ack, &[ids]);
+                self.first_unsettled = None;
+            }
+            self.records = Record::of(run).collect::<Vec<_>>().into_iter();
+        }
+        self.records.next()
+    }
+
+    pub async fn wait(&self) -> Result<(), ErrorBody> {
+        let _still_idle = timeout(IDLE_INTERVAL, self.arrived.notified()).await;
+        self.subscription.ended().map_or(Ok(()), Err)
+    }
+}

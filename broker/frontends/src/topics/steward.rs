@@ -1,0 +1,242 @@
+//! The steward: the upkeep that one hub does for all, on the broker that leads the stream. It
+//! advances the time, evicts dead nodes, forwards wills, writes snapshots and trims the log.
+//!
+//! Two stewards at once do no harm, except that a queue may get a will twice.
+
+use std::collections::VecDeque;
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use bellwether_protocol::client::BacklogRequest;
+use bellwether_protocol::error::ErrorBody;
+use bellwether_protocol::ids::Offset;
+use bellwether_protocol::names::CursorName;
+use bellwether_protocol::topic_log::{SNAPSHOT_CURSOR, queue_name};
+use bellwether_shard::publish::{LeaderLookup, Leadership};
+use bellwether_shard::shard::input::ShardInput;
+use bellwether_topics::{Command, Limits, Part};
+use tokio::sync::oneshot;
+use tokio::time::{sleep, timeout};
+use tracing::debug;
+
+use super::hub::Hub;
+use super::wills::Forwarder;
+use super::{delayed_wills, lock, no_space, unavailable};
+
+/// How often each duty is checked. Wills and expiries are this much late.
+const INTERVAL: Duration = Duration::from_millis(200);
+
+/// The size of a snapshot's parts. Publishes pass between them.
+pub(super) const PART_BYTES: usize = 512 * 1024;
+
+/// A snapshot is due after this many bytes of records, or after twice the state if that is more.
+const SNAPSHOT_AFTER_BYTES: u64 = 16 * 1024 * 1024;
+
+/// The largest state that gets a snapshot on full disks, where commands have little space.
+const SNAPSHOT_BYTES_MAX_WHEN_FULL: u64 = 8 * 1024 * 1024;
+
+/// How long the records before a snapshot stay. A hub that lags by more must reload.
+const TRIM_DELAY: Duration = Duration::from_secs(30);
+
+/// The most snapshots that wait for their trim.
+const UNTRIMMED_MAX: usize = 256;
+
+/// How long a shard may take to store the cursor.
+const TRIM_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// What every hub notes about snapshots, so that any can become the steward.
+#[derive(Default)]
+pub(super) struct Snapshots {
+    bytes_since: u64,
+    /// The size of the state at the last one.
+    state_bytes: Option<u64>,
+    /// The offset of each, and when the log may be trimmed to it.
+    untrimmed: VecDeque<(u64, Instant)>,
+}
+
+impl Snapshots {
+    pub fn add_bytes(&mut self, bytes: u64, state_bytes: u64) {
+        self.bytes_since += bytes;
+        self.state_bytes.get_or_insert(state_bytes);
+    }
+
+    pub fn complete(&mut self, at: u64, now: Instant) {
+        (self.bytes_since, self.state_bytes) = (0, None);
+        while self.untrimmed.get(1).is_some_and(|(_, due)| *due <= now) {
+            self.untrimmed.pop_front();
+        }
+        self.untrimmed.truncate(UNTRIMMED_MAX - 1);
+        self.untrimmed.push_back((at, now + TRIM_DELAY));
+    }
+
+    /// If the state has shrunk since the last snapshot, the difference counts like appended records,
+    /// so that draining a backlog frees its disk space.
+    fn is_due(&self, state_bytes: u64) -> bool {
+        let drained = self.state_bytes.unwrap_or(0).saturating_sub(state_bytes);
+        self.bytes_since + drained >= SNAPSHOT_AFTER_BYTES.max(2 * state_bytes)
+    }
+
+    fn trim_offset(&self, now: Instant) -> u64 {
+        self.untrimmed.iter().filter(|(_, due)| *due <= now).map(|(at, _)| *at).max().unwrap_or(0)
+    }
+}
+
+/// Each duty has its own loop, so that a blocked queue or a lost coordinator stops no other.
+pub(super) async fn run(hub: &Arc<Hub>) -> Result<Infallible, ErrorBody> {
+    tokio::select! {
+        never = keep_time(hub) => Ok(never),
+        never = keep_trimming(hub) => Ok(never),
+        never = keep_checking_wills(hub) => Ok(never),
+        never = forward_wills(hub) => Ok(never),
+        never = repeat(hub, || write_snapshot(hub)) => Ok(never),
+        never = repeat(hub, || restore_feed(hub)) => Ok(never),
+    }
+}
+
+/// An outdated hub does no upkeep. It could trim the log to a snapshot that is lost (G20).
+pub(super) fn leads(hub: &Hub) -> bool {
+    let catalog = &hub.service.catalog;
+    matches!(catalog.leader(hub.queue), Leadership::Led(it) if it.incarnation.broker == catalog.me())
+        && !hub.is_outdated()
+}
+
+async fn repeat<F>(hub: &Hub, duty: impl Fn() -> F) -> Infallible
+where
+    F: Future<Output = Result<(), ErrorBody>>,
+{
+    loop {
+        if leads(hub) {
+            report(hub, duty().await);
+        }
+        sleep(INTERVAL).await;
+    }
+}
+
+fn report(hub: &Hub, result: Result<(), ErrorBody>) {
+    if let Err(error) = result {
+        debug!(virtual_host = %hub.host, reason = %error.message, "a topic log's upkeep failed");
+    }
+}
+
+async fn keep_time(hub: &Hub) -> Infallible {
+    let mut available_ms = hub.now_ms();
+    loop {
+        let (began, is_steward) = (Instant::now(), leads(hub));
+        if is_steward {
+            for command in due_commands(hub, available_ms) {
+                report(hub, hub.commands.ask(&command).await);
+            }
+        }
+        sleep(INTERVAL).await;
+        // While a commit was slow, the other nodes could not answer a probe either.
+        if !is_steward || began.elapsed() > 10 * INTERVAL {
+            available_ms = hub.now_ms();
+        }
+    }
+}
+
+fn due_commands(hub: &Hub, available_ms: u64) -> Vec<Command> {
+    let catalog = &hub.service.catalog;
+    let live: Vec<_> = catalog.live_brokers().iter().map(|it| it.incarnation.broker).collect();
+    let settings = &catalog.broker_config().protocols.sessions;
+    let limits = Limits {
+        session_messages: settings.messages_max,
+        session_bytes: settings.bytes_max,
+        state_bytes: settings.state_bytes_max.min(hub.memory_share()),
+    };
+    let machine = hub.machine();
+    let mut commands = machine.due_commands(hub.now_ms(), available_ms, &live);
+    commands.extend((machine.limits() != limits).then_some(Command::Configure(limits)));
+    commands
+}
+
+async fn keep_checking_wills(hub: &Hub) -> Infallible {
+    let mut checked = None;
+    loop {
+        match leads(hub) {
+            true => report(hub, delayed_wills::recheck(hub, &mut checked).await),
+            false => checked = None,
+        }
+        sleep(INTERVAL).await;
+    }
+}
+
+async fn forward_wills(hub: &Hub) -> Infallible {
+    let mut wills = Forwarder::default();
+    loop {
+        let pause = sleep(INTERVAL);
+        if leads(hub) {
+            report(hub, wills.route(hub));
+            let _still_waiting = timeout(INTERVAL, wills.forward(hub)).await;
+        } else {
+            wills.resign(hub);
+        }
+        pause.await;
+    }
+}
+
+async fn write_snapshot(hub: &Arc<Hub>) -> Result<(), ErrorBody> {
+    let bytes = hub.machine().totals().bytes;
+    let fits =
+        || bytes <= SNAPSHOT_BYTES_MAX_WHEN_FULL || !hub.service.lacks_space(&hub.host, hub.queue);
+    let is_due = lock(&hub.snapshots).is_due(bytes);
+    if !is_due || !fits() {
+        return Ok(());
+    }
+    let (at, state) = hub.snapshot().await?;
+    for part in Part::split(state, PART_BYTES) {
+        if !fits() {
+            return Err(no_space());
+        }
+        hub.commands.ask(&Command::Snapshot { at, part }).await?;
+    }
+    Ok(())
+}
+
+/// Trims only to a snapshot that this hub has read back whole from the committed log (G20).
+async fn keep_trimming(hub: &Hub) -> Infallible {
+    let mut trimmed = 0;
+    loop {
+        sleep(INTERVAL).await;
+        let below = lock(&hub.snapshots).trim_offset(Instant::now());
+        if below > trimmed && leads(hub) {
+            report(hub, set_cursor(hub, below).await.map(|()| trimmed = below));
+        }
+    }
+}
+
+async fn set_cursor(hub: &Hub, offset: u64) -> Result<(), ErrorBody> {
+    let cursor = CursorName::new(SNAPSHOT_CURSOR).expect("the name is valid");
+    let request =
+        BacklogRequest::SetCursor { queue: queue_name(), cursor, offset: Some(Offset(offset)) };
+    let (shards, (reply, answer)) = (&hub.service.shards, oneshot::channel());
+    let input = ShardInput::Backlog { queue: hub.queue, request: Box::new(request), reply };
+    shards.send(shards.shard_of(hub.queue), input).await;
+    timeout(TRIM_TIMEOUT, answer).await.ok().and_then(Result::ok).ok_or_else(unavailable)?.map(drop)
+}
+
+/// Deleting the exchange takes the binding with it, but the subscriptions remain.
+async fn restore_feed(hub: &Hub) -> Result<(), ErrorBody> {
+    let is_needed = hub.machine().totals().subscriptions > 0;
+    match is_needed && !hub.service.catalog.is_being_deleted(&hub.host) {
+        true => hub.feed.ensure(&hub.service, &hub.host).await,
+        false => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn snapshot_is_due_once_the_backlog_in_the_last_one_is_drained() {
+        let (mut snapshots, backlog) = (Snapshots::default(), 3 * SNAPSHOT_AFTER_BYTES);
+        snapshots.add_bytes(100, backlog);
+        assert!(!snapshots.is_due(backlog / 2));
+        assert!(snapshots.is_due(backlog / 3));
+        snapshots.complete(1, Instant::now());
+        snapshots.add_bytes(100, backlog / 4);
+        assert!(!snapshots.is_due(0));
+    }
+}

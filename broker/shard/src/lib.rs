@@ -1,0 +1,10 @@
+//! The queues of one broker, and the path of a publish to them. This crate opens no socket and does
+//! not talk to the coordinator, so the simulator can run it unchanged.
+
+pub mod cluster_time;
+pub mod names;
+pub mod publish;
+pub mod shard;
+pub mod telemetry;
+#[cfg(any(test, feature = "test-support"))]
+pub mod test_support;

@@ -1,0 +1,165 @@
+//! Confirms: the requests whose records are appended but not committed. Each is answered when its
+//! record is committed and applied (guarantees G1 and G3), or with an unknown outcome (G11).
+
+use std::collections::VecDeque;
+use std::sync::Arc;
+
+use bellwether_protocol::client::{BacklogResponse, BackupResponse};
+use bellwether_protocol::error::{ErrorBody, ErrorCode};
+use bellwether_protocol::ids::Offset;
+use bellwether_protocol::names::QueueName;
+use tokio::sync::oneshot;
+
+use super::ReplicatedLog;
+use crate::shard::context::ShardContext;
+use crate::shard::guard::Guard;
+use crate::shard::input::{ConsumerKey, PublishOrigin};
+use crate::shard::request::{Reply, send_reply};
+
+/// A consumer and the number of one of its settles.
+pub(crate) type SettleId = (ConsumerKey, u64);
+
+/// A settle whose outcome is unknown, with the error for its consumer.
+pub(crate) type UnknownSettle = (SettleId, ErrorBody);
+
+/// A request that waits for a commit.
+pub enum Waiter {
+    Publish {
+        origin: Arc<dyn PublishOrigin>,
+        token: u64,
+    },
+    Settle(SettleId),
+    Purge {
+        reply: oneshot::Sender<Result<u64, ErrorBody>>,
+    },
+    /// A change of this many scheduled messages or cursors.
+    Change {
+        messages: u64,
+        reply: Reply<BacklogResponse>,
+    },
+    Backup {
+        response: Box<BackupResponse>,
+        reply: Reply<BackupResponse>,
+    },
+}
+
+impl Waiter {
+    fn is_abandoned(&self) -> bool {
+        matches!(self, Waiter::Purge { reply } if reply.is_closed())
+    }
+}
+
+/// The waiting requests of one term.
+#[derive(Default)]
+pub(super) struct CommitWaits {
+    /// In log order, each with the offset up to which the log must be committed.
+    waiting: VecDeque<(Offset, Waiter)>,
+    /// The message counts of committed purges, for their waiters.
+    purged: VecDeque<u64>,
+}
+
+impl CommitWaits {
+    pub fn len(&self) -> usize {
+        self.waiting.len()
+    }
+
+    /// Whether any client still waits for an answer.
+    pub fn has_clients(&self) -> bool {
+        self.waiting.iter().any(|(_, waiter)| !waiter.is_abandoned())
+    }
+
+    pub fn purged(&mut self, messages: u64) {
+        self.purged.push_back(messages);
+    }
+
+    /// Drops the counts of purges from earlier epochs, which have no waiters here.
+    pub fn forget_earlier_purges(&mut self) {
+        self.purged.clear();
+    }
+
+    /// Reports an unknown outcome to every waiter, giving `why` as the reason. Returns the settles.
+    pub fn fail(
+        &mut self,
+        ctx: &mut ShardContext,
+        name: &QueueName,
+        why: &str,
+    ) -> Vec<UnknownSettle> {
+        let mut settles = Vec::new();
+        for (end, waiter) in std::mem::take(&mut self.waiting) {
+            ctx.guards.held(Guard::UnknownAfterLeadership);
+            match waiter {
+                Waiter::Publish { origin, token } => {
+                    let text = format!(
+                        "queue {name}: {why} after the message was appended; it may be stored. Send it again with the same sequence number"
+                    );
+                    let error = ErrorBody::unknown(ErrorCode::Unconfirmed, text);
+                    ctx.outcome(&origin, token, Err(error));
+                }
+                Waiter::Settle(settle) => {
+                    let text =
+                        format!("queue {name}: {why}; the settle may or may not have been applied");
+                    settles.push((settle, ErrorBody::unknown(ErrorCode::Unsettled, text)));
+                }
+                Waiter::Backup { reply, .. } => {
+                    let text = format!("queue {name}: {why}; send the request again");
+                    send_reply(reply, Err(ErrorBody::unknown(ErrorCode::NotLeader, text)));
+                }
+                Waiter::Change { reply, .. } => {
+                    let text =
+                        format!("queue {name}: {why}; the change may or may not have been applied");
+                    send_reply(reply, Err(ErrorBody::unknown(ErrorCode::NotLeader, text)));
+                }
+                Waiter::Purge { reply } => {
+                    let text =
+                        format!("queue {name}: {why}; the purge may or may not have been applied");
+                    send_reply(reply, Err(ErrorBody::unknown(ErrorCode::NotLeader, text)));
+                    // Purge counts are matched to waiters in order, so leave a placeholder for a
+                    // purge that commits later.
+                    let (reply, _) = oneshot::channel();
+                    self.waiting.push_back((end, Waiter::Purge { reply }));
+                }
+            }
+        }
+        settles
+    }
+}
+
+impl ReplicatedLog {
+    /// Answers `waiter` once the log is committed up to `end`.
+    pub fn wait_for_commit(&mut self, ctx: &mut ShardContext, end: Offset, waiter: Waiter) {
+        if let Some(term) = &mut self.term {
+            term.waits.waiting.push_back((end, waiter));
+        }
+        ctx.touch(self.id);
+    }
+
+    /// Confirms the requests whose records are committed and applied. Returns the settles among
+    /// them, which the service must confirm.
+    #[must_use]
+    pub fn confirm_committed(&mut self, ctx: &mut ShardContext) -> Vec<SettleId> {
+        let committed = self.replica.log().high_watermark.min(self.machine.applied());
+        self.trace_committed(ctx, committed);
+        let mut settles = Vec::new();
+        if self.is_deleting() {
+            return settles;
+        }
+        let Some(term) = &mut self.term else { return settles };
+        let CommitWaits { waiting, purged } = &mut term.waits;
+        while waiting.front().is_some_and(|(end, _)| *end <= committed)
+            && let Some((_, waiter)) = waiting.pop_front()
+        {
+            match waiter {
+                Waiter::Publish { origin, token } => ctx.outcome(&origin, token, Ok(())),
+                Waiter::Settle(settle) => settles.push(settle),
+                Waiter::Backup { response, reply } => send_reply(reply, Ok(*response)),
+                Waiter::Change { messages, reply } => {
+                    send_reply(reply, Ok(BacklogResponse::Changed { messages }));
+                }
+                Waiter::Purge { reply } => {
+                    send_reply(reply, Ok(purged.pop_front().unwrap_or_default()));
+                }
+            }
+        }
+        settles
+    }
+}

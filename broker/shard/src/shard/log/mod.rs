@@ -1,0 +1,267 @@
+//! The replicated log: what every kind of queue needs. That is replication, appending,
+//! deduplication, confirms, snapshots, corruption handling, deletion and reading by offset.
+//!
+//! The log knows nothing of consumers. A [`Service`](super::service::Service) adds those while this
+//! broker leads, and reaches the log only through its methods. A method that must change the
+//! replica's role returns the [`Event`] or [`Fault`], and `LocalQueue` acts on it.
+
+mod append;
+mod apply;
+mod backup;
+pub mod browse;
+mod clock;
+mod coalesce;
+mod confirm;
+mod corruption;
+mod delete;
+mod effects;
+mod follower;
+mod followers;
+mod import;
+mod index_memory;
+mod isolation;
+mod link_publish;
+mod publish;
+mod reindex;
+mod snapshot;
+mod snapshot_holdings;
+mod space;
+mod status;
+mod takeover;
+mod term;
+#[cfg(test)]
+mod test_hooks;
+mod time;
+mod topic_commands;
+mod trace;
+
+use std::sync::Arc;
+use std::time::Instant;
+
+use bellwether_coordinator::coordinator::Version;
+use bellwether_coordinator::records::{QueueDefinition, QueueState};
+use bellwether_protocol::error::{ErrorBody, ErrorCode};
+use bellwether_protocol::ids::{BrokerId, BrokerLife, Offset, QueueId};
+use bellwether_protocol::names::QueueName;
+use bellwether_queue::{self as queue, Queue};
+use bellwether_replication::{self as replication, Event, ForceError, Membership, Replica};
+pub(super) use clock::CORRECTION_MS_MIN;
+use clock::LogClock;
+pub(super) use confirm::{SettleId, UnknownSettle, Waiter};
+use corruption::Corruption;
+pub(super) use delete::DeleteRequest;
+pub(super) use effects::FollowUp;
+use index_memory::IndexMemory;
+pub(super) use publish::{Arrival, PublishRules, retried_for_amqp};
+use snapshot::SnapshotFetch;
+use space::SpaceShortage;
+use status::ElectionTrigger;
+pub use takeover::RELAY_WAIT_MAX;
+pub(super) use takeover::{NATIVE_WAIT_MAX, Presence, TakeoverEnd, TakeoverRules};
+use term::Term;
+use tokio::sync::oneshot;
+
+use super::background_io::ReadPurpose;
+use super::context::ShardContext;
+use crate::telemetry::metrics::queues::QueueCounters;
+
+/// The reason why a replica must stop, because it would otherwise break a guarantee (G12).
+#[derive(Debug)]
+pub(crate) struct Fault(pub String);
+
+impl From<Fault> for Event {
+    fn from(Fault(why): Fault) -> Event {
+        Event::InvariantViolated { why }
+    }
+}
+
+/// One replica's log, with its replication and queue state machines.
+pub(crate) struct ReplicatedLog {
+    id: QueueId,
+    definition: Arc<QueueDefinition>,
+    /// The definition's version. It changes with every declare of a queue that expires.
+    declared: Version,
+    rules: &'static dyn PublishRules,
+    replica: Replica,
+    machine: Queue,
+    /// The ticket of the disk read that applying is waiting for.
+    applying_from_disk: Option<u64>,
+    /// The same for the rebuild of the index.
+    indexing_from_disk: Option<u64>,
+    /// Set while this broker leads.
+    term: Option<Box<Term>>,
+    snapshot: SnapshotFetch,
+    space: SpaceShortage,
+    corruption: Corruption,
+    index_memory: IndexMemory,
+    /// Traffic counted while this process led the queue.
+    counters: QueueCounters,
+    /// The cause of the pending election, for metrics.
+    trigger: ElectionTrigger,
+    /// When the commit position was last recorded in the coordinator.
+    commit_recorded_at: Option<Instant>,
+    clock: LogClock,
+    /// The reply channel of a pending unclean leader election.
+    force_reply: Option<oneshot::Sender<Result<Box<QueueState>, ForceError>>>,
+}
+
+impl ReplicatedLog {
+    pub fn new(
+        ctx: &ShardContext,
+        definition: Arc<QueueDefinition>,
+        rules: &'static dyn PublishRules,
+        replica: Replica,
+        machine: Queue,
+    ) -> ReplicatedLog {
+        let mut clock = LogClock::default();
+        clock.observe(ctx.environment.clock_and_ids.now(), &machine, ctx.clock.agreed());
+        ReplicatedLog {
+            id: definition.queue,
+            definition,
+            declared: Version(-1),
+            rules,
+            replica,
+            machine,
+            applying_from_disk: None,
+            indexing_from_disk: None,
+            term: None,
+            snapshot: SnapshotFetch::default(),
+            space: SpaceShortage::default(),
+            corruption: Corruption::default(),
+            index_memory: IndexMemory::new(&ctx.environment.metrics),
+            counters: QueueCounters::default(),
+            trigger: ElectionTrigger::default(),
+            commit_recorded_at: None,
+            clock,
+            force_reply: None,
+        }
+    }
+
+    pub fn id(&self) -> QueueId {
+        self.id
+    }
+
+    pub fn name(&self) -> &QueueName {
+        &self.definition.name
+    }
+
+    pub fn definition(&self) -> &Arc<QueueDefinition> {
+        &self.definition
+    }
+
+    /// The version of the definition.
+    pub fn declared(&self) -> Version {
+        self.declared
+    }
+
+    /// Applies a new definition, and returns the previous one with its version.
+    pub fn set_definition(
+        &mut self,
+        definition: Arc<QueueDefinition>,
+        declared: Version,
+    ) -> (Arc<QueueDefinition>, Version) {
+        let was = std::mem::replace(&mut self.definition, definition);
+        (was, std::mem::replace(&mut self.declared, declared))
+    }
+
+    pub fn replica(&self) -> &Replica {
+        &self.replica
+    }
+
+    /// The state that the applied records produce.
+    pub fn machine(&self) -> &Queue {
+        &self.machine
+    }
+
+    /// The state machine, for the leader's side of it: consumers, dispatch and new records.
+    pub fn machine_mut(&mut self) -> &mut Queue {
+        &mut self.machine
+    }
+
+    pub fn counters(&self) -> &QueueCounters {
+        &self.counters
+    }
+
+    pub fn set_timing(&mut self, ctx: &ShardContext) {
+        self.replica.set_timing(ctx.timing);
+    }
+
+    pub fn set_membership(&mut self, membership: &Membership) {
+        self.replica.set_membership(membership);
+    }
+
+    pub fn set_unready_brokers(&mut self, brokers: &[BrokerId]) {
+        self.replica.set_unready_brokers(brokers);
+    }
+
+    pub fn set_slow_brokers(&mut self, brokers: &[BrokerId]) {
+        self.replica.set_slow_brokers(brokers);
+    }
+
+    pub fn set_election_stagger(&mut self, leader: BrokerLife, queues: usize) {
+        self.replica.set_election_stagger(leader, queues);
+    }
+
+    /// Takes the guard counts of the two state machines since the last call.
+    pub fn take_guards(&mut self) -> (replication::Guards, queue::Guards) {
+        (self.replica.take_guards(), self.machine.take_guards())
+    }
+
+    /// Tells the replication state machine where the log starts, which compaction changes.
+    pub fn update_start(&mut self, ctx: &ShardContext) {
+        self.replica.set_log_start(ctx.logs.start(self.id));
+    }
+
+    /// Handles the journal's report that the log is durable up to `end`.
+    pub fn on_durable(&mut self, ctx: &ShardContext, end: Offset) -> Event {
+        self.update_start(ctx);
+        self.trace_durable(ctx, end);
+        Event::LocalDurable { end }
+    }
+
+    /// Clears the ticket of one of the log's own reads, and returns whether anything was still
+    /// waiting for it.
+    pub fn redeem_ticket(&mut self, purpose: &ReadPurpose) -> bool {
+        let (kept, ticket) = match purpose {
+            ReadPurpose::Apply { ticket } => (Some(&mut self.applying_from_disk), ticket),
+            ReadPurpose::Index { ticket } => (Some(&mut self.indexing_from_disk), ticket),
+            ReadPurpose::Stream { to, ticket, .. } => {
+                (self.term.as_mut().and_then(|term| term.followers.read_ticket(to)), ticket)
+            }
+            ReadPurpose::Browse | ReadPurpose::Verify => return true,
+            ReadPurpose::Deliver { .. } | ReadPurpose::Transfer { .. } => return false,
+        };
+        kept.is_some_and(|kept| kept.take_if(|kept| kept == ticket).is_some())
+    }
+
+    /// The error for a request that this broker cannot serve, with the leader's address if known.
+    pub fn not_leader(&self, ctx: &ShardContext) -> ErrorBody {
+        let name = &self.definition.name;
+        let stopped = self.replica.stop_reason();
+        if let Some(why) = stopped.filter(|_| !self.replica.is_stopped_locally()) {
+            return ErrorBody::not_done(
+                ErrorCode::QueueStopped,
+                format!("queue {name} has stopped on this broker: {why}"),
+            );
+        }
+        let leader = self
+            .replica
+            .state()
+            .and_then(|(state, _)| state.leader)
+            .filter(|leader| Some(*leader) != ctx.incarnation)
+            .and_then(|leader| ctx.address_of(leader.broker));
+        let waits = self.replica.verification_wait();
+        let text = match &leader {
+            Some(leader) => {
+                format!("queue {name} is led by broker {} at {}", leader.broker, leader.address)
+            }
+            None => match self.corruption.description().or(stopped).or(waits.as_deref()) {
+                Some(why) => format!(
+                    "queue {name} has no leader at the moment, and its replica on this broker is out of use: {why}"
+                ),
+                None => format!("queue {name} has no leader at the moment; try again shortly"),
+            },
+        };
+        ErrorBody { leader, ..ErrorBody::not_done(ErrorCode::NotLeader, text) }
+    }
+}

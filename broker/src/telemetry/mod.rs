@@ -1,8 +1,0 @@
-//! Telemetry: metrics, memory accounting, health, traces and log rate limiting. Every other module
-//! may report here, so this one depends on none of them.
-
-pub(crate) mod health;
-pub(crate) mod log_rate_limit;
-pub mod memory;
-pub mod metrics;
-pub mod traces;

@@ -1,0 +1,179 @@
+//! Log targets: `tracing` selects by module path, and modules move. A filter is a released setting,
+//! so `bellwether_broker::MODULE` selects that module in whichever crate holds it now.
+
+/// The crate that held the whole broker up to release 0.1.3.
+const BROKER: &str = "bellwether_broker";
+
+/// The crates that were split off [`BROKER`].
+const BROKER_CRATES: &[&str] = &["bellwether_cluster", "bellwether_frontends", "bellwether_shard"];
+
+/// The modules of [`BROKER`] in release 0.1.3, with their present paths.
+const MODULES: &[(&str, &str)] = &[
+    ("amqp", "bellwether_frontends::amqp"),
+    ("auth", "bellwether_cluster::auth"),
+    ("clients", "bellwether_frontends::common"),
+    ("cluster", "bellwether_cluster::membership"),
+    ("cluster_time", "bellwether_shard::cluster_time"),
+    ("config", "bellwether_cluster::config"),
+    ("dead_letter", "bellwether_cluster::dead_letter"),
+    ("gateway", "bellwether_frontends::gateway"),
+    ("http", "bellwether_cluster::monitoring"),
+    ("links", "bellwether_frontends::links"),
+    ("listener", "bellwether_cluster::listener"),
+    ("metadata", "bellwether_cluster::metadata"),
+    ("mqtt", "bellwether_frontends::mqtt"),
+    ("names", "bellwether_shard::names"),
+    ("native", "bellwether_frontends::native"),
+    ("peers", "bellwether_cluster::peers"),
+    ("publish", "bellwether_shard::publish"),
+    ("relay", "bellwether_cluster::relay"),
+    ("salvage", "bellwether_cluster::salvage"),
+    ("shard", "bellwether_shard::shard"),
+    ("stats", "bellwether_cluster::stats"),
+    ("stomp", "bellwether_frontends::stomp"),
+    ("telemetry", "bellwether_shard::telemetry"),
+    ("topics", "bellwether_frontends::topics"),
+    ("server", "bellwether_broker::server"),
+];
+
+/// The modules of [`BROKER`] in release 0.1.0 that later had other names.
+const FIRST_MODULES: &[(&str, &str)] = &[
+    ("admin", "bellwether_cluster::monitoring"),
+    ("catalog", "bellwether_cluster::metadata"),
+    ("connection", "bellwether_frontends::native"),
+    ("controller", "bellwether_cluster::membership::controller"),
+    ("descriptors", "bellwether_cluster::listener::fd_limit"),
+    ("letters", "bellwether_cluster::dead_letter"),
+    ("live", "bellwether_broker::server::reload"),
+    ("login", "bellwether_cluster::auth"),
+    ("memory", "bellwether_shard::telemetry::memory"),
+    ("pulse", "bellwether_broker::server::liveness"),
+    ("run", "bellwether_broker::server"),
+    ("session", "bellwether_cluster::membership::session"),
+    ("stall", "bellwether_broker::server::disk_stall"),
+    ("tls", "bellwether_cluster::config::tls"),
+    ("traces", "bellwether_shard::telemetry::traces"),
+];
+
+/// Other paths that were renamed. These apply after the tables above.
+const RENAMED_PATHS: &[(&str, &str)] = &[
+    ("bellwether_link", "bellwether_shovel"),
+    ("bellwether_cluster::peers::link", "bellwether_cluster::peers::connection"),
+    (
+        "bellwether_cluster::relay::link::connection",
+        "bellwether_cluster::relay::connection::socket",
+    ),
+    ("bellwether_cluster::relay::link", "bellwether_cluster::relay::connection"),
+];
+
+/// The part of a directive before its span and its level.
+pub fn target_of(directive: &str) -> &str {
+    directive.split(['=', '[']).next().unwrap_or_default()
+}
+
+/// Whether `bellwether_broker::NAME` selects anything.
+pub fn is_broker_module(name: &str) -> bool {
+    // A target selects every module whose path starts with it.
+    MODULES.iter().any(|(module, _)| module.starts_with(name))
+        || FIRST_MODULES.iter().any(|(module, _)| *module == name)
+}
+
+/// Adds to each directive the ones that select the same code at its present path.
+pub fn with_current_paths(mut directives: Vec<String>) -> Vec<String> {
+    // Two targets can have the same present path. The later directive wins then, and must be the
+    // more specific one.
+    directives.sort_by_key(|directive| target_of(directive).len());
+    let mut current = Vec::new();
+    for directive in directives {
+        let (target, span_and_level) = directive.split_at(target_of(&directive).len());
+        for path in current_paths(target) {
+            current.push(format!("{}{span_and_level}", renamed(&path)));
+        }
+        current.push(directive);
+    }
+    current
+}
+
+fn current_paths(target: &str) -> Vec<String> {
+    if target == BROKER {
+        return BROKER_CRATES.iter().map(|name| (*name).to_owned()).collect();
+    }
+    let Some(path) = target.strip_prefix(BROKER).and_then(|rest| rest.strip_prefix("::")) else {
+        return vec![target.to_owned()];
+    };
+    let mut paths = Vec::new();
+    for (old, new) in MODULES.iter().chain(FIRST_MODULES) {
+        if let Some(below) = below(path, old) {
+            paths.push(format!("{new}{below}"));
+        }
+    }
+    for (old, new) in MODULES {
+        if old.starts_with(path) {
+            paths.push((*new).to_owned());
+        }
+    }
+    paths
+}
+
+fn renamed(path: &str) -> String {
+    for (old, new) in RENAMED_PATHS {
+        if let Some(below) = below(path, old) {
+            return format!("{new}{below}");
+        }
+    }
+    path.to_owned()
+}
+
+/// What follows `module` in `path`, if `path` names that module or something in it.
+fn below<'a>(path: &'a str, module: &str) -> Option<&'a str> {
+    path.strip_prefix(module).filter(|rest| rest.is_empty() || rest.starts_with("::"))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use super::*;
+
+    fn translated(filter: &str) -> Vec<String> {
+        with_current_paths(filter.split(',').map(str::to_owned).collect())
+    }
+
+    #[test]
+    fn a_released_target_selects_the_moved_code() {
+        for (released, current) in [
+            ("bellwether_broker::native=debug", "bellwether_frontends::native=debug"),
+            ("bellwether_broker::shard::log=trace", "bellwether_shard::shard::log=trace"),
+            ("bellwether_broker::admin=off", "bellwether_cluster::monitoring=off"),
+            ("bellwether_broker::peers::link=warn", "bellwether_cluster::peers::connection=warn"),
+            ("bellwether_broker::amqp[channel]=debug", "bellwether_frontends::amqp[channel]=debug"),
+            ("bellwether_broker::cluster=debug", "bellwether_shard::cluster_time=debug"),
+            ("bellwether_broker=debug", "bellwether_shard=debug"),
+            ("bellwether_broker", "bellwether_cluster"),
+            ("bellwether_link=debug", "bellwether_shovel=debug"),
+        ] {
+            let directives = translated(released);
+            assert!(directives.contains(&current.to_owned()), "{released}: {directives:?}");
+        }
+    }
+
+    #[test]
+    fn the_more_specific_of_two_targets_wins() {
+        let directives =
+            translated("bellwether_broker::cluster_time=off,bellwether_broker::cluster=debug");
+        let last = directives.iter().rfind(|one| one.starts_with("bellwether_shard::cluster_time"));
+        assert_eq!(last.unwrap(), "bellwether_shard::cluster_time=off");
+    }
+
+    #[test]
+    fn every_present_path_is_a_module() {
+        let broker = Path::new(env!("CARGO_MANIFEST_DIR")).join("../broker");
+        for (_, path) in MODULES.iter().chain(FIRST_MODULES) {
+            let (name, modules) = path.split_once("::").unwrap();
+            let directory =
+                if name == BROKER { "" } else { name.trim_start_matches("bellwether_") };
+            let module = broker.join(directory).join("src").join(modules.replace("::", "/"));
+            assert!(module.is_dir() || module.with_extension("rs").is_file(), "{path}");
+        }
+    }
+}
