@@ -366,10 +366,11 @@ async fn serve(
         metrics: metrics.clone(),
         incarnations: incarnations.clone(),
     };
-    let (sessions, links) = (common::Service::new(parts, stop.child_token()), peers.clone());
+    let (sessions, connected) = (common::Service::new(parts, stop.child_token()), peers.clone());
     let (dialed, session_timeout) = (peers.clone(), config.timing.session_timeout);
     let partitioned = move || dialed.partitioned(session_timeout);
-    tracker.spawn(sessions.clone().watch_isolation(move || links.has_links(), partitioned));
+    tracker
+        .spawn(sessions.clone().watch_isolation(move || connected.has_connections(), partitioned));
     let topics = Topics::start(sessions.clone(), stop.clone());
     let operator = TopicOperator::new(topics.clone());
     let sampling = operator.clone().keep_sampling(metrics.clone());

@@ -1,5 +1,5 @@
 //! Test support: a catalog with an embedded coordinator, and recording doubles for the shards and
-//! peer links.
+//! peer connections.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
@@ -102,7 +102,7 @@ impl ShardPort for RecordingShard {
     }
 }
 
-/// Peer links that record forwarded publishes. They are all up or all down.
+/// Peer connections that record forwarded publishes. They are all up or all down.
 #[derive(Default)]
 pub struct RecordingPeers {
     pub up: AtomicBool,
@@ -127,7 +127,7 @@ impl RecordingPeers {
 }
 
 impl PeerPort for RecordingPeers {
-    fn is_linked(&self, _to: BrokerLife) -> bool {
+    fn is_connected(&self, _to: BrokerLife) -> bool {
         false
     }
 
@@ -289,9 +289,9 @@ impl TestBroker {
         let (settings, set) =
             watch::channel(Arc::new(BrokerConfig::new(me.broker, "data".into(), addresses)));
         let gate = Arc::clone(&shard) as Arc<dyn ShardPort>;
-        let links = Arc::clone(&peers) as Arc<dyn PeerPort>;
+        let port = Arc::clone(&peers) as Arc<dyn PeerPort>;
         let (declarations, watcher) =
-            Declarations::new(config, set, lived, gate, links, stop.clone());
+            Declarations::new(config, set, lived, gate, port, stop.clone());
         let test_broker = TestBroker {
             embedded,
             session,

@@ -10,9 +10,9 @@ use bellwether_shard::shard::input::Side;
 use bellwether_shard::telemetry::log_rate_limit::LogRateLimiter;
 use tokio::net::{TcpListener, TcpStream};
 
+use super::connection::{ConnectionEnd, PeerConnection};
 use super::dial::Suspect;
 use super::handshake::{Framed, HELLO_TIMEOUT, HelloError, accept_handshake, hello};
-use super::link::{Link, LinkEnd};
 use super::transport;
 use super::transport::{PeerTlsError, Stream};
 use super::{LocalBroker, Shared, relay, snapshot_serve};
@@ -135,15 +135,15 @@ async fn serve(
     }
     match theirs.purpose {
         Purpose::Stream => {
-            let link = Link::new(
+            let connection = PeerConnection::new(
                 me.incarnation,
                 &theirs,
                 Side::Accepted,
                 shared.config.outbox_bytes_max,
                 &shared.metrics,
             );
-            let end = Arc::new(link).run_logged(shared, framed).await;
-            if matches!(end, LinkEnd::Reset) {
+            let end = Arc::new(connection).run_logged(shared, framed).await;
+            if matches!(end, ConnectionEnd::Reset) {
                 shared.suspect(
                     theirs.life.broker,
                     Suspect { incarnation: theirs.life, store: theirs.store },

@@ -105,7 +105,7 @@ impl Demux {
             | PeerFrame::SnapshotStart { .. }
             | PeerFrame::SnapshotPart(_)
             | PeerFrame::SnapshotEnd => {
-                unreachable!("the link's reader handles or rejects these frames")
+                unreachable!("the connection's reader handles or rejects these frames")
             }
         }
     }

@@ -13,8 +13,8 @@ use bellwether_shard::shard::input::{PeerEvent, Side};
 use tokio::net::TcpStream;
 use tokio::sync::watch;
 
+use super::connection::{ConnectionEnd, PeerConnection};
 use super::handshake::{Framed, HelloError, hello, initiate_handshake, is_other_incarnation};
-use super::link::{Link, LinkEnd};
 use super::transport;
 use super::transport::{PeerTlsError, Stream};
 use super::unreachable::Unreachable;
@@ -82,19 +82,19 @@ pub(super) async fn keep_dialing(
             Ok((framed, theirs)) => {
                 resolve_suspicion(&shared, broker, &theirs).await;
                 if theirs.ready {
-                    let link = Link::new(
+                    let connection = PeerConnection::new(
                         me.incarnation,
                         &theirs,
                         Side::Dialed,
                         shared.config.outbox_bytes_max,
                         &shared.metrics,
                     );
-                    let end = Arc::new(link).run_logged(&shared, framed).await;
+                    let end = Arc::new(connection).run_logged(&shared, framed).await;
                     backoff = BACKOFF_MIN;
-                    if matches!(end, LinkEnd::Silent) {
-                        shared.outages.record_silent_link(theirs.life);
+                    if matches!(end, ConnectionEnd::Silent) {
+                        shared.outages.record_silent_connection(theirs.life);
                     }
-                    if matches!(end, LinkEnd::Reset) {
+                    if matches!(end, ConnectionEnd::Reset) {
                         shared.suspect(
                             broker,
                             Suspect { incarnation: theirs.life, store: theirs.store },

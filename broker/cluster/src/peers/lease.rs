@@ -1,5 +1,5 @@
-//! Lease requests in flight on one link. A lease counts from the time that its request was *sent*,
-//! because the peer cannot have granted it any earlier.
+//! Lease requests in flight on one connection. A lease counts from the time that its request was
+//! *sent*, because the peer cannot have granted it any earlier.
 //!
 //! One request covers all queues that the two brokers share. An unsubscribe travels ahead of later
 //! grants on the same connection, so those never cover a queue that the follower has fenced.

@@ -4,13 +4,13 @@
 //! This module also detects that a peer's process has died, or that it stays unreachable.
 
 mod accept;
+mod connection;
 mod demux;
 mod dial;
 mod forward;
 mod fragment;
 mod handshake;
 mod lease;
-mod link;
 mod outbox;
 mod pending_handshakes;
 mod probes;
@@ -38,13 +38,13 @@ use bellwether_shard::shard::input::{
     Leases, LiveBrokers, PeerEvent, QueuePublish, ShardInput, Side,
 };
 use bellwether_shard::shard::pacer::Pacer;
-use bellwether_shard::shard::ports::{FetchGuard, PeerLinks, SendOutcome};
+use bellwether_shard::shard::ports::{FetchGuard, PeerSender, SendOutcome};
 use bellwether_shard::telemetry::log_rate_limit::SharedLogRateLimiter;
 use bellwether_shard::telemetry::metrics::Metrics;
+pub use connection::idle_timeout;
+use connection::{ConnectionEnd, PeerConnection};
 use dial::{Suspect, Target};
 use handshake::Framed;
-pub use link::idle_timeout;
-use link::{Link, LinkEnd};
 use outbox::PushResult;
 use pending_handshakes::PendingHandshakes;
 pub use probes::{Probes, Verdict};
@@ -67,8 +67,9 @@ const FETCHES_MAX: usize = 4;
 /// The shortest silence after which followers give up a leader. They replace it 0.4 s later.
 const LEADER_SILENCE_MIN: Duration = Duration::from_millis(1_200);
 
-/// Bytes that may wait for the journal before this broker stops reading replicated data. Confirms do
-/// not wait for a replica outside the ISR, so nothing else bounds its memory if its disk is slow.
+/// Bytes that may wait for the journal before this broker stops reading replicated data. Confirms
+/// do not wait for a replica outside the ISR, so nothing else bounds its memory if its disk is
+/// slow.
 const JOURNAL_BACKLOG_MAX: u64 = 48 * 1024 * 1024;
 const JOURNAL_POLL_INTERVAL: Duration = Duration::from_millis(2);
 
@@ -131,8 +132,8 @@ pub struct Shared {
     metrics: Arc<Metrics>,
     tracker: TaskTracker,
     shutdown: CancellationToken,
-    /// At most one link per peer and side.
-    links: RwLock<FxHashMap<(BrokerId, Side), Arc<Link>>>,
+    /// At most one connection per peer and side.
+    connections: RwLock<FxHashMap<(BrokerId, Side), Arc<PeerConnection>>>,
     /// The target of each dial task. There is one per broker that has ever been live.
     targets: Mutex<HashMap<BrokerId, watch::Sender<Option<Target>>>>,
     suspects: Mutex<HashMap<BrokerId, Suspect>>,
@@ -200,7 +201,7 @@ impl Peers {
             metrics,
             tracker,
             shutdown,
-            links: RwLock::default(),
+            connections: RwLock::default(),
             targets: Mutex::default(),
             suspects: Mutex::default(),
             granted_at: Mutex::default(),
@@ -231,11 +232,11 @@ impl Peers {
         self.shared.lag_limit_ms.store(ms, Relaxed);
     }
 
-    /// Whether any peer link is up. A link closes itself after the idle timeout, so a silent peer
-    /// stops counting then.
+    /// Whether any peer connection is up. A connection closes itself after the idle timeout, so a
+    /// silent peer stops counting then.
     #[must_use]
-    pub fn has_links(&self) -> bool {
-        !self.shared.links.read().unwrap_or_else(PoisonError::into_inner).is_empty()
+    pub fn has_connections(&self) -> bool {
+        !self.shared.connections.read().unwrap_or_else(PoisonError::into_inner).is_empty()
     }
 
     /// The rate limiter for data sent to new replicas.
@@ -274,11 +275,11 @@ impl Peers {
     }
 
     fn forward_to(&self, to: BrokerLife, publish: QueuePublish) -> Result<(), Box<QueuePublish>> {
-        match self.shared.link(to, Side::Dialed) {
+        match self.shared.connection(to, Side::Dialed) {
             None => Err(Box::new(publish)),
-            Some(link) => {
+            Some(connection) => {
                 let messages = u64::from(publish.messages.count());
-                link.forwards.send(&link.outbox, publish)?;
+                connection.forwards.send(&connection.outbox, publish)?;
                 self.shared.metrics.forwarded_messages.add(messages);
                 Ok(())
             }
@@ -287,7 +288,7 @@ impl Peers {
 }
 
 /// Tracks this broker's incarnation and readiness. Other changes are filtered out, so a temporary
-/// coordinator disconnect closes no link.
+/// coordinator disconnect closes no connection.
 async fn track_incarnation(
     mut incarnations: watch::Receiver<Option<IncarnationSession>>,
     mut starting: watch::Receiver<Option<BrokerLife>>,
@@ -329,8 +330,8 @@ impl PeerPort for Peers {
         self.forward_to(to, publish)
     }
 
-    fn is_linked(&self, to: BrokerLife) -> bool {
-        self.shared.link(to, Side::Dialed).is_some()
+    fn is_connected(&self, to: BrokerLife) -> bool {
+        self.shared.connection(to, Side::Dialed).is_some()
     }
 
     fn brokers(&self, live: &LiveBrokers) {
@@ -340,15 +341,19 @@ impl PeerPort for Peers {
     }
 }
 
-impl PeerLinks for Peers {
+impl PeerSender for Peers {
     fn to_leader(&self, to: BrokerLife, frame: PeerFrame) -> bool {
         self.shared
-            .link(to, Side::Dialed)
-            .is_some_and(|link| link.outbox.push(frame) == PushResult::Queued)
+            .connection(to, Side::Dialed)
+            .is_some_and(|connection| connection.outbox.push(frame) == PushResult::Queued)
     }
 
     fn to_follower(&self, to: BrokerLife, frame: PeerFrame) -> SendOutcome {
-        match self.shared.link(to, Side::Accepted).map(|link| link.outbox.push(frame)) {
+        match self
+            .shared
+            .connection(to, Side::Accepted)
+            .map(|connection| connection.outbox.push(frame))
+        {
             Some(PushResult::Queued) => SendOutcome::Sent,
             Some(PushResult::Full) => SendOutcome::Full,
             Some(PushResult::Closed) | None => SendOutcome::Down,
@@ -356,11 +361,11 @@ impl PeerLinks for Peers {
     }
 
     fn to_broker(&self, to: BrokerId, frame: PeerFrame) -> bool {
-        let link = self
+        let connection = self
             .shared
-            .link_of(to, Side::Dialed)
-            .or_else(|| self.shared.link_of(to, Side::Accepted));
-        link.is_some_and(|link| link.outbox.push(frame) == PushResult::Queued)
+            .connection_of(to, Side::Dialed)
+            .or_else(|| self.shared.connection_of(to, Side::Accepted));
+        connection.is_some_and(|connection| connection.outbox.push(frame) == PushResult::Queued)
     }
 
     fn last_lease_grant(&self, to: BrokerId) -> Option<std::time::Instant> {
@@ -385,8 +390,8 @@ impl PeerLinks for Peers {
 }
 
 impl Shared {
-    /// The silence after which a link closes. An acceptor requests a lease grant at least twelve
-    /// times per second, so its silence shows much sooner than a dialer's.
+    /// The silence after which a connection closes. An acceptor requests a lease grant at least
+    /// twelve times per second, so its silence shows much sooner than a dialer's.
     fn idle_timeout(&self, side: Side) -> Duration {
         let lag_limit = Duration::from_millis(self.lag_limit_ms.load(Relaxed));
         match side {
@@ -406,25 +411,31 @@ impl Shared {
         }
     }
 
-    fn link_of(&self, broker: BrokerId, side: Side) -> Option<Arc<Link>> {
-        self.links.read().unwrap_or_else(PoisonError::into_inner).get(&(broker, side)).cloned()
+    fn connection_of(&self, broker: BrokerId, side: Side) -> Option<Arc<PeerConnection>> {
+        self.connections
+            .read()
+            .unwrap_or_else(PoisonError::into_inner)
+            .get(&(broker, side))
+            .cloned()
     }
 
-    fn link(&self, incarnation: BrokerLife, side: Side) -> Option<Arc<Link>> {
-        self.link_of(incarnation.broker, side).filter(|link| link.peer == incarnation)
+    fn connection(&self, incarnation: BrokerLife, side: Side) -> Option<Arc<PeerConnection>> {
+        self.connection_of(incarnation.broker, side)
+            .filter(|connection| connection.peer == incarnation)
     }
 
-    /// Registers the link for its peer. Closes any older link first, so that the shards see the old
-    /// `Down` before the new `Up`.
-    async fn register_link(&self, link: &Arc<Link>) {
-        let key = (link.peer.broker, link.side);
+    /// Registers the connection for its peer. Closes any older connection first, so that the shards
+    /// see the old `Down` before the new `Up`.
+    async fn register_connection(&self, connection: &Arc<PeerConnection>) {
+        let key = (connection.peer.broker, connection.side);
         loop {
             let older = {
-                let mut links = self.links.write().unwrap_or_else(PoisonError::into_inner);
-                match links.get(&key) {
+                let mut connections =
+                    self.connections.write().unwrap_or_else(PoisonError::into_inner);
+                match connections.get(&key) {
                     Some(older) => older.clone(),
                     None => {
-                        links.insert(key, link.clone());
+                        connections.insert(key, connection.clone());
                         return;
                     }
                 }
@@ -434,11 +445,11 @@ impl Shared {
         }
     }
 
-    fn unregister_link(&self, link: &Arc<Link>) {
-        self.links
+    fn unregister_connection(&self, connection: &Arc<PeerConnection>) {
+        self.connections
             .write()
             .unwrap_or_else(PoisonError::into_inner)
-            .remove(&(link.peer.broker, link.side));
+            .remove(&(connection.peer.broker, connection.side));
     }
 
     fn suspect(&self, broker: BrokerId, suspect: Suspect) {
@@ -476,15 +487,19 @@ impl Shared {
     }
 }
 
-impl Link {
-    async fn run_logged(self: Arc<Link>, shared: &Arc<Shared>, framed: Framed<Stream>) -> LinkEnd {
+impl PeerConnection {
+    async fn run_logged(
+        self: Arc<PeerConnection>,
+        shared: &Arc<Shared>,
+        framed: Framed<Stream>,
+    ) -> ConnectionEnd {
         tracing::debug!(peer = %self.peer, side = ?self.side, "peer connected");
         let end = self.run(shared, framed).await;
         match &end {
-            LinkEnd::Broken(error) => {
+            ConnectionEnd::Broken(error) => {
                 tracing::warn!(peer = %self.peer, side = ?self.side, reason = error.message, "closed a peer connection after a protocol error");
             }
-            LinkEnd::Reset | LinkEnd::Silent | LinkEnd::Closed => {
+            ConnectionEnd::Reset | ConnectionEnd::Silent | ConnectionEnd::Closed => {
                 tracing::info!(peer = %self.peer, side = ?self.side, ?end, "peer disconnected");
             }
         }

@@ -49,7 +49,7 @@ pub(super) struct Outbox {
     /// Notified when a frame is queued or the outbox closes.
     changed: Notify,
     bulk_bytes_max: usize,
-    /// Holds the memory pool shared by all links.
+    /// Holds the memory pool shared by all connections.
     metrics: Option<Arc<Metrics>>,
 }
 

@@ -1,7 +1,7 @@
 //! Probes: the frames with which brokers measure each other's delay (G18) and clocks (G15).
 //!
-//! The accepting side probes, because it is the one that streams logs. A probe thus waits behind the
-//! data that a follower is slow to take, but not behind the data that a busy leader sends.
+//! The accepting side probes, because it is the one that streams logs. A probe thus waits behind
+//! the data that a follower is slow to take, but not behind the data that a busy leader sends.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
@@ -18,7 +18,7 @@ use super::outbox::Outbox;
 /// Milliseconds between probes. A fixed interval could stay in phase with a CPU quota's period.
 const INTERVAL_MS: std::ops::Range<u64> = 30..130;
 
-/// The probing state of one broker, shared by its links.
+/// The probing state of one broker, shared by its connections.
 pub struct Probes {
     /// A probe's token is its send time, in microseconds since then.
     began: Instant,
@@ -88,7 +88,7 @@ impl Probes {
     pub(super) async fn keep_probing(&self, peer: BrokerLife, outbox: &Outbox) {
         loop {
             if let Some(probe) = self.probe(peer) {
-                // A closed outbox ends the link's writer, and the link with it.
+                // A closed outbox ends the connection's writer, and the connection with it.
                 outbox.push(probe);
             }
             tokio::time::sleep(Duration::from_millis(rand::random_range(INTERVAL_MS))).await;
@@ -120,7 +120,7 @@ impl Probes {
         state.observer.record(now, peer, PeerDelay { round_trip_us: micros(round_trip), sync_us });
     }
 
-    /// Forgets the measurements of a link that has ended.
+    /// Forgets the measurements of a connection that has ended.
     pub(super) fn forget(&self, peer: BrokerId) {
         self.state().observer.forget(peer);
     }

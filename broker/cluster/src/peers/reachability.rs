@@ -1,5 +1,5 @@
-//! Reachability of live brokers: notices that one has had no outbound link for a while, and tells
-//! the shards, whose followers may then replace it as leader.
+//! Reachability of live brokers: notices that one has had no outbound connection for a while, and
+//! tells the shards, whose followers may then replace it as leader.
 //!
 //! Time is counted in checks, so a pause of this process makes no peer look unreachable.
 
@@ -17,7 +17,7 @@ use super::{Peers, Shared};
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Consecutive checks without a link before the first report. They span 300 ms, in which a
+/// Consecutive checks without a connection before the first report. They span 300 ms, in which a
 /// connection that was merely reset is dialed several times.
 const CHECKS_BEFORE_REPORT: u32 = 4;
 
@@ -27,23 +27,23 @@ const CHECKS_PER_REPORT: u32 =
 /// Time for the news of an expired session to reach this broker.
 const EXPIRY_NOTICE: Duration = Duration::from_millis(250);
 
-/// The live brokers to which there is no outbound link.
+/// The live brokers to which there is no outbound connection.
 #[derive(Default)]
 pub(super) struct Outages(Mutex<HashMap<BrokerLife, Outage>>);
 
 #[derive(Clone, Copy, Default)]
 struct Outage {
     checks: u32,
-    /// The peer's host did not answer the last dial. Its link then ended by the idle timeout, not
-    /// because a process died.
+    /// The peer's host did not answer the last dial. Its connection then ended by the idle timeout,
+    /// not because a process died.
     is_host_silent: bool,
-    /// The link ended by the idle timeout. Behind a proxy, dials do not show that.
+    /// The connection ended by the idle timeout. Behind a proxy, dials do not show that.
     has_timed_out: bool,
 }
 
 impl Outages {
-    /// Records that the link to `peer` ended by the idle timeout.
-    pub fn record_silent_link(&self, peer: BrokerLife) {
+    /// Records that the connection to `peer` ended by the idle timeout.
+    pub fn record_silent_connection(&self, peer: BrokerLife) {
         self.lock().entry(peer).or_default().has_timed_out = true;
     }
 
@@ -54,23 +54,25 @@ impl Outages {
         }
     }
 
-    /// Counts one check that found exactly `unlinked` without a link. Returns those to report.
-    fn count_check(&self, mut unlinked: Vec<BrokerLife>) -> Vec<BrokerLife> {
+    /// Counts one check that found exactly `unconnected` without a connection. Returns those to
+    /// report.
+    fn count_check(&self, mut unconnected: Vec<BrokerLife>) -> Vec<BrokerLife> {
         let mut outages = self.lock();
-        outages.retain(|peer, _| unlinked.contains(peer));
-        unlinked.retain(|peer| {
+        outages.retain(|peer, _| unconnected.contains(peer));
+        unconnected.retain(|peer| {
             let outage = outages.entry(*peer).or_default();
             outage.checks = outage.checks.saturating_add(1);
             let since_first = outage.checks.checked_sub(CHECKS_BEFORE_REPORT);
             since_first.is_some_and(|checks| checks.is_multiple_of(CHECKS_PER_REPORT))
         });
-        unlinked
+        unconnected
     }
 
     /// The peers that have not been heard for `limit`.
     fn silent_for(&self, limit: Duration, idle_timeout: Duration) -> Vec<BrokerLife> {
         let silence = |outage: &Outage| {
-            // A link also times out when this process was paused, and is then redialed at once.
+            // A connection also times out when this process was paused, and is then redialed at
+            // once.
             let stays_down = outage.has_timed_out && outage.checks >= CHECKS_BEFORE_REPORT;
             let before =
                 if outage.is_host_silent || stays_down { idle_timeout } else { Duration::ZERO };
@@ -101,14 +103,14 @@ impl Peers {
 pub(super) async fn monitor(shared: Arc<Shared>) {
     let next_check = || shared.shutdown.run_until_cancelled(tokio::time::sleep(CHECK_INTERVAL));
     while next_check().await.is_some() {
-        for peer in shared.outages.count_check(unlinked(&shared)) {
+        for peer in shared.outages.count_check(unconnected(&shared)) {
             shared.broadcast(|| PeerEvent::Unreachable { peer }).await;
         }
     }
 }
 
 /// The live brokers that this broker dials without success.
-fn unlinked(shared: &Shared) -> Vec<BrokerLife> {
+fn unconnected(shared: &Shared) -> Vec<BrokerLife> {
     if !shared.me.borrow().is_some_and(|me| me.ready) {
         return Vec::new();
     }
@@ -117,7 +119,7 @@ fn unlinked(shared: &Shared) -> Vec<BrokerLife> {
         let live = targets.values().map(|one| one.borrow().as_ref().map(|to| to.incarnation));
         live.flatten().collect()
     };
-    peers.retain(|peer| shared.link(*peer, Side::Dialed).is_none());
+    peers.retain(|peer| shared.connection(*peer, Side::Dialed).is_none());
     peers
 }
 
@@ -133,13 +135,13 @@ mod tests {
 
     const PEER: BrokerLife = BrokerLife { broker: BrokerId(1), incarnation: Incarnation(1) };
 
-    /// The checks, out of `checks` without a link, that report the peer.
+    /// The checks, out of `checks` without a connection, that report the peer.
     fn reporting(outages: &Outages, checks: u32) -> Vec<u32> {
         (1..=checks).filter(|_| outages.count_check(vec![PEER]) == [PEER]).collect()
     }
 
     #[test]
-    fn outage_is_reported_after_a_delay_and_repeatedly_until_a_link_is_up() {
+    fn outage_is_reported_after_a_delay_and_repeatedly_until_a_connection_is_up() {
         let outages = Outages::default();
         assert_eq!(reporting(&outages, 15), [4, 9, 14]);
         assert_eq!(outages.count_check(Vec::new()), []);

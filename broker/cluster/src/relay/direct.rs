@@ -6,15 +6,15 @@ use bellwether_protocol::ids::{BrokerId, BrokerLife};
 use bellwether_protocol::names::VirtualHost;
 
 use super::Relay;
-use super::link::Closure;
+use super::connection::Closure;
 
-/// The start of a link's client name. The id of the broker that opened it follows.
-pub(super) const LINK_NAME_PREFIX: &str = "relay of broker ";
+/// The start of a connection's client name. The id of the broker that opened it follows.
+pub(super) const CLIENT_NAME_PREFIX: &str = "relay of broker ";
 
-/// The broker that opened a relay link, from the client name in its `Hello`.
+/// The broker that opened a relay connection, from the client name in its `Hello`.
 #[must_use]
-pub fn link_origin(client_name: &str) -> Option<BrokerId> {
-    client_name.strip_prefix(LINK_NAME_PREFIX)?.parse().ok().map(BrokerId)
+pub fn dialing_broker(client_name: &str) -> Option<BrokerId> {
+    client_name.strip_prefix(CLIENT_NAME_PREFIX)?.parse().ok().map(BrokerId)
 }
 
 impl Relay {
@@ -23,11 +23,11 @@ impl Relay {
     /// # Errors
     /// The broker cannot be reached, or refuses the request.
     pub async fn ask(&self, broker: BrokerLife, request: Request) -> Result<Response, ErrorBody> {
-        let link = || self.inner.links.to(broker, &VirtualHost::default());
-        let first = link();
+        let connection = || self.inner.connections.to(broker, &VirtualHost::default());
+        let first = connection();
         match first.call(request.clone()).await {
-            // An idle link may close just as it is used.
-            Err(_) if first.closure() == Some(Closure::Broken) => link().call(request).await,
+            // An idle connection may close just as it is used.
+            Err(_) if first.closure() == Some(Closure::Broken) => connection().call(request).await,
             answer => answer,
         }
     }

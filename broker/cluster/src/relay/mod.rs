@@ -2,7 +2,7 @@
 //! redirect. It speaks the native protocol to each queue's leader and follows leader changes, so
 //! that its callers never see a failover.
 //!
-//! - `link` is one connection to a broker, shared by everything in one virtual host.
+//! - `connection` reaches one broker, and is shared by everything in one virtual host.
 //! - `leaders` wakes those who wait for a queue's leader to change.
 //! - `requests`, `propagate`, `flush` and `direct` send single requests.
 //! - `subscription` keeps a consumer attached, and `state` is its pure state machine.
@@ -10,10 +10,10 @@
 //!
 //! *Invariant:* no lock of this module is held while another is taken or a callback runs.
 
+mod connection;
 mod direct;
 mod flush;
 mod leaders;
-mod link;
 mod propagate;
 mod requests;
 mod retry;
@@ -31,9 +31,9 @@ use bellwether_protocol::client::DeliveredRun;
 use bellwether_protocol::ids::{BrokerId, BrokerLife};
 use bellwether_shard::telemetry::log_rate_limit::SharedLogRateLimiter;
 use bellwether_shard::telemetry::metrics::Metrics;
-pub use direct::link_origin;
+use connection::RelayConnections;
+pub use direct::dialing_broker;
 use leaders::{ClusterView, Leaders};
-use link::Links;
 pub use subscription::{InboxBudget, Subscription};
 use tokio_util::sync::CancellationToken;
 
@@ -47,13 +47,13 @@ pub trait RelayDialer: Send + Sync {
     /// native client protocol, starting with `Hello`.
     async fn dial(&self, to: BrokerLife) -> io::Result<Box<dyn Duplex>>;
 
-    /// The broker that dials. A link tells it to the other end, for the statistics.
+    /// The broker that dials. A connection tells it to the other end, for the statistics.
     fn origin(&self) -> Option<BrokerId> {
         None
     }
 }
 
-/// Handle to this broker's relay. Clones share its links.
+/// Handle to this broker's relay. Clones share its connections.
 #[derive(Clone)]
 pub struct Relay {
     inner: Arc<Inner>,
@@ -61,7 +61,7 @@ pub struct Relay {
 
 struct Inner {
     leaders: Arc<Leaders>,
-    links: Arc<Links>,
+    connections: Arc<RelayConnections>,
     subscriptions: takeover::Subscriptions,
     metrics: Arc<Metrics>,
     shutdown: CancellationToken,
@@ -94,7 +94,7 @@ pub struct Taken {
 }
 
 impl Relay {
-    /// Starts the relay on the current runtime. `shutdown` closes its links and ends its
+    /// Starts the relay on the current runtime. `shutdown` closes its connections and ends its
     /// subscriptions without waiting for their settles.
     #[must_use]
     pub fn new(
@@ -114,7 +114,7 @@ impl Relay {
     ) -> Relay {
         let inner = Inner {
             leaders: Leaders::start(cluster, shutdown.clone()),
-            links: Links::new(dialer, Arc::clone(&metrics), shutdown.clone()),
+            connections: RelayConnections::new(dialer, Arc::clone(&metrics), shutdown.clone()),
             subscriptions: takeover::Subscriptions::default(),
             metrics,
             shutdown,

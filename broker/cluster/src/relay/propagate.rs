@@ -12,7 +12,7 @@ use futures::future::join_all;
 use futures::stream::FuturesUnordered;
 
 use super::Relay;
-use super::link::{Closure, REDIAL_DELAY};
+use super::connection::{Closure, REDIAL_DELAY};
 
 /// How long a silent broker may delay a declaration.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
@@ -20,7 +20,7 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a broker has to show that it reaches the coordinator.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Attempts per broker. A link can break while its broker is healthy.
+/// Attempts per broker. A connection can break while its broker is healthy.
 const ATTEMPTS_MAX: u32 = 3;
 
 impl Relay {
@@ -61,16 +61,16 @@ impl Relay {
     /// Another broker reaches the coordinator, or no other broker can be asked.
     pub async fn check_coordinator_is_down(&self) -> Result<(), ErrorBody> {
         let probe = |broker: BrokerLife| async move {
-            let link = self.inner.links.to(broker, &VirtualHost::default());
-            let call = link.call(Request::Relay(RelayRequest::CatchUp));
+            let connection = self.inner.connections.to(broker, &VirtualHost::default());
+            let call = connection.call(Request::Relay(RelayRequest::CatchUp));
             let caught_up = matches!(tokio::time::timeout(PROBE_TIMEOUT, call).await, Ok(Ok(_)));
-            (caught_up, link.closure().is_none())
+            (caught_up, connection.closure().is_none())
         };
         let others = self.inner.leaders.cluster.other_brokers();
         let mut probes: FuturesUnordered<_> = others.into_iter().map(probe).collect();
         let mut is_down = probes.is_empty();
-        while let Some((caught_up, is_linked)) = probes.next().await {
-            is_down = !caught_up && (is_down || is_linked);
+        while let Some((caught_up, is_connected)) = probes.next().await {
+            is_down = !caught_up && (is_down || is_connected);
             if caught_up {
                 break;
             }
@@ -86,13 +86,13 @@ impl Relay {
     async fn catch_up(&self, broker: BrokerLife, request: &RelayRequest) -> Result<(), String> {
         let mut attempts = 0;
         loop {
-            // The request covers all virtual hosts, so any link will do.
-            let link = self.inner.links.to(broker, &VirtualHost::default());
-            let Err(error) = link.call(Request::Relay(request.clone())).await else {
+            // The request covers all virtual hosts, so any connection will do.
+            let connection = self.inner.connections.to(broker, &VirtualHost::default());
+            let Err(error) = connection.call(Request::Relay(request.clone())).await else {
                 return Ok(());
             };
             attempts += 1;
-            match link.closure() {
+            match connection.closure() {
                 Some(Closure::Broken) if attempts < ATTEMPTS_MAX => {}
                 Some(Closure::Unreachable) if attempts < ATTEMPTS_MAX => {
                     tokio::time::sleep(REDIAL_DELAY * 2).await;

@@ -160,7 +160,7 @@ impl Relay {
             return Err(cluster.stopped_error(queue));
         }
         let me = cluster.own_incarnation().ok_or_else(retry::no_leader)?;
-        self.inner.links.to(me, host).call(Request::Relay(request.clone())).await
+        self.inner.connections.to(me, host).call(Request::Relay(request.clone())).await
     }
 
     /// Asks one leader. Gives up when the catalog names another, because a frozen broker's socket
@@ -172,8 +172,8 @@ impl Relay {
         queue: QueueId,
         request: &RelayRequest,
     ) -> Result<Response, ErrorBody> {
-        let link = self.inner.links.to(leader, host);
-        let mut answer = pin!(link.call(Request::Relay(request.clone())));
+        let connection = self.inner.connections.to(leader, host);
+        let mut answer = pin!(connection.call(Request::Relay(request.clone())));
         tokio::select! {
             biased;
             answer = &mut answer => return answer,

@@ -12,11 +12,11 @@ use bellwether_protocol::names::VirtualHost;
 use bellwether_shard::shard::RELAY_WAIT_MAX;
 use tokio::time::{sleep, timeout};
 
-use super::link::Closure;
+use super::connection::Closure;
 use super::subscription::Shared;
 use super::{Relay, retry};
 
-/// The delay before a broker is asked again after its link has failed.
+/// The delay before a broker is asked again after its connection has failed.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 /// This broker's running subscriptions, by queue and address.
@@ -75,13 +75,13 @@ impl Relay {
         let request = Request::Relay(RelayRequest::AwaitConsumers { queue, leader, epoch });
         let attempts = async {
             loop {
-                // The request covers all virtual hosts, so any link will do.
-                let link = self.inner.links.to(broker, &VirtualHost::default());
-                if link.call(request.clone()).await.is_ok() {
+                // The request covers all virtual hosts, so any connection will do.
+                let connection = self.inner.connections.to(broker, &VirtualHost::default());
+                if connection.call(request.clone()).await.is_ok() {
                     return true;
                 }
                 let is_live = self.inner.leaders.cluster.knows_requeue_causes(broker);
-                match link.closure() {
+                match connection.closure() {
                     Some(Closure::Refused) => return true,
                     _ if !is_live => return false,
                     Some(Closure::Broken | Closure::Unreachable) | None => sleep(RETRY_DELAY).await,

@@ -1,5 +1,5 @@
 //! Cluster-wide statistics. Each broker reports on itself, and the broker that a client asks
-//! gathers the reports over relay links.
+//! gathers the reports over relay connections.
 //!
 //! ```text
 //! shards ──▶ tracker ──┐                          ┌─▶ snapshot ──▶ queues, overview

@@ -1,7 +1,7 @@
 //! The log format: batches, the records in them, and the leader epoch history.
 //!
-//! The leader encodes a batch once; the same bytes cross the peer links and are stored in every
-//! journal. This crate uses no clock, file or socket.
+//! The leader encodes a batch once; the same bytes cross the peer connections and are stored in
+//! every journal. This crate uses no clock, file or socket.
 
 mod backup;
 mod batch;

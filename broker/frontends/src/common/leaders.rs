@@ -1,4 +1,4 @@
-//! How publishes reach the queue leaders: through a local shard or a peer link.
+//! How publishes reach the queue leaders: through a local shard or a peer connection.
 
 use std::sync::Arc;
 
@@ -13,7 +13,7 @@ use bellwether_shard::shard::input::{PublishOrigin, ShardInput};
 use super::Service;
 use super::outbound::{Leaders, Route};
 
-/// The local shards and the peer links, with the connection that their outcomes return to.
+/// The local shards and the peer connections, with the connection that their outcomes return to.
 pub struct Ports<'a> {
     pub service: &'a Service,
     pub origin: Arc<dyn PublishOrigin>,

@@ -45,16 +45,16 @@ pub(super) async fn accept(server: &Server, mut arrival: Arrival) -> Option<Box<
         Ok(admitted) => admitted,
         Err(error) => return refuse(arrival, encoder, error).await,
     };
-    let mut link = arrival.open(admitted, |stats| describe(stats, &connect));
+    let mut transport = arrival.open(admitted, |stats| describe(stats, &connect));
     // MQTT-3.1.2-22
-    link.set_silence_limit(Duration::from_millis(1500) * u32::from(connect.keep_alive_s));
+    transport.set_silence_limit(Duration::from_millis(1500) * u32::from(connect.keep_alive_s));
     let accepted = Accepted {
         session_present: joined.is_present,
         assigned_client_id: is_assigned.then_some(&*connect.client_id),
-        packet_bytes_max: u32::try_from(link.frame_bytes_max()).unwrap_or(u32::MAX),
+        packet_bytes_max: u32::try_from(transport.frame_bytes_max()).unwrap_or(u32::MAX),
     };
-    encoder.accept(&mut link.output, accepted);
-    Some(Box::new(Connection::new(link, &connect, joined)))
+    encoder.accept(&mut transport.output, accepted);
+    Some(Box::new(Connection::new(transport, &connect, joined)))
 }
 
 async fn refuse<T>(arrival: Arrival, encoder: Encoder, error: Error) -> Option<T> {

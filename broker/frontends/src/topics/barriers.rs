@@ -38,7 +38,7 @@ pub(super) async fn propagate(hub: &Hub) -> Result<(), ErrorBody> {
     let mut round = Propagation { offset: hub.machine().offset(), pings: BTreeMap::new() };
     let nodes = hub.machine().other_nodes();
     let (mut awaited, mut commits) = (Vec::new(), Vec::new());
-    for (node, broker) in nodes.into_iter().filter(|(_, broker)| is_linked(hub, *broker)) {
+    for (node, broker) in nodes.into_iter().filter(|(_, broker)| is_connected(hub, *broker)) {
         let overdue = last.pings.get(&node).filter(|it| !hub.machine().has_answered(node, **it));
         if let Some(&ping) = overdue {
             round.pings.insert(node, ping);
@@ -53,7 +53,7 @@ pub(super) async fn propagate(hub: &Hub) -> Result<(), ErrorBody> {
         commit.await?;
     }
     let is_done = |(node, broker): &(NodeId, BrokerId)| {
-        !is_linked(hub, *broker) || hub.machine().has_answered(*node, round.pings[node])
+        !is_connected(hub, *broker) || hub.machine().has_answered(*node, round.pings[node])
     };
     wait_until(PROPAGATION_TIMEOUT, || awaited.iter().all(is_done)).await;
     *last = round;
@@ -66,7 +66,7 @@ pub(super) async fn propagate(hub: &Hub) -> Result<(), ErrorBody> {
 pub(super) async fn wait_for_previous_broker(hub: &Hub, client_id: &str) -> Result<(), ErrorBody> {
     let holder = || {
         let holder = hub.machine().will_holder(client_id);
-        holder.filter(|(node, broker)| *node != hub.node && is_linked(hub, *broker))
+        holder.filter(|(node, broker)| *node != hub.node && is_connected(hub, *broker))
     };
     let Some((node, broker)) = holder() else { return Ok(()) };
     let ping = hub.commands.ask(&Command::Ping(node));
@@ -85,7 +85,7 @@ async fn wait_until(timeout: Duration, is_done: impl Fn() -> bool) {
     }
 }
 
-fn is_linked(hub: &Hub, broker: BrokerId) -> bool {
+fn is_connected(hub: &Hub, broker: BrokerId) -> bool {
     let mut lives = hub.service.catalog.live_brokers().into_iter().map(|it| it.incarnation);
-    lives.any(|life| life.broker == broker && hub.service.peers.is_linked(life))
+    lives.any(|life| life.broker == broker && hub.service.peers.is_connected(life))
 }

@@ -26,8 +26,8 @@ pub struct Dispatcher {
     peers: Arc<dyn PeerPort>,
     origin: Arc<dyn PublishOrigin>,
     batches: Vec<Vec<QueuePublish>>,
-    /// Links found down during this call. Later publishes skip them, so that none overtakes an
-    /// unsent one.
+    /// Connections found down during this call. Later publishes skip them, so that none overtakes
+    /// an unsent one.
     down: Vec<BrokerLife>,
 }
 

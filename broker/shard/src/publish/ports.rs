@@ -1,4 +1,4 @@
-//! The publisher's ports: leader lookup, and the links to other brokers.
+//! The publisher's ports: leader lookup, and the connections to other brokers.
 
 use bellwether_protocol::error::{BrokerAddress, ErrorBody};
 use bellwether_protocol::ids::{BrokerLife, Epoch, QueueId};
@@ -44,14 +44,14 @@ pub trait LeaderLookup: Send + Sync {
     fn default_routing_key(&self, queue: QueueId) -> Option<RoutingKey>;
 }
 
-/// The links to other brokers.
+/// The connections to other brokers.
 pub trait PeerPort: Send + Sync {
-    /// Forwards a publish to its leader, or returns it if the link is down. The outcome is reported
-    /// to the publish's origin.
+    /// Forwards a publish to its leader, or returns it if the connection is down. The outcome is
+    /// reported to the publish's origin.
     fn forward(&self, to: BrokerLife, publish: QueuePublish) -> Result<(), Box<QueuePublish>>;
 
-    /// Whether the link to a broker is up.
-    fn is_linked(&self, to: BrokerLife) -> bool;
+    /// Whether the connection to a broker is up.
+    fn is_connected(&self, to: BrokerLife) -> bool;
 
     /// Updates the set of live brokers.
     fn brokers(&self, live: &LiveBrokers);

@@ -448,7 +448,7 @@ fn unnamed_producer_waits_a_grace_period_for_the_former_leader() {
 }
 
 #[test]
-fn a_lost_link_makes_the_outcome_unknown_unless_another_attempt_is_confirmed() {
+fn a_lost_connection_makes_the_outcome_unknown_unless_another_attempt_is_confirmed() {
     let mut world = World::named();
     world.publish(1, 1, &[ORDERS]);
     world.dispatch();

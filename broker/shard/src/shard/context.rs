@@ -21,7 +21,7 @@ use super::dead_letter_port::DeadLetterPort;
 use super::guard::Guards;
 use super::input::{LeaseGrants, Leases, LiveBrokers, PublishOrigin};
 use super::log_bursts::LogBursts;
-use super::ports::{ClockAndIds, PeerLinks, RelayPort, SendOutcome};
+use super::ports::{ClockAndIds, PeerSender, RelayPort, SendOutcome};
 use super::removal_log::RemovalLog;
 use super::turn::QueueSet;
 use super::waves::Waves;
@@ -37,7 +37,7 @@ pub struct Environment {
     pub started: Instant,
     pub clock_and_ids: Arc<dyn ClockAndIds>,
     pub cluster_time: Arc<ClusterTime>,
-    pub peers: Arc<dyn PeerLinks>,
+    pub peers: Arc<dyn PeerSender>,
     /// Routes and sends dead letters.
     pub dead_letters: Arc<dyn DeadLetterPort>,
     pub relays: Arc<dyn RelayPort>,
@@ -256,8 +256,8 @@ impl ShardContext {
         }
     }
 
-    /// Schedules [`super::IoCompletion::RetryRead`] for a read that hit corruption. By then the data may
-    /// be settled or repaired.
+    /// Schedules [`super::IoCompletion::RetryRead`] for a read that hit corruption. By then the
+    /// data may be settled or repaired.
     pub fn schedule_read_retry(&self, queue: QueueId, purpose: ReadPurpose) {
         self.background_io.schedule_read_retry(queue, purpose);
     }

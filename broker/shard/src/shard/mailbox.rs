@@ -1,4 +1,4 @@
-//! [`ShardPort`], through which publishers and peer links reach the shards' mailboxes.
+//! [`ShardPort`], through which publishers and peer connections reach the shards' mailboxes.
 
 use async_trait::async_trait;
 use bellwether_protocol::ids::QueueId;

@@ -56,7 +56,7 @@ pub enum SendOutcome {
 }
 
 /// The connections between brokers.
-pub trait PeerLinks: Send + Sync {
+pub trait PeerSender: Send + Sync {
     /// Sends on the connection that this broker dialed. Returns `false` if it is down.
     fn to_leader(&self, to: BrokerLife, frame: PeerFrame) -> bool;
     /// Sends on the connection that the follower dialed.

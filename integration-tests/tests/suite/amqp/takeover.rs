@@ -106,6 +106,9 @@ async fn frozen_brokers_consumer_releases_its_message_with_the_session() -> Resu
     let again = other.expect_message().await?;
     assert_eq!((body(&again).as_str(), again.is_redelivered()), ("job", true));
     let logged = cluster.broker(leader).logged()?;
-    assert!(logged.contains("closing the silent relay link of an expired broker"), "{logged}");
+    assert!(
+        logged.contains("closing the silent relay connection of an expired broker"),
+        "{logged}"
+    );
     Ok(())
 }

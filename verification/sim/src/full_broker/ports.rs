@@ -15,7 +15,7 @@ use bellwether_protocol::peer::PeerFrame;
 use bellwether_shard::cluster_time::Timeline;
 use bellwether_shard::shard::browse::{BrowseReply, BrowseResult};
 use bellwether_shard::shard::ports::{
-    ClockAndIds, FetchGuard, NeededFrom, PeerLinks, RelayPort, SendOutcome,
+    ClockAndIds, FetchGuard, NeededFrom, PeerSender, RelayPort, SendOutcome,
 };
 use bellwether_shard::shard::{BackgroundIo, ReadPurpose};
 
@@ -113,10 +113,10 @@ impl Inner {
     }
 }
 
-/// The shard's peer links.
+/// The shard's peer connections.
 pub(super) struct SimPeers(pub Arc<Requests>);
 
-impl PeerLinks for SimPeers {
+impl PeerSender for SimPeers {
     fn to_leader(&self, to: BrokerLife, frame: PeerFrame) -> bool {
         let mut asked = self.0.lock();
         let up = asked.has(to, Side::Dialed);

@@ -1,4 +1,4 @@
-//! Propagates metadata changes to the shards and peer links, in the order that they rely on.
+//! Propagates metadata changes to the shards and peer connections, in the order that they rely on.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -53,7 +53,8 @@ impl Feed {
         })
     }
 
-    /// Sends queue events to the shards. Publishers are notified through [`Shared::notify_changed`].
+    /// Sends queue events to the shards. Publishers are notified through
+    /// [`Shared::notify_changed`].
     pub async fn send_queue_events(&mut self, shared: &Shared, changes: &Changes, synced: bool) {
         let mut by_shard: HashMap<usize, Vec<QueueUpdate>> = HashMap::new();
         let mut news = |queue: QueueId, news: QueueUpdate| {
@@ -117,8 +118,8 @@ impl Feed {
         })
     }
 
-    /// Sends the live brokers to the peer links and shards. Call it after [`Feed::send_queue_events`] for any
-    /// states that were read earlier.
+    /// Sends the live brokers to the peer connections and shards. Call it after
+    /// [`Feed::send_queue_events`] for any states that were read earlier.
     pub async fn send_live_brokers(&self, shared: &Shared) {
         let live = Arc::new(live_brokers(&shared.tree(), self.has_sent_all_queues));
         shared.keyed_records.store(live.keyed_records, Ordering::Release);

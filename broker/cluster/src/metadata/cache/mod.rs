@@ -1,6 +1,6 @@
 //! The metadata cache: an in-memory mirror of the coordinator's tree, the watcher that keeps it
-//! current, and the feed that sends changes to shards and peer links. Nothing here changes the
-//! coordinator's tree.
+//! current, and the feed that sends changes to shards and peer connections. Nothing here changes
+//! the coordinator's tree.
 
 mod added_binding;
 mod announced;

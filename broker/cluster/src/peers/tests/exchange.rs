@@ -13,7 +13,7 @@ async fn two_brokers_connect_and_exchange_frames() {
     assert_eq!(
         leader.peers.to_follower(incarnation_of(2, 9), PeerFrame::Heartbeat),
         SendOutcome::Down,
-        "there must be no link to another incarnation"
+        "there must be no connection to another incarnation"
     );
     assert!(leader.peers.to_broker(BrokerId(2), PeerFrame::PositionAsk(vec![queue(1)])));
 }
@@ -293,7 +293,7 @@ async fn fetch_skips_what_the_replica_has_unless_the_leader_cannot_resume() {
         let mut follower = Broker::start(2).await;
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         follower.dials(1, listener.local_addr().unwrap());
-        let _link = Played::accepts(&listener, &hello_of(1, 1, CLUSTER)).await;
+        let _connection = Played::accepts(&listener, &hello_of(1, 1, CLUSTER)).await;
         follower.next_up(Side::Dialed).await;
         let (queue, epoch, at, from) = (queue(1), Epoch(1), Offset(10), Offset(9));
         let wanted = follower.peers.fetch_snapshot(incarnation_of(1, 1), queue, epoch, 1);
@@ -396,20 +396,20 @@ async fn small_batches_that_arrive_one_by_one_share_a_buffer() {
     );
 }
 
-/// If a shard saw the old link go down after the new one came up, it would discard the new link's
-/// lease grants and stop delivering (guarantee G10).
+/// If a shard saw the old connection go down after the new one came up, it would discard the new
+/// connection's lease grants and stop delivering (guarantee G10).
 #[tokio::test]
-async fn link_stays_registered_until_every_shard_is_told_it_is_down() {
+async fn connection_stays_registered_until_every_shard_is_told_it_is_down() {
     let mut leader = Broker::with(1, 2 * INPUTS_MAX, CLUSTER, 1024 * 1024).await;
     let follower = Broker::start(2).await;
     follower.dials(1, leader.address);
     leader.next_up(Side::Accepted).await;
     let shared = leader.peers.shared.clone();
-    let link = || shared.link_of(BrokerId(2), Side::Accepted);
-    let old = link().expect("the link must be up");
+    let connection = || shared.connection_of(BrokerId(2), Side::Accepted);
+    let old = connection().expect("the connection must be up");
     old.cancel.cancel();
     leader.next_down(Side::Accepted).await;
-    assert_eq!(link().map(|link| link.connection), Some(old.connection));
+    assert_eq!(connection().map(|connection| connection.id), Some(old.id));
 }
 
 /// Message 5 was refused and 6 follows it. A leader that stored 6 would confirm the retry of 5
@@ -458,5 +458,5 @@ async fn lease_grant_lasts_no_longer_than_the_peers_hello_states() {
     follower.framed.write(&PeerFrame::PositionAsk(vec![queue(1)])).await.unwrap();
     let (_, grants) = leader.next_up(Side::Accepted).await;
     leader.next_frame(|frame| matches!(frame, PeerFrame::PositionAsk(_)).then_some(())).await;
-    assert!(!grants.expect("an accepted link has lease grants").is_valid(kept_until));
+    assert!(!grants.expect("an accepted connection has lease grants").is_valid(kept_until));
 }

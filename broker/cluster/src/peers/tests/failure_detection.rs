@@ -51,7 +51,7 @@ async fn a_broker_that_does_not_answer_is_not_dead() {
 
 /// In a one-way partition, the goodbye may be all that arrives.
 #[tokio::test]
-async fn silent_link_ends_with_a_goodbye_and_a_goodbye_ends_a_link() {
+async fn silent_connection_ends_with_a_goodbye_and_a_goodbye_ends_a_connection() {
     let broker = Broker::start(2).await;
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     broker.dials(1, listener.local_addr().unwrap());
@@ -65,7 +65,11 @@ async fn silent_link_ends_with_a_goodbye_and_a_goodbye_ends_a_link() {
     let mut leaving = Played::accepts(&listener, &hello_of(1, 1, CLUSTER)).await;
     leaving.framed.write(&goodbye).await.unwrap();
     while let Some(frame) = leaving.framed.read().await.unwrap() {
-        assert_eq!(frame, PeerFrame::Heartbeat, "the link must not wait for its idle timeout");
+        assert_eq!(
+            frame,
+            PeerFrame::Heartbeat,
+            "the connection must not wait for its idle timeout"
+        );
     }
 }
 

@@ -18,10 +18,10 @@ async fn control_frame_overtakes_queued_appends() {
     assert!(matches!(next[2], PeerFrame::Append(_)));
 }
 
-/// A separate write per commit would wake the link on the leader and on every follower, which adds
-/// confirm latency.
+/// A separate write per commit would wake the connection on the leader and on every follower, which
+/// adds confirm latency.
 #[tokio::test]
-async fn commit_notice_does_not_wake_the_link_and_is_sent_with_the_next_frame() {
+async fn commit_notice_does_not_wake_the_connection_and_is_sent_with_the_next_frame() {
     let outbox = outbox::Outbox::new(1);
     let next = outbox.next();
     tokio::pin!(next);
@@ -63,9 +63,9 @@ async fn durable_report_is_not_sent_after_an_unsubscribe() {
     );
 }
 
-/// A follower queues a report, finds its replica corrupt and resubscribes, all before the link
-/// writes. After the new subscription, the report would appear to come from a valid replica, and a
-/// leader that is also corrupt would discard its log in favour of it (guarantee G1).
+/// A follower queues a report, finds its replica corrupt and resubscribes, all before the
+/// connection writes. After the new subscription, the report would appear to come from a valid
+/// replica, and a leader that is also corrupt would discard its log in favour of it (guarantee G1).
 #[tokio::test]
 async fn durable_report_is_not_sent_after_a_later_subscription() {
     let outbox = outbox::Outbox::new(1);

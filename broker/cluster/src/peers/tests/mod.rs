@@ -1,4 +1,4 @@
-//! Tests of peer links over loopback: two real `Peers`, or one and a scripted peer.
+//! Tests of peer connections over loopback: two real `Peers`, or one and a scripted peer.
 
 mod exchange;
 mod failure_detection;
@@ -263,7 +263,7 @@ fn record(broker: u32, address: SocketAddr) -> BrokerRecord {
     }
 }
 
-/// Connects follower 2 to leader 1, and waits until both report the link up.
+/// Connects follower 2 to leader 1, and waits until both report the connection up.
 async fn follower_and_leader() -> (Broker, Broker, Arc<LeaseGrants>) {
     let mut leader = Broker::start(1).await;
     let mut follower = Broker::start(2).await;

@@ -58,8 +58,8 @@ async fn dialing_a_past_incarnation_is_refused() {
 }
 
 #[tokio::test]
-async fn a_broker_has_links_only_while_a_peer_is_connected() {
-    assert!(!Broker::start(3).await.peers.has_links());
+async fn a_broker_has_connections_only_while_a_peer_is_connected() {
+    assert!(!Broker::start(3).await.peers.has_connections());
     let (follower, leader, _) = follower_and_leader().await;
-    assert!(follower.peers.has_links() && leader.peers.has_links());
+    assert!(follower.peers.has_connections() && leader.peers.has_connections());
 }

@@ -36,7 +36,7 @@ use super::{SubscribeOptions, Taken};
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(super) struct AttachmentId(u64);
 
-/// What a leader or the link reports about one attachment.
+/// What a leader or the connection reports about one attachment.
 #[derive(Debug)]
 pub(super) enum Event {
     Attached(ConsumerAttached),
@@ -179,8 +179,8 @@ impl SubscriptionState {
         self.leader = Some(leader);
     }
 
-    /// Whether `leader`, which leads in `epoch`, need not wait for this subscription. A first attach
-    /// to an earlier leader may still succeed, so it counts.
+    /// Whether `leader`, which leads in `epoch`, need not wait for this subscription. A first
+    /// attach to an earlier leader may still succeed, so it counts.
     pub fn is_known_to(&self, leader: BrokerLife, epoch: Epoch) -> bool {
         match self.epoch {
             _ if self.phase == Phase::Ended => true,

@@ -47,7 +47,7 @@ impl InboxBudget {
     }
 
     /// Closes every window for good, and discards what has arrived or still arrives. Closing the
-    /// subscriptions would free it too, but needs links that may be waiting for this memory.
+    /// subscriptions would free it too, but needs connections that may be waiting for this memory.
     pub fn revoke(&self) {
         self.is_revoked.store(true, Ordering::Release);
         update_members(self.lock());

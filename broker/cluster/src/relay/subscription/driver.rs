@@ -19,8 +19,8 @@ use crate::relay::state::{Event, SubscriptionState};
 pub(super) const CLOSE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// How long one leader may refuse to attach a subscription again before it ends. An exclusive
-/// consumer conflicts with its own previous attachment until the leader notices the broken link,
-/// and a stopped leader is usually replaced.
+/// consumer conflicts with its own previous attachment until the leader notices the broken
+/// connection, and a stopped leader is usually replaced.
 const REFUSED_MAX: Duration = Duration::from_secs(30);
 
 /// After an attachment that lasted this long, retries start afresh.
@@ -92,7 +92,7 @@ async fn keep_attached(shared: &Arc<Shared>) -> ErrorBody {
 }
 
 /// Attaches to `leader`, and returns the reason once that attachment is over. It does not wait for
-/// the link to fail, because a frozen leader's socket stays open.
+/// the connection to fail, because a frozen leader's socket stays open.
 async fn stay_attached(shared: &Arc<Shared>, leader: BrokerLife) -> ErrorBody {
     let relay = &shared.relay.inner;
     let attachment = shared.attach(leader);

@@ -47,7 +47,7 @@ impl Relay {
     /// Attaches a consumer to a queue. Dropping the future detaches it.
     ///
     /// `wake` is called when messages can be taken and when the subscription ends, possibly before
-    /// this function returns. It runs on the shared link's task and must not block.
+    /// this function returns. It runs on the shared connection's task and must not block.
     ///
     /// # Errors
     /// The consumer conflicts with an exclusive one (`InUse`), the leader is at its consumer limit,
@@ -174,8 +174,8 @@ impl Subscription {
         self.shared().read(SubscriptionState::has_pending_settles)
     }
 
-    /// A counter that rises whenever an ack or a reject is dropped, because the claim on its message
-    /// failed or the subscription ended. The message may then be delivered again.
+    /// A counter that rises whenever an ack or a reject is dropped, because the claim on its
+    /// message failed or the subscription ended. The message may then be delivered again.
     #[must_use]
     pub fn settle_losses(&self) -> u64 {
         self.shared().read(SubscriptionState::settle_losses)

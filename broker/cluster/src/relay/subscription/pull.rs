@@ -39,7 +39,7 @@ impl Subscription {
                 pin!(shared.relay.request_counts(&shared.host, shared.queue, false, false));
             let mut counted = None;
             if !shared.read(SubscriptionState::has_messages) {
-                // The count follows the pull on the link, so that both take one round trip.
+                // The count follows the pull on the connection, so that both take one round trip.
                 let mut pull = pin!(self.pull(&route));
                 let pulled = loop {
                     tokio::select! {
@@ -70,7 +70,7 @@ impl Subscription {
         let (shared, attachment) = (self.shared(), route.attachment);
         let request = Request::Pull { consumer: route.consumer, messages: 1, waits: false };
         let answer = tokio::select! {
-            answer = route.link.call(request) => answer,
+            answer = route.connection.call(request) => answer,
             () = shared.lost(attachment) => return None,
         };
         let error = match answer {

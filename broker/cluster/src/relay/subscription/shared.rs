@@ -1,5 +1,5 @@
-//! What a subscription's handles, its driver and its link share: the state machine behind a lock,
-//! and the notifications that follow a change.
+//! What a subscription's handles, its driver and its connection share: the state machine behind a
+//! lock, and the notifications that follow a change.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -12,7 +12,7 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use super::InboxBudget;
-use crate::relay::link::{Link, LinkConsumer};
+use crate::relay::connection::{RelayConnection, RelayConsumer};
 use crate::relay::state::{AttachmentId, Event, Output, SubscriptionState};
 use crate::relay::{Relay, SubscribeOptions};
 
@@ -38,7 +38,7 @@ pub(in crate::relay) struct Shared {
 struct Locked {
     state: SubscriptionState,
     route: Option<Route>,
-    /// The route's link is going to poll for output.
+    /// The route's connection is going to poll for output.
     scheduled: bool,
     charge: MemoryCharge,
     /// When the subscription took its place among the queue's consumers.
@@ -48,12 +48,12 @@ struct Locked {
 /// Where an attachment's frames go.
 #[derive(Clone)]
 pub(in crate::relay) struct Route {
-    pub link: Arc<Link>,
+    pub connection: Arc<RelayConnection>,
     pub consumer: ConsumerHandle,
     pub attachment: AttachmentId,
 }
 
-/// One attachment, as registered with its link.
+/// One attachment, as registered with its connection.
 struct Attachment {
     shared: Arc<Shared>,
     id: AttachmentId,
@@ -86,7 +86,7 @@ impl Shared {
         read(&self.lock().state)
     }
 
-    /// Changes the state, and schedules any resulting output on the link.
+    /// Changes the state, and schedules any resulting output on the connection.
     pub fn update<T>(&self, change: impl FnOnce(&mut SubscriptionState) -> T) -> T {
         let mut locked = self.lock();
         let (places, bytes_before) = (locked.state.places(), locked.state.inbox_bytes());
@@ -104,7 +104,7 @@ impl Shared {
         locked.scheduled |= route.is_some();
         drop(locked);
         if let Some(route) = route {
-            route.link.schedule(route.consumer);
+            route.connection.schedule(route.consumer);
         }
         if bytes != bytes_before {
             self.budget.record(bytes_before, bytes, self.is_memory_low());
@@ -136,15 +136,17 @@ impl Shared {
     /// Starts an attachment to `leader`. The caller must [`Shared::detach`] before the next one.
     pub fn attach(self: &Arc<Self>, leader: BrokerLife) -> AttachmentId {
         let states_causes = self.relay.inner.leaders.cluster.knows_requeue_causes(leader);
-        let link = self.relay.inner.links.to(leader, &self.host);
+        let connection = self.relay.inner.connections.to(leader, &self.host);
         self.lock().state.set_leader(leader);
         let attachment = self.lock().state.begin_attachment();
-        match link.register(Arc::new(Attachment { shared: Arc::clone(self), id: attachment })) {
+        match connection.register(Arc::new(Attachment { shared: Arc::clone(self), id: attachment }))
+        {
             Ok(consumer) => {
                 let mut locked = self.lock();
                 locked.state.set_states_causes(states_causes);
                 let request = locked.state.attach_request(consumer, self.window());
-                locked.route = Some(Route { link: Arc::clone(&link), consumer, attachment });
+                locked.route =
+                    Some(Route { connection: Arc::clone(&connection), consumer, attachment });
                 locked.scheduled = false;
                 let history = locked.placed_at.map(|at| ConsumerHistory {
                     age_ms: Some(u64::try_from(at.elapsed().as_millis()).unwrap_or(u64::MAX)),
@@ -153,18 +155,19 @@ impl Shared {
                 let read = locked.state.read_terms(request.claim.as_ref());
                 let link_id = locked.state.link_id();
                 drop(locked);
-                link.attach(request, history, read, link_id);
+                connection.attach(request, history, read, link_id);
             }
             Err(error) => self.handle_event(attachment, Event::Lost(error)),
         }
         attachment
     }
 
-    /// Leaves the current link, if there is one. `delivered` is as for [`Link::detach`].
+    /// Leaves the current connection, if there is one. `delivered` is as for
+    /// [`RelayConnection::detach`].
     pub fn detach(&self, delivered: Option<Vec<OffsetRange>>) {
         let route = self.lock().route.take();
         if let Some(route) = route {
-            route.link.detach(route.consumer, delivered);
+            route.connection.detach(route.consumer, delivered);
         }
     }
 
@@ -228,7 +231,7 @@ impl Shared {
     }
 }
 
-impl LinkConsumer for Attachment {
+impl RelayConsumer for Attachment {
     fn handle_event(&self, event: Event) {
         self.shared.handle_event(self.id, event);
     }

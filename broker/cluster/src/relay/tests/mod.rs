@@ -1,6 +1,6 @@
 //! Tests of the relay against scripted brokers, over in-memory pipes and with a paused clock.
 
-mod links;
+mod connections;
 mod requests;
 mod subscriptions;
 
@@ -190,11 +190,11 @@ impl Fixture {
     }
 }
 
-/// The scripted end of a link.
+/// The scripted end of a connection.
 struct Far(Framed<DuplexStream, FrameCodec<ClientFrame>>);
 
 impl Far {
-    /// The next frame, or `None` if the link has closed. Answers heartbeats.
+    /// The next frame, or `None` if the connection has closed. Answers heartbeats.
     async fn next(&mut self) -> Option<ClientFrame> {
         let next = async {
             loop {

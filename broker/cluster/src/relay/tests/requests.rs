@@ -106,7 +106,7 @@ async fn a_refusal_after_an_unanswered_attempt_has_an_unknown_outcome() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn propagation_waits_for_every_broker_and_survives_a_broken_link() {
+async fn propagation_waits_for_every_broker_and_survives_a_broken_connection() {
     let mut fixture = Fixture::new();
     let propagating = fixture.spawn(|relay| async move { relay.propagate().await });
     let (mut second, mut third) = (fixture.accept(2).await, fixture.accept(3).await);

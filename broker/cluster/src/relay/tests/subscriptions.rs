@@ -82,7 +82,7 @@ async fn deleting_the_queue_ends_the_subscription_and_frees_its_memory() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_exclusive_conflict_is_final_at_first_but_retried_after_a_lost_link() {
+async fn an_exclusive_conflict_is_final_at_first_but_retried_after_a_lost_connection() {
     let mut fixture = Fixture::new();
     let exclusive = SubscribeOptions { exclusive: true, ..PUSH };
     let (subscription, mut far, _) = fixture.attached(exclusive).await;

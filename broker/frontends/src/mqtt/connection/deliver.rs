@@ -9,11 +9,13 @@ use super::Connection;
 impl Connection {
     /// Fills the output, within the client's Receive Maximum.
     pub(super) fn deliver(&mut self) {
-        while !self.link.is_output_full()
+        while !self.transport.is_output_full()
             && let Some(next) = self.session.next(self.receive_max)
         {
             match next {
-                Outgoing::Release(id) => self.encoder.ack(&mut self.link.output, Ack::Pubrel, id),
+                Outgoing::Release(id) => {
+                    self.encoder.ack(&mut self.transport.output, Ack::Pubrel, id)
+                }
                 Outgoing::Publish(delivery) => {
                     // A skipped message counts as delivered (MQTT-3.1.2-25).
                     if !self.write_delivery(&delivery) && delivery.qos > 0 {
@@ -29,12 +31,12 @@ impl Connection {
             return Ok(());
         }
         let unknown = Reason::PacketIdNotFound.because("unknown packet id");
-        self.encoder.nack(&mut self.link.output, Ack::Pubrel, id, unknown)
+        self.encoder.nack(&mut self.transport.output, Ack::Pubrel, id, unknown)
     }
 
     /// Returns false if the message is not permitted, or too large for the client.
     fn write_delivery(&mut self, delivery: &Delivery) -> bool {
-        let (message, metrics) = (&*delivery.message, &self.link.client.service.metrics);
+        let (message, metrics) = (&*delivery.message, &self.transport.client.service.metrics);
         if !self.permissions.may_receive(message) {
             metrics.access_refused.increment();
             return false;
@@ -58,9 +60,9 @@ impl Connection {
                 .get_or_init(|| export(content.headers.as_ref(), content.properties));
             publish.properties = encoded;
         }
-        let fits = self.encoder.publish(&mut self.link.output, &publish);
+        let fits = self.encoder.publish(&mut self.transport.output, &publish);
         if fits {
-            self.link.meters.delivered.add(self.link.now, 1);
+            self.transport.meters.delivered.add(self.transport.now, 1);
         } else {
             metrics.topic_dropped_too_large.increment();
         }

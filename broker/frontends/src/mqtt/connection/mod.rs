@@ -41,8 +41,8 @@ pub(super) struct Joined {
 }
 
 pub(super) struct Connection {
-    link: common::Connection,
-    wake_link: Arc<dyn Fn() + Send + Sync>,
+    transport: common::Connection,
+    wake_transport: Arc<dyn Fn() + Send + Sync>,
     encoder: Encoder,
     receive_max: u16,
     log: TopicLog,
@@ -75,10 +75,10 @@ enum Close {
 }
 
 impl Connection {
-    pub fn new(link: common::Connection, connect: &Connect, joined: Joined) -> Connection {
+    pub fn new(transport: common::Connection, connect: &Connect, joined: Joined) -> Connection {
         Connection {
-            wake_link: link.waker(),
-            link,
+            wake_transport: transport.waker(),
+            transport,
             encoder: Encoder::for_client(connect),
             receive_max: connect.receive_max,
             log: joined.log,
@@ -103,12 +103,15 @@ impl Connection {
         Box::pin(self.finish(close)).await;
     }
 
-    /// Every event passes through the link, which first applies changes of the user. Cancelling its
-    /// wait instead would let a steady flow of deliveries postpone the end of a login.
+    /// Every event passes through the transport, which first applies changes of the user.
+    /// Cancelling its wait instead would let a steady flow of deliveries postpone the end of a
+    /// login.
     async fn wait(&mut self) -> Result<(), Close> {
         let (event, continuation) = {
-            let Connection { link, operation, answers, requests, wake, wake_link, .. } = self;
-            let mut event = pin!(link.wait(requests.wants_input(), requests.pong_at));
+            let Connection {
+                transport, operation, answers, requests, wake, wake_transport, ..
+            } = self;
+            let mut event = pin!(transport.wait(requests.wants_input(), requests.pong_at));
             let finished =
                 poll_fn(|task| operation.as_mut().map_or(Poll::Pending, |it| it.poll_unpin(task)));
             let (early, continuation) = tokio::select! {
@@ -121,7 +124,7 @@ impl Connection {
             match early {
                 Some(event) => (event, continuation),
                 None => {
-                    wake_link();
+                    wake_transport();
                     (event.await, continuation)
                 }
             }
@@ -135,9 +138,9 @@ impl Connection {
     fn handle_event(&mut self, event: Result<Event, Ending>) -> Result<(), Close> {
         match event {
             Ok(Event::Progress) => {}
-            Ok(Event::RightsChanged) => self.permissions.update(self.link.access.rights())?,
+            Ok(Event::RightsChanged) => self.permissions.update(self.transport.access.rights())?,
             Ok(Event::Inspect(_, reply)) => {
-                let _caller_gone = reply.send(self.link.inspection());
+                let _caller_gone = reply.send(self.transport.inspection());
             }
             // The requests that arrived before the socket closed still count.
             Err(Ending::Disconnected) if self.requests.last.is_none() => {
@@ -149,10 +152,10 @@ impl Connection {
     }
 
     fn turn(&mut self) -> Result<(), Close> {
-        for confirm in self.link.take_confirms() {
+        for confirm in self.transport.take_confirms() {
             self.answers.confirm(confirm, &self.session);
         }
-        self.answers.write(self.encoder, &mut self.link.output)?;
+        self.answers.write(self.encoder, &mut self.transport.output)?;
         self.handle_input()?;
         if let Some(end) = self.session.ended() {
             return Err(of_end(end).into());
@@ -184,7 +187,7 @@ impl Connection {
     async fn finish(mut self: Box<Self>, mut close: Close) {
         self.operation = None;
         if let Close::LoggedOut(error) = &close {
-            let users = self.link.client.service.catalog.users();
+            let users = self.transport.client.service.catalog.users();
             self.permissions.log_out(users.as_deref().ok(), &error.text);
         } else if let Close::Failed(error) = &mut close
             && let Some(end @ (End::TakenOver | End::Removed)) = self.session.ended()
@@ -196,30 +199,30 @@ impl Connection {
         if let Some(Close::Requested { session_expiry_s }) = self.requests.last {
             expiry_s = session_expiry_s;
         } else if let Close::Failed(error) | Close::LoggedOut(error) = &close {
-            self.encoder.disconnect(&mut self.link.output, error);
+            self.encoder.disconnect(&mut self.transport.output, error);
             if !matches!(error.reason, Reason::SessionTakenOver | Reason::ServerShuttingDown) {
-                self.link.log_failure(&error.text);
+                self.transport.log_failure(&error.text);
             }
         }
         if has_will {
             self.wait_for_last_publishes().await;
         }
-        let Connection { link, session, .. } = *self;
+        let Connection { transport, session, .. } = *self;
         Arc::into_inner(session).expect("no operation is left").disconnect(has_will, expiry_s);
-        link.close().await;
+        transport.close().await;
     }
 
     /// The wait lasts for as long as the topic log has no space, because the will would overtake
     /// the messages there too. A retained "online" would then replace the will's "offline".
     async fn wait_for_last_publishes(&mut self) {
-        while timeout(LAST_PUBLISHES_TIMEOUT, self.link.finish_publishes()).await.is_err() {
+        while timeout(LAST_PUBLISHES_TIMEOUT, self.transport.finish_publishes()).await.is_err() {
             if !self.log.lacks_space() || self.session.ended().is_some() {
                 tracing::debug!(
                     "publishing a will before its client's last messages are confirmed"
                 );
                 return;
             }
-            self.link.hang_up().await;
+            self.transport.hang_up().await;
         }
     }
 }

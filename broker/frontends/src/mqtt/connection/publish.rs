@@ -28,7 +28,7 @@ struct Flags {
 impl Connection {
     /// Whether a PUBLISH may go ahead. If not, the connection gets a turn when that may change.
     pub(super) fn may_publish(&mut self, qos: u8) -> bool {
-        if !self.link.may_publish()
+        if !self.transport.may_publish()
             || self.answers.is_full()
             || (qos < 2 && self.answers.has_staged())
         {
@@ -57,11 +57,13 @@ impl Connection {
             Err(error) => return self.answer(flags, Err(error)),
         };
         let Content { exchange, routing_key, headers, .. } = &content;
-        if let Some(route) = self.link.route(exchange, routing_key, headers.as_ref()).transpose() {
+        if let Some(route) =
+            self.transport.route(exchange, routing_key, headers.as_ref()).transpose()
+        {
             return self.routed(flags, content, route);
         }
         let route =
-            self.link.route_caught_up(exchange.clone(), routing_key.clone(), headers.clone());
+            self.transport.route_caught_up(exchange.clone(), routing_key.clone(), headers.clone());
         self.start(route, move |connection, route| connection.routed(flags, content, route));
         Ok(())
     }
@@ -103,9 +105,9 @@ impl Connection {
         let message = outbound::Message { headers, properties, body: &content.body };
         let tag = (flags.qos > 0).then(|| self.answers.next_tag());
         if is_staged && route.queues.is_empty() {
-            self.link.confirm_unsent(&route, &message, tag)?;
+            self.transport.confirm_unsent(&route, &message, tag)?;
         } else {
-            self.link.publish(&route, &message, tag)?;
+            self.transport.publish(&route, &message, tag)?;
         }
         if !is_staged {
             return Ok(State::Publishing);

@@ -85,9 +85,9 @@ impl Connection {
     /// A PINGREQ may be stuck behind the waiting requests. Without an answer the client would
     /// disconnect, and lose its unsent QoS 0 messages.
     fn answer_unread_ping(&mut self) {
-        let (requests, now) = (&mut self.requests, self.link.now);
-        if requests.pong_at.take_if(|at| *at <= now).is_some() && !self.link.is_output_full() {
-            self.encoder.pong(&mut self.link.output);
+        let (requests, now) = (&mut self.requests, self.transport.now);
+        if requests.pong_at.take_if(|at| *at <= now).is_some() && !self.transport.is_output_full() {
+            self.encoder.pong(&mut self.transport.output);
         }
         if requests.keep_alive_s > 0 {
             let keep_alive = Duration::from_secs(requests.keep_alive_s.into());
@@ -97,8 +97,9 @@ impl Connection {
 
     /// A PUBLISH that may be large waits in the input, whose memory is accounted for.
     fn may_decode(&mut self) -> bool {
-        let input = &self.link.socket.input;
-        let max = if self.link.is_blocked() { WAITING_BYTES_BLOCKED } else { WAITING_BYTES_MAX };
+        let input = &self.transport.socket.input;
+        let max =
+            if self.transport.is_blocked() { WAITING_BYTES_BLOCKED } else { WAITING_BYTES_MAX };
         match publish_qos(input) {
             Some(qos) if input.len() > max => {
                 self.requests.waiting.is_empty()
@@ -111,7 +112,8 @@ impl Connection {
 
     /// Handles or queues the next packet. Returns whether there was a complete one.
     fn handle_packet(&mut self) -> Result<bool, Error> {
-        let (bytes_max, input) = (self.link.frame_bytes_max(), &mut self.link.socket.input);
+        let (bytes_max, input) =
+            (self.transport.frame_bytes_max(), &mut self.transport.socket.input);
         let before = input.len();
         let Some(packet) = decode(input, self.encoder.version(), bytes_max)? else {
             return Ok(false);
@@ -142,8 +144,8 @@ impl Connection {
                 self.session.acknowledge(id);
             }
             Packet::Ping => {
-                self.link.count_idle_frame();
-                self.encoder.pong(&mut self.link.output);
+                self.transport.count_idle_frame();
+                self.encoder.pong(&mut self.transport.output);
             }
             Packet::Disconnect { session_expiry_s: Some(1..), .. }
                 if !self.requests.may_keep_session =>
@@ -174,7 +176,7 @@ impl Connection {
                 Request::Subscribe(subscribe) => self.subscribe(subscribe),
                 Request::Unsubscribe(id, filters) => self.unsubscribe(id, filters),
             }
-            self.answers.write(self.encoder, &mut self.link.output)?;
+            self.answers.write(self.encoder, &mut self.transport.output)?;
         }
         Ok(())
     }

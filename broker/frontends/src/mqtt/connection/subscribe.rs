@@ -27,10 +27,10 @@ impl Connection {
             }
         }
         if granted.contains(&Err(Reason::NotAuthorized)) {
-            self.link.client.service.metrics.access_refused.increment();
+            self.transport.client.service.metrics.access_refused.increment();
         }
         if subscriptions.is_empty() {
-            return self.encoder.suback(&mut self.link.output, id, &granted, refusal.as_ref());
+            return self.encoder.suback(&mut self.transport.output, id, &granted, refusal.as_ref());
         }
         let session = Arc::clone(&self.session);
         self.requests.awaits_suback = true;
@@ -40,7 +40,7 @@ impl Connection {
                 granted[position] = Err(Reason::QuotaExceeded);
                 new_filter.iter().for_each(|filter| this.permissions.remove(filter));
             }
-            this.encoder.suback(&mut this.link.output, id, &granted, refusal.as_ref());
+            this.encoder.suback(&mut this.transport.output, id, &granted, refusal.as_ref());
             this.requests.awaits_suback = false;
             // Otherwise a series of SUBSCRIBEs would pause the deliveries until its end.
             this.deliver();
@@ -52,7 +52,7 @@ impl Connection {
         let session = Arc::clone(&self.session);
         let removed = filters.iter().cloned().map(Filter::Mqtt).collect();
         self.start(async move { session.unsubscribe(removed).await }, move |this, existed| {
-            this.encoder.unsuback(&mut this.link.output, id, &existed.map_err(of_broker)?);
+            this.encoder.unsuback(&mut this.transport.output, id, &existed.map_err(of_broker)?);
             filters.iter().for_each(|filter| this.permissions.remove(filter));
             Ok(())
         });

@@ -14,7 +14,7 @@ use std::sync::Arc;
 
 use bellwether_cluster::config::Limits;
 use bellwether_cluster::listener::Duplex;
-use bellwether_cluster::relay::link_origin;
+use bellwether_cluster::relay::dialing_broker;
 use bellwether_protocol::client::BrokerFrame;
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 pub(super) use delete::delete;
@@ -43,7 +43,7 @@ pub async fn serve_relay(
             let service = match greeted.hello.login {
                 Some(_) => service,
                 None => {
-                    let relay_origin = link_origin(&greeted.hello.client_name);
+                    let relay_origin = dialing_broker(&greeted.hello.client_name);
                     Arc::new(Service { relay_origin, ..service.for_relay() })
                 }
             };

@@ -312,7 +312,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
                     let read = self.socket.read_buf(&mut self.read_buffer);
                     let Ok(read) = timeout(Duration::ZERO, read).await else {
                         if let Some(origin) = self.service.relay_origin.filter(|_| is_expired) {
-                            tracing::warn!(broker.id = %origin, "closing the silent relay link of an expired broker");
+                            tracing::warn!(broker.id = %origin, "closing the silent relay connection of an expired broker");
                         }
                         return CloseReason::Error(heartbeat_missed(silence_max));
                     };

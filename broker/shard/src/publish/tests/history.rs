@@ -109,7 +109,7 @@ pub fn run(seed: u64) {
                 let queue = queues.get_mut(&id).unwrap();
                 let keeps = random.random_range(0..=queue.log.len() - queue.committed);
                 let lost = queue.fail_over(keeps);
-                // Drop some answers, as a broken link would.
+                // Drop some answers, as a broken connection would.
                 outcomes.extend(lost.into_iter().filter(|_| random.random_bool(0.7)));
                 world.leader_changes(id, led_by(queue.broker, queue.epoch));
             }

@@ -112,13 +112,13 @@ fn isolated_broker_does_not_wait_for_an_election() {
 }
 
 /// The leader is alive, and only this broker cannot reach it. Without a redirect, the client would
-/// wait for as long as the link is down.
+/// wait for as long as the connection is down.
 #[test]
 fn client_is_redirected_when_the_leader_stays_unreachable() {
     let mut world = World::named();
     world.publish(1, 1, &[ORDERS]);
     world.dispatch();
-    // The link breaks, so the outcome of the publish is unknown.
+    // The connection breaks, so the outcome of the publish is unknown.
     world.answer(ORDERS, 1, unconfirmed());
     let began = world.now;
     while world.now < began + UNREACHABLE_TIMEOUT {
@@ -163,7 +163,7 @@ fn reply_queue_counts_as_deleted_when_its_broker_stays_unreachable() {
 /// Dead letters have no connection with a periodic tick. Without a wake-up, their retry would wait
 /// for an unrelated event (guarantee G10).
 #[test]
-fn publish_without_a_link_schedules_a_wake_up() {
+fn publish_without_a_connection_schedules_a_wake_up() {
     let mut world = World::named();
     world.publish(1, 1, &[ORDERS]);
     world.dispatch();
@@ -173,7 +173,7 @@ fn publish_without_a_link_schedules_a_wake_up() {
 }
 
 #[test]
-fn publish_succeeds_if_the_link_recovers_in_time() {
+fn publish_succeeds_if_the_connection_recovers_in_time() {
     let mut world = World::named();
     world.publish(1, 1, &[ORDERS]);
     world.dispatch();

@@ -70,7 +70,7 @@ use super::input::{
 };
 use super::log::ReplicatedLog;
 use super::ports::{
-    ClockAndIds, FetchGuard, PeerLinks, QueueStateStore, RelayPort, SendOutcome, SystemClockAndIds,
+    ClockAndIds, FetchGuard, PeerSender, QueueStateStore, RelayPort, SendOutcome, SystemClockAndIds,
 };
 use super::service::Service;
 use super::work_queue::service::WorkQueue;
@@ -93,7 +93,7 @@ fn member(broker: u32) -> Member {
 
 const QUEUE: QueueId = QueueId(Uuid::from_u128(7));
 
-/// Peer links that record the frames sent and never reply.
+/// Peer connections that record the frames sent and never reply.
 #[derive(Default)]
 struct SentFrames(
     Mutex<Vec<PeerFrame>>,
@@ -101,7 +101,7 @@ struct SentFrames(
     AtomicBool,
 );
 
-impl PeerLinks for SentFrames {
+impl PeerSender for SentFrames {
     fn to_leader(&self, _to: BrokerLife, frame: PeerFrame) -> bool {
         self.0.lock().unwrap().push(frame);
         true

@@ -25,9 +25,9 @@ const EXPECTED_BYTES_MIN: u64 = 16 * KIB;
 /// How often free memory is looked for while anyone waits. Releasing memory then costs no wake-up.
 const RETRY_INTERVAL: Duration = Duration::from_millis(1);
 
-/// The longest that one delivery holds up a relay link. Stalled clients are closed sooner, and the
-/// other broker gives the link up only later.
-const LINK_WAIT_MAX: Duration = Duration::from_secs(5);
+/// The longest that one delivery holds up a relay connection. Stalled clients are closed sooner,
+/// and the other broker gives the connection up only later.
+const RELAY_STALL_MAX: Duration = Duration::from_secs(5);
 
 /// A consumer that can wait for a permit.
 pub trait PermitWaiter: Send + Sync {
@@ -54,7 +54,7 @@ enum Size {
 pub struct Permits {
     /// Bytes of permitted disk reads that have not finished.
     pub reading: Gauge,
-    /// The part of the outbox pool that waits for relay links.
+    /// The part of the outbox pool that waits for relay connections.
     pub relayed: Gauge,
     lines: [Line; 2],
     joined: Notify,
@@ -101,7 +101,7 @@ impl Memory {
         let held = || self.held(Pool::Outboxes).get().saturating_sub(self.permits.relayed.get());
         let mut since = None;
         while held() >= self.ceiling(Size::of(bytes))
-            && since.get_or_insert_with(Instant::now).elapsed() < LINK_WAIT_MAX
+            && since.get_or_insert_with(Instant::now).elapsed() < RELAY_STALL_MAX
         {
             self.permits.has_waited.store(true, Ordering::Relaxed);
             tokio::time::sleep(RETRY_INTERVAL).await;
@@ -256,12 +256,12 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_link_waits_a_bounded_time_and_never_for_other_links() {
+    async fn a_connection_waits_a_bounded_time_and_never_for_other_connections() {
         let (memory, started) = (holding(20 * MIB), Instant::now());
         memory.admit_relayed(MIB).await;
-        assert_eq!((started.elapsed(), memory.take_delivery_pressure()), (LINK_WAIT_MAX, true));
+        assert_eq!((started.elapsed(), memory.take_delivery_pressure()), (RELAY_STALL_MAX, true));
         memory.permits.relayed.set(1);
         memory.admit_relayed(MIB).await;
-        assert_eq!((started.elapsed(), memory.take_delivery_pressure()), (LINK_WAIT_MAX, false));
+        assert_eq!((started.elapsed(), memory.take_delivery_pressure()), (RELAY_STALL_MAX, false));
     }
 }

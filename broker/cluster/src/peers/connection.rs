@@ -1,4 +1,4 @@
-//! A replication link: one peer connection after its handshake. Dispatches received frames to the
+//! A peer connection after its handshake. Dispatches received frames to the
 //! shards, writes the frames that they queue, and requests and issues lease grants.
 
 use std::sync::{Arc, Mutex, PoisonError};
@@ -30,14 +30,14 @@ use super::transport::Stream;
 /// A heartbeat is sent after this long without another frame.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The longest idle timeout. A link that receives nothing for the timeout is closed, because the
-/// peer is frozen or partitioned. That is not evidence of its death.
+/// The longest idle timeout. A connection that receives nothing for the timeout is closed, because
+/// the peer is frozen or partitioned. That is not evidence of its death.
 const IDLE_TIMEOUT_MAX: Duration = Duration::from_secs(5);
 
 /// The shortest idle timeout, which allows for one late heartbeat.
 const IDLE_TIMEOUT_MIN: Duration = Duration::from_secs(2);
 
-/// The idle timeout of a link for a given coordinator session timeout.
+/// The idle timeout of a connection for a given coordinator session timeout.
 pub fn idle_timeout(session_timeout: Duration) -> Duration {
     session_timeout.clamp(IDLE_TIMEOUT_MIN, IDLE_TIMEOUT_MAX)
 }
@@ -58,18 +58,18 @@ const READ_BYTES_MIN: usize = READ_BYTES / 8;
 const GOODBYE_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// The shared handle to a peer connection.
-pub(super) struct Link {
+pub(super) struct PeerConnection {
     /// The incarnation of this broker that performed the handshake.
     pub local: BrokerLife,
     pub peer: BrokerLife,
     pub store: StoreId,
     pub side: Side,
-    pub connection: ConnectionId,
+    pub id: ConnectionId,
     pub outbox: Arc<Outbox>,
     pub forwards: PendingForwards,
-    /// Closes the link from this side.
+    /// Closes the connection from this side.
     pub cancel: CancellationToken,
-    /// Cancelled once the shards have been told that the link is down.
+    /// Cancelled once the shards have been told that the connection is down.
     pub finished: CancellationToken,
     lease_grants: Arc<LeaseGrants>,
     /// How long the peer honours its lease grants: its own T.
@@ -77,47 +77,47 @@ pub(super) struct Link {
     clock: Mutex<LeaseRequests>,
 }
 
-/// How a link ended.
+/// How a connection ended.
 #[derive(Debug)]
-pub(super) enum LinkEnd {
+pub(super) enum ConnectionEnd {
     /// The peer or its host closed the connection. This is half of the evidence of its death.
     Reset,
-    /// The link timed out.
+    /// The connection timed out.
     Silent,
-    /// This broker closed the link, or the peer sent a `Goodbye`.
+    /// This broker closed the connection, or the peer sent a `Goodbye`.
     Closed,
     /// The peer violated the protocol.
     Broken(ErrorBody),
 }
 
-impl LinkEnd {
+impl ConnectionEnd {
     /// What to tell the peer. In a one-way partition the peer still hears this broker, and without
     /// a goodbye it might notice only after an idle timeout of its own.
     fn goodbye(&self) -> Option<ErrorBody> {
         match self {
-            LinkEnd::Broken(error) => Some(error.clone()),
-            LinkEnd::Silent => {
+            ConnectionEnd::Broken(error) => Some(error.clone()),
+            ConnectionEnd::Silent => {
                 Some(ErrorBody::not_done(ErrorCode::TimedOut, "nothing arrives on this connection"))
             }
-            LinkEnd::Reset | LinkEnd::Closed => None,
+            ConnectionEnd::Reset | ConnectionEnd::Closed => None,
         }
     }
 }
 
-impl Link {
+impl PeerConnection {
     pub fn new(
         local: BrokerLife,
         theirs: &PeerHello,
         side: Side,
         bulk_bytes_max: usize,
         metrics: &Arc<Metrics>,
-    ) -> Link {
-        Link {
+    ) -> PeerConnection {
+        PeerConnection {
             local,
             peer: theirs.life,
             store: theirs.store,
             side,
-            connection: ConnectionId::next(),
+            id: ConnectionId::next(),
             outbox: Arc::new(Outbox::with_metrics(bulk_bytes_max, metrics.clone())),
             forwards: PendingForwards::default(),
             cancel: CancellationToken::new(),
@@ -128,15 +128,19 @@ impl Link {
         }
     }
 
-    /// Runs the link until it ends. On return, the shards have been told that it is down.
-    pub async fn run(self: &Arc<Link>, shared: &Arc<Shared>, framed: Framed<Stream>) -> LinkEnd {
+    /// Runs the connection until it ends. On return, the shards have been told that it is down.
+    pub async fn run(
+        self: &Arc<PeerConnection>,
+        shared: &Arc<Shared>,
+        framed: Framed<Stream>,
+    ) -> ConnectionEnd {
         let (inbox, read_buffer) = mpsc::channel(INBOX_READS_MAX);
         let hand_on =
             shared.tracker.spawn(dispatch_to_shards(self.clone(), shared.clone(), read_buffer));
         let Framed { stream, read_buffer, codec } = framed;
         let (read_half, mut write_half) = stream.into_split();
         let mut reader = Reader {
-            link: self.clone(),
+            connection: self.clone(),
             shared: shared.clone(),
             stream: read_half,
             read_buffer,
@@ -150,11 +154,11 @@ impl Link {
         let end = tokio::select! {
             end = reader.run(inbox) => end,
             end = self.write(shared, &mut write_half, &mut is_mid_write) => end,
-            () = self.request_lease_grants(shared) => LinkEnd::Closed,
-            () = shared.probes.keep_probing(self.peer, &self.outbox), if is_acceptor => LinkEnd::Closed,
-            () = shared.incarnation_ended(self.local) => LinkEnd::Closed,
-            () = self.cancel.cancelled() => LinkEnd::Closed,
-            () = shared.shutdown.cancelled() => LinkEnd::Closed,
+            () = self.request_lease_grants(shared) => ConnectionEnd::Closed,
+            () = shared.probes.keep_probing(self.peer, &self.outbox), if is_acceptor => ConnectionEnd::Closed,
+            () = shared.incarnation_ended(self.local) => ConnectionEnd::Closed,
+            () = self.cancel.cancelled() => ConnectionEnd::Closed,
+            () = shared.shutdown.cancelled() => ConnectionEnd::Closed,
         };
         // End the lease first: nothing may be delivered on a grant from an unreachable peer.
         self.lease_grants.end();
@@ -179,7 +183,7 @@ impl Link {
         shared: &Shared,
         socket: &mut W,
         is_mid_write: &mut bool,
-    ) -> LinkEnd {
+    ) -> ConnectionEnd {
         let mut out = BytesMut::new();
         loop {
             let outgoing = match tokio::time::timeout(HEARTBEAT_INTERVAL, self.outbox.next()).await
@@ -187,7 +191,7 @@ impl Link {
                 Ok(Some(outgoing)) => outgoing,
                 Ok(None) => {
                     tracing::warn!(peer = %self.peer, "the peer is not reading; closing its connection");
-                    return LinkEnd::Closed;
+                    return ConnectionEnd::Closed;
                 }
                 Err(_) => super::outbox::Outgoing {
                     frames: vec![PeerFrame::Heartbeat],
@@ -297,23 +301,23 @@ async fn send_goodbye<W: AsyncWrite + Unpin>(socket: &mut W, error: &ErrorBody) 
 
 /// Only an error that comes from the other host counts as a reset. A network timeout counts as
 /// silence.
-fn classify_error(error: &std::io::Error) -> LinkEnd {
+fn classify_error(error: &std::io::Error) -> ConnectionEnd {
     use std::io::ErrorKind;
     match error.kind() {
         ErrorKind::ConnectionReset
         | ErrorKind::ConnectionAborted
         | ErrorKind::BrokenPipe
         | ErrorKind::UnexpectedEof
-        | ErrorKind::NotConnected => LinkEnd::Reset,
+        | ErrorKind::NotConnected => ConnectionEnd::Reset,
         _ => {
             tracing::debug!(%error, "peer connection failed");
-            LinkEnd::Silent
+            ConnectionEnd::Silent
         }
     }
 }
 
 struct Reader<R> {
-    link: Arc<Link>,
+    connection: Arc<PeerConnection>,
     shared: Arc<Shared>,
     stream: R,
     read_buffer: BytesMut,
@@ -324,13 +328,13 @@ struct Reader<R> {
 }
 
 impl<R: AsyncRead + Unpin> Reader<R> {
-    async fn run(&mut self, inbox: mpsc::Sender<Vec<ForShard>>) -> LinkEnd {
+    async fn run(&mut self, inbox: mpsc::Sender<Vec<ForShard>>) -> ConnectionEnd {
         loop {
             loop {
                 let taken = match self.codec.decode(&mut self.read_buffer) {
                     Ok(None) => break,
                     Ok(Some(frame)) => self.handle_frame(frame),
-                    Err(CodecError::Frame(error)) => Err(LinkEnd::Broken(error.into())),
+                    Err(CodecError::Frame(error)) => Err(ConnectionEnd::Broken(error.into())),
                     Err(CodecError::Io(error)) => Err(classify_error(&error)),
                 };
                 if let Err(end) = taken {
@@ -340,48 +344,56 @@ impl<R: AsyncRead + Unpin> Reader<R> {
             if let Some(sorted) = self.demux.take()
                 && inbox.send(sorted).await.is_err()
             {
-                return LinkEnd::Closed;
+                return ConnectionEnd::Closed;
             }
             if self.read_buffer.capacity() - self.read_buffer.len() < READ_BYTES_MIN {
                 self.read_buffer.reserve(READ_BYTES);
             }
-            let silence = self.shared.idle_timeout(self.link.side);
+            let silence = self.shared.idle_timeout(self.connection.side);
             match tokio::time::timeout(silence, self.stream.read_buf(&mut self.read_buffer)).await {
-                Ok(Ok(0)) => return LinkEnd::Reset,
+                Ok(Ok(0)) => return ConnectionEnd::Reset,
                 Ok(Ok(_)) => {}
                 Ok(Err(error)) => return classify_error(&error),
-                Err(_) => return LinkEnd::Silent,
+                Err(_) => return ConnectionEnd::Silent,
             }
         }
     }
 
-    fn handle_frame(&mut self, frame: PeerFrame) -> Result<(), LinkEnd> {
-        check_direction(self.link.side, &frame).map_err(LinkEnd::Broken)?;
+    fn handle_frame(&mut self, frame: PeerFrame) -> Result<(), ConnectionEnd> {
+        check_direction(self.connection.side, &frame).map_err(ConnectionEnd::Broken)?;
         match frame {
             PeerFrame::Heartbeat => {}
             PeerFrame::Goodbye(error) => {
-                tracing::warn!(peer = %self.link.peer, reason = error.message, "the peer is closing the connection");
-                return Err(LinkEnd::Closed);
+                tracing::warn!(peer = %self.connection.peer, reason = error.message, "the peer is closing the connection");
+                return Err(ConnectionEnd::Closed);
             }
             PeerFrame::PromiseAsk { number } => {
                 // Grant at once, independently of the shards. An incarnation that has ended grants
-                // nothing, and its links close.
-                if self.shared.is_current(self.link.local) {
+                // nothing, and its connections close.
+                if self.shared.is_current(self.connection.local) {
                     (self.shared.granted_at.lock().unwrap_or_else(PoisonError::into_inner))
-                        .insert(self.link.peer.broker, Instant::now());
-                    self.link.outbox.push(PeerFrame::Promise { number });
+                        .insert(self.connection.peer.broker, Instant::now());
+                    self.connection.outbox.push(PeerFrame::Promise { number });
                 }
             }
-            PeerFrame::Promise { number } => self.link.handle_lease_grant(&self.shared, number),
+            PeerFrame::Promise { number } => {
+                self.connection.handle_lease_grant(&self.shared, number)
+            }
             PeerFrame::Probe { token, comparison } => {
-                let reply = self.shared.probes.answer(self.link.peer.broker, token, comparison);
-                self.link.outbox.push(reply);
+                let reply =
+                    self.shared.probes.answer(self.connection.peer.broker, token, comparison);
+                self.connection.outbox.push(reply);
             }
             PeerFrame::ProbeReply { token, wall_ms, sync_us } => {
-                self.shared.probes.handle_reply(self.link.peer.broker, token, wall_ms, sync_us);
+                self.shared.probes.handle_reply(
+                    self.connection.peer.broker,
+                    token,
+                    wall_ms,
+                    sync_us,
+                );
             }
             PeerFrame::Forward(forward) => self.demux.publish(forward, self.forward_origin.clone()),
-            PeerFrame::Forwarded(results) => self.link.forwards.complete(results),
+            PeerFrame::Forwarded(results) => self.connection.forwards.complete(results),
             PeerFrame::ForwardPart { last, bytes } => {
                 let whole =
                     self.reassembler.forward(last, &bytes).map_err(|error| broken(&error))?;
@@ -401,7 +413,7 @@ impl<R: AsyncRead + Unpin> Reader<R> {
                 for (queue, _) in &queues {
                     // Withdraw before reading the next frame: later lease grants no longer cover
                     // these queues.
-                    self.shared.leases.withdraw(*queue, self.link.connection);
+                    self.shared.leases.withdraw(*queue, self.connection.id);
                 }
                 self.demux.frame(PeerFrame::Unsubscribe(queues));
             }
@@ -419,8 +431,8 @@ impl<R: AsyncRead + Unpin> Reader<R> {
     }
 }
 
-fn broken(error: &super::fragment::ReassemblyError) -> LinkEnd {
-    LinkEnd::Broken(ErrorBody::not_done(ErrorCode::MalformedFrame, error.to_string()))
+fn broken(error: &super::fragment::ReassemblyError) -> ConnectionEnd {
+    ConnectionEnd::Broken(ErrorBody::not_done(ErrorCode::MalformedFrame, error.to_string()))
 }
 
 /// Checks that this side may receive the frame. Hellos are over by now, and snapshots use their own
@@ -466,17 +478,17 @@ fn check_direction(side: Side, frame: &PeerFrame) -> Result<(), ErrorBody> {
 
 /// Sends received frames to the shards in order, preceded by `Up` and followed by `Down`.
 async fn dispatch_to_shards(
-    link: Arc<Link>,
+    connection: Arc<PeerConnection>,
     shared: Arc<Shared>,
     mut arrived: mpsc::Receiver<Vec<ForShard>>,
 ) {
     let shards = &shared.shards;
-    shared.register_link(&link).await;
-    let (peer, side, connection) = (link.peer, link.side, link.connection);
+    shared.register_connection(&connection).await;
+    let (peer, side, id) = (connection.peer, connection.side, connection.id);
     shared.metrics.peer_connections.add(1);
     for shard in 0..shards.shards() {
-        let promises = (side == Side::Accepted).then(|| link.lease_grants.clone());
-        let up = PeerEvent::Up { peer, store: link.store, side, promises };
+        let promises = (side == Side::Accepted).then(|| connection.lease_grants.clone());
+        let up = PeerEvent::Up { peer, store: connection.store, side, promises };
         shards.send(shard, ShardInput::Peer(up)).await;
     }
     while let Some(sorted) = arrived.recv().await {
@@ -489,7 +501,7 @@ async fn dispatch_to_shards(
                 shards
                     .send(
                         shard,
-                        ShardInput::Peer(PeerEvent::Frames { peer, side, connection, frames }),
+                        ShardInput::Peer(PeerEvent::Frames { peer, side, connection: id, frames }),
                     )
                     .await;
             }
@@ -499,11 +511,11 @@ async fn dispatch_to_shards(
         }
     }
     for shard in 0..shards.shards() {
-        shards.send(shard, ShardInput::Peer(PeerEvent::Down { peer, side, connection })).await;
+        shards.send(shard, ShardInput::Peer(PeerEvent::Down { peer, side, connection: id })).await;
     }
-    // Unregister only now. The next link waits for the registered one, so no shard can see this
-    // `Down` after that link's `Up`.
-    shared.unregister_link(&link);
+    // Unregister only now. The next connection waits for the registered one, so no shard can see
+    // this `Down` after that connection's `Up`.
+    shared.unregister_connection(&connection);
     shared.metrics.peer_connections.subtract(1);
-    link.finished.cancel();
+    connection.finished.cancel();
 }

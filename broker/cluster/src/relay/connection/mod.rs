@@ -1,8 +1,8 @@
-//! A link: one native-protocol connection to a broker, shared by all requests and subscriptions of
-//! one virtual host. It accepts work while it is still connecting, and sends it in the order of
-//! submission. A closed link never reopens; [`Links`] replaces it.
+//! A relay connection: the native protocol to one broker, shared by all requests and
+//! subscriptions of one virtual host. It accepts work while it is still connecting, and sends it in
+//! the order of submission. A closed connection never reopens; [`RelayConnections`] replaces it.
 
-mod connection;
+mod socket;
 mod table;
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -12,37 +12,38 @@ use bellwether_protocol::error::{ErrorBody, ErrorCode, Outcome};
 use bellwether_protocol::ids::{ConsumerHandle, OffsetRange, RequestId};
 use bellwether_protocol::stream::ReadTerms;
 use rustc_hash::FxHashMap;
-pub(super) use table::{Links, REDIAL_DELAY};
+pub(super) use table::{REDIAL_DELAY, RelayConnections};
 use tokio::sync::{Notify, oneshot};
 
 use super::retry;
 use super::state::{Event, Output};
 
-/// Maximum queued items before a link refuses calls and consumers. An attached consumer adds at
-/// most two more.
+/// Maximum queued items before a connection refuses calls and consumers. An attached consumer adds
+/// at most two more.
 const QUEUED_MAX: usize = 128 * 1024;
 
-/// A consumer as its link sees it. Neither method may block, because all consumers share the link.
-pub(super) trait LinkConsumer: Send + Sync {
+/// A consumer as its connection sees it. Neither method may block, because all consumers share the
+/// connection.
+pub(super) trait RelayConsumer: Send + Sync {
     fn handle_event(&self, event: Event);
 
-    /// Appends what the consumer has to send. Called once after each [`Link::schedule`].
+    /// Appends what the consumer has to send. Called once after each [`RelayConnection::schedule`].
     fn poll_output(&self, output: &mut Vec<Output>);
 }
 
-/// Why a link closed.
+/// Why a connection closed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Closure {
     /// The broker refused the connection, so it is not running.
     Refused,
     /// The connection or the handshake failed in another way. Nothing was sent.
     Unreachable,
-    /// The link had been established.
+    /// The connection had been established.
     Broken,
 }
 
 #[derive(Default)]
-pub(super) struct Link {
+pub(super) struct RelayConnection {
     state: Mutex<State>,
     /// Wakes the writer.
     queued: Notify,
@@ -52,7 +53,7 @@ pub(super) struct Link {
 struct State {
     queue: Vec<Item>,
     pending: FxHashMap<RequestId, Pending>,
-    consumers: FxHashMap<ConsumerHandle, Arc<dyn LinkConsumer>>,
+    consumers: FxHashMap<ConsumerHandle, Arc<dyn RelayConsumer>>,
     last_request: u64,
     last_handle: u32,
     closed: Option<(Closure, ErrorBody)>,
@@ -64,7 +65,7 @@ enum Item {
     Request(RequestId, Box<Request>),
     /// The consumer has output. The writer collects it as late as possible, so that settles merge
     /// while the socket is busy.
-    Poll(ConsumerHandle, Arc<dyn LinkConsumer>),
+    Poll(ConsumerHandle, Arc<dyn RelayConsumer>),
 }
 
 /// The recipient of a request's answer.
@@ -83,22 +84,22 @@ enum Pending {
 
 /// Forgets a call when its future is dropped.
 struct CallGuard<'a> {
-    link: &'a Link,
+    connection: &'a RelayConnection,
     id: RequestId,
 }
 
-impl Link {
-    /// Sends a request and waits for its answer, or until the link closes.
+impl RelayConnection {
+    /// Sends a request and waits for its answer, or until the connection closes.
     pub async fn call(&self, request: Request) -> Result<Response, ErrorBody> {
         let (reply, answer) = oneshot::channel();
         let id = self.admit()?.enqueue(request, Pending::Call(reply));
-        let _guard = CallGuard { link: self, id };
+        let _guard = CallGuard { connection: self, id };
         self.queued.notify_one();
         answer.await.unwrap_or_else(|_dropped| Err(retry::shutting_down()))
     }
 
-    /// Registers a consumer under a new handle. The caller must [`Link::detach`] it.
-    pub fn register(&self, consumer: Arc<dyn LinkConsumer>) -> Result<ConsumerHandle, ErrorBody> {
+    /// Registers a consumer under a new handle. The caller must [`RelayConnection::detach`] it.
+    pub fn register(&self, consumer: Arc<dyn RelayConsumer>) -> Result<ConsumerHandle, ErrorBody> {
         let mut state = self.admit()?;
         loop {
             state.last_handle = state.last_handle.wrapping_add(1);
@@ -150,12 +151,12 @@ impl Link {
         self.queued.notify_one();
     }
 
-    /// Why the link closed, if it has.
+    /// Why the connection closed, if it has.
     pub fn closure(&self) -> Option<Closure> {
         self.state().closed.as_ref().map(|(closure, _)| *closure)
     }
 
-    /// Queues a consumer's request. On a closed link, the consumer has been told already.
+    /// Queues a consumer's request. On a closed connection, the consumer has been told already.
     fn submit(&self, request: Request, pending: Pending) {
         let mut state = self.state();
         if state.closed.is_none() {
@@ -165,7 +166,7 @@ impl Link {
         }
     }
 
-    /// Locks the state if the link accepts new work.
+    /// Locks the state if the connection accepts new work.
     fn admit(&self) -> Result<MutexGuard<'_, State>, ErrorBody> {
         let state = self.state();
         if let Some((_, error)) = &state.closed {
@@ -228,6 +229,6 @@ impl State {
 
 impl Drop for CallGuard<'_> {
     fn drop(&mut self) {
-        self.link.state().pending.remove(&self.id);
+        self.connection.state().pending.remove(&self.id);
     }
 }

@@ -1,5 +1,5 @@
-//! A link's I/O: the handshake, the reader that passes frames to their recipients, and the writer
-//! that sends all queued work in one write.
+//! A connection's I/O: the handshake, the reader that passes frames to their recipients, and the
+//! writer that sends all queued work in one write.
 
 use std::io;
 use std::time::Duration;
@@ -18,9 +18,9 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::time::{Instant, timeout};
 use tokio_util::codec::Decoder;
 
-use super::{Item, Link, Pending};
+use super::{Item, Pending, RelayConnection};
 use crate::listener::Duplex;
-use crate::relay::direct::LINK_NAME_PREFIX;
+use crate::relay::direct::CLIENT_NAME_PREFIX;
 use crate::relay::state::{Event, Output};
 use crate::relay::{RelayDialer, retry};
 
@@ -28,18 +28,19 @@ use crate::relay::{RelayDialer, retry};
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The heartbeat interval requested from the other broker. It is long because failover does not
-/// depend on it, and because dropping the link to a live leader requeues the consumers' messages.
+/// depend on it, and because dropping the connection to a live leader requeues the consumers'
+/// messages.
 const HEARTBEAT_MS: u32 = 10_000;
 
-/// A link is dead after two silent heartbeat intervals.
+/// A connection is dead after two silent heartbeat intervals.
 const SILENCE_MAX: Duration = Duration::from_millis(2 * HEARTBEAT_MS as u64);
 
 /// Bounds on the interval between this side's heartbeats, which it sends only when it has nothing
-/// else to send. A leader soon drops the silent link of a broker whose session has expired.
+/// else to send. A leader soon drops the silent connection of a broker whose session has expired.
 const SEND_INTERVAL_MIN: Duration = Duration::from_millis(10);
 const SEND_INTERVAL_MAX: Duration = Duration::from_millis(400);
 
-/// A link without requests or consumers closes after this long.
+/// A connection without requests or consumers closes after this long.
 const IDLE_MAX: Duration = Duration::from_secs(60);
 
 /// The size of a read buffer. A new one is allocated when less than an eighth is left.
@@ -53,7 +54,7 @@ const SHARED_RUN_BYTES_MIN: usize = 16 * 1024;
 const WRITE_BYTES_KEPT_MAX: usize = 64 * 1024;
 
 /// A stream that has completed the handshake.
-pub(super) struct Connection {
+pub(super) struct Socket {
     stream: Box<dyn Duplex>,
     reader: FrameReader,
     heartbeat: Duration,
@@ -64,15 +65,15 @@ struct FrameReader {
     buffer: BytesMut,
 }
 
-impl Connection {
+impl Socket {
     pub async fn open(
         dialer: &dyn RelayDialer,
         to: BrokerLife,
         host: &VirtualHost,
-    ) -> io::Result<Connection> {
+    ) -> io::Result<Socket> {
         let name =
-            dialer.origin().map_or("relay".to_owned(), |me| format!("{LINK_NAME_PREFIX}{me}"));
-        let connect = async { Connection::handshake(dialer.dial(to).await?, name, host).await };
+            dialer.origin().map_or("relay".to_owned(), |me| format!("{CLIENT_NAME_PREFIX}{me}"));
+        let connect = async { Socket::handshake(dialer.dial(to).await?, name, host).await };
         timeout(CONNECT_TIMEOUT, connect).await?
     }
 
@@ -80,7 +81,7 @@ impl Connection {
         mut stream: Box<dyn Duplex>,
         client_name: String,
         host: &VirtualHost,
-    ) -> io::Result<Connection> {
+    ) -> io::Result<Socket> {
         let hello = Hello {
             version_min: *VERSIONS.start(),
             version_max: *VERSIONS.end(),
@@ -100,12 +101,17 @@ impl Connection {
         };
         let heartbeat = Duration::from_millis(u64::from(welcome.heartbeat_ms) / 2);
         let heartbeat = heartbeat.clamp(SEND_INTERVAL_MIN, SEND_INTERVAL_MAX);
-        Ok(Connection { stream, reader, heartbeat })
+        Ok(Socket { stream, reader, heartbeat })
     }
 
-    /// Serves `link` until the connection fails or is idle.
-    pub async fn serve(self, link: &Link, memory: &Memory, is_remote: bool) -> io::Result<()> {
-        let Connection { stream, mut reader, heartbeat } = self;
+    /// Serves `connection` until the connection fails or is idle.
+    pub async fn serve(
+        self,
+        connection: &RelayConnection,
+        memory: &Memory,
+        is_remote: bool,
+    ) -> io::Result<()> {
+        let Socket { stream, mut reader, heartbeat } = self;
         let (mut input, output) = tokio::io::split(stream);
         let read = async {
             loop {
@@ -118,12 +124,12 @@ impl Connection {
                     }
                     detach_small_runs(&mut deliver.runs, memory);
                 }
-                handle_frame(link, frame)?;
+                handle_frame(connection, frame)?;
             }
         };
         tokio::select! {
             failed = read => failed,
-            ended = write(link, output, heartbeat) => ended,
+            ended = write(connection, output, heartbeat) => ended,
         }
     }
 }
@@ -156,22 +162,24 @@ fn detach_small_runs(runs: &mut [DeliveredRun], memory: &Memory) {
     }
 }
 
-fn handle_frame(link: &Link, frame: BrokerFrame) -> io::Result<()> {
+fn handle_frame(connection: &RelayConnection, frame: BrokerFrame) -> io::Result<()> {
     match frame {
-        BrokerFrame::Response { id, response } => handle_answer(link, id, Ok(response)),
-        BrokerFrame::Failure { id, error } => handle_answer(link, id, Err(error)),
+        BrokerFrame::Response { id, response } => handle_answer(connection, id, Ok(response)),
+        BrokerFrame::Failure { id, error } => handle_answer(connection, id, Err(error)),
         BrokerFrame::Deliver(deliver) => {
-            notify(link, deliver.consumer, Event::Delivered(deliver.epoch, deliver.runs));
+            notify(connection, deliver.consumer, Event::Delivered(deliver.epoch, deliver.runs));
         }
-        BrokerFrame::Settled { consumer, up_to } => notify(link, consumer, Event::Settled(up_to)),
+        BrokerFrame::Settled { consumer, up_to } => {
+            notify(connection, consumer, Event::Settled(up_to))
+        }
         // After any of these, only a new claim can establish what the consumer still holds.
         BrokerFrame::SettleFailed { consumer, error, .. }
         | BrokerFrame::ConsumerClosed { consumer, error } => {
-            notify(link, consumer, Event::Lost(error));
+            notify(connection, consumer, Event::Lost(error));
         }
         BrokerFrame::TakenBack { consumer, .. } => {
             let error = ErrorBody::not_done(ErrorCode::Stale, "the leader revoked deliveries");
-            notify(link, consumer, Event::Lost(error));
+            notify(connection, consumer, Event::Lost(error));
         }
         BrokerFrame::Heartbeat => {}
         BrokerFrame::Welcome(_)
@@ -187,26 +195,26 @@ fn handle_frame(link: &Link, frame: BrokerFrame) -> io::Result<()> {
     Ok(())
 }
 
-fn handle_answer(link: &Link, id: RequestId, answer: Result<Response, ErrorBody>) {
-    let pending = link.state().pending.remove(&id);
+fn handle_answer(connection: &RelayConnection, id: RequestId, answer: Result<Response, ErrorBody>) {
+    let pending = connection.state().pending.remove(&id);
     match (pending, answer) {
         (Some(Pending::Call(reply)), answer) => {
             let _caller_gone = reply.send(answer);
         }
         (Some(Pending::Attach(consumer)), Ok(Response::ConsumerAttached(attached))) => {
-            notify(link, consumer, Event::Attached(attached));
+            notify(connection, consumer, Event::Attached(attached));
         }
         (Some(Pending::Attach(consumer)), Ok(Response::ReaderAttached(attached))) => {
-            notify(link, consumer, Event::ReaderAttached(attached));
+            notify(connection, consumer, Event::ReaderAttached(attached));
         }
         (Some(Pending::Attach(consumer)), Ok(other)) => {
-            notify(link, consumer, Event::Lost(retry::unexpected_response(&other)));
+            notify(connection, consumer, Event::Lost(retry::unexpected_response(&other)));
         }
         (Some(Pending::Regulate { consumer, cancels: true }), Ok(_)) => {
-            notify(link, consumer, Event::Cancelled);
+            notify(connection, consumer, Event::Cancelled);
         }
         (Some(Pending::Regulate { consumer, cancels: false }), Ok(_)) => {
-            notify(link, consumer, Event::Regulated);
+            notify(connection, consumer, Event::Regulated);
         }
         (
             Some(
@@ -215,22 +223,22 @@ fn handle_answer(link: &Link, id: RequestId, answer: Result<Response, ErrorBody>
                 | Pending::Requeue(consumer),
             ),
             Err(error),
-        ) => notify(link, consumer, Event::Lost(error)),
+        ) => notify(connection, consumer, Event::Lost(error)),
         (Some(Pending::Requeue(_)), Ok(_)) | (Some(Pending::Detach) | None, _) => {}
     }
 }
 
 /// Passes an event to a consumer, unless it has detached.
-fn notify(link: &Link, handle: ConsumerHandle, event: Event) {
-    let consumer = link.state().consumers.get(&handle).cloned();
+fn notify(connection: &RelayConnection, handle: ConsumerHandle, event: Event) {
+    let consumer = connection.state().consumers.get(&handle).cloned();
     if let Some(consumer) = consumer {
         consumer.handle_event(event);
     }
 }
 
-/// Writes queued work and heartbeats. Returns `Ok` when the link is idle.
+/// Writes queued work and heartbeats. Returns `Ok` when the connection is idle.
 async fn write(
-    link: &Link,
+    connection: &RelayConnection,
     mut output: impl AsyncWrite + Unpin,
     heartbeat: Duration,
 ) -> io::Result<()> {
@@ -241,12 +249,12 @@ async fn write(
     let mut has_sent = false;
     loop {
         tokio::select! {
-            () = link.queued.notified() => {
-                encode_queued(link, &mut bytes);
+            () = connection.queued.notified() => {
+                encode_queued(connection, &mut bytes);
                 has_sent |= !bytes.is_empty();
             }
             now = ticks.tick() => {
-                let state = link.state();
+                let state = connection.state();
                 if !state.is_unused() || state.last_request != last_request {
                     (used_at, last_request) = (now, state.last_request);
                 }
@@ -270,8 +278,8 @@ async fn write(
     output.shutdown().await
 }
 
-fn encode_queued(link: &Link, bytes: &mut BytesMut) {
-    let items = link.state().take_queue();
+fn encode_queued(connection: &RelayConnection, bytes: &mut BytesMut) {
+    let items = connection.state().take_queue();
     let mut outputs = Vec::new();
     for item in items {
         match item {
@@ -281,14 +289,18 @@ fn encode_queued(link: &Link, bytes: &mut BytesMut) {
             Item::Poll(handle, consumer) => {
                 consumer.poll_output(&mut outputs);
                 for output in outputs.drain(..) {
-                    frame_for(link, handle, output).encode(bytes);
+                    frame_for(connection, handle, output).encode(bytes);
                 }
             }
         }
     }
 }
 
-fn frame_for(link: &Link, consumer: ConsumerHandle, output: Output) -> ClientFrame {
+fn frame_for(
+    connection: &RelayConnection,
+    consumer: ConsumerHandle,
+    output: Output,
+) -> ClientFrame {
     match output {
         Output::Settle { number, epoch, settlement, ranges } => ClientFrame::Settle(Settle {
             consumer,
@@ -300,13 +312,13 @@ fn frame_for(link: &Link, consumer: ConsumerHandle, output: Output) -> ClientFra
             take_backs: None,
         }),
         Output::Requeue { number, epoch, cause, ranges } => {
-            let id = link.state().expect_answer(Pending::Requeue(consumer));
+            let id = connection.state().expect_answer(Pending::Requeue(consumer));
             let requeue = RelayRequeue { consumer, number, epoch, cause, ranges };
             ClientFrame::Request { id, request: Request::Relay(RelayRequest::Requeue(requeue)) }
         }
         Output::Regulate(flow) => {
             let pending = Pending::Regulate { consumer, cancels: flow.cancelled };
-            let id = link.state().expect_answer(pending);
+            let id = connection.state().expect_answer(pending);
             let request = Request::Relay(RelayRequest::Regulate { consumer, flow });
             ClientFrame::Request { id, request }
         }

@@ -1,11 +1,11 @@
-//! Sharing, heartbeats and the end of links.
+//! Sharing, heartbeats and the end of connections.
 
 use bellwether_protocol::names::VirtualHost;
 
 use super::*;
 
 #[tokio::test(start_paused = true)]
-async fn one_link_serves_a_virtual_host_and_answers_may_come_in_any_order() {
+async fn one_connection_serves_a_virtual_host_and_answers_may_come_in_any_order() {
     let mut fixture = Fixture::new();
     let (slow, fast) = (fixture.counts(), fixture.counts());
     let mut far = fixture.accept(2).await;
@@ -22,7 +22,7 @@ async fn one_link_serves_a_virtual_host_and_answers_may_come_in_any_order() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn an_unused_link_closes_after_a_minute_and_is_dialled_again() {
+async fn an_unused_connection_closes_after_a_minute_and_is_dialled_again() {
     let mut fixture = Fixture::new();
     for _ in 0..2 {
         let asking = fixture.counts();
@@ -36,7 +36,7 @@ async fn an_unused_link_closes_after_a_minute_and_is_dialled_again() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_link_with_a_subscription_stays_open_until_its_broker_falls_silent() {
+async fn a_connection_with_a_subscription_stays_open_until_its_broker_falls_silent() {
     let mut fixture = Fixture::new();
     let (subscription, mut far, _) = fixture.attached(PUSH).await;
     assert!(timeout(Duration::from_secs(200), far.next()).await.is_err());
@@ -78,7 +78,7 @@ async fn many_callers_share_the_attempts_to_reach_a_dead_leader() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn shutdown_ends_requests_subscriptions_and_links() {
+async fn shutdown_ends_requests_subscriptions_and_connections() {
     let mut fixture = Fixture::new();
     let (subscription, mut far, _) = fixture.attached(PUSH).await;
     let asking = fixture.counts();
