@@ -17,10 +17,11 @@ use futures::future::BoxFuture;
 use tokio::time::{Instant, timeout_at};
 
 use super::Service;
-use super::connection::{Connection, SavedLogin};
+use super::connection::Connection;
 use super::login::{Authenticator, Identity, Refusal, RefusalKind};
 use super::port::{Accepted, Handler, Port, Session, timeout_text};
 use super::socket::{Socket, Transfer};
+use super::upkeep::SavedLogin;
 
 /// The largest first frame. It has room for a token and a will of 64 KiB.
 pub(crate) const CONNECT_BYTES_MAX: usize = 128 * 1024;

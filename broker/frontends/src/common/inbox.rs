@@ -1,5 +1,5 @@
-//! The inbox of an MQTT or STOMP connection: how the publisher, the registry, the memory monitor and
-//! its subscriptions reach its task.
+//! The inbox of an MQTT or STOMP connection: how the publisher, the registry and its subscriptions
+//! reach its task.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
@@ -8,8 +8,6 @@ use std::task::{self, Poll};
 use bellwether_cluster::stats::ListedConnection;
 use bellwether_protocol::error::ErrorBody;
 use bellwether_protocol::ids::QueueId;
-use bellwether_shard::telemetry::memory::ClientOutput;
-use bellwether_shard::telemetry::metrics::Gauge;
 use futures::task::AtomicWaker;
 
 use super::lock;
@@ -24,14 +22,16 @@ pub(super) struct Inbox {
     is_woken: AtomicBool,
     /// Bounded by the connection's publish budget.
     answers: Mutex<Vec<Answer>>,
-    pub unwritten: Gauge,
-    pub written: Gauge,
 }
 
 impl Inbox {
     pub fn new(client: Client) -> Inbox {
-        let (waker, is_woken, answers, unwritten, written) = Default::default();
-        Inbox { client, waker, is_woken, answers, unwritten, written }
+        Inbox {
+            client,
+            waker: AtomicWaker::new(),
+            is_woken: AtomicBool::new(false),
+            answers: Mutex::default(),
+        }
     }
 
     pub fn answer(&self, number: u64, refusal: Option<Arc<ErrorBody>>) {
@@ -59,20 +59,5 @@ impl ListedConnection for Inbox {
 
     fn ephemeral_queues(&self) -> Vec<QueueId> {
         self.client.exclusive_queues()
-    }
-}
-
-impl ClientOutput for Inbox {
-    fn unread_bytes(&self) -> u64 {
-        self.unwritten.get() + self.client.inbox_budget.bytes()
-    }
-
-    fn written_bytes(&self) -> u64 {
-        self.written.get()
-    }
-
-    fn evict(&self) {
-        self.client.inbox_budget.revoke();
-        self.wake();
     }
 }

@@ -2,18 +2,19 @@
 //!
 //! ```text
 //! port ──> (websocket) ──> arrival ──> connection ──> publisher ──> outbound ──> leaders
-//!                             └──> login        └──> topology
+//!                             └──> login        ├──> topology
+//!                                               └──> upkeep
 //! ```
 //!
 //! AMQP has its own handshake and loop, because of its channels, and an `Outbound` per connection.
-//! All protocols report errors as AMQP's `Exception`, whose codes they translate.
+//! Both loops drive the types in `upkeep`. All protocols report errors as AMQP's `Exception`, whose
+//! codes they translate.
 
 mod arrival;
 mod command_order;
 mod connection;
 pub(crate) mod consuming;
 pub(crate) mod errors;
-mod flood;
 mod inbox;
 pub(crate) mod leaders;
 pub mod login;
@@ -24,6 +25,7 @@ mod publisher;
 mod service;
 pub mod socket;
 pub(crate) mod topology;
+pub(crate) mod upkeep;
 mod websocket;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};

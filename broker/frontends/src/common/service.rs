@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use arc_swap::ArcSwap;
 use bellwether_amqp::{Exception, ReplyCode};
-use bellwether_cluster::config::PortProtocol;
+use bellwether_cluster::config::{Limits, PortProtocol};
 use bellwether_cluster::metadata::session::IncarnationSession;
 use bellwether_cluster::metadata::{Catalog, Declarations};
 use bellwether_cluster::relay::Relay;
@@ -159,6 +159,14 @@ impl Service {
             );
             Err(Exception::new(ReplyCode::ConnectionForced, text))
         })
+    }
+
+    /// Whether a connection with `own_bytes` of unconfirmed publishes must stop publishing, because
+    /// it has reached its own limit or the broker has reached the limit of all connections.
+    pub(crate) fn has_too_many_publishes(&self, own_bytes: u64, limits: &Limits) -> bool {
+        let all_bytes = self.metrics.publish_bytes_in_flight.get();
+        let is_broker_full = all_bytes > limits.publish_bytes_in_flight_max;
+        own_bytes >= limits.producer_credit_bytes || (own_bytes > 0 && is_broker_full)
     }
 
     /// Closes all connections, and waits briefly for their last publishes and acks. Call it while

@@ -1,6 +1,5 @@
 //! One subscription: it writes its messages as `MESSAGE` frames, and settles them.
 
-use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -17,6 +16,7 @@ use super::Slot;
 use super::consumer::Consumer;
 use super::declare::Reads;
 use crate::common::Connection;
+use crate::common::upkeep::Unwritten;
 
 /// Messages that a queue's subscription is sent before the next one has its turn.
 const RUN_MESSAGES_MAX: u32 = 64;
@@ -40,8 +40,8 @@ pub(super) struct Subscription {
     pub reads: Reads,
     pub source: Source,
     pub unacked: Unacked,
-    /// Deliveries that the socket may not have taken, with the position at which each frame ends.
-    unwritten: VecDeque<(u64, u64)>,
+    /// The ids of the deliveries that the socket may not have accepted.
+    unwritten: Unwritten<u64>,
 }
 
 /// A message from either source.
@@ -62,8 +62,15 @@ impl Subscription {
         reads: Reads,
         source: Source,
     ) -> Subscription {
-        let (destination, unacked) = (destination.to_owned(), Unacked::default());
-        Subscription { id, destination, ack, reads, source, unacked, unwritten: VecDeque::new() }
+        Subscription {
+            id,
+            destination: destination.to_owned(),
+            ack,
+            reads,
+            source,
+            unacked: Unacked::default(),
+            unwritten: Unwritten::default(),
+        }
     }
 
     /// What the client calls it. Version 1.0 may use the destination.
@@ -133,7 +140,7 @@ impl Subscription {
     /// Keeps the deliveries beyond `written` from counting toward their delivery limit (G5).
     pub fn forget_unwritten(&self, written: u64) {
         let Some(consumer) = self.consumer() else { return };
-        for (id, _) in self.unwritten.iter().filter(|(_, end)| *end > written) {
+        for id in self.unwritten.beyond(written) {
             consumer.relayed.forget(*id..id + 1);
         }
     }
@@ -145,8 +152,7 @@ impl Subscription {
         to: (Style, Slot),
         connection: &mut Connection,
     ) -> Result<Range<u64>, Exception> {
-        let written = self.unwritten.partition_point(|(_, end)| *end <= connection.socket.written);
-        self.unwritten.drain(..written);
+        self.unwritten.advance(connection.socket.written);
         let destination =
             &destination_of(run.exchange.as_str(), run.routing_key.as_str(), &self.destination);
         let mut all_properties = run.messages.properties();
@@ -163,8 +169,7 @@ impl Subscription {
                 connection,
             )?;
             if self.ack != AckMode::Auto {
-                self.unwritten
-                    .push_back((id, connection.socket.written + connection.output.len() as u64));
+                self.unwritten.push(connection.output.len(), id);
             }
         }
         Ok(*first_id..first_id + u64::from(run.messages.count()))

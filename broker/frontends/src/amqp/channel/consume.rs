@@ -201,7 +201,7 @@ impl Channel {
     /// Forgets the deliveries that a broken socket never accepted. Call it before
     /// [`Channel::release`].
     pub fn forget_unwritten(&mut self, cx: &Context) {
-        let Some(tag) = cx.unwritten.first_tag(self.id) else { return };
+        let Some(tag) = cx.first_unwritten_tag(self.id) else { return };
         for run in self.consumers.unacked.split_off(tag) {
             if let Some(consumer) = self.consumers.by_slot.get(&run.slot) {
                 consumer.subscription.forget(run.ids);

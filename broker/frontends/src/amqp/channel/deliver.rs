@@ -207,7 +207,7 @@ fn write_run(
             }
         });
         if let Some(first_tag) = first_tag {
-            cx.unwritten.push(cx.output.len(), channel, first_tag + at);
+            cx.unwritten.push(cx.output.len(), (channel, first_tag + at));
         }
     }
     cx.delivery_bytes = cx.output.len();

@@ -304,7 +304,8 @@ impl Channel {
     /// not count.
     pub(super) fn check_content_deadline(&mut self, cx: &Context) -> Result<(), Exception> {
         let Expected::More(partial) = &mut self.incoming.expected else { return Ok(()) };
-        partial.deadline = partial.deadline.max(cx.paused_at + cx.limits().bounds.frame_timeout);
+        let deadline_after_pause = cx.health.paused_at() + cx.limits().bounds.frame_timeout;
+        partial.deadline = partial.deadline.max(deadline_after_pause);
         if cx.now < partial.deadline {
             return Ok(());
         }

@@ -61,7 +61,7 @@ impl Channel {
         let first = self.consumers.first_deadline();
         self.consumers.timeout_check_at = first.map(|(at, _)| at);
         let Some((_, timeout)) = first.filter(|(at, _)| *at <= cx.now) else { return Ok(()) };
-        if !self.is_idle() || cx.now < cx.paused_at + READING_MIN {
+        if !self.is_idle() || cx.now < cx.health.paused_at() + READING_MIN {
             self.consumers.timeout_check_at = Some(cx.now + READING_MIN);
             return Ok(());
         }

@@ -61,7 +61,7 @@ impl Connection {
         }
         self.socket.is_broken |= !matches!(ending, Ending::Requested);
         if self.socket.is_broken {
-            self.free_output();
+            self.cx.free_output();
         }
         // The remaining work may wait for memory.
         self.socket.shrink();
@@ -198,7 +198,7 @@ impl Connection {
             if is_done(self) {
                 return true;
             }
-            self.next_check = deadline.into_std();
+            self.cx.health.set_next_check(deadline.into_std());
             match timeout_at(deadline, self.wait(false)).await {
                 Ok(Err(Ending::Failed(failure))) => {
                     self.late_failure.get_or_insert(failure);

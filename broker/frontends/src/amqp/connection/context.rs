@@ -12,19 +12,15 @@ use bellwether_cluster::config::{BrokerConfig, Limits};
 use bellwether_cluster::stats::{ClientMeters, ExchangeCounts};
 use bellwether_protocol::error::ErrorBody;
 use bellwether_shard::shard::input::PublishOrigin;
-use bellwether_shard::telemetry::memory::Pool;
 use bytes::BytesMut;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use tokio::sync::Notify;
 
-use super::unwritten::Unwritten;
 use crate::amqp::channel::{Completion, Routes};
 use crate::common::outbound::{ChannelId, Outbound};
 use crate::common::topology::Client;
-
-/// Unwritten bytes at which deliveries pause. One run may cross the limit.
-const OUTPUT_BYTES_MAX: usize = 256 * 1024;
+use crate::common::upkeep::{Health, OutputMemory, Unwritten};
 
 /// A running operation. It yields its channel's number and its result.
 pub(in crate::amqp) type Operation = BoxFuture<'static, (u16, Result<Completion, Exception>)>;
@@ -41,13 +37,14 @@ pub(in crate::amqp) struct Context {
     pub config: Arc<BrokerConfig>,
     pub frame_max: usize,
     pub now: Instant,
-    /// The last time at which the broker was not reading from the socket.
-    pub paused_at: Instant,
+    pub health: Health,
     /// Encoded frames that the socket has not accepted yet.
     pub output: BytesMut,
+    pub output_memory: OutputMemory,
     /// The length of the prefix of `output` that ends with the last delivery.
     pub delivery_bytes: usize,
-    pub unwritten: Unwritten,
+    /// The channel and the tag of each delivery in `output` that needs an ack.
+    pub unwritten: Unwritten<(ChannelId, u64)>,
     /// Cleared when the connection begins to close.
     pub delivers: bool,
     /// Channels that have messages for which the output had no capacity.
@@ -88,10 +85,21 @@ impl Context {
         ChannelId { number, opening: self.last_opening }
     }
 
-    /// Whether deliveries must wait for the socket. When memory is short they go one run at a time.
+    /// Whether deliveries must wait for the socket.
     pub fn is_output_full(&self) -> bool {
-        let is_short = || self.client.service.metrics.memory.is_full(Pool::Outboxes);
-        self.output.len() >= OUTPUT_BYTES_MAX || (!self.output.is_empty() && is_short())
+        self.output_memory.is_full(&self.output)
+    }
+
+    /// Discards the output and releases its memory.
+    pub(super) fn free_output(&mut self) {
+        self.output_memory.free(&mut self.output);
+        self.delivery_bytes = 0;
+    }
+
+    /// The tag of a channel's first unwritten delivery. All its later ones are unwritten too.
+    pub fn first_unwritten_tag(&self, channel: ChannelId) -> Option<u64> {
+        let (_, tag) = self.unwritten.deliveries().find(|(owner, _)| *owner == channel)?;
+        Some(*tag)
     }
 
     pub fn wake_when_drained(&mut self, channel: ChannelId) {

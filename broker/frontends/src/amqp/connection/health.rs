@@ -1,79 +1,77 @@
-//! The periodic checks of a connection: heartbeats, a client that does not read, unreachable
-//! leaders, changed consumer timeouts and lost exclusive queues.
-
-use std::time::Duration;
+//! The periodic checks of an AMQP connection: a faulty client, unreachable leaders, changed consumer
+//! timeouts and lost exclusive queues. A check also sends the heartbeats and frees idle buffers.
 
 use bellwether_amqp::{Exception, ReplyCode, encode_heartbeat};
-use bellwether_shard::publish::RETRY_TIMEOUT;
 
 use super::Connection;
-
-/// The longest time between two checks. A connection that is quiet for as long frees its buffers.
-const CHECK_INTERVAL: Duration = Duration::from_secs(5);
-/// How long a client without heartbeats may leave its output unread. A blocking client reads
-/// nothing while it processes a message, so this equals RabbitMQ's consumer timeout.
-const UNREAD_TIMEOUT: Duration = Duration::from_secs(30 * 60);
+use crate::common::upkeep::{Fault, QUIET_AFTER, UNREAD_TIMEOUT};
 
 impl Connection {
     pub(super) fn check_health(&mut self) -> Result<(), Exception> {
-        let (now, heartbeat) = (self.cx.now, self.heartbeat);
         // Retries wake the connection, so stuck publishes need not wait for the next check.
         self.cx.client.service.check_leaders_reachable(self.cx.outbound.queues_with_unsent())?;
-        if now < self.next_check {
+        if !self.cx.health.begin_check(self.cx.now) {
             return Ok(());
         }
-        let interval =
-            if heartbeat.is_zero() { CHECK_INTERVAL } else { CHECK_INTERVAL.min(heartbeat / 4) };
-        if now > self.next_check + interval {
-            // This process was paused, and the client's heartbeats are waiting in the socket.
-            self.cx.paused_at = now;
-        }
-        self.next_check = now + interval;
         let consumed = self.channels.values().flat_map(|channel| channel.consumed_queues());
         self.cx.client.service.check_leaders_reachable(consumed)?;
+        self.refresh_consumer_timeouts();
+        self.check_client()?;
+        if self.cx.output.is_empty() {
+            self.shrink_if_quiet();
+            self.send_heartbeat_if_due();
+        }
+        self.cx.client.check_owned_queues()
+    }
+
+    fn refresh_consumer_timeouts(&mut self) {
         for (number, channel) in &mut self.channels {
             if let Some(at) = channel.refresh_timeouts(&self.cx) {
-                self.timed.entry(*number).and_modify(|due| *due = at.min(*due)).or_insert(at);
+                let due = self.timed.entry(*number).or_insert(at);
+                *due = at.min(*due);
             }
         }
-        let since = |at| now.saturating_duration_since(at);
-        let forced = |text: String| Err(Exception::new(ReplyCode::ConnectionForced, text));
-        if !heartbeat.is_zero() && since(self.socket.read_at.max(self.cx.paused_at)) > heartbeat * 2
-        {
-            return forced(format!(
-                "missed heartbeats from client, timeout: {}s",
-                heartbeat.as_secs()
-            ));
-        }
-        if self.socket.is_broken
-            && self.cx.paused_at == now
-            && since(self.socket.read_at) > RETRY_TIMEOUT
-        {
-            return forced("the socket is closed".to_owned());
-        }
-        if !self.cx.output.is_empty() {
-            if since(*self.unread_since.get_or_insert(now).max(&mut self.socket.wrote_at))
-                > UNREAD_TIMEOUT
-            {
-                return forced(format!(
-                    "the client read nothing for {} s",
-                    UNREAD_TIMEOUT.as_secs()
-                ));
+    }
+
+    fn check_client(&mut self) -> Result<(), Exception> {
+        let now = self.cx.now;
+        let has_output = !self.cx.output.is_empty();
+        let is_reading = self.cx.health.paused_at() != now;
+        let text = match self.cx.health.find_fault(now, &self.socket, has_output) {
+            None => return Ok(()),
+            // A socket that is being read reports its own end, after the client's last publishes.
+            Some(Fault::SocketBroken) if is_reading => return Ok(()),
+            Some(Fault::SocketBroken) => "the socket is closed".to_owned(),
+            Some(Fault::Silent) => {
+                format!("missed heartbeats from client, timeout: {}s", self.heartbeat.as_secs())
             }
-            return self.cx.client.check_owned_queues();
-        }
-        self.unread_since = None;
-        if since(self.socket.wrote_at) >= CHECK_INTERVAL / 2 {
-            self.free_output();
+            Some(Fault::NotReading) => {
+                format!("the client read nothing for {} s", UNREAD_TIMEOUT.as_secs())
+            }
+        };
+        Err(Exception::new(ReplyCode::ConnectionForced, text))
+    }
+
+    fn shrink_if_quiet(&mut self) {
+        if self.cx.now >= self.socket.wrote_at + QUIET_AFTER {
+            self.cx.free_output();
             self.cx.unwritten.shrink();
         }
-        if since(self.socket.read_at) >= CHECK_INTERVAL / 2 {
+        if self.cx.now >= self.socket.read_at + QUIET_AFTER {
             self.socket.shrink();
             self.cx.routes.clear();
         }
-        if !heartbeat.is_zero() && since(self.socket.wrote_at) + interval > heartbeat / 2 {
+    }
+
+    /// The client expects a frame in every half of the heartbeat timeout.
+    fn send_heartbeat_if_due(&mut self) {
+        if self.heartbeat.is_zero() {
+            return;
+        }
+        let silence = self.cx.now.saturating_duration_since(self.socket.wrote_at);
+        let silence_at_next_check = silence + self.cx.health.interval();
+        if silence_at_next_check > self.heartbeat / 2 {
             encode_heartbeat(&mut self.cx.output);
         }
-        self.cx.client.check_owned_queues()
     }
 }

@@ -7,13 +7,10 @@
 
 mod close;
 mod context;
-mod flood;
 mod health;
 mod input;
 mod listing;
-mod output_memory;
 mod publishing;
-mod unwritten;
 mod user;
 
 use std::collections::{BTreeSet, HashMap};
@@ -31,13 +28,11 @@ use bellwether_protocol::names::VirtualHost;
 use bellwether_shard::telemetry::memory::{MemoryCharge, Pool};
 use bytes::{Bytes, BytesMut};
 use close::Ending;
-use context::Capabilities;
+use context::{Capabilities, Inbox};
 pub(super) use context::{Context, Waker};
 use futures::StreamExt;
-use output_memory::OutputMemory;
 use rustc_hash::FxHashMap;
 use tokio::sync::watch;
-use user::SavedLogin;
 
 use super::channel::{Channel, Routes};
 use super::failure::Failure;
@@ -46,6 +41,7 @@ use crate::common::Service;
 use crate::common::outbound::Outbound;
 use crate::common::socket::{Socket, Transfer};
 use crate::common::topology::Client;
+use crate::common::upkeep::{FloodLimit, Health, OutputMemory, SavedLogin, Unwritten};
 
 /// Bytes in the channels' backlogs at which reading pauses.
 const BACKLOG_BYTES_MAX: usize = 1024 * 1024;
@@ -77,21 +73,16 @@ pub(super) struct Connection {
     changes: watch::Receiver<u64>,
     /// Zero if heartbeats are off.
     heartbeat: Duration,
-    next_check: Instant,
-    /// Since when every check has found unwritten output.
-    unread_since: Option<Instant>,
-    /// The version of the users that the connection was last authorized against.
-    users_version: u64,
     login: SavedLogin,
+    /// The secret of a `connection.update-secret` that has not been checked yet.
+    new_secret: Option<Bytes>,
     is_blocked: bool,
     /// The first failure after the connection began to close.
     late_failure: Option<Failure>,
     /// This connection's share of the broker's unconfirmed bytes.
     counted_bytes: u64,
     input_memory: MemoryCharge,
-    output_memory: OutputMemory,
-    /// Reading is paused until then, after a flood of methods.
-    flooded_until: Option<Instant>,
+    flood: FloodLimit,
 }
 
 #[async_trait]
@@ -111,11 +102,17 @@ impl Connection {
         let stats = listing::describe(&service.registry, &opened);
         let is_unrestricted_link = opened.is_unrestricted_link();
         let Opened { user, proof, logins, login, host, origin, frame_max, config, .. } = opened;
-        let (now, access) = (Instant::now(), Access::new(user, host.clone()));
-        let (rights, owned_max) =
-            (Arc::clone(access.rights()), config.limits.consumers_per_connection_max);
+        let now = Instant::now();
+        let access = Access::new(user, host.clone());
+        let rights = Arc::clone(access.rights());
+        let owned_max = config.limits.consumers_per_connection_max;
+        let client = Client::new(Arc::clone(&service), host, rights, origin.address, owned_max);
+        let inbox = Arc::new(Inbox::default());
+        let woken_by_eviction = Arc::clone(&inbox);
+        let output_memory =
+            OutputMemory::new(&client, move || woken_by_eviction.arrived.notify_one());
         let cx = Context {
-            client: Client::new(Arc::clone(&service), host, rights, origin.address, owned_max),
+            client,
             access,
             login,
             is_unrestricted_link,
@@ -123,10 +120,11 @@ impl Connection {
             config,
             frame_max,
             now,
-            paused_at: now,
+            health: Health::with_heartbeats(now, opened.heartbeat),
             output: BytesMut::new(),
+            output_memory,
             delivery_bytes: 0,
-            unwritten: Default::default(),
+            unwritten: Unwritten::default(),
             delivers: true,
             starved: BTreeSet::new(),
             routes: Routes::default(),
@@ -138,12 +136,11 @@ impl Connection {
             partial_bodies: Arc::default(),
             operations: Default::default(),
             backlog_bytes: 0,
-            inbox: Arc::default(),
+            inbox,
             last_opening: 0,
         };
         Connection {
             registration: stats.map(|stats| listing::register(stats, &cx)),
-            output_memory: OutputMemory::new(&cx),
             cx,
             socket: Socket::new(stream, opened.read_buffer, now),
             channels: FxHashMap::default(),
@@ -154,15 +151,19 @@ impl Connection {
             full: BTreeSet::new(),
             changes: service.catalog.changes(),
             heartbeat: opened.heartbeat,
-            next_check: now,
-            unread_since: None,
-            users_version: u64::MAX,
-            login: SavedLogin { logins, proof, address: origin.address, new_secret: None },
+            // The user may have changed during the handshake.
+            login: SavedLogin::new(
+                logins,
+                proof,
+                origin.address,
+                SavedLogin::UNKNOWN_USERS_VERSION,
+            ),
+            new_secret: None,
             is_blocked: false,
             late_failure: None,
             counted_bytes: 0,
             input_memory: MemoryCharge::new(&service.metrics, Pool::Connections, 0),
-            flooded_until: None,
+            flood: FloodLimit::default(),
         }
     }
 
@@ -180,7 +181,8 @@ impl Connection {
             if let Err(ending) = advanced.and_then(|()| self.check_evicted()) {
                 break ending;
             }
-            let (reads, login_changed) = (self.may_read(), self.login.proof.changed());
+            let reads = self.may_read();
+            let login_changed = self.login.changed();
             stepped = tokio::select! {
                 biased;
                 () = closing.cancelled() => Err(self.cx.client.service.closing_reason().into()),
@@ -199,8 +201,10 @@ impl Connection {
     /// Waits for the next event and handles it.
     async fn wait(&mut self, reads: bool) -> Result<(), Ending> {
         let timers = self.timed.values().copied().chain(self.cx.outbound.wake_at());
-        let wake_at = timers.chain(self.flooded_until).fold(self.next_check, Instant::min);
-        let (socket, cx) = (&mut self.socket, &mut self.cx);
+        let wake_at = timers.fold(self.cx.health.next_check(), Instant::min);
+        let socket = &mut self.socket;
+        let cx = &mut self.cx;
+        let is_flooded = self.flood.is_paused();
         let publishes = cx.outbound.bytes() > 0;
         let transfer = tokio::select! {
             transfer = poll_fn(|task| socket.poll_transfer(task, &mut cx.output, reads)) => Some(transfer),
@@ -218,12 +222,12 @@ impl Connection {
                 cx.outbound.recheck_leaders();
                 None
             }
+            () = poll_fn(|task| self.flood.poll_open(task)), if is_flooded => None,
             () = tokio::time::sleep_until(wake_at.into()) => None,
         };
         self.cx.now = Instant::now();
-        self.flooded_until.take_if(|until| *until <= self.cx.now);
         if !reads {
-            self.cx.paused_at = self.cx.now;
+            self.cx.health.note_reading_paused(self.cx.now);
         }
         transfer.map_or(Ok(()), |transfer| self.handle_transfer(transfer))
     }
@@ -236,7 +240,7 @@ impl Connection {
                     self.cx.delivery_bytes = self.cx.delivery_bytes.saturating_sub(bytes);
                     self.cx.unwritten.advance(self.socket.written);
                     self.cx.delivers &= !self.socket.is_broken;
-                    self.shrink_output();
+                    self.cx.output_memory.shrink(&mut self.cx.output);
                     break;
                 }
                 // The loop handles this input once it has applied the changes.
@@ -244,10 +248,7 @@ impl Connection {
                 Transfer::Read(more) => {
                     self.handle_input()?;
                     self.account_input();
-                    if !more
-                        || reads == READS_MAX
-                        || self.login.new_secret.is_some()
-                        || !self.may_read()
+                    if !more || reads == READS_MAX || self.new_secret.is_some() || !self.may_read()
                     {
                         break;
                     }
@@ -263,12 +264,12 @@ impl Connection {
 
     fn may_read(&self) -> bool {
         let unread = self.cx.output.len() - self.cx.delivery_bytes;
-        let is_memory_low = || self.cx.client.service.metrics.memory.is_full(Pool::Outboxes);
+        let is_memory_low = || self.cx.output_memory.is_low();
         self.cx.backlog_bytes < BACKLOG_BYTES_MAX
             && !self.lacks_input_memory()
             && (unread < UNREAD_BYTES_LOW_MEMORY || unread < UNREAD_BYTES_MAX && !is_memory_low())
             && self.full.is_empty()
-            && self.flooded_until.is_none()
+            && !self.flood.is_paused()
             && !self.has_too_many_publishes()
     }
 
@@ -277,7 +278,7 @@ impl Connection {
         let (mut last, mut answered) = (0, 0);
         let frame_max = self.input_frame_max();
         // What follows a new secret is handled with the new rights.
-        while self.login.new_secret.is_none()
+        while self.new_secret.is_none()
             && let Some(frame) = decode_frame(&mut self.socket.input, frame_max)?
         {
             let number = match frame {
@@ -301,8 +302,7 @@ impl Connection {
                 answered += u32::from(is_method && self.cx.output.len() > output);
             }
         }
-        if let Some(until) = flood::pause_until(self.cx.now, answered) {
-            self.flooded_until = Some(until);
+        if self.flood.count_answered_requests(self.cx.now, answered) {
             self.socket.shrink();
         }
         Ok(())
@@ -349,8 +349,19 @@ impl Connection {
         self.handle_commands()?;
         self.check_health()?;
         self.account_input();
-        self.account_output();
+        self.cx.output_memory.account(&self.cx.output, self.socket.written);
         Ok(())
+    }
+
+    /// Fails if the client was evicted. It then gets no `connection.close`.
+    fn check_evicted(&self) -> Result<(), Ending> {
+        if !self.cx.output_memory.is_evicted() {
+            return Ok(());
+        }
+        let text = "the client does not read its deliveries, and others wait for the memory; lower its prefetch or raise memory-limit";
+        let exception = Exception::new(ReplyCode::ConnectionForced, text);
+        self.cx.client.service.connection_failed(&exception, &self.cx.client);
+        Err(Ending::Disconnected)
     }
 
     /// Does all the work of the channels that needs no waiting.

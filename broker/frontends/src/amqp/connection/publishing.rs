@@ -63,9 +63,7 @@ impl Connection {
 
     /// Whether the unconfirmed bytes of this connection or the broker have reached their limit.
     pub(super) fn has_too_many_publishes(&self) -> bool {
-        let (own, limits) = (self.cx.outbound.bytes(), self.cx.limits());
-        let all = self.cx.client.service.metrics.publish_bytes_in_flight.get();
-        own >= limits.producer_credit_bytes || (own > 0 && all > limits.publish_bytes_in_flight_max)
+        self.cx.client.service.has_too_many_publishes(self.cx.outbound.bytes(), self.cx.limits())
     }
 
     /// Sends `connection.blocked` and `connection.unblocked`.

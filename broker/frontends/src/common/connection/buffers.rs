@@ -14,8 +14,6 @@ use crate::common::partial_frame::PartialFrame;
 /// The largest read, and the largest while the memory pool of the read buffers is full.
 const READ_BYTES_MAX: usize = 64 * 1024;
 const READ_BYTES_LOW_MEMORY: usize = 4 * 1024;
-/// Unwritten bytes at which deliveries pause. One run may cross the limit.
-const OUTPUT_BYTES_MAX: usize = 256 * 1024;
 /// Bytes of answers that may follow a full output before reading pauses. Reading cannot pause at
 /// once, because a blocking client reads nothing until its own write has finished.
 const ANSWER_BYTES_MAX: usize = 1024 * 1024;
@@ -25,7 +23,6 @@ const ANSWER_BYTES_LOW_MEMORY: usize = 16 * 1024;
 pub(super) struct Buffers {
     pub large: PartialFrame,
     input: MemoryCharge,
-    output: MemoryCharge,
     /// The length of the output when it became full.
     full_at: Option<usize>,
 }
@@ -35,16 +32,15 @@ impl Buffers {
         Buffers {
             large: PartialFrame::new(metrics, config),
             input: MemoryCharge::new(metrics, Pool::Connections, 0),
-            output: MemoryCharge::new(metrics, Pool::Outboxes, 0),
             full_at: None,
         }
     }
 }
 
 impl Connection {
-    /// Whether deliveries must wait for the socket. When memory is short they go one run at a time.
+    /// Whether deliveries must wait for the socket.
     pub fn is_output_full(&self) -> bool {
-        self.output.len() >= OUTPUT_BYTES_MAX || (!self.output.is_empty() && self.is_memory_low())
+        self.output_memory.is_full(&self.output)
     }
 
     /// The largest frame that the client may send.
@@ -56,17 +52,19 @@ impl Connection {
     pub(super) fn account_input(&mut self) -> Result<bool, Ending> {
         let is_low = self.client.service.metrics.memory.is_full(Pool::Connections);
         self.socket.limit_read(if is_low { READ_BYTES_LOW_MEMORY } else { READ_BYTES_MAX });
-        let (Buffers { large, input, .. }, socket) = (&mut self.buffers, &mut self.socket);
+        let Buffers { large, input, .. } = &mut self.buffers;
+        let socket = &mut self.socket;
         let bytes = socket.input.len() as u64;
         if bytes < large.bytes() / 2 {
             // The rest of the input would keep the large frame's allocation alive.
             socket.input = BytesMut::from(&socket.input[..]);
         }
-        if !self.health.reads {
+        if !self.is_reading {
             large.restart(Instant::now());
         }
         let has_memory = large.update(bytes).map_err(|text| Ending::Limit(text.to_owned()))?;
-        input.set(if large.bytes() > 0 { 0 } else { socket.input.capacity() as u64 });
+        let is_charged_as_large_frame = large.bytes() > 0;
+        input.set(if is_charged_as_large_frame { 0 } else { socket.input.capacity() as u64 });
         Ok(has_memory && bytes < 2 * self.config.limits.frame_bytes_max)
     }
 
@@ -78,33 +76,32 @@ impl Connection {
         }
     }
 
-    /// Charges the output's peak capacity, because its written part stays allocated. Returns
-    /// whether it has room for the answers to more input.
+    /// Charges the output. Returns whether it has room for the answers to more input.
     pub(super) fn account_output(&mut self) -> bool {
-        let (bytes, is_low) = (self.output.len(), self.is_memory_low());
-        if bytes == 0 && (is_low || self.buffers.output.bytes() > 8 * OUTPUT_BYTES_MAX as u64) {
-            self.free_output();
+        self.output_memory.shrink(&mut self.output);
+        if self.output.is_empty() && self.output_memory.is_oversized() {
+            self.output_memory.free(&mut self.output);
         }
-        let charge = &mut self.buffers.output;
-        charge.set(charge.bytes().max(self.output.capacity() as u64));
-        self.inbox.unwritten.set(bytes as u64);
-        self.inbox.written.set(self.socket.written);
+        self.output_memory.account(&self.output, self.socket.written);
         if !self.is_output_full() {
             self.buffers.full_at = None;
             self.client.inbox_budget.caught_up();
             return true;
         }
-        let answers = bytes.saturating_sub(*self.buffers.full_at.get_or_insert(bytes));
-        answers < if is_low { ANSWER_BYTES_LOW_MEMORY } else { ANSWER_BYTES_MAX }
+        let full_at = *self.buffers.full_at.get_or_insert(self.output.len());
+        let answer_bytes = self.output.len().saturating_sub(full_at);
+        let answer_bytes_max =
+            if self.output_memory.is_low() { ANSWER_BYTES_LOW_MEMORY } else { ANSWER_BYTES_MAX };
+        answer_bytes < answer_bytes_max
     }
 
-    /// An evicted client is sent no reason, which would wait behind what it does not read.
+    /// Fails if the client was evicted. Nothing more is then written to it.
     pub(super) fn check_evicted(&mut self) -> Result<(), Ending> {
-        if !self.client.inbox_budget.is_revoked() {
+        if !self.output_memory.is_evicted() {
             return Ok(());
         }
         self.socket.is_broken = true;
-        self.free_output();
+        self.output_memory.free(&mut self.output);
         let text = "the client does not read, and others wait for the memory (memory-limit)";
         Err(Ending::Limit(text.to_owned()))
     }
@@ -116,20 +113,10 @@ impl Connection {
         }
     }
 
-    pub(super) fn free_output(&mut self) {
-        self.output = BytesMut::new();
-        self.buffers.output.set(0);
-        self.inbox.unwritten.set(0);
-    }
-
     /// Frees both buffers of a connection whose socket is closed.
     pub(super) fn free_buffers(&mut self) {
-        self.free_output();
+        self.output_memory.free(&mut self.output);
         self.socket.input = BytesMut::new();
         self.buffers = Buffers::new(&self.client.service.metrics, &self.config);
-    }
-
-    fn is_memory_low(&self) -> bool {
-        self.client.service.metrics.memory.is_full(Pool::Outboxes)
     }
 }

@@ -6,7 +6,6 @@
 mod buffers;
 mod health;
 mod publishing;
-mod user;
 mod window;
 
 use std::future::poll_fn;
@@ -29,14 +28,13 @@ use tokio::sync::oneshot;
 use tokio::time::Sleep;
 use tokio_util::sync::WaitForCancellationFutureOwned;
 use tokio_util::task::task_tracker::TaskTrackerToken;
-pub(super) use user::SavedLogin;
 
 use super::MEMORY_CHECK_INTERVAL;
 use super::arrival::{Admitted, Arrival};
-use super::flood::FloodLimit;
 use super::inbox::Inbox;
 use super::socket::{Socket, Transfer};
 use super::topology::Client;
+use super::upkeep::{FloodLimit, Health, OutputMemory, ReauthorizeError, Reauthorized, SavedLogin};
 
 /// How long a client may take to read the last frames.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(1);
@@ -89,8 +87,11 @@ pub struct Connection {
     saved: SavedLogin,
     publishing: publishing::Publishing,
     buffers: buffers::Buffers,
-    health: health::Health,
+    output_memory: OutputMemory,
+    health: Health,
     flood: FloodLimit,
+    /// Whether the last poll read from the socket.
+    is_reading: bool,
     /// The last read filled the buffer, so other tasks run before the next one.
     must_yield: bool,
     signals: Signals,
@@ -116,11 +117,13 @@ impl Connection {
         buffers.large.waits = !arrival.is_websocket();
         let Arrival { mut socket, origin, config, service, protocol, .. } = arrival;
         let Admitted { access, login, host, saved, .. } = admitted;
-        let (rights, owned_max) =
-            (Arc::clone(access.rights()), config.limits.consumers_per_connection_max);
+        let rights = Arc::clone(access.rights());
+        let owned_max = config.limits.consumers_per_connection_max;
         let client = Client::new(Arc::clone(&service), host, rights, origin.address, owned_max);
-        let (now, inbox) = (Instant::now(), Arc::new(Inbox::new(client.clone())));
-        service.metrics.memory.clients.track(&inbox);
+        let now = Instant::now();
+        let inbox = Arc::new(Inbox::new(client.clone()));
+        let woken_by_eviction = Arc::clone(&inbox);
+        let output_memory = OutputMemory::new(&client, move || woken_by_eviction.wake());
         // The buffer held the password, and more frames may have followed it.
         socket.shrink();
         inbox.wake();
@@ -145,8 +148,10 @@ impl Connection {
             inbox,
             saved,
             publishing: publishing::Publishing::default(),
-            health: health::Health::new(now),
+            output_memory,
+            health: Health::new(now),
             flood: FloodLimit::default(),
+            is_reading: false,
             must_yield: false,
             signals,
         }
@@ -175,7 +180,7 @@ impl Connection {
 
     /// Counts a frame that carries no work. A flood of them pauses reading.
     pub fn count_idle_frame(&mut self) {
-        if self.flood.count() {
+        if self.flood.count_idle_frame() {
             self.socket.shrink();
         }
     }
@@ -188,8 +193,11 @@ impl Connection {
 
     /// The answer to [`Event::Inspect`], without consumers.
     pub fn inspection(&self) -> Inspection {
-        let (blocked, meters) = (self.publishing.is_blocked, Some(self.meters));
-        Inspection { blocked, meters, ..Inspection::default() }
+        Inspection {
+            blocked: self.publishing.is_blocked,
+            meters: Some(self.meters),
+            ..Inspection::default()
+        }
     }
 
     pub fn registration(&self) -> Option<&Registration> {
@@ -238,6 +246,23 @@ impl Connection {
         self.finish_publishes().await;
     }
 
+    fn has_user_changes(&self) -> bool {
+        self.saved.needs_check(&self.client)
+    }
+
+    /// Cancel-safe.
+    async fn apply_user_changes(&mut self) -> Result<Event, Ending> {
+        match self.saved.reauthorize(&mut self.client, &mut self.access).await {
+            Ok(Reauthorized::SameRights) => Ok(Event::Progress),
+            Ok(Reauthorized::NewRights) => {
+                self.publishing.last_route = None;
+                Ok(Event::RightsChanged)
+            }
+            Err(ReauthorizeError::Withdrawn(text)) => Err(Ending::NotAuthorized(text)),
+            Err(ReauthorizeError::Unavailable(error)) => Err(Ending::Unavailable(error.message)),
+        }
+    }
+
     fn poll_events(
         &mut self,
         task: &mut task::Context<'_>,
@@ -245,9 +270,8 @@ impl Connection {
         wake_at: Option<Instant>,
     ) -> Poll<Result<(), Ending>> {
         if self.signals.closing.as_mut().poll(task).is_ready() {
-            return Poll::Ready(Err(Ending::Unavailable(
-                self.client.service.closing_reason().text,
-            )));
+            let reason = self.client.service.closing_reason();
+            return Poll::Ready(Err(Ending::Unavailable(reason.text)));
         }
         let mut is_ready = self.inbox.poll_woken(task).is_ready();
         is_ready |= self.saved.poll_changed(task).is_ready() || self.has_user_changes();
@@ -256,17 +280,24 @@ impl Connection {
         let was_blocked = self.publishing.is_blocked;
         is_ready |= was_blocked && self.may_publish();
         let has_memory = self.account_input()?;
+        let has_room_for_answers = self.account_output();
         let reads =
-            self.account_output() && has_memory && reads && self.flood.poll_open(task).is_ready();
-        if !std::mem::replace(&mut self.health.reads, reads) {
-            self.health.paused_at = Instant::now();
+            reads && has_memory && has_room_for_answers && self.flood.poll_open(task).is_ready();
+        if !self.is_reading {
+            self.health.note_reading_paused(Instant::now());
         }
+        self.is_reading = reads;
         if self.poll_socket(task, reads)?.is_ready() || is_ready {
             return Poll::Ready(Ok(()));
         }
         self.free_empty_input();
-        let recheck_at = (was_blocked || !has_memory).then(|| self.now + MEMORY_CHECK_INTERVAL);
-        let due = wake_at.into_iter().chain(recheck_at).fold(self.health.next_check, Instant::min);
+        let mut due = self.health.next_check();
+        if let Some(wake_at) = wake_at {
+            due = due.min(wake_at);
+        }
+        if was_blocked || !has_memory {
+            due = due.min(self.now + MEMORY_CHECK_INTERVAL);
+        }
         if self.signals.timer.deadline().into_std() != due {
             self.signals.timer.as_mut().reset(due.into());
         }
@@ -279,21 +310,27 @@ impl Connection {
         task: &mut task::Context<'_>,
         reads: bool,
     ) -> Poll<Result<(), Ending>> {
-        let wrote =
-            self.socket.poll_transfer(task, &mut self.output, false).map(|_| self.note_write());
-        match if reads { self.socket.poll_read(task) } else { Poll::Pending } {
+        let wrote = self.socket.poll_transfer(task, &mut self.output, false).is_ready();
+        if wrote {
+            self.note_write();
+        }
+        let read = if reads { self.socket.poll_read(task) } else { Poll::Pending };
+        match read {
             Poll::Ready(Transfer::Ended) => Poll::Ready(Err(Ending::Disconnected)),
             Poll::Ready(transfer) => {
                 self.must_yield = matches!(transfer, Transfer::Read(true));
                 Poll::Ready(Ok(()))
             }
-            Poll::Pending => wrote.map(Ok),
+            Poll::Pending if wrote => Poll::Ready(Ok(())),
+            Poll::Pending => Poll::Pending,
         }
     }
 
     fn next_command(&mut self) -> Result<Event, Ending> {
         let Signals { registration, commands, .. } = &mut self.signals;
-        commands.extend(registration.iter().flat_map(Registration::take_commands));
+        if let Some(registration) = registration {
+            commands.extend(registration.take_commands());
+        }
         match commands.pop() {
             None => Ok(Event::Progress),
             Some(Command::Close(reason)) => Err(Ending::Closed(reason)),

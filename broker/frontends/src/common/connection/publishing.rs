@@ -42,13 +42,15 @@ impl Connection {
     /// Whether the next publish may go ahead. If not, [`Connection::wait`] returns when it may,
     /// and the caller must limit what it reads until then.
     pub fn may_publish(&mut self) -> bool {
-        let (metrics, limits) = (&self.client.service.metrics, &self.config.limits);
-        let (own, all) = (self.publishing.window.bytes(), metrics.publish_bytes_in_flight.get());
+        let service = &self.client.service;
+        let metrics = &service.metrics;
         // Holding back a large message that has arrived would keep the memory alarm on.
-        let is_blocked = (metrics.memory.is_above_limit() && self.buffers.large.bytes() == 0)
-            || own >= limits.producer_credit_bytes
-            || (own > 0 && all > limits.publish_bytes_in_flight_max);
-        match (std::mem::replace(&mut self.publishing.is_blocked, is_blocked), is_blocked) {
+        let waits_for_memory = metrics.memory.is_above_limit() && self.buffers.large.bytes() == 0;
+        let own_bytes = self.publishing.window.bytes();
+        let is_blocked =
+            waits_for_memory || service.has_too_many_publishes(own_bytes, &self.config.limits);
+        let was_blocked = std::mem::replace(&mut self.publishing.is_blocked, is_blocked);
+        match (was_blocked, is_blocked) {
             (false, true) => metrics.producers_withheld.add(1),
             (true, false) => metrics.producers_withheld.subtract(1),
             (false, false) | (true, true) => {}

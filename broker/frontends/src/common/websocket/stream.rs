@@ -14,7 +14,7 @@ use tokio_websockets::{CloseCode, Error, Limits, Message, ServerBuilder, WebSock
 use super::metered::Metered;
 use crate::common::Protocol;
 use crate::common::arrival::CONNECT_BYTES_MAX;
-use crate::common::flood::FloodLimit;
+use crate::common::upkeep::FloodLimit;
 
 /// The output that one write hands to the codec, not counting its last message.
 const WRITE_BYTES_MAX: usize = 64 * 1024;
@@ -96,7 +96,7 @@ impl WebSocket {
         };
         let is_data = message.is_text() || message.is_binary();
         if !is_data || message.as_payload().is_empty() {
-            self.flood.count();
+            self.flood.count_idle_frame();
         }
         self.unwritten_pongs += u32::from(message.is_ping());
         self.codec().get_mut().count_decoded(message.as_payload().len(), is_data);
