@@ -74,7 +74,8 @@ pub fn audit_event_for(request: &Request) -> Option<AuditEvent> {
         ),
         Request::Salvage(request) => {
             let SalvageReport { sources, lost, unreadable, .. } = request.accepted.as_ref()?;
-            let (queue, sources) = (&request.queue, Vec::from_iter(sources.iter().map(|id| id.0)));
+            let queue = &request.queue;
+            let sources = Vec::from_iter(sources.iter().map(|id| id.0));
             let loss = format!("lost {lost}, unreadable {unreadable}");
             event("salvage", format!("queue {queue} from brokers {sources:?}, {loss}"))
         }

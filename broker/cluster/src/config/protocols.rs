@@ -43,7 +43,8 @@ impl PortProtocol {
     }
 
     pub fn options(self, config: &BrokerConfig) -> PortOptions {
-        let (amqp, protocols) = (config.amqp, &config.protocols);
+        let amqp = config.amqp;
+        let protocols = &config.protocols;
         match self {
             PortProtocol::Amqp => PortOptions {
                 proxy_protocol: amqp.proxy_protocol,

@@ -2,8 +2,8 @@
 //!
 //! - `copy`: the durable copy of the tree, from which a lost coordinator is rebuilt.
 //! - `cache`: the [`Catalog`], a watched, read-only cache of the coordinator's tree (brokers,
-//!   queues and their leaders, exchanges and bindings). It feeds the shards, the peer connections and the
-//!   publishers.
+//!   queues and their leaders, exchanges and bindings). It feeds the shards, the peer connections
+//!   and the publishers.
 //! - `report`: the catalog's listings and diagnostics.
 //! - `declare`: [`Declarations`], which change the tree.
 //!

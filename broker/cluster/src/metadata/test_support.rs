@@ -276,8 +276,9 @@ impl TestBroker {
             connected: true,
             recently_connected: true,
         }));
-        let (shard, peers, stop) =
-            (RecordingShard::new(), Arc::new(RecordingPeers::default()), CancellationToken::new());
+        let shard = RecordingShard::new();
+        let peers = Arc::new(RecordingPeers::default());
+        let stop = CancellationToken::new();
         let config = CatalogConfig {
             me: me.broker,
             store: record(me).store,

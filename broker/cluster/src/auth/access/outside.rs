@@ -31,7 +31,9 @@ impl Outside {
         if self.identity.grants.permits(operation.into(), host, resource.name()) {
             return Ok(());
         }
-        let (operation, kind, name) = (operation.name(), resource.kind(), resource.name());
+        let operation = operation.name();
+        let kind = resource.kind();
+        let name = resource.name();
         Err(self.refusal(&format!("{operation} {kind} {name} in virtual host {host}")))
     }
 

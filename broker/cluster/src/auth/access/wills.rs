@@ -14,7 +14,8 @@ impl Rights {
             Some(outside) => (reason == outside.expiry_reason()).then_some(before)?,
             None => users.get(&before.name)?,
         };
-        let (host, client_id) = (self.host.clone(), self.client_id.clone());
+        let host = self.host.clone();
+        let client_id = self.client_id.clone();
         Some(Rights { user: Some(Arc::clone(user)), host, client_id })
     }
 }

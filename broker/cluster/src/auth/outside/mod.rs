@@ -13,10 +13,11 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bellwether_identity::{LoginError, Providers, TOKEN_BYTES_MAX, is_token};
+use bellwether_identity::{LoginError, ProviderKind, Providers, TOKEN_BYTES_MAX, is_token};
 use bellwether_protocol::names::UserName;
 use bellwether_shard::telemetry::metrics::Metrics;
 use slow_calls::SlowCalls;
+use tokio::time::Instant;
 use tracing::warn;
 pub use user::{Outside, OutsideCredentials};
 pub use watch::LoginWatch;
@@ -24,8 +25,14 @@ pub use watch::LoginWatch;
 use super::password::Verdict;
 use super::{Login, LoginProof, PasswordError, User, Users};
 
-/// Room for the largest token and the rest of a login frame.
-const TOKEN_FRAME_BYTES: usize = TOKEN_BYTES_MAX + 8 * 1024;
+/// The bytes allowed for the fields of a login frame other than its token.
+const LOGIN_FIELDS_BYTES: usize = 8 * 1024;
+
+/// The size of a login frame with the largest token.
+const TOKEN_FRAME_BYTES: usize = TOKEN_BYTES_MAX + LOGIN_FIELDS_BYTES;
+
+/// A secret that is not a token, and so selects the provider that checks passwords.
+const SAMPLE_PASSWORD: &str = "password";
 
 const NO_OAUTH: &str = "this broker accepts no tokens, because its configuration has no [oauth]";
 
@@ -47,17 +54,19 @@ impl Login {
         metrics: Arc<Metrics>,
     ) -> Login {
         let slow_calls = SlowCalls::new(handshake_timeout);
-        Login { outside: Arc::new(OutsideLogins { providers, slow_calls, metrics }), ..self }
+        let outside = Arc::new(OutsideLogins { providers, slow_calls, metrics });
+        Login { outside, ..self }
     }
 
     /// Whether a provider takes passwords.
     pub fn has_directory(&self) -> bool {
-        self.outside.providers.for_secret("password").is_some()
+        self.outside.providers.for_secret(SAMPLE_PASSWORD).is_some()
     }
 
     /// The size limit for a frame that may hold a token, given the limit for other frames.
     pub fn frame_bytes_max(&self, usual: usize) -> usize {
-        self.outside.providers.oauth().map_or(usual, |_| usual.max(TOKEN_FRAME_BYTES))
+        let accepts_tokens = self.outside.providers.oauth().is_some();
+        if accepts_tokens { usual.max(TOKEN_FRAME_BYTES) } else { usual }
     }
 
     /// Checks a password or token, for every port. A token names its own user, so `name` may be
@@ -70,29 +79,22 @@ impl Login {
         secret: &str,
     ) -> Result<Arc<User>, PasswordError> {
         let has_provider = self.outside.providers.for_secret(secret).is_some();
-        let name = match (UserName::new(name), is_token(secret)) {
+        if has_provider && is_token(secret) {
             // Nobody can guess a signature, so tokens bypass the throttle.
-            (_, true) if has_provider => {
-                return self.ask_provider(users, address, "", secret).await;
+            return self.ask_provider(users, address, "", secret).await;
+        }
+        let Ok(name) = UserName::new(name) else {
+            if is_token(secret) {
+                return Err(PasswordError::Invalid(NO_OAUTH.to_owned()));
             }
-            (Err(_), true) => return Err(PasswordError::Invalid(NO_OAUTH.to_owned())),
-            (Err(_), false) => return Err(PasswordError::Refused),
-            (Ok(name), _) => name,
+            return Err(PasswordError::Refused);
         };
-        if !has_provider || users.get(&name).is_some() {
-            return self.check_password(users, address, &name, secret).await;
+        let is_for_directory = has_provider && users.get(&name).is_none();
+        if is_for_directory {
+            self.check_directory_password(users, address, &name, secret).await
+        } else {
+            self.check_password(users, address, &name, secret).await
         }
-        // A directory ignores case and outer spaces, so the throttle does too.
-        let key = UserName::new(name.as_str().trim().to_lowercase()).unwrap_or(name.clone());
-        let _attempt = self.begin_attempt(address, &key).await.ok_or(PasswordError::Throttled)?;
-        let mut verdict = Verdict { login: self, address, user: &key, failed: true };
-        let checked = self.ask_provider(users, address, name.as_str(), secret).await;
-        verdict.failed = matches!(checked, Err(PasswordError::Refused));
-        // Otherwise the directory's `Admin` could clear the failures of the stored `admin`.
-        if checked.is_ok() && users.get(&key).is_none() {
-            self.record_success(address, &key);
-        }
-        checked
     }
 
     /// What a connection keeps after [`Login::authenticate`] has accepted `secret`.
@@ -111,16 +113,41 @@ impl Login {
         before: &User,
         secret: &str,
     ) -> Result<Arc<User>, PasswordError> {
-        let invalid = |why: &str| Err(PasswordError::Invalid(why.to_owned()));
         let Some(old) = before.outside() else {
-            return invalid("only a login through an identity provider can be renewed");
+            let why = "only a login through an identity provider can be renewed";
+            return Err(PasswordError::Invalid(why.to_owned()));
         };
         let user = self.authenticate(users, address, &old.credentials.name, secret).await?;
-        let is_same = user.outside().is_some_and(|new| new.identity.is_same_user(&old.identity));
-        if !is_same || user.name != before.name {
-            return invalid("the new credentials are another user's; open a new connection");
+        let has_same_identity =
+            user.outside().is_some_and(|new| new.identity.is_same_user(&old.identity));
+        let has_same_name = user.name == before.name;
+        if !has_same_identity || !has_same_name {
+            let why = "the new credentials are another user's; open a new connection";
+            return Err(PasswordError::Invalid(why.to_owned()));
         }
         Ok(user)
+    }
+
+    /// Asks the directory, under the same throttle as the logins of stored users.
+    async fn check_directory_password(
+        &self,
+        users: &Users,
+        address: Option<IpAddr>,
+        name: &UserName,
+        password: &str,
+    ) -> Result<Arc<User>, PasswordError> {
+        let key = throttle_key(name);
+        let _attempt = self.begin_attempt(address, &key).await.ok_or(PasswordError::Throttled)?;
+        // An attempt that is cancelled before the directory answers counts as a failure.
+        let mut verdict = Verdict { login: self, address, user: &key, failed: true };
+        let checked = self.ask_provider(users, address, name.as_str(), password).await;
+        verdict.failed = matches!(checked, Err(PasswordError::Refused));
+        // A login of the directory's `Admin` must not clear the failures of the stored `admin`.
+        let is_key_of_stored_user = users.get(&key).is_some();
+        if checked.is_ok() && !is_key_of_stored_user {
+            self.record_success(address, &key);
+        }
+        checked
     }
 
     async fn ask_provider(
@@ -130,30 +157,42 @@ impl Login {
         name: &str,
         secret: &str,
     ) -> Result<Arc<User>, PasswordError> {
-        let OutsideLogins { providers, slow_calls, metrics } = &*self.outside;
-        let provider = providers.for_secret(secret).ok_or(PasswordError::Refused)?;
-        let answer = slow_calls.run(provider.kind(), provider.authenticate(name, secret)).await;
-        let error = match answer {
-            Ok(identity) => {
-                let credentials = OutsideCredentials::new(name, secret);
-                let user = User::from_identity(identity, credentials, users);
-                return user.map(Arc::new).map_err(PasswordError::Invalid);
-            }
-            Err(error) => error,
+        let Some(provider) = self.outside.providers.for_secret(secret) else {
+            return Err(PasswordError::Refused);
         };
-        let (reason, refusal) = match &error {
-            // This text may quote the name, in which people type their password by mistake.
-            LoginError::WrongCredentials(_) => return Err(PasswordError::Refused),
+        let kind = provider.kind();
+        let request = provider.authenticate(name, secret);
+        let identity = match self.outside.slow_calls.run(kind, request).await {
+            Ok(identity) => identity,
+            Err(error) => return Err(self.report_provider_error(kind, address, &error)),
+        };
+        let credentials = OutsideCredentials::new(name, secret);
+        let user =
+            User::from_identity(identity, credentials, users).map_err(PasswordError::Invalid)?;
+        Ok(Arc::new(user))
+    }
+
+    /// Logs and counts a provider's error, and returns the error for the client.
+    fn report_provider_error(
+        &self,
+        kind: ProviderKind,
+        address: Option<IpAddr>,
+        error: &LoginError,
+    ) -> PasswordError {
+        let (reason, refusal) = match error {
+            // This error is not logged. Its text may quote the name, in which people type their
+            // password by mistake.
+            LoginError::WrongCredentials(_) => return PasswordError::Refused,
             LoginError::Refused(why) => (why, PasswordError::Invalid(why.clone())),
             LoginError::Unavailable { detail, .. } => {
-                metrics.identity_provider_failures.increment();
+                self.outside.metrics.identity_provider_failures.increment();
                 (detail, PasswordError::ProviderDown(error.to_string()))
             }
         };
         if let Some(times) = self.login_failure_log.record() {
-            warn!(provider = %provider.kind(), from = ?address, reason, times, "login failed");
+            warn!(provider = %kind, from = ?address, reason, times, "login failed");
         }
-        Err(refusal)
+        refusal
     }
 }
 
@@ -161,14 +200,26 @@ impl OutsideLogins {
     /// The present version of an outside user. It asks the directory again once that is due.
     pub async fn recheck(&self, user: &Arc<User>) -> Result<Arc<User>, PasswordError> {
         let outside = user.outside().ok_or(PasswordError::Refused)?;
-        let withdrawn = || PasswordError::Invalid(watch::WITHDRAWN.to_owned());
-        match outside.identity.recheck_at {
-            None if outside.time_left().is_zero() => {
+        let has_expired = outside.time_left().is_zero();
+        let Some(recheck_at) = outside.identity.recheck_at else {
+            // A token is never rechecked. It is valid until it expires.
+            if has_expired {
                 return Err(PasswordError::Invalid(outside.expiry_reason().to_owned()));
             }
-            Some(at) if at <= tokio::time::Instant::now() || outside.time_left().is_zero() => {}
-            Some(_) | None => return Ok(Arc::clone(user)),
+            return Ok(Arc::clone(user));
+        };
+        let is_due = has_expired || recheck_at <= Instant::now();
+        if !is_due {
+            return Ok(Arc::clone(user));
         }
+        self.ask_directory_again(user, outside).await
+    }
+
+    async fn ask_directory_again(
+        &self,
+        user: &User,
+        outside: &Outside,
+    ) -> Result<Arc<User>, PasswordError> {
         // Repeating an outdated password would make the directory lock the account.
         if outside.is_withdrawn() {
             return Err(withdrawn());
@@ -177,7 +228,8 @@ impl OutsideLogins {
         let provider = self.providers.for_secret(secret).ok_or_else(withdrawn)?;
         match provider.authenticate(name, secret).await {
             Ok(identity) if identity.is_same_user(&outside.identity) => {
-                Ok(Arc::new(User::with_outside(user.name.clone(), outside.updated(identity))))
+                let updated = User::with_outside(user.name.clone(), outside.updated(identity));
+                Ok(Arc::new(updated))
             }
             Err(error @ LoginError::Unavailable { .. }) => {
                 self.metrics.identity_provider_failures.increment();
@@ -189,4 +241,15 @@ impl OutsideLogins {
             }
         }
     }
+}
+
+/// The name under which failed directory logins are counted. A directory ignores case and outer
+/// spaces, so the throttle does too.
+fn throttle_key(name: &UserName) -> UserName {
+    let folded = name.as_str().trim().to_lowercase();
+    UserName::new(folded).unwrap_or_else(|_| name.clone())
+}
+
+fn withdrawn() -> PasswordError {
+    PasswordError::Invalid(watch::WITHDRAWN.to_owned())
 }

@@ -20,6 +20,7 @@ use crate::auth::Access;
 
 const HERE: Option<IpAddr> = Some(IpAddr::V4(Ipv4Addr::LOCALHOST));
 const MINUTE: Duration = Duration::from_secs(60);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Copy)]
 enum Answer {
@@ -42,7 +43,8 @@ impl Provider for Directory {
 
     async fn authenticate(&self, user: &str, _: &str) -> Result<Identity, LoginError> {
         self.calls.fetch_add(1, Ordering::Relaxed);
-        let (answer, provider) = (*self.answer.lock().unwrap(), self.kind());
+        let answer = *self.answer.lock().unwrap();
+        let provider = self.kind();
         match answer {
             Answer::Scope(scope) => Ok(identity(provider, user, user, scope)),
             Answer::Wrong => Err(LoginError::WrongCredentials("wrong".to_owned())),
@@ -66,7 +68,7 @@ fn identity(provider: ProviderKind, name: &str, subject: &str, scope: &str) -> I
 fn start(answer: Answer) -> (Arc<Login>, Arc<Directory>) {
     let directory = Arc::new(Directory { answer: answer.into(), calls: 0.into() });
     let providers = Providers::custom(vec![Arc::clone(&directory) as Arc<dyn Provider>]);
-    let login = Login::new(true).with_providers(providers, Duration::from_secs(5), Arc::default());
+    let login = Login::new(true).with_providers(providers, HANDSHAKE_TIMEOUT, Arc::default());
     (Arc::new(login), directory)
 }
 
@@ -85,7 +87,8 @@ fn token_user(name: &str, subject: &str, users: &Users) -> Result<User, String> 
 
 #[test]
 fn an_outside_user_shares_nothing_with_a_stored_user_of_its_name() {
-    let (users, name) = (stored("admin"), UserName::new("admin").unwrap());
+    let users = stored("admin");
+    let name = UserName::new("admin").unwrap();
     let user = token_user("admin", "admin", &users).unwrap();
     assert_eq!((user.name.as_str(), user.principal().as_str()), ("oauth:admin", "oauth:admin"));
     assert!(!User::new(user.name.clone(), UserRecord::default()).is_same_login(&user));
@@ -127,26 +130,31 @@ fn subjects_with_one_name_have_different_principals() {
 
 #[tokio::test(start_paused = true)]
 async fn a_hung_directory_holds_few_logins_and_delays_no_stored_user() {
-    let ((login, directory), users) = (start(Answer::Never), Arc::new(stored("admin")));
+    const ATTEMPTS: usize = 200;
+    let (login, directory) = start(Answer::Never);
+    let users = Arc::new(stored("admin"));
     let attempt = |_| {
-        let (login, users) = (Arc::clone(&login), Arc::clone(&users));
+        let login = Arc::clone(&login);
+        let users = Arc::clone(&users);
         tokio::spawn(async move { login.authenticate(&users, HERE, "ann", "secret").await })
     };
-    let attempts: Vec<_> = (0..200).map(attempt).collect();
+    let attempts: Vec<_> = (0..ATTEMPTS).map(attempt).collect();
     sleep(Duration::from_secs(1)).await;
     assert_eq!(attempts.iter().filter(|one| !one.is_finished()).count(), SLOW_CALLS_MAX);
     login.authenticate(&users, HERE, "admin", "pencil").now_or_never().unwrap().unwrap();
     for attempt in attempts {
         assert!(matches!(attempt.await.unwrap(), Err(PasswordError::ProviderDown(_))));
     }
-    assert_eq!(directory.calls.load(Ordering::Relaxed), 200);
-    assert_eq!(login.outside.metrics.identity_provider_failures.get(), 200);
+    assert_eq!(directory.calls.load(Ordering::Relaxed), ATTEMPTS);
+    assert_eq!(login.outside.metrics.identity_provider_failures.get(), ATTEMPTS as u64);
 }
 
 #[tokio::test(start_paused = true)]
 async fn wrong_passwords_are_throttled_but_outages_are_not() {
     for (answer, is_delayed) in [(Answer::Down, false), (Answer::Wrong, true)] {
-        let ((login, _), users, began) = (start(answer), stored("admin"), Instant::now());
+        let (login, _) = start(answer);
+        let users = stored("admin");
+        let began = Instant::now();
         for name in ["ann", "Ann", "ANN", " ann", "anN"] {
             login.authenticate(&users, None, name, "guess").await.unwrap_err();
         }
@@ -156,7 +164,8 @@ async fn wrong_passwords_are_throttled_but_outages_are_not() {
 
 #[tokio::test(start_paused = true)]
 async fn an_open_login_outlasts_an_outage_and_follows_the_directory() {
-    let ((login, directory), users) = (start(Answer::Scope("read:*/*")), stored("admin"));
+    let (login, directory) = start(Answer::Scope("read:*/*"));
+    let users = stored("admin");
     let user = login.authenticate(&users, HERE, "ann", "secret").await.unwrap();
     let mut proof = login.proof(&user, "secret");
     for answer in [Answer::Scope("read:*/*"), Answer::Down] {
@@ -177,7 +186,8 @@ async fn an_open_login_outlasts_an_outage_and_follows_the_directory() {
 
 #[tokio::test(start_paused = true)]
 async fn the_directory_is_not_asked_for_a_closed_connection_or_a_refused_password() {
-    let ((login, directory), users) = (start(Answer::Scope("read:*/*")), stored("admin"));
+    let (login, directory) = start(Answer::Scope("read:*/*"));
+    let users = stored("admin");
     let user = login.authenticate(&users, HERE, "ann", "secret").await.unwrap();
     drop(login.proof(&user, "secret"));
     sleep(3 * MINUTE).await;
@@ -190,7 +200,8 @@ async fn the_directory_is_not_asked_for_a_closed_connection_or_a_refused_passwor
 
 #[tokio::test]
 async fn an_expiry_is_noticed_before_its_timer_runs() {
-    let ((login, _), users) = (start(Answer::Down), stored("admin"));
+    let (login, _) = start(Answer::Down);
+    let users = stored("admin");
     let mut expired = identity(ProviderKind::Ldap, "ann", "ann", "read:*/*");
     expired.expires_at = SystemTime::UNIX_EPOCH;
     let user = Arc::new(

@@ -41,7 +41,8 @@ impl User {
         users: &Users,
     ) -> Result<User, String> {
         let principal = UserName::new(principal(&identity)).map_err(|error| error.to_string())?;
-        let name = users.get(&identity.name).map_or(&identity.name, |_| &principal).clone();
+        let is_stored_name = users.get(&identity.name).is_some();
+        let name = if is_stored_name { principal.clone() } else { identity.name.clone() };
         let outside = Outside { identity, principal, credentials, withdrawn: false.into() };
         let user = User::with_outside(name, outside);
         user.check_distinct_from(users)?;
@@ -86,7 +87,8 @@ impl Outside {
     }
 
     pub(super) fn updated(&self, identity: Identity) -> Outside {
-        let (principal, credentials) = (self.principal.clone(), self.credentials.clone());
+        let principal = self.principal.clone();
+        let credentials = self.credentials.clone();
         Outside { identity, principal, credentials, withdrawn: false.into() }
     }
 
@@ -121,7 +123,8 @@ impl Drop for OutsideCredentials {
 /// many issuers, people choose their own `preferred_username`. Queues store principals, so this
 /// function must not change.
 fn principal(identity: &Identity) -> String {
-    let (provider, name) = (identity.provider, identity.name.as_str());
+    let provider = identity.provider;
+    let name = identity.name.as_str();
     let is_unique = provider == ProviderKind::Ldap || name == identity.subject;
     if is_unique && name.len() <= SHOWN_BYTES_MAX && !name.contains('#') {
         return format!("{provider}:{name}");

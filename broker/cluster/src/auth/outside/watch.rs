@@ -31,7 +31,8 @@ pub struct LoginWatch(watch::Receiver<State>);
 impl LoginWatch {
     pub(super) fn start(logins: &Arc<OutsideLogins>, user: &Arc<User>) -> LoginWatch {
         let (state, receiver) = watch::channel(Ok(Arc::clone(user)));
-        let (logins, user) = (Arc::clone(logins), Arc::clone(user));
+        let logins = Arc::clone(logins);
+        let user = Arc::clone(user);
         tokio::spawn(async move {
             tokio::select! {
                 biased;
@@ -64,8 +65,12 @@ impl LoginWatch {
 
 fn unexpired(state: &State) -> Result<&Arc<User>, &str> {
     let user = state.as_ref().map_err(String::as_str)?;
-    let expired = user.outside().filter(|outside| outside.time_left().is_zero());
-    expired.map_or(Ok(user), |outside| Err(outside.expiry_reason()))
+    if let Some(outside) = user.outside()
+        && outside.time_left().is_zero()
+    {
+        return Err(outside.expiry_reason());
+    }
+    Ok(user)
 }
 
 /// Returns why the login has ended.

@@ -46,7 +46,8 @@ impl CopyCheck {
         detected: Option<StateLoss>,
     ) -> Result<Option<StateLoss>, RegisterError> {
         loop {
-            let (me, position) = (self.copy.member(), self.copy.position());
+            let me = self.copy.member();
+            let position = self.copy.position();
             let evidence = Evidence::read(session, me, position, self.copy.history()).await?;
             let head = &evidence.head;
             if head.cluster.as_ref().is_some_and(|found| found.cluster != cluster) {
@@ -70,9 +71,8 @@ impl CopyCheck {
                 return self.act(session, starting, &evidence, verdict).await;
             }
             let found = head.generation.map(|(generation, _)| generation);
-            if verdict != Verdict::Join
-                || self.copy.generation().is_some_and(|it| Some(it) != found)
-            {
+            let is_other_generation = self.copy.generation().is_some_and(|own| Some(own) != found);
+            if verdict != Verdict::Join || is_other_generation {
                 return Err(RegisterError::Restart);
             }
             if self.copy.join(session, head).await? {
@@ -126,7 +126,8 @@ impl CopyCheck {
         starting: &Starting,
         evidence: &Evidence,
     ) -> Result<(), RegisterError> {
-        let (me, mark) = (self.copy.member(), evidence.head.mark.as_ref().map(|(mark, _)| mark));
+        let me = self.copy.member();
+        let mark = evidence.head.mark.as_ref().map(|(mark, _)| mark);
         if let Some(position) = self.copy.position()
             && mark.is_some()
             && evidence.has_own_writes()
@@ -139,8 +140,11 @@ impl CopyCheck {
             Report { broker: me.broker.0, store: me.store.0, copy, logs: (starting.logs)() }
         };
         upload.answer(session, report).await?;
-        let next = mark.filter(|mark| mark.brokers.contains(&me.broker.0)).and_then(|it| it.next);
-        let Some(next) = next else { return Ok(()) };
+        let Some(mark) = mark else { return Ok(()) };
+        if !mark.brokers.contains(&me.broker.0) {
+            return Ok(());
+        }
+        let Some(next) = mark.next else { return Ok(()) };
         let without_copy = Position { lineage: next.lineage, ..Position::default() };
         let position = self.copy.position().unwrap_or(without_copy);
         if position.lineage == next.lineage && position.fenced_below <= next.number {

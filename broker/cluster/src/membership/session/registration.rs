@@ -12,12 +12,22 @@ use bellwether_coordinator::records::{
 };
 use bellwether_coordinator::tombstone::registered;
 use bellwether_coordinator::users::LoginRecord;
-use bellwether_protocol::ids::{BrokerLife, ClusterId, StoreId};
+use bellwether_protocol::ids::{BrokerId, BrokerLife, ClusterId, StoreId};
 use bellwether_shard::telemetry::log_rate_limit::LogRateLimiter;
 use tracing::{info, warn};
 use uuid::Uuid;
 
 use super::{RETRY, Registration};
+
+/// How long past the session timeout another data directory may hold the broker id before this
+/// broker gives up.
+const EXPIRY_MARGIN: Duration = Duration::from_millis(500);
+
+/// The pause between two attempts while an earlier registration holds the broker id.
+const HOLDER_POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+/// The position of the store record in [`registration_writes`]. Only the cluster check follows it.
+const STORE_WRITE_INDEX: usize = 2;
 
 /// Why a broker cannot register.
 #[derive(Debug, thiserror::Error)]
@@ -119,11 +129,12 @@ async fn try_join(
 ) -> Result<ClusterId, RegisterError> {
     coordinator.sync().await?;
     if coordinator.read(&paths::outdated()).await?.is_some() {
-        let why = "the coordinator is marked as outdated: run `bellwether cluster rebuild`";
         // A broker with data must wait in the loss guard, which takes part in the rebuild.
-        return Err(
-            expected.map_or(RegisterError::Refused(why.to_owned()), |_| RegisterError::Restart)
-        );
+        if expected.is_some() {
+            return Err(RegisterError::Restart);
+        }
+        let why = "the coordinator is marked as outdated: run `bellwether cluster rebuild`";
+        return Err(RegisterError::Refused(why.to_owned()));
     }
     for dir in paths::directories() {
         ignore_exists(coordinator.make_parents(&dir).await)?;
@@ -197,9 +208,10 @@ pub(super) async fn register(
     incarnation: BrokerLife,
 ) -> Result<(), RegisterError> {
     let record = BrokerRecord { incarnation, ..registration.record.clone() };
-    let timeout = coordinator.session().timeout + Duration::from_millis(500);
+    let timeout = coordinator.session().timeout + EXPIRY_MARGIN;
     let started = Instant::now();
-    let (mut logged, mut log_limiter) = (false, LogRateLimiter::default());
+    let mut logged = false;
+    let mut log_limiter = LogRateLimiter::default();
     // Waiting for a hung incarnation or another process with this id takes many short retries, so
     // rate-limit the warning.
     let mut not_yet = |why: &dyn std::fmt::Display, text: &str| {
@@ -209,14 +221,9 @@ pub(super) async fn register(
     };
     let mut former = None;
     loop {
-        let id = paths::broker_id(incarnation.broker);
-        let conditions = async {
-            let cluster = cluster_check(coordinator, registration.cluster).await?;
-            let store = store_write(coordinator, &record, &mut former).await?;
-            Ok((store, cluster))
-        };
-        let (store, cluster) = match conditions.await {
-            Ok(conditions) => conditions,
+        let prepared = registration_writes(coordinator, registration.cluster, &record, &mut former);
+        let writes = match prepared.await {
+            Ok(writes) => writes,
             Err(RegisterError::Refused(why)) => {
                 not_yet(&why, "the broker could not register yet");
                 tokio::time::sleep(RETRY).await;
@@ -224,23 +231,13 @@ pub(super) async fn register(
             }
             Err(error) => return Err(error),
         };
-        let writes = vec![
-            Write::Create { path: id.clone(), bytes: record.to_bytes(), ephemeral: true },
-            Write::Create {
-                path: paths::live_broker(incarnation),
-                bytes: record.to_bytes(),
-                ephemeral: true,
-            },
-            store,
-            cluster,
-        ];
         match coordinator.write(writes).await {
             Ok(_) => return Ok(()),
             Err(WriteError::SessionOver) => return Err(RegisterError::SessionOver),
             Err(WriteError::Refused { conflict: Conflict::Exists, .. }) => {}
             // The controller has just removed this retired broker's store record, or the tree lacks
             // directories: it is from an older version, or an operator accepted it empty.
-            Err(error @ WriteError::Refused { index: 0..=2, .. }) => {
+            Err(error @ WriteError::Refused { index: 0..=STORE_WRITE_INDEX, .. }) => {
                 not_yet(&error, "the broker could not record its store yet");
                 join_cluster(coordinator, Some(registration.cluster), None).await?;
                 tokio::time::sleep(RETRY).await;
@@ -251,22 +248,9 @@ pub(super) async fn register(
                 tokio::time::sleep(RETRY).await;
             }
         }
-        match coordinator.sync().await {
-            Ok(()) => {}
-            Err(ReadError::SessionOver) => return Err(RegisterError::SessionOver),
-            Err(_) => {
-                tokio::time::sleep(RETRY).await;
-                continue;
-            }
-        }
-        let holder = match coordinator.read(&id).await {
-            Ok(Some(document)) => document,
-            Ok(None) => continue,
-            Err(ReadError::SessionOver) => return Err(RegisterError::SessionOver),
-            Err(_) => continue,
+        let Some(theirs) = read_id_holder(coordinator, incarnation.broker).await? else {
+            continue;
         };
-        let theirs = BrokerRecord::parse(&holder.bytes)
-            .map_err(|error| RegisterError::Unreadable(error.to_string()))?;
         if theirs.incarnation == incarnation {
             // The write was applied and its response was lost.
             return Ok(());
@@ -282,8 +266,52 @@ pub(super) async fn register(
             info!(former = %theirs.incarnation, host = %theirs.host, "this broker id is still registered; waiting for that session to expire");
             logged = true;
         }
-        tokio::time::sleep(Duration::from_millis(50)).await;
+        tokio::time::sleep(HOLDER_POLL_INTERVAL).await;
     }
+}
+
+/// The steps of the write that registers `record`. `former` is the former store that was last
+/// logged.
+async fn registration_writes(
+    coordinator: &Arc<dyn Coordinator>,
+    cluster: ClusterId,
+    record: &BrokerRecord,
+    former: &mut Option<StoreId>,
+) -> Result<Vec<Write>, RegisterError> {
+    let check_cluster = cluster_check(coordinator, cluster).await?;
+    let record_store = store_write(coordinator, record, former).await?;
+    let create_ephemeral = |path| Write::Create { path, bytes: record.to_bytes(), ephemeral: true };
+    Ok(vec![
+        create_ephemeral(paths::broker_id(record.incarnation.broker)),
+        create_ephemeral(paths::live_broker(record.incarnation)),
+        record_store,
+        check_cluster,
+    ])
+}
+
+/// Reads the registration that holds the id `broker`. Returns `None` if the id is free or the
+/// coordinator did not answer, and the caller then tries to register again.
+async fn read_id_holder(
+    coordinator: &Arc<dyn Coordinator>,
+    broker: BrokerId,
+) -> Result<Option<BrokerRecord>, RegisterError> {
+    match coordinator.sync().await {
+        Ok(()) => {}
+        Err(ReadError::SessionOver) => return Err(RegisterError::SessionOver),
+        Err(_) => {
+            tokio::time::sleep(RETRY).await;
+            return Ok(None);
+        }
+    }
+    let path = paths::broker_id(broker);
+    let document = match coordinator.read(&path).await {
+        Ok(Some(document)) => document,
+        Err(ReadError::SessionOver) => return Err(RegisterError::SessionOver),
+        Ok(None) | Err(_) => return Ok(None),
+    };
+    let holder = BrokerRecord::parse(&document.bytes)
+        .map_err(|error| RegisterError::Unreadable(error.to_string()))?;
+    Ok(Some(holder))
 }
 
 /// Returns a check that the tree still belongs to this cluster, in a supported format, when the
@@ -471,8 +499,8 @@ mod tests {
     async fn registration_of_the_previous_incarnation_is_waited_out_and_not_adopted() {
         let embedded = Embedded::start(EmbeddedConfig::default()).unwrap();
         let connector = embedded.connector(Duration::from_secs(10));
-        let (former, next) =
-            (connector.connect().await.unwrap(), connector.connect().await.unwrap());
+        let former = connector.connect().await.unwrap();
+        let next = connector.connect().await.unwrap();
         let cluster = join_cluster(&former, None, Some(WANTED)).await.unwrap();
         let before = crate::metadata::test_support::incarnation_of(1);
         let now = BrokerLife { incarnation: Incarnation(before.incarnation.0 + 1), ..before };

@@ -85,8 +85,8 @@ fn apply(tree: &mut Tree, added: &AddedBinding, changes: &mut Changes) -> bool {
 
 /// The announced version of the page, if the write that made it is the one that added the binding.
 fn announced_page(tree: &Tree, added: &AddedBinding) -> Option<Document> {
-    let (stored, binding) =
-        (tree.queue_bindings(added.queue)?, without_destination(&added.binding));
+    let stored = tree.queue_bindings(added.queue)?;
+    let binding = without_destination(&added.binding);
     let (page, version) = (stored.page(added.page)?, Version(added.version.try_into().ok()?));
     // The first binding from an exchange may have raced its redeclaration. One that is cached in
     // another page has an unbind that is still unread.

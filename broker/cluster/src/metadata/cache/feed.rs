@@ -136,8 +136,10 @@ fn unsaved_documents(
     shared: &Shared,
     id: QueueId,
 ) -> Option<(Arc<QueueDefinition>, QueueState)> {
-    let (entry, copy) = (tree.queues.get(&id)?, shared.config.copy.as_ref()?);
-    let (definition, (state, _)) = (entry.as_declared.as_ref()?, entry.state.as_ref()?);
+    let entry = tree.queues.get(&id)?;
+    let copy = shared.config.copy.as_ref()?;
+    let definition = entry.as_declared.as_ref()?;
+    let (state, _) = entry.state.as_ref()?;
     copy.needs_pin(id).then(|| (Arc::clone(definition), state.clone()))
 }
 

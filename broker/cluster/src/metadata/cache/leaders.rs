@@ -86,7 +86,8 @@ impl LeaderLookup for Catalog {
         let Some(definition) = self.effective_queue(queue) else {
             return ErrorBody::not_done(ErrorCode::NoSuchQueue, "the queue was deleted");
         };
-        let (name, host) = (&definition.name, vhost_flag(&definition.virtual_host));
+        let name = &definition.name;
+        let host = vhost_flag(&definition.virtual_host);
         let text = format!(
             "queue {name} has stopped, because no in-sync replica is usable; run `bellwether queue \
              explain{host} {}`",

@@ -22,7 +22,8 @@ impl Catalog {
     }
 
     pub fn topic_logs(&self) -> Vec<(VirtualHost, QueueId)> {
-        let (tree, name) = (self.shared.tree(), queue_name());
+        let tree = self.shared.tree();
+        let name = queue_name();
         let named = tree
             .names
             .iter()

@@ -114,7 +114,8 @@ impl CopyFile {
         if self.files.is_empty() {
             self.open_files()?;
         }
-        let (sequence, seed) = (self.sequence + 1, rand::random::<u32>());
+        let sequence = self.sequence + 1;
+        let seed = rand::random::<u32>();
         let (format, snapshot) = self.copy.encode_in(&self.copy);
         let header = [&[format][..], &sequence.to_be_bytes(), &seed.to_be_bytes()].concat();
         let bytes = [frame(0, &header), frame(seed, &snapshot)].concat();
@@ -184,7 +185,8 @@ fn parse(name: &str, bytes: &[u8]) -> Result<Option<(u64, TreeCopy)>, NewerForma
     let parsed = match next_frame(0, &mut rest) {
         Some([format @ 1..=COPY_FORMAT, header @ ..]) => replay(*format, header, rest),
         Some([found, ..]) => {
-            let (found, known) = (u32::from(*found), u32::from(COPY_FORMAT));
+            let found = u32::from(*found);
+            let known = u32::from(COPY_FORMAT);
             return Err(NewerFormat { what: format!("the metadata copy {name}"), found, known });
         }
         Some([]) | None => None,

@@ -94,7 +94,8 @@ impl MetadataCopy {
                 Some(PathKind::QueueState(id)) => copy.get(&paths::queue(id).0).map(|_| id),
                 _ => None,
             });
-        let (position, history) = (copy.position, copy.history.clone());
+        let position = copy.position;
+        let history = copy.history.clone();
         let state = State { position, history, known: known.collect(), ..State::default() };
         Ok(MetadataCopy {
             me,
@@ -135,8 +136,13 @@ impl MetadataCopy {
             return Ok(false);
         };
         let Generation { lineage, number } = joined;
-        let (generation, fenced_below, followed_outdated) = (number, number, false);
-        self.set_position(Position { lineage, generation, stamp, fenced_below, followed_outdated });
+        self.set_position(Position {
+            lineage,
+            generation: number,
+            stamp,
+            fenced_below: number,
+            followed_outdated: false,
+        });
         session.require(paths::stamp(number, self.me.broker), Version(stamp.0));
         self.generation.get_or_init(|| joined);
         self.add_session(session, head, joined).await?;

@@ -56,7 +56,9 @@ pub(super) async fn follow(
     let mut events = session.watch(&watched).await?;
     let mut due = Due { is_full: true, ..Due::default() };
     loop {
-        let (revision, _) = counted::write(copy, session, generation, Default::default()).await?;
+        // A write of only the counting steps yields the revision for this round.
+        let (revision, _) =
+            counted::write(copy, session, generation, Vec::new(), Vec::new()).await?;
         // This delivers the events of all writes before the revision.
         session.sync_without_quorum().await?;
         while let Ok(event) = events.try_recv() {

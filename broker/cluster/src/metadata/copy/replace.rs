@@ -19,13 +19,15 @@ impl MetadataCopy {
         // A tree that was marked as outdated has no revision, and the copy is newer.
         let Some(number) = counter(paths::revision(generation)) else { return Ok(()) };
         let stamp = counter(paths::stamp(generation, self.me.broker)).unwrap_or_default();
-        let (fenced_below, followed_outdated) = (generation, false);
+        let fenced_below = generation;
+        let followed_outdated = false;
         self.set_position(Position { lineage, generation, stamp, fenced_below, followed_outdated });
 
         let secrets = Secrets::new(Some(PUBLIC_SECRET), &[]);
         let copied = tree.iter().filter(|(path, _)| is_copied(path));
         let edits = copied.map(|(path, it)| (path.0.clone(), Some(secrets.encrypt(path, &it.1))));
-        let (revision, edits) = (Revision { generation, number }, edits.collect());
+        let revision = Revision { generation, number };
+        let edits = edits.collect();
         self.state().unsaved.push(Change::Read { revision, is_full: true, edits });
         self.save().await
     }

@@ -18,7 +18,8 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Runs until it is dropped.
 pub async fn run(copy: Arc<MetadataCopy>, shards: Arc<dyn ShardPort>) {
-    let (mut failures, mut has_failed) = (LogRateLimiter::default(), false);
+    let mut failures = LogRateLimiter::default();
+    let mut has_failed = false;
     loop {
         let gathered = async {
             if !has_failed {

@@ -19,6 +19,8 @@ use zeroize::Zeroizing;
 /// The secret may be a password, so a guess must cost as much as one against a verifier.
 const ITERATIONS: NonZeroU32 = NonZeroU32::new(100_000).expect("it is not zero");
 
+const KEY_BYTES: usize = 32;
+
 /// The secret of brokers whose coordinator keeps the verifiers unencrypted on the same disk. Every
 /// broker can decrypt such a copy, so the passwords survive a move onto ZooKeeper.
 pub const PUBLIC_SECRET: &str = "";
@@ -29,25 +31,7 @@ pub(super) struct Secrets {
 
 impl Secrets {
     pub fn new(secret: Option<&str>, salt: &[u8]) -> Secrets {
-        let derive = |secret: &str| {
-            let mut key = Zeroizing::new([0; 32]);
-            let (iterations, salt) = if secret == PUBLIC_SECRET {
-                (NonZeroU32::MIN, &[][..])
-            } else {
-                (ITERATIONS, salt)
-            };
-            pbkdf2::derive(
-                pbkdf2::PBKDF2_HMAC_SHA256,
-                iterations,
-                salt,
-                secret.as_bytes(),
-                &mut *key,
-            );
-            LessSafeKey::new(
-                UnboundKey::new(&CHACHA20_POLY1305, &*key).expect("a key has 32 bytes"),
-            )
-        };
-        Secrets { key: secret.map(derive) }
+        Secrets { key: secret.map(|secret| derive_key(secret, salt)) }
     }
 
     /// The form in which a document may be stored.
@@ -57,8 +41,9 @@ impl Secrets {
         } else if *path == paths::login() || path.is_within(&paths::users()) {
             UserRecord::parse(bytes).ok().map(|user| {
                 // A field of a later version may be a secret too.
-                let (secret, unknown) = Default::default();
-                UserRecord { secret, unknown, ..user }.to_bytes().to_vec()
+                let redacted =
+                    UserRecord { secret: Default::default(), unknown: Default::default(), ..user };
+                redacted.to_bytes().to_vec()
             })
         } else {
             return Value::Plain(bytes.to_vec());
@@ -66,13 +51,7 @@ impl Secrets {
         if redacted.as_deref() == Some(bytes) {
             return Value::Plain(bytes.to_vec());
         }
-        let sealed = self.key.as_ref().map(|key| {
-            let (nonce, mut sealed) = (rand::random::<[u8; NONCE_LEN]>(), bytes.to_vec());
-            let unique = Nonce::assume_unique_for_key(nonce);
-            key.seal_in_place_append_tag(unique, Aad::from(&path.0), &mut sealed)
-                .expect("a document is far below the cipher's size limit");
-            [&nonce[..], &sealed].concat()
-        });
+        let sealed = self.key.as_ref().map(|key| seal(key, path, bytes));
         Value::Secret { redacted, sealed }
     }
 
@@ -98,9 +77,31 @@ impl Secrets {
             return;
         };
         let Some((nonce, sealed)) = sealed.split_first_chunk() else { return };
-        let (nonce, mut sealed) = (Nonce::assume_unique_for_key(*nonce), sealed.to_vec());
+        let nonce = Nonce::assume_unique_for_key(*nonce);
+        let mut sealed = sealed.to_vec();
         if let Ok(plain) = key.open_in_place(nonce, Aad::from(path), &mut sealed) {
             *value = Value::Plain(plain.to_vec());
         }
     }
+}
+
+fn derive_key(secret: &str, salt: &[u8]) -> LessSafeKey {
+    // Every broker must derive the same key from the public secret, and nobody needs to guess it.
+    let is_public = secret == PUBLIC_SECRET;
+    let iterations = if is_public { NonZeroU32::MIN } else { ITERATIONS };
+    let salt: &[u8] = if is_public { &[] } else { salt };
+    let mut key = Zeroizing::new([0; KEY_BYTES]);
+    pbkdf2::derive(pbkdf2::PBKDF2_HMAC_SHA256, iterations, salt, secret.as_bytes(), &mut *key);
+    let unbound = UnboundKey::new(&CHACHA20_POLY1305, &*key).expect("a key has 32 bytes");
+    LessSafeKey::new(unbound)
+}
+
+/// Encrypts a document under a random nonce, in the layout shown at the top of this file.
+fn seal(key: &LessSafeKey, path: &Path, bytes: &[u8]) -> Vec<u8> {
+    let nonce: [u8; NONCE_LEN] = rand::random();
+    let mut sealed = bytes.to_vec();
+    let unique = Nonce::assume_unique_for_key(nonce);
+    key.seal_in_place_append_tag(unique, Aad::from(&path.0), &mut sealed)
+        .expect("a document is far below the cipher's size limit");
+    [&nonce[..], &sealed].concat()
 }

@@ -1,5 +1,7 @@
 //! Storing and deleting parameters. The `links` module validates and runs them.
 
+use std::cmp::Ordering;
+
 use bellwether_coordinator::coordinator::{Document, Path, Write};
 use bellwether_coordinator::paths;
 use bellwether_coordinator::records::{
@@ -45,8 +47,8 @@ pub enum ParameterChange {
 }
 
 struct Edit<'a> {
-    /// The component and the name.
-    key: (&'a str, &'a str),
+    component: &'a str,
+    name: &'a str,
     change: ParameterChange,
     /// Chosen once, so that a repeated attempt recognizes its own write.
     revision: u64,
@@ -61,13 +63,14 @@ impl Declarations {
         change: ParameterChange,
         dry_run: bool,
     ) -> Result<PutOutcome, ErrorBody> {
-        let (at_start, deadline) = (self.host_at_start(host), Instant::now() + REQUEST_TIMEOUT);
+        let at_start = self.host_at_start(host);
+        let deadline = Instant::now() + REQUEST_TIMEOUT;
         if dry_run {
             self.catalog.check_live_feature_level(FEATURE_LEVEL_LINKS, FEATURE)?;
         } else if matches!(change, ParameterChange::Put { .. }) {
             self.require_feature_level(FEATURE_LEVEL_LINKS, FEATURE, deadline).await?;
         }
-        let edit = Edit { key: (component.name(), name), change, revision: rand::random() };
+        let edit = Edit { component: component.name(), name, change, revision: rand::random() };
         let path = &paths::parameters(host);
         let to_write = |present: Option<&Document>| edit.to_write(path, present);
         self.change_host_document(at_start, path, &to_write, dry_run, deadline).await
@@ -97,65 +100,87 @@ impl Edit<'_> {
         Ok(Some((write, outcome)))
     }
 
+    /// Whether this edit advances a progress that another runner has claimed.
     fn is_superseded(&self, all: &[StoredParameter]) -> bool {
         let ParameterChange::Advance(new) = &self.change else { return false };
-        let stored = all.iter().find(|it| (&*it.component, &*it.name) == self.key);
-        stored.and_then(|it| it.progress?.runner).is_some_and(|runner| Some(runner) != new.runner)
+        let Some(stored) = all.iter().find(|stored| self.compare(stored).is_eq()) else {
+            return false;
+        };
+        let claimed_by = stored.progress.and_then(|progress| progress.runner);
+        claimed_by.is_some() && claimed_by != new.runner
     }
 
-    /// `None` if there is nothing to change.
+    /// How `stored` sorts relative to the edited parameter: by component, then by name.
+    fn compare(&self, stored: &StoredParameter) -> Ordering {
+        (stored.component.as_str(), stored.name.as_str()).cmp(&(self.component, self.name))
+    }
+
+    /// Applies the edit to the sorted list `all`. Returns `None` if there is nothing to change.
     fn apply(&self, all: &mut Vec<StoredParameter>) -> Option<PutOutcome> {
-        let at = all.binary_search_by(|it| (&*it.component, &*it.name).cmp(&self.key));
-        match (&self.change, at) {
-            (ParameterChange::Put { value, owner, progress }, _) => {
-                let stored = StoredParameter {
-                    component: self.key.0.to_owned(),
-                    name: self.key.1.to_owned(),
-                    value: value.clone(),
-                    owner: owner.clone(),
-                    revision: self.revision,
-                    progress: *progress,
-                    unknown: Default::default(),
-                };
-                match at {
-                    Ok(at) if all[at].value == *value && all[at].owner == *owner => return None,
-                    Ok(at) => {
-                        all[at] =
-                            StoredParameter { progress: inherited(&all[at], &stored), ..stored }
-                    }
-                    Err(at) => all.insert(at, stored),
-                }
+        let index = match all.binary_search_by(|stored| self.compare(stored)) {
+            Ok(index) => index,
+            Err(index) => {
+                let created = self.to_stored()?;
+                all.insert(index, created);
+                return Some(PutOutcome::Created);
             }
-            (ParameterChange::Restart, Ok(at)) if all[at].revision != self.revision => {
-                all[at].revision = self.revision;
-            }
-            (ParameterChange::Claim { revision, runner }, Ok(at))
-                if all[at].revision == *revision =>
-            {
-                if all[at].progress.get_or_insert_default().runner.replace(*runner) == Some(*runner)
-                {
+        };
+        let stored = &mut all[index];
+        match &self.change {
+            ParameterChange::Put { value, owner, .. } => {
+                if stored.value == *value && stored.owner == *owner {
                     return None;
                 }
+                let mut replacement = self.to_stored()?;
+                replacement.progress = inherited(stored, &replacement);
+                *stored = replacement;
             }
-            (ParameterChange::Advance(new), Ok(at))
-                if all[at].progress.is_some_and(|old| old.runner == new.runner && old != *new) =>
-            {
-                all[at].progress = Some(*new);
+            ParameterChange::Restart => {
+                if stored.revision == self.revision {
+                    return None;
+                }
+                stored.revision = self.revision;
             }
-            (ParameterChange::Delete { revision }, Ok(at))
-                if revision.is_none_or(|it| it == all[at].revision) =>
-            {
-                all.remove(at);
+            ParameterChange::Claim { revision, runner } => {
+                if stored.revision != *revision {
+                    return None;
+                }
+                let progress = stored.progress.get_or_insert_default();
+                if progress.runner == Some(*runner) {
+                    return None;
+                }
+                progress.runner = Some(*runner);
             }
-            (
-                ParameterChange::Restart
-                | ParameterChange::Claim { .. }
-                | ParameterChange::Advance(_)
-                | ParameterChange::Delete { .. },
-                _,
-            ) => return None,
+            ParameterChange::Advance(new) => {
+                let old = stored.progress?;
+                if old.runner != new.runner || old == *new {
+                    return None;
+                }
+                stored.progress = Some(*new);
+            }
+            ParameterChange::Delete { revision } => {
+                let was_replaced = revision.is_some_and(|expected| expected != stored.revision);
+                if was_replaced {
+                    return None;
+                }
+                all.remove(index);
+            }
         }
-        Some(if at.is_ok() { PutOutcome::Updated } else { PutOutcome::Created })
+        Some(PutOutcome::Updated)
+    }
+
+    /// The parameter that a `Put` stores, or `None` for any other change.
+    fn to_stored(&self) -> Option<StoredParameter> {
+        let ParameterChange::Put { value, owner, progress } = &self.change else { return None };
+        Some(StoredParameter {
+            component: self.component.to_owned(),
+            name: self.name.to_owned(),
+            value: value.clone(),
+            owner: owner.clone(),
+            revision: self.revision,
+            progress: *progress,
+            unknown: Default::default(),
+        })
     }
 }
 
@@ -164,22 +189,28 @@ impl Edit<'_> {
 fn inherited(old: &StoredParameter, new: &StoredParameter) -> Option<ShovelProgress> {
     let progress = old.progress?;
     let offset = progress.stream_offset?;
-    let (old, new) = (old.masked_value(), new.masked_value());
-    let stream_offset = Some(if old["src-uri"] == new["src-uri"] { offset } else { 0 });
-    (old["src-queue"] == new["src-queue"]).then_some(ShovelProgress {
-        runner: None,
-        remaining: None,
-        stream_offset,
-        ..progress
-    })
+    let old = old.masked_value();
+    let new = new.masked_value();
+    if old["src-queue"] != new["src-queue"] {
+        return None;
+    }
+    let has_same_address = old["src-uri"] == new["src-uri"];
+    let offset = if has_same_address { offset } else { 0 };
+    Some(ShovelProgress { runner: None, remaining: None, stream_offset: Some(offset), ..progress })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
+    const REVISION: u64 = 1;
+    const OTHER_REVISION: u64 = 0;
+    const FIRST_RUNNER: u64 = 7;
+    const SECOND_RUNNER: u64 = 8;
+    const OFFSET: i64 = 40;
+
     fn edit(change: ParameterChange) -> Edit<'static> {
-        Edit { key: ("shovel", "s"), change, revision: 1 }
+        Edit { component: "shovel", name: "s", change, revision: REVISION }
     }
 
     fn define(uri: &str, queue: &str) -> Edit<'static> {
@@ -188,17 +219,17 @@ mod tests {
     }
 
     fn advance(runner: u64) -> Edit<'static> {
-        let (runner, remaining, stream_offset) = (Some(runner), Some(3), Some(40));
         edit(ParameterChange::Advance(ShovelProgress {
-            runner,
-            remaining,
-            stream_offset,
+            runner: Some(runner),
+            remaining: Some(3),
+            stream_offset: Some(OFFSET),
             stream_checksum: Some(5),
         }))
     }
 
     fn advanced_by(runner: u64) -> Vec<StoredParameter> {
-        let (mut all, claim) = (Vec::new(), edit(ParameterChange::Claim { revision: 1, runner }));
+        let mut all = Vec::new();
+        let claim = edit(ParameterChange::Claim { revision: REVISION, runner });
         for step in [define("amqp://ann:iris@east", "log"), claim, advance(runner)] {
             assert!(step.apply(&mut all).is_some());
             assert_eq!(step.apply(&mut all), None, "a repeat must recognize its own write");
@@ -208,23 +239,30 @@ mod tests {
 
     #[test]
     fn a_claim_keeps_the_progress_and_excludes_the_earlier_runner() {
-        let mut all = advanced_by(7);
-        assert_eq!(edit(ParameterChange::Claim { revision: 0, runner: 8 }).apply(&mut all), None);
-        edit(ParameterChange::Claim { revision: 1, runner: 8 }).apply(&mut all);
-        assert_eq!(all, advanced_by(8));
-        assert!(advance(7).is_superseded(&all) && !advance(8).is_superseded(&all));
+        let mut all = advanced_by(FIRST_RUNNER);
+        assert_eq!(
+            edit(ParameterChange::Claim { revision: OTHER_REVISION, runner: SECOND_RUNNER })
+                .apply(&mut all),
+            None
+        );
+        edit(ParameterChange::Claim { revision: REVISION, runner: SECOND_RUNNER }).apply(&mut all);
+        assert_eq!(all, advanced_by(SECOND_RUNNER));
+        assert!(
+            advance(FIRST_RUNNER).is_superseded(&all)
+                && !advance(SECOND_RUNNER).is_superseded(&all)
+        );
     }
 
     #[test]
     fn a_redefined_shovel_counts_afresh_and_keeps_its_position_only_in_the_same_stream() {
         for (uri, queue, stream_offset) in [
-            ("amqp://ann:rose@east", "log", Some(40)),
+            ("amqp://ann:rose@east", "log", Some(OFFSET)),
             ("amqp://ann:iris@west", "log", Some(0)),
             ("amqp://ann:iris@east", "other", None),
         ] {
-            let mut all = advanced_by(7);
+            let mut all = advanced_by(FIRST_RUNNER);
             define(uri, queue).apply(&mut all);
-            assert_eq!(advance(7).apply(&mut all), None);
+            assert_eq!(advance(FIRST_RUNNER).apply(&mut all), None);
             let stream_checksum = stream_offset.and(Some(5));
             let expected =
                 ShovelProgress { stream_offset, stream_checksum, ..ShovelProgress::default() };
@@ -235,16 +273,20 @@ mod tests {
     #[test]
     fn a_finished_shovel_does_not_delete_its_replacement() {
         let mut all = Vec::new();
-        let mut apply =
-            |change, revision| Edit { key: ("shovel", "s"), change, revision }.apply(&mut all);
+        let mut apply = |change, revision| {
+            Edit { component: "shovel", name: "s", change, revision }.apply(&mut all)
+        };
         let put =
-            |value: u8| ParameterChange::Put { value: value.into(), owner: None, progress: None };
+            |value: &str| ParameterChange::Put { value: value.into(), owner: None, progress: None };
         let finish = |revision| ParameterChange::Delete { revision: Some(revision) };
-        assert_eq!(apply(put(1), 1), Some(PutOutcome::Created));
-        assert_eq!(apply(put(1), 2), None);
-        assert_eq!(apply(put(2), 3), Some(PutOutcome::Updated));
-        assert_eq!(apply(finish(1), 4), None);
-        assert_eq!(apply(finish(3), 5), Some(PutOutcome::Updated));
+        const ORIGINAL: u64 = 1;
+        const REPLACEMENT: u64 = 2;
+        const NEVER_STORED: u64 = 3;
+        assert_eq!(apply(put("original"), ORIGINAL), Some(PutOutcome::Created));
+        assert_eq!(apply(put("original"), NEVER_STORED), None);
+        assert_eq!(apply(put("replacement"), REPLACEMENT), Some(PutOutcome::Updated));
+        assert_eq!(apply(finish(ORIGINAL), NEVER_STORED), None);
+        assert_eq!(apply(finish(REPLACEMENT), NEVER_STORED), Some(PutOutcome::Updated));
         assert!(all.is_empty());
     }
 }

@@ -144,7 +144,8 @@ impl Declarations {
         details: PolicyDetails,
         dry_run: bool,
     ) -> Result<PutOutcome, ErrorBody> {
-        let (details, at_start) = (checked(details)?, self.host_at_start(host));
+        let details = checked(details)?;
+        let at_start = self.host_at_start(host);
         let deadline = Instant::now() + REQUEST_TIMEOUT;
         let is_extended = Pattern::new(&details.policy.pattern).is_ok_and(|it| it.is_extended());
         if is_extended || details.apply_to.is_some() || details.source.is_some() {

@@ -41,7 +41,8 @@ impl Declarations {
         end: Offset,
         report: &SalvageReport,
     ) -> Result<(), ErrorBody> {
-        let (deadline, path) = (Instant::now() + REQUEST_TIMEOUT, paths::queue_state(id));
+        let deadline = Instant::now() + REQUEST_TIMEOUT;
+        let path = paths::queue_state(id);
         for _ in 0..RACES_MAX {
             let read = self.catalog.read_state(id, deadline).await?;
             let read = read.filter(|read| is_still_needed(&read.state, &read.live, report));
@@ -51,7 +52,8 @@ impl Declarations {
             let write =
                 Write::Set { path: path.clone(), bytes: next.to_bytes(), version: read.version };
             let done = |session: Arc<dyn Coordinator>| {
-                let (path, next) = (path.clone(), &next);
+                let path = path.clone();
+                let next = &next;
                 async move {
                     let Some(document) = session.read(&path).await? else { return Ok(false) };
                     let state = QueueState::parse(&document.bytes)

@@ -73,17 +73,7 @@ impl Declarations {
                 }
                 Err(error) => return Err(refused(error)),
             };
-            if is_extended(&write) || change.has_extended_pattern() {
-                let what = "users with RabbitMQ's password hashes, tags or patterns";
-                self.allow_rabbitmq_metadata(what, dry_run, deadline).await?;
-            }
-            if matches!(change, UserChange::Put(update) if !update.set_topics.is_empty()) {
-                let (level, what) = (FEATURE_LEVEL_SCHEDULES, "topic permissions");
-                match dry_run {
-                    true => self.catalog.check_live_feature_level(level, what)?,
-                    false => self.require_feature_level(level, what, deadline).await?,
-                }
-            }
+            self.allow_user_features(change, &write, dry_run, deadline).await?;
             let mut writes = vec![write];
             writes.extend(hosts.iter().flat_map(|host| host.checks()));
             if keep_administrator && change.removes_administrator(present.as_ref()) {
@@ -109,6 +99,31 @@ impl Declarations {
         };
         self.catalog.refresh_paths(vec![path.clone()], deadline).await;
         Ok(outcome)
+    }
+
+    /// Requires the feature levels that `change` needs. A dry run only checks them.
+    async fn allow_user_features(
+        &self,
+        change: &UserChange,
+        write: &Write,
+        dry_run: bool,
+        deadline: Instant,
+    ) -> Result<(), ErrorBody> {
+        if is_extended(write) || change.has_extended_pattern() {
+            let what = "users with RabbitMQ's password hashes, tags or patterns";
+            self.allow_rabbitmq_metadata(what, dry_run, deadline).await?;
+        }
+        let sets_topic_permissions =
+            matches!(change, UserChange::Put(update) if !update.set_topics.is_empty());
+        if sets_topic_permissions {
+            let what = "topic permissions";
+            if dry_run {
+                self.catalog.check_live_feature_level(FEATURE_LEVEL_SCHEDULES, what)?;
+            } else {
+                self.require_feature_level(FEATURE_LEVEL_SCHEDULES, what, deadline).await?;
+            }
+        }
+        Ok(())
     }
 
     fn check_user_change(&self, change: &UserChange) -> Result<(), ErrorBody> {

@@ -25,8 +25,9 @@ async fn declare_delayed(world: &TestBroker, name: &str) -> Result<(), ErrorCode
 }
 
 async fn declare_grouped(world: &TestBroker, options: QueueOptions) -> Result<(), ErrorCode> {
-    let (host, name, amqp) =
-        (host(), queue("g"), declaration(json!({"x-group-by": "routing-key"})));
+    let host = host();
+    let name = queue("g");
+    let amqp = declaration(json!({"x-group-by": "routing-key"}));
     let created = world.declarations.create_queue(&host, &name, options, Some(amqp), false).await;
     created.map(drop).map_err(|error| error.code)
 }

@@ -212,9 +212,10 @@ async fn isolated_broker_redirects_to_another_in_sync_broker_for_queues_it_led()
     let world = three_brokers().await;
     let declared = world.declarations.declare_queue(&host(), &queue("orders"), options(3)).await;
     let Response::Declared { queue: summary, .. } = declared.unwrap() else { unreachable!() };
-    let (leader, instead) = (summary.leader.unwrap(), |world: &TestBroker| {
+    let leader = summary.leader.unwrap();
+    let instead = |world: &TestBroker| {
         world.catalog.alternative_broker(summary.id).map(|address| address.broker)
-    });
+    };
     let led_here = leader == world.catalog.me();
     assert_eq!(instead(&world), (!led_here).then_some(leader));
     world.isolate();

@@ -85,14 +85,18 @@ async fn dead_letter_without_a_known_subscriber_goes_to_the_topic_log_unless_it_
             false
         }
     }
-    let (world, nobody) = (TestBroker::new().await, Arc::new(Nobody));
+    let world = TestBroker::new().await;
+    let nobody = Arc::new(Nobody);
     world.catalog.set_topic_subscribers(Arc::<Nobody>::downgrade(&nobody));
     let arguments = [(QUEUE_TYPE_ARGUMENT.to_owned(), STREAM_TYPE.into())].into_iter().collect();
     let stream = Some(AmqpDeclaration { arguments, durable: true, ..AmqpDeclaration::default() });
-    let (declarations, host, name) = (&world.declarations, host(), topic_log::queue_name());
+    let declarations = &world.declarations;
+    let host = host();
+    let name = topic_log::queue_name();
     let (log, _) =
         declarations.create_queue(&host, &name, options(1), stream, false).await.unwrap();
-    let (to, kind) = (topic_log::EXCHANGE, ExchangeKind::Topic.into());
+    let to = topic_log::EXCHANGE;
+    let kind = ExchangeKind::Topic.into();
     declarations.create_exchange(&host, &exchange(to), kind, Default::default()).await.unwrap();
     declarations.bind(&host, &bound(to, topic_log::QUEUE, "#")).await.unwrap();
 

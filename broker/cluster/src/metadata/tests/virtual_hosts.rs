@@ -156,7 +156,9 @@ async fn slow_declaration_does_not_recreate_a_deleted_host() {
 /// G8: each request has begun when the deletion runs from start to end.
 #[tokio::test]
 async fn slow_policy_or_grant_does_not_recreate_a_deleted_host() {
-    let (world, host, user) = (TestBroker::new().await, shop(), ann());
+    let world = TestBroker::new().await;
+    let host = shop();
+    let user = ann();
     let declarations = &world.declarations;
     declarations.put_virtual_host(&host, None, false).await.unwrap();
     let added = UserChange::Put(AccountUpdate::new(ann()));

@@ -40,8 +40,9 @@ mod tests {
     #[test]
     fn acknowledgements_of_other_brokers_do_not_postpone_a_turn() {
         let [one, two] = [1, 2].map(|number| QueueId(uuid::Uuid::from_u128(number)));
-        let (mut backlog, start, delay) =
-            (Backlog::default(), Instant::now(), Duration::from_secs(2));
+        let mut backlog = Backlog::default();
+        let start = Instant::now();
+        let delay = Duration::from_secs(2);
         backlog.extend([one], start);
         backlog.extend([two, one], start + delay / 2);
         assert_eq!(backlog.pop_due(delay, start + delay / 2), None);
