@@ -28,10 +28,8 @@ type Check = Result<(StatusCode, Json<Value>), ApiError>;
 
 pub(super) fn routes() -> Vec<Route> {
     let expiry = "/api/health/checks/certificate-expiration/{within}/{unit}";
-    let (port, protocol) = (
-        "/api/health/checks/port-listener/{port}",
-        "/api/health/checks/protocol-listener/{protocols}",
-    );
+    let port = "/api/health/checks/port-listener/{port}";
+    let protocol = "/api/health/checks/protocol-listener/{protocols}";
     let critical = "/api/health/checks/node-is-quorum-critical";
     let store = "/api/health/checks/metadata-store/initialized";
     let limit = "/api/health/checks/below-node-connection-limit";
@@ -172,7 +170,8 @@ async fn quorum_critical(caller: Caller) -> Check {
             "type": "quorum",
         })
     };
-    let (client, mut query) = (caller.any_client().await?, QueueQuery::default());
+    let client = caller.any_client().await?;
+    let mut query = QueueQuery::default();
     let mut all = client.queue_stats(&query).await?.items;
     // Only this query lists topic logs.
     query.unhealthy = true;

@@ -74,7 +74,8 @@ async fn rename(caller: Caller, body: Fields) -> Status {
 async fn whoami(caller: Caller) -> Answer {
     let identity = caller.identity();
     let tags: Vec<&str> = identity.tags.iter().map(|tag| tag.name()).collect();
-    let (name, is_stored) = (identity.name.as_str(), identity.outside.is_none());
+    let name = identity.name.as_str();
+    let is_stored = identity.outside.is_none();
     Ok(json!({ "name": name, "tags": tags, "is_internal_user": is_stored }).into())
 }
 

@@ -10,47 +10,59 @@ use super::listing::Listing;
 use super::{Answer, Route, Status, merge, put_status, scope};
 use crate::{ApiError, Caller, Tag};
 
-const ONE: &str = "/api/parameters/{component}/{vhost}/{name}";
+const LIST_PATHS: [&str; 3] =
+    ["/api/parameters", "/api/parameters/{component}", "/api/parameters/{component}/{vhost}"];
+const PARAMETER_PATH: &str = "/api/parameters/{component}/{vhost}/{name}";
+
+const UNSUPPORTED_COMPONENT: &str =
+    "the component is not supported; use shovel, federation-upstream or federation-upstream-set";
 
 pub(super) fn routes() -> Vec<Route> {
     let value = json!({ "value": { "uri": "amqps://west.example" } });
     let names = json!({ "component": "federation-upstream", "vhost": "/", "name": "west" });
-    let (body, example) = (merge(json!({ "owner": "ada" }), value.clone()), merge(names, value));
-    let lists =
-        ["/api/parameters", "/api/parameters/{component}", "/api/parameters/{component}/{vhost}"]
-            .map(|path| {
-                Route::get(path, list, "Shovels, upstreams and sets").lists(example.clone())
-            });
-    let writes = [
-        Route::put(ONE, put, "Set a parameter").body(body, &["value"]).creates(),
-        Route::delete(ONE, delete, "Delete a parameter").done(),
-    ];
-    let reads = lists.into_iter().chain([Route::get(ONE, show, "A parameter").shows(example)]);
-    reads
-        .map(|route| route.query("masked", json!(true), "Mask passwords for an administrator too"))
-        .chain(writes)
-        .collect()
+    let body = merge(json!({ "owner": "ada" }), value.clone());
+    let example = merge(names, value);
+
+    let mut routes = Vec::new();
+    for path in LIST_PATHS {
+        let route = Route::get(path, list, "Shovels, upstreams and sets").lists(example.clone());
+        routes.push(with_masked_flag(route));
+    }
+    routes.extend([
+        with_masked_flag(Route::get(PARAMETER_PATH, show, "A parameter").shows(example)),
+        Route::put(PARAMETER_PATH, put, "Set a parameter").body(body, &["value"]).creates(),
+        Route::delete(PARAMETER_PATH, delete, "Delete a parameter").done(),
+    ]);
+    routes
+}
+
+fn with_masked_flag(route: Route) -> Route {
+    route.query("masked", json!(true), "Mask passwords for an administrator too")
 }
 
 async fn list(caller: Caller, path: Segments, query: Parameters, listing: Listing) -> Answer {
-    listing.all(matching(&caller, &path, &query).await?)
+    let parameters = matching(&caller, &path, &query).await?;
+    listing.all(parameters)
 }
 
 async fn show(caller: Caller, path: Segments, query: Parameters, listing: Listing) -> Answer {
-    listing.one(matching(&caller, &path, &query).await?.pop().ok_or_else(ApiError::not_found)?)
+    let mut parameters = matching(&caller, &path, &query).await?;
+    let parameter = parameters.pop().ok_or_else(ApiError::not_found)?;
+    listing.one(parameter)
 }
 
 async fn put(caller: Caller, path: Segments, body: Fields) -> Status {
     caller.require(Tag::Policymaker)?;
     let client = scope::client(&caller, &path).await?;
-    let unknown = "the component is not supported; use shovel, federation-upstream or \
-                   federation-upstream-set";
-    let component = Component::from_name(path.get("component"))
-        .ok_or_else(|| ApiError::bad_request(unknown))?;
+    let Some(component) = Component::from_name(path.get("component")) else {
+        return Err(ApiError::bad_request(UNSUPPORTED_COMPONENT));
+    };
     let value = body.get("value").ok_or_else(|| missing("value"))?.to_string();
-    let mut parameter = Parameter::new(component, ParameterName::new(path.get("name"))?, value);
+    let name = ParameterName::new(path.get("name"))?;
+    let mut parameter = Parameter::new(component, name, value);
     parameter.owner = body.nonempty("owner")?.map(UserName::new).transpose()?;
-    Ok(put_status(client.put_parameter(parameter).await? == PutOutcome::Created))
+    let outcome = client.put_parameter(parameter).await?;
+    Ok(put_status(outcome == PutOutcome::Created))
 }
 
 async fn delete(caller: Caller, path: Segments) -> Status {
@@ -61,33 +73,47 @@ async fn delete(caller: Caller, path: Segments) -> Status {
 pub(super) async fn delete_of(component: Component, caller: &Caller, path: &Segments) -> Status {
     caller.require(Tag::Policymaker)?;
     let client = scope::client(caller, path).await?;
-    found(client.delete_parameter(component, ParameterName::new(path.get("name"))?).await?)
+    let name = ParameterName::new(path.get("name"))?;
+    let existed = client.delete_parameter(component, name).await?;
+    found(existed)
 }
 
+/// The status of a request that acts on an existing object: 204, or 404 if there was none.
 pub(super) fn found(existed: bool) -> Status {
-    existed.then_some(StatusCode::NO_CONTENT).ok_or_else(ApiError::not_found)
+    if existed { Ok(StatusCode::NO_CONTENT) } else { Err(ApiError::not_found()) }
 }
 
-/// The parameters that match the parts that the path has. Other users than those who may see links
-/// get none.
+/// The parameters that match the component, virtual host and name in the path, where it has them.
+/// A user who may not see links gets an empty list.
 async fn matching(
     caller: &Caller,
     path: &Segments,
     query: &Parameters,
 ) -> Result<Vec<Value>, ApiError> {
-    let (identity, hosts) = (caller.identity(), scope::hosts(caller, path).await?);
-    let mut all = Vec::new();
-    if !identity.has(Tag::Policymaker) && !identity.has(Tag::Monitoring) {
-        return Ok(all);
+    let identity = caller.identity();
+    let hosts = scope::hosts(caller, path).await?;
+    let may_see_links = identity.has(Tag::Policymaker) || identity.has(Tag::Monitoring);
+    if !may_see_links {
+        return Ok(Vec::new());
     }
-    let is = |part: &str, value: &str| path.optional(part).is_none_or(|wanted| wanted == value);
-    let secrets = !query.flag("masked")? && identity.has(Tag::Administrator);
+    let wants_masked = query.flag("masked")?;
+    let with_passwords = !wants_masked && identity.has(Tag::Administrator);
+
+    let mut matches = Vec::new();
     for host in hosts {
-        for one in caller.client(&host).await?.parameters(secrets).await? {
-            if is("component", one.component.name()) && is("name", one.name.as_str()) {
-                all.push(parameter::to_json(&one, &host));
+        let client = caller.client(&host).await?;
+        for stored in client.parameters(with_passwords).await? {
+            let is_selected = segment_allows(path, "component", stored.component.name())
+                && segment_allows(path, "name", stored.name.as_str());
+            if is_selected {
+                matches.push(parameter::to_json(&stored, &host));
             }
         }
     }
-    Ok(all)
+    Ok(matches)
+}
+
+/// Whether the path lacks `segment`, or has `value` there.
+fn segment_allows(path: &Segments, segment: &str, value: &str) -> bool {
+    path.optional(segment).is_none_or(|wanted| wanted == value)
 }

@@ -37,7 +37,8 @@ pub(super) async fn respond(
             let start: Start = serde_json::from_slice(&super::body::LOGIN.read(body).await?)
                 .map_err(|_| ApiError::bad_request("the body must be JSON with a redirect_uri"))?;
             let server = configured(gateway)?.server().await?;
-            let (state, verifier) = (token(), token());
+            let state = token();
+            let verifier = token();
             let url = authorization_url(&server, &start.redirect_uri, &state, &verifier);
             let issuer = server.issuer;
             Ok(Json(json!({ "url": url, "state": state, "verifier": verifier, "issuer": issuer })))

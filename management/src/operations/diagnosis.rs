@@ -114,7 +114,8 @@ fn add_degraded_brokers(facts: &Facts, explanation: &mut Explanation) {
 }
 
 fn add_critical_racks(facts: &Facts, explanation: &mut Explanation) {
-    let (queue, racks) = (&facts.condition.queue, &facts.brokers.registered.critical_racks);
+    let queue = &facts.condition.queue;
+    let racks = &facts.brokers.registered.critical_racks;
     for (rack, _) in racks {
         let outside = queue.replicas.iter().filter(|id| facts.brokers.rack(**id) != Some(rack));
         explanation.missing.push(format!(
@@ -139,122 +140,175 @@ fn add_critical_racks(facts: &Facts, explanation: &mut Explanation) {
 
 fn with_leader(facts: &Facts, leader: BrokerId) -> Explanation {
     let condition = &facts.condition;
-    let (name, needed) = (&condition.queue.name, usize::from(condition.queue.min_isr));
-    let starved = facts.host(leader).and_then(|holder| holder.replica()).is_some_and(|c| c.starved);
-    let live = condition.isr.iter().filter(|member| is_available(facts, **member)).count();
     let missing = replica_problems(facts);
-    if matches!(facts.host(leader).map(|holder| &holder.report), Some(ReplicaReport::NoResponse(_)))
-    {
-        return Explanation {
-            verdict: Verdict::LeaderUnresponsive,
-            sentence: format!(
-                "Queue {name} is led by broker {leader}, which does not respond: it is hung or \
-                 unreachable from here."
-            ),
-            missing,
-            advice: vec![format!(
-                "If it is hung, another broker takes over within the session timeout, so check \
-                 again. If that does not happen, restart broker {leader}."
-            )],
-        };
+    let leader_host = facts.host(leader);
+    let is_unresponsive =
+        leader_host.is_some_and(|host| matches!(host.report, ReplicaReport::NoResponse(_)));
+    if is_unresponsive {
+        return unresponsive_leader(facts, leader, missing);
     }
-    if starved || live < needed {
-        return Explanation {
-            verdict: Verdict::BelowMinIsr,
-            sentence: format!(
-                "Queue {name} is led by broker {leader} but cannot confirm publishes: {} in sync \
-                 and available, and min-isr is {needed}.",
-                replicas_are(live)
-            ),
-            missing,
-            advice: min_isr_advice(facts, leader),
-        };
+
+    let leader_replica = leader_host.and_then(|host| host.replica());
+    let is_starved = leader_replica.is_some_and(|replica| replica.starved);
+    let live = condition.isr.iter().filter(|member| is_available(facts, **member)).count();
+    if is_starved || live < usize::from(condition.queue.min_isr) {
+        return below_min_isr(facts, leader, live, missing);
     }
     if facts.refuses_publishes() {
-        return Explanation {
-            verdict: Verdict::DiskFull,
-            sentence: format!(
-                "Queue {name} is led by broker {leader}, which refuses publishes to it (code 304): its disk is too full for a queue of class {}.",
-                condition.queue.class
-            ),
-            missing,
-            advice: vec![
-                format!(
-                    "Free disk space on broker {leader}: consume or purge messages, or grow the \
-                     disk. Publishing resumes automatically."
-                ),
-                format!(
-                    "Or move the leadership to a broker with free space: `bellwether cluster \
-                     drain {leader}`."
-                ),
-            ],
-        };
+        return disk_full(facts, leader, missing);
     }
-    let moving = moving(facts);
-    let wanted = condition.queue.replicas.iter();
-    let lacking = wanted.filter(|broker| !condition.isr.iter().any(|m| m.broker == **broker));
-    let lacking: Vec<BrokerId> = lacking.copied().collect();
-    let all = condition.queue.replicas.len();
-    if !lacking.is_empty() || live < condition.isr.len() || unplaced_replicas(facts) > 0 {
-        let which = match lacking.as_slice() {
-            [] => String::new(),
-            [one] => format!(": the one on broker {one} is not"),
-            many => format!(": those on {} are not", brokers(many)),
-        };
-        let risk = match live {
-            1 => {
-                "Confirmed messages are stored on one disk only and would be lost with it. \
-                 Restore the other replicas first."
-            }
-            _ => "Nothing is at risk yet: publishes are still confirmed.",
-        };
-        let remedy = if !lacking.is_empty() && lacking.iter().all(|one| facts.is_slow(*one)) {
-            "If another replica fails, a slow one rejoins as soon as it has caught up."
-        } else {
-            "A lagging replica catches up automatically; a broker that is down must be started."
-        };
-        let mut advice = vec![format!("{risk} {remedy}")];
-        if unplaced_replicas(facts) > 0 {
-            advice.push(format!(
-                "The queue was declared with {} replicas but only {all} could be placed: start \
-                 more brokers, and the rest are created automatically.",
-                condition.replicas_wanted
-            ));
+
+    let mut lacking = Vec::new();
+    for broker in &condition.queue.replicas {
+        let is_in_sync = condition.isr.iter().any(|member| member.broker == *broker);
+        if !is_in_sync {
+            lacking.push(*broker);
         }
-        advice.extend(moving);
-        return Explanation {
-            verdict: Verdict::ReplicaMissing,
-            sentence: format!(
-                "Queue {name} is led by broker {leader} and confirms messages, but only {} of {} \
-                 replicas {} in sync{which}.",
-                condition.isr.len(),
-                condition.replicas_wanted,
-                if condition.isr.len() == 1 { "is" } else { "are" },
-            ),
-            missing,
-            advice,
-        };
     }
-    if !moving.is_empty() {
+    let is_under_replicated =
+        !lacking.is_empty() || live < condition.isr.len() || unplaced_replicas(facts) > 0;
+    if is_under_replicated {
+        return under_replicated(facts, leader, live, &lacking, missing);
+    }
+    fully_replicated(facts, leader, missing)
+}
+
+fn unresponsive_leader(facts: &Facts, leader: BrokerId, missing: Vec<String>) -> Explanation {
+    let name = &facts.condition.queue.name;
+    Explanation {
+        verdict: Verdict::LeaderUnresponsive,
+        sentence: format!(
+            "Queue {name} is led by broker {leader}, which does not respond: it is hung or \
+             unreachable from here."
+        ),
+        missing,
+        advice: vec![format!(
+            "If it is hung, another broker takes over within the session timeout, so check \
+             again. If that does not happen, restart broker {leader}."
+        )],
+    }
+}
+
+/// `live` is the number of in-sync replicas that are available.
+fn below_min_isr(
+    facts: &Facts,
+    leader: BrokerId,
+    live: usize,
+    missing: Vec<String>,
+) -> Explanation {
+    let name = &facts.condition.queue.name;
+    let needed = facts.condition.queue.min_isr;
+    Explanation {
+        verdict: Verdict::BelowMinIsr,
+        sentence: format!(
+            "Queue {name} is led by broker {leader} but cannot confirm publishes: {} in sync \
+             and available, and min-isr is {needed}.",
+            replicas_are(live)
+        ),
+        missing,
+        advice: min_isr_advice(facts, leader),
+    }
+}
+
+fn disk_full(facts: &Facts, leader: BrokerId, missing: Vec<String>) -> Explanation {
+    let name = &facts.condition.queue.name;
+    Explanation {
+        verdict: Verdict::DiskFull,
+        sentence: format!(
+            "Queue {name} is led by broker {leader}, which refuses publishes to it (code 304): its \
+             disk is too full for a queue of class {}.",
+            facts.condition.queue.class
+        ),
+        missing,
+        advice: vec![
+            format!(
+                "Free disk space on broker {leader}: consume or purge messages, or grow the \
+                 disk. Publishing resumes automatically."
+            ),
+            format!(
+                "Or move the leadership to a broker with free space: `bellwether cluster \
+                 drain {leader}`."
+            ),
+        ],
+    }
+}
+
+/// `live` is the number of in-sync replicas that are available. `lacking` lists the brokers whose
+/// replica is not in the ISR.
+fn under_replicated(
+    facts: &Facts,
+    leader: BrokerId,
+    live: usize,
+    lacking: &[BrokerId],
+    missing: Vec<String>,
+) -> Explanation {
+    let condition = &facts.condition;
+    let name = &condition.queue.name;
+    let all = condition.queue.replicas.len();
+    let which = match lacking {
+        [] => String::new(),
+        [one] => format!(": the one on broker {one} is not"),
+        many => format!(": those on {} are not", brokers(many)),
+    };
+    let risk = match live {
+        1 => {
+            "Confirmed messages are stored on one disk only and would be lost with it. \
+             Restore the other replicas first."
+        }
+        _ => "Nothing is at risk yet: publishes are still confirmed.",
+    };
+    let remedy = if !lacking.is_empty() && lacking.iter().all(|one| facts.is_slow(*one)) {
+        "If another replica fails, a slow one rejoins as soon as it has caught up."
+    } else {
+        "A lagging replica catches up automatically; a broker that is down must be started."
+    };
+    let mut advice = vec![format!("{risk} {remedy}")];
+    if unplaced_replicas(facts) > 0 {
+        advice.push(format!(
+            "The queue was declared with {} replicas but only {all} could be placed: start \
+             more brokers, and the rest are created automatically.",
+            condition.replicas_wanted
+        ));
+    }
+    advice.extend(moving(facts));
+    Explanation {
+        verdict: Verdict::ReplicaMissing,
+        sentence: format!(
+            "Queue {name} is led by broker {leader} and confirms messages, but only {} of {} \
+             replicas {} in sync{which}.",
+            condition.isr.len(),
+            condition.replicas_wanted,
+            if condition.isr.len() == 1 { "is" } else { "are" },
+        ),
+        missing,
+        advice,
+    }
+}
+
+fn fully_replicated(facts: &Facts, leader: BrokerId, missing: Vec<String>) -> Explanation {
+    let queue = &facts.condition.queue;
+    let name = &queue.name;
+    let moves = moving(facts);
+    if !moves.is_empty() {
         return Explanation {
             verdict: Verdict::Moving,
             sentence: format!(
                 "Queue {name} is healthy, led by broker {leader}, and is being moved."
             ),
             missing,
-            advice: moving,
+            advice: moves,
         };
     }
+    let replicas = match queue.replicas.len() {
+        1 => "its only replica is".to_owned(),
+        all => format!("all {all} replicas are"),
+    };
     Explanation {
         verdict: Verdict::Healthy,
         sentence: format!(
-            "Queue {name} is healthy: broker {leader} leads it in epoch {}, and {} in sync.",
-            condition.queue.epoch,
-            if all == 1 {
-                "its only replica is".to_owned()
-            } else {
-                format!("all {all} replicas are")
-            }
+            "Queue {name} is healthy: broker {leader} leads it in epoch {}, and {replicas} in \
+             sync.",
+            queue.epoch
         ),
         missing,
         advice: Vec::new(),
@@ -294,8 +348,6 @@ fn without_whole_replica(facts: &Facts) -> Explanation {
 
 fn without_leader(facts: &Facts) -> Explanation {
     let condition = &facts.condition;
-    let name = &condition.queue.name;
-    let in_sync: Vec<BrokerId> = condition.isr.iter().map(|member| member.broker).collect();
     let mut missing = replica_problems(facts);
     if let Some(resigned) = &condition.resigned {
         missing.insert(
@@ -306,23 +358,35 @@ fn without_leader(facts: &Facts) -> Explanation {
     if let Some(survivor) = facts.sole_survivor() {
         return awaiting_verification(facts, survivor.member.broker, missing);
     }
-    if let Some(fit) = condition.isr.iter().find(|member| facts.usable(**member).is_some()) {
-        return Explanation {
-            verdict: Verdict::Electing,
-            sentence: format!(
-                "Queue {name} currently has no leader; broker {} has an in-sync replica and can \
-                 take over.",
-                fit.broker
-            ),
-            missing,
-            advice: vec![
-                "An election takes a moment, or up to the session timeout if the previous leader \
-                 is frozen or isolated. If this persists, check that this broker can reach the \
-                 coordinator."
-                    .to_owned(),
-            ],
-        };
+    if let Some(eligible) = condition.isr.iter().find(|member| facts.usable(**member).is_some()) {
+        return electing(facts, eligible.broker, missing);
     }
+    without_eligible_replica(facts, missing)
+}
+
+fn electing(facts: &Facts, successor: BrokerId, missing: Vec<String>) -> Explanation {
+    let name = &facts.condition.queue.name;
+    Explanation {
+        verdict: Verdict::Electing,
+        sentence: format!(
+            "Queue {name} currently has no leader; broker {successor} has an in-sync replica and \
+             can take over."
+        ),
+        missing,
+        advice: vec![
+            "An election takes a moment, or up to the session timeout if the previous leader \
+             is frozen or isolated. If this persists, check that this broker can reach the \
+             coordinator."
+                .to_owned(),
+        ],
+    }
+}
+
+/// Every in-sync replica is down or unusable.
+fn without_eligible_replica(facts: &Facts, missing: Vec<String>) -> Explanation {
+    let condition = &facts.condition;
+    let name = &condition.queue.name;
+    let in_sync: Vec<BrokerId> = condition.isr.iter().map(|member| member.broker).collect();
     let live = condition.isr.iter().find(|member| facts.is_live(member.broker));
     let recover = format!(
         "Only if they are permanently lost: `bellwether recover {}` previews the data loss of \

@@ -44,7 +44,8 @@ pub async fn issues(client: &Client) -> Vec<Issue> {
 
 fn problem(link: &LinkStats) -> Option<String> {
     let lasts = link.state != LinkState::Running && link.activity.as_ref()?.state_ms >= GRACE_MS;
-    let (host, state) = (&link.virtual_host, link.state.name());
+    let host = &link.virtual_host;
+    let state = link.state.name();
     let reason = link.reason.as_ref().filter(|_| lasts)?.replace(char::is_control, " ");
     Some(format!("The {link} in virtual host {host} is {state}: {reason}."))
 }

@@ -47,7 +47,8 @@ pub fn lines<'a>(ports: impl IntoIterator<Item = &'a OpenPort>) -> Vec<String> {
         let ids: Vec<_> = ports.iter().map(|port| port.broker).collect();
         let mut addresses: Vec<&str> = ports.iter().map(|port| port.address.as_str()).collect();
         addresses.dedup();
-        let (who, addresses) = (brokers(&ids), addresses.join(", "));
+        let who = brokers(&ids);
+        let addresses = addresses.join(", ");
         format!("No login on {setting} of {who} ({addresses}): {}.", risk(setting))
     });
     lines.collect()

@@ -76,8 +76,8 @@ impl Reader {
     }
 
     pub(super) fn read_binding(&mut self, row: Row<'_>) -> Result<(), Invalid> {
-        let (source, name) =
-            (ExchangeName::new(&row.object.name)?, row.fields.required("destination")?);
+        let source = ExchangeName::new(&row.object.name)?;
+        let name = row.fields.required("destination")?;
         let destination = match row.fields.nonempty("destination_type")?.unwrap_or("queue") {
             "queue" => Destination::Queue(QueueName::new(name)?),
             "exchange" => Destination::Exchange(ExchangeName::new(name)?),

@@ -225,8 +225,8 @@ mod tests {
     /// What an import of `password` does to a `guest` who may log in from anywhere.
     fn planned(password: &str, is_importer: bool) -> Option<AccountUpdate> {
         let name = UserName::new(GUEST).unwrap();
-        let (mut current, mut update) =
-            (Account::new(name.clone()), AccountUpdate::new(name.clone()));
+        let mut current = Account::new(name.clone());
+        let mut update = AccountUpdate::new(name.clone());
         (current.has_password, current.secret) = (true, secret("private"));
         update.secret = secret(password);
         let (existing, login) = (Existing::Replace, Login::Http(name.clone()));

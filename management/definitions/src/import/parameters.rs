@@ -17,7 +17,8 @@ impl Planner {
         client: &Client,
         wanted: BTreeMap<(Component, ParameterName), Value>,
     ) -> Result<Vec<Step>, Error> {
-        let (host, mut steps) = (client.virtual_host(), Vec::new());
+        let host = client.virtual_host();
+        let mut steps = Vec::new();
         let found = if wanted.is_empty() { Vec::new() } else { client.parameters(true).await? };
         for ((component, name), value) in wanted {
             let object = Object::new(Kind::Other(component.name()), Some(host), &name);

@@ -35,8 +35,8 @@ pub(super) fn routes() -> Vec<Route> {
 }
 
 async fn list(caller: Caller, path: Segments, parameters: Parameters) -> Answer {
-    let (limit, declared) =
-        (limit(&parameters, LIMIT_DEFAULT, LIMIT_MAX)?, parameters.flag("declared")?);
+    let limit = limit(&parameters, LIMIT_DEFAULT, LIMIT_MAX)?;
+    let declared = parameters.flag("declared")?;
     let mut newest = Vec::new();
     for host in scope::hosts(&caller, &path).await? {
         let elections =

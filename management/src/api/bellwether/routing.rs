@@ -124,8 +124,9 @@ fn trace(
     for binding in bindings {
         by_source.entry(binding.exchange.clone()).or_default().push(binding);
     }
-    let (mut steps, mut visited, mut pending) =
-        (Vec::new(), HashSet::new(), VecDeque::from([start]));
+    let mut steps = Vec::new();
+    let mut visited = HashSet::new();
+    let mut pending = VecDeque::from([start]);
     while let Some(exchange) = pending.pop_front() {
         let Some(known) = exchanges.get(&exchange) else { continue };
         if !visited.insert(exchange.clone()) {

@@ -64,12 +64,14 @@ async fn totals(caller: Caller) -> Answer {
 }
 
 async fn sessions(caller: Caller, path: Segments, parameters: Parameters) -> Answer {
-    let (query, client) = (query(&parameters, "")?, scope::client(&caller, &path).await?);
+    let query = query(&parameters, "")?;
+    let client = scope::client(&caller, &path).await?;
     Ok(page_json(&from_leader(topic_log::QUEUE, client.sessions(query)).await?, session_json))
 }
 
 async fn retained(caller: Caller, path: Segments, parameters: Parameters) -> Answer {
-    let (query, client) = (query(&parameters, "#")?, scope::client(&caller, &path).await?);
+    let query = query(&parameters, "#")?;
+    let client = scope::client(&caller, &path).await?;
     let page = from_leader(topic_log::QUEUE, client.retained_messages(query)).await?;
     Ok(page_json(&page, retained_json))
 }
