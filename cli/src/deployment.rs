@@ -277,14 +277,8 @@ fn of_kind<'a>(documents: &'a [Value], kind: &str) -> Vec<&'a Value> {
     documents.iter().filter(|document| document["kind"] == kind).collect()
 }
 
-#[test]
-fn the_stateful_set_arguments_parse_and_all_ports_agree() {
-    let all = documents("deploy/kubernetes/bellwether.yaml");
-    let config = of_kind(&all, "ConfigMap")[0]["data"]["bellwether.toml"].as_str().unwrap();
-    let file = FileLayer::parse(Path::new("bellwether.toml"), config).unwrap();
-    let set = of_kind(&all, "StatefulSet")[0];
-    let pod = &set["spec"]["template"]["spec"];
-    let container = &pod["containers"][0];
+/// Parses the command line and environment of the container as the pod `bellwether-2` would.
+fn serve_arguments_of_third_pod(container: &Value, file: &FileLayer) -> clap::ArgMatches {
     assert_eq!(words(&container["command"]), ["/bin/sh", "-c"]);
     let script = words(&container["args"]).remove(0);
     // Expand the script as the shell of the third pod would.
@@ -300,7 +294,18 @@ fn the_stateful_set_arguments_parse_and_all_ports_agree() {
         flags_of_variables(variables.iter().map(|(n, v)| (n.as_str(), v.as_str())).chain(own));
     let line = std::iter::once("bellwether".to_owned()).chain(line).chain(flags);
     let matches = command.try_get_matches_from(line).unwrap();
-    let matches = matches.subcommand_matches("serve").unwrap();
+    matches.subcommand_matches("serve").unwrap().clone()
+}
+
+#[test]
+fn the_stateful_set_arguments_parse_and_all_ports_agree() {
+    let all = documents("deploy/kubernetes/bellwether.yaml");
+    let config = of_kind(&all, "ConfigMap")[0]["data"]["bellwether.toml"].as_str().unwrap();
+    let file = FileLayer::parse(Path::new("bellwether.toml"), config).unwrap();
+    let set = of_kind(&all, "StatefulSet")[0];
+    let pod = &set["spec"]["template"]["spec"];
+    let container = &pod["containers"][0];
+    let matches = &serve_arguments_of_third_pod(container, &file);
     assert_eq!(matches.get_one::<u32>("id"), Some(&3));
     assert_eq!(matches.get_one::<bool>("standalone"), Some(&false));
 

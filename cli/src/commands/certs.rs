@@ -201,8 +201,8 @@ impl CertDir<'_> {
     /// Writes a key and its certificate. The certificate goes last because readers wait for that
     /// file.
     fn write_pair(&self, name: &str, pair: &Pair) -> Result<(), Failure> {
-        let (certificate, key) =
-            (self.path(&format!("{name}.crt")), self.path(&format!("{name}.key")));
+        let certificate = self.path(&format!("{name}.crt"));
+        let key = self.path(&format!("{name}.key"));
         refuse_existing(&certificate)?;
         write_new(&key, &pair.key)?;
         write_new(&certificate, &pair.certificate)?;

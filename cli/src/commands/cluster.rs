@@ -285,17 +285,7 @@ async fn drain_broker(
     let status = client.cluster_status().await?;
     let Some(before) = Remaining::of(&status, broker, drain) else {
         if wanted == DrainGoal::Retired && !how.dry_run {
-            // The broker holds nothing. Only its stored record distinguishes it from one that never
-            // existed.
-            return match client.retire(BrokerId(broker)).await {
-                Ok(()) => print_result(
-                    json,
-                    broker,
-                    &format!("broker {broker} is retired: nothing is left to move"),
-                ),
-                Err(DrainError::NoSuchBroker { message }) => Err(Failure::NotDone(message)),
-                Err(error) => Err(error.into()),
-            };
+            return retire_empty_broker(client, json, broker).await;
         }
         return Err(Failure::NotDone(no_broker(&status, broker)));
     };
@@ -305,24 +295,20 @@ async fn drain_broker(
         &status,
         how.dry_run.then_some(BrokerId(broker)),
     );
-    let others = |one: &&bellwether_client::BrokerStatus| {
-        one.address.broker.0 != broker && one.drain.is_none()
-    };
-    if before.replicas > 0 && status.brokers.iter().filter(others).count() == 0 {
+    let has_other_target =
+        status.brokers.iter().any(|one| one.address.broker.0 != broker && one.drain.is_none());
+    if before.replicas > 0 && !has_other_target {
         return Err(Failure::NotDone(format!(
             "no other live, undrained broker can take the replicas of broker {broker}: start one \
              first"
         )));
     }
     if how.dry_run {
-        return print_result_with_blocked(
-            json,
-            broker,
-            &format!("would move {} away from broker {broker}", before.description()),
-            &stuck,
-        );
+        let text = format!("would move {} away from broker {broker}", before.description());
+        return print_result_with_blocked(json, broker, &text, &stuck);
     }
-    if before.leads > 0 && !how.no_wait && status.brokers.len() == 1 && status.absent.is_empty() {
+    let is_only_broker = status.brokers.len() == 1 && status.absent.is_empty();
+    if before.leads > 0 && !how.no_wait && is_only_broker {
         return Err(Failure::NotDone(format!(
             "broker {broker} is the only broker, so no other can lead its queues: stop it with SIGTERM"
         )));
@@ -334,19 +320,39 @@ async fn drain_broker(
         }
     }
     if how.no_wait {
-        return print_result_with_blocked(
-            json,
-            broker,
-            &format!(
-                "moving {} away from broker {broker}; `bellwether cluster status` shows the \
-                 progress",
-                before.description()
-            ),
-            &stuck,
+        let text = format!(
+            "moving {} away from broker {broker}; `bellwether cluster status` shows the progress",
+            before.description()
         );
+        return print_result_with_blocked(json, broker, &text, &stuck);
     }
     wait_until_moved(client, broker, drain, before).await?;
-    let next = match wanted {
+    let next = advice_after_drain(&status, broker, wanted);
+    let done = match (before.all(), drain) {
+        (0, Drain::Leaderships) => format!("broker {broker} leads no queues"),
+        (0, Drain::Copies) => format!("broker {broker} holds no replicas"),
+        (_, _) => format!("{} moved away from broker {broker}", before.description()),
+    };
+    print_result(json, broker, &format!("{done}: {next}"))
+}
+
+/// Retires a broker that holds nothing. Only its stored record distinguishes it from one that never
+/// existed.
+async fn retire_empty_broker(client: &Client, json: bool, broker: u32) -> Result<(), Failure> {
+    match client.retire(BrokerId(broker)).await {
+        Ok(()) => {
+            let text = format!("broker {broker} is retired: nothing is left to move");
+            print_result(json, broker, &text)
+        }
+        Err(DrainError::NoSuchBroker { message }) => Err(Failure::NotDone(message)),
+        Err(error) => Err(error.into()),
+    }
+}
+
+/// What the operator can do with `broker` once its drain is complete.
+fn advice_after_drain(status: &ClusterStatus, broker: u32, wanted: DrainGoal) -> String {
+    let is_live = status.brokers.iter().any(|one| one.address.broker.0 == broker);
+    match wanted {
         DrainGoal::Leaderships => {
             format!("after maintenance, run `bellwether cluster drain {broker} --undo`")
         }
@@ -356,17 +362,9 @@ async fn drain_broker(
                  will not return with this disk"
             )
         }
-        DrainGoal::Retired if status.brokers.iter().any(|one| one.address.broker.0 == broker) => {
-            "it can be stopped permanently".to_owned()
-        }
+        DrainGoal::Retired if is_live => "it can be stopped permanently".to_owned(),
         DrainGoal::Retired => "it can stay offline permanently".to_owned(),
-    };
-    let done = match (before.all(), drain) {
-        (0, Drain::Leaderships) => format!("broker {broker} leads no queues"),
-        (0, Drain::Copies) => format!("broker {broker} holds no replicas"),
-        (_, _) => format!("{} moved away from broker {broker}", before.description()),
-    };
-    print_result(json, broker, &format!("{done}: {next}"))
+    }
 }
 
 async fn wait_until_moved(

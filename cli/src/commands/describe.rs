@@ -42,7 +42,12 @@ pub async fn run(client: &Client, name: &QueueName, json: bool) -> Result<(), Fa
         Ok(described) => (&described.queue, Some(&described.counts)),
         Err(_) => (&condition.queue, None),
     };
-    describe((queue, &stats), counts, &bindings, condition.taint, json)?;
+    let taint = condition.taint.as_ref();
+    if json {
+        print_json(&description_json(queue, &stats, counts, &bindings, taint))?;
+    } else {
+        print_table(&description_table(queue, &stats, counts, &bindings, taint))?;
+    }
     counted.map(|_| ())
 }
 
@@ -148,44 +153,71 @@ fn length_limit_rows(limits: QueueLimits, effective: &Value) -> Vec<(&'static st
     rows
 }
 
-fn describe(
-    (queue, stats): (&QueueSummary, &Stats),
+fn description_json(
+    queue: &QueueSummary,
+    stats: &Stats,
     counts: Option<&QueueCounts>,
     bindings: &[Binding],
-    taint: Option<TaintNote>,
-    json: bool,
-) -> Result<(), Failure> {
-    let effective = effective_options(stats);
-    if json {
-        let mut value = summary_json(queue);
-        let ignored = |stats: &QueueStats| -> Value {
-            stats
-                .ignored
-                .iter()
-                .map(|one| json!({ "name": one.name, "reason": one.reason }))
-                .collect()
-        };
-        value["ignored"] = stats.as_ref().ok().map(ignored).into();
-        value["effective_options"] = effective;
-        value["counts"] = counts.map(|counts| json!({
-            "enqueued": counts.enqueued, "ready": counts.ready, "delivered": counts.delivered,
-            "settled": counts.settled, "purged": counts.purged, "expired": counts.expired, "undeliverable": counts.undeliverable, "dropped": counts.dropped,
-            "dead_lettered": counts.dead_lettered, "dead_letters_waiting": counts.dead_letters_waiting, "consumers": counts.consumers,
-            "delayed": counts.delayed, "bytes": bytes(counts), "high_watermark": counts.high_watermark.0, "log_end": counts.log_end.0,
-        })).into();
-        let bound = bindings.iter().map(|binding| {
-            let mut bound = exchange::binding_json(binding);
-            if let Some(fields) = bound.as_object_mut() {
-                fields.remove("queue");
-            }
-            bound
-        });
-        value["bindings"] = bound.collect();
-        value["tainted"] = taint.as_ref().map(|taint| json!({
-            "epoch": taint.epoch.0, "at_ms": taint.at_ms, "lost": taint.lost, "more": taint.more, "cleared": cleared_json(taint),
-        })).into();
-        return print_json(&value);
+    taint: Option<&TaintNote>,
+) -> Value {
+    let mut value = summary_json(queue);
+    value["ignored"] = stats.as_ref().ok().map(ignored_json).into();
+    value["effective_options"] = effective_options(stats);
+    value["counts"] = counts.map(counts_json).into();
+    value["bindings"] = bindings.iter().map(binding_json_without_queue).collect();
+    value["tainted"] = taint.map(taint_json).into();
+    value
+}
+
+fn ignored_json(stats: &QueueStats) -> Value {
+    stats.ignored.iter().map(|one| json!({ "name": one.name, "reason": one.reason })).collect()
+}
+
+fn counts_json(counts: &QueueCounts) -> Value {
+    json!({
+        "enqueued": counts.enqueued,
+        "ready": counts.ready,
+        "delivered": counts.delivered,
+        "settled": counts.settled,
+        "purged": counts.purged,
+        "expired": counts.expired,
+        "undeliverable": counts.undeliverable,
+        "dropped": counts.dropped,
+        "dead_lettered": counts.dead_lettered,
+        "dead_letters_waiting": counts.dead_letters_waiting,
+        "consumers": counts.consumers,
+        "delayed": counts.delayed,
+        "bytes": bytes(counts),
+        "high_watermark": counts.high_watermark.0,
+        "log_end": counts.log_end.0,
+    })
+}
+
+fn binding_json_without_queue(binding: &Binding) -> Value {
+    let mut value = exchange::binding_json(binding);
+    if let Some(fields) = value.as_object_mut() {
+        fields.remove("queue");
     }
+    value
+}
+
+fn taint_json(taint: &TaintNote) -> Value {
+    json!({
+        "epoch": taint.epoch.0,
+        "at_ms": taint.at_ms,
+        "lost": taint.lost,
+        "more": taint.more,
+        "cleared": cleared_json(taint),
+    })
+}
+
+fn description_table(
+    queue: &QueueSummary,
+    stats: &Stats,
+    counts: Option<&QueueCounts>,
+    bindings: &[Binding],
+    taint: Option<&TaintNote>,
+) -> Table {
     let mut rows = Table::plain();
     for (what, value) in [
         ("queue", queue.name.to_string()),
@@ -200,17 +232,29 @@ fn describe(
     ] {
         rows.add_row([what, &value]);
     }
+    add_option_rows(&mut rows, queue, stats);
+    if let Some(counts) = counts {
+        for (what, value) in counted_rows(counts) {
+            rows.add_row([what, &value]);
+        }
+    }
+    if let Some(taint) = taint {
+        add_taint_row(&mut rows, taint);
+    }
+    for binding in bindings {
+        let text = format!("{}{}", binding.exchange, exchange::binding_criteria(binding));
+        rows.add_row(["bound to", &text]);
+    }
+    rows
+}
+
+/// Adds the queue's policy and the options in effect.
+fn add_option_rows(rows: &mut Table, queue: &QueueSummary, stats: &Stats) {
+    let effective = effective_options(stats);
     if let Some(policy) = &queue.policy {
         rows.add_row(["policy", &format!("{policy} (included in the values below)")]);
     }
-    let given_up = if queue.dead_letters.exchange.is_some() { "dead-lettered" } else { "removed" };
-    let returns = match queue.limits.delivery_limit {
-        _ if effective[key::DELIVERY_LIMIT] == 0 => format!("no requeue, {given_up} at once"),
-        None | Some(0) => "unlimited".to_owned(),
-        Some(1) => format!("1 requeue, then {given_up}"),
-        Some(limit) => format!("{} requeues, then {given_up}", grouped(limit.into())),
-    };
-    rows.add_row(["delivery limit", &returns]);
+    rows.add_row(["delivery limit", &delivery_limit_text(queue, &effective)]);
     if let Some(ttl) = queue.limits.message_ttl_ms {
         rows.add_row(["message TTL", &DurationArg::from_millis(ttl).to_string()]);
     }
@@ -223,8 +267,8 @@ fn describe(
             if exchange.is_default() { "the default exchange" } else { exchange.as_str() };
         rows.add_row(["dead-letter exchange", &format!("{exchange}, {by}")]);
     }
-    if let Some(most) = queue.limits.max_priority {
-        rows.add_row(["delivery order", &format!("by priority, up to {most}")]);
+    if let Some(max) = queue.limits.max_priority {
+        rows.add_row(["delivery order", &format!("by priority, up to {max}")]);
     }
     if let Some(delays) = queue.limits.retries {
         rows.add_row(["retry delay", &retries_text(delays)]);
@@ -235,31 +279,34 @@ fn describe(
     if queue.lifetime.auto_delete {
         rows.add_row(["auto-delete", "when its last consumer leaves"]);
     }
-    for (what, text) in
-        length_limit_rows(queue.limits, &effective).into_iter().chain(further_rows(stats))
-    {
+    for (what, text) in length_limit_rows(queue.limits, &effective) {
         rows.add_row([what, &text]);
     }
-    for (what, value) in counts.map(counted_rows).into_iter().flatten() {
-        rows.add_row([what, &value]);
+    for (what, text) in further_rows(stats) {
+        rows.add_row([what, &text]);
     }
-    if let Some(taint) = taint {
-        let (at, lost) = (time(taint.at_ms), grouped(taint.lost));
-        let more = if taint.more { ", possibly more" } else { "" };
-        let text = format!("unclean leader election at {at}: {lost} confirmed messages lost{more}");
-        match &taint.cleared {
-            None => rows.add_row(["TAINTED", &text]),
-            Some(cleared) => rows.add_row([
-                "was tainted",
-                &format!("{text}; cleared by {} at {}", cleared.by, time(cleared.at_ms)),
-            ]),
-        };
+}
+
+fn delivery_limit_text(queue: &QueueSummary, effective: &Value) -> String {
+    let given_up = if queue.dead_letters.exchange.is_some() { "dead-lettered" } else { "removed" };
+    match queue.limits.delivery_limit {
+        _ if effective[key::DELIVERY_LIMIT] == 0 => format!("no requeue, {given_up} at once"),
+        None | Some(0) => "unlimited".to_owned(),
+        Some(1) => format!("1 requeue, then {given_up}"),
+        Some(limit) => format!("{} requeues, then {given_up}", grouped(limit.into())),
     }
-    for binding in bindings {
-        rows.add_row([
-            "bound to",
-            &format!("{}{}", binding.exchange, exchange::binding_criteria(binding)),
-        ]);
+}
+
+fn add_taint_row(rows: &mut Table, taint: &TaintNote) {
+    let at = time(taint.at_ms);
+    let lost = grouped(taint.lost);
+    let more = if taint.more { ", possibly more" } else { "" };
+    let text = format!("unclean leader election at {at}: {lost} confirmed messages lost{more}");
+    match &taint.cleared {
+        None => rows.add_row(["TAINTED", &text]),
+        Some(cleared) => {
+            let text = format!("{text}; cleared by {} at {}", cleared.by, time(cleared.at_ms));
+            rows.add_row(["was tainted", &text]);
+        }
     }
-    print_table(&rows)
 }

@@ -46,7 +46,8 @@ fn the_index_links_to_every_page() {
 fn broken_links(page: &Page) -> Vec<String> {
     let mut broken = Vec::new();
     for Link { path, anchor } in links(page) {
-        let (from, to) = (page.path.display(), path.display());
+        let from = page.path.display();
+        let to = path.display();
         if !root().join(&path).exists() {
             broken.push(format!("{from}: there is no {to}"));
         } else if let Some(anchor) = anchor

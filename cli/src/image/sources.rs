@@ -28,7 +28,8 @@ pub fn read(
     let others = OTHER_FILES.iter().map(|name| Path::new(DIRECTORY).join(name));
     for path in others.chain(variables.get("RABBITMQ_ADVANCED_CONFIG_FILE").map(PathBuf::from)) {
         if exists(&path)? {
-            let (name, text) = (path.to_string_lossy(), read_file(&path)?);
+            let name = path.to_string_lossy();
+            let text = read_file(&path)?;
             let warning = ignore(&name, &text)?;
             match protocols::enabled(&name, &text) {
                 ports if path.ends_with("enabled_plugins") && !ports.is_empty() => {

@@ -75,7 +75,8 @@ fn settings_that_protect_the_broker_or_form_a_cluster_are_refused() {
         ("definitions.import_backend = https", "local_filesystem"),
         ("cluster_formation.peer_discovery_backend = k8s", "BELLWETHER_ZOOKEEPER"),
     ] {
-        let (error, key) = (error(line), line.split(' ').next().unwrap());
+        let error = error(line);
+        let key = line.split(' ').next().unwrap();
         assert!(error.starts_with(&format!("{key} (a.conf, line 1) ")), "{error}");
         assert!(error.contains(advice), "{error}");
     }

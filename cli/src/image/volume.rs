@@ -35,7 +35,8 @@ pub fn data_directory(
         [] => check_writable(volume).map(|()| volume.join(SUBDIRECTORY)),
         [data] => {
             if !data.starts_with(volume) {
-                let (data, volume) = (data.display(), volume.display());
+                let data = data.display();
+                let volume = volume.display();
                 warnings.push(format!("the data stays in {data}, outside the volume at {volume}"));
             }
             check_writable(data).map(|()| data.clone())

@@ -28,7 +28,7 @@ use std::time::Duration;
 
 use bellwether_broker::{Coordination, Hooks};
 use bellwether_cluster::config::reload::LiveConfig;
-use bellwether_cluster::config::{Addresses, BrokerConfig};
+use bellwether_cluster::config::{Addresses, BrokerConfig, Listeners};
 use bellwether_protocol::ids::BrokerId;
 use bellwether_shard::telemetry::health::Health;
 use clap::{ArgMatches, Args};
@@ -191,7 +191,7 @@ struct ReloadInputs {
 async fn start(
     args: &ServeArgs,
     identity: &IdentitySections,
-    retuning: ReloadInputs,
+    reload_inputs: ReloadInputs,
 ) -> Result<
     Started<impl Future<Output = Result<(), bellwether_broker::BrokerError>> + use<>>,
     Failure,
@@ -215,7 +215,9 @@ async fn start(
     let cluster = settings.tls.cluster(&tls)?;
     let checked = addresses::check(settings, &tls).map_err(Failure::usage)?;
     let open_ports = open_ports::find(settings, &checked);
-    open_ports.iter().for_each(|port| warn!("{}", open_ports::warning(port)));
+    for port in &open_ports {
+        warn!("{}", open_ports::warning(port));
+    }
     let (listeners, addresses) =
         addresses::bind(settings, tls).await.map_err(|error| match error {
             addresses::AddressError::CannotBind { .. } => Failure::not_done(error),
@@ -228,22 +230,12 @@ async fn start(
     tokio::spawn(providers.keep_keys_fresh());
     config.amqp.guest = args.amqp_guest;
     let ready = Ready::new(&config, &listeners);
-    let (health, shutdown) = (Arc::new(Health::default()), CancellationToken::new());
-    let ReloadInputs { arguments, values, log } = retuning;
+    let health = Arc::new(Health::default());
+    let shutdown = CancellationToken::new();
+    let ReloadInputs { arguments, values, log } = reload_inputs;
     let (reconfigurer, config) = Reconfigurer::new(arguments, values, log, config);
     let reconfigurer = Arc::new(reconfigurer.with_identity(identity.clone()));
-    let mut reloads = Reloads::default();
-    reloads.add("the configuration", {
-        let reconfigurer = reconfigurer.clone();
-        move || reconfigurer.reload()
-    });
-    reloads.add("the certificates", {
-        let tls = listeners.tls.clone();
-        move || {
-            tls.reload();
-            Ok("any certificate errors are logged separately".to_owned())
-        }
-    });
+    let reloads = reloads_on_sighup(&reconfigurer, &listeners);
     let (liveness, beats) = watch::channel(0);
     let live = LiveConfig { config, settings: reconfigurer.clone(), liveness };
     let http = gateway::http_service(&settings.http, &listeners);
@@ -259,6 +251,23 @@ async fn start(
     );
     let notify = Notify::new(beats);
     Ok(Started { broker, health, shutdown, ready, reconfigurer, reloads, notify })
+}
+
+/// The configuration and the certificates, which SIGHUP reloads in this order.
+fn reloads_on_sighup(reconfigurer: &Arc<Reconfigurer>, listeners: &Listeners) -> Reloads {
+    let mut reloads = Reloads::default();
+    reloads.add("the configuration", {
+        let reconfigurer = reconfigurer.clone();
+        move || reconfigurer.reload()
+    });
+    reloads.add("the certificates", {
+        let tls = listeners.tls.clone();
+        move || {
+            tls.reload();
+            Ok("any certificate errors are logged separately".to_owned())
+        }
+    });
+    reloads
 }
 
 /// Drives the broker until it exits: announces readiness, reloads on SIGHUP, and shuts down on

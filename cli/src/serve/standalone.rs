@@ -63,7 +63,8 @@ pub fn first_user(settings: &Settings) -> Result<Option<FirstUser>, Failure> {
 
 /// Whether the broker is standalone. A missing setting never changes a data directory's mode.
 fn choose_mode(settings: &Settings, has_coordinator: bool) -> Result<bool, String> {
-    let (dir, data) = (&settings.data, settings.data.display());
+    let dir = &settings.data;
+    let data = settings.data.display();
     let was_standalone =
         if has_coordinator { is_standalone_dir(dir) } else { was_standalone_dir(dir) };
     let is_foreign = !was_standalone && USED_FILES.iter().any(|name| dir.join(name).exists());

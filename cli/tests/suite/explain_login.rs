@@ -18,7 +18,8 @@ async fn run(line: &str, config: &str, token: &str) -> (Option<i32>, String) {
 #[tokio::test]
 async fn a_token_is_explained_and_never_printed() {
     let issuer = Issuer::start().await;
-    let (line, config) = ("explain-login --token-file token", issuer.settings());
+    let line = "explain-login --token-file token";
+    let config = issuer.settings();
     let valid = issuer.token(json!({"scope": "openid broker.read:*/{sub}"}));
     let found: Value = run(&format!("{line} --json"), &config, &valid).await.1.parse().unwrap();
     assert_eq!(found["permissions"], json!(["read:*/app"]));

@@ -38,7 +38,8 @@ struct File {
 
 impl File {
     async fn import(self, broker: OwnBroker) -> Result<(), String> {
-        let (file, mut attempt) = (self.path.display(), 1);
+        let file = self.path.display();
+        let mut attempt = 1;
         loop {
             let imported = match Document::is_rabbitmq(&self.text) {
                 true => self.import_rabbitmq(&broker).await,

@@ -30,7 +30,8 @@ pub async fn backup(args: &BackupArgs) -> Result<(), Failure> {
     if args.client.json {
         return print_json(&json!({ "file": args.file, "bytes": snapshot.len() }));
     }
-    let (bytes, file) = (size(snapshot.len() as u64), args.file.display());
+    let bytes = size(snapshot.len() as u64);
+    let file = args.file.display();
     print_line(&format!("Wrote {bytes} of MQTT sessions and retained messages to {file}."))
 }
 
@@ -85,13 +86,15 @@ pub fn read(path: &Path) -> Result<Bytes, Failure> {
 }
 
 fn header(snapshot: &[u8]) -> Vec<u8> {
-    let (length, checksum) = (snapshot.len() as u64, crc32c::crc32c(snapshot));
+    let length = snapshot.len() as u64;
+    let checksum = crc32c::crc32c(snapshot);
     [&MAGIC[..], &[FORMAT], &length.to_be_bytes(), &checksum.to_be_bytes()].concat()
 }
 
 fn decode(mut file: impl Read) -> std::io::Result<Bytes> {
     let invalid = |why: &str| Err(std::io::Error::other(why));
-    let (mut found, mut snapshot) = (Vec::new(), Vec::new());
+    let mut found = Vec::new();
+    let mut snapshot = Vec::new();
     file.by_ref().take(HEADER_BYTES as u64).read_to_end(&mut found)?;
     let Some(mut fields) = found.strip_prefix(MAGIC).filter(|_| found.len() == HEADER_BYTES) else {
         return invalid("it was not written by `backup --sessions`");

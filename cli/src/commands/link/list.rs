@@ -25,7 +25,8 @@ pub(super) async fn status(client: &Client, all_vhosts: bool, json: bool) -> Res
     print_table(&rows)?;
     for (link, activity) in all.iter().filter_map(|it| Some((it, it.activity.as_ref()?))) {
         if let Some(reason) = &link.reason {
-            let (state, time) = (link.state.name(), age(activity.state_ms));
+            let state = link.state.name();
+            let time = age(activity.state_ms);
             print_line(&format!("{link} has been {state} for {time}: {}", escaped(reason)))?;
         }
         if activity.possible_duplicates > 0 {

@@ -76,7 +76,8 @@ pub async fn run(args: LinkArgs) -> Result<(), Failure> {
             (found, "deleted")
         }
     };
-    let (component, name) = (parameter.component.name(), parameter.name.as_str());
+    let component = parameter.component.name();
+    let name = parameter.name.as_str();
     match json {
         true => print_json(&json!({ "component": component, "name": name, "result": result })),
         false => print_line(&format!("{parameter} is {result}")),
@@ -94,7 +95,8 @@ async fn put(client: &Client, parameter: Parameter) -> Result<(Parameter, &'stat
 
 impl Named {
     async fn find(&self, client: &Client) -> Result<Parameter, Failure> {
-        let (name, kind) = (&self.name, self.component.as_deref());
+        let name = &self.name;
+        let kind = self.component.as_deref();
         let mut all = client.parameters(false).await.map_err(Failure::not_done)?;
         all.retain(|it| it.name == *name && kind.is_none_or(|kind| kind == it.component.name()));
         match &all[..] {

@@ -44,7 +44,8 @@ async fn rejoin(
     args: &RejoinArgs,
     client: &ClientArgs,
 ) -> Result<(), Failure> {
-    let (broker, timeout) = (BrokerId(args.broker), client.timeout.0);
+    let broker = BrokerId(args.broker);
+    let timeout = client.timeout.0;
     let rejoin = prepare(session, broker, timeout).await.map_err(unchanged)?;
     if !client.json {
         print_line(&format!("Broker {broker} gives up the metadata changes of the other copy."))?;
@@ -62,7 +63,9 @@ async fn rejoin(
     }
     if client.json {
         let queue = |StrayLog { virtual_host, name, fate }: &StrayLog| {
-            let (vhost, name, log) = (virtual_host.as_str(), name.as_str(), describe(*fate).0);
+            let vhost = virtual_host.as_str();
+            let name = name.as_str();
+            let log = describe(*fate).0;
             json!({"vhost": vhost, "name": name, "log": log, "at_risk": fate.is_risk()})
         };
         let queues = Vec::from_iter(rejoin.logs.iter().map(queue));

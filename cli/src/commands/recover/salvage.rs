@@ -33,7 +33,8 @@ pub async fn run(
     broker: BrokerId,
     args: &RecoverArgs,
 ) -> Result<(), Failure> {
-    let (queue, json) = (&args.queue, args.client.json);
+    let queue = &args.queue;
+    let json = args.client.json;
     let address = facts
         .address(broker)
         .ok_or_else(|| Failure::NotDone(format!("broker {broker} is no longer live")))?;

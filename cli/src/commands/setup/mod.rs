@@ -101,7 +101,8 @@ fn authorities(
     root: &Directory,
     machines: &Machines<'_>,
 ) -> Result<Authorities, Failure> {
-    let (dir, shown) = (root.child("authority"), args.dir.display());
+    let dir = root.child("authority");
+    let shown = args.dir.display();
     if root.has(MACHINES) {
         let earlier = root.read(MACHINES)?;
         if machines.list().starts_with(&earlier) {

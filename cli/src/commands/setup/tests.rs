@@ -12,7 +12,8 @@ fn hosts(list: &str) -> Vec<Host> {
 }
 
 fn setup(dir: &Path, brokers: &str, servers: &str, renew: bool) -> Result<(), Failure> {
-    let (brokers, zookeeper_servers) = (hosts(brokers), hosts(servers));
+    let brokers = hosts(brokers);
+    let zookeeper_servers = hosts(servers);
     let args = SetupArgs {
         brokers,
         zookeeper_servers,
@@ -32,7 +33,8 @@ fn assert_refused(outcome: Result<(), Failure>, cause: &str) {
 fn files(dir: &Path) -> BTreeMap<String, String> {
     let mut all = BTreeMap::new();
     for entry in fs::read_dir(dir).unwrap().map(Result::unwrap) {
-        let (path, name) = (entry.path(), entry.file_name().into_string().unwrap());
+        let path = entry.path();
+        let name = entry.file_name().into_string().unwrap();
         assert_eq!(entry.metadata().unwrap().permissions().mode() & 0o077, 0, "{path:?}");
         if path.is_dir() {
             all.extend(files(&path).into_iter().map(|(at, text)| (format!("{name}/{at}"), text)));
@@ -125,8 +127,10 @@ fn a_run_that_would_not_fit_the_cluster_writes_nothing() {
 fn a_given_cluster_id_is_used_and_cannot_change() {
     let dir = tempfile::tempdir().unwrap();
     let with_id = |id| {
-        let (dir, cluster_id) = (dir.path().to_owned(), Some(Uuid::from_u128(id)));
-        let (brokers, zookeeper_servers) = (hosts("a"), Vec::new());
+        let dir = dir.path().to_owned();
+        let cluster_id = Some(Uuid::from_u128(id));
+        let brokers = hosts("a");
+        let zookeeper_servers = Vec::new();
         let args = SetupArgs { brokers, zookeeper_servers, cluster_id, dir, days: 1, renew: false };
         write(&args, &Machines::new(&args.brokers, &[])?)
     };

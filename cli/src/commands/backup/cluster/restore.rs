@@ -34,12 +34,15 @@ pub async fn restore(args: &RestoreArgs) -> Result<(), Failure> {
     let manifest = Manifest::read(&args.file)?;
     let (hosts, last) = tokio::task::block_in_place(|| read(args, &manifest))?;
     let warnings = Vec::from_iter(incomplete_warning(&manifest));
-    warnings.iter().for_each(|warning| print_warning(warning));
+    for warning in &warnings {
+        print_warning(warning);
+    }
     let connector = Connector(&args.client, args.client.builder()?);
     for wanted in hosts.iter().map(|host| &host.definitions).chain([&last]) {
         let client = connector.connect(&wanted.virtual_host).await?;
         let mut planned = Planned::new(args, &client, wanted).await?;
-        planned.check(own_permissions::lacking(&client).await?.is_none()).await?;
+        let has_all_permissions = own_permissions::lacking(&client).await?.is_none();
+        planned.check(has_all_permissions).await?;
         if args.dry_run {
             planned.print_remarks();
         }
@@ -47,8 +50,8 @@ pub async fn restore(args: &RestoreArgs) -> Result<(), Failure> {
     if args.dry_run {
         return print_report(args, &hosts, &last, &warnings);
     }
-    let (mut signals, mut restored) =
-        (Signals::catch()?, Restored { progress: Vec::new(), warnings });
+    let mut signals = Signals::catch()?;
+    let mut restored = Restored { progress: Vec::new(), warnings };
     for (index, host) in hosts.iter().enumerate() {
         let name = &host.definitions.virtual_host;
         print_notice(&format!("restoring virtual host {name} ({} of {})", index + 1, hosts.len()));
@@ -57,36 +60,26 @@ pub async fn restore(args: &RestoreArgs) -> Result<(), Failure> {
         let work = restore_host(args, &client, host, &mut signals, &mut restored);
         own_permissions::with_all(&client, lacking, Box::pin(work)).await?;
     }
-    let finish = async {
-        for Definitions { virtual_host, parameters, .. } in hosts.iter().map(|it| &it.definitions) {
-            if !parameters.is_empty() {
-                let links =
-                    Definitions { parameters: parameters.clone(), ..Definitions::default() };
-                let client = connector.connect(virtual_host).await?;
-                Planned::new(args, &client, &links).await?.create().await?;
-            }
-        }
-        let client = connector.connect(&last.virtual_host).await?;
-        let mut planned = Planned::new(args, &client, &last).await?;
-        planned.create().await?;
-        planned.restore_users().await
-    };
-    signals.interruptible(finish).await?;
-    restored.progress.into_iter().try_for_each(|progress| progress.finish().map(drop))?;
+    signals.interruptible(restore_links_and_users(args, &connector, &hosts, &last)).await?;
+    for progress in restored.progress {
+        progress.finish()?;
+    }
     print_report(args, &hosts, &last, &restored.warnings)
 }
 
 fn incomplete_warning(manifest: &Manifest) -> Option<String> {
     let queues = manifest.stopped_queues();
+    if queues.is_empty() {
+        return None;
+    }
     let names = stopped::names(&queues);
-    (!queues.is_empty()).then(|| {
-        format!("the backup lacks the messages of these queues, which had stopped: {names}")
-    })
+    Some(format!("the backup lacks the messages of these queues, which had stopped: {names}"))
 }
 
 /// Validates every file. Returns the virtual hosts, and the definitions to restore after them.
 fn read(args: &RestoreArgs, manifest: &Manifest) -> Result<(Vec<Host>, Definitions), Failure> {
-    let (mut hosts, mut last) = (Vec::new(), Definitions::default());
+    let mut hosts = Vec::new();
+    let mut last = Definitions::default();
     for (index, SavedHost { name, has_queues, has_sessions, .. }) in
         manifest.virtual_hosts.iter().enumerate()
     {
@@ -96,7 +89,8 @@ fn read(args: &RestoreArgs, manifest: &Manifest) -> Result<(Vec<Host>, Definitio
         }
         let users = definitions.users.take();
         if index == 0 {
-            (last.virtual_host, last.users) = (name.clone(), users);
+            last.virtual_host.clone_from(name);
+            last.users = users;
             last.settings.clone_from(&definitions.settings);
         }
         definitions.settings = definitions::without_lowered_limits(&last.settings);
@@ -105,7 +99,10 @@ fn read(args: &RestoreArgs, manifest: &Manifest) -> Result<(Vec<Host>, Definitio
         let read = || Contents::read(&messages_path(&args.file, index), name, is_defined);
         let messages = has_queues.then(read).transpose()?;
         let sessions = has_sessions.then(|| sessions_path(&args.file, index));
-        sessions.as_deref().map(sessions::read).transpose()?;
+        if let Some(path) = &sessions {
+            // Reading the file validates it.
+            sessions::read(path)?;
+        }
         hosts.push(Host { definitions, messages, sessions });
     }
     Ok((hosts, last))
@@ -139,6 +136,28 @@ async fn restore_host(
     Ok(())
 }
 
+/// Creates the links of every virtual host, and then the settings and the users in `last`.
+async fn restore_links_and_users(
+    args: &RestoreArgs,
+    connector: &Connector<'_>,
+    hosts: &[Host],
+    last: &Definitions,
+) -> Result<(), Failure> {
+    for host in hosts {
+        let Definitions { virtual_host, parameters, .. } = &host.definitions;
+        if parameters.is_empty() {
+            continue;
+        }
+        let links = Definitions { parameters: parameters.clone(), ..Definitions::default() };
+        let client = connector.connect(virtual_host).await?;
+        Planned::new(args, &client, &links).await?.create().await?;
+    }
+    let client = connector.connect(&last.virtual_host).await?;
+    let mut planned = Planned::new(args, &client, last).await?;
+    planned.create().await?;
+    planned.restore_users().await
+}
+
 fn print_report(
     args: &RestoreArgs,
     hosts: &[Host],
@@ -148,7 +167,8 @@ fn print_report(
     let sum = |count: fn(&Contents) -> u64| {
         hosts.iter().flat_map(|host| &host.messages).map(count).sum::<u64>()
     };
-    let (messages, expired) = (sum(Contents::messages), sum(Contents::expired));
+    let messages = sum(Contents::messages);
+    let expired = sum(Contents::expired);
     let users = last.users.as_ref().map_or(0, |users| users.len() as u64);
     if args.client.json {
         return print_json(&json!({

@@ -5,6 +5,7 @@ use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
+use bellwether_client::Client;
 use bellwether_protocol::topic_log;
 use serde_json::json;
 use tempfile::TempDir;
@@ -20,6 +21,13 @@ use crate::commands::table::{counted, print_json, print_line, print_notice};
 use crate::outcome::Failure;
 use crate::signals::Signals;
 
+/// What the final report says about the whole backup.
+struct Totals {
+    users: u64,
+    messages: u64,
+    warnings: Vec<String>,
+}
+
 pub async fn backup(args: &BackupArgs) -> Result<(), Failure> {
     let connector = Connector(&args.client, args.client.builder()?);
     let client = connector.connect(args.client.vhost.as_str()).await?;
@@ -28,70 +36,93 @@ pub async fn backup(args: &BackupArgs) -> Result<(), Failure> {
     let mut hosts = client.virtual_hosts().await?;
     hosts.retain(|host| !host.deleting);
 
-    let (mut signals, part) = (Signals::catch()?, begin(&args.file)?);
-    let (mut virtual_hosts, mut messages, mut warnings) = (Vec::new(), 0, Vec::new());
+    let mut signals = Signals::catch()?;
+    let part = begin(&args.file)?;
     // A shovel's saved position must pass no message that its saved target lacks (G19).
     let mut parameters = Vec::new();
     for host in &hosts {
-        let read =
-            async { ParameterJson::read(&connector.connect(host.name.as_str()).await?).await };
+        let read = async {
+            let client = connector.connect(host.name.as_str()).await?;
+            ParameterJson::read(&client).await
+        };
         parameters.push(signals.interruptible(read).await?);
     }
+
+    let mut virtual_hosts = Vec::new();
+    let mut totals = Totals { users, messages: 0, warnings: Vec::new() };
     for (index, (host, parameters)) in hosts.iter().zip(parameters).enumerate() {
-        print_notice(&format!(
-            "saving virtual host {} ({} of {})",
-            host.name,
-            index + 1,
-            hosts.len()
-        ));
+        let name = host.name.to_string();
+        print_notice(&format!("saving virtual host {name} ({} of {})", index + 1, hosts.len()));
         let client = signals.interruptible(connector.connect(host.name.as_str())).await?;
-        let mut saved =
-            data::save(&client, &messages_path(part.path(), index), &[], &mut signals).await?;
-        // A message can move from a queue to a session, so this order cannot miss one.
-        let snapshot = signals.interruptible(sessions::export_unless_stopped(&client)).await?;
-        if snapshot.is_none() {
-            saved.stopped.push(topic_log::QUEUE.to_owned());
-        }
-        let snapshot = snapshot.unwrap_or_default();
-        let has_sessions = !snapshot.is_empty();
-        if has_sessions {
-            sessions::write(&sessions_path(part.path(), index), &snapshot)?;
-        }
-        // The definitions come last, so that they include every saved queue that still exists.
-        let file = definitions_path(part.path(), index);
-        signals
-            .interruptible(definitions::save(&client, &file, index == 0, Some(parameters)))
-            .await?;
-        virtual_hosts.push(SavedHost {
-            name: host.name.to_string(),
-            has_queues: !saved.kept.is_empty(),
-            has_sessions,
-            stopped_queues: std::mem::take(&mut saved.stopped),
-        });
-        messages += saved.messages();
-        warnings.extend(saved.warnings);
+        let saved =
+            save_host(&client, name, part.path(), index, parameters, &mut signals, &mut totals)
+                .await?;
+        virtual_hosts.push(saved);
     }
     let manifest = Manifest { format: FORMAT, virtual_hosts };
     finish(part, &manifest, &args.file)?;
 
-    let stopped = manifest.stopped_queues();
-    if args.client.json {
-        let as_json =
-            |(host, queue): &(&str, &str)| json!({ "virtual_host": host, "queue": queue });
-        print_json(&json!({
-            "file": args.file, "virtual_hosts": hosts.len(), "users": users, "messages": messages,
-            "stopped": Vec::from_iter(stopped.iter().map(as_json)), "warnings": warnings,
-        }))?;
-    } else {
-        print_line(&format!(
-            "Wrote {}, {} and {} to {}.",
-            counted(hosts.len() as u64, "virtual host", "virtual hosts"),
-            counted(users, "user", "users"),
-            counted(messages, "message", "messages"),
-            args.file.display()
-        ))?;
+    print_report(args, &manifest, &totals)?;
+    stopped::check(stopped::INCOMPLETE, &manifest.stopped_queues())
+}
+
+/// Writes the files of the virtual host at `index` into `dir`, and returns its manifest entry.
+async fn save_host(
+    client: &Client,
+    name: String,
+    dir: &Path,
+    index: usize,
+    parameters: Vec<ParameterJson>,
+    signals: &mut Signals,
+    totals: &mut Totals,
+) -> Result<SavedHost, Failure> {
+    let mut saved = data::save(client, &messages_path(dir, index), &[], signals).await?;
+
+    // A message can move from a queue to a session, so this order cannot miss one.
+    let snapshot = signals.interruptible(sessions::export_unless_stopped(client)).await?;
+    if snapshot.is_none() {
+        saved.stopped.push(topic_log::QUEUE.to_owned());
     }
-    stopped::check(stopped::INCOMPLETE, &stopped)
+    let snapshot = snapshot.unwrap_or_default();
+    let has_sessions = !snapshot.is_empty();
+    if has_sessions {
+        sessions::write(&sessions_path(dir, index), &snapshot)?;
+    }
+
+    // The definitions come last, so that they include every saved queue that still exists.
+    let file = definitions_path(dir, index);
+    let with_users = index == 0;
+    signals.interruptible(definitions::save(client, &file, with_users, Some(parameters))).await?;
+
+    totals.messages += saved.messages();
+    totals.warnings.extend(saved.warnings);
+    let has_queues = !saved.kept.is_empty();
+    Ok(SavedHost { name, has_queues, has_sessions, stopped_queues: saved.stopped })
+}
+
+fn print_report(args: &BackupArgs, manifest: &Manifest, totals: &Totals) -> Result<(), Failure> {
+    let host_count = manifest.virtual_hosts.len();
+    if args.client.json {
+        let mut stopped_queues = Vec::new();
+        for (host, queue) in manifest.stopped_queues() {
+            stopped_queues.push(json!({ "virtual_host": host, "queue": queue }));
+        }
+        return print_json(&json!({
+            "file": args.file,
+            "virtual_hosts": host_count,
+            "users": totals.users,
+            "messages": totals.messages,
+            "stopped": stopped_queues,
+            "warnings": totals.warnings,
+        }));
+    }
+    print_line(&format!(
+        "Wrote {}, {} and {} to {}.",
+        counted(host_count as u64, "virtual host", "virtual hosts"),
+        counted(totals.users, "user", "users"),
+        counted(totals.messages, "message", "messages"),
+        args.file.display()
+    ))
 }
 
 /// A private directory beside `dir`, which is removed when it is dropped.

@@ -59,9 +59,11 @@ impl Contents {
                 "the backup is of virtual host {saved}, not {host}: pass --vhost {saved}"
             )));
         }
-        let (mut queues, mut name, mut queue) =
-            (BTreeMap::new(), String::new(), SavedQueue::default());
-        let (mut meter, now_ms) = (Meter::start("checked", None), now_ms());
+        let mut queues = BTreeMap::new();
+        let mut name = String::new();
+        let mut queue = SavedQueue::default();
+        let mut meter = Meter::start("checked", None);
+        let now_ms = now_ms();
         let checked = reader.check(|part| match part {
             Part::Queue(begin) => {
                 name.clone_from(&begin.name);

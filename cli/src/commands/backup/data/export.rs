@@ -26,7 +26,8 @@ pub async fn save(
         Err(QueryError::QueueStopped { .. }) => return Ok(Turn::Stopped),
         outline => outline.map_err(failed)?,
     };
-    let (end, outline) = (outline.end, Some(Outline::of(outline, QueueKind::of(*id).is_stream())));
+    let end = outline.end;
+    let outline = Some(Outline::of(outline, QueueKind::of(*id).is_stream()));
     part.queue(QueueBegin { name: name.to_string(), id: id.to_string(), until: end.0, outline })?;
     for (in_transfer, end) in [(true, Offset(POSITION_MAX)), (false, end)] {
         let mut page =

@@ -23,7 +23,8 @@ pub async fn import(
     progress: &Progress,
 ) -> Result<(), Failure> {
     let mut meter = Meter::start("restored", Some(found.messages()));
-    let (mut reader, mut importer) = (Reader::open(&found.file).map_err(Failure::NotDone)?, None);
+    let mut reader = Reader::open(&found.file).map_err(Failure::NotDone)?;
+    let mut importer = None;
     while let Some(part) =
         tokio::task::block_in_place(|| reader.next()).map_err(Failure::NotDone)?
     {
@@ -62,11 +63,13 @@ impl Importer {
         begin: &QueueBegin,
         progress: &Progress,
     ) -> Result<Importer, Failure> {
-        let (mut queue, restore) = (QueueBackup::new(client, &target.queue), progress.import_id());
+        let mut queue = QueueBackup::new(client, &target.queue);
+        let restore = progress.import_id();
         let keeps_offsets = progress.queues[&begin.name].keeps_offsets;
         let stored = queue.imported(restore).await.map_err(|error| failed(&queue, &error))?;
         if let Some(outline) = begin.outline.as_ref().filter(|_| keeps_offsets && stored == 0) {
-            let (first, cursors) = (Offset(outline.first.unwrap_or(0)), outline.saved_cursors()?);
+            let first = Offset(outline.first.unwrap_or(0));
+            let cursors = outline.saved_cursors()?;
             queue.prepare_stream(first, cursors).await.map_err(|error| failed(&queue, &error))?;
         }
         Ok(Importer {

@@ -34,8 +34,8 @@ impl Outline {
             offset: offset.0,
             acked: acked.iter().map(|range| (range.first.0, range.end.0)).collect(),
         };
-        let (first, cursors) =
-            (is_stream.then_some(first.0), cursors.into_iter().map(json).collect());
+        let first = is_stream.then_some(first.0);
+        let cursors = cursors.into_iter().map(json).collect();
         Outline { max_length, max_bytes, max_age_ms, first, cursors }
     }
 

@@ -70,7 +70,8 @@ impl Pauses {
         queues: Vec<QueueBackup>,
         step: impl AsyncFn(&mut QueueBackup) -> Result<(), QueryError>,
     ) -> Result<(), Failure> {
-        let (step, is_backup) = (&step, self.holder != RESTORE_HOLDER);
+        let step = &step;
+        let is_backup = self.holder != RESTORE_HOLDER;
         let steps = stream::iter(queues).map(|mut queue| async move {
             match step(&mut queue).await {
                 Ok(()) | Err(QueryError::NoSuchQueue { .. }) => Ok(()),

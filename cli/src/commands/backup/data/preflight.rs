@@ -32,10 +32,13 @@ pub async fn describe(
     client: &Client,
     found: &Contents,
 ) -> Result<BTreeMap<String, Described>, Failure> {
-    let (mut there, mut missing) = (BTreeMap::new(), Vec::new());
+    let mut there = BTreeMap::new();
+    let mut missing = Vec::new();
     for name in found.queues.keys() {
         match client.describe(name).await {
-            Ok(described) => _ = there.insert(name.clone(), described),
+            Ok(described) => {
+                there.insert(name.clone(), described);
+            }
             Err(QueryError::NoSuchQueue { .. }) => missing.push(name.as_str()),
             Err(error) => return Err(Failure::NotDone(format!("queue {name}: {error}"))),
         }
@@ -66,7 +69,8 @@ impl Preflight<'_> {
         there: BTreeMap<String, Described>,
     ) -> Result<BTreeMap<String, Target>, Failure> {
         self.progress.check_writable()?;
-        let (mut targets, mut is_checked) = (BTreeMap::new(), true);
+        let mut targets = BTreeMap::new();
+        let mut is_checked = true;
         for (name, there) in there {
             let saved = &found.queues[&name];
             let outline = match self.progress.imports {
@@ -97,17 +101,17 @@ impl Preflight<'_> {
         outline: Option<&QueueOutline>,
     ) -> Result<bool, Failure> {
         let Described { queue, counts } = there;
-        let (name, id) = (queue.name.to_string(), queue.id.to_string());
+        let name = queue.name.to_string();
+        let id = queue.id.to_string();
         match self.progress.queues.get(&name) {
             Some(begun) if begun.id == id => return Ok(false),
             Some(_) => {
                 let file = self.progress.path().display();
-                return Err(refused(
-                    there,
-                    &format!(
-                        " was deleted and redeclared after this restore started. To start over, purge the messages restored so far and delete {file}"
-                    ),
-                ));
+                let why = format!(
+                    " was deleted and redeclared after this restore started. To start over, purge \
+                     the messages restored so far and delete {file}"
+                );
+                return Err(refused(there, &why));
             }
             None if self.append => {}
             None => check_empty(saved, there)?,
@@ -158,7 +162,8 @@ impl Preflight<'_> {
                 return Ok(false);
             }
             Some(_) => {
-                " has used the saved offsets already. Delete the stream and declare it again, or pass --append to give the messages new offsets"
+                " has used the saved offsets already. Delete the stream and declare it again, or \
+                 pass --append to give the messages new offsets"
             }
         };
         Err(refused(there, why))
@@ -171,27 +176,22 @@ impl Preflight<'_> {
         }
         let in_sync = in_sync.len();
         if saved.end.messages > 0 && in_sync < usize::from(*min_isr) {
-            return Err(refused(
-                there,
-                &format!(
-                    ": it cannot confirm messages with {in_sync} in-sync replicas and min_isr {min_isr}"
-                ),
-            ));
+            let why = format!(
+                ": it cannot confirm messages with {in_sync} in-sync replicas and min_isr {min_isr}"
+            );
+            return Err(refused(there, &why));
         }
         if saved.end.messages == 0 || self.progress.imports {
             return Ok(Route::Publish);
         }
         let route = Route::of(self.client, name).await?;
         if route == Route::Import {
-            let importer =
-                route.producer(self.client, name.as_str()).start().await.map_err(|error| {
-                    refused(
-                        there,
-                        &format!(
-                            ": its messages must be imported with their routing keys: {error}"
-                        ),
-                    )
-                })?;
+            let started = route.producer(self.client, name.as_str()).start().await;
+            let importer = started.map_err(|error| {
+                let why =
+                    format!(": its messages must be imported with their routing keys: {error}");
+                refused(there, &why)
+            })?;
             importer.close().await?;
         }
         Ok(route)
@@ -213,7 +213,10 @@ impl Preflight<'_> {
         }
         if let DryRunAnswer::Refused(_) = self.ask(saved, there, saved.ready).await? {
             let name = &there.queue.name;
-            self.warnings.push(format!("queue {name} was saved with more messages than its length limit; unless it rejects publishes, it drops or dead-letters the oldest"));
+            self.warnings.push(format!(
+                "queue {name} was saved with more messages than its length limit; unless it \
+                 rejects publishes, it drops or dead-letters the oldest"
+            ));
         }
         Ok(())
     }
@@ -242,34 +245,31 @@ impl Preflight<'_> {
             return Ok(DryRunAnswer::Accepted(Vec::new()));
         }
         let Volume { messages, bytes, body_bytes } = volume;
-        let (queue, size_limit_needed) = (there.queue.name.clone(), saved.size_limit_needed);
-        self.client
-            .dry_run(DryRun::Publish(Backlog {
-                queue,
-                messages,
-                bytes,
-                body_bytes,
-                size_limit_needed,
-            }))
-            .await
+        let backlog = Backlog {
+            queue: there.queue.name.clone(),
+            messages,
+            bytes,
+            body_bytes,
+            size_limit_needed: saved.size_limit_needed,
+        };
+        self.client.dry_run(DryRun::Publish(backlog)).await
     }
 }
 
 fn check_empty(saved: &SavedQueue, there: &Described) -> Result<(), Failure> {
-    let (held, dead) =
-        (there.counts.ready + there.counts.delivered, there.counts.dead_letters_waiting);
+    let held = there.counts.ready + there.counts.delivered;
+    let dead = there.counts.dead_letters_waiting;
     let what = match held {
         0 if dead == 0 || saved.leaving.messages == 0 => return Ok(()),
         0 => counted(dead, "dead letter", "dead letters"),
         _ => counted(held, "message", "messages"),
     };
     let remedy = if held == 0 || is_stream(there) { "Delete and redeclare it" } else { "Purge it" };
-    Err(refused(
-        there,
-        &format!(
-            " holds {what}. {remedy}, select other queues with --queue, or pass --append to add the backup's messages after them"
-        ),
-    ))
+    let why = format!(
+        " holds {what}. {remedy}, select other queues with --queue, or pass --append to add the \
+         backup's messages after them"
+    );
+    Err(refused(there, &why))
 }
 
 fn is_stream(there: &Described) -> bool {

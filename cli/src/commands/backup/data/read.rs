@@ -149,39 +149,11 @@ impl<R: Read> Reader<R> {
                 Ok(Some(Part::Saved(page)))
             }
             Entry::QueueEnd(end) => {
-                let Some(read) = self.queue.as_ref().map(Queue::read_so_far) else {
-                    return Err(
-                        self.corruption_message(at, "a queue trailer without a queue header")
-                    );
-                };
-                if read != end {
-                    let why = format!(
-                        "the queue should hold {} messages with checksum {}, but holds {} with \
-                         checksum {}",
-                        end.messages, end.sha256, read.messages, read.sha256
-                    );
-                    return Err(self.corruption_message(at, &why));
-                }
-                self.queue = None;
-                self.read.queues += 1;
-                self.read.messages += end.messages;
+                self.end_queue(&end, at)?;
                 Ok(Some(Part::QueueEnd(end)))
             }
             Entry::End(end) if self.queue.is_none() => {
-                if end != self.read {
-                    let why = format!(
-                        "the trailer lists {} messages in {} queues, but the file holds {} in {}",
-                        end.messages, end.queues, self.read.messages, self.read.queues
-                    );
-                    return Err(self.corruption_message(at, &why));
-                }
-                let mut more = [0];
-                if self.input.read(&mut more).map_err(|error| error.to_string())? > 0 {
-                    return Err(
-                        self.corruption_message(self.at, "unexpected data after the trailer")
-                    );
-                }
-                self.ended = true;
+                self.end_file(&end, at)?;
                 Ok(None)
             }
             Entry::Begin(_) | Entry::Queue(_) | Entry::End(_) => {
@@ -199,6 +171,43 @@ impl<R: Read> Reader<R> {
             visit(&part);
         }
         Ok(self.read)
+    }
+
+    /// Checks the queue trailer at byte `at` against what was read, and closes the queue section.
+    fn end_queue(&mut self, end: &QueueEnd, at: u64) -> Result<(), String> {
+        let Some(queue) = &self.queue else {
+            return Err(self.corruption_message(at, "a queue trailer without a queue header"));
+        };
+        let read = queue.read_so_far();
+        if read != *end {
+            let why = format!(
+                "the queue should hold {} messages with checksum {}, but holds {} with checksum {}",
+                end.messages, end.sha256, read.messages, read.sha256
+            );
+            return Err(self.corruption_message(at, &why));
+        }
+        self.queue = None;
+        self.read.queues += 1;
+        self.read.messages += end.messages;
+        Ok(())
+    }
+
+    /// Checks the file trailer at byte `at` against what was read, and that nothing follows it.
+    fn end_file(&mut self, end: &End, at: u64) -> Result<(), String> {
+        if *end != self.read {
+            let why = format!(
+                "the trailer lists {} messages in {} queues, but the file holds {} in {}",
+                end.messages, end.queues, self.read.messages, self.read.queues
+            );
+            return Err(self.corruption_message(at, &why));
+        }
+        let mut next_byte = [0];
+        let extra_bytes = self.input.read(&mut next_byte).map_err(|error| error.to_string())?;
+        if extra_bytes > 0 {
+            return Err(self.corruption_message(self.at, "unexpected data after the trailer"));
+        }
+        self.ended = true;
+        Ok(())
     }
 
     /// Reads the next frame and verifies its checksum.

@@ -63,11 +63,13 @@ impl Route {
 
 /// The messages of a page of `queue`, with only what a publish can keep.
 pub fn without_state(page: &SavedPage, queue: &str) -> Vec<BackupMessage> {
-    let (mut all, is_delay_queue) = (Vec::new(), exchange_of_delay_queue(queue).is_some());
+    let mut all = Vec::new();
+    let is_delay_queue = exchange_of_delay_queue(queue).is_some();
     for run in &page.0 {
         // In a delay queue every message needs a due time, or its `x-delay` would start again.
         let due_ms = run.state.due_ms.or(is_delay_queue.then_some(run.time_ms));
-        let (exchange, mut keys) = (Bytes::from(run.exchange.to_string()), run.messages.keys());
+        let exchange = Bytes::from(run.exchange.to_string());
+        let mut keys = run.messages.keys();
         let messages = (run.first.0..).zip(run.messages.iter().zip(run.messages.properties()));
         all.extend(messages.map(|(offset, (message, properties))| BackupMessage {
             offset,

@@ -40,8 +40,8 @@ pub struct Restore<'a> {
 
 /// Runs `restore --data`.
 pub async fn restore(args: &RestoreArgs) -> Result<(), Failure> {
-    let (host, selected) =
-        (args.client.vhost.as_str(), |name: &str| is_selected(&args.queues, name));
+    let host = args.client.vhost.as_str();
+    let selected = |name: &str| is_selected(&args.queues, name);
     let found = tokio::task::block_in_place(|| Contents::read(&args.file, host, selected))?;
     if found.queues.is_empty() {
         return Err(Failure::Usage(format!(
@@ -66,11 +66,12 @@ impl<'a> Restore<'a> {
         client: &'a Client,
         found: &'a Contents,
     ) -> Result<Restore<'a>, Failure> {
-        let (cluster, host) =
-            (client.cluster_id().await?.to_string(), client.virtual_host().as_str());
+        let cluster = client.cluster_id().await?.to_string();
+        let host = client.virtual_host().as_str();
         let (mut progress, resumed) =
             Progress::load_or_new(&found.file, found.begin.backup, &cluster, host, now_ms())?;
-        let (there, mut warnings) = (preflight::describe(client, found).await?, Vec::new());
+        let there = preflight::describe(client, found).await?;
+        let mut warnings = Vec::new();
         match (why_not_import(client, found, &there).await?, resumed, progress.imports) {
             (None, false, _) | (None, _, true) => progress.use_imports(),
             (Some(why), _, true) => {

@@ -50,8 +50,8 @@ impl Saved {
 pub async fn backup(args: &BackupArgs) -> Result<(), Failure> {
     let mut signals = Signals::catch()?;
     let client = signals.interruptible(args.client.client()).await?;
-    let (saved, host) =
-        (save(&client, &args.file, &args.queues, &mut signals).await?, &args.client.vhost);
+    let saved = save(&client, &args.file, &args.queues, &mut signals).await?;
+    let host = &args.client.vhost;
     let stopped = Vec::from_iter(saved.stopped.iter().map(|name| (host.as_str(), name.as_str())));
     match saved.left_out.join(", ") {
         _ if !saved.kept.is_empty() => {
@@ -97,7 +97,8 @@ async fn write(
     patterns: &[String],
     pauses: &Pauses,
 ) -> Result<Saved, Failure> {
-    let (mut queues, mut saved) = (selected_queues(client, patterns).await?, Saved::default());
+    let mut queues = selected_queues(client, patterns).await?;
+    let mut saved = Saved::default();
     let begin = Begin {
         backup: Uuid::new_v4(),
         cluster: client.cluster_id().await?.to_string(),

@@ -92,8 +92,23 @@ fn alternates_first(plan: &mut Plan, amqp: &AmqpJson) {
 /// Compares the backup (`wanted`) with the cluster (`found`).
 pub fn plan(wanted: &Definitions, found: &Definitions) -> Plan {
     let mut plan = Plan::default();
+    compare_exchanges(&mut plan, wanted, found);
+    recreate_deleted_alternates(&mut plan, wanted, found);
+    alternates_first(&mut plan, &wanted.amqp);
+    compare_queues(&mut plan, wanted, found);
+    compare_policies(&mut plan, wanted, found);
+    compare_parameters(&mut plan, wanted, found);
+    compare_virtual_host_options(&mut plan, wanted, found);
+    plan.differences.extend(wanted.amqp.differences(&found.amqp));
+    plan.bindings = wanted.bindings.difference(&found.bindings).cloned().collect();
+    compare_settings(&mut plan, wanted, found);
+    plan
+}
+
+fn compare_exchanges(plan: &mut Plan, wanted: &Definitions, found: &Definitions) {
     for (name, kind) in &wanted.exchanges {
-        let [here, in_backup] = [found, wanted].map(|of| of.amqp.type_of(name));
+        let here = found.amqp.type_of(name);
+        let in_backup = wanted.amqp.type_of(name);
         match found.exchanges.get(name) {
             None => plan.exchanges.push((name.clone(), kind.clone())),
             Some(there) if here != in_backup => plan.differences.push(format!(
@@ -107,11 +122,12 @@ pub fn plan(wanted: &Definitions, found: &Definitions) -> Plan {
                 .push(format!("exchange {name} is {there} here and {kind} in the backup")),
         }
     }
-    recreate_deleted_alternates(&mut plan, wanted, found);
-    alternates_first(&mut plan, &wanted.amqp);
+}
+
+fn compare_queues(plan: &mut Plan, wanted: &Definitions, found: &Definitions) {
     for (name, options) in &wanted.queues {
-        let [here, in_backup] =
-            [found, wanted].map(|of| of.amqp.group_by(name).unwrap_or("nothing"));
+        let here = found.amqp.group_by(name).unwrap_or("nothing");
+        let in_backup = wanted.amqp.group_by(name).unwrap_or("nothing");
         match found.queues.get(name) {
             None => plan.queues.push((name.clone(), options.clone())),
             Some(_) if here != in_backup => plan.differences.push(format!(
@@ -123,6 +139,9 @@ pub fn plan(wanted: &Definitions, found: &Definitions) -> Plan {
                 .push(format!("queue {name} has {there} here and {options} in the backup")),
         }
     }
+}
+
+fn compare_policies(plan: &mut Plan, wanted: &Definitions, found: &Definitions) {
     for (name, policy) in &wanted.policies {
         match found.policies.get(name) {
             None => plan.policies.push((name.clone(), policy.clone())),
@@ -132,17 +151,25 @@ pub fn plan(wanted: &Definitions, found: &Definitions) -> Plan {
                 .push(format!("policy {name} has {there} here and {policy} in the backup")),
         }
     }
-    for one in &wanted.parameters {
-        match found
+}
+
+fn compare_parameters(plan: &mut Plan, wanted: &Definitions, found: &Definitions) {
+    for parameter in &wanted.parameters {
+        let existing = found
             .parameters
             .iter()
-            .find(|it| it.component == one.component && it.name == one.name)
-        {
-            None => plan.parameters.push(one.clone()),
-            Some(there) if there.value == one.value => {}
-            Some(_) => plan.differences.push(format!("{one:?} differs from the one in the backup")),
+            .find(|other| other.component == parameter.component && other.name == parameter.name);
+        match existing {
+            None => plan.parameters.push(parameter.clone()),
+            Some(there) if there.value == parameter.value => {}
+            Some(_) => {
+                plan.differences.push(format!("{parameter:?} differs from the one in the backup"))
+            }
         }
     }
+}
+
+fn compare_virtual_host_options(plan: &mut Plan, wanted: &Definitions, found: &Definitions) {
     match (&wanted.virtual_host_options, &found.virtual_host_options) {
         (wanted, None) => plan.virtual_host_options.clone_from(wanted),
         (Some(wanted), Some(there)) if wanted != there => plan.differences.push(
@@ -150,8 +177,9 @@ pub fn plan(wanted: &Definitions, found: &Definitions) -> Plan {
         ),
         (_, Some(_)) => {}
     }
-    plan.differences.extend(wanted.amqp.differences(&found.amqp));
-    plan.bindings = wanted.bindings.difference(&found.bindings).cloned().collect();
+}
+
+fn compare_settings(plan: &mut Plan, wanted: &Definitions, found: &Definitions) {
     for (key, value) in &wanted.settings {
         match found.settings.get(key) {
             None => plan.settings.push((key.clone(), value.clone())),
@@ -161,7 +189,6 @@ pub fn plan(wanted: &Definitions, found: &Definitions) -> Plan {
             )),
         }
     }
-    plan
 }
 
 pub fn conflict_message(differences: &[String]) -> String {
