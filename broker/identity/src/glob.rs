@@ -21,7 +21,8 @@ pub(crate) struct Glob(Vec<String>);
 impl Glob {
     /// Variables are expanded after the wildcards have been found, so that their values stay text.
     pub fn parse(pattern: &str, variables: Variables) -> Result<Glob, &'static str> {
-        let (mut literals, mut bytes) = (Vec::new(), 0);
+        let mut literals = Vec::new();
+        let mut bytes = 0;
         for part in pattern.split('*') {
             let literal = expand(part, variables)?;
             bytes += literal.len().max(1);

@@ -46,7 +46,8 @@ impl Network {
     }
 
     pub async fn connect(&self, url: &Url, default_port: u16) -> io::Result<TcpStream> {
-        let (host, port) = (url.host_str().unwrap_or_default(), url.port().unwrap_or(default_port));
+        let host = url.host_str().unwrap_or_default();
+        let port = url.port().unwrap_or(default_port);
         self.resolver.connect(&format!("{host}:{port}"), self.timeout).await
     }
 

@@ -144,7 +144,8 @@ pub(crate) fn secret(
         (Some(_), Some(_)) => return Err(format!("set only one of {key} and {key}-file")),
         (Some(value), None) => value.clone(),
         (None, Some(file)) => {
-            let (file, mut text) = (path(file, directory), Zeroizing::new(String::new()));
+            let file = path(file, directory);
+            let mut text = Zeroizing::new(String::new());
             std::fs::File::open(&file)
                 .and_then(|file| file.take(SECRET_FILE_BYTES_MAX).read_to_string(&mut text))
                 .map_err(|error| format!("cannot read {key}-file {}: {error}", file.display()))?;

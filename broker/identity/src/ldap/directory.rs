@@ -77,7 +77,8 @@ impl Directory {
 
     /// Each server gets an equal share of the timeout, so that a silent one leaves time for the next.
     async fn connect(&self) -> Result<(usize, Session), LoginError> {
-        let (first, count) = (self.preferred.load(Relaxed), self.servers.len());
+        let first = self.preferred.load(Relaxed);
+        let count = self.servers.len();
         let share = self.network.timeout.div_f64(count as f64);
         let mut failures = Vec::new();
         for index in (first..count).chain(0..first) {

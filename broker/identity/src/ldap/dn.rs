@@ -36,7 +36,8 @@ impl Dn {
 
 fn unescape(text: &str) -> Option<Vec<Byte>> {
     let digit = |byte: u8| u8::try_from(char::from(byte).to_digit(16)?).ok();
-    let (mut input, mut bytes) = (text.bytes(), Vec::new());
+    let mut input = text.bytes();
+    let mut bytes = Vec::new();
     while let Some(byte) = input.next() {
         if byte != b'\\' {
             bytes.push(Byte::Plain(byte));

@@ -58,8 +58,8 @@ impl Provider for Ldap {
     async fn authenticate(&self, user: &str, password: &str) -> Result<Identity, LoginError> {
         let name = screen(user, Some(password))?;
         let key = self.cache.key(&name, password);
-        let (directory, password) =
-            (Arc::clone(&self.directory), Zeroizing::new(password.to_owned()));
+        let directory = Arc::clone(&self.directory);
+        let password = Zeroizing::new(password.to_owned());
         let look_up =
             async move { Ok(directory.look_up(&name, Some(password.as_str())).await?.identity) };
         self.cache.join_or_start(key, &self.directory.outage, look_up).await

@@ -83,7 +83,8 @@ impl Schema {
                 "the user is in more than {GROUPS_MAX} groups, or more than the directory returns"
             ))
         };
-        let (mut groups, mut unvisited) = (BTreeSet::new(), vec![dn.to_owned()]);
+        let mut groups = BTreeSet::new();
+        let mut unvisited = vec![dn.to_owned()];
         while !unvisited.is_empty() {
             let members = unvisited.split_off(unvisited.len().saturating_sub(MEMBERS_PER_SEARCH));
             let filter = self.contains_any(&members);
@@ -110,7 +111,8 @@ impl Schema {
 fn attribute(of: &str, name: &str) -> Result<String, String> {
     let is_valid = name.starts_with(|c: char| c.is_ascii_alphabetic())
         && name.chars().all(|c| c.is_ascii_alphanumeric() || c == '-');
-    is_valid
-        .then(|| name.to_owned())
-        .ok_or_else(|| format!("{of}-attribute {name:?} is not an attribute's name"))
+    if !is_valid {
+        return Err(format!("{of}-attribute {name:?} is not an attribute's name"));
+    }
+    Ok(name.to_owned())
 }

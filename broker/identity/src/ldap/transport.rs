@@ -88,7 +88,8 @@ pub(super) async fn relay(server: Box<dyn Socket>, client: &mut UnixStream) -> i
     let (from_server, mut to_server) = tokio::io::split(server);
     let (mut from_client, mut to_client) = client.split();
     let responses = async {
-        let (mut from_server, mut bytes) = (BufReader::new(from_server), 0);
+        let mut from_server = BufReader::new(from_server);
+        let mut bytes = 0;
         while bytes < SESSION_BYTES_MAX {
             let message = read_message(&mut from_server).await?;
             bytes += message.len();

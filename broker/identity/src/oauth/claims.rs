@@ -58,7 +58,9 @@ impl ClaimMapping {
         for path in &self.scope_claims {
             self.collect(claims, path, &mut scopes);
         }
-        let (mut grants, mut used, mut ignored) = (Grants::default(), Vec::new(), Vec::new());
+        let mut grants = Grants::default();
+        let mut used = Vec::new();
+        let mut ignored = Vec::new();
         for scope in scopes {
             let results = match (self.aliases.get(&scope), scope.strip_prefix(&self.prefix)) {
                 (Some(all), _) => all.iter().map(|bare| grants.add(bare, &text)).collect(),
@@ -71,15 +73,24 @@ impl ClaimMapping {
                 used.push(scope);
             }
         }
-        let (provider, grants) = (ProviderKind::OAuth, Arc::new(grants));
-        let identity = Identity { provider, name, subject, grants, expires_at, recheck_at: None };
+        let identity = Identity {
+            provider: ProviderKind::OAuth,
+            name,
+            subject,
+            grants: Arc::new(grants),
+            expires_at,
+            recheck_at: None,
+        };
         Ok(Explanation { identity, used, ignored })
     }
 
     /// Follows a dotted path through objects and lists. A claim's own name may contain dots.
     fn collect(&self, value: &Value, path: &str, scopes: &mut BTreeSet<String>) {
         if let Value::Array(items) = value {
-            return items.iter().for_each(|item| self.collect(item, path, scopes));
+            for item in items {
+                self.collect(item, path, scopes);
+            }
+            return;
         }
         match &value[path] {
             // Scopes that are listed by resource server have no prefix.

@@ -99,7 +99,8 @@ impl TokenRules {
         // The parser's errors can quote the token.
         let unverified = jsonwebtoken::dangerous::insecure_decode::<Value>(token.trim())
             .map_err(|_| "the token is not a JWT with a supported signature algorithm")?;
-        let (header, issuer) = (unverified.header, &unverified.claims["iss"]);
+        let header = unverified.header;
+        let issuer = &unverified.claims["iss"];
         if !self.algorithms.contains(&header.alg) {
             return Err(format!("the token's algorithm {:?} is not allowed", header.alg));
         }

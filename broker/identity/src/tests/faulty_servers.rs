@@ -1,18 +1,31 @@
 //! Servers that are silent, or that answer as no working one would.
 
+use std::time::Duration;
+
 use futures::FutureExt as _;
 use serde_json::json;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpListener;
 
-use super::issuer::skip;
+use super::issuer::{FETCH_INTERVAL_MIN, skip};
 use super::{assert_unavailable, login};
 use crate::fixtures::{Issuer, certificates, providers};
 use crate::{LoginError, Providers};
 
+/// How many logins may wait for a provider, normally and during an outage.
+const WAITING_MAX: usize = 128;
+const WAITING_MAX_IN_OUTAGE: usize = 1;
+
+/// The time that the setting `timeout = '1m'` allows.
+const DIRECTORY_TIMEOUT: Duration = Duration::from_secs(60);
+/// Longer than the 2.5 s that the issuer has to answer by default.
+const PAST_ISSUER_TIMEOUT: Duration = Duration::from_secs(3);
+
 async fn directory(settings: &str) -> (TcpListener, Providers) {
-    let (server, home) = (TcpListener::bind("127.0.0.1:0").await.unwrap(), certificates());
-    let (address, ca) = (server.local_addr().unwrap(), home.path().join("ca.pem"));
+    let server = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let home = certificates();
+    let address = server.local_addr().unwrap();
+    let ca = home.path().join("ca.pem");
     let settings = format!(
         "[ldap]\nservers = 'ldap://{address}'\ntls-ca = {ca:?}\nuser-base = 'o=t'\n\
          group-base = 'o=t'\ngroups = {{}}\nbind-dn = 'cn=s'\nbind-password = 'secret'\n{settings}"
@@ -22,7 +35,8 @@ async fn directory(settings: &str) -> (TcpListener, Providers) {
 
 /// Answers the first request, and returns all that the client sends after its first byte.
 async fn answer_once(server: &TcpListener, response: &[u8]) -> String {
-    let ((mut socket, _), mut received) = (server.accept().await.unwrap(), Vec::new());
+    let (mut socket, _) = server.accept().await.unwrap();
+    let mut received = Vec::new();
     socket.read_u8().await.unwrap();
     socket.write_all(response).await.unwrap();
     socket.read_to_end(&mut received).await.unwrap();
@@ -54,8 +68,11 @@ async fn a_malformed_response_fails_only_the_login() {
 #[tokio::test]
 async fn few_logins_wait_for_a_silent_directory() {
     let (server, providers) = directory("timeout = '1m'").await;
-    for (allowed, cause) in [(128, "too many logins"), (1, "did not answer")] {
-        let (mut waiting, mut held) = (Vec::new(), Vec::new());
+    for (allowed, cause) in
+        [(WAITING_MAX, "too many logins"), (WAITING_MAX_IN_OUTAGE, "did not answer")]
+    {
+        let mut waiting = Vec::new();
+        let mut held = Vec::new();
         for number in 0..allowed {
             let providers = providers.clone();
             waiting.push(tokio::spawn(async move { login(&providers, &number.to_string()).await }));
@@ -65,7 +82,7 @@ async fn few_logins_wait_for_a_silent_directory() {
         }
         assert_unavailable(login(&providers, "other").await, cause);
         assert!(!waiting[0].is_finished());
-        skip(60).await;
+        skip(DIRECTORY_TIMEOUT).await;
         for login in waiting {
             assert_unavailable(login.await.unwrap(), "did not answer");
         }
@@ -103,17 +120,18 @@ async fn a_misplaced_token_does_not_reach_the_directory() {
 #[tokio::test]
 async fn a_known_key_does_not_wait_for_a_silent_issuer() {
     let issuer = Issuer::start().await;
-    let (providers, known) = (providers(&issuer.settings()), issuer.token(json!({})));
+    let providers = providers(&issuer.settings());
+    let known = issuer.token(json!({}));
     login(&providers, &known).await.unwrap();
     let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let keys = format!("https://{}", silent.local_addr().unwrap());
     issuer.answer(Issuer::DISCOVERY, 200, json!({"issuer": issuer.url, "jwks_uri": keys}));
-    skip(5).await;
+    skip(FETCH_INTERVAL_MIN).await;
     let unknown = issuer.token_with_header(json!({"kid": "new"}), json!({}));
     let meanwhile = async {
         let held = silent.accept().await.unwrap();
         login(&providers, &known).now_or_never().unwrap().unwrap();
-        skip(3).await;
+        skip(PAST_ISSUER_TIMEOUT).await;
         held
     };
     let (result, _held) = tokio::join!(login(&providers, &unknown), meanwhile);

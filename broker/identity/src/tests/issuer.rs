@@ -9,25 +9,37 @@ use super::{assert_refused, assert_unavailable, login};
 use crate::LoginError;
 use crate::fixtures::{Issuer, providers};
 
-pub(super) async fn skip(seconds: u64) {
+/// The shortest time between two fetches of the keys.
+pub(super) const FETCH_INTERVAL_MIN: Duration = Duration::from_secs(5);
+/// The default time between two periodic fetches of the keys.
+const KEY_REFRESH_INTERVAL: Duration = Duration::from_secs(300);
+const DAY: Duration = Duration::from_secs(86_400);
+
+/// The lengths that a PKCE verifier may have (RFC 7636, 4.1).
+const VERIFIER_LENGTH_MIN: usize = 43;
+const VERIFIER_LENGTH_MAX: usize = 128;
+
+/// Advances the clock without waiting.
+pub(super) async fn skip(time: Duration) {
     tokio::time::pause();
-    tokio::time::advance(Duration::from_secs(seconds)).await;
+    tokio::time::advance(time).await;
     tokio::time::resume();
 }
 
 #[tokio::test]
 async fn keys_outlast_an_outage_and_rotate_after_it() {
     let issuer = Issuer::start().await;
-    let (providers, old) = (providers(&issuer.settings()), issuer.token(json!({})));
+    let providers = providers(&issuer.settings());
+    let old = issuer.token(json!({}));
     login(&providers, &old).await.unwrap();
     issuer.set_down(true);
     issuer.rotate();
     let new = issuer.token(json!({}));
-    skip(86_400).await;
+    skip(DAY).await;
     assert_unavailable(login(&providers, &new).await, "503");
     login(&providers, &old).await.unwrap();
     issuer.set_down(false);
-    skip(5).await;
+    skip(FETCH_INTERVAL_MIN).await;
     login(&providers, &new).await.unwrap();
     assert_refused(login(&providers, &old).await, "no signing key");
 }
@@ -35,12 +47,13 @@ async fn keys_outlast_an_outage_and_rotate_after_it() {
 #[tokio::test]
 async fn a_withdrawn_key_stops_working_although_no_token_has_the_new_one() {
     let issuer = Issuer::start().await;
-    let (providers, old) = (providers(&issuer.settings()), issuer.token(json!({})));
+    let providers = providers(&issuer.settings());
+    let old = issuer.token(json!({}));
     tokio::spawn(providers.clone().keep_keys_fresh());
     login(&providers, &old).await.unwrap();
     issuer.rotate();
     tokio::task::yield_now().await;
-    skip(300).await;
+    skip(KEY_REFRESH_INTERVAL).await;
     let refused = async {
         while login(&providers, &old).await.is_ok() {
             tokio::time::sleep(Duration::from_millis(10)).await;
@@ -64,8 +77,10 @@ async fn unknown_keys_share_one_fetch() {
 
 #[tokio::test]
 async fn keys_come_only_from_the_issuer_over_verified_tls() {
-    let (issuer, other) = (Issuer::start().await, Issuer::start().await);
-    let (url, token) = (&issuer.url, issuer.token(json!({})));
+    let issuer = Issuer::start().await;
+    let other = Issuer::start().await;
+    let url = &issuer.url;
+    let token = issuer.token(json!({}));
     let with_other_ca = providers(&other.settings().replace(&other.url, url));
     assert_unavailable(login(&with_other_ca, &token).await, "TLS failed");
     let keys_at = |keys: String| json!({"issuer": url, "jwks_uri": keys + "/keys"});
@@ -89,11 +104,13 @@ async fn a_code_is_redeemed_with_its_verifier_and_a_refusal_quotes_no_secret() {
     let sign_in = oauth.sign_in().await.unwrap();
     assert_eq!(sign_in.authorization_endpoint, format!("{}/authorize", issuer.url));
     issuer.answer("/token", 200, json!({"access_token": "a", "refresh_token": "r"}));
-    for malformed in [String::new(), " ".repeat(43), "v".repeat(129)] {
+    for malformed in
+        [String::new(), " ".repeat(VERIFIER_LENGTH_MIN), "v".repeat(VERIFIER_LENGTH_MAX + 1)]
+    {
         let refusal = oauth.exchange_code("c", &malformed, "u").await.err().unwrap();
         assert!(refusal.to_string().contains("PKCE verifier"), "{refusal}");
     }
-    let verifier = "v".repeat(43);
+    let verifier = "v".repeat(VERIFIER_LENGTH_MIN);
     let tokens = oauth.exchange_code("c&d", &verifier, "u").await.unwrap();
     assert_eq!((tokens.access_token.as_str(), tokens.refresh_token.as_deref()), ("a", Some("r")));
     let form =

@@ -12,7 +12,8 @@ use crate::{Identity, LoginError, TOKEN_BYTES_MAX, is_token};
 #[tokio::test]
 async fn each_wrong_claim_is_refused_with_its_reason() {
     let issuer = Issuer::start().await;
-    let (providers, now) = (providers(&issuer.settings()), get_current_timestamp());
+    let providers = providers(&issuer.settings());
+    let now = get_current_timestamp();
     let valid = issuer.token(json!({"aud": ["a", "broker"], "nbf": now + 30, "exp": now + 99}));
     let identity = login(&providers, &valid).await.unwrap();
     assert_eq!(identity.expires_at, UNIX_EPOCH + Duration::from_secs(now + 99));
@@ -77,7 +78,8 @@ fn vector(name: &str) -> (Value, String) {
 async fn verify(key: &Value, token: &str, algorithms: &str) -> Result<Identity, LoginError> {
     let issuer = Issuer::start().await;
     issuer.answer("/keys", 200, json!({"keys": [{"kty": "oct", "k": "AA"}, 7, key]}));
-    let (url, settings) = (&issuer.url, issuer.settings().replace(&issuer.url, "vectors"));
+    let url = &issuer.url;
+    let settings = issuer.settings().replace(&issuer.url, "vectors");
     let settings = format!("{settings}jwks-uri = '{url}/keys'\nalgorithms = '{algorithms}'");
     login(&providers(&settings), token).await
 }
