@@ -35,10 +35,17 @@ pub struct Replay<'a> {
     queue: QueueId,
     log: &'a Log,
     /// The log's corrupt batches that are not in its index.
-    corrupt: Vec<(&'a Segment, IndexEntry, Option<RecordKind>)>,
+    corrupt: Vec<CorruptBatch<'a>>,
     next: Offset,
     end: Offset,
     ready: VecDeque<Replayed>,
+}
+
+/// A batch of which only the directory entry is known to be intact.
+struct CorruptBatch<'a> {
+    segment: &'a Segment,
+    entry: IndexEntry,
+    kind: Option<RecordKind>,
 }
 
 impl Journal {
@@ -63,9 +70,9 @@ impl Journal {
         retained: impl Fn(OffsetRange) -> Vec<OffsetRange>,
     ) -> Result<Option<OffsetRange>, ReadError> {
         let log = &self.recovered.built.logs[&queue];
-        let retained = |first: Offset, end: Offset| match first < end.min(below) {
-            true => retained(OffsetRange::new(first, end.min(below))),
-            false => Vec::new(),
+        let retained = |first: Offset, end: Offset| {
+            let end = end.min(below);
+            if first < end { retained(OffsetRange::new(first, end)) } else { Vec::new() }
         };
         // The first offset that no batch so far accounts for.
         let mut next = Offset(0);
@@ -102,15 +109,19 @@ impl Journal {
             LogCondition::Ok => log.end,
             LogCondition::Corrupt(_) => *self.recovered.built.ends_after_gaps.get(&queue)?,
         };
-        let corrupt = self.recovered.built.corrupt_batches.iter().filter_map(|(segment, found)| {
+        let mut corrupt = Vec::new();
+        for (segment, found) in &self.recovered.built.corrupt_batches {
             let header = &found.header;
             let is_part = header.queue == queue
                 && log.lineage.includes(header.generation, header.base, header.end());
-            let kind = RecordKind::from_number(header.record_kind);
-            is_part.then(|| (&**segment, found.located_in(segment.seq), kind))
-        });
+            if is_part {
+                let entry = found.located_in(segment.seq);
+                let kind = RecordKind::from_number(header.record_kind);
+                corrupt.push(CorruptBatch { segment, entry, kind });
+            }
+        }
         let next = log.checkpointed.map_or(Offset(0), |(at, _)| at);
-        Some(Replay { queue, log, corrupt: corrupt.collect(), next, end, ready: VecDeque::new() })
+        Some(Replay { queue, log, corrupt, next, end, ready: VecDeque::new() })
     }
 
     /// Declares a log corrupt. Its segments are then kept.
@@ -126,8 +137,13 @@ impl Journal {
         let at = checkpoint.at;
         let log = self.log_mut(report.queue);
         assert!(log.end <= at, "the checkpoint of queue {} is below its end", report.queue);
-        (log.start, log.end, log.durable, log.condition) = (at, at, at, LogCondition::Ok);
-        (report.start, report.end, report.condition) = (at, at, LogCondition::Ok);
+        log.start = at;
+        log.end = at;
+        log.durable = at;
+        log.condition = LogCondition::Ok;
+        report.start = at;
+        report.end = at;
+        report.condition = LogCondition::Ok;
         report.checkpoint = Some(checkpoint.clone());
         self.first_checkpoints.push((report.queue, checkpoint));
     }
@@ -211,16 +227,20 @@ impl Replay<'_> {
 
     /// Reports the offsets from `next` on that the index lacks.
     fn read_gap(&mut self) {
-        let known = self.corrupt.iter().find(|(_, located, _)| located.base == self.next);
-        if let Some((segment, located, kind)) = known {
-            self.ready.push_back(self.read_corrupt(segment, located, *kind));
-            self.next = located.end();
+        let known = self.corrupt.iter().find(|batch| batch.entry.base == self.next);
+        if let Some(batch) = known {
+            let replayed = self.read_corrupt(batch.segment, &batch.entry, batch.kind);
+            self.ready.push_back(replayed);
+            self.next = batch.entry.end();
             return;
         }
-        let corrupt = self.corrupt.iter().map(|(_, located, _)| located.base);
-        let bases = corrupt.chain(self.log.find_from(self.next).map(|located| located.base));
-        let end = bases.filter(|base| *base > self.next).min().unwrap_or(self.end);
-        let offsets = OffsetRange::new(std::mem::replace(&mut self.next, end), end);
+        // The gap ends at the next batch, whether that is corrupt or in the index.
+        let corrupt_bases = self.corrupt.iter().map(|batch| batch.entry.base);
+        let indexed_base = self.log.find_from(self.next).map(|entry| entry.base);
+        let later_bases = corrupt_bases.chain(indexed_base).filter(|base| *base > self.next);
+        let end = later_bases.min().unwrap_or(self.end);
+        let offsets = OffsetRange::new(self.next, end);
+        self.next = end;
         self.ready.push_back(Replayed::Lost { offsets, kind: None });
     }
 

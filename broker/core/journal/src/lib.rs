@@ -1,8 +1,131 @@
 //! The journal: one append-only write-ahead log of segment files, shared by all queues of a broker.
 //!
-//! One thread makes all waiting entries durable with one write and one fdatasync (group commit).
-//! Each shard appends to and reads the logs of its own queues through [`Logs`]. See
-//! docs/internals/storage.md for the on-disk format.
+//! A *log* is one queue's part of the journal: a sequence of *batches* with consecutive offsets.
+//! Batches of all logs are interleaved in the segments, so one `fdatasync` covers thousands of
+//! queues. Each shard appends to and reads the logs of its own queues through [`Logs`], which keeps
+//! their indexes in memory and never touches a file. One thread writes the segments.
+//!
+//! ```text
+//! shard: Logs ── entries, on flush ──> journal thread ── write, fdatasync ──> segments
+//!    ^                                   │    │
+//!    └────────── Durable events ─────────┘    └── synced ends ──> manifest thread
+//! ```
+//!
+//! [`Journal::open`] recovers a data directory, and [`Journal::start`] starts the threads.
+//! ARCHITECTURE.md states the guarantees, such as G1. docs/internals/storage.md has the on-disk
+//! format, the settings and the limits.
+//!
+//! # Invariants
+//!
+//! - Data is durable only after `fdatasync` has returned, and only [`JournalEvent::Durable`]
+//!   reports that (G1).
+//! - A group is written only after everything before it is synced, and never shares a sector with
+//!   synced data. A crash can therefore tear only the last group.
+//! - Corruption of synced data is reported, never truncated away. A corrupt log never counts as
+//!   empty (G12).
+//! - A failed write or sync is never retried, because the kernel may have dropped the pages and
+//!   would then report success.
+//! - A log's contents do not depend on where its entries lie in the journal, so a truncated batch
+//!   or a deleted log never comes back (G4, G8).
+//! - A segment is freed only after the copies of its live data are durable, no shard refers to it,
+//!   and the manifest has durably dropped it.
+//!
+//! # Reading order
+//!
+//! 1. `format` defines segments, groups and entries, and `log_metadata` a log's layout.
+//! 2. `logs` is the shard's interface, and `events` what it reports. `log` and `index` track one
+//!    log, and `read` fetches batches from the disk.
+//! 3. `shared` connects the shards to the journal thread. `writer` is that thread: start at
+//!    `serve`, then read `writer::group_commit` and `writer::segments`.
+//! 4. `manifest` records what must exist.
+//! 5. `recovery` rebuilds the logs: start at `recover`, then read `recovery::scan` and
+//!    `recovery::log_builder`. `inspect` lets the broker complete the checks.
+//! 6. `writer::compactor`, `logs::compaction` and `metadata_index` reclaim space.
+//! 7. `span` and `log::sparse` index streams.
+//! 8. `scrub` finds corruption, `bit_flip` corrects single bits, and `remnant` reads what is left
+//!    of a damaged log for a salvage.
+//!
+//! `data_dir` holds the directory's lock and identity, and `segment` its open files. All I/O goes
+//! through [`disk`], so that tests can crash the journal at any call.
+//!
+//! # Group commit
+//!
+//! 1. [`Logs::append`] buffers a batch, and [`Logs::flush`] hands the buffered entries to the
+//!    journal thread.
+//! 2. The thread writes the waiting entries of all queues as one *group* (`write_group`), and syncs
+//!    it (`sync`).
+//! 3. It writes a *sync mark* after the group, so that later corruption of the group cannot look
+//!    like a torn write. Then it sends each shard the positions of its entries.
+//! 4. [`Logs::poll_events`] adds those positions to the indexes, and reports each log's durable
+//!    end.
+//!
+//! # Truncation, snapshots and checkpoints
+//!
+//! The journal never changes an entry that it has written. Instead, each batch carries a
+//! *generation*, and a log's *layout* says which generation counts for which offsets. A truncation
+//! starts a new generation, so truncated batches can stay in the journal without rejoining the log.
+//!
+//! A snapshot is staged under an unused generation, and one record then makes that generation the
+//! log. A snapshot that extends a log stages only the missing messages, and one checkpoint adds its
+//! generation to the layout.
+//!
+//! A *checkpoint* is a layout plus the queue's state at an offset. Layouts and checkpoints are
+//! *metadata records*. A queue's record with the highest version wins regardless of position, so
+//! compaction can move entries unchanged and in any order. A deleted log's last record is its
+//! tombstone.
+//!
+//! # The manifest
+//!
+//! Checksums cannot reveal a missing file, or one that was cut short. The manifest therefore
+//! records, outside the segments:
+//!
+//! - For each segment, its header and the position up to which it was synced.
+//! - For each log, its last generation and the offset up to which it was synced.
+//!
+//! A thread of its own writes the changes within a second, and at once when a segment is sealed or
+//! the broker stops. No confirm waits for it, and an idle broker writes nothing. The manifest never
+//! claims more than is true: it learns of a group after that group's sync, and compaction frees a
+//! segment only after the manifest has durably dropped it.
+//!
+//! # Crash recovery
+//!
+//! 1. Recovery reads the index files of sealed segments, and scans the newest segment past the page
+//!    cache, verifying every checksum.
+//! 2. It truncates a torn write: an incomplete group with no readable header after it, which was
+//!    never reported durable.
+//! 3. It takes each log's layout from the newest metadata record, and indexes the batches that this
+//!    layout includes.
+//! 4. It compares the segments and logs with the manifest. A log is *corrupt* if it may lack its
+//!    layout or a record after its checkpoint.
+//! 5. The broker checks that each log has every message that its checkpoint retains
+//!    ([`Journal::missing_messages`]). It restores that checkpoint and replays the log from there.
+//!
+//! # Compaction
+//!
+//! Data is *live* while a queue needs it, and *dead* afterwards. A message is dead once it is
+//! settled, and any other record once a checkpoint covers it. When there is too much dead data, the
+//! compactor frees the emptiest segment:
+//!
+//! 1. It asks every shard what it still needs there ([`JournalEvent::Compact`]). The shard answers
+//!    with [`Logs::compact`].
+//! 2. It adds a few copies of the live data to each group, so that no append waits long.
+//! 3. Once the copies are durable, each shard points its indexes at them and releases the segment.
+//! 4. After the manifest has dropped the segment, its file is reused.
+//!
+//! Freeing space takes writes, so the journal keeps a *reserve* of preallocated blocks for a full
+//! disk (`writer::segments::reserve`).
+//!
+//! # Streams
+//!
+//! A stream's messages are long-lived, so compaction copies them into a *cold segment*, which holds
+//! nothing else and is later freed whole. One is open beside the current segment, and is synced
+//! separately while compaction runs. Recovery reads cold segments last and allows a torn write in
+//! the newest. While disk space is low, copies go to the current segment.
+//!
+//! Below its checkpoint, a stream's index is sparse: one *span* stands for up to 2 MiB of batches
+//! in one segment. A read finds a span's batches in the segment's index file, and verifies them
+//! against a fingerprint in the span. If the index file is missing or corrupt, the read scans the
+//! whole segment instead. That is slower and loses nothing. The next restart rewrites the file.
 
 mod bit_flip;
 mod config;
@@ -159,7 +282,8 @@ impl Journal {
         let reports = std::mem::take(&mut recovered.built.reports);
         let metrics = Arc::<JournalMetrics>::default();
         metrics.damage_found.store(recovered.damage_found, Relaxed);
-        let (data_dir, first_checkpoints) = (Arc::new(dir), Vec::new());
+        let data_dir = Arc::new(dir);
+        let first_checkpoints = Vec::new();
         let journal =
             Journal { config, disk, data_dir, metrics, recovered, caches, first_checkpoints };
         Ok((journal, reports))
@@ -201,8 +325,8 @@ impl Journal {
         notify: impl Fn(usize) + Send + Sync + 'static,
     ) -> io::Result<(Vec<Logs>, JournalThread)> {
         let (disk, scrub_rate) = (Arc::clone(&self.disk), self.config.scrub_bytes_per_second);
-        let begun = self.assemble(shards, shard_of, notify, Instant::now())?;
-        let JournalParts { logs, writer, manifest, data_dir, shared } = begun;
+        let parts = self.assemble(shards, shard_of, notify, Instant::now())?;
+        let JournalParts { logs, writer, manifest, data_dir, shared } = parts;
         let thread = std::thread::Builder::new().name("journal".to_owned());
         let panic_reporter = PanicReporter(Arc::clone(&shared));
         let thread = thread.spawn(move || {
@@ -254,7 +378,7 @@ impl Journal {
         let BuiltLogs { metadata, logs, deleted, mut listing, .. } = built;
         // On a full disk a segment may be appended to again, so its scan must not be kept.
         caches.forget_scan();
-        let bytes = config.segment_bytes;
+        let segment_bytes = config.segment_bytes;
         let start = RecoveredSegments {
             caches,
             sealed: segments,
@@ -262,10 +386,12 @@ impl Journal {
             next_seq,
             reopened: recovered.reopened,
         };
-        let low = config.disk_low_bytes;
-        let mut segments = Segments::start(Arc::clone(&disk), data_dir.id(), bytes, low, start)?;
+        let low_bytes = config.disk_low_bytes;
+        let mut segments =
+            Segments::start(Arc::clone(&disk), data_dir.id(), segment_bytes, low_bytes, start)?;
         segments.list_progress(&mut listing);
-        let mut files = ManifestFiles::new(disk, data_dir.id(), &recovered.stored_manifest, bytes);
+        let mut files =
+            ManifestFiles::new(disk, data_dir.id(), &recovered.stored_manifest, segment_bytes);
         files.write(&listing)?;
         data_dir.clear_failed_sync()?;
         let shared =
@@ -289,7 +415,9 @@ impl Journal {
         for (queue, Checkpoint { at, high_watermark, state }) in first_checkpoints {
             logs[shard_of(queue)].checkpoint(queue, at, high_watermark, state);
         }
-        logs.iter_mut().for_each(Logs::flush);
+        for shard_logs in &mut logs {
+            shard_logs.flush();
+        }
         let writer = Writer::new(Arc::clone(&shared), segments, metadata, held, &config, now);
         let manifest = ManifestWriter::new(Arc::clone(&shared), files);
         Ok(JournalParts { logs, writer, manifest, data_dir, shared })

@@ -186,7 +186,10 @@ impl Log {
         let batch = IndexEntry { base, location };
         self.usage.add(segment, live_in(self.sparse.as_deref(), &batch));
         let is_checkpointed = self.checkpointed.is_some_and(|(at, _)| base < at);
-        if let Some(sparse) = self.sparse.as_mut().filter(|_| is_checkpointed && !copy) {
+        if is_checkpointed
+            && !copy
+            && let Some(sparse) = &mut self.sparse
+        {
             sparse.note_appended(&batch);
         }
     }

@@ -120,7 +120,9 @@ impl Manifest {
                     let known = self.logs.entry(*queue).or_insert(*listed);
                     *known = listed.after(known);
                 }
-                None => drop(self.logs.remove(queue)),
+                None => {
+                    self.logs.remove(queue);
+                }
             }
         }
     }

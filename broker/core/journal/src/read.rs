@@ -176,7 +176,9 @@ pub(crate) fn prefix(
     bytes_max: usize,
     find: impl Fn(Offset) -> Option<IndexEntry>,
 ) -> Vec<IndexEntry> {
-    let (mut wanted, mut bytes, mut next) = (Vec::new(), 0, Offset(0));
+    let mut wanted = Vec::new();
+    let mut bytes = 0;
+    let mut next = Offset(0);
     for range in ranges {
         next = next.max(range.first);
         while next < range.end {
@@ -277,7 +279,8 @@ pub(crate) fn read_error(segment: &Segment, position: u64, error: io::Error) -> 
 
 /// Decodes a batch and checks that it is the expected one.
 fn decode(mut bytes: Bytes, queue: QueueId, located: &IndexEntry) -> Result<Batch, ReadError> {
-    let (segment, position) = (located.location.segment.0, located.location.position.into());
+    let segment = located.location.segment.0;
+    let position = located.location.position.into();
     let damaged = |what: String| ReadError::Damaged { segment, position, what };
     let batch = Batch::decode(&mut bytes).map_err(|error| damaged(error.to_string()))?;
     let expected: (QueueId, Offset, u32) = (queue, located.base, located.location.count);

@@ -146,12 +146,12 @@ impl OpenedSegment {
 /// rest, so that everything reported afterwards is durable.
 ///
 /// `stores` lists the store ids that segments may carry. The first is the current id, in use since
-/// segment `begun`.
+/// `first_segment`.
 pub fn recover(
     disk: &dyn Disk,
     caches: &Arc<SegmentCaches>,
     stores: &[StoreId],
-    begun: SegmentSeq,
+    first_segment: SegmentSeq,
     mode: StartMode,
 ) -> Result<Recovered, RecoveryError> {
     let store = *stores.first().expect("the data directory has a store id");
@@ -161,37 +161,31 @@ pub fn recover(
     let (opened, spares) = open_files(disk, caches, stores, &expected)?;
     let stores = opened.iter().filter_map(|one| Some(one.header()?.store)).collect();
     let after_last = SegmentSeq(opened.last().map_or(0, |last| last.segment.seq.0 + 1));
-    let next_seq = after_last.max(begun).max(expected.next_segment());
+    let next_seq = after_last.max(first_segment).max(expected.next_segment());
     let repaired_headers = opened.iter().filter(|one| one.header_repaired).count();
 
     // Read the metadata records of all segments first, because they determine which batches are
     // valid.
-    let mut tally = LogBuilder::new(store, begun);
+    let mut builder = LogBuilder::new(store, first_segment);
     let ReadSegments { used, mut kept, reopened } =
-        read_segments(disk, opened, mode, &mut expected, &mut tally)?;
+        read_segments(disk, opened, mode, &mut expected, &mut builder)?;
     let (manifest, lost_segments) = expected.finish();
     if let Some(manifest) = manifest {
-        tally.expect(manifest, lost_segments > 0);
+        builder.expect(manifest, lost_segments > 0);
     }
-    tally.resolve_metadata().map_err(RecoveryError::Newer)?;
+    builder.resolve_metadata().map_err(RecoveryError::Newer)?;
     for one in &used {
-        add_batches(disk, one, kept.remove(&one.segment.seq), &mut tally)?;
+        add_batches(disk, one, kept.remove(&one.segment.seq), &mut builder)?;
     }
 
-    // Data written under a former store id is no longer vouched for.
-    let is_vouched_for = |seq: SegmentSeq| {
-        let header = used.iter().find(|one| one.segment.seq == seq).and_then(OpenedSegment::header);
-        seq >= begun && header.is_none_or(|header| header.store == store)
-    };
-    let unattributed_corruption = tally.damage().iter().any(|(seq, damage)| {
-        damage.header.is_none() && !tally.is_covered(*seq, damage) && is_vouched_for(*seq)
-    });
-    report_corruption(tally.damage());
-    let damage_found = (tally.damage().len() + repaired_headers) as u64
+    let unattributed_corruption =
+        has_unattributed_corruption(&builder, &used, store, first_segment);
+    report_corruption(builder.damage());
+    let damage_found = (builder.damage().len() + repaired_headers) as u64
         + lost_segments
         + u64::from(stored_manifest.damage.is_some());
-    let next_stamp = tally.next_stamp();
-    let built = tally.finish();
+    let next_stamp = builder.next_stamp();
+    let built = builder.finish();
     for report in &built.reports {
         if let LogCondition::Corrupt(what) = &report.condition {
             warn!(queue = %report.queue, what, "log found corrupt");
@@ -217,6 +211,25 @@ pub fn recover(
     })
 }
 
+/// Whether data that was synced under `store` is corrupt, and neither a directory nor the manifest
+/// shows which logs it belonged to.
+fn has_unattributed_corruption(
+    builder: &LogBuilder,
+    segments: &[OpenedSegment],
+    store: StoreId,
+    first_segment: SegmentSeq,
+) -> bool {
+    // No leader relies on data that was written under a former store id.
+    let is_of_current_store = |seq: SegmentSeq| {
+        let segment = segments.iter().find(|one| one.segment.seq == seq);
+        let header = segment.and_then(OpenedSegment::header);
+        seq >= first_segment && header.is_none_or(|header| header.store == store)
+    };
+    builder.damage().iter().any(|(seq, damage)| {
+        damage.header.is_none() && !builder.is_covered(*seq, damage) && is_of_current_store(*seq)
+    })
+}
+
 /// The segments that remain after the first pass, the cold ones last.
 #[derive(Default)]
 struct ReadSegments {
@@ -232,19 +245,21 @@ fn read_segments(
     mut opened: Vec<OpenedSegment>,
     mode: StartMode,
     expected: &mut ExpectedSegments,
-    tally: &mut LogBuilder,
+    builder: &mut LogBuilder,
 ) -> Result<ReadSegments, RecoveryError> {
     // A cold segment may hold copies from segments with higher numbers, and originals come first.
     opened.sort_by_key(|one| one.segment.is_cold());
-    let newest = [false, true].map(|is_cold| {
-        opened.iter().rfind(|one| one.segment.is_cold() == is_cold).map(|last| last.segment.seq)
-    });
+    let newest_regular = opened.iter().rfind(|one| !one.segment.is_cold());
+    let newest_regular = newest_regular.map(|one| one.segment.seq);
+    let newest_cold = opened.iter().rfind(|one| one.segment.is_cold());
+    let newest_cold = newest_cold.map(|one| one.segment.seq);
     let mut read = ReadSegments::default();
     for mut one in opened {
-        let (seq, synced) = (one.segment.seq, expected.synced(&one));
-        let is_newest = newest.contains(&Some(seq));
+        let seq = one.segment.seq;
+        let synced = expected.synced(&one);
+        let is_newest = Some(seq) == newest_regular || Some(seq) == newest_cold;
         let (scan, is_indexed) = read_segment(disk, &mut one, is_newest, synced, mode)?;
-        tally.metadata(&one.segment, &scan);
+        builder.metadata(&one.segment, &scan);
         expected.add(&one, &scan);
         let is_valid = scan.corruptions.is_empty();
         if one.is_reopened {
@@ -253,8 +268,12 @@ fn read_segments(
         } else if is_valid && scan.entries.is_empty() && synced <= BLOCK {
             remove_empty(disk, seq)?;
             continue;
-        } else if !(is_indexed || is_valid && write_index_file(disk, &one, &scan.entries)) {
-            read.kept.insert(seq, scan.entries);
+        } else if !is_indexed {
+            // A corrupt segment gets no index file, so that the next start scans it again.
+            let has_index_file = is_valid && write_index_file(disk, &one, &scan.entries);
+            if !has_index_file {
+                read.kept.insert(seq, scan.entries);
+            }
         }
         read.used.push(one);
     }
@@ -267,7 +286,7 @@ fn add_batches(
     disk: &dyn Disk,
     one: &OpenedSegment,
     kept: Option<Vec<ScannedEntry>>,
-    tally: &mut LogBuilder,
+    builder: &mut LogBuilder,
 ) -> Result<(), RecoveryError> {
     let found = match kept.or_else(|| read_index_file(disk, one)) {
         Some(found) => found,
@@ -275,9 +294,9 @@ fn add_batches(
         None => scan_segment(one, one.length)?.entries,
     };
     let name = segment_name(one.segment.seq);
-    with_context(|| format!("indexing {name}"), tally.unfold_around(&found))?;
-    tally.add_batches(&one.segment, &found).map_err(RecoveryError::Newer)?;
-    tally.fold();
+    with_context(|| format!("indexing {name}"), builder.unfold_around(&found))?;
+    builder.add_batches(&one.segment, &found).map_err(RecoveryError::Newer)?;
+    builder.fold();
     Ok(())
 }
 
@@ -342,8 +361,8 @@ fn open_segment(
         read_skipping_bad_pages(&mut block, 0, |into, position| file.read_at(into, position));
     with_context(|| format!("reading {name}"), read)?;
     let checked = |block: &[u8]| SegmentHeader::decode(block).filter(|header| header.seq == seq);
-    let as_it_is = checked(&block);
-    let header = as_it_is.or_else(|| {
+    let intact = checked(&block);
+    let header = intact.or_else(|| {
         let header = correct_bit_flip(&block, checked)?;
         error!(segment = seq.0, "synced data on this broker's disk is damaged: a bit flipped in a segment header. The checksum identified the bit and nothing is lost; check the disk");
         Some(header)
@@ -363,7 +382,7 @@ fn open_segment(
         }
         Some(_) | None => {}
     }
-    let header_repaired = as_it_is.is_none() && header.is_some();
+    let header_repaired = intact.is_none() && header.is_some();
     Ok(OpenedSegment {
         segment: Segment::new(seq, None, header, caches),
         length,
@@ -393,16 +412,32 @@ fn read_segment(
     // A segment is fully synced before the next one is started.
     let mut scan = scan_segment(one, if newest { synced } else { one.length })?;
     if one.length < synced {
-        let (position, end) = (one.length, synced);
+        let position = one.length;
         let what = format!("the file ends at {position}, but it was synced up to {synced}");
-        scan.corruptions.insert(0, Corruption { position, end, header: None, what });
+        scan.corruptions.insert(0, Corruption { position, end: synced, header: None, what });
     }
-    let Some(nonce) = one.nonce().filter(|_| newest) else { return Ok((scan, false)) };
+    if newest && let Some(nonce) = one.nonce() {
+        finish_newest(disk, one, nonce, &scan, synced, mode)?;
+    }
+    Ok((scan, false))
+}
+
+/// Removes any torn write from a newest segment. The segment is sealed, or reopened on a full disk.
+fn finish_newest(
+    disk: &dyn Disk,
+    one: &mut OpenedSegment,
+    nonce: Nonce,
+    scan: &Scan,
+    synced: u64,
+    mode: StartMode,
+) -> Result<(), RecoveryError> {
     let name = segment_name(one.segment.seq);
     match mode {
         StartMode::DiskFull if scan.corruptions.is_empty() => {
-            with_context(|| format!("reopening {name}"), reopen(disk, one, nonce, scan.end))?;
-            return Ok((scan, false));
+            return with_context(
+                || format!("reopening {name}"),
+                reopen(disk, one, nonce, scan.end),
+            );
         }
         StartMode::AfterFailedSync if scan.corruptions.is_empty() => {
             let rewritten = rewrite(&one.segment.file, synced.max(BLOCK)..scan.end);
@@ -411,8 +446,7 @@ fn read_segment(
         StartMode::Normal | StartMode::DiskFull | StartMode::AfterFailedSync => {}
     }
     // A file that was cut short may end within a block.
-    seal(disk, one, nonce, scan.end.next_multiple_of(BLOCK))?;
-    Ok((scan, false))
+    seal(disk, one, nonce, scan.end.next_multiple_of(BLOCK))
 }
 
 /// Writes bytes again as they are. Where the page cache cannot be bypassed, it may hold the data of a

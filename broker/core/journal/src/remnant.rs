@@ -176,7 +176,8 @@ impl Remnant {
 
     fn rewind(&mut self) {
         self.window.clear();
-        (self.passed, self.next) = (None, Offset(0));
+        self.passed = None;
+        self.next = Offset(0);
     }
 
     fn read_page(&mut self, from: Offset) -> io::Result<RemnantPage> {
@@ -186,7 +187,8 @@ impl Remnant {
         self.next = from;
         let disk = Arc::clone(&self.disk);
         let mut open: Option<SegmentReader<'_>> = None;
-        let (mut page, mut bytes) = (RemnantPage::default(), 0);
+        let mut page = RemnantPage::default();
+        let mut bytes = 0;
         while bytes < PAGE_BYTES
             && let Some((place, header)) = self.next_entry()?
         {
@@ -225,8 +227,14 @@ impl Remnant {
     }
 
     fn fill_window(&mut self) -> io::Result<()> {
-        let extents = self.segments.iter().filter_map(|(seq, one)| Some((one.extent()?, *seq)));
-        let mut ahead: Vec<_> = extents.filter(|(extent, _)| extent.end > self.next).collect();
+        let mut ahead: Vec<(OffsetRange, SegmentSeq)> = Vec::new();
+        for (seq, summary) in &self.segments {
+            if let Some(extent) = summary.extent()
+                && extent.end > self.next
+            {
+                ahead.push((extent, *seq));
+            }
+        }
         ahead.sort_unstable();
         for (extent, segment) in ahead {
             let last = self.window.last_key_value().map(|(place, _)| place.base);
@@ -252,10 +260,11 @@ impl Remnant {
 
 impl RemnantPage {
     fn add_damaged(&mut self, header: &EntryHeader) {
-        let (epoch, kind) = (Epoch(header.version), header.record_kind);
+        let epoch = Epoch(header.version);
+        let kind = header.record_kind;
         match self.damaged.last_mut() {
             Some(last)
-                if (last.offsets.end, last.epoch, last.kind) == (header.base, epoch, kind) =>
+                if last.offsets.end == header.base && last.epoch == epoch && last.kind == kind =>
             {
                 last.offsets.end = header.end();
             }

@@ -39,10 +39,8 @@ pub fn restore_identity(
         return Ok(None);
     };
     let failed = |error| OpenError::io(dir, &format!("restoring {NAME}"), error);
-    let begun = match former.is_empty() {
-        true => 0,
-        false => first_segment_of(disk, member.store).map_err(failed)?,
-    };
+    let begun =
+        if former.is_empty() { 0 } else { first_segment_of(disk, member.store).map_err(failed)? };
     let former = former.into_iter().map(|store| store.0).collect();
     let new = Identity::new(member.broker, member.store.0);
     write(disk, &Identity { cluster: Some(cluster.0), former, begun, ..new }).map_err(failed)?;

@@ -73,13 +73,17 @@ impl Sparse {
 
     pub fn remove_segment(&mut self, segment: SegmentSeq) {
         let there: Vec<Span> = self.spans.in_segment(segment).copied().collect();
-        there.iter().for_each(|span| self.spans.remove(span));
+        for span in &there {
+            self.spans.remove(span);
+        }
     }
 
     /// Removes the spans that begin at or after `to`.
     pub fn truncate(&mut self, to: Offset, usage: &mut Usage) {
         let gone: Vec<Span> = self.spans.starting_at(to).copied().collect();
-        gone.iter().for_each(|span| self.remove(span, usage));
+        for span in &gone {
+            self.remove(span, usage);
+        }
         self.settled_below = self.settled_below.min(to);
     }
 
@@ -88,7 +92,9 @@ impl Sparse {
         if staged.spans.bytes() > self.spans.bytes() {
             std::mem::swap(&mut self.spans, &mut staged.spans);
         }
-        staged.spans.starting_at(Offset(0)).for_each(|span| self.spans.insert(*span));
+        for span in staged.spans.starting_at(Offset(0)) {
+            self.spans.insert(*span);
+        }
     }
 
     /// Turns the batches below `at` into spans.
@@ -97,12 +103,20 @@ impl Sparse {
         for batch in dense.take_below(at) {
             let next = Span::of(&batch, lineage.at(batch.base));
             usage.subtract(next.segment, self.live(&next));
-            match open.and_then(|open| self.joined(&open, &next, dense)) {
-                Some(joined) => open = Some(joined),
-                None => open.replace(next).into_iter().for_each(|full| self.insert(full, usage)),
+            let Some(current) = open else {
+                open = Some(next);
+                continue;
+            };
+            if let Some(joined) = self.joined(&current, &next, dense) {
+                open = Some(joined);
+            } else {
+                self.insert(current, usage);
+                open = Some(next);
             }
         }
-        open.into_iter().for_each(|last| self.insert(last, usage));
+        if let Some(last) = open {
+            self.insert(last, usage);
+        }
         self.join_new(dense, usage);
     }
 
@@ -113,8 +127,8 @@ impl Sparse {
             let Some(span) = self.spans.find(base).copied() else {
                 continue;
             };
-            for seam in [span.end(), span.base] {
-                let pair = self.spans.before(seam).zip(self.spans.starting_at(seam).next());
+            for boundary in [span.end(), span.base] {
+                let pair = self.spans.before(boundary).zip(self.spans.starting_at(boundary).next());
                 if let Some((&left, &right)) = pair
                     && let Some(joined) = self.joined(&left, &right, dense)
                 {
@@ -132,8 +146,10 @@ impl Sparse {
             return;
         }
         for span in self.walk(dense, self.settled_below).take_while(|span| span.base < below) {
-            let (before, after) = (self.live(&span), live_from(&span, below));
-            let (bytes, framing) = (before.bytes - after.bytes, before.framing - after.framing);
+            let before = self.live(&span);
+            let after = live_from(&span, below);
+            let bytes = before.bytes - after.bytes;
+            let framing = before.framing - after.framing;
             usage.subtract(span.segment, Live { bytes, framing });
         }
         self.settled_below = below;
@@ -154,20 +170,22 @@ impl Sparse {
 
     /// Records an appended batch that recovery found below the checkpoint.
     pub fn note_appended(&mut self, batch: &IndexEntry) {
-        let before = self.appended.filter(|before| before.end == batch.base);
-        self.appended =
-            Some(OffsetRange::new(before.map_or(batch.base, |run| run.first), batch.end()));
+        let first = self.contiguous_before(batch.base);
+        self.appended = Some(OffsetRange::new(first, batch.end()));
     }
 
     /// The lowest offset from which the recovered appended batches are contiguous up to `end`.
     pub fn contiguous_before(&self, end: Offset) -> Offset {
-        self.appended.filter(|run| run.end == end).map_or(end, |run| run.first)
+        match self.appended {
+            Some(run) if run.end == end => run.first,
+            Some(_) | None => end,
+        }
     }
 
     fn add(&mut self, span: Span, usage: &mut Usage) {
         let segment = usage.segment(span.segment).cloned();
-        usage
-            .add(&segment.expect("every segment in the index has a usage entry"), self.live(&span));
+        let segment = segment.expect("every segment in the index has a usage entry");
+        usage.add(&segment, self.live(&span));
         self.spans.insert(span);
     }
 
@@ -176,7 +194,10 @@ impl Sparse {
             || self.walk(dense, left.end()).next().is_none_or(|next| next.base >= right.base);
         // Joining dead batches with live ones would turn an exact size into an estimate.
         let is_dead = |span: &Span| span.end() <= self.settled_below;
-        left.joined(right).filter(|_| are_neighbours && is_dead(left) == is_dead(right))
+        if !are_neighbours || is_dead(left) != is_dead(right) {
+            return None;
+        }
+        left.joined(right)
     }
 }
 

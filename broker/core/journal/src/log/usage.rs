@@ -42,8 +42,8 @@ struct SegmentUsage {
 impl SegmentUsage {
     /// Returns the bytes subtracted, which never exceed those added.
     fn subtract(&mut self, gone: Live) -> u64 {
-        let (bytes, framing) =
-            (gone.bytes.min(self.live.bytes), gone.framing.min(self.live.framing));
+        let bytes = gone.bytes.min(self.live.bytes);
+        let framing = gone.framing.min(self.live.framing);
         self.live = Live { bytes: self.live.bytes - bytes, framing: self.live.framing - framing };
         self.segment.subtract_live(bytes + framing);
         bytes
@@ -113,7 +113,9 @@ impl Usage {
 
     /// Takes over another log's segments.
     pub fn absorb(&mut self, other: Usage) {
-        other.segments.values().for_each(|share| self.add(&share.segment, share.live));
+        for share in other.segments.values() {
+            self.add(&share.segment, share.live);
+        }
     }
 
     /// Records that the segment's live data is about to be copied.

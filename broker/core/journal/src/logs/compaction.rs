@@ -31,7 +31,9 @@ impl Logs {
     pub fn retain_from(&mut self, queue: QueueId, from: Option<Offset>) {
         if let Some(log) = self.logs.get_mut(&queue) {
             log.retain_from = from;
-            log.retained_bytes = from.map_or(0, |_| log.retained_bytes);
+            if from.is_none() {
+                log.retained_bytes = 0;
+            }
         }
     }
 
@@ -57,12 +59,17 @@ impl Logs {
         for (queue, log) in &mut self.logs {
             let live = live.iter().find(|live| live.queue == *queue);
             let unsettled = live.map(|live| live.unsettled.as_slice());
-            let from = unsettled.filter(|_| has_space).and_then(|live| retain(log, segment, live));
+            let from = match unsettled {
+                Some(unsettled) if has_space => retain(log, segment, unsettled),
+                Some(_) | None => None,
+            };
             log.plan_compaction(segment);
             let planned = items.len();
             leaving.extend(plan(*queue, log, segment, unsettled, from, &mut items));
             let is_cold = live.is_some_and(|live| live.is_long_lived);
-            items[planned..].iter_mut().for_each(|item| item.is_cold = is_cold);
+            for item in &mut items[planned..] {
+                item.is_cold = is_cold;
+            }
         }
         for (queue, staging) in &self.staging {
             let all = staging.log.in_segment(segment).into_iter();
@@ -92,9 +99,13 @@ impl Logs {
             self.apply_copy(copy, targets);
         }
         let staged = self.staging.values_mut().map(|staging| &mut staging.log);
-        self.logs.values_mut().chain(staged).for_each(Log::fold);
+        for log in self.logs.values_mut().chain(staged) {
+            log.fold();
+        }
         for (queue, runs) in settled {
-            runs.into_iter().for_each(|run| self.mark_settled(queue, run));
+            for run in runs {
+                self.mark_settled(queue, run);
+            }
         }
         for PendingTrim { queue, root, start, settled } in
             self.pending_trims.remove(&segment).unwrap_or_default()
@@ -103,7 +114,9 @@ impl Logs {
                 && log.lineage.root() == root
             {
                 log.start = log.start.max(start);
-                settled.into_iter().for_each(|run| log.mark_settled(run));
+                for run in settled {
+                    log.mark_settled(run);
+                }
             }
         }
         self.shared.send(Work::Released { segment });

@@ -102,7 +102,8 @@ fn reads(
 ) -> impl Iterator<Item = (QueueId, ReadRequest)> {
     let mut requests: Vec<(u64, Vec<_>)> = Vec::new();
     for located in needed {
-        let (length, batch) = (u64::from(located.location.length), (Arc::clone(segment), *located));
+        let length = u64::from(located.location.length);
+        let batch = (Arc::clone(segment), *located);
         match requests.last_mut().filter(|(bytes, _)| *bytes < VERIFY_BYTES_MAX) {
             Some((bytes, wanted)) => {
                 *bytes += length;

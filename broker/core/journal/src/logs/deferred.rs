@@ -30,9 +30,10 @@ impl Logs {
         let may_wait = self.buffered.len() == self.deferred
             && self.buffered_bytes < DEFERRED_BYTES_MAX
             && self.may_run_ahead();
-        match may_wait {
-            true => self.report_cache_bytes(),
-            false => self.flush(),
+        if may_wait {
+            self.report_cache_bytes();
+        } else {
+            self.flush();
         }
     }
 }

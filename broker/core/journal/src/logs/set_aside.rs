@@ -23,7 +23,8 @@ impl Logs {
     #[must_use]
     pub fn set_aside(&self, queue: QueueId, from: Offset) -> Option<SetAside> {
         let log = self.log(queue);
-        let (mut reads, mut disk) = (Vec::new(), None);
+        let mut reads = Vec::new();
+        let mut disk = None;
         let mut next = from;
         while let Some(located) = log.find_from(next) {
             next = located.end();
@@ -36,8 +37,11 @@ impl Logs {
                 reads.push(ReadRequest::of_batches(queue, vec![(segment, located)]));
             }
         }
+        if reads.is_empty() {
+            return None;
+        }
         let name = format!("set-aside-{queue}-{}.batches", self.store(queue));
-        disk.filter(|_| !reads.is_empty()).map(|disk| SetAside { disk, name, reads })
+        Some(SetAside { disk: disk?, name, reads })
     }
 }
 

@@ -34,7 +34,10 @@ impl Logs {
         let later: u64 = log.live_from(retained.end).map(|(_, bytes)| bytes).sum();
         let total = log.live_bytes().saturating_sub(later);
         let mut left = total;
-        let (mut below, mut divided) = (None, None);
+        // The end of the spans that can be removed whole.
+        let mut below = None;
+        // The span within which the limit falls, if some of its batches may be removable.
+        let mut divided = None;
         for (span, bytes) in log.live_from(retained.first) {
             if total - left >= step_bytes || span.end() > retained.end {
                 break;
@@ -47,22 +50,24 @@ impl Logs {
             }
             below = Some(span.end());
         }
-        let Some(span) = divided.filter(|_| below.is_none()) else {
-            return below.map_or(Excess::None, Excess::Below);
-        };
+        if let Some(below) = below {
+            return Excess::Below(below);
+        }
+        let Some(span) = divided else { return Excess::None };
         let segment = log.segment(span.segment);
         let Some(place) = log.sizes_of(&span) else {
             return Excess::None;
         };
         let Some(sizes) = place.get() else {
             // A pending request holds a second reference.
-            let selection =
-                (Arc::strong_count(place) == 1).then(|| Selection::Sizes(place.clone()));
-            return Excess::Unknown(
-                selection.map(|one| ReadRequest::in_span(queue, segment, span, one)),
-            );
+            if Arc::strong_count(place) > 1 {
+                return Excess::Unknown(None);
+            }
+            let selection = Selection::Sizes(Arc::clone(place));
+            return Excess::Unknown(Some(ReadRequest::in_span(queue, segment, span, selection)));
         };
-        match sizes.get(sizes.partition_point(|(_, bytes)| left + bytes < bytes_max)) {
+        let first_kept = sizes.partition_point(|(_, bytes)| left + bytes < bytes_max);
+        match sizes.get(first_kept) {
             Some((base, _)) if *base > retained.first => Excess::Below(*base),
             Some(_) | None => Excess::None,
         }

@@ -34,7 +34,18 @@ pub const SENTINEL_NAME: &str = "index-ffffffff";
 
 const MAGIC: [u8; 8] = *b"BWmanfst";
 const FORMAT: u32 = 1;
+
+/// The positions of a record's fields. The checksum covers everything from the format on.
+const CRC_AT: usize = 8;
+const FORMAT_AT: usize = 12;
+const SEQUENCE_AT: usize = 16;
+const KIND_AT: usize = 24;
+const LENGTH_AT: usize = 28;
 const HEAD_BYTES: usize = 32;
+
+/// A record with this sequence number or a higher one is invalid, so that counting on from a valid
+/// one cannot overflow.
+const SEQUENCE_LIMIT: u64 = u64::MAX / 2;
 
 /// The kinds of records.
 const WHOLE: u32 = 1;
@@ -76,7 +87,9 @@ impl StoredManifest {
         let names = disk.list_files()?;
         let exists = |name: &str| names.iter().any(|one| one == name);
         let mut stored = StoredManifest::default();
-        let (mut newest, mut is_newer_format) = (0, false);
+        // The sequence number of the last record that is part of `stored.manifest`.
+        let mut newest = 0;
+        let mut is_newer_format = false;
         for (index, name) in FILE_NAMES.into_iter().enumerate() {
             if !exists(name) {
                 stored.damage = Some(format!("{name} is missing"));
@@ -91,8 +104,12 @@ impl StoredManifest {
                 stored.sequence = stored.sequence.max(record.sequence);
                 is_newer_format |= record.format > FORMAT;
             }
-            if let Some((sequence, manifest)) = replay(&bytes).filter(|found| found.0 > newest) {
-                (newest, stored.current, stored.manifest) = (sequence, index, Some(manifest));
+            if let Some((sequence, manifest)) = replay(&bytes)
+                && sequence > newest
+            {
+                newest = sequence;
+                stored.current = index;
+                stored.manifest = Some(manifest);
             }
         }
         let is_whole = stored.manifest.is_some() && newest == stored.sequence;
@@ -101,7 +118,8 @@ impl StoredManifest {
         }
         let is_foreign = stored.manifest.as_ref().is_some_and(|it| !stores.contains(&it.store()));
         if is_foreign || (is_newer_format && !is_whole) {
-            (stored.manifest, stored.damage) = (None, None);
+            stored.manifest = None;
+            stored.damage = None;
         }
         if !exists(SENTINEL_NAME) {
             stored.damage = None;
@@ -128,7 +146,8 @@ fn read_file(disk: &dyn Disk, name: &str) -> io::Result<(Vec<u8>, bool)> {
 fn replay(bytes: &[u8]) -> Option<(u64, Manifest)> {
     let whole = Record::decode(bytes).filter(|record| record.is(WHOLE))?;
     let mut manifest: Manifest = postcard::from_bytes(whole.payload).ok()?;
-    let (mut sequence, mut position) = (whole.sequence, whole.length());
+    let mut sequence = whole.sequence;
+    let mut position = whole.length();
     while let Some(record) = bytes.get(position..).and_then(Record::decode)
         && record.is(CHANGES)
         && record.sequence == sequence + 1
@@ -152,25 +171,32 @@ impl Record<'_> {
         bytes.extend_from_slice(&kind.to_be_bytes());
         bytes.extend_from_slice(&(payload.len() as u32).to_be_bytes());
         bytes.extend_from_slice(&payload);
-        let crc = crc32c::crc32c(&bytes[12..]);
-        bytes[8..12].copy_from_slice(&crc.to_be_bytes());
+        let crc = crc32c::crc32c(&bytes[FORMAT_AT..]);
+        bytes[CRC_AT..FORMAT_AT].copy_from_slice(&crc.to_be_bytes());
         bytes.resize(bytes.len().next_multiple_of(BLOCK as usize), 0);
         bytes
     }
 
     fn decode(bytes: &[u8]) -> Option<Record<'_>> {
-        if bytes.len() < HEAD_BYTES || bytes[..8] != MAGIC {
+        if bytes.len() < HEAD_BYTES || bytes[..CRC_AT] != MAGIC {
             return None;
         }
-        let checked = bytes.get(12..HEAD_BYTES + u32_at(bytes, 28) as usize)?;
-        let sequence = u64::from_be_bytes(array_at(bytes, 16));
-        let is_valid = u32_at(bytes, 8) == crc32c::crc32c(checked) && sequence < u64::MAX / 2;
-        let (format, kind) = (u32_at(bytes, 12), u32_at(bytes, 24));
-        is_valid.then(|| Record { format, sequence, kind, payload: &checked[HEAD_BYTES - 12..] })
+        let end = HEAD_BYTES + u32_at(bytes, LENGTH_AT) as usize;
+        let checked = bytes.get(FORMAT_AT..end)?;
+        let sequence = u64::from_be_bytes(array_at(bytes, SEQUENCE_AT));
+        if u32_at(bytes, CRC_AT) != crc32c::crc32c(checked) || sequence >= SEQUENCE_LIMIT {
+            return None;
+        }
+        Some(Record {
+            format: u32_at(bytes, FORMAT_AT),
+            sequence,
+            kind: u32_at(bytes, KIND_AT),
+            payload: &bytes[HEAD_BYTES..end],
+        })
     }
 
     fn is(&self, kind: u32) -> bool {
-        (self.format, self.kind) == (FORMAT, kind)
+        self.format == FORMAT && self.kind == kind
     }
 
     fn length(&self) -> usize {
@@ -203,9 +229,10 @@ enum WriteError {
 
 impl From<io::Error> for WriteError {
     fn from(error: io::Error) -> WriteError {
-        match is_out_of_space(&error) || is_starved(&error) || is_media_error(&error) {
-            true => WriteError::Unwritable(error),
-            false => WriteError::Fatal(error),
+        if is_out_of_space(&error) || is_starved(&error) || is_media_error(&error) {
+            WriteError::Unwritable(error)
+        } else {
+            WriteError::Fatal(error)
         }
     }
 }
@@ -239,7 +266,8 @@ impl ManifestFiles {
             Ok(()) => Ok(()),
             Err(WriteError::Fatal(error)) => Err(error),
             Err(WriteError::Unwritable(error)) => {
-                if !std::mem::replace(&mut self.is_suspended, true) {
+                if !self.is_suspended {
+                    self.is_suspended = true;
                     warn!(%error, "the journal's manifest cannot be written; retrying. Until then, a restart may not notice a lost file");
                 }
                 self.are_damaged |= is_media_error(&error);
@@ -259,10 +287,11 @@ impl ManifestFiles {
         self.sequence += 1;
         self.write_durably(file, &record, self.position)?;
         self.position += record.len() as u64;
-        match changes.unlisted_segments().next() {
-            Some(_) => self.write_anchor(&files),
-            None => Ok(()),
+        let unlists_segment = changes.unlisted_segments().next().is_some();
+        if unlists_segment {
+            self.write_anchor(&files)?;
         }
+        Ok(())
     }
 
     /// Opens or creates the files, and writes the whole manifest and then the sentinel.
@@ -272,9 +301,9 @@ impl ManifestFiles {
         }
         let names = self.disk.list_files()?;
         let exists = |name: &str| names.iter().any(|one| one == name);
-        let open = |name| match exists(name) && !self.are_damaged {
-            true => self.disk.open(name),
-            false => self.disk.create(name),
+        let open = |name| {
+            let is_reusable = exists(name) && !self.are_damaged;
+            if is_reusable { self.disk.open(name) } else { self.disk.create(name) }
         };
         let files = [open(FILE_NAMES[0])?, open(FILE_NAMES[1])?];
         self.write_whole(&files)?;
@@ -283,10 +312,12 @@ impl ManifestFiles {
             self.disk.create(SENTINEL_NAME)?;
             self.sync_dir().map_err(WriteError::Fatal)?;
         }
-        if std::mem::take(&mut self.is_suspended) {
+        if self.is_suspended {
+            self.is_suspended = false;
             info!("the journal's manifest is written again");
         }
-        (self.files, self.are_damaged) = (Some(files), false);
+        self.files = Some(files);
+        self.are_damaged = false;
         Ok(())
     }
 
@@ -304,8 +335,10 @@ impl ManifestFiles {
                 }
             }
         }
-        self.write_durably(&*files[1 - self.current], &record, 0)?;
-        (self.current, self.position) = (1 - self.current, record.len() as u64);
+        let other = 1 - self.current;
+        self.write_durably(&*files[other], &record, 0)?;
+        self.current = other;
+        self.position = record.len() as u64;
         self.write_anchor(files)
     }
 

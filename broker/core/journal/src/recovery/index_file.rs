@@ -74,13 +74,16 @@ pub fn read_part(
 ) -> io::Result<()> {
     let at = |line: u64| HEAD_BYTES as u64 + line * LINE_BYTES as u64;
     let lines = file.length()?.saturating_sub(at(0)) / LINE_BYTES as u64;
-    let (mut low, mut high) = (0, lines);
+    let mut low = 0;
+    let mut high = lines;
     while low < high {
-        let (middle, mut position) = (u64::midpoint(low, high), [0; 4]);
+        let middle = u64::midpoint(low, high);
+        let mut position = [0; 4];
         file.read_at(&mut position, at(middle) + ENTRY_BYTES as u64)?;
-        match u32::from_be_bytes(position) < positions.start {
-            true => low = middle + 1,
-            false => high = middle,
+        if u32::from_be_bytes(position) < positions.start {
+            low = middle + 1;
+        } else {
+            high = middle;
         }
     }
     let mut chunk = Vec::new();

@@ -14,7 +14,7 @@ use bytes::Bytes;
 use rustc_hash::FxHashMap;
 
 use super::scan::{Corruption, Scan, ScannedEntry, check_payload};
-use crate::format::{EntryKind, SegmentSeq, Stamp};
+use crate::format::{EntryHeader, EntryKind, SegmentSeq, Stamp};
 use crate::log::Log;
 use crate::log_metadata;
 use crate::log_metadata::{Lineage, LogLayout, MetadataError};
@@ -31,7 +31,7 @@ pub struct LogBuilder {
     segments: HashMap<SegmentSeq, Arc<Segment>>,
     metadata: Vec<MetadataRef>,
     damage: Vec<(SegmentSeq, Corruption)>,
-    highest: u64,
+    highest_stamp: u64,
     logs: HashMap<QueueId, PartialLog>,
     manifest: Option<Manifest>,
     has_lost_segments: bool,
@@ -82,7 +82,7 @@ enum BuildError {
 }
 
 impl LogBuilder {
-    /// `store` is the data directory's store id, in use since segment `begun`.
+    /// `store` is the data directory's store id, in use since `first_segment`.
     pub fn new(store: StoreId, first_segment: SegmentSeq) -> LogBuilder {
         LogBuilder {
             store,
@@ -90,7 +90,7 @@ impl LogBuilder {
             segments: HashMap::new(),
             metadata: Vec::new(),
             damage: Vec::new(),
-            highest: 0,
+            highest_stamp: 0,
             logs: HashMap::new(),
             manifest: None,
             has_lost_segments: false,
@@ -100,35 +100,45 @@ impl LogBuilder {
     /// Collects a segment's metadata records and corrupt locations.
     pub fn metadata(&mut self, segment: &Arc<Segment>, scan: &Scan) {
         self.segments.insert(segment.seq, Arc::clone(segment));
-        let whole = scan.entries.iter().map(|found| (found.header, found.position, true));
-        // The stamps of corrupt entries count as used too. If they were reissued, a corrupt record
-        // could outrank its replacement.
-        let damaged = scan
-            .corruptions
-            .iter()
-            .filter_map(|one| Some((one.header?, one.position as u32, false)));
-        for (header, position, is_whole) in whole.chain(damaged) {
-            self.highest = self.highest.max(header.generation.0);
-            if header.is_metadata() {
-                self.highest = self.highest.max(header.version);
-                let register = MetadataRef { header, segment: segment.seq, position };
-                // The directory entry alone identifies a tombstone, even if its payload is corrupt
-                // (guarantee G8).
-                if is_whole || register.is_tombstone() {
-                    self.metadata.push(register);
-                }
+        for entry in &scan.entries {
+            self.note_stamps(&entry.header);
+            if entry.header.is_metadata() {
+                let ScannedEntry { header, position } = *entry;
+                self.metadata.push(MetadataRef { header, segment: segment.seq, position });
+            }
+        }
+        for corruption in &scan.corruptions {
+            let Some(header) = corruption.header else { continue };
+            // The stamps of corrupt entries count as used too. If they were reissued, a corrupt
+            // record could outrank its replacement.
+            self.note_stamps(&header);
+            let position = corruption.position as u32;
+            let record = MetadataRef { header, segment: segment.seq, position };
+            // The directory entry alone identifies a tombstone, even if its payload is corrupt
+            // (guarantee G8).
+            if header.is_metadata() && record.is_tombstone() {
+                self.metadata.push(record);
             }
         }
         self.damage.extend(scan.corruptions.iter().map(|damage| (segment.seq, damage.clone())));
+    }
+
+    /// Records that an entry's generation and version are in use.
+    fn note_stamps(&mut self, header: &EntryHeader) {
+        self.highest_stamp = self.highest_stamp.max(header.generation.0);
+        if header.is_metadata() {
+            self.highest_stamp = self.highest_stamp.max(header.version);
+        }
     }
 
     /// Sets the manifest to compare the logs with. Call it before resolving the metadata.
     pub fn expect(&mut self, manifest: Manifest, has_lost_segments: bool) {
         // A lost record may hold the highest stamp.
         for (_, listed) in manifest.logs() {
-            self.highest = self.highest.max(listed.version).max(listed.generation().0);
+            self.highest_stamp = self.highest_stamp.max(listed.version).max(listed.generation().0);
         }
-        (self.manifest, self.has_lost_segments) = (Some(manifest), has_lost_segments);
+        self.manifest = Some(manifest);
+        self.has_lost_segments = has_lost_segments;
     }
 
     /// The corrupt locations found so far.
@@ -139,29 +149,31 @@ impl LogBuilder {
     /// Reads the current metadata records of each queue. Call it after all segments have been
     /// collected.
     pub fn resolve_metadata(&mut self) -> Result<(), NewerFormat> {
-        self.metadata.sort_by_key(|register| register.header.version);
+        self.metadata.sort_by_key(|record| record.header.version);
         let mut queues: BTreeMap<QueueId, Vec<MetadataRef>> = BTreeMap::new();
-        for register in &self.metadata {
-            queues.entry(register.header.queue).or_default().push(*register);
+        for record in &self.metadata {
+            queues.entry(record.header.queue).or_default().push(*record);
         }
-        for (queue, registers) in &mut queues {
+        for (queue, records) in &mut queues {
             let built = loop {
-                match self.build(*queue, registers) {
+                match self.build(*queue, records) {
                     Ok(built) => break built,
                     Err(BuildError::Newer(newer)) => return Err(newer),
-                    Err(BuildError::Corrupt(at, what)) => self.discard(registers, at, what),
+                    Err(BuildError::Corrupt(at, what)) => self.discard(records, at, what),
                 }
             };
-            self.logs.extend(built.map(|building| (*queue, building)));
+            if let Some(partial) = built {
+                self.logs.insert(*queue, partial);
+            }
         }
         self.add_missing_logs(|queue| Some(queues.get(&queue)?.last()?.header.version));
         Ok(())
     }
 
     /// Treats a record that an index file lists like one that a scan has found corrupt.
-    fn discard(&mut self, registers: &mut Vec<MetadataRef>, at: MetadataRef, what: String) {
+    fn discard(&mut self, records: &mut Vec<MetadataRef>, at: MetadataRef, what: String) {
         let is_other = |one: &MetadataRef| (one.segment, one.position) != (at.segment, at.position);
-        registers.retain(is_other);
+        records.retain(is_other);
         self.metadata.retain(is_other);
         let position = u64::from(at.position);
         let end = position + u64::from(at.header.length);
@@ -173,7 +185,7 @@ impl LogBuilder {
     fn build(
         &self,
         queue: QueueId,
-        registers: &[MetadataRef],
+        records: &[MetadataRef],
     ) -> Result<Option<PartialLog>, BuildError> {
         let read = |at: &MetadataRef| {
             self.read(at).map_err(|error| match error {
@@ -181,8 +193,8 @@ impl LogBuilder {
                 MetadataError::Malformed(what) => BuildError::Corrupt(*at, what),
             })
         };
-        let Some(top) = registers.last() else { return Ok(None) };
-        let mut building = match read(top) {
+        let Some(top) = records.last() else { return Ok(None) };
+        let mut partial = match read(top) {
             Ok((LogLayout::Dropped, _)) => return Ok(None),
             Ok((LogLayout::Live { lineage, epochs }, checkpoint)) => {
                 PartialLog::new(queue, lineage, epochs, checkpoint)
@@ -190,20 +202,20 @@ impl LogBuilder {
             Err(BuildError::Corrupt(..)) if top.is_tombstone() => return Ok(None),
             Err(error) => return Err(error),
         };
-        building.version = Some(top.header.version);
-        if building.checkpoint.is_none() {
-            let lineage = &building.log.lineage;
-            let counts = |register: &&MetadataRef| {
-                let header = &register.header;
+        partial.version = Some(top.header.version);
+        if partial.checkpoint.is_none() {
+            let lineage = &partial.log.lineage;
+            let is_own_checkpoint = |record: &&MetadataRef| {
+                let header = &record.header;
                 header.kind == EntryKind::Checkpoint && header.generation == lineage.root()
             };
-            if let Some(register) = registers.iter().rev().find(counts) {
-                building.checkpoint = read(register)?.1;
+            if let Some(record) = records.iter().rev().find(is_own_checkpoint) {
+                partial.checkpoint = read(record)?.1;
             }
         }
-        let mark = building.checkpoint.as_ref().map(|kept| (kept.at, kept.high_watermark));
-        building.log.checkpointed = mark;
-        Ok(Some(building))
+        let mark = partial.checkpoint.as_ref().map(|kept| (kept.at, kept.high_watermark));
+        partial.log.checkpointed = mark;
+        Ok(Some(partial))
     }
 
     fn read(&self, at: &MetadataRef) -> Result<(LogLayout, Option<Checkpoint>), MetadataError> {
@@ -228,10 +240,10 @@ impl LogBuilder {
             if header.is_metadata() {
                 continue;
             }
-            let Some(building) = self.logs.get_mut(&header.queue) else { continue };
-            if !building.log.lineage.includes(header.generation, header.base, header.end()) {
-                if header.generation > building.log.lineage.last() || building.version.is_none() {
-                    building.unplaced.insert(segment.seq);
+            let Some(partial) = self.logs.get_mut(&header.queue) else { continue };
+            if !partial.log.lineage.includes(header.generation, header.base, header.end()) {
+                if header.generation > partial.log.lineage.last() || partial.version.is_none() {
+                    partial.unplaced.insert(segment.seq);
                 }
                 continue;
             }
@@ -239,29 +251,30 @@ impl LogBuilder {
                 // The checksum is valid, so a later version wrote this record, and its effect on
                 // the queue is unknown.
                 let what = format!("a record of queue {}", header.queue);
-                let (found, known) = (header.record_kind.into(), RecordKind::NEWEST.into());
+                let found = header.record_kind.into();
+                let known = RecordKind::NEWEST.into();
                 return Err(NewerFormat { what, found, known });
             }
-            let place = entry.located_in(segment.seq).location;
-            let copy = header.kind == EntryKind::Copy || header.base < building.log.end;
+            let location = entry.located_in(segment.seq).location;
+            let is_copy = header.kind == EntryKind::Copy || header.base < partial.log.end;
             // The crash interrupted compaction. Prefer the original, which is intact, to its
             // possibly incomplete copies.
-            let original = building.log.find(header.base);
-            if copy && original.is_some_and(|original| original.end() >= header.end()) {
+            let original = partial.log.find(header.base);
+            if is_copy && original.is_some_and(|original| original.end() >= header.end()) {
                 continue;
             }
-            if !copy {
-                building.log.end = header.end();
-                building.last_append = Some((segment.seq, entry.position.into()));
+            if !is_copy {
+                partial.log.end = header.end();
+                partial.last_append = Some((segment.seq, entry.position.into()));
             }
-            building.log.add_recovered(header.base, segment, place, copy);
-            building.add_epoch(Epoch(header.version), header.base);
+            partial.log.add_recovered(header.base, segment, location, is_copy);
+            partial.add_epoch(Epoch(header.version), header.base);
         }
         Ok(())
     }
 
     pub fn next_stamp(&self) -> Stamp {
-        Stamp(self.highest + 1)
+        Stamp(self.highest_stamp + 1)
     }
 
     /// Call it after all batches have been added.
@@ -272,8 +285,8 @@ impl LogBuilder {
             built.deleted.push(queue);
         }
         self.attribute_corruption();
-        for register in &self.metadata {
-            built.metadata.insert(*register);
+        for record in &self.metadata {
+            built.metadata.insert(*record);
         }
         for (segment, damage) in &self.damage {
             built.corrupt_segments.insert(*segment);
@@ -288,8 +301,8 @@ impl LogBuilder {
                 None => {}
             }
         }
-        for (queue, building) in std::mem::take(&mut self.logs) {
-            building.finish(self.listed(queue), &mut built);
+        for (queue, partial) in std::mem::take(&mut self.logs) {
+            partial.finish(self.listed(queue), &mut built);
         }
         built.reports.sort_by_key(|report| report.queue);
         built
@@ -336,24 +349,16 @@ impl PartialLog {
     fn finish(mut self, listed: Option<ListedLog>, built: &mut BuiltLogs) {
         let queue = self.queue;
         let listed = listed.filter(|listed| !self.supersedes(listed));
-        let known = self.log.epochs.starts().iter().copied();
-        match EpochHistory::new(known.chain(std::mem::take(&mut self.epochs)).collect()) {
-            Ok(epochs) => self.log.epochs = epochs,
-            Err(error) => self.damage = self.damage.or(Some(error.to_string())),
-        }
+        self.merge_epochs();
         if listed.is_some_and(|listed| listed.is_suspect) {
             let what = "an earlier start found corrupt data that may have belonged to this log";
             self.damage.get_or_insert_with(|| what.to_owned());
         }
         let gap = self.first_gap(listed);
-        let lost_layout = listed.filter(|listed| self.lacks_layout_of(listed)).map(|_| match self
-            .version
-        {
-            Some(_) => "the record of its last truncation or snapshot is missing".to_owned(),
-            None => "the journal's manifest lists this log, but its records are missing".to_owned(),
-        });
+        let lost_layout = self.lost_layout(listed);
 
-        let (generation, version) = (self.log.lineage.last(), self.version.unwrap_or(0));
+        let generation = self.log.lineage.last();
+        let version = self.version.unwrap_or(0);
         let mut listing = listed.unwrap_or(ListedLog::new(generation, version, Offset(0)));
         listing.is_suspect = self.damage.is_some();
         built.listing.list_log(queue, listing);
@@ -385,6 +390,31 @@ impl PartialLog {
         built.logs.insert(queue, self.log);
     }
 
+    /// Adds the epochs of the batches to those of the metadata record.
+    fn merge_epochs(&mut self) {
+        let recorded = self.log.epochs.starts().iter().copied();
+        let later = std::mem::take(&mut self.epochs);
+        match EpochHistory::new(recorded.chain(later).collect()) {
+            Ok(epochs) => self.log.epochs = epochs,
+            Err(error) => {
+                self.damage.get_or_insert_with(|| error.to_string());
+            }
+        }
+    }
+
+    /// Describes the loss if the log lacks the layout that the manifest lists.
+    fn lost_layout(&self, listed: Option<ListedLog>) -> Option<String> {
+        let listed = listed?;
+        if !self.lacks_layout_of(&listed) {
+            return None;
+        }
+        let what = match self.version {
+            Some(_) => "the record of its last truncation or snapshot is missing",
+            None => "the journal's manifest lists this log, but its records are missing",
+        };
+        Some(what.to_owned())
+    }
+
     /// Derives the log's offsets, and describes the first records that a replay would lack.
     fn first_gap(&mut self, listed: Option<ListedLog>) -> Option<String> {
         let gap = self.log.finish_recovery().err();
@@ -392,8 +422,11 @@ impl PartialLog {
         let listed_end = listed.map_or(Offset(0), |listed| listed.end());
         let known_end = self.known_end.max(listed_end).max(self.log.lineage.truncated_at());
         self.known_end = known_end.max(end);
-        let lost_end =
-            || format!("records from {end} are missing, but it was synced to {known_end}");
-        gap.or_else(|| (end < known_end).then(lost_end))
+        if gap.is_none() && end < known_end {
+            return Some(format!(
+                "records from {end} are missing, but it was synced to {known_end}"
+            ));
+        }
+        gap
     }
 }

@@ -18,6 +18,7 @@ use crate::format::{EntryHeader, EntryKind, SegmentSeq, Stamp};
 use crate::log_metadata::{self, Lineage, LogLayout, MetadataError};
 use crate::recovery::scan::ScannedEntry;
 
+/// The end of a range that has no upper bound.
 const END: Offset = Offset(u64::MAX);
 
 /// Offsets that are known to belong to an epoch. The epoch may extend further on either side.
@@ -111,8 +112,12 @@ impl History {
         segments: &BTreeMap<SegmentSeq, Summary>,
         damaged: &mut BTreeSet<SegmentSeq>,
     ) -> io::Result<EpochHistory> {
-        let each = segments.iter().flat_map(|(seq, one)| one.metadata.iter().map(|it| (*seq, *it)));
-        let mut records: Vec<_> = each.collect();
+        let mut records: Vec<(SegmentSeq, ScannedEntry)> = Vec::new();
+        for (seq, summary) in segments {
+            for entry in &summary.metadata {
+                records.push((*seq, *entry));
+            }
+        }
         records.sort_unstable_by_key(|(_, entry)| Reverse(entry.header.version));
         let mut newest = None;
         for (seq, entry) in records {
@@ -135,8 +140,12 @@ impl History {
             if let Some(kept) = checkpoint {
                 let last = epochs.starts().iter().rfind(|(_, start)| *start < kept.at);
                 let last_epoch = last.map_or(Epoch(0), |(epoch, _)| *epoch);
-                let (at, high_watermark, state) = (kept.at, kept.high_watermark, kept.state);
-                self.checkpoint = Some(RemnantCheckpoint { at, last_epoch, high_watermark, state });
+                self.checkpoint = Some(RemnantCheckpoint {
+                    at: kept.at,
+                    last_epoch,
+                    high_watermark: kept.high_watermark,
+                    state: kept.state,
+                });
                 break;
             }
         }
@@ -191,7 +200,8 @@ impl History {
         }
         for ((generation, epoch), offsets) in segments.values().flat_map(|one| &one.batches) {
             let Some(valid) = self.generations.get(generation) else { continue };
-            let (first, end) = (offsets.first.max(valid.first), offsets.end.min(valid.end));
+            let first = offsets.first.max(valid.first);
+            let end = offsets.end.min(valid.end);
             if first < end {
                 widen(&mut spans, *epoch, OffsetRange::new(first, end));
             }
@@ -200,8 +210,8 @@ impl History {
         let mut limit = END;
         for (epoch, OffsetRange { first, end }) in spans.into_iter().rev() {
             if first < limit {
-                self.epochs
-                    .push(EpochSpan { epoch, offsets: OffsetRange::new(first, end.min(limit)) });
+                let offsets = OffsetRange::new(first, end.min(limit));
+                self.epochs.push(EpochSpan { epoch, offsets });
                 limit = first;
             }
         }
@@ -214,10 +224,12 @@ fn has_batches(segments: &BTreeMap<SegmentSeq, Summary>, lineage: &Lineage) -> b
     found.any(|(generation, _)| lineage.generations().iter().any(|(own, _)| own == generation))
 }
 
+/// Extends the range under `key` so that it includes `range`.
 fn widen<K: Ord>(ranges: &mut BTreeMap<K, OffsetRange>, key: K, range: OffsetRange) {
     ranges.entry(key).and_modify(|known| *known = hull(*known, range)).or_insert(range);
 }
 
+/// The smallest range that includes both.
 fn hull(one: OffsetRange, other: OffsetRange) -> OffsetRange {
     OffsetRange::new(one.first.min(other.first), one.end.max(other.end))
 }

@@ -191,12 +191,11 @@ fn nonce_of_groups(segment: &[u8]) -> Option<Nonce> {
 /// Finds the queue's batches by their own headers and checksums. It steps over the batches of all
 /// queues, so that the body of an intact message is never taken for a batch.
 fn carve(segment: &Bytes, within: Range<u64>, queue: QueueId) -> Vec<ScannedEntry> {
-    let (mut at, end) = (within.start as usize, within.end as usize);
+    let mut at = within.start as usize;
+    let end = within.end as usize;
     let mut entries = Vec::new();
     while at + HEADER_BYTES <= end {
-        let may_be_batch = Batch::may_start_at(&segment[at..end]);
-        let batch = may_be_batch.then(|| Batch::decode(&mut segment.slice(at..end)).ok());
-        let Some(batch) = batch.flatten() else {
+        let Some(batch) = batch_at(segment, at, end) else {
             at += 1;
             continue;
         };
@@ -207,4 +206,12 @@ fn carve(segment: &Bytes, within: Range<u64>, queue: QueueId) -> Vec<ScannedEntr
         at += batch.bytes().len();
     }
     entries
+}
+
+/// The intact batch that starts at `at` and does not reach beyond `end`, if there is one.
+fn batch_at(segment: &Bytes, at: usize, end: usize) -> Option<Batch> {
+    if !Batch::may_start_at(&segment[at..end]) {
+        return None;
+    }
+    Batch::decode(&mut segment.slice(at..end)).ok()
 }

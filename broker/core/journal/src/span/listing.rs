@@ -108,8 +108,8 @@ impl Span {
         queue: QueueId,
         entries: &[ScannedEntry],
     ) -> Result<Vec<IndexEntry>, ReadError> {
-        let [from, end] = [self.position, self.end_position]
-            .map(|position| entries.partition_point(|one| one.position < position));
+        let from = entries.partition_point(|one| one.position < self.position);
+        let end = entries.partition_point(|one| one.position < self.end_position);
         let mut batches: Vec<IndexEntry> =
             entries[from..end].iter().filter_map(|one| self.member(queue, one)).collect();
         // An abandoned compaction leaves further copies of the same records, or of their ends.
@@ -118,7 +118,8 @@ impl Span {
         let messages = batches.iter().filter(|batch| batch.location.has_messages).count();
         if batches.len() < self.batches.into() || messages < self.message_batches.into() {
             let what = format!("only {} of {} batches are listed", batches.len(), self.batches);
-            let (segment, position) = (self.segment.0, self.position.into());
+            let segment = self.segment.0;
+            let position = self.position.into();
             return Err(ReadError::Damaged { segment, position, what });
         }
         Ok(batches)
@@ -127,11 +128,15 @@ impl Span {
     fn member(&self, queue: QueueId, entry: &ScannedEntry) -> Option<IndexEntry> {
         let ScannedEntry { header, position } = entry;
         // Truncated batches have the same offsets, but another generation (guarantee G4).
-        let belongs = (header.queue, header.generation) == (queue, self.generation)
+        let belongs = header.queue == queue
+            && header.generation == self.generation
             && !header.is_metadata()
             && self.base <= header.base
             && header.end() <= self.end();
-        let kind = RecordKind::from_number(belongs.then_some(header.record_kind)?)?;
+        if !belongs {
+            return None;
+        }
+        let kind = RecordKind::from_number(header.record_kind)?;
         let location = Location {
             segment: self.segment,
             position: *position,
@@ -163,9 +168,11 @@ pub fn all_entries(segment: &Segment) -> io::Result<Arc<[ScannedEntry]>> {
     let unreadable = read_skipping_bad_pages(&mut bytes, 0, read)?;
     let mut scan = scan::scan(&bytes.into(), &nonce, &ScanHints { synced: length, unreadable });
     // List corrupt batches too. Reading one reports it, and the others stay readable.
-    scan.entries.extend(scan.corruptions.iter().filter_map(|one| {
-        Some(ScannedEntry { header: one.header?, position: one.position as u32 })
-    }));
+    for corruption in &scan.corruptions {
+        if let Some(header) = corruption.header {
+            scan.entries.push(ScannedEntry { header, position: corruption.position as u32 });
+        }
+    }
     scan.entries.sort_by_key(|one| one.position);
     let entries: Arc<[ScannedEntry]> = scan.entries.into();
     *scanned = Some((segment.seq, Arc::clone(&entries)));

@@ -309,7 +309,8 @@ impl Compactor {
         if !done || !metadata.needed_in(copying.segment).is_empty() {
             return None;
         }
-        let (segment, missing) = (copying.segment, copying.shards + 1);
+        let segment = copying.segment;
+        let missing = copying.shards + 1;
         let mut by_shard = vec![Vec::new(); copying.shards];
         for (shard, copied) in copying.copied.drain(..) {
             by_shard[shard].push(copied);

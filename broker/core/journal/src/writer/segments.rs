@@ -363,7 +363,9 @@ impl Segments {
             }
         }
         for open in self.cold.iter_mut().chain([&mut self.active]) {
-            if let Some(header) = open.segment.header.filter(|_| open.listed != open.position) {
+            if let Some(header) = open.segment.header
+                && open.listed != open.position
+            {
                 open.listed = open.position;
                 changes.list_segment(header, open.position, false);
             }
@@ -606,7 +608,9 @@ fn activate(
     disk.rename(name, &segment_name(seq))?;
     disk.sync_dir().inspect_err(|_| *sync_failed = true)?;
     let segment = Segment::new(seq, Some(file), Some(header), caches);
-    let (position, zero_fill_bytes, marked) = (BLOCK, 0, false);
+    let position = BLOCK;
+    let zero_fill_bytes = 0;
+    let marked = false;
     Ok(ActiveSegment {
         segment,
         nonce,

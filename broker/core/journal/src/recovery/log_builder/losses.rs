@@ -12,7 +12,7 @@ use std::collections::BTreeSet;
 use bellwether_protocol::ids::{Epoch, QueueId};
 
 use super::{LogBuilder, PartialLog};
-use crate::format::{EntryHeader, EntryKind, SegmentSeq};
+use crate::format::{EntryHeader, EntryKind, SegmentSeq, Stamp};
 use crate::manifest::ListedLog;
 use crate::metadata_index::MetadataRef;
 use crate::recovery::scan::Corruption;
@@ -33,16 +33,24 @@ impl LogBuilder {
     /// Batches without a metadata record add no log: most belong to deleted queues, which could not
     /// be rebuilt from any replica (guarantee G8).
     pub(super) fn add_missing_logs(&mut self, newest_version: impl Fn(QueueId) -> Option<u64>) {
-        let listed = self.manifest.iter().flat_map(|manifest| manifest.logs());
-        let listed = listed.map(|(queue, log)| (queue, log.generation(), log.version));
-        let corrupt = self.damage.iter().filter_map(|(_, damage)| damage.header);
-        let corrupt = corrupt.filter(EntryHeader::is_metadata);
-        let corrupt = corrupt.map(|header| (header.queue, header.generation, header.version));
-        for (queue, generation, version) in listed.chain(corrupt) {
+        let mut add = |queue: QueueId, generation: Stamp, version: u64| {
             // A newer record of a queue without a log is its tombstone.
             if newest_version(queue).is_none_or(|newest| version > newest) {
-                let unknown = || PartialLog::unknown(queue, generation, self.store);
+                let store = self.store;
+                let unknown = || PartialLog::unknown(queue, generation, store);
                 self.logs.entry(queue).or_insert_with(unknown);
+            }
+        };
+        if let Some(manifest) = &self.manifest {
+            for (queue, listed) in manifest.logs() {
+                add(queue, listed.generation(), listed.version);
+            }
+        }
+        for (_, corruption) in &self.damage {
+            if let Some(header) = corruption.header
+                && header.is_metadata()
+            {
+                add(header.queue, header.generation, header.version);
             }
         }
     }
@@ -63,7 +71,9 @@ impl LogBuilder {
             }
         }
         for (segment, damage) in &self.damage {
-            if let Some(header) = damage.header.filter(|_| !self.is_covered(*segment, damage)) {
+            if let Some(header) = damage.header
+                && !self.is_covered(*segment, damage)
+            {
                 deleted.remove(&header.queue);
             }
         }
@@ -84,13 +94,13 @@ impl LogBuilder {
                 continue;
             };
             let is_listed = self.listed(header.queue).is_some();
-            let Some(building) = self.logs.get_mut(&header.queue) else { continue };
+            let Some(partial) = self.logs.get_mut(&header.queue) else { continue };
             if !header.is_metadata() {
-                building.add_corrupt_batch(header, what);
+                partial.add_corrupt_batch(header, what);
             } else if is_current(header, &self.metadata) {
-                building.cause.get_or_insert_with(|| what.clone());
+                partial.cause.get_or_insert_with(|| what.clone());
                 if !(is_covered && is_listed) {
-                    building.damage.get_or_insert(what);
+                    partial.damage.get_or_insert(what);
                 }
             }
         }
@@ -103,15 +113,15 @@ impl LogBuilder {
         // A cold segment is written out of order, and one without a header may be cold.
         let file = &self.segments[&segment];
         let is_in_order = file.header.is_some() && !file.is_cold();
-        for building in self.logs.values_mut() {
+        for partial in self.logs.values_mut() {
             // A log created or rebuilt since the store id changed has nothing in the older segments.
             let is_newer = segment < self.first_segment
-                && building.log.lineage.root() >= self.first_segment.first_stamp();
+                && partial.log.lineage.root() >= self.first_segment.first_stamp();
             // Any loss before a later append is a gap.
-            let continues = is_in_order && building.last_append > Some((segment, position));
+            let continues = is_in_order && partial.last_append > Some((segment, position));
             if !is_newer && !continues {
                 let what = || format!("{what}; the data may have belonged to this log");
-                building.damage.get_or_insert_with(what);
+                partial.damage.get_or_insert_with(what);
             }
         }
     }

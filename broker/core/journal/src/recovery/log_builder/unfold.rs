@@ -18,22 +18,28 @@ impl LogBuilder {
         let mut taken: BTreeMap<SegmentSeq, Vec<(QueueId, Span)>> = BTreeMap::new();
         let headers = found.iter().map(|one| &one.header);
         for header in headers.filter(|one| has_sparse_index(one.queue) && !one.is_metadata()) {
-            let Some(building) = self.logs.get_mut(&header.queue) else {
+            let Some(partial) = self.logs.get_mut(&header.queue) else {
                 continue;
             };
-            while building.log.lineage.includes(header.generation, header.base, header.end())
-                && let Some(span) = building.log.take_span_within(header.base, header.end())
+            while partial.log.lineage.includes(header.generation, header.base, header.end())
+                && let Some(span) = partial.log.take_span_within(header.base, header.end())
             {
                 taken.entry(span.segment).or_default().push((header.queue, span));
             }
         }
-        taken.into_iter().try_for_each(|(seq, spans)| self.unfold(seq, &spans))
+        for (seq, spans) in taken {
+            self.unfold(seq, &spans)?;
+        }
+        Ok(())
     }
 
     /// Folds the batches that were added since the last call.
     pub fn fold(&mut self) {
-        let streams = self.logs.iter_mut().filter(|(queue, _)| has_sparse_index(**queue));
-        streams.for_each(|(_, building)| building.log.fold());
+        for (queue, partial) in &mut self.logs {
+            if has_sparse_index(*queue) {
+                partial.log.fold();
+            }
+        }
     }
 
     fn unfold(&mut self, seq: SegmentSeq, spans: &[(QueueId, Span)]) -> io::Result<()> {
@@ -46,12 +52,14 @@ impl LogBuilder {
         // On a full disk the segment may be appended to again, so its scan must not be kept.
         segment.listings().forget_scan();
         for (queue, span) in spans {
-            let building = self.logs.get_mut(queue).expect("the span was taken from this log");
+            let partial = self.logs.get_mut(queue).expect("the span was taken from this log");
             match span.list_among(*queue, &by_queue[queue]) {
-                Ok(batches) => batches.iter().for_each(|batch| {
-                    building.log.add_recovered(batch.base, segment, batch.location, true);
-                }),
-                Err(error) => building.damage = Some(error.to_string()),
+                Ok(batches) => {
+                    for batch in batches {
+                        partial.log.add_recovered(batch.base, segment, batch.location, true);
+                    }
+                }
+                Err(error) => partial.damage = Some(error.to_string()),
             }
         }
         Ok(())

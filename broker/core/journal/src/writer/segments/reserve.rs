@@ -22,6 +22,15 @@ use crate::segment::index_file_name;
 /// The most index files that are deleted to make space. The next start scans their segments.
 const INDEX_FILES_DELETED_MAX: usize = 16;
 
+/// The space that checkpoints and tombstones need, which is also the least that is worth a segment.
+fn margin_bytes(segment_bytes: u64) -> u64 {
+    segment_bytes / 32
+}
+
+fn round_down_to_block(length: u64) -> u64 {
+    length / BLOCK * BLOCK
+}
+
 impl Spare {
     /// Whether a file of `length` bytes is worth keeping. Half a segment holds the largest batch.
     pub(super) fn is_usable(length: u64, segment_bytes: u64) -> bool {
@@ -42,7 +51,8 @@ impl Segments {
 
     /// Whether compaction can copy `bytes`, and leave space for checkpoints and tombstones.
     pub fn can_copy(&self, bytes: u64) -> bool {
-        bytes + self.segment_bytes / 32 <= self.reserve_bytes().saturating_add(self.free_bytes)
+        bytes + margin_bytes(self.segment_bytes)
+            <= self.reserve_bytes().saturating_add(self.free_bytes)
     }
 
     fn reserve_bytes(&self) -> u64 {
@@ -80,10 +90,10 @@ impl Segments {
         if let Some(at) = self.spares.iter().position(|spare| spare.holds(payload)) {
             return Ok(self.spares.remove(at));
         }
-        if self.disk.free_bytes()? < self.segment_bytes / 32 {
+        if self.disk.free_bytes()? < margin_bytes(self.segment_bytes) {
             self.delete_index_files();
         }
-        let mut length = self.disk.free_bytes()?.min(self.segment_bytes) / BLOCK * BLOCK;
+        let mut length = round_down_to_block(self.disk.free_bytes()?.min(self.segment_bytes));
         while length >= payload + OVERHEAD {
             match make_spare(&*self.disk, &mut self.next_spare, length) {
                 Ok(spare) => {
@@ -91,7 +101,7 @@ impl Segments {
                     return Ok(Some(spare));
                 }
                 // The file system needs some of the free blocks for itself.
-                Err(error) if is_out_of_space(&error) => length = length / 2 / BLOCK * BLOCK,
+                Err(error) if is_out_of_space(&error) => length = round_down_to_block(length / 2),
                 Err(error) if is_starved(&error) => break,
                 Err(error) => return Err(error),
             }
@@ -117,9 +127,9 @@ pub(super) fn make_first_spare(
 ) -> io::Result<Spare> {
     let mut length = segment_bytes;
     loop {
-        let shorter = length / 2 / BLOCK * BLOCK;
+        let shorter = round_down_to_block(length / 2);
         match make_spare(disk, made, length) {
-            Err(error) if is_out_of_space(&error) && shorter >= segment_bytes / 32 => {
+            Err(error) if is_out_of_space(&error) && shorter >= margin_bytes(segment_bytes) => {
                 length = shorter
             }
             result => return result,
