@@ -41,7 +41,7 @@ pub const LEADER_FOUND: &str = "G10: when faults end, a leader is found that can
 pub const MAJORITY_CONFIRMS: &str = "partition: a connected majority gets a leader that confirms";
 /// See [`partitions`].
 pub const NO_FLAPPING: &str = "partition: elections stop";
-/// The high watermark rule of docs/internals/replication.md.
+/// The high watermark rule of the replication crate.
 pub const NEVER_TRUNCATED: &str =
     "G12: no replica is asked to truncate records that it knows are committed";
 /// Not a guarantee: shows that a search made progress.

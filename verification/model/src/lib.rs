@@ -1,6 +1,6 @@
 //! A model of the replication protocol, small enough for a checker to visit every reachable state.
 //!
-//! [`protocol`] is the protocol itself; read it beside docs/internals/replication.md. [`world`]
+//! [`protocol`] is the protocol itself; read it beside the replication crate's docs. [`world`]
 //! defines the state, and [`guarantees`] what must hold in every state. [`liveness`] checks that a
 //! leader emerges when faults end, and [`partitions`] when links stay broken. [`searches`] lists
 //! the bounds. [`mutants`] removes guards one at a time to show that each property can fail.

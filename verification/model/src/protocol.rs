@@ -1,5 +1,5 @@
-//! The protocol of docs/internals/replication.md as a state machine: [`Protocol::enabled`] lists
-//! the possible steps, and [`Protocol::apply`] executes one. The sections follow that page:
+//! The protocol of broker/core/replication as a state machine: [`Protocol::enabled`] lists
+//! the possible steps, and [`Protocol::apply`] executes one. Its sections are
 //! confirming, following, ISR changes, elections, leading, delivering, deleting and faults.
 //!
 //! The only nondeterminism is *when* a step happens, if ever. A frozen broker or an unavailable

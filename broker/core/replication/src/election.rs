@@ -156,8 +156,10 @@ impl Replica {
     /// The other members of the ISR that may be alive. After this broker's restart, the former
     /// leader may have restarted too.
     fn other_members(&self, state: &QueueState) -> Vec<BrokerId> {
-        let leader = state.leader.map(|incarnation| incarnation.broker);
-        let leader = leader.filter(|_| self.is_verified);
+        let leader = match state.leader {
+            Some(incarnation) if self.is_verified => Some(incarnation.broker),
+            Some(_) | None => None,
+        };
         state
             .isr
             .iter()
@@ -267,7 +269,7 @@ impl Replica {
         let leader =
             seen.state.leader.map(|leader| leader.broker).filter(|leader| *leader != me.broker);
         // An unverified candidate keeps the whole ISR, because any member may hold what it lacks.
-        let dropped = leader.filter(|_| self.is_verified);
+        let dropped = if self.is_verified { leader } else { None };
         let Ok(mut proposal) =
             elected(&seen.state, incarnation, me, |member| Some(member.broker) == dropped)
         else {

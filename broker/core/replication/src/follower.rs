@@ -291,7 +291,8 @@ impl Replica {
     /// Why the log must be set aside and rebuilt instead of truncated at `to`, if it must. Truncation
     /// cannot undo applied records, and must not erase what may have been confirmed.
     fn reason_to_set_aside(&self, to: Offset) -> Option<String> {
-        let (rank, committed) = (self.log_rank(), self.log.high_watermark);
+        let rank = self.log_rank();
+        let committed = self.log.high_watermark;
         if to < rank.end && self.survivor_behind(rank).is_some() {
             return Some(format!(
                 "a sole survivor was elected with a log that ends at {to}, but this replica reaches {}",

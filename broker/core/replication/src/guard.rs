@@ -1,6 +1,5 @@
-//! Guards of the replication state machine: each point where a rule of
-//! docs/internals/replication.md refuses, waits, fences, truncates or declines. The simulator
-//! counts them and fails if one never fires.
+//! Guards of the replication state machine: each point where a rule of the protocol refuses, waits,
+//! fences, truncates or declines. The simulator counts them and fails if one never fires.
 
 bellwether_log::guards! {
     // Metadata from the coordinator.

@@ -6,7 +6,7 @@ use std::time::Instant;
 
 use bellwether_coordinator::election::{handed_over, with_election_recorded};
 use bellwether_coordinator::records::Trigger;
-use bellwether_protocol::ids::BrokerId;
+use bellwether_protocol::ids::{BrokerId, BrokerLife, Member};
 
 use crate::leader::{Handover, LeaderState, PendingCas};
 use crate::partition::is_unreachable;
@@ -15,6 +15,16 @@ use crate::{Effect, Guard, Replica, Role};
 
 /// How many lag limits a slow leader may take to hand over. Its commits alone can exceed one.
 const SLOW_MOVE_LAG_LIMITS: u32 = 5;
+
+/// The preference for a successor. The lowest rank wins, and the fields are compared in this order.
+#[derive(PartialEq, Eq, PartialOrd, Ord)]
+struct SuccessorRank {
+    is_unready: bool,
+    is_unreachable: bool,
+    is_slow: bool,
+    /// The broker's position in the replica set.
+    position: usize,
+}
 
 impl Replica {
     pub(crate) fn hand_over(&mut self, now: Instant, effects: &mut Vec<Effect>) {
@@ -123,7 +133,7 @@ impl Replica {
     /// successor delivers immediately, so this waits for `deliver_from`: until then an older leader
     /// may still deliver (guarantee G3).
     pub(crate) fn maybe_complete_handover(&mut self, now: Instant, effects: &mut Vec<Effect>) {
-        let (Role::Leader(leading), Some(seen)) = (&mut self.role, &self.metadata) else { return };
+        let (Role::Leader(leading), Some(_)) = (&mut self.role, &self.metadata) else { return };
         if !leading.is_handing_over() || leading.pending.is_some() {
             return;
         }
@@ -145,47 +155,63 @@ impl Replica {
         if !all_committed || !self.connected || now < leading.deliver_from {
             return;
         }
+        if let Some((successor, member)) = self.choose_successor(now) {
+            self.propose_handover(now, successor, member, effects);
+        }
+    }
+
+    /// Chooses the next leader among the ISR members that have synced the whole log.
+    fn choose_successor(&mut self, now: Instant) -> Option<(BrokerLife, Member)> {
+        let Role::Leader(leading) = &self.role else { return None };
+        let replicas = &self.metadata.as_ref()?.state.replicas;
         let end = self.log.end;
-        let lacks = |follower: &FollowerProgress| {
-            leading.is_eligible_successor(follower) && follower.durable != Some(end)
-        };
-        if leading.followers.iter().any(lacks) {
+        let eligible = || leading.followers.iter().filter(|one| leading.is_eligible_successor(one));
+        if eligible().any(|follower| follower.durable != Some(end)) {
             self.guards.held(Guard::SuccessorHoldsEverything);
         }
-        let rank = |broker: BrokerId| {
-            let position = seen.state.replicas.iter().position(|b| *b == broker);
-            (
-                is_unreachable(&self.unreachable, broker, now),
-                self.slow.contains(&broker),
-                position.unwrap_or(usize::MAX),
-            )
+        let is_wanted = |broker: BrokerId| match leading.handover {
+            Handover::Moving { to, .. } => broker == to,
+            Handover::Draining | Handover::Inactive => true,
         };
-        let successor = leading
-            .followers
-            .iter()
-            .filter(|follower| {
-                leading.is_eligible_successor(follower) && follower.durable == Some(end)
-            })
-            .filter(|follower| match leading.handover {
-                Handover::Moving { to, .. } => follower.member.broker == to,
-                Handover::Draining | Handover::Inactive => true,
-            })
-            .filter_map(|follower| {
-                follower.incarnation.map(|incarnation| (incarnation, follower.member))
-            })
+        let successor = eligible()
+            .filter(|follower| follower.durable == Some(end))
+            .filter(|follower| is_wanted(follower.member.broker))
+            .filter_map(|follower| Some((follower.incarnation?, follower.member)))
             .min_by_key(|(incarnation, _)| {
-                (self.unready.contains(&incarnation.broker), rank(incarnation.broker))
-            });
-        let Some((successor, member)) = successor else { return };
-        let unready = |follower: &FollowerProgress| self.unready.contains(&follower.member.broker);
-        if leading
-            .followers
-            .iter()
-            .any(|follower| leading.is_eligible_successor(follower) && unready(follower))
-        {
+                self.successor_rank(now, incarnation.broker, replicas)
+            })?;
+        if eligible().any(|follower| self.unready.contains(&follower.member.broker)) {
             self.guards.held(Guard::UnreadyPassedOver);
         }
-        // Only an ISR member may lead. The filter above ensures that, and `handed_over` checks it
+        Some(successor)
+    }
+
+    fn successor_rank(
+        &self,
+        now: Instant,
+        broker: BrokerId,
+        replicas: &[BrokerId],
+    ) -> SuccessorRank {
+        let position = replicas.iter().position(|replica| *replica == broker);
+        SuccessorRank {
+            is_unready: self.unready.contains(&broker),
+            is_unreachable: is_unreachable(&self.unreachable, broker, now),
+            is_slow: self.slow.contains(&broker),
+            position: position.unwrap_or(usize::MAX),
+        }
+    }
+
+    /// Sends the CAS that names `successor` as leader. From then on, this leader confirms and
+    /// delivers nothing.
+    fn propose_handover(
+        &mut self,
+        now: Instant,
+        successor: BrokerLife,
+        member: Member,
+        effects: &mut Vec<Effect>,
+    ) {
+        let (Role::Leader(leading), Some(seen)) = (&self.role, &self.metadata) else { return };
+        // Only an ISR member may lead. `choose_successor` ensures that, and `handed_over` checks it
         // again.
         let Ok(proposal) = handed_over(&seen.state, successor, member) else { return };
         let trigger = match leading.handover {

@@ -176,34 +176,14 @@ impl Replica {
         won: bool,
         effects: &mut Vec<Effect>,
     ) {
-        let promised_until = match &self.role {
-            // Unless it resigned, the old leader may deliver until this broker's lease grant
-            // expires.
-            Role::Candidate(standing) if won && !standing.after_resignation => {
-                self.fenced_at.map(|at| at + self.timing.lease_grant)
-            }
-            _ => None,
-        };
-        // Remember members already known to be dead, such as a leader that handed over and exited.
-        // Removing them from the ISR would otherwise take the full lag limit.
-        let known_dead: Vec<Member> = match &self.role {
-            Role::Follower(following) if self.has_departed(following.leader) => {
-                let broker = following.leader.broker;
-                state.isr.iter().copied().filter(|member| member.broker == broker).collect()
-            }
-            Role::Candidate(standing) => {
-                let is_gone = |member: &Member| {
-                    !standing.proposal.isr.contains(member)
-                        || standing.unreachable_leader == Some(member.broker)
-                };
-                state.isr.iter().copied().filter(is_gone).collect()
-            }
-            _ => Vec::new(),
-        };
-        if promised_until.is_some_and(|until| until > now) {
+        let old_lease_end = self.old_lease_end(won);
+        // A restarted broker has forgotten the lease grants of its previous incarnation.
+        let forgotten_grants_end = self.identity.started + self.timing.lease_grant;
+        let known_dead = self.known_dead_members(&state);
+        if old_lease_end.is_some_and(|end| end > now) {
             self.guards.held(Guard::WaitsOutOldLease);
         }
-        if self.identity.started + self.timing.lease_grant > now {
+        if forgotten_grants_end > now {
             self.guards.held(Guard::WaitsAfterRestart);
         }
         self.leave_role(now, effects);
@@ -214,10 +194,7 @@ impl Replica {
             start: self.log.end,
             serves: false,
             provisional: self.provisional_in(&state),
-            // A restarted broker has forgotten the lease grants of its previous incarnation.
-            deliver_from: promised_until
-                .unwrap_or(now)
-                .max(self.identity.started + self.timing.lease_grant),
+            deliver_from: old_lease_end.unwrap_or(now).max(forgotten_grants_end),
             min_isr: usize::from(state.min_isr),
             committed_isr: state.isr.clone(),
             pending: None,
@@ -240,6 +217,36 @@ impl Replica {
         effects.push(Effect::AppendEpochStart { epoch: leading.epoch });
         self.log.epochs.append(leading.epoch, self.log.end);
         self.role = Role::Leader(Box::new(leading));
+    }
+
+    /// Until when the old leader may deliver: the end of this broker's last lease grant. `None` if
+    /// that leader resigned or handed over.
+    fn old_lease_end(&self, won: bool) -> Option<Instant> {
+        match &self.role {
+            Role::Candidate(candidate) if won && !candidate.after_resignation => {
+                self.fenced_at.map(|at| at + self.timing.lease_grant)
+            }
+            _ => None,
+        }
+    }
+
+    /// The ISR members that are already known to be dead, such as a leader that handed over and
+    /// exited. Removing them from the ISR would otherwise take the full lag limit.
+    fn known_dead_members(&self, state: &QueueState) -> Vec<Member> {
+        match &self.role {
+            Role::Follower(following) if self.has_departed(following.leader) => {
+                let broker = following.leader.broker;
+                state.isr.iter().copied().filter(|member| member.broker == broker).collect()
+            }
+            Role::Candidate(candidate) => {
+                let is_gone = |member: &Member| {
+                    !candidate.proposal.isr.contains(member)
+                        || candidate.unreachable_leader == Some(member.broker)
+                };
+                state.isr.iter().copied().filter(is_gone).collect()
+            }
+            _ => Vec::new(),
+        }
     }
 
     /// The incarnations whose lease grants a delivery needs. `None` if no delivery may be written.

@@ -1,17 +1,209 @@
 //! The replication state machine for one replica of a queue: leader election, log truncation, the
 //! in-sync replicas (ISR) and the high watermark.
 //!
-//! Events and the current time go in, and effects come out. The state machine does no I/O and owns
-//! no log: it tracks the local log's offsets ([`Replica::log`]) and tells the caller what to append
-//! and where to truncate.
+//! Every queue is a replicated log with its own leader, as in Kafka. The leader confirms a message
+//! once all ISR members have synced it to disk. If the leader fails, an ISR member takes over
+//! through a compare-and-set (CAS) on the *queue state*, a document in the coordinator. That state
+//! holds the leader epoch, the leader, the replica set, the ISR and its minimum size `min_isr`. It
+//! names the leader by its *incarnation*: one coordinator session of one broker, never reused. A
+//! *member* is a broker id plus the id of its data directory, so a broker with a new disk is a new
+//! member.
 //!
-//! Where to look:
-//! - An election starts in `maybe_start_election` (module `election`).
-//! - A restarted member's log is checked in `seek_clearance` (module `verification`) before an
-//!   election, and in `compare_with_subscribers` (module `provisional`) after it.
-//! - A follower truncates in `reconcile` and `truncate_log` (module `follower`).
-//! - The high watermark advances in `advance_high_watermark` (module `high_watermark`).
-//! - The ISR changes in `maybe_change_isr` (module `leader`), by the rules of `next_isr`.
+//! [`Replica::step`] takes an [`Event`] and the current time, and appends [`Effect`]s, which the
+//! caller must perform in order. The state machine does no I/O and owns no log: it tracks the local
+//! log's offsets ([`Replica::log`]) and tells the caller what to append and where to truncate.
+//! ARCHITECTURE.md states the guarantees, such as G1. docs/internals/replication.md covers
+//! snapshots, consumers, timeouts and limits.
+//!
+//! # Invariants
+//!
+//! - Every ISR member holds every committed record on its disk, unless that disk has lost synced
+//!   data (G1). Only an ISR member may lead, unless an operator forces an election.
+//! - An epoch has at most one leader. A replica leads an epoch at most once, and takes no part in
+//!   an epoch that it has fenced (G2).
+//! - A follower appends and reports nothing until its log is a prefix of the leader's.
+//! - A log is never truncated below its high watermark, which never decreases.
+//! - A new leader delivers nothing while an earlier one may still hold a lease (G3).
+//! - A replica that cannot keep one of these rules stops and reports why (G12).
+//!
+//! # Reading order
+//!
+//! 1. `event` defines the inputs and outputs. This file holds [`Replica`] and its roles.
+//! 2. `metadata` applies a queue state, and moves the replica into the role that it assigns.
+//! 3. `leader` starts an epoch, `subscriptions` answers the followers, and `progress` tracks them.
+//!    `high_watermark` commits.
+//! 4. `follower` is the other side: it subscribes, truncates and reports.
+//! 5. `isr` decides who leaves and joins the ISR.
+//! 6. `election` replaces a leader that is gone, and `partition` one that is unreachable.
+//!    `handover` replaces one that cooperates.
+//! 7. `verification` and `provisional` guard against a disk that lost data across a restart.
+//! 8. `stop`, `rebuild`, `removal` and `unclean_election` handle replicas that fail, are corrupt,
+//!    are moved or are lost.
+//! 9. `stall_detector`, `disk_stall`, `slowness` and `slow_members` avoid degraded brokers.
+//!
+//! `guard` names each point at which a rule refuses or waits, so that the simulator can count them.
+//!
+//! # Commits and the high watermark
+//!
+//! The high watermark is the offset below which all records are committed. Publishes, settles,
+//! requeues, purges and epoch starts all commit by one rule:
+//!
+//! 1. Every member of the *maximal ISR*, including the leader, has reported in this epoch that it
+//!    synced the record. The maximal ISR is the union of the stored ISR and any proposed ISR whose
+//!    CAS is undecided.
+//! 2. Both sets have at least `min_isr` members.
+//!
+//! The union covers a lost CAS response. If the leader proposed to remove broker 3 and the CAS did
+//! not apply, broker 3 can still win an election, so it must still hold every confirmed message.
+//! See `advance_high_watermark`.
+//!
+//! # Log truncation by leader epoch
+//!
+//! A follower may hold uncommitted records from an earlier leader. Before it appends or reports
+//! anything, it sends the leader the last epoch in its log. The leader answers with where that
+//! epoch, or the nearest earlier one, ends in its own log. The follower truncates to that point,
+//! and asks again until the logs agree.
+//!
+//! Truncating to the high watermark would be unsafe, because a follower's high watermark lags: the
+//! follower could discard a committed record that survives nowhere else. If a faulty leader asks
+//! for a truncation *below* the high watermark, the follower keeps its log and stops (G12). See
+//! `reconcile` and `truncate_log`.
+//!
+//! A follower whose log ends below the leader's retained log fetches a snapshot instead.
+//!
+//! # ISR shrink and expand
+//!
+//! The leader changes the ISR, one CAS at a time (`maybe_change_isr`, by the rules of `next_isr`):
+//!
+//! - It removes a member that is provably dead, is on a slow broker, or has not caught up within
+//!   `lag-limit` (1 s). Confirms wait for that member until the CAS commits.
+//! - It removes a member that subscribes with less than it acknowledged, or less than the high
+//!   watermark, and logs its broker id.
+//! - It adds a replica that has synced the log up to the high watermark and past the epoch start.
+//! - If `min_isr` keeps a failed member in the ISR, it swaps that member for an eligible replica in
+//!   one CAS. That replica may be the same broker with a new disk.
+//!
+//! A leader never shrinks the ISR below `min_isr` by itself, because one lost disk could then
+//! destroy the queue. With too few working members, the leader refuses publishes *before* appending
+//! them, and deliveries and settles wait. Time during which the leader's own process was paused
+//! does not count as follower lag.
+//!
+//! # Leader election
+//!
+//! An ISR member with a verified log and a connected session campaigns in four cases
+//! (`maybe_start_election`):
+//!
+//! - The leader's session ended: its znode is gone.
+//! - The leader resigned: the state names no leader.
+//! - The leader's process died: the connection was reset, and a new one is refused or answered by a
+//!   restarted broker.
+//! - The leader is unreachable: a majority of the replicas cannot connect to it.
+//!
+//! Suspecting a healthy leader loses no message, because that leader cannot confirm anything
+//! without the candidate. The member with the most recent log campaigns first, and the others
+//! follow 30 ms apart. When many queues lose the same leader, that gap grows by 0.6 ms per queue,
+//! up to 3 s, so that competing candidates do not overload ZooKeeper.
+//!
+//! ## Fencing
+//!
+//! A candidate takes two steps, in this order (`become_candidate`):
+//!
+//! 1. It fences the old epoch: it stops reporting durable offsets and granting leases for the
+//!    queue.
+//! 2. It sends a CAS with the next epoch, itself as leader, and the ISR without the dead leader,
+//!    unless that would leave fewer than `min_isr` members.
+//!
+//! In the opposite order, the old leader could use the candidate's reports to confirm records after
+//! its deposition (G2). The fence stays until the CAS is known to have failed.
+//!
+//! ## Starting an epoch
+//!
+//! Only the incarnation that the state names may lead, and only once per epoch. A restarted broker
+//! never resumes an epoch: after a power loss it could write different records at the same epoch
+//! and offset, and truncation would not detect the divergence.
+//!
+//! The new leader appends an epoch start record, and serves clients once that record is committed.
+//! A leader that learns of a higher epoch from any source steps down at once. Its uncommitted
+//! appends then have an unknown outcome (G11). See `become_leader`.
+//!
+//! ## Handover
+//!
+//! A leader that hands over accepts nothing new, waits until its log is committed, and names a
+//! fully caught-up member as leader in one CAS, with the ISR unchanged (`maybe_complete_handover`).
+//!
+//! # Delivery leases
+//!
+//! Confirms need no clock, but deliveries do: an isolated leader could otherwise deliver a message
+//! that a consumer has already settled with its successor (G3). A leader therefore delivers only
+//! committed messages, and only under a lease. The lease duration T is the setting `promise`.
+//!
+//! - A follower's *lease grant* says that it will not deliver as a successor until T has passed.
+//! - The leader holds the lease while every other member of the maximal ISR has granted a request
+//!   that was *sent* less than ⅔ T ago.
+//! - If two brokers have different values of T, the shorter applies.
+//!
+//! The broker checks the lease immediately before each socket write. Deliveries without a lease
+//! wait in order. If the lease expires partway through a delivery, the broker closes the
+//! connection.
+//!
+//! A new leader delivers nothing until T has passed since its last grant to the old leader. It
+//! skips that wait if the old leader resigned or handed over. A restarted broker has forgotten its
+//! grants, so it waits T after its start.
+//!
+//! This crate decides whose grants a delivery needs ([`Replica::lease_members`]) and when
+//! deliveries may begin ([`Effect::Serve`]). The grants themselves travel between brokers in
+//! `peers::lease` of the cluster crate.
+//!
+//! # Unverified logs
+//!
+//! A disk can lose or revert synced data and leave every checksum valid, for example through a
+//! volatile write cache or a restored snapshot. Every log is therefore *unverified* after a restart
+//! (G1, G3). It is verified once it holds a leader's epoch start and high watermark, or once the
+//! replica has committed an epoch start as leader. Members that kept running are not affected.
+//!
+//! Logs are compared by *rank*: the last epoch, and then the end. Final epochs that hold only an
+//! uncommitted start record do not count, because a replica with a short log could have written
+//! them.
+//!
+//! An unverified member asks the other ISR members for their ranks, including the former leader
+//! (`seek_clearance`). It campaigns only if one of them is not ahead of it, or if the ISR has no
+//! other member. With one damaged disk, one of the two logs is intact, so the higher one holds
+//! every committed record.
+//!
+//! That comparison can be stale, because a deposed leader may still commit with an acknowledgement
+//! that the member sent before its restart. An unverified leader is therefore *provisional*
+//! (`compare_with_subscribers`):
+//!
+//! 1. Its election keeps the whole ISR.
+//! 2. It answers no follower, so nobody truncates, until an ISR member *vouches* for it by
+//!    subscribing with a log that is not ahead. That member no longer follows the old leader.
+//! 3. Until its epoch start is committed, it resigns for an ISR member that subscribes with more.
+//! 4. It also resigns if nobody has vouched within ten times `lag-limit`.
+//!
+//! A follower cannot truncate an epoch start that it has applied. If the leader lacks only such
+//! records, the follower is rebuilt.
+//!
+//! ## Sole survivors
+//!
+//! An unverified member that finds no other member leads as the *sole survivor* (G10): if the
+//! others are gone for good, if it has waited for `replace-after` and knows of no damage, or if an
+//! operator says so.
+//!
+//! The election records the survivor's rank in the queue state. An ISR member that returns with
+//! more takes over if the survivor has not committed its epoch start. Later, the leader first marks
+//! the queue as tainted. The returning replica then sets its log aside instead of truncating it,
+//! and is rebuilt. Its extra records may never have been confirmed, but nothing shows that any
+//! more.
+//!
+//! # Unclean leader election
+//!
+//! If the whole ISR is permanently lost, an operator can force another replica to lead, which
+//! waives G1 (`lead_by_force`).
+//!
+//! The chosen broker fences the old epoch as in any election. Its CAS makes it the leader and only
+//! ISR member, with `min_isr` 1 and the `tainted` mark. The CAS names the state version that the
+//! operator previewed, so it fails if an ISR member returns and wins an election first. A member
+//! that returns later sets its log aside and fetches a snapshot.
 
 mod disk_stall;
 mod election;
@@ -50,7 +242,9 @@ pub use guard::{Guard, Guards};
 pub use isr::MemberHealth;
 pub use partition::UNREACHABLE_REPORT_INTERVAL;
 pub use progress::Lag;
-pub use slowness::{Judge, Observer, SlownessLimits};
+pub use slowness::{
+    Circumstances, DiskWaits, Judge, Observer, SlownessLimits, StallCause, StallWatch, WatchedPeer,
+};
 pub use stall_detector::{StallDetector, StallStatus};
 pub use unclean_election::{ForceError, ForceRequest};
 pub use verification::Membership;
@@ -502,7 +696,7 @@ impl Replica {
     pub fn position(&self) -> Result<Position, NoPosition> {
         let stopped = matches!(self.role, Role::Stopped { .. });
         if stopped || !self.metadata_synced {
-            let (queue, member) = (self.identity.queue, self.identity.member);
+            let Identity { queue, member, .. } = self.identity;
             return Err(NoPosition { queue, member, stopped });
         }
         Ok(Position {
@@ -556,10 +750,10 @@ impl Replica {
                 effects
                     .push(Effect::Unsubscribe { leader: following.leader, epoch: following.epoch });
             }
-            Role::Candidate(standing) => {
+            Role::Candidate(candidate) => {
                 // The old epoch stays fenced until the state is read in a new session.
-                self.abandoned_election = Some((standing.old_epoch, standing.fenced_before));
-                self.fence_epoch(now, standing.old_epoch);
+                self.abandoned_election = Some((candidate.old_epoch, candidate.fenced_before));
+                self.fence_epoch(now, candidate.old_epoch);
                 self.deliver_from = Some(now + self.timing.lease_grant);
             }
             Role::Leader(leading) => {
@@ -649,15 +843,15 @@ impl Replica {
         }
         // Ignore the outcome of a CAS from an earlier role or incarnation: the next read decides.
         match &self.role {
-            Role::Candidate(standing)
-                if standing.version == version && standing.proposal == *state =>
+            Role::Candidate(candidate)
+                if candidate.version == version && candidate.proposal == *state =>
             {
                 self.handle_election_cas_outcome(now, outcome, effects);
             }
             Role::Leader(leading) if leading.awaits(version, state) => {
                 self.handle_leader_cas_outcome(now, outcome, effects);
             }
-            Role::Removing(parting) if parting.awaits(version, state) => {
+            Role::Removing(removal) if removal.awaits(version, state) => {
                 self.handle_removal_cas_outcome(now, outcome, effects);
             }
             Role::Idle
@@ -673,9 +867,9 @@ impl Replica {
     fn resend_cas(&mut self, effects: &mut Vec<Effect>) {
         let before = effects.len();
         match &self.role {
-            Role::Candidate(standing) => effects.push(standing.cas()),
+            Role::Candidate(candidate) => effects.push(candidate.cas()),
             Role::Leader(leading) => effects.extend(leading.pending_cas()),
-            Role::Removing(parting) => effects.push(parting.cas()),
+            Role::Removing(removal) => effects.push(removal.cas()),
             Role::Idle | Role::Follower(_) | Role::Stopped { .. } => {}
         }
         if effects.len() > before {

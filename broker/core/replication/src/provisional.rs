@@ -15,7 +15,7 @@ use std::time::Instant;
 
 use bellwether_coordinator::records::{QueueState, SoleSurvivor, UncleanElection, UnknownFields};
 use bellwether_log::LogRank;
-use bellwether_protocol::ids::{BrokerLife, Epoch, Member};
+use bellwether_protocol::ids::{BrokerId, BrokerLife, Epoch, Member};
 use bellwether_protocol::peer::Subscription;
 
 use crate::leader::{LeaderState, PendingCas};
@@ -35,23 +35,25 @@ const REASON_NO_VOUCHER: &str = "its log is unverified, and no other in-sync rep
 pub(crate) struct Provisional {
     /// The rank of the log that it was elected with.
     inherited: LogRank,
-    standing: Standing,
+    status: VoucherStatus,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Standing {
+enum VoucherStatus {
+    /// No ISR member has vouched yet, so the leader answers no follower.
     AwaitingVoucher,
     Vouched,
+    /// The leader was elected without a comparison, and needs no voucher.
     SoleSurvivor,
 }
 
 impl LeaderState {
     pub fn awaits_voucher(&self) -> bool {
-        self.standing() == Some(Standing::AwaitingVoucher)
+        self.status() == Some(VoucherStatus::AwaitingVoucher)
     }
 
     pub fn is_sole_survivor(&self) -> bool {
-        self.standing() == Some(Standing::SoleSurvivor)
+        self.status() == Some(VoucherStatus::SoleSurvivor)
     }
 
     /// Whether the ISR may change to `isr`. A sole survivor gives up a member only for an ISR that
@@ -63,8 +65,8 @@ impl LeaderState {
         !self.is_sole_survivor() || isr.iter().all(follows)
     }
 
-    fn standing(&self) -> Option<Standing> {
-        self.provisional.map(|provisional| provisional.standing)
+    fn status(&self) -> Option<VoucherStatus> {
+        self.provisional.map(|provisional| provisional.status)
     }
 }
 
@@ -97,18 +99,19 @@ impl Replica {
         }
     }
 
-    /// The standing of this replica as the leader that `state` names, unless its log is verified.
+    /// The provisional state of this replica as the leader that `state` names. `None` if its log
+    /// is verified, or the ISR has no other member.
     pub(crate) fn provisional_in(&self, state: &QueueState) -> Option<Provisional> {
         if self.is_verified || state.isr.len() == 1 {
             return None;
         }
         let survivors = &state.history.sole_survivors;
-        let standing = if survivors.iter().any(|survivor| survivor.epoch == state.epoch) {
-            Standing::SoleSurvivor
+        let status = if survivors.iter().any(|survivor| survivor.epoch == state.epoch) {
+            VoucherStatus::SoleSurvivor
         } else {
-            Standing::AwaitingVoucher
+            VoucherStatus::AwaitingVoucher
         };
-        Some(Provisional { inherited: self.log_rank(), standing })
+        Some(Provisional { inherited: self.log_rank(), status })
     }
 
     /// Compares the local log with those of the waiting subscribers, and resigns if one of them
@@ -122,22 +125,29 @@ impl Replica {
         if leading.serves {
             return true;
         }
-        let subscribers = self.deferred_subscriptions.iter().map(|(_, subscription)| subscription);
-        let members = subscribers.filter(|one| leading.stays_in_sync(one.member));
-        let (ahead, vouchers): (Vec<&Subscription>, Vec<_>) =
-            members.partition(|one| self.is_outranked_by(leading, rank_of(one)));
-        let has_voucher = !vouchers.is_empty() || leading.standing() == Some(Standing::Vouched);
-        // A member with disk trouble may never campaign, and the voucher shows that nothing is lost.
-        let is_successor =
-            |one: &&Subscription| !has_voucher || !self.unready.contains(&one.member.broker);
-        if ahead.iter().any(is_successor) {
+        let mut has_voucher = leading.status() == Some(VoucherStatus::Vouched);
+        let mut brokers_ahead = Vec::new();
+        for (_, subscription) in &self.deferred_subscriptions {
+            if !leading.stays_in_sync(subscription.member) {
+                continue;
+            }
+            if self.is_outranked_by(leading, rank_of(subscription)) {
+                brokers_ahead.push(subscription.member.broker);
+            } else {
+                has_voucher = true;
+            }
+        }
+        // A member with disk trouble may never campaign. The leader need not resign for it if a
+        // voucher shows that nothing is lost.
+        let is_successor = |broker: &BrokerId| !has_voucher || !self.unready.contains(broker);
+        if brokers_ahead.iter().any(is_successor) {
             self.guards.held(Guard::UnverifiedLeaderResigns);
             self.step_down(now, REASON_BEHIND, effects);
             return false;
         }
         let Role::Leader(leading) = &mut self.role else { return false };
-        if let Some(provisional) = leading.provisional.as_mut().filter(|_| has_voucher) {
-            provisional.standing = Standing::Vouched;
+        if has_voucher && let Some(provisional) = &mut leading.provisional {
+            provisional.status = VoucherStatus::Vouched;
         }
         if leading.awaits_voucher() {
             self.guards.held(Guard::UnvouchedLeaderAnswersNobody);
@@ -145,12 +155,15 @@ impl Replica {
         !leading.awaits_voucher()
     }
 
+    /// Whether a log of `rank` has records that this log lacks, and is ahead of the log that this
+    /// leader or a sole survivor was elected with.
     fn is_outranked_by(&self, leading: &LeaderState, rank: LogRank) -> bool {
         let is_ahead = leading.provisional.is_some_and(|one| rank > one.inherited);
         let is_missing = !self.log.epochs.covers(self.log.end, rank);
         is_missing && (is_ahead || self.survivor_behind(rank).is_some())
     }
 
+    /// Resigns if no member has vouched for this leader in time.
     pub(crate) fn resign_without_voucher(&mut self, now: Instant, effects: &mut Vec<Effect>) {
         let Role::Leader(leading) = &self.role else { return };
         let deadline = leading.since + self.timing.lag_limit * VOUCHER_WAIT_LAG_LIMITS;
@@ -210,9 +223,15 @@ fn rank_at_election(survivor: &SoleSurvivor) -> LogRank {
 fn taint(state: &mut QueueState, epoch: Epoch, by: BrokerLife, rank: LogRank, at_ms: u64) {
     let history = &mut state.history;
     let lost = history.uncleared_unclean_election().map_or(0, |before| before.lost);
-    let (end, maybe_more_lost, cleared) = (rank.end, true, None);
-    history.unclean_election =
-        Some(UncleanElection { epoch, by, at_ms, end, lost, maybe_more_lost, cleared });
+    history.unclean_election = Some(UncleanElection {
+        epoch,
+        by,
+        at_ms,
+        end: rank.end,
+        lost,
+        maybe_more_lost: true,
+        cleared: None,
+    });
     // The log may not reach the recorded offset, and later leaders would be compared against it.
     history.committed = None;
 }

@@ -20,7 +20,8 @@ impl Replica {
     /// The slow brokers that this queue should do without. There are none while another replica's
     /// disk is stalled or full, because that replica needs a successor.
     pub(crate) fn avoided_brokers(&self) -> &[BrokerId] {
-        let replicas = self.metadata.as_ref().map_or(&[][..], |seen| &seen.state.replicas);
+        let Some(seen) = &self.metadata else { return &self.slow };
+        let replicas = &seen.state.replicas;
         let is_worse = |one: &BrokerId| replicas.contains(one) && !self.slow.contains(one);
         if self.unready.iter().any(is_worse) { &[] } else { &self.slow }
     }
@@ -47,16 +48,22 @@ pub(crate) fn next_isr_avoiding(
     let has_other_follower = replicas.iter().any(|one| *one != me.broker && !slow.contains(one));
     let needed = min_isr.max(1 + usize::from(has_other_follower));
     let healthy = || members.iter().filter(|one| one.is_healthy());
-    let is_waived = 1 + healthy().count() < needed;
-    let mut members = members.to_vec();
-    for one in members.iter_mut().filter(|one| is_slow(one)) {
-        one.eligible &= is_waived;
+    // The leader is not among `members`, and counts as healthy.
+    let needs_slow_members = 1 + healthy().count() < needed;
+    let mut adjusted = members.to_vec();
+    for member in &mut adjusted {
+        if is_slow(member) && !needs_slow_members {
+            member.eligible = false;
+        }
     }
-    next_isr(me, &members, min_isr, replicas).or_else(|| {
-        let leaving = members.iter_mut().find(|one| one.is_healthy() && is_slow(one))?;
-        // A member that has not reported in this epoch may be dead.
-        let staying = healthy().filter(|one| one.member != leaving.member && one.durable.is_some());
-        leaving.failed = 1 + staying.count() >= needed;
-        next_isr(me, &members, min_isr, replicas)
-    })
+    if let Some(isr) = next_isr(me, &adjusted, min_isr, replicas) {
+        return Some(isr);
+    }
+    // No other change is due, so one slow member leaves if enough others stay.
+    let leaving = adjusted.iter_mut().find(|one| one.is_healthy() && is_slow(one))?;
+    // A member that has not reported in this epoch may be dead.
+    let staying = healthy().filter(|one| one.member != leaving.member && one.durable.is_some());
+    let enough_stay = 1 + staying.count() >= needed;
+    leaving.failed = enough_stay;
+    next_isr(me, &adjusted, min_isr, replicas)
 }

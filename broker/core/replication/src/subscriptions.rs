@@ -87,10 +87,14 @@ impl Replica {
         effects: &mut Vec<Effect>,
     ) -> bool {
         let Role::Leader(leading) = &mut self.role else { return false };
-        let (member, end) = (subscription.member, subscription.log_end);
+        let member = subscription.member;
+        let end = subscription.log_end;
         let is_counted = leading.maximal_isr().any(|counted| counted == member);
+        if !is_counted {
+            return false;
+        }
         let follower = leading.followers.iter_mut().find(|follower| follower.member == member);
-        let Some(follower) = follower.filter(|_| is_counted) else { return false };
+        let Some(follower) = follower else { return false };
         let was_known = follower.owes_records();
         let reported = follower.durable.take().max(follower.owed);
         let acknowledged = reported.unwrap_or_default().max(self.log.high_watermark);

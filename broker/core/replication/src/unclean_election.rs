@@ -321,33 +321,18 @@ impl Replica {
             effects.extend(leading.pending_cas());
             return effects.push(Effect::ForceResult(Ok(Box::new(alone))));
         }
-        // Do not count losses that an operator has already cleared.
-        let before = seen.state.history.uncleared_unclean_election();
-        let taint = UncleanElection {
+        let mut proposal = QueueState {
             epoch: seen.state.epoch.next(),
-            by: incarnation,
-            at_ms: self.wall_ms,
-            end: self.log.end,
-            // Losses accumulate over successive unclean elections.
-            lost: request.lost.saturating_add(before.map_or(0, |before| before.lost)),
-            maybe_more_lost: request.maybe_more_lost
-                || before.is_some_and(|before| before.maybe_more_lost),
-            cleared: None,
-        };
-        // Drop the recorded committed offset: the new log may not reach it, and later leaders would
-        // be compared against it.
-        let history = LeaderHistory {
-            unclean_election: Some(taint),
-            committed: None,
-            ..LeaderHistory::clone(&seen.state.history)
+            leader: Some(incarnation),
+            given_up: Vec::new(),
+            ..alone
         };
         // An unverified ISR member probably holds everything. It leads as a sole survivor.
         let is_survivor = seen.state.isr.contains(&me) && request.lost == 0;
-        let history = if is_survivor { seen.state.history.clone() } else { Box::new(history) };
-        let (epoch, leader) = (seen.state.epoch.next(), Some(incarnation));
-        let mut proposal = QueueState { epoch, leader, given_up: Vec::new(), history, ..alone };
         if is_survivor {
             self.record_clearance(&mut proposal, Clearance::SoleSurvivor, effects);
+        } else {
+            *proposal.history = self.tainted_history(&seen.state, incarnation, request);
         }
         self.known_committed = Offset(0);
         let proposal = with_election_recorded(
@@ -360,7 +345,7 @@ impl Replica {
         self.leave_role(now, effects);
         self.fence_epoch(now, seen.state.epoch);
         self.candidacy = None;
-        let standing = CandidateState {
+        let candidate = CandidateState {
             old_epoch: seen.state.epoch,
             version: seen.version,
             proposal: proposal.clone(),
@@ -370,9 +355,38 @@ impl Replica {
             after_resignation: seen.state.leader.is_none(),
             unreachable_leader: None,
         };
-        effects.push(standing.cas());
-        self.role = Role::Candidate(standing);
+        effects.push(candidate.cas());
+        self.role = Role::Candidate(candidate);
         effects.push(Effect::ForceResult(Ok(Box::new(proposal))));
+    }
+
+    /// The history of `state`, with the unclean election of `incarnation` added to it.
+    fn tainted_history(
+        &self,
+        state: &QueueState,
+        incarnation: BrokerLife,
+        request: &ForceRequest,
+    ) -> LeaderHistory {
+        // Do not count losses that an operator has already cleared.
+        let before = state.history.uncleared_unclean_election();
+        let taint = UncleanElection {
+            epoch: state.epoch.next(),
+            by: incarnation,
+            at_ms: self.wall_ms,
+            end: self.log.end,
+            // Losses accumulate over successive unclean elections.
+            lost: request.lost.saturating_add(before.map_or(0, |before| before.lost)),
+            maybe_more_lost: request.maybe_more_lost
+                || before.is_some_and(|before| before.maybe_more_lost),
+            cleared: None,
+        };
+        // Drop the recorded committed offset: the new log may not reach it, and later leaders would
+        // be compared against it.
+        LeaderHistory {
+            unclean_election: Some(taint),
+            committed: None,
+            ..LeaderHistory::clone(&state.history)
+        }
     }
 
     /// Whether an unclean election happened after this log's last epoch, so that records committed

@@ -68,6 +68,38 @@ struct Reply {
 }
 
 impl Comparison {
+    fn new(now: Instant, version: Version) -> Comparison {
+        Comparison { version, asked_at: now, alone_since: None, replies: Vec::new() }
+    }
+
+    fn must_ask_again(&self, now: Instant, version: Version) -> bool {
+        self.version != version || now >= self.asked_at + ASK_INTERVAL
+    }
+
+    /// Drops the replies that are too old, or that precede `version` of the state.
+    fn drop_stale_replies(&mut self, now: Instant, version: Version) {
+        if self.version != version {
+            self.version = version;
+            self.replies.clear();
+        }
+        self.replies.retain(|reply| now < reply.at + REPLY_LIFETIME);
+    }
+
+    /// Starts, continues or ends the wait that counts toward `replace-after`.
+    fn update_alone_since(&mut self, now: Instant, is_majority_live: bool) {
+        let is_alone = is_majority_live && !self.has_rank();
+        if !is_alone {
+            self.alone_since = None;
+        } else if self.alone_since.is_none() {
+            self.alone_since = Some(now);
+        }
+    }
+
+    /// Whether another member has reported its log.
+    fn has_rank(&self) -> bool {
+        self.ranks().next().is_some()
+    }
+
     fn ranks(&self) -> impl Iterator<Item = LogRank> + '_ {
         self.replies.iter().filter_map(|reply| reply.rank)
     }
@@ -101,12 +133,13 @@ impl Replica {
     /// Why this member does not campaign although the queue needs a leader, for operators.
     #[must_use]
     pub fn verification_wait(&self) -> Option<String> {
-        let (comparison, seen) = self.comparison.as_ref().zip(self.metadata.as_ref())?;
+        let comparison = self.comparison.as_ref()?;
+        let seen = self.metadata.as_ref()?;
         if self.candidacy.is_some() {
             return None;
         }
         let unverified = CopyStatus::UNVERIFIED;
-        if comparison.ranks().next().is_some() {
+        if comparison.has_rank() {
             return Some(format!("{unverified} since a restart, and another in-sync log is ahead"));
         }
         let awaited = self.awaited_members(comparison, &seen.state);
@@ -156,25 +189,15 @@ impl Replica {
         }
         let version = seen.version;
         let earlier = self.comparison.take();
-        let must_ask = earlier
-            .as_ref()
-            .is_none_or(|one| one.version != version || now >= one.asked_at + ASK_INTERVAL);
-        let mut comparison = earlier.unwrap_or(Comparison {
-            version,
-            asked_at: now,
-            alone_since: None,
-            replies: Vec::new(),
-        });
-        let is_current = comparison.version == version;
-        comparison.version = version;
-        comparison.replies.retain(|reply| is_current && now < reply.at + REPLY_LIFETIME);
-        let is_alone = self.membership.is_majority_live && comparison.ranks().next().is_none();
-        comparison.alone_since = is_alone.then(|| comparison.alone_since.unwrap_or(now));
+        let must_ask = earlier.as_ref().is_none_or(|one| one.must_ask_again(now, version));
+        let mut comparison = earlier.unwrap_or_else(|| Comparison::new(now, version));
+        comparison.drop_stale_replies(now, version);
+        comparison.update_alone_since(now, self.membership.is_majority_live);
         let clearance = self.clearance_by(now, &comparison, &seen.state);
         if clearance.is_none() {
             self.guards.held(Guard::UnverifiedDoesNotCampaign);
         }
-        // Also with a clearance, or its replies could expire before this member's turn (G10).
+        // A member with a clearance asks too, or the replies could expire before its turn (G10).
         if must_ask {
             comparison.asked_at = now;
             effects.push(Effect::RequestPositions { brokers });
@@ -193,9 +216,11 @@ impl Replica {
             return (lowest <= self.log_rank()).then_some(Clearance::Compared);
         }
         let are_others_gone = self.awaited_members(comparison, state).next().is_none();
-        let waited = comparison.alone_since.zip(self.timing.replace_after);
-        let has_waited = waited.is_some_and(|(since, after)| now >= since + after);
-        let may_lead = are_others_gone || has_waited && !self.knows_of_damage(state);
+        let has_waited = match (comparison.alone_since, self.timing.replace_after) {
+            (Some(since), Some(replace_after)) => now >= since + replace_after,
+            _ => false,
+        };
+        let may_lead = are_others_gone || (has_waited && !self.knows_of_damage(state));
         may_lead.then_some(Clearance::SoleSurvivor)
     }
 
@@ -232,12 +257,16 @@ impl Replica {
     ) {
         let (Some(comparison), Some(seen)) = (&mut self.comparison, &self.metadata) else { return };
         let isr = &seen.state.isr;
-        let rank = match position {
-            _ if isr.iter().all(|other| other.broker != member.broker) => return,
-            _ if !isr.contains(&member) => None,
-            Some(position) => Some(rank_of(position)),
-            // The member is starting or has stopped, and may still hold everything.
-            None => return,
+        if isr.iter().all(|other| other.broker != member.broker) {
+            return;
+        }
+        let rank = if isr.contains(&member) {
+            // A member without a position is starting or has stopped, and may hold everything.
+            let Some(position) = position else { return };
+            Some(rank_of(position))
+        } else {
+            // The broker has another store now, so the ISR member's log is gone.
+            None
         };
         comparison.replies.retain(|reply| reply.broker != member.broker);
         comparison.replies.push(Reply { broker: member.broker, at: now, rank });
@@ -248,10 +277,11 @@ impl Replica {
         self.comparison.as_ref().is_some_and(|comparison| !comparison.has_replied(broker))
     }
 
-    /// A member that asks for this position has just become able to report its own.
+    /// Asks `from` for its position if that is still awaited. A member that has asked for this
+    /// replica's position has just become able to report its own.
     pub(crate) fn ask_in_return(&mut self, from: BrokerLife, effects: &mut Vec<Effect>) {
-        let isr = self.metadata.as_ref().map_or(&[][..], |seen| &seen.state.isr);
-        let is_member = isr.iter().any(|member| member.broker == from.broker);
+        let Some(seen) = &self.metadata else { return };
+        let is_member = seen.state.isr.iter().any(|member| member.broker == from.broker);
         if is_member && self.awaits_reply_of(from.broker) {
             effects.push(Effect::RequestPositions { brokers: vec![from.broker] });
         }
