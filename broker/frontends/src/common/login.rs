@@ -24,6 +24,12 @@ pub(crate) struct Identity {
     pub proof: LoginProof,
 }
 
+impl Identity {
+    fn of(user: Arc<User>, proof: LoginProof) -> Identity {
+        Identity { name: user.name.clone(), user: Some(user), proof }
+    }
+}
+
 /// Why a handshake failed.
 #[derive(Debug)]
 pub struct Refusal {
@@ -35,10 +41,13 @@ pub struct Refusal {
 pub enum RefusalKind {
     /// The credentials are wrong.
     Credentials,
+    /// The client may not log in this way, or may not open the virtual host.
     NotAuthorized,
     /// The client should try again, or try another broker.
     Unavailable,
+    /// The first frame exceeds its limit.
     TooLarge,
+    /// The client has left.
     Disconnected,
 }
 
@@ -60,13 +69,15 @@ impl Authenticator<'_> {
         self.gate.catalog.users().map_err(|error| RefusalKind::Unavailable.because(error.message))
     }
 
-    /// Call this before checking a password, so that no client comes to rely on sending it in
-    /// cleartext.
+    /// Refuses a connection on which a password could be overheard. Call this before checking a
+    /// password, so that no client comes to rely on sending it in cleartext.
     pub fn check_encrypted(&self, port: PortProtocol) -> Result<(), Refusal> {
-        if self.origin.secured || port.options(self.config).plaintext_login {
+        let allows_plaintext = port.options(self.config).plaintext_login;
+        if self.origin.secured || allows_plaintext {
             return Ok(());
         }
-        let (scheme, key) = (port.scheme(true), port.key());
+        let scheme = port.scheme(true);
+        let key = port.key();
         Err(RefusalKind::NotAuthorized.because(format!(
             "passwords from other machines need TLS: connect with {scheme}://, or start the broker \
              with --{key}-plaintext-login"
@@ -76,9 +87,12 @@ impl Authenticator<'_> {
     /// Completes a login. Call it before looking `host` up, so that the reply does not reveal which
     /// virtual hosts exist.
     pub fn check_vhost(&self, identity: &Identity, host: &VirtualHost) -> Result<(), Refusal> {
-        if let Some(user) = identity.user.as_ref().filter(|user| !user.may_open_vhost(host)) {
+        if let Some(user) = &identity.user
+            && !user.may_open_vhost(host)
+        {
             self.gate.metrics.access_refused.increment();
-            let (name, hint) = (&identity.name, user.access_hint(host));
+            let name = &identity.name;
+            let hint = user.access_hint(host);
             let text = format!("access to vhost '{host}' refused for user '{name}'; {hint}");
             return Err(RefusalKind::NotAuthorized.because(text));
         }
@@ -88,41 +102,19 @@ impl Authenticator<'_> {
 
     /// Checks a password or a token.
     pub async fn password(&self, name: &str, password: &str) -> Result<Identity, Refusal> {
-        let (users, address) = (self.users()?, self.origin.address);
-        let local = self.origin.secured && address.is_some_and(|address| address.is_loopback());
-        let (login, valid_name) = (&self.gate.login, UserName::new(name).ok());
-        let is_guest = self.config.amqp.guest && local && name == GUEST && !is_token(password);
-        let checked = match valid_name.clone().filter(|name| is_guest && users.get(name).is_none())
-        {
-            // This password is public, so there is nothing to throttle.
-            Some(name) if password == GUEST => {
-                return Ok(Identity { name, user: None, proof: LoginProof::password(password) });
+        let users = self.users()?;
+        if let Some(guest) = self.development_guest(&users, name, password) {
+            // The guest's password is public, so there is nothing to throttle.
+            if password != GUEST {
+                return Err(self.password_refusal(name, PasswordError::Refused));
             }
-            Some(_) => Err(PasswordError::Refused),
-            None => login.authenticate(&users, address, name, password).await,
-        };
-        match checked {
-            Ok(user) => Ok(Identity {
-                name: user.name.clone(),
-                proof: login.proof(&user, password),
-                user: Some(user),
-            }),
-            Err(PasswordError::Refused) => {
-                Err(self.refuse(valid_name.as_ref(), self.wrong_password()))
-            }
-            Err(PasswordError::Invalid(why)) => Err(self.refuse(None, &why)),
-            Err(PasswordError::ProviderDown(why)) => Err(RefusalKind::Unavailable.because(why)),
-            Err(PasswordError::Throttled) => {
-                self.gate.metrics.logins_failed.increment();
-                Err(RefusalKind::Unavailable.because(
-                    "too many failed logins from this address; try again in a few seconds",
-                ))
-            }
-            Err(PasswordError::Unavailable) => {
-                Err(RefusalKind::Unavailable
-                    .because("the password could not be verified; try again"))
-            }
+            return Ok(Identity { name: guest, user: None, proof: LoginProof::password(password) });
         }
+        let login = &self.gate.login;
+        let checked = login.authenticate(&users, self.origin.address, name, password).await;
+        let user = checked.map_err(|error| self.password_refusal(name, error))?;
+        let proof = login.proof(&user, password);
+        Ok(Identity::of(user, proof))
     }
 
     /// Takes the user from the client's certificate.
@@ -133,25 +125,12 @@ impl Authenticator<'_> {
             return Err(self.refuse(None, text));
         };
         let name = UserName::new(&certificate.name).ok();
-        match name.as_ref().and_then(|name| users.for_login(name, self.origin.address)) {
-            Some(user) => Ok(Identity {
-                name: user.name.clone(),
-                user: Some(Arc::clone(user)),
-                proof: LoginProof::Certificate,
-            }),
-            None => Err(self.refuse(name.as_ref(), "the client certificate names no known user")),
+        if let Some(name) = &name
+            && let Some(user) = users.for_login(name, self.origin.address)
+        {
+            return Ok(Identity::of(Arc::clone(user), LoginProof::Certificate));
         }
-    }
-
-    /// An operator who has not turned logins on may not know that these clients need a user.
-    fn wrong_password(&self) -> &'static str {
-        match self.gate.login.required || self.config.amqp.guest {
-            true => "unknown user or wrong password",
-            false => {
-                "unknown user or wrong password. There is no default user: create one with \
-                 `bellwether user add` and `bellwether user permit`"
-            }
-        }
+        Err(self.refuse(name.as_ref(), "the client certificate names no known user"))
     }
 
     /// Counts and logs wrong credentials.
@@ -164,5 +143,49 @@ impl Authenticator<'_> {
         }
         let text = format!("Login was refused: {}", hint.unwrap_or(why));
         RefusalKind::Credentials.because(text)
+    }
+
+    /// The guest's name, if this login is for the built-in guest of a development cluster. That
+    /// guest exists only for local clients, and a stored user of the same name replaces it.
+    fn development_guest(&self, users: &Users, name: &str, password: &str) -> Option<UserName> {
+        let is_loopback = self.origin.address.is_some_and(|address| address.is_loopback());
+        let is_local = self.origin.secured && is_loopback;
+        let admits_guest = self.config.amqp.guest && is_local;
+        // A token names its own user, whatever name comes with it.
+        if !admits_guest || name != GUEST || is_token(password) {
+            return None;
+        }
+        let guest = UserName::new(name).ok()?;
+        if users.get(&guest).is_some() {
+            return None;
+        }
+        Some(guest)
+    }
+
+    /// Counts a failed password check, and returns what the client is told.
+    fn password_refusal(&self, name: &str, error: PasswordError) -> Refusal {
+        match &error {
+            PasswordError::Refused => {
+                let user = UserName::new(name).ok();
+                self.refuse(user.as_ref(), self.wrong_password_text())
+            }
+            PasswordError::Invalid(why) => self.refuse(None, why),
+            PasswordError::Throttled => {
+                self.gate.metrics.logins_failed.increment();
+                RefusalKind::Unavailable.because(error.to_string())
+            }
+            PasswordError::Unavailable | PasswordError::ProviderDown(_) => {
+                RefusalKind::Unavailable.because(error.to_string())
+            }
+        }
+    }
+
+    fn wrong_password_text(&self) -> &'static str {
+        if self.gate.login.required || self.config.amqp.guest {
+            return "unknown user or wrong password";
+        }
+        // An operator who has not turned logins on may not know that these clients need a user.
+        "unknown user or wrong password. There is no default user: create one with \
+         `bellwether user add` and `bellwether user permit`"
     }
 }
