@@ -11,13 +11,15 @@ pub(super) struct Failure {
 
 impl Failure {
     pub fn channel_close(&self) -> Method {
-        let (reply_code, reply_text) = (self.exception.code.number(), self.exception.reply_text());
+        let reply_code = self.exception.code.number();
+        let reply_text = self.exception.reply_text();
         let (class_id, method_id) = self.method;
         Method::ChannelClose { reply_code, reply_text, class_id, method_id }
     }
 
     pub fn connection_close(&self) -> Method {
-        let (reply_code, reply_text) = (self.exception.code.number(), self.exception.reply_text());
+        let reply_code = self.exception.code.number();
+        let reply_text = self.exception.reply_text();
         let (class_id, method_id) = self.method;
         Method::ConnectionClose { reply_code, reply_text, class_id, method_id }
     }

@@ -102,7 +102,8 @@ impl Entrance {
             input_memory: MemoryCharge::new(&self.service.metrics, Pool::Handshakes, 0),
         };
         let handshake = Arc::clone(&self.server).handshake(arrival);
-        Some((self.protocol, shutdown.run_until_cancelled(handshake).await??))
+        let session = shutdown.run_until_cancelled(handshake).await.flatten()?;
+        Some((self.protocol, session))
     }
 }
 
@@ -119,7 +120,7 @@ impl Arrival {
         }
         self.input_memory.set(self.socket.input.len() as u64);
         match timeout_at(self.deadline, poll_fn(|task| self.socket.poll_read(task))).await {
-            Ok(Transfer::Read(_) | Transfer::Wrote(_)) => Ok(()),
+            Ok(Transfer::Read { .. } | Transfer::Wrote(_)) => Ok(()),
             Ok(Transfer::Ended) => Err(RefusalKind::Disconnected.because("the client left")),
             Err(_) => Err(RefusalKind::Unavailable.because(timeout_text(&self.config))),
         }
@@ -133,24 +134,26 @@ impl Arrival {
         host: VirtualHost,
         client_id: Option<&str>,
     ) -> Result<Admitted, Refusal> {
-        let (gate, service, started) = (&self.port.gate, &self.service, Instant::now());
+        let gate = &self.port.gate;
+        let service = &self.service;
+        let started = Instant::now();
         // Read first, so that a change during the login is noticed.
         let users_version = service.catalog.users_version();
         let logins = Authenticator { gate, origin: &self.origin, config: &self.config };
         let (identity, mechanism) = match credentials {
             Some((name, password)) => {
                 logins.check_encrypted(self.port.protocol)?;
-                let checked = timeout_at(started + LOGIN_TIMEOUT, logins.password(name, password));
-                let busy = |_| RefusalKind::Unavailable.because("too many logins; try again");
-                (checked.await.map_err(busy)??, "PLAIN")
+                let check = logins.password(name, password);
+                let Ok(checked) = timeout_at(started + LOGIN_TIMEOUT, check).await else {
+                    return Err(RefusalKind::Unavailable.because("too many logins; try again"));
+                };
+                (checked?, "PLAIN")
             }
             None => self.without_credentials(&logins)?,
         };
         logins.check_vhost(&identity, &host)?;
-        service.admit(&host).await.map_err(|error| match error.code == ReplyCode::NotAllowed {
-            true => RefusalKind::NotAuthorized.because(error.text),
-            false => RefusalKind::Unavailable.because(error.text),
-        })?;
+        service.admit(&host).await.map_err(admission_refusal)?;
+        // The time that the broker took is not the client's.
         self.deadline += started.elapsed();
         let Identity { name, user, proof } = identity;
         let access = Access::with_client_id(user, host.clone(), client_id.map(Arc::from));
@@ -173,10 +176,11 @@ impl Arrival {
         describe: impl FnOnce(&mut ConnectionStats),
     ) -> Connection {
         let stats = self.service.registry.describe(&self.origin).map(|mut stats| {
-            stats.user =
-                Some(admitted.access.rights().user_name().unwrap_or(&admitted.login).clone());
+            let user = admitted.access.rights().user_name().unwrap_or(&admitted.login);
+            stats.user = Some(user.clone());
             stats.auth_mechanism = Some(admitted.mechanism.to_owned());
-            (stats.virtual_host, stats.websocket) = (admitted.host.clone(), self.is_websocket());
+            stats.virtual_host = admitted.host.clone();
+            stats.websocket = self.is_websocket();
             describe(&mut stats);
             stats
         });
@@ -198,9 +202,11 @@ impl Arrival {
         if self.origin.certificate.is_some() {
             return Ok((logins.certificate()?, "EXTERNAL"));
         }
-        let (all, key) = (&self.config.protocols, self.protocol.key());
-        let own = if self.protocol == PortProtocol::Mqtt { &all.mqtt } else { &all.stomp };
-        let Some(name) = own.anonymous_user.clone() else {
+        let key = self.protocol.key();
+        let protocols = &self.config.protocols;
+        let is_mqtt = self.protocol == PortProtocol::Mqtt;
+        let options = if is_mqtt { &protocols.mqtt } else { &protocols.stomp };
+        let Some(name) = options.anonymous_user.clone() else {
             return refusal(format!(
                 "send a user name and a password, or set {key}-anonymous-user"
             ));
@@ -211,4 +217,10 @@ impl Arrival {
         // Like a login by certificate, it does not depend on the password.
         Ok((Identity { name, user: Some(user), proof: LoginProof::Certificate }, "ANONYMOUS"))
     }
+}
+
+fn admission_refusal(error: Exception) -> Refusal {
+    let is_permanent = error.code == ReplyCode::NotAllowed;
+    let kind = if is_permanent { RefusalKind::NotAuthorized } else { RefusalKind::Unavailable };
+    kind.because(error.text)
 }

@@ -41,7 +41,8 @@ impl Client {
             QueueKind::Durable | QueueKind::Ephemeral => uses.queue.map(|()| None)?,
             QueueKind::Reply => None,
         };
-        let (relay, budget) = (&self.service.relay, Arc::clone(&self.inbox_budget));
+        let relay = &self.service.relay;
+        let budget = Arc::clone(&self.inbox_budget);
         match relay.subscribe_or_read(&self.host, queue, (options, read), budget, waker).await {
             Ok(subscription) => Ok(subscription),
             Err(error) if QueueKind::of(queue).is_reply() => {

@@ -44,13 +44,13 @@ impl Leaders for Ports<'_> {
     }
 
     fn send(&self, attempt: Dispatch) -> bool {
-        let (Service { catalog, shards, peers, .. }, to) = (self.service, attempt.to.incarnation);
+        let Service { catalog, shards, peers, .. } = self.service;
+        let leader = attempt.to.incarnation;
         let publish = attempt.into_publish(Arc::clone(&self.origin));
-        match to.broker == catalog.me() {
-            true => shards
-                .try_send(shards.shard_of(publish.queue), ShardInput::Publish(vec![publish]))
-                .is_ok(),
-            false => peers.forward(to, publish).is_ok(),
+        if leader.broker != catalog.me() {
+            return peers.forward(leader, publish).is_ok();
         }
+        let shard = shards.shard_of(publish.queue);
+        shards.try_send(shard, ShardInput::Publish(vec![publish])).is_ok()
     }
 }

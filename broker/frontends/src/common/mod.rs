@@ -21,6 +21,7 @@ pub mod login;
 pub(crate) mod outbound;
 mod partial_frame;
 pub mod port;
+mod published;
 mod publisher;
 mod service;
 pub mod socket;
@@ -35,6 +36,7 @@ pub(crate) use arrival::Admitted;
 pub use arrival::{Arrival, Entrance, Protocol};
 pub(crate) use connection::{Confirm, Connection, Ending, Event};
 pub(crate) use login::{Refusal, RefusalKind};
+pub(crate) use published::Published;
 pub use service::{Parts, Service};
 pub use websocket::WebSockets;
 

@@ -49,7 +49,8 @@ impl PartialFrame {
         if bytes <= LARGE_BYTES {
             return Ok(true);
         }
-        let (memory, before) = (&self.metrics.memory, self.bytes());
+        let memory = &self.metrics.memory;
+        let before = self.bytes();
         if before == 0 {
             if self.waits && (memory.is_full(Pool::Frames) || memory.is_above_limit()) {
                 return Ok(false);
@@ -62,7 +63,8 @@ impl PartialFrame {
             self.charge.set(0);
             return Err("too many large messages are being sent at once (memory-limit)");
         }
-        if self.since.elapsed() > self.timeout + Duration::from_secs(bytes / BYTES_PER_SECOND) {
+        let transfer_time = Duration::from_secs(bytes / BYTES_PER_SECOND);
+        if self.since.elapsed() > self.timeout + transfer_time {
             return Err("a large message was not sent in time (frame-timeout)");
         }
         Ok(true)

@@ -109,8 +109,10 @@ pub async fn serve(
 /// The client's address according to a PROXY header from `peer`. A header from another machine
 /// cannot make a connection local, or a loopback-only user could log in from there.
 pub(crate) fn proxied_address(source: Option<SocketAddr>, peer: SocketAddr) -> SocketAddr {
-    let source = source.map(|source| SocketAddr::new(source.ip().to_canonical(), source.port()));
-    source.filter(|source| peer.ip().is_loopback() || !source.ip().is_loopback()).unwrap_or(peer)
+    let Some(source) = source else { return peer };
+    let source = SocketAddr::new(source.ip().to_canonical(), source.port());
+    let falsely_claims_loopback = source.ip().is_loopback() && !peer.ip().is_loopback();
+    if falsely_claims_loopback { peer } else { source }
 }
 
 /// Why a client that missed its deadline is refused.
@@ -133,7 +135,8 @@ impl Port {
 
     fn log_failure(&self, from: Option<IpAddr>, reason: &str) {
         if let Some(times) = self.gate.login.handshake_failure_log.record() {
-            let (from, name) = (from.map(tracing::field::display), self.protocol.key());
+            let from = from.map(tracing::field::display);
+            let name = self.protocol.key();
             info!(reason, from, times, "{} handshake failed", name.to_uppercase());
         }
     }
@@ -147,7 +150,8 @@ impl Port {
         // Boxed, so that the handshake's state is freed instead of staying part of this task.
         let opening = Box::pin(async {
             let accepting = self.accept(socket, from, &mut permit);
-            self.handler.open(self.shutdown.run_until_cancelled(accepting).await??).await
+            let accepted = self.shutdown.run_until_cancelled(accepting).await.flatten()?;
+            self.handler.open(accepted).await
         });
         let Some((protocol, session)) = opening.await else { return };
         permit.finish_handshake();
@@ -161,9 +165,13 @@ impl Port {
         let carrier = (protocol != self.protocol).then(|| gauge(self.protocol));
         let gauges = [Some(&metrics.client_connections), Some(gauge(protocol)), carrier];
         metrics.client_connections_opened.increment();
-        gauges.iter().flatten().for_each(|gauge| gauge.add(1));
+        for gauge in gauges.iter().flatten() {
+            gauge.add(1);
+        }
         session.await;
-        gauges.iter().flatten().for_each(|gauge| gauge.subtract(1));
+        for gauge in gauges.iter().flatten() {
+            gauge.subtract(1);
+        }
     }
 
     async fn accept(

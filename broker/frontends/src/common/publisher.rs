@@ -22,7 +22,7 @@ use super::command_order::AfterMessages;
 use super::inbox::Inbox;
 use super::leaders::Ports;
 use super::outbound::{ChannelId, Finished, Message, Outbound, Route};
-use super::{Service, lock};
+use super::{Published, Service, lock};
 
 /// All messages have the same channel, so that any two can share a batch.
 const CHANNEL: ChannelId = ChannelId { number: 0, opening: 0 };
@@ -55,9 +55,8 @@ struct State {
     /// The sender of each unanswered message, by tag.
     senders: FxHashMap<u64, Sender>,
     last_tag: u64,
-    /// Messages and bytes published since the metrics were last updated.
-    published: (u64, u64),
-    /// Whether any message was added since then.
+    published: Published,
+    /// Whether any message was added since the metrics were last updated.
     has_new: bool,
     exchange_counts: ExchangeCounts,
     /// This publisher's share of the broker's unconfirmed bytes.
@@ -99,7 +98,8 @@ impl Service {
         if route.queues.is_empty() {
             return Box::pin(std::future::ready(Ok(())));
         }
-        let ((reply, answer), closed) = (oneshot::channel(), self.closed.clone());
+        let (reply, answer) = oneshot::channel();
+        let closed = self.closed.clone();
         Publisher::of(self, host).publish(Instant::now(), Sender::Broker(reply), route, message);
         Box::pin(async move {
             match closed.run_until_cancelled(answer).await {
@@ -128,13 +128,16 @@ impl Publisher {
                 commands: Outbound::new(Arc::clone(&service.producers)),
                 senders: FxHashMap::default(),
                 last_tag: 0,
-                published: (0, 0),
+                published: Published::default(),
                 has_new: false,
                 exchange_counts: ExchangeCounts::default(),
                 counted_bytes: 0,
             });
-            let (outcomes, command_outcomes) = Default::default();
-            let publisher = Arc::new(Publisher { state, outcomes, command_outcomes });
+            let publisher = Arc::new(Publisher {
+                state,
+                outcomes: Arc::default(),
+                command_outcomes: Arc::default(),
+            });
             let running = Arc::clone(&publisher).run(Arc::clone(service), host.clone());
             tokio::spawn(service.closed.clone().run_until_cancelled_owned(running));
             publisher
@@ -150,8 +153,7 @@ impl Publisher {
         }
         // A topic log's commands are not messages of users.
         if matches!(sender, Sender::Connection(..)) {
-            state.published.0 += 1;
-            state.published.1 += message.body.len() as u64;
+            state.published.count(message.body);
             state.exchange_counts.add(&route.exchange, 1, route.queues.len());
         }
         if !route.queues.is_empty() {
@@ -204,48 +206,59 @@ impl Publisher {
 impl State {
     /// Handles the leaders' outcomes, sends what is due and answers the connections.
     fn pump(&mut self, publisher: &Publisher, service: &Service) {
-        let (now, metrics) = (Instant::now(), &service.metrics);
+        let now = Instant::now();
         let ports = &Ports { service, origin: publisher.outcomes.clone() };
         publisher.outcomes.pass_to(&mut self.outbound, now, ports);
         self.outbound.dispatch(now, ports);
         let ports = &Ports { service, origin: publisher.command_outcomes.clone() };
         publisher.command_outcomes.pass_to(&mut self.commands, now, ports);
         self.commands.dispatch(now, &AfterMessages { ports, messages: &self.outbound });
-        let finished = [self.outbound.take_finished(), self.commands.take_finished()];
-        for Finished { receipt, created_at, refusal, .. } in finished.into_iter().flatten() {
-            let mut of_users = 0;
-            let (refusal, tags) = (refusal.map(Arc::new), receipt.tags.into_iter().flatten());
-            for sender in tags.filter_map(|tag| self.senders.remove(&tag)) {
-                match sender {
-                    Sender::Connection(inbox, number) => {
-                        of_users += 1;
-                        inbox.answer(number, refusal.clone());
-                    }
-                    Sender::Broker(reply) => {
-                        let _caller_gone =
-                            reply.send(refusal.as_deref().cloned().map_or(Ok(()), Err));
-                    }
+        for finished in self.outbound.take_finished() {
+            self.answer_senders(finished, now, service);
+        }
+        for finished in self.commands.take_finished() {
+            self.answer_senders(finished, now, service);
+        }
+    }
+
+    fn answer_senders(&mut self, finished: Finished, now: Instant, service: &Service) {
+        let Finished { receipt, created_at, refusal, .. } = finished;
+        let refusal = refusal.map(Arc::new);
+        let mut user_messages = 0;
+        for tag in receipt.tags.into_iter().flatten() {
+            match self.senders.remove(&tag) {
+                Some(Sender::Connection(inbox, number)) => {
+                    user_messages += 1;
+                    inbox.answer(number, refusal.clone());
                 }
+                Some(Sender::Broker(reply)) => {
+                    let result = match &refusal {
+                        Some(error) => Err(ErrorBody::clone(error)),
+                        None => Ok(()),
+                    };
+                    let _caller_gone = reply.send(result);
+                }
+                None => {}
             }
-            if refusal.is_some() {
-                metrics.refused_messages.add(receipt.messages);
-            } else {
-                metrics.confirmed_messages.add(of_users);
-                metrics.confirm_seconds.observe_many(now - created_at, of_users);
-            }
+        }
+        let metrics = &service.metrics;
+        if refusal.is_some() {
+            metrics.refused_messages.add(receipt.messages);
+        } else {
+            metrics.confirmed_messages.add(user_messages);
+            metrics.confirm_seconds.observe_many(now - created_at, user_messages);
         }
     }
 
     fn update_metrics(&mut self, service: &Service, host: &VirtualHost) {
-        let (metrics, published) = (&service.metrics, std::mem::take(&mut self.published));
+        let metrics = &service.metrics;
         service.registry.exchanges.add(host, &mut self.exchange_counts);
         self.has_new = false;
-        metrics.published_messages.add(published.0);
-        metrics.published_bytes.add(published.1);
-        let bytes = self.outbound.bytes()
-            + self.commands.bytes()
-            + TRACKING_BYTES * self.senders.len() as u64;
+        self.published.flush(metrics);
+        let tracking_bytes = TRACKING_BYTES * self.senders.len() as u64;
+        let bytes = self.outbound.bytes() + self.commands.bytes() + tracking_bytes;
         metrics.publish_bytes_in_flight.add(bytes);
-        metrics.publish_bytes_in_flight.subtract(std::mem::replace(&mut self.counted_bytes, bytes));
+        metrics.publish_bytes_in_flight.subtract(self.counted_bytes);
+        self.counted_bytes = bytes;
     }
 }

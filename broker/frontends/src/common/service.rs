@@ -110,24 +110,27 @@ impl Service {
         partitioned: impl Fn() -> Vec<BrokerLife>,
     ) {
         let mut isolated_checks = 0;
-        while self
-            .shutdown
-            .run_until_cancelled(tokio::time::sleep(ISOLATION_CHECK_INTERVAL))
-            .await
-            .is_some()
-        {
-            let (is_current, live) = (self.catalog.is_current(), self.catalog.live_brokers().len());
+        loop {
+            let interval = tokio::time::sleep(ISOLATION_CHECK_INTERVAL);
+            if self.shutdown.run_until_cancelled(interval).await.is_none() {
+                return;
+            }
+            let is_current = self.catalog.is_current();
+            let live = self.catalog.live_brokers().len();
             // Without the coordinator, a peer that is still listed may have died.
             let partitioned = if is_current { partitioned() } else { Vec::new() };
+            let has_several_peers = live > 2;
+            let reaches_no_peer = partitioned.len() + 1 >= live;
             // A queue that is still led here may confirm alone, and no other broker can serve it.
             let is_stranded =
-                live > 2 && partitioned.len() + 1 >= live && !self.catalog.leads_any_queue();
+                has_several_peers && reaches_no_peer && !self.catalog.leads_any_queue();
             self.partitioned.store(Arc::new(partitioned));
             let is_isolated = !is_current && !has_peers() && live > 1;
             isolated_checks =
                 if is_isolated { ISOLATED_CHECKS.min(isolated_checks + 1) } else { 0 };
             let mut closing = self.closing_token();
-            if (is_stranded || isolated_checks == ISOLATED_CHECKS) && !closing.is_cancelled() {
+            let must_close = is_stranded || isolated_checks == ISOLATED_CHECKS;
+            if must_close && !closing.is_cancelled() {
                 warn!("this broker reaches none of its peers; closing its client connections");
                 closing.cancel();
             } else if !is_stranded && !is_isolated && closing.is_cancelled() {
@@ -141,24 +144,26 @@ impl Service {
     /// their broker is cut off, which must not disconnect the clients of healthy brokers.
     pub(crate) fn check_leaders_reachable(
         &self,
-        mut queues: impl Iterator<Item = QueueId>,
+        queues: impl Iterator<Item = QueueId>,
     ) -> Result<(), Exception> {
         let partitioned = self.partitioned.load();
         if partitioned.is_empty() {
             return Ok(());
         }
-        let unreachable = queues.find_map(|id| {
-            let Leadership::Led(leader) = self.catalog.leader(id) else { return None };
-            let is_cut_off = partitioned.contains(&leader.incarnation);
-            self.catalog.effective_queue(id).filter(|queue| is_cut_off && queue.replicas_wanted > 1)
-        });
-        unreachable.map_or(Ok(()), |queue| {
-            let text = format!(
-                "this broker cannot reach the leader of queue '{}'; connect to another broker",
-                queue.name
-            );
-            Err(Exception::new(ReplyCode::ConnectionForced, text))
-        })
+        for id in queues {
+            let Leadership::Led(leader) = self.catalog.leader(id) else { continue };
+            if partitioned.contains(&leader.incarnation)
+                && let Some(queue) = self.catalog.effective_queue(id)
+                && queue.replicas_wanted > 1
+            {
+                let text = format!(
+                    "this broker cannot reach the leader of queue '{}'; connect to another broker",
+                    queue.name
+                );
+                return Err(Exception::new(ReplyCode::ConnectionForced, text));
+            }
+        }
+        Ok(())
     }
 
     /// Whether a connection with `own_bytes` of unconfirmed publishes must stop publishing, because
@@ -227,9 +232,10 @@ impl Service {
 
     /// Counts an MQTT or STOMP connection that this broker closed with an error.
     pub(super) fn count_error(&self, protocol: PortProtocol) {
-        match protocol == PortProtocol::Mqtt {
-            true => self.metrics.mqtt_connection_errors.increment(),
-            false => self.metrics.stomp_connection_errors.increment(),
+        if protocol == PortProtocol::Mqtt {
+            self.metrics.mqtt_connection_errors.increment();
+        } else {
+            self.metrics.stomp_connection_errors.increment();
         }
     }
 

@@ -20,8 +20,8 @@ const READ_BYTES_KEPT: usize = 16 * 1024;
 
 /// What the socket did.
 pub enum Transfer {
-    /// Bytes were added to the input. The flag tells whether more are probably waiting.
-    Read(bool),
+    /// Bytes were added to the input. If they filled the buffer, more are probably waiting.
+    Read { filled: bool },
     /// Bytes were removed from the output.
     Wrote(usize),
     /// The client closed its side, or reading failed.
@@ -45,11 +45,10 @@ pub struct Socket {
 
 impl Socket {
     pub fn new(stream: Box<dyn Duplex>, input: BytesMut, now: Instant) -> Socket {
-        let read_bytes = READ_BYTES_IDLE;
         Socket {
             stream,
             input,
-            read_bytes,
+            read_bytes: READ_BYTES_IDLE,
             needs_flush: false,
             is_broken: false,
             written: 0,
@@ -70,7 +69,8 @@ impl Socket {
             Poll::Ready(Ok(bytes)) => return Poll::Ready(Transfer::Wrote(bytes)),
             Poll::Ready(Err(error)) => {
                 tracing::debug!(%error, "could not write to a client");
-                (self.is_broken, self.needs_flush) = (true, false);
+                self.is_broken = true;
+                self.needs_flush = false;
                 return Poll::Ready(Transfer::Wrote(std::mem::take(output).len()));
             }
         }
@@ -98,7 +98,8 @@ impl Socket {
         }
         output.advance(bytes);
         self.written += bytes as u64;
-        (self.needs_flush, self.wrote_at) = (true, Instant::now());
+        self.needs_flush = true;
+        self.wrote_at = Instant::now();
         Poll::Ready(Ok(bytes))
     }
 
@@ -115,7 +116,7 @@ impl Socket {
         if filled {
             self.read_bytes = READ_BYTES_MAX.min(self.read_bytes * 4);
         }
-        Poll::Ready(Transfer::Read(filled))
+        Poll::Ready(Transfer::Read { filled })
     }
 
     /// Whether [`Socket::shrink`] would make the reads smaller.
@@ -144,7 +145,8 @@ impl Socket {
     /// Releases the socket after [`Socket::close`], without resetting the connection.
     pub async fn release(&mut self) {
         drain(&mut self.stream).await;
-        (self.stream, self.is_broken) = (Box::new(tokio::io::empty()), true);
+        self.stream = Box::new(tokio::io::empty());
+        self.is_broken = true;
     }
 
     /// Writes the last frames and closes the socket, within `timeout`.

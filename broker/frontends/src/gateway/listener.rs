@@ -64,7 +64,8 @@ async fn accept(listener: HttpListener, transport: Transport, ports: &Arc<Ports>
     let metrics = Arc::clone(&ports.gateway.metrics);
     let mut acceptor = Acceptor::new(socket, ACCEPTS_PER_SECOND_MAX, metrics);
     while let Some((socket, from)) = ports.shutdown.run_until_cancelled(acceptor.accept()).await {
-        let (address, transport) = (from.ip().to_canonical(), transport.clone());
+        let address = from.ip().to_canonical();
+        let transport = transport.clone();
         let evicted = match ports.admit(address) {
             Ok(evicted) => evicted,
             Err(reason) => {

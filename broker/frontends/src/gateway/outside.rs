@@ -110,7 +110,8 @@ impl Gateway {
             let why = "the issuer's access token is no JWT; ui-scopes must name this broker's API";
             return Err(LoginError::Refused(why.to_owned()));
         }
-        let (users, address) = (self.users()?, Some(peer.login_address()));
+        let users = self.users()?;
+        let address = Some(peer.login_address());
         let user = self.login.authenticate(&users, address, "", &tokens.access_token).await?;
         Ok(OutsideCaller::new(user, tokens.refresh_token))
     }
@@ -165,7 +166,8 @@ impl Gateway {
     }
 
     async fn recheck(&self, caller: &OutsideCaller) -> Result<(), LoginError> {
-        let (before, users) = (caller.user(), self.users()?);
+        let before = caller.user();
+        let users = self.users()?;
         before.check_distinct_from(&users).map_err(LoginError::Refused)?;
         match self.login.outside.recheck(&before).await {
             // A refresh may have replaced the user meanwhile.
@@ -183,7 +185,8 @@ impl Gateway {
         let is_expired = time_left(&caller.user()).is_zero();
         let is_due = |refresh: &mut Refresh| is_expired || refresh.due <= Instant::now();
         let Some(mut refresh) = slot.take_if(is_due) else { return };
-        let (gateway, caller) = (self.clone(), Arc::clone(caller));
+        let gateway = self.clone();
+        let caller = Arc::clone(caller);
         tokio::spawn(async move {
             *slot = match gateway.refresh(&caller, &mut refresh).await {
                 Ok(()) => Some(Refresh::new(refresh.token.to_string(), &caller.user())),
@@ -208,7 +211,8 @@ impl Gateway {
         if let Some(next) = tokens.refresh_token {
             refresh.token = Zeroizing::new(next);
         }
-        let (before, users) = (caller.user(), self.users()?);
+        let before = caller.user();
+        let users = self.users()?;
         let user = self.login.renew(&users, None, &before, &tokens.access_token).await?;
         *caller.lock() = user;
         Ok(())

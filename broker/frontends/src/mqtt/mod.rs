@@ -1,6 +1,6 @@
 //! Client connections over MQTT 3.1, 3.1.1 and 5.
 //!
-//! `clients` provides the socket, the login and publishing, and `topics` the replicated session.
+//! `common` provides the socket, the login and publishing, and `topics` the replicated session.
 //! This module translates between those and packets. It keeps nothing that outlasts a connection.
 
 mod answers;

@@ -80,7 +80,8 @@ impl Confirms {
                     send(confirm(std::mem::replace(state, State::Sent), tag, false));
                 }
             }
-            (self.unsent, self.overtake_at) = (0, None);
+            self.unsent = 0;
+            self.overtake_at = None;
         }
     }
 

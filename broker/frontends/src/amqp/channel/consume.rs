@@ -9,7 +9,7 @@ use bellwether_cluster::relay::SubscribeOptions;
 use bellwether_protocol::client::{RequeueCause, Settlement};
 use bellwether_protocol::names::QueueName;
 use bellwether_shard::names::reply;
-use futures::future::join_all;
+use futures::future::{Either, join_all};
 
 use super::consumers::{Consumer, Role};
 use super::shared_prefetch::SharedPrefetch;
@@ -46,8 +46,8 @@ impl Channel {
             DIRECT_REPLY_TO => {}
             _ => cx.client.permit(cx.client.rights.may_read(&name))?,
         }
-        let (own_prefetch, own_timeout_ms) =
-            (self.consumers.prefetch, consumer_timeout_ms(arguments)?);
+        let own_prefetch = self.consumers.prefetch;
+        let own_timeout_ms = consumer_timeout_ms(arguments)?;
         let unshared = SharedPrefetch::default();
         let shared = if queue == DIRECT_REPLY_TO { &unshared } else { &self.consumers.shared };
         let options = SubscribeOptions {
@@ -57,8 +57,8 @@ impl Channel {
             pulls: false,
             link: self.link.as_mut().map(|link| link.begin_consuming(cx)),
         };
-        let (client, waker) =
-            (cx.client.clone(), cx.consumer_waker(self.id, self.consumers.is_first(false))?);
+        let client = cx.client.clone();
+        let waker = cx.consumer_waker(self.id, self.consumers.is_first(false))?;
         // The queue's kind, which is not known yet, decides which of the two applies.
         let mut as_reader = match (no_ack, own_prefetch) {
             (true, _) => Err(not_for_streams("automatic acknowledgement", &name)),
@@ -141,7 +141,8 @@ impl Channel {
                 let unsent = (Settlement::Return, RequeueCause::Unsent);
                 consumer.subscription.settle_as(unsent, &[super::deliver::ids(&taken)]);
             }
-            (consumer.role, consumer.reply_address) = (Role::Cancelled, None);
+            consumer.role = Role::Cancelled;
+            consumer.reply_address = None;
             consumer.queue
         });
         self.consumers.shared.served(slot);
@@ -169,9 +170,10 @@ impl Channel {
             .by_slot
             .retain(|_, one| one.role != Role::Puller || one.held > 0 || is_reusable(one));
         let known = self.consumers.find(is_reusable).map(|(_, puller)| puller.clone());
-        let puller = match known {
-            Some(puller) => Ok(puller),
-            None => Err(cx.consumer_waker(self.id, self.consumers.is_first(true))?),
+        // A new pull consumer needs a waker, which is refused at the consumer limit.
+        let known_or_waker = match known {
+            Some(puller) => Either::Left(puller),
+            None => Either::Right(cx.consumer_waker(self.id, self.consumers.is_first(true))?),
         };
         let client = cx.client.clone();
         self.start(cx, async move {
@@ -183,9 +185,9 @@ impl Channel {
                 pulls: true,
                 link: None,
             };
-            let puller = match puller {
-                Ok(known) => known,
-                Err(waker) => {
+            let puller = match known_or_waker {
+                Either::Left(known) => known,
+                Either::Right(waker) => {
                     let uses =
                         Uses { stream: Err(not_for_streams("basic.get", &name)), queue: Ok(()) };
                     subscribe(&client, name.clone(), (options, uses), waker).await?
@@ -212,7 +214,8 @@ impl Channel {
     /// Ends all consumers. The future completes when their messages are ready again.
     pub fn release(&mut self, cx: &Context) -> impl Future<Output = ()> + Send + use<> {
         self.consumers.send_settles();
-        let (consumers, client) = (std::mem::take(&mut self.consumers).by_slot, cx.client.clone());
+        let consumers = std::mem::take(&mut self.consumers).by_slot;
+        let client = cx.client.clone();
         async move {
             join_all(consumers.values().map(|one| one.subscription.close())).await;
             let active = consumers.values().filter(|one| matches!(one.role, Role::Active(_)));

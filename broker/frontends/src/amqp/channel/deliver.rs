@@ -53,11 +53,14 @@ impl Channel {
             None => subscription.take(max),
         };
         let Some(taken) = taken else { return false };
-        let (consumer_tag, no_ack, channel) = (tag.clone(), *no_ack, self.id.number);
+        let consumer_tag = tag.clone();
+        let no_ack = *no_ack;
+        let channel = self.id.number;
         let is_stream = QueueKind::of(consumer.queue).is_stream();
         let first_tag = self.record_delivery(slot, &taken, no_ack, cx);
         let DeliveredRun { redelivered, exchange, routing_key, .. } = &taken.run;
-        let (exchange, key) = (exchange.as_str(), routing_key.as_str());
+        let exchange = exchange.as_str();
+        let key = routing_key.as_str();
         write_run(
             (self.id, (!no_ack).then_some(first_tag)),
             (&taken.run, is_stream),
@@ -101,7 +104,8 @@ impl Channel {
         if cx.capabilities.cancel_notify {
             cx.send(self.id, &Method::BasicCancel { consumer_tag: tag.clone(), nowait: true });
         }
-        (consumer.role, consumer.reply_address) = (Role::Cancelled, None);
+        consumer.role = Role::Cancelled;
+        consumer.reply_address = None;
     }
 
     /// The queues that push messages to this channel.
@@ -112,10 +116,13 @@ impl Channel {
 
     /// Fails if the user may no longer read from a queue that this channel consumes.
     pub fn check_permissions(&self, cx: &Context) -> Result<(), Exception> {
-        let consumes =
-            |one: &&Consumer| matches!(one.role, Role::Active(_)) && one.reply_address.is_none();
-        let mut active = self.consumers.by_slot.values().filter(consumes);
-        active.try_for_each(|one| cx.client.permit(cx.client.rights.may_read(&one.queue_name)))
+        for consumer in self.consumers.by_slot.values() {
+            let is_active = matches!(consumer.role, Role::Active(_));
+            if is_active && consumer.reply_address.is_none() {
+                cx.client.permit(cx.client.rights.may_read(&consumer.queue_name))?;
+            }
+        }
+        Ok(())
     }
 
     pub(super) fn finish_get(

@@ -33,7 +33,8 @@ impl Channel {
     fn stats(&self, of: &Registration) -> ChannelStats {
         let mut row = of.channel(self.id.number);
         row.prefetch = self.consumers.prefetch.into();
-        (row.confirm, row.transactional) = (self.confirms.enabled, self.transaction.is_some());
+        row.confirm = self.confirms.enabled;
+        row.transactional = self.transaction.is_some();
         row.consumers = self.listed_consumers().count() as u32;
         row.unacked = self.consumers.by_slot.values().map(|one| one.held).sum();
         row.unconfirmed = self.confirms.unconfirmed();
@@ -44,9 +45,12 @@ impl Channel {
 
     fn consumer_stats(&self, of: &Registration, tag: &str, consumer: &Consumer) -> ConsumerStats {
         let mut row = of.consumer(consumer.queue_name.clone(), tag.to_owned());
-        (row.channel, row.handle) = (Some(self.id.number), consumer.subscription.handle());
-        (row.prefetch, row.ack_required) = (consumer.prefetch.into(), !consumer.no_ack);
-        (row.exclusive, row.priority) = (consumer.exclusive, consumer.priority);
+        row.channel = Some(self.id.number);
+        row.handle = consumer.subscription.handle();
+        row.prefetch = consumer.prefetch.into();
+        row.ack_required = !consumer.no_ack;
+        row.exclusive = consumer.exclusive;
+        row.priority = consumer.priority;
         row.unacked = Some(consumer.held);
         row
     }

@@ -55,7 +55,8 @@ impl Channel {
     /// Unlike a passive declare, this waits for no commit and does not restart the queue's expiry.
     pub(super) fn inspect_queue(&mut self, queue: &str, cx: &mut Context) -> Result<(), Exception> {
         self.selected_link()?;
-        let (name, client) = (queue_name(queue)?, cx.client.clone());
+        let name = queue_name(queue)?;
+        let client = cx.client.clone();
         client.permit_passive(queue)?;
         let reader = self.consumers.find(|one| one.queue_name == name);
         let read_to = reader.and_then(|(_, one)| one.subscription.read_position());
@@ -65,7 +66,8 @@ impl Channel {
                 client.service.relay.request_counts(&client.host, queue, false, false).await;
             let counts = counts.map_err(|error| client.queue_exception(&name, error))?;
             let unread = read_to.map_or(u64::MAX, |next| counts.stream_end.saturating_sub(next.0));
-            let (backlog, has_demand) = (counts.ready.min(unread), counts.has_demand);
+            let backlog = counts.ready.min(unread);
+            let has_demand = counts.has_demand;
             Ok(Completion::Reply(Some(Method::LinkInspectOk { backlog, has_demand })))
         });
         Ok(())
@@ -77,7 +79,8 @@ impl Channel {
             return;
         }
         if let Some(ErrorBody { code, message, .. }) = &finished.refusal {
-            let (reason, is_stale) = (message.clone(), *code == ErrorCode::Stale);
+            let reason = message.clone();
+            let is_stale = *code == ErrorCode::Stale;
             cx.send(self.id, &Method::LinkRefused { reason, is_stale });
         } else if finished.may_repeat {
             cx.send(self.id, &Method::LinkRepeated { messages: finished.receipt.messages });
@@ -145,7 +148,8 @@ impl LinkChannel {
 
     /// Ends a halt, and the numbering of publishes.
     pub fn resume(&mut self) {
-        (self.is_halted, self.next) = (false, None);
+        self.is_halted = false;
+        self.next = None;
     }
 
     /// Whether a publish must be nacked. `needs_queue` is false if it may be dropped as unroutable.

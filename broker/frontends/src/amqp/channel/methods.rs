@@ -179,7 +179,8 @@ impl Channel {
         nowait: bool,
         cx: &mut Context,
     ) -> Result<(), Exception> {
-        let (client, requeues) = (cx.client.clone(), self.consumers.requeues_committed());
+        let client = cx.client.clone();
+        let requeues = self.consumers.requeues_committed();
         self.start(cx, async move {
             requeues.await;
             Ok(Completion::Changed(client.execute(method).await?, nowait))

@@ -303,7 +303,8 @@ impl Channel {
         catch_up: impl Future<Output = Result<bool, Exception>> + Send + 'static,
     ) {
         self.backlog.push_front(detach(frame, cx));
-        (self.caught_up_frames, self.flushed) = (self.backlog.len(), flushed);
+        self.caught_up_frames = self.backlog.len();
+        self.flushed = flushed;
         self.start(cx, catch_up.map(|is_written| is_written.map(Completion::CaughtUp)));
     }
 

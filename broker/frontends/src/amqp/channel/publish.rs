@@ -145,14 +145,15 @@ impl Channel {
             Lookup::Found(address) => self.incoming.expected = Expected::Header(address),
             Lookup::Unknown { exchange, key, mandatory, server_named } => {
                 let flushed = Flushed::pending(server_named.into_iter().collect());
-                let (client, is_silent) = (cx.client.clone(), self.is_silent(mandatory));
+                let client = cx.client.clone();
+                let is_silent = self.is_silent(mandatory);
                 self.retry_caught_up((frame(payload), flushed), cx, async move {
-                    match exchange.is_default() {
-                        true if is_silent => {
-                            client.wait_for_queues(Some(&key), server_named.as_slice()).await
-                        }
-                        true => Ok(client.catch_up_on_queues(server_named.as_slice()).await),
-                        false => client.find_exchange(&exchange).await.map(|_| true),
+                    if !exchange.is_default() {
+                        client.find_exchange(&exchange).await.map(|_| true)
+                    } else if is_silent {
+                        client.wait_for_queues(Some(&key), server_named.as_slice()).await
+                    } else {
+                        Ok(client.catch_up_on_queues(server_named.as_slice()).await)
                     }
                 });
             }
@@ -181,16 +182,17 @@ impl Channel {
             )));
         }
         let missing = address.missing_server_named(&properties.imported, &cx.client);
-        let is_flushed = missing.is_empty() || self.is_caught_up && self.flushed.covers(&missing);
+        let is_flushed = missing.is_empty() || (self.is_caught_up && self.flushed.covers(&missing));
         if !is_flushed {
             let is_silent = self.is_silent(address.mandatory);
             self.incoming.expected = Expected::Header(address);
             let retry = (Frame::Header { channel: 0, payload }, Flushed::pending(missing.clone()));
             let client = cx.client.clone();
             let catch_up = async move {
-                match is_silent {
-                    true => client.wait_for_queues(None, &missing).await,
-                    false => Ok(client.catch_up_on_queues(&missing).await),
+                if is_silent {
+                    client.wait_for_queues(None, &missing).await
+                } else {
+                    Ok(client.catch_up_on_queues(&missing).await)
                 }
             };
             self.retry_caught_up(retry, cx, catch_up);
@@ -198,13 +200,13 @@ impl Channel {
         }
         let mut route =
             address.route_message(&properties.imported, (&cx.client, &mut cx.access))?;
-        if let Some(large) =
-            properties.imported.headers.as_ref().filter(|_| headers > GROUP_KEY_BYTES_MAX)
+        if headers > GROUP_KEY_BYTES_MAX
+            && let Some(large) = &properties.imported.headers
         {
             let checked = cx.client.service.catalog.check_group_keys(&route.queues, large);
             checked.map_err(|error| precondition(error.message))?;
         }
-        // A confirm would promise a copy in a queue that may exist (G1).
+        // A confirm would claim that a queue which may exist has stored the message (G1).
         if !missing.is_empty() && !self.flushed.is_written {
             address = address.refused(&cx.client);
             route = Arc::clone(&address.route);
@@ -219,9 +221,10 @@ impl Channel {
 
     /// Converts and checks a message's properties, unless they equal the previous message's.
     fn import(&mut self, encoded: &Bytes, cx: &Context) -> Result<Arc<Properties>, Exception> {
-        let reusable =
-            |last: &&Arc<Properties>| *last.encoded == encoded[..] && !last.imported.direct_reply;
-        if let Some(last) = self.incoming.properties.as_ref().filter(reusable) {
+        if let Some(last) = &self.incoming.properties
+            && *last.encoded == encoded[..]
+            && !last.imported.direct_reply
+        {
             return Ok(Arc::clone(last));
         }
         let reply_address = self.consumers.reply_address();
@@ -234,7 +237,8 @@ impl Channel {
             && !cx.client.rights.may_impersonate()
             && !cx.is_unrestricted_link
         {
-            let (claimed, login) = (String::from_utf8_lossy(claimed), &cx.login);
+            let claimed = String::from_utf8_lossy(claimed);
+            let login = &cx.login;
             return Err(precondition(format!(
                 "user_id property set to '{claimed}' but authenticated user was '{login}'"
             )));
@@ -256,8 +260,8 @@ impl Channel {
         cx: &mut Context,
     ) -> Result<(), Exception> {
         let metrics = &cx.client.service.metrics;
-        let (held, limit) =
-            (metrics.memory.held(Pool::Frames).get(), metrics.memory.limit_of(Pool::Frames));
+        let held = metrics.memory.held(Pool::Frames).get();
+        let limit = metrics.memory.limit_of(Pool::Frames);
         if cx.has_partial_body() && limit.is_some_and(|limit| held > limit * INTERLEAVE_FACTOR) {
             let text = "too many large messages are being sent at once (memory-limit)";
             return Err(Exception::new(ReplyCode::ResourceError, text));
@@ -332,11 +336,11 @@ impl Channel {
             return self.finish_one(tag, false);
         }
         let stamp = self.link.as_mut().and_then(|link| link.next_stamp());
-        cx.published.0 += 1;
-        cx.published.1 += body.len() as u64;
+        cx.published.count(body);
         cx.exchange_counts.add(&publish.route.exchange, 1, publish.route.queues.len());
         self.meters.published.add(cx.now, 1);
-        let (catalog, route) = (&cx.client.service.catalog, &publish.route);
+        let catalog = &cx.client.service.catalog;
+        let route = &publish.route;
         if route.queues.is_empty()
             || (publish.address.mandatory
                 && catalog.reaches_nobody(&route.queues, &route.routing_key))
@@ -355,10 +359,12 @@ impl Channel {
         tag: Option<u64>,
         cx: &mut Context,
     ) {
-        let (address, metrics) = (&publish.address, &cx.client.service.metrics);
-        match address.is_uncertain {
-            true => metrics.refused_messages.increment(),
-            false => metrics.unroutable_messages.increment(),
+        let address = &publish.address;
+        let metrics = &cx.client.service.metrics;
+        if address.is_uncertain {
+            metrics.refused_messages.increment();
+        } else {
+            metrics.unroutable_messages.increment();
         }
         if address.mandatory {
             let returned = Method::BasicReturn {

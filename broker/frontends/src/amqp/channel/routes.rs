@@ -84,9 +84,8 @@ impl Routes {
     ) -> Result<Lookup, Exception> {
         let catalog = &client.service.catalog;
         let version = catalog.routing_version();
-        if std::mem::replace(&mut self.version, version) != version
-            || self.addresses.len() >= ADDRESSES_MAX
-        {
+        if self.version != version || self.addresses.len() >= ADDRESSES_MAX {
+            self.version = version;
             self.addresses.clear();
         }
         if let Some(address) = self.addresses.get(&payload[..]) {
@@ -117,8 +116,10 @@ impl Routes {
             }
             Err(error) => return Err(exception(error.clone())),
         };
-        let is_uncertain = found.as_ref().is_err_and(|error| error.code != ErrorCode::NoSuchQueue)
-            || server_named.is_some() && flushed.is_some_and(|flushed| !flushed.is_written);
+        let lookup_failed = found.as_ref().is_err_and(|error| error.code != ErrorCode::NoSuchQueue);
+        let may_be_unwritten =
+            server_named.is_some() && flushed.is_some_and(|flushed| !flushed.is_written);
+        let is_uncertain = lookup_failed || may_be_unwritten;
         let route = route(client, exchange, key, targets);
         let address = Arc::new(Address { mandatory, route, by_headers, is_uncertain });
         if found.is_ok() {
@@ -180,7 +181,9 @@ impl Address {
         let Route { exchange, routing_key, .. } = &*self.route;
         let keys: Vec<_> =
             std::iter::once(routing_key).chain(&message.extra_keys).cloned().collect();
-        keys.iter().try_for_each(|key| client.permit(access.may_publish(exchange, key)))?;
+        for key in &keys {
+            client.permit(access.may_publish(exchange, key))?;
+        }
         let headers = message.headers.as_ref();
         let targets = client.service.catalog.route_keys(&client.host, exchange, &keys, headers);
         let targets = targets.map_err(|error| match error.code {

@@ -66,7 +66,8 @@ impl Connection {
         // The remaining work may wait for memory.
         self.socket.shrink();
         self.account_input();
-        let (closing, client) = (self.cx.client.service.closing(), self.cx.client.clone());
+        let closing = self.cx.client.service.closing();
+        let client = self.cx.client.clone();
         let give_up = async {
             closing.cancelled().await;
             tokio::time::sleep(SHUTDOWN_TIMEOUT).await;
@@ -76,9 +77,24 @@ impl Connection {
             () = give_up => {}
         }
         client.delete_owned_queues().await;
+        self.report_unconfirmed();
+        if matches!(ending, Ending::Requested) {
+            // `close-ok` tells the client that everything it sent has taken effect (G11).
+            let last = match &self.late_failure {
+                Some(failure) => failure.connection_close(),
+                None => Method::ConnectionCloseOk,
+            };
+            last.encode(0, &mut self.cx.output);
+            // Some clients report an error if the socket closes before they have closed it.
+            self.say_goodbye(LINGER).await;
+        }
+    }
+
+    /// Counts and logs the publishes whose outcome is unknown, and keeps a failure for the client.
+    fn report_unconfirmed(&mut self) {
         let unconfirmed = self.cx.outbound.unconfirmed_messages();
         if unconfirmed > 0 {
-            client.service.metrics.unknown_messages.add(unconfirmed);
+            self.cx.client.service.metrics.unknown_messages.add(unconfirmed);
             tracing::warn!(
                 messages = unconfirmed,
                 user = self.cx.login,
@@ -88,16 +104,6 @@ impl Connection {
         if unconfirmed > 0 || self.cx.backlog_bytes > 0 {
             let text = "the connection closed before all its publishes were confirmed";
             self.late_failure.get_or_insert(Exception::new(ReplyCode::InternalError, text).into());
-        }
-        if matches!(ending, Ending::Requested) {
-            // `close-ok` tells the client that everything it sent has taken effect (G11).
-            let last = self
-                .late_failure
-                .as_ref()
-                .map_or(Method::ConnectionCloseOk, Failure::connection_close);
-            last.encode(0, &mut self.cx.output);
-            // Some clients report an error if the socket closes before they have closed it.
-            self.say_goodbye(LINGER).await;
         }
     }
 
@@ -170,7 +176,9 @@ impl Connection {
         }
         if self.socket.is_broken {
             self.cx.unwritten.advance(self.socket.written);
-            self.channels.values_mut().for_each(|one| one.forget_unwritten(&self.cx));
+            for channel in self.channels.values_mut() {
+                channel.forget_unwritten(&self.cx);
+            }
         }
         let releases: Vec<_> =
             self.channels.values_mut().map(|one| one.release(&self.cx)).collect();

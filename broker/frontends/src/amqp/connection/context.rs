@@ -18,6 +18,7 @@ use futures::stream::FuturesUnordered;
 use tokio::sync::Notify;
 
 use crate::amqp::channel::{Completion, Routes};
+use crate::common::Published;
 use crate::common::outbound::{ChannelId, Outbound};
 use crate::common::topology::Client;
 use crate::common::upkeep::{Health, OutputMemory, Unwritten};
@@ -51,8 +52,7 @@ pub(in crate::amqp) struct Context {
     pub starved: BTreeSet<u16>,
     pub routes: Routes,
     pub outbound: Outbound,
-    /// Messages and bytes published since the metrics were last updated.
-    pub published: (u64, u64),
+    pub published: Published,
     pub exchange_counts: ExchangeCounts,
     pub meters: ClientMeters,
     /// A publish is waiting for the memory alarm to clear.
@@ -111,7 +111,8 @@ impl Context {
     pub fn consumer_waker(&self, channel: ChannelId, is_first: bool) -> Result<Waker, Exception> {
         let max = self.limits().consumers_per_connection_max;
         let registration = Registration(Arc::clone(&self.inbox));
-        if self.inbox.subscriptions.fetch_add(1, Ordering::Relaxed) >= max && !is_first {
+        let others = self.inbox.subscriptions.fetch_add(1, Ordering::Relaxed);
+        if others >= max && !is_first {
             let text = format!(
                 "this connection has {max} consumers, the maximum allowed (consumers-per-connection-max)"
             );
@@ -147,7 +148,7 @@ pub(in crate::amqp) struct Inbox {
 #[derive(Default)]
 pub(super) struct Events {
     pub outcomes: Vec<(u64, Result<(), ErrorBody>)>,
-    /// Channels whose subscriptions have news.
+    /// Channels whose subscriptions have new events.
     pub channels: BTreeSet<u16>,
 }
 

@@ -1,5 +1,5 @@
-//! The periodic checks of an AMQP connection: a faulty client, unreachable leaders, changed consumer
-//! timeouts and lost exclusive queues. A check also sends the heartbeats and frees idle buffers.
+//! The periodic checks of an AMQP connection: a faulty client, unreachable leaders, changed
+//! consumer timeouts and lost exclusive queues. A check also sends heartbeats and frees buffers.
 
 use bellwether_amqp::{Exception, ReplyCode, encode_heartbeat};
 

@@ -15,7 +15,8 @@ impl Connection {
     /// the backlogs could raise the alarm. A body that has begun is always read: it holds memory
     /// that others wait for.
     pub(super) fn lacks_input_memory(&self) -> bool {
-        let (cx, memory) = (&self.cx, &self.cx.client.service.metrics.memory);
+        let cx = &self.cx;
+        let memory = &cx.client.service.metrics.memory;
         cx.backlog_bytes > 0 && memory.is_full(Pool::Connections) && !cx.has_partial_body()
     }
 

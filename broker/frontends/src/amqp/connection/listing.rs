@@ -39,7 +39,8 @@ impl ListedConnection for Listed {
 pub(super) fn describe(registry: &Registry, opened: &Opened) -> Option<ConnectionStats> {
     let mut stats = registry.describe(&opened.origin)?;
     let name = opened.client_properties.get("connection_name").and_then(Field::as_str);
-    (stats.protocol, stats.virtual_host) = (ClientProtocol::Amqp, opened.host.clone());
+    stats.protocol = ClientProtocol::Amqp;
+    stats.virtual_host = opened.host.clone();
     let principal = opened.user.as_ref().map(|user| user.principal().clone());
     stats.user = principal.or_else(|| UserName::new(&opened.login).ok());
     stats.auth_mechanism = Some(opened.mechanism.clone());
@@ -79,8 +80,11 @@ impl Connection {
         for command in registration.take_commands() {
             match command {
                 Command::Inspect(kind, reply) => {
-                    let (blocked, meters) = (self.is_blocked, Some(self.cx.meters));
-                    let mut inspection = Inspection { blocked, meters, ..Inspection::default() };
+                    let mut inspection = Inspection {
+                        blocked: self.is_blocked,
+                        meters: Some(self.cx.meters),
+                        ..Inspection::default()
+                    };
                     for channel in self.channels.values() {
                         channel.inspect(registration, kind, &mut inspection);
                     }

@@ -33,15 +33,16 @@ pub(super) use context::{Context, Waker};
 use futures::StreamExt;
 use rustc_hash::FxHashMap;
 use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
 
 use super::channel::{Channel, Routes};
 use super::failure::Failure;
 use super::listener::{Opened, Sessions};
-use crate::common::Service;
 use crate::common::outbound::Outbound;
 use crate::common::socket::{Socket, Transfer};
 use crate::common::topology::Client;
 use crate::common::upkeep::{FloodLimit, Health, OutputMemory, SavedLogin, Unwritten};
+use crate::common::{Published, Service};
 
 /// Bytes in the channels' backlogs at which reading pauses.
 const BACKLOG_BYTES_MAX: usize = 1024 * 1024;
@@ -129,7 +130,7 @@ impl Connection {
             starved: BTreeSet::new(),
             routes: Routes::default(),
             outbound: Outbound::new(Arc::clone(&service.producers)),
-            published: (0, 0),
+            published: Published::default(),
             exchange_counts: Default::default(),
             meters: Default::default(),
             blocked_by_memory: false,
@@ -170,32 +171,36 @@ impl Connection {
     /// Serves the client until the connection has closed.
     pub async fn run(mut self: Box<Self>) {
         let closing = self.cx.client.service.closing();
-        let mut stepped = Ok(());
         let ending = loop {
-            if stepped.is_ok() && self.has_user_changes() {
-                let applied = Box::pin(self.apply_user_changes()).await;
-                stepped = applied.map_err(Ending::from).and_then(|()| self.handle_input());
-                continue;
-            }
-            let advanced = stepped.and_then(|()| self.advance().map_err(Ending::Failed));
-            if let Err(ending) = advanced.and_then(|()| self.check_evicted()) {
+            if let Err(ending) = self.step(&closing).await {
                 break ending;
             }
-            let reads = self.may_read();
-            let login_changed = self.login.changed();
-            stepped = tokio::select! {
-                biased;
-                () = closing.cancelled() => Err(self.cx.client.service.closing_reason().into()),
-                () = login_changed => {
-                    self.cx.now = Instant::now();
-                    Ok(())
-                }
-                stepped = self.wait(reads) => stepped,
-            };
         };
         self.registration = None;
         // Boxed, so that an open connection does not carry the memory of its close.
         Box::pin(self.close(ending)).await;
+    }
+
+    /// One round of the loop: applies the changes of the user, or else does all the work that needs
+    /// no waiting and then handles one event.
+    async fn step(&mut self, closing: &CancellationToken) -> Result<(), Ending> {
+        if self.has_user_changes() {
+            Box::pin(self.apply_user_changes()).await?;
+            return self.handle_input();
+        }
+        self.advance()?;
+        self.check_evicted()?;
+        let reads = self.may_read();
+        let login_changed = self.login.changed();
+        tokio::select! {
+            biased;
+            () = closing.cancelled() => Err(self.cx.client.service.closing_reason().into()),
+            () = login_changed => {
+                self.cx.now = Instant::now();
+                Ok(())
+            }
+            handled = self.wait(reads) => handled,
+        }
     }
 
     /// Waits for the next event and handles it.
@@ -229,7 +234,10 @@ impl Connection {
         if !reads {
             self.cx.health.note_reading_paused(self.cx.now);
         }
-        transfer.map_or(Ok(()), |transfer| self.handle_transfer(transfer))
+        match transfer {
+            Some(transfer) => self.handle_transfer(transfer),
+            None => Ok(()),
+        }
     }
 
     fn handle_transfer(&mut self, mut transfer: Transfer) -> Result<(), Ending> {
@@ -237,19 +245,16 @@ impl Connection {
             match transfer {
                 Transfer::Ended => return Err(Ending::Disconnected),
                 Transfer::Wrote(bytes) => {
-                    self.cx.delivery_bytes = self.cx.delivery_bytes.saturating_sub(bytes);
-                    self.cx.unwritten.advance(self.socket.written);
-                    self.cx.delivers &= !self.socket.is_broken;
-                    self.cx.output_memory.shrink(&mut self.cx.output);
+                    self.note_write(bytes);
                     break;
                 }
                 // The loop handles this input once it has applied the changes.
-                Transfer::Read(_) if self.has_user_changes() => break,
-                Transfer::Read(more) => {
+                Transfer::Read { .. } if self.has_user_changes() => break,
+                Transfer::Read { filled } => {
                     self.handle_input()?;
                     self.account_input();
-                    if !more || reads == READS_MAX || self.new_secret.is_some() || !self.may_read()
-                    {
+                    let wants_more = filled && reads < READS_MAX && self.new_secret.is_none();
+                    if !wants_more || !self.may_read() {
                         break;
                     }
                 }
@@ -262,20 +267,38 @@ impl Connection {
         Ok(())
     }
 
+    fn note_write(&mut self, bytes: usize) {
+        let cx = &mut self.cx;
+        cx.delivery_bytes = cx.delivery_bytes.saturating_sub(bytes);
+        cx.unwritten.advance(self.socket.written);
+        if self.socket.is_broken {
+            cx.delivers = false;
+        }
+        cx.output_memory.shrink(&mut cx.output);
+    }
+
     fn may_read(&self) -> bool {
-        let unread = self.cx.output.len() - self.cx.delivery_bytes;
-        let is_memory_low = || self.cx.output_memory.is_low();
         self.cx.backlog_bytes < BACKLOG_BYTES_MAX
             && !self.lacks_input_memory()
-            && (unread < UNREAD_BYTES_LOW_MEMORY || unread < UNREAD_BYTES_MAX && !is_memory_low())
+            && self.has_room_for_replies()
             && self.full.is_empty()
             && !self.flood.is_paused()
             && !self.has_too_many_publishes()
     }
 
+    fn has_room_for_replies(&self) -> bool {
+        let unread = self.cx.output.len() - self.cx.delivery_bytes;
+        if unread < UNREAD_BYTES_LOW_MEMORY {
+            return true;
+        }
+        unread < UNREAD_BYTES_MAX && !self.cx.output_memory.is_low()
+    }
+
     /// Handles all complete frames of the input.
     fn handle_input(&mut self) -> Result<(), Ending> {
-        let (mut last, mut answered) = (0, 0);
+        let mut last_number = 0;
+        // The methods that were answered at once, which count toward the flood limit.
+        let mut answered = 0;
         let frame_max = self.input_frame_max();
         // What follows a new secret is handled with the new rights.
         while self.new_secret.is_none()
@@ -292,14 +315,18 @@ impl Connection {
                 | Frame::Header { channel, .. }
                 | Frame::Body { channel, .. } => channel,
             };
-            if std::mem::replace(&mut last, number) != number || number == 0 {
+            // Channel 0 goes to `touch` too, which refuses it.
+            if number != last_number || number == 0 {
                 self.touch(number)?;
+                last_number = number;
             }
             if let Some(channel) = self.channels.get_mut(&number) {
-                let (is_method, output) =
-                    (matches!(frame, Frame::Method { .. }), self.cx.output.len());
+                let is_method = matches!(frame, Frame::Method { .. });
+                let output_before = self.cx.output.len();
                 channel.receive(frame, &mut self.cx)?;
-                answered += u32::from(is_method && self.cx.output.len() > output);
+                if is_method && self.cx.output.len() > output_before {
+                    answered += 1;
+                }
             }
         }
         if self.flood.count_answered_requests(self.cx.now, answered) {
@@ -322,7 +349,9 @@ impl Connection {
         }
         self.channels.entry(number).or_insert_with(|| {
             self.cx.client.service.metrics.amqp_channels.add(1);
-            self.registration.iter().for_each(Registration::channel_opened);
+            if let Some(registration) = &self.registration {
+                registration.channel_opened();
+            }
             Box::new(Channel::new(self.cx.new_channel_id(number)))
         });
         self.touched.insert(number);
@@ -368,9 +397,11 @@ impl Connection {
     fn advance_work(&mut self) -> Result<(), Failure> {
         let events = std::mem::take(&mut *self.cx.inbox.events());
         self.touched.extend(events.channels);
-        self.touched.extend(
-            self.timed.iter().filter(|(_, at)| **at <= self.cx.now).map(|(number, _)| number),
-        );
+        for (number, deadline) in &self.timed {
+            if *deadline <= self.cx.now {
+                self.touched.insert(*number);
+            }
+        }
         if !self.cx.starved.is_empty() && !self.cx.is_output_full() {
             self.touched.append(&mut self.cx.starved);
         }
@@ -407,7 +438,9 @@ impl Connection {
             if channel.is_closed() {
                 self.channels.remove(&number);
                 self.cx.client.service.metrics.amqp_channels.subtract(1);
-                self.registration.iter().for_each(Registration::channel_closed);
+                if let Some(registration) = &self.registration {
+                    registration.channel_closed();
+                }
             }
         }
         Ok(())

@@ -12,7 +12,7 @@ impl Connection {
     /// Handles the leaders' outcomes, sends what is due, and updates the channels and the metrics.
     pub(super) fn pump_publishes(&mut self, outcomes: Vec<(u64, Result<(), ErrorBody>)>) {
         let cx = &mut self.cx;
-        if cx.outbound.bytes() == 0 && cx.published.0 == 0 {
+        if cx.outbound.bytes() == 0 && cx.published.messages() == 0 {
             return;
         }
         let ports = Ports { service: &cx.client.service, origin: cx.inbox.clone() };
@@ -23,16 +23,19 @@ impl Connection {
         for finished in cx.outbound.take_finished() {
             self.finish_publishes(finished);
         }
+        self.update_publish_metrics();
+    }
+
+    fn update_publish_metrics(&mut self) {
         let cx = &mut self.cx;
-        cx.client.service.registry.exchanges.add(&cx.client.host, &mut cx.exchange_counts);
-        cx.meters.published.add(cx.now, cx.published.0);
-        let (metrics, published) =
-            (&self.cx.client.service.metrics, std::mem::take(&mut self.cx.published));
-        metrics.published_messages.add(published.0);
-        metrics.published_bytes.add(published.1);
-        metrics.publish_bytes_in_flight.add(self.cx.outbound.bytes());
-        metrics.publish_bytes_in_flight.subtract(self.counted_bytes);
-        self.counted_bytes = self.cx.outbound.bytes();
+        let service = &cx.client.service;
+        service.registry.exchanges.add(&cx.client.host, &mut cx.exchange_counts);
+        cx.meters.published.add(cx.now, cx.published.messages());
+        cx.published.flush(&service.metrics);
+        let bytes = cx.outbound.bytes();
+        service.metrics.publish_bytes_in_flight.add(bytes);
+        service.metrics.publish_bytes_in_flight.subtract(self.counted_bytes);
+        self.counted_bytes = bytes;
     }
 
     fn finish_publishes(&mut self, finished: Finished) {
@@ -54,7 +57,9 @@ impl Connection {
         if let Some(channel) = self.channels.get_mut(&receipt.channel.number) {
             channel.report_to_link(&finished, &mut self.cx);
             channel.finish(receipt, refusal.is_none());
-            if let Some(error) = refusal.as_ref().filter(|it| it.code == ErrorCode::QueueStopped) {
+            if let Some(error) = refusal
+                && error.code == ErrorCode::QueueStopped
+            {
                 channel.note_stopped_target(receipt, error);
             }
             self.touched.insert(receipt.channel.number);
@@ -78,9 +83,10 @@ impl Connection {
             }
             (false, false) => None,
         };
-        if std::mem::replace(&mut self.is_blocked, reason.is_some()) == reason.is_some() {
+        if self.is_blocked == reason.is_some() {
             return;
         }
+        self.is_blocked = reason.is_some();
         let gauge = &cx.client.service.metrics.producers_withheld;
         if self.is_blocked {
             gauge.add(1)
@@ -88,9 +94,11 @@ impl Connection {
             gauge.subtract(1)
         }
         if cx.capabilities.blocked_notify {
-            let blocked =
-                reason.map(|reason| Method::ConnectionBlocked { reason: reason.to_owned() });
-            blocked.unwrap_or(Method::ConnectionUnblocked).encode(0, &mut cx.output);
+            let notification = match reason {
+                Some(reason) => Method::ConnectionBlocked { reason: reason.to_owned() },
+                None => Method::ConnectionUnblocked,
+            };
+            notification.encode(0, &mut cx.output);
         }
     }
 }

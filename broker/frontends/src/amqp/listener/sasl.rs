@@ -60,7 +60,8 @@ fn parse_plain(response: &[u8]) -> Option<(String, String)> {
 /// Parses a table without its length prefix, with the fields `LOGIN` and `PASSWORD`.
 fn parse_amqplain(response: &Bytes) -> Option<(String, String)> {
     let table = Table::decode_entries(response).ok()?;
-    let (user, password) = (table.get("LOGIN")?.as_str()?, table.get("PASSWORD")?.as_str()?);
+    let user = table.get("LOGIN")?.as_str()?;
+    let password = table.get("PASSWORD")?.as_str()?;
     Some((user.to_owned(), password.to_owned()))
 }
 

@@ -166,6 +166,7 @@ pub(super) fn close_frame(exception: &Exception) -> BytesMut {
 }
 
 fn close_method(exception: &Exception, (class_id, method_id): (u16, u16)) -> Method {
-    let (reply_code, reply_text) = (exception.code.number(), exception.reply_text());
+    let reply_code = exception.code.number();
+    let reply_text = exception.reply_text();
     Method::ConnectionClose { reply_code, reply_text, class_id, method_id }
 }

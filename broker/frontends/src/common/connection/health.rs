@@ -1,5 +1,5 @@
-//! The periodic checks of an MQTT or STOMP connection: a faulty client, unreachable leaders and lost
-//! exclusive queues. A quiet connection also frees its buffers.
+//! The periodic checks of an MQTT or STOMP connection: a faulty client, unreachable leaders and
+//! lost exclusive queues. A quiet connection also frees its buffers.
 
 use std::time::Duration;
 

@@ -318,7 +318,7 @@ impl Connection {
         match read {
             Poll::Ready(Transfer::Ended) => Poll::Ready(Err(Ending::Disconnected)),
             Poll::Ready(transfer) => {
-                self.must_yield = matches!(transfer, Transfer::Read(true));
+                self.must_yield = matches!(transfer, Transfer::Read { filled: true });
                 Poll::Ready(Ok(()))
             }
             Poll::Pending if wrote => Poll::Ready(Ok(())),

@@ -73,7 +73,9 @@ impl Connection {
     ) -> Result<Option<Arc<Route>>, Exception> {
         let version = self.client.service.catalog.routing_version();
         if let Some((known, route)) = &self.publishing.last_route
-            && (*known, &route.exchange, &route.routing_key) == (version, exchange, key)
+            && *known == version
+            && route.exchange == *exchange
+            && route.routing_key == *key
         {
             return Ok(Some(Arc::clone(route)));
         }
@@ -169,7 +171,8 @@ impl Connection {
     /// Returns the message's size. A leader would refuse the whole batch for an invalid message,
     /// and with it the messages of other clients.
     pub fn check_message(&self, route: &Route, message: &Message<'_>) -> Result<u64, Exception> {
-        let (headers, size) = (message.headers.unwrap_or_default(), message.body.len() as u64);
+        let headers = message.headers.unwrap_or_default();
+        let size = message.body.len() as u64;
         if headers.len() > HEADERS_BYTES_MAX {
             return Err(precondition(format!("the headers exceed {HEADERS_BYTES_MAX} bytes")));
         }
@@ -192,7 +195,9 @@ impl Connection {
         if window.messages() == 0 {
             return;
         }
-        self.inbox.take_answers().into_iter().for_each(|answer| window.answer(answer));
+        for answer in self.inbox.take_answers() {
+            window.answer(answer);
+        }
         while let Some(entry) = window.pop() {
             if let Some(tag) = entry.tag {
                 confirms.push(Confirm { tag, refusal: entry.refusal.map(Arc::unwrap_or_clone) });
@@ -210,14 +215,20 @@ fn look_up(
     key: &RoutingKey,
     headers: Option<&Bytes>,
 ) -> Result<(Arc<Route>, bool), ErrorBody> {
-    let (catalog, host) = (&client.service.catalog, &client.host);
+    let catalog = &client.service.catalog;
+    let host = &client.host;
     let (targets, is_reusable) = match catalog.route(host, exchange, key)? {
         To(targets) => (targets, true),
         ByHeaders => {
             (catalog.route_keys(host, exchange, std::slice::from_ref(key), headers)?, false)
         }
     };
-    let (exchange, routing_key) = (exchange.clone(), key.clone());
     let run_limit = catalog.run_limit(&targets);
-    Ok((Arc::new(Route { exchange, routing_key, queues: targets.queues, run_limit }), is_reusable))
+    let route = Route {
+        exchange: exchange.clone(),
+        routing_key: key.clone(),
+        queues: targets.queues,
+        run_limit,
+    };
+    Ok((Arc::new(route), is_reusable))
 }

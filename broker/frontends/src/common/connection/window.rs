@@ -36,7 +36,8 @@ impl Window {
 
     pub fn answer(&mut self, (number, refusal): Answer) {
         let entry = &mut self.entries[(number - self.first) as usize];
-        (entry.awaited, entry.refusal) = (None, refusal);
+        entry.awaited = None;
+        entry.refusal = refusal;
     }
 
     /// Removes the oldest publish, if it is answered (G1).

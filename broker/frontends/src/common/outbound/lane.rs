@@ -56,7 +56,9 @@ impl Lane {
         if self.leader == leader {
             return VecDeque::new();
         }
-        (self.leader, self.retry_at, self.failures) = (leader, None, 0);
+        self.leader = leader;
+        self.retry_at = None;
+        self.failures = 0;
         std::mem::take(&mut self.tokens)
     }
 

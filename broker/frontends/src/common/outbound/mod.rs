@@ -340,7 +340,9 @@ impl Outbound {
     /// Makes the next dispatch look up the leader of every lane.
     pub fn recheck_leaders(&mut self) {
         self.unsent.extend(self.lanes.keys());
-        self.dead_letters.iter_mut().for_each(|outbound| outbound.recheck_leaders());
+        if let Some(outbound) = &mut self.dead_letters {
+            outbound.recheck_leaders();
+        }
     }
 
     pub fn take_finished(&mut self) -> Vec<Finished> {

@@ -122,10 +122,10 @@ impl Client {
     pub async fn catch_up(&self) {
         let catalog = &self.service.catalog;
         let attempt = || async move {
-            match catalog.is_current() {
-                true => catalog.catch_up(Instant::now() + CATCH_UP_TIMEOUT).await,
-                false => Ok(()),
+            if !catalog.is_current() {
+                return Ok(());
             }
+            catalog.catch_up(Instant::now() + CATCH_UP_TIMEOUT).await
         };
         if let Err(error) = with_retries(attempt).await {
             tracing::warn!(error = %error.message, "the metadata cache did not catch up; a new name may be reported as missing");
@@ -168,8 +168,8 @@ impl Client {
         key: Option<&RoutingKey>,
         server_named: &[QueueId],
     ) -> Result<bool, Exception> {
-        let (Service { catalog, relay, .. }, deadline) =
-            (&*self.service, Instant::now() + RETRY_TIMEOUT);
+        let Service { catalog, relay, .. } = &*self.service;
+        let deadline = Instant::now() + RETRY_TIMEOUT;
         while Instant::now() < deadline {
             let is_written = self.catch_up_on_queues(server_named).await;
             let is_certain =
@@ -199,8 +199,11 @@ impl Client {
     ) -> Result<(), Exception> {
         let deadline = Instant::now() + COORDINATOR_WAIT;
         let is_written = self.service.declarations.finish_create(queue, binding, deadline).await;
+        if is_written {
+            return Ok(());
+        }
         let text = "the coordinator cannot be reached, so the exclusive queue is not stored yet";
-        is_written.then_some(()).ok_or_else(|| Exception::new(ReplyCode::InternalError, text))
+        Err(Exception::new(ReplyCode::InternalError, text))
     }
 
     /// The id of this connection's server-named queue, if its create is still deferred.
@@ -224,9 +227,11 @@ impl Client {
 
     /// Checks a passive declare.
     pub fn permit_passive(&self, name: &str) -> Result<(), Exception> {
-        let text = || format!("the user has no permission on '{name}' in vhost '{}'", self.host);
-        let refusal = || ErrorBody::not_done(ErrorCode::AccessRefused, text());
-        self.permit(self.rights.may_check_existence(name).then_some(()).ok_or_else(refusal))
+        if self.rights.may_check_existence(name) {
+            return Ok(());
+        }
+        let text = format!("the user has no permission on '{name}' in vhost '{}'", self.host);
+        self.permit(Err(ErrorBody::not_done(ErrorCode::AccessRefused, text)))
     }
 
     fn audit<T>(&self, request: &Request, result: &Result<T, ErrorBody>) {

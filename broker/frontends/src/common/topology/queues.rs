@@ -67,17 +67,16 @@ impl Client {
             None => self.usable_queue(&name).await?.queue,
         };
         let counts = self.counts(queue, true).await?;
-        counts
-            .map(|counts| declare_ok(name.as_str(), counts))
-            .ok_or_else(|| self.no_queue(name.as_str()))
+        let Some(counts) = counts else { return Err(self.no_queue(name.as_str())) };
+        Ok(declare_ok(name.as_str(), counts))
     }
 
     /// A reply address cannot be guessed, so it needs no permission.
     fn permit_passive_queue(&self, name: &QueueName) -> Result<(), Exception> {
-        match name.as_str().starts_with(DIRECT_REPLY_TO) {
-            true => Ok(()),
-            false => self.permit_passive(name.as_str()),
+        if name.as_str().starts_with(DIRECT_REPLY_TO) {
+            return Ok(());
         }
+        self.permit_passive(name.as_str())
     }
 
     pub(super) async fn declare_queue(
@@ -121,7 +120,9 @@ impl Client {
                 None => match self.create_queue(&name, &options, flags, arguments).await? {
                     (queue, false) => queue,
                     (queue, true) => {
-                        self.owned().extend(queue.owner.map(|owner| (queue.queue, owner)));
+                        if let Some(owner) = queue.owner {
+                            self.owned().insert(queue.queue, owner);
+                        }
                         // Another broker may still route this name to a queue that has ended.
                         if !is_generated {
                             self.service.relay.propagate().await;
@@ -151,6 +152,7 @@ impl Client {
         if name.is_empty() { queue_name(&generated_name(NAME_PREFIX)) } else { queue_name(name) }
     }
 
+    /// Returns the queue, and whether this call created it.
     async fn create_queue(
         &self,
         name: &QueueName,
@@ -168,12 +170,11 @@ impl Client {
         };
         let in_doubt = &AtomicBool::new(false);
         let create = || {
-            let (options, declaration) = (options.clone(), Some(declaration.clone()));
             let created = self.service.declarations.create_queue(
                 &self.host,
                 name,
-                options,
-                declaration,
+                options.clone(),
+                Some(declaration.clone()),
                 exclusive,
             );
             created.inspect_err(move |error| {
@@ -190,7 +191,8 @@ impl Client {
     }
 
     fn check_owned_limit(&self) -> Result<(), Exception> {
-        let (mut owned, max) = (self.owned(), self.shared.owned_max);
+        let mut owned = self.owned();
+        let max = self.shared.owned_max;
         if owned.len() >= max {
             // Queues that expired or deleted themselves are still listed.
             let catalog = &self.service.catalog;
@@ -199,12 +201,12 @@ impl Client {
                 declarations.is_create_deferred(*queue) || catalog.effective_queue(*queue).is_some()
             });
         }
-        match owned.len() < max {
-            true => Ok(()),
-            false => Err(precondition(format!(
-                "this connection has {max} exclusive queues, the maximum allowed (consumers-per-connection-max)"
-            ))),
+        if owned.len() < max {
+            return Ok(());
         }
+        Err(precondition(format!(
+            "this connection has {max} exclusive queues, the maximum allowed (consumers-per-connection-max)"
+        )))
     }
 
     fn check_same(
@@ -308,8 +310,11 @@ impl Client {
 }
 
 fn declare_ok(name: &str, counts: RelayCounts) -> Method {
-    let (message_count, consumer_count) = (saturate(counts.ready), counts.consumers);
-    Method::QueueDeclareOk { queue: name.to_owned(), message_count, consumer_count }
+    Method::QueueDeclareOk {
+        queue: name.to_owned(),
+        message_count: saturate(counts.ready),
+        consumer_count: counts.consumers,
+    }
 }
 
 fn saturate(count: u64) -> u32 {

@@ -5,7 +5,7 @@
 //!
 //! | Type | Job | When the connection calls it |
 //! |---|---|---|
-//! | [`SavedLogin`] | Reauthorizes the connection after its user changes | Before it handles input |
+//! | [`SavedLogin`] | Reauthorizes after a change of the user | Before it handles input |
 //! | [`Health`] | Finds a client that is silent or does not read | After each wait |
 //! | [`FloodLimit`] | Pauses reading after a flood of cheap frames | For each such frame or read |
 //! | [`OutputMemory`] | Charges the output and limits deliveries | Before each wait |

@@ -46,7 +46,8 @@ impl Handler for WebSockets {
     }
 
     async fn open(&self, mut accepted: Accepted) -> Option<Session> {
-        let (port, from) = (Arc::clone(&accepted.port), accepted.origin.address);
+        let port = Arc::clone(&accepted.port);
+        let from = accepted.origin.address;
         let upgrade = match port.shutdown.run_until_cancelled(read_request(&mut accepted)).await? {
             Ok(upgrade) => upgrade,
             Err(rejection) => {
