@@ -5,7 +5,8 @@ use bellwether_cluster::auth::Rights;
 use bellwether_cluster::metadata::{Catalog, Unless};
 use bellwether_coordinator::users::UserChange;
 use bellwether_protocol::client::{
-    AmqpRequest, Binding, Destination, Drain, ExchangeSummary, QueueBinding, Request, Response,
+    AmqpRequest, BacklogRequest, Binding, Destination, Drain, ExchangeSummary, QueueBinding,
+    Request, Response,
 };
 use bellwether_protocol::error::{ErrorBody, ErrorCode, Outcome};
 use bellwether_protocol::names::{QueueName, VirtualHost};
@@ -23,6 +24,9 @@ pub(super) async fn execute(
 ) -> Result<Response, ErrorBody> {
     let catalog = &service.catalog;
     let declarations = &service.declarations;
+    if needs_loaded_catalog(&request) && !catalog.is_complete() {
+        return Err(catalog_not_loaded());
+    }
     let done = |()| Response::Done;
     match request {
         Request::DeclareExchange { exchange, options } => {
@@ -33,18 +37,6 @@ pub(super) async fn execute(
         Request::DeleteExchange { exchange, if_unused } => {
             let unless = if if_unused { Unless::Used } else { Unless::Nothing };
             declarations.delete_exchange(host, &exchange, unless).await.map(done)
-        }
-        Request::ListExchanges
-        | Request::DescribeExchanges
-        | Request::ListAllBindings { .. }
-        | Request::ListQueues { .. }
-        | Request::ListDefinitions { .. }
-        | Request::Amqp(AmqpRequest::ListDeclarations { .. })
-        | Request::DryRun(_)
-        | Request::ListBindings { .. }
-            if !catalog.is_complete() =>
-        {
-            Err(catalog_not_loaded())
         }
         Request::ListExchanges => {
             let exchanges = exchanges(catalog, host, rights).into_iter();
@@ -57,28 +49,10 @@ pub(super) async fn execute(
             service.declare(declarations.declare_queue(host, &queue, options)).await
         }
         Request::DeleteQueue { queue, if_unused, if_empty } => {
-            match find_led_queue(service, host, &queue).await {
-                Err(error) if error.code != ErrorCode::QueueStopped => Err(error),
-                Ok(_) | Err(_) => {
-                    declarations.delete_queue(host, &queue, if_unused, if_empty).await.map(done)
-                }
-            }
+            delete_queue(service, host, &queue, if_unused, if_empty).await
         }
-        Request::PurgeQueue { queue } => {
-            let purge = |queue, reply| ShardInput::Purge { queue, reply };
-            let (_, messages) = ask_shard(service, host, &queue, Outcome::Unknown, purge).await?;
-            Ok(Response::Purged { messages })
-        }
-        Request::Backlog(request) => {
-            let late = if request.is_change() { Outcome::Unknown } else { Outcome::NotDone };
-            let name = request.queue().clone();
-            let ask =
-                |queue, reply| ShardInput::Backlog { queue, request: Box::new(request), reply };
-            Ok(Response::Backlog(ask_shard(service, host, &name, late, ask).await?.1))
-        }
-        Request::Backup(_) | Request::Sessions(_) if !catalog.is_complete() => {
-            Err(catalog_not_loaded())
-        }
+        Request::PurgeQueue { queue } => purge_queue(service, host, &queue).await,
+        Request::Backlog(request) => ask_about_backlog(service, host, request).await,
         Request::Sessions(request) => {
             let answer =
                 service.topics()?.answer(host, *request, service.frame_limits().frame_bytes_max);
@@ -101,12 +75,7 @@ pub(super) async fn execute(
             let shown = |name: &QueueName| rights.can_see(name.as_str());
             Ok(Response::Queues(catalog.queues(host, after, limit, shown).await))
         }
-        Request::DescribeQueue { queue } => {
-            let describe = |queue, reply| ShardInput::Describe { queue, reply };
-            let (id, counts) = ask_shard(service, host, &queue, Outcome::NotDone, describe).await?;
-            let summary = catalog.summary(id).ok_or_else(|| catalog.not_leader(id, &queue))?;
-            Ok(Response::Queue { summary: Box::new(summary), counts: Box::new(counts) })
-        }
+        Request::DescribeQueue { queue } => describe_queue(service, host, &queue).await,
         Request::Bind(binding) => {
             service.declare(declarations.bind(host, &binding).map_ok(done)).await
         }
@@ -131,13 +100,11 @@ pub(super) async fn execute(
                 .map(Response::Accounts)
         }
         Request::DryRun(dry_run) => super::dry_run::execute(service, host, dry_run).await,
-        Request::Stats(_) if !catalog.is_complete() => Err(catalog_not_loaded()),
         Request::Stats(request) => {
             let answer = service.statistics()?.answer_client(host, rights, request);
             Box::pin(answer).await.map(Response::Stats)
         }
         Request::CountObjects => Ok(Response::Counted(catalog.quota_usage())),
-        Request::ListPolicies if !catalog.is_complete() => Err(catalog_not_loaded()),
         Request::ListPolicies => Ok(Response::Policies(catalog.policies(host))),
         Request::SetPolicy(policy) => declarations.set_policy(host, policy).await.map(done),
         Request::DeletePolicy { policy } => {
@@ -147,17 +114,7 @@ pub(super) async fn execute(
             let settings = declarations.cluster_settings().await?;
             Ok(Response::Settings(settings.into_iter().collect()))
         }
-        Request::ChangeSetting { key, value } => {
-            if let Err(why) = service.settings.validate(&key, value.as_deref()) {
-                // Any stored setting can be unset, including one that only a later version knows.
-                let set =
-                    value.is_none() && declarations.cluster_settings().await?.contains_key(&key);
-                if !set {
-                    return Err(ErrorBody::not_done(ErrorCode::SettingRefused, why));
-                }
-            }
-            declarations.change_setting(key, value).await.map(done)
-        }
+        Request::ChangeSetting { key, value } => change_setting(service, key, value).await,
         Request::Drain { broker, drain } => {
             declarations.drain(broker, drain, false).await.map(done)
         }
@@ -167,15 +124,6 @@ pub(super) async fn execute(
         Request::FinalizeUpgrade => declarations.finalize_upgrade().await,
         Request::ClearTaint { queue, epoch } => {
             declarations.clear_taint(host, &queue, epoch, rights.user_name()).await.map(done)
-        }
-        Request::ClusterStatus | Request::Attention { .. } if !catalog.is_complete() => {
-            // An incomplete catalog would report unloaded objects as missing.
-            Err(catalog_not_loaded())
-        }
-        Request::Plan | Request::Stuck { .. } | Request::BrokerConditions { queue: None, .. }
-            if !catalog.is_complete() =>
-        {
-            Err(catalog_not_loaded())
         }
         Request::MoveProgress => Ok(Response::MoveProgress(declarations.move_progress())),
         Request::Plan => {
@@ -218,6 +166,101 @@ pub(super) async fn execute(
             Err(ErrorBody::not_done(ErrorCode::Internal, text))
         }
     }
+}
+
+/// Whether the answer comes from the catalog, which reports objects as missing until it has loaded.
+fn needs_loaded_catalog(request: &Request) -> bool {
+    matches!(
+        request,
+        Request::ListExchanges
+            | Request::DescribeExchanges
+            | Request::ListAllBindings { .. }
+            | Request::ListBindings { .. }
+            | Request::ListQueues { .. }
+            | Request::ListDefinitions { .. }
+            | Request::ListPolicies
+            | Request::Amqp(AmqpRequest::ListDeclarations { .. })
+            | Request::DryRun(_)
+            | Request::Backup(_)
+            | Request::Sessions(_)
+            | Request::Stats(_)
+            | Request::ClusterStatus
+            | Request::Attention { .. }
+            | Request::Plan
+            | Request::Stuck { .. }
+            | Request::BrokerConditions { queue: None, .. }
+    )
+}
+
+/// Only the queue's leader deletes it, unless the queue is stopped.
+async fn delete_queue(
+    service: &Service,
+    host: &VirtualHost,
+    queue: &QueueName,
+    if_unused: bool,
+    if_empty: bool,
+) -> Result<Response, ErrorBody> {
+    if let Err(error) = find_led_queue(service, host, queue).await
+        && error.code != ErrorCode::QueueStopped
+    {
+        return Err(error);
+    }
+    service.declarations.delete_queue(host, queue, if_unused, if_empty).await?;
+    Ok(Response::Done)
+}
+
+async fn purge_queue(
+    service: &Service,
+    host: &VirtualHost,
+    name: &QueueName,
+) -> Result<Response, ErrorBody> {
+    let purge = |queue, reply| ShardInput::Purge { queue, reply };
+    let (_, messages) = ask_shard(service, host, name, Outcome::Unknown, purge).await?;
+    Ok(Response::Purged { messages })
+}
+
+async fn ask_about_backlog(
+    service: &Service,
+    host: &VirtualHost,
+    request: BacklogRequest,
+) -> Result<Response, ErrorBody> {
+    let late_outcome = if request.is_change() { Outcome::Unknown } else { Outcome::NotDone };
+    let name = request.queue().clone();
+    let ask = |queue, reply| ShardInput::Backlog { queue, request: Box::new(request), reply };
+    let (_, response) = ask_shard(service, host, &name, late_outcome, ask).await?;
+    Ok(Response::Backlog(response))
+}
+
+async fn describe_queue(
+    service: &Service,
+    host: &VirtualHost,
+    name: &QueueName,
+) -> Result<Response, ErrorBody> {
+    let describe = |queue, reply| ShardInput::Describe { queue, reply };
+    let (id, counts) = ask_shard(service, host, name, Outcome::NotDone, describe).await?;
+    let Some(summary) = service.catalog.summary(id) else {
+        return Err(service.catalog.not_leader(id, name));
+    };
+    Ok(Response::Queue { summary: Box::new(summary), counts: Box::new(counts) })
+}
+
+/// Sets a cluster setting, or unsets it if `value` is `None`.
+async fn change_setting(
+    service: &Service,
+    key: String,
+    value: Option<String>,
+) -> Result<Response, ErrorBody> {
+    let declarations = &service.declarations;
+    if let Err(why) = service.settings.validate(&key, value.as_deref()) {
+        // Any stored setting can be unset, including one that only a later version knows.
+        let unsets_stored =
+            value.is_none() && declarations.cluster_settings().await?.contains_key(&key);
+        if !unsets_stored {
+            return Err(ErrorBody::not_done(ErrorCode::SettingRefused, why));
+        }
+    }
+    declarations.change_setting(key, value).await?;
+    Ok(Response::Done)
 }
 
 /// The exchanges that are visible to the user.

@@ -70,8 +70,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
                 self.answer(id, Err(ErrorBody::not_done(ErrorCode::ConnectionLimit, text)));
             }
             Request::DeclareEphemeral { queue, options } => {
-                let (queues, rights) =
-                    (Arc::clone(&self.ephemeral), Arc::clone(self.access.rights()));
+                let queues = Arc::clone(&self.ephemeral);
+                let rights = Arc::clone(self.access.rights());
                 self.answer_later(id, async move { queues.declare(&rights, queue, options).await });
             }
             Request::DeleteEphemeral { queue } => {
@@ -129,37 +129,42 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
                 self.lookups.add(Lookup { id, request, rights });
                 self.start_next_lookup();
             }
-            request => {
-                let (service, host, outbox) =
-                    (Arc::clone(&self.service), self.host.clone(), Arc::clone(&self.outbox));
-                let (rights, from) = (Arc::clone(self.access.rights()), self.from);
-                let audit_limiter = Arc::clone(&self.audit_limiter);
-                let permitted = self.ephemeral.check_request(&request);
-                self.requests.spawn(async move {
-                    let audit_event = audit_event_for(&request);
-                    let must_propagate = changes_routing(&request) || changes_user(&request);
-                    let bound = match &request {
-                        Request::Bind(binding) => Some(binding.clone()),
-                        _ => None,
-                    };
-                    let done = match permitted {
-                        Ok(()) => execute(&service, &host, &rights, request).await,
-                        Err(refused) => Err(refused),
-                    };
-                    if let Some(audit_event) = audit_event {
-                        audit_event.log(&rights, from, &done, &audit_limiter);
-                    }
-                    if must_propagate && done.is_ok() {
-                        match bound {
-                            Some(binding) => service.propagate_binding(&host, &binding).await,
-                            None => service.propagate().await,
-                        }
-                    }
-                    outbox.push(answer(id, done));
-                    Finished::Other
-                });
-            }
+            request => self.start_cluster_request(id, request),
         }
+    }
+
+    /// Executes a request in a task of its own, which also audits it and propagates its effect.
+    fn start_cluster_request(&mut self, id: RequestId, request: Request) {
+        let service = Arc::clone(&self.service);
+        let host = self.host.clone();
+        let rights = Arc::clone(self.access.rights());
+        let from = self.from;
+        let audit_limiter = Arc::clone(&self.audit_limiter);
+        let outbox = Arc::clone(&self.outbox);
+        let permitted = self.ephemeral.check_request(&request);
+        self.requests.spawn(async move {
+            let audit_event = audit_event_for(&request);
+            let must_propagate = changes_routing(&request) || changes_user(&request);
+            let bound = match &request {
+                Request::Bind(binding) => Some(binding.clone()),
+                _ => None,
+            };
+            let done = match permitted {
+                Ok(()) => execute(&service, &host, &rights, request).await,
+                Err(refused) => Err(refused),
+            };
+            if let Some(audit_event) = audit_event {
+                audit_event.log(&rights, from, &done, &audit_limiter);
+            }
+            if must_propagate && done.is_ok() {
+                match bound {
+                    Some(binding) => service.propagate_binding(&host, &binding).await,
+                    None => service.propagate().await,
+                }
+            }
+            outbox.push(answer(id, done));
+            Finished::Other
+        });
     }
 
     /// Starts the next lookup, unless the client must read its responses first.
@@ -172,8 +177,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
             return;
         }
         let Some(lookup) = self.lookups.start_next() else { return };
-        let (service, host, outbox) =
-            (Arc::clone(&self.service), self.host.clone(), Arc::clone(&self.outbox));
+        let service = Arc::clone(&self.service);
+        let host = self.host.clone();
+        let outbox = Arc::clone(&self.outbox);
         self.requests.spawn(async move {
             lookup.answer(&service, &host, &outbox).await;
             Finished::Lookup

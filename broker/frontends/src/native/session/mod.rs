@@ -4,6 +4,7 @@
 mod keyed;
 mod linger;
 mod publish;
+mod relay_origin;
 mod settle;
 
 use std::collections::{HashMap, HashSet};
@@ -15,7 +16,6 @@ use std::time::Instant;
 
 use bellwether_cluster::auth::{Access, AuditLimiter, LoginProof};
 use bellwether_cluster::stats::Registration;
-use bellwether_coordinator::records::FEATURE_LEVEL_REQUEUE_CAUSES;
 use bellwether_protocol::client::{
     AccountRequest, BrokerFrame, ClientFrame, Request, RequeueCause,
 };
@@ -29,6 +29,7 @@ use bellwether_shard::telemetry::memory::Pool;
 use bellwether_tls::CertificateIdentity;
 use bytes::BytesMut;
 use publish::PublishState;
+use relay_origin::RelayOrigin;
 pub(super) use settle::no_such_consumer;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadHalf};
 use tokio::sync::watch;
@@ -75,10 +76,6 @@ const DEADLINE_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// How long a logged-out user's requests may still take. One may wait 2 s for a silent broker.
 const LAST_ANSWERS_TIMEOUT: Duration = Duration::from_secs(4);
-
-/// How long the relay connection of a broker without a coordinator session may be silent. A broker
-/// that has only lost the coordinator sends heartbeats more often, and keeps its consumers.
-const EXPIRED_RELAY_SILENCE_MAX: Duration = Duration::from_millis(1500);
 
 /// How long a catalog refresh for an unknown name may take.
 pub(super) const CATALOG_REFRESH_TIMEOUT: Duration = Duration::from_secs(1);
@@ -168,6 +165,23 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
             greeted.heartbeat(),
         );
         let writer = tokio::spawn(writer.run());
+        let session = Session::new(read, greeted, service, Arc::clone(&outbox), inbox);
+        session.run(shutdown).await;
+        // Give the writer a bounded time to flush what is queued.
+        let abort = writer.abort_handle();
+        if timeout(LINGER, writer).await.is_err() {
+            abort.abort();
+        }
+        outbox.abandon();
+    }
+
+    fn new(
+        socket: ReadHalf<S>,
+        greeted: Handshake,
+        service: Arc<Service>,
+        outbox: Arc<Outbox>,
+        inbox: Arc<Inbox>,
+    ) -> Session<S> {
         let origin: Arc<dyn PublishOrigin> = Arc::clone(&inbox) as Arc<dyn PublishOrigin>;
         let dispatcher = Dispatcher::new(
             service.catalog.me(),
@@ -178,7 +192,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
         let ephemeral =
             EphemeralQueues::new(Arc::clone(&service), greeted.hello.virtual_host.clone());
         let ephemeral = Arc::new(ephemeral);
-        let session = Session {
+        Session {
             registration: listing::register(&service, &greeted, &inbox, &ephemeral),
             access: Access::new(greeted.user, greeted.hello.virtual_host.clone()),
             login: greeted.login,
@@ -190,7 +204,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
             users_version: u64::MAX,
             host: greeted.hello.virtual_host,
             certificate: greeted.certificate,
-            socket: read,
+            socket,
             codec: greeted.codec,
             read_buffer: greeted.read_buffer,
             read_bytes: READ_BYTES_IDLE,
@@ -199,7 +213,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
                 service.frame_budget.clone(),
                 service.limits.bounds.frame_timeout,
             ),
-            outbox: Arc::clone(&outbox),
+            outbox,
             inbox,
             publisher: Publisher::new(service.publish_limits()),
             publishing: PublishState::new(dispatcher),
@@ -214,14 +228,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
             last_received_at: tokio::time::Instant::now(),
             next_deadline_check: tokio::time::Instant::now() + DEADLINE_CHECK_INTERVAL,
             service,
-        };
-        session.run(shutdown).await;
-        // Give the writer a bounded time to flush what is queued.
-        let abort = writer.abort_handle();
-        if timeout(LINGER, writer).await.is_err() {
-            abort.abort();
         }
-        outbox.abandon();
     }
 
     async fn run(mut self, shutdown: CancellationToken) {
@@ -258,102 +265,105 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
         if let Err(end) = self.handle_frames().await {
             return end;
         }
-        let mut beats_often = false;
-        let mut is_expired = self.has_expired_origin(&mut beats_often);
+        let mut origin = RelayOrigin::default();
+        origin.refresh(&self.service);
         loop {
-            let silence_max =
-                if is_expired { EXPIRED_RELAY_SILENCE_MAX } else { self.service.heartbeat * 2 };
-            let wake = self.wake_at();
-            let shards = Arc::clone(&self.service.shards);
-            let stalled = self.publishing.stalled_shard();
-            let deadline = self.last_received_at + silence_max;
-            let frame_deadline = self.read_limiter.deadline();
-            let reads = self.read_limiter.may_read();
-            if reads {
-                self.reserve_read_buffer();
+            if let Err(end) = self.handle_next_event(&mut origin, shutdown).await {
+                return end;
             }
-            tokio::select! {
-                read = self.socket.read_buf(&mut self.read_buffer), if reads => {
-                    if let Err(end) = self.handle_read(read).await {
-                        return end;
-                    }
-                }
-                () = self.read_limiter.room() => self.last_received_at = tokio::time::Instant::now(),
-                () = sleep_until(frame_deadline) => return CloseReason::Error(self.read_limiter.timeout_error()),
-                () = self.inbox.arrived() => {}
-                changed = self.changes.changed() => {
-                    if changed.is_err() {
-                        return CloseReason::Error(shutting_down());
-                    }
-                    self.publisher.recheck_leaders();
-                    self.publisher.set_broker_slow(self.service.metrics.slow.get() > 0);
-                    is_expired = self.has_expired_origin(&mut beats_often);
-                    if let Err(error) = self.apply_user_changes().await {
-                        return CloseReason::LoggedOut(error);
-                    }
-                }
-                () = self.login.changed() => {
-                    if let Err(error) = self.apply_user_changes().await {
-                        return CloseReason::LoggedOut(error);
-                    }
-                }
-                () = sleep_until(wake) => {
-                    self.next_deadline_check = tokio::time::Instant::now() + DEADLINE_CHECK_INTERVAL;
-                    self.publisher.tick();
-                }
-                () = wait_for_mailbox(&shards, stalled) => self.publisher.tick(),
-                Some(finished) = self.requests.join_next() => {
-                    self.handle_finished(finished);
-                }
-                // The heartbeat timeout applies only while the socket is being read.
-                () = tokio::time::sleep_until(deadline), if reads => {
-                    // If this process was paused, the client's data is waiting in the socket. Try
-                    // one more read.
-                    let read = self.socket.read_buf(&mut self.read_buffer);
-                    let Ok(read) = timeout(Duration::ZERO, read).await else {
-                        if let Some(origin) = self.service.relay_origin.filter(|_| is_expired) {
-                            tracing::warn!(broker.id = %origin, "closing the silent relay connection of an expired broker");
-                        }
-                        return CloseReason::Error(heartbeat_missed(silence_max));
-                    };
-                    if let Err(end) = self.handle_read(read).await {
-                        return end;
-                    }
-                }
-                () = shutdown.cancelled() => return CloseReason::Error(shutting_down()),
+            if let Err(end) = self.do_pending_work().await {
+                return end;
             }
-            let events = self.inbox.take();
-            if events.writer_stopped {
-                return CloseReason::Disconnected;
-            }
-            self.handle_events(events).await;
-            // The connection may be closing itself, and that request must still be answered.
-            if let Err(error) = self.handle_commands() {
-                return CloseReason::LoggedOut(error);
-            }
-            if self.reading_paused && !self.must_pause_reading() {
-                // Handle the frames that stayed in the buffer during the pause.
-                self.reading_paused = false;
-                if let Err(end) = self.handle_frames().await {
-                    return end;
-                }
-            }
-            self.pump();
-            self.start_next_lookup();
         }
     }
 
-    /// Whether this is the relay connection of a broker whose session has expired, so that its
-    /// consumers must soon release their messages (guarantee G13). `beats_often` remembers whether
-    /// that broker's release sends heartbeats often enough to tell it from a frozen one.
-    fn has_expired_origin(&self, beats_often: &mut bool) -> bool {
-        let Some(origin) = self.service.relay_origin else { return false };
-        let live = self.service.catalog.live_brokers();
-        let Some(record) = live.iter().find(|record| record.incarnation.broker == origin) else {
-            return *beats_often;
+    /// Waits for one event and handles it.
+    async fn handle_next_event(
+        &mut self,
+        origin: &mut RelayOrigin,
+        shutdown: &CancellationToken,
+    ) -> Result<(), CloseReason> {
+        let wake = self.wake_at();
+        let shards = Arc::clone(&self.service.shards);
+        let stalled = self.publishing.stalled_shard();
+        let silence_deadline = self.last_received_at + origin.silence_max(&self.service);
+        let frame_deadline = self.read_limiter.deadline();
+        let reads = self.read_limiter.may_read();
+        if reads {
+            self.reserve_read_buffer();
+        }
+        tokio::select! {
+            read = self.socket.read_buf(&mut self.read_buffer), if reads => {
+                self.handle_read(read).await?;
+            }
+            () = self.read_limiter.room() => self.last_received_at = tokio::time::Instant::now(),
+            () = sleep_until(frame_deadline) => {
+                return Err(CloseReason::Error(self.read_limiter.timeout_error()));
+            }
+            () = self.inbox.arrived() => {}
+            changed = self.changes.changed() => {
+                if changed.is_err() {
+                    return Err(CloseReason::Error(shutting_down()));
+                }
+                self.handle_catalog_change(origin).await?;
+            }
+            () = self.login.changed() => {
+                self.apply_user_changes().await.map_err(CloseReason::LoggedOut)?;
+            }
+            () = sleep_until(wake) => {
+                self.next_deadline_check = tokio::time::Instant::now() + DEADLINE_CHECK_INTERVAL;
+                self.publisher.tick();
+            }
+            () = wait_for_mailbox(&shards, stalled) => self.publisher.tick(),
+            Some(finished) = self.requests.join_next() => self.handle_finished(finished),
+            // The heartbeat timeout applies only while the socket is being read.
+            () = tokio::time::sleep_until(silence_deadline), if reads => {
+                self.handle_silence(origin).await?;
+            }
+            () = shutdown.cancelled() => return Err(CloseReason::Error(shutting_down())),
+        }
+        Ok(())
+    }
+
+    async fn handle_catalog_change(&mut self, origin: &mut RelayOrigin) -> Result<(), CloseReason> {
+        self.publisher.recheck_leaders();
+        self.publisher.set_broker_slow(self.service.metrics.slow.get() > 0);
+        origin.refresh(&self.service);
+        self.apply_user_changes().await.map_err(CloseReason::LoggedOut)
+    }
+
+    /// Closes a connection that has missed its heartbeats, unless one more read succeeds. If this
+    /// process was paused, the client's data is waiting in the socket.
+    async fn handle_silence(&mut self, origin: &RelayOrigin) -> Result<(), CloseReason> {
+        let read = self.socket.read_buf(&mut self.read_buffer);
+        let Ok(read) = timeout(Duration::ZERO, read).await else {
+            if origin.is_expired()
+                && let Some(broker) = self.service.relay_origin
+            {
+                tracing::warn!(broker.id = %broker, "closing the silent relay connection of an expired broker");
+            }
+            return Err(CloseReason::Error(heartbeat_missed(origin.silence_max(&self.service))));
         };
-        *beats_often = record.feature_level >= FEATURE_LEVEL_REQUEUE_CAUSES;
-        false
+        self.handle_read(read).await
+    }
+
+    /// Does the work that any event may have made possible.
+    async fn do_pending_work(&mut self) -> Result<(), CloseReason> {
+        let events = self.inbox.take();
+        if events.writer_stopped {
+            return Err(CloseReason::Disconnected);
+        }
+        self.handle_events(events).await;
+        // The connection may be closing itself, and that request must still be answered.
+        self.handle_commands().map_err(CloseReason::LoggedOut)?;
+        if self.reading_paused && !self.must_pause_reading() {
+            // Handle the frames that stayed in the buffer during the pause.
+            self.reading_paused = false;
+            self.handle_frames().await?;
+        }
+        self.pump();
+        self.start_next_lookup();
+        Ok(())
     }
 
     /// Handles the result of a socket read, then lingers for more publishes.
@@ -386,12 +396,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
 
     /// When the publisher next needs a tick.
     fn wake_at(&self) -> Option<tokio::time::Instant> {
-        let looks = self.publisher.bytes_in_flight() > 0 || self.publishing.credit_owed();
-        let look = looks.then_some(self.next_deadline_check);
-        let held = self.publisher.wake_at().map(tokio::time::Instant::from_std);
-        match (look, held) {
-            (Some(look), Some(held)) => Some(look.min(held)),
-            (look, held) => look.or(held),
+        let needs_check = self.publisher.bytes_in_flight() > 0 || self.publishing.credit_owed();
+        let check_at = needs_check.then_some(self.next_deadline_check);
+        let publisher_at = self.publisher.wake_at().map(tokio::time::Instant::from_std);
+        match (check_at, publisher_at) {
+            (Some(check_at), Some(publisher_at)) => Some(check_at.min(publisher_at)),
+            (check_at, publisher_at) => check_at.or(publisher_at),
         }
     }
 
@@ -418,23 +428,16 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
         // Recheck on every read, so that a revocation takes effect however much the client sends.
         self.apply_user_changes().await.map_err(CloseReason::LoggedOut)?;
         let filled = self.read_buffer.len() == self.read_buffer.capacity();
-        let (mut taken, mut turn) = (false, 0);
+        let mut has_decoded = false;
+        let mut cost_since_yield = 0;
         while !self.reading_paused {
             match self.codec.decode(&mut self.read_buffer) {
                 Ok(Some(frame)) => {
-                    turn += match frame {
-                        ClientFrame::Request { .. } | ClientFrame::UnreadableRequest { .. } => {
-                            REQUEST_COST_IN_FRAMES
-                        }
-                        ClientFrame::Publish(ref publish) if publish.messages.is_keyed() => {
-                            1 + publish.messages.count() as usize / KEYS_PER_FRAME_COST
-                        }
-                        _ => 1,
-                    };
+                    cost_since_yield += frame_cost(&frame);
                     self.handle_frame(frame).await?;
-                    taken = true;
-                    if turn >= FRAMES_PER_YIELD {
-                        turn = 0;
+                    has_decoded = true;
+                    if cost_since_yield >= FRAMES_PER_YIELD {
+                        cost_since_yield = 0;
                         tokio::task::yield_now().await;
                     }
                     self.reading_paused = self.must_pause_reading();
@@ -444,15 +447,14 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
                 Err(CodecError::Io(_)) => return Err(CloseReason::Disconnected),
             }
         }
-        if filled && taken {
+        if filled && has_decoded {
             self.grow_read_buffer();
         }
-        match self.reading_paused {
+        if self.reading_paused {
             // The buffer may hold complete frames, which need no reservation.
-            true => self.read_limiter.update_memory(&self.read_buffer),
-            false => {
-                self.read_limiter.track_partial_frame(&self.read_buffer, taken, self.read_bytes)
-            }
+            self.read_limiter.update_memory(&self.read_buffer);
+        } else {
+            self.read_limiter.track_partial_frame(&self.read_buffer, has_decoded, self.read_bytes);
         }
         self.send_settles().await;
         Ok(())
@@ -545,6 +547,19 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
             }
         }
         self.close_all_reply_queues().await;
+    }
+}
+
+/// How much a frame counts toward [`FRAMES_PER_YIELD`].
+fn frame_cost(frame: &ClientFrame) -> usize {
+    match frame {
+        ClientFrame::Request { .. } | ClientFrame::UnreadableRequest { .. } => {
+            REQUEST_COST_IN_FRAMES
+        }
+        ClientFrame::Publish(publish) if publish.messages.is_keyed() => {
+            1 + publish.messages.count() as usize / KEYS_PER_FRAME_COST
+        }
+        _ => 1,
     }
 }
 
