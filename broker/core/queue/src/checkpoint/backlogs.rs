@@ -30,36 +30,64 @@ struct RunV11 {
     is_stored: bool,
 }
 
+/// The previous run, from which the next one is delta-encoded.
+#[derive(Default)]
+struct Previous {
+    /// The position after its last message.
+    end: u64,
+    offset: u64,
+    seq: u64,
+    time_ms: u64,
+}
+
 pub(super) fn encode(backlogs: &Backlogs) -> BacklogsV11 {
-    let (mut end, mut last) = (0, [0_u64; 3]);
-    let runs = backlogs.runs().map(|(at, one)| {
-        let BacklogRun { run, first, time_ms, why, lacking, is_stored } = one;
-        let (gap, values) = (at.0 - end, [run.first.0, first.0, time_ms]);
-        let deltas = std::array::from_fn(|n| values[n].wrapping_sub(last[n]).cast_signed());
-        (end, last) = (at.0 + run.count(), values);
-        RunV11 { gap, count: run.count(), deltas, why: encode_reason(why), lacking, is_stored }
-    });
-    let targets = backlogs.targets().map(|(id, positions)| (id.0.as_u128(), positions.to_parts()));
-    BacklogsV11 { runs: runs.collect(), targets: targets.collect() }
+    let mut stored = BacklogsV11::default();
+    let mut previous = Previous::default();
+    for (position, BacklogRun { run, first, time_ms, why, lacking, is_stored }) in backlogs.runs() {
+        let gap = position.0 - previous.end;
+        let count = run.count();
+        let deltas = [
+            run.first.0.wrapping_sub(previous.offset).cast_signed(),
+            first.0.wrapping_sub(previous.seq).cast_signed(),
+            time_ms.wrapping_sub(previous.time_ms).cast_signed(),
+        ];
+        let why = encode_reason(why);
+        stored.runs.push(RunV11 { gap, count, deltas, why, lacking, is_stored });
+        previous = Previous { end: position.0 + count, offset: run.first.0, seq: first.0, time_ms };
+    }
+    for (id, positions) in backlogs.targets() {
+        stored.targets.push((id.0.as_u128(), positions.to_parts()));
+    }
+    stored
 }
 
 /// The inverse of [`encode`]. `None` if the input is invalid.
-pub(super) fn decode(BacklogsV11 { runs, targets }: BacklogsV11) -> Option<Backlogs> {
-    let target =
-        |(id, parts)| Some((QueueId(uuid::Uuid::from_u128(id)), OffsetSet::from_parts(parts)?));
-    let targets: Vec<_> = targets.into_iter().map(target).collect::<Option<_>>()?;
+pub(super) fn decode(stored: BacklogsV11) -> Option<Backlogs> {
+    let mut targets = Vec::with_capacity(stored.targets.len());
+    for (id, parts) in stored.targets {
+        targets.push((QueueId(uuid::Uuid::from_u128(id)), OffsetSet::from_parts(parts)?));
+    }
     // The bitmaps bound the counts, so that a corrupt count allocates nothing.
-    let mut left: u64 = targets.iter().map(|(_, positions)| positions.len()).sum();
-    let plus = |from: u64, count| from.checked_add(count).filter(|end| *end <= POSITION_MAX);
-    let (mut end, mut last) = (0, [0_u64; 3]);
-    let run = |RunV11 { gap, count, deltas, why, lacking, is_stored }| {
-        let at = plus(end, gap)?;
-        (end, left) = (plus(at, count)?, left.checked_sub(count)?);
-        last = std::array::from_fn(|n| last[n].wrapping_add_signed(deltas[n]));
-        let [offset, first, time_ms] = last;
-        let run = OffsetRange::new(Offset(offset), Offset(plus(offset, count)?));
-        let (first, why) = (Seq(first), decode_reason(why)?);
-        Some((Offset(at), BacklogRun { run, first, time_ms, why, lacking, is_stored }))
-    };
-    Backlogs::restore(runs.into_iter().map(run).collect::<Option<_>>()?, targets)
+    let mut positions_left: u64 = targets.iter().map(|(_, positions)| positions.len()).sum();
+    let mut runs = Vec::with_capacity(stored.runs.len());
+    let mut previous = Previous::default();
+    for RunV11 { gap, count, deltas, why, lacking, is_stored } in stored.runs {
+        positions_left = positions_left.checked_sub(count)?;
+        let position = add_positions(previous.end, gap)?;
+        let [offset_delta, seq_delta, time_delta] = deltas;
+        let offset = previous.offset.wrapping_add_signed(offset_delta);
+        let seq = previous.seq.wrapping_add_signed(seq_delta);
+        let time_ms = previous.time_ms.wrapping_add_signed(time_delta);
+        let run = OffsetRange::new(Offset(offset), Offset(add_positions(offset, count)?));
+        let why = decode_reason(why)?;
+        let decoded = BacklogRun { run, first: Seq(seq), time_ms, why, lacking, is_stored };
+        runs.push((Offset(position), decoded));
+        previous = Previous { end: add_positions(position, count)?, offset, seq, time_ms };
+    }
+    Backlogs::restore(runs, targets)
+}
+
+/// `from + count`, or `None` if the sum exceeds [`POSITION_MAX`].
+fn add_positions(from: u64, count: u64) -> Option<u64> {
+    from.checked_add(count).filter(|sum| *sum <= POSITION_MAX)
 }

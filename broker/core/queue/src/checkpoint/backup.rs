@@ -8,13 +8,15 @@ use bellwether_log::BackupRecord;
 use bellwether_protocol::ids::POSITION_MAX;
 use serde::{Deserialize, Serialize};
 
-use crate::backup_state::BackupState;
+use crate::backup_state::{BackupState, LastRestored, RestoreProgress};
 
 #[derive(Default, Serialize, Deserialize)]
 pub(super) struct BackupV13 {
     pauses: Vec<u64>,
     skipped: u64,
+    /// (Restore id, message count).
     restores: Vec<(u64, u64)>,
+    /// (Enqueued messages, time).
     last_restored: (u64, u64),
     /// The payload of an `Import` record with the remaining states.
     import: Option<Vec<u8>>,
@@ -22,12 +24,15 @@ pub(super) struct BackupV13 {
 
 /// `None` if there is nothing to store.
 pub(super) fn encode(state: &BackupState) -> Option<BackupV13> {
+    if *state == BackupState::default() {
+        return None;
+    }
     let BackupState { pauses, skipped, restores, last_restored, import } = state.clone();
-    (*state != BackupState::default()).then(|| BackupV13 {
+    Some(BackupV13 {
         pauses: pauses.into_iter().collect(),
         skipped,
-        restores: restores.into(),
-        last_restored,
+        restores: restores.iter().map(|restore| (restore.id, restore.messages)).collect(),
+        last_restored: (last_restored.enqueued, last_restored.time_ms),
         import: import.map(|import| BackupRecord::Import(*import).to_bytes().to_vec()),
     })
 }
@@ -40,12 +45,16 @@ pub(super) fn decode(stored: BackupV13) -> Option<BackupState> {
         Some(Ok(BackupRecord::Import(import))) => Some(Box::new(import)),
         Some(_) => return None,
     };
-    let (pauses, restores) = (pauses.into_iter().collect(), restores.into());
-    (skipped <= POSITION_MAX).then_some(BackupState {
-        pauses,
+    if skipped > POSITION_MAX {
+        return None;
+    }
+    let restores = restores.into_iter().map(|(id, messages)| RestoreProgress { id, messages });
+    let (enqueued, time_ms) = last_restored;
+    Some(BackupState {
+        pauses: pauses.into_iter().collect(),
         skipped,
-        restores,
-        last_restored,
+        restores: restores.collect(),
+        last_restored: LastRestored { enqueued, time_ms },
         import,
     })
 }

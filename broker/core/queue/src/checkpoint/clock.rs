@@ -9,10 +9,11 @@ use bellwether_log::ClockOffset;
 use crate::ClockOffsets;
 
 /// (First log time, Unix time minus log time, whether it is provisional).
-type OffsetV10 = (u64, i64, bool);
+pub(super) type OffsetV10 = (u64, i64, bool);
 
 pub(super) fn encode(offsets: &ClockOffsets) -> Vec<OffsetV10> {
-    offsets.changes().iter().map(|one| (one.from_ms, one.offset_ms, one.is_provisional)).collect()
+    let changes = offsets.changes().iter();
+    changes.map(|change| (change.from_ms, change.offset_ms, change.is_provisional)).collect()
 }
 
 /// The inverse of [`encode`]. `None` if the input is invalid.

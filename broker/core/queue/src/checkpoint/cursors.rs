@@ -26,19 +26,32 @@ pub(super) struct CursorV9 {
 }
 
 /// (First offset, end) of each range.
-type Acked = Vec<(u64, u64)>;
+pub(super) type Acked = Vec<(u64, u64)>;
 
 pub(super) fn encode(cursors: &BTreeMap<CursorName, Cursor>) -> Vec<CursorV9> {
-    let stored = |(name, &Cursor { offset, reader, is_held, .. }): (&CursorName, &Cursor)| {
-        CursorV9 { name: name.to_string(), offset: offset.0, reader, is_held }
-    };
-    cursors.iter().map(stored).collect()
+    let mut stored = Vec::with_capacity(cursors.len());
+    for (name, cursor) in cursors {
+        stored.push(CursorV9 {
+            name: name.to_string(),
+            offset: cursor.offset.0,
+            reader: cursor.reader,
+            is_held: cursor.is_held,
+        });
+    }
+    stored
 }
 
 /// `None` if no cursor has gaps.
 pub(super) fn encode_acked(cursors: &BTreeMap<CursorName, Cursor>) -> Option<Vec<Acked>> {
-    let acked = |one: &Cursor| one.acked.iter().map(|run| (run.first.0, run.end.0)).collect();
-    cursors.values().any(|one| !one.acked.is_empty()).then(|| cursors.values().map(acked).collect())
+    if cursors.values().all(|cursor| cursor.acked.is_empty()) {
+        return None;
+    }
+    let mut stored = Vec::with_capacity(cursors.len());
+    for cursor in cursors.values() {
+        let acked: Acked = cursor.acked.iter().map(|run| (run.first.0, run.end.0)).collect();
+        stored.push(acked);
+    }
+    Some(stored)
 }
 
 /// The inverse of [`encode`] and [`encode_acked`]. `None` if the input is invalid.
@@ -51,10 +64,14 @@ pub(super) fn decode(
         return None;
     }
     let range = |(first, end)| OffsetRange::new(Offset(first), Offset(end));
-    let cursor = |(CursorV9 { name, offset, reader, is_held }, acked): (_, Acked)| {
+    let mut cursors = BTreeMap::new();
+    for (CursorV9 { name, offset, reader, is_held }, acked) in stored.into_iter().zip(acked) {
         let acked = acked.into_iter().map(range).collect();
         let cursor = Cursor { offset: Offset(offset), acked, reader, is_held };
-        cursor.is_valid().then_some((CursorName::new(name).ok()?, cursor))
-    };
-    stored.into_iter().zip(acked).map(cursor).collect()
+        if !cursor.is_valid() {
+            return None;
+        }
+        cursors.insert(CursorName::new(name).ok()?, cursor);
+    }
+    Some(cursors)
 }

@@ -29,22 +29,35 @@ struct OriginV14 {
 
 /// `None` if no link has published to the queue.
 pub(super) fn encode(links: &LinkOrigins) -> Option<LinksV14> {
-    let stored = |origin: &Origin| {
-        let Origin { id, session, latest_s, ref newer, ref older, blocks, forgotten_below } =
-            *origin;
-        let (newer, older) = (newer.to_parts(), older.to_parts());
-        OriginV14 { id, session, latest_s, newer, older, blocks, forgotten_below }
-    };
-    let origins: Vec<_> = links.origins.iter().map(stored).collect();
-    (!origins.is_empty()).then_some(LinksV14 { origins, has_evicted: links.has_evicted })
+    if links.origins.is_empty() {
+        return None;
+    }
+    let origins = links.origins.iter().map(encode_origin).collect();
+    Some(LinksV14 { origins, has_evicted: links.has_evicted })
 }
 
 /// The inverse of [`encode`]. `None` if the input is invalid.
-pub(super) fn decode(LinksV14 { origins, has_evicted }: LinksV14) -> Option<LinkOrigins> {
-    let origin = |OriginV14 { id, session, latest_s, newer, older, blocks, forgotten_below }| {
-        let (newer, older) = (OffsetSet::from_parts(newer)?, OffsetSet::from_parts(older)?);
-        Some(Origin { id, session, latest_s, newer, older, blocks, forgotten_below })
-    };
-    let origins: Vec<_> = origins.into_iter().map(origin).collect::<Option<_>>()?;
-    (origins.len() <= LINK_ORIGINS_MAX).then_some(LinkOrigins { origins, has_evicted })
+pub(super) fn decode(stored: LinksV14) -> Option<LinkOrigins> {
+    if stored.origins.len() > LINK_ORIGINS_MAX {
+        return None;
+    }
+    let mut origins = Vec::with_capacity(stored.origins.len());
+    for origin in stored.origins {
+        origins.push(decode_origin(origin)?);
+    }
+    Some(LinkOrigins { origins, has_evicted: stored.has_evicted })
+}
+
+fn encode_origin(origin: &Origin) -> OriginV14 {
+    let Origin { id, session, latest_s, ref newer, ref older, blocks, forgotten_below } = *origin;
+    let newer = newer.to_parts();
+    let older = older.to_parts();
+    OriginV14 { id, session, latest_s, newer, older, blocks, forgotten_below }
+}
+
+fn decode_origin(stored: OriginV14) -> Option<Origin> {
+    let OriginV14 { id, session, latest_s, newer, older, blocks, forgotten_below } = stored;
+    let newer = OffsetSet::from_parts(newer)?;
+    let older = OffsetSet::from_parts(older)?;
+    Some(Origin { id, session, latest_s, newer, older, blocks, forgotten_below })
 }
