@@ -1,7 +1,7 @@
 //! Updates the leader's state for each log record: once when the record is appended, and again when
 //! it is committed.
 
-use bellwether_log::{DelayedRun, Record, RemovalReason};
+use bellwether_log::{DelayedRun, Enqueue, Record, RemovalReason};
 use bellwether_protocol::error::BrokenInvariant;
 use bellwether_protocol::ids::{Offset, OffsetRange};
 
@@ -86,14 +86,7 @@ impl LeaderState {
             | Record::Clock(_) => {}
             Record::Release { ranges } => self.commit_release(ranges, state),
             Record::Consumers(consumers) => self.consumer_log.on_committed(consumers),
-            Record::Enqueue(enqueue) => {
-                self.tail.on_committed(enqueue, state);
-                self.length.on_committed(enqueue);
-                self.schedule_expiry(base, enqueue, state, guards);
-                if self.waiting.delivers_out_of_order(state) {
-                    self.advance_cursor(state.applied, state);
-                }
-            }
+            Record::Enqueue(enqueue) => self.commit_enqueue(base, enqueue, state, guards),
             Record::Transfer(_) => {
                 self.transfers.on_committed();
                 // `gone` holds only moved messages here. Dead letters had already left the
@@ -129,18 +122,39 @@ impl LeaderState {
             Record::Purge { .. }
             | Record::Remove { why: RemovalReason::Expired | RemovalReason::Dropped, .. }
             | Record::DeadLetter { why: RemovalReason::Expired | RemovalReason::Dropped, .. } => {
-                let count: u64 = gone.iter().map(|run| run.count()).sum();
-                let Some(left) = self.purging.checked_sub(count) else {
-                    let all = OffsetRange::new(Offset(0), base);
-                    return Err(broken(
-                        base,
-                        "more messages were removed than were marked for removal",
-                        all,
-                    ));
-                };
-                self.purging = left;
+                self.commit_purging(base, gone)?;
             }
         }
+        Ok(())
+    }
+
+    fn commit_enqueue(
+        &mut self,
+        base: Offset,
+        enqueue: &Enqueue,
+        state: &State,
+        guards: &mut Guards,
+    ) {
+        self.tail.on_committed(enqueue, state);
+        self.length.on_committed(enqueue);
+        self.schedule_expiry(base, enqueue, state, guards);
+        if self.waiting.delivers_out_of_order(state) {
+            self.advance_cursor(state.applied, state);
+        }
+    }
+
+    /// Clears the purging state of messages that a committed record removed.
+    fn commit_purging(
+        &mut self,
+        base: Offset,
+        gone: &[OffsetRange],
+    ) -> Result<(), BrokenInvariant> {
+        let count: u64 = gone.iter().map(|run| run.count()).sum();
+        let Some(left) = self.purging.checked_sub(count) else {
+            let what = "more messages were removed than were marked for removal";
+            return Err(broken(base, what, OffsetRange::new(Offset(0), base)));
+        };
+        self.purging = left;
         Ok(())
     }
 

@@ -1,13 +1,88 @@
-//! The queue state machine. Its replicated state results from applying committed records, and is
-//! identical on every replica. The leader adds its own state for consumers and deliveries. The
-//! crate uses no clock, file or socket: records go in and effects come out.
+//! The queue state machine: turns a queue's replicated log into deliveries. The crate uses no
+//! clock, file or socket. Records and the time go in, and effects and new records come out. The
+//! shard stores and replicates the records. G1 to G20 are the guarantees in `ARCHITECTURE.md`.
 //!
-//! The caller appends each record that the state machine asks for (a settle, a requeue, a purge or
-//! an admitted enqueue). It calls [`Queue::appended`] at once, and [`Queue::apply`] when the record
-//! is committed. [`Queue::stamp_window`] and [`Queue::apply_header`] accompany these two calls.
+//! # Messages are offsets
 //!
-//! Entry points: `Queue::admit` deduplicates publishes, `Queue::dispatch` delivers, `Queue::settle`
-//! and `Queue::requeue` handle acks and nacks, and `Queue::advance_time` expires messages.
+//! Each enqueued message takes one log offset, which identifies it from then on. The state machine
+//! holds no message bodies, only sets of offsets and attributes per *run* of consecutive offsets.
+//! An [`Effect::Deliver`] names a run, and the caller reads the bodies from the log.
+//!
+//! # Two layers of state
+//!
+//! A [`Queue`] consists of:
+//!
+//! - The *replicated state* (`state.rs`), which only committed records change. It holds the
+//!   unsettled messages, their requeue counts, priorities and deadlines, the dead letters, and each
+//!   producer's last sequence number. A checkpoint (`checkpoint.rs`) is this state in bytes.
+//! - The *leader's state* (`leader.rs`), which exists from [`Queue::start_leading`] to
+//!   [`Queue::stop_leading`]. It holds the consumers, the messages that each one holds, and what
+//!   the uncommitted records will change. A failover loses it.
+//!
+//! # Each record takes three steps
+//!
+//! 1. The leader *decides*. A method such as [`Queue::admit`], [`Queue::settle`] or
+//!    [`Queue::purge`] checks a request, and says what to append.
+//! 2. The caller *appends* the record with the window from [`Queue::stamp_window`], and calls
+//!    [`Queue::appended`] at once. The leader's later decisions then take the record into account.
+//! 3. The record *commits*. Every replica calls [`Queue::apply`] and [`Queue::apply_header`].
+//!
+//! `leader_records.rs` has the leader's part of steps 2 and 3. The leader stops delivering a
+//! message as soon as its removal is appended. A new or requeued message, however, becomes
+//! deliverable only when its record commits.
+//!
+//! # The life of a message
+//!
+//! ```text
+//!  enqueue commits         dispatch          settle             removal commits
+//! ----------------> ready ----------> held ---------> pending -----------------> removed
+//!                     ^                                  |
+//!                     +--------- requeue commits --------+
+//! ```
+//!
+//! - **Publish.** [`Queue::admit`] compares the producer's sequence numbers with its last one in
+//!   the log, committed or not, so that a retry is stored once (G7, `deduplication.rs`).
+//! - **Deliver.** [`Queue::dispatch`] takes the ready messages by priority and then by offset
+//!   (`waiting.rs`), and shares them among the consumers that have prefetch left (`dispatch/`). In
+//!   a plain queue, a cursor separates the messages that this leader has dispatched from those that
+//!   it has not, and a set holds the requeued ones below the cursor.
+//! - **Settle.** [`Queue::settle`] takes messages from their consumer and frees its prefetch. They
+//!   are *pending* until the record of the ack, or the records of [`Queue::requeue`], commit. A
+//!   requeued message returns to its original position (G5).
+//!
+//! A message can also wait for its due time (`schedule.rs`), a retry delay (`retry_delays.rs`) or
+//! an older message of its group (`groups.rs`). It can leave through expiry (`expiry.rs`), a length
+//! limit (`length_limit.rs`), the delivery limit (`retries.rs`) or a purge. With dead-lettering, a
+//! rejected, expired, dropped or poison message stays in the replicated state until its target
+//! queues have stored it (`dead_letters.rs`). `LeaderState` lists every state of a message.
+//!
+//! A stream uses the same replicated state. Reading removes nothing from it, and only retention
+//! does (`stream.rs`).
+//!
+//! # Failover
+//!
+//! Deliveries are not logged, so a new leader does not know who holds a message, and treats a held
+//! one as ready. Delivery is therefore at-least-once. Three mechanisms limit the effects:
+//!
+//! - A consumer that reattaches *claims* its messages and keeps them (`leader/claims.rs`).
+//! - The *consumer log* tells the new leader which consumers to wait for (G13, `consumer_log.rs`).
+//! - The *delivery window* in each batch header bounds what the old leader can have delivered, so
+//!   the new leader need not mark the whole backlog as redelivered (G5, `delivery_window.rs`).
+//!
+//! # Invariants
+//!
+//! - Replicas that have applied the same records have equal states, down to the bytes of their
+//!   checkpoints. Time reaches the replicated state only through records, so a message expires or
+//!   is released only when a record says so.
+//! - Only committed messages are delivered (G4).
+//! - Within an epoch, at most one consumer holds a message, and prefetch is never exceeded (G6).
+//! - A message whose settle is committed is never delivered again (G3). A leader therefore starts
+//!   only when it has applied the log up to and including its epoch start.
+//! - Every enqueued message is unsettled, is a waiting dead letter, or is in exactly one counter of
+//!   removed messages (G9, [`Queue::counts`]).
+//!
+//! [`Queue::apply`] returns [`BrokenInvariant`] for a record that no correct leader can have
+//! written, and the replica must then stop (G12).
 
 mod ack_timeout;
 mod backup;
@@ -162,7 +237,7 @@ impl Queue {
         effects: &mut Vec<Effect>,
     ) -> Result<(), BrokenInvariant> {
         let mut gone = Vec::new();
-        let bytes = self.state.sizes.total();
+        let bytes_before = self.state.sizes.total();
         let ends_transfer =
             matches!(record, Record::CompleteTransfer { .. } | Record::TransferProgress { .. });
         let moved: Option<OffsetSet> =
@@ -174,13 +249,14 @@ impl Queue {
         {
             serving.delay_imported(run, &self.state);
         }
-        let heads = self.state.is_grouped.then(|| self.state.index.groups.take_new_heads());
+        let new_heads = self.state.is_grouped.then(|| self.state.index.groups.take_new_heads());
         if let Some(serving) = &mut self.serving {
-            heads
-                .iter()
-                .flat_map(OffsetSet::iter)
-                .for_each(|run| serving.waiting.unblock(run, &self.state));
-            serving.length.on_removed(bytes.saturating_sub(self.state.sizes.total()));
+            if let Some(new_heads) = &new_heads {
+                for run in new_heads.iter() {
+                    serving.waiting.unblock(run, &self.state);
+                }
+            }
+            serving.length.on_removed(bytes_before.saturating_sub(self.state.sizes.total()));
             serving.on_committed(base, record, &gone, &self.state, &mut self.guards)?;
             if let Some(moved) = &moved {
                 serving.requeue_failed_moves(moved, &self.state);
@@ -191,10 +267,7 @@ impl Queue {
             effects.push(Effect::Purged { messages });
         }
         if let Some(moved) = moved {
-            self.recent_dead_letters.extend(gone.iter().filter(|run| !moved.contains(**run)));
-            self.recent_dead_letters.drain(
-                ..self.recent_dead_letters.len().saturating_sub(RECENT_DEAD_LETTER_RUNS_MAX),
-            );
+            self.remember_dead_letters(&gone, &moved);
         }
         if let Record::DeadLetter { .. } = record {
             let messages = gone.iter().map(|run| run.count()).sum();
@@ -207,6 +280,13 @@ impl Queue {
         }
         effects.extend(gone.into_iter().map(|run| Effect::Removed { run }));
         Ok(())
+    }
+
+    /// Adds the runs that a transfer has delivered, except `moved`, to the recent dead letters.
+    fn remember_dead_letters(&mut self, transferred: &[OffsetRange], moved: &OffsetSet) {
+        self.recent_dead_letters.extend(transferred.iter().filter(|run| !moved.contains(**run)));
+        let excess = self.recent_dead_letters.len().saturating_sub(RECENT_DEAD_LETTER_RUNS_MAX);
+        self.recent_dead_letters.drain(..excess);
     }
 
     /// Starts serving consumers as the leader of `epoch`. Call it only after every record up to and
@@ -306,15 +386,16 @@ impl Queue {
         now_ms: u64,
     ) -> Vec<Record> {
         let Some(serving) = &self.serving else { return Vec::new() };
-        let (back, out) = serving.retries.split(ranges, &self.state);
-        if !out.is_empty() {
-            self.guards.held(Guard::DeliveryLimit);
+        let (requeued, poison) = serving.retries.split(ranges, &self.state);
+        let mut records = Vec::new();
+        if !requeued.is_empty() {
+            records.push(serving.retries.record(cause, requeued, now_ms, &self.state));
         }
-        let back =
-            (!back.is_empty()).then(|| serving.retries.record(cause, back, now_ms, &self.state));
-        let out =
-            (!out.is_empty()).then(|| serving.removal_record(RemovalReason::Undeliverable, out));
-        back.into_iter().chain(out).collect()
+        if !poison.is_empty() {
+            self.guards.held(Guard::DeliveryLimit);
+            records.push(serving.removal_record(RemovalReason::Undeliverable, poison));
+        }
+        records
     }
 
     /// Limits a pull consumer to `messages` more deliveries, until the next grant. A consumer that

@@ -95,6 +95,21 @@ impl State {
                 format!("a record is out of order: the next offset to apply is {}", self.applied);
             return Err(BrokenInvariant { what, at: base });
         }
+        self.apply_by_kind(base, record, gone)?;
+        // A moved message keeps its place in its group until the move has succeeded.
+        if self.is_grouped && !gone.is_empty() && !matches!(record, Record::Transfer(_)) {
+            self.index.groups.remove(gone);
+        }
+        self.applied = base.plus(u64::from(record.count()));
+        Ok(())
+    }
+
+    fn apply_by_kind(
+        &mut self,
+        base: Offset,
+        record: &Record,
+        gone: &mut Vec<OffsetRange>,
+    ) -> Result<(), BrokenInvariant> {
         match record {
             Record::EpochStart { time_ms, .. } => self.advance_time(*time_ms),
             Record::Enqueue(enqueue) => self.enqueue(base, enqueue)?,
@@ -103,28 +118,9 @@ impl State {
                 expect_below(base, ranges)?;
                 self.settled += self.remove_messages(ranges, gone);
             }
-            Record::Requeue { ranges } => {
-                expect_below(base, ranges)?;
-                self.count_requeues(ranges);
-                ranges.iter().for_each(|range| self.delays.remove(*range));
-            }
-            Record::DelayedRequeue { runs } => {
-                let ranges: Vec<_> = runs.iter().map(|postponed| postponed.run).collect();
-                expect_below(base, &ranges)?;
-                self.count_requeues(&ranges);
-                for DelayedRun { run, until_ms } in runs {
-                    for run in self.unsettled.runs(*run) {
-                        self.delays.set(run, *until_ms);
-                    }
-                }
-            }
-            Record::Release { ranges } => {
-                expect_below(base, ranges)?;
-                for range in ranges {
-                    self.released.extend(self.scheduled.runs(*range));
-                    self.unschedule(*range);
-                }
-            }
+            Record::Requeue { ranges } => self.requeue(base, ranges)?,
+            Record::DelayedRequeue { runs } => self.requeue_with_delays(base, runs)?,
+            Record::Release { ranges } => self.release_scheduled(base, ranges)?,
             Record::Trim { below } => {
                 let trimmed = [OffsetRange::new(Offset(0), *below)];
                 expect_below(base, &trimmed)?;
@@ -137,10 +133,7 @@ impl State {
             }
             Record::Cursors(changes) => {
                 for (name, cursor) in changes {
-                    match cursor {
-                        Some(cursor) => self.cursors.insert(name.clone(), cursor.clone()),
-                        None => self.cursors.remove(name),
-                    };
+                    self.set_cursor(name, cursor.as_ref());
                 }
             }
             Record::Purge { below, held } => {
@@ -151,27 +144,10 @@ impl State {
             Record::Remove { why, ranges } => {
                 expect_below(base, ranges)?;
                 let removed = self.remove_messages(ranges, gone);
-                match why {
-                    RemovalReason::Expired => self.expired += removed,
-                    RemovalReason::Undeliverable => self.undeliverable += removed,
-                    RemovalReason::Dropped => self.dropped += removed,
-                    RemovalReason::Rejected | RemovalReason::Moved => self.settled += removed,
-                }
+                self.count_removed(*why, removed);
             }
-            Record::DeadLetter { why, ranges } => {
-                expect_below(base, ranges)?;
-                self.remove_messages(ranges, gone);
-                for run in gone.iter() {
-                    self.dead_letters.add(*why, *run);
-                }
-            }
-            Record::Transfer(post) => {
-                let runs: Vec<_> = post.runs.iter().map(|letter| letter.run).collect();
-                expect_below(base, &runs)?;
-                self.remove_moved(base, post, gone)?;
-                self.dead_letters.transfer(base, post)?;
-                self.advance_time(post.time_ms);
-            }
+            Record::DeadLetter { why, ranges } => self.dead_letter(base, *why, ranges, gone)?,
+            Record::Transfer(transfer) => self.start_transfer(base, transfer, gone)?,
             Record::CompleteTransfer { reroute } => {
                 expect_below(base, reroute)?;
                 let outcome = self.dead_letters.complete_transfer(base, reroute, gone)?;
@@ -182,11 +158,6 @@ impl State {
                 self.count_transferred(outcome);
             }
         }
-        // A moved message keeps its place in its group until the move has succeeded.
-        if self.is_grouped && !gone.is_empty() && !matches!(record, Record::Transfer(_)) {
-            self.index.groups.remove(gone);
-        }
-        self.applied = base.plus(u64::from(record.count()));
         Ok(())
     }
 
@@ -235,6 +206,90 @@ impl State {
             self.scheduled.extend(scheduled);
             self.index.on_enqueued(base, enqueue);
         }
+        Ok(())
+    }
+
+    fn requeue(&mut self, base: Offset, ranges: &[OffsetRange]) -> Result<(), BrokenInvariant> {
+        expect_below(base, ranges)?;
+        self.count_requeues(ranges);
+        for range in ranges {
+            self.delays.remove(*range);
+        }
+        Ok(())
+    }
+
+    fn requeue_with_delays(
+        &mut self,
+        base: Offset,
+        runs: &[DelayedRun],
+    ) -> Result<(), BrokenInvariant> {
+        let ranges: Vec<_> = runs.iter().map(|delayed| delayed.run).collect();
+        expect_below(base, &ranges)?;
+        self.count_requeues(&ranges);
+        for delayed in runs {
+            for run in self.unsettled.runs(delayed.run) {
+                self.delays.set(run, delayed.until_ms);
+            }
+        }
+        Ok(())
+    }
+
+    fn release_scheduled(
+        &mut self,
+        base: Offset,
+        ranges: &[OffsetRange],
+    ) -> Result<(), BrokenInvariant> {
+        expect_below(base, ranges)?;
+        for range in ranges {
+            self.released.extend(self.scheduled.runs(*range));
+            self.unschedule(*range);
+        }
+        Ok(())
+    }
+
+    /// Stores a cursor, or deletes it if `cursor` is `None`.
+    fn set_cursor(&mut self, name: &CursorName, cursor: Option<&Cursor>) {
+        match cursor {
+            Some(cursor) => self.cursors.insert(name.clone(), cursor.clone()),
+            None => self.cursors.remove(name),
+        };
+    }
+
+    fn count_removed(&mut self, why: RemovalReason, messages: u64) {
+        match why {
+            RemovalReason::Expired => self.expired += messages,
+            RemovalReason::Undeliverable => self.undeliverable += messages,
+            RemovalReason::Dropped => self.dropped += messages,
+            RemovalReason::Rejected | RemovalReason::Moved => self.settled += messages,
+        }
+    }
+
+    fn dead_letter(
+        &mut self,
+        base: Offset,
+        why: RemovalReason,
+        ranges: &[OffsetRange],
+        gone: &mut Vec<OffsetRange>,
+    ) -> Result<(), BrokenInvariant> {
+        expect_below(base, ranges)?;
+        self.remove_messages(ranges, gone);
+        for run in gone.iter() {
+            self.dead_letters.add(why, *run);
+        }
+        Ok(())
+    }
+
+    fn start_transfer(
+        &mut self,
+        base: Offset,
+        transfer: &Transfer,
+        gone: &mut Vec<OffsetRange>,
+    ) -> Result<(), BrokenInvariant> {
+        let runs: Vec<_> = transfer.runs.iter().map(|part| part.run).collect();
+        expect_below(base, &runs)?;
+        self.remove_moved(base, transfer, gone)?;
+        self.dead_letters.transfer(base, transfer)?;
+        self.advance_time(transfer.time_ms);
         Ok(())
     }
 
@@ -292,11 +347,11 @@ impl State {
     fn remove_moved(
         &mut self,
         base: Offset,
-        post: &Transfer,
+        transfer: &Transfer,
         gone: &mut Vec<OffsetRange>,
     ) -> Result<(), BrokenInvariant> {
-        let moved = post.runs.iter().filter(|letter| letter.why == RemovalReason::Moved);
-        let moved: Vec<_> = moved.map(|letter| letter.run).collect();
+        let moved = transfer.runs.iter().filter(|part| part.why == RemovalReason::Moved);
+        let moved: Vec<_> = moved.map(|part| part.run).collect();
         if moved.iter().any(|run| !self.unsettled.contains(*run)) {
             let what = "a moved message is not in the queue".to_owned();
             return Err(BrokenInvariant { what, at: base });
