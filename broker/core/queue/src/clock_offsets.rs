@@ -29,15 +29,29 @@ impl ClockOffsets {
         let replaced = self.0.pop_if(|last| last.is_provisional);
         let before = self.current();
         if change.is_provisional || change.offset_ms != before.offset_ms {
-            let from_ms = replaced.unwrap_or(change).from_ms.max(before.from_ms);
-            self.0.push(ClockOffset { from_ms, ..change });
+            let start_ms = replaced.map_or(change.from_ms, |provisional| provisional.from_ms);
+            self.0.push(ClockOffset { from_ms: start_ms.max(before.from_ms), ..change });
         }
         if self.0.len() > CHANGES_MAX {
-            let pairs = self.history().zip(&self.0[..CHANGES_MAX]);
-            let sizes = pairs.map(|(before, after)| before.offset_ms.abs_diff(after.offset_ms));
-            let smallest = sizes.zip(0..).min().map_or(0, |(_, index)| index);
-            self.0.remove(smallest);
+            self.forget_smallest_change();
         }
+    }
+
+    /// Forgets the change that moved the offset least, or the oldest of several. The offset in
+    /// force is never forgotten.
+    fn forget_smallest_change(&mut self) {
+        let mut smallest_index = 0;
+        let mut smallest_step_ms = u64::MAX;
+        let mut previous = ClockOffset::default();
+        for (index, change) in self.0[..CHANGES_MAX].iter().enumerate() {
+            let step_ms = change.offset_ms.abs_diff(previous.offset_ms);
+            if step_ms < smallest_step_ms {
+                smallest_index = index;
+                smallest_step_ms = step_ms;
+            }
+            previous = *change;
+        }
+        self.0.remove(smallest_index);
     }
 
     /// The Unix time that the clocks showed at a log time.
@@ -51,12 +65,21 @@ impl ClockOffsets {
     /// the time of the correction if they skipped it.
     #[must_use]
     pub fn log_time_ms(&self, unix_ms: u64) -> u64 {
-        let ends = self.0.iter().map(|next| next.from_ms).chain([u64::MAX]);
-        let candidates = self.history().zip(ends).filter_map(|(period, end_ms)| {
+        let period_ends = self.0.iter().map(|next| next.from_ms).chain([u64::MAX]);
+        let mut shown_at: Option<u64> = None;
+        let mut skipped_at: Option<u64> = None;
+        for (period, end_ms) in self.history().zip(period_ends) {
             let log_ms = unix_ms.saturating_add_signed(period.offset_ms.saturating_neg());
-            (log_ms >= period.from_ms).then_some((log_ms < end_ms, log_ms.min(end_ms)))
-        });
-        candidates.max().map_or(unix_ms, |(_, log_ms)| log_ms)
+            if log_ms < period.from_ms {
+                continue;
+            }
+            if log_ms < end_ms {
+                shown_at = shown_at.max(Some(log_ms));
+            } else {
+                skipped_at = skipped_at.max(Some(end_ms));
+            }
+        }
+        shown_at.or(skipped_at).unwrap_or(unix_ms)
     }
 
     pub(crate) fn changes(&self) -> &[ClockOffset] {
@@ -65,7 +88,10 @@ impl ClockOffsets {
 
     /// The inverse of [`Self::changes`]. `None` if the input is invalid.
     pub(crate) fn from_changes(changes: Vec<ClockOffset>) -> Option<ClockOffsets> {
-        let is_valid = changes.len() <= CHANGES_MAX && changes.is_sorted_by_key(|one| one.from_ms);
-        is_valid.then_some(ClockOffsets(changes))
+        let is_in_order = changes.is_sorted_by_key(|change| change.from_ms);
+        if changes.len() > CHANGES_MAX || !is_in_order {
+            return None;
+        }
+        Some(ClockOffsets(changes))
     }
 }

@@ -3,13 +3,14 @@
 //! Messages in transfer are listed apart and by position, because their targets must get them in
 //! that order and not by offset. Positions do not change while the queue is paused.
 
-use bellwether_log::MessageState;
-use bellwether_protocol::ids::{Offset, OffsetRange, QueueId};
+use bellwether_log::{MessageState, Transfer};
+use bellwether_protocol::ids::{Offset, OffsetRange};
 use bellwether_protocol::saved::{PAGE_MESSAGES_MAX, PAGE_RUNS_MAX, PAGE_TARGETS_MAX};
 
 use crate::Queue;
 use crate::dead_letters::REASONS;
 use crate::state::State;
+use crate::transfer_backlog::BacklogRun;
 
 /// Messages with consecutive offsets and the same state.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -39,11 +40,13 @@ impl Queue {
     /// A page of a stream's messages at the stream offsets `within`.
     #[must_use]
     pub fn export_stream(&self, within: OffsetRange) -> Vec<ExportedRun> {
-        let [first, end] = [within.first, within.end].map(|at| self.to_log_offset(at));
+        let first = self.to_log_offset(within.first);
+        let end = self.to_log_offset(within.end);
         let mut runs = self.export(OffsetRange::new(first, end));
         let mut next = within.first.max(self.stream_offsets().first);
         for exported in &mut runs {
-            (exported.position, next) = (next, next.plus(exported.run.count()));
+            exported.position = next;
+            next = next.plus(exported.run.count());
         }
         runs
     }
@@ -51,31 +54,49 @@ impl Queue {
     /// A page of the messages at the positions `within`: the backlogs, then the current transfer.
     #[must_use]
     pub fn export_transfers(&self, within: OffsetRange) -> Vec<ExportedRun> {
-        let (backlogs, current) =
-            (self.state.dead_letters.backlogs(), self.state.dead_letters.current());
+        let backlogs = self.state.dead_letters.backlogs();
         let deferred = backlogs.lacking_from(within.first).map(|(position, piece, targets)| {
-            let (why, time_ms, is_stored) = (piece.why, piece.time_ms, piece.is_stored);
-            leaving(position, piece.run, MessageState::Leaving { why, targets, time_ms, is_stored })
+            let BacklogRun { run, why, time_ms, is_stored, .. } = piece;
+            leaving(position, run, MessageState::Leaving { why, targets, time_ms, is_stored })
         });
-        let current = current.into_iter().flat_map(|transfer| {
-            transfer.numbered_runs().map(move |(first, letter)| {
-                let targets: Vec<QueueId> = transfer.route_of(letter).to_vec();
-                let (why, time_ms) = (letter.why, transfer.time_ms);
-                let state = MessageState::Leaving { why, targets, time_ms, is_stored: false };
-                leaving(backlogs.end().plus(first.0 - transfer.first.0), letter.run, state)
-            })
-        });
-        let before_end = deferred.chain(current).take_while(|it| it.position < within.end);
-        let clipped = before_end.filter_map(|whole| {
-            let offset_at = |at: Offset| {
-                whole.run.first.plus(at.0.saturating_sub(whole.position.0)).min(whole.run.end)
-            };
-            let run = OffsetRange::new(offset_at(within.first), offset_at(within.end));
-            (run.count() > 0).then(|| leaving(whole.position.max(within.first), run, whole.state))
-        });
-        // Each run costs a look at every target.
-        page(clipped.take((PAGE_TARGETS_MAX / backlogs.targets().len().max(1)).max(1)))
+        let transfer = self.state.dead_letters.current();
+        let current =
+            transfer.into_iter().flat_map(|transfer| in_transfer(transfer, backlogs.end()));
+        let clipped = deferred
+            .chain(current)
+            .take_while(|exported| exported.position < within.end)
+            .filter_map(|exported| clip(exported, within));
+        // Listing one run checks every target, so a page has fewer runs if there are many targets.
+        let target_count = backlogs.targets().len().max(1);
+        let runs_max = (PAGE_TARGETS_MAX / target_count).max(1);
+        page(clipped.take(runs_max))
     }
+}
+
+/// The runs of the current transfer, whose first message has the position `start`.
+fn in_transfer(transfer: &Transfer, start: Offset) -> impl Iterator<Item = ExportedRun> + '_ {
+    transfer.numbered_runs().map(move |(first, part)| {
+        let state = MessageState::Leaving {
+            why: part.why,
+            targets: transfer.route_of(part).to_vec(),
+            time_ms: transfer.time_ms,
+            is_stored: false,
+        };
+        leaving(start.plus(first.0 - transfer.first.0), part.run, state)
+    })
+}
+
+/// The part of `whole` that lies at the positions `within`, if any does.
+fn clip(whole: ExportedRun, within: OffsetRange) -> Option<ExportedRun> {
+    let offset_at = |position: Offset| {
+        let skipped = position.0.saturating_sub(whole.position.0);
+        whole.run.first.plus(skipped).min(whole.run.end)
+    };
+    let run = OffsetRange::new(offset_at(within.first), offset_at(within.end));
+    if run.count() == 0 {
+        return None;
+    }
+    Some(leaving(whole.position.max(within.first), run, whole.state))
 }
 
 fn leaving(position: Offset, run: OffsetRange, state: MessageState) -> ExportedRun {
@@ -100,17 +121,23 @@ fn unsettled(state: &State, mut within: OffsetRange) -> impl Iterator<Item = Exp
 
 /// The first of `runs` that fit into a page and whose offsets ascend, so that one read finds them.
 fn page(runs: impl Iterator<Item = ExportedRun>) -> Vec<ExportedRun> {
-    let (mut page, mut left, mut named) = (Vec::<ExportedRun>::new(), PAGE_MESSAGES_MAX, 0);
+    let mut page: Vec<ExportedRun> = Vec::new();
+    let mut messages_left = PAGE_MESSAGES_MAX;
+    let mut target_count = 0;
     for mut next in runs.take(PAGE_RUNS_MAX) {
         if let MessageState::Leaving { targets, .. } = &next.state {
-            named += targets.len();
+            target_count += targets.len();
         }
-        let is_full = left == 0 || named > PAGE_TARGETS_MAX;
-        if page.last().is_some_and(|last| is_full || next.run.first < last.run.end) {
-            break;
+        // A page always takes its first run, so that the backup advances.
+        if let Some(last) = page.last() {
+            let is_full = messages_left == 0 || target_count > PAGE_TARGETS_MAX;
+            let ascends = next.run.first >= last.run.end;
+            if is_full || !ascends {
+                break;
+            }
         }
-        next.run.end = next.run.end.min(next.run.first.plus(left));
-        left -= next.run.count();
+        next.run.end = next.run.end.min(next.run.first.plus(messages_left));
+        messages_left -= next.run.count();
         page.push(next);
     }
     page

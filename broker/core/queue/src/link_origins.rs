@@ -29,6 +29,9 @@ const BLOCKS_MAX: u32 = 256;
 /// How much a message's timestamp may differ between two leaders of its source.
 const TIMESTAMP_TOLERANCE_S: u64 = 2;
 
+/// The `forgotten_below` of a new origin in a queue that may have evicted it earlier.
+const ANY_ID_FORGOTTEN: u64 = u64::MAX;
+
 const PREFIX: &str = "@link/";
 
 /// The producer of a link's messages. Records hold it as a name that no client can choose:
@@ -105,7 +108,7 @@ impl Queue {
     ) -> Result<Vec<OffsetRange>, ErrorBody> {
         let all = self.serving.as_ref().map_or(&self.state.links, |serving| serving.tail.links());
         let new = all.new_origin(producer);
-        let known = all.origins.iter().rfind(|one| one.id == producer.origin).unwrap_or(&new);
+        let known = all.origins.iter().rfind(|origin| origin.id == producer.origin).unwrap_or(&new);
         let origin = if known.is_rewound_by(producer, ids) { &new } else { known };
         let missing = origin.missing(ids);
         let Some(first) = missing.first() else { return Ok(missing) };
@@ -130,10 +133,10 @@ impl LinkOrigins {
         let Some(producer) = LinkProducer::of(&mark.name) else { return false };
         let end = mark.first.0.saturating_add(enqueue.messages.count().into());
         let ids = OffsetRange::new(Offset(mark.first.0), Offset(end));
-        let at = self.origins.iter().rposition(|one| one.id == producer.origin);
-        let known = at.map(|at| self.origins.remove(at));
-        let known = known.filter(|known| !known.is_rewound_by(producer, ids));
-        let mut origin = known.unwrap_or_else(|| self.new_origin(producer));
+        let mut origin = match self.take_origin(producer.origin) {
+            Some(known) if !known.is_rewound_by(producer, ids) => known,
+            Some(_) | None => self.new_origin(producer),
+        };
         origin.insert(producer, ids);
         self.origins.push(origin);
         if self.origins.len() > LINK_ORIGINS_MAX {
@@ -143,8 +146,13 @@ impl LinkOrigins {
         true
     }
 
+    fn take_origin(&mut self, id: u128) -> Option<Origin> {
+        let index = self.origins.iter().rposition(|origin| origin.id == id)?;
+        Some(self.origins.remove(index))
+    }
+
     fn new_origin(&self, producer: LinkProducer) -> Origin {
-        let forgotten_below = if self.has_evicted { u64::MAX } else { 0 };
+        let forgotten_below = if self.has_evicted { ANY_ID_FORGOTTEN } else { 0 };
         Origin { id: producer.origin, forgotten_below, ..Origin::default() }
     }
 }
@@ -170,18 +178,29 @@ impl Origin {
 
     fn insert(&mut self, producer: LinkProducer, ids: OffsetRange) {
         if self.newer.len() >= LINK_MESSAGES_REMEMBERED || self.blocks >= BLOCKS_MAX {
-            // What was resent after an eviction has arrived by now.
-            let before = if self.forgotten_below == u64::MAX { 0 } else { self.forgotten_below };
-            self.forgotten_below = before.max(end_of(&self.older));
-            (self.older, self.blocks) = (std::mem::take(&mut self.newer), 0);
+            self.start_generation();
         }
         for block in ids.first.0 / BLOCK_IDS..ids.end.0.div_ceil(BLOCK_IDS) {
             let start = block * BLOCK_IDS;
             let block = OffsetRange::new(Offset(start), Offset(start.saturating_add(BLOCK_IDS)));
-            self.blocks += u32::from(self.newer.count_in(block) == 0);
+            if self.newer.count_in(block) == 0 {
+                self.blocks += 1;
+            }
         }
         self.newer.insert(ids);
-        (self.session, self.latest_s) = (producer.session, self.latest_s.max(producer.stored_s));
+        self.session = producer.session;
+        self.latest_s = self.latest_s.max(producer.stored_s);
+    }
+
+    /// Forgets the older generation of ids, and starts an empty newer one.
+    fn start_generation(&mut self) {
+        // The messages that the link resent after an eviction have arrived by now.
+        if self.forgotten_below == ANY_ID_FORGOTTEN {
+            self.forgotten_below = 0;
+        }
+        self.forgotten_below = self.forgotten_below.max(end_of(&self.older));
+        self.older = std::mem::take(&mut self.newer);
+        self.blocks = 0;
     }
 }
 

@@ -111,7 +111,8 @@ impl Backlogs {
     }
 
     pub fn memory_bytes(&self) -> u64 {
-        let (runs, targets) = (self.runs.len() as u64, self.targets.len() as u64);
+        let runs = self.runs.len() as u64;
+        let targets = self.targets.len() as u64;
         runs * RUN_BYTES + targets * TARGET_BYTES + self.copies * COPY_BYTES
     }
 
@@ -124,10 +125,12 @@ impl Backlogs {
         let lacking: Vec<_> = transfer.routes.iter().map(lacking).collect();
         let mut finished = Vec::new();
         for (first, letter) in transfer.numbered_runs() {
-            let Some(targets) = lacking.get(letter.route as usize).filter(|it| !it.is_empty())
-            else {
-                finished.push(*letter);
-                continue;
+            let targets = match lacking.get(letter.route as usize) {
+                Some(targets) if !targets.is_empty() => targets,
+                Some(_) | None => {
+                    finished.push(*letter);
+                    continue;
+                }
             };
             let run = BacklogRun {
                 run: letter.run,
@@ -144,7 +147,7 @@ impl Backlogs {
 
     /// The position after the last message.
     pub fn end(&self) -> Offset {
-        self.runs.last_key_value().map_or(Offset(0), |(at, it)| at.plus(it.run.count()))
+        self.runs.last_key_value().map_or(Offset(0), |(at, last)| at.plus(last.run.count()))
     }
 
     /// The messages from the position `from` on, with their positions and the targets that lack them.
@@ -153,10 +156,9 @@ impl Backlogs {
         mut from: Offset,
     ) -> impl Iterator<Item = (Offset, BacklogRun, Vec<QueueId>)> + '_ {
         std::iter::from_fn(move || {
-            let around = self.runs.range(..=from).next_back();
-            let around = around.filter(|(start, whole)| from < start.plus(whole.run.count()));
-            let (start, whole) = around.or_else(|| self.runs.range(from..).next())?;
-            let mut same = OffsetRange::new(from.max(*start), start.plus(whole.run.count()));
+            let (start, whole) = self.run_at_or_after(from)?;
+            // `same` shrinks until the same targets lack all of its positions.
+            let mut same = OffsetRange::new(from.max(start), start.plus(whole.run.count()));
             let mut lacking = Vec::new();
             for (id, positions) in self.targets() {
                 match positions.next_run(same, same.count()) {
@@ -178,7 +180,9 @@ impl Backlogs {
         for id in targets {
             let target = self.targets.entry(*id).or_default();
             self.copies += target.positions.insert(span(at, run.run.count()));
-            target.moved += if run.is_moved() { run.run.count() } else { 0 };
+            if run.is_moved() {
+                target.moved += run.run.count();
+            }
         }
         self.offsets_mut(&run).insert(run.run);
         self.runs.insert(at, run);
@@ -187,24 +191,29 @@ impl Backlogs {
     /// The first `max` messages that `target` lacks, as parts of their transfers. They are either
     /// all dead letters or all moved, because the two have different producers.
     pub fn front(&self, target: QueueId, max: u64) -> Vec<Transfer> {
-        let positions = self.targets.get(&target).into_iter().flat_map(|it| it.positions.iter());
-        let (mut parts, mut next) = (Vec::<Transfer>::new(), (Seq(0), Offset(0)));
-        for piece in first_offsets(positions, max).flat_map(|range| self.pieces(range)) {
+        let Some(backlog) = self.targets.get(&target) else { return Vec::new() };
+        let positions = first_offsets(backlog.positions.iter(), max);
+        let mut parts: Vec<Transfer> = Vec::new();
+        let mut next_seq = Seq(0);
+        let mut previous_end = Offset(0);
+        for piece in positions.flat_map(|range| self.pieces(range)) {
             let BacklogRun { run, first, time_ms, why, .. } = piece;
-            let letter = TransferRun { run, why, route: 0 };
+            let transfer_run = TransferRun { run, why, route: 0 };
+            let follows_previous = first == next_seq && run.first >= previous_end;
             match parts.last_mut() {
                 Some(last) if last.is_move() != piece.is_moved() => break,
-                Some(last) if last.time_ms == time_ms && next.0 == first && next.1 <= run.first => {
-                    last.runs.push(letter);
+                Some(last) if follows_previous && last.time_ms == time_ms => {
+                    last.runs.push(transfer_run);
                 }
                 _ => parts.push(Transfer {
                     first,
                     time_ms,
                     routes: vec![vec![target]],
-                    runs: vec![letter],
+                    runs: vec![transfer_run],
                 }),
             }
-            next = (Seq(first.0.saturating_add(run.count())), run.end);
+            next_seq = Seq(first.0.saturating_add(run.count()));
+            previous_end = run.end;
         }
         parts
     }
@@ -217,15 +226,17 @@ impl Backlogs {
         while let Some(at) = target.positions.first() {
             let (start, whole) = self.run_at(at);
             let rest = OffsetRange::new(at, start.plus(whole.run.count()));
-            let stored = progress.next.0.saturating_sub(whole.slice(at.0 - start.0, 0).first.0);
-            let max = match stored {
-                0 if progress.is_deleted => rest.count(),
-                0 => break,
-                stored => stored,
-            };
+            let first_lacking = whole.first.0.saturating_add(at.0 - start.0);
+            let stored = progress.next.0.saturating_sub(first_lacking);
+            if stored == 0 && !progress.is_deleted {
+                break;
+            }
+            let max = if stored > 0 { stored } else { rest.count() };
             let positions = target.positions.next_run(rest, max).expect("`at` is in the set");
             self.copies -= target.positions.remove(positions);
-            target.moved -= if whole.is_moved() { positions.count() } else { 0 };
+            if whole.is_moved() {
+                target.moved -= positions.count();
+            }
             finished.extend(self.release(positions, stored > 0));
         }
         if !target.positions.is_empty() {
@@ -238,11 +249,16 @@ impl Backlogs {
     /// was the last.
     fn release(&mut self, positions: OffsetRange, is_stored: bool) -> Option<BacklogRun> {
         let (start, whole) = self.run_at(positions.first);
-        let (before, through) = (positions.first.0 - start.0, positions.end.0 - start.0);
+        let before = positions.first.0 - start.0;
+        let through = positions.end.0 - start.0;
+        let after = whole.run.count() - through;
         self.runs.remove(&start);
-        let after = whole.slice(through, whole.run.count() - through);
-        let around = [(start, whole.slice(0, before)), (positions.end, after)];
-        self.runs.extend(around.into_iter().filter(|(_, part)| part.run.count() > 0));
+        if before > 0 {
+            self.runs.insert(start, whole.slice(0, before));
+        }
+        if after > 0 {
+            self.runs.insert(positions.end, whole.slice(through, after));
+        }
         let mut piece = whole.slice(before, positions.count());
         piece.lacking -= 1;
         piece.is_stored |= is_stored;
@@ -250,17 +266,21 @@ impl Backlogs {
             self.offsets_mut(&piece).remove(piece.run);
             return Some(piece);
         }
-        // Without the merge, a target that takes one message at a time would split every run.
-        match self.runs.range_mut(..positions.first).next_back() {
-            Some((at, last))
-                if at.plus(last.run.count()) == positions.first
-                    && last.slice(last.run.count(), positions.count()) == piece =>
-            {
-                last.run.end = piece.run.end;
-            }
-            _ => _ = self.runs.insert(positions.first, piece),
-        }
+        self.insert_or_merge(positions.first, piece);
         None
+    }
+
+    /// Inserts `piece` at `position`, or extends the run that it continues. Without the merge, a
+    /// target that takes one message at a time would split every run.
+    fn insert_or_merge(&mut self, position: Offset, piece: BacklogRun) {
+        if let Some((start, previous)) = self.runs.range_mut(..position).next_back() {
+            let is_adjacent = start.plus(previous.run.count()) == position;
+            if is_adjacent && previous.slice(previous.run.count(), piece.run.count()) == piece {
+                previous.run.end = piece.run.end;
+                return;
+            }
+        }
+        self.runs.insert(position, piece);
     }
 
     /// The inverse of [`Backlogs::runs`] and [`Backlogs::targets`]. `None` if they contradict each
@@ -278,15 +298,23 @@ impl Backlogs {
         };
         for (at, run) in &runs {
             let is_new = restored.offsets_mut(run).insert(run.run) == run.run.count();
-            (is_new && run.run.count() > 0 && run.lacking > 0).then_some(())?;
+            if !is_new || run.run.count() == 0 || run.lacking == 0 {
+                return None;
+            }
             count(span(*at, run.run.count()), run.lacking.into());
         }
-        targets.iter().flat_map(|(_, positions)| positions.iter()).for_each(|it| count(it, -1));
-        steps.values().all(|step| *step == 0).then_some(())?;
+        for (_, positions) in &targets {
+            for range in positions.iter() {
+                count(range, -1);
+            }
+        }
+        if steps.values().any(|step| *step != 0) {
+            return None;
+        }
         restored.runs = runs.into_iter().collect();
         for (id, positions) in targets {
             let pieces = positions.iter().flat_map(|range| restored.pieces(range));
-            let moved = pieces.filter(BacklogRun::is_moved).map(|it| it.run.count()).sum();
+            let moved = pieces.filter(BacklogRun::is_moved).map(|piece| piece.run.count()).sum();
             restored.copies += positions.len();
             if positions.is_empty()
                 || restored.targets.insert(id, Target { positions, moved }).is_some()
@@ -310,6 +338,17 @@ impl Backlogs {
     fn run_at(&self, position: Offset) -> (Offset, BacklogRun) {
         let found = self.runs.range(..=position).next_back();
         found.map(|(at, run)| (*at, *run)).expect("every position of a target is in a run")
+    }
+
+    /// The run that contains `position`, or otherwise the next one, with its first position.
+    fn run_at_or_after(&self, position: Offset) -> Option<(Offset, BacklogRun)> {
+        if let Some((start, run)) = self.runs.range(..=position).next_back()
+            && position < start.plus(run.run.count())
+        {
+            return Some((*start, *run));
+        }
+        let (start, run) = self.runs.range(position..).next()?;
+        Some((*start, *run))
     }
 
     fn offsets_mut(&mut self, run: &BacklogRun) -> &mut OffsetSet {

@@ -11,6 +11,12 @@ use crate::fixture::{Fixture, again, fresh, range};
 const CHECKPOINT_VERSION_13: &[u8] = include_bytes!("../../fixtures/checkpoint-version-13");
 const BATCHES_KIND_23: &[u8] = include_bytes!("../../fixtures/batches-kind-23");
 const RESTORE: u64 = 7;
+/// The first sequence number of restored dead letters.
+const FIRST_SEQ: Seq = Seq(100);
+/// An offset or position beyond those of every test.
+const END: u64 = 99;
+const PREFETCH: u32 = 10;
+const RETRY_MS: u64 = 5_000;
 
 fn id(number: u128) -> QueueId {
     QueueId(uuid::Uuid::from_u128(number))
@@ -27,37 +33,43 @@ fn dead(targets: &[u128]) -> MessageState {
 
 fn import(states: &[MessageState]) -> Record {
     let states = states.iter().cloned().collect();
-    Record::Backup(BackupRecord::Import(Import { restore: RESTORE, first_seq: Seq(100), states }))
+    Record::Backup(BackupRecord::Import(Import { restore: RESTORE, first_seq: FIRST_SEQ, states }))
 }
 
 /// Two messages for each state, from offset 2 on.
 fn restored(states: &[MessageState]) -> Fixture {
     let mut queue = Fixture::queue();
     queue.append(import(states));
-    states.iter().fold(queue, |queue, _| queue.messages(2))
+    for _ in states {
+        queue = queue.messages(2);
+    }
+    queue
 }
 
 fn listed(runs: Vec<ExportedRun>) -> Vec<(u64, u64, MessageState)> {
-    runs.into_iter().map(|it| (it.run.first.0, it.run.end.0, it.state)).collect()
+    runs.into_iter()
+        .map(|exported| (exported.run.first.0, exported.run.end.0, exported.state))
+        .collect()
 }
 
 #[test]
 fn restored_messages_have_their_states_on_the_leader_and_on_its_successor() {
     for fails_over in [false, true] {
-        let states = [unsettled(1, Some(5_000)), dead(&[]), unsettled(3, None), dead(&[1])];
+        let states = [unsettled(1, Some(RETRY_MS)), dead(&[]), unsettled(3, None), dead(&[1])];
         let mut queue = restored(&states);
         if fails_over {
             queue.fails_over(&queue.queue.checkpoint());
         }
         let [retried, waiting, requeued, routed] = states;
         assert_eq!(
-            listed(queue.queue.export(range(0, 99))),
+            listed(queue.queue.export(range(0, END))),
             [(2, 4, retried), (4, 6, waiting), (6, 8, requeued)]
         );
-        assert_eq!(listed(queue.queue.export_transfers(range(0, 99))), [(8, 10, routed)]);
-        assert_eq!(queue.joins("a", 10).delivers(), [again("a", 6, 8, 3)]);
-        assert_eq!(queue.advance_to(5_000).delivers(), [again("a", 2, 4, 1)]);
-        assert_eq!((queue.counts().dead_letters_waiting, queue.queue.imported(RESTORE)), (4, 8));
+        assert_eq!(listed(queue.queue.export_transfers(range(0, END))), [(8, 10, routed)]);
+        assert_eq!(queue.joins("a", PREFETCH).delivers(), [again("a", 6, 8, 3)]);
+        assert_eq!(queue.advance_to(RETRY_MS).delivers(), [again("a", 2, 4, 1)]);
+        assert_eq!(queue.counts().dead_letters_waiting, 4);
+        assert_eq!(queue.queue.imported(RESTORE), 8);
     }
 }
 
@@ -68,8 +80,9 @@ fn a_page_that_a_failover_cuts_short_gives_no_state_to_later_messages() {
     queue.append(import(&[dead(&[]), dead(&[]), dead(&[])]));
     let midway = queue.publishes(1).queue.checkpoint();
     queue.publishes(1).fails_over(&midway).publishes(1);
-    assert_eq!((queue.queue.imported(RESTORE), queue.counts().dead_letters_waiting), (2, 2));
-    assert_eq!(queue.joins("a", 10).delivers(), [fresh("a", 5, 6)]);
+    assert_eq!(queue.queue.imported(RESTORE), 2);
+    assert_eq!(queue.counts().dead_letters_waiting, 2);
+    assert_eq!(queue.joins("a", PREFETCH).delivers(), [fresh("a", 5, 6)]);
 }
 
 #[test]
@@ -78,20 +91,21 @@ fn a_restored_dead_letter_does_not_block_its_group() {
         Fixture::with_options(LeaderOptions { is_grouped: true, ..LeaderOptions::DEFAULT });
     queue.append(import(&[dead(&[]), unsettled(0, None)]));
     queue.publishes_in_groups("aa").publishes_in_groups("aa");
-    assert_eq!(queue.joins("a", 10).delivered_offsets(), [4]);
+    assert_eq!(queue.joins("a", PREFETCH).delivered_offsets(), [4]);
 }
 
 #[test]
 fn messages_in_transfer_are_listed_in_their_order_with_the_targets_that_lack_them() {
     let mut queue = restored(&[dead(&[]), dead(&[1, 2])]);
-    let targets = vec![TargetProgress { target: id(1), next: Seq(101), is_deleted: false }];
+    let targets =
+        vec![TargetProgress { target: id(1), next: Seq(FIRST_SEQ.0 + 1), is_deleted: false }];
     queue.append(Record::TransferProgress { completes: false, targets });
     queue.append(queue.queue.transfer_record(
         0,
         vec![vec![id(3)]],
         queue.queue.next_dead_letters(),
     ));
-    let from = |position| listed(queue.queue.export_transfers(range(position, 99)));
+    let from = |position| listed(queue.queue.export_transfers(range(position, END)));
     let partly = MessageState::Leaving {
         why: RemovalReason::Rejected,
         targets: vec![id(2)],
@@ -100,12 +114,14 @@ fn messages_in_transfer_are_listed_in_their_order_with_the_targets_that_lack_the
     };
     assert_eq!(from(0), [(4, 5, partly), (5, 6, dead(&[1, 2]))]);
     assert_eq!(from(2), [(2, 4, dead(&[3]))]);
-    assert_eq!((from(3), from(4)), (vec![(3, 4, dead(&[3]))], vec![]));
+    assert_eq!(from(3), [(3, 4, dead(&[3]))]);
+    assert!(from(4).is_empty());
 
     // A backlog would overtake the current transfer, which its target would then discard (G7).
     queue.append(import(&[dead(&[3])]));
     queue.publishes(1);
-    assert_eq!((queue.queue.backlog_len(id(3)), queue.counts().dead_letters_waiting), (0, 5));
+    assert_eq!(queue.queue.backlog_len(id(3)), 0);
+    assert_eq!(queue.counts().dead_letters_waiting, 5);
 }
 
 #[test]
@@ -118,21 +134,22 @@ fn a_stream_with_messages_cannot_be_renumbered() {
 #[test]
 fn stored_checkpoint_and_batches_are_those_that_a_queue_writes() {
     let steps = [BackupRecord::Pause(0), BackupRecord::Resume(9), BackupRecord::SkipTo(Offset(50))];
-    let (mut queue, mut batches) = (Fixture::queue(), Vec::new());
-    for record in
-        steps.map(Record::Backup).into_iter().chain([import(&[unsettled(1, Some(9)), dead(&[1])])])
-    {
+    let page = import(&[unsettled(1, Some(9)), dead(&[1])]);
+    let mut queue = Fixture::queue();
+    let mut batches: Vec<u8> = Vec::new();
+    for record in steps.map(Record::Backup).into_iter().chain([page]) {
         let batch = Batch::encode(id(1), Epoch(1), queue.queue.applied(), &record);
-        assert_eq!((batch.kind() as u8, &batch.record().unwrap()), (23, &record));
+        assert_eq!(batch.kind() as u8, 23);
+        assert_eq!(batch.record().unwrap(), record);
         batches.extend_from_slice(batch.bytes());
         queue.append(record);
     }
     let checkpoint = queue.publishes(2).queue.checkpoint();
-    assert_eq!((&checkpoint[..], &batches[..]), (CHECKPOINT_VERSION_13, BATCHES_KIND_23));
+    assert_eq!(checkpoint, CHECKPOINT_VERSION_13);
+    assert_eq!(batches, BATCHES_KIND_23);
     let stored = Queue::restore(CHECKPOINT_VERSION_13).unwrap();
-    assert_eq!(
-        (checkpoint[0], stored.stream_offsets(), stored.pauses().len()),
-        (13, range(50, 52), 1)
-    );
+    assert_eq!(checkpoint[0], 13);
+    assert_eq!(stored.stream_offsets(), range(50, 52));
+    assert_eq!(stored.pauses().len(), 1);
     assert_eq!(stored.checkpoint(), checkpoint);
 }

@@ -18,18 +18,27 @@ fn send(target: &mut Fixture, link: LinkProducer, first: u64, end: u64) -> Vec<(
     runs.iter().map(|run| (run.first.0, run.end.0)).collect()
 }
 
-fn refusal(target: &Fixture, link: LinkProducer, id: u64, resent: bool) -> Option<ErrorCode> {
-    target.queue.admit_from_link(link, range(id, id + 1), None, resent).err().map(|why| why.code)
+/// The error, if any, for the first send of the message `id`.
+fn send_error(target: &Fixture, link: LinkProducer, id: u64) -> Option<ErrorCode> {
+    target.queue.admit_from_link(link, range(id, id + 1), None, false).err().map(|why| why.code)
+}
+
+/// The error, if any, for a resend of the message `id`.
+fn resend_error(target: &Fixture, link: LinkProducer, id: u64) -> Option<ErrorCode> {
+    target.queue.admit_from_link(link, range(id, id + 1), None, true).err().map(|why| why.code)
 }
 
 #[test]
 fn a_late_id_is_stored_and_an_uncommitted_one_is_not_repeated() {
     let mut target = Fixture::queue().holding_commits_back();
     assert_eq!(send(&mut target, LINK, 5, 7), [(5, 7)]);
-    assert_eq!(send(&mut target, LinkProducer { session: 200, ..LINK }, 1, 9), [(1, 5), (7, 9)]);
+    let next_runner = LinkProducer { session: LINK.session + 100, ..LINK };
+    assert_eq!(send(&mut target, next_runner, 1, 9), [(1, 5), (7, 9)]);
     assert_eq!(send(&mut target, LINK, 1, 9), []);
-    assert_eq!(send(&mut target, LinkProducer { origin: 8, ..LINK }, 1, 2), [(1, 2)]);
-    assert_eq!((target.commits().counts().enqueued, target.queue.producers()), (9, 0));
+    let other_link = LinkProducer { origin: LINK.origin + 1, ..LINK };
+    assert_eq!(send(&mut target, other_link, 1, 2), [(1, 2)]);
+    assert_eq!(target.commits().counts().enqueued, 9);
+    assert_eq!(target.queue.producers(), 0);
 }
 
 #[test]
@@ -52,15 +61,16 @@ fn a_batch_does_not_overtake_its_predecessor() {
 
 #[test]
 fn a_forgotten_id_is_reported_and_a_replaced_runner_is_fenced() {
-    let (mut target, many) = (Fixture::queue(), LINK_MESSAGES_REMEMBERED);
+    let mut target = Fixture::queue();
+    let many = LINK_MESSAGES_REMEMBERED;
     for (first, count) in [(1, many), (1 + many, many), (1 + 2 * many, 1)] {
         send(&mut target, LINK, first, first + count);
     }
     assert_eq!(send(&mut target, LINK, 1 + many, 2 + 2 * many), []);
-    assert_eq!(refusal(&target, LINK, many, true), Some(ErrorCode::ProducerForgotten));
-    assert_eq!(refusal(&target, LINK, 3 * many, true), None);
-    let replaced = LinkProducer { session: 99, ..LINK };
-    assert_eq!(refusal(&target, replaced, many, false), Some(ErrorCode::Stale));
+    assert_eq!(resend_error(&target, LINK, many), Some(ErrorCode::ProducerForgotten));
+    assert_eq!(resend_error(&target, LINK, 3 * many), None);
+    let replaced = LinkProducer { session: LINK.session - 1, ..LINK };
+    assert_eq!(send_error(&target, replaced, many), Some(ErrorCode::Stale));
     assert_eq!(send(&mut target, LINK, 1, 2), [(1, 2)]);
 }
 
@@ -68,17 +78,19 @@ fn a_forgotten_id_is_reported_and_a_replaced_runner_is_fenced() {
 fn a_resend_from_an_evicted_origin_is_reported() {
     let mut target = Fixture::queue();
     for origin in (LINK.origin..).take(LINK_ORIGINS_MAX + 1) {
-        assert_eq!(refusal(&target, LINK, 1, true), None);
+        assert_eq!(resend_error(&target, LINK, 1), None);
         send(&mut target, LinkProducer { origin, ..LINK }, 1, 3);
     }
-    assert_eq!(refusal(&target, LINK, 1, true), Some(ErrorCode::ProducerForgotten));
+    assert_eq!(resend_error(&target, LINK, 1), Some(ErrorCode::ProducerForgotten));
     assert_eq!(send(&mut target, LINK, 1, 2), [(1, 2)]);
-    assert_eq!(refusal(&target, LINK, 2, true), Some(ErrorCode::ProducerForgotten));
+    assert_eq!(resend_error(&target, LINK, 2), Some(ErrorCode::ProducerForgotten));
 }
 
 #[test]
 fn new_messages_of_a_source_whose_disks_were_put_back_are_no_duplicates() {
-    let (mut target, later) = (Fixture::queue(), LinkProducer { stored_s: 1_003, ..LINK });
+    let mut target = Fixture::queue();
+    // Two leaders of the source may disagree on a timestamp by up to 2 s.
+    let later = LinkProducer { stored_s: LINK.stored_s + 3, ..LINK };
     send(&mut target, LINK, 1, 10);
     assert_eq!(send(&mut target, later, 4, 6), [(4, 6)]);
     assert_eq!(send(&mut target, later, 4, 8), [(6, 8)]);

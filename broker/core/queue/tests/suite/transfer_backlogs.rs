@@ -18,8 +18,14 @@ fn id(number: u64) -> QueueId {
     QueueId(uuid::Uuid::from_u128(number.into()))
 }
 
-fn progress(target: u64, next: u64, is_deleted: bool) -> TargetProgress {
-    TargetProgress { target: id(target), next: Seq(next), is_deleted }
+/// `target` has stored the messages below the sequence number `next`.
+fn stored_below(target: u64, next: u64) -> TargetProgress {
+    TargetProgress { target: id(target), next: Seq(next), is_deleted: false }
+}
+
+/// `target` stored the messages below the sequence number `next`, and was then deleted.
+fn deleted_at(target: u64, next: u64) -> TargetProgress {
+    TargetProgress { is_deleted: true, ..stored_below(target, next) }
 }
 
 /// A queue whose consumer "a" holds `messages`, from offset 1 on.
@@ -36,7 +42,7 @@ fn defer(queue: &mut Fixture, runs: Vec<TransferRun>, targets: &[u64]) -> u64 {
     let routes = vec![targets.iter().copied().map(id).collect()];
     queue.append(queue.queue.transfer_record(queue.time_ms, routes, runs));
     let first = queue.queue.current_transfer().unwrap().first;
-    let targets = targets.iter().map(|target| progress(*target, 0, false)).collect();
+    let targets = targets.iter().map(|target| stored_below(*target, 0)).collect();
     queue.append(Record::TransferProgress { completes: true, targets });
     first.0
 }
@@ -63,6 +69,10 @@ fn messages_of(parts: &[Transfer], target: QueueId) -> Vec<(u64, u64)> {
     messages
 }
 
+/// The model has one route for each non-empty subset of its four targets.
+const ROUTES: u64 = 15;
+const MODEL_MESSAGES: u32 = 200;
+
 struct Model {
     queue: Fixture,
     seed: u64,
@@ -72,6 +82,7 @@ struct Model {
 }
 
 impl Model {
+    /// A pseudo-random number below `end`.
     fn below(&mut self, end: u64) -> u64 {
         self.seed = self.seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
         (self.seed >> 33) % end
@@ -79,24 +90,31 @@ impl Model {
 
     /// The target stores some of its messages, and may be deleted.
     fn stores(&mut self, target: u64) -> TargetProgress {
-        let (count, is_deleted) = (self.below(9) as usize, self.below(12) == 0);
-        let (lacking, mut next) = (self.lacking.entry(id(target)).or_default(), 0);
+        let count = self.below(9) as usize;
+        let is_deleted = self.below(12) == 0;
+        let lacking = self.lacking.entry(id(target)).or_default();
+        let mut next = 0;
         for (number, offset) in lacking.drain(..count.min(lacking.len())) {
             self.stored.insert(offset);
             next = number + 1;
         }
-        lacking.retain(|_| !is_deleted);
-        progress(target, next, is_deleted)
+        if is_deleted {
+            lacking.clear();
+            return deleted_at(target, next);
+        }
+        stored_below(target, next)
     }
 
     /// Transfers the waiting dead letters to random targets. Target 4 never falls behind.
     fn transfer(&mut self) {
         let mut runs = self.queue.queue.next_dead_letters();
-        runs.iter_mut().for_each(|run| run.route = self.below(15) as u32);
+        for run in &mut runs {
+            run.route = self.below(ROUTES) as u32;
+        }
         let route = |bits: u64| (1..=4).filter(|n| bits >> (n - 1) & 1 == 1).map(id).collect();
         let record = self.queue.queue.transfer_record(
             self.queue.time_ms,
-            (1..16).map(route).collect(),
+            (1..=ROUTES).map(route).collect(),
             runs,
         );
         self.queue.append(record);
@@ -131,8 +149,12 @@ impl Model {
 #[test]
 fn each_target_lacks_exactly_what_it_has_not_stored_in_the_order_of_the_transfers() {
     for seed in 0..40 {
-        let mut model =
-            Model { queue: holding(200), seed, lacking: BTreeMap::new(), stored: BTreeSet::new() };
+        let mut model = Model {
+            queue: holding(MODEL_MESSAGES),
+            seed,
+            lacking: BTreeMap::new(),
+            stored: BTreeSet::new(),
+        };
         let mut held: Vec<_> = (0..40).map(|n| (1 + 5 * n, 6 + 5 * n)).collect();
         while !held.is_empty() || model.queue.queue.has_dead_letters() {
             model.queue.time_ms += model.below(2);
@@ -141,15 +163,19 @@ fn each_target_lacks_exactly_what_it_has_not_stored_in_the_order_of_the_transfer
                     let run = held.remove(model.below(held.len() as u64) as usize);
                     model.queue.rejects("a", &[run]);
                 }
-                0 => _ = model.queue.fails_over(&model.queue.queue.checkpoint()),
-                1 => _ = model.queue.purges(),
+                0 => {
+                    model.queue.fails_over(&model.queue.queue.checkpoint());
+                }
+                1 => {
+                    model.queue.purges();
+                }
                 4 => model.transfer(),
                 other => {
                     let progress = model.stores(1 + other % 3);
                     advance(&mut model.queue, progress);
                 }
             }
-            model.check(200);
+            model.check(MODEL_MESSAGES.into());
         }
     }
 }
@@ -160,20 +186,24 @@ fn large_backlog_stays_small_while_another_target_takes_its_messages_in_small_st
     queue.rejects("a", &[(1, 102_401)]);
     for _ in 0..100 {
         let first = defer_dead(&mut queue, &[1, 2]);
-        (1..=16).for_each(|step| advance(&mut queue, progress(2, first + 64 * step, false)));
+        for step in 1..=16 {
+            advance(&mut queue, stored_below(2, first + 64 * step));
+        }
     }
     assert_eq!([1, 2].map(|n| queue.queue.backlog_len(id(n))), [102_400, 0]);
-    assert!(queue.queue.checkpoint().len() < 2_000 && queue.queue.has_backlog_capacity());
+    assert!(queue.queue.checkpoint().len() < 2_000);
+    assert!(queue.queue.has_backlog_capacity());
     assert!((1..300_000).contains(&queue.queue.index_bytes()));
 }
 
 #[test]
 fn backlogs_have_no_capacity_at_their_limit_until_one_ends() {
+    const TARGETS_MAX: u64 = 16_384;
     let mut queue = holding(1);
     queue.rejects("a", &[(1, 2)]);
-    defer_dead(&mut queue, &Vec::from_iter(1..=16_384));
+    defer_dead(&mut queue, &Vec::from_iter(1..=TARGETS_MAX));
     assert!(!queue.queue.has_backlog_capacity());
-    advance(&mut queue, progress(1, 0, true));
+    advance(&mut queue, deleted_at(1, 0));
     assert!(queue.queue.has_backlog_capacity());
 }
 
@@ -189,9 +219,10 @@ fn moved_messages_that_a_deleted_target_lacked_return_to_the_queue() {
     queue.fails_over(&queue.queue.checkpoint());
     assert!(queue.queue.has_moves_waiting_for(id(1)));
     assert_eq!(queue.queue.backlog_front(id(1), 9).len(), 1, "moves have their own producer");
-    advance(&mut queue, progress(1, first + 1, true));
+    advance(&mut queue, deleted_at(1, first + 1));
     assert_eq!(queue.joins("b", 9).delivers(), [again("b", 2, 4, 1)]);
-    assert_eq!((queue.counts().settled, queue.queue.next_dead_letters()[0].run), (1, range(4, 5)));
+    assert_eq!(queue.counts().settled, 1);
+    assert_eq!(queue.queue.next_dead_letters()[0].run, range(4, 5));
 }
 
 #[test]
@@ -220,7 +251,7 @@ fn stored_checkpoint_and_batch_are_those_that_a_queue_writes() {
     let first = defer_dead(&mut queue, &[1, 2, 3]);
     queue.rejects("a", &[(1, 2)]);
     defer_dead(&mut queue, &[1]);
-    let targets = vec![progress(1, first + 2, false), progress(3, 0, true)];
+    let targets = vec![stored_below(1, first + 2), deleted_at(3, 0)];
     let record = Record::TransferProgress { completes: false, targets };
     let batch = Batch::encode(id(9), Epoch(1), Offset(12), &record);
     queue.append(record.clone());
@@ -230,10 +261,9 @@ fn stored_checkpoint_and_batch_are_those_that_a_queue_writes() {
     let front = Queue::restore(CHECKPOINT_VERSION_11).unwrap().backlog_front(id(1), 9);
     assert_eq!(messages_of(&front, id(1)), [(first + 2, 5), (first + 3, 1)]);
     let stored = Batch::decode(&mut BATCH_KIND_21.into()).unwrap();
-    assert_eq!(
-        (CHECKPOINT_VERSION_11[0], stored.kind() as u8, stored.record().unwrap()),
-        (11, 21, record)
-    );
+    assert_eq!(CHECKPOINT_VERSION_11[0], 11);
+    assert_eq!(stored.kind() as u8, 21);
+    assert_eq!(stored.record().unwrap(), record);
 }
 
 #[test]
