@@ -136,19 +136,7 @@ impl ReplicatedLog {
         following: &mut FollowingPublishes,
     ) {
         let count = publish.messages.count();
-        // The queue certainly has the last message that it stored for a producer, by any route.
-        if publish.unsure && count == 1 {
-            let last = publish.producer.as_ref().and_then(|it| self.machine.last_sequence(it));
-            publish.unsure = last != Some(publish.first);
-        }
-        let admission = self.machine.admit(
-            publish.producer.as_ref(),
-            publish.previous,
-            publish.chained,
-            publish.first,
-            count,
-            publish.resent && self.machine.may_have_forgotten(publish.age_ms),
-        );
+        let admission = self.deduplicate(&mut publish);
         if let Admission::Append { skip } = admission
             && let Err(error) = self.check_due_times(ctx, &publish.messages, skip)
         {
@@ -156,16 +144,20 @@ impl ReplicatedLog {
         }
         // Check the length limit only for new messages. A message that was, or may have been,
         // confirmed must not be rejected.
-        let room = match admission {
+        let capacity = match admission {
             Admission::Append { skip: 0 } => self.rules.check_capacity(self, &publish),
             _ => Ok(()),
         };
         // Messages that the previous leader's consumers hold still count toward the limit (G13).
-        if room.is_err() && self.is_taking_over() {
+        if capacity.is_err() && self.is_taking_over() {
             return self.hold_or_reject_publish(ctx, publish);
         }
+        let admission = match capacity {
+            Ok(()) => admission,
+            Err(error) => Admission::Refused(error),
+        };
         let mut joined = Vec::new();
-        let end = match room.map_or_else(Admission::Refused, |()| admission) {
+        let end = match admission {
             Admission::Refused(error) if self.dead_letters_refusal(&publish, &error) => {
                 let mut enqueue = self.enqueue_record(ctx, &publish, 0);
                 enqueue.mark_refused();
@@ -194,8 +186,41 @@ impl ReplicatedLog {
             }
         };
         let waiter = Waiter::Publish { origin: publish.origin, token: publish.token };
+        self.confirm_at_commit(ctx, end, waiter, joined);
+    }
+
+    /// Asks the queue which of the messages it already has. Clears `publish.unsure` if the answer
+    /// is certain whatever route the first send took.
+    fn deduplicate(&mut self, publish: &mut QueuePublish) -> Admission {
+        let count = publish.messages.count();
+        // The queue certainly has the last message that it stored for a producer, by any route.
+        if publish.unsure
+            && count == 1
+            && let Some(producer) = &publish.producer
+        {
+            publish.unsure = self.machine.last_sequence(producer) != Some(publish.first);
+        }
+        let may_be_forgotten = publish.resent && self.machine.may_have_forgotten(publish.age_ms);
+        self.machine.admit(
+            publish.producer.as_ref(),
+            publish.previous,
+            publish.chained,
+            publish.first,
+            count,
+            may_be_forgotten,
+        )
+    }
+
+    /// Confirms a publish, and those that `joined` its record, once the log is committed to `end`.
+    fn confirm_at_commit(
+        &mut self,
+        ctx: &mut ShardContext,
+        end: Offset,
+        first: Waiter,
+        joined: Vec<Waiter>,
+    ) {
         let publishes = 1 + joined.len();
-        for waiter in std::iter::once(waiter).chain(joined) {
+        for waiter in std::iter::once(first).chain(joined) {
             self.wait_for_commit(ctx, end, waiter);
         }
         let waiting = self.term.as_ref().map_or(0, |term| term.waits.len());
@@ -241,7 +266,8 @@ impl ReplicatedLog {
     ) -> Offset {
         let mut enqueue = self.enqueue_record(ctx, publish, skip);
         if enqueue.attributes.len() > 1 && enqueue.has_due_times() {
-            let (count, bytes) = (enqueue.messages.count(), enqueue.messages.len());
+            let count = enqueue.messages.count();
+            let bytes = enqueue.messages.len();
             let per_record = (count as usize * SCHEDULED_RECORD_BYTES / bytes).max(1);
             while enqueue.messages.count() as usize > per_record {
                 self.append_enqueue(ctx, enqueue.split_to(per_record as u32));
@@ -281,7 +307,8 @@ impl ReplicatedLog {
     }
 
     fn append_enqueue(&mut self, ctx: &mut ShardContext, enqueue: Enqueue) -> Offset {
-        let (base, record) = (ctx.logs.end(self.id), Record::Enqueue(enqueue));
+        let base = ctx.logs.end(self.id);
+        let record = Record::Enqueue(enqueue);
         let end = self.append(ctx, &record);
         if let Record::Enqueue(enqueue) = &record {
             self.trace_appended(ctx, base, &enqueue.messages);
