@@ -86,11 +86,18 @@ impl Agreement {
         if is_majority {
             self.time = Some(median(&group, self.time, own));
         }
-        if let Some((own, time)) = own.zip(self.time) {
-            let skew = time.clamp(own.earliest, own.latest) - time;
-            if self.skew.is_none_or(|reported| (skew - reported).abs() > SKEW_STEP) {
-                self.skew = (skew.abs() > TOLERANCE).then_some(skew);
-            }
+        if let Some(own) = own {
+            self.update_skew(own);
+        }
+    }
+
+    /// Compares this broker's clock with the cluster time.
+    fn update_skew(&mut self, own: Reading) {
+        let Some(time) = self.time else { return };
+        let skew = time.clamp(own.earliest, own.latest) - time;
+        let is_outdated = self.skew.is_none_or(|reported| (skew - reported).abs() > SKEW_STEP);
+        if is_outdated {
+            self.skew = if skew.abs() > TOLERANCE { Some(skew) } else { None };
         }
     }
 }
@@ -98,7 +105,10 @@ impl Agreement {
 impl Reading {
     /// Keeps the precision of the previous reading, unless the clock has been set since.
     fn narrowed_by(self, previous: Option<Reading>) -> Reading {
-        let Some(previous) = previous.filter(|one| one.is_fresh(self.taken)) else { return self };
+        let Some(previous) = previous else { return self };
+        if !previous.is_fresh(self.taken) {
+            return self;
+        }
         let earliest = self.earliest.max(previous.earliest - DRIFT);
         let latest = self.latest.min(previous.latest + DRIFT);
         if earliest <= latest { Reading { earliest, latest, ..self } } else { self }
@@ -116,27 +126,44 @@ impl Reading {
 /// The most readings that may all lie within the tolerance. Of equally large groups it is the one
 /// that is closest together, so that a clock at the edge of the tolerance displaces no better one.
 fn largest_group(votes: &[Reading]) -> Vec<Reading> {
-    let group = |from: i64| {
-        votes.iter().filter(move |vote| vote.latest >= from && vote.earliest <= from + TOLERANCE)
-    };
-    let rank = |&from: &i64| (group(from).count(), group(from).map(|v| from - v.earliest).min());
-    let best = votes.iter().map(|vote| vote.latest).max_by_key(rank);
-    best.into_iter().flat_map(group).copied().collect()
+    let starts = votes.iter().map(|vote| vote.latest);
+    let best_start = starts.max_by_key(|&start| {
+        let size = group_from(votes, start).count();
+        // This is the group's width, negated so that a narrower group ranks higher.
+        let closeness = group_from(votes, start).map(|vote| start - vote.earliest).min();
+        (size, closeness)
+    });
+    match best_start {
+        Some(start) => group_from(votes, start).collect(),
+        None => Vec::new(),
+    }
+}
+
+/// The readings that may lie between `start` and `start + TOLERANCE`.
+fn group_from(votes: &[Reading], start: i64) -> impl Iterator<Item = Reading> + '_ {
+    votes
+        .iter()
+        .copied()
+        .filter(move |vote| vote.latest >= start && vote.earliest <= start + TOLERANCE)
 }
 
 /// The median of a group, which one clock cannot move beyond the others. Uncertain readings and an
 /// even number of them leave a range. Within it the `previous` time stands. The first time is the
 /// `own` clock if that may be the lower median, and otherwise the earliest possible one.
 fn median(group: &[Reading], previous: Option<i64>, own: Option<Reading>) -> i64 {
-    let nth = |bound: fn(&Reading) -> i64, index| {
-        let mut bounds: Vec<i64> = group.iter().map(bound).collect();
-        *bounds.select_nth_unstable(index).1
-    };
-    let (lower, upper) = ((group.len() - 1) / 2, group.len() / 2);
-    let earliest = nth(|one| one.earliest, lower);
+    let mut lower_bounds: Vec<i64> = group.iter().map(|reading| reading.earliest).collect();
+    let mut upper_bounds: Vec<i64> = group.iter().map(|reading| reading.latest).collect();
+    lower_bounds.sort_unstable();
+    upper_bounds.sort_unstable();
+    let lower_middle = (group.len() - 1) / 2;
+    let upper_middle = group.len() / 2;
+    let earliest = lower_bounds[lower_middle];
     if let Some(previous) = previous {
-        return previous.clamp(earliest, nth(|one| one.latest, upper));
+        return previous.clamp(earliest, upper_bounds[upper_middle]);
     }
-    let possible = earliest..=nth(|one| one.latest, lower);
-    own.map(|own| own.earliest).filter(|own| possible.contains(own)).unwrap_or(earliest)
+    let lower_median = earliest..=upper_bounds[lower_middle];
+    match own {
+        Some(own) if lower_median.contains(&own.earliest) => own.earliest,
+        Some(_) | None => earliest,
+    }
 }

@@ -12,12 +12,14 @@ const AGREEMENT_WAIT: Duration = Duration::from_secs(2);
 
 #[derive(Debug, Default)]
 pub(crate) struct ShardClock {
+    /// The cluster time of this turn. `None` until a majority of the brokers has agreed on one.
     agreed: Option<Timeline>,
     /// The cluster time when the queues were last visited.
     announced: Option<Timeline>,
     /// The last known value of `LiveBrokers::clock_records`.
     clock_records: Option<bool>,
-    waits_until: Option<Instant>,
+    /// The end of the [`AGREEMENT_WAIT`], once it has begun.
+    wait_deadline: Option<Instant>,
     has_waited: bool,
 }
 
@@ -35,23 +37,42 @@ impl ShardClock {
         self.agreed.is_some() || self.has_waited
     }
 
-    /// Returns whether the queues must learn of a change.
+    /// Stores this turn's cluster time and `LiveBrokers::clock_records`. Returns whether anything
+    /// has changed that the queues must be told.
     pub fn update(
         &mut self,
         now: Instant,
         agreed: Option<Timeline>,
         clock_records: Option<bool>,
     ) -> bool {
-        let before = (self.announced, self.is_ready(), self.clock_records);
-        (self.agreed, self.clock_records) = (agreed, clock_records);
-        let moved_ms = agreed.zip(self.announced).map(|(is, was)| is.ms_ahead_of(was));
-        if moved_ms.is_none_or(|ms| ms.abs() > CORRECTION_MS_MIN) {
+        let was_ready = self.is_ready();
+        let format_changed = clock_records != self.clock_records;
+        self.agreed = agreed;
+        self.clock_records = clock_records;
+
+        let time_changed = self.differs_from_announced();
+        if time_changed {
             self.announced = agreed;
         }
-        // No majority can be found before the metadata is loaded, which ends with the format.
-        if !self.is_ready() && clock_records.is_some() {
-            self.has_waited = now >= *self.waits_until.get_or_insert(now + AGREEMENT_WAIT);
+        // The broker cannot find a majority before it has loaded the metadata, so the wait begins
+        // only then. The metadata format is the last part to be loaded.
+        let is_metadata_loaded = clock_records.is_some();
+        if is_metadata_loaded && !self.is_ready() {
+            let deadline = *self.wait_deadline.get_or_insert(now + AGREEMENT_WAIT);
+            self.has_waited = now >= deadline;
         }
-        before != (self.announced, self.is_ready(), self.clock_records)
+        time_changed || format_changed || self.is_ready() != was_ready
+    }
+
+    /// Whether the cluster time has become known or unknown, or has moved by more than
+    /// [`CORRECTION_MS_MIN`], since the queues were last visited.
+    fn differs_from_announced(&self) -> bool {
+        match (self.agreed, self.announced) {
+            (Some(agreed), Some(announced)) => {
+                agreed.ms_ahead_of(announced).abs() > CORRECTION_MS_MIN
+            }
+            (Some(_), None) | (None, Some(_)) => true,
+            (None, None) => false,
+        }
     }
 }

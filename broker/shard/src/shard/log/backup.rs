@@ -53,7 +53,8 @@ impl ReplicatedLog {
 
     /// When [`Self::end_lapsed_pauses`] next has work.
     pub fn next_pause_end(&self) -> Option<Instant> {
-        self.term.as_ref()?.pauses.0.values().min().copied().filter(|_| self.may_append())
+        let earliest = *self.term.as_ref()?.pauses.0.values().min()?;
+        self.may_append().then_some(earliest)
     }
 
     pub fn end_lapsed_pauses(&mut self, ctx: &mut ShardContext) {
@@ -87,7 +88,7 @@ impl ReplicatedLog {
                 Ok(BackupResponse::Done)
             }
             BackupStep::Import { restore, stored, keeps_offsets, page } => self
-                .import(ctx, (restore, stored), keeps_offsets, page, &targets)
+                .import(ctx, restore, stored, keeps_offsets, page, &targets)
                 .map(BackupResponse::Imported),
             BackupStep::Export { .. } | BackupStep::PrepareStream { .. } => {
                 let text = format!("this backup step does not apply to queue {}", self.name());
@@ -166,9 +167,10 @@ impl ReplicatedLog {
     }
 
     fn outline(&self) -> QueueOutline {
-        let OffsetRange { first, end } = match QueueKind::of(self.id).is_stream() {
-            true => self.machine.stream_offsets(),
-            false => OffsetRange::new(Offset(0), self.machine.applied()),
+        let OffsetRange { first, end } = if QueueKind::of(self.id).is_stream() {
+            self.machine.stream_offsets()
+        } else {
+            OffsetRange::new(Offset(0), self.machine.applied())
         };
         let saved = |(name, cursor): (&CursorName, &Cursor)| SavedCursor {
             name: name.clone(),
@@ -189,5 +191,6 @@ impl ReplicatedLog {
 }
 
 fn lease_end(holder: u64, now: Instant) -> Instant {
-    now + if holder == RESTORE_HOLDER { RESTORE_LEASE } else { BACKUP_LEASE }
+    let lease = if holder == RESTORE_HOLDER { RESTORE_LEASE } else { BACKUP_LEASE };
+    now + lease
 }

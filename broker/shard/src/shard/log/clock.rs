@@ -69,23 +69,27 @@ impl LogClock {
     /// Takes note of the records so far. A follower also goes back to its leader's time, because a
     /// lead would age the newest messages once it is elected.
     pub fn observe(&mut self, now: Instant, machine: &Queue, agreed: Option<Timeline>) {
-        let (record_ms, committed) = (machine.time_ms(), machine.clock_offsets().current());
+        let record_ms = machine.time_ms();
+        let committed = machine.clock_offsets().current();
         if record_ms != self.record_ms && self.stage == Stage::Following {
             self.time = (record_ms > 0).then(|| Timeline::new(now, record_ms));
         }
         if committed != self.committed || self.reference.is_none() {
             self.reference = agreed;
         }
-        (self.record_ms, self.committed) = (record_ms, committed);
+        self.record_ms = record_ms;
+        self.committed = committed;
     }
 
     /// Called when a leader has applied its whole log.
     pub fn start_serving(&mut self, machine: &Queue) {
-        (self.stage, self.offsets) = (Stage::Floating, machine.clock_offsets().clone());
+        self.stage = Stage::Floating;
+        self.offsets = machine.clock_offsets().clone();
     }
 
     pub fn stop_serving(&mut self) {
-        (self.stage, self.unlogged) = (Stage::Following, None);
+        self.stage = Stage::Following;
+        self.unlogged = None;
     }
 
     /// Makes a serving leader's log time and offset add up to the `agreed` time.
@@ -108,10 +112,11 @@ impl LogClock {
     pub fn fix_provisionally(&mut self, now: Instant, own: Timeline) {
         let time = *self.time.get_or_insert(own);
         // A clock that is behind the log must not make time seeks skip the earlier messages.
-        let agreed = self.offsets.history().filter(|one| !one.is_provisional).last();
-        let own = own.later(time.minus(agreed.unwrap_or_default().offset_ms.saturating_neg()));
+        let last_agreed = self.offsets.history().filter(|offset| !offset.is_provisional).last();
+        let offset_ms = last_agreed.unwrap_or_default().offset_ms;
+        let wall_by_log = time.minus(offset_ms.saturating_neg());
         self.stage = Stage::Fixed;
-        self.set_offset(now, own, true);
+        self.set_offset(now, own.later(wall_by_log), true);
     }
 
     /// The offset that the log still lacks.
@@ -130,9 +135,13 @@ impl LogClock {
         let agreed = before_step.unwrap_or(agreed);
         // Clocks that were set back may be right again, so take the offset that adds the least.
         let possible_ms = agreed.ms_ahead_of(self.timeline(now)) + SAME_TIME_MS_MAX;
-        let earlier = self.offsets.history().map(|one| one.offset_ms);
-        let earlier = earlier.filter(|offset_ms| *offset_ms <= possible_ms);
-        self.advance_to(agreed.minus(earlier.fold(self.offsets.current().offset_ms, i64::max)));
+        let mut offset_ms = self.offsets.current().offset_ms;
+        for earlier in self.offsets.history() {
+            if earlier.offset_ms <= possible_ms {
+                offset_ms = offset_ms.max(earlier.offset_ms);
+            }
+        }
+        self.advance_to(agreed.minus(offset_ms));
     }
 
     fn set_offset(&mut self, now: Instant, wall: Timeline, is_provisional: bool) {

@@ -27,7 +27,8 @@ impl ReplicatedLog {
     pub(super) fn import(
         &mut self,
         ctx: &mut ShardContext,
-        (restore, stored): (u64, u64),
+        restore: u64,
+        stored: u64,
         keeps_offsets: bool,
         page: SavedPage,
         targets: &BTreeMap<QueueName, QueueId>,
@@ -51,17 +52,17 @@ impl ReplicatedLog {
             Record::Transfer(transfer) => transfer.first,
             _ => Seq(1),
         };
-        self.append(
-            ctx,
-            &Record::Backup(BackupRecord::Import(Import { restore, first_seq, states })),
-        );
+        let import = Import { restore, first_seq, states };
+        self.append(ctx, &Record::Backup(BackupRecord::Import(import)));
         for run in page.0 {
             let time_ms = match run.state.due_ms {
                 Some(_) => self.deadline_ms(run.time_ms),
                 None => self.clock_offsets().log_time_ms(run.time_ms),
             };
             let time_ms = time_ms.min(now_ms).max(earliest_ms);
-            earliest_ms = if is_stream { time_ms } else { 0 };
+            if is_stream {
+                earliest_ms = time_ms;
+            }
             let enqueue = self.enqueue_of(ctx, run, time_ms);
             self.append_restored(ctx, &Record::Enqueue(enqueue));
         }
@@ -101,7 +102,8 @@ impl ReplicatedLog {
     }
 
     fn check_stream_page(&self, page: &SavedPage, keeps_offsets: bool) -> Result<(), ErrorBody> {
-        let (name, mut next) = (self.name(), self.machine.stream_offsets().end);
+        let name = self.name();
+        let mut next = self.machine.stream_offsets().end;
         for run in &page.0 {
             if run.state != SavedState::default() {
                 let text = format!(
@@ -155,16 +157,24 @@ impl ReplicatedLog {
             routing_key: &routing_key,
         };
         let mut attributes = self.rules.attributes(self, &messages, arrival);
-        let [due_ms, expires_ms] = [state.due_ms, state.expires_ms]
-            .map(|at| at.filter(|_| state.departure.is_none()).map(|at| self.deadline_ms(at)));
-        // An earlier expiry would stand for a TTL of 0, or for a refused message.
-        let expires_ms = expires_ms.map(|at| at.max(time_ms + 1));
-        if attributes.is_empty() && due_ms.or(expires_ms).is_some() {
+        let mut due_ms = None;
+        let mut expires_ms = None;
+        // A message that is leaving the queue is neither scheduled nor subject to expiry.
+        if state.departure.is_none() {
+            due_ms = state.due_ms.map(|at| self.deadline_ms(at));
+            // An earlier expiry would stand for a TTL of 0, or for a refused message.
+            expires_ms = state.expires_ms.map(|at| self.deadline_ms(at).max(time_ms + 1));
+        }
+        let has_times = due_ms.is_some() || expires_ms.is_some();
+        if attributes.is_empty() && has_times {
             attributes.push(MessageAttributes { count: messages.count(), ..Default::default() });
         }
         for mark in &mut attributes {
-            (mark.due_ms, mark.expires_ms) = (due_ms, expires_ms);
-            mark.bytes = if state.is_sized { mark.bytes } else { 0 };
+            mark.due_ms = due_ms;
+            mark.expires_ms = expires_ms;
+            if !state.is_sized {
+                mark.bytes = 0;
+            }
         }
         // The producer's name is what marks a dead letter. Offsets serve as its sequence numbers.
         let producer = state.was_dead_lettered.then(|| ProducerSequence {

@@ -32,6 +32,8 @@ const SILENT_TARGET_WAIT: Duration = Duration::from_millis(250);
 /// The initial and maximum backoff when the current transfer cannot be submitted or completed.
 const TRANSFER_BACKOFF_MIN: Duration = Duration::from_millis(10);
 const TRANSFER_BACKOFF_MAX: Duration = Duration::from_secs(1);
+/// Keeps the doubled backoff from overflowing.
+const BACKOFF_DOUBLINGS_MAX: u32 = 10;
 /// How often a leader that may not transfer checks again.
 const PAUSE: Duration = Duration::from_millis(100);
 
@@ -83,8 +85,12 @@ impl DeadLetters {
 
     /// When a retry or a reroute is next due.
     pub fn next_at(&self, log: &ReplicatedLog) -> Option<Instant> {
+        if !log.is_open() {
+            return None;
+        }
         let due = [self.retry_at, self.routing.next_at(), self.backlogs.next_at()];
-        self.paused_until.or(due.into_iter().flatten().min()).filter(|_| log.is_open())
+        let earliest = due.into_iter().flatten().min();
+        self.paused_until.or(earliest)
     }
 
     pub fn blocked_targets(&self, log: &ReplicatedLog, now: Instant) -> Vec<BlockedTarget> {
@@ -98,15 +104,20 @@ impl DeadLetters {
         ctx: &mut ShardContext,
     ) -> Result<(), Fault> {
         if !log.machine().has_dead_letters() {
-            (self.paused_until, self.retry_at, self.routing) = (None, None, Routing::default());
+            self.paused_until = None;
+            self.retry_at = None;
+            self.routing = Routing::default();
             return Ok(());
         }
-        self.paused_until = (!may_transfer(log, ctx)).then(|| ctx.now + PAUSE);
-        if self.paused_until.is_some() {
+        if !may_transfer(log, ctx) {
+            self.paused_until = Some(ctx.now + PAUSE);
             return Ok(());
         }
+        self.paused_until = None;
         self.routing.retry_unroutable(log, ctx);
-        self.retry_at.take_if(|at| *at <= ctx.now);
+        if self.retry_at.is_some_and(|at| at <= ctx.now) {
+            self.retry_at = None;
+        }
         if !self.is_reading() && self.retry_at.is_none() {
             self.advance_current(log, ctx)?;
         }
@@ -153,9 +164,11 @@ impl DeadLetters {
         if may_defer(log, ctx) {
             request.timeout = SILENT_TARGET_WAIT;
         }
-        match ctx.environment.dead_letters.submit(request) {
-            true => self.sent = Some(transfer.first),
-            false => self.back_off(ctx.now),
+        let is_submitted = ctx.environment.dead_letters.submit(request);
+        if is_submitted {
+            self.sent = Some(transfer.first);
+        } else {
+            self.back_off(ctx.now);
         }
         Ok(())
     }
@@ -168,8 +181,11 @@ impl DeadLetters {
         batches: &[Batch],
     ) -> Result<(), Fault> {
         ctx.touch(log.id());
+        if self.is_backlog_read {
+            self.backlogs.on_read(batches);
+            return Ok(());
+        }
         match log.machine().current_transfer() {
-            _ if self.is_backlog_read => self.backlogs.on_read(batches),
             Some(transfer) if self.sent == Some(transfer.first) => {}
             Some(_) => self.reader.add(batches),
             None if may_transfer(log, ctx) => {
@@ -193,10 +209,12 @@ impl DeadLetters {
         }
         ctx.touch(log.id());
         if let Some(target) = result.backlog {
-            return self.backlogs.on_finished(log, ctx, &mut self.stalls, (target, &result));
+            return self.backlogs.on_finished(log, ctx, &mut self.stalls, target, &result);
         }
-        let current = log.machine().current_transfer();
-        let Some(transfer) = current.filter(|it| it.first == result.first) else { return };
+        let Some(transfer) = log.machine().current_transfer() else { return };
+        if transfer.first != result.first {
+            return;
+        }
         for target in targets_of(transfer) {
             match result.obstacle_of(target) {
                 Some(Obstacle::Failed(error)) => {
@@ -207,13 +225,13 @@ impl DeadLetters {
                 Some(Obstacle::Deleted) | None => self.stalls.clear(target),
             }
         }
-        match completion(transfer, &result, may_defer(log, ctx)).filter(|_| log.may_append()) {
-            Some(record) => {
+        match completion(transfer, &result, may_defer(log, ctx)) {
+            Some(record) if log.may_append() => {
                 self.retries = 0;
                 log.append(ctx, &record);
             }
-            // The targets deduplicate what they already have.
-            None => {
+            // The transfer is sent again. Its targets deduplicate the messages that they have.
+            Some(_) | None => {
                 self.sent = None;
                 self.back_off(ctx.now);
             }
@@ -221,7 +239,7 @@ impl DeadLetters {
     }
 
     fn back_off(&mut self, now: Instant) {
-        let pause = TRANSFER_BACKOFF_MIN * 2_u32.pow(self.retries.min(10));
+        let pause = TRANSFER_BACKOFF_MIN * 2_u32.pow(self.retries.min(BACKOFF_DOUBLINGS_MAX));
         self.retry_at = Some(now + pause.min(TRANSFER_BACKOFF_MAX));
         self.retries = self.retries.saturating_add(1);
     }

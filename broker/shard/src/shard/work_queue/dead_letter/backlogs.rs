@@ -3,6 +3,7 @@
 //! A target has one request in flight. It starts at the front of the committed backlog, so the
 //! target gets its messages in order whichever leader sends them.
 
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::{Duration, Instant};
 
@@ -64,7 +65,10 @@ impl BacklogSender {
 
     /// When the next request is due. The end of a read causes a turn by itself.
     pub fn next_at(&self) -> Option<Instant> {
-        self.due.first().map(|(at, _)| *at).filter(|_| self.reading.is_none())
+        if self.reading.is_some() {
+            return None;
+        }
+        self.due.first().map(|(at, _)| *at)
     }
 
     /// Starts the requests that are due.
@@ -94,18 +98,19 @@ impl BacklogSender {
         let machine = log.machine();
         let committed = self.committing.partition_point(|(end, _)| *end <= machine.applied());
         for (_, target) in self.committing.drain(..committed) {
-            match machine.backlog_len(target) {
-                0 => _ = self.windows.remove(&target),
-                _ => _ = self.due.insert((now, target)),
+            if machine.backlog_len(target) == 0 {
+                self.windows.remove(&target);
+            } else {
+                self.due.insert((now, target));
             }
         }
         // Only the progress that is logged here ends a backlog, so equal counts mean equal sets.
         if machine.backlog_targets().len() != self.windows.len() {
             for target in machine.backlog_targets() {
-                self.windows.entry(target).or_insert_with(|| {
+                if let Entry::Vacant(window) = self.windows.entry(target) {
+                    window.insert(FIRST_WINDOW);
                     self.due.insert((now, target));
-                    FIRST_WINDOW
-                });
+                }
             }
         }
     }
@@ -137,13 +142,12 @@ impl BacklogSender {
             bytes: request.batches.iter().map(|batch| batch.bytes().len() as u64).sum(),
             at: ctx.now,
         };
-        match ctx
-            .environment
-            .dead_letters
-            .submit(TransferRequest { backlog: Some(target), ..request })
-        {
-            true => _ = self.sent.insert(target, sent),
-            false => _ = self.due.insert((ctx.now + BUSY_DELAY, target)),
+        let request = TransferRequest { backlog: Some(target), ..request };
+        let is_submitted = ctx.environment.dead_letters.submit(request);
+        if is_submitted {
+            self.sent.insert(target, sent);
+        } else {
+            self.due.insert((ctx.now + BUSY_DELAY, target));
         }
     }
 
@@ -153,15 +157,14 @@ impl BacklogSender {
         log: &mut ReplicatedLog,
         ctx: &mut ShardContext,
         stalls: &mut Stalls,
-        (target, result): (QueueId, &TransferResult),
+        target: QueueId,
+        result: &TransferResult,
     ) {
         if self.sent.get(&target).is_none_or(|sent| sent.first != result.first) {
             return;
         }
-        let (Some(sent), Some(window)) = (self.sent.remove(&target), self.windows.get_mut(&target))
-        else {
-            return;
-        };
+        let Some(sent) = self.sent.remove(&target) else { return };
+        let Some(window) = self.windows.get_mut(&target) else { return };
         let progress = match result.unfinished.first() {
             None => {
                 *window = (*window * WINDOW_GROWTH).min(TRANSFER_MESSAGES_MAX);
@@ -184,7 +187,8 @@ impl BacklogSender {
         stalls.clear(target);
         if log.may_append() {
             let record = Record::TransferProgress { completes: false, targets: vec![progress] };
-            self.committing.push_back((log.append(ctx, &record), target));
+            let end = log.append(ctx, &record);
+            self.committing.push_back((end, target));
         } else {
             // If this leader resumes, it resends the messages and the target deduplicates them.
             self.due.insert((ctx.now, target));
@@ -195,11 +199,10 @@ impl BacklogSender {
 /// At most `window` messages from the front of a backlog, whose batches fit into one request.
 fn front(log: &ReplicatedLog, ctx: &ShardContext, target: QueueId, window: u64) -> Vec<Transfer> {
     let parts = log.machine().backlog_front(target, window);
-    let (ranges, count) = (ranges_of(&parts), parts.iter().map(Transfer::count).sum::<u64>());
+    let ranges = ranges_of(&parts);
+    let count: u64 = parts.iter().map(Transfer::count).sum();
     // Twice the size of a transfer, so that a backlog can shrink while transfers add to it.
     let fitting = ctx.logs.end_within_budget(log.id(), &ranges, 2 * bytes_max(log));
-    match count > 1 && ranges.last().is_some_and(|last| fitting < last.end) {
-        true => front(log, ctx, target, count / 2),
-        false => parts,
-    }
+    let is_too_large = ranges.last().is_some_and(|last| fitting < last.end);
+    if is_too_large && count > 1 { front(log, ctx, target, count / 2) } else { parts }
 }
