@@ -48,7 +48,9 @@ impl Ledger {
         })
         .await;
         self.tried_at = Some(Instant::now());
-        outcome.map(|()| self.stored = Some(progress))
+        outcome?;
+        self.stored = Some(progress);
+        Ok(())
     }
 }
 

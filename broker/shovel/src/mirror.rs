@@ -24,14 +24,21 @@ use crate::client::{AmqpError, Connection};
 use crate::dial::Context;
 use crate::{FederatedExchange, Host, Kind, Link, LocalExchange, ShovelSource, Uri};
 
-/// The local bindings are compared this often, plus this long for each thousand of them.
+/// The time between two comparisons of the local bindings.
 const COMPARE_INTERVAL: Duration = Duration::from_millis(200);
+/// Every 1,000 bindings add one [`COMPARE_INTERVAL`] to that time.
+const BINDINGS_PER_INTERVAL: u32 = 1_000;
 /// All bindings are made again this often, in case the source exchange was redeclared.
 const REBIND_INTERVAL: Duration = Duration::from_secs(300);
 const CLEAN_UP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Routing keys and arguments, by their `Debug` form, because a table has no order.
 type Bindings = BTreeMap<String, (String, Table)>;
+
+/// The suffix of exchange `A`, which stays.
+const PRIMARY: char = 'A';
+/// The suffix of exchange `B`, which exists only while `A` is replaced.
+const TEMPORARY: char = 'B';
 
 pub(crate) struct Mirror {
     exchange: String,
@@ -46,7 +53,8 @@ pub async fn clean_up(link: &Link, host: &dyn Host) {
     if keeps || link.source_exchange().is_none() {
         return;
     }
-    let (cx, mut reason) = (Context::new(link, host), String::new());
+    let cx = Context::new(link, host);
+    let mut reason = String::new();
     for uri in &link.source {
         reason = match timeout(CLEAN_UP_TIMEOUT, delete_all(&cx, uri)).await {
             Ok(Ok(())) => return,
@@ -61,7 +69,7 @@ async fn delete_all(cx: &Context<'_>, uri: &Uri) -> Result<(), AmqpError> {
     let mut connection = cx.connect(uri).await?;
     let queue = cx.identity.clone();
     let queue = Method::QueueDelete { queue, if_unused: false, if_empty: false, nowait: false };
-    for method in [delete(cx, 'A'), delete(cx, 'B'), queue] {
+    for method in [delete(cx, PRIMARY), delete(cx, TEMPORARY), queue] {
         connection.call(&method).await?;
     }
     connection.close().await;
@@ -100,16 +108,18 @@ impl Mirror {
         exchange: &str,
         is_native: bool,
     ) -> Option<(Mirror, Vec<Method>)> {
-        let (bound, now) = (wanted(cx)?, Instant::now());
-        let (exchange, rebind_at) = (exchange.to_owned(), now + REBIND_INTERVAL);
-        let mirror = Mirror { exchange, bound, compare_at: now, rebind_at };
+        let bound = wanted(cx)?;
+        let now = Instant::now();
+        let mirror = Mirror {
+            exchange: exchange.to_owned(),
+            bound,
+            compare_at: now,
+            rebind_at: now + REBIND_INTERVAL,
+        };
         let mut requests = Vec::new();
-        for (side, other) in [('B', 'A'), ('A', 'B')] {
-            requests.push(declare(
-                &name(cx, side),
-                &collector(cx, is_native && side == 'A'),
-                false,
-            ));
+        for (side, other) in [(TEMPORARY, PRIMARY), (PRIMARY, TEMPORARY)] {
+            let filters = is_native && side == PRIMARY;
+            requests.push(declare(&name(cx, side), &collector(cx, filters), false));
             requests.push(Method::QueueBind {
                 queue: cx.identity.clone(),
                 exchange: name(cx, side),
@@ -117,14 +127,15 @@ impl Mirror {
                 nowait: false,
                 arguments: Table::default(),
             });
-            requests
-                .extend(mirror.bound.values().map(|one| mirror.change(name(cx, side), one, true)));
+            for binding in mirror.bound.values() {
+                requests.push(mirror.bind(name(cx, side), binding));
+            }
             requests.push(delete(cx, other));
         }
         if matches!(cx.link.kind, Kind::Exchange(_)) {
             requests.push(declare(&marker(cx), &collector(cx, false), false));
             requests.push(Method::ExchangeBind {
-                destination: name(cx, 'A'),
+                destination: name(cx, PRIMARY),
                 source: marker(cx),
                 routing_key: String::new(),
                 nowait: false,
@@ -136,30 +147,41 @@ impl Mirror {
 
     /// The requests that are due.
     pub fn changes(&mut self, cx: &Context<'_>, now: Instant) -> Vec<Method> {
-        let Some(wanted) = (now >= self.compare_at).then(|| wanted(cx)).flatten() else {
+        if now < self.compare_at {
             return Vec::new();
-        };
+        }
+        let Some(wanted) = wanted(cx) else { return Vec::new() };
         let rebinds = now >= self.rebind_at;
-        let added = wanted.iter().filter(|(key, _)| rebinds || !self.bound.contains_key(*key));
-        let removed = self.bound.iter().filter(|(key, _)| !wanted.contains_key(*key));
-        let change =
-            |(key, one): (&String, _)| self.change(name(cx, 'A'), one, wanted.contains_key(key));
-        let requests = added.chain(removed).map(change).collect();
+        let mut requests = Vec::new();
+        for (key, binding) in &wanted {
+            if rebinds || !self.bound.contains_key(key) {
+                requests.push(self.bind(name(cx, PRIMARY), binding));
+            }
+        }
+        for (key, binding) in &self.bound {
+            if !wanted.contains_key(key) {
+                requests.push(self.unbind(name(cx, PRIMARY), binding));
+            }
+        }
         if rebinds {
             self.rebind_at = now + REBIND_INTERVAL;
         }
-        self.compare_at = now + COMPARE_INTERVAL * (1 + wanted.len() as u32 / 1_000);
+        let intervals = 1 + wanted.len() as u32 / BINDINGS_PER_INTERVAL;
+        self.compare_at = now + COMPARE_INTERVAL * intervals;
         self.bound = wanted;
         requests
     }
 
-    fn change(&self, destination: String, binding: &(String, Table), binds: bool) -> Method {
-        let ((routing_key, arguments), source) = (binding.clone(), self.exchange.clone());
-        let nowait = false;
-        match binds {
-            true => Method::ExchangeBind { destination, source, routing_key, nowait, arguments },
-            false => Method::ExchangeUnbind { destination, source, routing_key, nowait, arguments },
-        }
+    fn bind(&self, destination: String, binding: &(String, Table)) -> Method {
+        let (routing_key, arguments) = binding.clone();
+        let source = self.exchange.clone();
+        Method::ExchangeBind { destination, source, routing_key, nowait: false, arguments }
+    }
+
+    fn unbind(&self, destination: String, binding: &(String, Table)) -> Method {
+        let (routing_key, arguments) = binding.clone();
+        let source = self.exchange.clone();
+        Method::ExchangeUnbind { destination, source, routing_key, nowait: false, arguments }
     }
 }
 
@@ -212,8 +234,14 @@ fn collector(cx: &Context<'_>, filters: bool) -> LocalExchange {
         }
         Kind::Exchange(_) | Kind::Shovel(_) | Kind::Queue(_) => ("fanout", Table::default()),
     };
-    let (kind, bindings) = (kind.to_owned(), Vec::new());
-    LocalExchange { kind, durable: true, auto_delete: true, internal: true, arguments, bindings }
+    LocalExchange {
+        kind: kind.to_owned(),
+        durable: true,
+        auto_delete: true,
+        internal: true,
+        arguments,
+        bindings: Vec::new(),
+    }
 }
 
 fn name(cx: &Context<'_>, side: char) -> String {

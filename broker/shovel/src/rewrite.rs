@@ -1,4 +1,7 @@
 //! Rewriting: the route and the properties with which a delivery is published at the target.
+//!
+//! A *hop* is a table that describes one link. A message lists the hops that it has crossed in a
+//! header, the latest first.
 
 use std::time::UNIX_EPOCH;
 
@@ -14,7 +17,10 @@ use crate::{Kind, Link, Shovel, ShovelSource, ShovelTarget, Uri};
 /// often those of an interrupted link.
 const REDELIVERY_HEADERS: [&str; 2] = ["x-delivery-count", "x-acquired-count"];
 
-/// How the header `CC` begins when it is encoded. It would route a message to further queues.
+/// The header in which shovels list their hops.
+const SHOVELLED: &str = "x-shovelled";
+
+/// The start of an encoded `CC` header: the name's length, the name, and the type tag of an array.
 const ENCODED_CC: &[u8] = b"\x02CCA";
 
 pub(crate) struct Rewrite {
@@ -24,7 +30,7 @@ pub(crate) struct Rewrite {
     downstream: Option<Downstream>,
 }
 
-/// Removes what a source has added to the properties of a redelivery.
+/// Removes the headers that a source adds to a redelivery.
 ///
 /// # Errors
 /// If the properties are malformed.
@@ -33,25 +39,28 @@ pub fn without_redelivery_headers(encoded: Bytes) -> Result<Bytes, Exception> {
 }
 
 impl Rewrite {
-    pub fn new(cx: &Context<'_>, (source, target): (&Uri, &Uri), upstream: &str) -> Rewrite {
-        let (link, from, to) = (cx.link, source.to_string(), target.to_string());
-        let host = source.virtual_host().unwrap_or(&link.virtual_host);
-        let mut hop = vec![("uri", from.as_str()), ("cluster-name", upstream), ("vhost", host)];
-        let mut downstream = None;
-        match &link.kind {
-            Kind::Shovel(shovel) => hop = shovel_hop(cx, shovel, (&from, &to)),
-            Kind::Queue(queue) => hop.push(("queue", &queue.upstream_queue)),
+    /// `upstream` is the name of the source's cluster.
+    pub fn new(cx: &Context<'_>, source: &Uri, target: &Uri, upstream: &str) -> Rewrite {
+        match &cx.link.kind {
+            Kind::Shovel(shovel) => {
+                Rewrite { hop: shovel_hop(cx, shovel, source, target), downstream: None }
+            }
+            Kind::Queue(queue) => {
+                let mut hop = federation_hop(cx.link, source, upstream);
+                hop.set("queue", Field::text(&queue.upstream_queue));
+                Rewrite { hop, downstream: None }
+            }
             Kind::Exchange(exchange) => {
-                hop.push(("exchange", &exchange.upstream_exchange));
-                downstream = Some(Downstream {
+                let mut hop = federation_hop(cx.link, source, upstream);
+                hop.set("exchange", Field::text(&exchange.upstream_exchange));
+                let downstream = Downstream {
                     max_hops: exchange.max_hops.into(),
                     cluster: cx.cluster.clone(),
-                    virtual_host: Some(link.virtual_host.clone()),
-                });
+                    virtual_host: Some(cx.link.virtual_host.clone()),
+                };
+                Rewrite { hop, downstream: Some(downstream) }
             }
         }
-        let hop = hop.into_iter().map(|(name, text)| (name, Field::text(text))).collect();
-        Rewrite { hop, downstream }
     }
 
     /// Turns a delivery into its publish. Returns `false` if it must not cross this link.
@@ -60,55 +69,66 @@ impl Rewrite {
             message.properties = without_redelivery_headers(message.properties.clone())?;
         }
         match &link.kind {
-            Kind::Shovel(shovel) => self.shovel(shovel, message).map(|()| true),
+            Kind::Shovel(shovel) => {
+                self.set_shovel_properties(shovel, message)?;
+                route_to_shovel_target(message, &shovel.to)?;
+                Ok(true)
+            }
             Kind::Exchange(exchange) => {
                 message.exchange.clone_from(&exchange.exchange);
                 self.federate(message, exchange.trust_user_id)
             }
             Kind::Queue(queue) => {
                 self.federate(message, queue.trust_user_id)?;
-                route_to_queue(message, &queue.queue).map(|()| true)
+                route_to_queue(message, &queue.queue)?;
+                Ok(true)
             }
         }
     }
 
-    fn shovel(&self, shovel: &Shovel, message: &mut Delivery) -> Result<(), Exception> {
+    /// Sets the properties and headers that the shovel's definition asks for.
+    fn set_shovel_properties(
+        &self,
+        shovel: &Shovel,
+        message: &mut Delivery,
+    ) -> Result<(), Exception> {
         let adds_headers = shovel.add_forward_headers || shovel.add_timestamp_header;
-        if adds_headers || shovel.properties != BasicProperties::default() {
-            let own = BasicProperties::decode(&message.properties)?;
-            let mut properties = overridden(own, shovel.properties.clone());
-            if shovel.add_forward_headers {
-                let headers = properties.headers.get_or_insert_default();
-                let mut hops = take_array(headers, "x-shovelled");
-                hops.insert(0, Field::Table(self.hop.clone()));
-                headers.set("x-shovelled", Field::Array(hops));
-            }
-            if shovel.add_timestamp_header {
-                let now = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs().cast_signed();
-                let headers = properties.headers.get_or_insert_default();
-                headers.set("x-shovelled-timestamp", Field::I64(now));
-            }
-            message.properties = encode(&properties);
+        if !adds_headers && shovel.properties == BasicProperties::default() {
+            return Ok(());
         }
-        match &shovel.to {
-            ShovelTarget::Queue(queue) => route_to_queue(message, &queue.name)?,
-            ShovelTarget::Exchange { name, key } => {
-                name.iter().for_each(|name| message.exchange.clone_from(name));
-                key.iter().for_each(|key| message.routing_key.clone_from(key));
-            }
+        let own = BasicProperties::decode(&message.properties)?;
+        let mut properties = overridden(own, shovel.properties.clone());
+        if shovel.add_forward_headers {
+            let headers = properties.headers.get_or_insert_default();
+            let mut hops = take_array(headers, SHOVELLED);
+            hops.insert(0, Field::Table(self.hop.clone()));
+            headers.set(SHOVELLED, Field::Array(hops));
         }
+        if shovel.add_timestamp_header {
+            let since_epoch = UNIX_EPOCH.elapsed().unwrap_or_default();
+            let headers = properties.headers.get_or_insert_default();
+            headers.set("x-shovelled-timestamp", Field::I64(since_epoch.as_secs().cast_signed()));
+        }
+        message.properties = encode(&properties);
         Ok(())
     }
 
+    /// Adds this link's hop to a federated message. Returns `false`, and changes nothing, if the
+    /// earlier hops show that the downstream exchange does not want the message.
     fn federate(&self, message: &mut Delivery, trusts_user_id: bool) -> Result<bool, Exception> {
         let mut properties = BasicProperties::decode(&message.properties)?;
-        properties.user_id.take_if(|_| !trusts_user_id);
+        if !trusts_user_id {
+            properties.user_id = None;
+        }
         let headers = properties.headers.get_or_insert_default();
-        let (mut hops, mut hop) = (take_array(headers, RECEIVED_FROM), self.hop.clone());
+        let mut hops = take_array(headers, RECEIVED_FROM);
+        let mut hop = self.hop.clone();
         hop.set("redelivered", Field::Bool(message.redelivered));
         if let Some(downstream) = &self.downstream {
-            let places = hops.iter().map(|one| (text(one, "cluster-name"), text(one, "vhost")));
-            if !downstream.wants_after(places) {
+            let visited = hops
+                .iter()
+                .map(|earlier| (hop_text(earlier, "cluster-name"), hop_text(earlier, "vhost")));
+            if !downstream.wants_after(visited) {
                 return Ok(false);
             }
         } else {
@@ -125,48 +145,84 @@ impl Rewrite {
     }
 }
 
-fn shovel_hop<'a>(
-    cx: &'a Context<'_>,
-    shovel: &'a Shovel,
-    (from, to): (&'a str, &'a str),
-) -> Vec<(&'static str, &'a str)> {
-    let mut hop = vec![
-        ("shovelled-by", cx.cluster.as_str()),
-        ("shovel-type", "dynamic"),
-        ("shovel-name", cx.link.name.as_str()),
-        ("shovel-vhost", cx.link.virtual_host.as_str()),
-        ("src-uri", from),
-        ("dest-uri", to),
-    ];
+fn shovel_hop(cx: &Context<'_>, shovel: &Shovel, source: &Uri, target: &Uri) -> Table {
+    let mut hop = Table::default();
+    hop.set("shovelled-by", Field::text(&cx.cluster));
+    hop.set("shovel-type", Field::text("dynamic"));
+    hop.set("shovel-name", Field::text(cx.link.name.as_str()));
+    hop.set("shovel-vhost", Field::text(&cx.link.virtual_host));
+    hop.set("src-uri", Field::text(&source.to_string()));
+    hop.set("dest-uri", Field::text(&target.to_string()));
     match &shovel.from {
-        ShovelSource::Queue(queue) => hop.push(("src-queue", &queue.name)),
+        ShovelSource::Queue(queue) => hop.set("src-queue", Field::text(&queue.name)),
         ShovelSource::Exchange { name, key } => {
-            hop.extend([("src-exchange", name.as_str()), ("src-exchange-key", key.as_str())]);
+            hop.set("src-exchange", Field::text(name));
+            hop.set("src-exchange-key", Field::text(key));
         }
     }
     match &shovel.to {
-        ShovelTarget::Queue(queue) => hop.push(("dest-queue", &queue.name)),
+        ShovelTarget::Queue(queue) => hop.set("dest-queue", Field::text(&queue.name)),
         ShovelTarget::Exchange { name, key } => {
-            hop.extend(name.as_deref().map(|name| ("dest-exchange", name)));
-            hop.extend(key.as_deref().map(|key| ("dest-exchange-key", key)));
+            if let Some(name) = name {
+                hop.set("dest-exchange", Field::text(name));
+            }
+            if let Some(key) = key {
+                hop.set("dest-exchange-key", Field::text(key));
+            }
         }
     }
     hop
 }
 
-/// A message can move between federated queues without end, so each queue has only one entry.
-fn count_visit(hops: &mut Vec<Field>, hop: &mut Table) {
-    let is_same =
-        |one: &Field| ["uri", "queue"].iter().all(|name| entry(one, name) == hop.get(name));
-    let earlier = hops.iter().position(is_same).map(|at| hops.remove(at));
-    let visits = earlier.and_then(|one| entry(&one, "visit-count")?.as_integer());
-    hop.set("visit-count", Field::I64(visits.unwrap_or(0).saturating_add(1)));
+/// The fields that the hops of federated queues and federated exchanges share.
+fn federation_hop(link: &Link, source: &Uri, upstream: &str) -> Table {
+    let virtual_host = source.virtual_host().unwrap_or(&link.virtual_host);
+    let mut hop = Table::default();
+    hop.set("uri", Field::text(&source.to_string()));
+    hop.set("cluster-name", Field::text(upstream));
+    hop.set("vhost", Field::text(virtual_host));
+    hop
 }
 
+/// Removes the earlier hop from the same queue, and continues its `visit-count` in `hop`. A message
+/// can move between federated queues without end, so the list must not grow with each move.
+fn count_visit(hops: &mut Vec<Field>, hop: &mut Table) {
+    let is_same_queue = |earlier: &Field| {
+        hop_field(earlier, "uri") == hop.get("uri")
+            && hop_field(earlier, "queue") == hop.get("queue")
+    };
+    let mut visits: i64 = 0;
+    if let Some(index) = hops.iter().position(is_same_queue) {
+        let earlier = hops.remove(index);
+        visits = hop_field(&earlier, "visit-count").and_then(Field::as_integer).unwrap_or(0);
+    }
+    hop.set("visit-count", Field::I64(visits.saturating_add(1)));
+}
+
+/// The message keeps its exchange or routing key if the target does not name one.
+fn route_to_shovel_target(message: &mut Delivery, target: &ShovelTarget) -> Result<(), Exception> {
+    match target {
+        ShovelTarget::Queue(queue) => route_to_queue(message, &queue.name)?,
+        ShovelTarget::Exchange { name, key } => {
+            if let Some(name) = name {
+                message.exchange.clone_from(name);
+            }
+            if let Some(key) = key {
+                message.routing_key.clone_from(key);
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Routes a message through the default exchange to `queue`, and to no other queue.
 fn route_to_queue(message: &mut Delivery, queue: &str) -> Result<(), Exception> {
     message.exchange.clear();
     queue.clone_into(&mut message.routing_key);
-    if message.properties.windows(ENCODED_CC.len()).any(|bytes| bytes == ENCODED_CC) {
+    // A `CC` header would route the message to further queues. Searching the bytes first saves
+    // decoding the properties of the messages that have none.
+    let may_have_cc = message.properties.windows(ENCODED_CC.len()).any(|bytes| bytes == ENCODED_CC);
+    if may_have_cc {
         message.properties = without_headers(message.properties.clone(), &["CC"])?;
     }
     Ok(())
@@ -175,13 +231,22 @@ fn route_to_queue(message: &mut Delivery, queue: &str) -> Result<(), Exception> 
 fn without_headers(encoded: Bytes, names: &[&str]) -> Result<Bytes, Exception> {
     let mut properties = BasicProperties::decode(&encoded)?;
     let Some(headers) = &mut properties.headers else { return Ok(encoded) };
-    if names.iter().filter_map(|name| headers.remove(name)).count() == 0 {
+    let mut has_changed = false;
+    for name in names {
+        if headers.remove(name).is_some() {
+            has_changed = true;
+        }
+    }
+    if !has_changed {
         return Ok(encoded);
     }
-    properties.headers.take_if(|headers| headers.is_empty());
+    if headers.is_empty() {
+        properties.headers = None;
+    }
     Ok(encode(&properties))
 }
 
+/// The message's `own` properties, with those that the shovel has `set` in their place.
 fn overridden(own: BasicProperties, set: BasicProperties) -> BasicProperties {
     BasicProperties {
         content_type: set.content_type.or(own.content_type),
@@ -201,16 +266,17 @@ fn overridden(own: BasicProperties, set: BasicProperties) -> BasicProperties {
     }
 }
 
+/// Removes a header and returns its items. A header that is missing or not an array has none.
 fn take_array(headers: &mut Table, name: &str) -> Vec<Field> {
     if let Some(Field::Array(fields)) = headers.remove(name) { fields } else { Vec::new() }
 }
 
-fn entry<'a>(hop: &'a Field, name: &str) -> Option<&'a Field> {
+fn hop_field<'a>(hop: &'a Field, name: &str) -> Option<&'a Field> {
     if let Field::Table(hop) = hop { hop.get(name) } else { None }
 }
 
-fn text<'a>(hop: &'a Field, name: &str) -> Option<&'a str> {
-    entry(hop, name)?.as_str()
+fn hop_text<'a>(hop: &'a Field, name: &str) -> Option<&'a str> {
+    hop_field(hop, name)?.as_str()
 }
 
 fn encode(properties: &BasicProperties) -> Bytes {

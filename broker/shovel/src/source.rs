@@ -70,10 +70,12 @@ impl Source {
     /// Connects, and takes no message yet.
     pub async fn open(
         cx: &Context<'_>,
-        uris: (&Uri, &Uri),
+        source_uri: &Uri,
+        target_uri: &Uri,
         is_target_native: bool,
     ) -> Result<Source, AmqpError> {
-        let (mut connection, mut consumer) = (cx.connect(uris.0).await?, Consumer::of(cx));
+        let mut connection = cx.connect(source_uri).await?;
+        let mut consumer = Consumer::of(cx);
         let marker_check = match &cx.link.kind {
             Kind::Exchange(federated) => ensure_exchange(cx, &mut connection, federated).await?,
             Kind::Shovel(_) | Kind::Queue(_) => None,
@@ -92,8 +94,10 @@ impl Source {
         let needs_stream_offset = !is_native
             && matches!(cx.link.kind, Kind::Shovel(_))
             && consumer.probe(&mut connection, backlog).is_stream().await?;
+        let upstream = connection.server.cluster_name().unwrap_or_default();
+        let rewrite = Rewrite::new(cx, source_uri, target_uri, upstream);
         Ok(Source {
-            rewrite: Rewrite::new(cx, uris, connection.server.cluster_name().unwrap_or_default()),
+            rewrite,
             connection,
             is_native,
             needs_stream_offset,
@@ -118,8 +122,10 @@ impl Source {
         &mut self,
         bookmark: Option<Bookmark>,
     ) -> Result<Option<Bookmark>, AmqpError> {
+        if !self.needs_stream_offset {
+            return Ok(bookmark);
+        }
         match bookmark {
-            _ if !self.needs_stream_offset => Ok(bookmark),
             Some(at) => self.consumer.start_at(&mut self.connection, at).await.map(Some),
             None => self.consumer.probe(&mut self.connection, self.backlog).pin_start().await,
         }
@@ -139,16 +145,7 @@ impl Source {
     pub fn regulate(&mut self, wanted: u64, window: &Window) {
         match self.intake {
             // A native source serves the next consumer only when the last one holds nothing.
-            Intake::Closed if wanted > 0 && window.is_empty() => {
-                let prefetch_count = wanted.min(self.consumer.prefetch.into()) as u16;
-                self.request(&Method::BasicQos { prefetch_size: 0, prefetch_count, global: false });
-                // Only a native source lets a consumer wait for another runner. RabbitMQ could
-                // fill the window before it answers a check that comes second.
-                let (check, consume) = (self.marker_check.clone(), Some(self.consumer.consume()));
-                let both = if self.is_native { [consume, check] } else { [check, consume] };
-                both.iter().flatten().for_each(|method| self.request(method));
-                self.intake = Intake::Opening;
-            }
+            Intake::Closed if wanted > 0 && window.is_empty() => self.start_consumer(wanted),
             Intake::Open if wanted == 0 => {
                 let consumer_tag = self.consumer.tag.clone();
                 self.request(&Method::BasicCancel { consumer_tag, nowait: false });
@@ -165,6 +162,28 @@ impl Source {
         self.is_ready |= self.unanswered == 0;
     }
 
+    fn start_consumer(&mut self, wanted: u64) {
+        let prefetch_count = wanted.min(self.consumer.prefetch.into()) as u16;
+        self.request(&Method::BasicQos { prefetch_size: 0, prefetch_count, global: false });
+        // Only a native source lets a consumer wait for another runner. RabbitMQ could fill the
+        // window before it answers a check that comes second.
+        let consume = self.consumer.consume();
+        if self.is_native {
+            self.request(&consume);
+            self.request_marker_check();
+        } else {
+            self.request_marker_check();
+            self.request(&consume);
+        }
+        self.intake = Intake::Opening;
+    }
+
+    fn request_marker_check(&mut self) {
+        if let Some(check) = self.marker_check.clone() {
+            self.request(&check);
+        }
+    }
+
     pub fn tick(&mut self, cx: &Context<'_>, now: Instant) {
         if self.intake == Intake::Open {
             self.start_mirror(cx);
@@ -172,14 +191,18 @@ impl Source {
         if self.unanswered > 0 || !self.requests.is_empty() {
             return;
         }
-        self.requests.extend(self.mirror.iter_mut().flat_map(|mirror| mirror.changes(cx, now)));
+        if let Some(mirror) = &mut self.mirror {
+            self.requests.extend(mirror.changes(cx, now));
+        }
         if now >= self.count_at {
             let queue = &self.consumer.queue.name;
-            match self.is_native {
-                true => self.connection.send(&Method::LinkInspect { queue: queue.clone() }),
-                false => self.connection.request_counts(queue),
+            if self.is_native {
+                self.connection.send(&Method::LinkInspect { queue: queue.clone() });
+            } else {
+                self.connection.request_counts(queue);
             }
-            (self.unanswered, self.count_at) = (1, now + COUNT_INTERVAL);
+            self.unanswered = 1;
+            self.count_at = now + COUNT_INTERVAL;
         }
     }
 
@@ -190,12 +213,13 @@ impl Source {
         }
     }
 
-    /// Acks what was confirmed behind a held message, and waits until the source has all acks.
+    /// Acks finished messages behind an unfinished one, and waits until the source has all acks.
     pub async fn close_channel(&mut self, window: &Window) -> Result<(), AmqpError> {
-        let finished = window.entries().iter().filter(|entry| entry.is_finished());
-        for delivery_tag in finished.map(|entry| entry.message.tag).filter(|tag| *tag > self.acked)
-        {
-            self.connection.send(&Method::BasicAck { delivery_tag, multiple: false });
+        for entry in window.entries() {
+            let delivery_tag = entry.message.tag;
+            if entry.is_finished() && delivery_tag > self.acked {
+                self.connection.send(&Method::BasicAck { delivery_tag, multiple: false });
+            }
         }
         self.connection.close_channel().await
     }
@@ -236,21 +260,25 @@ impl Source {
     /// Reads the bindings only once the consumer exists. Until then another runner can add one
     /// upstream, which an older list would remove.
     fn start_mirror(&mut self, cx: &Context<'_>) {
-        if let (None, Some(exchange)) = (&self.mirror, cx.link.source_exchange())
+        if self.mirror.is_none()
+            && let Some(exchange) = cx.link.source_exchange()
             && let Some((mirror, requests)) = Mirror::start(cx, exchange, self.is_native)
         {
-            (self.mirror, self.requests) = (Some(mirror), requests.into());
+            self.mirror = Some(mirror);
+            self.requests = requests.into();
             self.marker_check = None;
         }
     }
 
     fn entry(&mut self, cx: &Context<'_>, mut message: Delivery) -> Entry {
-        let (position, bookmark) = (self.position.clone(), self.bookmark(cx, &message));
+        let position = self.position.clone();
+        let bookmark = self.bookmark(cx, &message);
         if let Some(next) = &mut self.position {
             next.id = next.id.wrapping_add(1);
         }
         self.backlog = self.backlog.saturating_sub(1);
-        let (size, max) = (message.body_size, self.connection.body_bytes_max);
+        let size = message.body_size;
+        let max = self.connection.body_bytes_max;
         let stage = match self.rewrite.apply(cx.link, &mut message) {
             Ok(false) => Stage::Skipped,
             Ok(true) if size == message.body.len() as u64 => Stage::New,
@@ -264,10 +292,14 @@ impl Source {
         if self.needs_stream_offset {
             return Bookmark::behind(message);
         }
-        // Only a stream calls a first delivery resent. Its ids are its offsets plus 1.
-        let position = self.position.as_ref().filter(|it| it.resent && !message.redelivered)?;
-        matches!(cx.link.kind, Kind::Shovel(_))
-            .then(|| Bookmark::new(position.id.cast_signed(), message))
+        let position = self.position.as_ref()?;
+        // Only a stream marks a first delivery as resent. Its ids are its offsets plus 1.
+        let is_from_stream = position.resent && !message.redelivered;
+        let is_shovel = matches!(cx.link.kind, Kind::Shovel(_));
+        if !is_from_stream || !is_shovel {
+            return None;
+        }
+        Some(Bookmark::new(position.id.cast_signed(), message))
     }
 
     fn request(&mut self, method: &Method) {
@@ -279,7 +311,8 @@ impl Source {
 impl Consumer {
     fn of(cx: &Context<'_>) -> Consumer {
         let mut queue = QueueEnd { name: cx.identity.clone(), ..QueueEnd::default() };
-        let (mut tag, mut arguments) = (cx.identity.clone(), Table::default());
+        let mut tag = cx.identity.clone();
+        let mut arguments = Table::default();
         match &cx.link.kind {
             Kind::Shovel(shovel) => {
                 arguments.clone_from(&shovel.consumer_arguments);
@@ -291,7 +324,11 @@ impl Consumer {
             Kind::Queue(federated) => {
                 queue.name.clone_from(&federated.upstream_queue);
                 queue.arguments = cx.host.queue_arguments(&federated.queue).unwrap_or_default();
-                tag = federated.consumer_tag.clone().filter(|own| !own.is_empty()).unwrap_or(tag);
+                if let Some(configured) = &federated.consumer_tag
+                    && !configured.is_empty()
+                {
+                    tag.clone_from(configured);
+                }
                 arguments.set("x-priority", Field::I32(-1));
             }
         }
@@ -303,7 +340,11 @@ impl Consumer {
         if is_native && is_target_native && !matches!(cx.link.kind, Kind::Queue(_)) {
             self.prefetch = PREFETCH_NATIVE;
         }
-        self.prefetch = cx.link.prefetch.filter(|count| *count > 0).unwrap_or(self.prefetch);
+        if let Some(configured) = cx.link.prefetch
+            && configured > 0
+        {
+            self.prefetch = configured;
+        }
         // A native source keeps other runners away by itself.
         self.exclusive = !is_native && cx.link.source_exchange().is_some();
         if is_native {

@@ -52,19 +52,25 @@ impl Probe<'_> {
     /// because it may ignore the argument and deliver a queue's messages.
     pub async fn is_stream(&mut self) -> Result<bool, AmqpError> {
         let server = &self.connection.server;
-        if self.start.is_some() || !(server.has_streams() || server.is_bellwether_with_streams()) {
-            return Ok(self.start.is_some());
+        if self.start.is_some() {
+            return Ok(true);
         }
-        let is_stream = match self.consume(Field::text("next"), 1).await {
-            Ok(()) => true,
-            Err(error) if error.is_refusal(ReplyCode::PreconditionFailed) => false,
-            Err(error) => return Err(error),
-        };
-        match is_stream {
-            true => self.replace_channel().await?,
-            false => self.connection.open_channel().await?,
+        let supports_streams = server.has_streams() || server.is_bellwether_with_streams();
+        if !supports_streams {
+            return Ok(false);
         }
-        Ok(is_stream)
+        match self.consume(Field::text("next"), 1).await {
+            Ok(()) => {
+                self.replace_channel().await?;
+                Ok(true)
+            }
+            // The refusal has closed the channel.
+            Err(error) if error.is_refusal(ReplyCode::PreconditionFailed) => {
+                self.connection.open_channel().await?;
+                Ok(false)
+            }
+            Err(error) => Err(error),
+        }
     }
 
     /// A position that is not after the start of a new shovel. `None` if the definition names a
@@ -120,12 +126,17 @@ impl Probe<'_> {
             };
             let Event::Delivery(delivery) = event else { break };
             let Some(behind) = Bookmark::behind(&delivery) else { break };
-            if seen.is_none() {
-                self.connection.request_cancel();
-            }
-            seen.get_or_insert((behind, behind)).1 = behind;
+            let first = match seen {
+                Some((first, _)) => first,
+                None => {
+                    self.connection.request_cancel();
+                    behind
+                }
+            };
+            seen = Some((first, behind));
         }
-        self.replace_channel().await.map(|()| seen)
+        self.replace_channel().await?;
+        Ok(seen)
     }
 
     async fn consume(&mut self, start: Field, prefetch: u16) -> Result<(), AmqpError> {

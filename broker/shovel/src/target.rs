@@ -78,9 +78,10 @@ impl Target {
 
     /// Asks a federated queue for its demand, if that is due or `has_changed`.
     pub fn inspect(&mut self, cx: &Context<'_>, has_changed: bool) {
-        if let Kind::Queue(federated) = &cx.link.kind
-            && self.inspect_at.take_if(|at| has_changed || *at <= Instant::now()).is_some()
-        {
+        let Kind::Queue(federated) = &cx.link.kind else { return };
+        let Some(inspect_at) = self.inspect_at else { return };
+        if has_changed || inspect_at <= Instant::now() {
+            self.inspect_at = None;
             self.connection.send(&Method::LinkInspect { queue: federated.queue.clone() });
         }
     }

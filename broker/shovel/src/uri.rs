@@ -79,7 +79,9 @@ impl FromStr for Uri {
 }
 
 fn apply_query(url: &mut Url, query: &str) -> Result<TlsOptions, InvalidUri> {
-    let (mut tls, mut certificate, mut key) = (TlsOptions::default(), None, None);
+    let mut tls = TlsOptions::default();
+    let mut certificate = None;
+    let mut key = None;
     let mut is_external = false;
     url.heartbeat_seconds = HEARTBEAT_SECONDS;
     for pair in query.split('&').filter(|pair| !pair.is_empty()) {
@@ -116,13 +118,14 @@ fn apply_query(url: &mut Url, query: &str) -> Result<TlsOptions, InvalidUri> {
         return Err(InvalidUri("a client certificate needs both certfile and keyfile"));
     }
     if is_external {
-        (url.user, url.password) = (None, None);
+        url.user = None;
+        url.password = None;
     }
     tls.identity = certificate.zip(key);
-    match url.tls || tls == TlsOptions::default() {
-        true => Ok(tls),
-        false => Err(InvalidUri("with TLS parameters it must start with amqps://")),
+    if !url.tls && tls != TlsOptions::default() {
+        return Err(InvalidUri("with TLS parameters it must start with amqps://"));
     }
+    Ok(tls)
 }
 
 impl fmt::Display for Uri {

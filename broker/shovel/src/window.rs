@@ -75,6 +75,11 @@ impl Entry {
         matches!(self.stage, Stage::Confirmed | Stage::Skipped)
     }
 
+    fn looks_like(&self, other: &Delivery) -> bool {
+        let Delivery { exchange, routing_key, body, .. } = &self.message;
+        *body == other.body && *routing_key == other.routing_key && *exchange == other.exchange
+    }
+
     fn size(&self) -> usize {
         let Delivery { exchange, routing_key, properties, body, .. } = &self.message;
         size_of::<Entry>() + exchange.len() + routing_key.len() + properties.len() + body.len()
@@ -120,16 +125,16 @@ impl Window {
     /// Handles a `basic.return`. It does not say which publish it is for, so it counts for all that
     /// look alike: a wrong guess would lose a message.
     pub fn returned(&mut self, returned: &Delivery) {
-        let mut is_first = true;
+        let mut has_matched = false;
         for number in self.publishes.iter().flatten() {
             let entry = &mut self.entries[(number - self.left) as usize];
-            let Delivery { exchange, routing_key, body, .. } = &entry.message;
-            if entry.stage == Stage::Sent
-                && (body, routing_key, exchange)
-                    == (&returned.body, &returned.routing_key, &returned.exchange)
-            {
+            if entry.stage == Stage::Sent && entry.looks_like(returned) {
                 entry.stage = Stage::Returned;
-                entry.may_repeat |= !std::mem::take(&mut is_first);
+                // One return stands for one publish, so the target may have stored the others.
+                if has_matched {
+                    entry.may_repeat = true;
+                }
+                has_matched = true;
             }
         }
     }
@@ -161,10 +166,13 @@ impl Window {
 
     /// Removes the first entry if it is finished.
     pub fn pop_finished(&mut self) -> Option<Entry> {
-        self.entries.front().filter(|entry| entry.is_finished())?;
+        if !self.entries.front()?.is_finished() {
+            return None;
+        }
         let entry = self.entries.pop_front()?;
         self.bytes -= entry.size();
-        (self.left, self.cursor) = (self.left + 1, self.cursor.saturating_sub(1));
+        self.left += 1;
+        self.cursor = self.cursor.saturating_sub(1);
         Some(entry)
     }
 
@@ -176,7 +184,9 @@ impl Window {
     /// Sends the unconfirmed messages again.
     pub fn rewind(&mut self) {
         debug_assert!(self.publishes.is_empty(), "an entry has one publish in flight");
-        (self.cursor, self.limit, self.has_refusal) = (0, Some(1), false);
+        self.cursor = 0;
+        self.limit = Some(1);
+        self.has_refusal = false;
     }
 
     /// Prepares for a new channel to the target.

@@ -50,8 +50,10 @@ struct Runner<'a> {
     monitor: &'a Monitor,
     source: Option<Source>,
     target: Option<Target>,
-    /// The failures of the source and of the target, which select their next addresses.
-    failures: (usize, usize),
+    /// The number of times that the source has failed, which selects its next address.
+    source_failures: usize,
+    /// The same for the target.
+    target_failures: usize,
     window: Window,
     stall: Stall,
     pause: Duration,
@@ -72,7 +74,8 @@ pub async fn run(
         monitor,
         source: None,
         target: None,
-        failures: (0, 0),
+        source_failures: 0,
+        target_failures: 0,
         window: Window::default(),
         stall: Stall::default(),
         pause: PAUSE_MIN,
@@ -96,7 +99,8 @@ impl Runner<'_> {
             if began.elapsed() >= STABLE_AFTER {
                 self.pause = PAUSE_MIN;
             }
-            let (is_transient, delay) = (self.fail(failure), self.cx.link.reconnect_delay);
+            let is_transient = self.fail(failure);
+            let delay = self.cx.link.reconnect_delay;
             if delay.is_zero() {
                 self.close().await;
                 return std::future::pending().await;
@@ -118,7 +122,7 @@ impl Runner<'_> {
         }
         if self.source.is_none() && self.window.is_empty() {
             let is_native = self.target.as_ref().is_some_and(|target| target.is_native);
-            let opening = Source::open(&self.cx, (&from, &to), is_native);
+            let opening = Source::open(&self.cx, &from, &to, is_native);
             let opened = keep_alive(&mut None, &mut self.target, opening).await;
             let mut source = opened?.map_err(Failure::Source)?;
             self.resume(&mut source).await?;
@@ -129,13 +133,16 @@ impl Runner<'_> {
 
     fn choose_addresses(&self) -> (Uri, Uri) {
         let link = self.cx.link;
-        let from = link.source[self.failures.0 % link.source.len()].clone();
+        let from = link.source[self.source_failures % link.source.len()].clone();
         let to = match &link.kind {
-            Kind::Shovel(shovel) => shovel.target[self.failures.1 % shovel.target.len()].clone(),
+            Kind::Shovel(shovel) => {
+                shovel.target[self.target_failures % shovel.target.len()].clone()
+            }
             Kind::Exchange(_) | Kind::Queue(_) => Uri::default(),
         };
         let mut status = self.monitor.edit();
-        (status.source_uri, status.target_uri) = (from.to_string(), to.to_string());
+        status.source_uri = from.to_string();
+        status.target_uri = to.to_string();
         (from, to)
     }
 
@@ -152,9 +159,15 @@ impl Runner<'_> {
                 let is_refusal =
                     matches!(error, AmqpError::ChannelClosed { .. }) && !self.window.is_empty();
                 self.drop_target();
-                self.stall.reason = is_refusal.then(|| error.at("target"));
-                let state = if is_refusal { State::Blocked } else { State::Failed };
-                (state(error.at("target")), error.is_transient())
+                let reason = error.at("target");
+                let state = if is_refusal {
+                    self.stall.reason = Some(reason.clone());
+                    State::Blocked(reason)
+                } else {
+                    self.stall.reason = None;
+                    State::Failed(reason)
+                };
+                (state, error.is_transient())
             }
             Failure::Stale(reason) => {
                 self.drop_both();
@@ -183,7 +196,7 @@ impl Runner<'_> {
             }
             source.connection.abandon();
         }
-        self.failures.0 += 1;
+        self.source_failures += 1;
     }
 
     fn drop_target(&mut self) {
@@ -191,7 +204,7 @@ impl Runner<'_> {
             target.connection.abandon();
             self.window.lose_target();
         }
-        self.failures.1 += 1;
+        self.target_failures += 1;
     }
 
     /// Closes the target first, so that it stores nothing that the source has taken back.

@@ -26,8 +26,11 @@ impl Runner<'_> {
             self.settle_unless_counted();
             self.regulate();
             self.send();
-            let (is_over, reads) = (self.is_over(), self.has_room());
-            let Some(target) = self.target.as_mut().filter(|_| !is_over) else { return Ok(()) };
+            if self.is_over() {
+                return Ok(());
+            }
+            let reads = self.has_room();
+            let Some(target) = &mut self.target else { return Ok(()) };
             tokio::select! {
                 moved = target.connection.transfer(true) => moved.map_err(Failure::Target)?,
                 moved = transfer(&mut self.source, reads) => moved.map_err(Failure::Source)?,
@@ -42,10 +45,14 @@ impl Runner<'_> {
     }
 
     fn is_over(&self) -> bool {
-        let is_drained = |source: &Source| self.is_stopping && source.is_closed();
-        self.ledger.progress.remaining == Some(0)
-            || (self.is_stopping && self.stall.reason.is_some())
-            || (self.window.is_empty() && self.source.as_ref().is_none_or(is_drained))
+        let has_finished = self.ledger.progress.remaining == Some(0);
+        let is_stalled_while_stopping = self.is_stopping && self.stall.reason.is_some();
+        let has_no_more_deliveries = match &self.source {
+            Some(source) => self.is_stopping && source.is_closed(),
+            None => true,
+        };
+        let is_drained = has_no_more_deliveries && self.window.is_empty();
+        has_finished || is_stalled_while_stopping || is_drained
     }
 
     fn has_room(&self) -> bool {
@@ -73,12 +80,10 @@ impl Runner<'_> {
         let Some(source) = &mut self.source else { return Ok(()) };
         while let Some(event) = source.connection.buffered_event()? {
             // Once this is false it stays so, and no ack covers the deliveries that are left out.
-            let is_wanted = self
-                .ledger
-                .progress
-                .remaining
-                .is_none_or(|max| max > self.window.entries().len() as u64);
-            if let Some(entry) = source.handle(&self.cx, event)?.filter(|_| is_wanted) {
+            let in_window = self.window.entries().len() as u64;
+            let is_wanted = self.ledger.progress.remaining.is_none_or(|max| max > in_window);
+            let entry = source.handle(&self.cx, event)?;
+            if is_wanted && let Some(entry) = entry {
                 self.window.push(entry);
             }
         }
@@ -88,12 +93,8 @@ impl Runner<'_> {
     /// Runs before the acks, which would bring more messages, and after them, for an empty window.
     fn regulate(&mut self) {
         let (Some(source), Some(target)) = (&mut self.source, &self.target) else { return };
-        let wanted = self
-            .ledger
-            .progress
-            .remaining
-            .unwrap_or(u64::MAX)
-            .saturating_sub(self.window.entries().len() as u64);
+        let remaining = self.ledger.progress.remaining.unwrap_or(u64::MAX);
+        let wanted = remaining.saturating_sub(self.window.entries().len() as u64);
         let is_wanted = target.has_demand && !self.is_stopping;
         source.regulate(if is_wanted { wanted } else { 0 }, &self.window);
     }
@@ -103,20 +104,23 @@ impl Runner<'_> {
         let is_native = self.target.as_ref().is_some_and(|target| target.is_native);
         let counts = self.counts_finished();
         self.ledger.progress = self.progress_when_settled();
-        let (mut status, mut last) = (self.monitor.edit(), None);
+        let mut status = self.monitor.edit();
+        let mut last = None;
         while let Some(entry) = self.window.pop_finished() {
             if counts && entry.stage == Stage::Confirmed {
                 let is_deduplicated = is_native && entry.position.is_some();
                 status.forwarded += 1;
-                let repeats = u64::from(entry.may_repeat && !is_deduplicated);
-                status.possible_duplicates = status.possible_duplicates.saturating_add(repeats);
+                if entry.may_repeat && !is_deduplicated {
+                    status.possible_duplicates = status.possible_duplicates.saturating_add(1);
+                }
             }
             last = Some(entry.message);
         }
         status.pending = self.window.entries().len() as u64;
         drop(status);
         let Some(last) = last else { return };
-        (self.stall, self.pause) = (Stall::default(), PAUSE_MIN);
+        self.stall = Stall::default();
+        self.pause = PAUSE_MIN;
         if let Some(target) = &mut self.target {
             target.inspect(&self.cx, true);
         }
@@ -133,8 +137,12 @@ impl Runner<'_> {
         if self.source.is_none() {
             self.window.shed(acks_when_sent);
         }
-        let sent = self.target.as_mut().and_then(|target| target.send(&self.cx, &mut self.window));
-        if let (Some(tag), Some(source), true) = (sent, &mut self.source, acks_when_sent) {
+        let Some(target) = &mut self.target else { return };
+        let last_sent = target.send(&self.cx, &mut self.window);
+        if acks_when_sent
+            && let Some(tag) = last_sent
+            && let Some(source) = &mut self.source
+        {
             source.ack_up_to(tag);
         }
     }
@@ -169,11 +177,12 @@ impl Runner<'_> {
         }
         let is_ready = self.source.as_ref().is_some_and(|source| source.is_ready);
         // Only progress ends a block, and not a new connection.
-        let stays =
+        let stays_blocked =
             self.stall.reason.is_some() && matches!(self.monitor.edit().state, State::Blocked(_));
-        match first.and_then(|_| self.stall.verdict(now)) {
+        let blocked_by = if first.is_some() { self.stall.verdict(now) } else { None };
+        match blocked_by {
             Some(reason) => self.monitor.enter(self.cx.link, State::Blocked(reason)),
-            None if is_ready && !stays => self.monitor.enter(self.cx.link, State::Running),
+            None if is_ready && !stays_blocked => self.monitor.enter(self.cx.link, State::Running),
             None => {}
         }
     }
