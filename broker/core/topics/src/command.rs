@@ -175,14 +175,27 @@ pub(crate) struct Batch {
     pub commands: Vec<Command>,
 }
 
+impl DelayedWill {
+    /// Whether its user logged in through an identity provider. Such a user is not stored, and is
+    /// named by a principal of the form `provider:name`.
+    #[must_use]
+    pub fn has_outside_user(&self) -> bool {
+        self.user.contains(':')
+    }
+}
+
 impl Record {
     /// The records of a delivery from the stream.
     pub fn of(run: DeliveredRun) -> impl Iterator<Item = Record> {
         let messages = run.messages.iter().zip(run.messages.properties());
         messages.zip(run.first.0..).map(move |((message, properties), offset)| {
-            let (exchange, routing_key) = (run.exchange.clone(), run.routing_key.clone());
-            let (headers, body) = (message.headers, message.body);
-            let content = Content { exchange, routing_key, headers, properties, body };
+            let content = Content {
+                exchange: run.exchange.clone(),
+                routing_key: run.routing_key.clone(),
+                headers: message.headers,
+                properties,
+                body: message.body,
+            };
             Record { offset, time_ms: run.time_ms, content }
         })
     }
@@ -201,7 +214,8 @@ impl Record {
             return Ok(None);
         }
         let mut rest = after_version(body)?;
-        let ((forced_epoch, node, first), mut commands) = (take(&mut rest)?, Vec::new());
+        let (forced_epoch, node, first) = take(&mut rest)?;
+        let mut commands = Vec::new();
         while !rest.is_empty() {
             commands.push(take(&mut rest)?);
         }
@@ -212,7 +226,9 @@ impl Record {
 /// The forced epoch in the body of a batch of commands, unless that is malformed.
 #[must_use]
 pub fn forced_epoch_of(batch: &[u8]) -> Option<Epoch> {
-    take(&mut after_version(batch).ok()?).ok().map(Epoch)
+    let mut rest = after_version(batch).ok()?;
+    let forced_epoch = take(&mut rest).ok()?;
+    Some(Epoch(forced_epoch))
 }
 
 /// Numbers a node's commands and packs them into messages.
@@ -220,9 +236,15 @@ pub struct CommandWriter {
     node: NodeId,
     forced_epoch: Epoch,
     next: u64,
-    /// The bodies, and whether a [`crate::Loader`] needs each.
-    batches: Vec<(Vec<u8>, bool)>,
+    batches: Vec<EncodedBatch>,
     bytes: u64,
+}
+
+/// A batch that was not taken yet.
+struct EncodedBatch {
+    body: Vec<u8>,
+    /// Whether a [`crate::Loader`] needs one of its commands.
+    is_for_loaders: bool,
 }
 
 impl CommandWriter {
@@ -245,28 +267,41 @@ impl CommandWriter {
 
     /// Adds a command, and returns its number.
     pub fn push(&mut self, command: &Command) -> u64 {
-        let open = self.batches.pop_if(|(body, _)| body.len() < BATCH_BYTES_MAX);
-        let (body, is_for_loaders) = open
-            .unwrap_or_else(|| (versioned(&(self.forced_epoch.0, self.node, self.next)), false));
-        let is_needed = matches!(command, Command::Join { .. } | Command::Snapshot { .. });
-        let (before, body) = (body.len(), put(command, body));
-        self.bytes += (body.len() - before) as u64;
-        self.batches.push((body, is_for_loaders || is_needed));
+        let number = self.next;
+        let open = self.batches.pop_if(|last| last.body.len() < BATCH_BYTES_MAX);
+        let mut batch = open.unwrap_or_else(|| self.new_batch());
+        let length_before = batch.body.len();
+        batch.body = put(command, batch.body);
+        batch.is_for_loaders |= matches!(command, Command::Join { .. } | Command::Snapshot { .. });
+        self.bytes += (batch.body.len() - length_before) as u64;
+        self.batches.push(batch);
         self.next += 1;
-        self.next - 1
+        number
     }
 
     /// Takes the messages to append. They must be stored once and in order.
     pub fn take(&mut self) -> Vec<Content> {
-        let content = |(body, is_for_loaders): (Vec<u8>, bool)| Content {
+        self.bytes = 0;
+        let batches = std::mem::take(&mut self.batches);
+        batches.into_iter().map(EncodedBatch::into_content).collect()
+    }
+
+    /// A batch that starts with the next command.
+    fn new_batch(&self) -> EncodedBatch {
+        let header = (self.forced_epoch.0, self.node, self.next);
+        EncodedBatch { body: versioned(&header), is_for_loaders: false }
+    }
+}
+
+impl EncodedBatch {
+    fn into_content(self) -> Content {
+        Content {
             exchange: ExchangeName::default(),
             routing_key: RoutingKey::new("").expect("a routing key may be empty"),
-            headers: is_for_loaders.then(loader_headers),
+            headers: self.is_for_loaders.then(loader_headers),
             properties: Properties::default(),
-            body: body.into(),
-        };
-        self.bytes = 0;
-        std::mem::take(&mut self.batches).into_iter().map(content).collect()
+            body: self.body.into(),
+        }
     }
 }
 

@@ -50,9 +50,10 @@ impl FilterTree {
     /// The matching subscriptions, sorted.
     pub fn matches(&self, message: &Message) -> Vec<(Target, Options)> {
         let key = message.content.routing_key.as_str();
-        let mut levels = match message.content.exchange.is_default() {
-            true => self.queues.child(key).into_iter().collect(),
-            false => self.patterns.walk(key_words(key), "*"),
+        let mut levels = if message.content.exchange.is_default() {
+            Vec::from_iter(self.queues.child(key))
+        } else {
+            self.patterns.walk(key_words(key), "*")
         };
         if message.is_for_mqtt() {
             levels.extend(self.mqtt_levels(&message.topic));
@@ -73,11 +74,13 @@ impl FilterTree {
     fn mqtt_levels(&self, topic: &str) -> Vec<&Level> {
         let mut words = topic.split('/');
         // No wildcard matches a first level that starts with `$` (MQTT-4.7.2-1).
-        let start = match topic.starts_with('$') {
-            true => words.next().and_then(|first| self.mqtt.child(first)),
-            false => Some(&self.mqtt),
+        let start = if topic.starts_with('$') {
+            words.next().and_then(|first| self.mqtt.child(first))
+        } else {
+            Some(&self.mqtt)
         };
-        start.map(|start| start.walk(words, "+")).unwrap_or_default()
+        let Some(start) = start else { return Vec::new() };
+        start.walk(words, "+")
     }
 
     fn path<'a>(&mut self, filter: &'a Filter) -> (&mut Level, Vec<&'a str>) {
@@ -117,13 +120,17 @@ impl Level {
         if self.is_unused() {
             return Vec::new();
         }
-        let (mut reached, mut next) = (self.with_hashes().collect::<Vec<_>>(), Vec::new());
+        let mut reached: Vec<&Level> = self.with_hashes().collect();
+        let mut next: Vec<&Level> = Vec::new();
         for word in words {
             for level in reached.drain(..) {
                 let children = [level.child(word), level.child(any)].into_iter().flatten();
                 next.extend(children.flat_map(Level::with_hashes));
-                next.extend(level.repeats.then_some(level));
+                if level.repeats {
+                    next.push(level);
+                }
             }
+            // Several paths can reach one level, which must be followed only once.
             next.sort_unstable_by_key(|level| std::ptr::from_ref::<Level>(*level));
             next.dedup_by_key(|level| std::ptr::from_ref::<Level>(*level));
             std::mem::swap(&mut reached, &mut next);

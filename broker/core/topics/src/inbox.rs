@@ -152,9 +152,8 @@ impl Inbox {
         loop {
             let front = self.waiting.front()?;
             let needs_window = front.terms.qos > 0 && !front.is_received;
-            if (needs_window && self.in_flight.len() >= receive_max.into())
-                || self.lacks_packet_id()
-            {
+            let is_window_full = self.in_flight.len() >= usize::from(receive_max);
+            if (needs_window && is_window_full) || self.lacks_packet_id() {
                 self.advance_releases();
                 return self.releases.pop_front().map(Outgoing::Release);
             }
@@ -166,7 +165,9 @@ impl Inbox {
                 return Some(self.send(item));
             }
             self.expired += 1;
-            self.steps.extend(item.seq.map(Step::Acknowledge));
+            if let Some(seq) = item.seq {
+                self.steps.push(Step::Acknowledge(seq));
+            }
         }
     }
 
@@ -176,7 +177,9 @@ impl Inbox {
             return false;
         };
         shrink_if_empty(&mut self.in_flight);
-        self.steps.extend(done.seq.map(Step::Acknowledge));
+        if let Some(seq) = done.seq {
+            self.steps.push(Step::Acknowledge(seq));
+        }
         true
     }
 
@@ -204,7 +207,8 @@ impl Inbox {
 
     /// Frees its memory: drops what may be dropped, or ends it if that is less than half.
     pub fn shed(&mut self) {
-        let (messages, memory) = (self.waiting.len(), self.memory());
+        let messages = self.waiting.len();
+        let memory = self.memory();
         self.waiting.retain(|item| !self.is_lossy || item.terms.qos > 0);
         self.waiting.shrink_to_fit();
         self.bytes = self.waiting.iter().map(Item::unstored_bytes).sum();
@@ -243,6 +247,7 @@ impl Inbox {
     }
 
     fn push(&mut self, item: Item, limits: &Limits) -> bool {
+        // The machine has already applied the limits to a message that a backlog holds.
         if item.seq.is_none() && limits.is_session_full(self.waiting.len(), self.bytes) {
             self.overflowed += 1;
             if !self.is_lossy || item.terms.qos > 0 {
@@ -282,37 +287,49 @@ impl Inbox {
                 (_, false) => Stage::AwaitsReceipt,
             };
             // Only a resend that a PUBREL has passed is out of order.
-            let at = match dup {
-                true => self.in_flight.partition_point(|earlier| earlier.number < number),
-                false => self.in_flight.len(),
+            let at = if dup {
+                self.in_flight.partition_point(|earlier| earlier.number < number)
+            } else {
+                self.in_flight.len()
             };
             self.in_flight.insert(at, InFlight { number, seq, stage });
             self.next_number = number + 1;
-            self.sent_below = seq.map_or(self.sent_below, |seq| seq + 1);
+            if let Some(seq) = seq {
+                self.sent_below = seq + 1;
+            }
         }
-        match is_received {
-            true => Outgoing::Release(packet_id),
-            false => Outgoing::Publish(Delivery { message, qos, retain, dup, packet_id, ids }),
+        if is_received {
+            Outgoing::Release(packet_id)
+        } else {
+            Outgoing::Publish(Delivery { message, qos, retain, dup, packet_id, ids })
         }
     }
 
+    /// The number that decides an item's packet id.
     fn number_of(&self, item: &Item) -> u64 {
-        item.seq.filter(|_| self.is_persistent).unwrap_or(self.next_number)
+        match item.seq {
+            Some(seq) if self.is_persistent => seq,
+            Some(_) | None => self.next_number,
+        }
     }
 
     /// Whether the next message's packet id may be that of a delivery that could still be resent.
     fn lacks_packet_id(&self) -> bool {
-        let oldest = match self.is_persistent {
-            true => self.floor,
-            false => self.in_flight.front().map_or(self.next_number, |first| first.number),
+        let Some(next) = self.waiting.front() else { return false };
+        let oldest = if self.is_persistent {
+            self.floor
+        } else {
+            self.in_flight.front().map_or(self.next_number, |first| first.number)
         };
-        let next = self.waiting.front().filter(|item| item.terms.qos > 0);
-        next.is_some_and(|item| self.number_of(item) >= oldest + PACKET_IDS)
+        next.terms.qos > 0 && self.number_of(next) >= oldest + PACKET_IDS
     }
 
+    /// The index in `in_flight` of the delivery with this packet id.
     fn position(&self, id: u16) -> Option<usize> {
         let first = self.in_flight.front()?.number;
-        let ahead = (u64::from(id.checked_sub(1)?) + PACKET_IDS - first % PACKET_IDS) % PACKET_IDS;
+        // This inverts `packet_id`: it finds the lowest number from `first` on that has this id.
+        let remainder = u64::from(id.checked_sub(1)?);
+        let ahead = (remainder + PACKET_IDS - first % PACKET_IDS) % PACKET_IDS;
         self.in_flight.binary_search_by_key(&(first + ahead), |delivery| delivery.number).ok()
     }
 
@@ -328,7 +345,9 @@ impl Inbox {
             self.overflowed += self.waiting.iter().filter(|item| item.seq.is_none()).count() as u64;
         }
         self.ended.get_or_insert(end);
-        (self.waiting, self.releases, self.bytes) = (VecDeque::new(), VecDeque::new(), 0);
+        self.waiting = VecDeque::new();
+        self.releases = VecDeque::new();
+        self.bytes = 0;
     }
 }
 

@@ -16,6 +16,9 @@ use crate::headers;
 /// Approximate memory of a message beyond its key, headers and body.
 const OVERHEAD_BYTES: usize = 400;
 
+/// The AMQP delivery mode of a transient message.
+const TRANSIENT: u8 = 1;
+
 /// A message as it was published.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Content {
@@ -43,7 +46,10 @@ pub struct Message {
 
 /// Counts bytes in a total for as long as it exists.
 #[derive(Debug)]
-struct Charge(Arc<AtomicU64>, u64);
+struct Charge {
+    total: Arc<AtomicU64>,
+    bytes: u64,
+}
 
 impl Content {
     /// Its approximate memory.
@@ -61,7 +67,7 @@ impl Content {
         let Some(envelope) = self.header(ENVELOPE) else { return false };
         let headers = Headers([(ENVELOPE.to_owned(), envelope)].into());
         let properties = Envelope::of(&headers).and_then(|it| PropertyList::parse(it.properties));
-        matches!(properties.and_then(|it| it.get(Property::DeliveryMode)), Some([1]))
+        matches!(properties.and_then(|it| it.get(Property::DeliveryMode)), Some([TRANSIENT]))
     }
 }
 
@@ -77,7 +83,8 @@ impl Message {
         let qos = match content.header(headers::QOS) {
             Some(HeaderValue::UInt(qos @ 0..=2)) => qos as u8,
             Some(HeaderValue::Int(qos @ 0..=2)) => qos as u8,
-            _ => u8::from(!content.is_transient()),
+            _ if content.is_transient() => 0,
+            _ => 1,
         };
         let retain = content.header(headers::RETAIN) == Some(HeaderValue::Bool(true));
         let expires_ms = content.properties.ttl_ms.map(|ttl_ms| now_ms.saturating_add(ttl_ms));
@@ -95,7 +102,7 @@ impl Message {
         content.headers = content.headers.as_deref().map(Bytes::copy_from_slice);
         content.body = Bytes::copy_from_slice(&content.body);
         total.fetch_add(content.bytes(), Ordering::Relaxed);
-        self.charge.get_or_insert(Charge(Arc::clone(total), content.bytes()));
+        self.charge.get_or_insert(Charge { total: Arc::clone(total), bytes: content.bytes() });
         Arc::new(self)
     }
 
@@ -107,7 +114,8 @@ impl Message {
     }
 
     pub(crate) fn is_from(&self, client_id: &str) -> bool {
-        matches!(self.content.header(headers::CLIENT_ID), Some(HeaderValue::Text(id)) if id == client_id)
+        let publisher = self.content.header(headers::CLIENT_ID);
+        matches!(publisher, Some(HeaderValue::Text(id)) if id == client_id)
     }
 
     pub(crate) fn has_expired(&self, now_ms: u64) -> bool {
@@ -117,7 +125,7 @@ impl Message {
 
 impl Drop for Charge {
     fn drop(&mut self) {
-        self.0.fetch_sub(self.1, Ordering::Relaxed);
+        self.total.fetch_sub(self.bytes, Ordering::Relaxed);
     }
 }
 

@@ -38,13 +38,15 @@ impl Retained {
         store.hold(published);
         self.remove(store, &published.message.topic);
         self.by_topic.insert(published.message.topic.clone(), published.id);
-        self.by_expiry.extend(published.message.expires_ms.map(|at_ms| (at_ms, published.id)));
+        if let Some(at_ms) = published.message.expires_ms {
+            self.by_expiry.insert((at_ms, published.id));
+        }
     }
 
     pub fn remove(&mut self, store: &mut Store, topic: &str) {
-        if let Some(id) = self.by_topic.remove(topic)
-            && let Some(at_ms) = store.release(id).message.expires_ms
-        {
+        let Some(id) = self.by_topic.remove(topic) else { return };
+        let released = store.release(id);
+        if let Some(at_ms) = released.message.expires_ms {
             self.by_expiry.remove(&(at_ms, id));
         }
     }
@@ -54,8 +56,10 @@ impl Retained {
     }
 
     pub fn expire(&mut self, store: &mut Store, now_ms: u64) {
-        while let Some((_, id)) = self.by_expiry.first().filter(|(at_ms, _)| *at_ms <= now_ms) {
-            let topic = store.get(*id).topic.clone();
+        while let Some(&(at_ms, id)) = self.by_expiry.first()
+            && at_ms <= now_ms
+        {
+            let topic = store.get(id).topic.clone();
             self.remove(store, &topic);
         }
     }
@@ -69,7 +73,8 @@ impl Retained {
     ) -> impl Iterator<Item = MessageId> + use<'a> {
         let from =
             move |start: Bound<&str>| self.by_topic.range::<str, _>((start, Bound::Unbounded));
-        let (filter, mut rest) = (filter.to_owned(), from(Bound::Excluded(after)));
+        let filter = filter.to_owned();
+        let mut rest = from(Bound::Excluded(after));
         std::iter::from_fn(move || {
             loop {
                 let (topic, id) = rest.next()?;
@@ -85,7 +90,9 @@ impl Retained {
 }
 
 fn compare(filter: &str, topic: &str) -> Verdict {
-    let (mut levels, mut start) = (topic.split('/'), 0);
+    let mut levels = topic.split('/');
+    // The part of the topic before this position has matched.
+    let mut start = 0;
     for wanted in filter.split('/') {
         match levels.next() {
             _ if wanted == "#" => return Verdict::Match,
@@ -99,9 +106,14 @@ fn compare(filter: &str, topic: &str) -> Verdict {
 
 /// Where to go on from a topic that starts with `parent`, but whose next level is not `wanted`.
 fn skip(topic: &str, parent: &str, wanted: &str) -> Verdict {
-    let within = [format!("{parent}{wanted}"), format!("{parent}{wanted}/")];
-    // `0` is the character after `/`.
-    let beyond = || parent.strip_suffix('/').map(|parent| format!("{parent}0"));
-    let next = within.into_iter().find(|next| next.as_str() > topic).or_else(beyond);
-    next.map_or(Verdict::End, Verdict::SkipTo)
+    for candidate in [format!("{parent}{wanted}"), format!("{parent}{wanted}/")] {
+        if candidate.as_str() > topic {
+            return Verdict::SkipTo(candidate);
+        }
+    }
+    // No later topic below `parent` matches. `0` is the character after `/`, so it sorts past them.
+    match parent.strip_suffix('/') {
+        Some(parent) => Verdict::SkipTo(format!("{parent}0")),
+        None => Verdict::End,
+    }
 }

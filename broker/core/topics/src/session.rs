@@ -13,6 +13,12 @@ const SESSION_BYTES: usize = 600;
 pub(crate) const ENTRY_BYTES: u64 = 64;
 pub(crate) const PACKET_ID_BYTES: u64 = 8;
 
+/// Approximate memory of an entry's shared filter, without its text.
+const GROUP_BYTES: usize = 32;
+
+/// The expiry of a session that never ends.
+const NEVER_EXPIRES: u32 = u32::MAX;
+
 /// The least time between two searches of a backlog for expired messages.
 const EXPIRY_INTERVAL_MS: u64 = 1_000;
 
@@ -81,7 +87,8 @@ impl Session {
 
     /// Its connection, if that belongs to `node`.
     pub fn connection_at(&self, node: NodeId) -> Option<ConnectionId> {
-        self.connection.filter(|(at, _)| *at == node).map(|(_, connection)| connection)
+        let (owner, connection) = self.connection?;
+        (owner == node).then_some(connection)
     }
 
     pub fn position(&self, filter: &Filter) -> Result<usize, usize> {
@@ -89,7 +96,10 @@ impl Session {
     }
 
     pub fn expires_ms(&self) -> Option<u64> {
-        self.after_disconnect(self.expiry_s).filter(|_| self.expiry_s != u32::MAX)
+        if self.expiry_s == NEVER_EXPIRES {
+            return None;
+        }
+        self.after_disconnect(self.expiry_s)
     }
 
     pub fn will_due_ms(&self) -> Option<u64> {
@@ -107,7 +117,10 @@ impl Session {
 
     /// When the time alone next changes it. A connection expires its messages itself.
     pub fn deadline_ms(&self) -> Option<u64> {
-        let check_ms = self.backlog.expiry_check_ms.filter(|_| self.connection.is_none());
+        if self.connection.is_some() {
+            return None;
+        }
+        let check_ms = self.backlog.expiry_check_ms;
         [self.expires_ms(), self.will_due_ms(), check_ms].into_iter().flatten().min()
     }
 
@@ -135,8 +148,11 @@ impl Backlog {
 
     /// Schedules a search for a message that expires, or may be reassigned, at `expires_ms`.
     pub fn expect_expiry(&mut self, expires_ms: Option<u64>, now_ms: u64) {
-        let at_ms = expires_ms.map(|at_ms| at_ms.max(now_ms + EXPIRY_INTERVAL_MS));
-        self.expiry_check_ms = self.expiry_check_ms.into_iter().chain(at_ms).min();
+        let Some(expires_ms) = expires_ms else { return };
+        let at_ms = expires_ms.max(now_ms + EXPIRY_INTERVAL_MS);
+        if self.expiry_check_ms.is_none_or(|scheduled_ms| at_ms < scheduled_ms) {
+            self.expiry_check_ms = Some(at_ms);
+        }
     }
 
     /// Removes the entries that `leaves` selects. The caller releases their messages.
@@ -166,7 +182,8 @@ impl Entry {
 
     /// Its memory without the message.
     pub fn bytes(&self) -> u64 {
-        let group = self.group.as_ref().map_or(0, |filter| 32 + filter.as_str().len());
-        ENTRY_BYTES + (group + 4 * self.terms.ids.as_slice().len()) as u64
+        let group = self.group.as_ref().map_or(0, |filter| GROUP_BYTES + filter.as_str().len());
+        let ids = size_of_val(self.terms.ids.as_slice());
+        ENTRY_BYTES + (group + ids) as u64
     }
 }

@@ -36,13 +36,26 @@ impl Part {
 /// Follows the snapshot that began last. Machines and loaders share this rule, so a loader finds
 /// every snapshot that a machine has reported, even if two nodes wrote at once.
 #[derive(Default)]
-pub(crate) struct Sequence(Option<(NodeId, u64, u64)>);
+pub(crate) struct Sequence {
+    expected: Option<PartId>,
+}
+
+/// Identifies a part by its snapshot's writer and offset, and its position in that snapshot.
+#[derive(Clone, Copy, PartialEq, Eq)]
+struct PartId {
+    node: NodeId,
+    at: u64,
+    position: u64,
+}
 
 impl Sequence {
+    /// Returns whether the part begins a snapshot, or continues the one that began last.
     pub fn accepts(&mut self, node: NodeId, at: u64, part: &Part) -> bool {
-        let is_next = part.position == 0 || self.0 == Some((node, at, part.position));
+        let id = PartId { node, at, position: part.position };
+        let is_next = part.position == 0 || self.expected == Some(id);
         if is_next {
-            self.0 = Some((node, at, part.position + part.bytes.len() as u64));
+            let position = part.position + part.bytes.len() as u64;
+            self.expected = Some(PartId { position, ..id });
         }
         is_next
     }
@@ -80,7 +93,8 @@ impl Loader {
             {
                 self.partial.truncate(part.position as usize);
                 self.partial.extend_from_slice(&part.bytes);
-                if part.is_last && self.newest.as_ref().is_none_or(|(newest, _)| *newest < at) {
+                let is_newer = self.newest.as_ref().is_none_or(|(newest_at, _)| *newest_at < at);
+                if part.is_last && is_newer {
                     self.newest = Some((at, std::mem::take(&mut self.partial)));
                 }
             }

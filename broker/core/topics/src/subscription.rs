@@ -62,7 +62,8 @@ impl Filter {
     /// For a shared subscription, the topic filter that follows the share name.
     pub(crate) fn shared(&self) -> Option<&str> {
         let Filter::Mqtt(text) = self else { return None };
-        Some(text.strip_prefix("$share/")?.split_once('/')?.1)
+        let (_share_name, filter) = text.strip_prefix("$share/")?.split_once('/')?;
+        Some(filter)
     }
 }
 
@@ -73,7 +74,8 @@ impl Subscription {
 
     pub(crate) fn bytes(&self) -> u64 {
         let text = self.filter.as_str();
-        (SUBSCRIPTION_BYTES + 2 * text.len() + LEVEL_BYTES * text.split(['/', '.']).count()) as u64
+        let levels = text.split(['/', '.']).count();
+        (SUBSCRIPTION_BYTES + 2 * text.len() + LEVEL_BYTES * levels) as u64
     }
 
     pub(crate) fn options(&self) -> Options {

@@ -1,4 +1,4 @@
-//! The way of a message: matching, retaining, the sessions' backlogs and acknowledgements.
+//! Deliveries: matching, retaining, the sessions' backlogs and acknowledgements.
 
 use std::sync::Arc;
 
@@ -26,35 +26,30 @@ impl Machine {
         if is_retained {
             self.retain(&published);
         }
-        let message = &*published.message;
-        for same in matches.chunk_by(|one, other| one.0 == other.0) {
-            match &same[0].0 {
+        // The matches are sorted, so the subscriptions of one target are adjacent.
+        for subscriptions in matches.chunk_by(|(one, _), (other, _)| one == other) {
+            let (target, _) = &subscriptions[0];
+            match target {
                 Target::Group(filter) => self.deliver_to_group(filter, &published),
-                Target::Session(id) => {
-                    let is_own = || message.is_from(&self.state.sessions[id].client_id);
-                    let options = same.iter().map(|(_, options)| *options);
-                    if let Some(terms) =
-                        terms(message, options.filter(|it| !(it.no_local && is_own())))
-                    {
-                        self.deliver(*id, &published, terms, None);
-                    }
-                }
+                Target::Session(id) => self.deliver_to_session(*id, subscriptions, &published),
             }
         }
     }
 
-    /// The older message goes even if the new one does not fit, because it is no longer true.
+    /// Replaces a topic's retained message. The older one is out of date, so it is removed even if
+    /// the new one does not fit.
     fn retain(&mut self, published: &Published) {
-        let (Message { topic, content, .. }, before) = (&*published.message, self.bytes());
+        let Message { topic, content, .. } = &*published.message;
+        let bytes_before = self.bytes();
         self.retained.remove(&mut self.state.store, topic);
         if content.body.is_empty() {
             return;
         }
-        match self.bytes() + content.bytes() <= before
-            || self.has_space(Claim::High, content.bytes())
-        {
-            true => self.retained.insert(&mut self.state.store, published),
-            false => self.count_drop(),
+        let fits_in_freed_space = self.bytes() + content.bytes() <= bytes_before;
+        if fits_in_freed_space || self.has_space(Claim::High, content.bytes()) {
+            self.retained.insert(&mut self.state.store, published);
+        } else {
+            self.count_drop();
         }
     }
 
@@ -64,6 +59,22 @@ impl Machine {
             self.retained.remove(&mut self.state.store, &message.topic);
         }
         Answer::Changed(found.len() as u64)
+    }
+
+    /// Delivers one copy for all of a session's matching subscriptions.
+    fn deliver_to_session(
+        &mut self,
+        id: SessionId,
+        subscriptions: &[(Target, Options)],
+        published: &Published,
+    ) {
+        let message = &*published.message;
+        let is_own = || message.is_from(&self.state.sessions[&id].client_id);
+        let matched = subscriptions.iter().map(|(_, options)| *options);
+        let wanted = matched.filter(|options| !(options.no_local && is_own()));
+        if let Some(terms) = terms(message, wanted) {
+            self.deliver(id, published, terms, None);
+        }
     }
 
     fn deliver_to_group(&mut self, filter: &Filter, published: &Published) {
@@ -91,13 +102,12 @@ impl Machine {
         group: Option<&Filter>,
     ) {
         let session = &self.state.sessions[&id];
-        let (connection, mut seq) = (session.connection_at(self.node), None);
-        if terms.qos > 0 && (session.is_persistent || group.is_some()) {
-            let (backlog, claim) = (&session.backlog, claim_of(session));
+        let connection = session.connection_at(self.node);
+        let needs_backlog = terms.qos > 0 && (session.is_persistent || group.is_some());
+        let mut seq = None;
+        if needs_backlog {
             // The newest message is dropped, because the client may have begun to receive any other.
-            if self.state.limits.is_session_full(backlog.entries.len(), backlog.bytes)
-                || !self.has_space(claim, ENTRY_BYTES + self.state.store.cost(published))
-            {
+            if !self.fits_in_backlog(session, published) {
                 self.state.session(id).dropped += 1;
                 return self.count_drop();
             }
@@ -110,6 +120,16 @@ impl Machine {
         }
     }
 
+    fn fits_in_backlog(&self, session: &Session, published: &Published) -> bool {
+        let backlog = &session.backlog;
+        if self.state.limits.is_session_full(backlog.entries.len(), backlog.bytes) {
+            return false;
+        }
+        let bytes = ENTRY_BYTES + self.state.store.cost(published);
+        self.has_space(claim_of(session), bytes)
+    }
+
+    /// Adds a delivery to a session's backlog, and returns its sequence number.
     fn add_entry(
         &mut self,
         id: SessionId,
@@ -118,7 +138,8 @@ impl Machine {
         group: Option<&Filter>,
     ) -> u64 {
         let (session, store) = self.state.session_and_store(id);
-        let (backlog, group) = (&mut session.backlog, group.cloned().map(Box::new));
+        let backlog = &mut session.backlog;
+        let group = group.cloned().map(Box::new);
         let seq = backlog.next_seq;
         let entry = Entry { seq, message: published.id, terms, is_received: false, group };
         self.index.entries += 1;
@@ -126,7 +147,8 @@ impl Machine {
         backlog.next_seq += 1;
         backlog.entries.push_back(entry);
         backlog.hold(store, published);
-        let (expires_ms, now_ms) = (published.message.expires_ms, self.state.now_ms);
+        let expires_ms = published.message.expires_ms;
+        let now_ms = self.state.now_ms;
         if expires_ms.is_some() {
             self.update(id, |session| session.backlog.expect_expiry(expires_ms, now_ms));
         }
@@ -156,7 +178,8 @@ impl Machine {
     pub(super) fn expire_backlog(&mut self, id: SessionId) {
         let now_ms = self.state.now_ms;
         let (session, store) = self.state.session_and_store(id);
-        let (sent_below, backlog) = (session.backlog.sent_below, &mut session.backlog);
+        let backlog = &mut session.backlog;
+        let sent_below = backlog.sent_below;
         let expired =
             backlog.extract(|it| it.seq >= sent_below && store.get(it.message).has_expired(now_ms));
         let unsent = backlog.entries.iter().filter(|entry| entry.seq >= sent_below);
@@ -188,14 +211,18 @@ impl Machine {
         for entry in std::mem::take(&mut session.backlog.entries) {
             let may_move =
                 if stays_away { entry.may_move(sent_below) } else { entry.seq >= sent_below };
-            if let Some(filter) =
-                entry.group.as_deref().filter(|it| may_move && groups.contains(it))
+            if may_move
+                && let Some(filter) = entry.group.as_deref()
+                && groups.contains(filter)
             {
-                if let Some(member) = self.choose_member(filter).filter(|it| self.can_adopt(it.0)) {
+                if let Some(member) = self.choose_member(filter)
+                    && self.can_adopt(member.0)
+                {
                     let published = self.release_entry(id, &entry);
                     self.deliver_to_member(member, filter, &published);
                     continue;
                 }
+                // The group's later messages wait too, so that they keep their order.
                 groups.remove(filter);
                 self.update(id, |session| session.backlog.expect_expiry(Some(now_ms), now_ms));
             }
@@ -205,16 +232,19 @@ impl Machine {
 
     /// Schedules the check that passes on the shared messages of a session that stays away.
     pub(super) fn await_return(&mut self, id: SessionId) {
-        let (session, now_ms) = (&self.state.sessions[&id], self.state.now_ms);
+        let session = &self.state.sessions[&id];
+        let now_ms = self.state.now_ms;
         let backlog = &session.backlog;
         let movable = backlog.entries.iter().filter(|it| it.may_move(backlog.sent_below));
         let mut groups = movable.filter_map(|entry| entry.group.as_deref());
         let due_ms = session.disconnected_ms.saturating_add(REASSIGN_DELAY_MS);
         // A member that connects schedules no check for a session that has left the group.
         let has_left = |it| self.state.groups.contains_key(it) && session.position(it).is_err();
-        let at_ms = match now_ms < due_ms {
-            true => groups.next().map(|_| due_ms),
-            false => groups.any(has_left).then_some(now_ms + REASSIGN_DELAY_MS),
+        let at_ms = if now_ms < due_ms {
+            let has_movable = groups.next().is_some();
+            has_movable.then_some(due_ms)
+        } else {
+            groups.any(has_left).then_some(now_ms + REASSIGN_DELAY_MS)
         };
         if at_ms.is_some() {
             self.update(id, |session| session.backlog.expect_expiry(at_ms, now_ms));
@@ -223,9 +253,11 @@ impl Machine {
 
     /// Whether a member would keep another's message, and still have space for new ones.
     fn can_adopt(&self, id: SessionId) -> bool {
-        let session @ Session { backlog, .. } = &*self.state.sessions[&id];
-        !self.state.limits.is_session_full(2 * backlog.entries.len(), 2 * backlog.bytes)
-            && self.has_space(claim_of(session), 0)
+        let session = &*self.state.sessions[&id];
+        let backlog = &session.backlog;
+        let is_half_full =
+            self.state.limits.is_session_full(2 * backlog.entries.len(), 2 * backlog.bytes);
+        !is_half_full && self.has_space(claim_of(session), 0)
     }
 
     /// Empties the backlog of a session that has left its groups.
@@ -258,7 +290,9 @@ impl Machine {
 
 /// The share of the state up to which a session's backlog may grow.
 fn claim_of(session: &Session) -> Claim {
-    match (session.connection.is_some(), session.backlog.bytes < LARGE_BACKLOG_BYTES) {
+    let is_connected = session.connection.is_some();
+    let is_small = session.backlog.bytes < LARGE_BACKLOG_BYTES;
+    match (is_connected, is_small) {
         (true, true) => Claim::Essential,
         (true, false) | (false, true) => Claim::High,
         (false, false) => Claim::Low,
@@ -267,8 +301,9 @@ fn claim_of(session: &Session) -> Claim {
 
 /// Overlapping subscriptions give one copy, with the highest QoS and all their identifiers.
 fn terms(message: &Message, matched: impl Iterator<Item = Options> + Clone) -> Option<Terms> {
+    let highest_qos = matched.clone().map(|options| options.qos).max()?;
     Some(Terms {
-        qos: matched.clone().map(|options| options.qos).max()?.min(message.qos),
+        qos: highest_qos.min(message.qos),
         retain: message.retain && matched.clone().any(|options| options.retain_as_published),
         ids: matched.filter_map(|options| options.id).collect(),
     })

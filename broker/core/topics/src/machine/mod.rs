@@ -124,7 +124,9 @@ impl Machine {
     /// # Errors
     /// It is not the next one, or cannot be decoded. The state is then unchanged.
     pub fn apply(&mut self, record: Record, emit: &mut dyn FnMut(Effect)) -> Result<(), LogError> {
-        if let Some(epoch) = record.salvage_epoch().filter(|_| record.offset >= self.state.offset) {
+        if let Some(epoch) = record.salvage_epoch()
+            && record.offset >= self.state.offset
+        {
             // The snapshot of the records before a placeholder may be lost as well.
             self.state.offset = record.offset + 1;
             self.salvaged_in = self.salvaged_in.max(epoch);
@@ -136,7 +138,8 @@ impl Machine {
         let batch = record.batch()?;
         self.state.offset += 1;
         if record.time_ms > self.state.now_ms {
-            (self.state.now_ms, self.batch_start) = (record.time_ms, record.offset);
+            self.state.now_ms = record.time_ms;
+            self.batch_start = record.offset;
         }
         self.retained.expire(&mut self.state.store, self.state.now_ms);
         self.pass_deadlines(emit);
@@ -187,27 +190,20 @@ impl Machine {
             Command::Tick => {}
             Command::Probe(suspect) => self.probe(suspect),
             Command::Evict(suspect) => self.evict_if_silent(suspect),
-            Command::Ping(to) => {
-                self.effects.extend((to == self.node).then_some(Effect::Pinged(node, number)));
-            }
+            Command::Ping(to) => self.ping(node, to, number),
             Command::Pong(to, ping) => self.note_pong(node, to, ping),
             Command::Configure(limits) => self.state.limits = limits,
             Command::Connect(request) => {
                 return self.connect((node, ConnectionId(number)), *request);
             }
             Command::Session(connection, step) => {
-                let id = self.index.by_connection.get(&(node, connection)).copied();
-                return id.map_or(Answer::Fenced, |id| self.step(id, step));
+                return match self.index.by_connection.get(&(node, connection)).copied() {
+                    Some(id) => self.step(id, step),
+                    None => Answer::Fenced,
+                };
             }
             Command::WillForwarded(id) => self.forget_will(MessageId(id)),
-            Command::RemoveSession(client_id) => {
-                let id = self.index.by_client_id.get(&client_id).copied();
-                if let Some(id) = id {
-                    self.cut_off(id, End::Removed);
-                    self.end_session(id);
-                }
-                return Answer::Changed(id.is_some().into());
-            }
+            Command::RemoveSession(client_id) => return self.remove_session(&client_id),
             Command::RemoveRetained(filter) => return self.remove_retained(&filter),
             Command::Import(part) => return self.import(node, &part),
             Command::RevokeWill(will) => self.revoke_will(&will),
@@ -219,12 +215,14 @@ impl Machine {
         match step {
             Step::Subscribe(wanted) => return Answer::Each(self.subscribe(id, wanted)),
             Step::Unsubscribe(filters) => {
-                return Answer::Each(filters.iter().map(|it| self.unsubscribe(id, it)).collect());
+                let existed = filters.iter().map(|filter| self.unsubscribe(id, filter)).collect();
+                return Answer::Each(existed);
             }
             Step::Acknowledge(seq) => self.acknowledge(id, seq),
             Step::Received(seq) => self.mark_received(id, seq),
             Step::PublishOnce(packet_id, content) => {
-                if self.update(id, |session| session.received.insert(packet_id)) {
+                let is_new = self.update(id, |session| session.received.insert(packet_id));
+                if is_new {
                     self.publish(*content);
                 }
             }
@@ -234,9 +232,14 @@ impl Machine {
             Step::DiscardWill => self.update(id, |session| session.will = None),
             Step::Disconnect { with_will, expiry_s, sent_below } => {
                 self.update(id, |session| {
-                    session.will.take_if(|_| !with_will);
-                    let expiry_s = expiry_s.filter(|_| session.is_persistent);
-                    session.expiry_s = expiry_s.unwrap_or(session.expiry_s);
+                    if !with_will {
+                        session.will = None;
+                    }
+                    if let Some(expiry_s) = expiry_s
+                        && session.is_persistent
+                    {
+                        session.expiry_s = expiry_s;
+                    }
                 });
                 self.disconnect(id, sent_below);
                 self.reassign(id);
@@ -293,8 +296,12 @@ impl State {
 
 impl Index {
     fn note(&mut self, id: SessionId, session: &Session) {
-        self.by_connection.extend(session.connection.map(|connection| (connection, id)));
-        self.deadlines.extend(session.deadline_ms().map(|at_ms| (at_ms, id)));
+        if let Some(connection) = session.connection {
+            self.by_connection.insert(connection, id);
+        }
+        if let Some(at_ms) = session.deadline_ms() {
+            self.deadlines.insert((at_ms, id));
+        }
         self.anonymous += u64::from(session.client_id.is_empty());
         self.bytes += session.own_bytes();
     }

@@ -35,21 +35,27 @@ impl Machine {
     #[must_use]
     pub fn due_commands(&self, now_ms: u64, available_ms: u64, live: &[BrokerId]) -> Vec<Command> {
         let mut commands = Vec::new();
-        for (id, node) in self.state.nodes.iter().filter(|(id, _)| **id != self.node) {
-            let allowed_ms = match live.contains(&BrokerId(node.broker)) {
-                true if self.sessions_at(*id).next().is_none() => continue,
-                true => REGISTERED_SILENCE_MS,
-                false => UNREGISTERED_SILENCE_MS,
-            };
+        for (&id, node) in &self.state.nodes {
+            if id == self.node {
+                continue;
+            }
+            let is_registered = live.contains(&BrokerId(node.broker));
+            let has_clients = self.sessions_at(id).next().is_some();
+            if is_registered && !has_clients {
+                continue;
+            }
+            let allowed_ms =
+                if is_registered { REGISTERED_SILENCE_MS } else { UNREGISTERED_SILENCE_MS };
             if !node.is_probed && now_ms >= node.since_ms + allowed_ms {
-                commands.push(Command::Probe(*id));
+                commands.push(Command::Probe(id));
             } else if now_ms >= node.since_ms.max(available_ms) + allowed_ms {
-                commands.push(Command::Evict(*id));
+                commands.push(Command::Evict(id));
             }
         }
-        let session_ms = self.index.deadlines.first().map(|(at_ms, _)| *at_ms);
-        if session_ms.into_iter().chain(self.retained.next_expiry_ms()).any(|at_ms| at_ms <= now_ms)
-        {
+        let is_session_due =
+            self.index.deadlines.first().is_some_and(|(at_ms, _)| *at_ms <= now_ms);
+        let is_retained_due = self.retained.next_expiry_ms().is_some_and(|at_ms| at_ms <= now_ms);
+        if is_session_due || is_retained_due {
             commands.push(Command::Tick);
         }
         commands
@@ -58,9 +64,11 @@ impl Machine {
     /// The node and the broker at which this client is connected with a will.
     #[must_use]
     pub fn will_holder(&self, client_id: &str) -> Option<(NodeId, BrokerId)> {
-        let session = &self.state.sessions[self.index.by_client_id.get(client_id)?];
-        let (node, _) = session.connection.filter(|_| session.will.is_some())?;
-        Some((node, BrokerId(self.state.nodes.get(&node)?.broker)))
+        let id = self.index.by_client_id.get(client_id)?;
+        let session = &self.state.sessions[id];
+        let (node, _) = session.connection?;
+        let broker = BrokerId(self.state.nodes.get(&node)?.broker);
+        session.will.is_some().then_some((node, broker))
     }
 
     /// The other nodes and their brokers.
@@ -76,8 +84,16 @@ impl Machine {
         self.state.nodes.get(&id).is_none_or(|node| node.pong >= Some(ping))
     }
 
+    pub(super) fn ping(&mut self, from: NodeId, to: NodeId, number: u64) {
+        if to == self.node {
+            self.effects.push(Effect::Pinged(from, number));
+        }
+    }
+
     pub(super) fn note_pong(&mut self, from: NodeId, to: NodeId, ping: u64) {
-        if let Some(node) = self.state.nodes.get_mut(&from).filter(|_| to == self.node) {
+        if to == self.node
+            && let Some(node) = self.state.nodes.get_mut(&from)
+        {
             node.pong = Some(ping);
         }
     }
@@ -85,7 +101,8 @@ impl Machine {
     /// Notes that a node works. Returns whether it has joined and was not evicted.
     pub(super) fn hear_from(&mut self, id: NodeId) -> bool {
         let Some(node) = self.state.nodes.get_mut(&id) else { return false };
-        (node.since_ms, node.is_probed) = (self.state.now_ms, false);
+        node.since_ms = self.state.now_ms;
+        node.is_probed = false;
         true
     }
 
@@ -105,8 +122,11 @@ impl Machine {
 
     pub(super) fn probe(&mut self, id: NodeId) {
         let Some(node) = self.state.nodes.get_mut(&id) else { return };
-        (node.since_ms, node.is_probed) = (self.state.now_ms, true);
-        self.effects.extend((id == self.node).then_some(Effect::Probed));
+        node.since_ms = self.state.now_ms;
+        node.is_probed = true;
+        if id == self.node {
+            self.effects.push(Effect::Probed);
+        }
     }
 
     pub(super) fn evict_if_silent(&mut self, id: NodeId) {
@@ -121,7 +141,9 @@ impl Machine {
             self.cut_off(session, End::Unavailable);
         }
         self.state.nodes.remove(&id);
-        self.effects.extend((id == self.node).then_some(Effect::Evicted));
+        if id == self.node {
+            self.effects.push(Effect::Evicted);
+        }
     }
 
     fn sessions_at(&self, id: NodeId) -> impl Iterator<Item = SessionId> {

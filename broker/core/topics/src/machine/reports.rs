@@ -131,9 +131,8 @@ impl Machine {
     /// Whether a subscription on any node matches a routing key of `amq.topic`.
     #[must_use]
     pub fn has_subscribers(&self, key: &RoutingKey) -> bool {
-        [&self.index.filters, &self.index.remote_filters]
-            .iter()
-            .any(|it| it.has_match(key.as_str()))
+        let key = key.as_str();
+        self.index.filters.has_match(key) || self.index.remote_filters.has_match(key)
     }
 
     /// The bytes of new retained messages that publishers may still send.

@@ -13,7 +13,7 @@ use super::{Machine, State};
 use crate::command::{after_version, take, versioned};
 use crate::limits::Claim;
 use crate::session::{Entry, Session, SessionId};
-use crate::store::{MessageId, Published};
+use crate::store::{MessageId, Published, Store};
 use crate::{Answer, LogError, Message, NodeId, Part, Subscription};
 
 /// No real counter reaches this, and one that starts below it cannot overflow.
@@ -23,7 +23,8 @@ impl Machine {
     /// Encodes the state.
     #[must_use]
     pub fn snapshot(&self) -> Bytes {
-        versioned(&(&self.state, self.retained.all().collect::<Vec<_>>())).into()
+        let retained: Vec<MessageId> = self.retained.all().collect();
+        versioned(&(&self.state, retained)).into()
     }
 
     /// Decodes a state for a node that has no connections in it.
@@ -33,14 +34,18 @@ impl Machine {
     pub fn restore(node: NodeId, snapshot: &[u8]) -> Result<Machine, LogError> {
         let mut rest = after_version(snapshot)?;
         let (state, retained) = take(&mut rest)?;
-        let machine = Machine::indexed(node, state, retained);
-        machine.filter(|_| rest.is_empty()).ok_or(LogError::Malformed)
+        if !rest.is_empty() {
+            return Err(LogError::Malformed);
+        }
+        Machine::indexed(node, state, retained).ok_or(LogError::Malformed)
     }
 
+    /// Rebuilds the index and the messages' holders. Returns `None` if the state is inconsistent.
     fn indexed(node: NodeId, mut state: State, retained: Vec<MessageId>) -> Option<Machine> {
         let sessions = std::mem::take(&mut state.sessions);
         for id in &state.wills {
-            state.store.hold(&state.store.find(*id)?);
+            let published = state.store.find(*id)?;
+            state.store.hold(&published);
         }
         let mut machine = Machine { state, ..Machine::new(node) };
         for id in retained {
@@ -78,44 +83,53 @@ impl Machine {
             node.import = bytes;
             return Answer::Done;
         }
-        Machine::restore(self.node, &bytes).map_or(Answer::Invalid, |saved| self.merge(saved))
+        match Machine::restore(self.node, &bytes) {
+            Ok(saved) => self.merge(saved),
+            Err(_) => Answer::Invalid,
+        }
     }
 
     /// Adds the persistent sessions and retained messages that are missing here. They keep the time
     /// that they had left.
     fn merge(&mut self, mut saved: Machine) -> Answer {
         let mut sessions = std::mem::take(&mut saved.state.sessions);
-        sessions.retain(|_, it| {
-            it.expiry_s > 0 && !self.index.by_client_id.contains_key(&it.client_id)
+        sessions.retain(|_, session| {
+            session.expiry_s > 0 && !self.index.by_client_id.contains_key(&session.client_id)
         });
         let store = &saved.state.store;
         let is_missing = |id: &MessageId| self.retained.get(&store.get(*id).topic).is_none();
         let retained: Vec<_> = saved.retained.all().filter(is_missing).collect();
-        let pending = sessions.values().flat_map(|it| &it.backlog.entries).map(|it| it.message);
-        let needed: BTreeSet<_> = pending.chain(retained.iter().copied()).collect();
-        let contents = || needed.iter().map(|id| &store.get(*id).content);
-        if contents().filter_map(|it| it.headers.as_ref()).any(|it| Headers::decode(it).is_err()) {
+
+        let mut needed: BTreeSet<MessageId> = retained.iter().copied().collect();
+        for session in sessions.values() {
+            needed.extend(session.backlog.entries.iter().map(|entry| entry.message));
+        }
+        if !needed.iter().all(|id| has_valid_headers(store, *id)) {
             return Answer::Invalid;
         }
-        let sizes =
-            contents().map(|it| it.bytes()).chain(sessions.values().map(|it| total_bytes(it)));
-        if !self.has_space(Claim::Essential, sizes.sum()) {
+        let message_bytes: u64 = needed.iter().map(|id| store.get(*id).content.bytes()).sum();
+        let session_bytes: u64 = sessions.values().map(|session| total_bytes(session)).sum();
+        if !self.has_space(Claim::Essential, message_bytes + session_bytes) {
             return Answer::Full;
         }
-        let (now_ms, saved_ms) = (self.state.now_ms, saved.state.now_ms);
-        let shift = |at_ms: u64| at_ms.saturating_add(now_ms).saturating_sub(saved_ms);
+
+        let now_ms = self.state.now_ms;
+        let saved_ms = saved.state.now_ms;
+        let to_local_time = |at_ms: u64| at_ms.saturating_add(now_ms).saturating_sub(saved_ms);
         let mut copies = BTreeMap::new();
-        for id in needed {
-            let (old, new) = (store.get(id), MessageId(self.state.new_id()));
-            let copy = Message::expiring(old.content.clone(), old.expires_ms.map(shift));
-            copies.insert(id, self.state.store.share(new, copy));
+        for saved_id in needed {
+            let message = store.get(saved_id);
+            let expires_ms = message.expires_ms.map(to_local_time);
+            let copy = Message::expiring(message.content.clone(), expires_ms);
+            let new_id = MessageId(self.state.new_id());
+            copies.insert(saved_id, self.state.store.share(new_id, copy));
         }
         for id in &retained {
             self.retained.insert(&mut self.state.store, &copies[id]);
         }
         let added = (sessions.len() + retained.len()) as u64;
         for mut session in sessions.into_values() {
-            session.disconnected_ms = shift(session.disconnected_ms);
+            session.disconnected_ms = to_local_time(session.disconnected_ms);
             self.adopt(session, &copies);
         }
         Answer::Changed(added)
@@ -144,12 +158,24 @@ impl Machine {
 /// A backup may have been edited, and every node would fail on it in the same way.
 fn is_valid(session: &Session) -> bool {
     let backlog = &session.backlog;
-    let numbers = backlog.entries.iter().map(|entry| entry.seq);
-    numbers.chain([backlog.next_seq, COUNTER_MAX]).is_sorted_by(|one, next| one < next)
-        && session.dropped < COUNTER_MAX
-        && backlog.entries.iter().all(|entry| matches!(entry.terms.qos, 1 | 2))
-        && session.subscriptions.iter().all(Subscription::is_valid)
-        && (session.expiry_s == 0 || (session.is_persistent && !session.client_id.is_empty()))
+    let sequence_numbers = backlog.entries.iter().map(|entry| entry.seq);
+    let is_ascending =
+        sequence_numbers.chain([backlog.next_seq]).is_sorted_by(|one, next| one < next);
+    let has_valid_counters = backlog.next_seq < COUNTER_MAX && session.dropped < COUNTER_MAX;
+    let has_valid_qos = backlog.entries.iter().all(|entry| matches!(entry.terms.qos, 1 | 2));
+    let has_valid_subscriptions = session.subscriptions.iter().all(Subscription::is_valid);
+    let can_be_resumed = session.is_persistent && !session.client_id.is_empty();
+    let has_valid_expiry = session.expiry_s == 0 || can_be_resumed;
+    is_ascending
+        && has_valid_counters
+        && has_valid_qos
+        && has_valid_subscriptions
+        && has_valid_expiry
+}
+
+fn has_valid_headers(store: &Store, id: MessageId) -> bool {
+    let headers = store.get(id).content.headers.as_ref();
+    headers.is_none_or(|encoded| Headers::decode(encoded).is_ok())
 }
 
 fn total_bytes(session: &Session) -> u64 {

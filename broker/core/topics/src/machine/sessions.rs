@@ -1,4 +1,4 @@
-//! The life of a session: connects, takeovers, disconnects, wills and expiry.
+//! The lifecycle of a session: connects, takeovers, disconnects, wills and expiry.
 
 use super::{Count, Effect, Machine};
 use crate::limits::Claim;
@@ -14,7 +14,7 @@ impl Machine {
     ) -> Answer {
         let Connect { client_id, user, clean_start, expiry_s, will } = request;
         let expiry_s = if client_id.is_empty() { 0 } else { expiry_s };
-        let mut new = Session {
+        let new = Session {
             client_id,
             user,
             connection: Some(connection),
@@ -28,15 +28,20 @@ impl Machine {
         if new.own_bytes() > freed && !self.has_space(Claim::Essential, new.own_bytes() - freed) {
             return Answer::Full;
         }
-        let resumed = earlier.filter(|id| self.take_over(*id, &new.user, clean_start));
+        let resumed = match earlier {
+            Some(id) => self.take_over(id, &new.user, clean_start),
+            None => None,
+        };
         let id = resumed.unwrap_or_else(|| SessionId(self.state.new_id()));
-        match resumed {
-            // This cancels a delayed will (MQTT-3.1.3-9).
-            Some(_) => self.update(id, |session| {
-                (session.connection, session.expiry_s) = (new.connection, expiry_s);
-                session.will = new.will.take();
-            }),
-            None => self.add_session(id, Box::new(new)),
+        if resumed.is_some() {
+            self.update(id, |session| {
+                session.connection = Some(connection);
+                session.expiry_s = expiry_s;
+                // This cancels a delayed will (MQTT-3.1.3-9).
+                session.will = new.will;
+            });
+        } else {
+            self.add_session(id, Box::new(new));
         }
         let filters = self.state.sessions[&id].subscriptions.iter().map(|it| &it.filter);
         for filter in self.attended_groups(filters) {
@@ -45,8 +50,9 @@ impl Machine {
         self.open(id, resumed.is_some())
     }
 
-    /// Closes the session's connection. Returns whether the session goes on; otherwise ends it.
-    fn take_over(&mut self, id: SessionId, user: &str, clean_start: bool) -> bool {
+    /// Closes the session's connection. Returns the session if the new connection may resume it,
+    /// and otherwise ends it.
+    fn take_over(&mut self, id: SessionId, user: &str, clean_start: bool) -> Option<SessionId> {
         if self.state.sessions[&id].connection.is_some() {
             self.effects.push(Effect::Count(Count::Takeover));
             self.cut_off(id, End::TakenOver);
@@ -54,11 +60,12 @@ impl Machine {
         let session = &self.state.sessions[&id];
         let resumes = !clean_start && session.expiry_s > 0 && session.user == user;
         if resumes {
-            self.pass_deadline(id)
+            self.pass_deadline(id);
+            Some(id)
         } else {
-            self.end_session(id)
+            self.end_session(id);
+            None
         }
-        resumes
     }
 
     /// Gives a new connection its backlog.
@@ -105,7 +112,8 @@ impl Machine {
     pub(super) fn disconnect(&mut self, id: SessionId, sent_below: u64) {
         let now_ms = self.state.now_ms;
         self.update(id, |session| {
-            (session.connection, session.disconnected_ms) = (None, now_ms);
+            session.connection = None;
+            session.disconnected_ms = now_ms;
             let backlog = &mut session.backlog;
             backlog.sent_below = backlog.sent_below.max(sent_below.min(backlog.next_seq));
         });
@@ -115,9 +123,12 @@ impl Machine {
     /// Does what is due for a disconnected session.
     pub(super) fn pass_deadline(&mut self, id: SessionId) {
         let session = &self.state.sessions[&id];
-        let [has_expired, is_will_due, is_check_due] =
-            [session.expires_ms(), session.will_due_ms(), session.backlog.expiry_check_ms]
-                .map(|at_ms| at_ms.is_some_and(|at_ms| at_ms <= self.state.now_ms));
+        let now_ms = self.state.now_ms;
+        let has_passed =
+            |deadline_ms: Option<u64>| deadline_ms.is_some_and(|at_ms| at_ms <= now_ms);
+        let has_expired = has_passed(session.expires_ms());
+        let is_will_due = has_passed(session.will_due_ms());
+        let is_check_due = has_passed(session.backlog.expiry_check_ms);
         if has_expired {
             return self.end_session(id);
         }
@@ -129,6 +140,14 @@ impl Machine {
         if is_will_due {
             self.publish_will(id);
         }
+    }
+
+    /// Ends a session for an operator, and closes its connection.
+    pub(super) fn remove_session(&mut self, client_id: &str) -> Answer {
+        let Some(&id) = self.index.by_client_id.get(client_id) else { return Answer::Changed(0) };
+        self.cut_off(id, End::Removed);
+        self.end_session(id);
+        Answer::Changed(1)
     }
 
     /// Removes a disconnected session, and publishes its will whatever its delay.

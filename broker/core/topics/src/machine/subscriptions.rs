@@ -38,36 +38,41 @@ impl Machine {
         id: SessionId,
         wanted: Vec<(Subscription, RetainHandling)>,
     ) -> Vec<bool> {
-        // Bounds the work for a packet that repeats `#`.
-        let mut retained = 0;
-        let subscribe = |(subscription, handling): (Subscription, RetainHandling)| {
-            let session = &self.state.sessions[&id];
-            let is_new = session.position(&subscription.filter).is_err();
-            let fits = session.subscriptions.len() < SUBSCRIPTIONS_MAX
-                && self.has_space(Claim::Essential, subscription.bytes());
-            if !subscription.is_valid()
-                || (is_new && !fits)
-                || retained > self.state.limits.session_messages
-            {
-                return false;
+        let mut accepted = Vec::with_capacity(wanted.len());
+        let mut retained_matches = 0;
+        for (subscription, handling) in wanted {
+            let is_new = self.state.sessions[&id].position(&subscription.filter).is_err();
+            let fits = !is_new || self.has_space_to_subscribe(id, &subscription);
+            // This limit bounds the work for a packet that repeats `#`.
+            let is_within_work_limit = retained_matches <= self.state.limits.session_messages;
+            let is_accepted = subscription.is_valid() && fits && is_within_work_limit;
+            accepted.push(is_accepted);
+            if !is_accepted {
+                continue;
             }
-            retained += match handling {
-                RetainHandling::Never => 0,
-                RetainHandling::IfNew if !is_new => 0,
-                RetainHandling::Always | RetainHandling::IfNew => {
-                    self.send_retained(id, &subscription)
-                }
+            let wants_retained = match handling {
+                RetainHandling::Always => true,
+                RetainHandling::IfNew => is_new,
+                RetainHandling::Never => false,
             };
+            if wants_retained {
+                retained_matches += self.send_retained(id, &subscription);
+            }
             self.schedule_reassignment(id, &subscription.filter);
             self.add_subscription(id, subscription);
-            true
-        };
-        wanted.into_iter().map(subscribe).collect()
+        }
+        accepted
+    }
+
+    fn has_space_to_subscribe(&self, id: SessionId, subscription: &Subscription) -> bool {
+        self.state.sessions[&id].subscriptions.len() < SUBSCRIPTIONS_MAX
+            && self.has_space(Claim::Essential, subscription.bytes())
     }
 
     /// Adds a subscription, or replaces the one with its filter.
     pub(super) fn add_subscription(&mut self, id: SessionId, subscription: Subscription) {
-        let (filter, session) = (&subscription.filter, &self.state.sessions[&id]);
+        let filter = &subscription.filter;
+        let session = &self.state.sessions[&id];
         if filter.shared().is_some() {
             self.state.groups.entry(filter.clone()).or_default().members.insert(id);
             let group = Target::Group(Arc::new(filter.clone()));
@@ -92,8 +97,9 @@ impl Machine {
     pub(super) fn unsubscribe(&mut self, id: SessionId, filter: &Filter) -> bool {
         let session = self.state.session(id);
         let Ok(at) = session.position(filter) else { return false };
+        let removed = session.subscriptions.remove(at);
         self.index.subscriptions -= 1;
-        self.index.bytes -= session.subscriptions.remove(at).bytes();
+        self.index.bytes -= removed.bytes();
         let Some(group) = self.state.groups.get_mut(filter) else {
             self.index.filters.remove(filter, &Target::Session(id));
             self.index.remote_filters.remove(filter, &Target::Session(id));
@@ -110,23 +116,30 @@ impl Machine {
     /// The member that gets a group's next message: a connected one with a short backlog if there
     /// is one, and otherwise a disconnected one whose session goes on.
     pub(super) fn choose_member(&mut self, filter: &Filter) -> Option<(SessionId, Options)> {
-        let (group, sessions) = (self.state.groups.get_mut(filter)?, &self.state.sessions);
-        let (members, turn) = (&group.members, SessionId(group.turn));
+        let group = self.state.groups.get_mut(filter)?;
+        let sessions = &self.state.sessions;
+        let members = &group.members;
+        let turn = SessionId(group.turn);
         let in_turn = || members.range(turn..).chain(members.range(..turn)).copied();
         let connected = in_turn().filter(|id| sessions[id].connection.is_some());
-        let backlog = |id: &SessionId| sessions[id].backlog.entries.len() / BACKLOG_STEP;
-        let kept = || in_turn().find(|id| sessions[id].expiry_s > 0);
-        let id = connected.take(CANDIDATES_MAX).min_by_key(backlog).or_else(kept)?;
+        let backlog_steps = |id: &SessionId| sessions[id].backlog.entries.len() / BACKLOG_STEP;
+        let least_loaded = connected.take(CANDIDATES_MAX).min_by_key(backlog_steps);
+        let id = match least_loaded {
+            Some(id) => id,
+            None => in_turn().find(|id| sessions[id].expiry_s > 0)?,
+        };
         group.turn = id.0 + 1;
         let session = &sessions[&id];
-        Some((id, session.subscriptions[session.position(filter).ok()?].options()))
+        let at = session.position(filter).ok()?;
+        Some((id, session.subscriptions[at].options()))
     }
 
     /// If `id` is a group's only connected member, schedules a check of the others' backlogs. They
     /// got the messages while nobody was connected, and may never return.
     pub(super) fn schedule_reassignment(&mut self, id: SessionId, filter: &Filter) {
         let Some(group) = self.state.groups.get(filter) else { return };
-        let (sessions, now_ms) = (&self.state.sessions, self.state.now_ms);
+        let sessions = &self.state.sessions;
+        let now_ms = self.state.now_ms;
         let others = group.members.iter().copied().filter(|other| *other != id);
         if others.clone().any(|other| sessions[&other].connection.is_some()) {
             return;
@@ -153,10 +166,11 @@ impl Machine {
 
     /// Returns how many retained messages match.
     fn send_retained(&mut self, id: SessionId, subscription: &Subscription) -> u64 {
-        let (Filter::Mqtt(filter), None) = (&subscription.filter, subscription.filter.shared())
-        else {
+        let Filter::Mqtt(filter) = &subscription.filter else { return 0 };
+        // A shared subscription gets no retained messages.
+        if subscription.filter.shared().is_some() {
             return 0;
-        };
+        }
         let found = self.retained.matching(filter, "").filter_map(|it| self.state.store.find(it));
         let found: Vec<_> = found.collect();
         for published in &found {
@@ -165,8 +179,8 @@ impl Machine {
             let is_own =
                 subscription.no_local && message.is_from(&self.state.sessions[&id].client_id);
             if !is_hidden && !is_own {
-                let (qos, ids) =
-                    (message.qos.min(subscription.qos), subscription.id.into_iter().collect());
+                let qos = message.qos.min(subscription.qos);
+                let ids = subscription.id.into_iter().collect();
                 self.deliver(id, published, Terms { qos, retain: true, ids }, None);
             }
         }

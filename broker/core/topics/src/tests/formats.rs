@@ -7,23 +7,31 @@ use super::*;
 const COMMANDS: &[u8] = include_bytes!("commands-1.bin");
 const SNAPSHOT: &[u8] = include_bytes!("snapshot-1.bin");
 
+/// Values that the fixtures hold.
+const FORCED_EPOCH: Epoch = Epoch(4);
+const UNRELEASED_PACKET_ID: u16 = 5;
+const RETAINED_TTL_MS: u64 = 30_000;
+
+const IMPORT_PART_BYTES: usize = 100;
+
 /// A batch with every command. It leaves something in every part of the state.
 fn every_command() -> Content {
-    let will = Some(Will { content: message("will", 1, false), delay_s: 3 });
+    let will = Some(Will { content: message("will", QOS_1), delay_s: 3 });
     let connect = |request| Command::Connect(Box::new(Connect { will: will.clone(), ..request }));
     let step = |step| Command::Session(ConnectionId(1), step);
     let part = Part::split("part".into(), 2).next().unwrap();
+    let retained = expiring(retained_message("a", QOS_2), RETAINED_TTL_MS);
     let last = Step::Disconnect { with_will: true, expiry_s: Some(0), sent_below: 4 };
-    let mut writer = CommandWriter::new(NodeId(2), Epoch(4));
+    let mut writer = CommandWriter::new(NodeId(2), FORCED_EPOCH);
     for command in [
         Command::Join { broker: 2 },
-        connect(Connect { user: "ann".to_owned(), ..client("device", 60) }),
-        connect(client("gone", 0)),
+        connect(Connect { user: "ann".to_owned(), ..persistent("device") }),
+        connect(clean("gone")),
         Command::Session(ConnectionId(2), last),
         step(subscribe(mqtt("$share/g/a"))),
         step(subscribe(Filter::Pattern("*".to_owned()))),
         step(Step::Unsubscribe(vec![Filter::Queue("q".to_owned())])),
-        step(Step::PublishOnce(5, Box::new(expiring(message("a", 2, true), 30_000)))),
+        step(Step::PublishOnce(UNRELEASED_PACKET_ID, Box::new(retained))),
         step(Step::Received(1)),
         step(Step::Acknowledge(9)),
         step(Step::Release(6)),
@@ -51,9 +59,13 @@ fn every_command() -> Content {
     writer.take().remove(0)
 }
 
+/// Returns the answer to the last part.
 fn import(node: &mut Node, saved: &[u8]) -> Answer {
-    let parts = Part::split(Bytes::copy_from_slice(saved), 100);
-    parts.fold(Answer::Invalid, |_, part| node.run(Command::Import(part)))
+    let mut answer = Answer::Invalid;
+    for part in Part::split(Bytes::copy_from_slice(saved), IMPORT_PART_BYTES) {
+        answer = node.run(Command::Import(part));
+    }
+    answer
 }
 
 #[test]
@@ -61,7 +73,7 @@ fn commands_and_snapshots_keep_their_bytes() {
     let mut node = Node::new();
     node.append(every_command());
     assert_eq!([&every_command().body[..], &node.machine.snapshot()], [COMMANDS, SNAPSHOT]);
-    assert_eq!(forced_epoch_of(COMMANDS), Some(Epoch(4)));
+    assert_eq!(forced_epoch_of(COMMANDS), Some(FORCED_EPOCH));
     let restored = Machine::restore(NodeId(3), SNAPSHOT).unwrap();
     assert_eq!((restored.snapshot(), restored.totals()), (SNAPSHOT.into(), node.machine.totals()));
     assert_eq!(Machine::restore(NodeId(3), &[2]).err(), Some(LogError::Version(2)));
@@ -70,13 +82,18 @@ fn commands_and_snapshots_keep_their_bytes() {
 #[test]
 fn import_adds_what_is_missing_with_the_time_that_it_had_left() {
     let mut node = Node::new();
-    node.wait(1_000_000);
+    node.wait_ms(1_000_000);
     assert_eq!(import(&mut node, SNAPSHOT), Answer::Changed(2));
     assert_eq!(import(&mut node, SNAPSHOT), Answer::Changed(0));
-    assert_eq!(node.machine.retained_at("a").unwrap().expires_ms, Some(node.now_ms + 30_000));
-    node.wait(59_000);
-    let (id, _) = node.connect(Connect { user: "ann".to_owned(), ..client("device", 60) });
-    let mut next = || node.inbox(id).next(9, || 0);
+    assert_eq!(
+        node.machine.retained_at("a").unwrap().expires_ms,
+        Some(node.now_ms + RETAINED_TTL_MS)
+    );
+    node.wait_ms(59_000);
+    let (id, _) = node.connect(Connect { user: "ann".to_owned(), ..persistent("device") });
+    let receive_max = 9;
+    let now_ms = || 0;
+    let mut next = || node.inbox(id).next(receive_max, now_ms);
     assert!(matches!(next(), Some(Outgoing::Publish(Delivery { packet_id: 1, dup: true, .. }))));
     assert!(matches!(next(), Some(Outgoing::Release(2))));
     assert_eq!(node.machine.wills().count(), 0);
@@ -86,21 +103,23 @@ fn import_adds_what_is_missing_with_the_time_that_it_had_left() {
 fn imported_session_can_reuse_a_packet_id_that_it_has_released_since_the_export() {
     let mut node = Node::new();
     import(&mut node, SNAPSHOT);
-    let reader = node.subscriber(client("", 0), mqtt("new"));
-    let (id, _) = node.connect(Connect { user: "ann".to_owned(), ..client("device", 60) });
-    node.run(Command::Session(id, Step::PublishOnce(5, Box::new(message("new", 2, false)))));
+    let reader = node.subscriber(anonymous(), mqtt("new"));
+    let (id, _) = node.connect(Connect { user: "ann".to_owned(), ..persistent("device") });
+    let publish = Step::PublishOnce(UNRELEASED_PACKET_ID, Box::new(message("new", QOS_2)));
+    node.run(Command::Session(id, publish));
     assert_eq!(node.topics(reader), ["new"]);
 }
 
 #[test]
 fn corrupt_import_leaves_a_state_that_still_loads() {
     for (at, bits) in (0..SNAPSHOT.len()).flat_map(|at| [1, 2, 0x80].map(|bits| (at, bits))) {
-        let (mut node, mut saved) = (Node::new(), SNAPSHOT.to_vec());
+        let mut node = Node::new();
+        let mut saved = SNAPSHOT.to_vec();
         saved[at] ^= bits;
         import(&mut node, &saved);
-        node.append(message("a", 1, true));
+        node.append(retained_message("a", QOS_1));
         let restored = Machine::restore(NodeId(2), &node.machine.snapshot()).unwrap();
         assert_eq!(restored.totals(), node.machine.totals(), "byte {at}");
-        node.wait(100_000);
+        node.wait_ms(100_000);
     }
 }

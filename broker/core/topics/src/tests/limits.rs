@@ -6,13 +6,13 @@ use super::*;
 fn full_session_drops_and_counts_unless_a_clean_one_would_miss_qos_1() {
     let mut node = Node::new();
     node.run(Command::Configure(Limits { session_messages: 2, ..Limits::default() }));
-    let kept = node.subscriber(client("kept", 60), mqtt("#"));
-    let clean = node.subscriber(client("clean", 0), mqtt("#"));
-    for (topic, qos) in [("a", 1), ("b", 1), ("c", 0)] {
-        node.append(message(topic, qos, false));
+    let kept = node.subscriber(persistent("kept"), mqtt("#"));
+    let clean = node.subscriber(clean("clean"), mqtt("#"));
+    for (topic, qos) in [("a", QOS_1), ("b", QOS_1), ("c", QOS_0)] {
+        node.append(message(topic, qos));
     }
     assert_eq!((node.inbox(clean).ended(), node.inbox(clean).overflowed), (None, 1));
-    node.append(message("d", 1, false));
+    node.append(message("d", QOS_1));
     assert_eq!(node.inbox(clean).ended(), Some(End::Overflow));
     assert_eq!(node.topics(kept), ["a", "b"]);
     assert_eq!(node.machine.totals().dropped, 1);
@@ -20,27 +20,31 @@ fn full_session_drops_and_counts_unless_a_clean_one_would_miss_qos_1() {
 
 #[test]
 fn abandoned_session_leaves_space_for_working_clients() {
-    let (mut node, state_bytes) = (Node::new(), 4 << 20);
+    const BODY_BYTES: usize = 64 * 1024;
+    let state_bytes = 4 * 1024 * 1024;
+    let mut node = Node::new();
     node.run(Command::Configure(Limits { state_bytes, ..Limits::default() }));
-    let abandoned = node.subscriber(client("abandoned", 60), mqtt("#"));
+    let abandoned = node.subscriber(persistent("abandoned"), mqtt("#"));
     node.vanish(abandoned);
     for _ in 0..100 {
-        node.append(Content { body: vec![0; 64 << 10].into(), ..message("a", 1, false) });
+        node.append(Content { body: vec![0; BODY_BYTES].into(), ..message("a", QOS_1) });
     }
     assert!(node.machine.totals().dropped > 0 && node.machine.space_to_retain() > 0);
-    let working = node.subscriber(client("working", 60), mqtt("#"));
-    node.append(message("b", 1, true));
+    let working = node.subscriber(persistent("working"), mqtt("#"));
+    node.append(retained_message("b", QOS_1));
     assert_eq!(node.topics(working), ["b"]);
     let connect = Command::Connect(Box::default());
     assert!((0..10_000).any(|_| node.run(connect.clone()) == Answer::Full));
     assert!(node.machine.totals().bytes <= state_bytes);
-    assert!(node.connect(client("abandoned", 60)).1);
+    let (_, is_present) = node.connect(persistent("abandoned"));
+    assert!(is_present);
 }
 
 #[test]
 fn packet_id_is_reused_only_when_its_acknowledgement_is_committed() {
-    let (mut node, content) = (Node::new(), Content { headers: None, ..message("a", 1, false) });
-    let id = node.subscriber(client("device", 60), mqtt("#"));
+    let mut node = Node::new();
+    let content = Content { headers: None, ..message("a", QOS_1) };
+    let id = node.subscriber(persistent("device"), mqtt("#"));
     for _ in 0..=u16::MAX {
         node.append(content.clone());
     }
@@ -56,10 +60,10 @@ fn packet_id_is_reused_only_when_its_acknowledgement_is_committed() {
 
 #[test]
 fn shedding_frees_the_messages_and_disconnects_only_for_qos_1() {
-    for (qos, ended) in [(0, None), (1, Some(End::Overflow))] {
+    for (qos, ended) in [(QOS_0, None), (QOS_1, Some(End::Overflow))] {
         let mut node = Node::new();
-        let id = node.subscriber(client("slow", 0), mqtt("#"));
-        node.append(message("a", qos, false));
+        let id = node.subscriber(clean("slow"), mqtt("#"));
+        node.append(message("a", qos));
         assert!(node.machine.unstored_bytes() > 0);
         node.inbox(id).shed();
         assert_eq!((node.inbox(id).ended(), node.inbox(id).overflowed), (ended, 1));

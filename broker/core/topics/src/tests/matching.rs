@@ -34,16 +34,16 @@ fn live_and_retained_messages_match_as_the_standard_defines() {
     let mut filters = texts(&["", "$", "a", "a0", "+", "#"], '/');
     filters.retain(|filter| !filter.contains("#/"));
     let mut node = Node::new();
-    let live: Vec<_> = filters.iter().map(|it| node.subscriber(client("", 0), mqtt(it))).collect();
+    let live: Vec<_> = filters.iter().map(|it| node.subscriber(anonymous(), mqtt(it))).collect();
     for topic in &topics {
-        node.append(message(topic, 0, true));
+        node.append(retained_message(topic, QOS_0));
     }
     for (filter, live) in filters.iter().zip(live) {
         let mut expected = topics.clone();
         expected.retain(|it| {
             is_match(filter, it, '/') && it.starts_with('$') == filter.starts_with('$')
         });
-        let late = node.subscriber(client("", 0), mqtt(filter));
+        let late = node.subscriber(anonymous(), mqtt(filter));
         assert_eq!(node.topics(live), expected, "live {filter}");
         assert_eq!(node.topics(late), expected, "retained {filter}");
     }
@@ -53,11 +53,11 @@ fn live_and_retained_messages_match_as_the_standard_defines() {
 fn patterns_match_as_in_a_topic_exchange() {
     for pattern in texts(&["a", "*", "#"], '.') {
         let mut node = Node::new();
-        let id = node.subscriber(client("", 0), Filter::Pattern(pattern.clone()));
-        let other_node = Machine::restore(NodeId(2), &node.machine.snapshot()).unwrap();
+        let id = node.subscriber(anonymous(), Filter::Pattern(pattern.clone()));
+        let other_node = Machine::restore(OTHER_NODE, &node.machine.snapshot()).unwrap();
         for key in texts(&["a", "*", "#"], '.') {
             let expected = is_match(&pattern, &key, '.');
-            node.append(message(&key, 0, false));
+            node.append(message(&key, QOS_0));
             let ids: usize = node.take(id).iter().map(|it| it.ids.as_slice().len()).sum();
             assert_eq!(ids, usize::from(expected), "{pattern} {key}");
             assert_eq!(other_node.has_subscribers(&key.parse().unwrap()), expected);
@@ -68,12 +68,12 @@ fn patterns_match_as_in_a_topic_exchange() {
 #[test]
 fn subscriber_gets_no_forged_topic_invalid_topic_or_message_of_a_session_queue() {
     let mut node = Node::new();
-    let all = node.subscriber(client("all", 0), mqtt("#"));
-    let queue = node.subscriber(client("", 0), Filter::Queue("own".to_owned()));
-    node.append(Content { routing_key: "own".parse().unwrap(), ..message("foreign", 1, false) });
-    node.append(Content { exchange: Default::default(), ..message("own", 1, true) });
-    node.append(message("a/+", 1, true));
-    node.append(message("", 1, true));
+    let all = node.subscriber(clean("all"), mqtt("#"));
+    let queue = node.subscriber(anonymous(), Filter::Queue("own".to_owned()));
+    node.append(Content { routing_key: "own".parse().unwrap(), ..message("foreign", QOS_1) });
+    node.append(Content { exchange: Default::default(), ..retained_message("own", QOS_1) });
+    node.append(retained_message("a/+", QOS_1));
+    node.append(retained_message("", QOS_1));
     assert_eq!([node.topics(all), node.topics(queue)], [["own"], ["own"]]);
     assert_eq!(node.machine.totals().retained, 0);
 }

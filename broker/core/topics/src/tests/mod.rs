@@ -9,10 +9,30 @@ mod shared;
 use std::collections::BTreeMap;
 
 use bellwether_protocol::headers::{HeaderValue, Headers};
-use bellwether_protocol::ids::Epoch;
+use bellwether_protocol::ids::{BrokerId, Epoch};
 use bellwether_protocol::message::Properties;
 
 use crate::*;
+
+const THIS_NODE: NodeId = NodeId(1);
+const THIS_BROKER: u32 = 1;
+const OTHER_NODE: NodeId = NodeId(2);
+const OTHER_BROKER: u32 = 2;
+const THIRD_NODE: NodeId = NodeId(3);
+
+const NO_UNCLEAN_ELECTION: Epoch = Epoch(0);
+
+const QOS_0: u64 = 0;
+const QOS_1: u64 = 1;
+const QOS_2: u64 = 2;
+
+/// Arguments of [`Machine::due_commands`]: the log time since which the log has had a leader, and
+/// the brokers that are registered.
+const ALWAYS_AVAILABLE: u64 = 0;
+const NO_BROKERS: &[BrokerId] = &[];
+
+/// The expiry of a [`persistent`] client's session.
+const EXPIRY_S: u32 = 60;
 
 /// A node whose commands commit at once.
 struct Node {
@@ -24,16 +44,21 @@ struct Node {
 
 impl Node {
     fn new() -> Node {
-        let (machine, writer) = (Machine::new(NodeId(1)), CommandWriter::new(NodeId(1), Epoch(0)));
-        let mut node = Node { machine, writer, inboxes: BTreeMap::new(), now_ms: 1_000 };
-        node.run(Command::Join { broker: 1 });
+        let mut node = Node {
+            machine: Machine::new(THIS_NODE),
+            writer: CommandWriter::new(THIS_NODE, NO_UNCLEAN_ELECTION),
+            inboxes: BTreeMap::new(),
+            now_ms: 1_000,
+        };
+        node.run(Command::Join { broker: THIS_BROKER });
         node
     }
 
     /// Returns the last answer.
     fn append(&mut self, content: Content) -> Option<Answer> {
         let record = Record { offset: self.machine.offset(), time_ms: self.now_ms, content };
-        let (limits, mut last) = (self.machine.limits(), None);
+        let limits = self.machine.limits();
+        let mut last = None;
         let mut handle = |effect| match effect {
             Effect::Connection(id, event) => {
                 self.inboxes.entry(id).or_insert_with(|| Inbox::new(true)).handle(event, &limits);
@@ -55,7 +80,7 @@ impl Node {
         self.append(batch).unwrap()
     }
 
-    fn wait(&mut self, ms: u64) {
+    fn wait_ms(&mut self, ms: u64) {
         self.now_ms += ms;
         self.run(Command::Tick);
     }
@@ -75,6 +100,7 @@ impl Node {
         id
     }
 
+    /// Loses the connection, which leaves its will in force.
     fn vanish(&mut self, id: ConnectionId) {
         let last = self.inbox(id).disconnect(true, None);
         self.run(Command::Session(id, last));
@@ -86,7 +112,8 @@ impl Node {
 
     /// Takes the deliveries without acknowledging them.
     fn take(&mut self, id: ConnectionId) -> Vec<Delivery> {
-        let (now_ms, inbox) = (self.now_ms, self.inbox(id));
+        let now_ms = self.now_ms;
+        let inbox = self.inbox(id);
         let delivery = |packet| match packet {
             Outgoing::Publish(delivery) => delivery,
             Outgoing::Release(id) => panic!("PUBREL {id}"),
@@ -103,6 +130,25 @@ fn client(id: &str, expiry_s: u32) -> Connect {
     Connect { client_id: id.to_owned(), expiry_s, ..Connect::default() }
 }
 
+/// A client without an id, as a STOMP subscriber is.
+fn anonymous() -> Connect {
+    clean("")
+}
+
+/// A client whose session ends with its connection.
+fn clean(id: &str) -> Connect {
+    client(id, 0)
+}
+
+fn persistent(id: &str) -> Connect {
+    client(id, EXPIRY_S)
+}
+
+/// A client whose session never expires.
+fn permanent(id: &str) -> Connect {
+    client(id, u32::MAX)
+}
+
 fn mqtt(filter: &str) -> Filter {
     Filter::Mqtt(filter.to_owned())
 }
@@ -113,7 +159,15 @@ fn subscribe(filter: Filter) -> Step {
     Step::Subscribe(vec![(wanted, RetainHandling::Always)])
 }
 
-fn message(topic: &str, qos: u64, retain: bool) -> Content {
+fn message(topic: &str, qos: u64) -> Content {
+    mqtt_content(topic, qos, false)
+}
+
+fn retained_message(topic: &str, qos: u64) -> Content {
+    mqtt_content(topic, qos, true)
+}
+
+fn mqtt_content(topic: &str, qos: u64, retain: bool) -> Content {
     let values = [
         (headers::TOPIC, HeaderValue::Text(topic.to_owned())),
         (headers::QOS, HeaderValue::UInt(qos)),

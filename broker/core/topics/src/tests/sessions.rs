@@ -1,30 +1,59 @@
 //! Takeovers, wills, expiry, evictions and shared subscriptions.
 
-use bellwether_protocol::ids::BrokerId;
-
 use super::*;
 
-fn with_will(expiry_s: u32, delay_s: u32) -> Connect {
-    let will = Some(Will { content: message("will", 1, false), delay_s });
-    Connect { will, ..client("device", expiry_s) }
+/// Longer than every will delay and session expiry of the wills in these tests.
+const PAST_ALL_DEADLINES_MS: u64 = 60_000;
+
+/// How long a broker that is not registered may be silent, before its probe and after it.
+const SILENCE_MS: u64 = 3_000;
+
+#[derive(Clone, Copy)]
+struct Timing {
+    expiry_s: u32,
+    will_delay_s: u32,
+}
+
+fn with_will(timing: Timing) -> Connect {
+    let will = Some(Will { content: message("will", QOS_1), delay_s: timing.will_delay_s });
+    Connect { will, ..client("device", timing.expiry_s) }
+}
+
+fn with_immediate_will() -> Connect {
+    with_will(Timing { expiry_s: 0, will_delay_s: 0 })
 }
 
 #[test]
 fn takeover_fences_the_old_connection_and_publishes_its_will_unless_that_is_delayed() {
-    for (old, new, resumes, wills) in [
-        (with_will(9, 0), client("device", 9), true, 1),
-        (with_will(9, 5), client("device", 9), true, 0),
-        (with_will(0, 5), client("device", 9), false, 1),
-        (with_will(9, 5), Connect { clean_start: true, ..client("device", 9) }, false, 1),
-        (with_will(9, 5), Connect { user: "other".to_owned(), ..client("device", 9) }, false, 1),
+    struct Case {
+        old: Timing,
+        new: Connect,
+        resumes: bool,
+        wills: usize,
+    }
+    let undelayed = Timing { expiry_s: 9, will_delay_s: 0 };
+    let delayed = Timing { expiry_s: 9, will_delay_s: 5 };
+    let delayed_in_clean_session = Timing { expiry_s: 0, will_delay_s: 5 };
+    let same_client = || client("device", delayed.expiry_s);
+    let clean_start = Connect { clean_start: true, ..same_client() };
+    let other_user = Connect { user: "other".to_owned(), ..same_client() };
+    for case in [
+        Case { old: undelayed, new: same_client(), resumes: true, wills: 1 },
+        Case { old: delayed, new: same_client(), resumes: true, wills: 0 },
+        Case { old: delayed_in_clean_session, new: same_client(), resumes: false, wills: 1 },
+        Case { old: delayed, new: clean_start, resumes: false, wills: 1 },
+        Case { old: delayed, new: other_user, resumes: false, wills: 1 },
     ] {
         let mut node = Node::new();
-        let (reader, (old, _)) = (node.subscriber(client("", 0), mqtt("will")), node.connect(old));
-        assert_eq!(node.connect(new).1, resumes);
+        let reader = node.subscriber(anonymous(), mqtt("will"));
+        let (old, _) = node.connect(with_will(case.old));
+        let (_, is_present) = node.connect(case.new);
+        assert_eq!(is_present, case.resumes);
         assert_eq!(node.inbox(old).ended(), Some(End::TakenOver));
         assert_eq!(node.run(Command::Session(old, Step::Release(1))), Answer::Fenced);
-        node.wait(60_000);
-        assert_eq!((node.take(reader).len(), node.machine.wills().count()), (wills, wills));
+        node.wait_ms(PAST_ALL_DEADLINES_MS);
+        assert_eq!(node.take(reader).len(), case.wills);
+        assert_eq!(node.machine.wills().count(), case.wills);
     }
 }
 
@@ -32,7 +61,7 @@ fn takeover_fences_the_old_connection_and_publishes_its_will_unless_that_is_dela
 fn forwarded_will_leaves_the_state_before_an_earlier_one() {
     let mut node = Node::new();
     for _ in 0..3 {
-        let (id, _) = node.connect(with_will(0, 0));
+        let (id, _) = node.connect(with_immediate_will());
         node.vanish(id);
     }
     let ids: Vec<_> = node.machine.wills().map(|(id, _)| id).collect();
@@ -45,12 +74,13 @@ fn forwarded_will_leaves_the_state_before_an_earlier_one() {
 #[test]
 fn join_publishes_only_the_wills_that_were_not_discarded_for_the_failed_node() {
     let mut node = Node::new();
-    let (polite, _) = node.connect(with_will(0, 0));
-    node.connect(Connect { client_id: "lost".to_owned(), ..with_will(0, 0) });
-    for (id, command) in
-        [(2, Command::DiscardWillOf(NodeId(1), polite)), (3, Command::Join { broker: 1 })]
-    {
-        let mut writer = CommandWriter::new(NodeId(id), Epoch(0));
+    let (polite, _) = node.connect(with_immediate_will());
+    node.connect(Connect { client_id: "lost".to_owned(), ..with_immediate_will() });
+    for (sender, command) in [
+        (OTHER_NODE, Command::DiscardWillOf(THIS_NODE, polite)),
+        (THIRD_NODE, Command::Join { broker: THIS_BROKER }),
+    ] {
+        let mut writer = CommandWriter::new(sender, NO_UNCLEAN_ELECTION);
         writer.push(&command);
         node.append(writer.take().remove(0));
     }
@@ -59,67 +89,80 @@ fn join_publishes_only_the_wills_that_were_not_discarded_for_the_failed_node() {
 
 #[test]
 fn only_a_pong_to_this_node_answers_its_ping() {
-    let (mut node, mut other) = (Node::new(), CommandWriter::new(NodeId(2), Epoch(0)));
+    const EARLIER_PING: u64 = 4;
+    const PING: u64 = 5;
+    let mut node = Node::new();
+    let mut other = CommandWriter::new(OTHER_NODE, NO_UNCLEAN_ELECTION);
     for (command, answers) in [
-        (Command::Join { broker: 2 }, false),
-        (Command::Pong(NodeId(3), 5), false),
-        (Command::Pong(NodeId(1), 4), false),
-        (Command::Pong(NodeId(1), 5), true),
+        (Command::Join { broker: OTHER_BROKER }, false),
+        (Command::Pong(THIRD_NODE, PING), false),
+        (Command::Pong(THIS_NODE, EARLIER_PING), false),
+        (Command::Pong(THIS_NODE, PING), true),
     ] {
         other.push(&command);
         node.append(other.take().remove(0));
-        assert_eq!(node.machine.has_answered(NodeId(2), 5), answers, "{command:?}");
+        assert_eq!(node.machine.has_answered(OTHER_NODE, PING), answers, "{command:?}");
     }
 }
 
 #[test]
 fn will_waits_for_its_delay_or_the_end_of_its_session() {
-    for request in [with_will(9, 2), with_will(2, 9)] {
+    for timing in [Timing { expiry_s: 9, will_delay_s: 2 }, Timing { expiry_s: 2, will_delay_s: 9 }]
+    {
         let mut node = Node::new();
-        let (id, _) = node.connect(request);
+        let (id, _) = node.connect(with_will(timing));
         node.vanish(id);
-        node.wait(1_999);
+        node.wait_ms(1_999);
         assert_eq!(node.machine.wills().count(), 0);
-        assert_eq!(node.machine.due_commands(node.now_ms + 1, 0, &[]), [Command::Tick]);
-        node.wait(1);
+        assert_eq!(
+            node.machine.due_commands(node.now_ms + 1, ALWAYS_AVAILABLE, NO_BROKERS),
+            [Command::Tick]
+        );
+        node.wait_ms(1);
         assert_eq!(node.machine.wills().count(), 1);
     }
 }
 
 #[test]
 fn message_expires_only_before_its_delivery_has_begun() {
+    const TTL_MS: u64 = 1_000;
     let mut node = Node::new();
-    let id = node.subscriber(client("device", 60), mqtt("#"));
-    node.append(expiring(message("sent", 2, false), 1_000));
+    let id = node.subscriber(persistent("device"), mqtt("#"));
+    node.append(expiring(message("sent", QOS_2), TTL_MS));
     let sent = node.take(id).remove(0);
-    node.append(expiring(message("unsent", 2, true), 1_000));
+    node.append(expiring(retained_message("unsent", QOS_2), TTL_MS));
     node.vanish(id);
-    node.wait(1_000);
-    assert_eq!((node.machine.totals().pending, node.machine.totals().retained), (1, 0));
-    let (id, _) = node.connect(client("device", 60));
+    node.wait_ms(TTL_MS);
+    assert_eq!(node.machine.totals().pending, 1);
+    assert_eq!(node.machine.totals().retained, 0);
+    let (id, _) = node.connect(persistent("device"));
     let again: Vec<_> = node.take(id).iter().map(|it| (it.packet_id, it.dup)).collect();
     assert_eq!(again, [(sent.packet_id, true)]);
 }
 
 #[test]
 fn node_is_evicted_only_if_it_ignores_its_probe() {
-    let (mut node, mut other) = (Node::new(), CommandWriter::new(NodeId(2), Epoch(0)));
-    other.push(&Command::Join { broker: 2 });
-    other.push(&Command::Connect(Box::new(with_will(0, 0))));
+    let mut node = Node::new();
+    let mut other = CommandWriter::new(OTHER_NODE, NO_UNCLEAN_ELECTION);
+    other.push(&Command::Join { broker: OTHER_BROKER });
+    other.push(&Command::Connect(Box::new(with_immediate_will())));
     node.append(other.take().remove(0));
+    let due = |node: &Node, available_ms: u64, registered: &[BrokerId]| {
+        node.machine.due_commands(node.now_ms, available_ms, registered)
+    };
     for answers in [true, false] {
-        node.wait(3_000);
-        assert_eq!(node.machine.due_commands(node.now_ms, 0, &[BrokerId(2)]), []);
-        assert_eq!(node.machine.due_commands(node.now_ms, 0, &[]), [Command::Probe(NodeId(2))]);
-        node.run(Command::Probe(NodeId(2)));
-        node.wait(3_000);
-        assert_eq!(node.machine.due_commands(node.now_ms, node.now_ms, &[]), []);
-        assert_eq!(node.machine.due_commands(node.now_ms, 0, &[]), [Command::Evict(NodeId(2))]);
+        node.wait_ms(SILENCE_MS);
+        assert_eq!(due(&node, ALWAYS_AVAILABLE, &[BrokerId(OTHER_BROKER)]), []);
+        assert_eq!(due(&node, ALWAYS_AVAILABLE, NO_BROKERS), [Command::Probe(OTHER_NODE)]);
+        node.run(Command::Probe(OTHER_NODE));
+        node.wait_ms(SILENCE_MS);
+        assert_eq!(due(&node, node.now_ms, NO_BROKERS), []);
+        assert_eq!(due(&node, ALWAYS_AVAILABLE, NO_BROKERS), [Command::Evict(OTHER_NODE)]);
         if answers {
             other.push(&Command::Tick);
             node.append(other.take().remove(0));
         }
-        node.run(Command::Evict(NodeId(2)));
+        node.run(Command::Evict(OTHER_NODE));
         assert_eq!(node.machine.wills().count(), usize::from(!answers));
     }
 }
@@ -127,26 +170,30 @@ fn node_is_evicted_only_if_it_ignores_its_probe() {
 #[test]
 fn only_the_first_node_after_an_unclean_election_frees_the_packet_ids() {
     let mut node = Node::new();
-    let id = node.subscriber(client("device", 60), mqtt("#"));
-    for (broker, epoch, topic) in [(2, 0, "old"), (3, 5, "new"), (4, 5, "repeat")] {
-        let mut other = CommandWriter::new(NodeId(broker.into()), Epoch(epoch));
+    let id = node.subscriber(persistent("device"), mqtt("#"));
+    const PACKET_ID: u16 = 1;
+    const ELECTION: Epoch = Epoch(5);
+    let joins = [(NO_UNCLEAN_ELECTION, "old"), (ELECTION, "new"), (ELECTION, "repeat")];
+    for (broker, (forced_epoch, topic)) in (OTHER_BROKER..).zip(joins) {
+        let mut other = CommandWriter::new(NodeId(broker.into()), forced_epoch);
         other.push(&Command::Join { broker });
         node.append(other.take().remove(0));
-        node.run(Command::Session(id, Step::PublishOnce(1, Box::new(message(topic, 2, false)))));
+        let publish = Step::PublishOnce(PACKET_ID, Box::new(message(topic, QOS_2)));
+        node.run(Command::Session(id, publish));
     }
     assert_eq!(node.topics(id), ["old", "new"]);
 }
 
 #[test]
 fn leaving_member_passes_on_what_it_will_not_complete_except_begun_qos_2() {
-    for (expiry_s, expected) in [(0, &["one", "unsent"][..]), (60, &["unsent"])] {
+    for (expiry_s, expected) in [(0, &["one", "unsent"][..]), (EXPIRY_S, &["unsent"])] {
         let mut node = Node::new();
         let leaving = node.subscriber(client("leaving", expiry_s), mqtt("$share/g/#"));
-        node.append(message("one", 1, false));
-        node.append(message("two", 2, false));
+        node.append(message("one", QOS_1));
+        node.append(message("two", QOS_2));
         assert_eq!(node.take(leaving).len(), 2);
-        node.append(message("unsent", 2, false));
-        let staying = node.subscriber(client("staying", 0), mqtt("$share/g/#"));
+        node.append(message("unsent", QOS_2));
+        let staying = node.subscriber(clean("staying"), mqtt("$share/g/#"));
         node.vanish(leaving);
         assert_eq!(node.topics(staying), expected);
     }
@@ -154,32 +201,47 @@ fn leaving_member_passes_on_what_it_will_not_complete_except_begun_qos_2() {
 
 #[test]
 fn revoking_a_will_spares_the_one_that_has_replaced_it() {
+    let delayed = Timing { expiry_s: 9, will_delay_s: 2 };
     for (user, published) in [("", 0), ("other", 1)] {
         let mut node = Node::new();
-        let (old, _) = node.connect(with_will(9, 2));
+        let (old, _) = node.connect(with_will(delayed));
         let revoked = node.machine.delayed_wills().next().unwrap();
         node.run(Command::Session(old, Step::DiscardWill));
-        let (id, _) = node.connect(Connect { user: user.to_owned(), ..with_will(9, 2) });
+        let (id, _) = node.connect(Connect { user: user.to_owned(), ..with_will(delayed) });
         node.vanish(id);
         node.run(Command::RevokeWill(Box::new(revoked)));
-        node.wait(60_000);
+        node.wait_ms(PAST_ALL_DEADLINES_MS);
         assert_eq!(node.machine.wills().count(), published);
     }
 }
 
 #[test]
 fn resent_pubrel_passes_the_messages_that_the_receive_maximum_holds_back() {
+    // These are packet ids, each of which is its delivery's sequence number plus one.
+    const FIRST: u16 = 1;
+    const SECOND: u16 = 2;
+    const RECEIVED: u16 = 3;
     let mut node = Node::new();
-    let id = node.subscriber(client("device", 60), mqtt("#"));
-    for qos in [1, 1, 2] {
-        node.append(message("a", qos, false));
+    let id = node.subscriber(persistent("device"), mqtt("#"));
+    for qos in [QOS_1, QOS_1, QOS_2] {
+        node.append(message("a", qos));
     }
-    node.run(Command::Session(id, Step::Received(2)));
-    let (id, _) = node.connect(client("device", 60));
+    node.run(Command::Session(id, Step::Received(u64::from(RECEIVED) - 1)));
+    let (id, _) = node.connect(persistent("device"));
     let inbox = node.inbox(id);
-    assert!(matches!(inbox.next(1, || 0), Some(Outgoing::Publish(Delivery { packet_id: 1, .. }))));
-    assert!(matches!(inbox.next(1, || 0), Some(Outgoing::Release(3))));
-    assert!(inbox.next(2, || 0).is_none() && inbox.acknowledge(1));
-    assert!(matches!(inbox.next(2, || 0), Some(Outgoing::Publish(Delivery { packet_id: 2, .. }))));
-    assert!(inbox.acknowledge(2) && inbox.acknowledge(3) && inbox.next(2, || 0).is_none());
+    let now_ms = || 0;
+
+    let receive_max = 1;
+    let next = inbox.next(receive_max, now_ms);
+    assert!(matches!(next, Some(Outgoing::Publish(Delivery { packet_id: FIRST, .. }))));
+    assert!(matches!(inbox.next(receive_max, now_ms), Some(Outgoing::Release(RECEIVED))));
+
+    let receive_max = 2;
+    assert!(inbox.next(receive_max, now_ms).is_none());
+    assert!(inbox.acknowledge(FIRST));
+    let next = inbox.next(receive_max, now_ms);
+    assert!(matches!(next, Some(Outgoing::Publish(Delivery { packet_id: SECOND, .. }))));
+    assert!(inbox.acknowledge(SECOND));
+    assert!(inbox.acknowledge(RECEIVED));
+    assert!(inbox.next(receive_max, now_ms).is_none());
 }
