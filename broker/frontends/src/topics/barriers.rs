@@ -37,11 +37,16 @@ pub(super) async fn propagate(hub: &Hub) -> Result<(), ErrorBody> {
     }
     let mut round = Propagation { offset: hub.machine().offset(), pings: BTreeMap::new() };
     let nodes = hub.machine().other_nodes();
-    let (mut awaited, mut commits) = (Vec::new(), Vec::new());
-    for (node, broker) in nodes.into_iter().filter(|(_, broker)| is_connected(hub, *broker)) {
-        let overdue = last.pings.get(&node).filter(|it| !hub.machine().has_answered(node, **it));
-        if let Some(&ping) = overdue {
-            round.pings.insert(node, ping);
+    let mut awaited = Vec::new();
+    let mut commits = Vec::new();
+    for (node, broker) in nodes {
+        if !is_connected(hub, broker) {
+            continue;
+        }
+        if let Some(&earlier_ping) = last.pings.get(&node)
+            && !hub.machine().has_answered(node, earlier_ping)
+        {
+            round.pings.insert(node, earlier_ping);
             continue;
         }
         let commit = hub.commands.ask(&Command::Ping(node));
@@ -64,21 +69,27 @@ pub(super) async fn propagate(hub: &Hub) -> Result<(), ErrorBody> {
 /// the client has a will there. After an outage, its DISCONNECT and its new connect race into the
 /// log, and a connect that won would publish the will (MQTT-3.14.4-3).
 pub(super) async fn wait_for_previous_broker(hub: &Hub, client_id: &str) -> Result<(), ErrorBody> {
-    let holder = || {
-        let holder = hub.machine().will_holder(client_id);
-        holder.filter(|(node, broker)| *node != hub.node && is_connected(hub, *broker))
-    };
-    let Some((node, broker)) = holder() else { return Ok(()) };
+    let Some((node, broker)) = remote_will_holder(hub, client_id) else { return Ok(()) };
     let ping = hub.commands.ask(&Command::Ping(node));
     let number = ping.number()?;
     ping.await?;
-    let is_done = || holder() != Some((node, broker)) || hub.machine().has_answered(node, number);
+    let is_done = || {
+        let still_holds_will = remote_will_holder(hub, client_id) == Some((node, broker));
+        !still_holds_will || hub.machine().has_answered(node, number)
+    };
     wait_until(TAKEOVER_TIMEOUT, is_done).await;
     Ok(())
 }
 
+/// The node at which the client is connected with a will, if it is on another, reachable broker.
+fn remote_will_holder(hub: &Hub, client_id: &str) -> Option<(NodeId, BrokerId)> {
+    let (node, broker) = hub.machine().will_holder(client_id)?;
+    if node != hub.node && is_connected(hub, broker) { Some((node, broker)) } else { None }
+}
+
 async fn wait_until(timeout: Duration, is_done: impl Fn() -> bool) {
-    let (deadline, mut pause) = (Instant::now() + timeout, PAUSE_MIN);
+    let deadline = Instant::now() + timeout;
+    let mut pause = PAUSE_MIN;
     while !is_done() && Instant::now() < deadline {
         tokio::time::sleep(pause).await;
         pause = PAUSE_MAX.min(2 * pause);
@@ -86,6 +97,10 @@ async fn wait_until(timeout: Duration, is_done: impl Fn() -> bool) {
 }
 
 fn is_connected(hub: &Hub, broker: BrokerId) -> bool {
-    let mut lives = hub.service.catalog.live_brokers().into_iter().map(|it| it.incarnation);
-    lives.any(|life| life.broker == broker && hub.service.peers.is_connected(life))
+    for live in hub.service.catalog.live_brokers() {
+        if live.incarnation.broker == broker && hub.service.peers.is_connected(live.incarnation) {
+            return true;
+        }
+    }
+    false
 }

@@ -5,7 +5,7 @@ use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::pin::Pin;
 use std::sync::{Arc, Mutex};
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::Epoch;
@@ -82,7 +82,8 @@ impl Commands {
         if state.is_closed || state.writer.bytes() >= WAITING_BYTES_MAX {
             return Commit::refused(unavailable());
         }
-        let ((sender, receiver), number) = (oneshot::channel(), self.push(&mut state, command));
+        let (sender, receiver) = oneshot::channel();
+        let number = self.push(&mut state, command);
         state.waiters.push_back((number, sender));
         Commit(Ok((number, receiver)))
     }
@@ -116,7 +117,8 @@ impl Commands {
 
     pub fn close(&self) {
         let mut state = lock(&self.state);
-        (state.is_closed, state.work) = (true, None);
+        state.is_closed = true;
+        state.work = None;
         state.waiters.clear();
     }
 
@@ -136,7 +138,12 @@ impl Commands {
                 () = self.submitted.notified(), if appends.len() < APPENDS_MAX => {
                     let (batches, work) = self.take();
                     let stored = try_join_all(batches.iter().map(&append).collect::<Vec<_>>());
-                    appends.push(async move { stored.await.map(|_| drop(work)) });
+                    appends.push(async move {
+                        let result = stored.await;
+                        // A stopping broker waits until this token is dropped.
+                        drop(work);
+                        result.map(drop)
+                    });
                 }
                 Some(stored) = appends.next() => stored?,
             }
@@ -167,7 +174,10 @@ impl Commit {
 
     /// The command's number.
     pub(super) fn number(&self) -> Result<u64, ErrorBody> {
-        self.0.as_ref().map(|(number, _)| *number).map_err(Clone::clone)
+        match &self.0 {
+            Ok((number, _)) => Ok(*number),
+            Err(error) => Err(error.clone()),
+        }
     }
 
     pub(super) async fn answer(self) -> Result<Answer, ErrorBody> {
@@ -181,12 +191,16 @@ impl Future for Commit {
 
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         match &mut self.0 {
-            Ok((_, receiver)) => Pin::new(receiver).poll(cx).map(|it| checked(it.ok()).map(drop)),
+            Ok((_, receiver)) => {
+                let received = ready!(Pin::new(receiver).poll(cx));
+                Poll::Ready(checked(received.ok()).map(drop))
+            }
             Err(error) => Poll::Ready(Err(error.clone())),
         }
     }
 }
 
+/// Turns a refusal into the error for the client. `None` means that the hub has closed.
 fn checked(answer: Option<Answer>) -> Result<Answer, ErrorBody> {
     let (code, text) = match answer.ok_or_else(unavailable)? {
         Answer::Fenced => (ErrorCode::Stale, "the connection has lost its session; connect again"),

@@ -17,11 +17,12 @@ use crate::common::Service;
 /// Creates the stream unless it exists.
 pub(super) async fn create(service: &Service, host: &VirtualHost) -> Result<QueueId, ErrorBody> {
     let arguments = [(QUEUE_TYPE_ARGUMENT.to_owned(), STREAM_TYPE.into())].into_iter().collect();
-    let (name, amqp) = (queue_name(), Some(AmqpDeclaration { arguments, ..durable() }));
-    let (found, _) = service
-        .declarations
-        .create_queue(host, &name, QueueOptions::default(), amqp, false)
-        .await?;
+    let amqp = Some(AmqpDeclaration { arguments, ..durable() });
+    let name = queue_name();
+    let options = QueueOptions::default();
+    let is_ephemeral = false;
+    let (found, _) =
+        service.declarations.create_queue(host, &name, options, amqp, is_ephemeral).await?;
     if !is_topic_log_id(found.queue) {
         let text = format!("MQTT and STOMP need the name of queue {name}; delete that queue");
         return Err(ErrorBody::not_done(ErrorCode::NotAllowed, text));
@@ -51,25 +52,31 @@ impl Feed {
 
     /// Returns once every broker routes to the log.
     pub async fn ensure(&self, service: &Service, host: &VirtualHost) -> Result<(), ErrorBody> {
-        let holds = || {
-            service.catalog.has_binding(host, &self.binding)
-                && self.is_propagated.load(Ordering::Acquire)
-        };
-        if holds() {
+        if self.is_in_place(service, host) {
             return Ok(());
         }
         let _turn = self.turn.lock().await;
-        if holds() { Ok(()) } else { Box::pin(self.bind(service, host)).await }
+        // The previous holder of the lock may have done the work.
+        if self.is_in_place(service, host) {
+            return Ok(());
+        }
+        Box::pin(self.bind(service, host)).await
+    }
+
+    fn is_in_place(&self, service: &Service, host: &VirtualHost) -> bool {
+        service.catalog.has_binding(host, &self.binding)
+            && self.is_propagated.load(Ordering::Acquire)
     }
 
     async fn bind(&self, service: &Service, host: &VirtualHost) -> Result<(), ErrorBody> {
         self.is_propagated.store(false, Ordering::Release);
         if !service.catalog.has_binding(host, &self.binding) {
-            let (exchange, options) = (&self.binding.exchange, ExchangeKind::Topic.into());
+            let exchange = &self.binding.exchange;
+            let options = ExchangeKind::Topic.into();
             service.declarations.create_exchange(host, exchange, options, durable()).await?;
             service.declarations.bind(host, &self.binding).await?;
         }
-        // Also for an existing binding: the broker that created it may still be waiting for this.
+        // An existing binding is propagated too, because its creator may not have finished that.
         if service.catalog.is_connected() {
             service.relay.propagate().await;
         }

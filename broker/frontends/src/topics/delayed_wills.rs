@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use bellwether_cluster::auth::{Access, Users};
+use bellwether_cluster::auth::{Access, User, Users};
 use bellwether_protocol::error::ErrorBody;
 use bellwether_protocol::names::{ExchangeName, RoutingKey, UserName, VirtualHost};
 use bellwether_protocol::topic_log::EXCHANGE;
@@ -12,42 +12,50 @@ use futures::future::try_join_all;
 
 use super::hub::Hub;
 
-/// Discards the wills that have lost their permission since the users were `checked`.
+/// Discards the wills whose users may no longer publish them. `checked` holds the users of the last
+/// successful check, and is `None` before this steward's first one.
 pub(super) async fn recheck(hub: &Hub, checked: &mut Option<Arc<Users>>) -> Result<(), ErrorBody> {
     let catalog = &hub.service.catalog;
-    match checked {
-        Some(users) if users.version == catalog.users_version() => return Ok(()),
+    if let Some(users) = checked.as_deref() {
+        if users.version == catalog.users_version() {
+            return Ok(());
+        }
         // The state must hold every will that was accepted before the change.
-        Some(_) => hub.commands.ask(&Command::Tick).await?,
-        None => {}
+        hub.commands.ask(&Command::Tick).await?;
     }
     let wills: Vec<_> = hub.machine().delayed_wills().collect();
-    // Read last, so that no will is judged by users that are older than it.
-    let (users, mut revoked) = (catalog.users()?, Vec::new());
+    // The users are read after the wills, so that no will is checked against older permissions.
+    let users = catalog.users()?;
+    let mut revocations = Vec::new();
     for will in wills {
         if is_revoked(&will, &hub.host, checked.as_deref(), &users) {
-            revoked.push(hub.commands.ask(&Command::RevokeWill(Box::new(will))));
+            let commit = hub.commands.ask(&Command::RevokeWill(Box::new(will)));
+            revocations.push(commit);
         }
         tokio::task::coop::consume_budget().await;
     }
-    try_join_all(revoked).await?;
+    try_join_all(revocations).await?;
     *checked = Some(users);
     Ok(())
 }
 
+/// Whether the will's user was deleted, or has lost the permission for it since `before`.
 fn is_revoked(will: &DelayedWill, host: &VirtualHost, before: Option<&Users>, now: &Users) -> bool {
-    // The guest of a development cluster has no name, and full access.
+    // The guest of a development cluster has no name, and has full access.
     let Ok(name) = UserName::new(&will.user) else { return false };
-    match (before.and_then(|users| users.get(&name)), now.get(&name)) {
-        // The principal of an outside user has a colon, and was never stored.
-        (before, None) => before.is_some() || !will.user.contains(':'),
-        (Some(before), Some(user)) if Arc::ptr_eq(before, user) => false,
-        (_, Some(user)) => {
-            let (user, client_id) = (Arc::clone(user), will.client_id.as_str().into());
-            let access = Access::with_client_id(Some(user), host.clone(), Some(client_id));
-            let exchange = ExchangeName::new(EXCHANGE).expect("the name is valid");
-            let key = RoutingKey::new(&will.routing_key).expect("it came from a routing key");
-            access.rights().may_publish(&exchange, &key).is_err()
-        }
-    }
+    let earlier = before.and_then(|users| users.get(&name));
+    let Some(user) = now.get(&name) else {
+        // An outside user was never stored, so its absence does not mean that it was deleted.
+        return earlier.is_some() || !will.has_outside_user();
+    };
+    let is_unchanged = earlier.is_some_and(|earlier| Arc::ptr_eq(earlier, user));
+    !is_unchanged && !may_publish(user, host, will)
+}
+
+fn may_publish(user: &Arc<User>, host: &VirtualHost, will: &DelayedWill) -> bool {
+    let client_id = Arc::<str>::from(will.client_id.as_str());
+    let access = Access::with_client_id(Some(Arc::clone(user)), host.clone(), Some(client_id));
+    let exchange = ExchangeName::new(EXCHANGE).expect("the name is valid");
+    let key = RoutingKey::new(&will.routing_key).expect("it came from a routing key");
+    access.rights().may_publish(&exchange, &key).is_ok()
 }

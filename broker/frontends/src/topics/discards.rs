@@ -14,7 +14,7 @@ pub(super) struct Discards {
 }
 
 impl Discards {
-    /// Those of a closed hub whose connections have ended.
+    /// The unanswered discards of a closed hub whose connections have ended.
     pub fn of(hub: &Hub) -> Discards {
         let connections = hub.commands.unanswered_discards().into_iter();
         let commands = connections.map(|id| Command::DiscardWillOf(hub.node, id)).collect();
@@ -24,9 +24,10 @@ impl Discards {
     /// The publisher retries them until they are stored, ahead of the commands of `hub`.
     pub fn send_before(&mut self, hub: &Hub) {
         let epoch = hub.service.catalog.last_forced_epoch(hub.queue).unwrap_or_default();
-        if self.sent_in.replace(epoch) == Some(epoch) {
+        if self.sent_in == Some(epoch) {
             return;
         }
+        self.sent_in = Some(epoch);
         let mut writer = CommandWriter::new(NodeId(rand::random()), epoch);
         for command in &self.commands {
             writer.push(command);

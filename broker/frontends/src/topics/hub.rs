@@ -124,7 +124,8 @@ impl Hub {
 
     /// The trim offset and the encoded state. A large state would hold up the runtime.
     pub async fn snapshot(self: &Arc<Self>) -> Result<(u64, Bytes), ErrorBody> {
-        let (hub, _paused) = (Arc::clone(self), self.applying.lock().await);
+        let hub = Arc::clone(self);
+        let _paused = self.applying.lock().await;
         let encode = move || {
             let machine = hub.machine();
             (machine.trim_offset(), machine.snapshot())
@@ -173,12 +174,14 @@ impl Hub {
 
     /// Fails if the clients would be better off on another broker.
     async fn watch_progress(&self) -> Result<Infallible, ErrorBody> {
-        let (mut offset, mut stalled_checks) = (0, 0);
+        let mut offset = 0;
+        let mut stalled_checks = 0;
         while stalled_checks < STALLED_CHECKS_MAX
             && self.service.check_leaders_reachable(std::iter::once(self.queue)).is_ok()
         {
             tokio::time::sleep(CHECK_INTERVAL).await;
-            let before = std::mem::replace(&mut offset, self.machine().offset());
+            let before = offset;
+            offset = self.machine().offset();
             let is_stalled = before == offset && self.commands.has_unanswered();
             stalled_checks = if is_stalled { stalled_checks + 1 } else { 0 };
         }

@@ -74,7 +74,8 @@ impl TopicLog {
 
     /// Ends a session and closes its connection. Returns whether it existed.
     pub async fn remove_session(&self, client_id: &str) -> Result<bool, ErrorBody> {
-        Ok(self.change(&Command::RemoveSession(client_id.to_owned())).await? > 0)
+        let removed = self.change(&Command::RemoveSession(client_id.to_owned())).await?;
+        Ok(removed > 0)
     }
 
     /// Removes the retained messages that match a topic filter, and returns their number.
@@ -92,7 +93,8 @@ impl TopicLog {
     /// Adds the persistent sessions and retained messages of an export that this log lacks, all or
     /// none. Returns their number.
     pub async fn import(&self, export: Bytes) -> Result<u64, ErrorBody> {
-        let (hub, mut added) = (&self.hub, 0);
+        let hub = &self.hub;
+        let mut added = 0;
         let _turn = hub.importing.lock().await;
         for part in Part::split(export, PART_BYTES) {
             if self.lacks_space() {

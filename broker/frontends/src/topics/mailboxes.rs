@@ -11,6 +11,9 @@ use tokio::sync::Notify;
 
 use super::lock;
 
+/// Shedding stops at this many quarters of the budget, so that it is not needed again at once.
+const SHED_TO_QUARTERS: u64 = 3;
+
 pub(super) type Table = FxHashMap<ConnectionId, Arc<Mailbox>>;
 
 pub(super) struct Mailboxes {
@@ -41,10 +44,13 @@ impl Mailboxes {
     /// Changes an inbox, and counts what it has gained or dropped.
     pub fn update<T>(&self, mailbox: &Mailbox, change: impl FnOnce(&mut Inbox) -> T) -> T {
         let mut inbox = lock(&mailbox.inbox);
-        let (before, was_open) = (inbox.waiting(), inbox.ended().is_none());
+        let before = inbox.waiting();
+        let was_open = inbox.ended().is_none();
         let result = change(&mut inbox);
         if inbox.waiting() != before {
-            self.waiting.fetch_add(inbox.waiting().wrapping_sub(before), Ordering::Relaxed);
+            // A decrease wraps around, so adding it subtracts.
+            let difference = inbox.waiting().wrapping_sub(before);
+            self.waiting.fetch_add(difference, Ordering::Relaxed);
         }
         if inbox.overflowed + inbox.expired > 0 {
             self.metrics.topic_dropped_slow.add(std::mem::take(&mut inbox.overflowed));
@@ -59,7 +65,7 @@ impl Mailboxes {
     /// Empties the fullest inboxes until `used` is well below `budget`. It spares those within
     /// their share, and those that have not yet had the chance to take their only message.
     pub fn shed(&self, table: &Table, budget: u64, used: impl Fn() -> u64) {
-        let target = budget / 4 * 3;
+        let target = budget / 4 * SHED_TO_QUARTERS;
         let share = target / table.len().max(1) as u64;
         let mut full = Vec::new();
         for mailbox in table.values() {
@@ -69,7 +75,10 @@ impl Mailboxes {
             }
         }
         full.sort_unstable_by_key(|(memory, _)| Reverse(*memory));
-        for (_, mailbox) in full.into_iter().take_while(|_| used() > target) {
+        for (_, mailbox) in full {
+            if used() <= target {
+                break;
+            }
             self.update(mailbox, Inbox::shed);
             mailbox.wake.notify_one();
         }
@@ -77,9 +86,8 @@ impl Mailboxes {
 
     pub fn close(&self) {
         for mailbox in self.table().values() {
-            self.update(mailbox, |it| {
-                it.handle(Event::Ended(End::Unavailable), &Limits::default())
-            });
+            let ended = Event::Ended(End::Unavailable);
+            self.update(mailbox, |inbox| inbox.handle(ended, &Limits::default()));
             mailbox.wake.notify_one();
         }
     }

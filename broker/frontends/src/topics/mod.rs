@@ -72,8 +72,12 @@ struct Hubs {
 impl Topics {
     /// Runs a hub for every topic log until `stop`.
     pub fn start(service: Arc<Service>, stop: CancellationToken) -> Topics {
-        let (slots, creating) = Default::default();
-        let hubs = Arc::new(Hubs { service, slots, creating, stop: stop.clone() });
+        let hubs = Arc::new(Hubs {
+            service,
+            slots: Mutex::default(),
+            creating: tokio::sync::Mutex::default(),
+            stop: stop.clone(),
+        });
         hubs.service.catalog.set_topic_subscribers(Arc::<Hubs>::downgrade(&hubs));
         tokio::spawn(stop.run_until_cancelled_owned(Arc::clone(&hubs).discover()));
         Topics(hubs)
@@ -90,8 +94,9 @@ impl Topics {
         };
         let mut slot = self.0.slot(host, queue);
         let ready = async {
-            let ready = timeout(OPEN_TIMEOUT, slot.wait_for(Option::is_some)).await;
-            ready.ok().and_then(|log| log.ok()?.clone()).ok_or_else(unavailable)
+            let filled = timeout(OPEN_TIMEOUT, slot.wait_for(Option::is_some)).await;
+            let Ok(Ok(log)) = filled else { return Err(unavailable()) };
+            log.clone().ok_or_else(unavailable)
         };
         tokio::select! {
             biased;
@@ -157,7 +162,8 @@ impl Hubs {
 
     /// Replaces each hub that fails, until the log is deleted.
     async fn keep_running(self: Arc<Self>, host: VirtualHost, queue: QueueId, slot: Slot) {
-        let (mut last_reason, mut discards) = (String::new(), Discards::default());
+        let mut last_reason = String::new();
+        let mut discards = Discards::default();
         loop {
             let hub = Hub::new(Arc::clone(&self.service), host.clone(), queue);
             discards.send_before(&hub);
@@ -172,7 +178,8 @@ impl Hubs {
             if was_ready {
                 discards = Discards::of(&hub);
             }
-            if (was_ready || reason != last_reason) && !self.service.is_closing_connections() {
+            let is_new_failure = was_ready || reason != last_reason;
+            if is_new_failure && !self.service.is_closing_connections() {
                 warn!(virtual_host = %host, reason, "cannot follow the topic log; closed its connections and reloading it");
             }
             last_reason = reason;
@@ -183,7 +190,9 @@ impl Hubs {
 impl TopicSubscribers for Hubs {
     fn may_exist(&self, queue: QueueId, key: &RoutingKey) -> bool {
         let log = lock(&self.slots).get(&queue).and_then(|slot| slot.borrow().clone());
-        log.is_none_or(|log| log.is_behind() || log.hub.machine().has_subscribers(key))
+        // A hub that is loading or behind may not have read a subscription yet.
+        let Some(log) = log else { return true };
+        log.is_behind() || log.hub.machine().has_subscribers(key)
     }
 }
 

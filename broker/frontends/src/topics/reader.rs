@@ -27,6 +27,9 @@ const BUSY_MAX: Duration = Duration::from_millis(50);
 /// While more messages wait in inboxes, the log is the cheaper place for the next ones.
 const WAITING_MAX: u64 = 128 * 1024;
 
+/// The waiting messages' items may also take only one part in this many of the inboxes' memory.
+const WAITING_MEMORY_DIVISOR: u64 = 4;
+
 /// The reader pauses again only if the connections took this many messages during its pause, so
 /// slow ones hold up nobody.
 const PAUSE: Duration = Duration::from_millis(5);
@@ -66,31 +69,44 @@ pub(super) async fn run(hub: &Hub) -> Result<Infallible, ErrorBody> {
 async fn load(hub: &Hub) -> Result<Machine, ErrorBody> {
     let mut source = Source::open(hub, StreamPosition::First, Loader::filter()).await?;
     let mut loader = Loader::new(hub.node);
-    loop {
+    let mut has_read_join = false;
+    while !has_read_join {
         match source.next() {
-            Some(record) if loader.read(&record).map_err(failure)? => break,
-            Some(_) => {}
+            Some(record) => has_read_join = loader.read(&record).map_err(failure)?,
             None => source.wait().await?,
         }
     }
-    tokio::task::spawn_blocking(|| loader.finish()).await.map_err(failure)?.map_err(failure)
+    let decoded = tokio::task::spawn_blocking(|| loader.finish()).await.map_err(failure)?;
+    decoded.map_err(failure)
 }
 
 /// Lets the connections send what they have, for as long as they are quick about it.
 async fn pause(hub: &Hub) {
     tokio::task::yield_now().await;
     let mut waiting = hub.mailboxes.waiting();
-    while waiting > WAITING_MAX.min(hub.memory_share() / ITEM_BYTES / 4) {
+    while waiting > waiting_max(hub) {
         sleep(PAUSE).await;
-        let before = std::mem::replace(&mut waiting, hub.mailboxes.waiting());
-        if waiting + TAKEN_PER_PAUSE_MIN > before {
+        let before = waiting;
+        waiting = hub.mailboxes.waiting();
+        let taken = before.saturating_sub(waiting);
+        if taken < TAKEN_PER_PAUSE_MIN {
             return;
         }
     }
 }
 
+/// The number of messages in all inboxes above which the reader pauses.
+fn waiting_max(hub: &Hub) -> u64 {
+    let items_that_fit = hub.memory_share() / ITEM_BYTES;
+    WAITING_MAX.min(items_that_fit / WAITING_MEMORY_DIVISOR)
+}
+
 fn set_behind(hub: &Hub, is_behind: bool) {
-    hub.behind.send_if_modified(|was| std::mem::replace(was, is_behind) != is_behind);
+    hub.behind.send_if_modified(|value| {
+        let has_changed = *value != is_behind;
+        *value = is_behind;
+        has_changed
+    });
 }
 
 fn failure(reason: impl ToString) -> ErrorBody {
@@ -115,19 +131,28 @@ impl Reader<'_> {
         let _applying = hub.applying.lock().await;
         self.counts = steward::leads(hub);
         let has_more = self.apply(source)?;
-        self.wakes.drain(..).for_each(|wake| wake.notify_one());
-        self.failure.map_or(Ok(has_more), |reason| Err(failure(reason)))
+        for wake in self.wakes.drain(..) {
+            wake.notify_one();
+        }
+        match self.failure {
+            Some(reason) => Err(failure(reason)),
+            None => Ok(has_more),
+        }
     }
 
     fn apply(&mut self, source: &mut Source) -> Result<bool, ErrorBody> {
-        let (hub, began, mut bytes) = (self.hub, Instant::now(), 0);
-        let (mut machine, table) = (hub.machine_mut(), hub.mailboxes.table());
+        let hub = self.hub;
+        let began = Instant::now();
+        let mut bytes = 0;
+        let mut machine = hub.machine_mut();
+        let table = hub.mailboxes.table();
         let has_more = loop {
             let Some(record) = source.next() else { break false };
             let limits = machine.limits();
             bytes += record.content.bytes();
             hub.set_time(record.time_ms);
-            machine.apply(record, &mut |it| self.handle(it, &table, &limits)).map_err(failure)?;
+            let mut handle = |effect: Effect| self.handle(effect, &table, &limits);
+            machine.apply(record, &mut handle).map_err(failure)?;
             if bytes >= TURN_BYTES_MAX || began.elapsed() >= TURN_MAX {
                 break true;
             }
@@ -140,11 +165,13 @@ impl Reader<'_> {
     }
 
     fn handle(&mut self, effect: Effect, table: &Table, limits: &Limits) {
-        let (hub, metrics) = (self.hub, &self.hub.service.metrics);
+        let hub = self.hub;
+        let metrics = &hub.service.metrics;
         match effect {
             Effect::Connection(connection, event) => {
                 let Some(mailbox) = table.get(&connection) else { return };
-                if hub.mailboxes.update(mailbox, |inbox| inbox.handle(event, limits)) {
+                let must_wake = hub.mailboxes.update(mailbox, |inbox| inbox.handle(event, limits));
+                if must_wake {
                     self.wakes.push(Arc::clone(&mailbox.wake));
                 }
                 self.events += 1;
@@ -171,10 +198,8 @@ impl Reader<'_> {
     }
 
     fn limit_memory(&self, table: &Table, used: impl Fn() -> u64) {
-        let budget = match self.hub.service.metrics.memory.is_full(Pool::Topics) {
-            true => INBOX_BYTES_LOW_MEMORY,
-            false => self.hub.memory_share(),
-        };
+        let is_pool_full = self.hub.service.metrics.memory.is_full(Pool::Topics);
+        let budget = if is_pool_full { INBOX_BYTES_LOW_MEMORY } else { self.hub.memory_share() };
         if used() > budget {
             self.hub.mailboxes.shed(table, budget, used);
         }

@@ -45,15 +45,23 @@ impl Session {
         wake: Arc<Notify>,
     ) -> Result<(Session, Commit), ErrorBody> {
         // Only MQTT, whose sessions have client ids, allows dropping messages.
-        let inbox = Mutex::new(Inbox::new(!request.client_id.is_empty()));
+        let is_lossy = !request.client_id.is_empty();
+        let inbox = Mutex::new(Inbox::new(is_lossy));
         let mailbox = Arc::new(Mailbox { inbox, wake });
         // The reader needs the table, so the mailbox is there before its first event.
         let mut table = hub.mailboxes.table();
         let commit = hub.commands.ask(&Command::Connect(Box::new(request)));
         let id = ConnectionId(commit.number()?);
         table.insert(id, Arc::clone(&mailbox));
-        let (hub, is_paused) = (Arc::clone(hub), AtomicBool::new(false));
-        Ok((Session { hub, id, mailbox, with_will: false, expiry_s: None, is_paused }, commit))
+        let session = Session {
+            hub: Arc::clone(hub),
+            id,
+            mailbox,
+            with_will: false,
+            expiry_s: None,
+            is_paused: AtomicBool::new(false),
+        };
+        Ok((session, commit))
     }
 
     /// Returns which subscriptions were within the limits. They then hold on every broker.
@@ -67,7 +75,8 @@ impl Session {
         let propagated = self.propagate().await;
         self.is_paused.store(false, Ordering::Relaxed);
         self.mailbox.wake.notify_one();
-        propagated.map(|()| stored)
+        propagated?;
+        Ok(stored)
     }
 
     /// Returns which subscriptions existed.
@@ -128,7 +137,9 @@ impl Session {
 
     /// Ends the connection. `expiry_s` replaces a persistent session's expiry.
     pub fn disconnect(mut self, with_will: bool, expiry_s: Option<u32>) {
-        (self.with_will, self.expiry_s) = (with_will, expiry_s);
+        // Dropping `self` submits the disconnect with these values.
+        self.with_will = with_will;
+        self.expiry_s = expiry_s;
     }
 
     /// Waits for the other brokers, but never lets a slow one fill this session to its limits.

@@ -41,9 +41,11 @@ impl Source {
             link: None,
         };
         let terms = ReadTerms { reader: rand::random(), start, filter, ..ReadTerms::default() };
-        let (read, arrived) = ((options, Some(Box::new(terms))), Arc::new(Notify::new()));
+        let read = (options, Some(Box::new(terms)));
+        let arrived = Arc::new(Notify::new());
         let notify = Arc::clone(&arrived);
-        let (relay, wake) = (&hub.service.relay, Arc::new(move || notify.notify_one()));
+        let wake = Arc::new(move || notify.notify_one());
+        let relay = &hub.service.relay;
         let subscription =
             relay.subscribe_or_read(&hub.host, hub.queue, read, Arc::default(), wake).await?;
         Ok(Source { subscription, arrived, records: Vec::new().into_iter(), first_unsettled: None })
@@ -52,10 +54,11 @@ impl Source {
     pub fn next(&mut self) -> Option<Record> {
         if self.records.as_slice().is_empty() {
             let Taken { first_id, run } = self.subscription.take(SETTLE_RECORDS as u32)?;
-            let ids = *self.first_unsettled.get_or_insert(first_id)
-                ..first_id + u64::from(run.messages.count());
-            if ids.end - ids.start >= SETTLE_RECORDS {
-                self.subscription.settle(Settlement::Ack, &[ids]);
+            let start = *self.first_unsettled.get_or_insert(first_id);
+            let end = first_id + u64::from(run.messages.count());
+            if end - start >= SETTLE_RECORDS {
+                let unsettled = start..end;
+                self.subscription.settle(Settlement::Ack, &[unsettled]);
                 self.first_unsettled = None;
             }
             self.records = Record::of(run).collect::<Vec<_>>().into_iter();
@@ -65,6 +68,9 @@ impl Source {
 
     pub async fn wait(&self) -> Result<(), ErrorBody> {
         let _still_idle = timeout(IDLE_INTERVAL, self.arrived.notified()).await;
-        self.subscription.ended().map_or(Ok(()), Err)
+        match self.subscription.ended() {
+            Some(error) => Err(error),
+            None => Ok(()),
+        }
     }
 }

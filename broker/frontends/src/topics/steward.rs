@@ -27,6 +27,9 @@ use super::{delayed_wills, lock, no_space, unavailable};
 /// How often each duty is checked. Wills and expiries are this much late.
 const INTERVAL: Duration = Duration::from_millis(200);
 
+/// A round of timekeeping that takes longer than this shows that the log was unavailable.
+const SLOW_ROUND: Duration = INTERVAL.saturating_mul(10);
+
 /// The size of a snapshot's parts. Publishes pass between them.
 pub(super) const PART_BYTES: usize = 512 * 1024;
 
@@ -51,8 +54,15 @@ pub(super) struct Snapshots {
     bytes_since: u64,
     /// The size of the state at the last one.
     state_bytes: Option<u64>,
-    /// The offset of each, and when the log may be trimmed to it.
-    untrimmed: VecDeque<(u64, Instant)>,
+    /// Oldest first.
+    untrimmed: VecDeque<Untrimmed>,
+}
+
+/// A complete snapshot to which the log may not have been trimmed yet.
+struct Untrimmed {
+    offset: u64,
+    /// When the records below `offset` may be removed.
+    due: Instant,
 }
 
 impl Snapshots {
@@ -61,13 +71,15 @@ impl Snapshots {
         self.state_bytes.get_or_insert(state_bytes);
     }
 
-    pub fn complete(&mut self, at: u64, now: Instant) {
-        (self.bytes_since, self.state_bytes) = (0, None);
-        while self.untrimmed.get(1).is_some_and(|(_, due)| *due <= now) {
+    pub fn complete(&mut self, offset: u64, now: Instant) {
+        self.bytes_since = 0;
+        self.state_bytes = None;
+        // The oldest snapshot is not needed once the log may be trimmed to the second one.
+        while self.untrimmed.get(1).is_some_and(|second| second.due <= now) {
             self.untrimmed.pop_front();
         }
         self.untrimmed.truncate(UNTRIMMED_MAX - 1);
-        self.untrimmed.push_back((at, now + TRIM_DELAY));
+        self.untrimmed.push_back(Untrimmed { offset, due: now + TRIM_DELAY });
     }
 
     /// If the state has shrunk since the last snapshot, the difference counts like appended records,
@@ -78,7 +90,8 @@ impl Snapshots {
     }
 
     fn trim_offset(&self, now: Instant) -> u64 {
-        self.untrimmed.iter().filter(|(_, due)| *due <= now).map(|(at, _)| *at).max().unwrap_or(0)
+        let due = self.untrimmed.iter().filter(|snapshot| snapshot.due <= now);
+        due.map(|snapshot| snapshot.offset).max().unwrap_or(0)
     }
 }
 
@@ -97,8 +110,8 @@ pub(super) async fn run(hub: &Arc<Hub>) -> Result<Infallible, ErrorBody> {
 /// An outdated hub does no upkeep. It could trim the log to a snapshot that is lost (G20).
 pub(super) fn leads(hub: &Hub) -> bool {
     let catalog = &hub.service.catalog;
-    matches!(catalog.leader(hub.queue), Leadership::Led(it) if it.incarnation.broker == catalog.me())
-        && !hub.is_outdated()
+    let Leadership::Led(term) = catalog.leader(hub.queue) else { return false };
+    term.incarnation.broker == catalog.me() && !hub.is_outdated()
 }
 
 async fn repeat<F>(hub: &Hub, duty: impl Fn() -> F) -> Infallible
@@ -122,7 +135,8 @@ fn report(hub: &Hub, result: Result<(), ErrorBody>) {
 async fn keep_time(hub: &Hub) -> Infallible {
     let mut available_ms = hub.now_ms();
     loop {
-        let (began, is_steward) = (Instant::now(), leads(hub));
+        let began = Instant::now();
+        let is_steward = leads(hub);
         if is_steward {
             for command in due_commands(hub, available_ms) {
                 report(hub, hub.commands.ask(&command).await);
@@ -130,7 +144,7 @@ async fn keep_time(hub: &Hub) -> Infallible {
         }
         sleep(INTERVAL).await;
         // While a commit was slow, the other nodes could not answer a probe either.
-        if !is_steward || began.elapsed() > 10 * INTERVAL {
+        if !is_steward || began.elapsed() > SLOW_ROUND {
             available_ms = hub.now_ms();
         }
     }
@@ -147,16 +161,19 @@ fn due_commands(hub: &Hub, available_ms: u64) -> Vec<Command> {
     };
     let machine = hub.machine();
     let mut commands = machine.due_commands(hub.now_ms(), available_ms, &live);
-    commands.extend((machine.limits() != limits).then_some(Command::Configure(limits)));
+    if machine.limits() != limits {
+        commands.push(Command::Configure(limits));
+    }
     commands
 }
 
 async fn keep_checking_wills(hub: &Hub) -> Infallible {
     let mut checked = None;
     loop {
-        match leads(hub) {
-            true => report(hub, delayed_wills::recheck(hub, &mut checked).await),
-            false => checked = None,
+        if leads(hub) {
+            report(hub, delayed_wills::recheck(hub, &mut checked).await);
+        } else {
+            checked = None;
         }
         sleep(INTERVAL).await;
     }
@@ -201,7 +218,11 @@ async fn keep_trimming(hub: &Hub) -> Infallible {
         sleep(INTERVAL).await;
         let below = lock(&hub.snapshots).trim_offset(Instant::now());
         if below > trimmed && leads(hub) {
-            report(hub, set_cursor(hub, below).await.map(|()| trimmed = below));
+            let result = set_cursor(hub, below).await;
+            if result.is_ok() {
+                trimmed = below;
+            }
+            report(hub, result);
         }
     }
 }
@@ -210,19 +231,23 @@ async fn set_cursor(hub: &Hub, offset: u64) -> Result<(), ErrorBody> {
     let cursor = CursorName::new(SNAPSHOT_CURSOR).expect("the name is valid");
     let request =
         BacklogRequest::SetCursor { queue: queue_name(), cursor, offset: Some(Offset(offset)) };
-    let (shards, (reply, answer)) = (&hub.service.shards, oneshot::channel());
+    let shards = &hub.service.shards;
+    let (reply, answer) = oneshot::channel();
     let input = ShardInput::Backlog { queue: hub.queue, request: Box::new(request), reply };
     shards.send(shards.shard_of(hub.queue), input).await;
-    timeout(TRIM_TIMEOUT, answer).await.ok().and_then(Result::ok).ok_or_else(unavailable)?.map(drop)
+    match timeout(TRIM_TIMEOUT, answer).await {
+        Ok(Ok(result)) => result.map(drop),
+        Ok(Err(_)) | Err(_) => Err(unavailable()),
+    }
 }
 
 /// Deleting the exchange takes the binding with it, but the subscriptions remain.
 async fn restore_feed(hub: &Hub) -> Result<(), ErrorBody> {
     let is_needed = hub.machine().totals().subscriptions > 0;
-    match is_needed && !hub.service.catalog.is_being_deleted(&hub.host) {
-        true => hub.feed.ensure(&hub.service, &hub.host).await,
-        false => Ok(()),
+    if !is_needed || hub.service.catalog.is_being_deleted(&hub.host) {
+        return Ok(());
     }
+    hub.feed.ensure(&hub.service, &hub.host).await
 }
 
 #[cfg(test)]
@@ -231,12 +256,15 @@ mod tests {
 
     #[test]
     fn snapshot_is_due_once_the_backlog_in_the_last_one_is_drained() {
-        let (mut snapshots, backlog) = (Snapshots::default(), 3 * SNAPSHOT_AFTER_BYTES);
-        snapshots.add_bytes(100, backlog);
+        const RECORD_BYTES: u64 = 100;
+        const SNAPSHOT_OFFSET: u64 = 1;
+        let backlog = 3 * SNAPSHOT_AFTER_BYTES;
+        let mut snapshots = Snapshots::default();
+        snapshots.add_bytes(RECORD_BYTES, backlog);
         assert!(!snapshots.is_due(backlog / 2));
         assert!(snapshots.is_due(backlog / 3));
-        snapshots.complete(1, Instant::now());
-        snapshots.add_bytes(100, backlog / 4);
+        snapshots.complete(SNAPSHOT_OFFSET, Instant::now());
+        snapshots.add_bytes(RECORD_BYTES, backlog / 4);
         assert!(!snapshots.is_due(0));
     }
 }

@@ -1,6 +1,6 @@
-//! The forwarding of published wills to the queues that are bound to their exchange. Each queue has
-//! its own *lane*, so a queue that is down does not hold up the others. A lane lists only the ids of
-//! its unsent wills, whose contents wait in the state.
+//! Will forwarding: the steward sends each published will to the queues that its exchange routes it
+//! to. Each queue has its own *lane*, so a queue that is down does not hold up the others. A lane
+//! lists only the ids of its unsent wills, whose contents wait in the state.
 //!
 //! *Invariant:* a will leaves the state only after all its queues have answered (guarantee G20).
 
@@ -10,37 +10,54 @@ use std::sync::Arc;
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::QueueId;
 use bellwether_shard::publish::{LeaderLookup, Leadership};
-use bellwether_topics::{Command, Content};
+use bellwether_topics::{Command, Content, Message};
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 
 use super::hub::Hub;
 
-/// The most wills that are routed without a break.
+const KIB: u64 = 1024;
+const MIB: u64 = 1024 * KIB;
+
+/// The most wills that one call of [`Forwarder::route`] handles, because it does not yield.
 const ROUTED_PER_CALL: usize = 4096;
 
-/// The unsent ids in all lanes at which later wills are not routed yet.
+/// Routing pauses while all lanes together list this many unsent wills.
 const UNSENT_MAX: usize = 4_000_000;
+
+/// A lane's *window* is the number of bytes in flight at which it stops sending.
+const FULL_WINDOW_BYTES: u64 = 128 * KIB;
+const REDUCED_WINDOW_BYTES: u64 = 4 * KIB;
+
+/// Every window is reduced while all lanes together have this many bytes in flight.
+const REDUCE_WINDOWS_AT_BYTES: u64 = 4 * MIB;
+
+/// No lane sends while all lanes together have this many bytes in flight.
+const IN_FLIGHT_BYTES_MAX: u64 = 16 * MIB;
 
 #[derive(Default)]
 pub(super) struct Forwarder {
     /// The id of the last will that was routed.
-    routed: u64,
+    last_routed: u64,
     /// The number of queues that have not answered, by the will's id.
     unanswered: BTreeMap<u64, usize>,
     lanes: BTreeMap<QueueId, Lane>,
+    /// Each future completes when a queue has answered the publish of one will.
     answers: FuturesUnordered<BoxFuture<'static, Sent>>,
 }
 
+/// The wills for one queue.
 #[derive(Default)]
 struct Lane {
+    /// The ids of the wills, oldest first.
     unsent: VecDeque<u64>,
     bytes_in_flight: u64,
 }
 
+/// One will that was sent to one queue.
 struct Sent {
-    id: u64,
+    will_id: u64,
     queue: QueueId,
     bytes: u64,
 }
@@ -48,24 +65,23 @@ struct Sent {
 impl Forwarder {
     /// Adds the next wills to their lanes, oldest first.
     pub fn route(&mut self, hub: &Hub) -> Result<(), ErrorBody> {
-        let wills: Vec<_> = (hub.machine().wills_after(self.routed).take(ROUTED_PER_CALL))
-            .map(|(id, will)| (id, Arc::clone(will)))
-            .collect();
         let mut unsent: usize = self.lanes.values().map(|lane| lane.unsent.len()).sum();
-        for (id, will) in wills {
+        for (id, will) in self.unrouted_wills(hub) {
             if unsent >= UNSENT_MAX {
                 break;
             }
             let queues = queues_of(hub, &will.content)?;
-            match queues.len() {
-                0 => hub.commands.tell(&Command::WillForwarded(id)),
-                count => _ = self.unanswered.insert(id, count),
+            if queues.is_empty() {
+                hub.commands.tell(&Command::WillForwarded(id));
+            } else {
+                self.unanswered.insert(id, queues.len());
             }
             unsent += queues.len();
             for queue in queues {
-                self.lanes.entry(queue).or_default().unsent.push_back(id);
+                let lane = self.lanes.entry(queue).or_default();
+                lane.unsent.push_back(id);
             }
-            self.routed = id;
+            self.last_routed = id;
         }
         Ok(())
     }
@@ -75,7 +91,7 @@ impl Forwarder {
         loop {
             self.send(hub);
             let Some(sent) = self.answers.next().await else { return };
-            self.finish(hub, &sent);
+            self.handle_answer(hub, &sent);
             self.collect_answers(hub);
             tokio::task::yield_now().await;
         }
@@ -90,54 +106,77 @@ impl Forwarder {
         }
     }
 
+    /// Copies the wills out of the state, because routing reads the catalog, and the machine must
+    /// not be locked meanwhile.
+    fn unrouted_wills(&self, hub: &Hub) -> Vec<(u64, Arc<Message>)> {
+        let machine = hub.machine();
+        let mut wills = Vec::new();
+        for (id, will) in machine.wills_after(self.last_routed).take(ROUTED_PER_CALL) {
+            wills.push((id, Arc::clone(will)));
+        }
+        wills
+    }
+
+    /// Sends as many wills as each lane's window allows.
     fn send(&mut self, hub: &Hub) {
-        self.lanes.retain(|_, lane| !lane.unsent.is_empty() || lane.bytes_in_flight > 0);
-        let mut total: u64 = self.lanes.values().map(|lane| lane.bytes_in_flight).sum();
+        self.lanes.retain(|_, lane| !lane.is_idle());
+        let mut total_in_flight: u64 = self.lanes.values().map(|lane| lane.bytes_in_flight).sum();
         for (&queue, lane) in &mut self.lanes {
-            while lane.bytes_in_flight < lane_bytes_max(total)
-                && !matches!(
-                    hub.service.catalog.leader(queue),
-                    Leadership::Vacant | Leadership::Stopped
-                )
-                && let Some(id) = lane.unsent.pop_front()
+            while lane.bytes_in_flight < window_bytes(total_in_flight) && !awaits_leader(hub, queue)
             {
-                let Some(will) = hub.machine().will(id).cloned() else {
-                    // Another steward has forwarded it.
-                    self.unanswered.remove(&id);
+                let Some(will_id) = lane.unsent.pop_front() else { break };
+                let Some(will) = hub.machine().will(will_id).cloned() else {
+                    // Another steward has forwarded the will.
+                    self.unanswered.remove(&will_id);
                     continue;
                 };
-                let sent = Sent { id, queue, bytes: will.content.bytes() };
+                let sent = Sent { will_id, queue, bytes: will.content.bytes() };
                 lane.bytes_in_flight += sent.bytes;
-                total += sent.bytes;
+                total_in_flight += sent.bytes;
+                let published = hub.publish(&will.content, vec![queue]);
                 // A queue's refusal is final, and the publisher has counted it.
-                let answer = hub.publish(&will.content, vec![queue]).map(move |_outcome| sent);
+                let answer = published.map(move |_outcome| sent);
                 self.answers.push(answer.boxed());
             }
         }
     }
 
+    /// Handles the answers that have arrived, without waiting for more.
     fn collect_answers(&mut self, hub: &Hub) {
         while let Some(Some(sent)) = self.answers.next().now_or_never() {
-            self.finish(hub, &sent);
+            self.handle_answer(hub, &sent);
         }
     }
 
-    fn finish(&mut self, hub: &Hub, sent: &Sent) {
+    /// Removes a will from the state once the last of its queues has answered.
+    fn handle_answer(&mut self, hub: &Hub, sent: &Sent) {
         let lane = self.lanes.get_mut(&sent.queue).expect("a lane outlasts its wills in flight");
         lane.bytes_in_flight -= sent.bytes;
-        let Some(queues) = self.unanswered.get_mut(&sent.id) else { return };
-        *queues -= 1;
-        if *queues == 0 {
-            self.unanswered.remove(&sent.id);
-            hub.commands.tell(&Command::WillForwarded(sent.id));
+        let Some(queues_left) = self.unanswered.get_mut(&sent.will_id) else { return };
+        *queues_left -= 1;
+        if *queues_left == 0 {
+            self.unanswered.remove(&sent.will_id);
+            hub.commands.tell(&Command::WillForwarded(sent.will_id));
         }
     }
 }
 
+impl Lane {
+    fn is_idle(&self) -> bool {
+        self.unsent.is_empty() && self.bytes_in_flight == 0
+    }
+}
+
+/// The queues that a will is routed to. The topic log is left out, because its subscribers got the
+/// will when the machine published it.
 fn queues_of(hub: &Hub, will: &Content) -> Result<Vec<QueueId>, ErrorBody> {
-    let (keys, headers) = (std::slice::from_ref(&will.routing_key), will.headers.as_ref());
+    let keys = std::slice::from_ref(&will.routing_key);
+    let headers = will.headers.as_ref();
     match hub.service.catalog.route_keys(&hub.host, &will.exchange, keys, headers) {
-        Ok(targets) => Ok(targets.queues.into_iter().filter(|it| *it != hub.queue).collect()),
+        Ok(targets) => {
+            let queues = targets.queues.into_iter().filter(|queue| *queue != hub.queue);
+            Ok(queues.collect())
+        }
         Err(error) if error.code == ErrorCode::CoordinatorUnavailable => Err(error),
         Err(_no_route) => {
             hub.service.metrics.unroutable_messages.increment();
@@ -146,12 +185,19 @@ fn queues_of(hub: &Hub, will: &Content) -> Result<Vec<QueueId>, ErrorBody> {
     }
 }
 
-/// The bytes in flight at which a lane waits, when all lanes have `total`. It shrinks early, so that
-/// many queues that store nothing still leave room for the others.
-fn lane_bytes_max(total: u64) -> u64 {
-    match total / (1024 * 1024) {
-        0..4 => 128 * 1024,
-        4..16 => 4 * 1024,
-        16.. => 0,
+/// The window of each lane while all lanes together have `total_in_flight` bytes in flight. The
+/// window shrinks early, so that many queues that store nothing still leave capacity for the rest.
+fn window_bytes(total_in_flight: u64) -> u64 {
+    if total_in_flight < REDUCE_WINDOWS_AT_BYTES {
+        FULL_WINDOW_BYTES
+    } else if total_in_flight < IN_FLIGHT_BYTES_MAX {
+        REDUCED_WINDOW_BYTES
+    } else {
+        0
     }
+}
+
+/// Whether a publish to the queue would stay in flight until the queue has a leader.
+fn awaits_leader(hub: &Hub, queue: QueueId) -> bool {
+    matches!(hub.service.catalog.leader(queue), Leadership::Vacant | Leadership::Stopped)
 }

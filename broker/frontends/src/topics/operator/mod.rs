@@ -35,6 +35,9 @@ const LIMIT_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(1);
 
+/// No MQTT string is longer, so no session has a longer client id.
+const CLIENT_ID_BYTES_MAX: usize = u16::MAX as usize;
+
 pub struct TopicOperator {
     topics: Topics,
     snapshots: Snapshots,
@@ -59,7 +62,8 @@ impl TopicOperator {
         request: SessionsRequest,
         frame_bytes_max: usize,
     ) -> Result<SessionsResponse, ErrorBody> {
-        let work = self.execute(host, request, PART_BYTES_MAX.min(frame_bytes_max / 2));
+        let bytes_max = PART_BYTES_MAX.min(frame_bytes_max / 2);
+        let work = self.execute(host, request, bytes_max);
         timeout(REQUEST_TIMEOUT, work).await.unwrap_or_else(|_| Err(unavailable()))
     }
 
@@ -81,8 +85,9 @@ impl TopicOperator {
                 page.await.map(SessionsResponse::Retained)
             }
             SessionsRequest::DeleteSession(client_id) => match self.working_log(host).await? {
-                Some(log) if client_id.len() <= usize::from(u16::MAX) => {
-                    Ok(SessionsResponse::Changed(log.remove_session(&client_id).await?.into()))
+                Some(log) if client_id.len() <= CLIENT_ID_BYTES_MAX => {
+                    let existed = log.remove_session(&client_id).await?;
+                    Ok(SessionsResponse::Changed(u64::from(existed)))
                 }
                 _ => Ok(SessionsResponse::Changed(0)),
             },
@@ -122,8 +127,10 @@ impl TopicOperator {
             }
         };
         let text = "the topic log does not commit; see `bellwether cluster status`";
-        let stalled = |_| ErrorBody::not_done(ErrorCode::TimedOut, text);
-        timeout(LIST_TIMEOUT, reading).await.map_err(stalled)?.map_err(not_done)
+        match timeout(LIST_TIMEOUT, reading).await {
+            Ok(result) => result.map_err(not_done),
+            Err(_elapsed) => Err(ErrorBody::not_done(ErrorCode::TimedOut, text)),
+        }
     }
 
     /// The log, if it commits. A deletion that waited in a stalled log could take effect much later.
@@ -139,15 +146,19 @@ impl TopicOperator {
         offset: u64,
         bytes_max: usize,
     ) -> Result<SnapshotPart, ErrorBody> {
-        let taken = match offset {
-            0 => Some(match self.working_log(host).await {
-                Ok(Some(log)) => BytesMut::from(log.export().await?),
-                Ok(None) => BytesMut::new(),
-                Err(_stalled) => replay::export(&self.topics.0.service, host).await?.into(),
-            }),
-            _ => None,
-        };
+        let is_first_part = offset == 0;
+        let taken = if is_first_part { Some(self.take_snapshot(host).await?) } else { None };
         self.snapshots.read(host, id, taken, offset, bytes_max)
+    }
+
+    /// The encoded state, which is empty for a virtual host without a log.
+    async fn take_snapshot(&self, host: &VirtualHost) -> Result<BytesMut, ErrorBody> {
+        let state = match self.working_log(host).await {
+            Ok(Some(log)) => log.export().await?,
+            Ok(None) => return Ok(BytesMut::new()),
+            Err(_stalled) => replay::export(&self.topics.0.service, host).await?,
+        };
+        Ok(BytesMut::from(state))
     }
 
     async fn import(

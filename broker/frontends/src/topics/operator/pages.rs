@@ -29,7 +29,9 @@ pub(super) fn sessions(
     query: &TopicQuery,
     bytes_max: usize,
 ) -> TopicPage<SessionSummary> {
-    let (mut page, mut bytes, mut visits) = (TopicPage::default(), 0, 0);
+    let mut page = TopicPage::default();
+    let mut bytes = 0;
+    let mut visits = 0;
     let mut all = machine.sessions(&query.after);
     while let Some(session) = all.next() {
         visits += 1 + session.subscriptions.len();
@@ -38,8 +40,10 @@ pub(super) fn sessions(
             bytes += session_size(&row);
             page.items.push(row);
         }
-        if page.items.len() >= query.limit as usize || bytes >= bytes_max || visits >= VISITS_MAX {
-            page.next = all.next().map(|_| session.client_id);
+        let is_full = page.items.len() >= query.limit as usize || bytes >= bytes_max;
+        if is_full || visits >= VISITS_MAX {
+            let has_more = all.next().is_some();
+            page.next = has_more.then_some(session.client_id);
             break;
         }
     }
@@ -51,17 +55,22 @@ pub(super) fn retained(
     query: &TopicQuery,
     bytes_max: usize,
 ) -> TopicPage<RetainedMessage> {
-    let (mut page, mut bytes) = (TopicPage::default(), 0);
+    let mut page = TopicPage::default();
+    let mut bytes = 0;
     let mut all = machine.retained(&query.filter, &query.after);
     while let Some(message) = all.next() {
-        let (mut row, body) = (RetainedMessage::new(message.topic.clone()), &message.content.body);
-        (row.qos, row.bytes) = (message.qos, body.len() as u64);
+        let body = &message.content.body;
+        let mut row = RetainedMessage::new(message.topic.clone());
+        row.qos = message.qos;
+        row.bytes = body.len() as u64;
         row.expires_ms = unix_ms(machine, message.expires_ms);
         row.preview = Bytes::copy_from_slice(&body[..body.len().min(PREVIEW_BYTES)]);
         bytes += retained_size(&row);
         page.items.push(row);
-        if page.items.len() >= query.limit as usize || bytes >= bytes_max {
-            page.next = all.next().map(|_| message.topic.clone());
+        let is_full = page.items.len() >= query.limit as usize || bytes >= bytes_max;
+        if is_full {
+            let has_more = all.next().is_some();
+            page.next = has_more.then(|| message.topic.clone());
             break;
         }
     }
@@ -70,20 +79,20 @@ pub(super) fn retained(
 
 pub(super) fn totals((host, totals): (VirtualHost, Totals)) -> TopicTotals {
     let mut row = TopicTotals::new(host);
-    (row.sessions, row.connected) = (totals.sessions, totals.connected);
-    (row.subscriptions, row.pending) = (totals.subscriptions, totals.pending);
-    (row.retained, row.bytes, row.bytes_max) = (totals.retained, totals.bytes, totals.bytes_max);
+    row.sessions = totals.sessions;
+    row.connected = totals.connected;
+    row.subscriptions = totals.subscriptions;
+    row.pending = totals.pending;
+    row.retained = totals.retained;
+    row.bytes = totals.bytes;
+    row.bytes_max = totals.bytes_max;
     row
 }
 
 /// Refuses a misplaced wildcard, with which a deletion would select more than it says.
 pub(super) fn check_filter(filter: &str) -> Result<(), ErrorBody> {
-    let is_valid = |(from_end, level): (usize, &str)| {
-        level == "+" || (level == "#" && from_end == 0) || !level.contains(['+', '#'])
-    };
-    if (1..=FILTER_BYTES_MAX).contains(&filter.len())
-        && filter.rsplit('/').enumerate().all(is_valid)
-    {
+    let has_valid_length = (1..=FILTER_BYTES_MAX).contains(&filter.len());
+    if has_valid_length && !has_misplaced_wildcard(filter) {
         return Ok(());
     }
     let text = format!(
@@ -91,6 +100,17 @@ pub(super) fn check_filter(filter: &str) -> Result<(), ErrorBody> {
          # must be the whole last level"
     );
     Err(ErrorBody::not_done(ErrorCode::InvalidOption, text))
+}
+
+fn has_misplaced_wildcard(filter: &str) -> bool {
+    for (from_end, level) in filter.rsplit('/').enumerate() {
+        let is_last = from_end == 0;
+        let is_valid_wildcard = level == "+" || (level == "#" && is_last);
+        if level.contains(['+', '#']) && !is_valid_wildcard {
+            return true;
+        }
+    }
+    false
 }
 
 /// The approximate memory of a response.
@@ -106,13 +126,16 @@ pub(crate) fn response_size(response: &SessionsResponse) -> usize {
 
 fn summary(machine: &Machine, session: &SessionInfo) -> SessionSummary {
     let mut row = SessionSummary::new(session.client_id.clone(), session.user.clone());
-    (row.broker, row.is_persistent) = (session.broker, session.is_persistent);
+    row.broker = session.broker;
+    row.is_persistent = session.is_persistent;
     row.expires_ms = unix_ms(machine, session.expires_ms);
     row.subscriptions = session.subscriptions.len() as u32;
     let listed = session.subscriptions.iter().take(FILTERS_MAX);
     row.filters = listed.map(|it| (it.filter.as_str().to_owned(), it.qos)).collect();
-    (row.pending, row.pending_bytes) = (session.pending, session.pending_bytes);
-    (row.dropped, row.has_will) = (session.dropped, session.has_will);
+    row.pending = session.pending;
+    row.pending_bytes = session.pending_bytes;
+    row.dropped = session.dropped;
+    row.has_will = session.has_will;
     row
 }
 

@@ -18,19 +18,21 @@ use crate::topics::unavailable;
 /// The encoded state, with every record that was committed before the call.
 pub(super) async fn export(service: &Arc<Service>, host: &VirtualHost) -> Result<Bytes, ErrorBody> {
     let queue = service.catalog.topic_log(host).ok_or_else(unavailable)?;
-    // This hub never runs.
+    // This hub never runs. It only names the log for the sources, and notices unclean elections.
     let hub = Hub::new(Arc::clone(service), host.clone(), queue);
     let mut source = Source::open(&hub, StreamPosition::First, StreamFilter::default()).await?;
-    // In this order, the range includes the snapshot that has replaced the trimmed records.
+    // The end is read after the source is opened, so that the range includes the snapshot that has
+    // replaced the trimmed records.
     let end = service.relay.counts(host, queue, false).await?.stream_end;
-    let (mut loader, mut read) = (Loader::new(hub.node), 0);
-    while read < end {
+    let mut loader = Loader::new(hub.node);
+    let mut next_offset = 0;
+    while next_offset < end {
         let record = next(&hub, &mut source).await?;
         loader.read(&record).map_err(failure)?;
-        read = record.offset + 1;
+        next_offset = record.offset + 1;
     }
-    let mut machine =
-        spawn_blocking(|| loader.finish()).await.map_err(failure)?.map_err(failure)?;
+    let decoded = spawn_blocking(|| loader.finish()).await.map_err(failure)?;
+    let mut machine = decoded.map_err(failure)?;
     let start = StreamPosition::Offset(machine.offset());
     source = Source::open(&hub, start, StreamFilter::default()).await?;
     while machine.offset() < end {
@@ -54,10 +56,10 @@ async fn next(hub: &Hub, source: &mut Source) -> Result<Record, ErrorBody> {
 
 /// The records before and after an unclean election belong to different histories.
 fn check_history(hub: &Hub) -> Result<(), ErrorBody> {
-    match hub.is_outdated() {
-        true => Err(failure("the topic log had an unclean election during the backup; try again")),
-        false => Ok(()),
+    if hub.is_outdated() {
+        return Err(failure("the topic log had an unclean election during the backup; try again"));
     }
+    Ok(())
 }
 
 fn failure(reason: impl ToString) -> ErrorBody {

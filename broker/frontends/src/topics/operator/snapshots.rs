@@ -41,8 +41,8 @@ impl Snapshots {
     ) -> Result<SnapshotPart, ErrorBody> {
         let held = self.take(host, id);
         let snapshot = taken.or(held).ok_or_else(stale)?;
-        let rest =
-            usize::try_from(offset).ok().and_then(|at| snapshot.get(at..)).ok_or_else(stale)?;
+        let start = usize::try_from(offset).map_err(|_| stale())?;
+        let rest = snapshot.get(start..).ok_or_else(stale)?;
         let bytes = Bytes::copy_from_slice(&rest[..rest.len().min(bytes_max)]);
         let part = SnapshotPart { id, total: snapshot.len() as u64, offset, bytes };
         if !part.is_last() {
@@ -104,7 +104,8 @@ mod tests {
 
     #[tokio::test]
     async fn repeated_part_is_stored_once_and_a_gap_is_refused() {
-        let (snapshots, host) = (Snapshots::default(), VirtualHost::default());
+        let snapshots = Snapshots::default();
+        let host = VirtualHost::default();
         let append = |offset, text: &'static str| {
             let part = SnapshotPart { id: 1, total: 4, offset, bytes: text.into() };
             snapshots.append(&host, &part).map_err(|error| error.code)
@@ -118,14 +119,25 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn snapshot_is_dropped_when_it_is_idle_or_displaced() {
-        let (snapshots, host) = (Snapshots::default(), VirtualHost::default());
-        for id in 1..=3 {
-            snapshots.read(&host, id, Some("abc".into()), 0, 1).unwrap();
+        const DISPLACED: u64 = 1;
+        const IN_USE: u64 = 2;
+        const IDLE: u64 = 3;
+        const PART_BYTES: usize = 1;
+        let snapshots = Snapshots::default();
+        let host = VirtualHost::default();
+        for id in [DISPLACED, IN_USE, IDLE] {
+            let offset = 0;
+            snapshots.read(&host, id, Some("abc".into()), offset, PART_BYTES).unwrap();
         }
-        let second = |id| snapshots.read(&host, id, None, 1, 1).ok().map(|part| part.bytes);
+        let second_part = |id| {
+            let part = snapshots.read(&host, id, None, PART_BYTES as u64, PART_BYTES);
+            part.ok().map(|part| part.bytes)
+        };
         tokio::time::sleep(IDLE_TIMEOUT * 2 / 3).await;
-        assert_eq!((second(1), second(2)), (None, Some("b".into())));
+        assert_eq!(second_part(DISPLACED), None);
+        assert_eq!(second_part(IN_USE), Some(Bytes::from("b")));
         tokio::time::sleep(IDLE_TIMEOUT * 2 / 3).await;
-        assert_eq!((second(2), second(3)), (Some("b".into()), None));
+        assert_eq!(second_part(IN_USE), Some(Bytes::from("b")));
+        assert_eq!(second_part(IDLE), None);
     }
 }
