@@ -26,18 +26,20 @@ pub(crate) fn list_parameters(
     host: &VirtualHost,
     secrets: bool,
 ) -> Vec<Parameter> {
-    // A later version's components are left out.
-    let listed = |stored: &StoredParameter| {
-        let value = if secrets { stored.value.clone() } else { stored.masked_value() };
-        let name = ParameterName::new(&stored.name).ok()?;
-        let mut parameter =
-            Parameter::new(Component::from_name(&stored.component)?, name, value.to_string());
-        parameter.owner = stored.owner.as_ref().map(UserName::new).transpose().ok()?;
-        parameter.is_masked = value != stored.value;
-        parameter.progress = saved_progress(stored);
-        Some(parameter)
-    };
-    catalog.parameters(host).parameters.iter().filter_map(listed).collect()
+    let record = catalog.parameters(host);
+    record.parameters.iter().filter_map(|stored| listed(stored, secrets)).collect()
+}
+
+/// Returns `None` for a parameter that this version cannot show, such as one of a later component.
+fn listed(stored: &StoredParameter, secrets: bool) -> Option<Parameter> {
+    let component = Component::from_name(&stored.component)?;
+    let name = ParameterName::new(&stored.name).ok()?;
+    let value = if secrets { stored.value.clone() } else { stored.masked_value() };
+    let mut parameter = Parameter::new(component, name, value.to_string());
+    parameter.owner = stored.owner.as_ref().map(UserName::new).transpose().ok()?;
+    parameter.is_masked = value != stored.value;
+    parameter.progress = saved_progress(stored);
+    Some(parameter)
 }
 
 /// Validates a put by a caller whose tag has been checked.
@@ -47,10 +49,11 @@ pub(crate) fn admit(
     rights: &Rights,
     parameter: &Parameter,
 ) -> Result<ParameterChange, ErrorBody> {
-    let (name, value) = (parameter.name.as_str(), read_value(&parameter.value)?);
+    let name = parameter.name.as_str();
+    let value = read_value(&parameter.value)?;
     let link = match parameter.component {
         Component::Shovel => shovel::parse(host, name, &value).map(Some),
-        Component::Upstream => upstream::parse(host, name, &value, (LinkKind::Queue, "")).map(Some),
+        Component::Upstream => upstream::parse(host, name, &value, LinkKind::Queue, "").map(Some),
         _ => upstream::check_set(host, name, &value).map(|()| None),
     };
     let Some(link) = link.map_err(invalid)? else {
@@ -62,7 +65,9 @@ pub(crate) fn admit(
     }
     let users = catalog.users()?;
     let owner = owner(rights, parameter)?;
-    if let Some(name) = owner.filter(|_| !parameter.is_imported) {
+    if let Some(name) = owner
+        && !parameter.is_imported
+    {
         let user =
             users.get(name).ok_or_else(|| invalid(format!("the owner {name} is no user")))?;
         check_local_ends(user, &link)?;
@@ -76,13 +81,19 @@ pub(crate) fn admit(
 fn saved_progress(stored: &StoredParameter) -> Option<String> {
     let ShovelProgress { remaining, stream_offset, stream_checksum, .. } =
         stored.progress.unwrap_or_default();
-    let may_skip = stored.value["src-queue"].is_string()
-        && !stored.value["src-consumer-args"]["x-stream-offset"].is_number();
-    let offset = stream_offset.or(may_skip.then_some(0));
+    let reads_queue = stored.value["src-queue"].is_string();
+    let has_fixed_start = stored.value["src-consumer-args"]["x-stream-offset"].is_number();
+    let mut offset = stream_offset;
+    if offset.is_none() && reads_queue && !has_fixed_start {
+        offset = Some(0);
+    }
+    if remaining.is_none() && offset.is_none() {
+        return None;
+    }
     let saved = json!({
         "remaining": remaining, "stream_offset": offset, "stream_checksum": stream_checksum,
     });
-    (remaining.is_some() || offset.is_some()).then(|| saved.to_string())
+    Some(saved.to_string())
 }
 
 fn read_progress(text: &str) -> Result<ShovelProgress, ErrorBody> {
@@ -96,15 +107,20 @@ fn read_value(text: &str) -> Result<Value, ErrorBody> {
         return Err(invalid(format!("the value is longer than {VALUE_BYTES_MAX} bytes")));
     }
     let value: Value = text.parse().map_err(|error| invalid(format!("invalid JSON: {error}")))?;
-    match depth(&value) <= VALUE_DEPTH_MAX {
-        true => Ok(value),
-        false => Err(invalid(format!("the value nests more than {VALUE_DEPTH_MAX} levels"))),
+    if depth(&value) > VALUE_DEPTH_MAX {
+        return Err(invalid(format!("the value nests more than {VALUE_DEPTH_MAX} levels")));
     }
+    Ok(value)
 }
 
+/// The levels of nesting. A scalar, an empty object and an empty array have none.
 fn depth(value: &Value) -> usize {
-    let fields = value.as_object().into_iter().flat_map(|fields| fields.values());
-    fields.chain(value.as_array().into_iter().flatten()).map(|it| 1 + depth(it)).max().unwrap_or(0)
+    let deepest_child = match value {
+        Value::Object(fields) => fields.values().map(depth).max(),
+        Value::Array(items) => items.iter().map(depth).max(),
+        _ => None,
+    };
+    deepest_child.map_or(0, |levels| levels + 1)
 }
 
 /// An outside identity expires, and must not stand for the stored user of the same name.
@@ -115,7 +131,10 @@ fn owner<'a>(
     let is_stored = rights.outside().is_none();
     match &parameter.owner {
         Some(owner) if is_stored && Some(owner) == rights.user_name() => Ok(Some(owner)),
-        Some(owner) => rights.require_administrator("choose a link's owner").map(|()| Some(owner)),
+        Some(owner) => {
+            rights.require_administrator("choose a link's owner")?;
+            Ok(Some(owner))
+        }
         None if is_stored => Ok(rights.user_name()),
         None => Err(invalid(
             "a link outlives a login through an identity provider; an administrator must name a \
@@ -153,19 +172,21 @@ fn check_local_ends(owner: &Arc<User>, link: &Link) -> Result<(), ErrorBody> {
 
 /// The owner's access to the virtual host of each URI without a host.
 fn local_access(owner: &Arc<User>, uris: &[Uri]) -> Result<Vec<Access>, ErrorBody> {
-    let access = |name: &str| {
+    let mut accesses = Vec::new();
+    for uri in uris {
+        let is_remote = uri.address().is_some();
+        if is_remote {
+            continue;
+        }
+        let Some(name) = uri.virtual_host() else { continue };
         let host = VirtualHost::new(name).map_err(invalid)?;
         if !owner.may_access_vhost(&host) {
             let text = format!("user {} has no permission in virtual host {host}", owner.name);
             return Err(ErrorBody::not_done(ErrorCode::AccessRefused, text));
         }
-        Ok(Access::new(Some(Arc::clone(owner)), host))
-    };
-    uris.iter()
-        .filter(|uri| uri.address().is_none())
-        .filter_map(Uri::virtual_host)
-        .map(access)
-        .collect()
+        accesses.push(Access::new(Some(Arc::clone(owner)), host));
+    }
+    Ok(accesses)
 }
 
 fn invalid(why: impl ToString) -> ErrorBody {

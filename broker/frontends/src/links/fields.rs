@@ -45,13 +45,20 @@ impl Fields {
         expected: &str,
         read: impl FnOnce(&Value) -> Option<T>,
     ) -> Parsed<Option<T>> {
-        let value = self.0.remove(key);
-        value.map(|it| read(&it).ok_or_else(|| format!("{key} must be {expected}"))).transpose()
+        let Some(value) = self.0.remove(key) else { return Ok(None) };
+        match read(&value) {
+            Some(parsed) => Ok(Some(parsed)),
+            None => Err(format!("{key} must be {expected}")),
+        }
     }
 
     pub fn text(&mut self, key: &str) -> Parsed<Option<String>> {
         let expected = format!("text of up to {NAME_BYTES_MAX} bytes without control characters");
-        self.take(key, &expected, |value| Some(RoutingKey::new(value.as_str()?).ok()?.to_string()))
+        self.take(key, &expected, |value| {
+            // A routing key has exactly these rules.
+            let valid = RoutingKey::new(value.as_str()?).ok()?;
+            Some(valid.to_string())
+        })
     }
 
     /// Forms and templates send an empty name for one that is not set.
@@ -70,7 +77,10 @@ impl Fields {
     ) -> Parsed<Option<T>> {
         let expected = format!("an integer from {} to {}", range.start(), range.end());
         self.take(key, &expected, |value| {
-            let number = u64::try_from(integer(value)?).ok().filter(|it| range.contains(it))?;
+            let number = u64::try_from(integer(value)?).ok()?;
+            if !range.contains(&number) {
+                return None;
+            }
             T::try_from(number).ok()
         })
     }
@@ -85,7 +95,8 @@ impl Fields {
             Value::Array(items) if items.is_empty() => Some(Map::new()),
             value => value.as_object().cloned(),
         };
-        Ok(Fields(self.take(key, "a JSON object", read)?.unwrap_or_default()))
+        let object = self.take(key, "a JSON object", read)?;
+        Ok(Fields(object.unwrap_or_default()))
     }
 
     pub fn table(&mut self, key: &str) -> Parsed<Table> {
@@ -116,8 +127,12 @@ impl Fields {
         Ok(Duration::from_secs(seconds.unwrap_or(RECONNECT_SECONDS)))
     }
 
+    /// Refuses a key that nobody has taken.
     pub fn finish(self) -> Parsed<()> {
-        self.0.keys().next().map_or(Ok(()), |key| Err(format!("the key {key:?} is unknown")))
+        match self.0.keys().next() {
+            Some(key) => Err(format!("the key {key:?} is unknown")),
+            None => Ok(()),
+        }
     }
 }
 
@@ -128,9 +143,8 @@ fn uri(value: &Value) -> Parsed<Uri> {
         return Err("the password is masked; define the link with the real one".to_owned());
     }
     let parse = |text: &str| text.parse::<Uri>().map_err(|error| error.to_string());
-    match parse(text)? {
-        // As in RabbitMQ, whichever virtual host defines the link.
-        uri if uri.address().is_none() && uri.virtual_host().is_none() => parse("amqp:///%2F"),
-        uri => Ok(uri),
-    }
+    let uri = parse(text)?;
+    // As in RabbitMQ, a bare `amqp://` means the virtual host `/`, wherever the link is defined.
+    let is_bare = uri.address().is_none() && uri.virtual_host().is_none();
+    if is_bare { parse("amqp:///%2F") } else { Ok(uri) }
 }

@@ -49,12 +49,14 @@ pub(super) struct LinkHost {
 
 impl LinkHost {
     async fn change_progress(&self, change: ParameterChange) -> Result<(), StoreError> {
-        let (declarations, key) = (&self.context.declarations, (Component::Shovel, &*self.name));
+        let declarations = &self.context.declarations;
+        let key = (Component::Shovel, self.name.as_str());
+        let dry_run = false;
         // The link moves nothing while it waits for the answer.
         if !declarations.catalog().is_connected() {
             return Err(StoreError::Unavailable("the coordinator is unreachable".to_owned()));
         }
-        match declarations.change_parameter(&self.virtual_host, key, change, false).await {
+        match declarations.change_parameter(&self.virtual_host, key, change, dry_run).await {
             Ok(_) => Ok(()),
             Err(error) if error.code == ErrorCode::Stale => Err(StoreError::Superseded),
             Err(error) => Err(StoreError::Unavailable(error.message)),
@@ -85,7 +87,7 @@ impl Host for LinkHost {
     }
 
     async fn claim_progress(&self) -> Result<Progress, StoreError> {
-        // A new id, so that an earlier claim in a lagging cache is not taken for this one.
+        // Each claim has a new id, so that an earlier claim in a lagging cache cannot pass for it.
         let runner = self.runner.fetch_add(1, Ordering::Relaxed).wrapping_add(1);
         self.change_progress(ParameterChange::Claim { revision: self.revision, runner }).await?;
         let record = self.context.declarations.catalog().parameters(&self.virtual_host);
@@ -96,7 +98,8 @@ impl Host for LinkHost {
 
     fn bookmark(&self) -> Option<Bookmark> {
         let record = self.context.declarations.catalog().parameters(&self.virtual_host);
-        bookmark_of(record.parameters.iter().find(|it| it.revision == self.revision)?.progress?)
+        let own = record.parameters.iter().find(|stored| stored.revision == self.revision)?;
+        bookmark_of(own.progress?)
     }
 
     async fn store_progress(&self, progress: Progress) -> Result<(), StoreError> {
@@ -109,8 +112,9 @@ impl Host for LinkHost {
 
     fn window_bytes(&self) -> usize {
         let limit = self.context.metrics.memory.total_limit().unwrap_or(u64::MAX);
-        let share =
-            limit / 100 * MEMORY_PERCENT / self.context.links.load(Ordering::Relaxed).max(1);
+        let for_all_links = limit / 100 * MEMORY_PERCENT;
+        let links = self.context.links.load(Ordering::Relaxed).max(1);
+        let share = for_all_links / links;
         usize::try_from(share).unwrap_or(usize::MAX).min(WINDOW_BYTES_MAX)
     }
 }

@@ -53,7 +53,12 @@ impl Plan {
         for source in sources {
             let capacity = LINKS_MAX.saturating_sub(plan.links.len()).min(HOST_LINKS_MAX);
             for (index, mut planned) in defined(source).take(capacity + 1).enumerate() {
-                planned.link = planned.link.and_then(|it| check_hosts(&it, hosts).map(|()| it));
+                if let Ok(link) = &planned.link
+                    && let Err(reason) = check_hosts(link, hosts)
+                {
+                    planned.link = Err(reason);
+                }
+                // The first link beyond the limit is listed, so that an operator sees the reason.
                 if index == capacity {
                     plan.truncated.insert(source.host.clone());
                     planned.link = Err(format!(
@@ -61,9 +66,7 @@ impl Plan {
                          {HOST_LINKS_MAX} links and a cluster {LINKS_MAX}; narrow the policies"
                     ));
                 }
-                // Rendezvous hashing: a broker that joins or leaves moves only its own share.
-                let score = |broker: &BrokerId| hash(&[&planned.row.id, &broker.to_string()]);
-                planned.row.broker = brokers.iter().copied().max_by_key(score);
+                planned.row.broker = broker_for(&planned.row.id, brokers);
                 plan.links.insert(planned.row.id.clone(), planned);
             }
         }
@@ -73,10 +76,13 @@ impl Plan {
     /// Whether nothing will use what `old` has created at its source. Messages may wait there, so a
     /// link that merely may not run keeps it.
     pub fn has_abandoned(&self, old: &Planned) -> bool {
-        match (&old.link, self.links.get(&old.row.id).map(|new| &new.link)) {
-            (_, None) => !self.truncated.contains(&old.row.virtual_host),
-            (Ok(old), Some(Ok(new))) => old.leaves_behind(new),
-            (_, Some(_)) => false,
+        let Some(new) = self.links.get(&old.row.id) else {
+            // A link that is beyond the limit is still defined, although the plan lacks it.
+            return !self.truncated.contains(&old.row.virtual_host);
+        };
+        match (&old.link, &new.link) {
+            (Ok(old), Ok(new)) => old.leaves_behind(new),
+            (Err(_), _) | (_, Err(_)) => false,
         }
     }
 }
@@ -86,7 +92,16 @@ pub(super) fn uris(link: &Link) -> impl Iterator<Item = &Uri> {
 }
 
 pub(super) fn check_hosts(link: &Link, hosts: &LinkHosts) -> Parsed<()> {
-    uris(link).filter_map(Uri::address).try_for_each(|(host, port)| hosts.check(host, port))
+    for (host, port) in uris(link).filter_map(Uri::address) {
+        hosts.check(host, port)?;
+    }
+    Ok(())
+}
+
+/// Places a link by rendezvous hashing, so a broker that joins or leaves moves only its own share.
+fn broker_for(link_id: &str, brokers: &[BrokerId]) -> Option<BrokerId> {
+    let score = |broker: &BrokerId| hash(&[link_id, &broker.to_string()]);
+    brokers.iter().copied().max_by_key(score)
 }
 
 fn targets(link: &Link) -> &[Uri] {
@@ -96,27 +111,35 @@ fn targets(link: &Link) -> &[Uri] {
     }
 }
 
-/// Shovels come first, so that no policy of their virtual host displaces them.
-fn defined(
-    LinkSources { host, parameters, federated }: &LinkSources,
-) -> impl Iterator<Item = Planned> {
-    let shovels =
-        parameters.parameters.iter().filter(|it| it.component == Component::Shovel.name());
-    let federation = federated.iter().flat_map(move |Federated { choice, resources }| {
-        upstream::chosen(parameters, (choice.0, &choice.1)).into_iter().flat_map(move |stored| {
-            resources.iter().map(move |(kind, name)| federation_link(host, &stored, *kind, name))
-        })
-    });
-    shovels.map(move |stored| shovel_link(host, stored)).chain(federation)
+/// The links of one virtual host. Shovels come first, so that no policy displaces them. The
+/// iterator is lazy, because policies can define far more links than the caller takes.
+fn defined(source: &LinkSources) -> impl Iterator<Item = Planned> {
+    let parameters = source.parameters.parameters.iter();
+    let shovels = parameters.filter(|stored| stored.component == Component::Shovel.name());
+    let shovel_links = shovels.map(move |stored| shovel_link(&source.host, stored));
+    let federation = source.federated.iter().flat_map(move |policy| policy_links(source, policy));
+    shovel_links.chain(federation)
+}
+
+/// One link from each upstream that a policy chooses to each exchange or queue that it applies to.
+fn policy_links(source: &LinkSources, policy: &Federated) -> impl Iterator<Item = Planned> {
+    let (key, value) = &policy.choice;
+    let upstreams = upstream::chosen(&source.parameters, key, value);
+    upstreams.into_iter().flat_map(move |stored| {
+        let resources = policy.resources.iter();
+        resources.map(move |(kind, name)| federation_link(&source.host, &stored, *kind, name))
+    })
 }
 
 fn shovel_link(host: &VirtualHost, stored: &StoredParameter) -> Planned {
     let mut row = LinkStats::new(host.clone(), LinkKind::Shovel, stored.name.clone());
     for (end, prefix) in [(&mut row.source, "src"), (&mut row.target, "dest")] {
-        [end.queue, end.exchange, end.key] = ["queue", "exchange", "exchange-key"]
-            .map(|key| text(stored, &format!("{prefix}-{key}")));
+        end.queue = text(stored, &format!("{prefix}-queue"));
+        end.exchange = text(stored, &format!("{prefix}-exchange"));
+        end.key = text(stored, &format!("{prefix}-exchange-key"));
     }
-    planned(row, ["", ""], stored, shovel::parse(host, &stored.name, &stored.value))
+    let link = shovel::parse(host, &stored.name, &stored.value);
+    planned(row, ["", ""], stored, link)
 }
 
 fn federation_link(
@@ -127,11 +150,14 @@ fn federation_link(
 ) -> Planned {
     let mut row = LinkStats::new(host.clone(), kind, stored.name.clone());
     let remote = text(stored, kind.name()).unwrap_or_else(|| local.to_owned());
-    for (end, name) in [(&mut row.source, remote.as_str()), (&mut row.target, local)] {
-        let field = if kind == LinkKind::Queue { &mut end.queue } else { &mut end.exchange };
-        *field = Some(name.to_owned());
+    if kind == LinkKind::Queue {
+        row.source.queue = Some(remote.clone());
+        row.target.queue = Some(local.to_owned());
+    } else {
+        row.source.exchange = Some(remote.clone());
+        row.target.exchange = Some(local.to_owned());
     }
-    let link = upstream::parse(host, &stored.name, &stored.value, (kind, local));
+    let link = upstream::parse(host, &stored.name, &stored.value, kind, local);
     planned(row, [&remote, local], stored, link)
 }
 
@@ -146,7 +172,8 @@ fn planned(
     row.id = format!("{id:016x}");
     if let Ok(link) = &link {
         let first = |uris: &[Uri]| uris.first().map(Uri::to_string).unwrap_or_default();
-        (row.source.uri, row.target.uri) = (first(&link.source), first(targets(link)));
+        row.source.uri = first(&link.source);
+        row.target.uri = first(targets(link));
     }
     Planned { row, link, owner: stored.owner.clone(), revision: stored.revision }
 }

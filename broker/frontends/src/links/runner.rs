@@ -1,7 +1,7 @@
 //! One link on this broker: its task and its status.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use bellwether_cluster::metadata::ParameterChange;
@@ -38,13 +38,22 @@ struct Shared {
 
 impl Runner {
     pub fn start(planned: Planned, context: Arc<Context>) -> Runner {
-        let (virtual_host, owner) = (planned.row.virtual_host.clone(), planned.owner.clone());
+        let virtual_host = planned.row.virtual_host.clone();
         let span = warn_span!("link", name = planned.row.to_string(), %virtual_host);
-        let (name, revision) = (planned.row.name.clone(), planned.revision);
-        let runner = rand::random::<u64>().into();
-        let host = LinkHost { context, virtual_host, owner, name, revision, runner };
-        let (monitor, stop, is_abandoned) = Default::default();
-        let shared = Arc::new(Shared { planned, monitor, stop, is_abandoned });
+        let host = LinkHost {
+            context,
+            virtual_host,
+            owner: planned.owner.clone(),
+            name: planned.row.name.clone(),
+            revision: planned.revision,
+            runner: AtomicU64::new(rand::random()),
+        };
+        let shared = Arc::new(Shared {
+            planned,
+            monitor: Monitor::default(),
+            stop: CancellationToken::new(),
+            is_abandoned: AtomicBool::new(false),
+        });
         let task = Arc::clone(&shared).run(host).boxed();
         Runner { shared, task: tokio::spawn(task.instrument(span)), meter: RateMeter::default() }
     }
@@ -69,7 +78,8 @@ impl Runner {
 
     /// The present status. Its rate is right if this is called about once a second.
     pub fn sample(&mut self) -> LinkStats {
-        let (status, now) = (self.shared.monitor.status(), Instant::now());
+        let status = self.shared.monitor.status();
+        let now = Instant::now();
         let counted = self.meter.read(now).total;
         self.meter.add(now, status.forwarded.saturating_sub(counted));
         let mut row = self.planned().row.clone();
@@ -81,12 +91,18 @@ impl Runner {
         };
         row.state = state;
         row.reason = reason.map(|reason| reason.chars().take(REASON_CHARS_MAX).collect());
-        let ends = [(&mut row.source, status.source_uri), (&mut row.target, status.target_uri)];
-        ends.into_iter().filter(|(_, uri)| !uri.is_empty()).for_each(|(end, uri)| end.uri = uri);
+        if !status.source_uri.is_empty() {
+            row.source.uri = status.source_uri;
+        }
+        if !status.target_uri.is_empty() {
+            row.target.uri = status.target_uri;
+        }
         let activity = row.activity.insert(LinkActivity::default());
         activity.state_ms = status.since.elapsed().map_or(0, |it| it.as_millis() as u64);
-        (activity.forwarded, activity.rate) = (status.forwarded, self.meter.read(now).rate);
-        (activity.pending, activity.backlog) = (status.pending, status.backlog);
+        activity.forwarded = status.forwarded;
+        activity.rate = self.meter.read(now).rate;
+        activity.pending = status.pending;
+        activity.backlog = status.backlog;
         activity.possible_duplicates = status.possible_duplicates;
         activity.exactly_once = status.exactly_once;
         row
@@ -123,9 +139,10 @@ impl Shared {
     async fn delete_parameter(&self, LinkHost { context, virtual_host, .. }: &LinkHost) {
         let Planned { row: link, revision, .. } = &self.planned;
         let key = (Component::Shovel, link.name.as_str());
+        let dry_run = false;
         loop {
             let change = ParameterChange::Delete { revision: Some(*revision) };
-            match context.declarations.change_parameter(virtual_host, key, change, false).await {
+            match context.declarations.change_parameter(virtual_host, key, change, dry_run).await {
                 Ok(_) => return info!("a shovel has finished and is deleted"),
                 Err(error) => {
                     warn!(reason = error.message, "cannot delete a finished shovel")

@@ -22,8 +22,11 @@ const ALIASES: [(&str, &str); 5] = [
 
 pub(super) fn parse(host: &VirtualHost, name: &str, value: &Value) -> Parsed<Link> {
     let mut fields = Fields::of(value)?;
-    ALIASES.iter().for_each(|(earlier, key)| fields.alias(earlier, key));
-    let (source, ack_mode) = (uris(&mut fields, "src")?, fields.ack_mode()?);
+    for (earlier, key) in ALIASES {
+        fields.alias(earlier, key);
+    }
+    let source = uris(&mut fields, "src")?;
+    let ack_mode = fields.ack_mode()?;
     let shovel = Shovel {
         target: uris(&mut fields, "dest")?,
         from: source_of(&mut fields)?,
@@ -45,7 +48,8 @@ pub(super) fn parse(host: &VirtualHost, name: &str, value: &Value) -> Parsed<Lin
         prefetch: fields.number("src-prefetch-count", 0..=u16::MAX.into())?,
         reconnect_delay: fields.reconnect_delay()?,
     };
-    fields.finish().map(|()| link)
+    fields.finish()?;
+    Ok(link)
 }
 
 fn uris(fields: &mut Fields, end: &str) -> Parsed<Vec<Uri>> {
@@ -67,7 +71,8 @@ fn source_of(fields: &mut Fields) -> Parsed<ShovelSource> {
 }
 
 fn target_of(fields: &mut Fields) -> Parsed<ShovelTarget> {
-    let (name, key) = (fields.text("dest-exchange")?, fields.text("dest-exchange-key")?);
+    let name = fields.text("dest-exchange")?;
+    let key = fields.text("dest-exchange-key")?;
     match queue(fields, "dest")? {
         None => Ok(ShovelTarget::Exchange { name, key }),
         Some(queue) if name.as_ref().is_none_or(String::is_empty) => Ok(ShovelTarget::Queue(queue)),
@@ -78,7 +83,8 @@ fn target_of(fields: &mut Fields) -> Parsed<ShovelTarget> {
 fn queue(fields: &mut Fields, end: &str) -> Parsed<Option<QueueEnd>> {
     let arguments = fields.table(&format!("{end}-queue-args"))?;
     let predeclared = fields.flag(&format!("{end}-predeclared"))?;
-    Ok(fields.name(&format!("{end}-queue"))?.map(|name| QueueEnd { name, arguments, predeclared }))
+    let Some(name) = fields.name(&format!("{end}-queue"))? else { return Ok(None) };
+    Ok(Some(QueueEnd { name, arguments, predeclared }))
 }
 
 fn delete_after(fields: &mut Fields) -> Parsed<DeleteAfter> {
@@ -109,7 +115,8 @@ fn properties(mut fields: Fields) -> Parsed<BasicProperties> {
         app_id: fields.text("app_id")?.map(Bytes::from),
         cluster_id: fields.text("cluster_id")?.map(Bytes::from),
     };
-    fields.finish().map(|()| properties)
+    fields.finish()?;
+    Ok(properties)
 }
 
 fn check_combination(source: &[Uri], ack_mode: AckMode, shovel: &Shovel) -> Parsed<()> {
@@ -117,12 +124,15 @@ fn check_combination(source: &[Uri], ack_mode: AckMode, shovel: &Shovel) -> Pars
     if !is_endless && ack_mode == AckMode::NoAck {
         return Err("src-delete-after needs an ack-mode other than no-ack".to_owned());
     }
-    match (&shovel.from, &shovel.to) {
-        (ShovelSource::Queue(from), ShovelTarget::Queue(to))
-            if is_endless && from.name == to.name && source == shovel.target =>
-        {
-            Err("the source and the target are the same queue, so messages would circle".to_owned())
+    let is_same_queue = match (&shovel.from, &shovel.to) {
+        (ShovelSource::Queue(from), ShovelTarget::Queue(to)) => {
+            from.name == to.name && source == shovel.target
         }
-        _ => Ok(()),
+        _ => false,
+    };
+    if is_endless && is_same_queue {
+        let text = "the source and the target are the same queue, so messages would circle";
+        return Err(text.to_owned());
     }
+    Ok(())
 }

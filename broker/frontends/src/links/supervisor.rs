@@ -5,8 +5,11 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use bellwether_cluster::config::LinkHosts;
+use bellwether_cluster::metadata::Catalog;
 use bellwether_cluster::stats::LinkDirectory;
 use bellwether_protocol::client::stats::LinkStats;
+use bellwether_protocol::ids::BrokerId;
 use tokio::time::{sleep, timeout};
 use tracing::info;
 
@@ -34,29 +37,41 @@ struct State {
     is_closed: bool,
 }
 
+/// Makes a new plan whenever the catalog calls for one.
+#[derive(Default)]
+struct Planner {
+    /// The catalog at the last scan.
+    scanned: Option<CatalogSummary>,
+    /// The inputs of the current plan.
+    inputs: Inputs,
+}
+
+/// The parts of the catalog that are cheap to read. The inputs change only when these do.
+#[derive(PartialEq)]
+struct CatalogSummary {
+    sources_version: u64,
+    brokers: Vec<BrokerId>,
+    hosts: LinkHosts,
+}
+
 impl Supervisor {
     /// Never returns.
     pub async fn run(self: Arc<Self>, context: Context) {
         let context = Arc::new(context);
         let catalog = context.declarations.catalog();
-        let (mut seen, mut inputs, mut sampled_at) = (None, Inputs::default(), Instant::now());
+        let mut planner = Planner::default();
+        let mut sampled_at = Instant::now();
         loop {
-            let (began, version) = (Instant::now(), catalog.link_sources_version());
-            let now = (version, catalog.link_runners(), catalog.broker_config().link_hosts.clone());
-            let mut plan = None;
-            if catalog.is_complete() && seen.as_ref() != Some(&now) {
-                let (_, brokers, hosts) = seen.insert(now).clone();
-                let next = Inputs { sources: catalog.link_sources(), brokers, hosts };
-                plan = (next != inputs).then(|| Plan::new(&next));
-                inputs = next;
-            }
+            let began = Instant::now();
+            let plan = planner.new_plan(catalog);
             self.state().reconcile(plan, &context);
             if sampled_at.elapsed() >= SAMPLE_INTERVAL {
                 sampled_at = began;
                 let samples = self.state().runners.values_mut().map(Runner::sample).collect();
                 context.metrics.links.store(Arc::new(samples));
             }
-            sleep((began.elapsed() * SCAN_PAUSE_FACTOR).clamp(TICK, SAMPLE_INTERVAL)).await;
+            let pause = began.elapsed() * SCAN_PAUSE_FACTOR;
+            sleep(pause.clamp(TICK, SAMPLE_INTERVAL)).await;
         }
     }
 
@@ -67,7 +82,12 @@ impl Supervisor {
             state.is_closed = true;
             std::mem::take(&mut state.runners)
         };
-        runners.values().filter(|it| !it.is_stopping()).for_each(|runner| runner.stop(false));
+        let is_abandoned = false;
+        for runner in runners.values() {
+            if !runner.is_stopping() {
+                runner.stop(is_abandoned);
+            }
+        }
         let ended = async {
             while !runners.values().all(Runner::has_ended) {
                 sleep(TICK).await;
@@ -83,6 +103,29 @@ impl Supervisor {
     }
 }
 
+impl Planner {
+    /// Returns `None` while the current plan holds, or the catalog is incomplete.
+    fn new_plan(&mut self, catalog: &Catalog) -> Option<Plan> {
+        let summary = CatalogSummary {
+            sources_version: catalog.link_sources_version(),
+            brokers: catalog.link_runners(),
+            hosts: catalog.broker_config().link_hosts.clone(),
+        };
+        if !catalog.is_complete() || self.scanned.as_ref() == Some(&summary) {
+            return None;
+        }
+        let inputs = Inputs {
+            sources: catalog.link_sources(),
+            brokers: summary.brokers.clone(),
+            hosts: summary.hosts.clone(),
+        };
+        let has_changed = inputs != self.inputs;
+        self.scanned = Some(summary);
+        self.inputs = inputs;
+        has_changed.then(|| Plan::new(&self.inputs))
+    }
+}
+
 impl State {
     fn reconcile(&mut self, new_plan: Option<Plan>, context: &Arc<Context>) {
         let before = self.runners.len();
@@ -93,7 +136,8 @@ impl State {
             None => {}
         }
         for (id, runner) in &self.runners {
-            if runner.is_stopping() || self.plan.links.get(id) != Some(runner.planned()) {
+            let is_outdated = self.plan.links.get(id) != Some(runner.planned());
+            if runner.is_stopping() || is_outdated {
                 runner.stop(self.plan.has_abandoned(runner.planned()));
             }
         }

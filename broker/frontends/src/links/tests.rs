@@ -12,9 +12,12 @@ use serde_json::{Value, json};
 use super::plan::{HOST_LINKS_MAX, Inputs, Plan};
 use super::{shovel, upstream};
 
+fn stored(component: &str, name: &str, value: Value) -> Value {
+    json!({ "component": component, "name": name, "value": value, "revision": 1 })
+}
+
 /// Three brokers, the upstreams `east` and `west`, a set, and a policy for `queues` queues.
 fn inputs(key: &'static str, choice: &str, queues: usize) -> Inputs {
-    let stored = |component: &str, name: &str, value: Value| json!({ "component": component, "name": name, "value": value, "revision": 1 });
     let members = json!([{ "upstream": "west", "queue": "other" }, { "upstream": "gone" }]);
     let parameters = [
         stored("federation-upstream", "east", json!({ "uri": "amqp://ann:iris@east" })),
@@ -37,7 +40,8 @@ fn a_policy_chooses_upstreams_by_name_pattern_or_set() {
         (key::UPSTREAM_SET, "some", &["west other"]),
         (key::UPSTREAM_SET, "missing", &[]),
     ] {
-        let links = Plan::new(&inputs(key, choice, 1)).links;
+        let queues = 1;
+        let links = Plan::new(&inputs(key, choice, queues)).links;
         let rows = links.values().map(|it| format!("{} {}", it.row.name, it.row.source.resource()));
         let mut rows = Vec::from_iter(rows);
         rows.sort();
@@ -48,10 +52,14 @@ fn a_policy_chooses_upstreams_by_name_pattern_or_set() {
 
 #[test]
 fn a_lost_broker_moves_only_its_own_links() {
-    let mut inputs = inputs(key::UPSTREAM, "east", 90);
-    let (before, lost) = (Plan::new(&inputs), inputs.brokers.pop());
+    let queues = 90;
+    let about_a_third = queues / 6..queues / 2;
+    let mut inputs = inputs(key::UPSTREAM, "east", queues);
+    let before = Plan::new(&inputs);
+    let lost = inputs.brokers.pop();
     let after = Plan::new(&inputs);
-    assert!((15..45).contains(&before.links.values().filter(|it| it.row.broker == lost).count()));
+    let on_lost_broker = before.links.values().filter(|link| link.row.broker == lost).count();
+    assert!(about_a_third.contains(&on_lost_broker));
     for (id, old) in &before.links {
         assert_eq!(after.links[id] != *old, old.row.broker == lost);
         assert!(!after.has_abandoned(old));
@@ -60,7 +68,8 @@ fn a_lost_broker_moves_only_its_own_links() {
 
 #[test]
 fn a_link_that_is_forbidden_or_over_the_limit_keeps_its_waiting_messages() {
-    let mut west = inputs(key::UPSTREAM, "west", 2);
+    let queues = 2;
+    let mut west = inputs(key::UPSTREAM, "west", queues);
     let running = Plan::new(&west);
     west.hosts = "east".parse().unwrap();
     let forbidden = Plan::new(&west);

@@ -22,7 +22,8 @@ pub(super) fn parse(
     host: &VirtualHost,
     name: &str,
     value: &Value,
-    (kind, local): (LinkKind, &str),
+    kind: LinkKind,
+    local: &str,
 ) -> Parsed<Link> {
     let mut fields = Fields::of(value)?;
     let trust_user_id = fields.flag("trust-user-id")?;
@@ -54,7 +55,8 @@ pub(super) fn parse(
         prefetch: fields.number("prefetch-count", 0..=u16::MAX.into())?,
         reconnect_delay: fields.reconnect_delay()?,
     };
-    fields.finish().map(|()| link)
+    fields.finish()?;
+    Ok(link)
 }
 
 /// A member of a set names an upstream, and may override any of its keys except the URI, which
@@ -69,38 +71,48 @@ pub(super) fn check_set(host: &VirtualHost, name: &str, value: &Value) -> Parsed
             return Err("a set cannot override uri; define another upstream".to_owned());
         }
         let value = overridden(serde_json::json!({ "uri": "amqp://" }), member);
-        parse(host, &upstream, &value, (LinkKind::Queue, ""))?;
+        parse(host, &upstream, &value, LinkKind::Queue, "")?;
     }
     Ok(())
 }
 
 /// The upstreams that a policy's key chooses, with a set's overrides applied.
-pub(super) fn chosen(record: &ParametersRecord, (key, text): (&str, &str)) -> Vec<StoredParameter> {
-    let of =
-        |kind: Component| record.parameters.iter().filter(move |it| it.component == kind.name());
-    let upstreams = || of(Component::Upstream);
-    match (key, text) {
-        (key::UPSTREAM, _) => upstreams().filter(|it| it.name == text).cloned().collect(),
-        (key::UPSTREAM_PATTERN, _) => {
+pub(super) fn chosen(record: &ParametersRecord, key: &str, text: &str) -> Vec<StoredParameter> {
+    let upstreams = parameters_of(record, Component::Upstream);
+    match key {
+        key::UPSTREAM => upstreams.filter(|upstream| upstream.name == text).cloned().collect(),
+        key::UPSTREAM_PATTERN => {
             // Only an earlier release can have stored an invalid pattern. It matches nothing.
             let Ok(pattern) = Pattern::new(&format!(".*(?:{text}).*")) else { return Vec::new() };
-            upstreams().filter(|it| pattern.permits(&it.name)).cloned().collect()
+            upstreams.filter(|upstream| pattern.permits(&upstream.name)).cloned().collect()
         }
-        (_, ALL) => upstreams().cloned().collect(),
-        _ => {
-            let set = of(Component::UpstreamSet).find(|set| set.name == text);
-            let resolve = |member: &Value| {
-                let mut upstream = upstreams().find(|it| member["upstream"] == it.name)?.clone();
-                upstream.value = overridden(upstream.value, member);
-                Some(upstream)
-            };
-            set.and_then(|set| set.value.as_array())
-                .into_iter()
-                .flatten()
-                .filter_map(resolve)
-                .collect()
+        _ if text == ALL => upstreams.cloned().collect(),
+        _ => members_of_set(record, text),
+    }
+}
+
+/// A member that names a missing upstream is left out.
+fn members_of_set(record: &ParametersRecord, name: &str) -> Vec<StoredParameter> {
+    let mut sets = parameters_of(record, Component::UpstreamSet);
+    let Some(set) = sets.find(|set| set.name == name) else { return Vec::new() };
+    let Some(members) = set.value.as_array() else { return Vec::new() };
+    let mut found = Vec::new();
+    for member in members {
+        let mut upstreams = parameters_of(record, Component::Upstream);
+        if let Some(upstream) = upstreams.find(|upstream| member["upstream"] == upstream.name) {
+            let mut upstream = upstream.clone();
+            upstream.value = overridden(upstream.value, member);
+            found.push(upstream);
         }
     }
+    found
+}
+
+fn parameters_of(
+    record: &ParametersRecord,
+    component: Component,
+) -> impl Iterator<Item = &StoredParameter> {
+    record.parameters.iter().filter(move |stored| stored.component == component.name())
 }
 
 fn overridden(mut value: Value, member: &Value) -> Value {
