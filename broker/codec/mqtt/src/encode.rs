@@ -7,18 +7,20 @@
 use bytes::{BufMut, BytesMut};
 use mqtt_proto::v5::PropertyId;
 
+use crate::fixed_header::{
+    CONNACK, DISCONNECT, DUP, PACKET_ID_BYTES, PINGRESP, PUBLISH, QOS_SHIFT, RETAIN, SUBACK,
+    UNSUBACK,
+};
 use crate::topic::ALIASES_MAX;
 use crate::{Ack, Connect, Error, Reason, Version, varint};
 
-const CONNACK: u8 = 0x20;
-const PUBLISH: u8 = 0x30;
-const SUBACK: u8 = 0x90;
-const UNSUBACK: u8 = 0xb0;
-const PINGRESP: u8 = 0xd0;
-const DISCONNECT: u8 = 0xe0;
-
+/// Reason codes.
+const SUCCESS: u8 = 0x00;
 const NO_SUBSCRIPTION_EXISTED: u8 = 0x11;
 const V3_FAILURE: u8 = 0x80;
+
+/// The size of the identifier that starts each property.
+const PROPERTY_ID_BYTES: usize = 1;
 
 /// The size of an MQTT 5 CONNACK without properties.
 const CONNACK_BYTES_MIN: u32 = 5;
@@ -49,6 +51,31 @@ pub struct OutgoingPublish<'a> {
     /// The result of [`crate::message::export`], which all subscribers share.
     pub properties: &'a [u8],
     pub payload: &'a [u8],
+}
+
+impl OutgoingPublish<'_> {
+    fn first_byte(&self) -> u8 {
+        let mut first = PUBLISH | (self.qos << QOS_SHIFT);
+        if self.dup && self.qos > 0 {
+            first |= DUP;
+        }
+        if self.retain {
+            first |= RETAIN;
+        }
+        first
+    }
+
+    /// The size of its MQTT 5 properties, without their length.
+    fn property_bytes(&self) -> usize {
+        let mut bytes = self.properties.len();
+        if self.expiry_s.is_some() {
+            bytes += PROPERTY_ID_BYTES + size_of::<u32>();
+        }
+        for id in self.subscription_ids {
+            bytes += PROPERTY_ID_BYTES + varint::width(*id as usize);
+        }
+        bytes
+    }
 }
 
 /// Writes packets for one client.
@@ -96,7 +123,7 @@ impl Encoder {
         }
         // MQTT 3.1 reserves this byte.
         let flags = u8::from(accepted.session_present && self.version != Version::V31);
-        self.put(out, CONNACK, &[flags, 0], &properties, &[])
+        self.put(out, CONNACK, &[flags, SUCCESS], &properties, &[])
     }
 
     /// Writes the CONNACK that refuses a connection, if the version has one for `error`.
@@ -110,13 +137,11 @@ impl Encoder {
     /// Writes a PUBLISH. Returns false if it is too large for the client.
     pub fn publish(self, out: &mut BytesMut, publish: &OutgoingPublish<'_>) -> bool {
         let OutgoingPublish { topic, qos, subscription_ids, payload, .. } = *publish;
-        let property_bytes = publish.properties.len()
-            + publish.expiry_s.map_or(0, |_| 5)
-            + subscription_ids.iter().map(|id| 1 + varint::width(*id as usize)).sum::<usize>();
-        let other_bytes = 2 + topic.len() + if qos == 0 { 0 } else { 2 } + payload.len();
-        let flags = (u8::from(publish.dup && qos > 0) << 3) | (qos << 1) | u8::from(publish.retain);
-        if !self.put_header(out, PUBLISH | flags, other_bytes + self.section_bytes(property_bytes))
-        {
+        let topic_bytes = size_of::<u16>() + topic.len();
+        let id_bytes = if qos == 0 { 0 } else { usize::from(PACKET_ID_BYTES) };
+        let property_bytes = publish.property_bytes();
+        let length = topic_bytes + id_bytes + self.section_bytes(property_bytes) + payload.len();
+        if !self.put_header(out, publish.first_byte(), length) {
             return false;
         }
         put_text(out, topic);
@@ -142,7 +167,7 @@ impl Encoder {
     /// Writes a successful acknowledgement.
     pub fn ack(self, out: &mut BytesMut, step: Ack, id: u16) {
         let [high, low] = id.to_be_bytes();
-        out.put_slice(&[step as u8, 2, high, low]);
+        out.put_slice(&[step as u8, PACKET_ID_BYTES, high, low]);
     }
 
     /// Writes a negative acknowledgement.
@@ -186,7 +211,7 @@ impl Encoder {
 
     /// Writes an UNSUBACK that says for each filter whether it was subscribed.
     pub fn unsuback(self, out: &mut BytesMut, id: u16, existed: &[bool]) {
-        let code = |existed: &bool| if *existed { 0 } else { NO_SUBSCRIPTION_EXISTED };
+        let code = |existed: &bool| if *existed { SUCCESS } else { NO_SUBSCRIPTION_EXISTED };
         let codes = if self.is_v5() { existed.iter().map(code).collect() } else { Vec::new() };
         self.put(out, UNSUBACK, &id.to_be_bytes(), &[], &codes);
     }
@@ -295,18 +320,23 @@ mod tests {
             let encoder = Encoder { packet_bytes_max, ..Encoder::new(version) };
             written(|out| encoder.publish(out, &publish))
         };
-        assert_eq!(within(14, Version::V5), b"\x32\x0c\0\x01t\0\x07\x05\x0b\x01\x0b\x80\x01m");
-        assert_eq!(within(13, Version::V5), b"");
-        assert_eq!(within(13, Version::V311), b"\x32\x06\0\x01t\0\x07m");
+        let v5_packet = b"\x32\x0c\0\x01t\0\x07\x05\x0b\x01\x0b\x80\x01m";
+        let v5_bytes = v5_packet.len() as u32;
+        assert_eq!(within(v5_bytes, Version::V5), v5_packet);
+        assert_eq!(within(v5_bytes - 1, Version::V5), b"");
+        assert_eq!(within(v5_bytes - 1, Version::V311), b"\x32\x06\0\x01t\0\x07m");
     }
 
     #[test]
     fn a_reason_string_is_left_out_if_it_is_unwanted_or_too_large() {
         let error = || Reason::NotAuthorized.because("no\0");
         let nack = |encoder: Encoder| written(|out| encoder.nack(out, Ack::Puback, 1, error()));
-        let (v5, plain) = (Encoder::new(Version::V5), b"\x40\x04\0\x01\x87\0");
-        assert_eq!(nack(v5), b"\x40\x09\0\x01\x87\x05\x1f\0\x02no");
-        assert_eq!(nack(Encoder { packet_bytes_max: 10, ..v5 }), plain);
+        let v5 = Encoder::new(Version::V5);
+        let plain = b"\x40\x04\0\x01\x87\0";
+        let explained = b"\x40\x09\0\x01\x87\x05\x1f\0\x02no";
+        let too_small = explained.len() as u32 - 1;
+        assert_eq!(nack(v5), explained);
+        assert_eq!(nack(Encoder { packet_bytes_max: too_small, ..v5 }), plain);
         assert_eq!(nack(Encoder { wants_problem_information: false, ..v5 }), plain);
     }
 

@@ -9,6 +9,7 @@
 mod decode;
 mod encode;
 mod error;
+mod fixed_header;
 pub mod message;
 mod packet;
 pub mod topic;

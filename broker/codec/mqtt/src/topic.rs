@@ -18,9 +18,11 @@ pub fn routing_key(topic: &str) -> Result<RoutingKey, Error> {
 /// The binding key that topic permissions see for a filter: `/` becomes `.`, `+` becomes `*`, and
 /// the prefix of a shared subscription is left out.
 pub fn binding_key(filter: &str) -> Result<RoutingKey, Error> {
-    RoutingKey::new(filter)
-        .and_then(|_| RoutingKey::new(without_group(filter).replace('/', ".").replace('+', "*")))
-        .map_err(|error| Reason::TopicFilterInvalid.because(format!("invalid filter: {error}")))
+    let invalid = |error| Reason::TopicFilterInvalid.because(format!("invalid filter: {error}"));
+    // The whole filter must be within a key's limits too, including a share name.
+    RoutingKey::new(filter).map_err(invalid)?;
+    let key = without_group(filter).replace('/', ".").replace('+', "*");
+    RoutingKey::new(key).map_err(invalid)
 }
 
 /// Whether a valid filter, which may be shared, matches `topic`.
@@ -61,8 +63,11 @@ impl Aliases {
             let text = format!("invalid topic alias {alias}; use 1 to {ALIASES_MAX}");
             return Err(Reason::TopicAliasInvalid.because(text));
         }
-        self.0.resize(self.0.len().max(alias.into()), None);
-        let slot = &mut self.0[usize::from(alias) - 1];
+        let index = usize::from(alias) - 1;
+        if index >= self.0.len() {
+            self.0.resize(index + 1, None);
+        }
+        let slot = &mut self.0[index];
         if topic.is_empty() {
             let unknown = || Reason::ProtocolError.because(format!("unknown topic alias {alias}"));
             *topic = slot.clone().ok_or_else(unknown)?;

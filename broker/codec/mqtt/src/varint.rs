@@ -5,15 +5,21 @@ use bytes::BufMut;
 
 use crate::{Error, Reason};
 
+const VALUE_BITS: usize = 7;
+const VALUE_MASK: u8 = 0x7f;
+pub(crate) const CONTINUATION_BIT: u8 = 0x80;
+const WIDTH_MAX: usize = 4;
+
 /// The integer at the start of `bytes` and its width, or `None` if it is incomplete.
 pub(crate) fn read(bytes: &[u8]) -> Result<Option<(usize, usize)>, Error> {
     let mut value = 0;
     for (index, byte) in bytes.iter().enumerate() {
-        value |= usize::from(byte & 0x7f) << (7 * index);
-        if byte & 0x80 == 0 {
-            return Ok(Some((value, index + 1)));
+        value |= usize::from(byte & VALUE_MASK) << (VALUE_BITS * index);
+        let width = index + 1;
+        if byte & CONTINUATION_BIT == 0 {
+            return Ok(Some((value, width)));
         }
-        if index == 3 {
+        if width == WIDTH_MAX {
             return Err(Reason::MalformedPacket.because("a length has more than four bytes"));
         }
     }
@@ -21,13 +27,13 @@ pub(crate) fn read(bytes: &[u8]) -> Result<Option<(usize, usize)>, Error> {
 }
 
 pub(crate) fn width(value: usize) -> usize {
-    value.max(1).ilog2() as usize / 7 + 1
+    value.max(1).ilog2() as usize / VALUE_BITS + 1
 }
 
 pub(crate) fn put(out: &mut impl BufMut, mut value: usize) {
-    while value >= 0x80 {
-        out.put_u8(value as u8 | 0x80);
-        value >>= 7;
+    while value > usize::from(VALUE_MASK) {
+        out.put_u8(value as u8 | CONTINUATION_BIT);
+        value >>= VALUE_BITS;
     }
     out.put_u8(value as u8);
 }

@@ -53,11 +53,13 @@ impl Decoder {
         }
         let Some(head) = self.head.take() else { return Ok(None) };
         let Some(end) = self.find_body_end(&head, input)? else {
-            (self.searched, self.head) = (input.len(), Some(head));
+            self.searched = input.len();
+            self.head = Some(head);
             return Ok(None);
         };
         self.searched = 0;
-        let body = input.split_to(end + 1).freeze().slice(head.body_start..end);
+        let frame_bytes = input.split_to(end + 1).freeze();
+        let body = frame_bytes.slice(head.body_start..end);
         Ok(Some(Frame { body, ..head.frame }))
     }
 
@@ -68,10 +70,13 @@ impl Decoder {
             self.searched = input.len();
             return Ok(None);
         };
-        let text = std::str::from_utf8(&input[..body_start]);
-        let frame = self.parse_head(text.map_err(|_| malformed("a header is not valid UTF-8"))?)?;
+        let Ok(text) = std::str::from_utf8(&input[..body_start]) else {
+            return Err(malformed("a header is not valid UTF-8"));
+        };
+        let frame = self.parse_head(text)?;
         let content_length = frame.number("content-length")?;
-        (self.searched, self.lines) = (body_start, 0);
+        self.searched = body_start;
+        self.lines = 0;
         Ok(Some(Head { frame, body_start, content_length }))
     }
 
@@ -107,7 +112,8 @@ impl Decoder {
         for line in lines {
             let (name, value) =
                 line.split_once(':').ok_or_else(|| malformed("a header has no colon"))?;
-            let (name, value) = (self.text(command, name)?, self.text(command, value)?);
+            let name = self.text(command, name)?;
+            let value = self.text(command, value)?;
             if frame.header(&name).is_none() {
                 frame.headers.push((name, value));
             }
@@ -119,17 +125,20 @@ impl Decoder {
         if command == Command::Connect || self.version == Version::V1_0 {
             return Ok(raw.to_owned());
         }
-        // Clients disagree on whether a `STOMP` frame is escaped.
-        let literal = || (command == Command::Stomp).then(|| raw.to_owned());
-        let undefined = || malformed(r"a header has an escape other than \\, \c, \n and \r");
-        unescape(raw).or_else(literal).ok_or_else(undefined)
+        match unescape(raw) {
+            Some(text) => Ok(text),
+            // Clients disagree on whether a `STOMP` frame is escaped.
+            None if command == Command::Stomp => Ok(raw.to_owned()),
+            None => Err(malformed(r"a header has an escape other than \\, \c, \n and \r")),
+        }
     }
 
     /// The position of the NUL that ends the frame.
     fn find_body_end(&self, head: &Head, input: &[u8]) -> Result<Option<usize>, Exception> {
         let length = head.content_length.unwrap_or_else(|| {
             let unsearched = input[self.searched..].iter();
-            self.searched + unsearched.take_while(|byte| **byte != 0).count() - head.body_start
+            let nul_or_end = self.searched + unsearched.take_while(|byte| **byte != 0).count();
+            nul_or_end - head.body_start
         });
         if length > self.body_bytes_max {
             let text = format!("a body exceeds the limit of {} bytes", self.body_bytes_max);

@@ -58,7 +58,8 @@ impl Destination {
 /// The destination that a message was published to. Slashes in the key are escaped if they are in
 /// `subscribed`, the destination of the subscription.
 pub fn destination_of(exchange: &str, key: &str, subscribed: &str) -> String {
-    let key = key.replace('/', if subscribed.contains("%2F") { "%2F" } else { "/" });
+    let slash = if subscribed.contains("%2F") { "%2F" } else { "/" };
+    let key = key.replace('/', slash);
     match exchange.replace('/', "%2F").as_str() {
         "" => format!("/queue/{key}"),
         name if key.is_empty() => format!("/exchange/{name}"),
@@ -69,8 +70,6 @@ pub fn destination_of(exchange: &str, key: &str, subscribed: &str) -> String {
 
 /// The destination for a `reply-to` property, which is a queue's name unless a STOMP client set it.
 pub(crate) fn reply_destination(reply_to: &str) -> String {
-    match reply_to.starts_with('/') && Destination::parse(reply_to).is_ok() {
-        true => reply_to.to_owned(),
-        false => format!("/reply-queue/{reply_to}"),
-    }
+    let is_destination = reply_to.starts_with('/') && Destination::parse(reply_to).is_ok();
+    if is_destination { reply_to.to_owned() } else { format!("/reply-queue/{reply_to}") }
 }

@@ -71,15 +71,21 @@ pub fn encode_error(
 
 /// The length of the first frame or heart-beat in output of this module.
 pub fn first_frame_len(output: &[u8]) -> usize {
-    let (mut head, mut body) = (0, 0);
+    const HEART_BEAT: &[u8] = b"\n";
+    const NUL_BYTES: usize = 1;
+    if output.starts_with(HEART_BEAT) {
+        return HEART_BEAT.len();
+    }
+    let mut head_bytes = 0;
+    let mut body_bytes = 0;
     for line in output.split_inclusive(|byte| *byte == b'\n') {
-        head += line.len();
+        head_bytes += line.len();
         if line == b"\n" {
-            return if head == 1 { 1 } else { output.len().min(head + body + 1) };
+            return output.len().min(head_bytes + body_bytes + NUL_BYTES);
         }
         let digits = line.strip_prefix(b"content-length:").unwrap_or_default();
-        // `content-length` is the last header.
-        body = String::from_utf8_lossy(digits).trim_end().parse().unwrap_or(0);
+        // `content-length` is the last header, so no other line overwrites its value.
+        body_bytes = String::from_utf8_lossy(digits).trim_end().parse::<usize>().unwrap_or(0);
     }
     output.len()
 }
@@ -91,7 +97,8 @@ struct Escaper<'a> {
 
 impl Escaper<'_> {
     fn put(&mut self, text: &str) {
-        let (bytes, mut start) = (text.as_bytes(), 0);
+        let bytes = text.as_bytes();
+        let mut start = 0;
         for (at, byte) in bytes.iter().enumerate() {
             let escaped = match byte {
                 0 => "\u{fffd}",

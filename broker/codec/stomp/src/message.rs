@@ -40,7 +40,10 @@ pub struct MessageId {
 impl MessageId {
     /// The delivery that an `ACK` or `NACK` names.
     pub fn of(frame: &Frame) -> Result<MessageId, Exception> {
-        let text = frame.header("message-id").map_or_else(|| frame.required("id"), Ok)?;
+        let text = match frame.header("message-id") {
+            Some(text) => text,
+            None => frame.required("id")?,
+        };
         MessageId::parse(text).ok_or_else(|| invalid("id", text, "the message-id of a MESSAGE"))
     }
 
@@ -64,10 +67,7 @@ impl fmt::Display for MessageId {
 pub fn properties_of(send: &Frame) -> Result<BasicProperties, Exception> {
     let mut properties = BasicProperties::default();
     for (name, value) in &send.headers {
-        let short = || match value.len() <= SHORT_STRING_BYTES_MAX {
-            true => Ok(Some(Bytes::copy_from_slice(value.as_bytes()))),
-            false => Err(invalid(name, value, "at most 255 bytes")),
-        };
+        let short = || short_string(name, value).map(Some);
         match name.as_str() {
             "amqp-message-id" => properties.message_id = short()?,
             "app-id" => properties.app_id = short()?,
@@ -89,6 +89,13 @@ pub fn properties_of(send: &Frame) -> Result<BasicProperties, Exception> {
         }
     }
     Ok(properties)
+}
+
+fn short_string(name: &str, value: &str) -> Result<Bytes, Exception> {
+    if value.len() > SHORT_STRING_BYTES_MAX {
+        return Err(invalid(name, value, "at most 255 bytes"));
+    }
+    Ok(Bytes::copy_from_slice(value.as_bytes()))
 }
 
 /// A `MESSAGE` frame.
@@ -116,8 +123,10 @@ impl Outgoing<'_> {
         }
         frame.header("redelivered", self.redelivered);
         write_properties(&mut frame, self.properties);
-        for (name, field) in self.properties.headers.iter().flat_map(|table| &table.0) {
-            write_field(&mut frame, name, field);
+        if let Some(headers) = &self.properties.headers {
+            for (name, field) in &headers.0 {
+                write_field(&mut frame, name, field);
+            }
         }
         frame.finish_with(self.body);
     }

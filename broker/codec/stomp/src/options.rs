@@ -79,10 +79,15 @@ impl QueueOptions {
                 arguments.set(name, argument(spec.kind, name, value)?);
             }
         }
+        let mut durable = frame.flag("durable")?;
+        // `persistent:true` is the older spelling.
+        let is_persistent = frame.flag("persistent")? == Some(true);
+        if durable.is_none() && is_persistent {
+            durable = Some(true);
+        }
         Ok(QueueOptions {
             name: frame.header("x-queue-name").map(str::to_owned),
-            // `persistent:true` is the older spelling.
-            durable: frame.flag("durable")?.or(frame.flag("persistent")?.filter(|set| *set)),
+            durable,
             auto_delete: frame.flag("auto-delete")?,
             exclusive: frame.flag("exclusive")?,
             arguments,

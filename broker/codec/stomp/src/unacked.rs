@@ -37,14 +37,16 @@ impl Unacked {
     /// which is nothing if `id` is not there.
     pub fn remove(&mut self, id: u64, cumulative: bool) -> Vec<Range<u64>> {
         let Some((run, at)) = self.run_of(id) else { return Vec::new() };
+        // The run is split: the ids on either side of the removed ones are inserted again.
         self.runs.remove(&run.start);
         self.count -= run.end - run.start;
         self.insert(id + 1..run.end, at);
         let first = if cumulative { run.start } else { id };
         self.insert(run.start..first, at);
         let mut removed = Vec::new();
-        while let Some(earlier) =
-            self.runs.first_entry().filter(|one| cumulative && *one.key() < id)
+        while cumulative
+            && let Some(earlier) = self.runs.first_entry()
+            && *earlier.key() < id
         {
             let (start, (end, _)) = earlier.remove_entry();
             self.count -= end - start;

@@ -6,23 +6,27 @@ use mqtt_proto::{Protocol, v3, v5};
 
 use super::{CONTROL_BYTES_MAX, check_text, forwarded, parse, take_body, unexpected};
 use crate::error::{require, truncated};
+use crate::fixed_header::CONNECT;
 use crate::{Connect, Error, Message, Reason, Version, Will, varint};
 
-pub(super) const CONNECT: u8 = 0x10;
+/// A bit of the connect flags, which follow the protocol's name and level.
 const WILL_RETAIN: u8 = 0x20;
 
 /// The version in which to answer the CONNECT that starts `input`, even if it is invalid. An
 /// unknown version gets the answer of 3.1.1.
 pub fn version_of(input: &[u8]) -> Version {
-    let protocol = input.strip_prefix(&[CONNECT]).and_then(|rest| {
-        let (_, mut offset) = varint::read(rest).ok()??;
-        Protocol::decode(rest, &mut offset).ok()
-    });
-    match protocol {
+    match protocol_of(input) {
         Some(Protocol::V310) => Version::V31,
         Some(Protocol::V311) | None => Version::V311,
         Some(Protocol::V500) => Version::V5,
     }
+}
+
+fn protocol_of(input: &[u8]) -> Option<Protocol> {
+    let rest = input.strip_prefix(&[CONNECT])?;
+    let Ok(Some((_length, width))) = varint::read(rest) else { return None };
+    let mut offset = width;
+    Protocol::decode(rest, &mut offset).ok()
 }
 
 /// Removes a connection's first packet from `input`, if it is complete.
@@ -42,7 +46,8 @@ pub fn decode_connect(input: &mut BytesMut) -> Result<Option<Connect>, Error> {
     } else {
         let mut offset = 0;
         Protocol::decode(&body, &mut offset)?;
-        let retains = body.get(offset).ok_or_else(truncated)? & WILL_RETAIN != 0;
+        let flags = *body.get(offset).ok_or_else(truncated)?;
+        let retains = flags & WILL_RETAIN != 0;
         require(!retains, Reason::MalformedPacket, "Will Retain is set without a will")?;
     }
     Ok(Some(connect))
@@ -62,10 +67,8 @@ impl Connect {
             Version::V5 => true,
         };
         let id = &self.client_id;
-        if (id.is_empty() && !may_assign)
-            || id.len() > NAME_BYTES_MAX
-            || id.contains(char::is_control)
-        {
+        let is_missing = id.is_empty() && !may_assign;
+        if is_missing || id.len() > NAME_BYTES_MAX || id.contains(char::is_control) {
             let text =
                 format!("a client id needs 1 to {NAME_BYTES_MAX} bytes and no control characters");
             return Err(Reason::ClientIdNotValid.because(text));

@@ -7,12 +7,18 @@ use super::{check_text, parse, unexpected};
 use crate::error::{invalid_filter, require};
 use crate::{Ack, Error, Packet, Reason, Subscribe};
 
+/// The reason code of an acknowledgement in MQTT 3, which cannot fail.
+const SUCCESS: u8 = 0;
+
+/// The reason codes from this one on report a failure.
+const FIRST_FAILURE_CODE: u8 = 0x80;
+
 pub(super) fn decode_v3(first: u8, body: &[u8]) -> Result<Packet, Error> {
     match parse::<v3::Header>(first, body)? {
-        v3::Packet::Puback(id) => Ok(ack(Ack::Puback, id, 0)),
-        v3::Packet::Pubrec(id) => Ok(ack(Ack::Pubrec, id, 0)),
-        v3::Packet::Pubrel(id) => Ok(ack(Ack::Pubrel, id, 0)),
-        v3::Packet::Pubcomp(id) => Ok(ack(Ack::Pubcomp, id, 0)),
+        v3::Packet::Puback(id) => Ok(ack(Ack::Puback, id, SUCCESS)),
+        v3::Packet::Pubrec(id) => Ok(ack(Ack::Pubrec, id, SUCCESS)),
+        v3::Packet::Pubrel(id) => Ok(ack(Ack::Pubrel, id, SUCCESS)),
+        v3::Packet::Pubcomp(id) => Ok(ack(Ack::Pubcomp, id, SUCCESS)),
         v3::Packet::Subscribe(v3::Subscribe { pid, topics }) => {
             let options = |qos| SubscriptionOptions {
                 retain_as_published: false,
@@ -65,7 +71,7 @@ pub(super) fn decode_v5(first: u8, body: &[u8]) -> Result<Packet, Error> {
 }
 
 fn ack(step: Ack, id: Pid, reason_code: u8) -> Packet {
-    Packet::Ack { step, id: id.value(), is_failure: reason_code >= 0x80 }
+    Packet::Ack { step, id: id.value(), is_failure: reason_code >= FIRST_FAILURE_CODE }
 }
 
 fn subscribe(
@@ -92,5 +98,5 @@ fn unsubscribe(id: Pid, filters: &[TopicFilter]) -> Result<Packet, Error> {
 /// The library accepts text after a `+` in the last level, against MQTT-4.7.1-2.
 fn checked(filter: &TopicFilter) -> Result<String, Error> {
     let is_valid = filter.split('/').all(|level| level == "+" || !level.contains('+'));
-    is_valid.then(|| filter.to_string()).ok_or_else(invalid_filter)
+    if is_valid { Ok(filter.to_string()) } else { Err(invalid_filter()) }
 }

@@ -19,12 +19,14 @@ use mqtt_proto::v5::UserProperty;
 pub use self::connect::{decode_connect, version_of};
 pub(crate) use self::publish::forwarded;
 use crate::error::require;
+use crate::fixed_header::{CONNECT, DUP, PACKET_ID_BYTES, PUBACK, PUBLISH, packet_type, qos};
 use crate::{Ack, Error, Packet, Reason, Version, varint};
 
 /// The limit for every packet but PUBLISH. Parsed lists take many times their encoded size.
 const CONTROL_BYTES_MAX: usize = 128 * 1024;
 
-const DUP: u8 = 0x08;
+/// The size of a PUBACK that has only a packet id.
+const PLAIN_PUBACK_BYTES: usize = 4;
 
 /// Removes the first packet from `input`, if it is complete. A payload shares `input`'s memory.
 ///
@@ -36,32 +38,35 @@ pub fn decode(
     bytes_max: usize,
 ) -> Result<Option<Packet>, Error> {
     // Hot path: a subscriber answers every QoS 1 message with this packet.
-    if let [0x40, 2, high, low, ..] = input[..]
+    if let [PUBACK, PACKET_ID_BYTES, high, low, ..] = input[..]
         && let id @ 1.. = u16::from_be_bytes([high, low])
     {
-        input.advance(4);
+        input.advance(PLAIN_PUBACK_BYTES);
         return Ok(Some(Packet::Ack { step: Ack::Puback, id, is_failure: false }));
     }
     let Some(&first) = input.first() else { return Ok(None) };
-    // Parsing it could fail with a code that no DISCONNECT may carry (MQTT-3.1.0-2).
-    if first == connect::CONNECT {
+    // Parsing a second CONNECT could fail with a code that no DISCONNECT may carry (MQTT-3.1.0-2).
+    if first == CONNECT {
         return Err(unexpected(first));
     }
     let is_publish = publish_qos(input).is_some();
     let bytes_max = if is_publish { bytes_max } else { bytes_max.min(CONTROL_BYTES_MAX) };
     let Some(body) = take_body(input, version, bytes_max)? else { return Ok(None) };
-    Ok(Some(match version {
+    let packet = match version {
         _ if is_publish => Packet::Publish(publish::decode(first, body.freeze(), version)?),
         // MQTT 3.1 also sets DUP on a repeated PUBREL, SUBSCRIBE or UNSUBSCRIBE.
         Version::V31 => control::decode_v3(first & !DUP, &body)?,
         Version::V311 => control::decode_v3(first, &body)?,
         Version::V5 => control::decode_v5(first, &body)?,
-    }))
+    };
+    Ok(Some(packet))
 }
 
 /// The QoS of the packet that starts `input`, if that is a PUBLISH. It need not be complete.
 pub fn publish_qos(input: &[u8]) -> Option<u8> {
-    input.first().filter(|first| *first >> 4 == 3).map(|first| (first >> 1) & 3)
+    let first = *input.first()?;
+    let is_publish = packet_type(first) == packet_type(PUBLISH);
+    is_publish.then_some(qos(first))
 }
 
 /// Removes the first packet from a nonempty `input` if it is complete, and returns its body.
@@ -109,5 +114,6 @@ fn check_text(text: Option<&Arc<str>>, properties: &[UserProperty]) -> Result<()
 }
 
 fn unexpected(first: u8) -> Error {
-    Reason::ProtocolError.because(format!("a packet of type {} is not allowed now", first >> 4))
+    let text = format!("a packet of type {} is not allowed now", packet_type(first));
+    Reason::ProtocolError.because(text)
 }

@@ -8,15 +8,15 @@ use bytes::Bytes;
 use mqtt_proto::v5::PublishProperties;
 use mqtt_proto::{Encodable, Pid, v3, v5};
 
-use super::{DUP, check_text, parse, unexpected};
+use super::{check_text, parse, unexpected};
 use crate::error::{require, truncated};
+use crate::fixed_header::{DUP, PACKET_ID_BYTES, qos};
 use crate::message::PROPERTIES_BYTES_MAX;
 use crate::{Error, Message, Publish, Reason, Version, varint};
 
-const QOS: u8 = 0x06;
-
 pub(super) fn decode(first: u8, mut body: Bytes, version: Version) -> Result<Publish, Error> {
-    require(first & (DUP | QOS) != DUP, Reason::MalformedPacket, "DUP is set at QoS 0")?;
+    let is_dup = first & DUP != 0;
+    require(!is_dup || qos(first) > 0, Reason::MalformedPacket, "DUP is set at QoS 0")?;
     let head = body.split_to(payload_offset(first, &body, version)?);
     let (qos_pid, retain, topic, properties) = if version == Version::V5 {
         let v5::Packet::Publish(publish) = parse::<v5::Header>(first, &head)? else {
@@ -29,15 +29,20 @@ pub(super) fn decode(first: u8, mut body: Bytes, version: Version) -> Result<Pub
         };
         (publish.qos_pid, publish.retain, publish.topic_name, PublishProperties::default())
     };
-    let (alias, expiry_s) = (properties.topic_alias, properties.message_expiry_interval);
-    let (qos, properties) = (qos_pid.qos() as u8, forwarded(properties)?);
+    let alias = properties.topic_alias;
+    let expiry_s = properties.message_expiry_interval;
+    let properties = forwarded(properties)?;
+    let qos = qos_pid.qos() as u8;
     let message = Message { topic, qos, retain, expiry_s, properties, payload: body };
     Ok(Publish { id: qos_pid.pid().map_or(0, Pid::value), alias, message })
 }
 
 fn payload_offset(first: u8, body: &[u8], version: Version) -> Result<usize, Error> {
     let topic_bytes = u16::from_be_bytes(*body.first_chunk().ok_or_else(truncated)?);
-    let mut offset = 2 + usize::from(topic_bytes) + if first & QOS == 0 { 0 } else { 2 };
+    let mut offset = size_of::<u16>() + usize::from(topic_bytes);
+    if qos(first) > 0 {
+        offset += usize::from(PACKET_ID_BYTES);
+    }
     if version == Version::V5 {
         let rest = body.get(offset..).unwrap_or_default();
         let (length, width) = varint::read(rest)?.ok_or_else(truncated)?;

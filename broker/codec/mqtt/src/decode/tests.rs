@@ -3,6 +3,10 @@
 use super::*;
 use crate::Connect;
 use crate::Reason::{MalformedPacket, ProtocolError, TopicNameInvalid};
+use crate::fixed_header::DISCONNECT;
+
+const PACKET_BYTES_MAX: usize = 1024 * 1024;
+const PUBREL_WITH_DUP: u8 = Ack::Pubrel as u8 | DUP;
 
 fn framed(first: u8, body: &[u8]) -> BytesMut {
     let mut packet = BytesMut::from(&[first][..]);
@@ -17,7 +21,7 @@ fn packet(version: Version, first: u8, body: &[u8]) -> Result<Packet, Reason> {
 }
 
 fn connect(body: &[u8]) -> Result<Connect, Error> {
-    let connect = decode_connect(&mut framed(0x10, body))?.unwrap();
+    let connect = decode_connect(&mut framed(CONNECT, body))?.unwrap();
     connect.check_supported().map(|()| connect)
 }
 
@@ -26,13 +30,18 @@ fn a_publish_is_decoded_once_its_last_byte_has_arrived() {
     let mut input = framed(0x35, b"\0\x03a/b\0\x07\x08\x02\0\0\0\x09\x23\0\x02body");
     for length in 0..input.len() {
         let mut part = BytesMut::from(&input[..length]);
-        assert_eq!(decode(&mut part, Version::V5, 100), Ok(None));
+        assert_eq!(decode(&mut part, Version::V5, PACKET_BYTES_MAX), Ok(None));
         assert_eq!((part.len(), part.capacity()), (length, length));
     }
-    let Ok(Some(Packet::Publish(publish))) = decode(&mut input, Version::V5, 100) else { panic!() };
+    let decoded = decode(&mut input, Version::V5, PACKET_BYTES_MAX);
+    let Ok(Some(Packet::Publish(publish))) = decoded else { panic!("{decoded:?}") };
     let message = publish.message;
-    assert_eq!((publish.id, publish.alias, message.expiry_s), (7, Some(2), Some(9)));
-    assert_eq!((&*message.topic, message.qos, message.retain), ("a/b", 2, true));
+    assert_eq!(publish.id, 7);
+    assert_eq!(publish.alias, Some(2));
+    assert_eq!(message.expiry_s, Some(9));
+    assert_eq!(&*message.topic, "a/b");
+    assert_eq!(message.qos, 2);
+    assert!(message.retain);
     assert_eq!((message.properties, &message.payload[..]), (None, &b"body"[..]));
     assert!(input.is_empty());
 }
@@ -45,7 +54,8 @@ fn an_invalid_length_is_refused_before_the_body_arrives() {
         (b"\x30\x80\x80\x80\x80", MalformedPacket),
         (b"\x30\x85\x00", MalformedPacket),
     ] {
-        assert_eq!(decode(&mut start.into(), Version::V5, 1 << 20).unwrap_err().reason, reason);
+        let error = decode(&mut start.into(), Version::V5, PACKET_BYTES_MAX).unwrap_err();
+        assert_eq!(error.reason, reason);
     }
 }
 
@@ -109,14 +119,14 @@ fn mqtt_3_1_keeps_its_session_forever_and_may_repeat_a_pubrel() {
     let connect = connect(b"\0\x06MQIsdp\x03\0\0\x05\0\x01c").unwrap();
     assert_eq!((connect.version, connect.session_expiry_s), (Version::V31, u32::MAX));
     let pubrel = Packet::Ack { step: Ack::Pubrel, id: 1, is_failure: false };
-    assert_eq!(packet(Version::V31, 0x6a, b"\0\x01"), Ok(pubrel));
-    assert_eq!(packet(Version::V311, 0x6a, b"\0\x01"), Err(MalformedPacket));
+    assert_eq!(packet(Version::V31, PUBREL_WITH_DUP, b"\0\x01"), Ok(pubrel));
+    assert_eq!(packet(Version::V311, PUBREL_WITH_DUP, b"\0\x01"), Err(MalformedPacket));
 }
 
 #[test]
 fn only_a_normal_disconnect_discards_the_will() {
     for (body, with_will) in [(&b""[..], false), (b"\0", false), (b"\x04", true), (b"\x80", true)] {
         let expected = Packet::Disconnect { with_will, session_expiry_s: None };
-        assert_eq!(packet(Version::V5, 0xe0, body), Ok(expected));
+        assert_eq!(packet(Version::V5, DISCONNECT, body), Ok(expected));
     }
 }

@@ -14,6 +14,10 @@ use super::export::from_amqp;
 use super::{EXACT_PROPERTIES, REPLY_TO_TOPIC, encode, is_reserved};
 use crate::{Connect, Error, Message, Reason, Version, topic};
 
+/// The AMQP delivery modes.
+const TRANSIENT: u8 = 1;
+const PERSISTENT: u8 = 2;
+
 /// A message without its payload, in native form.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Imported {
@@ -26,9 +30,16 @@ pub struct Imported {
 #[derive(Debug)]
 pub struct Importer {
     client_id: Option<Arc<str>>,
-    /// The QoS, retain flag and headers of the last message whose headers depend on nothing else.
-    /// Most clients send only such messages.
-    plain: Option<(u8, bool, Option<Bytes>)>,
+    /// The headers of the last plain message. Most clients send only such messages.
+    plain: Option<PlainHeaders>,
+}
+
+/// The headers of a *plain* message, which depend only on its QoS and retain flag.
+#[derive(Debug)]
+struct PlainHeaders {
+    qos: u8,
+    retain: bool,
+    headers: Option<Bytes>,
 }
 
 impl Importer {
@@ -49,11 +60,13 @@ impl Importer {
         let is_plain = message.properties.is_none()
             && message.expiry_s.is_none()
             && !message.topic.contains('.');
-        if let Some((qos, retain, headers)) = &self.plain
-            && is_plain
-            && (*qos, *retain) == (message.qos, message.retain)
+        if is_plain
+            && let Some(cached) = &self.plain
+            && cached.qos == message.qos
+            && cached.retain == message.retain
         {
-            let (headers, properties) = (headers.clone(), Properties::default());
+            let headers = cached.headers.clone();
+            let properties = Properties::default();
             return Ok(Imported { routing_key, headers, properties });
         }
         let mut encoded = BytesMut::new();
@@ -61,14 +74,15 @@ impl Importer {
         let native = bellwether_amqp::message::import(&encoded.freeze(), None)
             .map_err(|refusal| Reason::ImplementationSpecific.because(refusal.text))?;
         if is_plain {
-            self.plain = Some((message.qos, message.retain, native.headers.clone()));
+            let headers = native.headers.clone();
+            self.plain = Some(PlainHeaders { qos: message.qos, retain: message.retain, headers });
         }
         Ok(Imported { routing_key, headers: native.headers, properties: native.properties })
     }
 
     fn amqp_properties(&self, message: &Message) -> BasicProperties {
         let mut amqp = message.properties.as_deref().map(to_amqp).unwrap_or_default();
-        amqp.delivery_mode = Some(if message.qos == 0 { 1 } else { 2 });
+        amqp.delivery_mode = Some(if message.qos == 0 { TRANSIENT } else { PERSISTENT });
         let ttl_ms = message.expiry_s.map(|seconds| (u64::from(seconds) * 1000).min(TTL_MS_MAX));
         amqp.expiration = ttl_ms.map(|ms| ms.to_string().into());
         // Each header is written only if the routing key and the delivery mode do not imply it.

@@ -10,7 +10,8 @@ use super::*;
 use crate::{Message, varint};
 
 pub(crate) fn message(topic: &str) -> Message {
-    let (topic, payload) = (topic.try_into().unwrap(), Bytes::new());
+    let topic = topic.try_into().unwrap();
+    let payload = Bytes::new();
     Message { topic, qos: 1, retain: false, expiry_s: None, properties: None, payload }
 }
 
@@ -59,9 +60,13 @@ fn user_properties_arrive_but_cannot_set_reserved_headers() {
 
 #[test]
 fn the_largest_properties_leave_space_for_the_exact_topic() {
+    // A user property has an identifier and two lengths besides its name and value.
+    const USER_PROPERTY_BYTES: usize = 5;
+    // The list also has a length, and the Payload Format Indicator.
+    const OTHER_BYTES: usize = 5;
     let topic = ".".repeat(255);
     for width in [4, 250] {
-        let count = (PROPERTIES_BYTES_MAX - 5) / (5 + width);
+        let count = (PROPERTIES_BYTES_MAX - OTHER_BYTES) / (USER_PROPERTY_BYTES + width);
         let many = pairs((0..count).map(|number| (format!("{number:width$}"), "")));
         let headers = round_trip(&topic, PublishProperties { payload_is_utf8: Some(true), ..many });
         assert_eq!(headers.0[TOPIC], HeaderValue::Text(topic.clone()));

@@ -62,7 +62,8 @@ fn a_message_keeps_its_headers_but_cannot_forge_those_of_the_broker() {
     assert_eq!(headers.0.len(), 1);
     headers.set("user-id ", Field::text("admin"));
     headers.set("list", Field::Array(vec![Field::U8(1), Field::Bool(true)]));
-    let (id, mut out) = (MessageId { session: 10, subscription: 2, delivery: 3 }, BytesMut::new());
+    let id = MessageId { session: 10, subscription: 2, delivery: 3 };
+    let mut out = BytesMut::new();
     let message = Outgoing {
         id,
         subscription: Some("s"),

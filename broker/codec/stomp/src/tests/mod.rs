@@ -13,7 +13,8 @@ const BODY_BYTES_MAX: usize = 100;
 
 /// Decodes `bytes` as they arrive in reads of `step` bytes.
 fn decode(version: Version, bytes: &[u8], step: usize) -> Result<Vec<Frame>, Exception> {
-    let (mut decoder, mut input) = (Decoder::new(version, BODY_BYTES_MAX), BytesMut::new());
+    let mut decoder = Decoder::new(version, BODY_BYTES_MAX);
+    let mut input = BytesMut::new();
     let mut frames = Vec::new();
     for read in bytes.chunks(step) {
         input.extend_from_slice(read);
@@ -26,5 +27,7 @@ fn decode(version: Version, bytes: &[u8], step: usize) -> Result<Vec<Frame>, Exc
 
 /// The frame with this command and these header lines.
 fn frame(head: &str) -> Frame {
-    decode(Version::V1_2, format!("{head}\n\n\0").as_bytes(), 7).unwrap().remove(0)
+    const READ_BYTES: usize = 7;
+    let text = format!("{head}\n\n\0");
+    decode(Version::V1_2, text.as_bytes(), READ_BYTES).unwrap().remove(0)
 }
