@@ -18,9 +18,7 @@ use crate::retained::Retained;
 use crate::session::{Session, SessionId};
 use crate::snapshot::Sequence;
 use crate::store::{MessageId, Store};
-use crate::{
-    Answer, Command, ConnectionId, End, Event, Filter, Limits, LogError, NodeId, Record, Step,
-};
+use crate::{Answer, Command, ConnectionId, Event, Filter, Limits, LogError, NodeId, Record, Step};
 use nodes::Node;
 pub use reports::{SessionInfo, Totals};
 use subscriptions::Group;
