@@ -25,7 +25,8 @@ impl Link {
             Kind::Shovel(_) => format!("link: {name} -> {cluster}:{host}"),
             Kind::Queue(queue) => format!("federation: {name} -> {cluster}:{host}:{}", queue.queue),
             Kind::Exchange(exchange) => {
-                let (from, to) = (&exchange.upstream_exchange, &exchange.exchange);
+                let from = &exchange.upstream_exchange;
+                let to = &exchange.exchange;
                 format!("federation: {from} -> {cluster}:{host}:{to} ({name})")
             }
         })

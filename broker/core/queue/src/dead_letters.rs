@@ -66,7 +66,9 @@ impl DeadLetters {
     ) -> Option<DeadLetters> {
         let deferred = backlogs.dead_letters().len() + backlogs.moved().len();
         let mut dead = DeadLetters { waiting, transfer, backlogs, next_seq, count: 0 };
-        dead.is_valid().then_some(())?;
+        if !dead.is_valid() {
+            return None;
+        }
         dead.count = dead.waiting() + deferred + dead.transfer.as_ref().map_or(0, Transfer::count);
         Some(dead)
     }
@@ -144,7 +146,8 @@ impl DeadLetters {
         back: &[OffsetRange],
         gone: &mut Vec<OffsetRange>,
     ) -> Result<TransferOutcome, BrokenInvariant> {
-        let (post, mut outcome) = (self.take_transfer(base)?, TransferOutcome::default());
+        let post = self.take_transfer(base)?;
+        let mut outcome = TransferOutcome::default();
         for letter in &post.runs {
             let covers = |range: &OffsetRange| {
                 range.first <= letter.run.first && letter.run.end <= range.end

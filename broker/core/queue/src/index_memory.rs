@@ -19,7 +19,8 @@ impl Queue {
     /// An estimate of the indexes' memory, in constant time.
     #[must_use]
     pub fn index_bytes(&self) -> u64 {
-        let (state, groups) = (&self.state, &self.state.index.groups);
+        let state = &self.state;
+        let groups = &self.state.index.groups;
         state.scheduled.len() * DUE_TIME_BYTES
             + groups.behind().len() * MEMBER_BYTES
             + groups.len() as u64 * GROUP_BYTES

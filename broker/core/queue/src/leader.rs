@@ -138,7 +138,9 @@ impl LeaderState {
         match abandoned {
             Abandoned::Delivered(ranges) => ranges,
             Abandoned::Acquired(ranges) => {
-                ranges.into_iter().for_each(|run| self.release(run, state));
+                for run in ranges {
+                    self.release(run, state);
+                }
                 Vec::new()
             }
         }

@@ -158,7 +158,9 @@ impl OffsetSet {
 
     /// Chooses the smallest form for each part of the set.
     pub(crate) fn compress(&mut self) {
-        self.bitmaps.values_mut().for_each(|bitmap| _ = bitmap.optimize());
+        for bitmap in self.bitmaps.values_mut() {
+            bitmap.optimize();
+        }
     }
 
     /// Serializes the bitmaps in Roaring's portable format. Equal sets give equal bytes, regardless

@@ -132,7 +132,8 @@ fn check(
     if bellwether_journal::has_sparse_index(log.queue) {
         machine.compress_offsets();
     }
-    let (at, state) = (machine.applied(), Bytes::from(machine.checkpoint()));
+    let at = machine.applied();
+    let state = Bytes::from(machine.checkpoint());
     let what = "records that its replay reads are corrupt or missing".to_owned();
     Ok(Finding::Bridgeable(what, Checkpoint { at, high_watermark: at, state }))
 }
@@ -172,7 +173,8 @@ struct LossyReplay {
 
 impl LossyReplay {
     fn new(machine: Queue) -> LossyReplay {
-        let (lost, unidentified) = (OffsetSet::default(), OffsetSet::default());
+        let lost = OffsetSet::default();
+        let unidentified = OffsetSet::default();
         LossyReplay { machine, lost, unidentified, has_backup_steps: false }
     }
 

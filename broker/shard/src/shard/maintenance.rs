@@ -80,7 +80,9 @@ impl Shard {
                 streams.push(*id);
             }
         }
-        streams.into_iter().for_each(|id| self.checkpoint(id));
+        for id in streams {
+            self.checkpoint(id);
+        }
     }
 
     /// Moves leaderships to their preferred brokers, at most `LEADER_MOVES_MAX` at a time.

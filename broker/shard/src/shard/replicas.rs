@@ -39,7 +39,9 @@ impl Shard {
 
     pub(super) fn apply_queue_update(&mut self, update: QueueUpdate) {
         match update {
-            QueueUpdate::DefinitionUnsaved(id) => _ = self.unsaved.entry(id).or_default(),
+            QueueUpdate::DefinitionUnsaved(id) => {
+                self.unsaved.entry(id).or_default();
+            }
             QueueUpdate::DefinitionFailed(id, why) => {
                 self.context.environment.health.raise(HealthIssue::StoreFailed(why.clone()));
                 self.with_queue(id, |queue, ctx| queue.step(ctx, Event::StoreFailed { why }));

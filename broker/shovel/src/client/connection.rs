@@ -173,7 +173,8 @@ impl Connection {
     }
 
     pub fn publish(&mut self, message: &Delivery, mandatory: bool) {
-        let (exchange, routing_key) = (message.exchange.clone(), message.routing_key.clone());
+        let exchange = message.exchange.clone();
+        let routing_key = message.routing_key.clone();
         self.send(&Method::BasicPublish { exchange, routing_key, mandatory, immediate: false });
         encode_content(self.transport.output(), CHANNEL, self.frame_max, &message.body, |out| {
             out.extend_from_slice(&message.properties);

@@ -94,7 +94,9 @@ impl Dispatcher {
 
     pub fn cancel(&mut self, key: u64) {
         let Some(terms) = self.consumers.terms_mut(key) else { return };
-        (terms.prefetch, terms.passive, terms.cancelled) = (0, true, true);
+        terms.prefetch = 0;
+        terms.passive = true;
+        terms.cancelled = true;
         match &mut self.single {
             Some(single) => single.on_cancelled(&mut self.consumers, key),
             None => self.relist(key),
@@ -217,7 +219,9 @@ impl Dispatcher {
     fn relist(&mut self, key: u64) {
         match &mut self.single {
             Some(single) => single.relist(&mut self.consumers, key),
-            None => _ = self.consumers.relist(key, true),
+            None => {
+                self.consumers.relist(key, true);
+            }
         }
     }
 }

@@ -143,7 +143,8 @@ impl SingleActive {
         }
         self.demotions += 1;
         if let Some(candidate) = self.candidates.get_mut(&key) {
-            (candidate.demoted, candidate.may_be_hung) = (self.demotions, true);
+            candidate.demoted = self.demotions;
+            candidate.may_be_hung = true;
         }
         self.activate_next(consumers);
         if self.active != Some(key) {

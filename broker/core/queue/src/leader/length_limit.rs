@@ -37,7 +37,8 @@ impl LeaderState {
         for_dead_letters: bool,
         after_dispatch: bool,
     ) -> Option<String> {
-        let (limit, uncommitted_messages) = (self.length.limit(), self.length.uncommitted());
+        let limit = self.length.limit();
+        let uncommitted_messages = self.length.uncommitted();
         if !limit.reject_publish || limit.is_unlimited() {
             return None;
         }

@@ -80,7 +80,9 @@ impl Queue {
         let held = self.held_by(key);
         self.recall(key, &held);
         if let Some(serving) = &mut self.serving {
-            held.into_iter().for_each(|run| serving.window.mark(run));
+            for run in held {
+                serving.window.mark(run);
+            }
         }
     }
 

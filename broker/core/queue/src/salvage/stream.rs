@@ -80,7 +80,8 @@ impl Numbering {
 
     /// Lays out the stream in `salvaged`, whose state still includes the `lost` messages.
     pub fn finish(mut self, salvaged: &mut Salvaged, lost: &OffsetSet, usage: LogUse) {
-        let (queue, applied) = (&salvaged.queue, salvaged.queue.applied());
+        let queue = &salvaged.queue;
+        let applied = salvaged.queue.applied();
         if salvaged.report.may_lack_tail {
             let tail = (TAIL_SECONDS * self.messages_per_second_max).max(TAIL_MESSAGES_MIN);
             self.add_gap(queue, OffsetRange::new(applied, applied.plus(tail)));

@@ -19,7 +19,9 @@ pub fn prepare(state: &mut State, transfer: &Transfer) -> bool {
         if letter.why != RemovalReason::Moved {
             let mut gone = Vec::new();
             state.remove_messages(&[letter.run], &mut gone);
-            gone.into_iter().for_each(|run| state.dead_letters.add(letter.why, run));
+            for run in gone {
+                state.dead_letters.add(letter.why, run);
+            }
         }
     }
     transfer.runs.iter().all(|letter| match letter.why {
@@ -39,7 +41,8 @@ pub fn recall_current(state: &mut State) -> u64 {
 /// Recalls all transfers if one of them includes a `lost` message. Returns how many messages that
 /// concerns.
 pub fn recall_if_lost(state: &mut State, lost: &OffsetSet) -> u64 {
-    let (current, backlogs) = (state.dead_letters.current(), state.dead_letters.backlogs());
+    let current = state.dead_letters.current();
+    let backlogs = state.dead_letters.backlogs();
     let posted = current.into_iter().flat_map(|transfer| &transfer.runs).map(|letter| letter.run);
     let runs = posted.chain(backlogs.runs().map(|(_, deferred)| deferred.run));
     let lost_messages: u64 = runs.map(|run| lost.count_in(run)).sum();

@@ -19,7 +19,9 @@ fn provisional(from_ms: u64, offset_ms: i64) -> ClockOffset {
 
 fn offsets(changes: impl IntoIterator<Item = ClockOffset>) -> ClockOffsets {
     let mut offsets = ClockOffsets::default();
-    changes.into_iter().for_each(|change| offsets.apply(change));
+    for change in changes {
+        offsets.apply(change);
+    }
     offsets
 }
 

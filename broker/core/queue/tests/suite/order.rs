@@ -109,7 +109,9 @@ fn successor_waits_for_the_messages_of_a_cancelled_single_active_consumer() {
             "a get or a removal must not wait for a client"
         );
         match ending {
-            "leave" => _ = queue.leaves("a"),
+            "leave" => {
+                queue.leaves("a");
+            }
             "requeue" => queue.returns("a", &[(1, 2)]),
             _ => queue.acks("a", &[(1, 2)]).unwrap(),
         }
@@ -137,7 +139,9 @@ fn successor_does_not_wait_for_a_message_that_expired_before_it_was_sent() {
     queue.queue.set_ack_timeout(key, 10);
     queue.queue.start_ack_timer(key, range(1, 2), 0);
     let (_, late) = queue.queue.revoke_timed_out(100).remove(0);
-    queue.queue.requeue(late, 0).into_iter().for_each(|record| queue.append(record));
+    for record in queue.queue.requeue(late, 0) {
+        queue.append(record);
+    }
     assert_eq!(queue.advance_to(2_000).queue.revoke_expired(key, range(2, 3)), [range(2, 3)]);
     assert_eq!(queue.delivers(), [again("b", 1, 2, 1)]);
 }

@@ -56,7 +56,8 @@ fn transfer(seq: u64, first: u64, end: u64) -> Record {
 
 /// Salvages a log that starts at offset 0, and checks that the result is a valid checkpoint.
 fn salvage(usage: LogUse, log: &[(Record, Left)]) -> Salvaged {
-    let (mut salvage, mut base) = (Salvage::new(Queue::new(), usage), Offset(0));
+    let mut salvage = Salvage::new(Queue::new(), usage);
+    let mut base = Offset(0);
     for (record, left) in log {
         let batch = Batch::encode(id(), Epoch(1), base, record);
         match left {
@@ -117,7 +118,9 @@ fn transfer_with_a_lost_message_starts_again_without_it() {
 
 #[test]
 fn lost_message_leaves_nothing_behind_in_a_queue_with_groups_priorities_and_schedules() {
-    let (group, due_ms, expires_ms) = (Some(GroupId(5)), Some(99), Some(999));
+    let group = Some(GroupId(5));
+    let due_ms = Some(99);
+    let expires_ms = Some(999);
     let mark = MessageAttributes { count: 2, bytes: 4, priority: 3, group, due_ms, expires_ms };
     let record = enqueue_with(2, vec![mark]);
     let log = [

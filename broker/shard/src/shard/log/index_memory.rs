@@ -90,7 +90,8 @@ impl ReplicatedLog {
             true => ("stream", "shorten its retention"),
             false => ("queue", "consume or purge its messages"),
         };
-        let (name, kib) = (self.name(), self.index_memory.charge.bytes().div_ceil(1024));
+        let name = self.name();
+        let kib = self.index_memory.charge.bytes().div_ceil(1024);
         let text = format!(
             "the indexes of {kind} {name} take {kib} KiB, more than its share of its leader's memory (queue_indexes); {remedy} or raise the broker's memory-limit, then send again"
         );
@@ -99,7 +100,8 @@ impl ReplicatedLog {
 
     /// Charges a record that was just appended and ends at `end`.
     pub(super) fn charge_admitted(&mut self, enqueue: &Enqueue, end: Offset) {
-        let (memory, bytes) = (&mut self.index_memory, Queue::index_bytes_of(enqueue));
+        let memory = &mut self.index_memory;
+        let bytes = Queue::index_bytes_of(enqueue);
         if bytes > 0 {
             memory.admitted.push_back((end, bytes));
             memory.admitted_bytes += bytes;

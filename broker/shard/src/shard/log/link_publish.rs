@@ -19,13 +19,16 @@ impl ReplicatedLog {
             Ok(missing) => missing,
             Err(error) => return ctx.outcome(&publish.origin, publish.token, Err(error)),
         };
-        let (first, messages) = (publish.first, publish.messages.clone());
+        let first = publish.first;
+        let messages = publish.messages.clone();
         let mut duplicates = u64::from(messages.count());
         for run in missing {
             // Both numbers are within the count of messages, which is a `u32`.
-            let (skip, count) = ((run.first.0 - first.0) as u32, run.count() as u32);
+            let skip = (run.first.0 - first.0) as u32;
+            let count = run.count() as u32;
             if count < messages.count() {
-                (publish.first, publish.messages) = (Seq(run.first.0), messages.slice(skip, count));
+                publish.first = Seq(run.first.0);
+                publish.messages = messages.slice(skip, count);
             }
             self.enqueue(ctx, &publish, 0);
             duplicates -= run.count();

@@ -205,7 +205,8 @@ impl ReplicatedLog {
     /// Ends the fetch, and drops its parts that are still under way.
     pub(super) fn cancel_snapshot(&mut self, ctx: &mut ShardContext) {
         self.abandon_snapshot(ctx);
-        (self.snapshot.guard, self.snapshot.ticket) = (None, ctx.next_ticket());
+        self.snapshot.guard = None;
+        self.snapshot.ticket = ctx.next_ticket();
     }
 
     /// Whether a fetch was started and not cancelled since.
@@ -322,7 +323,8 @@ impl ReplicatedLog {
                 return Ok((earlier.holdings, earlier.refusals));
             }
             // A new leader learns only with its first commit how far its predecessor had come.
-            let (at, earlier_at) = (target.at, earlier.target.at);
+            let at = target.at;
+            let earlier_at = earlier.target.at;
             let lags = at < earlier_at && earlier.target.epochs.agrees_below(&target.epochs, at);
             if lags && earlier.try_refuse() {
                 self.snapshot.incoming = Some(earlier);
@@ -343,7 +345,8 @@ impl ReplicatedLog {
         holdings: &Holdings,
         state: Bytes,
     ) {
-        let (at, epochs) = (target.at, target.epochs.clone());
+        let at = target.at;
+        let epochs = target.epochs.clone();
         if holdings.has_staged() {
             ctx.guards.held(Guard::SnapshotContinued);
             return ctx.logs.restage_snapshot(self.id, at, epochs, state);
@@ -386,7 +389,8 @@ impl ReplicatedLog {
             incoming.refusals = 0;
             if !ctx.logs.has_space_for(incoming.holdings.add(&batch), headroom) {
                 let messages = incoming.holdings.beyond_log(&incoming.target);
-                let (epoch, each) = (incoming.epoch, incoming.holdings.message_bytes());
+                let epoch = incoming.epoch;
+                let each = incoming.holdings.message_bytes();
                 self.cancel_snapshot(ctx);
                 self.pause_snapshot(ctx, epoch, messages, each);
                 return Ok(());

@@ -175,7 +175,8 @@ impl ReplicatedLog {
         ctx: &mut ShardContext,
         leaders: &Queue,
     ) -> Option<Event> {
-        let (end, stored) = (ctx.logs.end(self.id), ctx.logs.live_bytes(self.id));
+        let end = ctx.logs.end(self.id);
+        let stored = ctx.logs.live_bytes(self.id);
         if leaders.applied() <= end || self.is_in_isr() || self.force_reply.is_some() {
             return None;
         }

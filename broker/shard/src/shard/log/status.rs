@@ -101,7 +101,8 @@ impl ReplicatedLog {
     /// Whether the ISR names this broker, but its replica has stopped or no longer has that
     /// member's log. Only another member or an operator can change that.
     pub fn is_unusable_isr_member(&self) -> bool {
-        let (replica, me) = (&self.replica, self.replica.member());
+        let replica = &self.replica;
+        let me = self.replica.member();
         let Some((state, _)) = replica.state() else { return false };
         let is_usable = state.isr.contains(&me)
             && !replica.awaits_snapshot()

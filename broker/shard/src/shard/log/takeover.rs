@@ -71,7 +71,8 @@ pub(super) struct Takeover {
 impl ReplicatedLog {
     /// Starts the takeover, unless no earlier leader can have had consumers.
     pub fn begin_takeover(&mut self, ctx: &ShardContext, rules: TakeoverRules) {
-        let (logged, epoch) = (self.machine().logged_consumers(), self.term().epoch());
+        let logged = self.machine().logged_consumers();
+        let epoch = self.term().epoch();
         // Attaches that arrive before `deliver_from` are held, so the short wait runs meanwhile.
         let since =
             if logged.is_some() { self.term().deliver_from().max(ctx.now) } else { ctx.now };
@@ -90,7 +91,8 @@ impl ReplicatedLog {
             ctx.environment.relays.await_consumers(*broker, self.id(), me, epoch);
         }
         let natives = logged.map(|logged| logged.native);
-        let (returned, unlogged_wait) = (BTreeSet::new(), rules.unlogged_wait);
+        let returned = BTreeSet::new();
+        let unlogged_wait = rules.unlogged_wait;
         if let Some(term) = &mut self.term {
             term.takeover = Some(Takeover {
                 since,
@@ -143,8 +145,10 @@ impl ReplicatedLog {
 
     /// Ends the takeover once every consumer has returned or is gone.
     pub fn advance_takeover(&mut self, ctx: &mut ShardContext) -> Option<TakeoverEnd> {
-        let (now, term) = (ctx.now, self.term.as_mut()?);
-        let (deliver_from, awaited) = (term.deliver_from(), term.takeover.as_mut()?);
+        let now = ctx.now;
+        let term = self.term.as_mut()?;
+        let deliver_from = term.deliver_from();
+        let awaited = term.takeover.as_mut()?;
         let is_late = now >= awaited.since + RELAY_WAIT_MAX;
         awaited.give_up_relays(|broker| {
             is_late

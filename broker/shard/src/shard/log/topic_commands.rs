@@ -33,7 +33,8 @@ impl ReplicatedLog {
         if !is_command || error.code != ErrorCode::DiskFull {
             return Err(error);
         }
-        let (stored, bytes) = (ctx.logs.live_bytes(self.id), publish.messages.len() as u64);
+        let stored = ctx.logs.live_bytes(self.id);
+        let bytes = publish.messages.len() as u64;
         let fits = stored + bytes <= *term.bytes_when_full.get_or_insert(stored) + GROWTH_BYTES_MAX
             && ctx.logs.disk_level() != DiskLevel::Starved
             && ctx.logs.has_space_for(bytes, Headroom::Ample);

@@ -68,7 +68,8 @@ fn written(records: &[Record], checkpointed: usize) -> (CrashDisk, Queue) {
     let disk = CrashDisk::default();
     let (mut logs, thread) = start(open(&disk).0);
     logs.create(QUEUE);
-    let (mut machine, mut checkpoint) = (Queue::new(), None);
+    let mut machine = Queue::new();
+    let mut checkpoint = None;
     let deadline = Instant::now() + Duration::from_secs(60);
     for (number, record) in (1..).zip(records) {
         logs.append(Batch::encode(QUEUE, Epoch(1), machine.applied(), record));

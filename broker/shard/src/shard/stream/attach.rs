@@ -223,7 +223,9 @@ impl Attach {
                 .is_some_and(|cursor| cursor.is_held && cursor.reader == Some(reader.id()));
             // Its previous attachment is still here if only the reader saw the connection break.
             let replaced = cursors.active(name).filter(|_| is_holder);
-            replaced.into_iter().for_each(|old| log.uncount_return(old));
+            if let Some(old) = replaced {
+                log.uncount_return(old);
+            }
             if let Some(old) = replaced.and_then(|old| readers.remove(&old)) {
                 old.sink()
                     .closed(ErrorBody::not_done(ErrorCode::Stale, "the reader has attached again"));

@@ -193,7 +193,8 @@ impl Cursors {
         ctx: &mut ShardContext,
         readers: &mut Readers,
     ) {
-        let (mut changes, mut settles) = (Vec::new(), std::mem::take(&mut self.unconfirmed));
+        let mut changes = Vec::new();
+        let mut settles = std::mem::take(&mut self.unconfirmed);
         for name in std::mem::take(&mut self.changed) {
             let Some(entry) = self.all.get_mut(&name) else {
                 changes.push((name, None));

@@ -393,7 +393,8 @@ impl Reader {
     fn skip_finished(&mut self) {
         let next = self.gaps.skip(self.next);
         if next > self.next {
-            (self.next, self.next_in_log) = (next, None);
+            self.next = next;
+            self.next_in_log = None;
         }
     }
 

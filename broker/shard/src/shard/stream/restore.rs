@@ -25,7 +25,8 @@ pub(super) fn prepare(
     log.check_takeover_is_over()?;
     log.check_import_is_committed()?;
     log.renew_pause(ctx, RESTORE_HOLDER)?;
-    let (name, machine) = (log.name(), log.machine());
+    let name = log.name();
+    let machine = log.machine();
     if !readers.is_empty() {
         let text = format!("stream {name} has readers; stop them during the restore");
         return Err(ErrorBody::not_done(ErrorCode::InUse, text));

@@ -20,7 +20,8 @@ async fn small_broker() -> (World, Arc<Metrics>) {
 
 /// Messages that take 8 bytes of index each.
 fn scheduled(count: usize) -> MessageBlock {
-    let (mut messages, later) = (MessageBlock::builder(), Some(Schedule::After(3_600_000)));
+    let mut messages = MessageBlock::builder();
+    let later = Some(Schedule::After(3_600_000));
     for _ in 0..count {
         messages.push_scheduled(None, b"body", Properties::default(), later);
     }
@@ -70,7 +71,9 @@ async fn indexes_are_charged_at_admission_and_released_with_the_replica() {
     let memory = &world.shard.context.environment.metrics.clone().memory;
     memory.set_limits(PoolLimits::split(64 * 1024, 1, 1));
     let producer = Arc::new(OutcomeRecorder::default());
-    (0..3).for_each(|token| world.publishes_all_for(&producer, token, scheduled(1_100)));
+    for token in 0..3 {
+        world.publishes_all_for(&producer, token, scheduled(1_100));
+    }
     assert_eq!(producer.sent(), [(2, Some((ErrorCode::QueueFull, Outcome::NotDone)))]);
     drop(world);
     assert_eq!((memory.held(Pool::Queues).get(), memory.replicas.get()), (0, 0));

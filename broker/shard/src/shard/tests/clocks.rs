@@ -34,7 +34,8 @@ impl World {
 
     /// Publishes a message, and returns the error code, if any.
     async fn schedules(&mut self, schedule: Schedule) -> Option<ErrorCode> {
-        let (producer, mut block) = (Arc::new(OutcomeRecorder::default()), MessageBlock::builder());
+        let producer = Arc::new(OutcomeRecorder::default());
+        let mut block = MessageBlock::builder();
         block.push_scheduled(None, b"", Properties::default(), Some(schedule));
         self.publishes_all_for(&producer, 0, block.finish());
         self.in_time(|_| producer.has_heard()).await;

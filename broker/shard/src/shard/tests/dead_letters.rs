@@ -128,7 +128,8 @@ async fn dead_letters_are_transferred_once_and_removed_when_delivered() {
     let letters = world.mail.letters.lock().unwrap().pop().unwrap();
     assert_eq!((letters.parts[0].count(), letters.source.exchange.as_str()), (3, "lost"));
     assert_eq!(world.dead(), (3, 0));
-    let (epoch, first) = (letters.epoch, letters.parts[0].first);
+    let epoch = letters.epoch;
+    let first = letters.parts[0].first;
     let delivered = |epoch, first| {
         let carried = TransferResult { epoch, first, backlog: None, unfinished: Vec::new() };
         ShardInput::TransferFinished { queue: QUEUE, carried }
@@ -197,7 +198,8 @@ async fn later_transfer_joins_the_backlog_instead_of_overtaking_it() {
     world.takes(&[Some(1); 3]).await.unwrap();
     world.mail.bound.store(1, Ordering::Relaxed);
     let refused = world.defers_next_transfer().await;
-    let (target, retry) = (refused.parts[0].routes[0][0], world.next_request().await);
+    let target = refused.parts[0].routes[0][0];
+    let retry = world.next_request().await;
     assert_eq!((retry.backlog, &retry.parts), (Some(target), &refused.parts));
     world.takes(&[Some(1); 2]).await.unwrap();
     let later = world.next_request().await;
@@ -232,7 +234,8 @@ async fn dead_letters_split_between_cache_and_disk_are_sent() {
         while letters < 60 {
             world.in_time(|world| world.posted() == 1).await;
             let request = sent(&world).unwrap();
-            let (transfer, batches) = (&request.parts[0], &request.batches);
+            let transfer = &request.parts[0];
+            let batches = &request.batches;
             let held: u32 = batches.iter().map(|batch| batch.count()).sum();
             assert_eq!(u64::from(held), transfer.count(), "{cache_bytes}");
             letters += transfer.count();
@@ -370,7 +373,8 @@ async fn transfer_numbers_follow_the_wall_clock_while_the_log_time_is_behind() {
             other => panic!("{other:?}"),
         }
     };
-    let (before, after) = (transfer_after(0), transfer_after(3_600_000));
+    let before = transfer_after(0);
+    let after = transfer_after(3_600_000);
     assert!(after.first.0 > before.first.0 + 3_600_000);
     assert_eq!(after.time_ms, before.time_ms, "the wall clock must age no message (G15)");
 }

@@ -78,7 +78,8 @@ async fn log_with_every_committed_record_is_never_discarded() {
 #[tokio::test]
 async fn mostly_live_log_is_kept_and_continues_when_the_disk_grows() {
     let (mut world, disk) = World::paused().await;
-    let (end, subscribed) = (world.stored_end(), world.subscription().number);
+    let end = world.stored_end();
+    let subscribed = world.subscription().number;
     world.probes(3 * end, end / 4);
     disk.set_capacity(None);
     world.until(|world| world.shard.context.logs.disk_level() == DiskLevel::Ok).await;

@@ -36,7 +36,8 @@ fn first_log() -> Vec<Batch> {
 }
 
 fn head(log: &[Batch]) -> SnapshotPart {
-    let (mut queue, mut epochs) = (Queue::new(), EpochHistory::default());
+    let mut queue = Queue::new();
+    let mut epochs = EpochHistory::default();
     for batch in log {
         queue.apply(batch.base(), &batch.record().unwrap(), &mut Vec::new()).unwrap();
         epochs.append(batch.epoch(), batch.base());
@@ -74,8 +75,12 @@ impl World {
 
     /// The leader of [`NEXT`] accepts the empty log, and streams its first batch.
     fn is_streamed_from_the_start(&mut self, high_watermark: Offset) {
-        let (number, last_epoch, end) = (self.subscription().number, None, Offset(0));
-        let (queue, epoch, batches) = (QUEUE, NEXT, first_log()[0].bytes().clone());
+        let number = self.subscription().number;
+        let last_epoch = None;
+        let end = Offset(0);
+        let queue = QUEUE;
+        let epoch = NEXT;
+        let batches = first_log()[0].bytes().clone();
         self.hears(Side::Dialed, PeerFrame::EpochEnd { queue, epoch, last_epoch, end, number });
         let run = AppendRun { queue, epoch, high_watermark, batches };
         self.hears(Side::Dialed, PeerFrame::Append(vec![run]));
@@ -130,7 +135,9 @@ async fn divergent_tail_never_stands_in_for_the_leaders_messages() {
         let mut world = World::holding(&first_log()[..3]);
         world.changes_leader(NEXT);
         if is_reconciled {
-            let (number, last_epoch, end) = (world.subscription().number, Some(EPOCH), Offset(5));
+            let number = world.subscription().number;
+            let last_epoch = Some(EPOCH);
+            let end = Offset(5);
             let answer = PeerFrame::EpochEnd { queue: QUEUE, epoch: NEXT, last_epoch, end, number };
             world.hears(Side::Dialed, answer);
         }

@@ -315,7 +315,8 @@ async fn move_waits_while_its_target_lacks_earlier_moved_messages() {
     let consumer = world.attaches_with(ConsumerTerms { moves: true, ..ConsumerTerms::default() });
     world.settles(1, Settlement::Move, (1, 2));
     world.defers_next_transfer().await;
-    let (retry, end) = (world.next_request().await, world.end());
+    let retry = world.next_request().await;
+    let end = world.end();
     world.settles(2, Settlement::Move, (2, 3));
     world.shard.turn(Instant::now(), WakeReason::Tick, [], []);
     assert_eq!((retry.backlog, world.end()), (Some(MOVE_TARGET), end));

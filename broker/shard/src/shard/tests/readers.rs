@@ -30,7 +30,8 @@ fn reader(id: u64, prefetch: u32) -> Read {
 impl Read {
     /// The reader after a failover. It holds the last messages that it received.
     fn returning(self, held: std::ops::Range<u64>, requeued: Option<u64>) -> Read {
-        let (next, requeued) = (Offset(held.end), requeued.map(Offset));
+        let next = Offset(held.end);
+        let requeued = requeued.map(Offset);
         let progress =
             ReadProgress { queue: STREAM, epoch: Epoch(1), next, is_active: true, requeued };
         let claim = (!held.is_empty()).then(|| OffsetRange::new(Offset(held.start), next));
@@ -110,7 +111,8 @@ async fn only_a_topic_log_is_trimmed_to_its_snapshot_cursor() {
         let mut stream = Served::with_id(queue, cluster).await;
         stream.fill(3).await;
         stream.fill(2).await;
-        let (name, cursor) = (topic_log::queue_name(), topic_log::SNAPSHOT_CURSOR.parse().unwrap());
+        let name = topic_log::queue_name();
+        let cursor = topic_log::SNAPSHOT_CURSOR.parse().unwrap();
         let set =
             BacklogRequest::SetCursor { queue: name.clone(), cursor, offset: Some(Offset(3)) };
         let mut last = None;

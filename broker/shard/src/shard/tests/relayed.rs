@@ -274,7 +274,8 @@ async fn second_runner_of_a_link_does_not_overtake_the_first() {
     let mut queue = Served::new(|_| {}).await;
     queue.publish(3);
     queue.commit().await;
-    let (first, second) = (queue.attach_link(1), queue.attach_link(2));
+    let first = queue.attach_link(1);
+    let second = queue.attach_link(2);
     assert_eq!((first.take(), second.take()), (vec![1, 2], vec![]));
     queue.detach(1);
     queue.commit().await;

@@ -15,7 +15,8 @@ const MIB: usize = 1024 * 1024;
 #[tokio::test]
 async fn full_disk_takes_64_mib_of_commands_and_no_message() {
     let mut world = World::with(|config| {
-        (config.segment_bytes, config.disk_low_bytes) = (8 * MIB as u64, u64::MAX);
+        config.segment_bytes = 8 * MIB as u64;
+        config.disk_low_bytes = u64::MAX;
     });
     let log = topic_log::id(1);
     for queue in [QUEUE, log] {

@@ -115,7 +115,8 @@ impl Barriers {
                 }
                 Read::Counts { reply, .. } => {
                     let ready = log.machine().waiting();
-                    let (consumers, has_demand) = (consumers.count(), log.machine().has_demand());
+                    let consumers = consumers.count();
+                    let has_demand = log.machine().has_demand();
                     send_reply(
                         reply,
                         Ok(RelayCounts { ready, consumers, has_demand, stream_end: 0 }),

@@ -120,7 +120,8 @@ pub(super) fn list(
     after: Option<ScheduledMessage>,
     limit: u32,
 ) -> BacklogResponse {
-    let (machine, offset_ms) = (log.machine(), log.clock_offsets().current().offset_ms);
+    let machine = log.machine();
+    let offset_ms = log.clock_offsets().current().offset_ms;
     let shifted = |message: ScheduledMessage, ms| ScheduledMessage {
         due_ms: message.due_ms.saturating_add_signed(ms),
         ..message

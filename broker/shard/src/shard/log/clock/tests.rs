@@ -93,7 +93,8 @@ fn downtime_counts_when_the_cluster_time_arrives_during_the_term() {
 #[test]
 fn correction_changes_timestamps_and_no_ages_even_after_a_restart() {
     for step in [YEAR, -YEAR] {
-        let (mut log, mut clock) = (Log::new(), LogClock::default());
+        let mut log = Log::new();
+        let mut clock = LogClock::default();
         log.lead(&mut clock, 0);
         log.pass(5);
         assert_eq!(log.correct(&mut clock, step), (5, step));

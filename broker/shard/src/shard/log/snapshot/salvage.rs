@@ -43,7 +43,9 @@ impl ReplicatedLog {
                 self.begin_salvage(ctx, ticket, epochs, state)?;
             }
             SalvageStep::Stage { ticket, batches } => self.stage_salvaged(ctx, ticket, batches)?,
-            SalvageStep::Check { ticket } => _ = self.complete_salvage(ticket)?,
+            SalvageStep::Check { ticket } => {
+                self.complete_salvage(ticket)?;
+            }
             SalvageStep::Install { ticket } => {
                 self.complete_salvage(ticket)?.phase = Phase::Installing;
                 ctx.logs.commit_snapshot(self.id);

@@ -63,7 +63,9 @@ impl Consumers {
     pub(super) fn follow_pause(&mut self, log: &mut ReplicatedLog) {
         if !self.links.attached.is_empty() && self.links.is_paused != log.is_paused() {
             self.links.is_paused = log.is_paused();
-            self.links.attached.values().for_each(|key| self.update_flow_control(log, *key));
+            for key in self.links.attached.values() {
+                self.update_flow_control(log, *key);
+            }
         }
     }
 }
