@@ -212,7 +212,7 @@ impl Reader {
             (None, StreamPosition::Offset(offset)) => is_at(Offset(offset)),
             (None, StreamPosition::Time(time_ms)) => {
                 stream.used.insert(Feature::SoughtByTime);
-                stream.offsets_at(time_ms, self.clock_version).any(is_at)
+                stream.offsets_at(time_ms, self.clock_version, progress.epoch).any(is_at)
             }
             (None, _) => next <= stream.end(),
         };

@@ -49,9 +49,10 @@ pub struct StreamRule {
     trimmed_at: Option<(Epoch, u64)>,
     /// The log offset of the last message that a record removed for its age, and the age limit.
     pub aged_out: Option<(Offset, u64)>,
-    /// The committed clock offsets, and each of their earlier versions.
+    /// The committed clock offsets.
     clock: ClockOffsets,
-    earlier_clocks: Vec<ClockOffsets>,
+    /// Each of their earlier versions, with the epoch that replaced it.
+    earlier_clocks: Vec<(ClockOffsets, Epoch)>,
     cursors: BTreeMap<CursorName, Cursor>,
     /// The offsets that the readers of each cursor have acked or rejected.
     finished: BTreeSet<(CursorName, Offset)>,
@@ -92,10 +93,18 @@ impl StreamRule {
         self.earlier_clocks.len()
     }
 
-    /// The stream offset of the first message that was stored at or after `unix_ms`, by each version
-    /// of the clock offsets from `version` on.
-    pub fn offsets_at(&self, unix_ms: u64, version: usize) -> impl Iterator<Item = Offset> + '_ {
-        self.earlier_clocks[version..].iter().chain([&self.clock]).map(move |clock| {
+    /// The stream offset of the first message that was stored at or after `unix_ms`, by each
+    /// version of the clock offsets that the leader of `epoch` may have used. Those are the versions
+    /// from `version` on. A deposed leader does not know the changes of later epochs.
+    pub fn offsets_at(
+        &self,
+        unix_ms: u64,
+        version: usize,
+        epoch: Epoch,
+    ) -> impl Iterator<Item = Offset> + '_ {
+        let known = self.earlier_clocks.partition_point(|(_, replaced_in)| *replaced_in <= epoch);
+        let earlier = self.earlier_clocks[version.min(known)..].iter().map(|(clock, _)| clock);
+        earlier.chain([&self.clock]).map(move |clock| {
             let log_ms = clock.log_time_ms(unix_ms);
             Offset(self.messages.partition_point(|(_, at_ms)| *at_ms < log_ms) as u64)
         })
@@ -138,7 +147,7 @@ impl StreamRule {
         self.messages.clear();
         self.retained.clear();
         self.cursors.clear();
-        self.earlier_clocks.push(std::mem::take(&mut self.clock));
+        self.earlier_clocks.push((std::mem::take(&mut self.clock), forced));
         (self.retained_bytes, self.first, self.trimmed_at) = (0, Offset(0), None);
         self.forced = forced;
     }
@@ -165,7 +174,7 @@ impl StreamRule {
                 })
             }
             Record::Clock(offset) => {
-                self.earlier_clocks.push(self.clock.clone());
+                self.earlier_clocks.push((self.clock.clone(), batch.epoch()));
                 self.clock.apply(*offset);
                 Ok(())
             }

@@ -130,6 +130,8 @@ fn stream_regression_seeds_violate_no_guarantee() {
     // A reader asks a deposed leader for a time that only its successor has reached.
     run_and_check(200_102_214, Liveness);
     run_and_check(200_210_088, Liveness);
+    // A deposed leader answers a seek by time without its successor's clock correction.
+    run_and_check(1_500_010_552, Liveness);
     // A reader resumes at an offset that retention has removed and its cursor has passed.
     run_and_check(200_310_742, Liveness);
 }
