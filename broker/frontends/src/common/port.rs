@@ -79,7 +79,17 @@ pub struct Port {
 }
 
 /// Accepts clients until `shutdown`, then waits for all connections to close.
-pub async fn serve(
+#[inline(never)]
+pub fn serve(
+    listener: ProtocolListener,
+    gate: Gate,
+    handler: Arc<dyn Handler>,
+    shutdown: CancellationToken,
+) -> BoxFuture<'static, ()> {
+    Box::pin(accept_until_shutdown(listener, gate, handler, shutdown))
+}
+
+async fn accept_until_shutdown(
     ProtocolListener { protocol, socket, tls }: ProtocolListener,
     gate: Gate,
     handler: Arc<dyn Handler>,

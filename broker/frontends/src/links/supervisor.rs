@@ -10,6 +10,7 @@ use bellwether_cluster::metadata::Catalog;
 use bellwether_cluster::stats::LinkDirectory;
 use bellwether_protocol::client::stats::LinkStats;
 use bellwether_protocol::ids::BrokerId;
+use futures::future::BoxFuture;
 use tokio::time::{sleep, timeout};
 use tracing::info;
 
@@ -56,7 +57,12 @@ struct CatalogSummary {
 
 impl Supervisor {
     /// Never returns.
-    pub async fn run(self: Arc<Self>, context: Context) {
+    #[inline(never)]
+    pub fn run(self: Arc<Self>, context: Context) -> BoxFuture<'static, ()> {
+        Box::pin(self.keep_reconciling(context))
+    }
+
+    async fn keep_reconciling(self: Arc<Self>, context: Context) {
         let context = Arc::new(context);
         let catalog = context.declarations.catalog();
         let mut planner = Planner::default();

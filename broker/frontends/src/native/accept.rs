@@ -7,6 +7,7 @@ use bellwether_cluster::config::BrokerConfig;
 use bellwether_cluster::listener::accept::Acceptor;
 use bellwether_cluster::listener::admission::Admission;
 use bellwether_cluster::listener::transport::Transport;
+use futures::future::BoxFuture;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -38,7 +39,18 @@ impl Service {
 
     /// Accepts clients until `shutdown`, then waits for all connections to close. Applies reloaded
     /// limits to `admission`.
-    pub async fn accept_clients(
+    #[inline(never)]
+    pub fn accept_clients(
+        self,
+        listener: TcpListener,
+        admission: Arc<Admission>,
+        config: watch::Receiver<Arc<BrokerConfig>>,
+        shutdown: CancellationToken,
+    ) -> BoxFuture<'static, ()> {
+        Box::pin(self.accept_until_shutdown(listener, admission, config, shutdown))
+    }
+
+    async fn accept_until_shutdown(
         self,
         listener: TcpListener,
         admission: Arc<Admission>,

@@ -18,6 +18,7 @@ use bellwether_cluster::relay::dialing_broker;
 use bellwether_protocol::client::BrokerFrame;
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 pub(super) use delete::delete;
+use futures::future::BoxFuture;
 use tokio_util::sync::CancellationToken;
 use tracing::debug;
 
@@ -31,7 +32,16 @@ const SPARE_REQUESTS: usize = 65_536;
 /// Serves a relay connection until it closes. The caller has established that the other end is a
 /// broker of this cluster, so there is no admission control. With a delegated login, the
 /// connection is an ordinary session of that user instead.
-pub async fn serve_relay(
+#[inline(never)]
+pub fn serve_relay(
+    stream: Box<dyn Duplex>,
+    service: Arc<Service>,
+    shutdown: CancellationToken,
+) -> BoxFuture<'static, ()> {
+    Box::pin(run_relay(stream, service, shutdown))
+}
+
+async fn run_relay(
     mut stream: Box<dyn Duplex>,
     service: Arc<Service>,
     shutdown: CancellationToken,
