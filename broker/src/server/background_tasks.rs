@@ -23,6 +23,9 @@ const JOURNAL_METRICS_INTERVAL: Duration = Duration::from_secs(1);
 /// How often the cluster's queues are counted. Counting 100,000 queues takes milliseconds.
 const QUEUE_METRICS_INTERVAL: Duration = Duration::from_secs(5);
 
+/// How often the result of `/readyz/clients` is updated.
+const AVOIDANCE_INTERVAL: Duration = Duration::from_millis(250);
+
 /// How often a newly started broker checks whether its replicas are in sync.
 const CATCH_UP_POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// How long catching up may take before a warning is logged.
@@ -85,6 +88,14 @@ async fn catch_up(catalog: &Catalog, shards: &Shards, lag_limit: Duration) {
                 "replicas on this broker are still not in sync: do not restart the next broker until /readyz/copies succeeds. `{command}` shows the cause for one of them"
             );
         }
+    }
+}
+
+/// Keeps the health's advice to load balancers current, until the future is dropped.
+pub(super) async fn update_avoidance(catalog: Catalog, health: Arc<Health>) {
+    loop {
+        health.set_avoidance(catalog.reason_to_avoid_me());
+        tokio::time::sleep(AVOIDANCE_INTERVAL).await;
     }
 }
 

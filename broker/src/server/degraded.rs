@@ -2,13 +2,14 @@
 //! turns their findings into this broker's announced condition, log lines and metrics.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bellwether_cluster::config::BrokerConfig;
 use bellwether_cluster::peers::{Probes, Verdict};
 use bellwether_journal::JournalMetrics;
-use bellwether_replication::SlownessLimits;
+use bellwether_replication::{DiskWaits, SlownessLimits};
 use bellwether_shard::cluster_time::ClusterTime;
+use bellwether_shard::shard::IoHandles;
 use bellwether_shard::telemetry::metrics::Metrics;
 use tokio::sync::watch;
 use tracing::{info, warn};
@@ -21,6 +22,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 pub(super) struct Monitor {
     pub config: watch::Receiver<Arc<BrokerConfig>>,
     pub journal: Arc<JournalMetrics>,
+    pub io: Arc<IoHandles>,
     pub probes: Arc<Probes>,
     pub cluster_time: Arc<ClusterTime>,
     pub metrics: Arc<Metrics>,
@@ -39,7 +41,7 @@ impl Monitor {
                 self.probes.set_sync_duration(mean);
             }
             let limits = self.limits();
-            let verdict = self.probes.judge(limits);
+            let verdict = self.probes.judge(limits, self.disk_waits());
             // An idle disk's last sync may be long ago. That matters only while some disk is slow
             // enough for a verdict, so a healthy idle cluster writes nothing.
             let matters =
@@ -48,6 +50,13 @@ impl Monitor {
                 self.journal.request_probe_sync();
             }
             self.report(verdict);
+        }
+    }
+
+    fn disk_waits(&self) -> DiskWaits {
+        DiskWaits {
+            sync: self.journal.busy_for().unwrap_or_default(),
+            reads: self.io.pending_reads.blocked_for(Instant::now()),
         }
     }
 

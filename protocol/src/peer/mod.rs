@@ -146,6 +146,14 @@ pub enum PeerFrame {
         /// How long the sender's latest syncs took, in microseconds.
         sync_us: u32,
     },
+    /// A→D: follows each probe. Sent only to brokers of feature level 11 or more.
+    Stalls {
+        /// The stalls that the sender has seen.
+        report: StallReport,
+        /// Ignored. It makes some of these frames fill several packets, so that a network that
+        /// drops full-size packets also stalls an idle connection.
+        padding: Bytes,
+    },
 
     /// Both ways: requests the log end positions of these queues.
     PositionAsk(Vec<QueueId>),
@@ -220,6 +228,17 @@ pub struct DelayComparison {
     pub yours: PeerDelay,
     /// The median delay of the other peers.
     pub others: PeerDelay,
+}
+
+/// How often the receiver of a probe and the sender's other peers made no progress.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct StallReport {
+    /// The stalls of the sender's own disk since its process started.
+    pub own_disk: u32,
+    /// The receiver's stalls within 30 s, if they are a series that continues. Otherwise zero.
+    pub yours: u32,
+    /// The median number of stalls of the other peers within 30 s.
+    pub others: u32,
 }
 
 /// A follower's subscription to a queue, with its log position.

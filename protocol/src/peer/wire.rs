@@ -4,7 +4,7 @@ use bytes::{Bytes, BytesMut};
 
 use super::{
     AppendRun, DelayComparison, Forward, ForwardResult, NoPosition, PeerDelay, PeerFrame,
-    PeerHello, Position, Purpose, Subscription,
+    PeerHello, Position, Purpose, StallReport, Subscription,
 };
 use crate::error::ErrorBody;
 use crate::frame::{Frame, FrameError, Limits, Problem, decode_frame, encode_frame};
@@ -27,6 +27,7 @@ wire_struct!(PeerHello {
 });
 wire_struct!(PeerDelay { round_trip_us, sync_us });
 wire_struct!(DelayComparison { yours, others });
+wire_struct!(StallReport { own_disk, yours, others });
 wire_struct!(Subscription { queue, epoch, member, last_epoch, log_end, number; rank });
 wire_struct!(AppendRun { queue, epoch, high_watermark, batches });
 wire_struct!(Position { queue, member, seen, last_epoch, log_end; rank });
@@ -75,6 +76,7 @@ mod kind {
     pub(super) const SNAPSHOT_RESUME: u8 = 88;
     pub(super) const PROBE: u8 = 89;
     pub(super) const PROBE_REPLY: u8 = 90;
+    pub(super) const STALLS: u8 = 91;
 }
 
 impl Frame for PeerFrame {
@@ -127,6 +129,7 @@ fn put_frame(frame: &PeerFrame, out: &mut BytesMut) {
         PeerFrame::ProbeReply { token, wall_ms, sync_us } => {
             put_variant(out, kind::PROBE_REPLY, &[token, wall_ms, sync_us]);
         }
+        PeerFrame::Stalls { report, padding } => put_variant(out, kind::STALLS, &[report, padding]),
         PeerFrame::PositionAsk(queues) => put_variant(out, kind::POSITION_ASK, &[queues]),
         PeerFrame::Positions(positions, without) => {
             let fields: [&dyn Wire; 2] = [positions, without];
@@ -195,6 +198,10 @@ fn take_stream_frame(items: &mut Items<'_>, kind: u8) -> Result<PeerFrame, Frame
             token: items.next("ProbeReply.token")?,
             wall_ms: items.next("ProbeReply.wall_ms")?,
             sync_us: items.next("ProbeReply.sync_us")?,
+        },
+        kind::STALLS => PeerFrame::Stalls {
+            report: items.next("Stalls.report")?,
+            padding: items.next("Stalls.padding")?,
         },
         kind::POSITION_ASK => PeerFrame::PositionAsk(items.next("PositionAsk.queues")?),
         kind::POSITIONS => PeerFrame::Positions(

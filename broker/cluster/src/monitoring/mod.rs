@@ -1,5 +1,5 @@
 //! The read-only HTTP admin endpoint: Prometheus metrics (`/metrics`) and health probes
-//! (`/healthz`, `/readyz`, `/readyz/copies`).
+//! (`/healthz`, `/readyz`, `/readyz/clients`, `/readyz/copies`).
 
 mod listener;
 mod prometheus;
@@ -27,10 +27,11 @@ const TEXT_FORMAT: &str = "text/plain; version=0.0.4; charset=utf-8";
 const INDEX: &str = "\
 This is the metrics port of a Bellwether broker.
 
-/metrics        Prometheus metrics
-/healthz        liveness probe
-/readyz         readiness probe
-/readyz/copies  whether this broker's replicas have caught up
+/metrics         Prometheus metrics
+/healthz         liveness probe
+/readyz          readiness probe
+/readyz/clients  whether a load balancer should send new clients here
+/readyz/copies   whether this broker's replicas have caught up
 
 The web UI and the management API are on the port of --http-listen.
 ";
@@ -56,6 +57,7 @@ pub async fn serve(
         .route("/metrics", get(metrics_page))
         .route("/healthz", get(healthz))
         .route("/readyz", get(readyz))
+        .route("/readyz/clients", get(readyz_clients))
         .route("/readyz/copies", get(readyz_replicas))
         .layer(map_response(close_connection))
         .with_state(HttpState { scraper, health });
@@ -88,6 +90,16 @@ async fn readyz(State(admin): State<HttpState>) -> impl IntoResponse {
         text.push_str("the disk is nearly full: consumers are served, publishes may be refused\n");
     }
     (status, text)
+}
+
+/// Load balancer probe: the broker is ready, and it is not degraded, drained or retired while most
+/// brokers are better.
+async fn readyz_clients(State(admin): State<HttpState>) -> impl IntoResponse {
+    let issues = admin.health.readiness_issues();
+    match admin.health.avoidance() {
+        Some(reason) if issues.is_empty() => (StatusCode::SERVICE_UNAVAILABLE, reason + "\n"),
+        Some(_) | None => probe_response(issues),
+    }
 }
 
 /// Rolling-restart probe: the broker is ready and its replicas have been in sync since it started,
@@ -144,6 +156,13 @@ mod tests {
         let behind = ask(address, "/readyz/copies").await;
         assert!(behind.starts_with("HTTP/1.1 503") && behind.contains("catching up"), "{behind}");
         health.clear(&HealthIssue::CatchingUp);
+        assert!(ask(address, "/readyz/copies").await.starts_with("HTTP/1.1 200"));
+
+        assert!(ask(address, "/readyz/clients").await.starts_with("HTTP/1.1 200"));
+        health.set_avoidance(Some("drained".to_owned()));
+        let avoided = ask(address, "/readyz/clients").await;
+        assert!(avoided.starts_with("HTTP/1.1 503") && avoided.contains("drained"), "{avoided}");
+        assert!(ask(address, "/readyz").await.starts_with("HTTP/1.1 200"));
         assert!(ask(address, "/readyz/copies").await.starts_with("HTTP/1.1 200"));
 
         health.raise(HealthIssue::StoreFailed("fdatasync: Input/output error".to_owned()));

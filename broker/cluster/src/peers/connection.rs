@@ -330,6 +330,10 @@ struct Reader<R> {
 impl<R: AsyncRead + Unpin> Reader<R> {
     async fn run(&mut self, inbox: mpsc::Sender<Vec<ForShard>>) -> ConnectionEnd {
         loop {
+            // The first pass counts the handshake, so each new connection can stall anew.
+            if self.connection.side == Side::Dialed {
+                self.shared.probes.record_data(self.connection.peer);
+            }
             loop {
                 let taken = match self.codec.decode(&mut self.read_buffer) {
                     Ok(None) => break,
@@ -385,12 +389,10 @@ impl<R: AsyncRead + Unpin> Reader<R> {
                 self.connection.outbox.push(reply);
             }
             PeerFrame::ProbeReply { token, wall_ms, sync_us } => {
-                self.shared.probes.handle_reply(
-                    self.connection.peer.broker,
-                    token,
-                    wall_ms,
-                    sync_us,
-                );
+                self.shared.probes.handle_reply(self.connection.peer, token, wall_ms, sync_us);
+            }
+            PeerFrame::Stalls { report, .. } => {
+                self.shared.probes.handle_stall_report(self.connection.peer, report);
             }
             PeerFrame::Forward(forward) => self.demux.publish(forward, self.forward_origin.clone()),
             PeerFrame::Forwarded(results) => self.connection.forwards.complete(results),
@@ -454,6 +456,7 @@ fn check_direction(side: Side, frame: &PeerFrame) -> Result<(), ErrorBody> {
         | PeerFrame::Committed(_)
         | PeerFrame::PromiseAsk { .. }
         | PeerFrame::Probe { .. }
+        | PeerFrame::Stalls { .. }
         | PeerFrame::Forwarded(_) => Some(false),
         PeerFrame::Goodbye(_)
         | PeerFrame::Heartbeat

@@ -302,6 +302,7 @@ fn weight(frame: &PeerFrame) -> usize {
             PeerFrame::Append(runs) => runs.iter().map(|run| ENTRY + run.batches.len()).sum(),
             PeerFrame::AppendPart { bytes, .. }
             | PeerFrame::ForwardPart { bytes, .. }
+            | PeerFrame::Stalls { padding: bytes, .. }
             | PeerFrame::SnapshotPart(bytes) => bytes.len(),
             PeerFrame::Forward(forward) => ENTRY + forward.messages.len(),
             PeerFrame::SnapshotStart { epochs, .. } => epochs.len() * ENTRY,

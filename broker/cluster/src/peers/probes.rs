@@ -1,4 +1,5 @@
-//! Probes: the frames with which brokers measure each other's delay (G18) and clocks (G15).
+//! Probes: the frames with which brokers measure each other's delays and stalls (G18), and their
+//! clocks (G15).
 //!
 //! The accepting side probes, because it is the one that streams logs. A probe thus waits behind
 //! the data that a follower is slow to take, but not behind the data that a busy leader sends.
@@ -6,17 +7,31 @@
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use bellwether_coordinator::records::{BrokerRecord, FEATURE_LEVEL_CLUSTER_TIME};
+use bellwether_coordinator::records::{
+    BrokerRecord, FEATURE_LEVEL_CLUSTER_TIME, FEATURE_LEVEL_VERIFIED_LOGS,
+};
 use bellwether_protocol::ids::{BrokerId, BrokerLife};
-use bellwether_protocol::peer::{DelayComparison, PeerDelay, PeerFrame};
-use bellwether_replication::{Judge, Observer, SlownessLimits};
+use bellwether_protocol::peer::{DelayComparison, PeerDelay, PeerFrame, StallReport};
+use bellwether_replication::{
+    Circumstances, DiskWaits, Judge, Observer, SlownessLimits, StallWatch, WatchedPeer,
+};
 use bellwether_shard::cluster_time::ClusterTime;
 use bellwether_shard::shard::ports::{ClockAndIds, SystemClockAndIds};
+use bytes::Bytes;
 
 use super::outbox::Outbox;
 
 /// Milliseconds between probes. A fixed interval could stay in phase with a CPU quota's period.
 const INTERVAL_MS: std::ops::Range<u64> = 30..130;
+
+/// Fills more than one packet, even a jumbo frame.
+static PADDING: [u8; 10 * 1024] = [0; 10 * 1024];
+
+/// A new connection carries no padding for this long. If padding stalls it, the first stall reports
+/// have arrived by then.
+const FIRST_PADDING_AFTER: Duration = Duration::from_millis(300);
+
+const PADDING_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The probing state of one broker, shared by its connections.
 pub struct Probes {
@@ -29,9 +44,12 @@ pub struct Probes {
 #[derive(Default)]
 struct State {
     observer: Observer,
+    stalls: StallWatch,
     judge: Judge,
     /// The other live brokers that know probes. An older one would close the connection.
     peers: Vec<BrokerLife>,
+    /// Those of them that also know stall reports.
+    stall_report_peers: Vec<BrokerLife>,
     other_is_slow: bool,
     own_sync_us: u32,
     /// The longest sync that a peer has reported since the last verdict.
@@ -59,40 +77,87 @@ impl Probes {
         self.state().own_sync_us = micros(took);
     }
 
-    /// Updates and returns the verdict. Call it several times per second.
-    pub fn judge(&self, limits: SlownessLimits) -> Verdict {
+    /// Updates and returns the verdict. Call it about ten times per second.
+    pub fn judge(&self, limits: SlownessLimits, disk: DiskWaits) -> Verdict {
         let state = &mut *self.state();
-        state.judge.poll(Instant::now(), limits, state.peers.len(), state.other_is_slow);
+        let now = Instant::now();
+        state.stalls.poll(now, limits.threshold, disk);
+        let circumstances = Circumstances {
+            peers: state.peers.len(),
+            other_is_slow: state.other_is_slow,
+            stall_cause: state.stalls.cause(now),
+        };
+        state.judge.poll(now, limits, circumstances);
         let longest_us = std::mem::take(&mut state.longest_sync_us).max(state.own_sync_us);
+        let longest_sync = if state.peers.is_empty() {
+            Duration::ZERO
+        } else {
+            Duration::from_micros(longest_us.into())
+        };
         Verdict {
             evidence: state.judge.evidence().map(str::to_owned),
             probation: state.judge.probation(limits.probation),
             excess_delay: state.judge.excess_delay(),
-            longest_sync: Duration::from_micros(if state.peers.is_empty() {
-                0
-            } else {
-                longest_us.into()
-            }),
+            longest_sync,
         }
     }
 
     /// Sets the other live brokers.
-    pub(super) fn set_peers<'a>(&self, peers: impl Iterator<Item = &'a BrokerRecord> + Clone) {
+    pub(super) fn set_peers<'a>(&self, peers: impl Iterator<Item = &'a BrokerRecord>) {
         let mut state = self.state();
-        state.other_is_slow = peers.clone().any(|peer| peer.slow.is_some());
-        let capable = peers.filter(|peer| peer.feature_level >= FEATURE_LEVEL_CLUSTER_TIME);
-        state.peers = capable.map(|peer| peer.incarnation).collect();
+        state.other_is_slow = false;
+        state.peers.clear();
+        state.stall_report_peers.clear();
+        let mut watched = Vec::new();
+        for peer in peers {
+            let is_slow = peer.slow.is_some();
+            state.other_is_slow |= is_slow;
+            if peer.feature_level >= FEATURE_LEVEL_CLUSTER_TIME {
+                state.peers.push(peer.incarnation);
+                watched.push(WatchedPeer { incarnation: peer.incarnation, is_slow });
+            }
+            if peer.feature_level >= FEATURE_LEVEL_VERIFIED_LOGS {
+                state.stall_report_peers.push(peer.incarnation);
+            }
+        }
+        state.stalls.set_peers(&watched);
+    }
+
+    /// The peers that are judged slow and are silent now.
+    pub(super) fn silent_slow_peers(&self) -> Vec<BrokerLife> {
+        self.state().stalls.silent_slow_peers()
     }
 
     /// Probes `peer` until the future is dropped.
     pub(super) async fn keep_probing(&self, peer: BrokerLife, outbox: &Outbox) {
+        let mut padding_due = Instant::now() + FIRST_PADDING_AFTER;
         loop {
+            // A closed outbox ends the connection's writer, and the connection with it.
             if let Some(probe) = self.probe(peer) {
-                // A closed outbox ends the connection's writer, and the connection with it.
                 outbox.push(probe);
+            }
+            if let Some(report) = self.stall_report(peer) {
+                let mut padding = Bytes::new();
+                if Instant::now() >= padding_due {
+                    padding = Bytes::from_static(&PADDING);
+                    padding_due = Instant::now() + PADDING_INTERVAL;
+                }
+                outbox.push(PeerFrame::Stalls { report, padding });
             }
             tokio::time::sleep(Duration::from_millis(rand::random_range(INTERVAL_MS))).await;
         }
+    }
+
+    /// Records that data has arrived on the connection that this broker dialed.
+    pub(super) fn record_data(&self, peer: BrokerLife) {
+        self.state().stalls.record_data(peer);
+    }
+
+    pub(super) fn handle_stall_report(&self, peer: BrokerLife, report: StallReport) {
+        let mut state = self.state();
+        let now = Instant::now();
+        state.stalls.record_disk_stalls(now, peer, report.own_disk);
+        state.judge.record_stalls(now, peer.broker, report);
     }
 
     /// Handles a probe, and returns the reply.
@@ -111,13 +176,16 @@ impl Probes {
     }
 
     /// Handles a reply. One whose token this broker cannot have sent measures nothing.
-    pub(super) fn handle_reply(&self, peer: BrokerId, token: u64, wall_ms: u64, sync_us: u32) {
-        let (now, sent_after) = (Instant::now(), Duration::from_micros(token));
+    pub(super) fn handle_reply(&self, peer: BrokerLife, token: u64, wall_ms: u64, sync_us: u32) {
+        let now = Instant::now();
+        let sent_after = Duration::from_micros(token);
         let Some(round_trip) = (now - self.began).checked_sub(sent_after) else { return };
-        self.cluster_time.observe(peer, wall_ms, self.began + sent_after, now);
+        self.cluster_time.observe(peer.broker, wall_ms, self.began + sent_after, now);
         let mut state = self.state();
         state.longest_sync_us = state.longest_sync_us.max(sync_us);
-        state.observer.record(now, peer, PeerDelay { round_trip_us: micros(round_trip), sync_us });
+        let delay = PeerDelay { round_trip_us: micros(round_trip), sync_us };
+        state.observer.record(now, peer.broker, delay);
+        state.stalls.record_reply(peer);
     }
 
     /// Forgets the measurements of a connection that has ended.
@@ -126,11 +194,17 @@ impl Probes {
     }
 
     fn probe(&self, peer: BrokerLife) -> Option<PeerFrame> {
-        let (state, now) = (self.state(), Instant::now());
+        let state = self.state();
+        let now = Instant::now();
         state.peers.contains(&peer).then(|| PeerFrame::Probe {
             token: u64::try_from((now - self.began).as_micros()).unwrap_or(u64::MAX),
             comparison: state.observer.compare(now, peer.broker, state.own_sync_us),
         })
+    }
+
+    fn stall_report(&self, peer: BrokerLife) -> Option<StallReport> {
+        let state = self.state();
+        state.stall_report_peers.contains(&peer).then(|| state.stalls.report(Instant::now(), peer))
     }
 
     fn state(&self) -> MutexGuard<'_, State> {

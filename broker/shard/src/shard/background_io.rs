@@ -2,7 +2,7 @@
 //! Each operation runs in its own task, and its result returns as an [`IoCompletion`].
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bellwether_coordinator::coordinator::Version;
 use bellwether_coordinator::records::QueueState;
@@ -16,6 +16,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 
 use super::input::ConsumerKey;
 use super::log::browse::{BrowseReply, BrowseResult};
+use super::pending_reads::PendingReads;
 use super::ports::QueueStateStore;
 use super::request::send_reply;
 use crate::shard::pacer::Pacer;
@@ -113,6 +114,7 @@ pub struct IoHandles {
     pub keeper: Arc<dyn QueueStateStore>,
     pub runtime: tokio::runtime::Handle,
     pub metrics: Arc<Metrics>,
+    pub pending_reads: PendingReads,
     /// Throttles replica rebuilds.
     pacer: Arc<Pacer>,
     /// The budget for disk reads, in permits of [`READ_PERMIT_BYTES`].
@@ -130,7 +132,8 @@ impl IoHandles {
         let bytes = metrics.memory.limit_of(Pool::Reads).unwrap_or(READ_BYTES_UNLIMITED);
         let reads_max = (bytes / READ_PERMIT_BYTES).clamp(1, u64::from(u32::MAX));
         let reads = Arc::new(Semaphore::new(usize::try_from(reads_max).unwrap_or(usize::MAX)));
-        IoHandles { keeper, runtime, metrics, pacer, reads, reads_max }
+        let pending_reads = PendingReads::default();
+        IoHandles { keeper, runtime, metrics, pending_reads, pacer, reads, reads_max }
     }
 
     /// Waits until `bytes` more may be read from disk. Otherwise reads for thousands of lagging
@@ -142,6 +145,17 @@ impl IoHandles {
         let room = self.reads.clone().acquire_many_owned(permits).await.ok();
         let held = MemoryCharge::new(&self.metrics, Pool::Reads, bytes);
         ReadReservation { _permit: room, _held: Some(held) }
+    }
+
+    /// Runs a read on the blocking thread pool.
+    async fn read(&self, request: ReadRequest) -> Result<Vec<Batch>, ReadError> {
+        let number = self.pending_reads.start(Instant::now());
+        let read = tokio::task::spawn_blocking(move || request.run()).await;
+        self.pending_reads.complete(number, Instant::now());
+        read.unwrap_or_else(|panic| {
+            let error = std::io::Error::other(format!("the read task failed: {panic}"));
+            Err(ReadError::Io { segment: 0, position: 0, error })
+        })
     }
 }
 
@@ -169,7 +183,7 @@ impl BackgroundIo for TokioBackgroundIo {
                 handles.pacer.wait(to.broker, bytes).await;
             }
             let held = handles.reserve_read(request.bytes()).await;
-            let result = blocking_read(request).await;
+            let result = handles.read(request).await;
             forward(&completions, IoCompletion::Read { queue, purpose, result, held }).await;
         });
     }
@@ -205,7 +219,7 @@ impl BackgroundIo for TokioBackgroundIo {
             if reply.is_closed() {
                 return;
             }
-            match blocking_read(request).await {
+            match handles.read(request).await {
                 Ok(batches) => {
                     (browsing.batches, browsing.held) = (batches, Some(held));
                     send_reply(reply, Ok(browsing));
@@ -245,15 +259,6 @@ impl BackgroundIo for TokioBackgroundIo {
     fn refresh_metadata(&self, queues: Vec<QueueId>) {
         self.handles.keeper.reread(queues);
     }
-}
-
-/// Runs a read on the blocking thread pool.
-async fn blocking_read(request: ReadRequest) -> Result<Vec<Batch>, ReadError> {
-    let read = tokio::task::spawn_blocking(move || request.run()).await;
-    read.unwrap_or_else(|panic| {
-        let error = std::io::Error::other(format!("the read task failed: {panic}"));
-        Err(ReadError::Io { segment: 0, position: 0, error })
-    })
 }
 
 async fn forward(completions: &mpsc::Sender<IoCompletion>, answer: IoCompletion) {

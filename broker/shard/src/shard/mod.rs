@@ -29,6 +29,7 @@ pub mod mailbox;
 mod maintenance;
 pub mod pacer;
 mod peer_events;
+mod pending_reads;
 pub mod ports;
 mod queue;
 mod relayed;

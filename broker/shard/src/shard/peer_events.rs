@@ -162,6 +162,7 @@ impl Shard {
             | PeerFrame::PromiseAsk { .. }
             | PeerFrame::Probe { .. }
             | PeerFrame::ProbeReply { .. }
+            | PeerFrame::Stalls { .. }
             | PeerFrame::Promise { .. }
             | PeerFrame::Forward(_)
             | PeerFrame::ForwardPart { .. }

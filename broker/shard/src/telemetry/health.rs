@@ -97,18 +97,25 @@ HealthIssue::Importing => f.write_str("starting: the definitions are not importe
 
 /// The broker's current health issues. Initially [`HealthIssue::Starting`] and [`HealthIssue::CatchingUp`].
 #[derive(Debug)]
-pub struct Health(watch::Sender<Vec<HealthIssue>>);
+pub struct Health {
+    issues: watch::Sender<Vec<HealthIssue>>,
+    /// Why new clients should prefer another broker, although this one may be ready.
+    avoidance: watch::Sender<Option<String>>,
+}
 
 impl Default for Health {
     fn default() -> Health {
-        Health(watch::Sender::new(vec![HealthIssue::Starting, HealthIssue::CatchingUp]))
+        Health {
+            issues: watch::Sender::new(vec![HealthIssue::Starting, HealthIssue::CatchingUp]),
+            avoidance: watch::Sender::new(None),
+        }
     }
 }
 
 impl Health {
     /// Adds an issue, unless it is already present.
     pub fn raise(&self, issue: HealthIssue) {
-        self.0.send_if_modified(|issues| {
+        self.issues.send_if_modified(|issues| {
             let new = !issues.contains(&issue);
             if new {
                 issues.push(issue);
@@ -119,13 +126,13 @@ impl Health {
 
     /// Removes an issue.
     pub fn clear(&self, issue: &HealthIssue) {
-        self.0.send_modify(|issues| issues.retain(|known| known != issue));
+        self.issues.send_modify(|issues| issues.retain(|known| known != issue));
     }
 
     /// All current issues.
     #[must_use]
     pub fn issues(&self) -> Vec<HealthIssue> {
-        self.0.borrow().clone()
+        self.issues.borrow().clone()
     }
 
     /// The issues that should keep clients away. Empty when the broker is ready.
@@ -140,10 +147,21 @@ impl Health {
         self.issues().into_iter().filter(HealthIssue::is_permanent).collect()
     }
 
+    /// Sets why new clients should prefer another broker, or that they need not.
+    pub fn set_avoidance(&self, reason: Option<String>) {
+        self.avoidance.send_replace(reason);
+    }
+
+    /// Why new clients should prefer another broker.
+    #[must_use]
+    pub fn avoidance(&self) -> Option<String> {
+        self.avoidance.borrow().clone()
+    }
+
     /// Waits until the broker is ready for clients. A full disk does not count, or a service manager
     /// would kill the broker before it can free space.
     pub async fn until_ready(&self) {
-        let mut issues = self.0.subscribe();
+        let mut issues = self.issues.subscribe();
         let blocks =
             |issue: &HealthIssue| issue.blocks_readiness() && *issue != HealthIssue::DiskFull;
         // The sender lives as long as `self`, so the wait ends only when the condition holds.

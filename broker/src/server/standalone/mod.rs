@@ -89,7 +89,7 @@ impl StandaloneError {
 }
 
 /// Completes if the metadata can no longer be stored, and the broker must stop (G12).
-type StoreFailure = BoxFuture<'static, StandaloneError>;
+pub(super) type StoreFailure = BoxFuture<'static, StandaloneError>;
 
 /// Whether `data` is the data directory of a standalone broker.
 #[must_use]

@@ -94,6 +94,13 @@ pub fn peer_frames() -> Vec<(&'static str, PeerFrame)> {
             },
         ),
         ("ProbeReply", PeerFrame::ProbeReply { token: 9, wall_ms: 100, sync_us: 120 }),
+        (
+            "Stalls",
+            PeerFrame::Stalls {
+                report: StallReport { own_disk: 1, yours: 4, others: 2 },
+                padding: Bytes::from_static(&[0; 3]),
+            },
+        ),
         ("PromiseAsk", PeerFrame::PromiseAsk { number: 9 }),
         ("Promise", PeerFrame::Promise { number: 9 }),
         ("PositionAsk", PeerFrame::PositionAsk(vec![queue])),

@@ -56,6 +56,34 @@ impl Catalog {
         let queues = redundant_queues(&tree);
         queues.filter(|(_, state)| !racks.critical_for(state).is_empty()).count() as u64
     }
+
+    /// Why new clients should prefer another broker to this one. There is no reason unless most
+    /// live brokers are better, so that a load balancer is never left with too few.
+    #[must_use]
+    pub fn reason_to_avoid_me(&self) -> Option<String> {
+        let tree = self.tree();
+        let records = live_records(&tree);
+        let reason = reason_to_avoid(&tree, records.get(&self.me())?)?;
+        let better = records.values().filter(|record| reason_to_avoid(&tree, record).is_none());
+        (better.count() > records.len() / 2).then_some(reason)
+    }
+}
+
+fn reason_to_avoid(tree: &Tree, record: &BrokerRecord) -> Option<String> {
+    let broker = record.incarnation.broker;
+    if tree.retired.contains(&broker) {
+        Some("retired: this broker is being removed".to_owned())
+    } else if tree.drained.contains_key(&broker) {
+        Some("drained: this broker takes no new work".to_owned())
+    } else if let Some(evidence) = &record.slow {
+        Some(format!("slow: {evidence}"))
+    } else if record.disk_stalls {
+        Some("the disk is stalled".to_owned())
+    } else if record.disk_full {
+        Some("the disk is nearly full".to_owned())
+    } else {
+        record.clock_skew_ms.map(|ms| format!("the clock is off by {} ms", ms.unsigned_abs()))
+    }
 }
 
 pub(super) fn condition_of(record: &BrokerRecord) -> BrokerCondition {

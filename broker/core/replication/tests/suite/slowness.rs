@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use bellwether_protocol::ids::BrokerId;
 use bellwether_protocol::peer::PeerDelay;
-use bellwether_replication::{Judge, Observer, SlownessLimits};
+use bellwether_replication::{Circumstances, Judge, Observer, SlownessLimits};
 
 /// A broker's share of each round trip, and its sync, in milliseconds.
 type Speed = (u32, u32);
@@ -35,7 +35,9 @@ impl Cluster {
                     self.probe(from, to, speeds);
                 }
                 let other_is_slow = self.slow().iter().any(|slow| *slow != from);
-                self.brokers[from].1.poll(self.now, self.limits, speeds.len() - 1, other_is_slow);
+                let peers = speeds.len() - 1;
+                let circumstances = Circumstances { peers, other_is_slow, ..Default::default() };
+                self.brokers[from].1.poll(self.now, self.limits, circumstances);
             }
         }
         self.slow()
