@@ -23,6 +23,7 @@ echo "==> Simulated histories from seed $seed on"
 cargo run --quiet --release -p bellwether-sim --bin sim-soak -- --seed "$seed" --seconds $((minutes * 4))
 cargo run --quiet --release -p bellwether-sim --bin sim-soak -- --deletions --seed "$seed" --seconds "$minutes"
 cargo run --quiet --release -p bellwether-sim --bin sim-soak -- --topics --seed "$seed" --seconds "$minutes"
+cargo run --quiet --release -p bellwether-sim --bin sim-soak -- --whole --minority --seed "$seed" --seconds "$minutes"
 cargo run --quiet --release -p bellwether-sim --bin sim-soak -- --whole --seed "$seed" --seconds $((minutes * 16))
 
 from=$((seed % 1000000))

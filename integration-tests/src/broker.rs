@@ -306,7 +306,7 @@ impl Broker {
         }
         let mut shims = Vec::new();
         if self.options.slow_disk {
-            shims.push(slow_disk(&self.slow_disk_file())?);
+            shims.push(slow_disk(&self.slow_disk_file(), &self.hung_reads_file())?);
         }
         if self.options.bad_disk {
             shims.push(bad_disk(&self.data.canonicalize()?, &self.bad_disk_file())?);
@@ -462,6 +462,21 @@ impl Broker {
     /// Removes the sync delay, which also releases waiting syncs.
     pub fn disk_is_well(&mut self) -> Result<()> {
         remove_if_present(&self.slow_disk_file())
+    }
+
+    /// Makes every positioned disk read wait until [`Broker::reads_return`].
+    pub fn reads_hang(&mut self) -> Result<()> {
+        ensure!(self.options.slow_disk, "broker {} was started without slow_disk", self.id);
+        put(&self.hung_reads_file(), "")
+    }
+
+    /// Releases the reads that hang.
+    pub fn reads_return(&mut self) -> Result<()> {
+        remove_if_present(&self.hung_reads_file())
+    }
+
+    fn hung_reads_file(&self) -> PathBuf {
+        self.log.with_extension("hung-reads")
     }
 
     fn slow_disk_file(&self) -> PathBuf {

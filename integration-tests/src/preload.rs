@@ -34,10 +34,14 @@ pub fn power_loss(dir: &Path, syncs: Syncs) -> Result<Shim> {
     Ok(Shim { library: library("power_loss", &BUILT)?, settings })
 }
 
-/// Delays each sync by the number of milliseconds in `file`, if that exists.
-pub fn slow_disk(file: &Path) -> Result<Shim> {
+/// Delays each sync by the number of milliseconds in `file`, if that exists. Reads hang while the
+/// file `hung_reads` exists.
+pub fn slow_disk(file: &Path, hung_reads: &Path) -> Result<Shim> {
     static BUILT: Built = Built::new();
-    let settings = vec![("SLOW_DISK_FILE".into(), file.as_os_str().to_owned())];
+    let settings = vec![
+        ("SLOW_DISK_FILE".into(), file.as_os_str().to_owned()),
+        ("HUNG_READS_FILE".into(), hung_reads.as_os_str().to_owned()),
+    ];
     Ok(Shim { library: library("slow_disk", &BUILT)?, settings })
 }
 

@@ -28,7 +28,8 @@ use crate::timeline::Timeline;
 const HISTORY_BYTES_MAX: u64 = 4 << 30;
 
 /// How long a deposed leader's deliveries may still arrive: the longest lease (500 ms), plus the
-/// transit time between processes on a loaded two-core machine.
+/// transit time between processes on a loaded two-core machine. Raw consumers also check the lease
+/// itself, at the moment of the broker's write.
 pub const STALE_FOR: Duration = Duration::from_millis(2_500);
 
 /// Shared by all tasks of a test.

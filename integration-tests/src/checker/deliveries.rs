@@ -14,6 +14,7 @@ impl Checker {
         self.deliveries += 1;
         self.redeliveries += u64::from(delivered.redelivered);
         let queue = delivered.queue;
+        self.saw_epoch(queue, delivered.epoch, delivered.at);
         let message = match self.known(delivered) {
             Ok(message) => message,
             Err(violation) => return self.broken(violation),

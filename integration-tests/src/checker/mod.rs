@@ -12,6 +12,7 @@ mod deliveries;
 mod finish;
 mod groups;
 mod holds;
+mod leases;
 mod ledger;
 mod locations;
 mod policies;
@@ -146,6 +147,7 @@ struct QueueHistory {
     last_first_delivery: Option<u64>,
     /// Recently settled messages, oldest first. A deposed leader may still have them in flight.
     recently_settled: VecDeque<RecentlySettled>,
+    epochs_seen: leases::EpochsSeen,
     redelivery_log: RedeliveryLog,
     requeue_counts: RequeueCounts,
     /// The consumers of the bundled client that have an ack timeout.
@@ -198,6 +200,7 @@ impl Checker {
             amqp: AmqpDeliveries::default(),
             last_first_delivery: None,
             recently_settled: VecDeque::new(),
+            epochs_seen: leases::EpochsSeen::default(),
             redelivery_log: RedeliveryLog::default(),
             requeue_counts: RequeueCounts::default(),
             timed_clients: Vec::new(),

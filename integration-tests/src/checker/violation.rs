@@ -81,6 +81,10 @@ pub enum Violation {
     CountsDiffer { queue: String, what: String },
     /// The queue did not recover or did not drain after the faults ended (G10).
     Stuck { queue: String, what: String },
+    /// Confirms or deliveries paused for too long while only one broker was faulty (G18).
+    NoProgress { what: String },
+    /// A deposed leader wrote a delivery after its lease must have ended (G3).
+    StaleDelivery { queue: String, what: String },
     /// A broker did not report corruption or a storage failure (G12).
     Unsaid { what: String },
     /// A broker retried a failed sync (G1). A later success says nothing about the data that the
@@ -128,6 +132,8 @@ impl Violation {
             Violation::Missing { .. } => "missing",
             Violation::CountsDiffer { .. } => "counts_differ",
             Violation::Stuck { .. } => "stuck",
+            Violation::NoProgress { .. } => "no_progress",
+            Violation::StaleDelivery { .. } => "stale_delivery",
             Violation::Unsaid { .. } => "unsaid",
             Violation::SyncRetried { .. } => "sync_retried",
             Violation::Crashed { .. } => "crashed",
@@ -257,9 +263,11 @@ impl fmt::Display for Violation {
             | Violation::GroupOrder { queue, what }
             | Violation::NotInForce { queue, what }
             | Violation::Stream { queue, what }
+            | Violation::StaleDelivery { queue, what }
             | Violation::Stuck { queue, what } => write!(f, "{queue}: {what}"),
             Violation::Mqtt { workload, what, .. } => write!(f, "{workload}: {what}"),
             Violation::Unsaid { what }
+            | Violation::NoProgress { what }
             | Violation::SyncRetried { what }
             | Violation::Crashed { what } => f.write_str(what),
         }

@@ -48,6 +48,12 @@ impl LinkSet {
         LinkSet { others, direction }
     }
 
+    /// Like [`LinkSet::drawn`], but always the links to all other brokers.
+    #[must_use]
+    pub fn drawn_between_brokers(draw: u64) -> LinkSet {
+        LinkSet { others: Others::Brokers, ..LinkSet::drawn(draw) }
+    }
+
     /// The affected directions.
     pub fn directions(self) -> impl Iterator<Item = Direction> {
         [Direction::Out, Direction::In]
@@ -96,7 +102,7 @@ pub fn slow_lane(draw: u64) -> Lane {
     // Delays span the lease and the lag limit. The lowest bandwidths cannot carry the load.
     let delay = Duration::from_millis(random.random_range(1..=700));
     let bytes_per_second = random.random_bool(0.5).then(|| 1 << random.random_range(16..=24));
-    Lane { held: false, delay, bytes_per_second }
+    Lane { delay, bytes_per_second, ..Lane::default() }
 }
 
 #[cfg(test)]

@@ -10,6 +10,10 @@ use std::time::Duration;
 pub use cut::{LinkSet, Others, slow_lane};
 pub use plan::Plan;
 
+/// While only one broker is faulty, no producer waits longer than this for its next confirm, and no
+/// queue for its next delivery (G18).
+pub const PROGRESS_WITHIN: Duration = Duration::from_secs(15);
+
 /// A kind of fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum FaultKind {
@@ -76,6 +80,12 @@ pub enum FaultKind {
     DegradedCpu,
     /// The same for all its links.
     DegradedLinks,
+    /// A broker freezes for 0.8 s in every 3 s.
+    Stutter,
+    /// A broker's links to the other brokers drop full-size packets, in one or both directions.
+    BlackHole,
+    /// No disk read of a broker returns.
+    HungReads,
     /// Busy threads take most of the machine's CPU time from every process.
     Starve,
     /// Two of the above at once, within the limits of the guarantees.
@@ -95,7 +105,7 @@ pub enum FileDamage {
 
 impl FaultKind {
     /// Every kind there is.
-    pub const ALL: [FaultKind; 35] = [
+    pub const ALL: [FaultKind; 38] = [
         FaultKind::Kill,
         FaultKind::Pause,
         FaultKind::Term,
@@ -129,6 +139,9 @@ impl FaultKind {
         FaultKind::DegradedDisk,
         FaultKind::DegradedCpu,
         FaultKind::DegradedLinks,
+        FaultKind::Stutter,
+        FaultKind::BlackHole,
+        FaultKind::HungReads,
         FaultKind::Starve,
         FaultKind::Combo,
     ];
@@ -170,6 +183,9 @@ impl FaultKind {
             FaultKind::DegradedDisk => "degraded-disk",
             FaultKind::DegradedCpu => "degraded-cpu",
             FaultKind::DegradedLinks => "degraded-links",
+            FaultKind::Stutter => "stutter",
+            FaultKind::BlackHole => "black-hole",
+            FaultKind::HungReads => "hung-reads",
             FaultKind::Starve => "starve",
             FaultKind::Combo => "combo",
         }
@@ -208,6 +224,9 @@ impl FaultKind {
             | FaultKind::WrongClock
             | FaultKind::DegradedDisk
             | FaultKind::DegradedCpu
+            | FaultKind::Stutter
+            | FaultKind::BlackHole
+            | FaultKind::HungReads
             | FaultKind::DegradedLinks => Target::Broker,
         }
     }
@@ -226,6 +245,13 @@ impl FaultKind {
                 | FaultKind::Files(_)
                 | FaultKind::FilesAllDown(_)
         )
+    }
+
+    /// Whether this kind lasts and leaves all brokers but one, and most of the ensemble, healthy.
+    /// G18 then requires progress while it lasts.
+    #[must_use]
+    pub fn spares_a_majority(self) -> bool {
+        self.lasts() && matches!(self.target(), Target::Broker | Target::Server)
     }
 
     /// Whether this kind makes a wall clock wrong.
@@ -255,6 +281,9 @@ impl FaultKind {
             | FaultKind::DegradedDisk
             | FaultKind::DegradedCpu
             | FaultKind::DegradedLinks
+            | FaultKind::Stutter
+            | FaultKind::BlackHole
+            | FaultKind::HungReads
             | FaultKind::Starve => true,
             FaultKind::Term
             | FaultKind::RestartAll
@@ -319,6 +348,9 @@ impl fmt::Display for Injection {
         if matches!(self.kind, FaultKind::Partition | FaultKind::SlowLink) {
             write!(f, " {}", LinkSet::drawn(self.draw))?;
         }
+        if self.kind == FaultKind::BlackHole {
+            write!(f, " {}", LinkSet::drawn_between_brokers(self.draw))?;
+        }
         Ok(())
     }
 }
@@ -345,6 +377,13 @@ impl Fault {
     /// Its one or two parts.
     pub fn injections(&self) -> impl Iterator<Item = Injection> {
         std::iter::once(self.first).chain(self.meanwhile)
+    }
+
+    /// Whether the fault lasts long enough to check [`PROGRESS_WITHIN`], and is subject to it.
+    #[must_use]
+    pub fn requires_progress(&self) -> bool {
+        let is_alone = self.meanwhile.is_none();
+        is_alone && self.first.kind.spares_a_majority() && self.lasts > PROGRESS_WITHIN
     }
 
     /// Whether either part loses or corrupts synced data.

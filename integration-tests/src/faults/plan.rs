@@ -6,10 +6,16 @@ use rand::rngs::StdRng;
 use rand::seq::{IndexedRandom, SliceRandom};
 use rand::{Rng, SeedableRng};
 
-use super::{Fault, FaultKind, Injection, Target};
+use super::{Fault, FaultKind, Injection, PROGRESS_WITHIN, Target};
 
 /// The number of attempts to draw a compatible second fault. With few kinds, none may exist.
 const TRIES: usize = 30;
+
+/// A fault of this length shows whether queues make progress while it lasts.
+const LONG: Duration = PROGRESS_WITHIN.saturating_add(Duration::from_secs(2));
+
+/// The share of long faults, among those that spare a majority.
+const LONG_SHARE: f64 = 0.2;
 
 /// An endless plan.
 #[derive(Debug)]
@@ -121,6 +127,9 @@ impl Plan {
             FaultKind::DegradedDisk | FaultKind::DegradedCpu | FaultKind::DegradedLinks => {
                 4_000..=12_000
             }
+            // The peers need three stalls for their verdict.
+            FaultKind::Stutter => 7_000..=14_000,
+            FaultKind::BlackHole | FaultKind::HungReads => return LONG,
             FaultKind::Starve => 2_000..=12_000,
             FaultKind::Combo => 500..=8_000,
         };
@@ -140,13 +149,16 @@ impl Iterator for Plan {
         // Some faults start before the cluster has fully recovered from the previous one.
         let after = if self.random.random_bool(0.3) { 0..=400 } else { 1_000..=4_000 };
         let after = Duration::from_millis(self.random.random_range(after));
-        let lasts = self.lasts(kind);
+        let mut lasts = self.lasts(kind);
         let (first, meanwhile) = if kind == FaultKind::Combo {
             self.draw_combo()
         } else {
             let first = self.injection(kind);
             (first, self.meanwhile(first))
         };
+        if kind.spares_a_majority() && meanwhile.is_none() && self.random.random_bool(LONG_SHARE) {
+            lasts = LONG;
+        }
         Some(Fault { after, first, lasts, meanwhile })
     }
 }
@@ -176,7 +188,11 @@ fn may_coincide(first: Injection, second: Injection) -> bool {
 fn occupies_a_process(kind: FaultKind) -> bool {
     !matches!(
         kind,
-        FaultKind::Partition | FaultKind::SlowLink | FaultKind::DegradedLinks | FaultKind::Starve
+        FaultKind::Partition
+            | FaultKind::SlowLink
+            | FaultKind::DegradedLinks
+            | FaultKind::BlackHole
+            | FaultKind::Starve
     )
 }
 

@@ -13,7 +13,7 @@ use bellwether_protocol::client::{
     Request, Response, Settle, Settlement,
 };
 use bellwether_protocol::error::{self, ErrorBody, ErrorCode};
-use bellwether_protocol::ids::{ConsumerHandle, Epoch, Offset, OffsetRange, QueueId};
+use bellwether_protocol::ids::{ConsumerHandle, Epoch, Offset, OffsetRange, QueueId, RequestId};
 use bellwether_protocol::names::QueueName;
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
@@ -108,6 +108,10 @@ struct Session {
     settles: u64,
     /// Whether a pull is in progress.
     pulls: bool,
+    /// The unanswered time check, and when it was sent.
+    time_check: Option<(RequestId, Duration)>,
+    /// When the last answered time check was sent. The broker writes every later frame after that.
+    written_after: Duration,
 }
 
 impl RawConsumer {
@@ -131,7 +135,15 @@ impl RawConsumer {
             None => Terms::Pushed { prefetch: self.spec.prefetch },
         };
         let at = self.recorder.attached(self.queue, answer.epoch.0, terms);
-        let mut session = Session { wire, at, epoch: answer.epoch, settles: 0, pulls: false };
+        let mut session = Session {
+            wire,
+            at,
+            epoch: answer.epoch,
+            settles: 0,
+            pulls: false,
+            time_check: None,
+            written_after: Duration::ZERO,
+        };
         self.apply_claim_result(&session, &answer);
         for frame in before {
             if let Err(why) = self.handle_frame(&mut session, frame) {
@@ -267,11 +279,23 @@ impl RawConsumer {
             let messages = self.spec.prefetch;
             session.wire.begin(Request::Pull { consumer: HANDLE, messages, waits: true }).await?;
         }
+        if session.time_check.is_none() {
+            // Any request that the broker answers at once would do.
+            let sent_at = self.recorder.elapsed();
+            let id = session.wire.begin(Request::CountObjects).await?;
+            session.time_check = Some((id, sent_at));
+        }
         self.settle_some(session).await
     }
 
     /// Handles a frame. Returns the number of messages in it, or why the attachment ended.
     fn handle_frame(&mut self, session: &mut Session, frame: BrokerFrame) -> Result<u64, String> {
+        if let BrokerFrame::Response { id, .. } | BrokerFrame::Failure { id, .. } = &frame
+            && let Some((_, sent_at)) = session.time_check.take_if(|(asked, _)| asked == id)
+        {
+            session.written_after = sent_at;
+            return Ok(0);
+        }
         match frame {
             BrokerFrame::Deliver(deliver) => return Ok(self.take(session, deliver)),
             BrokerFrame::Settled { up_to, .. } => {
@@ -309,6 +333,7 @@ impl RawConsumer {
     }
 
     fn take(&mut self, session: &Session, deliver: Deliver) -> u64 {
+        self.recorder.delivery_written(session.at, deliver.epoch.0, session.written_after);
         let mut taken = 0;
         for run in deliver.runs {
             for (offset, body) in (run.first.0..).zip(run.messages.iter().map(|one| one.body)) {

@@ -31,6 +31,8 @@ const ENDS_MAX: usize = 64;
 pub struct Lane {
     /// Whether all bytes are held back.
     pub held: bool,
+    /// Whether full-size packets are dropped. TCP then delivers nothing that follows the first.
+    pub drops_large_packets: bool,
     /// The added latency.
     pub delay: Duration,
     /// The bandwidth limit.

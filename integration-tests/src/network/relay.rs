@@ -15,6 +15,9 @@ const PIECE_BYTES: usize = 16 * 1024;
 /// The most pieces in flight before the sender must wait: 4 MiB, about two sockets' buffers.
 const PIECES_MAX: usize = 256;
 
+/// A larger piece needs a full-size packet.
+const SMALL_PACKET_BYTES_MAX: usize = 1_400;
+
 /// How a connection ends.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum End {
@@ -76,8 +79,11 @@ async fn carry(
     let reading = take(from, pieces);
     let writing = async {
         while let Some(piece) = arriving.recv().await {
+            let is_large =
+                matches!(&piece, Piece::Bytes(_, bytes) if bytes.len() > SMALL_PACKET_BYTES_MAX);
+            let is_blocked = |lane: Lane| lane.held || (is_large && lane.drops_large_packets);
             let Ok(now) = conditions
-                .wait_for(|conditions| !lane(conditions).held)
+                .wait_for(|conditions| !is_blocked(lane(conditions)))
                 .await
                 .map(|now| lane(&now))
             else {

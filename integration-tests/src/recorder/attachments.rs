@@ -1,5 +1,7 @@
 //! Reports from consumers that track their attachments and held messages.
 
+use std::time::Duration;
+
 use super::Recorder;
 use crate::checker::{
     Answer, Attachment, DetachReason, MessageId, Moment, QueueIndex, Settling, Terms,
@@ -10,9 +12,15 @@ impl Recorder {
     pub fn attached(&self, queue: QueueIndex, epoch: u64, terms: Terms) -> Attachment {
         let mut state = self.state();
         let at = state.checker.attached(queue, epoch, terms);
+        state.checker.saw_epoch(queue, epoch, self.begun.elapsed());
         let name = state.names[queue.0].clone();
         state.write(self.begun, format_args!("attach {name} {at} e{epoch} {terms:?}"));
         at
+    }
+
+    /// Records that the leader of `epoch` wrote a delivery later than `written_after`.
+    pub fn delivery_written(&self, to: Attachment, epoch: u64, written_after: Duration) {
+        self.state().checker.delivery_written(to, epoch, written_after);
     }
 
     /// Records that a consumer is detached or about to leave.

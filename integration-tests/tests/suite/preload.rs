@@ -127,7 +127,10 @@ fn slow_disk_delays_every_sync_and_keeps_synced_data() {
     std::fs::write(&slow, "100").unwrap();
     let begun = Instant::now();
     let steps = ["write:0:one", "sync", "write:3: two", "sync", "write:7: three", "die"];
-    let shims = vec![slow_disk(&slow).unwrap(), power_loss(dir.path(), Syncs::Kept).unwrap()];
+    let shims = vec![
+        slow_disk(&slow, &slow.with_extension("reads")).unwrap(),
+        power_loss(dir.path(), Syncs::Kept).unwrap(),
+    ];
     run_under(&file, shims, &steps);
     assert!(begun.elapsed() >= Duration::from_millis(200), "{:?}", begun.elapsed());
     assert_eq!(std::fs::read_to_string(&file).unwrap(), "one two");
@@ -138,11 +141,14 @@ fn stalled_sync_completes_when_the_stall_ends() {
     let dir = tempfile::tempdir().unwrap();
     let (file, slow) = (dir.path().join("segment"), dir.path().join("slow"));
     std::fs::write(&slow, "86400000").unwrap();
-    let mut script =
-        script(&file, vec![slow_disk(&slow).unwrap()], &["write:0:one", "size", "sync", "show"])
-            .stdout(Stdio::piped())
-            .spawn()
-            .unwrap();
+    let mut script = script(
+        &file,
+        vec![slow_disk(&slow, &slow.with_extension("reads")).unwrap()],
+        &["write:0:one", "size", "sync", "show"],
+    )
+    .stdout(Stdio::piped())
+    .spawn()
+    .unwrap();
     let mut output = BufReader::new(script.stdout.take().unwrap()).lines();
     assert_eq!(output.next().unwrap().unwrap(), "3", "the script has not reached the sync");
     std::fs::remove_file(&slow).unwrap();

@@ -6,9 +6,11 @@ use std::time::Duration;
 
 use bellwether_protocol::ids::{BrokerId, BrokerLife};
 use bellwether_protocol::peer::{PeerDelay, PeerFrame};
-use bellwether_replication::{Judge, Observer, SlownessLimits};
+use bellwether_replication::{Circumstances, Judge, Observer, SlownessLimits, StallWatch};
 
 use crate::counts::Fault;
+use crate::events::SimEvent;
+use crate::network::other;
 use crate::ports::Side;
 use crate::world::World;
 
@@ -22,6 +24,9 @@ const FAST_SYNC_US: u64 = 300;
 /// Probe rounds, of 50 ms, after which the followers of a frozen broker close their connections.
 const SILENT_ROUNDS_MAX: u32 = 24;
 
+/// The same in microseconds.
+const SILENCE_MAX_US: u64 = 1_200_000;
+
 const LIMITS: SlownessLimits =
     SlownessLimits { threshold: Duration::from_millis(20), probation: Duration::from_millis(500) };
 
@@ -32,11 +37,14 @@ pub fn is_used(seed: u64) -> bool {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Cause {
+pub(crate) enum Cause {
     Disk,
     /// The process runs only once per period.
     Cpu,
     Links,
+    /// An append from or to the broker stalls its connection.
+    BlackHole,
+    HungReads,
     /// The broker is healthy, and is called slow anyway.
     WrongVerdict,
 }
@@ -47,7 +55,10 @@ pub(crate) struct Degradation {
     /// The fault and its end.
     fault: Option<(Cause, u64)>,
     observer: Observer,
-    judge: Judge,
+    pub stalls: StallWatch,
+    pub judge: Judge,
+    /// When the first read began that hangs.
+    reads_hung_since_us: Option<u64>,
     silent_rounds: u32,
     /// Whether the broker's registration calls it slow.
     is_announced: bool,
@@ -56,7 +67,7 @@ pub(crate) struct Degradation {
 impl World {
     /// Runs one round of probes and verdicts.
     pub(crate) fn probe_round(&mut self) {
-        if !is_used(self.seed) {
+        if !is_used(self.seed) && !self.has_minority_fault {
             return;
         }
         for node in 0..self.nodes.len() {
@@ -89,7 +100,7 @@ impl World {
         match self.cause(node)? {
             Cause::Disk => Some(SLOW_US),
             Cause::Cpu => Some(self.until_next_period_us()),
-            Cause::Links | Cause::WrongVerdict => None,
+            Cause::Links | Cause::BlackHole | Cause::HungReads | Cause::WrongVerdict => None,
         }
     }
 
@@ -102,7 +113,44 @@ impl World {
         }
     }
 
-    /// Handles a probe or its reply, as a link does. Returns `false` for any other frame.
+    /// Stalls the connection that is about to carry an append, if one of its ends has a black hole.
+    /// The dialer closes it after a silence.
+    pub(crate) fn maybe_stall_append(&mut self, from: usize, to: BrokerLife, side: Side) {
+        let ends = [from, to.broker.0 as usize - 1];
+        let ends_us = ends.map(|node| self.end_of(node, Cause::BlackHole));
+        let Some(until_us) = ends_us.into_iter().flatten().max() else { return };
+        for (number, connection) in &mut self.connections {
+            let carries_it = connection.end(side).0 == from && connection.end(other(side)).1 == to;
+            if carries_it && connection.frozen_until_us[side as usize] < until_us {
+                connection.frozen_until_us[side as usize] = until_us;
+                let timeout = SimEvent::ConnectionTimeout { connection: *number };
+                self.schedule.after(SILENCE_MAX_US, timeout);
+            }
+        }
+    }
+
+    /// How long a read that `node` begins now hangs, if it does.
+    pub(crate) fn begin_hung_read(&mut self, node: usize) -> Option<u64> {
+        let until_us = self.end_of(node, Cause::HungReads)?;
+        let now_us = self.schedule.now_us();
+        self.nodes[node].degradation.reads_hung_since_us.get_or_insert(now_us);
+        Some(until_us - now_us)
+    }
+
+    pub(crate) fn reads_blocked_for(&self, node: usize) -> Duration {
+        match self.nodes[node].degradation.reads_hung_since_us {
+            Some(since_us) if self.cause(node) == Some(Cause::HungReads) => {
+                Duration::from_micros(self.schedule.now_us() - since_us)
+            }
+            Some(_) | None => Duration::ZERO,
+        }
+    }
+
+    pub(crate) fn is_announced_slow(&self, broker: BrokerLife) -> bool {
+        self.node_of(broker).is_some_and(|node| self.nodes[node].degradation.is_announced)
+    }
+
+    /// Handles a probe or its reply, as a connection does. Returns `false` for any other frame.
     pub(crate) fn handle_probe(
         &mut self,
         node: usize,
@@ -111,7 +159,9 @@ impl World {
     ) -> bool {
         let now = self.now_of(node);
         match *frame {
-            PeerFrame::Probe { .. } | PeerFrame::ProbeReply { .. } if self.nodes[node].paused => {}
+            PeerFrame::Probe { .. } | PeerFrame::ProbeReply { .. } | PeerFrame::Stalls { .. }
+                if self.nodes[node].paused => {}
+            PeerFrame::Stalls { report, .. } => self.handle_stall_report(node, peer, report),
             PeerFrame::Probe { token, comparison } => {
                 if let Some(comparison) = comparison {
                     self.nodes[node].degradation.judge.record(now, peer.broker, comparison);
@@ -124,17 +174,18 @@ impl World {
                 let round_trip_us = (self.schedule.now_us() - token) as u32;
                 let delay = PeerDelay { round_trip_us, sync_us };
                 self.nodes[node].degradation.observer.record(now, peer.broker, delay);
+                self.nodes[node].degradation.stalls.record_reply(peer);
             }
             _ => return false,
         }
         true
     }
 
-    fn degrade(&mut self, node: usize, cause: Cause, lasts_us: u64) {
+    pub(crate) fn degrade(&mut self, node: usize, cause: Cause, lasts_us: u64) {
         self.counts.fault(match cause {
-            Cause::Disk => Fault::SlowDisk,
+            Cause::Disk | Cause::HungReads => Fault::SlowDisk,
             Cause::Cpu => Fault::Stopped,
-            Cause::Links => Fault::SlowLink,
+            Cause::Links | Cause::BlackHole => Fault::SlowLink,
             Cause::WrongVerdict => Fault::WrongEvidence,
         });
         self.log_step(|| format!("fault: b{} is degraded ({cause:?}) for {lasts_us} us", node + 1));
@@ -161,11 +212,14 @@ impl World {
             let comparison = observer.compare(now, peer.broker, self.sync_us(node));
             self.send_frame(node, *peer, Side::Accepted, PeerFrame::Probe { token, comparison });
         }
+        self.watch_stalls(node, &peers, LIMITS.threshold);
         let other_is_slow = (0..self.nodes.len())
             .any(|other| other != node && self.nodes[other].degradation.is_announced);
         let is_misjudged = self.cause(node) == Some(Cause::WrongVerdict);
         let it = &mut self.nodes[node];
-        it.degradation.judge.poll(now, LIMITS, peers.len(), other_is_slow);
+        let stall_cause = it.degradation.stalls.cause(now);
+        let circumstances = Circumstances { peers: peers.len(), other_is_slow, stall_cause };
+        it.degradation.judge.poll(now, LIMITS, circumstances);
         let is_slow = is_misjudged || it.degradation.judge.evidence().is_some();
         if it.connected && std::mem::replace(&mut it.degradation.is_announced, is_slow) != is_slow {
             self.log_step(|| format!("b{} announces slow: {is_slow}", node + 1));
@@ -184,6 +238,12 @@ impl World {
     fn cause(&self, node: usize) -> Option<Cause> {
         let (cause, until_us) = self.nodes[node].degradation.fault?;
         (!self.quiet && self.schedule.now_us() < until_us).then_some(cause)
+    }
+
+    /// When the degradation of `node` ends, if it has this `cause`.
+    fn end_of(&self, node: usize, cause: Cause) -> Option<u64> {
+        let (_, until_us) = self.nodes[node].degradation.fault?;
+        (self.cause(node) == Some(cause)).then_some(until_us)
     }
 
     fn sync_us(&self, node: usize) -> u32 {

@@ -139,10 +139,15 @@ impl World {
 
     fn read_begins(&mut self, node: usize, number: u64) {
         let (generation, input) = (self.nodes[node].generation, Input::Read { number });
-        let slow =
-            self.seed.is_multiple_of(SLOW_READS_EVERY) && !self.quiet && self.random.chance(10);
-        let delay =
-            if slow { self.random.between(50_000, 3_000_000) } else { self.random.delay(300) };
+        let may_be_slow =
+            self.seed.is_multiple_of(SLOW_READS_EVERY) && !self.quiet && !self.has_minority_fault;
+        let delay = if let Some(hangs_us) = self.begin_hung_read(node) {
+            hangs_us
+        } else if may_be_slow && self.random.chance(10) {
+            self.random.between(50_000, 3_000_000)
+        } else {
+            self.random.delay(300)
+        };
         self.schedule.after(delay, SimEvent::Input { node, generation, input });
     }
 }

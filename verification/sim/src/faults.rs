@@ -118,18 +118,24 @@ impl World {
     }
 
     fn pause(&mut self, node: usize) {
-        let it = &mut self.nodes[node];
+        let it = &self.nodes[node];
         if it.process.is_none() || it.paused {
             return;
         }
+        self.freeze(node);
+        let delay = self.random.between(10_000, 4_000_000);
+        self.schedule.after(delay, SimEvent::Resume { node });
+    }
+
+    /// Pauses a running process until [`World::resume`].
+    pub(crate) fn freeze(&mut self, node: usize) {
+        let it = &mut self.nodes[node];
         it.paused = true;
         if let Some(incarnation) = it.incarnation {
             self.ensemble.disconnected(incarnation, self.schedule.now_us());
         }
         self.counts.fault(Fault::Stopped);
         self.log_step(|| format!("fault: b{} is paused", node + 1));
-        let delay = self.random.between(10_000, 4_000_000);
-        self.schedule.after(delay, SimEvent::Resume { node });
     }
 
     pub(crate) fn resume(&mut self, node: usize) {

@@ -106,6 +106,7 @@ impl World {
         if side == Side::Dialed {
             self.nodes[node].known.insert(peer_node, peer);
         }
+        self.watch_new_connection(node, peer, side);
         self.feed(node, Input::Up { peer, side, connection: number });
     }
 
@@ -146,6 +147,9 @@ impl World {
         side: Side,
         frame: PeerFrame,
     ) {
+        if matches!(frame, PeerFrame::Append(_)) {
+            self.maybe_stall_append(node, peer, side);
+        }
         let now = self.schedule.now_us();
         let delay =
             self.random.delay(200) + self.degraded_frame_us(node, peer.broker.0 as usize - 1);
@@ -199,6 +203,9 @@ impl World {
             self.counts.mishap(Mishap::FramesOvertaken);
         }
         *last = number.max(*last);
+        if to == Side::Dialed {
+            self.watch_data(node, peer);
+        }
         if !self.handle_probe(node, peer, &frame) {
             self.feed(node, Input::Frame { peer, side: to, connection, frame });
         }

@@ -80,12 +80,8 @@ pub(crate) mod tests {
         pub(crate) fn longest_stall_us(&mut self, duration_us: u64) -> u64 {
             let (mut stall, mut longest) = (0, 0);
             for _ in 0..duration_us / STEP_US {
-                let (until, before) = (self.schedule.now_us() + STEP_US, self.checker.confirmed());
-                while let Some(event) = self.schedule.next(until) {
-                    if !matches!(event, SimEvent::Fault) {
-                        self.handle_event(event);
-                    }
-                }
+                let before = self.checker.confirmed();
+                self.run_without_faults(STEP_US);
                 stall = if self.checker.confirmed() > before { 0 } else { stall + STEP_US };
                 longest = longest.max(stall);
             }

@@ -62,6 +62,10 @@ pub struct World {
     pub(crate) forgetful: Option<Forgetful>,
     /// Plain brokers do not verify their logs after a restart.
     pub(crate) trusts_logs: bool,
+    /// Whether this is a history of [`crate::minority`].
+    pub(crate) has_minority_fault: bool,
+    /// Whether brokers count stalls.
+    pub(crate) watches_stalls: bool,
     pub(crate) wall_clocks: Option<WallClocks>,
     pub(crate) connections: BTreeMap<u64, Connection>,
     pub(crate) next_connection: u64,
@@ -130,6 +134,8 @@ impl World {
             nodes,
             forgetful: None,
             trusts_logs: false,
+            has_minority_fault: false,
+            watches_stalls: false,
             wall_clocks: None,
             connections: BTreeMap::new(),
             next_connection: 0,

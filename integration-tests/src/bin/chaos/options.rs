@@ -29,7 +29,8 @@ pub struct Options {
     /// power-loss, wipe, drain, membership, disk-slow, disk-full, fsync-error, corrupt,
     /// corrupt-live, truncate, remove, revert, truncate-all-down, remove-all-down, revert-all-down,
     /// partition, slow-link, clock-jump, wrong-clock, degraded-disk, degraded-cpu,
-    /// degraded-links, disk-backlog, zk-wipe, zk-rollback, zk-return, starve, combo; or all, or none
+    /// degraded-links, stutter, black-hole, hung-reads, disk-backlog, zk-wipe, zk-rollback,
+    /// zk-return, starve, combo; or all, or none
     /// [default: all; with --attach none, and only drain is possible]
     #[arg(long, value_parser = Kinds::parse)]
     pub faults: Option<Kinds>,

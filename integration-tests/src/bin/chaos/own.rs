@@ -169,7 +169,11 @@ async fn start_cluster(options: &Options, dir: &Path) -> Result<Cluster> {
             power_loss,
             amqp: !options.without_amqp,
             mqtt_and_stomp: options.has_mqtt(),
-            slow_disk: kinds.draw(&[FaultKind::DiskSlow, FaultKind::DegradedDisk]),
+            slow_disk: kinds.draw(&[
+                FaultKind::DiskSlow,
+                FaultKind::DegradedDisk,
+                FaultKind::HungReads,
+            ]),
             bad_disk: kinds.draw(&[
                 FaultKind::DiskFull,
                 FaultKind::DiskBacklog,
@@ -182,7 +186,12 @@ async fn start_cluster(options: &Options, dir: &Path) -> Result<Cluster> {
         },
         folder: Some(dir.to_owned()),
         disks: options.disks.clone(),
-        network: kinds.draw(&[FaultKind::Partition, FaultKind::SlowLink, FaultKind::DegradedLinks]),
+        network: kinds.draw(&[
+            FaultKind::Partition,
+            FaultKind::SlowLink,
+            FaultKind::DegradedLinks,
+            FaultKind::BlackHole,
+        ]),
         ..Setup::default()
     };
     Cluster::start_with(setup).await

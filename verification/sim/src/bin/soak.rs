@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use bellwether_sim::Outcome;
 use bellwether_sim::counts::Counts;
+use bellwether_sim::minority::MinorityHistory;
 use bellwether_sim::mode::Mode;
 use bellwether_sim::workload::{self, Workload};
 use bellwether_sim::{large_logs, wall_clocks};
@@ -50,6 +51,9 @@ struct Arguments {
     /// Simulate a topic log instead: MQTT sessions on brokers that lag, crash and reload.
     #[arg(long, conflicts_with_all = ["whole", "mode", "tell", "cover", "deletions"])]
     topics: bool,
+    /// Give one broker a lasting fault instead, and require progress while it lasts.
+    #[arg(long, conflicts_with_all = ["mode", "tell", "cover", "deletions", "topics"])]
+    minority: bool,
     /// Inject faults until the end (safety), or stop them and require recovery within a bound
     /// (liveness). Default: alternate by seed.
     #[arg(long)]
@@ -212,6 +216,9 @@ fn main() -> ExitCode {
         run_topics(arguments.seeds(first));
         return ExitCode::SUCCESS;
     }
+    if arguments.minority {
+        return run_minority_faults(arguments.seeds(first), arguments.whole);
+    }
     if arguments.deletions {
         delete(arguments.seeds(first));
         return ExitCode::SUCCESS;
@@ -248,6 +255,26 @@ fn main() -> ExitCode {
     if arguments.cover {
         println!("Seeds that cover these guards and faults: {:?}", totals.cover());
     }
+    ExitCode::SUCCESS
+}
+
+/// Runs histories with one faulty broker, up to the first that violates a guarantee.
+fn run_minority_faults(seeds: impl Iterator<Item = u64>, full_broker: bool) -> ExitCode {
+    let whole = if full_broker { " --whole" } else { "" };
+    let mut histories = 0_u64;
+    for history in seeds.filter_map(|seed| MinorityHistory::of(seed, full_broker)) {
+        let seed = history.seed;
+        let again =
+            ReplayCommand(format!("sim-soak --minority{whole} --seed {seed} --histories 1"));
+        if let Err(violation) = history.run() {
+            println!("{history:?}");
+            println!("guarantee {} was violated: {}", violation.guarantee, violation.what);
+            println!("again: {}", again.0);
+            return ExitCode::FAILURE;
+        }
+        histories += 1;
+    }
+    println!("{histories} histories with one faulty broker: every guarantee held");
     ExitCode::SUCCESS
 }
 

@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use anyhow::{Result, bail};
 use bellwether_client::Drain;
-use bellwether_integration_tests::faults::{Fault, FaultKind, Injection};
+use bellwether_integration_tests::checker::Violation;
+use bellwether_integration_tests::faults::{Fault, FaultKind, Injection, PROGRESS_WITHIN};
 use bellwether_integration_tests::recorder::Impairment;
 use bellwether_integration_tests::throttle::CpuThrottle;
 
@@ -34,6 +35,9 @@ impl Injector {
             self.begin(second)?;
         }
         rest.await;
+        if fault.requires_progress() {
+            self.check_progress(fault);
+        }
         // End both before waiting for any broker, which cannot become ready without the ensemble.
         if let Some(second) = fault.meanwhile {
             self.end(second).await?;
@@ -56,10 +60,21 @@ impl Injector {
         self.check_corruption_repaired().await
     }
 
+    /// Checks G18 at the end of a fault, before it is healed.
+    fn check_progress(&self, fault: &Fault) {
+        let gaps = self.recorder.gaps();
+        for (what, gap) in [("confirm", gaps.confirms), ("delivery", gaps.deliveries)] {
+            if gap > PROGRESS_WITHIN {
+                let what = format!("during {fault}, a client had no {what} for {gap:.1?}");
+                self.recorder.broken(Violation::NoProgress { what });
+            }
+        }
+    }
+
     fn begin(&mut self, injection: Injection) -> Result<()> {
         let id = self.id(injection.victim);
         self.record_impaired(Impairment::Delayed, |broker| match injection.kind {
-            FaultKind::Pause | FaultKind::DegradedCpu => broker == id,
+            FaultKind::Pause | FaultKind::DegradedCpu | FaultKind::Stutter => broker == id,
             kind => matches!(kind, FaultKind::ZkAll | FaultKind::DegradedLinks | FaultKind::Starve),
         });
         match injection.kind {
@@ -85,9 +100,15 @@ impl Injector {
                 self.cluster.broker(id).disk_takes(delay)
             }
             FaultKind::DegradedCpu => {
-                self.throttle = Some(CpuThrottle::start(self.cluster.broker(id))?);
+                self.throttles.insert(id, CpuThrottle::start(self.cluster.broker(id))?);
                 Ok(())
             }
+            FaultKind::Stutter => {
+                self.throttles.insert(id, CpuThrottle::stutter(self.cluster.broker(id))?);
+                Ok(())
+            }
+            FaultKind::BlackHole => self.drop_large_packets(injection),
+            FaultKind::HungReads => self.cluster.broker(id).reads_hang(),
             FaultKind::DegradedLinks => {
                 self.cluster.network()?.delay(id, self.draw_delay(injection));
                 Ok(())
@@ -123,7 +144,11 @@ impl Injector {
             FaultKind::Partition => self.heal_partitions(),
             FaultKind::SlowLink | FaultKind::DegradedLinks => self.speed_up(),
             FaultKind::ClockJump | FaultKind::WrongClock => self.cluster.broker(id).reset_clock(),
-            FaultKind::DegradedCpu => self.throttle.take().map_or(Ok(()), CpuThrottle::lift),
+            FaultKind::DegradedCpu | FaultKind::Stutter => {
+                self.throttles.remove(&id).map_or(Ok(()), CpuThrottle::lift)
+            }
+            FaultKind::BlackHole => self.pass_large_packets(),
+            FaultKind::HungReads => self.cluster.broker(id).reads_return(),
             FaultKind::Starve => {
                 self.busy_threads = None;
                 Ok(())

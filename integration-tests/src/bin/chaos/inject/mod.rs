@@ -14,6 +14,7 @@ mod network;
 mod one_step;
 mod rebuilds;
 
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -51,7 +52,8 @@ pub struct Injector {
     /// The reasons why faults had no effect, since the last `take_misses`.
     misses: Vec<String>,
     busy_threads: Option<cpu::BusyThreads>,
-    throttle: Option<CpuThrottle>,
+    /// By broker id.
+    throttles: BTreeMap<u32, CpuThrottle>,
 }
 
 impl Injector {
@@ -76,7 +78,7 @@ impl Injector {
             identities: Vec::new(),
             misses: Vec::new(),
             busy_threads: None,
-            throttle: None,
+            throttles: BTreeMap::new(),
         };
         eventually("confirms and deliveries to flow", FLOWING_WITHIN, async || injector.flowing())
             .await?;
@@ -91,8 +93,9 @@ impl Injector {
     /// Injects and heals a fault, waits until all flows resume, and returns the gaps.
     pub async fn inject(&mut self, fault: &Fault) -> Result<Gaps> {
         let what = fault.to_string();
-        if fault.loses_disk() {
-            // G1 tolerates one lost disk, and only if every queue is fully replicated.
+        if fault.loses_disk() || fault.requires_progress() {
+            // G1 tolerates one lost disk, and G18 one faulty broker, only if every queue is fully
+            // replicated.
             self.whole().await?;
         }
         self.recorder.note(&format!("{what} for {:?}", fault.lasts));

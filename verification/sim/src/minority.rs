@@ -1,0 +1,225 @@
+//! Histories with one faulty broker and no other fault. The queue has `min_isr` healthy replicas
+//! throughout, so it must keep confirming and delivering while the fault lasts (G18).
+//!
+//! These histories also run the production [`StallWatch`](bellwether_replication::StallWatch).
+
+use crate::checker::Violation;
+use crate::degraded::Cause;
+use crate::events::SimEvent;
+use crate::mode::Mode;
+use crate::world::World;
+
+/// The longest time without a confirm, or without a delivery, that the manual allows.
+pub const PROGRESS_WITHIN_US: u64 = 15 * SECOND_US;
+
+const SECOND_US: u64 = 1_000_000;
+const WARM_UP_US: u64 = 2 * SECOND_US;
+const FAULT_US: u64 = PROGRESS_WITHIN_US + 3 * SECOND_US;
+const STEP_US: u64 = 50_000;
+
+const STUTTER_PERIOD_US: u64 = 3 * SECOND_US;
+const STUTTER_FROZEN_US: u64 = 800_000;
+
+/// Clients leave a frozen broker after this long, as they would for missed heartbeats.
+const CLIENT_TIMEOUT_US: u64 = 3 * SECOND_US;
+
+/// What is wrong with the one faulty broker.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum MinorityFault {
+    Killed,
+    Frozen,
+    Stutters,
+    Partitioned,
+    /// Its network drops the packets of appends, and passes smaller ones.
+    BlackHole,
+    HungReads,
+    SlowDisk,
+    SlowCpu,
+    SlowLinks,
+}
+
+impl MinorityFault {
+    pub const ALL: [MinorityFault; 9] = [
+        MinorityFault::Killed,
+        MinorityFault::Frozen,
+        MinorityFault::Stutters,
+        MinorityFault::Partitioned,
+        MinorityFault::BlackHole,
+        MinorityFault::HungReads,
+        MinorityFault::SlowDisk,
+        MinorityFault::SlowCpu,
+        MinorityFault::SlowLinks,
+    ];
+}
+
+/// One history with a faulty broker.
+#[derive(Clone, Copy, Debug)]
+pub struct MinorityHistory {
+    pub seed: u64,
+    pub fault: MinorityFault,
+    /// Whether the fault hits the leader, or else a follower.
+    pub hits_leader: bool,
+    pub full_broker: bool,
+    /// Without the stall watch, brokers behave as before release 0.1.4.
+    pub watches_stalls: bool,
+}
+
+impl MinorityHistory {
+    /// The history that `seed` selects. `None` if its cluster cannot do without any one broker, or
+    /// if its coordinator has faults of its own.
+    #[must_use]
+    pub fn of(seed: u64, full_broker: bool) -> Option<MinorityHistory> {
+        let world = World::new(seed, false);
+        let is_redundant = world.shape.brokers == 3 && world.shape.min_isr <= 2;
+        if !is_redundant || world.ensemble.is_embedded() {
+            return None;
+        }
+        let fault = MinorityFault::ALL[(seed % MinorityFault::ALL.len() as u64) as usize];
+        let hits_leader = !seed.is_multiple_of(5);
+        Some(MinorityHistory { seed, fault, hits_leader, full_broker, watches_stalls: true })
+    }
+
+    /// Runs the history, heals the fault and checks every guarantee.
+    ///
+    /// # Errors
+    /// The first violation.
+    pub fn run(self) -> Result<(), Violation> {
+        let mut world = World::new(self.seed, false);
+        world.full_broker = self.full_broker;
+        world.has_minority_fault = true;
+        world.watches_stalls = self.watches_stalls;
+        world.slow_syncs_percent = 0;
+        world.run_without_faults(WARM_UP_US);
+
+        let leader = world.serving().and_then(|(leader, _)| world.node_of(leader));
+        let leader = leader.expect("a cluster without faults has a leader");
+        let victim = if self.hits_leader { leader } else { (leader + 1) % 3 };
+        world.begin_minority_fault(victim, self.fault);
+        world.require_progress(victim, self.fault);
+
+        world.heal();
+        let until_us = world.schedule.now_us() + crate::SETTLE_US;
+        while world.unsettled().is_some()
+            && world.checker.violation.is_none()
+            && world.schedule.now_us() < until_us
+        {
+            world.run_without_faults(STEP_US);
+        }
+        world.run_final_checks(Mode::Liveness);
+        world.checker.violation.map_or(Ok(()), Err)
+    }
+}
+
+/// A counter that must keep growing.
+struct Progress {
+    what: &'static str,
+    count: u64,
+    grew_at_us: u64,
+}
+
+impl Progress {
+    fn check(&mut self, count: u64, now_us: u64) -> Result<(), Violation> {
+        if count > self.count {
+            self.count = count;
+            self.grew_at_us = now_us;
+        }
+        let waited_us = now_us - self.grew_at_us;
+        crate::stream_rule::require("G18", waited_us <= PROGRESS_WITHIN_US, || {
+            format!("with one faulty broker, there was no {} for {waited_us} us", self.what)
+        })
+    }
+}
+
+impl World {
+    /// Runs for `duration_us`, and injects no random fault.
+    pub(crate) fn run_without_faults(&mut self, duration_us: u64) {
+        let until_us = self.schedule.now_us() + duration_us;
+        while let Some(event) = self.schedule.next(until_us) {
+            if !matches!(event, SimEvent::Fault) {
+                self.handle_event(event);
+            }
+        }
+    }
+
+    fn begin_minority_fault(&mut self, victim: usize, fault: MinorityFault) {
+        match fault {
+            MinorityFault::Killed => self.kill(victim),
+            MinorityFault::Frozen | MinorityFault::Stutters => self.freeze(victim),
+            MinorityFault::Partitioned => {
+                let until_us = self.schedule.now_us() + FAULT_US;
+                for other in (0..self.nodes.len()).filter(|other| *other != victim) {
+                    self.partition(victim, other, until_us);
+                }
+            }
+            MinorityFault::BlackHole => self.degrade(victim, Cause::BlackHole, FAULT_US),
+            MinorityFault::HungReads => self.degrade(victim, Cause::HungReads, FAULT_US),
+            MinorityFault::SlowDisk => self.degrade(victim, Cause::Disk, FAULT_US),
+            MinorityFault::SlowCpu => self.degrade(victim, Cause::Cpu, FAULT_US),
+            MinorityFault::SlowLinks => self.degrade(victim, Cause::Links, FAULT_US),
+        }
+    }
+
+    fn require_progress(&mut self, victim: usize, fault: MinorityFault) {
+        let began_us = self.schedule.now_us();
+        let mut confirms = Progress { what: "confirm", count: 0, grew_at_us: began_us };
+        let mut deliveries = Progress { what: "delivery", count: 0, grew_at_us: began_us };
+        for step in 1..=FAULT_US / STEP_US {
+            self.run_without_faults(STEP_US);
+            self.continue_minority_fault(victim, fault, step * STEP_US);
+            let now_us = self.schedule.now_us();
+            let checked = confirms
+                .check(self.checker.confirmed(), now_us)
+                .and_then(|()| deliveries.check(self.checker.deliveries, now_us));
+            if let Err(violation) = checked {
+                return self.checker.report(violation);
+            }
+        }
+    }
+
+    fn continue_minority_fault(&mut self, victim: usize, fault: MinorityFault, elapsed_us: u64) {
+        if fault == MinorityFault::Frozen && elapsed_us.is_multiple_of(CLIENT_TIMEOUT_US) {
+            self.drop_some_clients_of(victim);
+        }
+        if fault == MinorityFault::Stutters {
+            match elapsed_us % STUTTER_PERIOD_US {
+                0 => self.freeze(victim),
+                STUTTER_FROZEN_US => self.resume(victim),
+                _ => {}
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn histories(fault: MinorityFault, hits_leader: bool) -> impl Iterator<Item = MinorityHistory> {
+        let all = (0..).filter_map(|seed| MinorityHistory::of(seed, false));
+        all.filter(move |history| history.fault == fault && history.hits_leader == hits_leader)
+    }
+
+    #[test]
+    fn queue_makes_progress_while_its_leader_has_any_fault() {
+        for fault in MinorityFault::ALL {
+            let history = histories(fault, true).next().unwrap();
+            let history = MinorityHistory { full_broker: true, ..history };
+            assert_eq!(history.run(), Ok(()), "{history:?}");
+        }
+    }
+
+    #[test]
+    fn queue_makes_progress_while_a_follower_has_any_fault() {
+        for fault in MinorityFault::ALL {
+            let history = histories(fault, false).next().unwrap();
+            assert_eq!(history.run(), Ok(()), "{history:?}");
+        }
+    }
+
+    #[test]
+    fn black_hole_stops_the_queue_without_the_stall_watch() {
+        let history = histories(MinorityFault::BlackHole, true).next().unwrap();
+        let history = MinorityHistory { watches_stalls: false, ..history };
+        assert_eq!(history.run().map_err(|violation| violation.guarantee), Err("G18"));
+    }
+}
