@@ -363,6 +363,26 @@ impl Broker {
         .await
     }
 
+    /// Waits until `/readyz/clients` succeeds.
+    pub async fn welcomes_clients(&self) -> Result<()> {
+        self.until_clients_probe_answers(200, "ok").await
+    }
+
+    /// Waits until `/readyz/clients` fails with a text that contains `reason`.
+    pub async fn turns_clients_away(&self, reason: &str) -> Result<()> {
+        self.until_clients_probe_answers(503, reason).await
+    }
+
+    async fn until_clients_probe_answers(&self, wanted: u16, text: &str) -> Result<()> {
+        let name = format!("/readyz/clients of broker {} to answer {wanted} {text}", self.id);
+        eventually(&name, READY_WITHIN, async || {
+            let (status, why) = http::get(&self.admin.address(), "/readyz/clients").await?;
+            ensure!(status == wanted && why.contains(text), "{status} {why}");
+            Ok(())
+        })
+        .await
+    }
+
     /// Waits until `/readyz` asks for a rebuild of ZooKeeper.
     pub async fn awaits_rebuild(&self) -> Result<()> {
         self.awaits("cluster rebuild").await

@@ -33,7 +33,7 @@ async fn start(threshold: &'static str, probation: &'static str) -> Scenario {
 }
 
 /// Waits until `cluster status` contains `text`, or no longer does.
-async fn wait_for_status(scenario: &Scenario, text: &str, is_shown: bool) {
+pub(super) async fn wait_for_status(scenario: &Scenario, text: &str, is_shown: bool) {
     let status = eventually(text, TIMEOUT, async || {
         let stdout = scenario.run_cli(&["cluster", "status"]).await.stdout;
         let unwrapped = stdout.split_whitespace().collect::<Vec<_>>().join(" ");
@@ -55,7 +55,7 @@ async fn exclude_the_leader(scenario: &mut Scenario) -> u32 {
     slow
 }
 
-async fn wait_until_led_by(scenario: &Scenario, queue: &str, broker: u32) {
+pub(super) async fn wait_until_led_by(scenario: &Scenario, queue: &str, broker: u32) {
     let leads = |seen: &QueueView| seen.leader == Some(broker) && seen.is_whole();
     scenario.cluster.until(queue, &format!("led by broker {broker}"), leads).await.unwrap();
 }

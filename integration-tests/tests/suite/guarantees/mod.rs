@@ -37,6 +37,7 @@ mod reverted_disk;
 mod salvage;
 mod scenario;
 mod scheduled_and_groups;
+mod stalls;
 mod status;
 mod stopped_queues;
 mod streams;
