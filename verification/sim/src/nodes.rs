@@ -95,7 +95,11 @@ impl World {
         let identity = Identity { queue: QUEUE, member: member_of(node, &it.disk), started: now };
         // A short delay gives each history many leadership moves.
         let rebalance_delay = Duration::from_millis(500);
-        let timing = Timing { rebalance_delay, replace_after, ..Timing::default() };
+        let mut timing = Timing { rebalance_delay, replace_after, ..Timing::default() };
+        if !self.watches_stalls {
+            // The grace only gives the stall watch time.
+            timing.last_follower_grace = Duration::ZERO;
+        }
         if it.disk.verify_at_start(&mut self.random) {
             self.counts.mishap(Mishap::DamageAtStart);
         }

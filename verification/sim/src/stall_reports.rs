@@ -12,7 +12,7 @@ use bytes::Bytes;
 use crate::ports::{Input, Side};
 use crate::world::World;
 
-/// Probe rounds, of 50 ms, between the reports of a silent slow peer.
+/// Probe rounds, of 50 ms, between the reports of a stalled slow peer.
 const ROUNDS_PER_REPORT: u64 = 10;
 const ROUND_US: u64 = 50_000;
 
@@ -30,12 +30,12 @@ impl World {
         let stalls = &mut self.nodes[node].degradation.stalls;
         stalls.set_peers(&watched);
         stalls.poll(now, threshold, disk);
-        let silent = stalls.silent_slow_peers();
+        let stalled = stalls.stalled_slow_peers(now);
         for peer in peers {
             self.send_stall_report(node, *peer);
         }
         if (self.schedule.now_us() / ROUND_US).is_multiple_of(ROUNDS_PER_REPORT) {
-            for peer in silent {
+            for peer in stalled {
                 self.feed(node, Input::Unreachable(peer));
             }
         }

@@ -46,6 +46,9 @@ pub fn idle_timeout(session_timeout: Duration) -> Duration {
 /// also delays lease grants.
 const INBOX_READS_MAX: usize = 64;
 
+/// How often a reader that waits for the shards excuses its peer.
+const BACKPRESSURE_POLL: Duration = Duration::from_millis(100);
+
 /// Size of a read buffer, in bytes.
 const READ_BYTES: usize = 256 * 1024;
 
@@ -346,7 +349,7 @@ impl<R: AsyncRead + Unpin> Reader<R> {
                 }
             }
             if let Some(sorted) = self.demux.take()
-                && inbox.send(sorted).await.is_err()
+                && !self.pass_on(&inbox, sorted).await
             {
                 return ConnectionEnd::Closed;
             }
@@ -361,6 +364,16 @@ impl<R: AsyncRead + Unpin> Reader<R> {
                 Err(_) => return ConnectionEnd::Silent,
             }
         }
+    }
+
+    /// Queues the frames of one read for the shards. Returns `false` if they are gone.
+    async fn pass_on(&mut self, inbox: &mpsc::Sender<Vec<ForShard>>, read: Vec<ForShard>) -> bool {
+        // While this broker does not read, the silence on the socket is no stall of the peer.
+        while inbox.capacity() == 0 && !inbox.is_closed() {
+            let _may_have_room = tokio::time::timeout(BACKPRESSURE_POLL, inbox.reserve()).await;
+            self.shared.probes.excuse(self.connection.peer);
+        }
+        inbox.send(read).await.is_ok()
     }
 
     fn handle_frame(&mut self, frame: PeerFrame) -> Result<(), ConnectionEnd> {

@@ -123,9 +123,9 @@ impl Probes {
         state.stalls.set_peers(&watched);
     }
 
-    /// The peers that are judged slow and are silent now.
-    pub(super) fn silent_slow_peers(&self) -> Vec<BrokerLife> {
-        self.state().stalls.silent_slow_peers()
+    /// The peers that are judged slow and are stalled now.
+    pub(super) fn stalled_slow_peers(&self) -> Vec<BrokerLife> {
+        self.state().stalls.stalled_slow_peers(Instant::now())
     }
 
     /// Probes `peer` until the future is dropped.
@@ -151,6 +151,13 @@ impl Probes {
     /// Records that data has arrived on the connection that this broker dialed.
     pub(super) fn record_data(&self, peer: BrokerLife) {
         self.state().stalls.record_data(peer);
+    }
+
+    /// Records that this broker is not reading from `peer`, which therefore is not silent.
+    pub(super) fn excuse(&self, peer: BrokerLife) {
+        let mut state = self.state();
+        state.stalls.record_data(peer);
+        state.stalls.record_reply(peer);
     }
 
     pub(super) fn handle_stall_report(&self, peer: BrokerLife, report: StallReport) {

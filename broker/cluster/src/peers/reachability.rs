@@ -1,5 +1,5 @@
 //! Reachability of live brokers: notices that one has had no outbound connection for a while, or
-//! is judged slow and is silent again. It tells the shards, whose followers may then replace that
+//! is judged slow and stalls again. It tells the shards, whose followers may then replace that
 //! broker as leader.
 //!
 //! Time is counted in checks, so a pause of this process makes no peer look unreachable.
@@ -103,26 +103,26 @@ impl Peers {
 /// Reports unreachable brokers to the shards until this broker stops.
 pub(super) async fn monitor(shared: Arc<Shared>) {
     let next_check = || shared.shutdown.run_until_cancelled(tokio::time::sleep(CHECK_INTERVAL));
-    let mut silences = Silences::default();
+    let mut slow_stalls = SlowStalls::default();
     while next_check().await.is_some() {
         let unconnected = shared.outages.count_check(unconnected(&shared));
-        let silent = silences.count_check(shared.probes.silent_slow_peers());
-        for peer in unconnected.into_iter().chain(silent) {
+        let stalled = slow_stalls.count_check(shared.probes.stalled_slow_peers());
+        for peer in unconnected.into_iter().chain(stalled) {
             shared.broadcast(|| PeerEvent::Unreachable { peer }).await;
         }
     }
 }
 
-/// The number of consecutive checks that found each slow broker silent.
+/// The number of consecutive checks that found each slow broker stalled.
 #[derive(Default)]
-struct Silences(HashMap<BrokerLife, u32>);
+struct SlowStalls(HashMap<BrokerLife, u32>);
 
-impl Silences {
-    /// Counts one check that found exactly `silent` silent. Returns those to report.
-    fn count_check(&mut self, silent: Vec<BrokerLife>) -> Vec<BrokerLife> {
-        self.0.retain(|peer, _| silent.contains(peer));
+impl SlowStalls {
+    /// Counts one check that found exactly `stalled` stalled. Returns those to report.
+    fn count_check(&mut self, stalled: Vec<BrokerLife>) -> Vec<BrokerLife> {
+        self.0.retain(|peer, _| stalled.contains(peer));
         let mut due = Vec::new();
-        for peer in silent {
+        for peer in stalled {
             let checks = self.0.entry(peer).or_default();
             if checks.is_multiple_of(CHECKS_PER_REPORT) {
                 due.push(peer);

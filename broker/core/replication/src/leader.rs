@@ -163,6 +163,18 @@ impl LeaderState {
             && self.pending.as_ref().is_none_or(|pending| pending.proposal.isr.contains(&member))
     }
 
+    /// The fewest members that the ISR keeps now. When several live followers fall behind at once,
+    /// the fault is probably the leader's, and only an ISR member could replace it (G18).
+    fn isr_floor(&self, now: Instant, timing: &Timing, log_end: Offset) -> usize {
+        let began_to_lag = |follower: &FollowerProgress| {
+            let behind_for = follower.lag(now, log_end).behind_for;
+            let is_recent = !behind_for.is_zero() && behind_for < timing.last_follower_grace;
+            is_recent && !follower.dead && !follower.owes_records()
+        };
+        let suspects_itself = self.followers.len() >= 2 && self.followers.iter().all(began_to_lag);
+        if suspects_itself { self.min_isr.max(2) } else { self.min_isr }
+    }
+
     pub fn progress(&self, member: Member) -> Option<&FollowerProgress> {
         self.followers.iter().find(|follower| follower.member == member)
     }
@@ -375,8 +387,8 @@ impl Replica {
             return;
         }
         let replicas = &seen.state.replicas;
-        let next =
-            next_isr_avoiding(&slow, self.identity.member, &members, leading.min_isr, replicas);
+        let floor = leading.isr_floor(now, &self.timing, self.log.end);
+        let next = next_isr_avoiding(&slow, self.identity.member, &members, floor, replicas);
         for guard in triggered_guards(&members, next.as_deref(), replicas).into_iter().flatten() {
             self.guards.held(guard);
         }

@@ -272,6 +272,9 @@ pub struct Timing {
     pub rebalance_delay: Duration,
     /// How long an unverified member waits for another ISR member before it leads without one.
     pub replace_after: Option<Duration>,
+    /// How long a leader with `min_isr` 1 keeps its last follower in the ISR when all its followers
+    /// fall behind at once. Its peers need that time to judge it slow and to replace it.
+    pub last_follower_grace: Duration,
 }
 
 impl Default for Timing {
@@ -283,6 +286,7 @@ impl Default for Timing {
             retry: Duration::from_millis(30),
             rebalance_delay: Duration::from_secs(5),
             replace_after: Some(Duration::from_secs(600)),
+            last_follower_grace: Duration::from_secs(8),
         }
     }
 }

@@ -17,7 +17,7 @@ use super::scenario::Scenario;
 const QUEUE: &str = "orders";
 
 /// Starts a cluster with a small cache, and returns it with the leader of [`QUEUE`].
-async fn start() -> (Scenario, u32) {
+async fn start(min_isr: u8) -> (Scenario, u32) {
     let options = BrokerOptions {
         slow_disk: true,
         session_timeout: Duration::from_secs(6),
@@ -31,7 +31,7 @@ async fn start() -> (Scenario, u32) {
         ..BrokerOptions::default()
     };
     let scenario = Scenario::set_up(Setup { options, network: true, ..Setup::shared(1) }).await;
-    scenario.queue(QUEUE).await;
+    scenario.driver.declare_queue(QUEUE, 3, Some(min_isr)).await.unwrap();
     let leader = scenario.driver.describe(QUEUE).await.unwrap().replicas[0];
     wait_until_led_by(&scenario, QUEUE, leader).await;
     (scenario, leader)
@@ -58,8 +58,18 @@ async fn publish_large(scenario: &Scenario, count: usize) {
 /// The leader cannot commit, so it cannot hand over. Its followers must replace it.
 #[tokio::test(flavor = "multi_thread")]
 async fn leader_whose_network_drops_large_packets_is_replaced_and_returns_afterwards() {
+    black_hole_at_the_leader(2).await;
+}
+
+/// The leader could confirm alone, but no message would reach another broker.
+#[tokio::test(flavor = "multi_thread")]
+async fn leader_whose_network_drops_large_packets_is_replaced_with_min_isr_one() {
+    black_hole_at_the_leader(1).await;
+}
+
+async fn black_hole_at_the_leader(min_isr: u8) {
     const MESSAGES: usize = 10;
-    let (mut scenario, leader) = start().await;
+    let (mut scenario, leader) = start(min_isr).await;
     let is_broker = |station| matches!(station, Station::Broker(_));
     for direction in [Direction::Out, Direction::In] {
         let network = scenario.cluster.network().unwrap();
@@ -78,7 +88,7 @@ async fn leader_whose_network_drops_large_packets_is_replaced_and_returns_afterw
 #[tokio::test(flavor = "multi_thread")]
 async fn leader_whose_reads_hang_hands_over_its_backlog() {
     const MESSAGES: usize = 1_000;
-    let (mut scenario, leader) = start().await;
+    let (mut scenario, leader) = start(2).await;
     publish_large(&scenario, MESSAGES).await;
     scenario.cluster.broker(leader).reads_hang().unwrap();
 
@@ -96,7 +106,7 @@ async fn leader_whose_reads_hang_hands_over_its_backlog() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn follower_that_freezes_repeatedly_leaves_the_isr() {
-    let (mut scenario, leader) = start().await;
+    let (mut scenario, leader) = start(2).await;
     let load = scenario.start_load("traffic", 100).await;
     let follower = leader % 3 + 1;
     let stutter = CpuThrottle::stutter(scenario.cluster.broker(follower)).unwrap();

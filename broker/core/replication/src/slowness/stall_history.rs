@@ -29,9 +29,13 @@ impl StallHistory {
         self.0.push_back(now);
     }
 
-    /// The number of stalls within [`STALL_WINDOW`] before `now`.
-    pub fn count(&self, now: Instant) -> u32 {
-        self.0.iter().filter(|at| now < **at + STALL_WINDOW).count() as u32
+    pub fn latest(&self) -> Option<Instant> {
+        self.0.back().copied()
+    }
+
+    /// The number of stalls within [`STALL_WINDOW`] before `moment`, or after it.
+    pub fn count_around(&self, moment: Instant) -> u32 {
+        self.0.iter().filter(|at| moment < **at + STALL_WINDOW).count() as u32
     }
 
     /// The number of stalls within [`STALL_WINDOW`] before the latest one, if they are a series
@@ -39,7 +43,7 @@ impl StallHistory {
     /// it outlasts the pause between two stalls, whatever their rhythm.
     pub fn ongoing_series(&self, now: Instant) -> Option<u32> {
         let first_of_last_three = self.0.len().checked_sub(SERIES_STALLS_MIN as usize)?;
-        let latest = *self.0.back()?;
+        let latest = self.latest()?;
         let quiet_needed = (latest - self.0[first_of_last_three]).max(SERIES_END_MIN);
         (now < latest + quiet_needed).then_some(self.0.len() as u32)
     }

@@ -26,6 +26,10 @@ const STEP_MAX: Duration = Duration::from_millis(200);
 /// queues from their broker, unlike a lasting silence or a lasting sync.
 const BLOCKED_READS_REPEAT: Duration = Duration::from_secs(1);
 
+/// A slow leader that still answers has this long to hand over, which disturbs no consumer. It
+/// cannot if its followers need a read that hangs.
+const HANDOVER_TIME: Duration = Duration::from_secs(3);
+
 /// How long a stall that this broker noticed in itself explains a verdict.
 const CAUSE_LIFETIME: Duration = Duration::from_secs(5);
 
@@ -70,12 +74,16 @@ pub struct StallWatch {
 #[derive(Debug, Default)]
 struct Peer {
     is_slow: bool,
+    /// How long it has been judged slow.
+    slow_for: Duration,
     /// Data on the connection that this broker dialed.
     data: Arrivals,
     /// Replies on the connection that the peer dialed.
     replies: Arrivals,
     /// The peer's latest count of its disk's stalls.
     disk_stalls: Option<u32>,
+    /// When that count last grew.
+    disk_stalled_at: Option<Instant>,
     history: StallHistory,
 }
 
@@ -107,6 +115,7 @@ impl StallWatch {
         let Some(peer) = self.peers.get_mut(&from) else { return };
         let previous = peer.disk_stalls.replace(count);
         if previous.is_some_and(|previous| count > previous) {
+            peer.disk_stalled_at = Some(now);
             peer.history.record(now);
         }
     }
@@ -128,11 +137,16 @@ impl StallWatch {
     /// The report to send to `peer`.
     #[must_use]
     pub fn report(&self, now: Instant, peer: BrokerLife) -> StallReport {
+        let history = self.peers.get(&peer).map(|one| &one.history);
+        let series = history.and_then(|history| history.ongoing_series(now));
+        // Count the others' stalls in the same period, which ends at the peer's latest stall.
+        // Otherwise stalls that all brokers shared would age out only for the others.
+        let moment = history.and_then(StallHistory::latest).unwrap_or(now);
         // A slow broker is no standard for the others.
         let others = self.peers.iter().filter(|(other, one)| **other != peer && !one.is_slow);
-        let mut counts: Vec<u32> = others.map(|(_, one)| one.history.count(now)).collect();
+        let mut counts: Vec<u32> =
+            others.map(|(_, one)| one.history.count_around(moment)).collect();
         counts.sort_unstable();
-        let series = self.peers.get(&peer).and_then(|one| one.history.ongoing_series(now));
         StallReport {
             own_disk: self.disk_stalls,
             yours: series.unwrap_or(0),
@@ -140,12 +154,12 @@ impl StallWatch {
         }
     }
 
-    /// The peers that are judged slow and are silent now. Such a leader may be unable to hand
+    /// The peers that are judged slow and are stalled now. Such a leader may be unable to hand
     /// over, so its followers should replace it.
     #[must_use]
-    pub fn silent_slow_peers(&self) -> Vec<BrokerLife> {
-        let silent = self.peers.iter().filter(|(_, peer)| peer.is_slow && peer.is_silent());
-        silent.map(|(incarnation, _)| *incarnation).collect()
+    pub fn stalled_slow_peers(&self, now: Instant) -> Vec<BrokerLife> {
+        let stalled = self.peers.iter().filter(|(_, peer)| peer.is_slow && peer.is_stalled(now));
+        stalled.map(|(incarnation, _)| *incarnation).collect()
     }
 
     /// The likely cause of this broker's latest stall.
@@ -178,6 +192,7 @@ impl StallWatch {
 
 impl Peer {
     fn poll(&mut self, now: Instant, step: Duration, limit: Duration) {
+        self.slow_for = if self.is_slow { self.slow_for + step } else { Duration::ZERO };
         let data_stalls = self.data.poll(step, limit);
         let replies_stall = self.replies.poll(step, limit);
         if data_stalls || replies_stall {
@@ -189,8 +204,11 @@ impl Peer {
         }
     }
 
-    fn is_silent(&self) -> bool {
-        self.data.timer.is_stalled || self.replies.timer.is_stalled
+    fn is_stalled(&self, now: Instant) -> bool {
+        let is_silent = self.data.timer.is_stalled || self.replies.timer.is_stalled;
+        let is_disk_blocked =
+            self.disk_stalled_at.is_some_and(|at| now < at + 2 * BLOCKED_READS_REPEAT);
+        is_silent || (is_disk_blocked && self.slow_for >= HANDOVER_TIME)
     }
 }
 

@@ -106,3 +106,20 @@ fn slow_leader_hands_over_even_if_its_commit_takes_longer_than_the_lag_limit() {
     one.durable_here();
     assert_eq!(one.cas().expect("the leader hands over").1.leader, Some(incarnation(2)));
 }
+
+/// G18: if the leader went on alone, no follower could replace it.
+#[test]
+fn leader_with_min_isr_one_keeps_a_follower_for_a_while_when_all_fall_behind() {
+    let mut one = Fixture::leader_of_three();
+    one.reads_state(QueueState { min_isr: 1, ..state(1, Some(1), &[1, 2, 3]) }, 1);
+    one.appends(5);
+    one.durable_here();
+    one.advance(Duration::from_secs(2));
+    assert_eq!(proposed_isr(&one), Some(vec![1, 2]));
+    applies_cas(&mut one);
+    one.advance(Duration::from_secs(5));
+    assert_eq!(proposed_isr(&one), None);
+    assert_eq!(one.high_watermark(), Offset(1), "broker 2 could still be elected");
+    one.advance(Duration::from_secs(2));
+    assert_eq!(proposed_isr(&one), Some(vec![1]));
+}

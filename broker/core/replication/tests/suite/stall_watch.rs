@@ -198,10 +198,29 @@ fn silent_peer_is_given_up_only_once_it_is_judged_slow() {
     let mute = Rhythm { for_ms: 2_000, every_ms: 2_000, ..BLACK_HOLE };
     let mut cluster = Cluster::new();
     cluster.run_with_one(1, mute);
-    assert_eq!(cluster.brokers[1].stalls.silent_slow_peers(), []);
+    assert_eq!(cluster.brokers[1].stalls.stalled_slow_peers(cluster.now), []);
     cluster.run_with_one(5, BLACK_HOLE);
     cluster.run_with_one(1, mute);
-    assert_eq!(cluster.brokers[1].stalls.silent_slow_peers(), [life(FAULTY)]);
+    assert_eq!(cluster.brokers[1].stalls.stalled_slow_peers(cluster.now), [life(FAULTY)]);
     cluster.run_with_one(1, HEALTHY);
-    assert_eq!(cluster.brokers[1].stalls.silent_slow_peers(), []);
+    assert_eq!(cluster.brokers[1].stalls.stalled_slow_peers(cluster.now), []);
+}
+
+#[test]
+fn peer_whose_reads_hang_is_given_up_after_it_had_time_to_hand_over() {
+    let mut cluster = Cluster::new();
+    assert_eq!(cluster.run_with_one(4, HUNG_READS), [FAULTY]);
+    assert_eq!(cluster.brokers[1].stalls.stalled_slow_peers(cluster.now), []);
+    cluster.run_with_one(3, HUNG_READS);
+    assert_eq!(cluster.brokers[1].stalls.stalled_slow_peers(cluster.now), [life(FAULTY)]);
+}
+
+#[test]
+fn shared_stalls_cause_no_verdict_while_they_age() {
+    let shared = Rhythm { state: State::SyncBlocked, every_ms: 14_000, ..STUTTER };
+    let mut cluster = Cluster::new();
+    cluster.run(29, [shared; BROKERS]);
+    for _ in 0..40 {
+        assert_eq!(cluster.run(1, [HEALTHY; BROKERS]), NOBODY);
+    }
 }
