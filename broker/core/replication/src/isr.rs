@@ -33,9 +33,9 @@ impl MemberHealth {
 /// The next ISR to propose, or `None` if the current one cannot be improved.
 ///
 /// Failed members leave as long as `min_isr` remain. If fewer would remain, failed members are
-/// swapped for eligible replicas in one step. Without eligible replicas they stay: nothing commits
-/// below `min_isr` anyway, and dropping them would let one lost disk destroy the queue. If no
-/// member has to leave, one eligible replica joins.
+/// swapped in one step for eligible replicas that have not failed. Without those they stay: nothing
+/// commits below `min_isr` anyway, and dropping them would let one lost disk destroy the queue. If
+/// no member has to leave, one eligible replica joins.
 ///
 /// A member outside the replica set leaves only once the whole replica set is in sync, because
 /// until then it is one of the replicas that hold everything.
@@ -57,14 +57,15 @@ pub fn next_isr(
         std::iter::once(me).chain(members.iter().filter(|m| m.in_sync).map(|m| m.member)).collect();
     let healthy: Vec<Member> =
         std::iter::once(me).chain(members.iter().filter(|m| stays(m)).map(|m| m.member)).collect();
-    let fit: Vec<Member> =
-        members.iter().filter(|m| m.eligible && !m.in_sync).map(|m| m.member).collect();
 
     let mut next = healthy.clone();
     if healthy.len() == committed.len() {
-        next.extend(fit.first());
+        let joining = members.iter().find(|m| m.eligible && !m.in_sync);
+        next.extend(joining.map(|m| m.member));
     } else if healthy.len() < min_isr {
-        next.extend(fit);
+        // Swapping one lagging follower for another would repeat for as long as both lag.
+        let replacements = members.iter().filter(|m| m.eligible && !m.in_sync && !m.failed);
+        next.extend(replacements.map(|m| m.member));
         for gone in members.iter().filter(|m| m.in_sync && m.failed).map(|m| m.member) {
             let replaced = next.iter().any(|member| member.broker == gone.broker);
             if next.len() < min_isr && !replaced {

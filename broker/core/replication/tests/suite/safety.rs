@@ -332,7 +332,8 @@ fn a_late_cas_answer_does_not_decide_the_next_cas() {
     one.reads_state(first.1.clone(), 2);
     one.appends(1);
     one.durable_here();
-    one.advance(Duration::from_millis(1_500));
+    // The leader keeps its last follower for 8 s.
+    one.advance(Duration::from_secs(9));
     let second = one.cas().expect("broker 2 lags, too");
     assert_eq!(brokers(&second.1.isr), [1]);
     one.cas_completes(&first, CasOutcome::Done { version: version(2) });

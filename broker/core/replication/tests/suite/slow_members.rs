@@ -123,3 +123,17 @@ fn leader_with_min_isr_one_keeps_a_follower_for_a_while_when_all_fall_behind() {
     one.advance(Duration::from_secs(2));
     assert_eq!(proposed_isr(&one), Some(vec![1]));
 }
+
+/// Each swap is a coordinator write, and can make a follower's campaign fail.
+#[test]
+fn leader_does_not_swap_two_lagging_followers_back_and_forth() {
+    let mut one = Fixture::leader_of_three();
+    one.appends(5);
+    one.durable_here();
+    one.advance(Duration::from_secs(2));
+    assert_eq!(proposed_isr(&one), Some(vec![1, 2]));
+    applies_cas(&mut one);
+    assert_eq!(proposed_isr(&one), None);
+    one.durable_at(3, 6);
+    assert_eq!(proposed_isr(&one), Some(vec![1, 3]), "broker 3 has caught up");
+}
