@@ -33,6 +33,8 @@ pub struct InvariantChecker {
     committed: BTreeMap<Offset, Batch>,
     /// Committed batches lost in an unclean election. A later unclean election may restore them.
     discarded: BTreeMap<(Offset, Epoch), Batch>,
+    /// Whether a disk has lost synced data in this history.
+    pub has_reverted_disk: bool,
     /// A queue with all committed records applied in order.
     reference: Queue,
     /// The offset of each committed message.
@@ -156,6 +158,9 @@ impl InvariantChecker {
             // A returning replica has not learned of the unclean election yet.
             return;
         }
+        if self.replaces_forgotten_epoch_starts(batch) {
+            self.forget_epoch_starts_from(base);
+        }
         match self.committed.get(&base) {
             Some(known) if known == batch => return,
             Some(known) => {
@@ -205,6 +210,33 @@ impl InvariantChecker {
                     self.purged.insert(offset);
                 }
             }
+        }
+    }
+
+    /// Whether `batch` starts an epoch in place of final records that only start earlier epochs.
+    /// Ranks ignore those, so a leader whose disk has lost them may replace them. They hold no
+    /// message and no settle.
+    fn replaces_forgotten_epoch_starts(&self, batch: &Batch) -> bool {
+        let is_epoch_start =
+            |batch: &Batch| matches!(batch.record(), Ok(Record::EpochStart { .. }));
+        let is_replaceable = |known: &Batch| known.epoch() < batch.epoch() && is_epoch_start(known);
+        self.has_reverted_disk
+            && self.committed.contains_key(&batch.base())
+            && is_epoch_start(batch)
+            && self.committed.range(batch.base()..).all(|(_, known)| is_replaceable(known))
+    }
+
+    fn forget_epoch_starts_from(&mut self, base: Offset) {
+        for (base, batch) in self.committed.split_off(&base) {
+            self.discarded.insert((base, batch.epoch()), batch);
+        }
+        self.confirmed_end = self.confirmed_end.min(base);
+        self.reference = Queue::new();
+        for (base, batch) in &self.committed {
+            let record = batch.record().expect("this build wrote it");
+            let applied = self.reference.apply(*base, &record, &mut Vec::new());
+            applied.expect("it was applied before");
+            self.reference.apply_header(&record, batch.window());
         }
     }
 

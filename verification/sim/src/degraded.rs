@@ -42,7 +42,7 @@ pub(crate) enum Cause {
     /// The process runs only once per period.
     Cpu,
     Links,
-    /// An append from or to the broker stalls its connection.
+    /// A large frame from or to the broker stalls its connection.
     BlackHole,
     HungReads,
     /// The broker is healthy, and is called slow anyway.
@@ -113,9 +113,9 @@ impl World {
         }
     }
 
-    /// Stalls the connection that is about to carry an append, if one of its ends has a black hole.
-    /// The dialer closes it after a silence.
-    pub(crate) fn maybe_stall_append(&mut self, from: usize, to: BrokerLife, side: Side) {
+    /// Stalls the connection that is about to carry a large frame, if one of its ends has a black
+    /// hole. The dialer closes it after a silence.
+    pub(crate) fn send_large_frame(&mut self, from: usize, to: BrokerLife, side: Side) {
         let ends = [from, to.broker.0 as usize - 1];
         let ends_us = ends.map(|node| self.end_of(node, Cause::BlackHole));
         let Some(until_us) = ends_us.into_iter().flatten().max() else { return };

@@ -66,6 +66,7 @@ impl World {
             self.kill_others(node);
         }
         self.counts.fault(Fault::DiskReverted);
+        self.checker.has_reverted_disk = true;
         let it = &mut self.nodes[node];
         let (end, reverted) = (it.disk.synced().end, backup.disk.synced().end);
         let free_space = it.disk.free_space();

@@ -148,7 +148,7 @@ impl World {
         frame: PeerFrame,
     ) {
         if matches!(frame, PeerFrame::Append(_)) {
-            self.maybe_stall_append(node, peer, side);
+            self.send_large_frame(node, peer, side);
         }
         let now = self.schedule.now_us();
         let delay =

@@ -30,7 +30,7 @@ pub enum MinorityFault {
     Frozen,
     Stutters,
     Partitioned,
-    /// Its network drops the packets of appends, and passes smaller ones.
+    /// Its network drops appends and padded reports, and passes smaller frames.
     BlackHole,
     HungReads,
     SlowDisk,
@@ -85,6 +85,19 @@ impl MinorityHistory {
     /// The first violation.
     pub fn run(self) -> Result<(), Violation> {
         let mut world = World::new(self.seed, false);
+        self.run_in(&mut world);
+        world.checker.violation.map_or(Ok(()), Err)
+    }
+
+    /// The trace of the history, with at most `lines_max` steps.
+    #[must_use]
+    pub fn trace(self, lines_max: usize) -> Vec<String> {
+        let mut world = World::new(self.seed, true);
+        self.run_in(&mut world);
+        crate::trace::steps(&mut world, lines_max)
+    }
+
+    fn run_in(self, world: &mut World) {
         world.full_broker = self.full_broker;
         world.has_minority_fault = true;
         world.watches_stalls = self.watches_stalls;
@@ -96,6 +109,9 @@ impl MinorityHistory {
         let victim = if self.hits_leader { leader } else { (leader + 1) % 3 };
         world.begin_minority_fault(victim, self.fault);
         world.require_progress(victim, self.fault);
+        if world.checker.violation.is_some() {
+            return;
+        }
 
         world.heal();
         let until_us = world.schedule.now_us() + crate::SETTLE_US;
@@ -106,7 +122,6 @@ impl MinorityHistory {
             world.run_without_faults(STEP_US);
         }
         world.run_final_checks(Mode::Liveness);
-        world.checker.violation.map_or(Ok(()), Err)
     }
 }
 
@@ -214,6 +229,12 @@ mod tests {
             let history = histories(fault, false).next().unwrap();
             assert_eq!(history.run(), Ok(()), "{history:?}");
         }
+    }
+
+    /// Two of the five brokers hold no replica, so only padding shows them the black hole.
+    #[test]
+    fn idle_peers_take_part_in_the_verdict_on_a_black_hole() {
+        assert_eq!(MinorityHistory::of(157, true).unwrap().run(), Ok(()));
     }
 
     #[test]

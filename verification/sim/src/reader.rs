@@ -202,6 +202,12 @@ impl Reader {
         // Retention may have removed more since the broker answered.
         let is_at = |wanted: Offset| (wanted..=wanted.max(stream.first)).contains(&next);
         let is_right = match (self.terms.progress, self.terms.start) {
+            // The broker cannot know that nothing was lost, so the reader starts again, with no gap.
+            (Some(was), _)
+                if stream.is_current(was.epoch) && was.epoch < stream.tainted && !has_resumed =>
+            {
+                next <= was.next.max(stream.first)
+            }
             (Some(was), _) if stream.is_current(was.epoch) => has_resumed && next == was.next,
             // After an unclean election, it must not continue behind a message that was replaced.
             (Some(_), _) => self.last.is_none_or(|(offset, id)| {

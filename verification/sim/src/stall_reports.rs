@@ -12,7 +12,7 @@ use bytes::Bytes;
 use crate::ports::{Input, Side};
 use crate::world::World;
 
-/// Probe rounds, of 50 ms, between the reports of a stalled slow peer.
+/// Probe rounds, of 50 ms, between padded reports, and between reports of a stalled slow peer.
 const ROUNDS_PER_REPORT: u64 = 10;
 const ROUND_US: u64 = 50_000;
 
@@ -35,6 +35,10 @@ impl World {
             self.send_stall_report(node, *peer);
         }
         if (self.schedule.now_us() / ROUND_US).is_multiple_of(ROUNDS_PER_REPORT) {
+            // A broker pads its reports less often, but also soon after each reconnection.
+            for peer in peers {
+                self.send_large_frame(node, *peer, Side::Accepted);
+            }
             for peer in stalled {
                 self.feed(node, Input::Unreachable(peer));
             }

@@ -60,6 +60,9 @@ pub struct StreamRule {
     attachments: BTreeMap<u64, (CursorName, u64)>,
     /// The epoch of the last unclean election. What earlier leaders said no longer holds.
     forced: Epoch,
+    /// The epoch of the last election that was marked as unclean. A sole survivor gets that mark
+    /// when a replica returns with more records, even if none of them was committed.
+    pub tainted: Epoch,
 }
 
 impl StreamRule {

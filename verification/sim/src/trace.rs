@@ -64,11 +64,17 @@ pub(crate) fn run_and_trace(mut world: World, mode: Mode, lines_max: usize) -> V
         trace.push(format!("Workload: {}.", world.numbers.workload));
     }
     trace.push(String::new());
-    trace.extend(shortened(world.trace.take().unwrap_or_default(), lines_max));
-    trace.push(String::new());
-    trace.extend(world.condition());
+    trace.extend(steps(&mut world, lines_max));
     trace.push(format!("Checksum of all disks: {:08x}", world.disks()));
     trace.iter().map(|line| shorten_incarnations(line)).collect()
+}
+
+/// The steps of a history that has ended, and its final state.
+pub(crate) fn steps(world: &mut World, lines_max: usize) -> Vec<String> {
+    let mut lines = shortened(world.trace.take().unwrap_or_default(), lines_max);
+    lines.push(String::new());
+    lines.extend(world.condition());
+    lines.iter().map(|line| shorten_incarnations(line)).collect()
 }
 
 /// Strips the leading zeros from incarnations, which are printed as sixteen hex digits.

@@ -139,6 +139,9 @@ impl World {
     /// If `cas` completed an unclean election, tells the checker that the new leader's log is
     /// authoritative.
     pub(crate) fn record_unclean_election(&mut self, node: usize, cas: &Cas) {
+        if let Some(taint) = &cas.state.history.unclean_election {
+            self.checker.stream.tainted = taint.epoch;
+        }
         let forced = cas.state.history.unclean_election.as_ref().is_some_and(|taint| {
             taint.epoch == cas.state.epoch && cas.state.leader == Some(taint.by)
         });

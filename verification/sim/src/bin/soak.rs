@@ -217,7 +217,7 @@ fn main() -> ExitCode {
         return ExitCode::SUCCESS;
     }
     if arguments.minority {
-        return run_minority_faults(arguments.seeds(first), arguments.whole);
+        return run_minority_faults(&arguments, first);
     }
     if arguments.deletions {
         delete(arguments.seeds(first));
@@ -259,15 +259,20 @@ fn main() -> ExitCode {
 }
 
 /// Runs histories with one faulty broker, up to the first that violates a guarantee.
-fn run_minority_faults(seeds: impl Iterator<Item = u64>, full_broker: bool) -> ExitCode {
+fn run_minority_faults(arguments: &Arguments, first: u64) -> ExitCode {
+    let full_broker = arguments.whole;
     let whole = if full_broker { " --whole" } else { "" };
     let mut histories = 0_u64;
-    for history in seeds.filter_map(|seed| MinorityHistory::of(seed, full_broker)) {
+    for history in arguments.seeds(first).filter_map(|seed| MinorityHistory::of(seed, full_broker))
+    {
         let seed = history.seed;
         let again =
             ReplayCommand(format!("sim-soak --minority{whole} --seed {seed} --histories 1"));
         if let Err(violation) = history.run() {
             println!("{history:?}");
+            for line in history.trace(arguments.story_lines) {
+                println!("{line}");
+            }
             println!("guarantee {} was violated: {}", violation.guarantee, violation.what);
             println!("again: {}", again.0);
             return ExitCode::FAILURE;

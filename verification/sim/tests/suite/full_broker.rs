@@ -132,6 +132,8 @@ fn stream_regression_seeds_violate_no_guarantee() {
     run_and_check(200_210_088, Liveness);
     // A deposed leader answers a seek by time without its successor's clock correction.
     run_and_check(1_500_010_552, Liveness);
+    // A sole survivor's election is marked as unclean later, although nothing was lost.
+    run_and_check(1_500_010_606, Liveness);
     // A reader resumes at an offset that retention has removed and its cursor has passed.
     run_and_check(200_310_742, Liveness);
 }

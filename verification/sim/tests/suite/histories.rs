@@ -127,3 +127,9 @@ fn trace_shows_the_replay_command_and_omits_data_steps() {
     assert!(short.iter().all(|line| !line.contains(".00000000")), "{short:#?}");
     assert!(short.iter().any(|line| line.contains("steps of data")), "{short:#?}");
 }
+
+/// The leader's disk loses the start of its epoch, which is all that the epoch has committed.
+#[test]
+fn reverted_leader_may_replace_an_epoch_start_that_nothing_follows() {
+    bellwether_sim::run_and_check(28_785, Mode::Safety);
+}
