@@ -7,6 +7,7 @@ mod accept;
 mod connection;
 mod demux;
 mod dial;
+mod flapping;
 mod forward;
 mod fragment;
 mod handshake;
@@ -44,6 +45,7 @@ use bellwether_shard::telemetry::metrics::Metrics;
 pub use connection::idle_timeout;
 use connection::{ConnectionEnd, PeerConnection};
 use dial::{Suspect, Target};
+use flapping::Flapping;
 use handshake::Framed;
 use outbox::PushResult;
 use pending_handshakes::PendingHandshakes;
@@ -141,6 +143,7 @@ pub struct Shared {
     granted_at: Mutex<HashMap<BrokerId, std::time::Instant>>,
     resolver: Resolver,
     outages: Outages,
+    flapping: Flapping,
     pacer: Arc<Pacer>,
     fetches: Semaphore,
     resumable: snapshot_resume::Resumable,
@@ -208,6 +211,7 @@ impl Peers {
             resumable: snapshot_resume::Resumable::default(),
             resolver: Resolver::default(),
             outages: Outages::default(),
+            flapping: Flapping::default(),
             pacer,
             fetches: Semaphore::new(FETCHES_MAX),
             pending_handshakes: PendingHandshakes::default(),
@@ -275,6 +279,10 @@ impl Peers {
     }
 
     fn forward_to(&self, to: BrokerLife, publish: QueuePublish) -> Result<(), Box<QueuePublish>> {
+        // The refusal makes the publisher redirect its client.
+        if self.shared.cut_off_peers().contains(&to) {
+            return Err(Box::new(publish));
+        }
         match self.shared.connection(to, Side::Dialed) {
             None => Err(Box::new(publish)),
             Some(connection) => {
@@ -411,6 +419,15 @@ impl Shared {
         }
     }
 
+    /// The peers that this broker's faulty network cuts off. Only a broker that is judged slow has
+    /// any: the verdict shows that the fault is at this end, so its clients do better elsewhere.
+    fn cut_off_peers(&self) -> Vec<BrokerLife> {
+        if self.metrics.slow.get() == 0 {
+            return Vec::new();
+        }
+        self.flapping.peers(std::time::Instant::now())
+    }
+
     fn connection_of(&self, broker: BrokerId, side: Side) -> Option<Arc<PeerConnection>> {
         self.connections
             .read()
@@ -495,6 +512,7 @@ impl PeerConnection {
     ) -> ConnectionEnd {
         tracing::debug!(peer = %self.peer, side = ?self.side, "peer connected");
         let end = self.run(shared, framed).await;
+        shared.flapping.record_loss(self.peer, self.side, std::time::Instant::now());
         match &end {
             ConnectionEnd::Broken(error) => {
                 tracing::warn!(peer = %self.peer, side = ?self.side, reason = error.message, "closed a peer connection after a protocol error");

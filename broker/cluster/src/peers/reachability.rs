@@ -91,12 +91,22 @@ impl Outages {
 
 impl Peers {
     /// The brokers that run but are partitioned from this one: they are still registered after a
-    /// silence that the session of a dead or frozen broker would not have survived.
+    /// silence that the session of a dead or frozen broker would not have survived, or their
+    /// connections keep failing through this broker's fault.
     #[must_use]
     pub fn partitioned(&self, session_timeout: Duration) -> Vec<BrokerLife> {
         // ZooKeeper rounds an expiry up to its next tick, which is at most half a session timeout.
         let limit = session_timeout * 3 / 2 + EXPIRY_NOTICE;
-        self.shared.outages.silent_for(limit, self.shared.idle_timeout(Side::Dialed))
+        let mut peers =
+            self.shared.outages.silent_for(limit, self.shared.idle_timeout(Side::Dialed));
+        for peer in self.shared.cut_off_peers() {
+            let is_live =
+                self.shared.target_of(peer.broker).is_some_and(|to| to.incarnation == peer);
+            if is_live && !peers.contains(&peer) {
+                peers.push(peer);
+            }
+        }
+        peers
     }
 }
 

@@ -1,0 +1,81 @@
+//! Flapping connections: ones that are established and lost again and again, as when a network
+//! passes handshakes and drops full-size packets. Such a peer never looks unreachable, although no
+//! message gets through.
+
+use std::collections::HashMap;
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use bellwether_protocol::ids::BrokerLife;
+use bellwether_shard::shard::input::Side;
+
+/// Two losses further apart are unrelated. It is twice the longest idle timeout.
+const INTERVAL_MAX: Duration = Duration::from_secs(10);
+
+/// The recent losses of each connection.
+#[derive(Default)]
+pub(super) struct Flapping(Mutex<HashMap<(BrokerLife, Side), Loss>>);
+
+struct Loss {
+    at: Instant,
+    /// The time since the loss before it, or zero if that was long ago.
+    interval: Duration,
+}
+
+impl Loss {
+    /// The connection flaps until it has lasted twice as long as it did last time.
+    fn flaps_until(&self) -> Instant {
+        self.at + 2 * self.interval
+    }
+}
+
+impl Flapping {
+    pub fn record_loss(&self, peer: BrokerLife, side: Side, now: Instant) {
+        let mut losses = self.lock();
+        losses.retain(|_, loss| now < loss.flaps_until().max(loss.at + INTERVAL_MAX));
+        let interval = losses.get(&(peer, side)).map(|previous| now - previous.at);
+        let interval = interval.filter(|interval| *interval < INTERVAL_MAX).unwrap_or_default();
+        losses.insert((peer, side), Loss { at: now, interval });
+    }
+
+    /// The peers with a flapping connection. One that died lost each connection only once.
+    pub fn peers(&self, now: Instant) -> Vec<BrokerLife> {
+        let mut peers = Vec::new();
+        for ((peer, _), loss) in self.lock().iter() {
+            if now < loss.flaps_until() && !peers.contains(peer) {
+                peers.push(*peer);
+            }
+        }
+        peers
+    }
+
+    fn lock(&self) -> MutexGuard<'_, HashMap<(BrokerLife, Side), Loss>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bellwether_protocol::ids::{BrokerId, Incarnation};
+
+    use super::*;
+
+    const PEER: BrokerLife = BrokerLife { broker: BrokerId(1), incarnation: Incarnation(1) };
+
+    #[test]
+    fn connection_flaps_from_its_second_loss_until_it_lasts() {
+        let flapping = Flapping::default();
+        let began = Instant::now();
+        let at = |seconds| began + Duration::from_secs(seconds);
+        flapping.record_loss(PEER, Side::Dialed, at(0));
+        flapping.record_loss(PEER, Side::Accepted, at(0));
+        assert_eq!(flapping.peers(at(1)), []);
+
+        flapping.record_loss(PEER, Side::Dialed, at(2));
+        assert_eq!(flapping.peers(at(5)), [PEER]);
+        assert_eq!(flapping.peers(at(6)), []);
+
+        flapping.record_loss(PEER, Side::Dialed, at(30));
+        assert_eq!(flapping.peers(at(31)), []);
+    }
+}
