@@ -105,7 +105,10 @@ impl World {
                 let disk_of = |member: Member| {
                     let index = member.broker.0 as usize - 1;
                     let disk = &nodes[index].disk;
-                    let is_intact = disk.store() == Some(member.store) && forgetful != Some(index);
+                    // A disk that lost data counts once it holds these records, even if it never
+                    // gets back the uncommitted ones that it also lost.
+                    let is_excused = forgetful == Some(index) && disk.synced().end < end;
+                    let is_intact = disk.store() == Some(member.store) && !is_excused;
                     is_intact.then(|| disk.synced())
                 };
                 self.checker.confirms(epoch, end, &self.ensemble, disk_of);

@@ -189,3 +189,9 @@ fn checker_accepts_rare_correct_histories() {
     // A process starts on a corrupt disk that holds no log.
     run_and_check(91_020_574, Liveness);
 }
+
+/// The reverted disk never reaches its former end, because the records there were not committed.
+#[test]
+fn reverted_replica_may_confirm_alone_once_it_has_caught_up() {
+    run_and_check(1_500_011_348, Liveness);
+}
