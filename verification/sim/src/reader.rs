@@ -180,7 +180,13 @@ impl Reader {
             return require("G16", follows, || format!("a reader at {next} receives {range:?}"));
         }
         let cursor = self.terms.cursor.as_ref().and_then(|name| stream.cursor(name));
-        let is_behind = cursor > Some(range.first.max(stream.first));
+        let start = range.first.max(stream.first);
+        // After a report of missed messages, the broker skips what earlier readers have acked.
+        let has_skipped = |(name, cursor)| {
+            range.end <= start && stream.has_finished(name, OffsetRange::new(start, cursor))
+        };
+        let is_behind = cursor > Some(start)
+            && !self.terms.cursor.as_ref().zip(cursor).is_some_and(has_skipped);
         require("G17", !is_behind || !self.is_current(stream), || {
             format!("a standby starts with {range:?}, before its cursor at {cursor:?}")
         })

@@ -134,6 +134,8 @@ fn stream_regression_seeds_violate_no_guarantee() {
     run_and_check(1_500_010_552, Liveness);
     // A sole survivor's election is marked as unclean later, although nothing was lost.
     run_and_check(1_500_010_606, Liveness);
+    // A standby hears of missed messages only after its cursor has passed the acked ones.
+    run_and_check(1_500_013_925, Safety);
     // A reader resumes at an offset that retention has removed and its cursor has passed.
     run_and_check(200_310_742, Liveness);
 }
