@@ -14,19 +14,30 @@ pub async fn eventually<T>(
     mut fact: impl AsyncFnMut() -> Result<T>,
 ) -> Result<T> {
     let begun = Instant::now();
+    let mut last_error = None;
     loop {
         // A hanging attempt must not outlast the timeout.
         let left = within.saturating_sub(begun.elapsed()).max(POLL_INTERVAL);
         let attempt = match tokio::time::timeout(left, fact()).await {
             Ok(attempt) => attempt,
-            Err(_) => Err(anyhow::anyhow!("no answer within {left:?}")),
+            Err(_) => {
+                // The last attempt often has too little time, and the one before it says more.
+                let silence = format!("no answer within {left:?}");
+                Err(match last_error.take() {
+                    Some(earlier) => anyhow::Error::context(earlier, format!("{silence}, after")),
+                    None => anyhow::anyhow!(silence),
+                })
+            }
         };
         match attempt {
             Ok(value) => return Ok(value),
             Err(why) if begun.elapsed() >= within => {
                 return Err(why).with_context(|| format!("waited {within:?} for {what}"));
             }
-            Err(_) => tokio::time::sleep(POLL_INTERVAL).await,
+            Err(why) => {
+                last_error = Some(why);
+                tokio::time::sleep(POLL_INTERVAL).await;
+            }
         }
     }
 }

@@ -19,6 +19,8 @@ const REBUILT_WITHIN: Duration = Duration::from_secs(60);
 const KEPT_DAMAGED: &str = "bellwether_damaged_copies_kept";
 /// The metric for segments that are kept because a replica is corrupt.
 const SEGMENTS_DAMAGED: &str = "bellwether_journal_segments_damaged";
+/// The broker's message about the log of a queue that the coordinator does not know.
+const UNKNOWN_LOG: &str = "neither its state nor a tombstone";
 
 /// Corruption injected into a stopped broker.
 pub(super) struct Damaged {
@@ -149,11 +151,15 @@ impl Injector {
             }
         }
         let broker = self.cluster.broker(id);
+        let keeps_unknown_logs = broker.logged()?.contains(UNKNOWN_LOG);
         let mended = eventually("the corruption to be repaired", REBUILT_WITHIN, async || {
-            for name in [KEPT_DAMAGED, SEGMENTS_DAMAGED] {
-                let seen = broker.metric(name).await?;
-                ensure!(seen == 0.0, "{name} is {seen}");
-            }
+            let kept = broker.metric(KEPT_DAMAGED).await?;
+            ensure!(kept == 0.0, "{KEPT_DAMAGED} is {kept}");
+            let segments = broker.metric(SEGMENTS_DAMAGED).await?;
+            // An earlier fault may have made the disk forget that a queue was deleted. The broker
+            // keeps such a log for the operator, with any segment in which it is damaged.
+            let is_earlier_damage = keeps_unknown_logs && !turned.lies_there();
+            ensure!(segments == 0.0 || is_earlier_damage, "{SEGMENTS_DAMAGED} is {segments}");
             Ok(())
         });
         if let Err(error) = mended.await {
