@@ -74,7 +74,7 @@ pub(super) struct PeerConnection {
     pub cancel: CancellationToken,
     /// Cancelled once the shards have been told that the connection is down.
     pub finished: CancellationToken,
-    lease_grants: Arc<LeaseGrants>,
+    pub lease_grants: Arc<LeaseGrants>,
     /// How long the peer honours its lease grants: its own T.
     peer_grant_duration: Duration,
     clock: Mutex<LeaseRequests>,

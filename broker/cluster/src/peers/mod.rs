@@ -11,6 +11,7 @@ mod flapping;
 mod forward;
 mod fragment;
 mod handshake;
+mod late_grants;
 mod lease;
 mod outbox;
 mod pending_handshakes;

@@ -4,16 +4,17 @@
 //!
 //! Time is counted in checks, so a pause of this process makes no peer look unreachable.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::io::ErrorKind;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use bellwether_protocol::ids::BrokerLife;
+use bellwether_protocol::ids::{BrokerId, BrokerLife};
 use bellwether_replication::UNREACHABLE_REPORT_INTERVAL;
 use bellwether_shard::shard::input::{PeerEvent, Side};
 
 use super::dial::DialError;
+use super::late_grants::LateGrants;
 use super::{Peers, Shared};
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(100);
@@ -110,17 +111,35 @@ impl Peers {
     }
 }
 
-/// Reports unreachable brokers to the shards until this broker stops.
+/// Reports unreachable brokers and late lease grants to the shards until this broker stops.
 pub(super) async fn monitor(shared: Arc<Shared>) {
     let next_check = || shared.shutdown.run_until_cancelled(tokio::time::sleep(CHECK_INTERVAL));
     let mut slow_stalls = SlowStalls::default();
+    let mut late_grants = LateGrants::default();
     while next_check().await.is_some() {
         let unconnected = shared.outages.count_check(unconnected(&shared));
         let stalled = slow_stalls.count_check(shared.probes.stalled_slow_peers());
         for peer in unconnected.into_iter().chain(stalled) {
             shared.broadcast(|| PeerEvent::Unreachable { peer }).await;
         }
+        if let Some(brokers) = late_grants.count_check(&lease_grants(&shared)) {
+            if !brokers.is_empty() {
+                tracing::warn!(
+                    ?brokers,
+                    "lease grants from these brokers arrive too late: the queues led here continue without them; check the network, or raise `promise`"
+                );
+            }
+            shared.broadcast(|| PeerEvent::LateGrants { brokers: brokers.clone() }).await;
+        }
     }
+}
+
+/// Whether the lease grant of each connected follower is valid now.
+fn lease_grants(shared: &Shared) -> BTreeMap<BrokerId, bool> {
+    let now = Instant::now();
+    let connections = shared.connections.read().unwrap_or_else(PoisonError::into_inner);
+    let accepted = connections.values().filter(|connection| connection.side == Side::Accepted);
+    accepted.map(|one| (one.peer.broker, one.lease_grants.is_valid(now))).collect()
 }
 
 /// The number of consecutive checks that found each slow broker stalled.
@@ -163,7 +182,7 @@ fn is_silence(kind: ErrorKind) -> bool {
 
 #[cfg(test)]
 mod tests {
-    use bellwether_protocol::ids::{BrokerId, Incarnation};
+    use bellwether_protocol::ids::Incarnation;
 
     use super::*;
 

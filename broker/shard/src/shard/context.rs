@@ -69,6 +69,8 @@ pub(crate) struct ShardContext {
     /// This broker is about to stop.
     pub draining: bool,
     pub brokers: Arc<LiveBrokers>,
+    /// The followers whose lease grants keep arriving too late.
+    pub late_grantors: Vec<BrokerId>,
     /// The lease grants on the connections that peers dialed.
     pub lease_grants: HashMap<BrokerLife, Arc<LeaseGrants>>,
     pub background_io: Box<dyn BackgroundIo>,
@@ -120,6 +122,7 @@ impl ShardContext {
             coordinator_reachable: true,
             draining: false,
             brokers: Arc::new(LiveBrokers::default()),
+            late_grantors: Vec::new(),
             lease_grants: HashMap::new(),
             background_io,
             guards: Guards::default(),
@@ -265,6 +268,18 @@ impl ShardContext {
     /// Starts a compare-and-set, which completes with [`super::IoCompletion::Cas`].
     pub fn cas(&self, queue: QueueId, version: Version, state: QueueState) {
         self.background_io.cas(self.incarnation, queue, version, state);
+    }
+
+    /// The brokers that the queues should do without, sorted by id: those that are judged slow, and
+    /// followers with late lease grants. A broker that is slow itself needs the latter as successors.
+    pub fn slow_brokers(&self) -> Vec<BrokerId> {
+        let mut slow = self.brokers.slow();
+        if !slow.contains(&self.environment.member.broker) {
+            slow.extend(&self.late_grantors);
+            slow.sort_unstable();
+            slow.dedup();
+        }
+        slow
     }
 
     pub fn lease_grants_of(&self, incarnation: BrokerLife) -> Option<Arc<LeaseGrants>> {

@@ -436,6 +436,8 @@ pub enum PeerEvent {
     Dead { peer: BrokerLife },
     /// The peer is registered, but dialing it keeps failing. Repeated while that lasts.
     Unreachable { peer: BrokerLife },
+    /// The followers whose lease grants keep arriving too late. It replaces the previous list.
+    LateGrants { brokers: Vec<BrokerId> },
     /// Frames about queues of this shard, in order.
     Frames { peer: BrokerLife, side: Side, connection: ConnectionId, frames: Vec<PeerFrame> },
     /// The outbox to this follower has capacity again, so streaming can resume.

@@ -43,6 +43,10 @@ impl Shard {
                 self.stagger_elections(|leader| leader == peer);
                 self.for_each_queue(|queue, ctx| queue.step(ctx, Event::PeerUnreachable { peer }));
             }
+            PeerEvent::LateGrants { brokers } => {
+                self.context.late_grantors = brokers;
+                self.update_slow_brokers();
+            }
             PeerEvent::OutboxDrained { peer } => {
                 self.for_each_queue(|queue, ctx| queue.log_mut().on_peer_outbox_drained(ctx, peer))
             }

@@ -115,6 +115,15 @@ impl Shard {
         });
     }
 
+    /// Tells every replica which brokers to do without.
+    pub(super) fn update_slow_brokers(&mut self) {
+        let slow = self.context.slow_brokers();
+        self.for_each_queue(|queue, ctx| {
+            queue.log_mut().set_slow_brokers(&slow);
+            ctx.touch(queue.log().id());
+        });
+    }
+
     /// Applies the list of live brokers, which was read after the queue states already applied.
     pub(super) fn apply_live_brokers(&mut self, live: Arc<LiveBrokers>) {
         let before = std::mem::replace(&mut self.context.brokers, live.clone());
@@ -134,12 +143,8 @@ impl Shard {
         if live.membership != before.membership {
             self.for_each_queue(|queue, _| queue.log_mut().set_membership(&live.membership));
         }
-        let slow = live.slow();
-        if slow != before.slow() {
-            self.for_each_queue(|queue, ctx| {
-                queue.log_mut().set_slow_brokers(&slow);
-                ctx.touch(queue.log().id());
-            });
+        if live.slow() != before.slow() {
+            self.update_slow_brokers();
         }
         let is_gone = |leader| live.brokers.iter().all(|broker| broker.incarnation != leader);
         // Every metadata refresh ends with this list, so each declaration would scan all queues.
@@ -251,7 +256,7 @@ impl Shard {
         }
         replica.set_membership(&self.context.brokers.membership);
         replica.set_unready_brokers(&self.unready);
-        replica.set_slow_brokers(&self.context.brokers.slow());
+        replica.set_slow_brokers(&self.context.slow_brokers());
         let id = definition.queue;
         let queue = LocalQueue::new(&self.context, definition, replica, machine);
         self.queues.insert(id, Box::new(queue));

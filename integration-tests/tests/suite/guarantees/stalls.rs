@@ -115,6 +115,27 @@ async fn follower_that_freezes_repeatedly_leaves_the_isr() {
     load.finish_clean().await;
 }
 
+/// The round trip is within the lag limit, and longer than a lease grant is valid.
+#[tokio::test(flavor = "multi_thread")]
+async fn deliveries_continue_while_one_link_is_too_slow_for_lease_grants() {
+    const ONE_WAY: Duration = Duration::from_millis(200);
+    let (scenario, leader) = start(2).await;
+    let follower = leader % 3 + 1;
+    let is_follower = |station| station == Station::Broker(follower);
+    for direction in [Direction::Out, Direction::In] {
+        let network = scenario.cluster.network().unwrap();
+        network.change(leader, is_follower, direction, |lane| lane.delay = ONE_WAY);
+    }
+
+    let confirmed = scenario.publish(QUEUE, 10).await;
+    let has_left = |seen: &QueueView| !seen.in_sync.contains(&follower);
+    scenario.cluster.until(QUEUE, "rid of the distant replica", has_left).await.unwrap();
+    assert_eq!(scenario.drain(QUEUE).await, confirmed);
+
+    scenario.cluster.network().unwrap().change_all(|lane| lane.delay = Duration::ZERO);
+    wait_until_led_by(&scenario, QUEUE, leader).await;
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn drained_broker_turns_clients_away_unless_most_brokers_are_drained() {
     let mut scenario = Scenario::start().await;
