@@ -477,6 +477,12 @@ impl Replica {
         self.wall_ms = unix_ms;
     }
 
+    /// Records that the coordinator lists `incarnation` as live. A list that was read before it
+    /// registered may have made it look departed, and this replica would depose it again and again.
+    pub fn mark_live(&mut self, incarnation: BrokerLife) {
+        self.departed.retain(|departed| *departed != incarnation);
+    }
+
     /// Handles one event and appends the resulting effects.
     pub fn step(&mut self, now: Instant, event: Event, effects: &mut Vec<Effect>) {
         if let Role::Stopped { .. } = self.role {

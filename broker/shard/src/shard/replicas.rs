@@ -146,6 +146,13 @@ impl Shard {
         if live.slow() != before.slow() {
             self.update_slow_brokers();
         }
+        for joined in live.brokers.iter().map(|broker| broker.incarnation) {
+            if before.brokers.iter().all(|broker| broker.incarnation != joined) {
+                for queue in self.queues.values_mut() {
+                    queue.log_mut().mark_live(joined);
+                }
+            }
+        }
         let is_gone = |leader| live.brokers.iter().all(|broker| broker.incarnation != leader);
         // Every metadata refresh ends with this list, so each declaration would scan all queues.
         let has_lost_broker = before.brokers.iter().any(|broker| is_gone(broker.incarnation));

@@ -291,7 +291,7 @@ impl FullBroker {
                 if let CasOutcome::Done { version } = outcome {
                     self.known = self.known.max(Some(version));
                 }
-                self.named.extend(state.leader);
+                self.name_successor(state.leader);
                 self.answers.push(IoCompletion::Cas { queue: self.queue, version, state, outcome });
             }
             Input::LogLost(_) => {
@@ -419,6 +419,15 @@ impl FullBroker {
         let update =
             QueueUpdate::State { definition, declared: Version(0), state, version, synced };
         self.mailbox.push_back(ShardInput::Queues(vec![update]));
+    }
+
+    /// A list of live brokers that still waits in the mailbox lacks a newly named leader. The
+    /// coordinator's watch would send a newer list.
+    fn name_successor(&mut self, leader: Option<BrokerLife>) {
+        let is_new = leader.is_some_and(|leader| self.named.insert(leader));
+        if is_new && self.mailbox.iter().any(|input| matches!(input, ShardInput::Brokers(_))) {
+            self.brokers_changed();
+        }
     }
 
     fn is_gone(&mut self, incarnation: BrokerLife) {

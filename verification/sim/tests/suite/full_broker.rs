@@ -197,3 +197,9 @@ fn checker_accepts_rare_correct_histories() {
 fn reverted_replica_may_confirm_alone_once_it_has_caught_up() {
     run_and_check(1_500_011_348, Liveness);
 }
+
+/// G10: a leader hands over to a broker that its list of live brokers does not have yet.
+#[test]
+fn successor_that_looked_departed_is_not_deposed_for_ever() {
+    run_and_check(1_500_014_826, Liveness);
+}

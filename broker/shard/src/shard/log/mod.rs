@@ -194,6 +194,11 @@ impl ReplicatedLog {
         self.replica.set_unready_brokers(brokers);
     }
 
+    /// See [`Replica::mark_live`].
+    pub fn mark_live(&mut self, incarnation: BrokerLife) {
+        self.replica.mark_live(incarnation);
+    }
+
     pub fn set_slow_brokers(&mut self, brokers: &[BrokerId]) {
         self.replica.set_slow_brokers(brokers);
     }
