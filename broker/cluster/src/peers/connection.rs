@@ -333,7 +333,7 @@ struct Reader<R> {
 impl<R: AsyncRead + Unpin> Reader<R> {
     async fn run(&mut self, inbox: mpsc::Sender<Vec<ForShard>>) -> ConnectionEnd {
         loop {
-            // The first pass counts the handshake, so each new connection can stall anew.
+            // The first pass counts the handshake, so each new connection can stall again.
             if self.connection.side == Side::Dialed {
                 self.shared.probes.record_data(self.connection.peer);
             }
