@@ -30,7 +30,7 @@ const LOGIN_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a refused client has to read the reason.
 const REFUSAL_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// A protocol that runs on a [`Connection`].
+/// A protocol that runs on a `Connection`.
 #[async_trait]
 pub trait Protocol: Send + Sync + 'static {
     /// What a client is sent if it is refused before any of its bytes are read.
