@@ -3,43 +3,56 @@
 
 use std::time::{Duration, Instant};
 
-use bellwether_coordinator::balance::{BrokerAvailability, BrokerView, ClusterView, QueueView};
-use bellwether_coordinator::coordinator::Version;
+use bellwether_coordinator::balance::{
+    BrokerAvailability, BrokerFigures, BrokerView, ClusterView, Memory, QueueFigures, QueueView,
+    Scope, plan,
+};
 use bellwether_coordinator::records::{QueueState, UnknownFields};
 use bellwether_protocol::ids::{BrokerId, Epoch, Member, QueueId, StoreId};
 use uuid::Uuid;
 
 /// The median of this many rounds is printed.
 const ROUNDS: usize = 9;
-/// Leaderships moved in one round, as by the controller.
-const LEADERS_MAX: usize = 256;
+/// The size of the largest queue.
+const BYTES_MAX: u64 = 100 << 20;
 
 fn main() {
     let argument = |at, default: u32| match std::env::args().nth(at) {
         Some(text) => text.parse().expect("QUEUES and BROKERS must be whole numbers"),
         None => default,
     };
-    let (queues, count) = (argument(1, 10_000), argument(2, 5));
+    let (queues, count) = (argument(1, 50_000), argument(2, 50));
     assert!(count >= 3, "BROKERS must be at least 3");
     let states: Vec<QueueState> = (0..queues).map(|number| state(number, count)).collect();
     println!("{queues} queues on {count} brokers");
-    time("balanced", &states, &brokers(count));
+    let idle = views(&states);
+    time("balanced", &idle, &brokers(count));
+    time("after a broker joined", &idle, &brokers(count + 1));
     let mut racked = brokers(count);
     racked.iter_mut().for_each(|view| view.rack = Some(format!("rack-{}", view.broker.0 % 2)));
-    time("in two racks", &states, &racked);
-    time("after a broker joined", &states, &brokers(count + 1));
+    time("in two racks", &idle, &racked);
     let mut drained = brokers(count);
     drained[0].availability = BrokerAvailability::FollowerOnly;
-    time("with one drained of leaderships", &states, &drained);
-    let mut skewed = states;
-    let led_by_first = skewed.iter_mut().filter(|state| state.replicas[0] == BrokerId(1));
-    led_by_first.for_each(|state| state.replicas.rotate_left(1));
-    time("after that drain ended", &skewed, &brokers(count));
+    time("with one drained of leaderships", &idle, &drained);
+    drained[0].availability = BrokerAvailability::Leaving;
+    time("with one retired", &idle, &drained);
+    let mut filling = brokers(count);
+    for view in filling.iter_mut().step_by(2) {
+        view.figures = Some(BrokerFigures { capacity_bytes: BYTES_MAX, ..Default::default() });
+    }
+    time("with half of the disks full", &idle, &filling);
+    let mut busy = idle;
+    for (rank, view) in (100..).zip(&mut busy) {
+        view.figures.written = u64::from(view.state.replicas[0].0) * 10_000_000 / rank;
+    }
+    time("with skewed traffic", &busy, &racked);
 }
 
 fn brokers(count: u32) -> Vec<BrokerView> {
-    let availability = BrokerAvailability::Active;
-    (1..=count).map(|id| BrokerView { broker: BrokerId(id), rack: None, availability }).collect()
+    let figures = Some(BrokerFigures { capacity_bytes: 1 << 50, ..Default::default() });
+    let view =
+        |id| BrokerView { figures, ..BrokerView::new(BrokerId(id), BrokerAvailability::Active) };
+    (1..=count).map(view).collect()
 }
 
 /// Places a queue so that replicas and leaders are even.
@@ -59,25 +72,24 @@ fn state(number: u32, brokers: u32) -> QueueState {
 }
 
 fn views(states: &[QueueState]) -> Vec<QueueView<'_>> {
-    let view = |(number, state)| QueueView {
-        queue: QueueId(Uuid::from_u128(number)),
-        wanted: 3,
-        min_isr: 2,
-        state,
-        version: Version(0),
+    let view = |(number, state): (u64, _)| {
+        let scattered = number.wrapping_mul(0x9e37_79b9_7f4a_7c15);
+        let figures = QueueFigures { bytes: scattered % BYTES_MAX, ..Default::default() };
+        QueueView { figures, ..QueueView::new(QueueId(Uuid::from_u128(scattered.into())), state) }
     };
     (0..).zip(states).map(view).collect()
 }
 
-fn time(when: &str, states: &[QueueState], brokers: &[BrokerView]) {
+/// The rounds are a minute apart and change nothing, so every imbalance counts as lasting.
+fn time(when: &str, queues: &[QueueView<'_>], brokers: &[BrokerView]) {
     let mut took: Vec<Duration> = Vec::with_capacity(ROUNDS);
+    let mut memory = Memory::default();
     let mut changes = 0;
-    for _ in 0..ROUNDS {
+    for minute in 0..ROUNDS as u64 {
         let begun = Instant::now();
-        let cluster = ClusterView::new(brokers.to_vec(), views(states));
-        changes = cluster.min_isr_to_raise().len()
-            + usize::from(cluster.next_replica_change().is_some())
-            + cluster.next_leader_changes(LEADERS_MAX).len();
+        let cluster =
+            ClusterView { brokers: brokers.to_vec(), queues: queues.to_vec(), scope: Scope::All };
+        changes = plan(&cluster, &mut memory, Duration::from_secs(minute * 60)).changes.len();
         took.push(begun.elapsed());
     }
     took.sort_unstable();

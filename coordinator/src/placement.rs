@@ -1,5 +1,5 @@
-//! Replica placement for a new queue: picks the least loaded brokers, in distinct racks if racks
-//! are configured. Pure and deterministic.
+//! Replica placement for a new queue: picks the brokers with disk space and the fewest replicas, in
+//! distinct racks if racks are configured. Pure and deterministic.
 
 use std::collections::HashSet;
 
@@ -16,6 +16,17 @@ pub struct BrokerLoad {
     pub leaders: u32,
     /// `false` if it is being drained of leaderships. It can still hold replicas.
     pub may_lead: bool,
+    pub space: DiskSpace,
+}
+
+/// How much disk space a broker has left, the best first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum DiskSpace {
+    Ample,
+    /// The balancer moves replicas off it.
+    Short,
+    /// It refuses publishes, so it gets a replica only if the queue would otherwise lack one.
+    Full,
 }
 
 /// Chooses up to `replicas` live brokers for `queue`. The first is the preferred leader and the
@@ -33,7 +44,16 @@ pub fn place(queue: QueueId, live: &[BrokerLoad], replicas: u8) -> Vec<BrokerId>
             let taken = load.rack.as_deref().is_some_and(|rack| racks.contains(rack));
             // At least one chosen broker must be able to lead.
             let leads_not = chosen.is_empty() && !load.may_lead;
-            (leads_not, taken, load.replicas, load.leaders, tie_breaker(queue, load.broker))
+            let is_full = load.space == DiskSpace::Full;
+            (
+                leads_not,
+                is_full,
+                taken,
+                load.space,
+                load.replicas,
+                load.leaders,
+                tie_breaker(queue, load.broker),
+            )
         };
         let Some(best) = (0..left.len()).min_by_key(|at| key(left[*at])) else { break };
         let best = left.swap_remove(best);
@@ -41,7 +61,8 @@ pub fn place(queue: QueueId, live: &[BrokerLoad], replicas: u8) -> Vec<BrokerId>
         chosen.push(best);
     }
     chosen.sort_by_key(|load| {
-        (!load.may_lead, load.leaders, load.replicas, tie_breaker(queue, load.broker))
+        let is_full = load.space == DiskSpace::Full;
+        (!load.may_lead, is_full, load.leaders, load.replicas, tie_breaker(queue, load.broker))
     });
     chosen.into_iter().map(|load| load.broker).collect()
 }
@@ -65,7 +86,14 @@ mod tests {
     use super::*;
 
     fn idle(broker: u32) -> BrokerLoad {
-        BrokerLoad { broker: BrokerId(broker), rack: None, replicas: 0, leaders: 0, may_lead: true }
+        BrokerLoad {
+            broker: BrokerId(broker),
+            rack: None,
+            replicas: 0,
+            leaders: 0,
+            may_lead: true,
+            space: DiskSpace::Ample,
+        }
     }
 
     fn only_follows(broker: u32) -> BrokerLoad {
@@ -134,6 +162,18 @@ mod tests {
         let live = [apart, in_rack(2, "a", 5), in_rack(3, "a", 5)];
         let chosen = place(id(1), &live, 2);
         assert!(chosen[0] != BrokerId(1) && chosen[1] == BrokerId(1), "{chosen:?}");
+    }
+
+    #[test]
+    fn brokers_without_disk_space_are_the_last_resort() {
+        let live = [
+            BrokerLoad { space: DiskSpace::Full, ..in_rack(1, "b", 0) },
+            BrokerLoad { space: DiskSpace::Short, ..in_rack(2, "a", 0) },
+            in_rack(3, "a", 90),
+        ];
+        assert_eq!(place(id(1), &live, 1), [BrokerId(3)]);
+        assert!(!place(id(1), &live, 2).contains(&BrokerId(1)));
+        assert_eq!(place(id(1), &live, 3)[2], BrokerId(1));
     }
 
     #[test]

@@ -6,6 +6,7 @@ mod compatibility;
 mod history;
 mod json;
 mod parameters;
+mod placement;
 mod survivor;
 mod unknown_fields;
 
@@ -15,6 +16,7 @@ pub use history::{
 };
 pub use json::{LimitsJson, OverflowJson, RecordError, arguments_from_json, arguments_to_json};
 pub use parameters::{ParametersRecord, ShovelProgress, StoredParameter, has_masked_password};
+pub use placement::{OperatorPlacement, REPLICAS_MAX};
 pub use survivor::SoleSurvivor;
 pub use unknown_fields::{UnknownEntryFields, UnknownStateFields};
 
@@ -165,6 +167,9 @@ pub const FEATURE_LEVEL_TOPIC_LOGS: u32 = FEATURE_LEVEL_CLUSTER_TIME;
 /// Adds the verification of a restarted replica's log, and the record of sole survivors.
 pub const FEATURE_LEVEL_VERIFIED_LOGS: u32 = 11;
 
+/// Adds load reports, pins and changed numbers of replicas, which belong to the same release.
+pub const FEATURE_LEVEL_BALANCING: u32 = FEATURE_LEVEL_VERIFIED_LOGS;
+
 /// The feature level that this version supports.
 pub const FEATURE_LEVEL: u32 = FEATURE_LEVEL_VERIFIED_LOGS;
 
@@ -242,6 +247,8 @@ pub struct QueueDefinition {
     /// For an AMQP queue without `x-queue-type`, the virtual host's default type at its declaration.
     /// Without it the current default applies.
     pub inherited_type: Option<String>,
+    /// An operator's pin or number of replicas. See [`QueueDefinition::replication`].
+    pub placement: Option<Box<OperatorPlacement>>,
     /// Never stored. Each broker derives it from the declaration and the policy.
     pub behavior: QueueBehavior,
     pub unknown: UnknownFields,

@@ -1,6 +1,5 @@
 //! Detects stuck rebalancing: replicas and leaderships that cannot be moved or created because no
-//! broker may take them. It uses the planner's rules, so it reports exactly what the planner will
-//! not do.
+//! broker may take them. The planner itself reports what a lack of disk space prevents.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -79,12 +78,11 @@ mod tests {
     use uuid::Uuid;
 
     use super::*;
-    use crate::balance::preview;
-    use crate::coordinator::Version;
+    use crate::balance::{ClusterView, Memory, Reason, Scope, plan};
     use crate::records::{LeaderHistory, QueueState, UnknownFields};
 
     fn broker(id: u32, availability: BrokerAvailability) -> BrokerView {
-        BrokerView { broker: BrokerId(id), rack: None, availability }
+        BrokerView::new(BrokerId(id), availability)
     }
 
     /// A queue state whose leader is the first of `replicas`.
@@ -106,7 +104,7 @@ mod tests {
     fn stuck_kinds(brokers: &[BrokerView], wanted: u8, replicas: &[u32]) -> Vec<StuckKind> {
         let state = state(replicas);
         let queue = QueueId(Uuid::from_u128(7));
-        let view = QueueView { queue, wanted, min_isr: 1, state: &state, version: Version(0) };
+        let view = QueueView { wanted, ..QueueView::new(queue, &state) };
         stuck(brokers, &[view]).into_iter().map(|one| one.kind).collect()
     }
 
@@ -175,16 +173,17 @@ mod tests {
                 let state = state(replicas);
                 let queue = QueueId(Uuid::from_u128(7));
                 let wanted = u8::try_from(replicas.len()).unwrap();
-                let view =
-                    QueueView { queue, wanted, min_isr: 1, state: &state, version: Version(0) };
+                let view = QueueView { wanted, ..QueueView::new(queue, &state) };
                 let stuck =
                     stuck_kinds(&brokers, wanted, replicas).contains(&StuckKind::LeavingReplica);
-                let replaced = preview(&brokers, &[view], 10)
-                    .iter()
-                    .filter(|(_, why)| {
-                        matches!(why, crate::balance::ChangeReason::ReplaceReplica { .. })
-                    })
-                    .count();
+                let cluster = ClusterView {
+                    brokers: brokers.to_vec(),
+                    queues: vec![view],
+                    scope: Scope::All,
+                };
+                let changes = plan(&cluster, &mut Memory::default(), Default::default()).changes;
+                let moves = changes.iter().flat_map(|change| &change.moves);
+                let replaced = moves.filter(|one| one.reason == Reason::Repair).count();
                 let leaves = replicas
                     .iter()
                     .filter(|id| brokers[**id as usize - 1].availability == Leaving)

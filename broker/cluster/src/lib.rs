@@ -2,6 +2,7 @@
 //! metadata, the users and its connections to other brokers. This crate serves no client protocol.
 
 pub mod auth;
+pub mod balancer;
 pub mod config;
 pub mod dead_letter;
 pub mod listener;

@@ -8,7 +8,7 @@ use std::time::Duration;
 use bellwether_cluster::metadata::Catalog;
 use bellwether_cluster::metadata::session::IncarnationSession;
 use bellwether_cluster::monitoring::{Health, HealthIssue, Scraper};
-use bellwether_journal::{JournalMetrics, SYNC_BUCKETS_US};
+use bellwether_journal::{JournalMetrics, JournalTuner, SYNC_BUCKETS_US};
 use bellwether_protocol::client::NumberOf;
 use bellwether_protocol::ids::BrokerLife;
 use bellwether_shard::shard::Shards;
@@ -191,6 +191,15 @@ pub(super) async fn update_journal_metrics(
             counts,
             journal.sync_us_total.load(Relaxed),
         );
+    }
+}
+
+/// Frees dead data before publishes are refused, until the future is dropped. The balancer counts
+/// that space as free.
+pub(super) async fn reclaim_scarce_space(journal: JournalTuner) {
+    loop {
+        tokio::time::sleep(JOURNAL_METRICS_INTERVAL).await;
+        journal.reclaim_if_scarce();
     }
 }
 

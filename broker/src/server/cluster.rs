@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use bellwether_cluster::balancer::Balancer;
 use bellwether_cluster::config::tls::watch_certificates;
 use bellwether_cluster::config::{BrokerConfig, Listeners};
 use bellwether_cluster::metadata::copy::{reader, saver};
@@ -35,6 +36,7 @@ pub(super) struct Cluster {
     pub declarations: Declarations,
     pub dialer: Arc<Dialer>,
     pub relay: Relay,
+    pub balancer: Arc<Balancer>,
     pub traces: Option<Traces>,
 }
 
@@ -91,6 +93,13 @@ pub(super) fn start(
     process.spawn_until_stop(clock_watch::watch(time.clone(), catalog.clone(), metrics.clone()));
     let dialer = Dialer::new(config.id, peers.clone());
     let relay = Relay::new(catalog, dialer.clone(), metrics.clone(), stop.clone());
+    let balancer = Balancer::new(
+        declarations.clone(),
+        Arc::new(local.shards.clone()),
+        relay.clone(),
+        metrics.clone(),
+        process.live.config.clone(),
+    );
     let cluster = Cluster {
         shards: local.shards,
         incarnations,
@@ -102,6 +111,7 @@ pub(super) fn start(
         declarations,
         dialer,
         relay,
+        balancer,
         traces,
     };
     Ok((cluster, IncarnationSenders { registered, starting }))

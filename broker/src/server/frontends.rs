@@ -143,6 +143,7 @@ fn native_service(
     .with_settings(process.live.settings.clone())
     .with_traces(cluster.traces.clone())
     .with_salvager(salvager)
+    .with_balancer(cluster.balancer.clone())
     .with_relay(cluster.relay.clone())
     .with_tls(tls.client(), tls.accepts_plain_clients())
     .with_guest(config.amqp.guest)

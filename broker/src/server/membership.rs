@@ -2,7 +2,6 @@
 //! cluster's settings, control its placement and count its queues.
 
 use bellwether_cluster::config::BrokerConfig;
-use bellwether_cluster::membership::controller;
 use bellwether_cluster::membership::session::{
     CopyCheck, LossGuard, Registration, SessionError, run_incarnations,
 };
@@ -43,13 +42,7 @@ pub(super) fn start(
         live.settings.clone(),
         stop.clone(),
     ));
-    tracker.spawn(controller::run(
-        live.config.clone(),
-        cluster.declarations.clone(),
-        metrics.clone(),
-        cluster.incarnations.clone(),
-        stop.clone(),
-    ));
+    process.spawn_until_stop(cluster.balancer.clone().run_controller(cluster.incarnations.clone()));
     let declarations = cluster.declarations.clone();
     let refused = move || declarations.refused_by_quota();
     tracker.spawn(update_queue_metrics(cluster.catalog(), refused, metrics.clone(), stop.clone()));

@@ -119,6 +119,7 @@ async fn serve(
     let local = cluster::LocalReplicas { shards, journal: &journal, recovered: &recovered };
     let (cluster, senders) = cluster::start(&process, &joined, local, &mut listeners)?;
     let journal_thread = shards::start(&process, &cluster, mailboxes, journal, recovered)?;
+    process.spawn_until_stop(background_tasks::reclaim_scarce_space(journal_thread.tuner()));
     let mut session_task = membership::start(&process, &cluster, joined, senders);
     let frontends = frontends::start(&process, &cluster, listeners, hooks.start_http, disk);
 

@@ -6,6 +6,7 @@ mod accounts;
 mod amqp;
 mod backlog;
 mod backup;
+mod balance;
 mod browse;
 mod consuming;
 mod diagnostics;
@@ -42,6 +43,9 @@ pub use backlog::{
 pub use backup::{
     BACKUP_LEASE, BackupRequest, BackupResponse, BackupStep, QueueOutline, RESTORE_HOLDER,
     RESTORE_LEASE, SavedCursor,
+};
+pub use balance::{
+    BalanceReport, BrokerUsage, LoadReport, MoveDetail, Placement, PlacementChange, ReplicaLoad,
 };
 pub use browse::{BROWSE_BYTES_MAX, BROWSE_MESSAGES_MAX, Browse, Browsed};
 pub use consuming::{

@@ -312,6 +312,23 @@ pub enum Request {
     FinalizeUpgrade,
     /// Asks the controller how far its replica moves have come.
     MoveProgress,
+    /// Reads the brokers' loads and the controller's moves.
+    Balance {
+        /// Also lists the planned moves.
+        preview: bool,
+    },
+    /// Reads or changes a queue's leader, brokers or number of replicas.
+    PlaceQueue {
+        /// The queue's name.
+        queue: QueueName,
+        /// What to change.
+        change: super::PlacementChange,
+    },
+    /// Asks one broker for its load. Only brokers send it, on a relay connection.
+    ReportLoad {
+        /// From the controller: the brokers that new queues should avoid.
+        short_of_space: Option<Vec<BrokerId>>,
+    },
     /// Lists this broker's replicas that overrun their share of its memory for indexes.
     IndexOverruns {
         /// Maximum number of names.

@@ -6,6 +6,7 @@ use super::account_requests::{put_account_request, take_account_request};
 use super::amqp::{put_amqp_request, take_amqp_request};
 use super::backlog::{put_backlog_request, take_backlog_request};
 use super::backup::BACKUP;
+use super::balance::{BALANCE, PLACE_QUEUE, REPORT_LOAD};
 use super::dry_run::{DRY_RUN, put_dry_run, take_dry_run};
 use super::relay_codec::{put_relay_request, take_relay_request};
 use super::salvage::{READ_REMNANT, SALVAGE};
@@ -225,6 +226,13 @@ impl Wire for Request {
                 put_variant(out, kind::BROKER_CONDITIONS, &[queue, limit]);
             }
             Request::MoveProgress => put_variant(out, kind::MOVE_PROGRESS, &[]),
+            Request::Balance { preview } => put_variant(out, BALANCE, &[preview]),
+            Request::PlaceQueue { queue, change } => {
+                put_variant(out, PLACE_QUEUE, &[queue, change])
+            }
+            Request::ReportLoad { short_of_space } => {
+                put_variant(out, REPORT_LOAD, &[short_of_space])
+            }
             Request::Plan => put_variant(out, kind::PLAN, &[]),
             Request::Stuck { suppose, limit } => {
                 put_variant(out, kind::STUCK, &[suppose, limit]);
@@ -393,6 +401,14 @@ fn take_other_request(items: &mut Items<'_>, kind: u8) -> Result<Request, FrameE
             drain: items.next("Drain.drain")?,
         },
         kind::PLAN => Request::Plan,
+        BALANCE => Request::Balance { preview: items.next("Balance.preview")? },
+        PLACE_QUEUE => Request::PlaceQueue {
+            queue: items.next("PlaceQueue.queue")?,
+            change: items.next("PlaceQueue.change")?,
+        },
+        REPORT_LOAD => {
+            Request::ReportLoad { short_of_space: items.next("ReportLoad.short_of_space")? }
+        }
         kind::MOVE_PROGRESS => Request::MoveProgress,
         kind::FINALIZE_UPGRADE => Request::FinalizeUpgrade,
         kind::STUCK => Request::Stuck {

@@ -74,6 +74,12 @@ pub enum Response {
     Counted(Vec<Number>),
     /// The progress of replica moves.
     MoveProgress(super::MoveProgress),
+    /// The brokers' loads and the controller's moves.
+    Balance(Box<super::BalanceReport>),
+    /// Where a queue is meant to be.
+    Placement(super::Placement),
+    /// One broker's load.
+    Load(super::LoadReport),
     /// The broker's replicas that overrun their share of its memory for indexes.
     IndexOverruns(super::Troubled),
     /// The blocked transfer targets of the queues that the broker leads.

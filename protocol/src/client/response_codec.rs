@@ -5,6 +5,7 @@ use bytes::BytesMut;
 use super::account_requests::{put_account_response, take_account_response};
 use super::backlog::{put_backlog_response, take_backlog_response};
 use super::backup::BACKUP;
+use super::balance::{BALANCE, PLACE_QUEUE, REPORT_LOAD};
 use super::salvage::{READ_REMNANT, SALVAGE};
 use super::sessions::SESSIONS;
 use super::stats::{put_stats_response, take_stats_response};
@@ -134,6 +135,9 @@ impl Wire for Response {
             Response::BrokerConditions(conditions) => {
                 put_struct_variant(out, kind::BROKER_CONDITIONS, conditions);
             }
+            Response::Balance(report) => put_variant(out, BALANCE, &[report]),
+            Response::Placement(placement) => put_variant(out, PLACE_QUEUE, &[placement]),
+            Response::Load(report) => put_variant(out, REPORT_LOAD, &[report]),
             Response::MoveProgress(moves) => put_struct_variant(out, kind::MOVE_PROGRESS, moves),
             Response::Browsed(browsed) => put_struct_variant(out, kind::BROWSED, browsed),
             Response::ProducerAttached { routes: false } => {
@@ -216,6 +220,9 @@ impl Wire for Response {
                 Response::BlockedTransfers(items.next("BlockedTransfers.transfers")?)
             }
             kind::BROKER_CONDITIONS => Response::BrokerConditions(items.fields()?),
+            BALANCE => Response::Balance(items.next("BalanceReport.report")?),
+            PLACE_QUEUE => Response::Placement(items.next("Placement.placement")?),
+            REPORT_LOAD => Response::Load(items.next("LoadReport.report")?),
             kind::MOVE_PROGRESS => Response::MoveProgress(items.fields()?),
             kind::BROWSED => Response::Browsed(items.fields()?),
             kind::PRODUCER_ATTACHED => Response::ProducerAttached {

@@ -79,6 +79,9 @@ pub fn audit_event_for(request: &Request) -> Option<AuditEvent> {
             let loss = format!("lost {lost}, unreadable {unreadable}");
             event("salvage", format!("queue {queue} from brokers {sources:?}, {loss}"))
         }
+        Request::PlaceQueue { queue, change } if !change.is_empty() && !change.dry_run => {
+            event("place", format!("queue {queue}: {change:?}"))
+        }
         Request::Retire { broker } => event("retire", format!("broker {broker}")),
         Request::FinalizeUpgrade => event("finalize the upgrade", String::new()),
         Request::ClearTaint { queue, epoch } => {
@@ -158,6 +161,9 @@ pub fn audit_event_for(request: &Request) -> Option<AuditEvent> {
         | Request::Take { .. }
         | Request::DetachConsumer { .. }
         | Request::Plan
+        | Request::Balance { .. }
+        | Request::PlaceQueue { .. }
+        | Request::ReportLoad { .. }
         | Request::MoveProgress
         | Request::BrokerConditions { .. }
         | Request::Stuck { .. } => None,

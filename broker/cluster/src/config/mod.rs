@@ -4,6 +4,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+pub use bellwether_coordinator::balance::Scope as BalanceScope;
 use bellwether_identity::Providers;
 use bellwether_journal::SEGMENT_BYTES_MIN;
 use bellwether_protocol::ids::{BrokerId, ClusterId};
@@ -64,6 +65,8 @@ pub struct BrokerConfig {
     pub cluster: Option<ClusterId>,
     /// The name under which the HTTP API and the web UI show the cluster. Default: from its id.
     pub cluster_name: Option<String>,
+    /// What this broker moves while it is the controller. Default: everything.
+    pub balance: BalanceScope,
     /// The hosts that shovels and federation links may dial. Default: all.
     pub link_hosts: LinkHosts,
     /// Advertised addresses.
@@ -301,6 +304,7 @@ impl BrokerConfig {
             rack: None,
             standalone: false,
             cluster_name: None,
+            balance: BalanceScope::All,
             link_hosts: LinkHosts::default(),
             data,
             cluster: None,

@@ -80,6 +80,7 @@ macro_rules! reloadable {
 /// (`session-timeout-ms`, the addresses) or fixed by the data on disk.
 pub const RELOADABLE: &[ReloadableSetting] = reloadable! {
     "cluster-name" Immediately cluster_name;
+    "balance" Immediately balance;
     "link-hosts" Immediately link_hosts;
     "websocket-allowed-origins" OnNewConnections protocols.allowed_origins;
     "mqtt-session-messages-max" Immediately protocols.sessions.messages_max;

@@ -1,5 +1,3 @@
-//! Cluster membership: this broker's coordinator session and registration, and the controller that
-//! balances replicas and leaders.
+//! Cluster membership: this broker's coordinator session and registration.
 
-pub mod controller;
 pub mod session;

@@ -32,7 +32,6 @@ pub use declare::bindings::check_arguments as check_binding_arguments;
 pub use declare::exchanges::Unless;
 pub use declare::groups::is_same_grouped_queue;
 pub use declare::message_options::MessageOption;
-pub use declare::move_progress::MoveRound;
 pub use declare::parameters::ParameterChange;
 pub use declare::policies::POLICIES_MAX;
 pub use declare::queues::now_ms;

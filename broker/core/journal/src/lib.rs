@@ -461,6 +461,17 @@ impl JournalTuner {
         self.0.disk_low_bytes.store(disk_low_bytes, Relaxed);
         self.0.dead_bytes_max.store(dead_bytes_max, Relaxed);
     }
+
+    /// Asks for compaction if the disk is about to run low, and most of the space that is left is
+    /// held by dead data, such as replicas that have moved away.
+    pub fn reclaim_if_scarce(&self) {
+        let free = self.0.metrics.disk_free_bytes.load(Relaxed);
+        let low = self.0.disk_low_bytes.load(Relaxed);
+        let is_scarce = free < low.max(self.0.disk_warn_bytes) + 4 * self.0.segment_bytes;
+        if is_scarce && self.0.reclaimable_bytes() > free.saturating_sub(low) {
+            self.0.is_space_wanted.store(true, Relaxed);
+        }
+    }
 }
 
 impl JournalThread {

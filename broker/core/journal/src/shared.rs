@@ -281,6 +281,13 @@ impl Shared {
         std::mem::take(&mut locked(&self.outboxes[shard]))
     }
 
+    /// The bytes of the journal's files that are neither live nor its reserve: the current segment
+    /// and two spares.
+    pub fn reclaimable_bytes(&self) -> u64 {
+        let needed = self.metrics.live_bytes.load(Relaxed) + 3 * self.segment_bytes;
+        self.metrics.disk_bytes.load(Relaxed).saturating_sub(needed)
+    }
+
     pub fn level(&self) -> DiskLevel {
         match self.level.load(Relaxed) {
             0 => DiskLevel::Ok,

@@ -93,7 +93,7 @@ impl Replica {
         };
         if is_unready {
             // Move at once to any eligible replica, which can accept the publishes refused here.
-            return replicas.iter().copied().find(can_lead);
+            return replicas.iter().copied().chain(seen.state.departing()).find(can_lead);
         }
         if replicas.contains(&me) {
             let first = replicas.first().copied().filter(|first| *first != me)?;

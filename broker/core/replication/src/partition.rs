@@ -119,5 +119,7 @@ fn voters(state: &QueueState) -> Vec<BrokerId> {
 /// A majority, so that the remaining replicas cannot depose the successor in turn, and at least
 /// `min_isr`, so that the successor can confirm.
 fn quorum(state: &QueueState) -> usize {
-    (state.replicas.len() / 2 + 1).max(usize::from(state.min_isr))
+    // While a queue shrinks, the departing members may outnumber the replica set.
+    let voters = state.replicas.len().max(state.departing().count());
+    (voters / 2 + 1).max(usize::from(state.min_isr))
 }

@@ -154,7 +154,7 @@ impl Service {
             let Leadership::Led(leader) = self.catalog.leader(id) else { continue };
             if partitioned.contains(&leader.incarnation)
                 && let Some(queue) = self.catalog.effective_queue(id)
-                && queue.replicas_wanted > 1
+                && queue.replication().0 > 1
             {
                 let text = format!(
                     "this broker cannot reach the leader of queue '{}'; connect to another broker",

@@ -125,9 +125,25 @@ pub(super) async fn execute(
         Request::ClearTaint { queue, epoch } => {
             declarations.clear_taint(host, &queue, epoch, rights.user_name()).await.map(done)
         }
-        Request::MoveProgress => Ok(Response::MoveProgress(declarations.move_progress())),
+        Request::MoveProgress => Ok(Response::MoveProgress(service.balancer()?.progress())),
         Request::Plan => {
-            catalog.planned_moves().await.map(|(moves, more)| Response::Plan { moves, more })
+            let (moves, more) = Box::pin(service.balancer()?.planned_moves()).await?;
+            Ok(Response::Plan { moves, more })
+        }
+        Request::Balance { preview } => {
+            let report = match service.serves_relay {
+                true => Box::pin(service.balancer()?.local_report(preview)).await?,
+                false => Box::pin(service.balancer()?.report(preview)).await?,
+            };
+            Ok(Response::Balance(Box::new(report)))
+        }
+        Request::PlaceQueue { queue, change } => {
+            let placing = service.balancer()?.place_queue(host, &queue, &change);
+            Box::pin(placing).await.map(Response::Placement)
+        }
+        Request::ReportLoad { .. } if !service.serves_relay => Err(super::relay::not_a_relay()),
+        Request::ReportLoad { short_of_space } => {
+            Box::pin(service.balancer()?.own_load(short_of_space)).await.map(Response::Load)
         }
         Request::Stuck { suppose, limit } => {
             catalog.stuck(suppose, limit).await.map(Response::Stuck)
@@ -187,6 +203,8 @@ fn needs_loaded_catalog(request: &Request) -> bool {
             | Request::ClusterStatus
             | Request::Attention { .. }
             | Request::Plan
+            | Request::Balance { .. }
+            | Request::PlaceQueue { .. }
             | Request::Stuck { .. }
             | Request::BrokerConditions { queue: None, .. }
     )

@@ -244,6 +244,14 @@ fn response_size(response: &Response) -> usize {
         Response::Taken { held, .. } => size_of_val(held.as_slice()),
         Response::Declared { warning, .. } => ENTRY + warning.as_ref().map_or(0, String::len),
         Response::Queue { summary, .. } => queue(summary),
+        Response::Balance(report) => {
+            let moves = report.running.iter().chain(&report.planned);
+            let moves =
+                moves.map(|one| ENTRY + one.virtual_host.as_str().len() + one.queue.as_str().len());
+            moves.sum::<usize>() + (report.brokers.len() + report.obstacles.len()) * ENTRY
+        }
+        Response::Load(report) => size_of_val(report.replicas.as_slice()),
+        Response::Placement(_) => ENTRY,
         Response::Recovered(_) => ENTRY,
         Response::Salvaged(report) => {
             let ranges = report.lost_offsets.len() + report.unreadable_offsets.len();

@@ -258,9 +258,10 @@ fn source(request: &Request) -> Option<Source> {
             | SessionsRequest::Import(_) => None,
         },
         Request::Backlog(request) if !request.is_change() => Some(Source::Shards),
-        Request::QueueCondition { .. } | Request::ListSettings | Request::Plan => {
-            Some(Source::Coordinator)
-        }
+        Request::QueueCondition { .. }
+        | Request::ListSettings
+        | Request::Plan
+        | Request::Balance { .. } => Some(Source::Coordinator),
         _ => None,
     }
 }

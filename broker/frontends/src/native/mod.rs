@@ -53,6 +53,7 @@ use std::time::Duration;
 
 pub use accept::serve;
 use bellwether_cluster::auth::Login;
+use bellwether_cluster::balancer::Balancer;
 use bellwether_cluster::config::reload::{ClusterSettings, NoClusterSettings};
 use bellwether_cluster::config::tls::ClientTls;
 use bellwether_cluster::config::{BrokerConfig, Limits, Timing};
@@ -133,6 +134,7 @@ pub struct Service {
     statistics: Option<Arc<Statistics>>,
     topics: Option<Arc<TopicOperator>>,
     salvager: Option<Arc<Salvager>>,
+    balancer: Option<Arc<Balancer>>,
     /// Whether other brokers may open sessions for the guest of a development cluster.
     admits_guest: bool,
 }
@@ -173,6 +175,7 @@ impl Service {
             statistics: None,
             topics: None,
             salvager: None,
+            balancer: None,
             admits_guest: false,
         }
     }
@@ -249,6 +252,17 @@ impl Service {
     #[must_use]
     pub fn with_salvager(self, salvager: Salvager) -> Service {
         Service { salvager: Some(Arc::new(salvager)), ..self }
+    }
+
+    /// Enables the requests about load and placement.
+    #[must_use]
+    pub fn with_balancer(self, balancer: Arc<Balancer>) -> Service {
+        Service { balancer: Some(balancer), ..self }
+    }
+
+    fn balancer(&self) -> Result<&Arc<Balancer>, ErrorBody> {
+        let missing = || ErrorBody::not_done(ErrorCode::NotAllowed, "balancing is not enabled");
+        self.balancer.as_ref().ok_or_else(missing)
     }
 
     fn salvager(&self) -> Result<&Salvager, ErrorBody> {

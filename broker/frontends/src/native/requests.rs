@@ -248,6 +248,8 @@ fn is_for_relays(request: &Request) -> bool {
         Request::Relay(_)
             | Request::Stats(_)
             | Request::ReadRemnant(_)
+            | Request::Balance { .. }
+            | Request::ReportLoad { .. }
             | Request::Pull { .. }
             | Request::DetachConsumer { .. }
     )

@@ -22,6 +22,7 @@ mod guard;
 pub mod input;
 mod inspect;
 mod lease;
+mod load;
 mod log;
 mod log_bursts;
 pub mod log_check;

@@ -305,6 +305,7 @@ pub fn placeholder_definition(id: QueueId) -> QueueDefinition {
         owner: None,
         default_delivery_limit: false,
         inherited_type: None,
+        placement: None,
         behavior: Default::default(),
         unknown: bellwether_coordinator::records::UnknownFields::new(),
     }

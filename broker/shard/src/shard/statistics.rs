@@ -10,6 +10,7 @@ use tokio::sync::oneshot;
 
 use super::context::ShardContext;
 use super::dead_letter_port::BlockedTarget;
+pub use super::load::ShardLoad;
 use super::log::ReplicatedLog;
 use super::queue::LocalQueue;
 use super::request::send_reply;
@@ -35,6 +36,8 @@ pub enum StatisticsQuery {
     BlockedTargets(usize, oneshot::Sender<Vec<BlockedTarget>>),
     /// Lists the replicas, followers included, that overrun their share of the index memory.
     IndexOverruns(oneshot::Sender<Vec<(VirtualHost, QueueName)>>),
+    /// Reads the size and the traffic of all replicas, followers included.
+    Load(oneshot::Sender<ShardLoad>),
 }
 
 /// One queue at its leader.
@@ -83,6 +86,7 @@ impl Shard {
                     all.filter_map(|it| Some(it.service()?.blocked_targets(it.log(), ctx.now)));
                 send_reply(reply, each.flatten().take(limit).collect());
             }
+            StatisticsQuery::Load(reply) => send_reply(reply, self.load()),
             StatisticsQuery::IndexOverruns(reply) => {
                 let logs = all.map(|queue| queue.log()).filter(|log| log.overruns_index_memory());
                 let names =

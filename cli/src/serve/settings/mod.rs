@@ -17,7 +17,7 @@ mod tls;
 use std::path::PathBuf;
 
 use bellwether_cluster::config::{
-    Addresses, BrokerConfig, FRAME_OVERHEAD_BYTES, Limits, LinkHosts, Storage, Timing,
+    Addresses, BalanceScope, BrokerConfig, FRAME_OVERHEAD_BYTES, Limits, LinkHosts, Storage, Timing,
 };
 use bellwether_protocol::ids::BrokerId;
 use clap::Args;
@@ -49,6 +49,12 @@ pub struct Settings {
     /// Set it for the whole cluster, as an import of RabbitMQ's definitions does.
     #[arg(long, value_name = "NAME", env = "BELLWETHER_CLUSTER_NAME")]
     pub cluster_name: Option<String>,
+    /// Why replicas and leaders move automatically: for `all` reasons, or only for `repairs`
+    ///
+    /// With `repairs`, nothing moves for disk space, load or counts. The controller's value applies,
+    /// so set it for the whole cluster.
+    #[arg(long, value_name = "WHAT", env = "BELLWETHER_BALANCE", default_value = "all")]
+    pub balance: Balance,
     /// Data directory, which holds the journal
     ///
     /// Put it on a dedicated disk.
@@ -388,6 +394,15 @@ pub struct LimitSettings {
     pub peer_window_bytes: ByteSize,
 }
 
+/// What the balancer does.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub enum Balance {
+    /// Also balance disk space, load and counts.
+    All,
+    /// Only restore redundancy, and follow drains and pins.
+    Repairs,
+}
+
 /// The log output format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum LogFormat {
@@ -422,6 +437,10 @@ impl Settings {
         config.standalone = self.is_standalone();
         config.rack.clone_from(&self.rack);
         config.cluster_name.clone_from(&self.cluster_name);
+        config.balance = match self.balance {
+            Balance::All => BalanceScope::All,
+            Balance::Repairs => BalanceScope::Repairs,
+        };
         config.link_hosts.clone_from(&self.link_hosts);
         config.timing = self.timing.to_timing();
         config.storage = self.storage.to_storage();

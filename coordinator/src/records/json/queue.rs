@@ -1,7 +1,7 @@
 //! The JSON forms of a queue's name and of its definition.
 
 use bellwether_protocol::client::{DeadLetters, Lifetime, QueueClass, QueueLimits};
-use bellwether_protocol::ids::QueueId;
+use bellwether_protocol::ids::{BrokerId, QueueId};
 use bellwether_protocol::names::{ExchangeName, RoutingKey};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
@@ -9,7 +9,9 @@ use uuid::Uuid;
 use super::limits::LimitsJson;
 use super::{document, host, queue_name};
 use crate::paths;
-use crate::records::{AmqpDeclaration, NameRecord, QueueBehavior, QueueDefinition, UnknownFields};
+use crate::records::{
+    AmqpDeclaration, NameRecord, OperatorPlacement, QueueBehavior, QueueDefinition, UnknownFields,
+};
 
 #[derive(Serialize, Deserialize)]
 struct NameJson {
@@ -50,6 +52,18 @@ struct DefinitionJson {
     default_delivery_limit: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     inherited_type: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    placement: Option<PlacementJson>,
+    #[serde(flatten)]
+    unknown: UnknownFields,
+}
+
+#[derive(Serialize, Deserialize)]
+struct PlacementJson {
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    replicas: Option<u8>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pinned: Vec<u32>,
     #[serde(flatten)]
     unknown: UnknownFields,
 }
@@ -129,6 +143,11 @@ impl From<&QueueDefinition> for DefinitionJson {
             owner: record.owner.map(|owner| owner.to_string()),
             default_delivery_limit: record.default_delivery_limit,
             inherited_type: record.inherited_type.clone(),
+            placement: record.placement.as_ref().map(|placement| PlacementJson {
+                replicas: placement.replicas,
+                pinned: placement.pinned.iter().map(|broker| broker.0).collect(),
+                unknown: placement.unknown.clone(),
+            }),
             unknown: record.unknown.clone(),
         }
     }
@@ -169,6 +188,10 @@ impl TryFrom<DefinitionJson> for QueueDefinition {
             owner: json.owner.map(owner).transpose()?,
             default_delivery_limit: json.default_delivery_limit,
             inherited_type: json.inherited_type,
+            placement: json.placement.map(|PlacementJson { replicas, pinned, unknown }| {
+                let pinned = pinned.into_iter().map(BrokerId).collect();
+                Box::new(OperatorPlacement { replicas, pinned, unknown })
+            }),
             behavior: QueueBehavior::default(),
             unknown: json.unknown,
         })

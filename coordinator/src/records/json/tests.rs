@@ -189,6 +189,7 @@ fn every_record_round_trips() {
         owner: None,
         default_delivery_limit: false,
         inherited_type: None,
+        placement: None,
         behavior: Default::default(),
         unknown: unknown.clone(),
     };

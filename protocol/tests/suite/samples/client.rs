@@ -188,6 +188,7 @@ pub fn client_frames() -> Vec<(&'static str, ClientFrame)> {
     let accounts = super::accounts::requests().into_iter();
     frames.extend(accounts.map(|(name, asked)| (name, request(asked))));
     frames.extend(super::backup::requests().map(|(name, asked)| (name, request(asked))));
+    frames.extend(super::balance::requests().map(|(name, asked)| (name, request(asked))));
     frames.extend(super::salvage::requests().map(|(name, asked)| (name, request(asked))));
     frames.extend(super::sessions::requests().map(|(name, asked)| (name, request(asked))));
     let amqp = amqp_requests().into_iter();

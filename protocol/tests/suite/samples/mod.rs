@@ -2,6 +2,7 @@
 
 mod accounts;
 mod backup;
+mod balance;
 mod broker;
 mod client;
 mod peer;

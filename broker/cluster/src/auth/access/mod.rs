@@ -208,8 +208,14 @@ impl Rights {
             Request::ChangeSetting { .. } => {
                 self.require_tag(&[UserTag::Administrator], "change cluster settings")
             }
+            Request::PlaceQueue { change, .. } if !change.is_empty() => {
+                self.require_tag(&[UserTag::Administrator], "move queues between brokers")
+            }
             Request::ClusterStatus
             | Request::Plan
+            | Request::Balance { .. }
+            | Request::PlaceQueue { .. }
+            | Request::ReportLoad { .. }
             | Request::MoveProgress
             | Request::BrokerConditions { queue: None, .. }
             | Request::Stuck { .. }

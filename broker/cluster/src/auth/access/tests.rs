@@ -101,6 +101,7 @@ fn needs(request: &Request) -> Needs {
         | Request::Elections { queue: Some(_), .. } => PatternsOrTag(["", "", "q"]),
         Request::Drain { .. }
         | Request::Retire { .. }
+        | Request::PlaceQueue { .. }
         | Request::FinalizeUpgrade
         | Request::ClearTaint { .. }
         | Request::ChangeSetting { .. }
@@ -119,6 +120,8 @@ fn needs(request: &Request) -> Needs {
         | Request::SetPermissions { .. } => Administrator,
         Request::ClusterStatus
         | Request::Plan
+        | Request::Balance { .. }
+        | Request::ReportLoad { .. }
         | Request::MoveProgress
         | Request::BrokerConditions { queue: None, .. }
         | Request::Stuck { .. }
@@ -311,6 +314,9 @@ fn requests() -> Vec<Request> {
         Request::Extend(Extend { consumer, epoch: Epoch(1), for_ms: 1, ranges: Vec::new() }),
         Request::DetachConsumer { consumer },
         Request::Plan,
+        Request::Balance { preview: true },
+        Request::ReportLoad { short_of_space: None },
+        Request::PlaceQueue { queue: q(), change: pinning() },
         Request::MoveProgress,
         Request::BrokerConditions { queue: None, limit: 1 },
         Request::BrokerConditions { queue: Some(q()), limit: 1 },
@@ -508,4 +514,10 @@ fn reading_and_writing_a_delayed_exchange_suffices_to_manage_its_messages() {
         let access = access(user(&[], Some(["", write, read])));
         assert_eq!(access.rights().may_read(&waiting).is_ok(), is_allowed, "{write:?}, {read:?}");
     }
+}
+
+fn pinning() -> bellwether_protocol::client::PlacementChange {
+    let mut change = bellwether_protocol::client::PlacementChange::default();
+    change.pin = Some(true);
+    change
 }

@@ -44,7 +44,7 @@ pub(crate) struct QueueEntry {
     /// The definition as declared.
     pub as_declared: Option<Arc<QueueDefinition>>,
     pub policy: Option<PolicyName>,
-    /// Version of the definition. It changes only to record use of the queue.
+    /// Version of the definition. It changes only to record use of the queue, or its placement.
     pub definition_version: Version,
     pub state: Option<(QueueState, Version)>,
 }
@@ -137,7 +137,7 @@ impl Tree {
     /// The replicas and the `min_isr` with which a queue is healthy. A standalone broker keeps the
     /// declared values for the time when it joins a cluster.
     pub fn replication_target(&self, definition: &QueueDefinition) -> (u8, u8) {
-        if self.is_standalone { (1, 1) } else { (definition.replicas_wanted, definition.min_isr) }
+        if self.is_standalone { (1, 1) } else { definition.replication() }
     }
 
     /// Applies the result of reading `path`. `synced` means that the read followed a sync on its

@@ -9,7 +9,7 @@ use bellwether_coordinator::coordinator::{Conflict, Coordinator};
 use bellwether_coordinator::paths;
 use bellwether_coordinator::records::{
     AmqpDeclaration, ExchangeRecord, FEATURE_LEVEL_AMQP, FEATURE_LEVEL_SCHEDULES,
-    FEATURE_LEVEL_STREAMS, FEATURE_LEVEL_TOPIC_LOGS, QueueDefinition,
+    FEATURE_LEVEL_STREAMS, FEATURE_LEVEL_TOPIC_LOGS, QueueDefinition, REPLICAS_MAX,
 };
 use bellwether_protocol::client::{ExchangeOptions, QueueOptions};
 use bellwether_protocol::error::{ErrorBody, ErrorCode, Outcome};
@@ -24,9 +24,7 @@ use uuid::Uuid;
 
 use super::exchanges::{exchange_feature_level, reject_default};
 use super::placement::definition;
-use super::queues::{
-    RACES_MAX, REPLICAS_MAX, check_options, checked_native, create, raced, reject_reserved,
-};
+use super::queues::{RACES_MAX, check_options, checked_native, create, raced, reject_reserved};
 use super::virtual_host_deletion::HostAtStart;
 use super::writes::Decision;
 use super::{Declarations, delay_queues, groups, streams};

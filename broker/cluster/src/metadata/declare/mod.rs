@@ -21,7 +21,6 @@ pub(super) mod exchanges;
 pub(super) mod groups;
 mod message_moves;
 pub(super) mod message_options;
-pub(super) mod move_progress;
 pub(super) mod parameters;
 mod placement;
 pub(super) mod policies;
@@ -29,6 +28,7 @@ mod queue_limits;
 mod queue_state;
 pub(super) mod queues;
 mod quotas;
+mod reassign;
 mod recover;
 mod salvage;
 mod scram_keys;
@@ -44,11 +44,12 @@ mod virtual_hosts;
 mod writes;
 
 use std::collections::HashSet;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
-use std::sync::{Arc, Mutex};
 
+use arc_swap::ArcSwap;
 use bellwether_coordinator::coordinator::{Document, Path};
-use bellwether_protocol::ids::QueueId;
+use bellwether_protocol::ids::{BrokerId, QueueId};
 use bellwether_shard::publish::{PeerPort, ShardPort};
 use bellwether_shard::telemetry::metrics::Counter;
 use tokio::sync::{mpsc, watch};
@@ -88,7 +89,8 @@ struct WriteState {
     ephemeral_bytes_in_flight: Arc<AtomicUsize>,
     cas_batcher: Arc<cas_batch::CasBatcher>,
     tombstones: tombstone_ack::TombstoneAcks,
-    move_round: Mutex<Option<move_progress::MoveRound>>,
+    /// The brokers that the controller last found short of disk space.
+    short_of_space: ArcSwap<Vec<BrokerId>>,
 }
 
 impl Declarations {

@@ -24,6 +24,11 @@ pub struct Plan {
 }
 
 impl Declarations {
+    /// Makes new queues avoid these brokers.
+    pub fn set_short_of_space(&self, brokers: Vec<BrokerId>) {
+        self.state.short_of_space.store(Arc::new(brokers));
+    }
+
     /// Chooses the replica set, which may be smaller than requested.
     pub fn plan(
         &self,
@@ -33,7 +38,7 @@ impl Declarations {
         options: &QueueOptions,
     ) -> Result<Plan, ErrorBody> {
         let tree = self.catalog.tree();
-        let candidates = tree.placement_candidates();
+        let candidates = tree.placement_candidates(&self.state.short_of_space.load());
         let chosen = place(id, &candidates.brokers, options.replicas);
         let records: Vec<&Arc<BrokerRecord>> =
             chosen.iter().filter_map(|broker| tree.broker_by_id(*broker)).collect();
@@ -105,6 +110,7 @@ pub fn definition(
         owner: None,
         default_delivery_limit: queue_limits::has_default_delivery_limit(options),
         inherited_type: None,
+        placement: None,
         behavior: QueueBehavior::default(),
         unknown: UnknownFields::new(),
     }

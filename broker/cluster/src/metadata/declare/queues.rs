@@ -7,7 +7,7 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use bellwether_coordinator::coordinator::{Conflict, Coordinator, Path, ReadError, Version, Write};
 use bellwether_coordinator::paths;
 use bellwether_coordinator::records::{
-    FEATURE_LEVEL_EXCHANGES, NameRecord, QueueDefinition, QueueState, UnknownFields,
+    FEATURE_LEVEL_EXCHANGES, NameRecord, QueueDefinition, QueueState, REPLICAS_MAX, UnknownFields,
 };
 use bellwether_protocol::client::{Lifetime, QueueOptions, Response};
 use bellwether_protocol::error::{ErrorBody, ErrorCode, Outcome};
@@ -26,9 +26,6 @@ use super::{Declarations, auto_delete, queue_limits};
 use crate::metadata::cache::quota_usage::ObjectKind;
 use crate::metadata::cache::refresh::REQUEST_TIMEOUT;
 use crate::metadata::report::listings::summary;
-
-/// Maximum replication factor. Further replicas cost more than they add in safety.
-pub const REPLICAS_MAX: u8 = 7;
 
 /// Maximum number of attempts at a contended declaration. Each retry means that another client made
 /// progress.

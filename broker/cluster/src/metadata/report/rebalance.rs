@@ -1,15 +1,15 @@
-//! Rebalancing: builds the cluster view that the controller plans from, and reports planned and
+//! Rebalancing: builds the cluster view that the controller plans from, and reports pending and
 //! stuck moves.
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 
 use bellwether_coordinator::balance::{
-    BrokerAvailability, BrokerView, Change, ChangeReason, ClusterView, QueueView, preview,
+    BrokerAvailability, BrokerView, ClusterView, QueueView, Scope,
 };
 use bellwether_coordinator::coordinator::Version;
 use bellwether_coordinator::records::QueueState;
 use bellwether_coordinator::stuck::{StuckKind, active_brokers, stuck};
-use bellwether_protocol::client::{Drain, Moved, PlannedMove, Stuck, StuckQueues, Troubled};
+use bellwether_protocol::client::{Drain, MoveDetail, Moved, Stuck, StuckQueues, Troubled};
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::{BrokerId, BrokerLife, QueueId};
 use bellwether_shard::names::QueueKind;
@@ -18,13 +18,6 @@ use bellwether_shard::names::shell_quote::{quote_for_shell, vhost_flag};
 use super::listings::PAGE_MAX;
 use crate::metadata::cache::Catalog;
 use crate::metadata::cache::tree::Tree;
-
-/// Maximum number of preferred-leader changes per round. Each costs a write and a handover.
-const LEADERS_MAX: usize = 256;
-
-/// Maximum number of moves in a reported plan: enough to be informative, and quick to compute for
-/// tens of thousands of queues.
-const PLAN_MAX: usize = 200;
 
 impl Catalog {
     /// The incarnation that holds `/controller`.
@@ -45,18 +38,16 @@ impl Catalog {
         self.tree().brokers.len()
     }
 
-    /// Whether the queue's in-sync replicas (ISR) equal its replica set. `None` if the queue no
-    /// longer exists.
+    /// Whether the queue exists and has an in-sync replica on `broker`.
     #[must_use]
-    pub fn is_fully_replicated(&self, queue: QueueId) -> Option<bool> {
-        let tree = self.tree();
-        let (_, state, _) = tree.queue(queue)?;
-        let in_sync = |broker: &BrokerId| state.isr.iter().any(|member| member.broker == *broker);
-        // A slow broker stays outside the ISR, and must not hold up the repair of other queues.
-        let is_slow = |broker: &BrokerId| is_slow(&tree, *broker);
-        let has_left =
-            state.isr.len() == state.replicas.len() || state.replicas.iter().any(is_slow);
-        Some(has_left && state.replicas.iter().all(|one| in_sync(one) || is_slow(one)))
+    pub fn is_in_sync(&self, queue: QueueId, broker: BrokerId) -> bool {
+        self.tree().queue(queue).is_some_and(|(_, state, _)| state.is_in_sync(broker))
+    }
+
+    /// The version of the queue's cached state.
+    #[must_use]
+    pub fn state_version(&self, queue: QueueId) -> Option<Version> {
+        self.tree().queue(queue).map(|(_, _, version)| version)
     }
 
     /// The queue's name for logging, or an empty string if it no longer exists.
@@ -95,78 +86,37 @@ impl Catalog {
         behind.map(|(id, _)| id).collect()
     }
 
-    /// Plans the next changes, at most one per queue. `given_up` selects the brokers that have been
-    /// offline for too long. It plans up to `moves` replica moves, of queues that are not moving.
-    #[must_use]
-    pub fn balance(
+    /// Calls `read` with the planner's view, without figures, while the cache is locked. `given_up`
+    /// are the brokers that have been offline for too long.
+    pub fn with_cluster_view<T>(
         &self,
-        given_up: impl Fn(BrokerId) -> bool,
-        moves: usize,
-        is_moving: impl Fn(QueueId) -> bool,
-    ) -> Vec<Change> {
+        given_up: &BTreeSet<BrokerId>,
+        scope: Scope,
+        read: impl FnOnce(ClusterView<'_>) -> T,
+    ) -> T {
         let tree = self.tree();
-        let views = queue_views(&tree);
-        let picture = ClusterView::new(broker_views(&tree, given_up), views);
-        let mut changes = picture.min_isr_to_raise();
-        changes.extend(picture.next_replica_changes(moves, is_moving));
-        changes.extend(picture.next_leader_changes(LEADERS_MAX));
-        let mut changed = HashSet::new();
-        changes.retain(|change| changed.insert(change.queue));
-        changes
-    }
-
-    /// An estimate of the replica moves that [`Catalog::balance`] has yet to plan.
-    #[must_use]
-    pub fn replica_moves_left(&self, given_up: impl Fn(BrokerId) -> bool) -> u64 {
-        let tree = self.tree();
-        ClusterView::new(broker_views(&tree, given_up), queue_views(&tree)).replica_changes_left()
-    }
-
-    /// The first moves that the controller would make now, and whether more follow. Assumes that
-    /// offline brokers come back.
-    pub async fn planned_moves(&self) -> Result<(Vec<PlannedMove>, bool), ErrorBody> {
-        let catalog = self.clone();
-        // Planning may iterate over all queues many times.
-        let planned = tokio::task::spawn_blocking(move || {
-            let (brokers, queues) = {
-                let tree = catalog.tree();
-                let queues: Vec<_> = queue_views(&tree)
-                    .into_iter()
-                    .map(|view| (view.queue, view.wanted, view.min_isr, view.state.clone()))
-                    .collect();
-                (broker_views(&tree, |_| false), queues)
-            };
-            let views: Vec<QueueView<'_>> = queues
-                .iter()
-                .map(|(queue, wanted, min_isr, state)| QueueView {
-                    queue: *queue,
-                    wanted: *wanted,
-                    min_isr: *min_isr,
-                    state,
-                    version: Version(0),
-                })
-                .collect();
-            let steps = preview(&brokers, &views, PLAN_MAX + 1);
-            let tree = catalog.tree();
-            let planned = steps.iter().filter_map(|(queue, why)| Some((*queue, moved(*why)?)));
-            let again: HashSet<QueueId> = steps.iter().map(|(queue, _)| *queue).collect();
-            let pending = pending_leader_moves(&tree);
-            let pending = pending.filter(|(queue, _)| !again.contains(queue));
-            let named = |(queue, (what, from, to))| {
-                let (definition, ..) = tree.queue(queue)?;
-                let (virtual_host, queue) =
-                    (definition.virtual_host.clone(), definition.name.clone());
-                Some(PlannedMove { virtual_host, queue, what, from, to })
-            };
-            let mut moves: Vec<PlannedMove> =
-                pending.chain(planned).filter_map(named).take(PLAN_MAX + 1).collect();
-            let more = moves.len() > PLAN_MAX;
-            moves.truncate(PLAN_MAX);
-            (moves, more)
-        });
-        planned.await.map_err(|error| {
-            ErrorBody::not_done(ErrorCode::Internal, format!("planning failed: {error}"))
+        read(ClusterView {
+            brokers: broker_views(&tree, given_up),
+            queues: queue_views(&tree),
+            scope,
         })
+    }
+
+    /// Every broker that is live, has replicas or is being drained.
+    pub(in crate::metadata) fn broker_views(&self) -> Vec<BrokerView> {
+        broker_views(&self.tree(), &BTreeSet::new())
+    }
+
+    /// Up to `max` leaderships that will move once the preferred leader has been in sync for long
+    /// enough, for example after its restart.
+    #[must_use]
+    pub fn pending_leader_moves(&self, except: &HashSet<QueueId>, max: usize) -> Vec<MoveDetail> {
+        let tree = self.tree();
+        let queues = tree.queues.keys().filter(|queue| !except.contains(queue));
+        let mut moves: Vec<MoveDetail> =
+            queues.filter_map(|queue| pending_leader_move(&tree, *queue)).take(max).collect();
+        moves.sort_by(|one, other| one.queue.cmp(&other.queue));
+        moves
     }
 
     /// Queues with replicas or leaderships that no broker can take. `suppose` evaluates a
@@ -181,7 +131,7 @@ impl Catalog {
         let judged = tokio::task::spawn_blocking(move || {
             let limit = usize::try_from(limit).unwrap_or(PAGE_MAX).min(PAGE_MAX);
             let tree = catalog.tree();
-            let mut brokers = broker_views(&tree, |_| false);
+            let mut brokers = broker_views(&tree, &BTreeSet::new());
             for view in &mut brokers {
                 match suppose {
                     Some((broker, Drain::Copies)) if view.broker == broker => {
@@ -207,7 +157,9 @@ impl Catalog {
 /// Groups the stuck queues by what is stuck and by their requested replica count.
 fn stuck_queues(tree: &Tree, brokers: &[BrokerView], limit: usize) -> Stuck {
     let mut kinds: BTreeMap<(StuckKind, u8), Troubled> = BTreeMap::new();
-    for one in stuck(brokers, &queue_views(tree)) {
+    let mut found = stuck(brokers, &queue_views(tree));
+    found.sort_by_key(|one| one.queue);
+    for one in found {
         let Some((definition, ..)) = tree.queue(one.queue) else { continue };
         let troubled = kinds.entry((one.kind, one.replicas_wanted)).or_default();
         troubled.count += 1;
@@ -231,69 +183,59 @@ fn is_slow(tree: &Tree, broker: BrokerId) -> bool {
 }
 
 /// Every broker that is live, has replicas or is being drained.
-fn broker_views(tree: &Tree, given_up: impl Fn(BrokerId) -> bool) -> Vec<BrokerView> {
+fn broker_views(tree: &Tree, given_up: &BTreeSet<BrokerId>) -> Vec<BrokerView> {
     let standing = |broker: BrokerId, live: bool| match tree.drained.get(&broker) {
         Some(Drain::Copies) => BrokerAvailability::Leaving,
         Some(Drain::Leaderships) => BrokerAvailability::FollowerOnly,
         // A slow broker keeps its replicas, and gets no more.
         None if is_slow(tree, broker) => BrokerAvailability::Offline,
         None if live => BrokerAvailability::Active,
-        None if given_up(broker) => BrokerAvailability::Leaving,
+        None if given_up.contains(&broker) => BrokerAvailability::Leaving,
         None => BrokerAvailability::Offline,
     };
-    let live = tree.brokers.values().map(|record| BrokerView {
-        broker: record.incarnation.broker,
-        rack: record.rack.clone(),
-        availability: standing(record.incarnation.broker, true),
-    });
-    let absent = tree.absent().into_iter().map(|broker| BrokerView {
-        broker,
-        rack: None,
-        availability: standing(broker, false),
-    });
-    live.chain(absent).collect()
+    // Two incarnations of one broker may briefly be registered together.
+    let live: BTreeSet<BrokerId> = tree.brokers.keys().map(|live| live.broker).collect();
+    let view = |broker: BrokerId| match tree.broker_by_id(broker) {
+        Some(record) => BrokerView {
+            rack: record.rack.clone(),
+            is_full: record.disk_full,
+            ..BrokerView::new(broker, standing(broker, true))
+        },
+        None => BrokerView::new(broker, standing(broker, false)),
+    };
+    live.into_iter().chain(tree.absent()).map(view).collect()
 }
 
 fn queue_views(tree: &Tree) -> Vec<QueueView<'_>> {
     let view = |id: &QueueId| {
         let (definition, state, version) = tree.queue(*id)?;
         let (wanted, min_isr) = tree.replication_target(definition);
-        Some(QueueView { queue: *id, wanted, min_isr, state, version })
+        Some(QueueView {
+            wanted,
+            min_isr,
+            pinned: definition.pinned(),
+            version,
+            is_led: tree.is_led(state),
+            ..QueueView::new(*id, state)
+        })
     };
     // An ephemeral queue stays on the broker of its connection.
     let movable = tree.queues.keys().filter(|id| !QueueKind::of(**id).is_ephemeral());
-    let mut views: Vec<QueueView<'_>> = movable.filter_map(view).collect();
-    views.sort_unstable_by_key(|view| view.queue);
-    views
+    movable.filter_map(view).collect()
 }
 
-/// What moves, the source broker and the destination broker.
-type Move = (Moved, Option<BrokerId>, BrokerId);
-
-/// Leaderships that will move once the preferred leader has been in sync for long enough, for
-/// example after its restart.
-fn pending_leader_moves(tree: &Tree) -> impl Iterator<Item = (QueueId, Move)> {
-    let takes = |broker: BrokerId| {
-        let record = tree.broker_by_id(broker);
-        let able = record.is_some_and(|record| !record.disk_stalls && !record.disk_full);
-        able && !is_slow(tree, broker) && !tree.drained.contains_key(&broker)
-    };
-    queue_views(tree).into_iter().filter_map(move |view| {
-        let (leader, first) = (view.state.leader?.broker, *view.state.replicas.first()?);
-        let is_in_sync = view.state.isr.iter().any(|member| member.broker == first);
-        let moves = leader != first && is_in_sync && takes(first);
-        moves.then_some((view.queue, (Moved::Leadership, Some(leader), first)))
-    })
-}
-
-/// The move that a change causes, if any.
-fn moved(why: ChangeReason) -> Option<Move> {
-    match why {
-        ChangeReason::ReplaceReplica { from, to }
-        | ChangeReason::BalanceReplicas { from, to }
-        | ChangeReason::SpreadRacks { from, to } => Some((Moved::Copy, Some(from), to)),
-        ChangeReason::AddReplica { to } => Some((Moved::Copy, None, to)),
-        ChangeReason::MoveLeader { from, to } => Some((Moved::Leadership, Some(from), to)),
-        ChangeReason::RaiseMinIsr { .. } => None,
+fn pending_leader_move(tree: &Tree, queue: QueueId) -> Option<MoveDetail> {
+    let (definition, state, _) = tree.queue(queue)?;
+    let leader = state.leader?.broker;
+    let first = *state.replicas.first().filter(|first| **first != leader)?;
+    let record = tree.broker_by_id(first)?;
+    let is_degraded = record.disk_stalls || record.disk_full || record.slow.is_some();
+    if is_degraded || tree.drained.contains_key(&first) || !state.is_in_sync(first) {
+        return None;
     }
+    let host = definition.virtual_host.clone();
+    let mut pending =
+        MoveDetail::new(host, definition.name.clone(), Moved::Leadership, Some(leader), first);
+    pending.reason = "preferred leader".to_owned();
+    Some(pending)
 }

@@ -127,7 +127,12 @@ async fn balancer_drain_health_and_backups_skip_it() {
     let world = three_brokers().await;
     let id = exclusive(&world, "mine").await;
     world.catalog.tree_mut().drained.insert(world.me.broker, Drain::Copies);
-    assert!(world.catalog.balance(|_| false, 1, |_| false).is_empty());
+    let given_up = Default::default();
+    assert!(
+        world
+            .catalog
+            .with_cluster_view(&given_up, Default::default(), |view| view.queues.is_empty())
+    );
     assert!(world.catalog.definitions(&host(), None, 10, |_| true).is_empty());
     let status = world.catalog.status();
     assert!(status.brokers.iter().all(|broker| broker.copies + broker.leads == 0));

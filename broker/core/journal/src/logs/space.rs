@@ -34,6 +34,18 @@ impl Logs {
         bytes + waiting <= self.segment_bytes() / 2 * 3
     }
 
+    /// The live bytes that the journal can hold before its disk is low, counting what compaction can
+    /// free. `None` until the disk has been measured.
+    #[must_use]
+    pub fn capacity_bytes(&self) -> Option<u64> {
+        let metrics = &self.shared.metrics;
+        let free = metrics.disk_free_bytes.load(Relaxed);
+        let is_measured = free > 0 || self.shared.level() != crate::DiskLevel::Ok;
+        let own = metrics.live_bytes.load(Relaxed) + self.shared.reclaimable_bytes();
+        let low = self.shared.disk_low_bytes.load(Relaxed);
+        is_measured.then_some(free.saturating_add(own).saturating_sub(low))
+    }
+
     /// Asks compaction to free the dead bytes that it keeps while the disk is not low.
     pub fn request_space(&self) {
         self.shared.is_space_wanted.store(true, Relaxed);

@@ -212,6 +212,18 @@ fn a_leader_outside_the_replica_set_hands_over_to_the_first_eligible_successor()
     assert_eq!(proposal.leader, Some(incarnation(3)), "broker 4 holds nothing yet");
 }
 
+/// Otherwise publishes would be refused until a new replica has caught up (G18).
+#[test]
+fn a_full_leader_hands_over_to_a_departing_member_while_all_replicas_move() {
+    let mut one = Fixture::leader_of_three();
+    one.reads_state(on(&[4, 5, 6], three_in_sync()), 1);
+    one.advance(Duration::from_secs(6));
+    one.set_unready(&[1, 2]);
+    one.handle(Event::MoveLeadership);
+    let (_, proposal) = one.cas().expect("the leader hands over");
+    assert_eq!(proposal.leader, Some(incarnation(3)));
+}
+
 /// If the replica rejoined the ISR, it would be relied on for data that it is about to delete (G1).
 #[test]
 fn a_replica_outside_the_replica_set_deletes_its_log_only_once_its_removal_is_recorded() {

@@ -55,6 +55,17 @@ fn follower_that_alone_lost_the_leader_does_not_campaign() {
 }
 
 #[test]
+fn one_follower_is_no_majority_while_the_queue_shrinks_to_one_replica() {
+    let mut two = Fixture::follower_of_three(2);
+    let in_sync = state(1, Some(1), &[1, 2, 3]);
+    two.reads_state(QueueState { replicas: vec![BrokerId(4)], min_isr: 1, ..in_sync }, 1);
+    loses_leader(&mut two);
+    two.positions_agree(&[3]);
+    assert!(!campaigns(&mut two));
+    assert!(two.guard_count(Guard::LiveLeaderNeedsMajority) > 0);
+}
+
+#[test]
 fn follower_that_reaches_the_leader_does_not_campaign() {
     let mut two = Fixture::follower_of_three(2);
     two.handle(Event::PeerUnreachable { peer: incarnation(3) });

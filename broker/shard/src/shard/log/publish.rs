@@ -337,7 +337,7 @@ impl ReplicatedLog {
                 ErrorCode::NotEnoughReplicas,
                 format!(
                     "queue {name} has fewer live in-sync replicas than min_isr ({}); start the brokers of its other replicas and send again",
-                    self.definition.min_isr
+                    self.definition.replication().1
                 ),
             ));
         }

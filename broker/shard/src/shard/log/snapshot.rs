@@ -79,6 +79,11 @@ impl SnapshotFetch {
 }
 
 impl ReplicatedLog {
+    /// The disk space of the snapshot that is being fetched.
+    pub fn staged_bytes(&self) -> u64 {
+        self.snapshot.incoming.as_ref().map_or(0, |incoming| incoming.holdings.staged_bytes())
+    }
+
     /// Builds the head of a snapshot: the state at the applied offset, which is committed.
     pub fn snapshot_head(
         &mut self,

@@ -52,6 +52,10 @@ impl Holdings {
         !self.staged.is_empty()
     }
 
+    pub fn staged_bytes(&self) -> u64 {
+        self.staged_bytes
+    }
+
     /// The average disk space of a staged message.
     pub fn message_bytes(&self) -> u64 {
         self.staged_bytes / self.staged.len().max(1)

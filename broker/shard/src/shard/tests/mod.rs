@@ -341,6 +341,7 @@ impl World {
             owner: None,
             default_delivery_limit: !self.has_argument("x-delivery-limit"),
             inherited_type: None,
+            placement: None,
             behavior: bellwether_coordinator::records::QueueBehavior {
                 group_by: self
                     .has_argument("x-group-by")

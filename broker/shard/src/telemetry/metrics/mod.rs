@@ -344,8 +344,11 @@ metrics! {
     Counter spans_dropped "bellwether_spans_dropped_total" "Trace spans dropped because the export buffer was full or the export failed.";
     Gauge controller "bellwether_controller" "1 while this broker is the controller.";
     Histogram controller_planning "bellwether_controller_plan_seconds" "Duration of planning rounds as controller.";
-    Gauge controller_copying "bellwether_controller_copies_under_way" "Replica moves that the controller is waiting for: at most 16.";
-    Counter controller_replaces "bellwether_controller_changes_total" {change: "replaces"} "Changes that this broker made as controller: replaces (replica moved off a lost or drained broker), evens_copies (replica moved for balance), spreads_racks (replica moved to another rack), adds (missing replica added), leads (preferred leader changed), raises_min_isr (min_isr raised to the declared value).";
+    Gauge controller_copying "bellwether_controller_copies_under_way" "Replica moves that the controller is waiting for.";
+    Counter controller_replaces "bellwether_controller_changes_total" {change: "replaces"} "Changes that this broker made as controller: replaces (replica moved off a lost or drained broker), cancels (move ended because its destination is gone or full), frees_space (replica moved off a filling disk), evens_load (replica moved off a busy broker), evens_copies (replica moved to even out the counts), spreads_racks (replica moved to another rack), adds (missing replica added), leads (preferred leader changed), raises_min_isr (min_isr raised to the declared value).";
+    Counter controller_cancels "bellwether_controller_changes_total" {change: "cancels"} "Moves ended because the destination is gone or full.";
+    Counter controller_frees_space "bellwether_controller_changes_total" {change: "frees_space"} "Replicas moved off a filling disk.";
+    Counter controller_evens_load "bellwether_controller_changes_total" {change: "evens_load"} "Replicas moved off a busy broker.";
     Counter controller_evens_copies "bellwether_controller_changes_total" {change: "evens_copies"} "Replicas moved to balance the brokers.";
     Counter controller_spreads_racks "bellwether_controller_changes_total" {change: "spreads_racks"} "Replicas moved to spread a queue across racks.";
     Counter controller_adds "bellwether_controller_changes_total" {change: "adds"} "Missing replicas added.";

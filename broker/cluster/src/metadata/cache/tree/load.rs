@@ -2,7 +2,7 @@
 
 use std::collections::HashSet;
 
-use bellwether_coordinator::placement::BrokerLoad;
+use bellwether_coordinator::placement::{BrokerLoad, DiskSpace};
 use bellwether_coordinator::records::QueueState;
 use bellwether_protocol::client::Drain;
 use bellwether_protocol::ids::BrokerId;
@@ -72,7 +72,7 @@ impl Tree {
 
     /// The placement candidates for a new queue. A broker drained only of leaderships still takes
     /// replicas.
-    pub fn placement_candidates(&self) -> PlacementCandidates {
+    pub fn placement_candidates(&self, short_of_space: &[BrokerId]) -> PlacementCandidates {
         let mut candidates = PlacementCandidates::default();
         let mut seen = HashSet::new();
         for record in self.brokers.values() {
@@ -93,6 +93,11 @@ impl Tree {
                 replicas: load.replicas,
                 leaders: load.leaders,
                 may_lead: drain.is_none() && record.slow.is_none(),
+                space: match (record.disk_full, short_of_space.contains(&broker)) {
+                    (true, _) => DiskSpace::Full,
+                    (false, true) => DiskSpace::Short,
+                    (false, false) => DiskSpace::Ample,
+                },
             });
         }
         candidates

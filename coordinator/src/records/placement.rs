@@ -1,0 +1,54 @@
+//! Where a queue's replicas belong: an operator's overrides of the declaration, and how a state's
+//! replica set relates to its ISR.
+
+use bellwether_protocol::ids::BrokerId;
+
+use super::{QueueDefinition, QueueState, UnknownFields};
+
+/// Maximum replication factor. Further replicas cost more than they add in safety.
+pub const REPLICAS_MAX: u8 = 7;
+
+/// What an operator has set for one queue. The declared options stay as they were, so that
+/// applications can declare the queue again.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct OperatorPlacement {
+    /// Replaces the declared number of replicas.
+    pub replicas: Option<u8>,
+    /// The brokers that the queue is pinned to, leader first.
+    pub pinned: Vec<BrokerId>,
+    pub unknown: UnknownFields,
+}
+
+impl QueueDefinition {
+    /// The number of replicas and the `min_isr` in effect. A declared majority stays a majority.
+    #[must_use]
+    pub fn replication(&self) -> (u8, u8) {
+        let majority = |replicas: u8| replicas / 2 + 1;
+        match self.placement.as_ref().and_then(|placement| placement.replicas) {
+            None => (self.replicas_wanted, self.min_isr),
+            Some(count) if self.min_isr == majority(self.replicas_wanted) => {
+                (count, majority(count))
+            }
+            Some(count) => (count, self.min_isr.min(count)),
+        }
+    }
+
+    /// The brokers that the queue is pinned to, leader first. Empty if it is not pinned.
+    #[must_use]
+    pub fn pinned(&self) -> &[BrokerId] {
+        self.placement.as_ref().map_or(&[], |placement| &placement.pinned)
+    }
+}
+
+impl QueueState {
+    /// Whether the ISR has a member on `broker`.
+    #[must_use]
+    pub fn is_in_sync(&self, broker: BrokerId) -> bool {
+        self.isr.iter().any(|member| member.broker == broker)
+    }
+
+    /// The brokers that have left the replica set and are still in the ISR.
+    pub fn departing(&self) -> impl Iterator<Item = BrokerId> {
+        self.isr.iter().map(|member| member.broker).filter(|broker| !self.replicas.contains(broker))
+    }
+}
