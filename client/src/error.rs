@@ -201,6 +201,18 @@ operation_error! {
 }
 
 operation_error! {
+    /// Why [`Client::place_queue`](crate::Client::place_queue) failed.
+    PlaceError {
+        /// The queue does not exist. Not done.
+        NoSuchQueue = NoSuchQueue;
+        /// The change is invalid, or names a broker that cannot take the queue. Not done.
+        Invalid = InvalidOption;
+        /// The broker is older than 0.1.4. Not done.
+        Unsupported = MalformedFrame;
+    }
+}
+
+operation_error! {
     /// Why [`Client::settings`](crate::Client::settings) or [`Client::change_setting`](crate::Client::change_setting) failed.
     SettingError {
         /// The setting is unknown or cannot be changed at runtime, or the value is invalid. Not

@@ -43,6 +43,7 @@ mod amqp;
 mod backoff;
 #[doc(hidden)]
 pub mod backup;
+mod balance;
 mod browse;
 mod client;
 mod cluster;
@@ -93,6 +94,9 @@ pub use bellwether_protocol::client::{
     TopicPermission, VirtualHostOptions, VirtualHostSummary, tag,
 };
 pub use bellwether_protocol::client::{
+    BalanceReport, BrokerUsage, MoveDetail, Placement, PlacementChange,
+};
+pub use bellwether_protocol::client::{
     CursorSummary, RetainedMessage, ScheduledMessage, ScheduledPage, SessionSummary, StreamReport,
     TopicPage, TopicQuery, TopicTotals,
 };
@@ -118,7 +122,7 @@ pub use consumer::{
 pub use dry_run::DryRunAnswer;
 pub use error::{
     BindError, ConnectError, ConsumeError, DeclareError, DeleteError, DrainError, ErrorCode,
-    FlushError, InvalidName, ManageError, MoveError, MoveFailure, Outcome, PolicyError,
+    FlushError, InvalidName, ManageError, MoveError, MoveFailure, Outcome, PlaceError, PolicyError,
     ProducerError, PublishError, PurgeError, QueryError, RecoverError, SettingError, SettleError,
     UpgradeError, UserError,
 };

@@ -110,6 +110,7 @@ class Operations(QueueTest):
         self.expect(401, ann.get(f"{QUEUES}/theirs/messages"))
         self.expect(401, ann.post(f"{QUEUES}/mine/move", {"destination": "theirs"}))
         self.expect(401, ann.get("/api/bellwether/issues"))
+        self.expect(401, ann.get("/api/bellwether/balance"))
         self.expect(401, ann.put("/api/bellwether/brokers/1/drain", {}))
         self.assertFalse(self.expect(200, ann.get("/api/bellwether/access/%2F/theirs"))["read"])
         self.assertEqual(self.bodies("mine"), ["a"])

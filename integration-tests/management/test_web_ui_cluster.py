@@ -92,6 +92,24 @@ class WebUiCluster(BrowserTest, QueueTest):
         self.browser.submit()
         self.browser.see(f".brokers .card:nth-child({leader}) button", "Drain")
 
+    def test_the_load_and_a_running_move_are_shown(self):
+        queue = f"moving {MARKUP}"
+        cli = self.cluster.cli
+        for key, value in [("snapshot-bytes-per-second", "64KiB"), ("balance", "repairs")]:
+            cli("cluster", "config", "set", key, value)
+            self.addCleanup(cli, "cluster", "config", "unset", key)
+        source = self.declare_and_watch_from_another_broker(queue, quorum_initial_group_size=1)
+        self.addCleanup(cli, "queue", "delete", queue)
+        cli("publish", "--queue", queue, stdin=("x" * 65535 + "\n") * 128)
+        destination = source % 3 + 1
+        cli("queue", "move", queue, f"--brokers={destination}", "--no-wait")
+        self.browser.click("Cluster")
+        self.browser.see(f".brokers .card:nth-child({source}) dl", "Disk use\n8 MiB of")
+        self.browser.see(".badge", "Repairs only")
+        for text in (queue, f"Broker {destination}", "of 8 MiB"):
+            self.browser.see("tr:has(.bar) td", text)
+        self.assertFalse(self.browser.has("main img"))
+
     def test_a_frozen_broker_makes_the_page_stale_until_it_answers(self):
         self.log_in()
         pid = self.cluster.broker(1).pid

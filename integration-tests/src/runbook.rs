@@ -1,5 +1,4 @@
-//! Runs the commands of a section of `docs/runbooks.md` as written. Only the example's ensemble is
-//! replaced.
+//! Runs the commands of a section of the manual as written. Only the example's ensemble is replaced.
 
 use std::collections::VecDeque;
 
@@ -21,7 +20,12 @@ pub struct Runbook {
 impl Runbook {
     /// The text from `heading` to the next heading of any level.
     pub fn section(heading: &str, cluster: &Cluster) -> Result<Runbook> {
-        let page = std::fs::read_to_string(PAGE)?.replace(EXAMPLE_ENSEMBLE, &cluster.zookeeper());
+        Runbook::section_of(&std::fs::read_to_string(PAGE)?, heading, cluster)
+    }
+
+    /// Like [`Runbook::section`], for the text of another page than `docs/runbooks.md`.
+    pub fn section_of(page: &str, heading: &str, cluster: &Cluster) -> Result<Runbook> {
+        let page = page.replace(EXAMPLE_ENSEMBLE, &cluster.zookeeper());
         let (_, rest) = page.split_once(&format!("## {heading}\n")).context("no such heading")?;
         let section = rest.split_once("\n##").map_or(rest, |(section, _)| section);
         let blocks = section.split("```sh\n").skip(1).filter_map(|it| it.split("```").next());

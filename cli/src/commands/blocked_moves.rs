@@ -7,6 +7,7 @@ use bellwether_client::{
     BrokerId, Client, ClusterStatus, Drain, ErrorCode, Moved, QueryError, QueueName, Stuck,
     StuckQueues,
 };
+use bellwether_management::operations::balance;
 use bellwether_protocol::names::VirtualHost;
 use bellwether_shard::names::shell_quote::{flag_for_shell, quote_for_shell};
 use indicatif::ProgressBar;
@@ -18,6 +19,10 @@ use crate::suggestions;
 
 /// Maximum number of queues named per problem. The rest are only counted.
 const NAMED_MAX: u32 = 5;
+
+/// How often a waiting command looks for blocked moves. The controller finds a lack of disk space
+/// only after a drain has begun.
+const CHECK_INTERVAL: Duration = Duration::from_secs(3);
 
 /// How often the report is repeated while a command waits.
 const REPEAT_INTERVAL: Duration = Duration::from_secs(30);
@@ -171,7 +176,7 @@ pub fn in_command(host: &VirtualHost, queue: &str) -> String {
     }
 }
 
-/// Reports blocked moves while a command waits: immediately, then every `REPEAT_INTERVAL`.
+/// Reports blocked moves while a command waits: once they appear, then every `REPEAT_INTERVAL`.
 pub struct BlockedReporter {
     suppose: Option<(BrokerId, Drain)>,
     next: Instant,
@@ -198,13 +203,18 @@ impl BlockedReporter {
         if Instant::now() < self.next {
             return Ok(self.is_stuck);
         }
-        self.next = Instant::now() + REPEAT_INTERVAL;
         let stuck = match self.suppose {
             Some(suppose) => of_drain(client, suppose).await?,
             None => query(client, None).await?,
         };
-        let lines = lines(&stuck, status, None);
+        let mut lines = lines(&stuck, status, None);
+        // Leaderships need no disk space. If no controller answers, the next check asks again.
+        let moves_replicas = !matches!(self.suppose, Some((_, Drain::Leaderships)));
+        if moves_replicas && let Ok(report) = balance::query(client).await {
+            lines.extend(report.obstacles);
+        }
         self.is_stuck = !lines.is_empty();
+        self.next = Instant::now() + if self.is_stuck { REPEAT_INTERVAL } else { CHECK_INTERVAL };
         if self.is_stuck {
             bar.suspend(|| {
                 eprintln!("Waiting for {left} to be moved; some moves are currently blocked:");

@@ -119,7 +119,7 @@ enum ConfigCommand {
     List,
 }
 
-fn broker_number(text: &str) -> Result<u32, String> {
+pub(super) fn broker_number(text: &str) -> Result<u32, String> {
     text.parse().map_err(|_| {
         "a broker id is a number, such as 2; `bellwether cluster status` lists them".to_owned()
     })

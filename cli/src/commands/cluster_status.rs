@@ -1,14 +1,14 @@
 //! `bellwether cluster status`: the cluster's health issues, replica moves and brokers.
 
-use bellwether_client::{BrokerId, Client, ClusterStatus, Drain, MoveProgress};
+use bellwether_client::{BalanceReport, BrokerId, Client, ClusterStatus, Drain, MoveProgress};
 use bellwether_management::operations::blocked_transfers::BlockedTransfers;
 use bellwether_management::operations::index_overruns::IndexOverruns;
-use bellwether_management::operations::{links, sessions};
+use bellwether_management::operations::{balance, links, sessions};
 use bellwether_management::operations::{open_ports, replica_moves};
 use serde_json::json;
 
 use super::table::{counted, grouped, print_json, print_line, print_table, table};
-use super::{blocked_moves, health};
+use super::{balance_tables, blocked_moves, health};
 use crate::outcome::Failure;
 
 /// Prints the status. With `check`, fails if there is any issue.
@@ -16,26 +16,34 @@ pub async fn run(client: &Client, json: bool, check: bool) -> Result<(), Failure
     let status = client.cluster_status().await?;
     // JSON output can list more queue names than is readable in a terminal.
     let named = if json { health::NAMED_JSON_MAX } else { health::NAMED_MAX };
-    let (answers, conditions, transfers, overruns, links, sessions) = tokio::join!(
+    let (answers, conditions, transfers, overruns, links, sessions, moves, report) = tokio::join!(
         health::query_brokers(client, &status, named),
         health::Conditions::query(client, None, named),
         BlockedTransfers::query(client, &status),
         IndexOverruns::query(client, &status, named),
         links::issues(client),
         sessions::issues(client),
+        replica_moves::query(client, &status),
+        balance::query(client),
     );
-    let stuck = blocked_moves::lines(&blocked_moves::query(client, None).await?, &status, None);
+    let mut stuck = blocked_moves::lines(&blocked_moves::query(client, None).await?, &status, None);
+    if let Ok(report) = &report {
+        stuck.extend_from_slice(&report.obstacles);
+    }
     let view = health::HealthView::new(&status, &answers, stuck)
         .with_conditions(conditions?)
         .with_transfers(transfers)
         .with_overruns(overruns)
         .with_links(links)
         .with_sessions(sessions);
-    let moves = replica_moves::query(client, &status).await;
     if json {
-        print_json(&as_json(&status, &view, moves))?
+        print_json(&as_json(&status, &view, moves, report.as_ref().ok()))?;
     } else {
-        print(&status, &view, moves)?
+        print(&status, &view, moves)?;
+        match &report {
+            Ok(report) => print_balance(report)?,
+            Err(why) => print_line(&format!("\nThe brokers' loads are unknown: {why}."))?,
+        }
     }
     match view.issues().len() {
         needs @ 1.. if check => Err(Failure::NotDone(format!(
@@ -57,8 +65,10 @@ fn as_json(
     status: &ClusterStatus,
     view: &health::HealthView<'_>,
     moves: Option<MoveProgress>,
+    report: Option<&BalanceReport>,
 ) -> serde_json::Value {
     let brokers = status.brokers.iter().map(|broker| {
+        let usage = report.and_then(|report| balance::usage_of(report, broker.address.broker));
         let shown = json!({
             "id": broker.address.broker.0,
             "address": broker.address.address,
@@ -67,6 +77,7 @@ fn as_json(
             "leads": broker.leads,
             "copies": broker.copies,
             "drain": drain_name(broker.drain),
+            "usage": usage.map(balance::usage_json),
         });
         view.conditions.annotate(broker.address.broker, shown)
     });
@@ -101,6 +112,11 @@ fn as_json(
             "running": moves.running,
             "waiting": moves.waiting,
             "seconds_left": moves.time_left().map(|left| left.as_secs()),
+        })),
+        "balance": report.map(|report| json!({
+            "running": report.running.iter().map(balance::move_json).collect::<Vec<_>>(),
+            "obstacles": report.obstacles,
+            "repairs_only": report.repairs_only,
         })),
         "tombstones": status.tombstones.iter().map(|(broker, count)| json!({ "broker": broker.0, "count": count })).collect::<Vec<_>>(),
     })
@@ -211,4 +227,19 @@ fn print_brokers(status: &ClusterStatus, conditions: &health::Conditions) -> Res
         rows.add_row(cells.into_iter().chain(health::condition_cells(conditions, id)));
     }
     print_table(&rows)
+}
+
+fn print_balance(report: &BalanceReport) -> Result<(), Failure> {
+    if !report.brokers.is_empty() {
+        print_line("")?;
+        print_table(&balance_tables::usage(&report.brokers))?;
+    }
+    if !report.running.is_empty() {
+        print_line("\nMoves under way:")?;
+        print_table(&balance_tables::running(&report.running))?;
+    }
+    if report.repairs_only {
+        print_line(&format!("\n{}", balance_tables::REPAIRS_ONLY))?;
+    }
+    Ok(())
 }

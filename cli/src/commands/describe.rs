@@ -5,8 +5,8 @@ use std::time::Duration;
 use bellwether_amqp::options::key;
 use bellwether_client::stats::QueueStats;
 use bellwether_client::{
-    Binding, Client, Described, Overflow, QueueCounts, QueueLimits, QueueName, QueueSummary,
-    TaintNote,
+    Binding, Client, Described, Overflow, Placement, PlacementChange, QueueCounts, QueueLimits,
+    QueueName, QueueSummary, TaintNote,
 };
 use bellwether_shard::names::shell_quote::quote_for_shell;
 use serde_json::{Value, json};
@@ -35,7 +35,11 @@ type Stats = Result<QueueStats, String>;
 
 pub async fn run(client: &Client, name: &QueueName, json: bool) -> Result<(), Failure> {
     let condition = client.queue_condition(name).await?;
-    let (counted, detail) = tokio::join!(counts_of(client, name), client.queue_detail(name));
+    let (counted, detail, placement) = tokio::join!(
+        counts_of(client, name),
+        client.queue_detail(name),
+        placement_of(client, name)
+    );
     let stats = detail.map(|detail| detail.stats).map_err(|error| error.to_string());
     let bindings = client.bindings(Some(name.as_str())).await?;
     let (queue, counts) = match &counted {
@@ -44,9 +48,20 @@ pub async fn run(client: &Client, name: &QueueName, json: bool) -> Result<(), Fa
     };
     let taint = condition.taint.as_ref();
     if json {
-        print_json(&description_json(queue, &stats, counts, &bindings, taint))?;
+        let mut value = description_json(queue, &stats, counts, &bindings, taint);
+        value["pinned"] = placement.as_ref().map(|placement| placement.pinned).into();
+        value["replicas_wanted"] = placement.as_ref().map(|placement| placement.replicas).into();
+        value["replicas_declared"] = stats.as_ref().ok().map(|it| it.declared.replicas).into();
+        print_json(&value)?;
     } else {
-        print_table(&description_table(queue, &stats, counts, &bindings, taint))?;
+        print_table(&description_table(
+            queue,
+            &stats,
+            placement.as_ref(),
+            counts,
+            &bindings,
+            taint,
+        ))?;
     }
     counted.map(|_| ())
 }
@@ -100,6 +115,12 @@ async fn counts_of(client: &Client, name: &QueueName) -> Result<Described, Failu
          explain {}` for a diagnosis",
         quote_for_shell(name.as_str())
     )))
+}
+
+/// The placement, if it is known. An older broker has none, and a user may lack the monitoring tag.
+async fn placement_of(client: &Client, name: &QueueName) -> Option<Placement> {
+    let reading = client.place_queue(name, PlacementChange::default());
+    tokio::time::timeout(COUNTS_TIMEOUT, reading).await.ok()?.ok()
 }
 
 fn counted_rows(counts: &QueueCounts) -> [(&'static str, String); 14] {
@@ -214,6 +235,7 @@ fn taint_json(taint: &TaintNote) -> Value {
 fn description_table(
     queue: &QueueSummary,
     stats: &Stats,
+    placement: Option<&Placement>,
     counts: Option<&QueueCounts>,
     bindings: &[Binding],
     taint: Option<&TaintNote>,
@@ -232,6 +254,9 @@ fn description_table(
     ] {
         rows.add_row([what, &value]);
     }
+    if let Some(placement) = placement {
+        add_placement_rows(&mut rows, placement, stats);
+    }
     add_option_rows(&mut rows, queue, stats);
     if let Some(counts) = counts {
         for (what, value) in counted_rows(counts) {
@@ -246,6 +271,19 @@ fn description_table(
         rows.add_row(["bound to", &text]);
     }
     rows
+}
+
+/// Adds what `queue move` has changed.
+fn add_placement_rows(rows: &mut Table, placement: &Placement, stats: &Stats) {
+    if placement.pinned {
+        rows.add_row(["pinned", "the balancer leaves its brokers and leader alone"]);
+    }
+    if let Ok(stats) = stats
+        && stats.declared.replicas != placement.replicas
+    {
+        let text = format!("{} (declared with {})", placement.replicas, stats.declared.replicas);
+        rows.add_row(["replica count", &text]);
+    }
 }
 
 /// Adds the queue's policy and the options in effect.

@@ -3,6 +3,7 @@
 
 mod accept_empty;
 pub mod backup;
+mod balance_tables;
 pub mod bench;
 pub mod binding;
 mod binding_args;
@@ -34,6 +35,7 @@ mod moving;
 mod outage;
 mod output;
 pub mod patterns;
+mod placement;
 pub mod policy;
 pub mod publish;
 pub mod queue;
@@ -58,9 +60,9 @@ mod waiting;
 
 use bellwether_client::{
     BindError, Client, ConnectError, ConsumeError, DeclareError, DeleteError, DrainError,
-    ErrorCode, FlushError, ManageError, MoveFailure, Outcome, PolicyError, ProducerError,
-    PublishError, PurgeError, QueryError, RecoverError, SettingError, SettleError, UpgradeError,
-    UserError,
+    ErrorCode, FlushError, ManageError, MoveFailure, Outcome, PlaceError, PolicyError,
+    ProducerError, PublishError, PurgeError, QueryError, RecoverError, SettingError, SettleError,
+    UpgradeError, UserError,
 };
 use bellwether_net::mask_credentials;
 use bellwether_protocol::names::VirtualHost;
@@ -240,6 +242,7 @@ macro_rules! judged_failures {
 judged_failures!(
     DeclareError InvalidOption | InvalidName;
     ManageError Invalid | InvalidName;
+    PlaceError Invalid | InvalidName;
     PolicyError InvalidOption | InvalidName;
     SettingError Unsuitable;
     UserError InvalidPattern | InvalidName;

@@ -77,7 +77,7 @@ enum QueueCommand {
     },
     /// Count a queue's message groups, and list the longest and those blocked by a retry
     Groups(GroupsArgs),
-    /// Move messages from one queue to another
+    /// Move messages from one queue to another, or move a queue between brokers, resize or pin it
     Move(MoveArgs),
     /// Move dead letters back to their original queues
     Redrive(RedriveArgs),
@@ -187,6 +187,9 @@ impl BindArgs {
 
 /// Runs a `queue` subcommand.
 pub async fn run(args: QueueArgs) -> Result<(), Failure> {
+    if let QueueCommand::Move(flags) = &args.command {
+        flags.check()?;
+    }
     let client = args.client.client().await?;
     let json = args.client.json;
     match args.command {

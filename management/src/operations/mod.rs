@@ -1,5 +1,6 @@
 //! Operator logic that the HTTP API and the command line share.
 
+pub mod balance;
 pub mod blocked_transfers;
 pub mod conditions;
 pub mod diagnosis;

@@ -170,6 +170,27 @@
  *
  * @typedef {{ coordinator_connected: boolean, serving: number, brokers: Broker[] }} Cluster
  *
+ * @typedef {object} Usage
+ * @property {number} stored_bytes
+ * @property {number} capacity_bytes
+ * @property {number} written_bytes_per_second
+ * @property {number} sent_bytes_per_second
+ *
+ * @typedef {object} Move
+ * @property {string} virtual_host
+ * @property {string} queue
+ * @property {number | null} from
+ * @property {number} to
+ * @property {string} reason
+ * @property {number} bytes
+ * @property {number} transferred_bytes
+ *
+ * @typedef {object} Balance
+ * @property {{ id: number, usage: Usage }[]} brokers
+ * @property {Move[]} running
+ * @property {string[]} obstacles
+ * @property {boolean} repairs_only
+ *
  * @typedef {object} Election
  * @property {string} vhost
  * @property {string} queue

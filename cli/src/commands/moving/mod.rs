@@ -1,5 +1,5 @@
 //! `bellwether queue move` and `queue redrive`: move messages to another queue, or dead letters
-//! back to their original queues.
+//! back to their original queues. Without a destination queue, `queue move` is in `placement`.
 
 mod runner;
 
@@ -13,6 +13,7 @@ use serde_json::json;
 use tokio::time::Instant;
 
 use super::outage;
+use super::placement::{self, PlacementArgs};
 use super::table::{counted, grouped, print_json, print_line, print_notice};
 use crate::outcome::Failure;
 use crate::progress;
@@ -20,7 +21,7 @@ use crate::signals::Signals;
 use runner::{MoveRunner, MoveStats};
 
 /// Message selection and rate limit flags.
-#[derive(Args, Debug)]
+#[derive(Args, Debug, Default, PartialEq, Eq)]
 struct MoveOptions {
     /// Maximum number of messages to move
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
@@ -35,14 +36,38 @@ struct MoveOptions {
 
 /// Flags of `queue move`.
 #[derive(Args, Debug)]
-#[command(after_help = MOVE_AFTER_HELP)]
+#[command(after_help = format!("With TO: {MOVE_AFTER_HELP}\n\n{PLACEMENT_AFTER_HELP}"))]
 pub struct MoveArgs {
-    /// Source queue
+    /// The queue to move, or to take the messages from
+    #[arg(value_name = "QUEUE")]
     from: QueueName,
-    /// Destination queue
-    to: QueueName,
-    #[command(flatten)]
+    /// Destination queue for the messages
+    to: Option<QueueName>,
+    #[command(flatten, next_help_heading = "Moving messages (with TO)")]
     pace: MoveOptions,
+    #[command(flatten, next_help_heading = "Moving the queue between brokers (without TO)")]
+    placement: PlacementArgs,
+}
+
+impl MoveArgs {
+    /// Checks that the arguments belong to exactly one of the command's two forms.
+    pub fn check(&self) -> Result<(), Failure> {
+        let moves_messages = self.to.is_some() || self.pace != MoveOptions::default();
+        if moves_messages && self.placement != PlacementArgs::default() {
+            return Err(Failure::usage(
+                "a destination queue, --max, --rate and --header move messages, and cannot be used \
+                 with --leader, --brokers, --replicas, --pin, --unpin, --dry-run or --no-wait, \
+                 which move the queue between brokers",
+            ));
+        }
+        if self.to.is_none() && self.placement.change().is_empty() {
+            return Err(Failure::usage(
+                "name a destination queue to move messages, or pass --leader, --brokers, \
+                 --replicas, --pin or --unpin to move the queue between brokers",
+            ));
+        }
+        Ok(())
+    }
 }
 
 /// Flags of `queue redrive`.
@@ -70,6 +95,9 @@ const MOVE_AFTER_HELP: &str = "Moves the messages that are ready when the comman
      Each message arrives exactly once, even if brokers or this command are killed. If \
      interrupted, the command leaves the rest in place; run it again to continue.";
 
+const PLACEMENT_AFTER_HELP: &str = "Without TO: Moves the queue's replicas or leadership while it keeps serving, and waits until \
+     they have arrived. If interrupted, the move continues. Needs the administrator tag.";
+
 fn header(text: &str) -> Result<(String, String), String> {
     match text.split_once('=') {
         Some((name, value)) if !name.is_empty() => Ok((name.to_owned(), value.to_owned())),
@@ -79,15 +107,18 @@ fn header(text: &str) -> Result<(String, String), String> {
 
 /// Runs `queue move`.
 pub async fn run_move(client: &Client, args: &MoveArgs, json: bool) -> Result<(), Failure> {
-    if args.from == args.to {
+    let Some(destination) = &args.to else {
+        return placement::run(client, &args.from, &args.placement, json).await;
+    };
+    if args.from == *destination {
         return Err(Failure::Usage(format!(
             "{} is both the source and the destination; name two different queues",
             args.from
         )));
     }
-    let to = |_: &Headers| Some(args.to.clone());
+    let to = |_: &Headers| Some(destination.clone());
     // Fail early if the destination is missing, before browsing a possibly large queue.
-    client.describe(&args.to).await?;
+    client.describe(destination).await?;
     move_messages(client, &args.from, &args.pace, json, to).await
 }
 

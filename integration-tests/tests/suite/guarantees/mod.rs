@@ -35,6 +35,7 @@ mod recovery;
 mod request_reply;
 mod reverted_disk;
 mod salvage;
+mod scaling;
 mod scenario;
 mod scheduled_and_groups;
 mod stalls;

@@ -11,7 +11,7 @@ use crate::operations::conditions::Conditions;
 use crate::operations::health::{HealthView, Issue, Severity, Subject, query_brokers};
 use crate::operations::index_overruns::IndexOverruns;
 use crate::operations::text::grouped;
-use crate::operations::{links, sessions};
+use crate::operations::{balance, links, sessions};
 use crate::operations::{open_ports, replica_moves};
 
 /// Maximum number of queues named per issue. The rest are only counted.
@@ -31,7 +31,7 @@ pub(super) fn routes() -> Vec<Route> {
 async fn list(caller: Caller) -> Answer {
     let client = caller.any_client().await?;
     let status = client.cluster_status().await?;
-    let (reports, stuck, conditions, transfers, overruns, links, sessions) = tokio::join!(
+    let (reports, stuck, conditions, transfers, overruns, links, sessions, moves, balance) = tokio::join!(
         query_brokers(&client, &status, NAMED_MAX),
         client.stuck(None, NAMED_MAX),
         Conditions::query(&client, None, NAMED_MAX),
@@ -39,13 +39,16 @@ async fn list(caller: Caller) -> Answer {
         IndexOverruns::query(&client, &status, NAMED_MAX),
         links::issues(&client),
         sessions::issues(&client),
+        replica_moves::query(&client, &status),
+        balance::query(&client),
     );
-    let moves = replica_moves::query(&client, &status).await;
+    // A controller that does not answer is an issue of its own.
+    let obstacles = balance.map(|report| report.obstacles).unwrap_or_default();
     let conditions = conditions?;
     // Containers open the metrics port for their probes, which deserves no permanent warning here.
     let ports = conditions.registered.open_ports.iter();
     let ports = open_ports::lines(ports.filter(|port| port.setting != open_ports::METRICS_SETTING));
-    let mut issues = HealthView::new(&status, &reports, Vec::new())
+    let mut issues = HealthView::new(&status, &reports, obstacles)
         .with_conditions(conditions)
         .with_transfers(transfers)
         .with_overruns(overruns)

@@ -1,6 +1,7 @@
 //! Operations that RabbitMQ's API has no route for, under `/api/bellwether`.
 
 mod access;
+mod balance;
 mod browse;
 mod cluster;
 mod elections;
@@ -27,6 +28,7 @@ const LEADER_TIMEOUT: Duration = Duration::from_secs(8);
 pub(super) fn routes() -> Vec<Route> {
     let modules = [
         access::routes(),
+        balance::routes(),
         browse::routes(),
         cluster::routes(),
         elections::routes(),

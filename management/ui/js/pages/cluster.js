@@ -1,5 +1,6 @@
-// The cluster: what each broker leads, draining, and the timeline of elections.
+// The cluster: each broker's load, draining, replica moves, and the timeline of elections.
 
+import { bar, movesCard, usageFacts } from "../components/balance.js";
 import { button, card, cardBody, facts, heading, loaded, notice } from "../components/blocks.js";
 import { degradedBadge, degradedTone } from "../components/degraded.js";
 import { openDialog } from "../components/dialog.js";
@@ -15,7 +16,7 @@ import { has } from "../core/session.js";
 
 /**
  * @import { ApiError } from "../core/api.js"
- * @import { Broker, Cluster, Election } from "../types.js"
+ * @import { Balance, Broker, Cluster, Election } from "../types.js"
  */
 
 const ELECTIONS_MAX = 500;
@@ -26,17 +27,18 @@ export function clusterPage() {
 
 /**
  * @param {AbortSignal} signal
- * @returns {Promise<[Cluster, Election[] | ApiError]>}
+ * @returns {Promise<[Cluster, Balance | ApiError, Election[] | ApiError]>}
  */
 function load(signal) {
   return Promise.all([
     get(api("bellwether", "cluster"), signal),
+    attempt(get(api("bellwether", "balance"), signal)),
     attempt(get(api("bellwether", "elections", scope()), signal, { limit: ELECTIONS_MAX })),
   ]);
 }
 
-/** @param {[Cluster, Election[] | ApiError]} data */
-function view([cluster, elections]) {
+/** @param {[Cluster, Balance | ApiError, Election[] | ApiError]} data */
+function view([cluster, balance, elections]) {
   const live = cluster.brokers.filter((broker) => broker.live).length;
   const below = `${live} of ${counted(cluster.brokers.length, "broker")} live. Broker ${cluster.serving} serves this page.`;
   const vhost = scope();
@@ -50,8 +52,9 @@ function view([cluster, elections]) {
     h(
       "div.brokers",
       null,
-      cluster.brokers.map((broker) => brokerCard(broker, cluster.brokers)),
+      cluster.brokers.map((broker) => brokerCard(broker, cluster.brokers, balance)),
     ),
+    movesCard(balance),
     card(
       "Elections",
       vhost && muted("In virtual host ", name(vhost)),
@@ -67,8 +70,9 @@ function view([cluster, elections]) {
 /**
  * @param {Broker} broker
  * @param {Broker[]} all
+ * @param {Balance | ApiError} balance
  */
-function brokerCard(broker, all) {
+function brokerCard(broker, all, balance) {
   const total = all.reduce((sum, one) => sum + one.leaderships, 0);
   const led = href(["queues"], { leader: broker.id, vhost: null });
   const memory =
@@ -87,11 +91,7 @@ function brokerCard(broker, all) {
           h("a", { href: led }, `Leads ${counted(broker.leaderships, "queue")}`),
           muted(counted(broker.replicas, "replica")),
         ),
-        h(
-          "svg.bar",
-          { "aria-hidden": "true" },
-          h("rect", { height: "100%", width: `${(100 * broker.leaderships) / (total || 1)}%` }),
-        ),
+        bar(broker.leaderships, total),
       ),
       broker.degraded.map((one) => notice(degradedTone(one), one.evidence)),
       facts([
@@ -99,6 +99,7 @@ function brokerCard(broker, all) {
         ["Address", broker.address ?? UNKNOWN],
         ["Connections", count(broker.connections)],
         ["Memory", memory || UNKNOWN],
+        ...usageFacts(broker.id, balance),
         ["Free disk", bytes(broker.disk_free)],
         ["Uptime", duration(broker.uptime_ms)],
         ["Version", broker.version ?? UNKNOWN],

@@ -504,6 +504,7 @@ fn definition_of(state: &QueueState, workload: &Workload) -> QueueDefinition {
         owner: None,
         default_delivery_limit: false,
         inherited_type: None,
+        placement: None,
         behavior: QueueBehavior {
             group_by: workload.group_by.clone(),
             max_age_ms,

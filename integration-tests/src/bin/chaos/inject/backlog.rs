@@ -35,6 +35,10 @@ impl Injector {
         let driver = self.cluster.driver().await?;
         driver.declare_queue(QUEUE, 3, None).await?;
         self.cluster.whole(&[QUEUE]).await?;
+        // The balancer would otherwise move the backlog to a broker with space.
+        let mut pin = bellwether_client::PlacementChange::default();
+        pin.pin = Some(true);
+        driver.client().place_queue(QUEUE, pin).await?;
         let replicas = driver.describe(QUEUE).await?.replicas;
         let id = if replicas.contains(&id) { id } else { replicas[0] };
         self.fill_with_backlog(&driver, id).await?;
