@@ -48,6 +48,8 @@ pub enum FaultKind {
     Drain,
     /// A broker joins; another is drained, stopped and retired.
     Membership,
+    /// Two brokers join, and then two retire. Brokers are killed while replicas move.
+    Scale,
     /// No sync of a broker returns for a while.
     DiskSlow,
     /// A broker's disk is full for a while.
@@ -105,7 +107,7 @@ pub enum FileDamage {
 
 impl FaultKind {
     /// Every kind there is.
-    pub const ALL: [FaultKind; 38] = [
+    pub const ALL: [FaultKind; 39] = [
         FaultKind::Kill,
         FaultKind::Pause,
         FaultKind::Term,
@@ -120,6 +122,7 @@ impl FaultKind {
         FaultKind::Wipe,
         FaultKind::Drain,
         FaultKind::Membership,
+        FaultKind::Scale,
         FaultKind::DiskSlow,
         FaultKind::DiskFull,
         FaultKind::DiskBacklog,
@@ -164,6 +167,7 @@ impl FaultKind {
             FaultKind::Wipe => "wipe",
             FaultKind::Drain => "drain",
             FaultKind::Membership => "membership",
+            FaultKind::Scale => "scale",
             FaultKind::DiskSlow => "disk-slow",
             FaultKind::DiskFull => "disk-full",
             FaultKind::DiskBacklog => "disk-backlog",
@@ -203,6 +207,7 @@ impl FaultKind {
             | FaultKind::RollingRestart
             | FaultKind::PowerLoss
             | FaultKind::Starve
+            | FaultKind::Scale
             | FaultKind::Combo => Target::Brokers,
             FaultKind::Kill
             | FaultKind::Pause
@@ -297,6 +302,7 @@ impl FaultKind {
             | FaultKind::ZkWipe
             | FaultKind::ZkRollback
             | FaultKind::ZkReturn
+            | FaultKind::Scale
             | FaultKind::Combo => false,
         }
     }

@@ -109,6 +109,8 @@ impl Plan {
             FaultKind::Wipe | FaultKind::Corrupt | FaultKind::CorruptLive => 0..=3_000,
             // The data to lose is written for this long. The journal records its end every second.
             FaultKind::Files(_) | FaultKind::FilesAllDown(_) => 200..=3_000,
+            // A killed broker returns before or after its moves are cancelled.
+            FaultKind::Scale => 0..=12_000,
             // Some drains are cancelled before they finish.
             FaultKind::Drain => 500..=12_000,
             // The range spans the lag limit, the session timeout and the stall after which leaders

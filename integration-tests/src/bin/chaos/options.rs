@@ -26,7 +26,7 @@ pub struct Options {
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=9))]
     pub brokers: u32,
     /// Comma-separated faults: kill, pause, term, zk-kill, zk-all, restart-all, rolling-restart,
-    /// power-loss, wipe, drain, membership, disk-slow, disk-full, fsync-error, corrupt,
+    /// power-loss, wipe, drain, membership, scale, disk-slow, disk-full, fsync-error, corrupt,
     /// corrupt-live, truncate, remove, revert, truncate-all-down, remove-all-down, revert-all-down,
     /// partition, slow-link, clock-jump, wrong-clock, degraded-disk, degraded-cpu,
     /// degraded-links, stutter, black-hole, hung-reads, disk-backlog, zk-wipe, zk-rollback,

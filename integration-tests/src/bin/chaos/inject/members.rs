@@ -8,8 +8,8 @@ use bellwether_integration_tests::eventually::eventually;
 
 use super::{FLOWING_WITHIN, Injector};
 
-/// The time within which all replicas must leave a drained broker under load.
-const EMPTIED_WITHIN: Duration = Duration::from_secs(120);
+/// The time within which replicas must leave a drained broker, or reach a new one, under load.
+pub(super) const MOVED_WITHIN: Duration = Duration::from_secs(120);
 
 impl Injector {
     pub(super) async fn swap_a_member(&mut self, place: usize, lasts: Duration) -> Result<()> {
@@ -24,23 +24,35 @@ impl Injector {
             self.stuck("all", &format!("broker {leaving} was not drained: {error:#}"));
             return self.drain(leaving, None).await;
         }
+        self.retire(leaving).await?;
+        self.remove(leaving).await
+    }
+
+    pub(super) async fn retire(&self, broker: u32) -> Result<()> {
         let driver = self.cluster.driver().await?;
         eventually("the retire request to be accepted", FLOWING_WITHIN, async || {
-            Ok(driver.client().retire(BrokerId(leaving)).await?)
+            Ok(driver.client().retire(BrokerId(broker)).await?)
         })
-        .await?;
-        self.stop(leaving).await?;
-        self.cluster.forget_broker(leaving)?;
-        self.recorder.note(&format!("broker {leaving} is retired"));
+        .await
+    }
+
+    /// Stops a retired broker, and deletes its data.
+    pub(super) async fn remove(&mut self, broker: u32) -> Result<()> {
+        if self.cluster.broker(broker).is_running() {
+            self.stop(broker).await?;
+        }
+        self.cluster.forget_broker(broker)?;
+        self.recorder.note(&format!("broker {broker} is retired"));
         Ok(())
     }
 
-    async fn emptied(&self, broker: u32) -> Result<()> {
+    pub(super) async fn emptied(&self, broker: u32) -> Result<()> {
         let driver = self.cluster.driver().await?;
-        eventually("the broker's replicas to move", EMPTIED_WITHIN, async || {
+        eventually("the broker's replicas to move", MOVED_WITHIN, async || {
             for queue in &self.queues {
                 let seen = driver.describe(queue).await?;
-                ensure!(!seen.replicas.contains(&broker), "{queue}: {seen:?}");
+                let is_member = seen.replicas.contains(&broker) || seen.in_sync.contains(&broker);
+                ensure!(!is_member, "{queue}: {seen:?}");
             }
             Ok(())
         })

@@ -13,6 +13,7 @@ mod members;
 mod network;
 mod one_step;
 mod rebuilds;
+mod scaling;
 
 use std::collections::BTreeMap;
 use std::path::Path;

@@ -49,6 +49,7 @@ impl Injector {
                 self.cluster.start_brokers().await
             }
             FaultKind::Membership => self.swap_a_member(injection.victim, lasts).await,
+            FaultKind::Scale => self.grow_and_shrink(injection.draw, lasts).await,
             FaultKind::DiskBacklog => self.overfill_a_disk(injection, lasts).await,
             FaultKind::Files(damage) | FaultKind::FilesAllDown(damage) => {
                 self.damage_files(injection, damage, lasts).await
