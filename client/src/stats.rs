@@ -23,6 +23,7 @@ pub use bellwether_protocol::client::stats::{
     LinkStats, Meter, NameFilter, OpenPort, Overview, Page, QueueActivity, QueueDetail, QueueQuery,
     QueueSort, QueueState, QueueStats, Rate, Rates, ReplicaLag, Totals, Traffic, VirtualHostStats,
 };
+pub use bellwether_protocol::client::stats::{PortLoad, SHED_COUNT_MAX, ShedOutcome, ShedRequest};
 use bellwether_protocol::client::stats::{StatsRequest, StatsResponse};
 use bellwether_protocol::client::{Request, Response};
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
@@ -126,6 +127,31 @@ impl Client {
         match self.call_stats(StatsRequest::CloseConnection { name, reason }).await? {
             StatsResponse::Closed(existed) => Ok(existed),
             other => Err(mismatch(other)),
+        }
+    }
+
+    /// Counts the connections on each broker's AMQP, MQTT, STOMP and WebSocket ports. Requires the
+    /// monitoring or administrator tag.
+    ///
+    /// # Errors
+    /// Returns [`QueryError`].
+    pub async fn port_loads(&self) -> Result<Page<PortLoad>, QueryError> {
+        match self.call_stats(StatsRequest::PortLoads).await? {
+            StatsResponse::PortLoads(page) => Ok(page),
+            other => Err(mismatch(other)),
+        }
+    }
+
+    /// Closes some connections of one broker, so that their clients move. Requires the
+    /// administrator tag, or for a dry run the monitoring tag.
+    ///
+    /// # Errors
+    /// Returns [`QueryError`]. A request without an answer is not repeated, since that could close
+    /// twice as many.
+    pub async fn shed_connections(&self, request: &ShedRequest) -> Result<ShedOutcome, QueryError> {
+        match self.call_once(Request::Stats(StatsRequest::Shed(request.clone()))).await? {
+            Response::Stats(StatsResponse::Shed(outcome)) => Ok(outcome),
+            other => Err(unexpected(&other).into()),
         }
     }
 

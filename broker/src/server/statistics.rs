@@ -2,7 +2,7 @@
 
 use std::net::SocketAddr;
 
-use bellwether_cluster::config::{BrokerConfig, Listeners};
+use bellwether_cluster::config::{BrokerConfig, Listeners, PortProtocol};
 use bellwether_cluster::stats::Registry;
 use tokio::net::TcpListener;
 
@@ -11,10 +11,10 @@ pub(super) fn listeners(listeners: &Listeners) -> Vec<(String, String)> {
     let native = if listeners.tls.client().is_some() { "native/tls" } else { "native" };
     let mut all: Vec<(&str, &TcpListener)> = vec![(native, &listeners.client)];
     for amqp in &listeners.amqp {
-        all.push((if amqp.tls { "amqp/tls" } else { "amqp" }, &amqp.socket));
+        all.push((PortProtocol::Amqp.listener_name(amqp.tls), &amqp.socket));
     }
     for port in &listeners.protocols {
-        all.push((port.protocol.scheme(port.tls), &port.socket));
+        all.push((port.protocol.listener_name(port.tls), &port.socket));
     }
     for http in &listeners.http {
         all.push((if http.tls { "https" } else { "http" }, &http.socket));

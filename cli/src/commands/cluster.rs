@@ -67,6 +67,10 @@ enum ClusterCommand {
     },
     /// Wait until replicas and leaderships are balanced; with --dry-run, show the planned moves
     Rebalance {
+        /// Instead, gradually close the surplus AMQP, MQTT and STOMP connections of crowded
+        /// brokers, so that their clients reconnect to others
+        #[arg(long, conflicts_with = "no_wait")]
+        connections: bool,
         #[command(flatten)]
         how: DrainOptions,
     },
@@ -155,9 +159,12 @@ pub async fn run(args: ClusterArgs) -> Result<(), Failure> {
             let wanted = if replicas { DrainGoal::Replicas } else { DrainGoal::Leaderships };
             drain_broker(&connect.await?, json, broker, wanted, how).await
         }
-        ClusterCommand::Rebalance { how: DrainOptions { dry_run: false, no_wait: false } } => {
-            super::rebalance::wait_until_balanced(&connect.await?, json).await
+        ClusterCommand::Rebalance { connections: true, how } => {
+            super::rebalance_connections::run(&connect.await?, json, how.dry_run).await
         }
+        ClusterCommand::Rebalance {
+            how: DrainOptions { dry_run: false, no_wait: false }, ..
+        } => super::rebalance::wait_until_balanced(&connect.await?, json).await,
         ClusterCommand::Rebalance { .. } => super::rebalance::show(&connect.await?, json).await,
         ClusterCommand::Retire { broker, how } => {
             drain_broker(&connect.await?, json, broker, DrainGoal::Retired, how).await

@@ -41,6 +41,7 @@ pub mod publish;
 pub mod queue;
 mod quotas;
 mod rebalance;
+mod rebalance_connections;
 mod rebuild;
 pub mod recover;
 pub mod request;

@@ -245,7 +245,9 @@ impl Wire for Response {
             kind::AMQP_DECLARATIONS => {
                 Response::AmqpDeclarations(items.next("AmqpDeclarations.page")?)
             }
-            kind @ (75 | 76 | 112..=121) => Response::Stats(take_stats_response(&mut items, kind)?),
+            kind @ (75 | 76 | 112..=121 | 130 | 131) => {
+                Response::Stats(take_stats_response(&mut items, kind)?)
+            }
             kind::RELAY_COUNTS => Response::RelayCounts(items.fields()?),
             kind::PULLED => Response::Pulled { total: items.next("Pulled.total")? },
             kind::CONSUMER_ATTACHED => Response::ConsumerAttached(items.fields()?),

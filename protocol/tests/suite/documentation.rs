@@ -47,10 +47,11 @@ fn every_error_code_is_in_the_table_and_nothing_else_is() {
 }
 
 /// Splits a hex-encoded array into its first element and the rest. That element is a tag, which
-/// takes one byte.
+/// takes one byte, after the marker `cc` if it is above 127.
 fn first(array: &str) -> (u8, &str) {
     let head = if array.starts_with("dc") { 6 } else { 2 };
-    let (number, rest) = array[head..].split_at(2);
+    let items = &array[head..];
+    let (number, rest) = items.strip_prefix("cc").unwrap_or(items).split_at(2);
     (u8::from_str_radix(number, 16).unwrap(), rest)
 }
 

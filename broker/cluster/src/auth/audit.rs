@@ -115,6 +115,11 @@ pub fn audit_event_for(request: &Request) -> Option<AuditEvent> {
             let [name, reason] = [name, reason].map(|text| format!("{text:.255}"));
             event("close connection", format!("{name:?}: {reason:?}"))
         }
+        Request::Stats(StatsRequest::Shed(shed)) if !shed.dry_run => {
+            let port = format!("{:.16}", shed.port);
+            let what = format!("up to {} on {port:?} of broker {}", shed.count, shed.broker);
+            event("rebalance connections", what)
+        }
         Request::DeletePolicy { policy } => event("delete policy", policy.to_string()),
         Request::Accounts(request) => account_event(request),
         // The relaying broker knows the user, so it audits relayed deletions and purges.

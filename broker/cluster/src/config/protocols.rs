@@ -42,6 +42,12 @@ impl PortProtocol {
         schemes[usize::from(tls)]
     }
 
+    /// The port's name in a broker's list of listeners.
+    #[must_use]
+    pub fn listener_name(self, tls: bool) -> &'static str {
+        if self == PortProtocol::Amqp && tls { "amqp/tls" } else { self.scheme(tls) }
+    }
+
     pub fn options(self, config: &BrokerConfig) -> PortOptions {
         let amqp = config.amqp;
         let protocols = &config.protocols;

@@ -21,6 +21,7 @@ use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 
 use super::registry::Census;
+use super::shedding::shed_own;
 use super::{LOCAL_TIMEOUT, Sources, Statistics, millis, now_ms};
 
 /// The virtual hosts with a history in one report. Each takes up to 4 KiB.
@@ -66,6 +67,10 @@ impl Statistics {
             }
             StatsRequest::CloseConnection { name, reason } => {
                 StatsResponse::Closed(self.sources.registry.close(&name, reason))
+            }
+            StatsRequest::PortLoads => StatsResponse::PortLoads(self.own_port_loads()),
+            StatsRequest::Shed(request) => {
+                StatsResponse::Shed(shed_own(&self.sources.registry, &request).await)
             }
             StatsRequest::Queues(_)
             | StatsRequest::Queue { .. }

@@ -22,6 +22,7 @@ mod overview;
 mod peers;
 mod queues;
 mod registry;
+mod shedding;
 mod size;
 mod snapshot;
 mod tracker;
@@ -38,7 +39,7 @@ use bellwether_shard::telemetry::metrics::Metrics;
 pub use links::LinkDirectory;
 pub use meters::{ClientMeters, ExchangeCounts, RateMeter};
 use peers::Peers;
-pub use registry::{Command, Inspection, ListedConnection, Registration, Registry};
+pub use registry::{Command, Inspection, ListedConnection, Registration, Registry, ShedOffer};
 pub use size::response_size;
 use snapshot::SnapshotCache;
 use tokio::sync::{Semaphore, watch};
@@ -124,6 +125,8 @@ impl Statistics {
             StatsRequest::CloseConnection { name, reason } => {
                 Answer::Closed(self.close_connection(rights, name, reason).await?)
             }
+            StatsRequest::PortLoads => Answer::PortLoads(self.port_loads().await),
+            StatsRequest::Shed(request) => Answer::Shed(self.shed(request).await?),
             StatsRequest::Report(_) => {
                 let text = "reports are given only to other brokers, on the peer port";
                 return Err(ErrorBody::not_done(ErrorCode::NotAllowed, text));

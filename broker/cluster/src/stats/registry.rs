@@ -1,6 +1,8 @@
 //! The registry of this broker's client connections. It holds what is fixed at login. Everything
 //! else stays with the connection's task, which describes itself when it is asked.
 
+mod offer;
+
 use std::collections::{BTreeMap, HashMap};
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
@@ -13,6 +15,7 @@ use bellwether_protocol::ids::{BrokerId, QueueId};
 use bellwether_protocol::names::{QueueName, UserName, VirtualHost};
 use bellwether_shard::shard::input::ConsumerKey;
 use bellwether_shard::telemetry::metrics::Counter;
+pub use offer::ShedOffer;
 use tokio::sync::oneshot;
 
 use super::meters::{ClientMeters, ExchangeMeters};
@@ -34,6 +37,8 @@ pub enum Command {
     Inspect(ClientKind, oneshot::Sender<Inspection>),
     /// Close, and tell the client this reason.
     Close(String),
+    /// Close, unless that would delete a queue or publish a will.
+    Shed(ShedOffer),
 }
 
 /// The changing state of a connection.
@@ -213,7 +218,11 @@ impl Entry {
         let connection = {
             let mut mailbox = lock(&self.mailbox);
             let Some(Mailbox { connection, commands }) = &mut *mailbox else { return };
-            commands.retain(|old| !matches!(old, Command::Inspect(_, reply) if reply.is_closed()));
+            commands.retain(|old| match old {
+                Command::Inspect(_, reply) => !reply.is_closed(),
+                Command::Shed(offer) => !offer.has_expired(),
+                Command::Close(_) => true,
+            });
             commands.push(command);
             self.has_commands.store(true, Ordering::Release);
             Arc::clone(connection)

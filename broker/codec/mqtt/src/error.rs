@@ -27,6 +27,7 @@ pub enum Reason {
     QuotaExceeded = 0x97,
     AdministrativeAction = 0x98,
     PayloadFormatInvalid = 0x99,
+    UseAnotherServer = 0x9C,
 }
 
 impl Reason {
@@ -55,6 +56,7 @@ impl Reason {
             | Self::TopicAliasInvalid
             | Self::PacketTooLarge
             | Self::AdministrativeAction
+            | Self::UseAnotherServer
             | Self::PayloadFormatInvalid => None,
         }
     }

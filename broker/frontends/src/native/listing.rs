@@ -69,6 +69,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
                 Command::Inspect(kind, reply) => {
                     let _caller_gone = reply.send(self.inspect(registration, kind));
                 }
+                // Native clients follow the leaders, so they get no offers.
+                Command::Shed(_) => {}
                 Command::Close(reason) => {
                     let text = format!("an operator closed this connection: {reason}");
                     return Err(ErrorBody::not_done(ErrorCode::ShuttingDown, text));

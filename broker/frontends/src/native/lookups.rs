@@ -238,6 +238,7 @@ fn source(request: &Request) -> Option<Source> {
         | Request::ClusterStatus => Some(Source::Memory),
         // A close is audited, which lookups are not.
         Request::Stats(StatsRequest::CloseConnection { .. }) => None,
+        Request::Stats(StatsRequest::Shed(request)) if !request.dry_run => None,
         Request::Stats(_) => Some(Source::Statistics),
         Request::Browse(_)
         | Request::BlockedTransfers { .. }

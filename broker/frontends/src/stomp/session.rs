@@ -7,6 +7,7 @@
 use std::time::{Duration, Instant};
 
 use bellwether_amqp::{Exception, ReplyCode};
+use bellwether_cluster::stats::ShedOffer;
 use bellwether_stomp::{Command, Decoder, Frame, HeartBeats, Version, encode_error};
 use futures::future::{self, FutureExt, TryFutureExt};
 use tokio::time::timeout;
@@ -219,6 +220,13 @@ impl Session {
             Event::RightsChanged => {
                 let checked = self.subscriptions.check_permissions(&self.connection.client);
                 checked.map_err(|error| Stop::Failed(error, None))?;
+            }
+            Event::Shed(offer) => {
+                // The session stops reading while a frame waits, which may be declaring a queue.
+                let consumed = self.subscriptions.consumed_queues();
+                if offer.answer(!reads || self.connection.client.keeps_a_queue_alive(consumed)) {
+                    return Err(Ending::Closed(ShedOffer::REASON.to_owned()).into());
+                }
             }
             Event::Inspect(kind, reply) => {
                 let _caller_gone = reply.send(self.subscriptions.inspect(&self.connection, kind));

@@ -96,6 +96,10 @@ impl Subscriptions {
         self.check_at.get_or_insert_with(Instant::now);
     }
 
+    pub fn consumed_queues(&self) -> impl Iterator<Item = QueueId> {
+        self.by_slot.values().filter_map(|one| Some(one.consumer()?.queue))
+    }
+
     /// The queue of a `/temp-queue` that is open.
     pub fn reply_queue(&self, name: &str) -> Option<QueueId> {
         let queue = self.by_slot[&self.find(name)?].consumer()?.queue;

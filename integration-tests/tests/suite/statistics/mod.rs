@@ -3,6 +3,7 @@
 mod clients;
 mod faults;
 mod queues;
+mod shedding;
 
 use std::fmt::Debug;
 use std::time::Duration;

@@ -16,6 +16,8 @@ const CONNECTIONS: u8 = 115;
 const CHANNELS: u8 = 116;
 const CONSUMERS: u8 = 117;
 const CLOSE_CONNECTION: u8 = 118;
+const PORT_LOADS: u8 = 130;
+const SHED: u8 = 131;
 const BROKER_REPORT: u8 = 119;
 const QUEUE_REPORT: u8 = 120;
 const CLIENT_REPORT: u8 = 121;
@@ -31,6 +33,8 @@ pub(crate) fn put_stats_request(out: &mut BytesMut, request: &StatsRequest) {
         StatsRequest::CloseConnection { name, reason } => {
             put_variant(out, CLOSE_CONNECTION, &[name, reason]);
         }
+        StatsRequest::PortLoads => put_variant(out, PORT_LOADS, &[]),
+        StatsRequest::Shed(request) => put_variant(out, SHED, &[request]),
         StatsRequest::Links { virtual_host, offset } => {
             put_variant(out, LINKS, &[virtual_host, offset]);
         }
@@ -58,6 +62,8 @@ pub(crate) fn take_stats_request(
             name: items.next("CloseConnection.name")?,
             reason: items.next("CloseConnection.reason")?,
         },
+        PORT_LOADS => StatsRequest::PortLoads,
+        SHED => StatsRequest::Shed(items.next("ShedConnections.request")?),
         LINKS => StatsRequest::Links {
             virtual_host: items.next("LinkPage.virtual_host")?,
             offset: items.next("LinkPage.offset")?,
@@ -83,6 +89,8 @@ pub(crate) fn put_stats_response(out: &mut BytesMut, response: &StatsResponse) {
         StatsResponse::Channels(page) => put_variant(out, CHANNELS, &[page]),
         StatsResponse::Consumers(page) => put_variant(out, CONSUMERS, &[page]),
         StatsResponse::Closed(existed) => put_variant(out, CLOSE_CONNECTION, &[existed]),
+        StatsResponse::PortLoads(page) => put_variant(out, PORT_LOADS, &[page]),
+        StatsResponse::Shed(outcome) => put_variant(out, SHED, &[outcome]),
         StatsResponse::Links(page) => put_variant(out, LINKS, &[page]),
         StatsResponse::LinkReport(links) => put_variant(out, LINK_REPORT, &[links]),
         StatsResponse::BrokerReport(report) => put_variant(out, BROKER_REPORT, &[report]),
@@ -103,6 +111,8 @@ pub(crate) fn take_stats_response(
         CHANNELS => StatsResponse::Channels(items.next("ChannelPage")?),
         CONSUMERS => StatsResponse::Consumers(items.next("ConsumerPage")?),
         CLOSE_CONNECTION => StatsResponse::Closed(items.next("ConnectionClosed")?),
+        PORT_LOADS => StatsResponse::PortLoads(items.next("PortLoads")?),
+        SHED => StatsResponse::Shed(items.next("ConnectionsShed")?),
         LINKS => StatsResponse::Links(items.next("LinkPage")?),
         LINK_REPORT => StatsResponse::LinkReport(items.next("LinkReport")?),
         BROKER_REPORT => StatsResponse::BrokerReport(items.next("BrokerReport")?),

@@ -1,5 +1,6 @@
 //! Cluster-wide statistics: queues, brokers, connections, channels and consumers. Any broker
-//! answers for the whole cluster. The request and response kinds are 75, 76 and 112 to 121.
+//! answers for the whole cluster. The request and response kinds are 75, 76, 112 to 121, 130 and
+//! 131.
 //!
 //! A figure that a broker did not supply is `None`, never 0.
 
@@ -58,6 +59,7 @@ mod overview;
 mod query;
 mod queues;
 mod reports;
+mod shedding;
 mod traffic;
 mod transfers;
 
@@ -72,6 +74,7 @@ pub use overview::{
 pub use query::{ClientQuery, ClientSort, NameFilter, Page, QueueQuery, QueueSort};
 pub use queues::{IgnoredOption, QueueActivity, QueueDetail, QueueState, QueueStats, ReplicaLag};
 pub use reports::{BrokerReport, ClientKind, ClientReport, HostReport, QueueReport, ReportRequest};
+pub use shedding::{PortLoad, SHED_COUNT_MAX, ShedOutcome, ShedRequest};
 pub use traffic::{HistoryPoint, Rate, Rates, Traffic};
 pub use transfers::BlockedTransfer;
 
@@ -118,6 +121,10 @@ pub enum StatsRequest {
         /// The text for the client, at most 200 bytes.
         reason: String,
     },
+    /// Counts the connections on each broker's AMQP, MQTT, STOMP and WebSocket ports.
+    PortLoads,
+    /// Closes some connections of one broker.
+    Shed(ShedRequest),
     /// Asks one broker for its own part. Accepted only on a relay connection.
     Report(ReportRequest),
 }
@@ -139,6 +146,10 @@ pub enum StatsResponse {
     Consumers(Page<ConsumerStats>),
     /// Whether the connection existed.
     Closed(bool),
+    /// All ports, in one page.
+    PortLoads(Page<PortLoad>),
+    /// What a broker has closed.
+    Shed(ShedOutcome),
     /// One broker's facts and the queues that it leads.
     BrokerReport(Box<BrokerReport>),
     /// One queue, or `None` if the broker does not lead it.

@@ -205,6 +205,9 @@ impl Rights {
             Request::Amqp(AmqpRequest::AttachImporter { .. }) => {
                 self.require_tag(&[UserTag::Administrator], "import messages")
             }
+            Request::Stats(StatsRequest::Shed(request)) if !request.dry_run => {
+                self.require_tag(&[UserTag::Administrator], "rebalance connections")
+            }
             Request::ChangeSetting { .. } => {
                 self.require_tag(&[UserTag::Administrator], "change cluster settings")
             }
@@ -221,6 +224,7 @@ impl Rights {
             | Request::Stuck { .. }
             | Request::Elections { queue: None, .. }
             | Request::CountObjects
+            | Request::Stats(StatsRequest::PortLoads | StatsRequest::Shed(_))
             | Request::BlockedTransfers { .. }
             | Request::IndexOverruns { .. }
             | Request::Attention { .. } => {

@@ -3,6 +3,7 @@
 mod accounts;
 
 use bellwether_coordinator::users::UserRecord;
+use bellwether_protocol::client::stats::ShedRequest;
 use bellwether_protocol::client::{
     AmqpDeclaration, Backlog, BacklogRequest, BackupRequest, BackupStep, Binding, Browse,
     ConsumerTerms, Drain, DryRun, ExchangeKind, ExchangeOptions, Extend, Grant, Permissions,
@@ -92,6 +93,8 @@ fn needs(request: &Request) -> Needs {
         Request::DryRun(DryRun::DeclareExchange { .. }) => Patterns(["e", "", ""]),
         Request::DryRun(DryRun::Bind(_)) => Patterns(["", "q", "e"]),
         Request::DryRun(DryRun::SetPolicy(_) | DryRun::ChangeSetting { .. }) => Administrator,
+        Request::Stats(StatsRequest::Shed(request)) if !request.dry_run => Administrator,
+        Request::Stats(StatsRequest::PortLoads | StatsRequest::Shed(_)) => AnyTag,
         Request::Bind(_) | Request::Unbind(_) => Patterns(["", "q", "e"]),
         Request::DescribeQueue { .. }
         | Request::QueueCondition { .. }
@@ -331,6 +334,8 @@ fn requests() -> Vec<Request> {
         Request::ListCredentials,
         Request::Stats(StatsRequest::Queue { queue: q() }),
         Request::Stats(StatsRequest::Overview { virtual_host: None }),
+        Request::Stats(StatsRequest::PortLoads),
+        Request::Stats(StatsRequest::Shed(ShedRequest::new(BrokerId(1), "ws".into(), 0, 1, 1))),
         Request::SetTags { user: u(), tags: Vec::new(), force: false },
     ]
 }

@@ -87,3 +87,15 @@ fn the_channels_of_an_ended_connection_count_as_closed() {
     assert_eq!((churn.channels_opened.total, churn.channels_closed.total), (3, 3));
     assert_eq!((churn.connections_opened.total, churn.connections_closed.total), (1, 1));
 }
+
+#[test]
+fn expired_offers_do_not_pile_up_and_close_nothing() {
+    let registry = registry();
+    let (registration, _) = connect(&registry);
+    let entry = registry.entries(0).remove(0);
+    (0..100).for_each(|_| drop(entry.offer(false)));
+    let mut commands = registration.take_commands();
+    let Some(Command::Shed(offer)) = commands.pop() else { panic!("not an offer") };
+    assert!(commands.is_empty());
+    assert!(!offer.answer(false));
+}

@@ -3,7 +3,9 @@
 use std::sync::Arc;
 
 use bellwether_amqp::{Exception, Field, ReplyCode, Table, arguments_json};
-use bellwether_cluster::stats::{Command, Inspection, ListedConnection, Registration, Registry};
+use bellwether_cluster::stats::{
+    Command, Inspection, ListedConnection, Registration, Registry, ShedOffer,
+};
 use bellwether_protocol::client::stats::{ClientProtocol, ConnectionStats};
 use bellwether_protocol::ids::QueueId;
 use bellwether_protocol::names::UserName;
@@ -90,12 +92,24 @@ impl Connection {
                     }
                     let _caller_gone = reply.send(inspection);
                 }
+                Command::Shed(offer) => {
+                    if offer.answer(self.is_spared()) {
+                        return Err(Exception::new(ReplyCode::ConnectionForced, ShedOffer::REASON));
+                    }
+                }
                 Command::Close(reason) => {
                     return Err(Exception::new(ReplyCode::ConnectionForced, reason));
                 }
             }
         }
         Ok(())
+    }
+
+    /// Whether closing could delete a queue. A busy channel may be declaring one.
+    fn is_spared(&self) -> bool {
+        let is_busy = self.channels.values().any(|channel| !channel.is_idle());
+        let consumed = self.channels.values().flat_map(|channel| channel.consumed_queues());
+        is_busy || self.cx.client.keeps_a_queue_alive(consumed)
     }
 }
 

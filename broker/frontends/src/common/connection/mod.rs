@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 use bellwether_cluster::auth::Access;
 use bellwether_cluster::config::{BrokerConfig, PortProtocol};
 use bellwether_cluster::stats::{
-    ClientMeters, Command, Inspection, ListedConnection, Registration,
+    ClientMeters, Command, Inspection, ListedConnection, Registration, ShedOffer,
 };
 use bellwether_protocol::client::stats::{ClientKind, ConnectionStats};
 use bellwether_protocol::names::UserName;
@@ -49,6 +49,8 @@ pub enum Event {
     RightsChanged,
     /// An operator is listing connections.
     Inspect(ClientKind, oneshot::Sender<Inspection>),
+    /// An operator is rebalancing connections.
+    Shed(ShedOffer),
 }
 
 /// Why a connection must end.
@@ -334,6 +336,11 @@ impl Connection {
         match commands.pop() {
             None => Ok(Event::Progress),
             Some(Command::Close(reason)) => Err(Ending::Closed(reason)),
+            Some(Command::Shed(offer)) => {
+                commands.shrink_to_fit();
+                self.inbox.wake();
+                Ok(Event::Shed(offer))
+            }
             Some(Command::Inspect(kind, reply)) => {
                 commands.shrink_to_fit();
                 self.inbox.wake();

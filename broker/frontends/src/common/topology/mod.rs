@@ -18,6 +18,7 @@ use bellwether_protocol::client::{Binding, Request, Response};
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::{BrokerLife, QueueId};
 use bellwether_protocol::names::{QueueName, RoutingKey, VirtualHost};
+use bellwether_shard::names::QueueKind;
 use bellwether_shard::names::ephemeral;
 use bellwether_shard::publish::{LeaderLookup, RETRY_BACKOFF_MAX, RETRY_TIMEOUT};
 pub(crate) use exchanges::standard_exchange;
@@ -74,6 +75,17 @@ impl Client {
     /// The exclusive queues that this connection owns.
     pub fn exclusive_queues(&self) -> Vec<QueueId> {
         self.owned().keys().copied().collect()
+    }
+
+    /// Whether a queue could end with this client: an exclusive queue, or a reply queue or an
+    /// auto-delete queue among those that it consumes.
+    pub fn keeps_a_queue_alive(&self, mut consumed: impl Iterator<Item = QueueId>) -> bool {
+        let needs_consumer = |queue| {
+            let definition = self.service.catalog.effective_queue(queue);
+            QueueKind::of(queue).is_reply() || definition.is_some_and(|it| it.lifetime.auto_delete)
+        };
+        let owns_queues = !self.owned().is_empty();
+        owns_queues || consumed.any(needs_consumer)
     }
 
     /// Executes an exchange or queue method, and returns the reply.

@@ -12,6 +12,7 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
+use bellwether_cluster::stats::ShedOffer;
 use bellwether_mqtt::message::Importer;
 use bellwether_mqtt::{Connect, Encoder, Error, Reason};
 use bellwether_topics::End;
@@ -141,6 +142,12 @@ impl Connection {
             Ok(Event::RightsChanged) => self.permissions.update(self.transport.access.rights())?,
             Ok(Event::Inspect(_, reply)) => {
                 let _caller_gone = reply.send(self.transport.inspection());
+            }
+            Ok(Event::Shed(offer)) => {
+                let is_busy = self.operation.is_some() || self.requests.are_waiting();
+                if offer.answer(is_busy || self.permissions.has_permitted_will()) {
+                    return Err(Reason::UseAnotherServer.because(ShedOffer::REASON).into());
+                }
             }
             // The requests that arrived before the socket closed still count.
             Err(Ending::Disconnected) if self.requests.last.is_none() => {
