@@ -1,11 +1,20 @@
 //! A set of offsets stored as sorted ranges, used for held and settled messages. Usually it is one
 //! sliding range.
 
+use std::collections::BTreeMap;
+use std::ops::Bound::{Excluded, Unbounded};
+
 use bellwether_protocol::ids::{Offset, OffsetRange};
 
 /// Sorted offset ranges that neither overlap nor touch.
 #[derive(Debug, Default)]
-pub(crate) struct Ranges(Vec<OffsetRange>);
+pub(crate) struct Ranges {
+    /// The ranges below `last`, by their end.
+    earlier: BTreeMap<Offset, OffsetRange>,
+    /// The highest range. It is kept apart, so that settling in order needs no tree.
+    last: Option<OffsetRange>,
+    count: u64,
+}
 
 impl FromIterator<OffsetRange> for Ranges {
     fn from_iter<I: IntoIterator<Item = OffsetRange>>(parts: I) -> Ranges {
@@ -20,26 +29,27 @@ impl FromIterator<OffsetRange> for Ranges {
 impl Ranges {
     /// The number of ranges.
     pub(crate) fn len(&self) -> usize {
-        self.0.len()
+        self.earlier.len() + usize::from(self.last.is_some())
     }
 
     /// The number of offsets.
     pub(crate) fn count(&self) -> u64 {
-        self.0.iter().map(|range| range.count()).sum()
+        self.count
     }
 
     pub(crate) fn into_vec(self) -> Vec<OffsetRange> {
-        self.0
+        self.iter().collect()
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = OffsetRange> + '_ {
-        self.0.iter().copied()
+        self.earlier.values().copied().chain(self.last)
     }
 
     /// The parts of `range` that are in the set.
     pub(crate) fn intersect(&self, range: OffsetRange) -> impl Iterator<Item = OffsetRange> + '_ {
-        let from = self.0.partition_point(|known| known.end <= range.first);
-        let known = self.0[from..].iter().take_while(move |known| known.first < range.end);
+        let earlier = self.earlier.range((Excluded(range.first), Unbounded)).map(|(_, it)| *it);
+        let last = self.last.filter(|last| last.end > range.first);
+        let known = earlier.chain(last).take_while(move |known| known.first < range.end);
         known.map(move |known| {
             OffsetRange::new(known.first.max(range.first), known.end.min(range.end))
         })
@@ -55,57 +65,88 @@ impl Ranges {
     }
 
     pub(crate) fn clear(&mut self) {
-        self.0.clear();
+        *self = Ranges::default();
     }
 
     /// Adds a range, merging it with any that it overlaps or touches.
-    pub(crate) fn insert(&mut self, new: OffsetRange) {
-        if let Some(last) = self.0.last_mut()
+    pub(crate) fn insert(&mut self, mut new: OffsetRange) {
+        if let Some(last) = &mut self.last
             && last.end == new.first
         {
             // Fast path: consumers usually settle in order.
             last.end = new.end;
+            self.count += new.count();
             return;
         }
-        let from = self.0.partition_point(|range| range.end < new.first);
-        let to = from + self.0[from..].partition_point(|range| range.first <= new.end);
-        let merged = self.0[from..to].iter().fold(new, |merged, range| {
-            OffsetRange::new(merged.first.min(range.first), merged.end.max(range.end))
-        });
-        self.0.splice(from..to, [merged]);
+        while let Some(known) = self.reaching(new.first).filter(|known| known.first <= new.end) {
+            self.delete(known);
+            new = OffsetRange::new(new.first.min(known.first), new.end.max(known.end));
+        }
+        self.add(new);
     }
 
     /// Removes one offset. Returns whether it was present.
     pub(crate) fn remove(&mut self, offset: Offset) -> bool {
-        let at = self.0.partition_point(|range| range.end <= offset);
-        let Some(range) = self.0.get_mut(at).filter(|range| range.first <= offset) else {
+        let next = offset.plus(1);
+        let lowest = match self.earlier.first_entry() {
+            Some(entry) => Some(entry.into_mut()),
+            None => self.last.as_mut(),
+        };
+        if let Some(lowest) = lowest.filter(|range| range.first == offset && next < range.end) {
+            lowest.first = next;
+            self.count -= 1;
+            return true;
+        }
+        let Some(range) = self.reaching(next).filter(|range| range.first <= offset) else {
             return false;
         };
-        let (first, end) = (range.first, range.end);
-        let behind = OffsetRange::new(offset.plus(1), end);
-        match (first == offset, behind.count() == 0) {
-            (true, true) => {
-                self.0.remove(at);
-            }
-            (true, false) => *range = behind,
-            (false, true) => range.end = offset,
-            (false, false) => {
-                range.end = offset;
-                self.0.insert(at + 1, behind);
-            }
-        }
+        self.delete(range);
+        self.add(OffsetRange::new(range.first, offset));
+        self.add(OffsetRange::new(next, range.end));
         true
     }
 
     /// Removes and returns all offsets below `end`.
     pub(crate) fn take_below(&mut self, end: Offset) -> Vec<OffsetRange> {
-        let whole = self.0.partition_point(|range| range.end <= end);
-        let mut taken: Vec<OffsetRange> = self.0.drain(..whole).collect();
-        if let Some(range) = self.0.first_mut().filter(|range| range.first < end) {
-            taken.push(OffsetRange::new(range.first, end));
-            range.first = end;
+        let mut taken = Vec::new();
+        while let Some(range) = self.reaching(Offset(0)).filter(|range| range.first < end) {
+            let cut = range.end.min(end);
+            self.delete(range);
+            self.add(OffsetRange::new(cut, range.end));
+            taken.push(OffsetRange::new(range.first, cut));
         }
         taken
+    }
+
+    /// The first range that ends at or above `end`.
+    fn reaching(&self, end: Offset) -> Option<OffsetRange> {
+        let last = self.last.filter(|last| last.end >= end)?;
+        Some(self.earlier.range(end..).next().map_or(last, |(_, range)| *range))
+    }
+
+    /// Stores a range that touches no other, unless it is empty.
+    fn add(&mut self, range: OffsetRange) {
+        if range.count() == 0 {
+            return;
+        }
+        self.count += range.count();
+        let lower = match self.last {
+            Some(last) if last.end > range.end => Some(range),
+            Some(_) | None => self.last.replace(range),
+        };
+        if let Some(lower) = lower {
+            self.earlier.insert(lower.end, lower);
+        }
+    }
+
+    /// Deletes one of the stored ranges.
+    fn delete(&mut self, range: OffsetRange) {
+        self.count -= range.count();
+        if self.last == Some(range) {
+            self.last = self.earlier.pop_last().map(|(_, highest)| highest);
+        } else {
+            self.earlier.remove(&range.end);
+        }
     }
 }
 
@@ -118,12 +159,12 @@ mod tests {
     use super::*;
 
     fn offsets(ranges: &Ranges) -> BTreeSet<u64> {
-        ranges.0.iter().flat_map(|range| range.first.0..range.end.0).collect()
+        ranges.iter().flat_map(|range| range.first.0..range.end.0).collect()
     }
 
     fn is_normalized(ranges: &Ranges) -> bool {
-        ranges.0.iter().all(|range| range.count() > 0)
-            && ranges.0.windows(2).all(|pair| pair[0].end < pair[1].first)
+        ranges.iter().all(|range| range.count() > 0)
+            && Vec::from_iter(ranges.iter()).windows(2).all(|pair| pair[0].end < pair[1].first)
     }
 
     #[derive(Clone, Debug)]
@@ -149,21 +190,19 @@ mod tests {
             for step in steps {
                 match step {
                     Step::Insert(first, count) => {
-                        // Insert only absent offsets, because a consumer holds an offset once.
-                        if (first..first + count).all(|offset| !model.contains(&offset)) {
-                            ranges.insert(OffsetRange::new(Offset(first), Offset(first + count)));
-                            model.extend(first..first + count);
-                        }
+                        ranges.insert(OffsetRange::new(Offset(first), Offset(first + count)));
+                        model.extend(first..first + count);
                     }
                     Step::Remove(offset) => {
                         prop_assert_eq!(ranges.remove(Offset(offset)), model.remove(&offset));
                     }
                     Step::TakeBelow(end) => {
-                        let taken = Ranges(ranges.take_below(Offset(end)));
+                        let taken = Ranges::from_iter(ranges.take_below(Offset(end)));
                         let kept = model.split_off(&end);
                         prop_assert_eq!(offsets(&taken), std::mem::replace(&mut model, kept));
                     }
                 }
+                prop_assert_eq!(ranges.count(), model.len() as u64);
                 prop_assert!(is_normalized(&ranges));
                 let middle = ranges.intersect(OffsetRange::new(Offset(20), Offset(40)));
                 let middle: BTreeSet<u64> = middle.flat_map(|part| part.first.0..part.end.0).collect();

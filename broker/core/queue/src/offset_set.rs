@@ -7,6 +7,17 @@ use std::ops::RangeInclusive;
 use bellwether_protocol::ids::{Offset, OffsetRange, POSITION_MAX};
 use roaring::RoaringBitmap;
 
+/// The low bits of an offset, which address it within one of Roaring's containers.
+const CONTAINER_MASK: u32 = 0xffff;
+
+/// A range up to this long is short. Roaring counts a range from the start of its container, which
+/// costs more than visiting a short range's offsets.
+const SHORT_RANGE_MAX: u64 = 64;
+
+/// A hole that is cut at a multiple of this offset compresses its container. It is prime, so that
+/// acks of every second, third or tenth message all meet it.
+const COMPRESS_STRIDE: u32 = 1021;
+
 /// A set of offsets with range operations. An offset's upper 32 bits select the bitmap, and its
 /// lower 32 bits the bit.
 ///
@@ -45,7 +56,7 @@ impl OffsetSet {
         let mut emptied = Vec::new();
         for (high, bitmap) in self.bitmaps.range_mut(highs(range)) {
             if let Some(low) = low_half(*high, range) {
-                removed += bitmap.remove_range(low);
+                removed += remove_from(bitmap, low);
                 if bitmap.is_empty() {
                     emptied.push(*high);
                 }
@@ -61,7 +72,9 @@ impl OffsetSet {
     /// Whether the set contains all of `range`.
     #[must_use]
     pub fn contains(&self, range: OffsetRange) -> bool {
-        self.count_in(range) == range.count()
+        halves(range).all(|(high, low)| {
+            self.bitmaps.get(&high).is_some_and(|bitmap| bitmap.contains_range(low))
+        })
     }
 
     /// Whether the set contains this offset.
@@ -80,6 +93,9 @@ impl OffsetSet {
     /// The number of offsets in the set that lie in `range`.
     #[must_use]
     pub fn count_in(&self, range: OffsetRange) -> u64 {
+        if range.count() <= SHORT_RANGE_MAX {
+            return self.runs(range).map(|run| run.count()).sum();
+        }
         let bitmaps = self.bitmaps.range(highs(range));
         let counts = bitmaps.filter_map(|(high, bitmap)| {
             low_half(*high, range).map(|low| bitmap.range_cardinality(low))
@@ -209,12 +225,38 @@ impl FromIterator<OffsetRange> for OffsetSet {
     }
 }
 
+/// Removes `range` and returns the number of offsets removed.
+fn remove_from(bitmap: &mut RoaringBitmap, range: RangeInclusive<u32>) -> u64 {
+    let (first, last) = (*range.start(), *range.end());
+    // `remove_range` visits every container.
+    let removed =
+        if first == last { bitmap.remove(first).into() } else { bitmap.remove_range(range) };
+    let is_sampled = (1..=SHORT_RANGE_MAX).contains(&removed) && first % COMPRESS_STRIDE == 0;
+    if is_sampled && bitmap.contains(first.wrapping_sub(1)) && bitmap.contains(last.wrapping_add(1))
+    {
+        compress_container(bitmap, first);
+    }
+    removed
+}
+
+/// Gives the container of `offset` its smallest form. Roaring would keep a list of runs however
+/// many holes it has, and shift up to 128 KiB of that list for each further one.
+#[cold]
+fn compress_container(bitmap: &mut RoaringBitmap, offset: u32) {
+    let range = offset & !CONTAINER_MASK..=offset | CONTAINER_MASK;
+    let mut mask = RoaringBitmap::new();
+    mask.insert_range(range.clone());
+    let mut container = &*bitmap & &mask;
+    container.optimize();
+    bitmap.remove_range(range);
+    *bitmap |= &container;
+}
+
 /// The bitmap in its smallest form. `optimize` alone keeps a container's current form if runs and an
 /// array have the same size, so containers that fit an array are made one first. Expanding the others
 /// would take a bit per offset.
 fn canonical(bitmap: &RoaringBitmap) -> RoaringBitmap {
     const ARRAY_OFFSETS_MAX: u64 = 4096;
-    const CONTAINER_MASK: u32 = 0xffff;
     let next = |first: &u32| bitmap.range((first | CONTAINER_MASK).checked_add(1)?..).next();
     let containers =
         std::iter::successors(bitmap.min(), next).map(|first| first..=first | CONTAINER_MASK);
@@ -318,6 +360,8 @@ mod tests {
             let runs = runs_of(&model, within);
             prop_assert_eq!(set.runs(within).collect::<Vec<_>>(), runs.clone());
             prop_assert_eq!(set.count_in(within), runs.iter().map(|run| run.count()).sum::<u64>());
+            let has_all = (within.first.0..within.end.0).all(|offset| model.contains(&offset));
+            prop_assert_eq!(set.contains(within), has_all);
             let next = runs.first().filter(|_| max > 0).map(|run| {
                 range(run.first.0, run.end.0.min(run.first.0 + max))
             });
@@ -381,5 +425,21 @@ mod tests {
         }
         let bytes: usize = set.to_parts().iter().map(|(_, bytes)| bytes.len()).sum();
         assert!(bytes < 140_000, "{bytes} bytes");
+    }
+
+    #[test]
+    fn scattered_removals_leave_no_long_list_of_runs() {
+        for stride in [2, 3, 10] {
+            let mut set = OffsetSet::from_iter([range(0, 200_000)]);
+            let mut holes = OffsetSet::default();
+            for offset in (70_000..130_000).rev().step_by(stride) {
+                assert_eq!(set.remove(range(offset, offset + 1)), 1);
+                holes.insert(range(offset, offset + 1));
+            }
+            assert!(set.bitmaps[&0].serialized_size() < 9_000, "stride {stride}");
+            let expected = OffsetSet::from_iter([range(0, 200_000)]).without(&holes);
+            assert_eq!(set.to_parts(), expected.to_parts());
+            assert_eq!(set, expected);
+        }
     }
 }

@@ -14,6 +14,9 @@ use super::turn::{Shard, WakeReason};
 
 /// Maximum inputs per turn. Their appends share one write and one stream frame (group commit).
 const TURN_INPUTS_MAX: usize = 256;
+/// A turn takes no further settle once it has this many ranges. Scattered acks have a range each,
+/// and the other queues' confirms and deliveries wait for the end of the turn.
+const TURN_SETTLE_RANGES_MAX: usize = 8192;
 /// The tick interval while no queue has time-driven work. 10,000 idle queues use no more CPU than
 /// one.
 const IDLE_TICK: Duration = Duration::from_millis(100);
@@ -44,24 +47,26 @@ impl ShardTask {
         loop {
             let mut wake_reason = WakeReason::Event;
             let mut answer = None;
+            let has_leftovers = !inputs.is_empty();
             tokio::select! {
                 biased;
                 () = self.wake.notified() => {}
                 Some(first) = self.completions.recv() => answer = Some(first),
                 _ = ticker.tick() => wake_reason = WakeReason::Tick,
-                taken = self.mailbox.recv_many(&mut inputs, TURN_INPUTS_MAX) => {
+                taken = self.mailbox.recv_many(&mut inputs, TURN_INPUTS_MAX), if !has_leftovers => {
                     if taken == 0 {
                         break;
                     }
                 }
-                () = self.shutdown.cancelled() => break,
-                () = tokio::task::yield_now(), if self.shard.has_more_work() => {}
+                () = self.shutdown.cancelled(), if !has_leftovers => break,
+                () = tokio::task::yield_now(), if has_leftovers || self.shard.has_more_work() => {}
             }
             batch_inputs_after_settles(&mut self.mailbox, &mut inputs).await;
             let others = std::iter::from_fn(|| self.completions.try_recv().ok());
             let answers = answer.into_iter().chain(others);
+            let count = split_turn(&mut inputs);
             let began = Instant::now();
-            self.shard.turn(began, wake_reason, answers, inputs.drain(..));
+            self.shard.turn(began, wake_reason, answers, inputs.drain(..count));
             self.shard.context.environment.metrics.shard_turn_max.raise(began.elapsed());
             // Any event may give a queue time-driven work.
             let was_idle = std::mem::replace(
@@ -80,6 +85,23 @@ impl ShardTask {
         }
         self.shard.checkpoint_before_stop();
     }
+}
+
+/// The number of `inputs` that fit into one turn. An input that fits only in part is split in two.
+fn split_turn(inputs: &mut Vec<ShardInput>) -> usize {
+    let mut ranges = 0;
+    for (index, input) in inputs.iter_mut().enumerate() {
+        let ShardInput::Settle(settles) = input else { continue };
+        for (at, settle) in settles.iter().enumerate() {
+            if ranges >= TURN_SETTLE_RANGES_MAX {
+                let rest = ShardInput::Settle(settles.split_off(at));
+                inputs.insert(index + 1, rest);
+                return index + 1;
+            }
+            ranges += settle.ranges.len();
+        }
+    }
+    inputs.len()
 }
 
 /// The time until the next tick, after one that lasted `took`. Consumers wait for something that is
@@ -107,7 +129,11 @@ async fn batch_inputs_after_settles(
 
 #[cfg(test)]
 mod tests {
+    use bellwether_protocol::client::Settlement;
+    use bellwether_protocol::ids::{Epoch, Offset, OffsetRange, QueueId};
+
     use super::*;
+    use crate::shard::input::{ConsumerKey, ConsumerSettle};
 
     /// Starts a turn with `first` while a connection is about to submit `coming` inputs. Returns
     /// the number of inputs in the turn and the number left in the mailbox.
@@ -150,5 +176,31 @@ mod tests {
     #[tokio::test]
     async fn publish_does_not_wait_for_more_inputs() {
         assert_eq!(turn_of(ShardInput::Publish(Vec::new()), 1).await, (1, 1));
+    }
+
+    #[test]
+    fn scattered_settles_are_spread_over_turns_in_their_order() {
+        let settle = |number| ConsumerSettle {
+            queue: QueueId(uuid::Uuid::nil()),
+            consumer: ConsumerKey(1),
+            number,
+            epoch: Epoch(1),
+            settlement: Settlement::Ack,
+            ranges: vec![OffsetRange::new(Offset(0), Offset(1)); TURN_SETTLE_RANGES_MAX / 2],
+            to: None,
+            revocations_seen: None,
+            cause: Default::default(),
+        };
+        let numbers = |input| match input {
+            ShardInput::Settle(settles) => Vec::from_iter(settles.iter().map(|it| it.number)),
+            _ => unreachable!("the test has only settles"),
+        };
+        let mut inputs =
+            Vec::from([1..6, 6..8].map(|all| ShardInput::Settle(all.map(settle).collect())));
+        for expected in [&[1, 2][..], &[3, 4], &[5, 6], &[7]] {
+            let count = split_turn(&mut inputs);
+            assert_eq!(Vec::from_iter(inputs.drain(..count).flat_map(numbers)), expected);
+        }
+        assert!(inputs.is_empty());
     }
 }

@@ -4,7 +4,7 @@
 
 use bellwether_protocol::client::CLAIM_MESSAGES_MAX;
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
-use bellwether_protocol::ids::{Offset, OffsetRange};
+use bellwether_protocol::ids::OffsetRange;
 
 use super::{IN_FLIGHT_MAX, LeaderState};
 use crate::Queue;
@@ -41,6 +41,7 @@ impl Queue {
         let named = self.validate_claim(ranges)?;
         let Some(serving) = &mut self.serving else { return Ok(Claimed::default()) };
         let held = serving.claim(key, ranges, &self.state);
+        let transferred: OffsetSet = self.recent_dead_letters.iter().copied().collect();
         let mut settled = Vec::new();
         for range in ranges {
             let within =
@@ -48,7 +49,9 @@ impl Queue {
             let more = CLAIM_RUNS_MAX - settled.len();
             match self.state.dead_letters.is_empty() && self.recent_dead_letters.is_empty() {
                 true => settled.extend(self.gone_in(within).take(more)),
-                false => settled.extend(self.settled_in(within).into_iter().take(more)),
+                false => {
+                    settled.extend(self.settled_in(within, &transferred).into_iter().take(more))
+                }
             }
         }
         let count = |runs: &[OffsetRange]| runs.iter().map(|run| run.count()).sum::<u64>();
@@ -133,13 +136,13 @@ impl Queue {
     }
 
     /// The runs of `within` that are settled or purged, excluding dead letters.
-    fn settled_in(&self, within: OffsetRange) -> Vec<OffsetRange> {
+    fn settled_in(&self, within: OffsetRange, transferred: &OffsetSet) -> Vec<OffsetRange> {
         let mut settled = OffsetSet::default();
         for gap in self.gone_in(within) {
             settled.insert(gap);
         }
         let dead = &self.state.dead_letters;
-        for run in dead.unmoved(within).chain(self.recent_dead_letters.iter().copied()) {
+        for run in dead.unmoved(within).chain(transferred.runs(within)) {
             settled.remove(run);
         }
         settled.iter().collect()
@@ -164,6 +167,9 @@ impl LeaderState {
     /// it had just been dispatched. Prefetch does not limit this, because the consumer already has
     /// the messages. It gets no more until it is below its prefetch again.
     pub fn claim(&mut self, key: u64, ranges: &[OffsetRange], state: &State) -> Vec<OffsetRange> {
+        // Messages are delivered in offset order with at most `IN_FLIGHT_MAX` in flight, so a
+        // message further back was never delivered.
+        let delivered_end = state.unsettled.nth(IN_FLIGHT_MAX).unwrap_or(state.applied);
         let mut kept = Vec::new();
         for range in ranges {
             let range =
@@ -172,7 +178,10 @@ impl LeaderState {
             // Include messages that wait for a retry: the claimant is already processing them.
             // Blocked ones may only seem so, until the index is rebuilt.
             let came_back: Vec<_> = self.waiting.runs(range).take(more).collect();
-            let never_out = self.possibly_delivered(range, state, more - came_back.len());
+            let end = range.end.min(delivered_end);
+            let ahead = OffsetRange::new(range.first.max(self.waiting.cursor()).min(end), end);
+            let never_out: Vec<_> =
+                state.unsettled.runs(ahead).take(more - came_back.len()).collect();
             if let Some(last) = never_out.last() {
                 self.advance_cursor(last.end, state);
             }
@@ -189,29 +198,5 @@ impl LeaderState {
         }
         self.dispatcher.finish_claim(key);
         kept
-    }
-
-    /// The first `max` runs of `range`, from the cursor on, that an earlier leader can have
-    /// delivered. Messages are delivered in offset order with at most [`IN_FLIGHT_MAX`] in flight,
-    /// so a message further back was never delivered.
-    fn possibly_delivered(
-        &self,
-        range: OffsetRange,
-        state: &State,
-        max: usize,
-    ) -> Vec<OffsetRange> {
-        let first = range.first.max(self.waiting.cursor()).min(range.end);
-        let before = state.unsettled.count_in(OffsetRange::new(Offset(0), first));
-        let mut left = IN_FLIGHT_MAX.saturating_sub(before);
-        let mut runs = Vec::new();
-        for run in state.unsettled.runs(OffsetRange::new(first, range.end)).take(max) {
-            if left == 0 {
-                break;
-            }
-            let run = OffsetRange::new(run.first, run.end.min(run.first.plus(left)));
-            left -= run.count();
-            runs.push(run);
-        }
-        runs
     }
 }
