@@ -144,6 +144,10 @@ impl UserChange {
     /// Whether the change deletes an administrator or removes its tag.
     #[must_use]
     pub fn removes_administrator(&self, present: Option<&Document>) -> bool {
+        // These leave the tags alone, and the record may have a thousand grants to parse.
+        if matches!(self, UserChange::Grant(_) | UserChange::SetPermissions(..)) {
+            return false;
+        }
         let record = present.and_then(|document| UserRecord::parse(&document.bytes).ok());
         record.is_some_and(|record| self.demotes(&record))
     }

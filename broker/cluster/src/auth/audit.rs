@@ -342,9 +342,7 @@ pub fn log_user_changes(before: &Users, now: &Users) {
 }
 
 fn changes(before: &Users, now: &Users) -> Vec<(UserName, String)> {
-    let mut names: Vec<&UserName> = before.names().chain(now.names()).collect();
-    names.sort_unstable();
-    names.dedup();
+    let names = before.names().chain(now.names().filter(|name| before.get(name).is_none()));
     let change = |name: &UserName| match (before.get(name), now.get(name)) {
         (Some(before), Some(now)) if Arc::ptr_eq(before, now) => None,
         (None, None) => None,
@@ -364,8 +362,10 @@ fn changes(before: &Users, now: &Users) -> Vec<(UserName, String)> {
             (!parts.is_empty()).then(|| format!("changed {}", parts.join(", ")))
         }
     };
-    let changed = names.into_iter().filter_map(|name| Some((name.clone(), change(name)?)));
-    changed.collect()
+    let changed = names.filter_map(|name| change(name).map(|what| (name.clone(), what)));
+    let mut changed = Vec::from_iter(changed);
+    changed.sort_unstable();
+    changed
 }
 
 #[cfg(test)]

@@ -13,7 +13,7 @@ use bellwether_shard::names::shell_quote::permit_all_command;
 use tokio::sync::mpsc;
 use tracing::warn;
 
-use super::{Deletions, Outside, VerifiedPassword};
+use super::{Deletions, Outside, PatternCache, VerifiedPassword};
 
 /// One user. The `Arc` stays the same until the user changes.
 #[derive(Debug)]
@@ -32,9 +32,9 @@ pub struct User {
 /// Compiled permission patterns. An invalid pattern is `None` and permits nothing.
 #[derive(Debug)]
 pub(super) struct PermissionPatterns {
-    pub configure: Option<Pattern>,
-    pub write: Option<Pattern>,
-    pub read: Option<Pattern>,
+    pub configure: Option<Arc<Pattern>>,
+    pub write: Option<Arc<Pattern>>,
+    pub read: Option<Arc<Pattern>>,
     /// Whether the patterns came from RabbitMQ, whose rule for the default exchange then applies.
     pub from_rabbitmq: bool,
 }
@@ -42,7 +42,18 @@ pub(super) struct PermissionPatterns {
 impl User {
     #[must_use]
     pub fn new(name: UserName, record: UserRecord) -> User {
-        let compile = |what: &str, host: &VirtualHost, pattern: &str| match Pattern::new(pattern) {
+        User::with_patterns(name, record, &mut PatternCache::default())
+    }
+
+    /// Like [`User::new`], and compiles only the patterns that `cache` lacks.
+    pub(crate) fn with_patterns(
+        name: UserName,
+        record: UserRecord,
+        cache: &mut PatternCache,
+    ) -> User {
+        let mut compile = |what: &str, host: &VirtualHost, pattern: &str| match cache
+            .compile(pattern)
+        {
             Ok(pattern) => Some(pattern),
             Err(error) => {
                 warn!(user = %name, virtual_host = %host, permission = what, %error, "invalid permission pattern; it permits nothing");

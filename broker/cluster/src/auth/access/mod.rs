@@ -54,9 +54,9 @@ impl Operation {
 
     fn of(self, permitted: &PermissionPatterns) -> Option<&Pattern> {
         match self {
-            Operation::Configure => permitted.configure.as_ref(),
-            Operation::Write => permitted.write.as_ref(),
-            Operation::Read => permitted.read.as_ref(),
+            Operation::Configure => permitted.configure.as_deref(),
+            Operation::Write => permitted.write.as_deref(),
+            Operation::Read => permitted.read.as_deref(),
         }
     }
 }

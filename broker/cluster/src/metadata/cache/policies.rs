@@ -17,13 +17,15 @@ use bellwether_protocol::topic_log::is_topic_log;
 use bellwether_shard::names::QueueKind;
 use tracing::warn;
 
+use crate::auth::PatternCache;
+
 use super::Catalog;
 use super::effective::Effective;
 
 /// A policy with its compiled pattern.
 #[derive(Debug)]
 struct CompiledPolicy {
-    pattern: Pattern,
+    pattern: Arc<Pattern>,
     details: PolicyDetails,
     for_queues: PolicySettings,
 }
@@ -35,6 +37,7 @@ pub struct Policies {
     by_host: HashMap<VirtualHost, Vec<CompiledPolicy>>,
     /// The type of the queues that declare none, where it is not `classic`.
     default_queue_types: HashMap<VirtualHost, String>,
+    patterns: PatternCache,
 }
 
 impl Policies {
@@ -44,7 +47,8 @@ impl Policies {
             self.by_host.remove(host);
             return;
         };
-        let matching = |details: PolicyDetails| match Pattern::new(&details.policy.pattern) {
+        let matching = |details: PolicyDetails| match self.patterns.compile(&details.policy.pattern)
+        {
             Ok(pattern) => {
                 Some(CompiledPolicy { pattern, for_queues: PolicySettings::of(&details), details })
             }

@@ -13,7 +13,7 @@ use bellwether_protocol::names::{UserName, VirtualHost};
 use rand::Rng;
 
 use super::{Catalog, Shared};
-use crate::auth::{Deletions, User, Users, log_user_changes};
+use crate::auth::{Deletions, PatternCache, User, Users, log_user_changes};
 
 /// The cached contents of `/users`, `/login` and `/vhost-deletions`: all that decides who may stay
 /// connected.
@@ -27,6 +27,7 @@ pub(crate) struct UserEntries {
     /// Random for this process until the cluster's value has been read.
     decoys: [u8; 32],
     pub deletions: Deletions,
+    patterns: PatternCache,
 }
 
 impl Default for UserEntries {
@@ -38,6 +39,7 @@ impl Default for UserEntries {
             unreadable,
             decoys: rand::rng().random(),
             deletions: Deletions::default(),
+            patterns: PatternCache::default(),
         }
     }
 }
@@ -55,7 +57,8 @@ impl UserEntries {
             Ok(Some(record)) => {
                 let same = self.by_name.get(&name).is_some_and(|before| before.record == record);
                 if !same {
-                    self.by_name.insert(name.clone(), Arc::new(User::new(name, record)));
+                    let user = User::with_patterns(name.clone(), record, &mut self.patterns);
+                    self.by_name.insert(name, Arc::new(user));
                     self.version += 1;
                 }
                 Ok(())
