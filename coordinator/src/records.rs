@@ -170,6 +170,9 @@ pub const FEATURE_LEVEL_VERIFIED_LOGS: u32 = 11;
 /// Adds load reports, pins and changed numbers of replicas, which belong to the same release.
 pub const FEATURE_LEVEL_BALANCING: u32 = FEATURE_LEVEL_VERIFIED_LOGS;
 
+/// Adds retry floors and `ForgetProducers` records, which belong to the same release.
+pub const FEATURE_LEVEL_RETRY_FLOORS: u32 = FEATURE_LEVEL_VERIFIED_LOGS;
+
 /// The feature level that this version supports.
 pub const FEATURE_LEVEL: u32 = FEATURE_LEVEL_VERIFIED_LOGS;
 

@@ -4,6 +4,7 @@
 pub mod cluster_time;
 pub mod names;
 pub mod publish;
+pub mod retry_floors;
 pub mod shard;
 pub mod telemetry;
 #[cfg(any(test, feature = "test-support"))]

@@ -2,6 +2,7 @@
 //! peer connections, the metadata cache and the relay.
 
 use std::sync::Arc;
+use std::time::Instant;
 
 use bellwether_cluster::balancer::Balancer;
 use bellwether_cluster::config::tls::watch_certificates;
@@ -14,6 +15,7 @@ use bellwether_cluster::relay::Relay;
 use bellwether_journal::{Journal, RecoveredLog};
 use bellwether_protocol::ids::BrokerLife;
 use bellwether_shard::cluster_time::ClusterTime;
+use bellwether_shard::retry_floors::{REPORT_INTERVAL, RetryFloors};
 use bellwether_shard::shard::Shards;
 use bellwether_shard::shard::input::Leases;
 use bellwether_shard::telemetry::traces::{Exporter, Traces};
@@ -30,6 +32,7 @@ pub(super) struct Cluster {
     pub incarnations: watch::Receiver<Option<IncarnationSession>>,
     pub leases: Arc<Leases>,
     pub time: Arc<ClusterTime>,
+    pub retry_floors: Arc<RetryFloors>,
     pub probes: Arc<Probes>,
     pub peers: Arc<Peers>,
     pub has_peer_tls: bool,
@@ -71,7 +74,8 @@ pub(super) fn start(
     let (registered, incarnations) = watch::channel(None);
     let (starting, starting_receiver) = watch::channel(None);
     let time: Arc<ClusterTime> = Arc::default();
-    let probes = Arc::new(Probes::new(time.clone()));
+    let retry_floors: Arc<RetryFloors> = Arc::default();
+    let probes = Arc::new(Probes::new(time.clone(), retry_floors.clone()));
     let peers = Peers::start(
         peers_config(config, joined, listeners),
         listeners.peer.take(),
@@ -91,6 +95,7 @@ pub(super) fn start(
     let declarations = start_metadata(process, joined, &local, &incarnations, &peers);
     let catalog = declarations.catalog().clone();
     process.spawn_until_stop(clock_watch::watch(time.clone(), catalog.clone(), metrics.clone()));
+    process.spawn_until_stop(advance_retry_floors(retry_floors.clone(), catalog.clone()));
     let dialer = Dialer::new(config.id, peers.clone());
     let relay = Relay::new(catalog, dialer.clone(), metrics.clone(), stop.clone());
     let balancer = Balancer::new(
@@ -105,6 +110,7 @@ pub(super) fn start(
         incarnations,
         leases,
         time,
+        retry_floors,
         probes,
         peers,
         has_peer_tls: listeners.tls.peer().is_some(),
@@ -115,6 +121,13 @@ pub(super) fn start(
         traces,
     };
     Ok((cluster, IncarnationSenders { registered, starting }))
+}
+
+async fn advance_retry_floors(floors: Arc<RetryFloors>, catalog: Catalog) {
+    loop {
+        tokio::time::sleep(REPORT_INTERVAL).await;
+        floors.advance(Instant::now(), catalog.retry_floor_peers().as_deref());
+    }
 }
 
 fn peers_config(config: &BrokerConfig, joined: &Joined, listeners: &Listeners) -> PeersConfig {

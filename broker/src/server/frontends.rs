@@ -103,6 +103,7 @@ fn start_sessions(
 ) -> Arc<common::Service> {
     let parts = common::Parts {
         cluster_time: cluster.time.clone(),
+        retry_floors: cluster.retry_floors.clone(),
         registry: statistics.registry().clone(),
         declarations: cluster.declarations.clone(),
         shards: Arc::new(cluster.shards.clone()),

@@ -65,6 +65,7 @@ fn environment(process: &Process, cluster: &Cluster, store: StoreId) -> Environm
         started: process.started,
         clock_and_ids: Arc::new(SystemClockAndIds),
         cluster_time: cluster.time.clone(),
+        retry_floors: cluster.retry_floors.clone(),
         peers: cluster.peers.clone(),
         dead_letters,
         relays,

@@ -146,6 +146,14 @@ pub enum PeerFrame {
         /// How long the sender's latest syncs took, in microseconds.
         sync_us: u32,
     },
+    /// A→D: which publishes of its own producers the sender will never send again. Sent only to
+    /// brokers of feature level 11 or more.
+    RetryFloors {
+        /// The random number in the names of this process's producers.
+        process: u64,
+        /// For each bucket of queues, the lowest sequence number that may still be sent.
+        floors: Vec<Seq>,
+    },
     /// A→D: follows each probe. Sent only to brokers of feature level 11 or more.
     Stalls {
         /// The stalls that the sender has seen.

@@ -77,6 +77,7 @@ mod kind {
     pub(super) const PROBE: u8 = 89;
     pub(super) const PROBE_REPLY: u8 = 90;
     pub(super) const STALLS: u8 = 91;
+    pub(super) const RETRY_FLOORS: u8 = 135;
 }
 
 impl Frame for PeerFrame {
@@ -128,6 +129,9 @@ fn put_frame(frame: &PeerFrame, out: &mut BytesMut) {
         }
         PeerFrame::ProbeReply { token, wall_ms, sync_us } => {
             put_variant(out, kind::PROBE_REPLY, &[token, wall_ms, sync_us]);
+        }
+        PeerFrame::RetryFloors { process, floors } => {
+            put_variant(out, kind::RETRY_FLOORS, &[process, floors])
         }
         PeerFrame::Stalls { report, padding } => put_variant(out, kind::STALLS, &[report, padding]),
         PeerFrame::PositionAsk(queues) => put_variant(out, kind::POSITION_ASK, &[queues]),
@@ -198,6 +202,10 @@ fn take_stream_frame(items: &mut Items<'_>, kind: u8) -> Result<PeerFrame, Frame
             token: items.next("ProbeReply.token")?,
             wall_ms: items.next("ProbeReply.wall_ms")?,
             sync_us: items.next("ProbeReply.sync_us")?,
+        },
+        kind::RETRY_FLOORS => PeerFrame::RetryFloors {
+            process: items.next("RetryFloors.process")?,
+            floors: items.next("RetryFloors.floors")?,
         },
         kind::STALLS => PeerFrame::Stalls {
             report: items.next("Stalls.report")?,

@@ -404,6 +404,13 @@ impl<R: AsyncRead + Unpin> Reader<R> {
             PeerFrame::ProbeReply { token, wall_ms, sync_us } => {
                 self.shared.probes.handle_reply(self.connection.peer, token, wall_ms, sync_us);
             }
+            PeerFrame::RetryFloors { process, floors } => {
+                self.shared.probes.handle_retry_floors(
+                    self.connection.peer.broker,
+                    process,
+                    floors,
+                );
+            }
             PeerFrame::Stalls { report, .. } => {
                 self.shared.probes.handle_stall_report(self.connection.peer, report);
             }
@@ -469,6 +476,7 @@ fn check_direction(side: Side, frame: &PeerFrame) -> Result<(), ErrorBody> {
         | PeerFrame::Committed(_)
         | PeerFrame::PromiseAsk { .. }
         | PeerFrame::Probe { .. }
+        | PeerFrame::RetryFloors { .. }
         | PeerFrame::Stalls { .. }
         | PeerFrame::Forwarded(_) => Some(false),
         PeerFrame::Goodbye(_)

@@ -96,6 +96,7 @@ impl Demux {
             | PeerFrame::PromiseAsk { .. }
             | PeerFrame::Probe { .. }
             | PeerFrame::ProbeReply { .. }
+            | PeerFrame::RetryFloors { .. }
             | PeerFrame::Stalls { .. }
             | PeerFrame::Promise { .. }
             | PeerFrame::Forward(_)

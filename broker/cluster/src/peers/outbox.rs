@@ -306,6 +306,7 @@ fn weight(frame: &PeerFrame) -> usize {
             | PeerFrame::SnapshotPart(bytes) => bytes.len(),
             PeerFrame::Forward(forward) => ENTRY + forward.messages.len(),
             PeerFrame::SnapshotStart { epochs, .. } => epochs.len() * ENTRY,
+            PeerFrame::RetryFloors { floors, .. } => size_of_val(floors.as_slice()),
             PeerFrame::Goodbye(error) => error.message.len(),
             PeerFrame::Hello(_)
             | PeerFrame::Heartbeat

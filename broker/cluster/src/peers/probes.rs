@@ -1,5 +1,5 @@
 //! Probes: the frames with which brokers measure each other's delays and stalls (G18), and their
-//! clocks (G15).
+//! clocks (G15). A broker's retry floors travel with them.
 //!
 //! The accepting side probes, because it is the one that streams logs. A probe thus waits behind
 //! the data that a follower is slow to take, but not behind the data that a busy leader sends.
@@ -10,12 +10,13 @@ use std::time::{Duration, Instant};
 use bellwether_coordinator::records::{
     BrokerRecord, FEATURE_LEVEL_CLUSTER_TIME, FEATURE_LEVEL_VERIFIED_LOGS,
 };
-use bellwether_protocol::ids::{BrokerId, BrokerLife};
+use bellwether_protocol::ids::{BrokerId, BrokerLife, Seq};
 use bellwether_protocol::peer::{DelayComparison, PeerDelay, PeerFrame, StallReport};
 use bellwether_replication::{
     Circumstances, DiskWaits, Judge, Observer, SlownessLimits, StallWatch, WatchedPeer,
 };
 use bellwether_shard::cluster_time::ClusterTime;
+use bellwether_shard::retry_floors::{REPORT_INTERVAL, Report, RetryFloors};
 use bellwether_shard::shard::ports::{ClockAndIds, SystemClockAndIds};
 use bytes::Bytes;
 
@@ -38,6 +39,7 @@ pub struct Probes {
     /// A probe's token is its send time, in microseconds since then.
     began: Instant,
     cluster_time: Arc<ClusterTime>,
+    retry_floors: Arc<RetryFloors>,
     state: Mutex<State>,
 }
 
@@ -48,7 +50,7 @@ struct State {
     judge: Judge,
     /// The other live brokers that know probes. An older one would close the connection.
     peers: Vec<BrokerLife>,
-    /// Those of them that also know stall reports.
+    /// Those of them that also know stall reports and retry floors.
     stall_report_peers: Vec<BrokerLife>,
     other_is_slow: bool,
     own_sync_us: u32,
@@ -68,8 +70,8 @@ pub struct Verdict {
 
 impl Probes {
     #[must_use]
-    pub fn new(cluster_time: Arc<ClusterTime>) -> Probes {
-        Probes { began: Instant::now(), cluster_time, state: Mutex::default() }
+    pub fn new(cluster_time: Arc<ClusterTime>, retry_floors: Arc<RetryFloors>) -> Probes {
+        Probes { began: Instant::now(), cluster_time, retry_floors, state: Mutex::default() }
     }
 
     /// Sets the sync duration that this broker reports to its peers.
@@ -131,6 +133,7 @@ impl Probes {
     /// Probes `peer` until the future is dropped.
     pub(super) async fn keep_probing(&self, peer: BrokerLife, outbox: &Outbox) {
         let mut padding_due = Instant::now() + FIRST_PADDING_AFTER;
+        let mut floors_due = Instant::now();
         loop {
             // A closed outbox ends the connection's writer, and the connection with it.
             if let Some(probe) = self.probe(peer) {
@@ -143,6 +146,11 @@ impl Probes {
                     padding_due = Instant::now() + PADDING_INTERVAL;
                 }
                 outbox.push(PeerFrame::Stalls { report, padding });
+                if Instant::now() >= floors_due {
+                    let Report { process, floors } = self.retry_floors.own_report();
+                    outbox.push(PeerFrame::RetryFloors { process, floors });
+                    floors_due = Instant::now() + REPORT_INTERVAL;
+                }
             }
             tokio::time::sleep(Duration::from_millis(rand::random_range(INTERVAL_MS))).await;
         }
@@ -165,6 +173,10 @@ impl Probes {
         let now = Instant::now();
         state.stalls.record_disk_stalls(now, peer, report.own_disk);
         state.judge.record_stalls(now, peer.broker, report);
+    }
+
+    pub(super) fn handle_retry_floors(&self, peer: BrokerId, process: u64, floors: Vec<Seq>) {
+        self.retry_floors.observe(Instant::now(), peer, Report { process, floors });
     }
 
     /// Handles a probe, and returns the reply.

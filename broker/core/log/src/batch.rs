@@ -179,6 +179,7 @@ impl Batch {
             | RecordKind::CursorsWithGaps
             | RecordKind::Clock
             | RecordKind::Backup
+            | RecordKind::ForgetProducers
             | RecordKind::Move => {
                 if count != 1 {
                     return Err(BatchError::Count { kind: number, allowed: "one", count });
@@ -301,6 +302,7 @@ impl Batch {
             | Record::Trim { .. }
             | Record::Cursors(_)
             | Record::Backup(_)
+            | Record::ForgetProducers(_)
             | Record::Clock(_)
             | Record::DelayedRequeue { .. } => Err(self.error("only an enqueue can be sliced")),
         }

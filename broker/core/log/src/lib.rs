@@ -19,8 +19,8 @@ pub use cursor::{CURSOR_GAPS_MAX, Cursor};
 pub use delivery_window::DeliveryWindow;
 pub use epochs::{EpochHistory, EpochOrderError, LogRank};
 pub use record::{
-    Attached, ClockOffset, Consumers, DelayedRun, Enqueue, GroupId, MessageAttributes,
-    ProducerSequence, Record, RecordError, RecordKind, RemovalReason, SettleKind, TargetProgress,
-    Transfer, TransferRun,
+    Attached, ClockOffset, Consumers, DelayedRun, Enqueue, ForgetProducers, GroupId,
+    MessageAttributes, ProducerSequence, Record, RecordError, RecordKind, RemovalReason,
+    SettleKind, TargetProgress, Transfer, TransferRun,
 };
 pub use validation::InvalidBatch;

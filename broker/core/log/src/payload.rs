@@ -3,6 +3,7 @@
 mod backup;
 mod cursors;
 mod extended;
+mod forget;
 mod progress;
 
 use std::str::FromStr;
@@ -117,6 +118,7 @@ pub(crate) fn length(record: &Record) -> usize {
         Record::Trim { .. } => TRIM_BYTES,
         Record::Clock(_) => CLOCK_BYTES,
         Record::Backup(step) => step.to_bytes().len(),
+        Record::ForgetProducers(which) => forget::length(which),
         Record::Cursors(changes) => cursors::length(changes),
         Record::Enqueue(enqueue) => {
             let producer = enqueue.producer.as_ref().map_or(0, |mark| mark.name.as_str().len());
@@ -185,6 +187,7 @@ pub(crate) fn encode(record: &Record, out: &mut BytesMut) {
             out.put_u8((*is_provisional).into());
         }
         Record::Backup(step) => out.put_slice(&step.to_bytes()),
+        Record::ForgetProducers(which) => forget::encode(which, out),
         Record::Cursors(changes) => cursors::encode(changes, out),
         Record::Settle { kind, ranges } => {
             out.put_u8(*kind as u8);
@@ -347,6 +350,7 @@ pub(crate) fn decode(kind: RecordKind, count: u32, bytes: Bytes) -> Result<Recor
             Record::Clock(ClockOffset { from_ms, offset_ms, is_provisional })
         }
         RecordKind::Backup => Record::Backup(backup::decode(&mut payload)?),
+        RecordKind::ForgetProducers => Record::ForgetProducers(forget::decode(&mut payload)?),
         RecordKind::Cursors => Record::Cursors(cursors::decode(&mut payload, false)?),
         RecordKind::CursorsWithGaps => Record::Cursors(cursors::decode(&mut payload, true)?),
     };

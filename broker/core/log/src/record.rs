@@ -48,11 +48,13 @@ pub enum RecordKind {
     CursorsWithGaps = 22,
     /// A step of a backup or a restore. Written only at metadata format 11.
     Backup = 23,
+    /// Producers leave the producer table. Written only at metadata format 12.
+    ForgetProducers = 24,
 }
 
 impl RecordKind {
     /// The highest kind number that this build knows.
-    pub const NEWEST: u8 = RecordKind::Backup as u8;
+    pub const NEWEST: u8 = RecordKind::ForgetProducers as u8;
 
     /// Parses the kind number of a batch header.
     #[must_use]
@@ -81,6 +83,7 @@ impl RecordKind {
             21 => Some(RecordKind::TransferProgress),
             22 => Some(RecordKind::CursorsWithGaps),
             23 => Some(RecordKind::Backup),
+            24 => Some(RecordKind::ForgetProducers),
             _ => None,
         }
     }
@@ -111,6 +114,7 @@ impl RecordKind {
             | RecordKind::CursorsWithGaps
             | RecordKind::Clock
             | RecordKind::Backup
+            | RecordKind::ForgetProducers
             | RecordKind::Move => false,
         }
     }
@@ -257,6 +261,20 @@ pub struct ProducerSequence {
     /// queue remembers. The other messages' real numbers are lower if the producer published
     /// elsewhere in between, but still above those of all earlier records.
     pub first: Seq,
+}
+
+/// Which producers a queue forgets before their retention ends.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ForgetProducers {
+    /// Broker processes, each with the lowest sequence number that its own producers may still
+    /// send to this queue. Those whose last number is lower are forgotten.
+    pub floors: Vec<(u64, Seq)>,
+    /// Every process that `floors` omits has ended, so its idle producers are forgotten.
+    pub others_ended: bool,
+    /// Up to this many idle producers of native clients are evicted, because memory is short.
+    pub evictions: u32,
+    /// A producer is idle if its last message is older than this log time.
+    pub idle_before_ms: u64,
 }
 
 /// How log time relates to wall-clock time. A log without such a record has an offset of 0.
@@ -456,6 +474,7 @@ pub enum Record {
     Cursors(Vec<(CursorName, Option<Cursor>)>),
     Clock(ClockOffset),
     Backup(BackupRecord),
+    ForgetProducers(ForgetProducers),
 }
 
 impl Record {
@@ -482,6 +501,7 @@ impl Record {
             Record::Cursors(_) => RecordKind::Cursors,
             Record::Clock(_) => RecordKind::Clock,
             Record::Backup(_) => RecordKind::Backup,
+            Record::ForgetProducers(_) => RecordKind::ForgetProducers,
         }
     }
 
@@ -504,6 +524,7 @@ impl Record {
             | Record::Trim { .. }
             | Record::Cursors(_)
             | Record::Backup(_)
+            | Record::ForgetProducers(_)
             | Record::Clock(_)
             | Record::DelayedRequeue { .. } => 1,
         }

@@ -18,6 +18,7 @@ mod backup;
 mod clock;
 mod cursors;
 mod links;
+mod producers;
 mod read;
 mod validate;
 mod write;
@@ -28,7 +29,7 @@ use serde::{Deserialize, Serialize};
 use crate::dead_letters::REASONS;
 
 /// The newest checkpoint version that this build reads.
-pub const CHECKPOINT_VERSION: u8 = 14;
+pub const CHECKPOINT_VERSION: u8 = 15;
 /// The version (first byte) for a queue that uses no later feature, so that earlier builds can read
 /// its checkpoint.
 const VERSION_BASIC: u8 = 1;
@@ -64,6 +65,8 @@ const VERSION_CURSOR_GAPS: u8 = 12;
 const VERSION_BACKUP: u8 = 13;
 /// Adds the origins of links, in front of a checkpoint of an earlier version.
 const VERSION_LINKS: u8 = 14;
+/// Adds what remains of forgotten producers, in front of a checkpoint of an earlier version.
+const VERSION_PRODUCERS: u8 = 15;
 
 /// The version of a checkpoint, even if this build cannot read it.
 #[must_use]

@@ -2,6 +2,7 @@
 //! sequence numbers with the producer's last one in the log. It then appends the publish, confirms
 //! it as a duplicate, or refuses it.
 
+use bellwether_log::ForgetProducers;
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::Seq;
 use bellwether_protocol::names::ProducerName;
@@ -75,6 +76,13 @@ impl Queue {
             self.guards.held(Guard::ForgottenProducerRefused);
             return refused(ErrorCode::ProducerForgotten, message);
         }
+        if known.is_none() && self.state.producers.is_fenced(producer, first) {
+            let message = format!(
+                "message {first} of producer {producer:?} arrived after its broker had finished with it"
+            );
+            self.guards.held(Guard::ForgottenProducerRefused);
+            return refused(ErrorCode::ProducerForgotten, message);
+        }
         if first <= last {
             self.guards.held(Guard::PartOfRetrySkipped);
         }
@@ -88,6 +96,24 @@ impl Queue {
     pub fn may_have_forgotten(&self, age_ms: Option<u64>) -> bool {
         let age_ms = age_ms.unwrap_or(u64::MAX);
         self.state.producers.may_have_forgotten_within(age_ms, self.state.time_ms)
+    }
+
+    /// How many of [`Queue::producers`] are brokers' own.
+    #[must_use]
+    pub fn own_producers(&self) -> usize {
+        self.state.producers.own()
+    }
+
+    /// An estimate of the producer table's memory, in constant time.
+    #[must_use]
+    pub fn producer_bytes(&self) -> u64 {
+        self.state.producers.memory_bytes()
+    }
+
+    /// The number of producers that this record would remove now. It visits all producers.
+    #[must_use]
+    pub fn forgettable_producers(&self, which: &ForgetProducers) -> usize {
+        self.state.producers.count_forgettable(which)
     }
 
     /// Counts whether the retry was recognised from uncommitted or from restored state.

@@ -54,7 +54,7 @@ impl LeaderState {
             Record::Settle { .. } | Record::DelayedRequeue { .. } => {}
             // The leader's state holds nothing about a stream's messages.
             Record::Trim { .. } | Record::Cursors(_) => {}
-            Record::Backup(_) => {}
+            Record::Backup(_) | Record::ForgetProducers(_) => {}
         }
     }
 
@@ -83,6 +83,7 @@ impl LeaderState {
             | Record::Trim { .. }
             | Record::Cursors(_)
             | Record::Backup(_)
+            | Record::ForgetProducers(_)
             | Record::Clock(_) => {}
             Record::Release { ranges } => self.commit_release(ranges, state),
             Record::Consumers(consumers) => self.consumer_log.on_committed(consumers),

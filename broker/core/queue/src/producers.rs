@@ -3,18 +3,25 @@
 //! and size.
 
 mod eviction;
+mod forget;
 
 use std::collections::{BTreeMap, HashMap};
 
 use bellwether_protocol::ids::{Offset, Seq};
 use bellwether_protocol::names::ProducerName;
 use eviction::OwnerShares;
+pub(crate) use forget::{Fence, Remains};
+
+use crate::own_producer::OwnProducer;
+
+/// The memory of a producer beside its name: an entry in each map, with their unused capacity.
+const PRODUCER_BYTES: u64 = 200;
 
 /// How long a producer is tracked after its last message, in milliseconds of record time: 7 days.
 /// That outlasts an unattended weekend, and still clears out per-process producer names.
 pub const PRODUCER_RETENTION_MS: u64 = 7 * 24 * 60 * 60 * 1000;
 
-/// Maximum producers that one queue tracks: 100,000. They take about 15 MB, or twice that while
+/// Maximum producers that one queue tracks: 100,000. They take about 22 MB, and more while
 /// producers are being evicted. Over the limit, the user with the most producers loses its least
 /// recently used one. No user can therefore evict the producers of a user who stays within an equal
 /// share.
@@ -38,6 +45,11 @@ pub(crate) struct Producers {
     by_use: BTreeMap<Offset, ProducerName>,
     /// The number of producers evicted so far.
     forgotten: u64,
+    remains: Remains,
+    /// How many of the producers are brokers' own.
+    own: usize,
+    /// The total length of the names.
+    name_bytes: u64,
     /// Producers per owner, built at the first eviction for size. It is derived from the other
     /// fields, so equality ignores it: a replica restored from a checkpoint lacks it.
     shares: Option<OwnerShares>,
@@ -56,11 +68,15 @@ impl PartialEq for Producers {
             by_name,
             by_use,
             forgotten,
+            remains,
+            own: _,
+            name_bytes: _,
             shares: _,
             displaced_until_ms: _,
             jumped_to_ms: _,
         } = self;
         (by_name, by_use, forgotten) == (&other.by_name, &other.by_use, &other.forgotten)
+            && *remains == other.remains
     }
 }
 
@@ -113,6 +129,15 @@ impl Producers {
         self.by_name.len()
     }
 
+    pub fn own(&self) -> usize {
+        self.own
+    }
+
+    /// An estimate of the table's memory.
+    pub fn memory_bytes(&self) -> u64 {
+        self.len() as u64 * PRODUCER_BYTES + self.name_bytes
+    }
+
     /// All producers, least recently used first.
     pub fn iter(&self) -> impl Iterator<Item = (&ProducerName, ProducerState)> + '_ {
         self.by_use.values().map(|name| (name, self.by_name[name]))
@@ -123,6 +148,9 @@ impl Producers {
         let before = self.by_name.insert(name.clone(), known);
         if let Some(before) = before {
             self.by_use.remove(&before.last_offset);
+        } else {
+            self.own += usize::from(OwnProducer::of(&name).is_some());
+            self.name_bytes += name.as_str().len() as u64;
         }
         if let Some(shares) = &mut self.shares {
             if let Some(before) = before {
@@ -171,12 +199,21 @@ impl Producers {
     }
 
     fn evict_one(&mut self, used: Offset) {
+        self.remove(used);
+        self.forgotten += 1;
+    }
+
+    fn remove(&mut self, used: Offset) {
         let Some(name) = self.by_use.remove(&used) else { return };
         if let Some(shares) = &mut self.shares {
             shares.remove(name.owner(), used);
         }
         self.by_name.remove(&name);
-        self.forgotten += 1;
+        self.own -= usize::from(OwnProducer::of(&name).is_some());
+        self.name_bytes -= name.as_str().len() as u64;
+        if self.by_name.len() < self.by_name.capacity() / 4 {
+            self.by_name.shrink_to_fit();
+        }
     }
 
     /// The inverse of [`Producers::iter`]. `None` if the input is invalid.
@@ -194,12 +231,18 @@ impl Producers {
             }
             restored.record(name, known);
         }
+        restored.displaced_until_ms = restored.estimate_displaced_until();
+        Some(restored)
+    }
+
+    /// A bound for `displaced_until_ms` that follows from the replicated fields alone.
+    fn estimate_displaced_until(&self) -> Option<u64> {
         // An eviction for size needs more than the maximum to have been tracked. The present size
         // proves nothing, because the other producers may have expired since.
-        if forgotten.saturating_add(restored.len() as u64) > PRODUCERS_MAX as u64 {
-            restored.displaced_until_ms = restored.iter().map(|(_, known)| known.time_ms).max();
+        if self.forgotten.saturating_add(self.len() as u64) <= PRODUCERS_MAX as u64 {
+            return None;
         }
-        Some(restored)
+        self.by_name.values().map(|known| known.time_ms).max()
     }
 }
 

@@ -104,7 +104,12 @@ impl Salvage {
                 self.numbering.add_messages(offsets.count());
                 self.add_lost_messages(offsets);
             }
-            Some(RecordKind::EpochStart | RecordKind::Consumers | RecordKind::Clock) => {}
+            Some(
+                RecordKind::EpochStart
+                | RecordKind::Consumers
+                | RecordKind::Clock
+                | RecordKind::ForgetProducers,
+            ) => {}
             // It may have set a stream's first offset.
             Some(RecordKind::Backup) => self.numbering.add_gap(&self.queue, offsets),
             Some(_) => self.lose_changes(offsets),

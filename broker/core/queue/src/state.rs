@@ -127,6 +127,7 @@ impl State {
                 self.expired += self.remove_messages(&trimmed, gone);
             }
             Record::Backup(step) => self.apply_backup(base, step)?,
+            Record::ForgetProducers(which) => self.producers.forget(which, self.time_ms),
             Record::Clock(offset) => {
                 self.clock_offsets.apply(*offset);
                 self.advance_time(offset.from_ms);

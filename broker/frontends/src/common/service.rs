@@ -14,6 +14,7 @@ use bellwether_protocol::ids::{BrokerLife, QueueId};
 use bellwether_protocol::names::VirtualHost;
 use bellwether_shard::cluster_time::ClusterTime;
 use bellwether_shard::publish::{LeaderLookup, Leadership, PeerPort, ShardPort};
+use bellwether_shard::retry_floors::RetryFloors;
 use bellwether_shard::telemetry::log_rate_limit::SharedLogRateLimiter;
 use bellwether_shard::telemetry::metrics::Metrics;
 use tokio::sync::watch;
@@ -45,6 +46,7 @@ pub struct Parts {
     pub registry: Arc<Registry>,
     pub metrics: Arc<Metrics>,
     pub cluster_time: Arc<ClusterTime>,
+    pub retry_floors: Arc<RetryFloors>,
     pub incarnations: watch::Receiver<Option<IncarnationSession>>,
 }
 
@@ -88,7 +90,7 @@ impl Service {
             registry,
             metrics,
             cluster_time: parts.cluster_time,
-            producers: Arc::default(),
+            producers: Arc::new(ProducerPool::new(parts.retry_floors)),
             publishers: Publishers::default(),
             closed: CancellationToken::new(),
             incarnations,

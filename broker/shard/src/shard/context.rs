@@ -26,6 +26,7 @@ use super::removal_log::RemovalLog;
 use super::turn::QueueSet;
 use super::waves::Waves;
 use crate::cluster_time::ClusterTime;
+use crate::retry_floors::RetryFloors;
 use crate::telemetry::log_rate_limit::LogRateLimiter;
 use crate::telemetry::metrics::Metrics;
 use crate::telemetry::traces::Traces;
@@ -37,6 +38,7 @@ pub struct Environment {
     pub started: Instant,
     pub clock_and_ids: Arc<dyn ClockAndIds>,
     pub cluster_time: Arc<ClusterTime>,
+    pub retry_floors: Arc<RetryFloors>,
     pub peers: Arc<dyn PeerSender>,
     /// Routes and sends dead letters.
     pub dead_letters: Arc<dyn DeadLetterPort>,

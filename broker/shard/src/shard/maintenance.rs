@@ -31,6 +31,9 @@ const SLOW_LEADER_MOVES_MAX: usize = 1_024;
 /// queues that takes milliseconds.
 const INDEX_COUNT_INTERVAL: Duration = Duration::from_secs(1);
 
+/// A tick reviews no further producer table once it has visited this many producers.
+const REVIEWED_PRODUCERS_MAX: usize = 20_000;
+
 impl Shard {
     pub(super) fn tick(&mut self, paused: bool) {
         let watches = self.ticks.is_multiple_of(LAG_CHECK_TICKS);
@@ -63,7 +66,9 @@ impl Shard {
             self.indexes_counted = Some(self.context.now);
             self.review_index_memory();
             self.poll_disk_space();
+            self.plan_producer_reviews();
         }
+        self.review_producers();
         self.context.log_bursts.log_suppressed(self.context.now);
         self.context.removals.tick(self.context.now);
         for id in self.context.logs.take_checkpoint_due() {
@@ -82,6 +87,31 @@ impl Shard {
         }
         for id in streams {
             self.checkpoint(id);
+        }
+    }
+
+    /// Begins a round of reviews, unless the last one is still running.
+    fn plan_producer_reviews(&mut self) {
+        if self.producer_reviews.is_empty() {
+            let due = self.queues.iter().filter(|(_, queue)| queue.log().has_producers_to_review());
+            self.producer_reviews.extend(due.map(|(id, _)| *id));
+        }
+    }
+
+    fn review_producers(&mut self) {
+        if self.producer_reviews.is_empty() {
+            return;
+        }
+        let Some(known) = self.context.environment.retry_floors.known() else {
+            return self.producer_reviews.clear();
+        };
+        let mut visited = 0;
+        while visited < REVIEWED_PRODUCERS_MAX
+            && let Some(id) = self.producer_reviews.pop()
+        {
+            if let Some(queue) = self.queues.get_mut(&id) {
+                visited += queue.log_mut().review_producers(&mut self.context, &known);
+            }
         }
     }
 

@@ -166,6 +166,7 @@ impl Shard {
             | PeerFrame::PromiseAsk { .. }
             | PeerFrame::Probe { .. }
             | PeerFrame::ProbeReply { .. }
+            | PeerFrame::RetryFloors { .. }
             | PeerFrame::Stalls { .. }
             | PeerFrame::Promise { .. }
             | PeerFrame::Forward(_)

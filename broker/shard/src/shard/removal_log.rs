@@ -53,6 +53,7 @@ impl Removal {
             | Record::Trim { .. }
             | Record::Cursors(_)
             | Record::Backup(_)
+            | Record::ForgetProducers(_)
             | Record::Clock(_)
             | Record::TransferProgress { .. }
             | Record::CompleteTransfer { .. } => None,

@@ -51,6 +51,8 @@ pub struct Shard {
     pub(super) next_delivery_start: Option<Instant>,
     /// When the memory of the log indexes was last measured.
     pub(super) indexes_counted: Option<Instant>,
+    /// The queues whose producer tables are due for a review.
+    pub(super) producer_reviews: Vec<QueueId>,
     pub(super) context: ShardContext,
 }
 
@@ -88,6 +90,7 @@ impl Shard {
             last_tick: None,
             next_delivery_start: None,
             indexes_counted: None,
+            producer_reviews: Vec::new(),
             context: ShardContext::new(logs, environment, background_io),
         }
     }

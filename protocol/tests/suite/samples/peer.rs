@@ -94,6 +94,7 @@ pub fn peer_frames() -> Vec<(&'static str, PeerFrame)> {
             },
         ),
         ("ProbeReply", PeerFrame::ProbeReply { token: 9, wall_ms: 100, sync_us: 120 }),
+        ("RetryFloors", PeerFrame::RetryFloors { process: 9, floors: vec![Seq(1), Seq(5)] }),
         (
             "Stalls",
             PeerFrame::Stalls {

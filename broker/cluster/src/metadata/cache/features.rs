@@ -2,7 +2,9 @@
 
 use std::sync::atomic::Ordering;
 
-use bellwether_coordinator::records::{FEATURE_LEVEL_CLUSTER_TIME, FEATURE_LEVEL_POLICIES};
+use bellwether_coordinator::records::{
+    BrokerRecord, FEATURE_LEVEL_CLUSTER_TIME, FEATURE_LEVEL_POLICIES, FEATURE_LEVEL_RETRY_FLOORS,
+};
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::{BrokerId, QueueId};
 use bellwether_protocol::names::VirtualHost;
@@ -40,6 +42,17 @@ impl Catalog {
             None => !tree.retired.contains(broker),
         };
         Some(known.into_iter().filter(votes).collect())
+    }
+
+    /// The other brokers that may publish, live or not. `None` unless every present and future
+    /// member reports retry floors and reads `ForgetProducers` records.
+    #[must_use]
+    pub fn retry_floor_peers(&self) -> Option<Vec<BrokerId>> {
+        let mut peers = self.clock_voters()?;
+        peers.retain(|broker| *broker != self.me());
+        let tree = self.shared.tree();
+        let live = Vec::from_iter(tree.brokers.values().map(|record| BrokerRecord::clone(record)));
+        tree.format.guarantees(FEATURE_LEVEL_RETRY_FLOORS, &live).then_some(peers)
     }
 
     /// Checks that every live broker supports the feature level that `what` needs.

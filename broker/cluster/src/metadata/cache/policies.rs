@@ -17,10 +17,9 @@ use bellwether_protocol::topic_log::is_topic_log;
 use bellwether_shard::names::QueueKind;
 use tracing::warn;
 
-use crate::auth::PatternCache;
-
 use super::Catalog;
 use super::effective::Effective;
+use crate::auth::PatternCache;
 
 /// A policy with its compiled pattern.
 #[derive(Debug)]

@@ -140,7 +140,7 @@ impl Broker {
             idle_timeout: idle_timeout(Duration::from_secs(6)),
         };
         let dependencies = Dependencies {
-            probes: Arc::new(super::Probes::new(Arc::default())),
+            probes: Arc::new(super::Probes::new(Arc::default(), Arc::default())),
             journal: Arc::default(),
             me: mine,
             shards: Arc::new(FakeShards { inputs: sender, shards }),

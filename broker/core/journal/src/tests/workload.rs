@@ -50,6 +50,7 @@ impl Expected {
                 | Record::Trim { .. }
                 | Record::Cursors(_)
                 | Record::Backup(_)
+                | Record::ForgetProducers(_)
                 | Record::Clock(_)
                 | Record::TransferProgress { .. }
                 | Record::CompleteTransfer { .. } => {}

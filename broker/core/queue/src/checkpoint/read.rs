@@ -10,8 +10,8 @@ use super::{
     ConsumersV7, DeadLettersV3, OffsetsV1, ProducerV1, RestoreError, SchedulesV8, StateV1, StateV2,
     StateV3, StateV4, TransferV3, VERSION_BACKLOGS, VERSION_BACKUP, VERSION_BASIC, VERSION_CLOCK,
     VERSION_CONSUMERS, VERSION_CURSOR_GAPS, VERSION_CURSORS, VERSION_DEAD_LETTERS, VERSION_EXPIRY,
-    VERSION_HIGH_PRIORITIES, VERSION_LINKS, VERSION_MOVES, VERSION_PRIORITIES, VERSION_SCHEDULES,
-    backlogs, backup, clock, cursors, decode_reason, links,
+    VERSION_HIGH_PRIORITIES, VERSION_LINKS, VERSION_MOVES, VERSION_PRIORITIES, VERSION_PRODUCERS,
+    VERSION_SCHEDULES, backlogs, backup, clock, cursors, decode_reason, links, producers,
 };
 use crate::Queue;
 use crate::dead_letters::DeadLetters;
@@ -28,6 +28,7 @@ use crate::transfer_backlog::Backlogs;
 
 /// The sections in front of the base state. A section that the checkpoint lacks is empty here.
 struct Sections {
+    remains: producers::RemainsV15,
     links: links::LinksV14,
     backup: backup::BackupV13,
     acked: Option<Vec<cursors::Acked>>,
@@ -61,6 +62,7 @@ impl Queue {
 
 /// Parses the sections at the front of `bytes`, highest version first, and advances past them.
 fn take_sections(bytes: &mut &[u8]) -> Result<Sections, RestoreError> {
+    let remains = take_section(bytes, VERSION_PRODUCERS)?.unwrap_or_default();
     let links = take_section(bytes, VERSION_LINKS)?.unwrap_or_default();
     let backup = take_section(bytes, VERSION_BACKUP)?.unwrap_or_default();
     let acked = take_section(bytes, VERSION_CURSOR_GAPS)?;
@@ -75,7 +77,7 @@ fn take_sections(bytes: &mut &[u8]) -> Result<Sections, RestoreError> {
         Some(stored) => Some(decode_consumers(stored)?),
         None => None,
     };
-    Ok(Sections { links, backup, acked, backlogs, clock, cursors, schedules, consumers })
+    Ok(Sections { remains, links, backup, acked, backlogs, clock, cursors, schedules, consumers })
 }
 
 /// Parses the section with this `version` if it comes next, and advances past it.
@@ -130,7 +132,7 @@ fn decode_state(
     base: StateV4,
     window: DeliveryWindow,
 ) -> Result<State, RestoreError> {
-    let Sections { links, backup, acked, backlogs, clock, cursors, schedules, consumers } =
+    let Sections { remains, links, backup, acked, backlogs, clock, cursors, schedules, consumers } =
         sections;
     let StateV4 { lengths, priorities, delays } = base;
     let StateV3 { limits, dropped, sizes, dead } = lengths;
@@ -156,6 +158,7 @@ fn decode_state(
             .ok_or_else(|| malformed("requeue counts"))?,
         deadlines: decode_deadlines(&deadlines).ok_or_else(|| malformed("deadlines"))?,
         producers: decode_producers(plain.producers_forgotten, plain.producers)?
+            .with_remains(producers::decode(remains))
             .with_estimated_jump(plain.time_ms),
         enqueued: plain.enqueued,
         settled: plain.settled,

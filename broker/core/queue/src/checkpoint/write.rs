@@ -9,8 +9,8 @@ use super::{
     ConsumersV7, DeadLettersV3, ProducerV1, SchedulesV8, StateV1, StateV2, StateV3, StateV4,
     TransferV3, VERSION_BACKLOGS, VERSION_BACKUP, VERSION_BASIC, VERSION_CLOCK, VERSION_CONSUMERS,
     VERSION_CURSOR_GAPS, VERSION_CURSORS, VERSION_DEAD_LETTERS, VERSION_EXPIRY,
-    VERSION_HIGH_PRIORITIES, VERSION_LINKS, VERSION_MOVES, VERSION_PRIORITIES, VERSION_SCHEDULES,
-    backlogs, backup, clock, cursors, encode_reason, links,
+    VERSION_HIGH_PRIORITIES, VERSION_LINKS, VERSION_MOVES, VERSION_PRIORITIES, VERSION_PRODUCERS,
+    VERSION_SCHEDULES, backlogs, backup, clock, cursors, encode_reason, links, producers,
 };
 use crate::Queue;
 use crate::dead_letters::DeadLetters;
@@ -69,6 +69,7 @@ fn prepend_sections(bytes: &mut Vec<u8>, state: &State) {
         dead_letters,
         backup,
         links,
+        producers,
         // A restored queue rebuilds the index from the log.
         index: _,
         // The caller has already encoded the remaining fields.
@@ -79,7 +80,6 @@ fn prepend_sections(bytes: &mut Vec<u8>, state: &State) {
         priorities: _,
         deadlines: _,
         sizes: _,
-        producers: _,
         enqueued: _,
         settled: _,
         purged: _,
@@ -118,6 +118,9 @@ fn prepend_sections(bytes: &mut Vec<u8>, state: &State) {
     }
     if let Some(links) = links::encode(links) {
         prepend(bytes, VERSION_LINKS, &links);
+    }
+    if let Some(remains) = producers::encode(producers.remains()) {
+        prepend(bytes, VERSION_PRODUCERS, &remains);
     }
 }
 

@@ -11,15 +11,23 @@ use std::time::Instant;
 
 use bellwether_protocol::ids::Seq;
 use bellwether_shard::publish::{LeaderTerm, RETRY_BACKOFF_MAX, RETRY_BACKOFF_MIN};
+use bellwether_shard::retry_floors::Hold;
 
 use super::batch::Sealed;
+
+/// A batch that the queue has not answered.
+struct Entry {
+    batch: Arc<Sealed>,
+    /// Keeps the queue from forgetting the producer while the batch may be resent (G7).
+    _hold: Option<Hold>,
+}
 
 /// The batches of one queue, oldest first.
 ///
 /// *Invariant:* `tokens` holds the attempts in flight, for the first `tokens.len()` batches.
 #[derive(Default)]
 pub(super) struct Lane {
-    batches: VecDeque<Arc<Sealed>>,
+    batches: VecDeque<Entry>,
     tokens: VecDeque<u64>,
     leader: Option<LeaderTerm>,
     retry_at: Option<Instant>,
@@ -31,8 +39,8 @@ pub(super) struct Lane {
 }
 
 impl Lane {
-    pub fn push(&mut self, batch: Arc<Sealed>) {
-        self.batches.push_back(batch);
+    pub fn push(&mut self, batch: Arc<Sealed>, hold: Option<Hold>) {
+        self.batches.push_back(Entry { batch, _hold: hold });
     }
 
     pub fn is_idle(&self) -> bool {
@@ -44,7 +52,7 @@ impl Lane {
     }
 
     pub fn unsent_since(&self) -> Option<Instant> {
-        self.batches.get(self.tokens.len()).map(|batch| batch.created_at)
+        self.batches.get(self.tokens.len()).map(|entry| entry.batch.created_at)
     }
 
     pub fn retry_at(&self) -> Option<Instant> {
@@ -69,8 +77,8 @@ impl Lane {
         if self.retry_at.is_some() || (self.failures > 0 && at > 0) {
             return None;
         }
-        let previous = at.checked_sub(1).map(|before| self.batches[before].last());
-        Some((self.batches.get(at)?, previous))
+        let previous = at.checked_sub(1).map(|before| self.batches[before].batch.last());
+        Some((&self.batches.get(at)?.batch, previous))
     }
 
     /// Records that the batch returned by [`Lane::next`] is in flight.
@@ -85,7 +93,7 @@ impl Lane {
     }
 
     pub fn batch_of(&self, token: u64) -> Option<&Arc<Sealed>> {
-        self.batches.get(self.position(token)?)
+        Some(&self.batches.get(self.position(token)?)?.batch)
     }
 
     /// Removes the batch of an attempt that the queue has committed.
@@ -93,7 +101,7 @@ impl Lane {
         let at = self.position(token)?;
         self.tokens.remove(at);
         self.failures = 0;
-        self.batches.remove(at)
+        Some(self.batches.remove(at)?.batch)
     }
 
     /// Removes the batch of an attempt that was refused for good. Also returns the later attempts,
@@ -101,7 +109,7 @@ impl Lane {
     pub fn refused(&mut self, token: u64) -> Option<(Arc<Sealed>, VecDeque<u64>)> {
         let at = self.position(token)?;
         self.failures = 1;
-        Some((self.batches.remove(at)?, self.tokens.split_off(at)))
+        Some((self.batches.remove(at)?.batch, self.tokens.split_off(at)))
     }
 
     /// Schedules a retry from the batch of a failed attempt. Returns the abandoned attempts.
@@ -119,7 +127,10 @@ impl Lane {
 
     /// Removes all batches, because the queue was deleted or has stopped.
     pub fn clear(&mut self) -> (VecDeque<Arc<Sealed>>, VecDeque<u64>) {
-        (std::mem::take(&mut self.batches), std::mem::take(&mut self.tokens))
+        (
+            self.batches.drain(..).map(|entry| entry.batch).collect(),
+            std::mem::take(&mut self.tokens),
+        )
     }
 
     fn position(&self, token: u64) -> Option<usize> {

@@ -21,6 +21,7 @@ use bellwether_protocol::ids::{QueueId, Seq};
 use bellwether_protocol::message::{MessageBlock, Properties};
 use bellwether_shard::names::QueueKind;
 use bellwether_shard::publish::{Dispatch, LeaderTerm, Leadership};
+use bellwether_shard::retry_floors::Generation;
 use dead_letters::DEAD_LETTER_TOKENS;
 use lane::Lane;
 pub(crate) use link::Stamp;
@@ -73,6 +74,8 @@ struct Pending {
 pub(crate) struct Outbound {
     pool: Arc<ProducerPool>,
     producer: Option<Producer>,
+    /// Kept until the next dispatch, so that its batches share one lookup.
+    generation: Option<Arc<Generation>>,
     open: Vec<Option<Open>>,
     lanes: FxHashMap<QueueId, Lane>,
     /// Lanes that have unsent batches, or whose leader may have changed.
@@ -95,6 +98,7 @@ impl Outbound {
         Outbound {
             pool,
             producer: None,
+            generation: None,
             open: Vec::new(),
             lanes: FxHashMap::default(),
             unsent: FxHashSet::default(),
@@ -166,7 +170,8 @@ impl Outbound {
         };
         let of_dead_letters = self.sends_dead_letters();
         let producer = self.producer.get_or_insert_with(|| self.pool.take(of_dead_letters));
-        let first = producer.next;
+        let generation = self.generation.get_or_insert_with(|| self.pool.generation());
+        let first = producer.next.max(generation.first());
         producer.next = Seq(first.0 + receipt.messages);
         let unanswered = route.queues.len() as u64;
         let messages = messages.finish();
@@ -179,7 +184,8 @@ impl Outbound {
         for queue in &batch.route.queues {
             let lane = self.lanes.entry(*queue).or_default();
             lane.open = None;
-            lane.push(Arc::clone(&batch));
+            // A link's batch is not deduplicated by this producer.
+            lane.push(Arc::clone(&batch), stamp.is_none().then(|| generation.hold(*queue)));
             self.unsent.insert(*queue);
         }
     }
@@ -190,6 +196,7 @@ impl Outbound {
             self.seal(now, at);
         }
         self.open.clear();
+        self.generation = None;
         self.dispatch_dead_letters(now, leaders);
         if self.unsent.is_empty() {
             return;
@@ -235,8 +242,8 @@ impl Outbound {
                 chained: previous.is_some(),
                 first: batch.first_sent(),
                 // The flag makes a queue refuse a producer that it may have forgotten. A queue that
-                // stored this batch forgets its producer only after a week or 100,000 newer ones.
-                // Only a link may have sent its messages long before.
+                // stored this unconfirmed batch forgets its producer only after a week or 100,000
+                // newer ones. Only a link may have sent its messages long before.
                 resent: batch.stamp.is_some_and(|stamp| stamp.resent && !is_reported()),
                 age_ms: None,
                 unsure: false,
@@ -388,9 +395,10 @@ impl Outbound {
 
 impl Drop for Outbound {
     fn drop(&mut self) {
-        // An attempt that is still in flight could be stored after the next user's messages.
-        if let Some(producer) = self.producer.take().filter(|_| self.pending.is_empty()) {
-            self.pool.release(producer);
+        match self.producer.take() {
+            Some(producer) if self.pending.is_empty() => self.pool.release(producer),
+            Some(producer) => self.pool.abandon(producer),
+            None => {}
         }
     }
 }

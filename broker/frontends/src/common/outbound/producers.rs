@@ -1,12 +1,17 @@
-//! The pool of producer names. A queue remembers each name for a week, so connections reuse them:
-//! their number is bounded by the peak of publishing connections, not by the connection rate.
+//! The pool of this broker's own producers. Connections reuse them, so their number is bounded by
+//! the peak of publishing connections, not by the connection rate.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::collections::VecDeque;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use bellwether_protocol::ids::{QueueId, Seq};
+use bellwether_protocol::ids::Seq;
 use bellwether_protocol::names::ProducerName;
-use bellwether_shard::names::amqp_producer::amqp_producer;
-use uuid::Uuid;
+use bellwether_queue::OwnProducer;
+use bellwether_shard::retry_floors::{Generation, RetryFloors};
+
+/// An abandoned producer is reused after this many others, so that the names never run out.
+const ABANDONED_MAX: usize = 16_384;
 
 /// A producer name and its next sequence number.
 #[derive(Debug)]
@@ -15,29 +20,58 @@ pub struct Producer {
     pub next: Seq,
 }
 
-/// The producers that no connection is using: those of clients' messages, and those of dead
-/// letters. Each list is bounded by the connection limit.
 #[derive(Debug, Default)]
-pub struct ProducerPool([Mutex<Vec<Producer>>; 2]);
+pub struct ProducerPool {
+    floors: Arc<RetryFloors>,
+    created: AtomicU64,
+    /// Those of clients' messages, and those of dead letters.
+    unused: [Mutex<Unused>; 2],
+}
+
+/// The producers that no connection is using.
+#[derive(Debug, Default)]
+struct Unused {
+    /// Bounded by the connection limit.
+    idle: Vec<Producer>,
+    abandoned: VecDeque<Producer>,
+}
 
 impl ProducerPool {
+    pub fn new(floors: Arc<RetryFloors>) -> ProducerPool {
+        ProducerPool { floors, created: AtomicU64::new(0), unused: Default::default() }
+    }
+
+    /// The generation for new batches.
+    pub fn generation(&self) -> Arc<Generation> {
+        self.floors.generation()
+    }
+
     /// Takes an idle producer, or creates one. A queue recognizes dead letters by their producer.
-    pub fn take(&self, of_dead_letters: bool) -> Producer {
-        self.idle(of_dead_letters).pop().unwrap_or_else(|| {
-            let name = match of_dead_letters {
-                true => ProducerName::of_dead_letters(QueueId(Uuid::new_v4())),
-                false => amqp_producer(),
-            };
-            Producer { name, next: Seq(1) }
+    pub fn take(&self, sends_dead_letters: bool) -> Producer {
+        let idle = self.unused(sends_dead_letters).idle.pop();
+        idle.unwrap_or_else(|| {
+            let slot = self.created.fetch_add(1, Ordering::Relaxed);
+            let own = OwnProducer { process: self.floors.process(), slot, sends_dead_letters };
+            Producer { name: own.name(), next: Seq(1) }
         })
     }
 
     /// Returns a producer that has nothing unconfirmed.
     pub fn release(&self, producer: Producer) {
-        self.idle(producer.name.is_of_dead_letters()).push(producer);
+        self.unused(producer.name.is_of_dead_letters()).idle.push(producer);
     }
 
-    fn idle(&self, of_dead_letters: bool) -> MutexGuard<'_, Vec<Producer>> {
-        self.0[usize::from(of_dead_letters)].lock().unwrap_or_else(PoisonError::into_inner)
+    /// Returns a producer whose attempts may be in flight. If the next user's messages overtook
+    /// them, they would be dropped as duplicates.
+    pub fn abandon(&self, producer: Producer) {
+        let Unused { idle, abandoned } = &mut *self.unused(producer.name.is_of_dead_letters());
+        abandoned.push_back(producer);
+        if abandoned.len() > ABANDONED_MAX {
+            idle.extend(abandoned.pop_front());
+        }
+    }
+
+    fn unused(&self, of_dead_letters: bool) -> MutexGuard<'_, Unused> {
+        self.unused[usize::from(of_dead_letters)].lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

@@ -3,11 +3,12 @@
 use std::cell::{Cell, RefCell};
 use std::time::Duration;
 
-use bellwether_log::{Enqueue, ProducerSequence, Record};
+use bellwether_log::{Enqueue, ForgetProducers, ProducerSequence, Record};
 use bellwether_protocol::error::Outcome;
 use bellwether_protocol::ids::{BrokerId, BrokerLife, Epoch, Incarnation};
 use bellwether_protocol::names::{ExchangeName, RoutingKey};
 use bellwether_queue::{Admission, Queue};
+use bellwether_shard::retry_floors::RetryFloors;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 
@@ -53,6 +54,18 @@ impl Leaders for Cluster {
 }
 
 impl Cluster {
+    /// Makes every queue forget as much as the floors allow.
+    fn forget_producers(&mut self, floors: &RetryFloors) {
+        for _ in 0..2 {
+            floors.advance(Instant::now(), Some(&[]));
+        }
+        for (id, (queue, _)) in &mut self.queues {
+            let which =
+                ForgetProducers { floors: floors.known().unwrap().of(*id), ..Default::default() };
+            queue.apply(queue.applied(), &Record::ForgetProducers(which), &mut Vec::new()).unwrap();
+        }
+    }
+
     fn store(&mut self, attempt: &Dispatch) -> Result<(), ErrorBody> {
         let (queue, bodies) = self.queues.entry(attempt.queue).or_default();
         let Dispatch { previous, chained, first, resent, .. } = *attempt;
@@ -120,7 +133,9 @@ fn every_queue_stores_each_message_once_and_in_order_whatever_fails() {
     const ROUTES: [&[u128]; 3] = [&[1], &[2], &[1, 2]];
     for seed in 0..200 {
         let mut random = StdRng::seed_from_u64(seed);
-        let (mut outbound, mut cluster) = (Outbound::new(Arc::default()), Cluster::default());
+        let floors = Arc::new(RetryFloors::default());
+        let mut outbound = Outbound::new(Arc::new(ProducerPool::new(floors.clone())));
+        let mut cluster = Cluster::default();
         let (mut now, mut sent, mut confirmed) = (Instant::now(), Vec::new(), 0);
         for round in 0.. {
             if confirmed == 100 {
@@ -146,6 +161,9 @@ fn every_queue_stores_each_message_once_and_in_order_whatever_fails() {
                     _ => cluster.store(&attempt),
                 };
                 outbound.handle_outcome(now, (attempt.token, result), &cluster);
+            }
+            if seed % 2 == 0 {
+                cluster.forget_producers(&floors);
             }
             if random.random_ratio(1, 10) {
                 cluster.epoch.set(cluster.epoch.get() + 1);
@@ -303,4 +321,30 @@ fn a_link_waits_for_a_stopped_queue_and_says_why() {
     outbound.handle_outcome(now, (token, Ok(())), &cluster);
     assert_eq!(finished(&mut outbound), [(1, true)]);
     assert!(!outbound.is_out_of_space());
+}
+
+#[test]
+fn a_producer_is_forgotten_only_after_its_confirm_and_a_late_attempt_is_not_stored() {
+    let floors = Arc::new(RetryFloors::default());
+    let mut outbound = Outbound::new(Arc::new(ProducerPool::new(floors.clone())));
+    let (mut cluster, now) = (Cluster::default(), Instant::now());
+    // The second round shows that a forgotten connection can go on publishing.
+    for body in [1, 2] {
+        publish(&mut outbound, now, body, &[1]);
+        let [late, unanswered, retry] = [1, 2, 3].map(|epoch| {
+            cluster.epoch.set(epoch);
+            outbound.recheck_leaders();
+            outbound.dispatch(now, &cluster);
+            cluster.in_flight.take().remove(0)
+        });
+        cluster.store(&unanswered).unwrap();
+        cluster.forget_producers(&floors);
+        let result = cluster.store(&retry);
+        outbound.handle_outcome(now, (retry.token, result), &cluster);
+        assert_eq!(finished(&mut outbound), [(body.into(), true)]);
+        cluster.forget_producers(&floors);
+        assert_eq!(cluster.queues[&queue(1)].0.producers(), 0);
+        assert_eq!(cluster.store(&late).unwrap_err().code, ErrorCode::ProducerForgotten);
+    }
+    assert_eq!(cluster.queues[&queue(1)].1, [1, 2]);
 }

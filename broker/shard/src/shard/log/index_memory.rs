@@ -30,6 +30,8 @@ const RESERVED_MESSAGES: u64 = 100;
 /// What one replica has charged to the pool.
 pub(super) struct IndexMemory {
     charge: MemoryCharge,
+    /// The producer table has its own pool, because consumers cannot free it.
+    producers: MemoryCharge,
     /// The end and the estimate of each admitted record that is not applied yet. Publish credit
     /// bounds their number.
     admitted: VecDeque<(Offset, u64)>,
@@ -44,6 +46,7 @@ impl IndexMemory {
         metrics.memory.replicas.add(1);
         IndexMemory {
             charge: MemoryCharge::new(metrics, Pool::Queues, 0),
+            producers: MemoryCharge::new(metrics, Pool::Producers, 0),
             admitted: VecDeque::new(),
             admitted_bytes: 0,
             is_overrun: false,
@@ -121,6 +124,7 @@ impl ReplicatedLog {
         }
         let indexed = ctx.logs.index_bytes(self.id) + self.machine.index_bytes();
         memory.charge.set(indexed + memory.admitted_bytes);
+        memory.producers.set(self.machine.producer_bytes());
     }
 
     /// The stored messages, with each unapplied offset counted as one.

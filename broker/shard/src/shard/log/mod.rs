@@ -21,6 +21,7 @@ mod import;
 mod index_memory;
 mod isolation;
 mod link_publish;
+mod producers;
 mod publish;
 mod reindex;
 mod snapshot;

@@ -39,6 +39,8 @@ pub(crate) struct Term {
     lease: Lease,
     /// The end of the last record that dead-letters messages.
     pub(super) dead_letters_end: Offset,
+    /// The end of the last `ForgetProducers` record.
+    pub(super) forget_end: Offset,
     pub(super) takeover: Option<Takeover>,
     pub(super) waits: CommitWaits,
     pub(super) held_publishes: HeldPublishes,
@@ -153,6 +155,7 @@ impl ReplicatedLog {
             deliver_from: ctx.now,
             takeover: None,
             lease: Lease::default(),
+            forget_end: Offset(0),
             dead_letters_end: Offset(0),
             waits: CommitWaits::default(),
             held_publishes: HeldPublishes::default(),

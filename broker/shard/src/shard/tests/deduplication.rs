@@ -3,10 +3,12 @@
 use bellwether_protocol::ids::Seq;
 use bellwether_protocol::message::MessageBlock;
 use bellwether_protocol::names::{ExchangeName, ProducerName, RoutingKey};
+use bellwether_queue::OwnProducer;
 use bytes::Bytes;
 
 use super::super::input::{PublishOrigin, QueuePublish};
 use super::*;
+use crate::telemetry::memory::{MemoryCharge, Pool, PoolLimits};
 
 /// A producer that records publish outcomes by token.
 #[derive(Default)]
@@ -62,6 +64,35 @@ impl World {
         let mut heard = heard.0.lock().unwrap();
         assert_eq!(heard.len(), 1, "expected exactly one outcome");
         heard.pop().unwrap().1
+    }
+
+    /// A leader that has stored one message from each of 20 producers.
+    async fn with_producers(name: impl Fn(u64, u64) -> ProducerName) -> World {
+        let mut world = World::new();
+        world.reads(state(Some(1), &[1]), 0);
+        world.serves().await;
+        world.finish_takeover();
+        let process = world.shard.context.environment.retry_floors.process();
+        for slot in 0..20 {
+            world
+                .outcome_of(1, 1, false, |it| it.producer = Some(name(process, slot)))
+                .await
+                .unwrap();
+        }
+        world
+    }
+
+    /// Lets the leader review its producers, and returns how many it keeps.
+    async fn reviews_producers(&mut self, peers: Option<&[BrokerId]>) -> usize {
+        for _ in 0..2 {
+            self.shard.context.environment.retry_floors.advance(Instant::now(), peers);
+        }
+        self.shard.indexes_counted = None;
+        self.shard.tick(false);
+        self.shard.end_turn();
+        let end = self.shard.context.logs.end(QUEUE);
+        self.until(|world| world.shard.queues[&QUEUE].log().machine().applied() >= end).await;
+        self.log_mut().machine().producers()
     }
 
     fn stored(&self) -> u64 {
@@ -153,4 +184,36 @@ async fn a_recent_resend_of_a_new_producer_is_stored_by_a_queue_that_has_forgott
         world.outcome_of(1, 1, false, of("new", true, Some(2_000))).await.unwrap();
     }
     assert_eq!(world.stored(), 4);
+}
+
+#[tokio::test]
+async fn finished_producers_free_their_memory_once_every_broker_can_read_the_record() {
+    let own = |process, slot| OwnProducer { process, slot, sends_dead_letters: false }.name();
+    let mut world = World::with_producers(own).await;
+    let metrics = world.shard.context.environment.metrics.clone();
+    assert_eq!(world.reviews_producers(None).await, 20);
+    assert!(metrics.memory.held(Pool::Producers).get() > 4_000);
+    assert_eq!(world.reviews_producers(Some(&[])).await, 0);
+    assert_eq!(metrics.memory.held(Pool::Producers).get(), 0);
+}
+
+#[tokio::test]
+async fn clients_are_evicted_only_from_a_full_pool_and_their_resends_are_not_stored() {
+    let name = |slot| ProducerName::new(format!("client-{slot}")).unwrap();
+    let mut world = World::with_producers(|_, slot| name(slot)).await;
+    let metrics = world.shard.context.environment.metrics.clone();
+    metrics.memory.set_limits(PoolLimits::split(100 << 20, 1 << 20, 1 << 20));
+    world.log_mut().skip_time(60_000);
+    let others = MemoryCharge::new(&metrics, Pool::Producers, 20 << 20);
+    assert_eq!(world.reviews_producers(Some(&[])).await, 20, "it is within its share");
+    drop(others);
+    metrics.memory.replicas.add(10_000);
+    assert_eq!(world.reviews_producers(Some(&[])).await, 20, "the pool has space");
+    let _others = MemoryCharge::new(&metrics, Pool::Producers, 20 << 20);
+    assert_eq!(world.reviews_producers(Some(&[])).await, 16);
+    let resend = |publish: &mut QueuePublish| {
+        (publish.producer, publish.resent, publish.age_ms) = (Some(name(0)), true, Some(60_000));
+    };
+    let refused = world.outcome_of(1, 1, false, resend).await.unwrap_err();
+    assert_eq!((refused.code, world.stored()), (ErrorCode::ProducerForgotten, 20));
 }

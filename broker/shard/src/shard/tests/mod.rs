@@ -275,6 +275,7 @@ impl World {
             started: Instant::now(),
             clock_and_ids: clock.clone(),
             cluster_time: Arc::new(time),
+            retry_floors: Arc::default(),
             peers: sent.clone(),
             dead_letters: mail.clone(),
             leases: Arc::new(Leases::new(metrics.clone())),

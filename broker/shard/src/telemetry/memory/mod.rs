@@ -92,6 +92,8 @@ pools! {
     Handshakes "handshakes";
     /// The indexes of each queue's messages: their locations on disk, times, groups and counts.
     Queues "queue_indexes";
+    /// The producers that each queue remembers for deduplication.
+    Producers "producer_tables";
     /// MQTT sessions, retained messages, and the messages that wait for topic subscribers.
     Topics "topics";
 }
@@ -123,7 +125,7 @@ impl PoolLimits {
             Pool::Requests => percent(2),
             // A TLS handshake takes 48 KiB, so over 100 fit even at the minimum limit.
             Pool::Handshakes => percent(8),
-            Pool::Connections => percent(20),
+            Pool::Connections | Pool::Producers => percent(20),
             // Two maximum-size frames must fit, or the largest message could never be received
             // alongside another. Frames arrive within milliseconds, so a much larger pool would
             // serve only stalled ones.
@@ -211,7 +213,11 @@ impl Memory {
     /// Re-evaluates the memory alarm, with hysteresis. Returns the new state if it changed.
     pub fn update_alarm(&self) -> Option<bool> {
         let limit = self.total_limit()?;
-        let total = self.total();
+        // Withholding credit frees no producer. Tables that only another broker can shrink would
+        // block publishes for good if they counted beyond their share.
+        let producers = self.held(Pool::Producers).get();
+        let excess = producers.saturating_sub(self.limit_of(Pool::Producers)?);
+        let total = self.total().saturating_sub(excess);
         let was = self.is_above_limit();
         let is = match was {
             false => total >= limit / 100 * STOP_PERCENT || self.peer_pool_is_full(),
@@ -311,6 +317,15 @@ mod tests {
         assert_eq!(metrics.memory.update_alarm(), Some(true));
         held.set(99 * MIB);
         assert_eq!(metrics.memory.update_alarm(), Some(false));
+    }
+
+    #[test]
+    fn producer_tables_count_toward_the_alarm_but_cannot_raise_it_alone() {
+        let metrics = limited(1000 * MIB);
+        let _tables = MemoryCharge::new(&metrics, Pool::Producers, 2000 * MIB);
+        assert_eq!(metrics.memory.update_alarm(), None);
+        let _others = MemoryCharge::new(&metrics, Pool::Outboxes, 800 * MIB);
+        assert_eq!(metrics.memory.update_alarm(), Some(true));
     }
 
     #[test]
