@@ -128,7 +128,9 @@ impl TryFrom<UserJson> for UserRecord {
                 write,
                 read,
             });
-            entry_fields.insert(grant.clone(), unknown);
+            if !unknown.is_empty() {
+                entry_fields.insert(grant.clone(), unknown);
+            }
             grants.insert(host, grant);
         }
         let mut topics = BTreeMap::new();

@@ -109,7 +109,10 @@ impl Declarations {
         dry_run: bool,
         deadline: Instant,
     ) -> Result<(), ErrorBody> {
-        if is_extended(write) || change.has_extended_pattern() {
+        // Such a grant answers the question without parsing all the others.
+        let is_from_rabbitmq =
+            matches!(change, UserChange::Grant(grant) if grant.rabbitmq.is_some());
+        if is_from_rabbitmq || is_extended(write) || change.has_extended_pattern() {
             let what = "users with RabbitMQ's password hashes, tags or patterns";
             self.allow_rabbitmq_metadata(what, dry_run, deadline).await?;
         }
