@@ -50,12 +50,25 @@ impl Client {
     /// # Errors
     /// Returns [`ManageError`].
     pub async fn accounts(&self, secrets: bool) -> Result<Vec<Account>, ManageError> {
+        self.accounts_if_supported(secrets).await?.ok_or_else(too_old)
+    }
+
+    /// Reads all pages of accounts. `None` if the broker is too old.
+    pub(crate) async fn accounts_if_supported(
+        &self,
+        secrets: bool,
+    ) -> Result<Option<Vec<Account>>, CallError> {
         let mut all: Vec<Account> = Vec::new();
         loop {
             let after = all.last().map(|account| account.user.clone());
-            let page = self.account_page(AccountRequest::ListAccounts { after, secrets }).await?;
+            let request = Request::Accounts(AccountRequest::ListAccounts { after, secrets });
+            let page = match self.call_if_supported(request).await? {
+                Some(Response::Accounts(AccountResponse::Accounts(page))) => page,
+                Some(other) => return Err(unexpected(&other)),
+                None => return Ok(None),
+            };
             if page.is_empty() {
-                return Ok(all);
+                return Ok(Some(all));
             }
             all.extend(page);
         }
@@ -201,11 +214,14 @@ impl Client {
         match self.call_if_supported(Request::Accounts(request)).await? {
             Some(Response::Accounts(response)) => Ok(response),
             Some(other) => Err(unexpected(&other).into()),
-            None => Err(ManageError::Unsupported {
-                message: "the broker is too old for this request; upgrade all brokers".to_owned(),
-            }),
+            None => Err(too_old()),
         }
     }
+}
+
+fn too_old() -> ManageError {
+    let message = "the broker is too old for this request; upgrade all brokers".to_owned();
+    ManageError::Unsupported { message }
 }
 
 pub(crate) fn unexpected_account(response: AccountResponse) -> ManageError {

@@ -100,6 +100,7 @@ pub use bellwether_protocol::client::{
     CursorSummary, RetainedMessage, ScheduledMessage, ScheduledPage, SessionSummary, StreamReport,
     TopicPage, TopicQuery, TopicTotals,
 };
+pub use bellwether_protocol::client::{ExchangeDetails, TopologyQuery};
 pub use bellwether_protocol::error::BrokerAddress;
 pub use bellwether_protocol::groups::{GroupBy, InvalidGroupBy};
 pub use bellwether_protocol::headers::{HeaderValue, Headers};

@@ -1,12 +1,13 @@
-//! Lists exchanges and bindings. Falls back to the legacy requests for an older broker. Their
-//! results are complete, because newer features are unavailable while such a broker is in the
-//! cluster.
+//! Lists exchanges and bindings, page by page. Falls back to the unpaged requests for an older
+//! broker. Their results are complete, because newer features are unavailable while such a broker
+//! is in the cluster.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 
+use bellwether_protocol::client::stats::Page;
 use bellwether_protocol::client::{
-    Binding, Destination, ExchangeKind, ExchangeOptions, ExchangeSummary, QueueBinding, Request,
-    Response,
+    Binding, Destination, ExchangeDetails, ExchangeKind, ExchangeOptions, ExchangeSummary,
+    QueueBinding, Request, Response, Scanned, TopologyQuery,
 };
 use bellwether_protocol::error::ErrorCode;
 use bellwether_protocol::names::{ExchangeName, QueueName};
@@ -20,11 +21,57 @@ impl Client {
     /// # Errors
     /// Returns [`QueryError`].
     pub async fn exchanges(&self) -> Result<Vec<ExchangeSummary>, QueryError> {
+        if let Some(page) = self.exchange_page(&TopologyQuery::default()).await? {
+            return Ok(page.items.into_iter().map(|one| one.summary).collect());
+        }
         match self.call_if_supported(Request::DescribeExchanges).await? {
             Some(Response::ExchangeSummaries(exchanges)) => Ok(exchanges),
             Some(other) => Err(unexpected(&other).into()),
             None => self.legacy_exchanges().await,
         }
+    }
+
+    /// Lists all exchanges with their declarations, sorted by name, or `only` one if it exists.
+    ///
+    /// # Errors
+    /// Returns [`QueryError`].
+    pub async fn exchange_details(
+        &self,
+        only: Option<&ExchangeName>,
+    ) -> Result<Vec<ExchangeDetails>, QueryError> {
+        let mut query = TopologyQuery::default();
+        query.exchange = only.cloned();
+        if let Some(page) = self.exchange_page(&query).await? {
+            return Ok(page.items);
+        }
+        let mut exchanges = self.exchanges().await?;
+        exchanges.retain(|one| only.is_none_or(|name| one.name == *name));
+        let mut declarations = match self.amqp_exchange_declarations().await {
+            // A user without a tag gets no declarations, as in a page.
+            Err(QueryError::Refused { code: ErrorCode::AccessRefused, .. }) => BTreeMap::new(),
+            listed => listed?,
+        };
+        let details = exchanges.into_iter().map(|one| {
+            let declaration = declarations.remove(&one.name);
+            ExchangeDetails::new(one, declaration)
+        });
+        Ok(details.collect())
+    }
+
+    /// The exchanges that `query` selects, sorted by name. `None` if the broker is too old to page.
+    ///
+    /// # Errors
+    /// Returns [`QueryError`], with [`ErrorCode::InvalidOption`] for an invalid filter.
+    pub async fn exchange_page(
+        &self,
+        query: &TopologyQuery,
+    ) -> Result<Option<Page<ExchangeDetails>>, QueryError> {
+        let request = |query, after| Request::ScanExchanges { query, after };
+        self.scan(query, request, |response| match response {
+            Response::ScannedExchanges(run) => Ok(*run),
+            other => Err(unexpected(&other).into()),
+        })
+        .await
     }
 
     /// Lists all bindings in the virtual host, or only those of `queue`.
@@ -41,6 +88,74 @@ impl Client {
     /// # Errors
     /// Returns [`QueryError`].
     pub async fn bindings_to(
+        &self,
+        destination: Option<Destination>,
+    ) -> Result<Vec<Binding>, QueryError> {
+        self.bindings_between(None, destination).await
+    }
+
+    /// Lists the bindings from `source` to `destination`, in sorted order. `None` stands for any.
+    ///
+    /// # Errors
+    /// Returns [`QueryError`].
+    pub async fn bindings_between(
+        &self,
+        source: Option<ExchangeName>,
+        destination: Option<Destination>,
+    ) -> Result<Vec<Binding>, QueryError> {
+        let mut query = TopologyQuery::default();
+        (query.exchange, query.destination) = (source, destination);
+        if let Some(page) = self.binding_page(&query).await? {
+            return Ok(page.items);
+        }
+        let mut bindings = self.unpaged_bindings(query.destination).await?;
+        bindings.retain(|one| query.exchange.as_ref().is_none_or(|name| one.exchange == *name));
+        Ok(bindings)
+    }
+
+    /// The bindings that `query` selects, in sorted order. `None` if the broker is too old to page.
+    ///
+    /// # Errors
+    /// Returns [`QueryError`], with [`ErrorCode::InvalidOption`] for an invalid filter.
+    pub async fn binding_page(
+        &self,
+        query: &TopologyQuery,
+    ) -> Result<Option<Page<Binding>>, QueryError> {
+        let request =
+            |query, after: Option<_>| Request::ScanBindings { query, after: after.map(Box::new) };
+        self.scan(query, request, |response| match response {
+            Response::ScannedBindings(run) => Ok(*run),
+            other => Err(unexpected(&other).into()),
+        })
+        .await
+    }
+
+    /// Joins all runs of a listing. Those after the last wanted row add only their counts.
+    async fn scan<Row, Key>(
+        &self,
+        query: &TopologyQuery,
+        request: impl Fn(Box<TopologyQuery>, Option<Key>) -> Request,
+        run_of: impl Fn(Response) -> Result<Scanned<Row, Key>, QueryError>,
+    ) -> Result<Option<Page<Row>>, QueryError> {
+        let mut rest = Box::new(query.clone());
+        let mut all = Page::default();
+        let mut after = None;
+        while let Some(response) = self.call_if_supported(request(rest.clone(), after)).await? {
+            let (run, next) = run_of(response)?;
+            rest.offset = u64::from(rest.offset).saturating_sub(run.filtered) as u32;
+            rest.limit = rest.limit.map(|limit| limit.saturating_sub(run.items.len() as u32));
+            all.total += run.total;
+            all.filtered += run.filtered;
+            all.items.extend(run.items);
+            if next.is_none() {
+                return Ok(Some(all));
+            }
+            after = next;
+        }
+        Ok(None)
+    }
+
+    async fn unpaged_bindings(
         &self,
         destination: Option<Destination>,
     ) -> Result<Vec<Binding>, QueryError> {

@@ -1,6 +1,6 @@
 //! User management: accounts, passwords, tags and permissions.
 
-use bellwether_protocol::client::{Permissions, Request, Response, UserSummary, UserTag};
+use bellwether_protocol::client::{Account, Permissions, Request, Response, UserSummary, UserTag};
 use bellwether_protocol::names::{UserName, VirtualHost};
 use bellwether_protocol::scram::{Credentials, Password};
 
@@ -69,6 +69,10 @@ impl Client {
     /// # Errors
     /// Returns [`QueryError`].
     pub async fn credentials(&self) -> Result<Vec<(UserName, Credentials)>, QueryError> {
+        if let Some(accounts) = self.accounts_if_supported(true).await? {
+            let keys = |account: Account| Some((account.user, account.secret?.scram?));
+            return Ok(accounts.into_iter().filter_map(keys).collect());
+        }
         match self.call(Request::ListCredentials).await? {
             Response::Credentials(credentials) => Ok(credentials),
             other => Err(unexpected(&other).into()),
@@ -106,6 +110,9 @@ impl Client {
     /// # Errors
     /// Returns [`QueryError`].
     pub async fn users(&self) -> Result<Vec<UserSummary>, QueryError> {
+        if let Some(accounts) = self.accounts_if_supported(false).await? {
+            return Ok(accounts.into_iter().map(summary).collect());
+        }
         match self.call(Request::ListUsers).await? {
             Response::Users(users) => Ok(users),
             other => Err(unexpected(&other).into()),
@@ -140,4 +147,13 @@ async fn derive(password: &Password) -> Result<Credentials, UserError> {
     let derived =
         tokio::task::spawn_blocking(move || Credentials::derive(&password, rand::random()));
     derived.await.map_err(|error| CallError::Unknown(error.to_string()).into())
+}
+
+fn summary(Account { user, tags, grants, .. }: Account) -> UserSummary {
+    let has_tag = |tag: &UserTag| tags.iter().any(|name| name == tag.name());
+    UserSummary {
+        user,
+        tags: UserTag::ALL.into_iter().filter(has_tag).collect(),
+        permissions: grants.into_iter().map(|one| (one.virtual_host, one.permissions)).collect(),
+    }
 }

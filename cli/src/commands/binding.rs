@@ -1,6 +1,7 @@
 //! `bellwether binding`: lists the bindings of a virtual host.
 
-use bellwether_client::{Binding, Client, Destination, ExchangeName, QueueName};
+use bellwether_client::stats::NameFilter;
+use bellwether_client::{Binding, Client, Destination, ExchangeName, QueueName, TopologyQuery};
 use clap::{Args, Subcommand};
 
 use super::ClientArgs;
@@ -61,7 +62,7 @@ pub async fn run(args: BindingArgs) -> Result<(), Failure> {
 async fn select(client: &Client, args: ListArgs) -> Result<Vec<Binding>, Failure> {
     // A misspelled name must not look like an exchange or a queue without bindings.
     if let Some(name) = &args.exchange
-        && !client.exchanges().await?.iter().any(|one| one.name == *name)
+        && client.exchange_details(Some(name)).await?.is_empty()
     {
         return Err(Failure::NotDone(format!(
             "there is no exchange {name}; see `bellwether exchange list`"
@@ -70,12 +71,19 @@ async fn select(client: &Client, args: ListArgs) -> Result<Vec<Binding>, Failure
     if let Some(name) = &args.queue {
         client.queue_condition(name).await?;
     }
-    let mut bindings = client.bindings_to(args.queue.map(Destination::Queue)).await?;
-    let text = args.filter.unwrap_or_default().to_lowercase();
+    let mut query = TopologyQuery::default();
+    query.exchange = args.exchange;
+    query.destination = args.queue.map(Destination::Queue);
+    query.name = NameFilter::containing(args.filter.unwrap_or_default());
+    if let Some(page) = client.binding_page(&query).await? {
+        return Ok(page.items);
+    }
+    // An older broker cannot filter.
+    let mut bindings = client.bindings_between(query.exchange, query.destination).await?;
+    let text = query.name.text.to_lowercase();
     bindings.retain(|one| {
         let names = [one.exchange.as_str(), one.destination.name(), one.routing_key.as_str()];
-        args.exchange.as_ref().is_none_or(|name| one.exchange == *name)
-            && names.iter().any(|name| name.to_lowercase().contains(&text))
+        names.iter().any(|name| name.to_lowercase().contains(&text))
     });
     Ok(bindings)
 }

@@ -1,10 +1,8 @@
 //! `bellwether exchange`: declares, deletes, lists, describes and binds exchanges.
 
-use std::collections::BTreeMap;
-
 use bellwether_client::{
-    Binding, Client, Destination, ErrorCode, ExchangeKind, ExchangeName, ExchangeOptions,
-    QueryError, RoutingKey,
+    Binding, Client, Destination, ExchangeDetails, ExchangeKind, ExchangeName, ExchangeOptions,
+    RoutingKey,
 };
 use bellwether_definitions::Exchange;
 use bellwether_protocol::delayed_exchange::{DELAYED_TYPE, DELAYED_TYPE_ARGUMENT};
@@ -177,7 +175,7 @@ pub async fn run(args: ExchangeArgs) -> Result<(), Failure> {
                 false => print_line(&format!("exchange {name} is deleted")),
             }
         }
-        ExchangeCommand::List => list(&load(&client).await?, json),
+        ExchangeCommand::List => list(&load(&client, None).await?, json),
         ExchangeCommand::Describe { name } => describe(&client, &name, json).await,
         ExchangeCommand::Bind(bind) => {
             let binding = bind.binding()?;
@@ -265,15 +263,11 @@ async fn declare(client: &Client, args: DeclareArgs, json: bool) -> Result<(), F
     }
 }
 
-async fn load(client: &Client) -> Result<Vec<Listed>, Failure> {
-    let exchanges = client.exchanges().await?;
-    let declarations = match client.amqp_exchange_declarations().await {
-        // A user without a tag sees a hash or delayed exchange as the native kind that stores it.
-        Err(QueryError::Refused { code: ErrorCode::AccessRefused, .. }) => BTreeMap::new(),
-        listed => listed?,
-    };
-    let listed = exchanges.into_iter().map(|one| Listed {
-        exchange: Exchange::existing(one.name.clone(), one.in_force(), declarations.get(&one.name)),
+/// A user without a tag sees a hash or delayed exchange as the native kind that stores it.
+async fn load(client: &Client, only: Option<&ExchangeName>) -> Result<Vec<Listed>, Failure> {
+    let exchanges = client.exchange_details(only).await?.into_iter();
+    let listed = exchanges.map(|ExchangeDetails { summary: one, amqp, .. }| Listed {
+        exchange: Exchange::existing(one.name.clone(), one.in_force(), amqp.as_ref()),
         bindings: one.bindings,
         policy: one.policy.map(|name| name.to_string()),
     });
@@ -349,20 +343,17 @@ fn list(exchanges: &[Listed], json: bool) -> Result<(), Failure> {
 }
 
 async fn describe(client: &Client, name: &ExchangeName, json: bool) -> Result<(), Failure> {
-    let found = load(client).await?.into_iter().find(|one| one.exchange.name == *name);
-    let Some(found) = found else {
+    let Some(found) = load(client, Some(name)).await?.pop() else {
         return Err(Failure::NotDone(format!(
             "there is no exchange {name}; see `bellwether exchange list`"
         )));
     };
-    let bindings = client.bindings(None).await?;
-    let from: Vec<&Binding> = bindings.iter().filter(|one| one.exchange == *name).collect();
-    let itself = Destination::Exchange(name.clone());
-    let to: Vec<&Binding> = bindings.iter().filter(|one| one.destination == itself).collect();
+    let from = client.bindings_between(Some(name.clone()), None).await?;
+    let to = client.bindings_to(Some(Destination::Exchange(name.clone()))).await?;
     if json {
         let mut value = options_json(&found.exchange);
-        value["bindings"] = from.iter().map(|one| binding_json(one)).collect();
-        value["bound_to"] = to.iter().map(|one| binding_json(one)).collect();
+        value["bindings"] = from.iter().map(binding_json).collect();
+        value["bound_to"] = to.iter().map(binding_json).collect();
         return print_json(&value);
     }
     let mut rows = Table::plain();
@@ -371,10 +362,10 @@ async fn describe(client: &Client, name: &ExchangeName, json: bool) -> Result<()
     if let Some(policy) = &found.policy {
         rows.add_row(["policy", policy.as_str()]);
     }
-    for one in from {
+    for one in &from {
         rows.add_row(["routes to", &format!("{}{}", one.destination, binding_criteria(one))]);
     }
-    for one in to {
+    for one in &to {
         rows.add_row(["bound to", &format!("exchange {}{}", one.exchange, binding_criteria(one))]);
     }
     print_table(&rows)

@@ -121,6 +121,10 @@ async fn listing_exchanges_and_bindings_falls_back_to_the_requests_of_an_older_b
     for queue in [None, Some("orders")] {
         assert_eq!(client.bindings(queue).await.unwrap(), std::slice::from_ref(&binding));
     }
+    let details = client.exchange_details(Some(&events)).await.unwrap();
+    assert_eq!(details.iter().map(|one| &one.summary.name).collect::<Vec<_>>(), [&events]);
+    assert_eq!(client.bindings_between(Some(events.clone()), None).await.unwrap(), [binding]);
+    assert_eq!(client.bindings_between(Some("other".parse().unwrap()), None).await.unwrap(), []);
     let to_exchange = Some(Destination::Exchange(events));
     assert_eq!(client.bindings_to(to_exchange).await.unwrap(), []);
     drop(client);

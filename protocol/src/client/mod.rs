@@ -28,6 +28,7 @@ mod response_codec;
 mod salvage;
 mod sessions;
 pub mod stats;
+mod topology;
 mod wire;
 
 pub use account_requests::{AccountRequest, AccountResponse, Put};
@@ -89,6 +90,7 @@ pub use sessions::{
     RetainedMessage, SessionSummary, SessionsRequest, SessionsResponse, SnapshotPart, TopicPage,
     TopicQuery, TopicTotals,
 };
+pub use topology::{ExchangeDetails, Scanned, TopologyQuery};
 pub use wire::{CLAIM_MESSAGES_MAX, SETTLE_RANGES_MAX};
 
 /// The standard name for [`Attention`]. Both names refer to the same type.

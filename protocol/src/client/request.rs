@@ -83,6 +83,20 @@ pub enum Request {
         /// Only bindings to this destination.
         destination: Option<Destination>,
     },
+    /// Examines the next run of bindings, in sorted order.
+    ScanBindings {
+        /// The rows to return. The offset counts from `after`.
+        query: Box<super::TopologyQuery>,
+        /// The key of the previous response.
+        after: Option<Box<Binding>>,
+    },
+    /// Examines the next run of exchanges, by name.
+    ScanExchanges {
+        /// The rows to return. The offset counts from `after`.
+        query: Box<super::TopologyQuery>,
+        /// The key of the previous response.
+        after: Option<ExchangeName>,
+    },
     /// Returns the brokers and a summary of queue health.
     ClusterStatus,
     /// Sets or clears a broker's drain mode. Succeeds once the mode is stored; the moves happen

@@ -12,6 +12,7 @@ use super::relay_codec::{put_relay_request, take_relay_request};
 use super::salvage::{READ_REMNANT, SALVAGE};
 use super::sessions::SESSIONS;
 use super::stats::{put_stats_request, take_stats_request};
+use super::topology::{SCAN_BINDINGS, SCAN_EXCHANGES};
 use super::wire::{check_ranges, unknown};
 use super::{
     AttachConsumerWith, Binding, Claim, ConsumerHistory, ConsumerTerms, DeadLetters, Drain,
@@ -122,6 +123,12 @@ impl Wire for Request {
             Request::Bind(binding) => put_binding(out, (kind::BIND, kind::BIND_WITH), binding),
             Request::Unbind(binding) => {
                 put_binding(out, (kind::UNBIND, kind::UNBIND_WITH), binding);
+            }
+            Request::ScanBindings { query, after } => {
+                put_variant(out, SCAN_BINDINGS, &[query, after])
+            }
+            Request::ScanExchanges { query, after } => {
+                put_variant(out, SCAN_EXCHANGES, &[query, after])
             }
             Request::ListAllBindings { destination } => {
                 put_variant(out, kind::LIST_ALL_BINDINGS, &[destination]);
@@ -263,6 +270,14 @@ impl Wire for Request {
             kind @ (66 | 90..=95 | 107 | 109 | 111 | 122..=124) => {
                 Request::Relay(take_relay_request(&mut items, kind)?)
             }
+            SCAN_BINDINGS => Request::ScanBindings {
+                query: items.next("ScanBindings.query")?,
+                after: items.next("ScanBindings.after")?,
+            },
+            SCAN_EXCHANGES => Request::ScanExchanges {
+                query: items.next("ScanExchanges.query")?,
+                after: items.next("ScanExchanges.after")?,
+            },
             SESSIONS => Request::Sessions(items.next("Sessions.operation")?),
             BACKUP => Request::Backup(Box::new(items.fields()?)),
             SALVAGE => Request::Salvage(Box::new(items.fields()?)),

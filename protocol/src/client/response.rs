@@ -47,6 +47,10 @@ pub enum Response {
     ExchangeSummaries(Vec<ExchangeSummary>),
     /// Bindings of every kind.
     AllBindings(Vec<Binding>),
+    /// One run of bindings.
+    ScannedBindings(Box<super::Scanned<Binding, Binding>>),
+    /// One run of exchanges.
+    ScannedExchanges(Box<super::Scanned<super::ExchangeDetails, ExchangeName>>),
     /// The cluster status.
     Cluster(ClusterStatus),
     /// A page of queues with their declared options, sorted by name. Continue after the last name

@@ -9,6 +9,7 @@ use super::balance::{BALANCE, PLACE_QUEUE, REPORT_LOAD};
 use super::salvage::{READ_REMNANT, SALVAGE};
 use super::sessions::SESSIONS;
 use super::stats::{put_stats_response, take_stats_response};
+use super::topology::{SCAN_BINDINGS, SCAN_EXCHANGES};
 use super::wire::unknown;
 use super::{
     AbsentBroker, BrokerStatus, ClusterStatus, ConsumerAttached, MoveProgress, Moved, PlannedMove,
@@ -149,6 +150,8 @@ impl Wire for Response {
             Response::ExchangeSummaries(exchanges) => {
                 put_variant(out, kind::EXCHANGE_SUMMARIES, &[exchanges]);
             }
+            Response::ScannedBindings(run) => put_variant(out, SCAN_BINDINGS, &[run]),
+            Response::ScannedExchanges(run) => put_variant(out, SCAN_EXCHANGES, &[run]),
             Response::AllBindings(bindings) => put_variant(out, kind::ALL_BINDINGS, &[bindings]),
             Response::Plan { moves, more } => put_variant(out, kind::PLAN, &[moves, more]),
             Response::Stuck(stuck) => put_struct_variant(out, kind::STUCK, stuck),
@@ -231,6 +234,8 @@ impl Wire for Response {
             kind::EXCHANGE_SUMMARIES => {
                 Response::ExchangeSummaries(items.next("ExchangeSummaries.exchanges")?)
             }
+            SCAN_BINDINGS => Response::ScannedBindings(items.next("ScannedBindings")?),
+            SCAN_EXCHANGES => Response::ScannedExchanges(items.next("ScannedExchanges")?),
             kind::ALL_BINDINGS => Response::AllBindings(items.next("AllBindings.bindings")?),
             kind::PLAN => {
                 Response::Plan { moves: items.next("Plan.moves")?, more: items.next("Plan.more")? }

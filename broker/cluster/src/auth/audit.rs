@@ -135,6 +135,8 @@ pub fn audit_event_for(request: &Request) -> Option<AuditEvent> {
         | Request::ListExchanges
         | Request::DescribeExchanges
         | Request::ListAllBindings { .. }
+        | Request::ScanBindings { .. }
+        | Request::ScanExchanges { .. }
         | Request::ListQueues { .. }
         | Request::DescribeQueue { .. }
         | Request::ListBindings { .. }

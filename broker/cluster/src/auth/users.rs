@@ -2,8 +2,8 @@
 
 use std::collections::HashMap;
 use std::net::IpAddr;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use bellwether_coordinator::users::{Pattern, UserRecord};
 use bellwether_protocol::client::{Account, Permissions, UserSummary, UserTag};
@@ -209,6 +209,8 @@ pub struct Users {
     /// Changes with every change to a user.
     pub version: u64,
     by_name: HashMap<UserName, Arc<User>>,
+    /// Sorted by the first listing, for all its pages.
+    sorted_names: OnceLock<Vec<UserName>>,
     decoys: [u8; 32],
     /// The deletions of virtual hosts. They change `version` too, so that connections notice them.
     pub deletions: Deletions,
@@ -219,7 +221,14 @@ pub struct Users {
 impl Users {
     #[must_use]
     pub fn new(version: u64, by_name: HashMap<UserName, Arc<User>>, decoys: [u8; 32]) -> Users {
-        Users { version, by_name, decoys, deletions: Deletions::default(), verified: None }
+        Users {
+            version,
+            by_name,
+            sorted_names: OnceLock::new(),
+            decoys,
+            deletions: Deletions::default(),
+            verified: None,
+        }
     }
 
     /// Adds the deletions, and the receiver of passwords from which to derive SCRAM keys.
@@ -286,6 +295,16 @@ impl Users {
     /// All user names, in no particular order.
     pub fn names(&self) -> impl Iterator<Item = &UserName> {
         self.by_name.keys()
+    }
+
+    /// The sorted user names that follow `after`.
+    pub fn names_after(&self, after: Option<&UserName>) -> &[UserName] {
+        let names = self.sorted_names.get_or_init(|| {
+            let mut names: Vec<UserName> = self.names().cloned().collect();
+            names.sort_unstable();
+            names
+        });
+        &names[names.partition_point(|name| Some(name) <= after)..]
     }
 
     /// The users with the administrator tag, in no particular order.

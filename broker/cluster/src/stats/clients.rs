@@ -59,10 +59,7 @@ impl Statistics {
             query.user = rights.user_name().cloned();
         }
         let brokers: Vec<BrokerId> = self.sources.catalog.members().into_keys().collect();
-        // The others do not sort, and an older one may not know the column.
-        let mut filters = query.clone();
-        filters.sort = ClientSort::default();
-        let answers = join_all(brokers.iter().map(|id| self.reports(*id, T::KIND, &filters))).await;
+        let answers = join_all(brokers.iter().map(|id| self.reports(*id, T::KIND, &query))).await;
         let mut reports = Vec::new();
         for (id, answer) in brokers.into_iter().zip(answers) {
             match answer {
@@ -71,8 +68,9 @@ impl Statistics {
             }
         }
         page.total = reports.iter().map(|report| report.total).sum();
+        let omitted: u64 = reports.iter().map(|report| report.omitted).sum();
         let mut rows = T::collect(reports);
-        page.filtered = rows.len() as u64;
+        page.filtered = rows.len() as u64 + omitted;
         sort(&mut rows, &query);
         page.items = window(rows, (query.offset, query.limit), |row| row);
         Ok(page)
@@ -118,9 +116,18 @@ impl Statistics {
         kind: ClientKind,
         query: &ClientQuery,
     ) -> Option<Vec<ClientReport>> {
+        let is_by_name = query.sort == ClientSort::Name && !query.descending;
+        let first_rows =
+            query.limit.filter(|_| is_by_name).map(|limit| limit.saturating_add(query.offset));
         let (mut reports, mut next) = (Vec::new(), Some(0));
         while let Some(from) = next.filter(|_| reports.len() < REPORTS_MAX) {
-            let request = ReportRequest::Clients { kind, query: query.clone(), from };
+            // The others do not sort, and an older one may not know the column.
+            let mut query = query.clone();
+            query.sort = ClientSort::default();
+            let request = match first_rows {
+                Some(rows) => ReportRequest::FirstClients { kind, query, from, rows },
+                None => ReportRequest::Clients { kind, query, from },
+            };
             let answer = self.ask(broker, StatsRequest::Report(request)).await?;
             let StatsResponse::ClientReport(report) = answer else { return None };
             next = report.next;

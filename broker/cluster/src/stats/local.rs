@@ -12,7 +12,6 @@ use bellwether_protocol::client::stats::{
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::QueueId;
 use bellwether_protocol::names::VirtualHost;
-use bellwether_shard::names::QueueKind;
 use bellwether_shard::shard::input::ShardInput;
 use bellwether_shard::shard::statistics::{LeaderSample, StatisticsQuery};
 use bellwether_shard::telemetry::metrics::process;
@@ -56,11 +55,19 @@ impl Statistics {
             StatsRequest::Report(ReportRequest::Broker) => {
                 StatsResponse::BrokerReport(Box::new(self.broker_report().await))
             }
+            StatsRequest::Report(ReportRequest::Queues(queues)) => {
+                StatsResponse::BrokerReport(Box::new(self.queues_report(&queues).await))
+            }
             StatsRequest::Report(ReportRequest::Queue(queue)) => {
                 StatsResponse::QueueReport(self.queue_report(queue).await?.map(Box::new))
             }
             StatsRequest::Report(ReportRequest::Clients { kind, query, from }) => {
-                StatsResponse::ClientReport(Box::new(self.client_report(kind, &query, from).await?))
+                let report = self.client_report(kind, &query, from, None).await?;
+                StatsResponse::ClientReport(Box::new(report))
+            }
+            StatsRequest::Report(ReportRequest::FirstClients { kind, query, from, rows }) => {
+                let report = self.client_report(kind, &query, from, Some(rows)).await?;
+                StatsResponse::ClientReport(Box::new(report))
             }
             StatsRequest::Report(ReportRequest::Links(ids)) => {
                 StatsResponse::LinkReport(self.sources.links.report(&ids))
@@ -136,6 +143,24 @@ impl Statistics {
         }
     }
 
+    /// The part of [`Statistics::broker_report`] that concerns `queues`.
+    async fn queues_report(&self, queues: &[QueueId]) -> BrokerReport {
+        let mut by_shard: BTreeMap<usize, Vec<QueueId>> = BTreeMap::new();
+        for queue in queues {
+            by_shard.entry(self.sources.shards.shard_of(*queue)).or_default().push(*queue);
+        }
+        let asked = by_shard.into_iter().map(|(shard, queues)| {
+            self.ask_shard(shard, |reply| StatisticsQuery::SomeQueues(queues, reply))
+        });
+        let samples: Vec<_> = join_all(asked).await.into_iter().flatten().flatten().collect();
+        let now = Instant::now();
+        self.read_heads(&samples).await;
+        let owners = self.sources.registry.owners_of(queues);
+        let tracker = self.tracker();
+        let queues = samples.iter().map(|one| (one.queue, tracker.activity(now, one))).collect();
+        BrokerReport { queues, owners, ..BrokerReport::default() }
+    }
+
     async fn queue_report(&self, queue: QueueId) -> Result<Option<QueueReport>, ErrorBody> {
         let shard = self.sources.shards.shard_of(queue);
         let answer = self.ask_shard(shard, |reply| StatisticsQuery::Queue(queue, reply)).await;
@@ -144,9 +169,7 @@ impl Statistics {
         };
         let now = Instant::now();
         self.read_heads(std::slice::from_ref(&sample)).await;
-        let owners =
-            QueueKind::of(queue).is_ephemeral().then(|| self.sources.registry.census().owners);
-        let owner = owners.into_iter().flatten().find(|(owned, ..)| *owned == queue);
+        let owner = self.sources.registry.owners_of(&[queue]).pop();
         let tracker = self.tracker();
         Ok(Some(QueueReport {
             activity: tracker.activity(now, &sample),

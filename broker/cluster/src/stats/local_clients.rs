@@ -3,9 +3,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use bellwether_protocol::client::stats::{
-    ClientKind, ClientQuery, ClientReport, ConnectionStats, ConsumerStats,
-};
+use bellwether_protocol::client::stats::{ClientKind, ClientQuery, ClientReport, ConsumerStats};
 use bellwether_protocol::error::ErrorBody;
 use bellwether_queue::ConsumerState;
 use bellwether_shard::shard::input::ConsumerKey;
@@ -13,6 +11,7 @@ use bellwether_shard::shard::statistics::StatisticsQuery;
 use rustc_hash::FxHashMap;
 use tokio::time::{Instant, timeout_at};
 
+use super::client_selection::{is_named, narrow, select};
 use super::filter::Matcher;
 use super::local::silent;
 use super::registry::{Entry, Inspection};
@@ -40,20 +39,33 @@ struct Builder<'a> {
 }
 
 impl Statistics {
-    /// Reports on the connections from id `from` on, until the report is full.
+    /// Reports on the connections from id `from` on, until the report is full. If only the
+    /// `first_rows` by name are needed, the connections of later rows are not woken.
     pub(super) async fn client_report(
         &self,
         kind: ClientKind,
         query: &ClientQuery,
         from: u64,
+        first_rows: Option<u32>,
     ) -> Result<ClientReport, ErrorBody> {
         let (matcher, (native, report)) = (Matcher::new(&query.name)?, Default::default());
         let mut builder = Builder { kind, query, matcher, native, report, bytes: 0 };
         if kind == ClientKind::Consumers {
             self.sample_consumers(&mut builder, from == 0).await?;
         }
-        let mut entries = self.sources.registry.entries(from);
-        entries.retain(|entry| is_selected(query, &entry.stats));
+        let mut selected = select(&self.sources.registry, kind, query);
+        // A name filter on consumers also searches their tags, which only the connections know.
+        let knows_rows =
+            kind != ClientKind::Consumers || query.queue.is_some() && query.name.text.is_empty();
+        if knows_rows {
+            let (unmatched, omitted) = narrow(&mut selected, &builder.matcher, first_rows);
+            if from == 0 {
+                builder.report.total = unmatched + omitted;
+                builder.report.omitted = omitted;
+            }
+        }
+        let mut entries: Vec<_> = selected.into_iter().map(|(entry, _)| entry).collect();
+        entries.retain(|entry| entry.id >= from);
         builder.report.next = entries.get(CONNECTIONS_MAX).map(|entry| entry.id);
         entries.truncate(CONNECTIONS_MAX);
         builder.inspect(&entries).await?;
@@ -65,7 +77,16 @@ impl Statistics {
         builder: &mut Builder<'_>,
         is_first: bool,
     ) -> Result<(), ErrorBody> {
-        for shard in self.ask_shards(StatisticsQuery::Consumers).await {
+        let named = builder.query.virtual_host.as_ref().zip(builder.query.queue.as_ref());
+        let queue = named.and_then(|(host, name)| self.sources.catalog.find_queue(host, name));
+        let shards = match queue.map(|definition| definition.queue) {
+            Some(id) => {
+                let query = |reply| StatisticsQuery::ConsumersOf(id, reply);
+                vec![self.ask_shard(self.sources.shards.shard_of(id), query).await]
+            }
+            None => self.ask_shards(StatisticsQuery::Consumers).await,
+        };
+        for shard in shards {
             for sample in shard.ok_or_else(|| silent("a shard"))? {
                 match sample.relayed_by {
                     None => _ = builder.native.insert(sample.key, sample.state),
@@ -116,9 +137,7 @@ impl Builder<'_> {
     }
 
     fn add(&mut self, entry: &Entry, inspection: Inspection) {
-        let ConnectionStats { name, user, client_name, .. } = &entry.stats;
-        let names = [Some(name.as_str()), user.as_ref().map(AsRef::as_ref), client_name.as_deref()];
-        let matches = names.into_iter().flatten().any(|name| self.matcher.matches(name));
+        let matches = is_named(&entry.stats, &self.matcher);
         let Builder { report, bytes, .. } = self;
         if self.kind == ClientKind::Connections {
             let mut row = entry.stats.clone();
@@ -145,12 +164,6 @@ impl Builder<'_> {
     }
 }
 
-fn is_selected(query: &ClientQuery, connection: &ConnectionStats) -> bool {
-    query.virtual_host.as_ref().is_none_or(|host| *host == connection.virtual_host)
-        && (query.user.is_none() || query.user == connection.user)
-        && query.connection.as_ref().is_none_or(|name| *name == connection.name)
-}
-
 fn push_if<T: Size>(matches: bool, rows: &mut Vec<T>, row: T, bytes: &mut usize) {
     if matches {
         *bytes += row.size();
@@ -174,6 +187,7 @@ fn complete(
 
 #[cfg(test)]
 mod tests {
+    use bellwether_protocol::client::stats::ConnectionStats;
     use bellwether_protocol::ids::{BrokerId, QueueId};
 
     use super::*;

@@ -10,7 +10,9 @@
 //! *Invariants:* only the meters run per message. Every wait for a shard, a connection or a
 //! broker has a time limit, after which that part is unknown.
 
+mod client_selection;
 mod clients;
+mod consumer_index;
 mod filter;
 mod heads;
 mod history;
@@ -20,11 +22,13 @@ mod local_clients;
 mod meters;
 mod overview;
 mod peers;
+mod queue_page;
 mod queues;
 mod registry;
 mod shedding;
 mod size;
 mod snapshot;
+mod topology;
 mod tracker;
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -36,13 +40,15 @@ use bellwether_protocol::names::VirtualHost;
 use bellwether_shard::publish::ShardPort;
 use bellwether_shard::telemetry::health::Health;
 use bellwether_shard::telemetry::metrics::Metrics;
+pub use consumer_index::{ConnectionConsumers, IndexedConsumer};
 pub use links::LinkDirectory;
 pub use meters::{ClientMeters, ExchangeCounts, RateMeter};
 use peers::Peers;
 pub use registry::{Command, Inspection, ListedConnection, Registration, Registry, ShedOffer};
-pub use size::response_size;
+pub use size::{Size, response_size};
 use snapshot::SnapshotCache;
 use tokio::sync::{Semaphore, watch};
+pub use topology::Scan;
 use tracker::Tracker;
 
 use crate::auth::Rights;

@@ -34,6 +34,9 @@ impl Statistics {
         query: &QueueQuery,
     ) -> Result<Page<QueueStats>, ErrorBody> {
         let matcher = Matcher::new(&query.name)?;
+        if let Some(page) = self.queues_by_name(rights, query, &matcher).await {
+            return Ok(page);
+        }
         let snapshot = self.snapshot().await;
         let mut rows: Vec<&Row> = snapshot.visible(rights, query.virtual_host.as_ref()).collect();
         // A topic log is listed only when it needs an operator.
@@ -165,7 +168,12 @@ impl Row {
         }
     }
 
-    fn stats(&self, catalog: &Catalog, rights: &Rights, owner: Option<&Owner>) -> QueueStats {
+    pub(super) fn stats(
+        &self,
+        catalog: &Catalog,
+        rights: &Rights,
+        owner: Option<&Owner>,
+    ) -> QueueStats {
         let QueueRecord { declared, summary, .. } = &self.record;
         let mut stats = QueueStats::new(self.host().clone(), summary.clone());
         stats.declared = declared_options(declared);

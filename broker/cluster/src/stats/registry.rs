@@ -3,7 +3,7 @@
 
 mod offer;
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex};
@@ -13,11 +13,13 @@ use bellwether_protocol::client::stats::{
 };
 use bellwether_protocol::ids::{BrokerId, QueueId};
 use bellwether_protocol::names::{QueueName, UserName, VirtualHost};
+use bellwether_shard::names::QueueKind;
 use bellwether_shard::shard::input::ConsumerKey;
 use bellwether_shard::telemetry::metrics::Counter;
 pub use offer::ShedOffer;
 use tokio::sync::oneshot;
 
+use super::consumer_index::{ConnectionConsumers, ConsumerIndex};
 use super::meters::{ClientMeters, ExchangeMeters};
 use super::{lock, now_ms};
 use crate::auth::Origin;
@@ -59,6 +61,7 @@ pub struct Registry {
     /// Whether all brokers run on this host, so that a loopback address identifies one of them.
     shares_host: bool,
     table: Mutex<Table>,
+    consumers: ConsumerIndex,
     /// What all connections, listed or not, have published.
     pub exchanges: ExchangeMeters,
     connections_closed: Counter,
@@ -113,6 +116,7 @@ impl Registry {
             broker,
             shares_host,
             table,
+            consumers: ConsumerIndex::default(),
             exchanges: ExchangeMeters::default(),
             connections_closed,
             channels_opened,
@@ -161,6 +165,29 @@ impl Registry {
     /// The connections from id `from` on, oldest first.
     pub(super) fn entries(&self, from: u64) -> Vec<Arc<Entry>> {
         lock(&self.table).by_id.range(from..).map(|(_, entry)| Arc::clone(entry)).collect()
+    }
+
+    pub(super) fn find(&self, name: &str) -> Option<Arc<Entry>> {
+        let table = lock(&self.table);
+        table.by_id.get(table.by_name.get(name)?).cloned()
+    }
+
+    /// The connections that consume a queue of this name, oldest first, each with the number of
+    /// those consumers.
+    pub(super) fn consuming(&self, queue: &QueueName) -> Vec<(Arc<Entry>, u32)> {
+        let counts = self.consumers.connections(queue).into_iter();
+        let table = lock(&self.table);
+        counts.filter_map(|(id, count)| Some((Arc::clone(table.by_id.get(&id)?), count))).collect()
+    }
+
+    /// The part of [`Census::owners`] that concerns `queues`.
+    pub(super) fn owners_of(&self, queues: &[QueueId]) -> Vec<(QueueId, String, Option<UserName>)> {
+        let ephemeral: HashSet<_> =
+            queues.iter().filter(|id| QueueKind::of(**id).is_ephemeral()).collect();
+        if ephemeral.is_empty() {
+            return Vec::new();
+        }
+        self.census().owners.into_iter().filter(|(queue, ..)| ephemeral.contains(queue)).collect()
     }
 
     /// Tells a connection to close, and stops listing it. Returns whether it existed.
@@ -241,6 +268,12 @@ impl Registration {
         let mut mailbox = lock(&self.entry.mailbox);
         self.entry.has_commands.store(false, Ordering::Release);
         mailbox.as_mut().map(|open| std::mem::take(&mut open.commands)).unwrap_or_default()
+    }
+
+    /// Where the connection must add each consumer that it lists.
+    #[must_use]
+    pub fn consumers(&self) -> ConnectionConsumers {
+        self.registry.consumers.of_connection(self.entry.id)
     }
 
     pub fn channel_opened(&self) {

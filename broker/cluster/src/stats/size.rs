@@ -4,6 +4,7 @@ use bellwether_protocol::client::stats::{
     BrokerReport, ChannelStats, ClientReport, ConnectionStats, ConsumerStats, LinkStats, Overview,
     Page, QueueStats, StatsResponse,
 };
+use bellwether_protocol::client::{Binding, ExchangeDetails};
 use bellwether_protocol::names::{NAME_BYTES_MAX, QueueName, VirtualHost};
 
 /// A page or a report ends with the row that takes it beyond this size.
@@ -12,8 +13,11 @@ pub(super) const PAGE_BYTES_MAX: usize = 2 * 1024 * 1024;
 /// An allowance for a row's shared names, such as its user and virtual host.
 const NAMES: usize = NAME_BYTES_MAX;
 
+/// The memory of a binding's argument, without its text.
+const ARGUMENT: usize = 192;
+
 /// The approximate memory of a value.
-pub(super) trait Size {
+pub trait Size {
     fn size(&self) -> usize;
 }
 
@@ -68,6 +72,20 @@ impl<T: Size> Size for [T] {
 impl<T: Size> Size for Page<T> {
     fn size(&self) -> usize {
         self.items.size()
+    }
+}
+
+impl Size for Binding {
+    fn size(&self) -> usize {
+        let names = [self.exchange.as_str(), self.destination.name(), self.routing_key.as_str()];
+        let arguments = self.arguments.bytes() + self.arguments.iter().count() * ARGUMENT;
+        size_of::<Self>() + names.into_iter().map(str::len).sum::<usize>() + arguments
+    }
+}
+
+impl Size for ExchangeDetails {
+    fn size(&self) -> usize {
+        size_of::<Self>() + NAMES + self.amqp.as_ref().map_or(0, |amqp| amqp.arguments.len())
     }
 }
 

@@ -95,16 +95,22 @@ impl Statistics {
 
     async fn gather(&self) -> Snapshot {
         let catalog = &self.sources.catalog;
-        let ask = |id| async move {
-            match self.ask(id, StatsRequest::Report(ReportRequest::Broker)).await {
-                Some(StatsResponse::BrokerReport(report)) => (id, Some(*report)),
-                _ => (id, None),
-            }
-        };
+        let ask = |id| self.report_of(id, ReportRequest::Broker);
         // The catalog is read first, so that the leaders already have the queues that it names.
         let records = catalog.queue_records().await;
         let reports = join_all(catalog.members().into_keys().map(ask)).await;
         Snapshot::join(now_ms(), records, reports)
+    }
+
+    pub(super) async fn report_of(
+        &self,
+        id: BrokerId,
+        request: ReportRequest,
+    ) -> (BrokerId, Option<BrokerReport>) {
+        match self.ask(id, StatsRequest::Report(request)).await {
+            Some(StatsResponse::BrokerReport(report)) => (id, Some(*report)),
+            _ => (id, None),
+        }
     }
 }
 

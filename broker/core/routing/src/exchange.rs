@@ -1,6 +1,6 @@
 //! One exchange: its options, its bindings, and a lookup index that depends on the exchange kind.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeMap, HashMap, HashSet};
 
 use bellwether_protocol::client::{Binding, ExchangeKind, ExchangeOptions};
 use bellwether_protocol::delayed_exchange::{DELAY_HEADER, delay_ms};
@@ -20,7 +20,8 @@ use crate::{Message, Target, stamp};
 pub(crate) struct Exchange {
     /// `None` if bindings are known but the exchange is not yet declared or already deleted.
     options: Option<ExchangeOptions>,
-    bindings: HashMap<Binding, Target>,
+    /// Sorted, so that a listing can continue after any binding.
+    bindings: BTreeMap<Binding, Target>,
     index: Index,
     /// Set for a delayed exchange.
     delay_queue: Option<QueueName>,
@@ -46,7 +47,7 @@ impl Exchange {
         self.options.as_ref()
     }
 
-    pub fn bindings(&self) -> &HashMap<Binding, Target> {
+    pub fn bindings(&self) -> &BTreeMap<Binding, Target> {
         &self.bindings
     }
 

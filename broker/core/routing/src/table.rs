@@ -1,7 +1,8 @@
 //! The routing table: the queues, exchanges and bindings of each virtual host. A lookup sees one
 //! consistent version of it.
 
-use std::collections::HashMap;
+use std::collections::{BTreeSet, HashMap};
+use std::ops::Bound;
 use std::slice;
 
 use bellwether_protocol::client::{Binding, ExchangeKind, ExchangeOptions};
@@ -24,6 +25,8 @@ pub struct RoutingTable {
 pub(crate) struct Host {
     pub queues: HashMap<QueueName, QueueId>,
     pub exchanges: HashMap<ExchangeName, Exchange>,
+    /// The exchanges that have bindings, sorted for listings.
+    sources: BTreeSet<ExchangeName>,
 }
 
 impl RoutingTable {
@@ -161,7 +164,7 @@ impl RoutingTable {
         self.hosts.get(host)?.exchanges.get(name)?.options()
     }
 
-    /// The bindings whose source is `exchange`, unordered.
+    /// The bindings whose source is `exchange`, sorted.
     pub fn bindings_from(
         &self,
         host: &VirtualHost,
@@ -191,6 +194,32 @@ impl RoutingTable {
     pub fn bindings(&self, host: &VirtualHost) -> impl Iterator<Item = &Binding> {
         let exchanges = self.hosts.get(host).into_iter().flat_map(|host| host.exchanges.values());
         exchanges.flat_map(|exchange| exchange.bindings().keys())
+    }
+
+    /// The sorted bindings that follow `after`, of a virtual host or of one `source` in it.
+    pub fn bindings_after<'a>(
+        &'a self,
+        host: &VirtualHost,
+        source: Option<&'a ExchangeName>,
+        after: Option<&'a Binding>,
+    ) -> impl Iterator<Item = &'a Binding> {
+        let first = source.or(after.map(|binding| &binding.exchange));
+        let names = (
+            first.map_or(Bound::Unbounded, Bound::Included),
+            source.map_or(Bound::Unbounded, Bound::Included),
+        );
+        let later = (after.map_or(Bound::Unbounded, Bound::Excluded), Bound::Unbounded);
+        let exchanges = self.hosts.get(host).into_iter().flat_map(move |host| {
+            host.sources.range::<ExchangeName, _>(names).map(|name| &host.exchanges[name])
+        });
+        exchanges.flat_map(move |one| one.bindings().range(later)).map(|(binding, _)| binding)
+    }
+
+    /// The number of bindings whose source is `exchange`.
+    #[must_use]
+    pub fn binding_count(&self, host: &VirtualHost, exchange: &ExchangeName) -> usize {
+        let exchange = self.hosts.get(host).and_then(|host| host.exchanges.get(exchange));
+        exchange.map_or(0, |exchange| exchange.bindings().len())
     }
 
     /// Maps `name` to `queue`.
@@ -258,7 +287,9 @@ impl RoutingTable {
 
     /// Adds a binding to `target`.
     pub fn bind(&mut self, host: &VirtualHost, binding: Binding, target: Target) {
-        let exchange = self.host(host).exchanges.entry(binding.exchange.clone()).or_default();
+        let host = self.host(host);
+        host.sources.insert(binding.exchange.clone());
+        let exchange = host.exchanges.entry(binding.exchange.clone()).or_default();
         exchange.bind(binding, target);
     }
 
@@ -280,6 +311,9 @@ impl RoutingTable {
         self.change(host, |host| {
             let Some(exchange) = host.exchanges.get_mut(name) else { return };
             change(exchange);
+            if exchange.bindings().is_empty() {
+                host.sources.remove(name);
+            }
             if exchange.is_unused() {
                 host.exchanges.remove(name);
             }

@@ -97,9 +97,8 @@ pub(super) async fn execute(
 }
 
 fn account_page(users: &Users, after: Option<&UserName>, secrets: bool) -> Vec<Account> {
-    let mut names: Vec<&UserName> = users.names().filter(|name| Some(*name) > after).collect();
-    names.sort_unstable();
-    let accounts = names.into_iter().filter_map(|name| Some(users.get(name)?.account(secrets)));
+    let names = users.names_after(after);
+    let accounts = names.iter().filter_map(|name| Some(users.get(name)?.account(secrets)));
     let mut bytes = 0;
     let has_room = |account: &Account| {
         let before = bytes;

@@ -4,7 +4,9 @@ use bellwether_amqp::ARGUMENTS_JSON_BYTES_MAX;
 use bellwether_cluster::auth::Rights;
 use bellwether_cluster::metadata::{Catalog, Declarations, is_same_grouped_queue, is_same_stream};
 use bellwether_coordinator::records;
-use bellwether_protocol::client::{AmqpDeclaration, AmqpRequest, Destination, Response};
+use bellwether_protocol::client::{
+    AmqpDeclaration, AmqpRequest, Destination, Response, TopologyQuery,
+};
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::names::VirtualHost;
 use serde_json::{Map, Value};
@@ -13,7 +15,7 @@ use serde_json::{Map, Value};
 const PAGE_ENTRIES: usize = 64;
 
 /// Queue definitions read per acquisition of the catalog's lock.
-const SCAN_QUEUES: u32 = 256;
+const SCAN_QUEUES: u32 = PAGE_ENTRIES as u32;
 
 /// The deepest nesting of arguments. It is above what an AMQP table converts to, and below the
 /// limit of 128 at which the stored record could no longer be parsed.
@@ -73,14 +75,26 @@ fn page(
 ) -> Vec<(Destination, AmqpDeclaration)> {
     let mut page = Vec::new();
     let mut last_queue = after.and_then(Destination::queue).cloned();
-    if last_queue.is_none() {
-        let names = catalog.exchanges(host).into_iter().map(|exchange| exchange.name);
-        let names = names.filter(|name| after.is_none_or(|after| name.as_str() > after.name()));
-        let declared = names.filter(|name| rights.can_see(name.as_str())).filter_map(|name| {
+    let mut last_exchange = match after {
+        Some(Destination::Exchange(name)) => Some(name.clone()),
+        Some(Destination::Queue(_)) | None => None,
+    };
+    while last_queue.is_none() && page.len() < PAGE_ENTRIES {
+        let room = PAGE_ENTRIES - page.len();
+        let names = catalog.exchange_names(
+            host,
+            &TopologyQuery::default(),
+            last_exchange.as_ref(),
+            PAGE_ENTRIES,
+        );
+        let Some(last) = names.last() else { break };
+        last_exchange = Some(last.clone());
+        let visible = names.into_iter().filter(|name| rights.can_see(name.as_str()));
+        let declared = visible.filter_map(|name| {
             let record = catalog.find_exchange(host, &name)?.1?;
             Some((Destination::Exchange(name), from_record(&record)))
         });
-        page.extend(declared.take(PAGE_ENTRIES));
+        page.extend(declared.take(room));
     }
     while page.len() < PAGE_ENTRIES {
         let queues = catalog

@@ -125,6 +125,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
         let (key, outbox) = (self.service.next_consumer(), Arc::clone(&self.outbox));
         let service = Arc::clone(&self.service);
         let outlet = ClientConsumer::new(key, handle, queue, terms, id, outbox, service);
+        if let Some(registration) = &self.registration {
+            outlet.set_indexed(Some(registration.consumers().add(&outlet.queue_name)));
+        }
         self.consumers.insert(handle, Arc::clone(&outlet));
         Ok(outlet)
     }

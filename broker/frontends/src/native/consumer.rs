@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 use std::time::Instant;
 
+use bellwether_cluster::stats::IndexedConsumer;
 use bellwether_protocol::client::{
     BrokerFrame, ConsumerAttached, ConsumerTerms, DeliveredRun, Response,
 };
@@ -40,6 +41,8 @@ pub(super) struct ClientConsumer {
     closed: AtomicBool,
     /// The highest [`bellwether_protocol::client::Settle::number`] received so far.
     last_settle_number: AtomicU64,
+    /// Its entry in the registry, while it is open.
+    indexed: Mutex<Option<IndexedConsumer>>,
     place: PlaceInLine,
     outbox: Arc<Outbox>,
     service: Arc<Service>,
@@ -68,6 +71,7 @@ impl ClientConsumer {
             unwritten: Mutex::default(),
             closed: AtomicBool::new(false),
             last_settle_number: AtomicU64::new(0),
+            indexed: Mutex::default(),
             place: PlaceInLine::default(),
             outbox,
             service,
@@ -83,11 +87,16 @@ impl ClientConsumer {
         self.queue.get_or_init(|| queue);
     }
 
+    pub fn set_indexed(&self, indexed: Option<IndexedConsumer>) {
+        *self.indexed.lock().unwrap_or_else(PoisonError::into_inner) = indexed;
+    }
+
     /// Closes the consumer. Returns `false` if it was already closed.
     pub fn close(&self) -> bool {
         let first = !self.closed.swap(true, Ordering::AcqRel);
         if first {
             self.service.metrics.consumers.subtract(1);
+            self.set_indexed(None);
             self.fail_open_pulls();
         }
         first

@@ -3,6 +3,7 @@
 
 use bellwether_cluster::auth::Rights;
 use bellwether_cluster::metadata::{Catalog, Unless};
+use bellwether_cluster::stats::Scan;
 use bellwether_coordinator::users::UserChange;
 use bellwether_protocol::client::{
     AmqpRequest, BacklogRequest, Binding, Destination, Drain, ExchangeSummary, QueueBinding,
@@ -80,6 +81,15 @@ pub(super) async fn execute(
             service.declare(declarations.bind(host, &binding).map_ok(done)).await
         }
         Request::Unbind(binding) => declarations.unbind(host, &binding).await.map(done),
+        Request::ScanBindings { query, after } => {
+            let scan = Scan::new(catalog, host, rights, &query)?;
+            let run = Box::pin(scan.bindings(after.map(|binding| *binding))).await;
+            Ok(Response::ScannedBindings(Box::new(run)))
+        }
+        Request::ScanExchanges { query, after } => {
+            let scan = Scan::new(catalog, host, rights, &query)?;
+            Ok(Response::ScannedExchanges(Box::new(Box::pin(scan.exchanges(after)).await)))
+        }
         Request::ListAllBindings { destination } => {
             Ok(Response::AllBindings(bindings(catalog, host, rights, destination.as_ref())))
         }
@@ -191,6 +201,8 @@ fn needs_loaded_catalog(request: &Request) -> bool {
         Request::ListExchanges
             | Request::DescribeExchanges
             | Request::ListAllBindings { .. }
+            | Request::ScanBindings { .. }
+            | Request::ScanExchanges { .. }
             | Request::ListBindings { .. }
             | Request::ListQueues { .. }
             | Request::ListDefinitions { .. }

@@ -1,5 +1,6 @@
 //! Frame size estimation: the approximate memory of a frame that is queued for a client.
 
+use bellwether_cluster::stats::Size;
 use bellwether_protocol::client::stats::BrokerConditions;
 use bellwether_protocol::client::{
     Account, AccountResponse, BacklogResponse, BackupResponse, BrokerFrame, Permissions,
@@ -130,15 +131,9 @@ fn response_size(response: &Response) -> usize {
                 entry_size([one.name.as_str(), alternate])
             })
             .sum(),
-        Response::AllBindings(list) => list
-            .iter()
-            .map(|one| {
-                let names =
-                    [one.exchange.as_str(), one.destination.name(), one.routing_key.as_str()];
-                let arguments = one.arguments.bytes() + one.arguments.iter().count() * ENTRY;
-                entry_size(names) + arguments
-            })
-            .sum(),
+        Response::AllBindings(list) => list.size(),
+        Response::ScannedBindings(run) => run.0.size(),
+        Response::ScannedExchanges(run) => run.0.size(),
         Response::Bindings(list) => list
             .iter()
             .map(|one| {

@@ -221,6 +221,8 @@ fn source(request: &Request) -> Option<Source> {
         | Request::DescribeExchanges
         | Request::ListBindings { .. }
         | Request::ListAllBindings { .. }
+        | Request::ScanBindings { .. }
+        | Request::ScanExchanges { .. }
         | Request::ListDefinitions { .. }
         | Request::Amqp(AmqpRequest::ListDeclarations { .. })
         | Request::ListUsers

@@ -51,7 +51,8 @@ impl Session {
         };
         // The permissions may have changed meanwhile.
         let permitted = reads.check(&self.connection.client);
-        self.subscriptions.add(slot, Subscription::new(id, text, options.ack, reads, source));
+        let subscription = Subscription::new(id, text, options.ack, reads, source);
+        self.subscriptions.add(slot, subscription.listed(&self.connection));
         permitted?;
         match started {
             Some(started) => self.drive(started).await,

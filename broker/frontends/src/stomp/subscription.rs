@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use bellwether_amqp::{BasicProperties, Exception, message};
 use bellwether_cluster::relay::Taken;
+use bellwether_cluster::stats::IndexedConsumer;
 use bellwether_protocol::client::{RequeueCause, Settlement};
 use bellwether_protocol::message::Properties;
 use bellwether_shard::names::QueueKind;
@@ -40,6 +41,8 @@ pub(super) struct Subscription {
     pub reads: Reads,
     pub source: Source,
     pub unacked: Unacked,
+    /// The entry of its consumer in the registry.
+    indexed: Option<IndexedConsumer>,
     /// The ids of the deliveries that the socket may not have accepted.
     unwritten: Unwritten<u64>,
 }
@@ -69,8 +72,17 @@ impl Subscription {
             reads,
             source,
             unacked: Unacked::default(),
+            indexed: None,
             unwritten: Unwritten::default(),
         }
+    }
+
+    /// Adds its consumer, if it has one, to those that are listed for the queue.
+    pub fn listed(mut self, connection: &Connection) -> Subscription {
+        if let (Some(consumer), Some(registration)) = (self.consumer(), connection.registration()) {
+            self.indexed = Some(registration.consumers().add(&consumer.name));
+        }
+        self
     }
 
     /// What the client calls it. Version 1.0 may use the destination.

@@ -26,12 +26,16 @@ const OLDEST_OFFSETS_MAX: u64 = 4_096;
 pub enum StatisticsQuery {
     /// Samples all of them.
     Queues(oneshot::Sender<Vec<LeaderSample>>),
+    /// Samples the given ones.
+    SomeQueues(Vec<QueueId>, oneshot::Sender<Vec<LeaderSample>>),
     /// Samples one, with the lag of its followers.
     Queue(QueueId, oneshot::Sender<Option<(LeaderSample, Vec<ReplicaLag>)>>),
     /// Locates the batches of each queue's oldest messages, up to the given number of bytes.
     OldestBatches(Vec<(QueueId, usize)>, oneshot::Sender<Vec<OldestBatches>>),
     /// Samples the native consumers, and the relayed ones that wait for their turn.
     Consumers(oneshot::Sender<Vec<ConsumerSample>>),
+    /// Like `Consumers`, for one queue.
+    ConsumersOf(QueueId, oneshot::Sender<Vec<ConsumerSample>>),
     /// Lists up to the given number of blocked transfer targets.
     BlockedTargets(usize, oneshot::Sender<Vec<BlockedTarget>>),
     /// Lists the replicas, followers included, that overrun their share of the index memory.
@@ -71,6 +75,14 @@ impl Shard {
         match query {
             StatisticsQuery::Queues(reply) => {
                 send_reply(reply, all.filter_map(|queue| leader_sample(queue, ctx)).collect());
+            }
+            StatisticsQuery::SomeQueues(ids, reply) => {
+                let sample = |id| leader_sample(self.queues.get(id)?, ctx);
+                send_reply(reply, ids.iter().filter_map(sample).collect());
+            }
+            StatisticsQuery::ConsumersOf(id, reply) => {
+                let samples = self.queues.get(&id).map(|queue| consumer_samples(queue));
+                send_reply(reply, samples.unwrap_or_default());
             }
             StatisticsQuery::Queue(id, reply) => {
                 let sample =

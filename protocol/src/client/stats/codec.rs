@@ -40,6 +40,10 @@ pub(crate) fn put_stats_request(out: &mut BytesMut, request: &StatsRequest) {
         }
         StatsRequest::Report(ReportRequest::Links(ids)) => put_variant(out, LINK_REPORT, &[ids]),
         StatsRequest::Report(ReportRequest::Broker) => put_variant(out, BROKER_REPORT, &[]),
+        StatsRequest::Report(ReportRequest::Queues(ids)) => put_variant(out, BROKER_REPORT, &[ids]),
+        StatsRequest::Report(ReportRequest::FirstClients { kind, query, from, rows }) => {
+            put_variant(out, CLIENT_REPORT, &[kind, query, from, rows]);
+        }
         StatsRequest::Report(ReportRequest::Queue(id)) => put_variant(out, QUEUE_REPORT, &[id]),
         StatsRequest::Report(ReportRequest::Clients { kind, query, from }) => {
             put_variant(out, CLIENT_REPORT, &[kind, query, from]);
@@ -69,13 +73,22 @@ pub(crate) fn take_stats_request(
             offset: items.next("LinkPage.offset")?,
         },
         LINK_REPORT => StatsRequest::Report(ReportRequest::Links(items.next("LinkReport.ids")?)),
-        BROKER_REPORT => StatsRequest::Report(ReportRequest::Broker),
+        BROKER_REPORT => {
+            StatsRequest::Report(match items.next_or_default("BrokerReport.queues")? {
+                Some(ids) => ReportRequest::Queues(ids),
+                None => ReportRequest::Broker,
+            })
+        }
         QUEUE_REPORT => StatsRequest::Report(ReportRequest::Queue(items.next("QueueReport.id")?)),
-        CLIENT_REPORT => StatsRequest::Report(ReportRequest::Clients {
-            kind: items.next("ClientReport.kind")?,
-            query: items.next("ClientReport.query")?,
-            from: items.next("ClientReport.from")?,
-        }),
+        CLIENT_REPORT => {
+            let kind = items.next("ClientReport.kind")?;
+            let query = items.next("ClientReport.query")?;
+            let from = items.next("ClientReport.from")?;
+            StatsRequest::Report(match items.next_or_default("ClientReport.rows")? {
+                Some(rows) => ReportRequest::FirstClients { kind, query, from, rows },
+                None => ReportRequest::Clients { kind, query, from },
+            })
+        }
         kind => return Err(unknown("request", kind)),
     })
 }

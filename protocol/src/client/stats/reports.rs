@@ -13,6 +13,9 @@ use crate::wire::{wire_enum, wire_struct};
 pub enum ReportRequest {
     /// Answered with [`BrokerReport`].
     Broker,
+    /// Answered with a [`BrokerReport`] that has only these queues and their owners. An older
+    /// broker reads it as [`ReportRequest::Broker`].
+    Queues(Vec<QueueId>),
     /// Answered with [`QueueReport`].
     Queue(QueueId),
     /// Asks for the links with these ids.
@@ -25,6 +28,17 @@ pub enum ReportRequest {
         query: ClientQuery,
         /// The previous report's `next`, or 0.
         from: u64,
+    },
+    /// Like `Clients`, as which an older broker reads it, when only the first rows are needed.
+    FirstClients {
+        /// What to list.
+        kind: ClientKind,
+        /// The filters.
+        query: ClientQuery,
+        /// The previous report's `next`, or 0.
+        from: u64,
+        /// The broker may omit what follows this many rows in the order of their names.
+        rows: u32,
     },
 }
 
@@ -100,6 +114,8 @@ pub struct ClientReport {
     pub waiting: Vec<((VirtualHost, QueueName), BrokerId, ConsumerHandle)>,
     /// Where the next report starts; `None` after the last one.
     pub next: Option<u64>,
+    /// The rows that pass the filters and were not needed. `total` includes them.
+    pub omitted: u64,
 }
 
-wire_struct!(ClientReport { connections, channels, consumers, total, waiting, next });
+wire_struct!(ClientReport { connections, channels, consumers, total, waiting, next; omitted });

@@ -9,6 +9,7 @@ mod peer;
 mod salvage;
 mod sessions;
 mod stats;
+mod topology;
 
 use std::sync::LazyLock;
 

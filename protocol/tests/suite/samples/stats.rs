@@ -19,6 +19,12 @@ pub fn requests() -> Vec<(&'static str, Request)> {
     (clients.user, clients.offset) = (Some(name("u")), 10);
     let report =
         ReportRequest::Clients { kind: ClientKind::Consumers, query: clients.clone(), from: 7 };
+    let first = ReportRequest::FirstClients {
+        kind: ClientKind::Channels,
+        query: ClientQuery::default(),
+        from: 0,
+        rows: 50,
+    };
     let requests = [
         ("QueuePage", StatsRequest::Queues(queues)),
         ("QueueDetail", StatsRequest::Queue { queue: name("q") }),
@@ -32,6 +38,8 @@ pub fn requests() -> Vec<(&'static str, Request)> {
         ("BrokerReport", StatsRequest::Report(ReportRequest::Broker)),
         ("QueueReport", StatsRequest::Report(ReportRequest::Queue(queue()))),
         ("ClientReport", StatsRequest::Report(report)),
+        ("FirstClientsReport", StatsRequest::Report(first)),
+        ("QueuesReport", StatsRequest::Report(ReportRequest::Queues(vec![queue()]))),
         ("LinkPage", StatsRequest::Links { virtual_host: Some(name("/")), offset: 1 }),
         ("LinkReport", StatsRequest::Report(ReportRequest::Links(vec!["a".into()]))),
     ];

@@ -272,6 +272,8 @@ impl Rights {
             | Request::ListQueues { .. }
             | Request::ListBindings { .. }
             | Request::ListAllBindings { .. }
+            | Request::ScanBindings { .. }
+            | Request::ScanExchanges { .. }
             | Request::AttachProducer { .. }
             | Request::DetachProducer { .. }
             | Request::Pull { .. }

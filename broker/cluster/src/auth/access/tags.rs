@@ -75,6 +75,11 @@ impl Rights {
         self.require_management("view the policies of a virtual host")
     }
 
+    /// Whether listings show the user how exchanges were declared over AMQP.
+    pub(crate) fn sees_declarations(&self) -> bool {
+        self.sees_cluster() || self.has_tag_here(&tag::HTTP)
+    }
+
     /// Requires a tag that allows the HTTP API, which shows definitions and policies.
     pub(super) fn require_management(&self, to: &str) -> Result<(), ErrorBody> {
         if self.has_tag_here(&tag::HTTP) {

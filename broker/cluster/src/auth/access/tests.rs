@@ -148,6 +148,8 @@ fn needs(request: &Request) -> Needs {
         | Request::ListQueues { .. }
         | Request::ListBindings { .. }
         | Request::ListAllBindings { .. }
+        | Request::ScanBindings { .. }
+        | Request::ScanExchanges { .. }
         | Request::AttachProducer { .. }
         | Request::DetachProducer { .. }
         | Request::Pull { .. }
@@ -211,6 +213,8 @@ fn requests() -> Vec<Request> {
         Request::Unbind(Binding::of_queue(e(), q(), routing_key)),
         Request::ListBindings { queue: None },
         Request::ListAllBindings { destination: None },
+        Request::ScanBindings { query: Box::default(), after: None },
+        Request::ScanExchanges { query: Box::default(), after: None },
         Request::DescribeExchanges,
         Request::ClusterStatus,
         Request::Drain { broker: BrokerId(1), drain: Some(Drain::Copies) },

@@ -91,7 +91,7 @@ pub(crate) struct Tree {
     pub lasting_updates: u64,
     pub names: HashMap<VirtualHost, BTreeMap<QueueName, QueueId>>,
     pub queues: HashMap<QueueId, QueueEntry>,
-    pub exchanges: HashMap<(VirtualHost, ExchangeName), (ExchangeRecord, Version)>,
+    pub exchanges: BTreeMap<(VirtualHost, ExchangeName), (ExchangeRecord, Version)>,
     bindings: HashMap<QueueId, QueueBindings>,
     /// Total number of bindings, to queues and to exchanges.
     bindings_count: usize,

@@ -1,13 +1,13 @@
 //! The queues and brokers of the whole cluster, as the statistics need them.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bellwether_coordinator::records::{BrokerRecord, QueueDefinition};
 use bellwether_protocol::client::QueueSummary;
 use bellwether_protocol::client::stats::BrokerStats;
 use bellwether_protocol::ids::{BrokerId, QueueId};
-use bellwether_protocol::names::{ExchangeName, VirtualHost};
+use bellwether_protocol::names::{ExchangeName, QueueName, VirtualHost};
 
 use super::conditions::condition_of;
 use super::listings::{SCAN_CHUNK_MAX, current_summary};
@@ -44,6 +44,20 @@ impl Catalog {
             tokio::task::yield_now().await;
         }
         records
+    }
+
+    /// The virtual hosts that have queues, sorted.
+    #[must_use]
+    pub fn hosts_with_queues(&self) -> BTreeSet<VirtualHost> {
+        self.tree().names.keys().cloned().collect()
+    }
+
+    /// The queues of a virtual host, sorted by name.
+    #[must_use]
+    pub fn queue_names(&self, host: &VirtualHost) -> Vec<(QueueName, QueueId)> {
+        let tree = self.tree();
+        let Some(names) = tree.names.get(host) else { return Vec::new() };
+        names.iter().map(|(name, id)| (name.clone(), *id)).collect()
     }
 
     /// A counter that grows with every change, except those of ephemeral queues.

@@ -7,11 +7,10 @@ use std::sync::Arc;
 use bellwether_coordinator::coordinator::Version;
 use bellwether_coordinator::records::{QueueDefinition, QueueState};
 use bellwether_protocol::client::{
-    AbsentBroker, Binding, BrokerStatus, ClusterStatus, Destination, ExchangeKind, ExchangeOptions,
-    ExchangeSummary, QueueOptions, QueueSummary,
+    AbsentBroker, BrokerStatus, ClusterStatus, QueueOptions, QueueSummary,
 };
 use bellwether_protocol::ids::{BrokerLife, QueueId};
-use bellwether_protocol::names::{ExchangeName, QueueName, VirtualHost};
+use bellwether_protocol::names::{QueueName, VirtualHost};
 use bellwether_shard::names::QueueKind;
 
 use crate::metadata::cache::Catalog;
@@ -25,34 +24,6 @@ pub const PAGE_MAX: usize = 1_000;
 pub(super) const SCAN_CHUNK_MAX: usize = 1_000;
 
 impl Catalog {
-    /// All exchanges of a virtual host, the default exchange first.
-    #[must_use]
-    pub fn exchanges(&self, host: &VirtualHost) -> Vec<ExchangeSummary> {
-        let tree = self.tree();
-        let summary = |(name, options, bindings): (&ExchangeName, &ExchangeOptions, usize)| {
-            let record = tree.exchanges.get(&(host.clone(), name.clone()));
-            let declared = record.map_or(options, |(record, _)| &record.options);
-            let given = options.alternate.as_ref().filter(|_| declared.alternate.is_none());
-            ExchangeSummary {
-                name: name.clone(),
-                options: declared.clone(),
-                bindings: bindings as u64,
-                policy: tree.policies.exchange(host, name, declared).1,
-                given_alternate: given.cloned(),
-            }
-        };
-        let mut exchanges: Vec<_> = tree.routing.exchanges(host).map(summary).collect();
-        exchanges.push(ExchangeSummary {
-            name: ExchangeName::default(),
-            options: ExchangeKind::Direct.into(),
-            bindings: 0,
-            policy: None,
-            given_alternate: None,
-        });
-        exchanges.sort_by(|one, two| one.name.cmp(&two.name));
-        exchanges
-    }
-
     /// A page of a virtual host's queues that pass the visibility filter, sorted by name. A user
     /// who may see few queues causes a long scan, so the cache lock is released between chunks.
     pub async fn queues(
@@ -129,20 +100,6 @@ impl Catalog {
     pub fn summary(&self, queue: QueueId) -> Option<QueueSummary> {
         let tree = self.tree();
         tree.queue(queue).map(|known| current_summary(&tree, known))
-    }
-
-    /// The sorted bindings of a virtual host, or only those whose destination is `end`.
-    #[must_use]
-    pub fn bindings(&self, host: &VirtualHost, end: Option<&Destination>) -> Vec<Binding> {
-        let tree = self.tree();
-        let mut bindings: Vec<Binding> = tree
-            .routing
-            .bindings(host)
-            .filter(|binding| end.is_none_or(|end| binding.destination == *end))
-            .cloned()
-            .collect();
-        bindings.sort_unstable();
-        bindings
     }
 
     /// The brokers of the cluster and aggregate queue health.

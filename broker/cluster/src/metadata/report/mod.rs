@@ -7,4 +7,5 @@ pub(super) mod inventory;
 pub(super) mod links;
 pub(super) mod listings;
 mod rebalance;
+mod topology;
 mod virtual_hosts;

@@ -1,6 +1,10 @@
 //! Tests of the connection registry.
 
+use bellwether_protocol::client::stats::ClientQuery;
+
 use super::*;
+use crate::stats::client_selection::{narrow, select};
+use crate::stats::filter::Matcher;
 
 #[derive(Default)]
 struct Idle {
@@ -46,6 +50,20 @@ fn names_are_unique_on_a_broker_and_across_hosts() {
     assert_eq!(name_at("127.0.0.1:5672"), format!("{name} on broker 2"));
     assert_eq!(name_at("192.0.2.1:5672"), "127.0.0.9:5000 -> 192.0.2.1:5672");
     assert_eq!(registry.describe(&Origin::default()), None);
+}
+
+#[test]
+fn a_page_of_a_queues_consumers_selects_only_the_connections_that_hold_it() {
+    let registry = registry();
+    let open = [(); 4].map(|()| connect(&registry).0);
+    let queue = QueueName::new("orders").unwrap();
+    let _consumers = [1, 1, 2, 3, 3].map(|at| open[at].consumers().add(&queue));
+    let mut query = ClientQuery::default();
+    query.queue = Some(queue);
+    let mut selected = select(&registry, ClientKind::Consumers, &query);
+    let (_, omitted) = narrow(&mut selected, &Matcher::new(&query.name).unwrap(), Some(3));
+    let ids: Vec<u64> = selected.iter().map(|(entry, _)| entry.id).collect();
+    assert_eq!((ids, omitted), (vec![open[1].entry.id, open[2].entry.id], 2));
 }
 
 #[test]

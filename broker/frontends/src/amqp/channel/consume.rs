@@ -92,6 +92,9 @@ impl Channel {
             cx.send(self.id, &Method::BasicConsumeOk { consumer_tag: tag.clone() });
         }
         consumer.refresh_timeout(&cx.client.service.catalog);
+        if let (Role::Active(_), Some(index)) = (&consumer.role, &cx.consumer_index) {
+            consumer.indexed = Some(index.add(&consumer.queue_name).into());
+        }
         self.consumers.add(consumer);
     }
 
@@ -142,6 +145,7 @@ impl Channel {
                 consumer.subscription.settle_as(unsent, &[super::deliver::ids(&taken)]);
             }
             consumer.role = Role::Cancelled;
+            consumer.indexed = None;
             consumer.reply_address = None;
             consumer.queue
         });
@@ -252,6 +256,7 @@ async fn subscribe(
         priority: options.priority,
         exclusive: options.exclusive,
         held: 0,
+        indexed: None,
         reply_address,
     })
 }

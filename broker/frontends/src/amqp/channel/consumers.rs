@@ -2,9 +2,11 @@
 
 use std::collections::BTreeMap;
 use std::ops::Range;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bellwether_cluster::relay::Subscription;
+use bellwether_cluster::stats::IndexedConsumer;
 use bellwether_protocol::client::{RequeueCause, Settlement};
 use bellwether_protocol::ids::QueueId;
 use bellwether_protocol::names::QueueName;
@@ -51,6 +53,8 @@ pub(in crate::amqp) struct Consumer {
     pub(super) held: u64,
     /// For direct reply-to, the address of its in-memory queue.
     pub(super) reply_address: Option<String>,
+    /// Its entry in the registry, while it is active.
+    pub(super) indexed: Option<Arc<IndexedConsumer>>,
 }
 
 /// All consumers of a channel. Bounded by the connection's consumer limit.

@@ -105,6 +105,7 @@ impl Channel {
             cx.send(self.id, &Method::BasicCancel { consumer_tag: tag.clone(), nowait: true });
         }
         consumer.role = Role::Cancelled;
+        consumer.indexed = None;
         consumer.reply_address = None;
     }
 

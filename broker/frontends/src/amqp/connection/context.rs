@@ -9,7 +9,7 @@ use std::time::Instant;
 use bellwether_amqp::{Exception, Field, Method, ReplyCode, Table};
 use bellwether_cluster::auth::Access;
 use bellwether_cluster::config::{BrokerConfig, Limits};
-use bellwether_cluster::stats::{ClientMeters, ExchangeCounts};
+use bellwether_cluster::stats::{ClientMeters, ConnectionConsumers, ExchangeCounts};
 use bellwether_protocol::error::ErrorBody;
 use bellwether_shard::shard::input::PublishOrigin;
 use bytes::BytesMut;
@@ -55,6 +55,8 @@ pub(in crate::amqp) struct Context {
     pub published: Published,
     pub exchange_counts: ExchangeCounts,
     pub meters: ClientMeters,
+    /// `None` for a connection that is not listed.
+    pub consumer_index: Option<ConnectionConsumers>,
     /// A publish is waiting for the memory alarm to clear.
     pub blocked_by_memory: bool,
     /// Each body that is partly received holds a reference.

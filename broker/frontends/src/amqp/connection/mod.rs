@@ -112,7 +112,7 @@ impl Connection {
         let woken_by_eviction = Arc::clone(&inbox);
         let output_memory =
             OutputMemory::new(&client, move || woken_by_eviction.arrived.notify_one());
-        let cx = Context {
+        let mut cx = Context {
             client,
             access,
             login,
@@ -133,6 +133,7 @@ impl Connection {
             published: Published::default(),
             exchange_counts: Default::default(),
             meters: Default::default(),
+            consumer_index: None,
             blocked_by_memory: false,
             partial_bodies: Arc::default(),
             operations: Default::default(),
@@ -140,8 +141,10 @@ impl Connection {
             inbox,
             last_opening: 0,
         };
+        let registration = stats.map(|stats| listing::register(stats, &cx));
+        cx.consumer_index = registration.as_ref().map(Registration::consumers);
         Connection {
-            registration: stats.map(|stats| listing::register(stats, &cx)),
+            registration,
             cx,
             socket: Socket::new(stream, opened.read_buffer, now),
             channels: FxHashMap::default(),

@@ -58,6 +58,22 @@ impl Tree {
         self.routing.bindings_from(host, exchange).map(|(_, target)| target).collect()
     }
 
+    /// The bindings to `destination`, unordered.
+    pub fn bindings_to(&self, host: &VirtualHost, destination: &Destination) -> Vec<Binding> {
+        let complete = |stored| with_destination(destination.clone(), stored);
+        match destination {
+            Destination::Queue(name) => {
+                let id = self.routing.queue(host, name).filter(|id| self.bound.contains_key(id));
+                let stored = id.and_then(|id| self.bindings.get(&id));
+                stored.into_iter().flat_map(QueueBindings::iter).map(complete).collect()
+            }
+            Destination::Exchange(name) => {
+                let stored = self.exchanges.get(&(host.clone(), name.clone()));
+                stored.into_iter().flat_map(|(record, _)| &record.bindings).map(complete).collect()
+            }
+        }
+    }
+
     /// Whether the binding exists, together with its source and its destination.
     pub fn has_binding(&self, host: &VirtualHost, binding: &Binding) -> bool {
         let wanted = without_destination(binding);

@@ -1,0 +1,75 @@
+//! The index from a queue's name to the connections that consume it, so that a listing of one
+//! queue's consumers wakes no other connection.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+
+use bellwether_protocol::names::QueueName;
+
+use super::lock;
+
+/// The number of consumers by queue and connection id. The consumer limits bound its size.
+#[derive(Clone, Default)]
+pub(super) struct ConsumerIndex(Arc<Mutex<BTreeMap<(QueueName, u64), u32>>>);
+
+/// One connection's access to the index.
+pub struct ConnectionConsumers {
+    index: ConsumerIndex,
+    connection: u64,
+}
+
+/// Keeps a consumer in the index until it is dropped.
+pub struct IndexedConsumer {
+    index: ConsumerIndex,
+    key: (QueueName, u64),
+}
+
+impl ConsumerIndex {
+    pub fn of_connection(&self, connection: u64) -> ConnectionConsumers {
+        ConnectionConsumers { index: self.clone(), connection }
+    }
+
+    /// The ids of the connections that consume a queue of this name, in ascending order, each with
+    /// the number of those consumers.
+    pub fn connections(&self, queue: &QueueName) -> Vec<(u64, u32)> {
+        let all = (queue.clone(), 0)..=(queue.clone(), u64::MAX);
+        lock(&self.0).range(all).map(|((_, id), count)| (*id, *count)).collect()
+    }
+}
+
+impl ConnectionConsumers {
+    #[must_use]
+    pub fn add(&self, queue: &QueueName) -> IndexedConsumer {
+        let key = (queue.clone(), self.connection);
+        *lock(&self.index.0).entry(key.clone()).or_default() += 1;
+        IndexedConsumer { index: self.index.clone(), key }
+    }
+}
+
+impl Drop for IndexedConsumer {
+    fn drop(&mut self) {
+        let mut counts = lock(&self.index.0);
+        match counts.get_mut(&self.key) {
+            Some(count) if *count > 1 => *count -= 1,
+            _ => _ = counts.remove(&self.key),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_connection_is_indexed_until_its_last_consumer_of_the_queue_ends() {
+        let index = ConsumerIndex::default();
+        let [orders, other] = ["orders", "other"].map(|name| QueueName::new(name).unwrap());
+        let _elsewhere = index.of_connection(1).add(&other);
+        let [first, second] = [(); 2].map(|()| index.of_connection(2).add(&orders));
+        assert_eq!(index.connections(&orders), [(2, 2)]);
+        drop(first);
+        assert_eq!(index.connections(&orders), [(2, 1)]);
+        drop(second);
+        assert_eq!(index.connections(&orders), []);
+    }
+}
