@@ -1,7 +1,10 @@
 //! Export in a form that both RabbitMQ 4 and [`crate::Import`] accept.
 
 use bellwether_amqp::options::{QueueType, Spec};
-use bellwether_client::{Account, Destination, PolicyDetails, VirtualHost, VirtualHostSummary};
+use bellwether_client::{
+    Account, Binding, Destination, PolicyDetails, VirtualHost, VirtualHostSummary,
+};
+use serde::{Serialize, Serializer};
 use serde_json::{Map, Value, json};
 
 use crate::cluster::{Cluster, Error, Snapshot};
@@ -12,14 +15,44 @@ use crate::{Exchange, Queue, binding, grant, parameter, policy, user, vhost};
 /// The RabbitMQ release whose format is written. Importers choose the default password hash by it.
 const FORMAT_VERSION: &str = "4.2.0";
 
-/// The sections whose objects belong to a virtual host.
-const HOST_SECTIONS: [&str; 5] = ["parameters", "policies", "queues", "exchanges", "bindings"];
+/// The sections whose objects belong to a virtual host, except the bindings.
+const HOST_SECTIONS: [&str; 4] = ["parameters", "policies", "queues", "exchanges"];
+
+/// A definitions file, ready to be serialized as JSON.
+#[derive(Serialize)]
+pub struct Export {
+    bindings: Bindings,
+    #[serde(flatten)]
+    document: Value,
+}
+
+/// Converted one at a time, because a binding takes over ten times the memory as a JSON value.
+struct Bindings {
+    by_host: Vec<(VirtualHost, Vec<Binding>)>,
+    names_host: bool,
+}
+
+impl Serialize for Bindings {
+    fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        let all =
+            self.by_host.iter().flat_map(|(host, all)| all.iter().map(move |one| (host, one)));
+        serializer.collect_seq(all.map(|(host, one)| {
+            let mut row = binding::to_json(one, host);
+            if !self.names_host
+                && let Some(fields) = row.as_object_mut()
+            {
+                fields.remove("vhost");
+            }
+            row
+        }))
+    }
+}
 
 /// All definitions, including the users with their password hashes.
 ///
 /// # Errors
 /// [`Error`] if the cluster cannot be read, or does not send password hashes on this connection.
-pub async fn export_cluster(cluster: &impl Cluster) -> Result<Value, Error> {
+pub async fn export_cluster(cluster: &impl Cluster) -> Result<Export, Error> {
     let client = cluster.client(&VirtualHost::default()).await.map_err(Error::Unreadable)?;
     let accounts = client.accounts(true).await?;
     if accounts.iter().any(|account| account.has_password && account.secret.is_none()) {
@@ -28,9 +61,11 @@ pub async fn export_cluster(cluster: &impl Cluster) -> Result<Value, Error> {
     }
     let mut hosts = client.virtual_hosts().await?;
     hosts.retain(|host| !host.deleting);
-    let mut sections: [Vec<Value>; 5] = Default::default();
+    let mut sections: [Vec<Value>; 4] = Default::default();
+    let mut by_host = Vec::new();
     for host in &hosts {
-        let found = read_sections(cluster, host).await?;
+        let (found, bindings) = read_sections(cluster, host).await?;
+        by_host.push((host.name.clone(), bindings));
         sections.iter_mut().zip(found).for_each(|(all, rows)| all.extend(rows));
     }
     let mut document = header("cluster", sections);
@@ -46,7 +81,7 @@ pub async fn export_cluster(cluster: &impl Cluster) -> Result<Value, Error> {
     let name = crate::cluster::name(&client).await?.into_iter();
     document["global_parameters"] =
         name.map(|name| json!({ "name": "cluster_name", "value": name })).collect();
-    Ok(document)
+    Ok(Export { bindings: Bindings { by_host, names_host: true }, document })
 }
 
 /// The parameters, policies, queues, exchanges and bindings of one virtual host.
@@ -56,18 +91,19 @@ pub async fn export_cluster(cluster: &impl Cluster) -> Result<Value, Error> {
 pub async fn export_virtual_host(
     cluster: &impl Cluster,
     host: &VirtualHostSummary,
-) -> Result<Value, Error> {
-    let mut sections = read_sections(cluster, host).await?;
+) -> Result<Export, Error> {
+    let (mut sections, bindings) = read_sections(cluster, host).await?;
     for row in sections.iter_mut().flatten().filter_map(Value::as_object_mut) {
         row.remove("vhost");
     }
     let mut document = header("single_virtual_host", sections);
     document["original_vhost_name"] = host.name.as_str().into();
     document["metadata"] = vhost::to_json(&host.name, &host.options)["metadata"].take();
-    Ok(document)
+    let by_host = vec![(host.name.clone(), bindings)];
+    Ok(Export { bindings: Bindings { by_host, names_host: false }, document })
 }
 
-fn header(format: &str, sections: [Vec<Value>; 5]) -> Value {
+fn header(format: &str, sections: [Vec<Value>; 4]) -> Value {
     let mut document = json!({
         "rabbit_version": FORMAT_VERSION,
         "rabbitmq_version": FORMAT_VERSION,
@@ -91,12 +127,12 @@ fn permissions(account: &Account) -> impl Iterator<Item = Value> {
     })
 }
 
-/// The rows of [`HOST_SECTIONS`]. Names with the reserved prefix cannot be declared, so they are
-/// left out, as are the bindings that would miss one of their ends.
+/// The rows of [`HOST_SECTIONS`], and the bindings. Names with the reserved prefix cannot be
+/// declared, so they are left out, as are the bindings that would miss one of their ends.
 async fn read_sections(
     cluster: &impl Cluster,
     summary: &VirtualHostSummary,
-) -> Result<[Vec<Value>; 5], Error> {
+) -> Result<([Vec<Value>; 4], Vec<Binding>), Error> {
     let host = &summary.name;
     let client = cluster.client(host).await.map_err(Error::Unreadable)?;
     let Snapshot { policies, mut exchanges, mut queues, bindings, .. } =
@@ -118,13 +154,13 @@ async fn read_sections(
             }
     });
     let default_type = summary.options.default_queue_type.as_deref().unwrap_or("classic");
-    Ok([
+    let sections = [
         parameters.iter().map(|one| parameter::to_json(one, host)).collect(),
         policies.values().map(|one| exported_policy(one, host)).collect(),
         queues.values().map(|one| exported_queue(one, host, default_type)).collect(),
         exchanges.values().map(|one| one.to_json(host)).collect(),
-        kept.map(|one| binding::to_json(one, host)).collect(),
-    ])
+    ];
+    Ok((sections, kept.cloned().collect()))
 }
 
 /// A policy with only the keys that are in effect, because RabbitMQ 4 refuses others such as

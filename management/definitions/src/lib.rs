@@ -25,7 +25,7 @@ pub mod vhost;
 pub use cluster::{Cluster, Error};
 pub use document::{CLUSTER_NAME_SETTING, Document};
 pub use exchange::Exchange;
-pub use export::{export_cluster, export_virtual_host};
+pub use export::{Export, export_cluster, export_virtual_host};
 pub use import::{Existing, Import, Login};
 pub use json::{Difference, Invalid, table};
 pub use queue::Queue;

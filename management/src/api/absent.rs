@@ -5,7 +5,7 @@ use serde_json::json;
 
 use super::input::Segments;
 use super::listing::Listing;
-use super::{Answer, Route, scope};
+use super::{Route, Written, scope};
 use crate::{ApiError, Caller};
 
 const LISTS: [&str; 11] = [
@@ -55,7 +55,7 @@ fn refusal(path: &'static str, reason: &'static str) -> Route {
     Route::put(path, refuse, "Not supported").status(400, reason)
 }
 
-async fn empty(caller: Caller, path: Segments, listing: Listing) -> Answer {
+async fn empty(caller: Caller, path: Segments, listing: Listing) -> Written {
     scope::optional_host(&caller, &path).await?;
     listing.all([])
 }

@@ -4,17 +4,19 @@ use axum::http::{HeaderName, StatusCode, header};
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use bellwether_client::{
-    Binding, Client, Destination, ExchangeKind, ExchangeName, QueueName, RoutingKey, VirtualHost,
+    Binding, Client, Destination, ExchangeKind, ExchangeName, QueueName, TopologyQuery, VirtualHost,
 };
 use bellwether_definitions::binding;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
-use serde_json::{Value, json};
+use serde_json::json;
 use sha2::{Digest, Sha256};
 
 use super::exchanges::{create_if_standard, exchange_name, named_exchange};
 use super::input::{Fields, Segments};
-use super::listing::Listing;
-use super::{Answer, Route, Status, scope};
+use super::listing::{Listing, Window};
+use super::topology::{self, Span};
+use super::writer::Object;
+use super::{Route, Status, Written, scope};
 use crate::{ApiError, Caller};
 
 /// The characters that RabbitMQ escapes in a properties key.
@@ -57,46 +59,46 @@ pub(super) fn routes() -> Vec<Route> {
     lists.into_iter().map(|route| route.lists(example.clone())).chain(between).collect()
 }
 
-async fn list(caller: Caller, path: Segments, listing: Listing) -> Answer {
-    let mut all = Vec::new();
-    for host in scope::hosts(&caller, &path).await? {
-        let client = caller.client(&host).await?;
-        let (implicit, stored) = (implicit_bindings(&client).await?, client.bindings(None).await?);
-        all.extend(implicit.iter().chain(&stored).map(|one| to_json(one, &host)));
-    }
-    listing.all(all)
+async fn list(caller: Caller, path: Segments, listing: Listing) -> Written {
+    let mut query = TopologyQuery::default();
+    query.implicit = true;
+    answer(&caller, &path, &listing, query).await
 }
 
-async fn to_queue(caller: Caller, path: Segments, listing: Listing) -> Answer {
+async fn to_queue(caller: Caller, path: Segments, listing: Listing) -> Written {
     let (client, queue) = (scope::client(&caller, &path).await?, QueueName::new(path.get("name"))?);
     // Fails if the queue does not exist.
     client.queue_condition(&queue).await?;
-    let stored = client.bindings(Some(queue.as_str())).await?;
-    answer(&listing, &client, [implicit_binding(queue)?].into_iter().chain(stored))
+    let mut query = TopologyQuery::default();
+    query.implicit = true;
+    query.destination = Some(Destination::Queue(queue));
+    answer(&caller, &path, &listing, query).await
 }
 
-async fn from(caller: Caller, path: Segments, listing: Listing) -> Answer {
-    let (client, source) = (scope::client(&caller, &path).await?, exchange_name(path.get("name"))?);
-    let all = match source.is_default() {
-        true => implicit_bindings(&client).await?,
-        false => client.bindings(None).await?,
-    };
-    answer(&listing, &client, all.into_iter().filter(|one| one.exchange == source))
+async fn from(caller: Caller, path: Segments, listing: Listing) -> Written {
+    let mut query = TopologyQuery::default();
+    query.implicit = true;
+    query.exchange = Some(exchange_name(path.get("name"))?);
+    answer(&caller, &path, &listing, query).await
 }
 
-async fn to(caller: Caller, path: Segments, listing: Listing) -> Answer {
-    let (client, name) = (scope::client(&caller, &path).await?, exchange_name(path.get("name"))?);
-    answer(&listing, &client, client.bindings_to(Some(Destination::Exchange(name))).await?)
+async fn to(caller: Caller, path: Segments, listing: Listing) -> Written {
+    let mut query = TopologyQuery::default();
+    query.destination = Some(Destination::Exchange(exchange_name(path.get("name"))?));
+    answer(&caller, &path, &listing, query).await
 }
 
-async fn list_between(caller: Caller, path: Segments, listing: Listing) -> Answer {
+async fn list_between(caller: Caller, path: Segments, listing: Listing) -> Written {
+    let mut query = TopologyQuery::default();
+    query.exchange = Some(exchange_name(path.get("source"))?);
+    query.destination = Some(destination(&path)?);
+    answer(&caller, &path, &listing, query).await
+}
+
+async fn show(caller: Caller, path: Segments, listing: Listing) -> Written {
     let client = scope::client(&caller, &path).await?;
-    answer(&listing, &client, between(&client, &path).await?)
-}
-
-async fn show(caller: Caller, path: Segments, listing: Listing) -> Answer {
-    let client = scope::client(&caller, &path).await?;
-    listing.one(to_json(&find(&client, &path).await?, client.virtual_host()))
+    let found = find(&client, &path).await?;
+    listing.write_one(|out| write(&found, client.virtual_host(), out))
 }
 
 async fn bind(
@@ -144,8 +146,8 @@ async fn unbind(caller: Caller, path: Segments) -> Status {
 }
 
 async fn kind_of(client: &Client, name: &ExchangeName) -> Result<ExchangeKind, ApiError> {
-    if let Some(found) = client.exchanges().await?.iter().find(|one| one.name == *name) {
-        return Ok(found.options.kind);
+    if let Some(found) = client.exchange_details(Some(name)).await?.pop() {
+        return Ok(found.summary.options.kind);
     }
     create_if_standard(client, name).await?.ok_or_else(|| {
         let host = client.virtual_host();
@@ -160,41 +162,38 @@ fn destination(path: &Segments) -> Result<Destination, ApiError> {
     })
 }
 
-async fn between(client: &Client, path: &Segments) -> Result<Vec<Binding>, ApiError> {
-    let source = exchange_name(path.get("source"))?;
-    let mut bindings = client.bindings_to(Some(destination(path)?)).await?;
-    bindings.retain(|binding| binding.exchange == source);
-    Ok(bindings)
-}
-
 async fn find(client: &Client, path: &Segments) -> Result<Binding, ApiError> {
     let key = path.get("properties_key");
+    let source = exchange_name(path.get("source"))?;
+    let mut bindings = client.bindings_between(Some(source), Some(destination(path)?)).await?;
     // Some tools put the key into the path as it is, so that it is decoded once too often.
-    let mut bindings = between(client, path).await?;
     let exact = bindings.iter().position(|one| properties_key(one) == key);
     let is_decoded = |one: &Binding| one.arguments.is_empty() && one.routing_key.as_str() == key;
     let found = exact.or_else(|| bindings.iter().position(is_decoded));
     Ok(bindings.swap_remove(found.ok_or_else(ApiError::not_found)?))
 }
 
-/// The bindings of the default exchange, which are not stored.
-async fn implicit_bindings(client: &Client) -> Result<Vec<Binding>, ApiError> {
-    client.queues().await?.into_iter().map(|queue| implicit_binding(queue.name)).collect()
+async fn answer(
+    caller: &Caller,
+    path: &Segments,
+    listing: &Listing,
+    mut query: TopologyQuery,
+) -> Written {
+    let window = match (listing.sort.as_deref(), listing.reverse) {
+        // A binding has no name, so sorting by it keeps the broker's order.
+        (None, false) | (Some("name"), _) => listing.window(|_| Some(())),
+        _ => Window::default(),
+    };
+    query.name = listing.name.clone();
+    (query.offset, query.limit) = (window.offset, window.limit);
+    let hosts = scope::hosts(caller, path).await?;
+    let page = topology::gather(caller, hosts, query, Span::AllHosts, topology::bindings).await?;
+    listing.gathered(&window, page, |(host, one), out| write(one, host, out))
 }
 
-fn implicit_binding(queue: QueueName) -> Result<Binding, ApiError> {
-    let key = RoutingKey::new(&queue)?;
-    Ok(Binding::of_queue(ExchangeName::default(), queue, key))
-}
-
-fn answer(listing: &Listing, client: &Client, all: impl IntoIterator<Item = Binding>) -> Answer {
-    listing.all(all.into_iter().map(|one| to_json(&one, client.virtual_host())))
-}
-
-fn to_json(one: &Binding, host: &VirtualHost) -> Value {
-    let mut shown = binding::to_json(one, host);
-    shown["properties_key"] = properties_key(one).into();
-    shown
+fn write(one: &Binding, host: &VirtualHost, out: &mut Object<'_>) {
+    out.fields(&binding::to_json(one, host));
+    out.field("properties_key", properties_key(one));
 }
 
 /// Tells apart the bindings between two ends: the escaped routing key and, after `~`, a hash of the

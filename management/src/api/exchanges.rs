@@ -1,20 +1,21 @@
 //! `/api/exchanges`: listing, declaring and deleting exchanges.
 
-use std::collections::BTreeMap;
-
 use axum::http::StatusCode;
-use bellwether_client::stats::{ExchangeStats, Meter};
+use bellwether_client::stats::{ExchangeStats, Meter, Page};
 use bellwether_client::{
-    Client, DeclareError, ErrorCode, ExchangeKind, ExchangeName, PolicyName, QueryError,
+    Client, DeclareError, ErrorCode, ExchangeDetails, ExchangeKind, ExchangeName, PolicyName,
+    QueryError, TopologyQuery, VirtualHost,
 };
 use bellwether_definitions::Exchange;
-use futures::{StreamExt, TryStreamExt};
+use futures::future::try_join_all;
 use serde_json::{Value, json};
 
 use super::figures::meters;
 use super::input::{Fields, Parameters, Segments};
-use super::listing::Listing;
-use super::{Answer, RESERVED_PREFIX, Route, Status, merge, put_status, reserved, scope};
+use super::listing::{Listing, Window};
+use super::topology::{self, Span};
+use super::writer::Object;
+use super::{RESERVED_PREFIX, Route, Status, Written, merge, put_status, reserved, scope};
 use crate::{ApiError, Caller};
 
 const ONE: &str = "/api/exchanges/{vhost}/{name}";
@@ -67,64 +68,71 @@ pub(super) async fn create_if_standard(
     }
 }
 
-struct Found {
+/// The orders in which a page needs only its own rows.
+#[derive(Default, PartialEq, Eq)]
+enum Order {
+    #[default]
+    VirtualHost,
+    Name,
+}
+
+/// An exchange with its figures.
+struct Row {
+    host: VirtualHost,
     exchange: Exchange,
     policy: Option<PolicyName>,
-    /// It was declared with the native protocol, which has no `durable` flag.
-    is_native: bool,
+    traffic: (Meter, Meter),
+    messages_delayed: Option<u64>,
 }
 
-impl Found {
+impl Row {
     /// `traffic` is sorted by name.
-    async fn into_json(
-        self,
+    async fn new(
         client: &Client,
+        details: &ExchangeDetails,
         traffic: &[ExchangeStats],
-    ) -> Result<Value, ApiError> {
-        let mut shown = self.exchange.to_json(client.virtual_host());
-        let found = traffic.binary_search_by(|one| one.name.cmp(&self.exchange.name));
-        let counted = found.ok().map(|at| (traffic[at].published, traffic[at].routed));
-        shown["message_stats"] = message_stats(counted.unwrap_or_default());
-        if let Some(policy) = &self.policy {
-            shown["policy"] = policy.as_str().into();
-        }
-        if let Some(count) = self.messages_delayed(client).await? {
-            shown["messages_delayed"] = count.into();
-        }
-        Ok(shown)
+    ) -> Result<Row, ApiError> {
+        let exchange = declared(details);
+        let found = traffic.binary_search_by(|one| one.name.cmp(&exchange.name));
+        Ok(Row {
+            host: client.virtual_host().clone(),
+            policy: details.summary.policy.clone(),
+            traffic: found
+                .map(|at| (traffic[at].published, traffic[at].routed))
+                .unwrap_or_default(),
+            messages_delayed: messages_delayed(client, &exchange).await?,
+            exchange,
+        })
     }
 
-    /// The messages that wait in a delayed exchange. `None` also if its delay queue has no leader,
-    /// or the caller may not see that queue.
-    async fn messages_delayed(&self, client: &Client) -> Result<Option<u64>, ApiError> {
-        let Some(queue) = self.exchange.delay_queue() else { return Ok(None) };
-        match client.queue_detail(&queue).await {
-            Ok(detail) => Ok(detail.stats.activity.map(|activity| activity.delayed)),
-            Err(
-                QueryError::NoSuchQueue { .. }
-                | QueryError::Refused { code: ErrorCode::AccessRefused, .. },
-            ) => Ok(None),
-            Err(error) => Err(error.into()),
+    fn write(&self, out: &mut Object<'_>) {
+        out.fields(&self.exchange.to_json(&self.host));
+        out.object("message_stats", |out| out.fields(&message_stats(self.traffic)));
+        if let Some(policy) = &self.policy {
+            out.field("policy", policy.as_str());
+        }
+        if let Some(count) = self.messages_delayed {
+            out.field("messages_delayed", count);
         }
     }
 }
 
-/// The exchanges of the client's virtual host, with the standard ones that are not stored yet.
-async fn load(client: &Client) -> Result<BTreeMap<ExchangeName, Found>, ApiError> {
-    let default = Exchange::existing(ExchangeName::default(), ExchangeKind::Direct.into(), None);
-    let unstored = |exchange: Exchange| {
-        (exchange.name.clone(), Found { exchange, policy: None, is_native: false })
-    };
-    let mut all: BTreeMap<_, _> = Exchange::all_standard().chain([default]).map(unstored).collect();
-    let stored = client.exchanges().await?;
-    let declarations = client.amqp_exchange_declarations().await?;
-    for summary in stored {
-        let declaration = declarations.get(&summary.name);
-        let exchange = Exchange::existing(summary.name.clone(), summary.options, declaration);
-        let is_native = declaration.is_none();
-        all.insert(summary.name, Found { exchange, policy: summary.policy, is_native });
+fn declared(ExchangeDetails { summary, amqp, .. }: &ExchangeDetails) -> Exchange {
+    Exchange::existing(summary.name.clone(), summary.options.clone(), amqp.as_ref())
+}
+
+/// The messages that wait in a delayed exchange. `None` also if its delay queue has no leader, or
+/// the caller may not see that queue.
+async fn messages_delayed(client: &Client, exchange: &Exchange) -> Result<Option<u64>, ApiError> {
+    let Some(queue) = exchange.delay_queue() else { return Ok(None) };
+    match client.queue_detail(&queue).await {
+        Ok(detail) => Ok(detail.stats.activity.map(|activity| activity.delayed)),
+        Err(
+            QueryError::NoSuchQueue { .. }
+            | QueryError::Refused { code: ErrorCode::AccessRefused, .. },
+        ) => Ok(None),
+        Err(error) => Err(error.into()),
     }
-    Ok(all)
 }
 
 fn message_stats((published, routed): (Meter, Meter)) -> Value {
@@ -135,29 +143,74 @@ async fn traffic(client: &Client) -> Result<Vec<ExchangeStats>, ApiError> {
     Ok(client.overview(Some(client.virtual_host())).await?.exchanges)
 }
 
-async fn list(caller: Caller, path: Segments, listing: Listing) -> Answer {
-    let mut all = Vec::new();
-    for host in scope::hosts(&caller, &path).await? {
-        let client = caller.client(&host).await?;
-        let (found, traffic) = (load(&client).await?, traffic(&client).await?);
-        let rows: Vec<_> =
-            found.into_values().map(|one| one.into_json(&client, &traffic)).collect();
-        let rows = futures::stream::iter(rows).buffered(CONCURRENT_COUNTS);
-        all.extend(rows.try_collect::<Vec<_>>().await?);
+async fn list(caller: Caller, path: Segments, listing: Listing) -> Written {
+    let window = match listing.reverse {
+        false => listing.window(|field| (field == "name").then_some(Order::Name)),
+        true => Window::default(),
+    };
+    let found = select(&caller, scope::hosts(&caller, &path).await?, &listing, &window).await?;
+    let mut page = Page::default();
+    (page.total, page.filtered) = (found.total, found.filtered);
+    for of_host in found.items.chunk_by(|one, next| one.0 == next.0) {
+        let client = caller.client(&of_host[0].0).await?;
+        let traffic = traffic(&client).await?;
+        for some in of_host.chunks(CONCURRENT_COUNTS) {
+            let rows: Vec<_> =
+                some.iter().map(|(_, one)| Row::new(&client, one, &traffic)).collect();
+            page.items.extend(try_join_all(rows).await?);
+        }
     }
-    listing.all(all)
+    if window.sort == Order::Name {
+        page.items.sort_by(|one, other| one.exchange.name.cmp(&other.exchange.name));
+    }
+    listing.gathered(&window, page, Row::write)
 }
 
-async fn show(caller: Caller, path: Segments, listing: Listing) -> Answer {
+/// The exchanges in `window`, grouped by virtual host.
+async fn select(
+    caller: &Caller,
+    hosts: Vec<VirtualHost>,
+    listing: &Listing,
+    window: &Window<Order>,
+) -> Result<Page<(VirtualHost, ExchangeDetails)>, ApiError> {
+    let mut query = TopologyQuery::default();
+    query.name = listing.name.clone();
+    let interleaves_hosts = window.sort == Order::Name && hosts.len() > 1;
+    let Some(limit) = window.limit.filter(|_| interleaves_hosts) else {
+        (query.offset, query.limit) = (window.offset, window.limit);
+        return topology::gather(caller, hosts, query, Span::AllHosts, topology::exchanges).await;
+    };
+    // Any one virtual host may hold all rows up to the end of the page.
+    query.limit = Some(window.offset.saturating_add(limit));
+    let mut page =
+        topology::gather(caller, hosts, query, Span::EachHost, topology::exchanges).await?;
+    page.items.sort_by(|(_, one), (_, other)| one.summary.name.cmp(&other.summary.name));
+    page.items = page.items.into_iter().skip(window.offset as usize).take(limit as usize).collect();
+    page.items.sort_by(|(one, _), (other, _)| one.cmp(other));
+    Ok(page)
+}
+
+async fn show(caller: Caller, path: Segments, listing: Listing) -> Written {
     let (client, name) = (scope::client(&caller, &path).await?, exchange_name(path.get("name"))?);
-    let found = load(&client).await?.remove(&name).ok_or_else(ApiError::not_found)?;
-    listing.one(found.into_json(&client, &traffic(&client).await?).await?)
+    let found = topology::exchange(&client, &name).await?.ok_or_else(ApiError::not_found)?;
+    let row = Row::new(&client, &found, &traffic(&client).await?).await?;
+    listing.write_one(|out| row.write(out))
+}
+
+/// An exchange as `wanted` is compared with it. The native protocol has no `durable` flag, so an
+/// exchange that it declared matches either.
+async fn find(client: &Client, wanted: &Exchange) -> Result<Option<Exchange>, ApiError> {
+    let Some(stored) = client.exchange_details(Some(&wanted.name)).await?.pop() else {
+        return Ok(Exchange::standard(wanted.name.as_str()));
+    };
+    let durable = stored.amqp.as_ref().map_or(wanted.durable, |amqp| amqp.durable);
+    Ok(Some(Exchange { durable, ..declared(&stored) }))
 }
 
 async fn declare(caller: Caller, path: Segments, body: Fields) -> Status {
     let (client, name) = (scope::client(&caller, &path).await?, named_exchange(path.get("name"))?);
     let wanted = Exchange::parse(name.as_str(), body.with_default("durable", false).json())?;
-    let before = load(&client).await?.remove(&name);
+    let before = find(&client, &wanted).await?;
     let current = if name.as_str().starts_with(RESERVED_PREFIX) {
         before.ok_or_else(|| reserved("exchange", name.as_str()))?
     } else {
@@ -165,13 +218,12 @@ async fn declare(caller: Caller, path: Segments, body: Fields) -> Status {
             Ok(()) => return Ok(put_status(before.is_none())),
             // The broker compares the arguments themselves, and AMQP compares what they mean.
             Err(error @ DeclareError::OptionsDiffer { .. }) => {
-                load(&client).await?.remove(&name).ok_or(error)?
+                find(&client, &wanted).await?.ok_or(error)?
             }
             Err(error) => return Err(error.into()),
         }
     };
-    let durable = if current.is_native { wanted.durable } else { current.exchange.durable };
-    let Some(difference) = wanted.difference(&Exchange { durable, ..current.exchange }) else {
+    let Some(difference) = wanted.difference(&current) else {
         return Ok(StatusCode::NO_CONTENT);
     };
     let what = format!("exchange '{name}' in vhost '{}'", client.virtual_host());

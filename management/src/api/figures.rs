@@ -5,6 +5,7 @@ use bellwether_client::stats::{HistoryPoint, Meter, Rate, Rates, Totals, Traffic
 use serde_json::{Value, json};
 
 use super::input::Parameters;
+use super::writer::Object;
 use super::{Route, merge};
 use crate::ApiError;
 
@@ -42,7 +43,7 @@ impl<'a> History<'a> {
 
     /// `messages`, `messages_ready` and `messages_unacknowledged`, with their details.
     pub fn lengths(self, ready: u64, unacked: u64) -> Value {
-        let mut lengths = counts(ready, unacked);
+        let mut lengths: Value = counts(ready, unacked).into_iter().collect();
         let mut add = |name: &str, length: fn(&HistoryPoint) -> u64| {
             let sample = |point: &HistoryPoint| Sample {
                 at_ms: point.at_ms,
@@ -62,20 +63,12 @@ impl<'a> History<'a> {
     /// The `message_stats` object.
     pub fn message_stats(self, traffic: Traffic, rates: Rates) -> Value {
         let mut stats = json!({});
-        let mut add = |name: &str, count: u64, rate: fn(&Rates) -> Rate| {
+        for (name, details_name, count, rate) in counters(traffic) {
             let samples = self.rates.map(|_| self.counter_samples(count, rate));
-            let details =
-                details(rate(&rates).per_second(), samples.unwrap_or_default(), self.rates);
             stats[name] = count.into();
-            stats[format!("{name}_details")] = details;
-        };
-        add("publish", traffic.published, |rates| rates.publish);
-        // A queue counts a message once it has committed it, which is also when it confirms it.
-        add("confirm", traffic.published, |rates| rates.publish);
-        add("deliver_get", traffic.delivered, |rates| rates.deliver);
-        add("deliver", traffic.delivered, |rates| rates.deliver);
-        add("ack", traffic.acked, |rates| rates.ack);
-        add("redeliver", traffic.redelivered, |rates| rates.redeliver);
+            stats[details_name] =
+                details(rate(&rates).per_second(), samples.unwrap_or_default(), self.rates);
+        }
         stats
     }
 
@@ -106,13 +99,36 @@ impl<'a> History<'a> {
     }
 }
 
+/// The fields of `message_stats` without samples, for a row of a list.
+pub(super) fn write_message_stats(traffic: Traffic, rates: Rates, out: &mut Object<'_>) {
+    for (name, details_name, count, rate) in counters(traffic) {
+        out.field(name, count);
+        out.object(details_name, |out| out.field("rate", rate(&rates).per_second()));
+    }
+}
+
+/// The names of a counter and of its details, its value, and where its rate is.
+type Counter = (&'static str, &'static str, u64, fn(&Rates) -> Rate);
+
+fn counters(traffic: Traffic) -> [Counter; 6] {
+    [
+        ("publish", "publish_details", traffic.published, |rates| rates.publish),
+        // A queue counts a message once it has committed it, which is also when it confirms it.
+        ("confirm", "confirm_details", traffic.published, |rates| rates.publish),
+        ("deliver_get", "deliver_get_details", traffic.delivered, |rates| rates.deliver),
+        ("deliver", "deliver_details", traffic.delivered, |rates| rates.deliver),
+        ("ack", "ack_details", traffic.acked, |rates| rates.ack),
+        ("redeliver", "redeliver_details", traffic.redelivered, |rates| rates.redeliver),
+    ]
+}
+
 /// The three lengths without details.
-pub(super) fn counts(ready: u64, unacked: u64) -> Value {
-    json!({
-        "messages": ready.saturating_add(unacked),
-        "messages_ready": ready,
-        "messages_unacknowledged": unacked,
-    })
+pub(super) fn counts(ready: u64, unacked: u64) -> [(&'static str, u64); 3] {
+    [
+        ("messages", ready.saturating_add(unacked)),
+        ("messages_ready", ready),
+        ("messages_unacknowledged", unacked),
+    ]
 }
 
 /// The `message_stats` of a connection, channel or exchange, without the figures that are unknown.

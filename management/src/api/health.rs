@@ -73,7 +73,8 @@ fn verdict(failure: Option<&str>, details: Value) -> Check {
 
 async fn aliveness(caller: Caller, path: Segments) -> Check {
     let client = scope::client(&caller, &path).await?;
-    client.exchanges().await?;
+    // Fails until the broker has loaded the catalog.
+    client.exchange_details(Some(&Default::default())).await?;
     let reason = "no queue of this virtual host can confirm a message";
     verdict(is_stalled(&client).await?.then_some(reason), Value::Null)
 }

@@ -8,7 +8,7 @@ use super::input::Segments;
 use super::listing::Listing;
 use super::nodes::node_name;
 use super::parameters::{delete_of, found};
-use super::{Answer, Route, Status, merge, scope};
+use super::{Answer, Route, Status, Written, merge, scope};
 use crate::operations::links::{since_ms, to_json};
 use crate::operations::text::time;
 use crate::{ApiError, Caller, Tag};
@@ -45,11 +45,11 @@ pub(super) fn routes() -> Vec<Route> {
     lists.into_iter().flatten().chain(others).collect()
 }
 
-async fn list(caller: Caller, path: Segments, listing: Listing) -> Answer {
+async fn list(caller: Caller, path: Segments, listing: Listing) -> Written {
     listing.all(links(&caller, &path).await?.iter().map(to_json))
 }
 
-async fn shovels(caller: Caller, path: Segments, listing: Listing) -> Answer {
+async fn shovels(caller: Caller, path: Segments, listing: Listing) -> Written {
     listing.all(links(&caller, &path).await?.iter().filter(|it| is_shovel(it)).map(shovel_json))
 }
 

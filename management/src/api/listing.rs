@@ -8,11 +8,12 @@ use axum::http::StatusCode;
 use axum::http::request::Parts;
 use bellwether_client::stats::{NameFilter, Page};
 use regex::{Regex, RegexBuilder};
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
 
 use super::input::Parameters;
 use super::nodes::node_names;
-use super::{Answer, Route};
+use super::writer::{JsonText, Object, columns_within, select};
+use super::{Answer, Route, Written};
 use crate::ApiError;
 
 const PAGE_SIZE_DEFAULT: u32 = 100;
@@ -26,8 +27,8 @@ const FILTER_BYTES_MAX: usize = 1024 * 1024;
 pub(super) struct Listing {
     pub name: NameFilter,
     /// A field, with dots between the levels of nested objects.
-    sort: Option<String>,
-    reverse: bool,
+    pub sort: Option<String>,
+    pub reverse: bool,
     page: Option<Paging>,
     columns: Vec<String>,
 }
@@ -87,17 +88,27 @@ impl Listing {
 
     /// Answers with one object.
     pub fn one(&self, item: Value) -> Answer {
-        Ok(Json(self.select_columns(item)))
+        Ok(Json(select(item, &self.columns())))
+    }
+
+    /// Answers with one object that may be large.
+    pub fn write_one(&self, write: impl FnOnce(&mut Object<'_>)) -> Written {
+        Ok(JsonText::object(&self.columns(), write))
+    }
+
+    /// Whether the answer includes `field`, so that it has to be fetched.
+    pub fn includes(&self, field: &str) -> bool {
+        columns_within(&self.columns(), field).is_some()
     }
 
     /// Answers with a list, of which `items` are all members in their default order.
-    pub fn all(&self, items: impl IntoIterator<Item = Value>) -> Answer {
+    pub fn all(&self, items: impl IntoIterator<Item = Value>) -> Written {
         let (filter, mut page) = (compile(&self.name)?, Page::default());
         page.items.extend(items);
         page.total = page.items.len() as u64;
         page.items.retain(|item| is_named(item, &filter));
         page.filtered = page.items.len() as u64;
-        self.gathered(&Window::<()>::default(), page, |item| item)
+        self.gathered(&Window::<()>::default(), page, |item, out| out.fields(item))
     }
 
     /// What to request from a broker, given the fields that it can sort by.
@@ -114,38 +125,48 @@ impl Listing {
         &self,
         window: &Window<Sort>,
         page: Page<Row>,
-        to_json: impl FnMut(Row) -> Value,
-    ) -> Answer {
-        let mut items: Vec<Value> = page.items.into_iter().map(to_json).collect();
-        if !window.is_final {
-            items = self.sort_and_page(items);
-        }
-        let items: Vec<Value> = items.into_iter().map(|item| self.select_columns(item)).collect();
-        let Some(paging @ Paging { number, size }) = self.page else {
-            return Ok(Json(items.into()));
-        };
+        write: impl Fn(&Row, &mut Object<'_>),
+    ) -> Written {
+        let rows =
+            if window.is_final { page.items } else { self.sort_and_page(page.items, &write) };
+        let items = JsonText::array(&self.columns(), &rows, write);
+        let Some(paging @ Paging { number, size }) = self.page else { return Ok(items) };
         let filtered = page.filtered;
         if number > 1 && u64::from(paging.offset()) >= filtered {
             let reason =
                 format!("Page out of range, page: {number} page size: {size}, len: {filtered}");
             return Err(ApiError::new(StatusCode::BAD_REQUEST, "page_out_of_range", reason));
         }
-        let mut answer = json!({
+        let counts = json!({
             "total_count": page.total,
             "filtered_count": filtered,
-            "item_count": items.len(),
+            "item_count": rows.len(),
             "page": number,
             "page_size": size,
             "page_count": filtered.div_ceil(size.into()),
             "unanswered_nodes": node_names(&page.unanswered),
         });
-        answer["items"] = items.into();
-        Ok(Json(answer))
+        Ok(JsonText::object(&[], |out| {
+            out.fields(&counts);
+            out.text("items", &items);
+        }))
     }
 
-    fn sort_and_page(&self, mut items: Vec<Value>) -> Vec<Value> {
+    fn sort_and_page<Row>(
+        &self,
+        mut items: Vec<Row>,
+        write: impl Fn(&Row, &mut Object<'_>),
+    ) -> Vec<Row> {
         match &self.sort {
-            Some(field) => items.sort_by(|a, b| self.compare(lookup(a, field), lookup(b, field))),
+            Some(field) => {
+                let with_key = |row: Row| {
+                    let column = JsonText::object(&[field], |out| write(&row, out)).to_value();
+                    (lookup(&column, field).cloned(), row)
+                };
+                let mut keyed: Vec<_> = items.into_iter().map(with_key).collect();
+                keyed.sort_by(|(a, _), (b, _)| self.compare(a.as_ref(), b.as_ref()));
+                items = keyed.into_iter().map(|(_, row)| row).collect();
+            }
             None if self.reverse => items.reverse(),
             None => {}
         }
@@ -165,11 +186,8 @@ impl Listing {
         if self.reverse { order.reverse() } else { order }
     }
 
-    fn select_columns(&self, item: Value) -> Value {
-        if self.columns.is_empty() {
-            return item;
-        }
-        select(item, &self.columns.iter().map(String::as_str).collect::<Vec<_>>())
+    fn columns(&self) -> Vec<&str> {
+        self.columns.iter().map(String::as_str).collect()
     }
 }
 
@@ -197,14 +215,12 @@ impl Route {
     }
 }
 
-/// A binding has no name, so its ends and its key are searched. Other nameless items always pass.
+/// Nameless items always pass.
 fn is_named(item: &Value, filter: &Regex) -> bool {
-    let fields = ["name", "source", "destination", "routing_key"];
-    let mut texts = fields.iter().filter_map(|field| item[field].as_str()).peekable();
-    texts.peek().is_none() || texts.any(|text| filter.is_match(text))
+    item["name"].as_str().is_none_or(|name| filter.is_match(name))
 }
 
-fn compile(name: &NameFilter) -> Result<Regex, ApiError> {
+pub(super) fn compile(name: &NameFilter) -> Result<Regex, ApiError> {
     let pattern = if name.regex { name.text.clone() } else { regex::escape(&name.text) };
     let built =
         RegexBuilder::new(&pattern).case_insensitive(true).size_limit(FILTER_BYTES_MAX).build();
@@ -225,27 +241,6 @@ fn lookup<'a>(item: &'a Value, field: &str) -> Option<&'a Value> {
     field.split('.').try_fold(item, |value, name| value.get(name)).filter(|value| !value.is_null())
 }
 
-/// Keeps the fields that `columns` name. Recurses at most once per level of `value`.
-fn select(value: Value, columns: &[&str]) -> Value {
-    match value {
-        Value::Array(items) => items.into_iter().map(|item| select(item, columns)).collect(),
-        Value::Object(fields) => {
-            let keep = |(name, value): (String, Value)| {
-                if columns.contains(&name.as_str()) {
-                    return Some((name, value));
-                }
-                let inner: Vec<&str> = columns
-                    .iter()
-                    .filter_map(|column| column.strip_prefix(name.as_str())?.strip_prefix('.'))
-                    .collect();
-                (!inner.is_empty()).then(|| (name, select(value, &inner)))
-            };
-            fields.into_iter().filter_map(keep).collect::<Map<_, _>>().into()
-        }
-        other => other,
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -257,7 +252,10 @@ mod tests {
             json!({ "name": "c", "stats": { "rate": 9.5, "count": 2 } }),
         ];
         let parameters = Parameters::of(&format!("/?{query}").parse().unwrap()).ok()?;
-        Listing::parse(&parameters).and_then(|listing| listing.all(items)).ok().map(|json| json.0)
+        Listing::parse(&parameters)
+            .and_then(|listing| listing.all(items))
+            .ok()
+            .map(|json| json.to_value())
     }
 
     fn names(query: &str) -> Vec<String> {

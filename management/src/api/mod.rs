@@ -24,8 +24,10 @@ mod queues;
 mod route;
 mod scope;
 mod topics;
+mod topology;
 mod users;
 mod vhosts;
+mod writer;
 
 use axum::http::StatusCode;
 use axum::{Json, Router};
@@ -39,6 +41,7 @@ use crate::ApiError;
 const RESERVED_PREFIX: &str = "amq.";
 
 type Answer = Result<Json<Value>, ApiError>;
+type Written = Result<writer::JsonText, ApiError>;
 type Status = Result<StatusCode, ApiError>;
 
 /// Every route under `/api`, except the web UI's login, which `front` handles.

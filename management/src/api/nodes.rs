@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use super::input::Segments;
 use super::listing::Listing;
-use super::{Answer, Route, merge};
+use super::{Answer, Route, Written, merge};
 use crate::operations::conditions::with_condition;
 use crate::{ApiError, Caller, Tag};
 
@@ -35,7 +35,7 @@ pub(super) async fn brokers(caller: &Caller) -> Result<Vec<BrokerStats>, ApiErro
     Ok(caller.any_client().await?.overview(None).await?.brokers)
 }
 
-async fn list(caller: Caller, listing: Listing) -> Answer {
+async fn list(caller: Caller, listing: Listing) -> Written {
     listing.all(brokers(&caller).await?.iter().map(to_json))
 }
 

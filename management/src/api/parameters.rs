@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use super::input::{Fields, Parameters, Segments, missing};
 use super::listing::Listing;
-use super::{Answer, Route, Status, merge, put_status, scope};
+use super::{Answer, Route, Status, Written, merge, put_status, scope};
 use crate::{ApiError, Caller, Tag};
 
 const LIST_PATHS: [&str; 3] =
@@ -40,7 +40,7 @@ fn with_masked_flag(route: Route) -> Route {
     route.query("masked", json!(true), "Mask passwords for an administrator too")
 }
 
-async fn list(caller: Caller, path: Segments, query: Parameters, listing: Listing) -> Answer {
+async fn list(caller: Caller, path: Segments, query: Parameters, listing: Listing) -> Written {
     let parameters = matching(&caller, &path, &query).await?;
     listing.all(parameters)
 }

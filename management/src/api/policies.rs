@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use super::input::{Fields, Segments, missing};
 use super::listing::Listing;
-use super::{Answer, Route, Status, merge, put_status, scope};
+use super::{Answer, Route, Status, Written, merge, put_status, scope};
 use crate::{ApiError, Caller, Tag};
 
 const ONE: &str = "/api/policies/{vhost}/{name}";
@@ -29,7 +29,7 @@ pub(super) fn routes() -> Vec<Route> {
     ]
 }
 
-async fn list(caller: Caller, path: Segments, listing: Listing) -> Answer {
+async fn list(caller: Caller, path: Segments, listing: Listing) -> Written {
     let mut all = Vec::new();
     for host in scope::hosts(&caller, &path).await? {
         let policies = caller.client(&host).await?.policy_details().await?;

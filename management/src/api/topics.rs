@@ -8,7 +8,7 @@ use serde_json::json;
 use super::input::{Fields, Segments};
 use super::listing::Listing;
 use super::users::{administrator, named_accounts};
-use super::{Answer, Route, Status, merge, put_status};
+use super::{Route, Status, Written, merge, put_status};
 use crate::{ApiError, Caller};
 
 const OF_USER: &str = "/api/topic-permissions/{vhost}/{name}";
@@ -50,11 +50,11 @@ async fn find(
     Ok(all)
 }
 
-async fn list(caller: Caller, path: Segments, listing: Listing) -> Answer {
+async fn list(caller: Caller, path: Segments, listing: Listing) -> Written {
     listing.all(find(&caller, &path).await?.iter().map(|(user, one)| topic::to_json(user, one)))
 }
 
-async fn show(caller: Caller, path: Segments, listing: Listing) -> Answer {
+async fn show(caller: Caller, path: Segments, listing: Listing) -> Written {
     match find(&caller, &path).await?.as_slice() {
         [] => Err(ApiError::not_found()),
         found => listing.all(found.iter().map(|(user, one)| topic::to_json(user, one))),

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use super::input::{Fields, Segments, missing};
 use super::listing::Listing;
-use super::{Answer, Route, Status, merge, put_status, scope};
+use super::{Answer, Route, Status, Written, merge, put_status, scope};
 use crate::{ApiError, Caller, Tag};
 
 const USER: &str = "/api/users/{name}";
@@ -79,12 +79,12 @@ fn to_json(account: &Account) -> Value {
     shown
 }
 
-async fn list(caller: Caller, listing: Listing) -> Answer {
+async fn list(caller: Caller, listing: Listing) -> Written {
     let client = administrator(&caller).await?;
     listing.all(with_secrets(|secrets| client.accounts(secrets)).await?.iter().map(to_json))
 }
 
-async fn list_without_grants(caller: Caller, listing: Listing) -> Answer {
+async fn list_without_grants(caller: Caller, listing: Listing) -> Written {
     let client = administrator(&caller).await?;
     let all = with_secrets(|secrets| client.accounts(secrets)).await?;
     listing.all(all.iter().filter(|account| account.grants.is_empty()).map(to_json))
@@ -160,7 +160,7 @@ async fn grants(caller: &Caller, path: &Segments) -> Result<Vec<Value>, ApiError
     Ok(all)
 }
 
-async fn list_grants(caller: Caller, path: Segments, listing: Listing) -> Answer {
+async fn list_grants(caller: Caller, path: Segments, listing: Listing) -> Written {
     listing.all(grants(&caller, &path).await?)
 }
 

@@ -11,7 +11,7 @@ use super::input::{Fields, Parameters, Segments};
 use super::listing::Listing;
 use super::nodes::node_names;
 use super::overview::object_totals;
-use super::{Answer, Route, Status, merge, put_status, scope};
+use super::{Answer, Route, Status, Written, merge, put_status, scope};
 use crate::{ApiError, Caller, Tag};
 
 const ONE: &str = "/api/vhosts/{vhost}";
@@ -31,7 +31,7 @@ pub(super) fn routes() -> Vec<Route> {
     ]
 }
 
-async fn list(caller: Caller, listing: Listing) -> Answer {
+async fn list(caller: Caller, listing: Listing) -> Written {
     let Some(client) = scope::listing_client(&caller).await? else { return listing.all([]) };
     let (hosts, overview) = (client.virtual_hosts().await?, client.overview(None).await?);
     listing.all(hosts.iter().map(|host| {

@@ -1,7 +1,7 @@
 //! Where a message would go. The brokers' own routing table matches the current bindings, and
 //! nothing is published.
 
-use std::collections::{BTreeSet, HashMap, HashSet, VecDeque};
+use std::collections::{BTreeSet, HashSet, VecDeque};
 
 use axum::Json;
 use bellwether_client::{
@@ -18,7 +18,7 @@ use uuid::Uuid;
 use super::parse;
 use crate::api::exchanges::exchange_name;
 use crate::api::input::{Fields, Segments};
-use crate::api::{Answer, Route, scope};
+use crate::api::{Answer, Route, scope, topology};
 use crate::{ApiError, Caller};
 
 #[derive(Deserialize)]
@@ -29,6 +29,9 @@ struct Probe {
     #[serde(default)]
     headers: Map<String, Value>,
 }
+
+/// An exchange with the bindings whose source it is.
+type Loaded = (Exchange, Vec<Binding>);
 
 /// What one exchange does with the message.
 #[derive(Debug, PartialEq)]
@@ -57,31 +60,20 @@ async fn show(caller: Caller, path: Segments, body: Fields) -> Answer {
     let steps = if start.is_default() {
         vec![by_queue_name(&client, &key).await?]
     } else {
-        let (exchanges, declarations, bindings) = tokio::try_join!(
-            client.exchanges(),
-            client.amqp_exchange_declarations(),
-            client.bindings(None)
-        )?;
-        // Standard exchanges are stored only from their first use.
-        let standard = Exchange::all_standard().map(|one| (one.name.clone(), one));
-        let stored = exchanges.iter().map(|one| {
-            let declaration = declarations.get(&one.name);
-            (one.name.clone(), Exchange::existing(one.name.clone(), one.in_force(), declaration))
-        });
-        let options: HashMap<_, _> = standard.chain(stored).collect();
         let headers = Headers(probe.headers.into_iter().map(header).collect());
-        let visible =
-            |name: &ExchangeName| bindings.iter().filter(|one| one.exchange == *name).count();
-        let steps = trace(&options, bindings.clone(), start, &key, &headers)?;
-        for one in exchanges.iter().filter(|one| steps.iter().any(|step| step.exchange == one.name))
-        {
-            check_predictable(&options[&one.name], visible(&one.name) as u64 >= one.bindings)?;
-        }
-        steps
+        trace(|name| load(&client, name), start, &key, &headers).await?
     };
     let reached = steps.iter().flat_map(|step| &step.matched).filter_map(Destination::queue);
     let queues: BTreeSet<&str> = reached.map(|queue| queue.as_str()).collect();
     Ok(Json(json!({ "queues": queues, "steps": steps.iter().map(as_json).collect::<Value>() })))
+}
+
+async fn load(client: &Client, name: ExchangeName) -> Result<Option<Loaded>, ApiError> {
+    let Some(found) = topology::exchange(client, &name).await? else { return Ok(None) };
+    let bindings = client.bindings_between(Some(name.clone()), None).await?;
+    let exchange = Exchange::existing(name, found.summary.in_force(), found.amqp.as_ref());
+    check_predictable(&exchange, bindings.len() as u64 >= found.summary.bindings)?;
+    Ok(Some((exchange, bindings)))
 }
 
 /// Refuses to guess the choice of a hash exchange.
@@ -110,30 +102,21 @@ async fn by_queue_name(client: &Client, key: &RoutingKey) -> Result<Step, ApiErr
 }
 
 /// Follows the message from `start`, and visits each exchange once.
-fn trace(
-    exchanges: &HashMap<ExchangeName, Exchange>,
-    bindings: Vec<Binding>,
+async fn trace<Load: Future<Output = Result<Option<Loaded>, ApiError>>>(
+    load: impl Fn(ExchangeName) -> Load,
     start: ExchangeName,
     key: &RoutingKey,
     headers: &Headers,
 ) -> Result<Vec<Step>, ApiError> {
-    if !exchanges.contains_key(&start) {
-        return Err(ApiError::not_found());
-    }
-    let mut by_source: HashMap<ExchangeName, Vec<Binding>> = HashMap::new();
-    for binding in bindings {
-        by_source.entry(binding.exchange.clone()).or_default().push(binding);
-    }
     let mut steps = Vec::new();
     let mut visited = HashSet::new();
     let mut pending = VecDeque::from([start]);
     while let Some(exchange) = pending.pop_front() {
-        let Some(known) = exchanges.get(&exchange) else { continue };
         if !visited.insert(exchange.clone()) {
             continue;
         }
-        let own = by_source.remove(&exchange).unwrap_or_default();
-        let matched = matching(known, &own, key, headers)?;
+        let Some((known, own)) = load(exchange.clone()).await? else { continue };
+        let matched = matching(&known, &own, key, headers)?;
         let alternate = known.options.alternate.clone().filter(|_| matched.is_empty());
         pending.extend(alternate.clone());
         pending.extend(matched.iter().filter_map(|destination| match destination {
@@ -142,7 +125,7 @@ fn trace(
         }));
         steps.push(Step { exchange, matched, alternate });
     }
-    Ok(steps)
+    if steps.is_empty() { Err(ApiError::not_found()) } else { Ok(steps) }
 }
 
 /// The destinations of one exchange's matching bindings. In the table, each binding leads to a
@@ -197,7 +180,10 @@ fn as_json(step: &Step) -> Value {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::HashMap;
+
     use bellwether_client::{ExchangeKind, ExchangeOptions, QueueName};
+    use futures::{FutureExt, future};
 
     use super::*;
 
@@ -224,8 +210,8 @@ mod tests {
         let known = |(name, options): (ExchangeName, _)| {
             (name.clone(), Exchange::existing(name, options, None))
         };
-        let exchanges = exchanges.into_iter().map(known).collect();
-        let bindings = vec![
+        let exchanges = HashMap::from(exchanges.map(known));
+        let bindings = [
             to_queue("events", "order.*", "orders"),
             to_exchange("events", "#.eu", "eu"),
             to_exchange("eu", "", "events"),
@@ -233,7 +219,12 @@ mod tests {
             to_queue("rest", "", "unrouted"),
         ];
         let key = key.parse().unwrap();
-        let steps = trace(&exchanges, bindings, exchange("events"), &key, &Headers::default());
+        let load = |name| {
+            let own = bindings.iter().filter(|one| one.exchange == name).cloned().collect();
+            future::ok(exchanges.get(&name).map(|known| (known.clone(), own)))
+        };
+        let steps =
+            trace(load, exchange("events"), &key, &Headers::default()).now_or_never().unwrap();
         let line = |step: &Step| {
             let names: Vec<&str> = step.matched.iter().map(Destination::name).collect();
             format!("{}: {}", step.exchange, names.join(" "))

@@ -10,91 +10,92 @@ use serde_json::{Value, json};
 
 use crate::api::figures::meters;
 use crate::api::nodes::node_name;
+use crate::api::writer::Object;
 
-pub(super) fn connection(one: ConnectionStats) -> Value {
+pub(super) fn connection(one: &ConnectionStats, out: &mut Object<'_>) {
     let ((peer_host, peer_port), (host, port)) = (split(&one.peer), split(&one.local));
     let properties = serde_json::from_str(&one.client_properties).unwrap_or_else(|_| json!({}));
-    json!({
-        "name": one.name,
-        "node": node_name(one.broker),
-        "type": "network",
-        "protocol": protocol(&one),
-        "state": if one.blocked { "blocked" } else { "running" },
-        "user": user(one.user.as_ref()),
-        "vhost": one.virtual_host.as_str(),
-        "peer_host": peer_host,
-        "peer_port": peer_port,
-        "host": host,
-        "port": port,
-        "ssl": one.tls,
-        "auth_mechanism": one.auth_mechanism,
-        "user_provided_name": one.client_name,
-        "client_properties": properties,
-        "connected_at": one.connected_at_ms,
-        "timeout": one.heartbeat_ms.div_ceil(1000),
-        "frame_max": one.frame_max,
-        "channel_max": one.channel_max,
-        "channels": one.channels,
-        "consumers": one.consumers,
-        "recv_oct": one.received_bytes,
-        "send_oct": one.sent_bytes,
-        "message_stats": message_stats(one.published, one.delivered),
-    })
+    out.field("name", &one.name);
+    out.field("node", node_name(one.broker));
+    out.field("type", "network");
+    out.field("protocol", protocol(one));
+    out.field("state", if one.blocked { "blocked" } else { "running" });
+    out.field("user", user(one.user.as_ref()));
+    out.field("vhost", one.virtual_host.as_str());
+    out.field("peer_host", peer_host);
+    out.field("peer_port", peer_port);
+    out.field("host", host);
+    out.field("port", port);
+    out.field("ssl", one.tls);
+    out.field("auth_mechanism", &one.auth_mechanism);
+    out.field("user_provided_name", &one.client_name);
+    out.field("client_properties", properties);
+    out.field("connected_at", one.connected_at_ms);
+    out.field("timeout", one.heartbeat_ms.div_ceil(1000));
+    out.field("frame_max", one.frame_max);
+    out.field("channel_max", one.channel_max);
+    out.field("channels", one.channels);
+    out.field("consumers", one.consumers);
+    out.field("recv_oct", one.received_bytes);
+    out.field("send_oct", one.sent_bytes);
+    out.field("message_stats", message_stats(one.published, one.delivered));
 }
 
-pub(super) fn channel(one: ChannelStats) -> Value {
+pub(super) fn channel(one: &ChannelStats, out: &mut Object<'_>) {
     let (peer_host, peer_port) = split(&one.peer);
-    json!({
-        "name": one.name(),
-        "number": one.number,
-        "node": node_name(one.broker),
-        "state": "running",
-        "user": user(one.user.as_ref()),
-        "vhost": one.virtual_host.as_str(),
-        "connection_details":
-            { "name": one.connection, "peer_host": peer_host, "peer_port": peer_port },
-        "confirm": one.confirm,
-        "transactional": one.transactional,
-        "prefetch_count": one.prefetch,
-        "consumer_count": one.consumers,
-        "messages_unacknowledged": one.unacked,
-        "messages_unconfirmed": one.unconfirmed,
-        "messages_uncommitted": one.uncommitted,
-        "message_stats": message_stats(one.published, one.delivered),
-    })
+    out.field("name", one.name());
+    out.field("number", one.number);
+    out.field("node", node_name(one.broker));
+    out.field("state", "running");
+    out.field("user", user(one.user.as_ref()));
+    out.field("vhost", one.virtual_host.as_str());
+    out.object("connection_details", |out| {
+        out.field("name", &one.connection);
+        out.field("peer_host", peer_host);
+        out.field("peer_port", peer_port);
+    });
+    out.field("confirm", one.confirm);
+    out.field("transactional", one.transactional);
+    out.field("prefetch_count", one.prefetch);
+    out.field("consumer_count", one.consumers);
+    out.field("messages_unacknowledged", one.unacked);
+    out.field("messages_unconfirmed", one.unconfirmed);
+    out.field("messages_uncommitted", one.uncommitted);
+    out.field("message_stats", message_stats(one.published, one.delivered));
 }
 
 /// A native consumer has no channel, and is shown on channel 0.
-pub(super) fn consumer(one: ConsumerStats) -> Value {
+pub(super) fn consumer(one: &ConsumerStats, out: &mut Object<'_>) {
     let ((peer_host, peer_port), number) = (split(&one.peer), one.channel.unwrap_or(0));
     let arguments = match one.priority {
         0 => json!({}),
         priority => json!({ "x-priority": priority }),
     };
-    json!({
-        "consumer_tag": one.tag,
-        "queue": { "name": one.queue.as_str(), "vhost": one.virtual_host.as_str() },
-        "channel_details": {
-            "name": format!("{} ({number})", one.connection),
-            "number": number,
-            "connection_name": one.connection,
-            "user_provided_name": one.client_name,
-            "node": node_name(one.broker),
-            "peer_host": peer_host,
-            "peer_port": peer_port,
-            "user": user(one.user.as_ref()),
-        },
-        "protocol": one.protocol().name(),
-        "ack_required": one.ack_required,
-        "exclusive": one.exclusive,
-        "prefetch_count": one.prefetch,
-        "active": one.active,
-        "activity_status": if one.active { "up" } else { "waiting" },
-        "arguments": arguments,
-        // Strict clients require this field. Ack timeouts are not reported.
-        "consumer_timeout": 0,
-        "messages_unacknowledged": one.unacked,
-    })
+    out.field("consumer_tag", &one.tag);
+    out.object("queue", |out| {
+        out.field("name", one.queue.as_str());
+        out.field("vhost", one.virtual_host.as_str());
+    });
+    out.object("channel_details", |out| {
+        out.field("name", format!("{} ({number})", one.connection));
+        out.field("number", number);
+        out.field("connection_name", &one.connection);
+        out.field("user_provided_name", &one.client_name);
+        out.field("node", node_name(one.broker));
+        out.field("peer_host", peer_host);
+        out.field("peer_port", peer_port);
+        out.field("user", user(one.user.as_ref()));
+    });
+    out.field("protocol", one.protocol().name());
+    out.field("ack_required", one.ack_required);
+    out.field("exclusive", one.exclusive);
+    out.field("prefetch_count", one.prefetch);
+    out.field("active", one.active);
+    out.field("activity_status", if one.active { "up" } else { "waiting" });
+    out.field("arguments", arguments);
+    // Strict clients require this field. Ack timeouts are not reported.
+    out.field("consumer_timeout", 0);
+    out.field("messages_unacknowledged", one.unacked);
 }
 
 fn message_stats(published: Option<Meter>, delivered: Option<Meter>) -> Value {

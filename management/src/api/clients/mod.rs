@@ -8,13 +8,14 @@ use bellwether_client::stats::{
     ChannelStats, ClientQuery, ClientSort, ConnectionStats, ConsumerStats, Page, QueueStats,
 };
 use bellwether_client::{BrokerId, Client, QueueName, UserName};
-use serde_json::Value;
 
-use self::json::{channel, connection, consumer};
+pub(super) use self::json::consumer;
+use self::json::{channel, connection};
 use super::input::Segments;
 use super::listing::{Listing, Window};
 use super::nodes::node_names;
-use super::{Answer, Route, Status, scope};
+use super::writer::example;
+use super::{Route, Status, Written, scope};
 use crate::{ApiError, Caller, Tag};
 
 const CONNECTION: &str = "/api/connections/{name}";
@@ -23,9 +24,9 @@ const OF_USER: &str = "/api/connections/username/{user}";
 pub(super) fn routes() -> Vec<Route> {
     let (broker, name) = (BrokerId(1), || "10.0.0.7:41234 -> 10.0.0.1:5672".to_owned());
     let queue = QueueName::new("orders").expect("the name is valid");
-    let a_connection = connection(ConnectionStats::new(broker, name()));
-    let a_channel = channel(ChannelStats::new(broker, name(), 1));
-    let a_consumer = consumer(ConsumerStats::new(broker, name(), queue));
+    let a_connection = example(&ConnectionStats::new(broker, name()), connection);
+    let a_channel = example(&ChannelStats::new(broker, name(), 1), channel);
+    let a_consumer = example(&ConsumerStats::new(broker, name(), queue), consumer);
     let connections = |path, what| Route::get(path, connections, what).lists(a_connection.clone());
     let channels = |path, what| Route::get(path, channels, what).lists(a_channel.clone());
     let consumers = |path, what| Route::get(path, consumers, what).lists(a_consumer.clone());
@@ -49,24 +50,29 @@ pub(super) fn routes() -> Vec<Route> {
 }
 
 /// The `consumer_details` of a queue.
-pub(super) async fn consumers_of(client: &Client, queue: &QueueStats) -> Result<Value, ApiError> {
+pub(super) async fn consumers_of(
+    client: &Client,
+    queue: &QueueStats,
+    limit: Option<u64>,
+) -> Result<Vec<ConsumerStats>, ApiError> {
     let mut query = ClientQuery::default();
+    query.limit = limit.and_then(|limit| u32::try_from(limit).ok());
     query.virtual_host = Some(queue.virtual_host.clone());
     query.queue = Some(queue.summary.name.clone());
-    Ok(client.consumers(&query).await?.items.into_iter().map(consumer).collect())
+    Ok(client.consumers(&query).await?.items)
 }
 
 /// Defines the handler of a listing. `$sort` gives the broker's column for a field.
 macro_rules! listing {
-    ($list:ident, $to_json:ident, $sort:expr) => {
-        async fn $list(caller: Caller, path: Segments, listing: Listing) -> Answer {
+    ($list:ident, $write:ident, $sort:expr) => {
+        async fn $list(caller: Caller, path: Segments, listing: Listing) -> Written {
             let window = listing.window($sort);
             let query = query(&caller, &path, &listing, &window).await?;
             let page = match scope::listing_client(&caller).await? {
                 Some(client) => client.$list(&query).await?,
                 None => Page::default(),
             };
-            listing.gathered(&window, page, $to_json)
+            listing.gathered(&window, page, $write)
         }
     };
 }
@@ -133,20 +139,22 @@ fn find<T>(page: Page<T>, wanted: impl Fn(&T) -> bool) -> Result<T, ApiError> {
     })
 }
 
-async fn show_connection(caller: Caller, path: Segments, listing: Listing) -> Answer {
+async fn show_connection(caller: Caller, path: Segments, listing: Listing) -> Written {
     let page = caller.any_client().await?.connections(&of_connection(path.get("name"))).await?;
-    listing.one(connection(find(page, |_| true)?))
+    let found = find(page, |_| true)?;
+    listing.write_one(|out| connection(&found, out))
 }
 
-async fn show_channel(caller: Caller, path: Segments, listing: Listing) -> Answer {
+async fn show_channel(caller: Caller, path: Segments, listing: Listing) -> Written {
     let (client, name) = (caller.any_client().await?, path.get("name"));
     let query = of_connection(name.rsplit_once(" (").ok_or_else(ApiError::not_found)?.0);
     let found = find(client.channels(&query).await?, |one| one.name() == name)?;
     let mut consumers = client.consumers(&query).await?.items;
     consumers.retain(|one| one.channel == Some(found.number));
-    let mut shown = channel(found);
-    shown["consumer_details"] = consumers.into_iter().map(consumer).collect();
-    listing.one(shown)
+    listing.write_one(|out| {
+        channel(&found, out);
+        out.array("consumer_details", &consumers, consumer);
+    })
 }
 
 async fn close(caller: Caller, path: Segments, headers: HeaderMap) -> Status {

@@ -8,10 +8,10 @@ use bellwether_client::{BrokerId, Epoch, PolicyName, QueueClass, QueueId, QueueN
 use bellwether_definitions::{Queue, policy};
 use serde_json::{Value, json};
 
-use crate::api::figures::{History, counts};
+use crate::api::figures::{History, counts, write_message_stats};
 use crate::api::input::Parameters;
-use crate::api::merge;
 use crate::api::nodes::{node_name, node_names};
+use crate::api::writer::{self, Object};
 use crate::{ApiError, Caller};
 
 /// Converts the queues of one response.
@@ -66,64 +66,93 @@ impl Presenter {
     }
 
     /// Only a request for one queue has its `history`.
-    pub fn queue(&self, queue: &QueueStats, history: Option<History<'_>>) -> Value {
-        let (summary, host) = (&queue.summary, &queue.virtual_host);
-        let definition = |name: &PolicyName| self.policies.get(&(host.clone(), name.clone()));
-        let definition = summary.policy.as_ref().and_then(definition).cloned();
-        let mut shown = json!({
-            "exclusive": queue.exclusive,
-            "state": state(queue.state),
-            "health": queue.state.name(),
-            "members": node_names(&summary.replicas),
-            "online": node_names(&summary.in_sync),
-            "min_isr": summary.min_isr,
-            "epoch": summary.epoch.0,
-            "tainted": summary.tainted,
-            "policy": summary.policy.as_ref().map(PolicyName::as_str),
-            "effective_policy_definition": definition.unwrap_or_else(|| json!({})),
-        });
-        let effective = queue.effective.as_deref().and_then(|text| text.parse::<Value>().ok());
-        shown["effective_options"] = effective.unwrap_or_else(|| json!({}));
-        let ignored = queue.ignored.iter();
-        shown["ignored"] =
-            ignored.map(|one| json!({ "name": one.name, "reason": one.reason })).collect();
-        if let Some(leader) = summary.leader {
-            shown["node"] = node_name(leader).into();
-            shown["leader"] = node_name(leader).into();
+    pub fn queue(&self, queue: &QueueStats, history: Option<History<'_>>, out: &mut Object<'_>) {
+        write_declaration(queue, out);
+        write_replication(queue, out);
+        self.write_settings(queue, out);
+        let Some(activity) = queue.activity.as_ref().filter(|_| self.has_lengths) else { return };
+        let history = history.filter(|_| self.has_stats);
+        match history {
+            Some(history) => out.fields(&history.lengths(activity.due(), activity.unacked)),
+            None => {
+                for (name, count) in counts(activity.due(), activity.unacked) {
+                    out.field(name, count);
+                }
+            }
         }
-        if let Some(owner) = &queue.owner {
-            shown["owner_pid_details"] = json!({ "name": owner });
+        out.field("messages_delayed", activity.delayed);
+        if self.has_stats {
+            self.write_figures(activity, history, out);
         }
-        let figures = match queue.activity {
-            Some(activity) if self.has_stats => self.figures(&activity, history),
-            Some(activity) if self.has_lengths => merge(
-                counts(activity.due(), activity.unacked),
-                json!({ "messages_delayed": activity.delayed }),
-            ),
-            _ => Value::Null,
-        };
-        merge(merge(shown, declaration(queue).to_json(host)), figures)
     }
 
-    fn figures(&self, activity: &QueueActivity, history: Option<History<'_>>) -> Value {
-        let QueueActivity { unacked, traffic, rates, oldest_at_ms, .. } = *activity;
-        let ready = activity.due();
-        let lengths = history.map_or(counts(ready, unacked), |one| one.lengths(ready, unacked));
-        let (ready_bytes, utilisation) = (ready_bytes(activity), utilisation(activity));
-        let mut figures = json!({
-            "consumers": activity.consumers,
-            "consumer_utilisation": utilisation,
-            "consumer_capacity": utilisation,
-            "message_bytes": activity.bytes,
-            "message_bytes_ready": ready_bytes,
-            "message_bytes_unacknowledged": activity.bytes - ready_bytes,
-            "messages_delayed": activity.delayed,
-            "messages_dlx": activity.dead_letters_waiting,
-            "head_message_timestamp": oldest_at_ms.map(|ms| ms / 1000),
-            "head_message_age": oldest_at_ms.map(|ms| self.now_ms.saturating_sub(ms) / 1000),
+    fn write_settings(&self, queue: &QueueStats, out: &mut Object<'_>) {
+        let policy = queue.summary.policy.as_ref();
+        out.field("policy", policy.map(PolicyName::as_str));
+        out.object("effective_policy_definition", |out| {
+            let key = policy.map(|name| (queue.virtual_host.clone(), name.clone()));
+            out.fields(key.and_then(|key| self.policies.get(&key)).unwrap_or(&Value::Null));
         });
-        figures["message_stats"] = history.unwrap_or_default().message_stats(traffic, rates);
-        merge(figures, lengths)
+        out.object("effective_options", |out| {
+            let options = queue.effective.as_deref().and_then(|text| text.parse::<Value>().ok());
+            out.fields(&options.unwrap_or_default());
+        });
+        out.array("ignored", &queue.ignored, |one, out| {
+            out.field("name", &one.name);
+            out.field("reason", &one.reason);
+        });
+    }
+
+    fn write_figures(
+        &self,
+        activity: &QueueActivity,
+        history: Option<History<'_>>,
+        out: &mut Object<'_>,
+    ) {
+        let QueueActivity { traffic, rates, oldest_at_ms, .. } = *activity;
+        let (ready_bytes, utilisation) = (ready_bytes(activity), utilisation(activity));
+        out.field("consumers", activity.consumers);
+        out.field("consumer_utilisation", utilisation);
+        out.field("consumer_capacity", utilisation);
+        out.field("message_bytes", activity.bytes);
+        out.field("message_bytes_ready", ready_bytes);
+        out.field("message_bytes_unacknowledged", activity.bytes - ready_bytes);
+        out.field("messages_dlx", activity.dead_letters_waiting);
+        out.field("head_message_timestamp", oldest_at_ms.map(|ms| ms / 1000));
+        out.field("head_message_age", oldest_at_ms.map(|ms| self.now_ms.saturating_sub(ms) / 1000));
+        out.object("message_stats", |out| match history {
+            Some(history) => out.fields(&history.message_stats(traffic, rates)),
+            None => write_message_stats(traffic, rates, out),
+        });
+    }
+}
+
+fn write_declaration(queue: &QueueStats, out: &mut Object<'_>) {
+    let declared = declaration(queue);
+    out.field("name", declared.name.as_str());
+    out.field("vhost", queue.virtual_host.as_str());
+    out.field("type", declared.kind());
+    out.field("durable", declared.durable);
+    out.field("auto_delete", declared.options.lifetime.auto_delete);
+    out.field("arguments", &declared.arguments);
+    out.field("exclusive", queue.exclusive);
+    if let Some(owner) = &queue.owner {
+        out.object("owner_pid_details", |out| out.field("name", owner));
+    }
+}
+
+fn write_replication(queue: &QueueStats, out: &mut Object<'_>) {
+    let summary = &queue.summary;
+    out.field("state", state(queue.state));
+    out.field("health", queue.state.name());
+    out.field("members", node_names(&summary.replicas));
+    out.field("online", node_names(&summary.in_sync));
+    out.field("min_isr", summary.min_isr);
+    out.field("epoch", summary.epoch.0);
+    out.field("tainted", summary.tainted);
+    if let Some(leader) = summary.leader.map(node_name) {
+        out.field("node", &leader);
+        out.field("leader", &leader);
     }
 }
 
@@ -182,5 +211,6 @@ pub(super) fn example() -> Value {
     };
     let mut queue = QueueStats::new(VirtualHost::default(), summary);
     (queue.state, queue.activity) = (QueueState::Running, Some(QueueActivity::default()));
-    Presenter { has_stats: true, ..Presenter::default() }.queue(&queue, Some(History::default()))
+    let presenter = Presenter { has_stats: true, has_lengths: true, ..Presenter::default() };
+    writer::example(&queue, |queue, out| presenter.queue(queue, Some(History::default()), out))
 }

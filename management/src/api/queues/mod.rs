@@ -13,7 +13,7 @@ use self::json::{Presenter, declaration, example};
 use super::figures::History;
 use super::input::{Fields, Parameters, Segments};
 use super::listing::Listing;
-use super::{Answer, RESERVED_PREFIX, Route, Status, clients, put_status, reserved, scope};
+use super::{RESERVED_PREFIX, Route, Status, Written, clients, put_status, reserved, scope};
 use crate::{ApiError, Caller};
 
 const ONE: &str = "/api/queues/{vhost}/{name}";
@@ -29,7 +29,11 @@ pub(super) fn routes() -> Vec<Route> {
         Route::get("/api/queues/detailed", list, "The same as /api/queues"),
         Route::get("/api/queues/{vhost}", list, "The queues of a virtual host"),
     ];
-    let show = Route::get(ONE, show, "A queue, with its consumers and followers");
+    let show = Route::get(ONE, show, "A queue, with its consumers and followers").query(
+        "consumers_limit",
+        json!(100),
+        "At most this many `consumer_details`.",
+    );
     let reads = lists.into_iter().map(|route| {
         route
             .lists(example())
@@ -57,7 +61,7 @@ pub(super) fn routes() -> Vec<Route> {
     reads.chain(writes).collect()
 }
 
-async fn list(caller: Caller, path: Segments, parameters: Parameters, listing: Listing) -> Answer {
+async fn list(caller: Caller, path: Segments, parameters: Parameters, listing: Listing) -> Written {
     let (window, mut query) = (listing.window(sort_of), QueueQuery::default());
     query.virtual_host = scope::optional_host(&caller, &path).await?;
     query.name = listing.name.clone();
@@ -74,7 +78,7 @@ async fn list(caller: Caller, path: Segments, parameters: Parameters, listing: L
     if listing.name.regex {
         page.items.iter().try_for_each(|queue| presenter.check_known(queue))?;
     }
-    listing.gathered(&window, page, |queue| presenter.queue(&queue, None))
+    listing.gathered(&window, page, |queue, out| presenter.queue(queue, None, out))
 }
 
 fn sort_of(field: &str) -> Option<QueueSort> {
@@ -98,7 +102,7 @@ fn sort_of(field: &str) -> Option<QueueSort> {
     })
 }
 
-async fn show(caller: Caller, path: Segments, parameters: Parameters, listing: Listing) -> Answer {
+async fn show(caller: Caller, path: Segments, parameters: Parameters, listing: Listing) -> Written {
     let client = scope::client(&caller, &path).await?;
     let deadline = Instant::now() + COUNTS_TIMEOUT;
     let (detail, presenter) = loop {
@@ -114,12 +118,21 @@ async fn show(caller: Caller, path: Segments, parameters: Parameters, listing: L
         }
     };
     let queue = &detail.stats;
-    let mut shown = presenter.queue(queue, Some(History::new(&detail.history, &parameters)?));
-    if presenter.has_stats {
-        shown["followers"] = detail.followers.iter().map(json::follower).collect();
-        shown["consumer_details"] = clients::consumers_of(&client, queue).await?;
-    }
-    listing.one(shown)
+    let history = History::new(&detail.history, &parameters)?;
+    let limit = parameters.number("consumers_limit")?;
+    let lists_consumers =
+        presenter.has_stats && listing.includes("consumer_details") && limit != Some(0);
+    let consumers = match lists_consumers {
+        true => clients::consumers_of(&client, queue, limit).await?,
+        false => Vec::new(),
+    };
+    listing.write_one(|out| {
+        presenter.queue(queue, Some(history), out);
+        if presenter.has_stats {
+            out.array("followers", &detail.followers, |lag, out| out.fields(&json::follower(lag)));
+            out.array("consumer_details", &consumers, clients::consumer);
+        }
+    })
 }
 
 async fn declare(caller: Caller, path: Segments, body: Fields) -> Status {
