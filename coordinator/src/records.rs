@@ -173,6 +173,9 @@ pub const FEATURE_LEVEL_BALANCING: u32 = FEATURE_LEVEL_VERIFIED_LOGS;
 /// Adds retry floors and `ForgetProducers` records, which belong to the same release.
 pub const FEATURE_LEVEL_RETRY_FLOORS: u32 = FEATURE_LEVEL_VERIFIED_LOGS;
 
+/// The feature level at which followers serve a stream's readers.
+pub const FEATURE_LEVEL_FOLLOWER_READS: u32 = FEATURE_LEVEL_VERIFIED_LOGS;
+
 /// The feature level that this version supports.
 pub const FEATURE_LEVEL: u32 = FEATURE_LEVEL_VERIFIED_LOGS;
 

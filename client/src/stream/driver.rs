@@ -1,4 +1,4 @@
-//! The background task that keeps a reader attached to its stream's current leader.
+//! The background task that keeps a reader attached to a replica of its stream.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,6 +19,10 @@ const PREFETCH_BYTES: u64 = 32 * 1024 * 1024;
 /// A broker that has just restarted may not know the stream yet, so it is asked twice.
 const MISSING_STREAM_RETRY_DELAY: Duration = Duration::from_millis(300);
 
+/// After this many requests for one attachment, the reader asks for the leader. The brokers may
+/// keep naming a follower that this client cannot reach.
+const ANY_REPLICA_REQUESTS_MAX: u32 = 3;
+
 pub(super) struct Driver {
     pub cluster: Arc<Cluster>,
     pub shared: Arc<Shared>,
@@ -38,7 +42,7 @@ impl Driver {
 
     /// Attaches, and returns the offset of the next message.
     pub async fn attach(&self, at: Target) -> Result<Offset, CallError> {
-        match self.cluster.call_with(at, true, self).await?.response {
+        match self.cluster.call_with(at, true, Attempts { driver: self, sent: 0 }).await?.response {
             Response::ReaderAttached(attached) => {
                 self.shared.on_attached(attached);
                 Ok(attached.progress.next)
@@ -71,22 +75,31 @@ impl Driver {
     }
 }
 
-impl PrepareRequest for &Driver {
+/// The requests for one attachment.
+struct Attempts<'a> {
+    driver: &'a Driver,
+    sent: u32,
+}
+
+impl PrepareRequest for Attempts<'_> {
     fn prepare(&mut self, link: &Arc<Link>) -> Request {
-        let consumer = link.register_consumer(Arc::clone(&self.shared));
-        let (terms, claim) = self.shared.begin_attachment(link, consumer);
-        let (stream, prefetch) = (self.stream.clone(), self.prefetch);
+        let Driver { shared, stream, prefetch, .. } = self.driver;
+        let consumer = link.register_consumer(Arc::clone(shared));
+        let (terms, claim) = shared.begin_attachment(link, consumer);
+        self.sent += 1;
+        let any_replica = terms.cursor.is_none() && self.sent <= ANY_REPLICA_REQUESTS_MAX;
         Request::AttachReader(Box::new(AttachReader {
             consumer,
-            stream,
-            prefetch,
+            stream: stream.clone(),
+            prefetch: *prefetch,
             prefetch_bytes: PREFETCH_BYTES,
             claim,
             terms,
+            any_replica,
         }))
     }
 
     fn cancel(&mut self, _: &Arc<Link>, _: bool) {
-        self.shared.detach();
+        self.driver.shared.detach();
     }
 }

@@ -111,8 +111,8 @@ impl ReaderBuilder {
     }
 }
 
-/// Reads a stream in order. It follows the stream's leader, and a failover causes neither a gap nor
-/// a repeat.
+/// Reads a stream in order. With a cursor it reads from the stream's leader, and without one from
+/// any in-sync replica. A failover causes neither a gap nor a repeat.
 ///
 /// ```no_run
 /// use bellwether_client::StreamPosition;
@@ -153,8 +153,9 @@ impl Reader {
     pub async fn next(&mut self) -> Result<StreamMessage, ReadError> {
         loop {
             // A reader that has lost its cursor to a standby must not go on with what it has.
-            let run =
-                self.run.as_mut().filter(|(generation, _)| *generation == self.shared.generation());
+            let run = self.run.as_mut().filter(|(generation, _)| {
+                !self.has_cursor || *generation == self.shared.generation()
+            });
             if let Some(message) = run.and_then(|(_, messages)| messages.next()) {
                 return Ok(message);
             }

@@ -34,7 +34,7 @@ pub(super) enum Item {
 #[derive(Debug)]
 pub(super) struct Shared {
     state: Locked<State>,
-    /// Rises whenever an attachment does not resume, which voids what was received before.
+    /// Rises whenever an attachment does not resume, which voids what a cursor's reader has.
     generation: AtomicU64,
     /// Notified when there is an item or a confirm, and at the end.
     progress: Notify,
@@ -131,7 +131,9 @@ impl Shared {
         state.terms.progress = Some(progress);
         if !has_resumed {
             self.generation.fetch_add(1, Ordering::AcqRel);
-            state.runs.clear();
+            // Only a cursor would bring back the messages that have survived an unclean election.
+            let has_cursor = state.terms.cursor.is_some();
+            state.runs.retain(|run| !has_cursor && run.first < progress.next);
             state.held.clear();
             state.unsent_acks.clear();
         }

@@ -82,9 +82,11 @@ pub struct AttachReader {
     pub claim: Option<Claim>,
     /// What it reads.
     pub terms: ReadTerms,
+    /// Whether a follower may serve it. A reader with a cursor always needs the leader.
+    pub any_replica: bool,
 }
 
-wire_struct!(AttachReader { consumer, stream, prefetch, prefetch_bytes, claim, terms });
+wire_struct!(AttachReader { consumer, stream, prefetch, prefetch_bytes, claim, terms; any_replica });
 
 /// A consumer's past, by which a new leader recognises its predecessor's consumers and gives each
 /// its place again.

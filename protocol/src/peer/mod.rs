@@ -2,9 +2,11 @@
 //! all queues. The *dialer* follows queues that the *acceptor* leads and forwards publishes to
 //! them. Snapshots and relays use separate connections.
 
+mod reads;
 mod wire;
 
 use bytes::Bytes;
+pub use reads::{ReadGrant, ReaderCounts, ReaderReport, ReaderTraffic};
 
 use crate::error::ErrorBody;
 use crate::ids::{BrokerLife, ClusterId, Epoch, Member, Offset, QueueId, Seq, StoreId};
@@ -161,6 +163,18 @@ pub enum PeerFrame {
         /// Ignored. It makes some of these frames fill several packets, so that a network that
         /// drops full-size packets also stalls an idle connection.
         padding: Bytes,
+    },
+
+    /// D→A: the readers that the dialer serves. Sent only to brokers of feature level 11 or more.
+    Readers(ReaderReport),
+    /// A→D: the answer to `Readers`.
+    ReadersAnswer {
+        /// The stream.
+        queue: QueueId,
+        /// The number of the report.
+        number: u64,
+        /// `None` if the dialer may not serve readers.
+        grant: Option<ReadGrant>,
     },
 
     /// Both ways: requests the log end positions of these queues.

@@ -78,6 +78,8 @@ mod kind {
     pub(super) const PROBE_REPLY: u8 = 90;
     pub(super) const STALLS: u8 = 91;
     pub(super) const RETRY_FLOORS: u8 = 135;
+    pub(super) const READERS: u8 = 92;
+    pub(super) const READERS_ANSWER: u8 = 93;
 }
 
 impl Frame for PeerFrame {
@@ -134,6 +136,10 @@ fn put_frame(frame: &PeerFrame, out: &mut BytesMut) {
             put_variant(out, kind::RETRY_FLOORS, &[process, floors])
         }
         PeerFrame::Stalls { report, padding } => put_variant(out, kind::STALLS, &[report, padding]),
+        PeerFrame::Readers(report) => put_struct_variant(out, kind::READERS, report),
+        PeerFrame::ReadersAnswer { queue, number, grant } => {
+            put_variant(out, kind::READERS_ANSWER, &[queue, number, grant]);
+        }
         PeerFrame::PositionAsk(queues) => put_variant(out, kind::POSITION_ASK, &[queues]),
         PeerFrame::Positions(positions, without) => {
             let fields: [&dyn Wire; 2] = [positions, without];
@@ -210,6 +216,12 @@ fn take_stream_frame(items: &mut Items<'_>, kind: u8) -> Result<PeerFrame, Frame
         kind::STALLS => PeerFrame::Stalls {
             report: items.next("Stalls.report")?,
             padding: items.next("Stalls.padding")?,
+        },
+        kind::READERS => PeerFrame::Readers(items.fields()?),
+        kind::READERS_ANSWER => PeerFrame::ReadersAnswer {
+            queue: items.next("ReadersAnswer.queue")?,
+            number: items.next("ReadersAnswer.number")?,
+            grant: items.next("ReadersAnswer.grant")?,
         },
         kind::POSITION_ASK => PeerFrame::PositionAsk(items.next("PositionAsk.queues")?),
         kind::POSITIONS => PeerFrame::Positions(

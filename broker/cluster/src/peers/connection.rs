@@ -464,6 +464,7 @@ fn check_direction(side: Side, frame: &PeerFrame) -> Result<(), ErrorBody> {
         PeerFrame::Subscribe(_)
         | PeerFrame::Unsubscribe(_)
         | PeerFrame::Durable(_)
+        | PeerFrame::Readers(_)
         | PeerFrame::Promise { .. }
         | PeerFrame::ProbeReply { .. }
         | PeerFrame::Forward(_)
@@ -478,6 +479,7 @@ fn check_direction(side: Side, frame: &PeerFrame) -> Result<(), ErrorBody> {
         | PeerFrame::Probe { .. }
         | PeerFrame::RetryFloors { .. }
         | PeerFrame::Stalls { .. }
+        | PeerFrame::ReadersAnswer { .. }
         | PeerFrame::Forwarded(_) => Some(false),
         PeerFrame::Goodbye(_)
         | PeerFrame::Heartbeat

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bellwether_protocol::ids::QueueId;
-use bellwether_protocol::peer::PeerFrame;
+use bellwether_protocol::peer::{PeerFrame, ReaderReport};
 use bellwether_shard::publish::ShardPort;
 use bellwether_shard::shard::input::{PublishOrigin, QueuePublish};
 
@@ -86,6 +86,8 @@ impl Demux {
             }
             PeerFrame::NotLeading { queue, .. }
             | PeerFrame::EpochEnd { queue, .. }
+            | PeerFrame::Readers(ReaderReport { queue, .. })
+            | PeerFrame::ReadersAnswer { queue, .. }
             | PeerFrame::SnapshotNeeded { queue, .. } => {
                 self.add(self.shards.shard_of(queue), frame)
             }

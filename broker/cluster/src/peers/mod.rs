@@ -369,6 +369,12 @@ impl PeerSender for Peers {
         }
     }
 
+    fn flush_committed(&self, to: BrokerLife) {
+        if let Some(connection) = self.shared.connection(to, Side::Accepted) {
+            connection.outbox.flush();
+        }
+    }
+
     fn to_broker(&self, to: BrokerId, frame: PeerFrame) -> bool {
         let connection = self
             .shared

@@ -114,8 +114,8 @@ impl Outbox {
         // previous subscription arrives before them.
         let answer = matches!(frame, PeerFrame::EpochEnd { .. } | PeerFrame::SnapshotNeeded { .. });
         let bulk = append || answer || matches!(frame, PeerFrame::Forward(_));
-        // No follower waits for the high watermark, so do not wake the writer. It goes out with the
-        // next frame, at the latest with one of the several lease requests per T.
+        // Only a follower with readers waits for the high watermark. Without a `flush` it goes out with
+        // the next frame, at the latest with one of the several lease requests per T.
         let waits = matches!(frame, PeerFrame::Committed(_));
         // Fragment outside the lock, because that encodes a large forward.
         let pieces = if bulk && !answer { fragment::split_frame(frame) } else { vec![frame] };
@@ -146,6 +146,11 @@ impl Outbox {
             self.changed.notify_one();
         }
         if closed { PushResult::Closed } else { PushResult::Queued }
+    }
+
+    /// Wakes the writer for the queued high watermarks.
+    pub fn flush(&self) {
+        self.changed.notify_one();
     }
 
     /// Queues forward results, which are split into frames when they are written.
@@ -307,6 +312,7 @@ fn weight(frame: &PeerFrame) -> usize {
             PeerFrame::Forward(forward) => ENTRY + forward.messages.len(),
             PeerFrame::SnapshotStart { epochs, .. } => epochs.len() * ENTRY,
             PeerFrame::RetryFloors { floors, .. } => size_of_val(floors.as_slice()),
+            PeerFrame::Readers(_) | PeerFrame::ReadersAnswer { .. } => ENTRY,
             PeerFrame::Goodbye(error) => error.message.len(),
             PeerFrame::Hello(_)
             | PeerFrame::Heartbeat

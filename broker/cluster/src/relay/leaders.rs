@@ -28,13 +28,16 @@ const PAUSE_MAX: Duration = Duration::from_millis(20);
 pub(super) trait ClusterView: Send + Sync {
     fn leadership(&self, queue: QueueId) -> Leadership;
 
+    /// The follower from which this broker should read a stream. `None` means the leader.
+    fn read_follower(&self, stream: QueueId) -> Option<BrokerLife>;
+
     /// The error for a queue that is [`Leadership::Stopped`].
     fn stopped_error(&self, queue: QueueId) -> ErrorBody;
 
     /// This broker's incarnation, if it is registered.
     fn own_incarnation(&self) -> Option<BrokerLife>;
 
-    /// A counter that changes whenever a leadership does.
+    /// A counter that changes whenever a leadership or an ISR does.
     fn versions(&self) -> watch::Receiver<u64>;
 
     /// The other live brokers that accept relay connections.
@@ -54,6 +57,10 @@ impl ClusterView for Catalog {
             | Leadership::Stopped
             | Leadership::Deleted) => known,
         }
+    }
+
+    fn read_follower(&self, stream: QueueId) -> Option<BrokerLife> {
+        self.follower_to_read(stream).map(|record| record.incarnation)
     }
 
     fn stopped_error(&self, queue: QueueId) -> ErrorBody {
@@ -96,9 +103,16 @@ struct Waiters {
 
 struct Waiter {
     queue: QueueId,
-    seen: Leadership,
+    seen: Seen,
     /// Dropping the sender wakes the waiter.
     _wake: oneshot::Sender<()>,
+}
+
+/// What a waiter wants to see change.
+#[derive(Clone, Copy)]
+enum Seen {
+    Leadership(Leadership),
+    ReadFollower(Option<BrokerLife>),
 }
 
 /// Removes a waiter when its future is dropped.
@@ -122,10 +136,19 @@ impl Leaders {
 
     /// Waits until the queue's leadership differs from `seen`.
     pub async fn changed(&self, queue: QueueId, seen: Leadership) {
+        self.outdated(queue, Seen::Leadership(seen)).await;
+    }
+
+    /// Waits until the follower from which to read a stream differs from `seen`.
+    pub async fn read_follower_changed(&self, stream: QueueId, seen: Option<BrokerLife>) {
+        self.outdated(stream, Seen::ReadFollower(seen)).await;
+    }
+
+    async fn outdated(&self, queue: QueueId, seen: Seen) {
         let (wake, woken) = oneshot::channel();
         let _registration = self.register(Waiter { queue, seen, _wake: wake });
         // Check after registering, so that no change is missed.
-        if self.of(queue) == seen {
+        if self.is_current(queue, seen) {
             let _sender_dropped = woken.await;
         }
     }
@@ -151,6 +174,13 @@ impl Leaders {
         }
     }
 
+    fn is_current(&self, queue: QueueId, seen: Seen) -> bool {
+        match seen {
+            Seen::Leadership(leadership) => self.of(queue) == leadership,
+            Seen::ReadFollower(follower) => self.cluster.read_follower(queue) == follower,
+        }
+    }
+
     fn register(&self, waiter: Waiter) -> Registration<'_> {
         let mut waiters = self.waiters();
         waiters.last_key += 1;
@@ -173,7 +203,7 @@ impl Leaders {
     fn wake_outdated(&self) {
         let entry = |(key, waiter): (&u64, &Waiter)| (*key, waiter.queue, waiter.seen);
         let mut outdated: Vec<_> = self.waiters().by_key.iter().map(entry).collect();
-        outdated.retain(|(_, queue, seen)| self.of(*queue) != *seen);
+        outdated.retain(|(_, queue, seen)| !self.is_current(*queue, *seen));
         let mut waiters = self.waiters();
         for (key, ..) in outdated {
             waiters.by_key.remove(&key);

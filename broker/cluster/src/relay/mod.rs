@@ -1,6 +1,6 @@
 //! The relay: consumes from queues and manages them on behalf of clients that cannot follow a
 //! redirect. It speaks the native protocol to each queue's leader and follows leader changes, so
-//! that its callers never see a failover.
+//! that its callers never see a failover. A stream's reader without a cursor may use a follower.
 //!
 //! - `connection` reaches one broker, and is shared by everything in one virtual host.
 //! - `leaders` wakes those who wait for a queue's leader to change.

@@ -74,6 +74,19 @@ impl Replica {
         }
     }
 
+    /// The followed leader and its epoch, if this log may serve a stream's readers: it is verified,
+    /// intact, in the ISR and being replicated, so its committed part is the leader's (guarantee G4).
+    #[must_use]
+    pub fn readable_under(&self) -> Option<(BrokerLife, Epoch)> {
+        let Role::Follower(following) = &self.role else { return None };
+        let (state, _) = self.state()?;
+        let is_readable = self.is_verified
+            && self.log_health == LogHealth::Valid
+            && following.is_reconciled()
+            && state.isr.contains(&self.identity.member);
+        is_readable.then_some((following.leader, following.epoch))
+    }
+
     /// The epoch of the leader whose snapshot is awaited. No other snapshot may replace the log:
     /// once a replica has reconciled, its leader relies on what it reported (guarantee G1).
     #[must_use]

@@ -1,7 +1,7 @@
 //! The context shared by a shard's queues: the logs, the ports to peers, clients and the
 //! coordinator, and the output buffered during a turn.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 use std::time::Instant;
 
@@ -99,6 +99,8 @@ pub(crate) struct ShardContext {
     outcomes: IndexMap<usize, (Arc<dyn PublishOrigin>, Vec<Outcome>)>,
     durable: BTreeMap<BrokerLife, Vec<(QueueId, Epoch, Offset)>>,
     committed: BTreeMap<BrokerLife, Vec<(QueueId, Epoch, Offset)>>,
+    /// The followers whose readers wait for an entry of `committed`.
+    urgent_followers: BTreeSet<BrokerLife>,
     metadata_refreshes: Vec<QueueId>,
 }
 
@@ -140,6 +142,7 @@ impl ShardContext {
             outcomes: IndexMap::new(),
             durable: BTreeMap::new(),
             committed: BTreeMap::new(),
+            urgent_followers: BTreeSet::new(),
             metadata_refreshes: Vec::new(),
         }
     }
@@ -208,6 +211,13 @@ impl ShardContext {
         end: Offset,
     ) {
         self.committed.entry(follower).or_default().push((queue, epoch, end));
+    }
+
+    /// Sends this turn's high watermarks to the follower without waiting for another frame.
+    pub fn expedite_committed(&mut self, follower: BrokerLife) {
+        if self.committed.contains_key(&follower) {
+            self.urgent_followers.insert(follower);
+        }
     }
 
     pub fn refresh_metadata(&mut self, queue: QueueId) {
@@ -301,6 +311,9 @@ impl ShardContext {
             // The outbox coalesces this with queued frames. Dropping it on a closed connection
             // loses nothing.
             self.send_to_follower(follower, PeerFrame::Committed(ends));
+            if self.urgent_followers.remove(&follower) {
+                self.environment.peers.flush_committed(follower);
+            }
         }
         if !self.metadata_refreshes.is_empty() {
             let mut rereads = std::mem::take(&mut self.metadata_refreshes);

@@ -22,9 +22,17 @@ impl Shard {
                 let relayed = Relayed::new(flow, attach.terms, exclusive).of_link(link);
                 self.request(attach.queue, Request::Attach(*attach, Some(relayed)));
             }
-            ShardInput::AttachReader { attach, terms, flow } => {
+            ShardInput::AttachReader { attach, terms, flow, any_replica } => {
                 let relayed = flow.map(|flow| Relayed::new(flow, attach.terms, false));
-                self.request(attach.queue, Request::AttachReader(*attach, relayed, terms));
+                let id = attach.queue;
+                let follows = self.queues.get(&id).is_some_and(|queue| queue.follows_stream());
+                if follows && any_replica && terms.cursor.is_none() {
+                    self.with_queue(id, |queue, ctx| {
+                        queue.attach_to_follower(ctx, *attach, relayed, *terms)
+                    });
+                } else {
+                    self.request(id, Request::AttachReader(*attach, relayed, terms));
+                }
             }
             ShardInput::Regulate { queue, consumer, flow, reply } => {
                 self.request(queue, Request::Regulate { consumer, flow, reply });

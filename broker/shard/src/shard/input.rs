@@ -41,8 +41,14 @@ pub enum ShardInput {
     /// Attaches a consumer on behalf of an AMQP client. `attach.prefetch` equals `flow.prefetch`.
     /// Fails with `InUse` if the consumer or an attached one is exclusive and would not be alone.
     AttachRelayed { attach: Box<AttachConsumer>, exclusive: bool, flow: Flow, link: Option<u64> },
-    /// Attaches a reader of a stream. `flow` is set for a relayed one.
-    AttachReader { attach: Box<AttachConsumer>, terms: Box<ReadTerms>, flow: Option<Flow> },
+    /// Attaches a reader of a stream. `flow` is set for a relayed one. With `any_replica`, a
+    /// follower serves it too, unless it has a cursor.
+    AttachReader {
+        attach: Box<AttachConsumer>,
+        terms: Box<ReadTerms>,
+        flow: Option<Flow>,
+        any_replica: bool,
+    },
     /// Changes a relayed consumer's flow control. The reply follows every earlier delivery.
     Regulate {
         queue: QueueId,

@@ -38,6 +38,13 @@ impl Lease {
         lease
     }
 
+    /// A follower's lease, which is valid while its leader's read grants are.
+    pub(crate) fn of_follower(grants: Arc<LeaseGrants>) -> Lease {
+        let lease = Lease::default();
+        lease.grant(vec![grants]);
+        lease
+    }
+
     /// Whether a delivery may be written at `now`.
     #[must_use]
     pub fn is_valid(&self, now: Instant) -> bool {
@@ -199,7 +206,12 @@ impl LeaseGrants {
     /// Creates the state with no grant.
     #[must_use]
     pub fn none() -> LeaseGrants {
-        LeaseGrants { until: AtomicU64::new(0), origin: Instant::now() }
+        LeaseGrants::none_at(Instant::now())
+    }
+
+    /// The same by a shard's clock.
+    pub(crate) fn none_at(now: Instant) -> LeaseGrants {
+        LeaseGrants { until: AtomicU64::new(0), origin: now }
     }
 
     /// Extends the grant to `until`, if that is later than the current expiry.

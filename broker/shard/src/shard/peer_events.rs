@@ -6,6 +6,7 @@ use bellwether_protocol::peer::{NoPosition, PeerFrame};
 use bellwether_replication::Event;
 
 use super::input::{ConnectionId, PeerEvent, Side};
+use super::stream::answer_report;
 use super::turn::Shard;
 
 impl Shard {
@@ -152,6 +153,17 @@ impl Shard {
                         queue.step(ctx, Event::NoPosition { from: peer, without })
                     });
                 }
+            }
+            PeerFrame::Readers(report) => match self.queues.contains_key(&report.queue) {
+                true => self.with_queue(report.queue, |queue, ctx| {
+                    queue.on_reader_report(ctx, peer, report)
+                }),
+                false => answer_report(&self.context, peer, &report, None),
+            },
+            PeerFrame::ReadersAnswer { queue, number, grant } => {
+                self.with_queue(queue, |queue, ctx| {
+                    queue.on_readers_answer(ctx, peer, number, grant)
+                });
             }
             PeerFrame::StateChanged(ids) => {
                 for id in ids {

@@ -61,6 +61,8 @@ pub trait PeerSender: Send + Sync {
     fn to_leader(&self, to: BrokerLife, frame: PeerFrame) -> bool;
     /// Sends on the connection that the follower dialed.
     fn to_follower(&self, to: BrokerLife, frame: PeerFrame) -> SendOutcome;
+    /// Sends a follower's `Committed` frames now, if they are waiting for another frame.
+    fn flush_committed(&self, _to: BrokerLife) {}
     /// Sends on whichever connection to the broker is up.
     fn to_broker(&self, to: bellwether_protocol::ids::BrokerId, frame: PeerFrame) -> bool;
     /// When this broker last granted a lease to that one, if it is known.

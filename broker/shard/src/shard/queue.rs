@@ -1,5 +1,6 @@
 //! One queue's replica on this broker: a replicated log and, while this broker leads, the service
-//! of the queue's kind. This file only passes events between the two.
+//! of the queue's kind. A stream's follower may have readers instead. This file only passes events
+//! between them.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -9,19 +10,23 @@ use bellwether_coordinator::records::QueueDefinition;
 use bellwether_journal::ReadError;
 use bellwether_log::Batch;
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
-use bellwether_protocol::ids::{Epoch, Offset, QueueId};
+use bellwether_protocol::ids::{BrokerLife, Epoch, Offset, QueueId};
+use bellwether_protocol::peer::{ReadGrant, ReaderReport};
+use bellwether_protocol::stream::ReadTerms;
 use bellwether_queue::Queue;
 use bellwether_replication::{Effect, Event, Replica};
 
 use super::background_io::ReadPurpose;
 use super::context::ShardContext;
 use super::guard::Guard;
+use super::input::AttachConsumer;
 use super::log::{DeleteRequest, Fault, FollowUp, ReplicatedLog};
+use super::relayed::Relayed;
 use super::removal_log::Removal;
 use super::request::{Request, send_reply};
 use super::salvage::{SalvageStatus, SalvageStep};
-use super::service::{KindBehavior, Service};
-use super::stream::STREAM;
+use super::service::{ConsumerSample, KindBehavior, Service};
+use super::stream::{FollowerReads, STREAM, answer_report};
 use super::work_queue::WORK_QUEUE;
 use crate::names::QueueKind;
 
@@ -38,6 +43,8 @@ fn behavior_of(queue: QueueId) -> &'static KindBehavior {
 pub(crate) struct LocalQueue {
     log: ReplicatedLog,
     service: Option<Box<dyn Service>>,
+    /// Set while a stream has readers here without being led here.
+    follower_reads: Option<Box<FollowerReads>>,
 }
 
 impl LocalQueue {
@@ -49,7 +56,7 @@ impl LocalQueue {
     ) -> LocalQueue {
         let rules = behavior_of(definition.queue).publish_rules;
         let log = ReplicatedLog::new(ctx, definition, rules, replica, machine);
-        LocalQueue { log, service: None }
+        LocalQueue { log, service: None, follower_reads: None }
     }
 
     pub fn log(&self) -> &ReplicatedLog {
@@ -81,6 +88,23 @@ impl LocalQueue {
         self.service().map_or(0, Service::consumer_count)
     }
 
+    /// The consumers that this replica serves, for the statistics.
+    pub fn consumer_samples(&self) -> Vec<ConsumerSample> {
+        match (self.service(), &self.follower_reads) {
+            (Some(service), _) if self.log.knows_consumers() => service.consumer_samples(&self.log),
+            (_, Some(reads)) => reads.consumer_samples(&self.log),
+            (_, None) => Vec::new(),
+        }
+    }
+
+    /// When its service or its readers next need a turn.
+    pub fn next_deadline(&self) -> Option<Instant> {
+        match self.service() {
+            Some(service) => service.next_deadline(&self.log),
+            None => self.follower_reads.as_ref()?.next_deadline(),
+        }
+    }
+
     /// Whether the queue needs a turn on every tick.
     pub fn wants_ticks(&self) -> bool {
         self.log.replica().wants_ticks()
@@ -94,15 +118,68 @@ impl LocalQueue {
         let Some(event) = event.into() else { return };
         let effects = self.log.step(ctx, event);
         self.perform(ctx, effects);
+        if let Some(reads) = &mut self.follower_reads {
+            reads.review(&mut self.log, ctx);
+        }
         ctx.touch(self.log.id());
     }
 
     pub fn handle(&mut self, ctx: &mut ShardContext, request: Request) {
+        if let Some(reads) = &mut self.follower_reads {
+            return reads.handle(&mut self.log, ctx, request);
+        }
         let Some(service) = &mut self.service else {
             return request.refuse(|| self.log.not_leader(ctx));
         };
         let handled = service.handle(&mut self.log, ctx, request);
         self.stop_on_fault(ctx, handled);
+    }
+
+    /// Whether this is a stream that is not led here.
+    pub fn follows_stream(&self) -> bool {
+        self.service.is_none() && QueueKind::of(self.log.id()).is_stream()
+    }
+
+    /// Attaches a reader without a cursor to a stream that is not led here.
+    pub fn attach_to_follower(
+        &mut self,
+        ctx: &ShardContext,
+        request: AttachConsumer,
+        relayed: Option<Relayed>,
+        terms: ReadTerms,
+    ) {
+        self.follower_reads.get_or_insert_default().add(&self.log, ctx, request, relayed, terms);
+    }
+
+    pub fn on_reader_report(
+        &mut self,
+        ctx: &mut ShardContext,
+        from: BrokerLife,
+        report: ReaderReport,
+    ) {
+        match &mut self.service {
+            Some(service) => service.on_reader_report(&mut self.log, ctx, from, report),
+            None => answer_report(ctx, from, &report, None),
+        }
+    }
+
+    pub fn on_readers_answer(
+        &mut self,
+        ctx: &mut ShardContext,
+        from: BrokerLife,
+        number: u64,
+        grant: Option<ReadGrant>,
+    ) {
+        let Some(reads) = &mut self.follower_reads else { return };
+        let committed = reads.on_answer(&mut self.log, ctx, from, number, grant);
+        self.step(ctx, committed);
+    }
+
+    /// Sends the readers of a follower to the leader.
+    pub fn close_follower_reads(&mut self, ctx: &mut ShardContext) {
+        if let Some(mut reads) = self.follower_reads.take() {
+            reads.close(&mut self.log, ctx);
+        }
     }
 
     /// Applies a new definition, which a policy may change while the queue is served.
@@ -163,6 +240,11 @@ impl LocalQueue {
             log.stream_to_followers(ctx);
             service.deliver(log, ctx)
         });
+        if let Some(reads) = &mut self.follower_reads {
+            let served = reads.finish_turn(&mut self.log, ctx);
+            self.stop_on_fault(ctx, served);
+            self.follower_reads.take_if(|reads| reads.is_unused());
+        }
         ctx.has_more_work |= self.log.end_without_sync(ctx).is_some();
     }
 
@@ -185,6 +267,10 @@ impl LocalQueue {
             }
             ReadPurpose::Stream { to, .. } => _ = self.log.send_batches(ctx, to, batches),
             ReadPurpose::Deliver { .. } | ReadPurpose::Transfer { .. } => {
+                if let Some(reads) = &mut self.follower_reads {
+                    let sent = reads.on_read(&mut self.log, ctx, purpose, batches);
+                    return self.stop_on_fault(ctx, sent);
+                }
                 self.serve(ctx, |service, log, ctx| {
                     service.on_read(log, ctx, purpose, Some(batches))
                 });
@@ -199,6 +285,7 @@ impl LocalQueue {
             tracing::warn!(queue = %self.log.name(), %error, "no file descriptor for a read; retrying");
             return ctx.schedule_read_retry(self.log.id(), purpose);
         }
+        self.close_follower_reads(ctx);
         if let ReadError::Io { .. } = error {
             let why = format!("its log on this broker cannot be read: {error}");
             return self.step(ctx, Event::InvariantViolated { why });
@@ -309,6 +396,7 @@ impl LocalQueue {
             let text = format!("queue {} was deleted", self.log.name());
             service.on_deleted(&ErrorBody::not_done(ErrorCode::NoSuchQueue, text));
         }
+        self.close_follower_reads(ctx);
         self.log.note_removed(ctx, Removal::QueueDeleted, self.log.machine().retained());
         self.stop_leading(ctx);
         let effects = self.log.stop_deleted(ctx);
@@ -336,6 +424,7 @@ impl LocalQueue {
                 None => {}
                 Some(FollowUp::Step(event)) => self.step(ctx, event),
                 Some(FollowUp::Lead) => {
+                    self.close_follower_reads(ctx);
                     self.service = Some((behavior_of(self.log.id()).new_service)(&self.log));
                 }
                 Some(FollowUp::Serve { deliver_from }) => {
@@ -371,6 +460,7 @@ impl LocalQueue {
     fn redeem_ticket(&mut self, purpose: &ReadPurpose) -> bool {
         self.log.redeem_ticket(purpose)
             || self.service.as_mut().is_some_and(|service| service.redeem_ticket(purpose))
+            || self.follower_reads.as_mut().is_some_and(|reads| reads.redeem_ticket(purpose))
     }
 
     /// Runs `act` on the service, if there is one.

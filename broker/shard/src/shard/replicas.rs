@@ -31,6 +31,7 @@ impl Shard {
     pub(super) fn remove_replica(&mut self, id: QueueId) {
         if let Some(mut queue) = self.queues.swap_remove(&id) {
             queue.stop_leading(&mut self.context);
+            queue.close_follower_reads(&mut self.context);
             self.timers.remove(id);
             self.context.logs.remove(id);
             self.context.refresh_metadata(id);

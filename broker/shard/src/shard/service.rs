@@ -10,8 +10,9 @@ use bellwether_coordinator::coordinator::Version;
 use bellwether_coordinator::records::QueueDefinition;
 use bellwether_log::Batch;
 use bellwether_protocol::error::ErrorBody;
-use bellwether_protocol::ids::{BrokerId, ConsumerHandle};
+use bellwether_protocol::ids::{BrokerId, BrokerLife, ConsumerHandle};
 use bellwether_protocol::names::{QueueName, VirtualHost};
+use bellwether_protocol::peer::ReaderReport;
 use bellwether_queue::ConsumerState;
 
 use super::background_io::ReadPurpose;
@@ -78,6 +79,15 @@ pub trait Service: Any + Send {
         ctx: &mut ShardContext,
         request: Request,
     ) -> Result<(), Fault>;
+    /// A follower reports the readers that it serves. Only a stream has any.
+    fn on_reader_report(
+        &mut self,
+        _log: &mut ReplicatedLog,
+        _ctx: &mut ShardContext,
+        _from: BrokerLife,
+        _report: ReaderReport,
+    ) {
+    }
     /// The records of these settles are committed.
     fn confirm_settles(&mut self, settles: Vec<SettleId>);
 

@@ -106,7 +106,7 @@ impl Shard {
                 send_reply(reply, names.collect());
             }
             StatisticsQuery::Consumers(reply) => {
-                send_reply(reply, all.flat_map(|queue| consumer_samples(queue)).collect());
+                send_reply(reply, all.flat_map(|queue| queue.consumer_samples()).collect());
             }
         }
     }
@@ -155,11 +155,6 @@ fn oldest_batches(log: &ReplicatedLog, bytes: usize, ctx: &ShardContext) -> Opti
     let unsettled = log.machine().unsettled_in(window);
     let batches = ctx.logs.read_live(log.id(), &unsettled, bytes);
     Some(OldestBatches { queue: log.id(), unsettled, batches })
-}
-
-fn consumer_samples(queue: &LocalQueue) -> Vec<ConsumerSample> {
-    let service = queue.service().filter(|_| queue.log().knows_consumers());
-    service.map(|service| service.consumer_samples(queue.log())).unwrap_or_default()
 }
 
 fn traffic(counters: &QueueCounters) -> Traffic {

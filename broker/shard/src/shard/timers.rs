@@ -30,8 +30,8 @@ pub(super) struct Timers {
     misplaced: BTreeSet<QueueId>,
     /// The misplaced queue that was checked last.
     misplaced_cursor: Option<QueueId>,
-    /// Each led queue's next deadline, for message expiry, dead-lettering, an ack timeout or
-    /// auto-delete. `by_deadline` holds the same entries in time order.
+    /// Each queue's next deadline, for message expiry, dead-lettering, an ack timeout, a read grant
+    /// or auto-delete. `by_deadline` holds the same entries in time order.
     deadline: BTreeMap<QueueId, Instant>,
     by_deadline: BTreeSet<(Instant, QueueId)>,
     /// Queues led with an incomplete ISR that have committed beyond the position recorded in the
@@ -53,8 +53,10 @@ impl Timers {
             queue.log().replica().should_record_committed(),
         );
         set_membership(&mut self.unusable, id, queue.log().is_unusable_isr_member());
-        let of_service = queue.service().and_then(|service| service.next_deadline(queue.log()));
-        self.deadline(id, of_service.into_iter().chain(queue.log().next_pause_end()).min());
+        self.deadline(
+            id,
+            queue.next_deadline().into_iter().chain(queue.log().next_pause_end()).min(),
+        );
         match queue.log().replica().is_non_preferred_leader() {
             true => self.misplaced.insert(id),
             false => self.misplaced.remove(&id),

@@ -102,6 +102,37 @@ pub fn peer_frames() -> Vec<(&'static str, PeerFrame)> {
                 padding: Bytes::from_static(&[0; 3]),
             },
         ),
+        (
+            "Readers",
+            PeerFrame::Readers(ReaderReport {
+                queue,
+                epoch,
+                number: 9,
+                counts: ReaderCounts { native: 2, returned: 1, relayed: 3 },
+                traffic: ReaderTraffic {
+                    delivered: 7,
+                    delivered_bytes: 70,
+                    acked: 4,
+                    rejected: 2,
+                    requeued: 1,
+                },
+                seeks_time: true,
+                are_moving: false,
+            }),
+        ),
+        (
+            "ReadersAnswer",
+            PeerFrame::ReadersAnswer {
+                queue,
+                number: 9,
+                grant: Some(ReadGrant {
+                    high_watermark: at,
+                    log_end: end,
+                    time_ms: 100,
+                    forced_epoch: epoch,
+                }),
+            },
+        ),
         ("PromiseAsk", PeerFrame::PromiseAsk { number: 9 }),
         ("Promise", PeerFrame::Promise { number: 9 }),
         ("PositionAsk", PeerFrame::PositionAsk(vec![queue])),

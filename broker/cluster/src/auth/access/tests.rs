@@ -206,6 +206,7 @@ fn requests() -> Vec<Request> {
             prefetch_bytes: 0,
             claim: None,
             terms: bellwether_protocol::stream::ReadTerms::default(),
+            any_replica: true,
         })),
         Request::ListQueues { after: None, limit: 1 },
         Request::DescribeQueue { queue: q() },

@@ -17,6 +17,7 @@ pub(super) mod own_write;
 mod pending;
 pub(super) mod policies;
 pub(super) mod quota_usage;
+mod read_replicas;
 mod recent_deletes;
 mod recent_updates;
 pub(super) mod refresh;

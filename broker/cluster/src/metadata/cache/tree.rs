@@ -420,6 +420,8 @@ impl Tree {
             .is_some_and(|before| before.replicas == state.replicas && before.isr == state.isr);
         if !same {
             self.count_load(before.as_ref(), Some(&state));
+            // A stream's readers choose among its in-sync replicas.
+            changes.leaders |= QueueKind::of(id).is_stream();
         }
         // The members' announcements may have arrived before this version.
         changes.leaders |= self.has_stopped(id, &state, version);

@@ -23,7 +23,7 @@ use bellwether_protocol::client::{
 };
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::{BrokerLife, ConsumerHandle, Epoch, Offset, OffsetRange, QueueId};
-use bellwether_protocol::stream::{ReadTerms, ReaderAttached};
+use bellwether_protocol::stream::{ReadProgress, ReadTerms, ReaderAttached};
 use bellwether_queue::{LINK_MESSAGES_REMEMBERED, merged};
 use ids::Ids;
 use inbox::Inbox;
@@ -157,7 +157,16 @@ impl SubscriptionState {
         let unclaimed = self.unsettled().get(self.claimed.len()).copied();
         let terms = self.read.as_mut()?;
         unclaimed.into_iter().for_each(|range| terms.on_requeued(range.first));
-        Some(terms.clone())
+        let mut terms = terms.clone();
+        // The inbox loses what the claim has no room for, so that is read again (G16).
+        let claimed_end = self.claimed.last().map_or(Offset(0), |range| range.end);
+        if terms.cursor.is_none()
+            && let Some(progress) = &mut terms.progress
+            && let Some(dropped) = self.inbox.offsets().find(|run| run.end > claimed_end)
+        {
+            progress.next = dropped.first.max(claimed_end);
+        }
+        Some(terms)
     }
 
     /// Abandons the current attachment and starts the next.
@@ -266,6 +275,13 @@ impl SubscriptionState {
         let settling: u64 = self.settles.claimable().map(|range| range.count()).sum();
         let room = LINK_MESSAGES_REMEMBERED.saturating_sub(self.ids.count() + settling);
         self.take(max.min(room as u32))
+    }
+
+    /// Whether it reads a stream without a cursor. A link ends at any refusal, so it stays on the
+    /// leader too.
+    pub fn may_use_follower(&self) -> bool {
+        self.options.link.is_none()
+            && self.read.as_ref().is_some_and(|terms| terms.cursor.is_none())
     }
 
     pub fn link_id(&self) -> Option<u64> {
@@ -475,8 +491,18 @@ impl SubscriptionState {
         let requeued = terms.progress.and_then(|before| before.requeued).filter(|_| has_resumed);
         terms.progress = Some(progress);
         requeued.into_iter().for_each(|offset| terms.on_requeued(offset));
+        // An unclean election empties the inbox. What has survived it must be read again (G16).
+        let untaken = self.inbox.offsets().next().map(|run| run.first);
+        let rewind_to = untaken
+            .filter(|first| !has_resumed && terms.cursor.is_none() && *first < progress.next);
+        if let Some(next) = rewind_to {
+            terms.progress = Some(ReadProgress { next, ..progress });
+        }
         let (epoch, queue) = (progress.epoch, progress.queue);
         self.handle_attached(&ConsumerAttached { epoch, queue, held, settled: Vec::new() });
+        if rewind_to.is_some() {
+            self.lose(ErrorBody::not_done(ErrorCode::Stale, "the reader goes back to its inbox"));
+        }
     }
 
     fn lose(&mut self, error: ErrorBody) {

@@ -1,5 +1,5 @@
 //! The task that keeps a subscription attached to its queue's current leader, and detaches it at
-//! the end.
+//! the end. `replica_choice` diverts a stream's reader to followers.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,6 +11,7 @@ use tokio::time::{Instant, timeout};
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tracing::{debug, warn};
 
+use super::replica_choice::ReplicaChoice;
 use super::shared::Shared;
 use crate::relay::retry::{self, Backoff};
 use crate::relay::state::{Event, SubscriptionState};
@@ -59,6 +60,7 @@ async fn flush_when_closing(shared: &Shared, closing: &CancellationToken) {
 async fn keep_attached(shared: &Arc<Shared>) -> ErrorBody {
     let (leaders, queue) = (&shared.relay.inner.leaders, shared.queue);
     let (mut backoff, mut refused_since) = (Backoff::new(), None);
+    let mut choice = shared.read(SubscriptionState::may_use_follower).then(ReplicaChoice::new);
     loop {
         let leadership = leaders.of(queue);
         let leader = match leadership {
@@ -72,7 +74,10 @@ async fn keep_attached(shared: &Arc<Shared>) -> ErrorBody {
             Leadership::Deleted => return retry::queue_deleted(),
         };
         let started = Instant::now();
-        let error = stay_attached(shared, leader).await;
+        let error = match &mut choice {
+            Some(choice) => Box::pin(choice.stay_attached(shared, leader)).await,
+            None => stay_attached(shared, leader).await,
+        };
         debug!(queue.id = %queue, reason = %error.message, "a relayed consumer is not attached");
         if started.elapsed() >= STABLE_AFTER {
             (backoff, refused_since) = (Backoff::new(), None);

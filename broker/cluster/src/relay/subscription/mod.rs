@@ -4,6 +4,7 @@
 mod budget;
 mod driver;
 mod pull;
+mod replica_choice;
 mod shared;
 
 use std::ops::{Range, RangeInclusive};

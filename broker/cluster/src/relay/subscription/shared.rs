@@ -53,6 +53,15 @@ pub(in crate::relay) struct Route {
     pub attachment: AttachmentId,
 }
 
+/// Detaches an abandoned attachment when it is dropped.
+pub(in crate::relay) struct DetachGuard(Route);
+
+impl Drop for DetachGuard {
+    fn drop(&mut self) {
+        self.0.connection.detach(self.0.consumer, None);
+    }
+}
+
 /// One attachment, as registered with its connection.
 struct Attachment {
     shared: Arc<Shared>,
@@ -169,6 +178,11 @@ impl Shared {
         if let Some(route) = route {
             route.connection.detach(route.consumer, delivered);
         }
+    }
+
+    /// Like [`Shared::detach`], but the replica counts the reader until the result is dropped.
+    pub fn detach_later(&self) -> Option<DetachGuard> {
+        self.lock().route.take().map(DetachGuard)
     }
 
     pub fn handle_event(&self, attachment: AttachmentId, event: Event) {

@@ -1,6 +1,7 @@
 //! Tests of the relay against scripted brokers, over in-memory pipes and with a paused clock.
 
 mod connections;
+mod follower_reads;
 mod requests;
 mod subscriptions;
 
@@ -34,6 +35,7 @@ const TEST_TIMEOUT: Duration = Duration::from_secs(300);
 /// A cluster of the brokers 2 and 3 with one queue.
 struct FakeCluster {
     leadership: Mutex<Leadership>,
+    read_follower: Mutex<Option<BrokerLife>>,
     versions: watch::Sender<u64>,
     dial_errors: Mutex<HashMap<BrokerLife, io::ErrorKind>>,
     dials: AtomicU32,
@@ -43,6 +45,10 @@ struct FakeCluster {
 impl ClusterView for FakeCluster {
     fn leadership(&self, _queue: QueueId) -> Leadership {
         *self.leadership.lock().unwrap()
+    }
+
+    fn read_follower(&self, _stream: QueueId) -> Option<BrokerLife> {
+        *self.read_follower.lock().unwrap()
     }
 
     fn stopped_error(&self, _queue: QueueId) -> ErrorBody {
@@ -96,6 +102,7 @@ impl Fixture {
         let (sender, dialled) = mpsc::channel(64);
         let cluster = Arc::new(FakeCluster {
             leadership: Mutex::new(Leadership::Vacant),
+            read_follower: Mutex::default(),
             versions: watch::Sender::new(0),
             dial_errors: Mutex::default(),
             dials: AtomicU32::new(0),

@@ -146,9 +146,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
         };
         let service = Arc::clone(&self.service);
         let input = match read {
-            Some(terms) => {
-                ShardInput::AttachReader { attach: Box::new(attach), terms, flow: Some(flow) }
-            }
+            Some(terms) => ShardInput::AttachReader {
+                attach: Box::new(attach),
+                terms,
+                flow: Some(flow),
+                any_replica: true,
+            },
             None => ShardInput::AttachRelayed { attach: Box::new(attach), exclusive, flow, link },
         };
         service.send_to(queue, input).await;

@@ -38,6 +38,10 @@ impl Followers {
         self.streams.get(follower)?.lease_grants.clone()
     }
 
+    pub fn contains(&self, follower: &BrokerLife) -> bool {
+        self.streams.contains_key(follower)
+    }
+
     /// The ticket of the pending disk read for a follower.
     pub fn read_ticket(&mut self, follower: &BrokerLife) -> Option<&mut Option<u64>> {
         self.streams.get_mut(follower).map(|stream| &mut stream.reading)

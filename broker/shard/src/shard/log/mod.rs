@@ -16,6 +16,7 @@ mod corruption;
 mod delete;
 mod effects;
 mod follower;
+mod follower_reads;
 mod followers;
 mod import;
 mod index_memory;
@@ -97,6 +98,8 @@ pub(crate) struct ReplicatedLog {
     index_memory: IndexMemory,
     /// Traffic counted while this process led the queue.
     counters: QueueCounters,
+    /// Traffic of a follower's readers that the leader does not know of yet.
+    unreported: QueueCounters,
     /// The cause of the pending election, for metrics.
     trigger: ElectionTrigger,
     /// When the commit position was last recorded in the coordinator.
@@ -131,6 +134,7 @@ impl ReplicatedLog {
             corruption: Corruption::default(),
             index_memory: IndexMemory::new(&ctx.environment.metrics),
             counters: QueueCounters::default(),
+            unreported: QueueCounters::default(),
             trigger: ElectionTrigger::default(),
             commit_recorded_at: None,
             clock,

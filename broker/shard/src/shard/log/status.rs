@@ -155,11 +155,12 @@ impl ReplicatedLog {
 
     /// Counts and traces deliveries.
     pub fn count_delivered(&mut self, ctx: &ShardContext, runs: &[DeliveredRun]) {
+        let counters = self.delivery_counters();
         for run in runs {
             let messages = u64::from(run.messages.count());
-            self.counters.delivered_messages += messages;
-            self.counters.delivered_bytes += run.messages.len() as u64;
-            self.counters.redelivered_messages += if run.redelivered { messages } else { 0 };
+            counters.delivered_messages += messages;
+            counters.delivered_bytes += run.messages.len() as u64;
+            counters.redelivered_messages += if run.redelivered { messages } else { 0 };
         }
         if let (Some(traces), Some(term)) = (&ctx.environment.traces, &mut self.term) {
             term.traced.delivered(traces, &self.definition, ctx.now, runs);
@@ -174,7 +175,7 @@ impl ReplicatedLog {
         ranges: &[OffsetRange],
     ) -> u64 {
         let messages = ranges.iter().map(|range| range.count()).sum();
-        let (counters, metrics) = (&mut self.counters, &ctx.environment.metrics);
+        let (counters, metrics) = (self.delivery_counters(), &ctx.environment.metrics);
         let (of_queue, of_broker) = match settlement {
             // A moved message counts as acked here.
             Settlement::Ack | Settlement::Move => {

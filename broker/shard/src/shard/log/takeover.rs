@@ -62,6 +62,8 @@ pub(super) struct Takeover {
     unlogged_wait: Duration,
     /// The native consumers that were counted as returned.
     returned: BTreeSet<ConsumerKey>,
+    /// How many more were counted because a stream's followers serve them.
+    returned_to_followers: u32,
     /// The brokers that have not answered.
     relays: Vec<BrokerLife>,
     /// A broker was given up, and may return with consumers.
@@ -99,6 +101,7 @@ impl ReplicatedLog {
                 natives,
                 unlogged_wait,
                 returned,
+                returned_to_followers: 0,
                 relays,
                 lost_relay: false,
             });
@@ -131,6 +134,17 @@ impl ReplicatedLog {
             && awaited.returned.remove(&key)
         {
             awaited.natives = awaited.natives.map(|missing| missing + 1);
+        }
+    }
+
+    /// Sets the number of native readers that have returned to the stream's followers.
+    pub fn count_returns_to_followers(&mut self, returned: u32) {
+        if let Some(awaited) = self.takeover_mut()
+            && let Some(missing) = &mut awaited.natives
+        {
+            let not_here = *missing + awaited.returned_to_followers;
+            awaited.returned_to_followers = returned.min(not_here);
+            *missing = not_here - awaited.returned_to_followers;
         }
     }
 

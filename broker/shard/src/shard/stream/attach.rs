@@ -1,4 +1,4 @@
-//! Admits readers: waits until the leader may deliver, finds each one's position, and decides
+//! Admits readers: waits until the replica may deliver, finds each one's position, and decides
 //! whether it resumes from an earlier attachment.
 
 use std::collections::BTreeMap;
@@ -6,11 +6,12 @@ use std::collections::BTreeMap;
 use bellwether_log::{Batch, Cursor, Record};
 use bellwether_protocol::client::Flow;
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
-use bellwether_protocol::ids::{Offset, OffsetRange, POSITION_MAX};
+use bellwether_protocol::ids::{Epoch, Offset, OffsetRange, POSITION_MAX};
+use bellwether_protocol::peer::ReadGrant;
 use bellwether_protocol::stream::{ReadProgress, ReadTerms, ReaderAttached, StreamPosition};
 
 use super::cursors::Cursors;
-use super::reader::Reader;
+use super::reader::{DeliveryTerm, Reader};
 use super::seek::Seek;
 use super::service::Readers;
 use crate::shard::background_io::ReadPurpose;
@@ -35,6 +36,8 @@ struct Attach {
     seek: Option<Seek>,
     /// The end of the record that must be committed before the seek is repeated.
     barrier: Option<Offset>,
+    /// On a follower, the leader's state from after the reader arrived.
+    grant: Option<ReadGrant>,
 }
 
 impl Attaches {
@@ -54,6 +57,11 @@ impl Attaches {
         }
     }
 
+    /// Whether a reader waits under this key.
+    pub fn is_waiting(&self, key: ConsumerKey) -> bool {
+        self.0.contains_key(&key)
+    }
+
     pub fn add(
         &mut self,
         log: &ReplicatedLog,
@@ -63,6 +71,7 @@ impl Attaches {
         terms: ReadTerms,
     ) {
         let ranges: usize = self.0.values().map(|waiting| waiting.claimed().len()).sum();
+        let led_epoch = log.current_term().map(|term| term.epoch());
         let admitted = match terms.progress {
             _ if log.is_isolated(ctx) => Err(log.isolated_error(ctx)),
             _ if self.0.len() >= WAITING_MAX || ranges > CLAIM_RANGES_MAX => {
@@ -73,14 +82,16 @@ impl Attaches {
                 Err(ErrorBody::not_done(ErrorCode::NoSuchQueue, text))
             }
             // This leader does not know yet that it was deposed.
-            Some(progress) if progress.epoch > log.term().epoch() => Err(log.not_leader(ctx)),
+            Some(progress) if led_epoch.is_some_and(|epoch| progress.epoch > epoch) => {
+                Err(log.not_leader(ctx))
+            }
             Some(_) | None => terms.filter.check(),
         };
         match admitted {
             Ok(()) => {
                 _ = self.0.insert(
                     request.consumer,
-                    Attach { request, relayed, terms, seek: None, barrier: None },
+                    Attach { request, relayed, terms, seek: None, barrier: None, grant: None },
                 )
             }
             Err(error) => send_reply(request.reply, Err(error)),
@@ -99,6 +110,19 @@ impl Attaches {
     pub fn refuse(&mut self, error: &ErrorBody) {
         for attach in std::mem::take(&mut self.0).into_values() {
             send_reply(attach.request.reply, Err(error.clone()));
+        }
+    }
+
+    pub fn refuse_one(&mut self, key: ConsumerKey, error: ErrorBody) {
+        if let Some(attach) = self.0.remove(&key) {
+            send_reply(attach.request.reply, Err(error));
+        }
+    }
+
+    /// Lets a reader attach to this follower, whose log is applied as far as `grant` requires.
+    pub fn admit(&mut self, key: ConsumerKey, grant: ReadGrant) {
+        if let Some(attach) = self.0.get_mut(&key) {
+            attach.grant = Some(grant);
         }
     }
 
@@ -127,17 +151,47 @@ impl Attaches {
         {
             return Ok(());
         }
+        let term = DeliveryTerm { epoch: log.term().epoch(), lease: log.term().lease().clone() };
         for (key, mut attach) in std::mem::take(&mut self.0) {
             if log.must_log_consumer_first(ctx.now, attach.relayed.is_some()) {
                 self.0.insert(key, attach);
                 continue;
             }
             match attach.position(log, ctx, cursors)? {
-                Some(next) => attach.complete(log, ctx, readers, cursors, next),
+                Some(next) => attach.complete(log, ctx, readers, cursors, next, &term),
                 None => _ = self.0.insert(key, attach),
             }
         }
         Ok(())
+    }
+
+    /// Attaches a follower's admitted readers whose position is known. Returns those it refused.
+    pub fn process_admitted(
+        &mut self,
+        log: &mut ReplicatedLog,
+        ctx: &mut ShardContext,
+        readers: &mut Readers,
+        term: &DeliveryTerm,
+    ) -> Result<Vec<ConsumerKey>, Fault> {
+        let mut refused = Vec::new();
+        let mut no_cursors = Cursors::default();
+        for (key, mut attach) in std::mem::take(&mut self.0) {
+            if attach.grant.is_none() {
+                self.0.insert(key, attach);
+                continue;
+            }
+            // The reader has seen a later leader, whose offsets may mean other messages (G16).
+            if attach.terms.progress.is_some_and(|progress| progress.epoch > term.epoch) {
+                send_reply(attach.request.reply, Err(log.not_leader(ctx)));
+                refused.push(key);
+                continue;
+            }
+            match attach.position(log, ctx, &no_cursors)? {
+                Some(next) => attach.complete(log, ctx, readers, &mut no_cursors, next, term),
+                None => _ = self.0.insert(key, attach),
+            }
+        }
+        Ok(refused)
     }
 
     fn seek(&mut self, key: ConsumerKey) -> Option<&mut Seek> {
@@ -148,6 +202,11 @@ impl Attaches {
 impl Attach {
     fn claimed(&self) -> &[OffsetRange] {
         self.request.claim.as_ref().map_or(&[], |claim| &claim.ranges)
+    }
+
+    /// The epoch of the last unclean election, as the leader knows it.
+    fn forced_epoch(&self, log: &ReplicatedLog) -> Epoch {
+        self.grant.map_or(log.replica().last_forced_epoch(), |grant| grant.forced_epoch)
     }
 
     /// Where the reader starts unless it resumes. `None` while that is being searched for.
@@ -161,7 +220,8 @@ impl Attach {
             return Ok(Some(cursor.offset));
         }
         if let Some(progress) = self.terms.progress {
-            return Ok(Some(progress.next.min(reused_from(log, ctx, progress))));
+            let reused = reused_from(log, ctx, progress, self.forced_epoch(log));
+            return Ok(Some(progress.next.min(reused)));
         }
         let OffsetRange { first, end } = log.machine().stream_offsets();
         let time_ms = match self.terms.start {
@@ -169,7 +229,10 @@ impl Attach {
             StreamPosition::Last => return Ok(Some(Offset(end.0.saturating_sub(1)).max(first))),
             StreamPosition::Offset(at) => return Ok(Some(Offset(at.min(POSITION_MAX)).max(first))),
             StreamPosition::Time(unix_ms) => log.clock_offsets().log_time_ms(unix_ms),
-            StreamPosition::Ago(ms) => log.next_time(ctx).saturating_sub(ms),
+            StreamPosition::Ago(ms) => {
+                let now_ms = self.grant.map_or_else(|| log.next_time(ctx), |grant| grant.time_ms);
+                now_ms.saturating_sub(ms)
+            }
             _ => return Ok(Some(end)),
         };
         if self.barrier.is_some_and(|end| log.machine().applied() < end) {
@@ -181,8 +244,13 @@ impl Attach {
         // Earlier messages may still be uncommitted, or known only to a leader that has replaced
         // this one. The commit of an empty record rules out both.
         if found.is_some() && seek.found_ms().is_none() && self.barrier.is_none() {
-            (self.seek, self.barrier) = (None, Some(log.append(ctx, &Record::Cursors(Vec::new()))));
-            return Ok(None);
+            self.seek = None;
+            self.barrier = Some(match self.grant {
+                Some(grant) => grant.log_end,
+                None => append_barrier(log, ctx),
+            });
+            // A follower may have applied that record already.
+            return self.position(log, ctx, cursors);
         }
         Ok(found.map(|log_offset| log.machine().to_stream_offset(log_offset)))
     }
@@ -193,7 +261,7 @@ impl Attach {
         let cursor = self.terms.cursor.as_ref().and_then(|name| cursors.get(name));
         self.terms.progress.filter(|progress| {
             progress.is_active
-                && progress.epoch >= log.replica().last_forced_epoch()
+                && progress.epoch >= self.forced_epoch(log)
                 && cursor.is_none_or(|cursor| cursor.reader == Some(self.terms.reader))
         })
     }
@@ -205,9 +273,11 @@ impl Attach {
         readers: &mut Readers,
         cursors: &mut Cursors,
         next: Offset,
+        term: &DeliveryTerm,
     ) {
         let (key, resumed) = (self.request.consumer, self.resumable(log, cursors));
-        let mut reader = Reader::new(&self.request, self.relayed, self.terms.clone(), next);
+        let mut reader =
+            Reader::new(&self.request, self.relayed, self.terms.clone(), next, term.clone());
         if let Some(progress) = resumed {
             let cursor = self.terms.cursor.as_ref().and_then(|name| cursors.get(name));
             reader.resume(progress, self.claimed(), cursor);
@@ -241,7 +311,7 @@ impl Attach {
         let reader = &readers[&key];
         let progress = ReadProgress {
             queue: log.id(),
-            epoch: log.term().epoch(),
+            epoch: term.epoch,
             next: reader.next(),
             is_active: reader.is_active(),
             requeued: reader.requeued(),
@@ -251,10 +321,20 @@ impl Attach {
     }
 }
 
+/// Appends an empty record, and returns its end.
+pub(super) fn append_barrier(log: &mut ReplicatedLog, ctx: &mut ShardContext) -> Offset {
+    log.append(ctx, &Record::Cursors(Vec::new()))
+}
+
 /// The stream offset from which an unclean election may have replaced the messages that a reader
 /// saw. It reads those offsets again, or it would skip their new messages.
-fn reused_from(log: &ReplicatedLog, ctx: &ShardContext, progress: ReadProgress) -> Offset {
-    if progress.epoch >= log.replica().last_forced_epoch() {
+fn reused_from(
+    log: &ReplicatedLog,
+    ctx: &ShardContext,
+    progress: ReadProgress,
+    forced: Epoch,
+) -> Offset {
+    if progress.epoch >= forced {
         return Offset(POSITION_MAX);
     }
     let starts = ctx.logs.epochs(log.id()).starts();

@@ -3,12 +3,15 @@
 //!
 //! Readers see stream offsets (see `bellwether_queue`'s `stream` module), which this directory
 //! converts to and from log offsets. `service.rs` owns the features and runs them in order.
+//! `follower/` serves readers on a follower, and `remote_readers.rs` is the leader's side of that.
 
 mod attach;
 mod cursors;
 mod fence;
+mod follower;
 mod gaps;
 mod reader;
+mod remote_readers;
 mod restore;
 mod retention;
 mod seek;
@@ -17,6 +20,8 @@ mod service;
 use bellwether_log::MessageAttributes;
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::message::MessageBlock;
+pub(super) use follower::FollowerReads;
+pub(super) use remote_readers::answer_report;
 
 use super::context::ShardContext;
 use super::feature_level::tracks_readers;

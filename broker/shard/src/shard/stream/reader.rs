@@ -6,7 +6,7 @@ use bellwether_journal::ReadResult;
 use bellwether_log::{Batch, Cursor};
 use bellwether_protocol::client::{DeliveredRun, Flow, PLACEHOLDER_EXCHANGE, Settlement};
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
-use bellwether_protocol::ids::{Offset, OffsetRange};
+use bellwether_protocol::ids::{Epoch, Offset, OffsetRange};
 use bellwether_protocol::names::CursorName;
 use bellwether_protocol::stream::{ReadProgress, ReadTerms, StreamFilter};
 use bellwether_protocol::topic_log::is_topic_log_id;
@@ -16,9 +16,12 @@ use super::gaps::Gaps;
 use crate::shard::background_io::ReadPurpose;
 use crate::shard::batch_slicer::{BatchSlicer, message_bytes, split_by_key};
 use crate::shard::context::ShardContext;
-use crate::shard::input::{AttachConsumer, ConsumerKey, ConsumerSettle, ConsumerSink, ReadPermit};
+use crate::shard::input::{
+    AttachConsumer, ConsumerKey, ConsumerSettle, ConsumerSink, Lease, ReadPermit,
+};
 use crate::shard::log::{Fault, ReplicatedLog};
 use crate::shard::relayed::{Relayed, not_relayed_error};
+use crate::shard::service::ConsumerSample;
 use crate::telemetry::memory::Pool;
 
 /// Maximum bytes that one reader reads in a turn.
@@ -31,7 +34,15 @@ const SCAN_MESSAGES_MAX: u64 = 8 * 1024;
 const READ_BYTES_LOW_MEMORY: usize = 16 * 1024;
 const READ_MESSAGES_LOW_MEMORY: u64 = 16;
 
+/// The epoch in which a replica delivers, and its lease for that.
+#[derive(Clone)]
+pub(super) struct DeliveryTerm {
+    pub epoch: Epoch,
+    pub lease: Lease,
+}
+
 pub(super) struct Reader {
+    term: DeliveryTerm,
     key: ConsumerKey,
     id: u64,
     sink: Arc<dyn ConsumerSink>,
@@ -64,8 +75,10 @@ impl Reader {
         relayed: Option<Relayed>,
         terms: ReadTerms,
         next: Offset,
+        term: DeliveryTerm,
     ) -> Reader {
         Reader {
+            term,
             key: attach.consumer,
             id: terms.reader,
             sink: Arc::clone(&attach.sink),
@@ -157,14 +170,14 @@ impl Reader {
     }
 
     /// Its state for the statistics, unless its own broker reports it.
-    pub fn state(&self) -> Option<ConsumerState> {
+    pub fn sample(&self, log: &ReplicatedLog) -> Option<ConsumerSample> {
         let (held, prefetch) = (self.unsettled.len(), self.prefetch.into());
         let waits = !self.is_active();
-        (self.relayed.is_none() || waits).then_some(ConsumerState {
-            held,
-            prefetch,
-            priority: 0,
-            waits,
+        (self.relayed.is_none() || waits).then(|| ConsumerSample {
+            key: self.key,
+            queue: (log.definition().virtual_host.clone(), log.name().clone()),
+            relayed_by: self.sink.relayed_by(),
+            state: ConsumerState { held, prefetch, priority: 0, waits },
         })
     }
 
@@ -179,7 +192,7 @@ impl Reader {
     /// Frees the prefetch of settled messages. A requeued one is not sent again, but is left for
     /// the cursor's next reader.
     pub fn settle(&mut self, log: &mut ReplicatedLog, ctx: &ShardContext, settle: &ConsumerSettle) {
-        if settle.epoch != log.term().epoch()
+        if settle.epoch != self.term.epoch
             || settle.settlement == Settlement::Move
             || !settle.ranges.iter().all(|range| self.unsettled.contains(*range))
         {
@@ -318,7 +331,7 @@ impl Reader {
             relayed.add_sent(bytes);
         }
         log.count_delivered(ctx, &runs);
-        self.outbox_full = !self.sink.deliver(log.term().epoch(), log.term().lease().clone(), runs);
+        self.outbox_full = !self.sink.deliver(self.term.epoch, self.term.lease.clone(), runs);
         Ok(())
     }
 

@@ -2,7 +2,7 @@
 //! requests to them.
 
 use std::collections::BTreeMap;
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use bellwether_coordinator::coordinator::Version;
 use bellwether_coordinator::records::QueueDefinition;
@@ -11,24 +11,31 @@ use bellwether_protocol::client::{
     BacklogRequest, BacklogResponse, BackupResponse, BackupStep, RelayCounts, StreamReport,
 };
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
+use bellwether_protocol::ids::BrokerLife;
 use bellwether_protocol::names::QueueName;
+use bellwether_protocol::peer::ReaderReport;
 use bellwether_queue::LeaderOptions;
 
 use super::attach::Attaches;
 use super::cursors::Cursors;
 use super::reader::Reader;
+use super::remote_readers::RemoteReaders;
 use super::restore::prepare;
 use super::retention::Retention;
 use crate::shard::background_io::ReadPurpose;
 use crate::shard::context::ShardContext;
 use crate::shard::input::ConsumerKey;
 use crate::shard::log::{
-    DeleteRequest, Fault, ReplicatedLog, SettleId, TakeoverEnd, UnknownSettle, Waiter,
+    DeleteRequest, Fault, Presence, ReplicatedLog, SettleId, TakeoverEnd, UnknownSettle, Waiter,
 };
 use crate::shard::request::{Reply, Request, send_reply};
 use crate::shard::service::{ConsumerSample, Service};
 
 const WHY_NO_PURGE: &str = "only its retention removes messages; lower that with `bellwether policy set --streams`, or delete the stream";
+
+/// How long a conditional delete waits for the followers to report that their readers have left. A
+/// client that closes its reader and then deletes the stream can be faster than that report.
+const DETACH_REPORT_WAIT: Duration = Duration::from_millis(250);
 
 /// The attached readers, including standbys.
 pub(super) type Readers = BTreeMap<ConsumerKey, Reader>;
@@ -40,6 +47,9 @@ pub(super) struct Stream {
     attaches: Attaches,
     cursors: Cursors,
     retention: Retention,
+    remote: RemoteReaders,
+    /// A conditional delete, and when it stops waiting for the followers.
+    held_delete: Option<(DeleteRequest, Instant)>,
 }
 
 impl Service for Stream {
@@ -66,7 +76,7 @@ impl Service for Stream {
     fn prepare_handover(&mut self, log: &mut ReplicatedLog, ctx: &mut ShardContext) {
         if log.is_serving() && log.may_append() {
             self.cursors.store(log, ctx, &mut self.readers);
-            let attached = log.loggable_consumers(ctx, self.attaches.presence(&self.readers));
+            let attached = log.loggable_consumers(ctx, self.presence());
             if let Some(record) = attached.and_then(|attached| log.machine().seal(attached)) {
                 log.append(ctx, &record);
             }
@@ -156,6 +166,16 @@ impl Service for Stream {
         Ok(())
     }
 
+    fn on_reader_report(
+        &mut self,
+        log: &mut ReplicatedLog,
+        ctx: &mut ShardContext,
+        from: BrokerLife,
+        report: ReaderReport,
+    ) {
+        self.remote.on_report(log, ctx, from, report);
+    }
+
     fn confirm_settles(&mut self, settles: Vec<SettleId>) {
         for (key, number) in settles {
             if let Some(reader) = self.readers.get(&key) {
@@ -166,11 +186,19 @@ impl Service for Stream {
 
     fn append_pending(&mut self, _: &mut ReplicatedLog, _: &mut ShardContext) {}
 
-    fn process_waiting(&mut self, _: &mut ReplicatedLog, _: &mut ShardContext) {}
+    fn process_waiting(&mut self, log: &mut ReplicatedLog, ctx: &mut ShardContext) {
+        self.remote.review(log, ctx);
+        let due =
+            self.held_delete.take_if(|(_, until)| ctx.now >= *until || !self.remote.has_readers());
+        if let Some((request, _)) = due {
+            self.decide_delete(log, ctx, request);
+        }
+    }
 
     fn maintain(&mut self, log: &mut ReplicatedLog, ctx: &mut ShardContext) -> Result<(), Fault> {
         self.attaches.process(log, ctx, &mut self.readers, &mut self.cursors)?;
-        log.log_consumers(ctx, self.attaches.presence(&self.readers));
+        log.log_consumers(ctx, self.presence());
+        self.remote.grant(log, ctx);
         self.cursors.maintain(log, ctx, &mut self.readers);
         self.retention.trim(log, ctx)
     }
@@ -180,6 +208,7 @@ impl Service for Stream {
         if !log.is_open() {
             return Ok(());
         }
+        self.remote.expedite_commits(ctx);
         for reader in self.readers.values_mut() {
             advance(reader, &mut self.cursors, |reader| reader.deliver(log, ctx))?;
         }
@@ -187,11 +216,13 @@ impl Service for Stream {
     }
 
     fn wants_ticks(&self, _: &ReplicatedLog) -> bool {
-        !self.attaches.is_empty()
+        !self.attaches.is_empty() || self.remote.has_unanswered() || self.held_delete.is_some()
     }
 
     fn next_deadline(&self, log: &ReplicatedLog) -> Option<Instant> {
-        self.cursors.next_at(log).into_iter().chain(self.retention.next_at(log)).min()
+        let deadlines =
+            [self.cursors.next_at(log), self.retention.next_at(log), self.remote.next_at()];
+        deadlines.into_iter().flatten().min()
     }
 
     fn redeem_ticket(&mut self, purpose: &ReadPurpose) -> bool {
@@ -255,7 +286,40 @@ impl Service for Stream {
         ctx: &mut ShardContext,
         request: DeleteRequest,
     ) {
-        let has_readers = self.consumer_count() > 0 || !self.attaches.is_empty();
+        if request.if_unused && self.remote.has_readers() && self.held_delete.is_none() {
+            self.held_delete = Some((request, ctx.now + DETACH_REPORT_WAIT));
+        } else {
+            self.decide_delete(log, ctx, request);
+        }
+    }
+
+    fn on_deleted(&mut self, error: &ErrorBody) {
+        self.close_all(error);
+    }
+
+    fn consumer_count(&self) -> u32 {
+        let local = self.readers.values().filter(|reader| !reader.is_cancelled()).count() as u32;
+        local.saturating_add(self.remote.count())
+    }
+
+    fn consumer_samples(&self, log: &ReplicatedLog) -> Vec<ConsumerSample> {
+        self.readers.values().filter_map(|reader| reader.sample(log)).collect()
+    }
+}
+
+impl Stream {
+    fn presence(&self) -> Presence {
+        self.remote.add_to(self.attaches.presence(&self.readers))
+    }
+
+    fn decide_delete(
+        &self,
+        log: &mut ReplicatedLog,
+        ctx: &mut ShardContext,
+        request: DeleteRequest,
+    ) {
+        let has_readers =
+            self.consumer_count() > 0 || !self.attaches.is_empty() || self.remote.has_readers();
         log.prepare_delete(ctx, request, |log, request| {
             let has_messages =
                 log.machine().has_messages() || log.machine().has_uncommitted_messages();
@@ -268,27 +332,11 @@ impl Service for Stream {
         });
     }
 
-    fn on_deleted(&mut self, error: &ErrorBody) {
-        self.close_all(error);
-    }
-
-    fn consumer_count(&self) -> u32 {
-        self.readers.values().filter(|reader| !reader.is_cancelled()).count() as u32
-    }
-
-    fn consumer_samples(&self, log: &ReplicatedLog) -> Vec<ConsumerSample> {
-        let sample = |(key, reader): (&ConsumerKey, &Reader)| {
-            let queue = (log.definition().virtual_host.clone(), log.name().clone());
-            let (state, relayed_by) = (reader.state()?, reader.sink().relayed_by());
-            Some(ConsumerSample { key: *key, queue, relayed_by, state })
-        };
-        self.readers.iter().filter_map(sample).collect()
-    }
-}
-
-impl Stream {
     fn close_all(&mut self, error: &ErrorBody) {
         self.attaches.refuse(error);
+        if let Some((request, _)) = self.held_delete.take() {
+            send_reply(request.reply, Err(error.clone()));
+        }
         for (key, reader) in &self.readers {
             self.cursors.leave(&self.readers, *key);
             reader.sink().closed(error.clone());

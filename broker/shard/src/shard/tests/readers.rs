@@ -11,7 +11,7 @@ use super::takeover::live_at;
 use super::*;
 use crate::shard::log::NATIVE_WAIT_MAX;
 
-const STREAM: QueueId = QueueId(uuid::Uuid::from_u128(0xd000_8000_0000_0000_0001));
+pub(super) const STREAM: QueueId = QueueId(uuid::Uuid::from_u128(0xd000_8000_0000_0000_0001));
 
 /// A reader of the cursor `billing`.
 #[derive(Clone, Copy)]
@@ -71,7 +71,7 @@ impl Served {
             ..ReadTerms::default()
         });
         let flow = read.is_relayed.then_some(prefetch(read.prefetch));
-        self.input(ShardInput::AttachReader { attach, terms, flow });
+        self.input(ShardInput::AttachReader { attach, terms, flow, any_replica: true });
         self.run_for(0).await;
         answer.try_recv().unwrap().unwrap();
         inbox

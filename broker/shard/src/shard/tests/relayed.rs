@@ -16,6 +16,7 @@ pub(super) struct Inbox {
     messages: Mutex<Vec<(u64, bool)>>,
     completed_pulls: AtomicU64,
     pub confirms: AtomicU64,
+    pub is_closed: AtomicBool,
 }
 
 impl Inbox {
@@ -48,7 +49,9 @@ impl ConsumerSink for Inbox {
     fn pulled(&self, _total: u64) {
         self.completed_pulls.fetch_add(1, Relaxed);
     }
-    fn closed(&self, _error: ErrorBody) {}
+    fn closed(&self, _error: ErrorBody) {
+        self.is_closed.store(true, Relaxed);
+    }
 }
 
 pub(super) const PUSH: ConsumerTerms =

@@ -3,6 +3,7 @@
 mod failover;
 mod flow;
 mod model;
+mod readers;
 mod settling;
 
 use bellwether_protocol::ids::Offset;

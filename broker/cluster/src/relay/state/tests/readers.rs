@@ -1,0 +1,50 @@
+//! A reader without a cursor skips no message that its inbox loses (guarantee G16).
+
+use super::*;
+
+/// A reader that has received nothing yet.
+fn reader() -> Fixture {
+    let mut fixture = Fixture::new(PUSH);
+    let terms = ReadTerms { progress: Some(progress(1, 0)), ..ReadTerms::default() };
+    fixture.state.set_read_terms(Some(Box::new(terms)));
+    fixture
+}
+
+fn progress(epoch: u64, next: u64) -> ReadProgress {
+    ReadProgress {
+        queue: QUEUE,
+        epoch: Epoch(epoch),
+        next: Offset(next),
+        is_active: true,
+        requeued: None,
+    }
+}
+
+fn reattach(fixture: &mut Fixture) -> ReadProgress {
+    let claim = fixture.request().claim;
+    fixture.state.read_terms(claim.as_ref()).unwrap().progress.unwrap()
+}
+
+#[test]
+fn untaken_messages_that_survive_an_unclean_election_are_read_again() {
+    let mut fixture = reader();
+    fixture.deliver(run(0..9));
+    fixture.state.take(2).unwrap();
+    assert_eq!(reattach(&mut fixture), progress(1, 9));
+    fixture.event(Event::ReaderAttached(ReaderAttached {
+        progress: progress(2, 5),
+        has_resumed: false,
+    }));
+    assert_eq!(fixture.state.attached(), None);
+    assert_eq!(reattach(&mut fixture), progress(2, 2));
+}
+
+#[test]
+fn untaken_messages_beyond_the_largest_claim_are_read_again() {
+    let mut fixture = reader();
+    let first_unclaimed = 2 * SETTLE_RANGES_MAX as u64;
+    for offset in (0..first_unclaimed + 6).step_by(2) {
+        fixture.deliver(run(offset..offset + 1));
+    }
+    assert_eq!(reattach(&mut fixture).next, Offset(first_unclaimed));
+}

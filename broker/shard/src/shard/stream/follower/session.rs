@@ -1,0 +1,116 @@
+//! A follower's reports to one leader in one epoch, and the lease that the leader's grants renew.
+//! One report is in flight at a time, so readers that arrive together share the next one.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use bellwether_protocol::ids::{BrokerLife, Epoch, Offset};
+use bellwether_protocol::peer::{PeerFrame, ReadGrant, ReaderCounts, ReaderReport};
+
+use crate::shard::context::ShardContext;
+use crate::shard::input::{Lease, LeaseGrants};
+use crate::shard::log::ReplicatedLog;
+use crate::shard::stream::reader::DeliveryTerm;
+use crate::shard::stream::remote_readers::GRANT_DURATION;
+
+/// The time between two reports while the readers stay the same.
+const REPORT_INTERVAL: Duration = Duration::from_millis(500);
+
+pub(super) struct Session {
+    leader: BrokerLife,
+    term: DeliveryTerm,
+    grants: Arc<LeaseGrants>,
+    expires_at: Instant,
+    reported_at: Instant,
+    /// The number of the report in flight, and its grant once that has arrived.
+    in_flight: Option<(u64, Option<ReadGrant>)>,
+}
+
+impl Session {
+    pub fn new(leader: BrokerLife, epoch: Epoch, now: Instant) -> Session {
+        let grants = Arc::new(LeaseGrants::none_at(now));
+        let term = DeliveryTerm { epoch, lease: Lease::of_follower(Arc::clone(&grants)) };
+        let expires_at = now + GRANT_DURATION;
+        Session { leader, term, grants, expires_at, reported_at: now, in_flight: None }
+    }
+
+    pub fn term(&self) -> &DeliveryTerm {
+        &self.term
+    }
+
+    /// Whether the replica still follows this leader, and may serve readers.
+    pub fn matches(&self, log: &ReplicatedLog) -> bool {
+        log.readable_under() == Some((self.leader, self.term.epoch))
+    }
+
+    pub fn has_expired(&self, now: Instant) -> bool {
+        now >= self.expires_at
+    }
+
+    pub fn is_reporting(&self) -> bool {
+        self.in_flight.is_some()
+    }
+
+    /// When the next report is due or, while one is in flight, when the session expires.
+    pub fn next_at(&self) -> Instant {
+        if self.is_reporting() {
+            self.expires_at
+        } else {
+            self.expires_at.min(self.reported_at + REPORT_INTERVAL)
+        }
+    }
+
+    pub fn report(
+        &mut self,
+        log: &mut ReplicatedLog,
+        ctx: &mut ShardContext,
+        counts: ReaderCounts,
+        seeks_time: bool,
+    ) {
+        let report = ReaderReport { counts, seeks_time, ..self.empty_report(log, ctx) };
+        self.in_flight = Some((report.number, None));
+        self.reported_at = ctx.now;
+        ctx.send_to_leader(self.leader, PeerFrame::Readers(report));
+    }
+
+    /// Stores an answer, and returns whether it belongs to the report in flight.
+    pub fn on_answer(&mut self, from: BrokerLife, number: u64, grant: Option<ReadGrant>) -> bool {
+        let is_awaited = from == self.leader && self.in_flight == Some((number, None));
+        if is_awaited {
+            self.in_flight = Some((number, grant));
+        }
+        is_awaited
+    }
+
+    /// Renews the lease and returns the grant, once the log is `applied` up to the grant's high
+    /// watermark. A follower that lags therefore loses its readers.
+    pub fn renew(&mut self, applied: Offset) -> Option<ReadGrant> {
+        let grant = self.in_flight?.1.filter(|grant| grant.high_watermark <= applied)?;
+        self.in_flight = None;
+        // The answer may have been under way for any time, so the grant counts from the report.
+        self.expires_at = self.reported_at + GRANT_DURATION;
+        self.grants.extend(self.expires_at);
+        Some(grant)
+    }
+
+    /// Drops the unwritten deliveries, and tells the leader that no reader is left.
+    pub fn end(self, log: &mut ReplicatedLog, ctx: &mut ShardContext, are_moving: bool) {
+        self.term.lease.end();
+        let report = ReaderReport { are_moving, ..self.empty_report(log, ctx) };
+        ctx.send_to_leader(self.leader, PeerFrame::Readers(report));
+    }
+
+    fn empty_report(&self, log: &mut ReplicatedLog, ctx: &mut ShardContext) -> ReaderReport {
+        let traffic = log.take_reader_traffic();
+        ctx.environment.metrics.stream_follower_deliveries.add(traffic.delivered);
+        ReaderReport {
+            queue: log.id(),
+            epoch: self.term.epoch,
+            number: ctx.next_ticket(),
+            counts: ReaderCounts::default(),
+            traffic,
+            seeks_time: false,
+            are_moving: false,
+        }
+    }
+}
