@@ -30,6 +30,7 @@ pub mod stamp;
 pub mod stomp;
 pub mod throttle;
 pub mod timeline;
+pub mod unclean_stream;
 pub mod users;
 pub mod wire;
 pub mod zookeeper;

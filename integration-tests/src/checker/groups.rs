@@ -5,7 +5,7 @@
 //!   A repeat from the same or an earlier epoch is legitimate: a consumer may read it late, from a
 //!   deposed leader or a broken connection.
 //!
-//! An unclean election could undo a committed removal. Chaos never forces one.
+//! An unclean election could undo a committed removal. Chaos forces none on these queues.
 
 use std::collections::{BTreeMap, HashMap};
 

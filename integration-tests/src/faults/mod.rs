@@ -36,6 +36,8 @@ pub enum FaultKind {
     ZkReturn,
     /// All brokers are killed and started again, one after the other.
     RestartAll,
+    /// All brokers are killed, and a lagging replica is forced to lead a stream that has readers.
+    UncleanStream,
     /// Brokers are stopped gracefully and restarted in turn, each once the previous one is ready,
     /// as in an upgrade.
     RollingRestart,
@@ -107,7 +109,7 @@ pub enum FileDamage {
 
 impl FaultKind {
     /// Every kind there is.
-    pub const ALL: [FaultKind; 39] = [
+    pub const ALL: [FaultKind; 40] = [
         FaultKind::Kill,
         FaultKind::Pause,
         FaultKind::Term,
@@ -117,6 +119,7 @@ impl FaultKind {
         FaultKind::ZkRollback,
         FaultKind::ZkReturn,
         FaultKind::RestartAll,
+        FaultKind::UncleanStream,
         FaultKind::RollingRestart,
         FaultKind::PowerLoss,
         FaultKind::Wipe,
@@ -162,6 +165,7 @@ impl FaultKind {
             FaultKind::ZkRollback => "zk-rollback",
             FaultKind::ZkReturn => "zk-return",
             FaultKind::RestartAll => "restart-all",
+            FaultKind::UncleanStream => "unclean-stream",
             FaultKind::RollingRestart => "rolling-restart",
             FaultKind::PowerLoss => "power-loss",
             FaultKind::Wipe => "wipe",
@@ -204,6 +208,7 @@ impl FaultKind {
                 Target::Ensemble
             }
             FaultKind::RestartAll
+            | FaultKind::UncleanStream
             | FaultKind::RollingRestart
             | FaultKind::PowerLoss
             | FaultKind::Starve
@@ -292,6 +297,7 @@ impl FaultKind {
             | FaultKind::Starve => true,
             FaultKind::Term
             | FaultKind::RestartAll
+            | FaultKind::UncleanStream
             | FaultKind::RollingRestart
             | FaultKind::PowerLoss
             | FaultKind::Drain

@@ -102,6 +102,7 @@ impl Plan {
             // The range spans the lease, the lag limit and the session timeout.
             FaultKind::Pause => 200..=5_000,
             FaultKind::ZkKill => 500..=5_000,
+            FaultKind::UncleanStream => 0..=0,
             FaultKind::ZkAll => 2_000..=12_000,
             FaultKind::ZkWipe | FaultKind::ZkRollback | FaultKind::ZkReturn => 0..=4_000,
             FaultKind::RestartAll | FaultKind::PowerLoss => 0..=1_500,

@@ -77,7 +77,7 @@ mod kind {
     pub(super) const PROBE: u8 = 89;
     pub(super) const PROBE_REPLY: u8 = 90;
     pub(super) const STALLS: u8 = 91;
-    pub(super) const RETRY_FLOORS: u8 = 135;
+    pub(super) const RETRY_FLOORS: u8 = 94;
     pub(super) const READERS: u8 = 92;
     pub(super) const READERS_ANSWER: u8 = 93;
 }

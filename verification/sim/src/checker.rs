@@ -128,6 +128,12 @@ impl InvariantChecker {
         self.reference.applied()
     }
 
+    /// Whether another broker leads `epoch`.
+    #[must_use]
+    pub fn is_follower(&self, broker: BrokerId, epoch: Epoch) -> bool {
+        self.leaders.get(&epoch).is_some_and(|leader| leader.broker != broker)
+    }
+
     pub fn leads(&mut self, incarnation: BrokerLife, epoch: Epoch) {
         self.schedules.leads(incarnation.broker, epoch);
         let first = *self.leaders.entry(epoch).or_insert(incarnation);
@@ -368,6 +374,12 @@ impl InvariantChecker {
         messages: &[(Offset, MessageId)],
         redelivered: bool,
     ) {
+        // Without a cursor a settle changes nothing, so G3 does not apply to a follower's readers.
+        if self.stream.has_follower_reads && self.is_follower(by.broker, epoch) {
+            self.deliveries += run.count();
+            let checked = self.stream.check_follower_delivery(epoch, within, messages);
+            return checked.unwrap_or_else(|violation| self.report(violation));
+        }
         if self.resigned == Some(epoch) {
             let what = format!("b{by} delivers in epoch {epoch} after resigning");
             return self.violated("G3", what);

@@ -55,7 +55,8 @@ impl World {
     fn client_connects(&mut self, client: usize) {
         let leader = self.ensemble.state().leader.and_then(|incarnation| self.node_of(incarnation));
         let anybody = self.random.between(0, self.nodes.len() as u64 - 1) as usize;
-        let node = if self.random.chance(20) { Some(anybody) } else { leader };
+        let percent = if self.clients[client].reads_any_replica() { 80 } else { 20 };
+        let node = if self.random.chance(percent) { Some(anybody) } else { leader };
         // A client reconnects to a broker only after that broker has seen its last connection
         // close.
         let unheard = |node: usize| {

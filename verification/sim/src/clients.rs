@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use bellwether_protocol::client::Settlement;
 use bellwether_protocol::error::Outcome;
-use bellwether_protocol::ids::{Epoch, Offset, OffsetRange, Seq};
+use bellwether_protocol::ids::{BrokerId, Epoch, Offset, OffsetRange, Seq};
 use bellwether_protocol::names::ProducerName;
 use bellwether_queue::merged;
 
@@ -157,7 +157,13 @@ impl Client {
                 }
             }
             (Kind::Reader(reader), reply) => {
-                match reader.handle_reply(reply, &mut checker.stream) {
+                let is_from_follower = match (&reply, self.broker) {
+                    (Reply::ReaderAttached { attached, .. }, Some(node)) => {
+                        checker.is_follower(BrokerId(node as u32 + 1), attached.progress.epoch)
+                    }
+                    _ => false,
+                };
+                match reader.handle_reply(reply, is_from_follower, &mut checker.stream) {
                     Ok(true) => {}
                     Ok(false) => self.broker = None,
                     Err(violation) => checker.report(violation),
@@ -165,6 +171,11 @@ impl Client {
             }
             (Kind::Producer(_), other) => panic!("a producer received {other:?}"),
         }
+    }
+
+    #[must_use]
+    pub fn reads_any_replica(&self) -> bool {
+        matches!(&self.kind, Kind::Reader(reader) if reader.reads_any_replica())
     }
 
     #[must_use]

@@ -100,6 +100,8 @@ counted! {
         TrimmedBySize: "a stream's retention by size",
         Overtaken: "a reader that retention overtook",
         ReaderResumed: "a reader that resumed under a new leader",
+        FollowerRead: "a reader that a follower served",
+        FollowerRewound: "a reader that a follower took back after an unclean election",
         CursorPassedOn: "a cursor that passed to another reader",
         SoughtByTime: "a reader that started at a time",
         StartedAhead: "a start with the wall clock ahead",

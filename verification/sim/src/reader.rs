@@ -15,6 +15,7 @@ use crate::clients::Numbers;
 use crate::counts::Feature;
 use crate::random::Random;
 use crate::stream_rule::{StreamRule, require};
+use crate::workload::Workload;
 
 #[derive(Default)]
 pub struct Reader {
@@ -29,19 +30,29 @@ pub struct Reader {
     settling: BTreeMap<u64, Offset>,
     /// The version of the stream's clock offsets when the reader last asked to attach.
     clock_version: usize,
+    /// The stream's mark at that time.
+    asked_at: (usize, Offset),
+    any_replica: bool,
     next_number: u64,
     /// The last message received.
     last: Option<(Offset, MessageId)>,
 }
 
 impl Reader {
-    /// Most readers share one of two cursors.
-    pub fn new(random: &mut Random) -> Reader {
+    /// Most readers share one of two cursors, but fewer if followers serve the others.
+    pub fn new(random: &mut Random, workload: &Workload) -> Reader {
         let cursor = random.pick(&[None, None, Some("a"), Some("a"), Some("a"), Some("b")]);
-        let cursor = cursor.copied().flatten();
+        let cursor =
+            cursor.copied().flatten().filter(|_| !workload.has_follower_reads || random.chance(60));
+        let any_replica = workload.has_follower_reads && cursor.is_none();
         let cursor = cursor.map(|name| CursorName::new(name).expect("the name is valid"));
         let terms = ReadTerms { cursor, ..ReadTerms::default() };
-        Reader { prefetch: random.between(1, 60) as u32, terms, ..Reader::default() }
+        Reader { prefetch: random.between(1, 60) as u32, terms, any_replica, ..Reader::default() }
+    }
+
+    #[must_use]
+    pub fn reads_any_replica(&self) -> bool {
+        self.any_replica
     }
 
     pub fn take_turn(
@@ -97,6 +108,7 @@ impl Reader {
     ) -> Request {
         self.key = numbers.new_consumer();
         self.clock_version = stream.clock_version();
+        self.asked_at = stream.mark();
         if self.terms.progress.is_none() {
             let offset = Offset(random.between(stream.first.0.saturating_sub(20), stream.end().0));
             self.terms.reader = self.key;
@@ -106,6 +118,7 @@ impl Reader {
                 (2, Some((_, log_ms))) => {
                     stream.timestamp_ms(log_ms).map_or(StreamPosition::Next, StreamPosition::Time)
                 }
+                _ if self.any_replica && random.chance(50) => StreamPosition::Last,
                 _ => StreamPosition::Next,
             };
         }
@@ -121,11 +134,15 @@ impl Reader {
     pub fn handle_reply(
         &mut self,
         reply: Reply,
+        is_from_follower: bool,
         stream: &mut StreamRule,
     ) -> Result<bool, Violation> {
         match reply {
             Reply::ReaderAttached { consumer, attached } if consumer == self.key => {
                 self.check_position(attached, stream)?;
+                if is_from_follower {
+                    self.check_position_on_follower(attached.progress.next, stream)?;
+                }
                 (self.attached, self.terms.progress) =
                     (Some(attached.progress.epoch), Some(attached.progress));
                 self.held.retain(|_| attached.has_resumed);
@@ -229,6 +246,26 @@ impl Reader {
             (None, _) => next <= stream.end(),
         };
         require("G16", is_right, || format!("a reader is put at {next}: {:?}", self.terms))
+    }
+
+    /// Checks that `next` and `last` include everything that was committed when the reader asked.
+    fn check_position_on_follower(
+        &self,
+        next: Offset,
+        stream: &mut StreamRule,
+    ) -> Result<(), Violation> {
+        if self.terms.progress.is_some_and(|was| next < was.next) {
+            stream.used.insert(Feature::FollowerRewound);
+        }
+        let (elections, end) = self.asked_at;
+        let assumed_end = match (self.terms.progress, self.terms.start) {
+            (None, StreamPosition::Next) => next,
+            (None, StreamPosition::Last) => next.plus(1),
+            _ => return Ok(()),
+        };
+        require("G16", assumed_end >= end || elections < stream.mark().0, || {
+            format!("a follower puts a reader at {next}, but {end} was committed: {:?}", self.terms)
+        })
     }
 
     fn is_current(&self, stream: &StreamRule) -> bool {

@@ -35,11 +35,14 @@ struct Retained {
 pub struct StreamRule {
     /// Whether the history's queue is a stream.
     pub is_used: bool,
+    pub has_follower_reads: bool,
     pub used: BTreeSet<Feature>,
     max_bytes: Option<u64>,
     max_age_ms: Option<u64>,
     /// Each committed message and its time, by stream offset.
     messages: Vec<(MessageId, u64)>,
+    /// The same before each unclean election, with the epoch of that election.
+    replaced: Vec<(Vec<(MessageId, u64)>, Epoch)>,
     retained: VecDeque<Retained>,
     retained_bytes: u64,
     /// The stream offset of the oldest retained message.
@@ -68,8 +71,14 @@ pub struct StreamRule {
 impl StreamRule {
     #[must_use]
     pub fn new(workload: &Workload) -> StreamRule {
-        let Workload { max_bytes, max_age_ms, .. } = *workload;
-        StreamRule { is_used: true, max_bytes, max_age_ms, ..StreamRule::default() }
+        let Workload { max_bytes, max_age_ms, has_follower_reads, .. } = *workload;
+        StreamRule {
+            is_used: true,
+            has_follower_reads,
+            max_bytes,
+            max_age_ms,
+            ..StreamRule::default()
+        }
     }
 
     /// The stream offset of the next message.
@@ -147,7 +156,7 @@ impl StreamRule {
 
     /// Starts over after an unclean election. The surviving records are committed again.
     pub fn forget_log(&mut self, forced: Epoch) {
-        self.messages.clear();
+        self.replaced.push((std::mem::take(&mut self.messages), forced));
         self.retained.clear();
         self.cursors.clear();
         self.earlier_clocks.push((std::mem::take(&mut self.clock), forced));
@@ -254,6 +263,36 @@ impl StreamRule {
         require("G17", active == Some(*reader), || {
             format!("reader {reader} receives messages, but cursor {name} belongs to {active:?}")
         })
+    }
+
+    /// Checks messages that a follower of the leader of `epoch` writes.
+    ///
+    /// # Errors
+    /// The reader has a cursor, or a message is not committed in the log that `epoch` belongs to.
+    pub fn check_follower_delivery(
+        &mut self,
+        epoch: Epoch,
+        consumer: u64,
+        messages: &[(Offset, MessageId)],
+    ) -> Result<(), Violation> {
+        self.used.insert(Feature::FollowerRead);
+        require("G17", !self.attachments.contains_key(&consumer), || {
+            "a follower serves a reader with a cursor".to_owned()
+        })?;
+        let replaced = self.replaced.iter().find(|(_, forced)| epoch < *forced);
+        let log = replaced.map_or(&self.messages, |(log, _)| log);
+        messages.iter().try_for_each(|(offset, id)| {
+            let committed = log.get(offset.0 as usize).map(|(id, _)| id);
+            require("G4", committed == Some(id), || {
+                format!("a follower delivers {id:?} at {offset}, where {committed:?} is committed")
+            })
+        })
+    }
+
+    /// How many unclean elections there have been, and the stream's end since the last one.
+    #[must_use]
+    pub fn mark(&self) -> (usize, Offset) {
+        (self.replaced.len(), self.end())
     }
 
     /// What retention has yet to remove once nothing more is published.

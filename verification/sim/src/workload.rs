@@ -20,6 +20,9 @@ pub const FIRST_SEED: u64 = 100_000_000;
 /// From this seed on, half of the other full-broker histories use a stream.
 pub const FIRST_STREAM_SEED: u64 = 200_000_000;
 
+/// From this seed on, a stream's readers without a cursor also read from followers.
+pub const FIRST_FOLLOWER_READS_SEED: u64 = 1_750_000_000;
+
 /// Separates the workload's random stream from the world's.
 const STREAM: u64 = 0x5c4e_d01e_6a09_e667;
 
@@ -46,6 +49,7 @@ pub struct Workload {
     pub max_bytes: Option<u64>,
     /// The queue is a stream. Its retention is `max_bytes`, `max_age_ms` or both.
     pub is_stream: bool,
+    pub has_follower_reads: bool,
     pub max_age_ms: Option<u64>,
     /// See [`crate::large_logs`].
     pub has_large_logs: bool,
@@ -57,6 +61,7 @@ impl Workload {
     pub fn of(seed: u64) -> Workload {
         let mut workload = Workload::features_of(seed);
         workload.has_large_logs = crate::large_logs::is_used(seed);
+        workload.has_follower_reads = workload.is_stream && seed >= FIRST_FOLLOWER_READS_SEED;
         if workload.has_large_logs && workload.is_stream {
             // The stream outlasts a broker's absence, and with an age limit it outgrows a small disk.
             workload.max_age_ms = workload.max_age_ms.map(|_| 6_000);

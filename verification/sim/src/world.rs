@@ -195,7 +195,8 @@ impl World {
         self.checker.stream = StreamRule::new(&self.numbers.workload);
         self.numbers.some_expire = false;
         for client in self.clients.iter_mut().filter(|client| !client.is_producer()) {
-            client.kind = Kind::Reader(Box::new(Reader::new(&mut self.random)));
+            client.kind =
+                Kind::Reader(Box::new(Reader::new(&mut self.random, &self.numbers.workload)));
         }
     }
 

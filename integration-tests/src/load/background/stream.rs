@@ -1,7 +1,8 @@
-//! The stream workload: one producer, a reader that stays, one that replays what is retained, and
-//! two that share a cursor and sometimes crash.
+//! The stream workload: one producer, a reader that stays for each broker, one that replays what is
+//! retained, and two that share a cursor and sometimes crash.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use bellwether_client::{Message, ReadError, Receipt, StreamMessage, StreamPosition};
@@ -9,6 +10,7 @@ use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
+use tokio::time::timeout;
 
 use super::{RETRY_DELAY, Runner};
 use crate::checker::{CursorReaders, MessageId, StreamLedger, Violation};
@@ -26,12 +28,16 @@ const WINDOW: usize = 200;
 const CURSOR: &str = "checked";
 const CRASH_PROBABILITY: f64 = 0.003;
 
+/// How long a reader tries its own broker, which may be down or retired, before it uses any.
+const CONNECT_WAIT: Duration = Duration::from_secs(1);
+
 /// Retention removes whole batches, and a batch holds at most the producer's window.
 const RETAINED_BYTES_MIN: u64 = STREAM_BYTES - (WINDOW * (BODY_BYTES + 100)) as u64;
 
 #[derive(Clone, Copy)]
 enum Role {
-    Follow,
+    /// Starts at the broker with this index, so that followers serve readers too.
+    Follow(usize),
     Replay,
     Cursor,
 }
@@ -51,7 +57,8 @@ impl Runner {
         // The cursor must exist before retention removes anything.
         self.driver.client().reset_cursor(&checked.stream, CURSOR, StreamPosition::First).await?;
         let mut readers = JoinSet::new();
-        for role in [Role::Follow, Role::Replay, Role::Cursor, Role::Cursor] {
+        let followers = (0..checked.reach.addresses.len()).map(Role::Follow);
+        for role in followers.chain([Role::Replay, Role::Cursor, Role::Cursor]) {
             let random = StdRng::seed_from_u64(self.random.random());
             readers.spawn(Arc::clone(&checked).read_forever(role, random));
         }
@@ -107,8 +114,11 @@ impl Checked {
     async fn read_forever(self: Arc<Self>, role: Role, mut random: StdRng) {
         loop {
             let read = match role {
-                Role::Follow => self.read_from_first(false).await,
-                Role::Replay => self.read_from_first(true).await,
+                Role::Follow(broker) => self.read_from_first(broker, false).await,
+                Role::Replay => {
+                    let broker = random.random_range(0..self.reach.addresses.len());
+                    self.read_from_first(broker, true).await
+                }
                 Role::Cursor => self.read_cursor_until_crash(&mut random).await,
             };
             if let Err(error) = read {
@@ -118,12 +128,19 @@ impl Checked {
         }
     }
 
-    async fn read_from_first(&self, stops_at_end: bool) -> Result<()> {
+    async fn read_from_first(&self, broker: usize, stops_at_end: bool) -> Result<()> {
         let driver = Driver::connect(&self.reach, "reader").await?;
         let report = driver.client().describe_stream(&self.stream).await?;
         if report.first > 0 && report.bytes < RETAINED_BYTES_MIN {
             self.report([self.ledger().violation(format!("too little is retained: {report:?}"))]);
         }
+        // The first client is now also connected to the leader, and might read there.
+        let reach =
+            Reach { addresses: vec![self.reach.addresses[broker].clone()], ..self.reach.clone() };
+        let driver = match timeout(CONNECT_WAIT, Driver::connect(&reach, "reader")).await {
+            Ok(Ok(at_broker)) => at_broker,
+            Ok(Err(_)) | Err(_) => driver,
+        };
         let mut reader = driver
             .client()
             .reader(&self.stream)

@@ -5,10 +5,12 @@ use std::ops::Range;
 use std::time::Duration;
 
 use bellwether_client::{
-    Message, ReadError, Reader, ReaderBuilder, StreamMessage, StreamOptions, StreamPosition,
+    BrokerId, Drain, Message, ReadError, Reader, ReaderBuilder, StreamMessage, StreamOptions,
+    StreamPosition,
 };
 use bellwether_integration_tests::binary::bellwether;
 use bellwether_integration_tests::eventually::eventually;
+use bellwether_integration_tests::unclean_stream::{self, read_at};
 
 use super::scenario::{Scenario, TIMEOUT, body, number};
 
@@ -27,6 +29,42 @@ async fn reader_sees_no_gap_and_no_repeat_while_each_leader_is_killed() {
         fail_over(&mut scenario).await;
     }
     expect(&mut reader, 150..300).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn follower_serves_a_counted_reader_until_its_replica_moves_away() {
+    let mut scenario = start(StreamOptions::default()).await;
+    let client = scenario.driver.client().clone();
+    let follower = scenario.cluster.leader_of(STREAM).await.unwrap() % 3 + 1;
+    publish(&scenario, 0..10).await;
+    // A follower that is slow to get its grant sends the reader to the leader.
+    let served = eventually("the follower to serve a reader", TIMEOUT, async || {
+        let mut reader = read_at(&mut scenario.cluster, follower, STREAM).await?;
+        expect(&mut reader, 0..10).await;
+        let broker = scenario.cluster.broker(follower);
+        anyhow::ensure!(
+            broker.metric("bellwether_stream_follower_deliveries_total").await? >= 10.0
+        );
+        anyhow::ensure!(client.describe_stream(STREAM).await?.readers == 1);
+        Ok(reader)
+    });
+    let mut reader = served.await.unwrap();
+    let refusal = client.delete_with(STREAM, true, false).await.unwrap_err().to_string();
+    assert!(refusal.contains("has readers"), "{refusal}");
+
+    scenario.cluster.add_broker().await.unwrap();
+    client.drain(BrokerId(follower), Some(Drain::Copies)).await.unwrap();
+    publish(&scenario, 10..20).await;
+    let moved = scenario.cluster.until(STREAM, "moved", |view| !view.replicas.contains(&follower));
+    moved.await.unwrap();
+    publish(&scenario, 20..30).await;
+    expect(&mut reader, 10..30).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn readers_on_every_replica_notice_an_unclean_election() {
+    let mut scenario = Scenario::start().await;
+    assert_eq!(unclean_stream::run(&mut scenario.cluster).await.unwrap(), [""; 0]);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -191,7 +191,12 @@ impl FullBroker {
             Request::Read { consumer, prefetch, terms, claim } => {
                 let epoch = terms.progress.map_or(Epoch(0), |progress| progress.epoch);
                 let attach = self.attach_of(client, consumer, prefetch, epoch, claim);
-                ShardInput::AttachReader { attach: Box::new(attach), terms, flow: None }
+                ShardInput::AttachReader {
+                    attach: Box::new(attach),
+                    terms,
+                    flow: None,
+                    any_replica: self.workload.has_follower_reads,
+                }
             }
             Request::Detach { consumer } => {
                 self.consumers.remove(&consumer);

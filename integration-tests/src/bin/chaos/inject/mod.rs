@@ -14,6 +14,7 @@ mod network;
 mod one_step;
 mod rebuilds;
 mod scaling;
+mod unclean;
 
 use std::collections::BTreeMap;
 use std::path::Path;

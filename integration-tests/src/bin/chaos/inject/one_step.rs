@@ -43,6 +43,7 @@ impl Injector {
                 tokio::time::sleep(lasts).await;
                 self.cluster.start_brokers().await
             }
+            FaultKind::UncleanStream => self.force_a_stream_leader().await,
             FaultKind::PowerLoss => {
                 self.cluster.kill_all()?;
                 tokio::time::sleep(lasts).await;
