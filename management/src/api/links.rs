@@ -53,7 +53,7 @@ async fn shovels(caller: Caller, path: Segments, listing: Listing) -> Written {
     listing.all(links(&caller, &path).await?.iter().filter(|it| is_shovel(it)).map(shovel_json))
 }
 
-async fn federation(caller: Caller, path: Segments, listing: Listing) -> Answer {
+async fn federation(caller: Caller, path: Segments, listing: Listing) -> Written {
     listing
         .all(links(&caller, &path).await?.iter().filter(|it| !is_shovel(it)).map(federation_json))
 }

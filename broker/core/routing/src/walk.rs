@@ -19,7 +19,7 @@ use crate::{Message, RouteError, Target, Targets, stamp};
 /// them, the message continues to that exchange's alternate exchange. At a delayed exchange, a
 /// message with a delay goes to the delay queue and no further.
 pub(crate) fn walk<'a>(
-    Host { exchanges, queues }: &'a Host,
+    Host { exchanges, queues, .. }: &'a Host,
     start: (&ExchangeName, &'a Exchange),
     keys: &[RoutingKey],
     message: Option<Message<'_>>,

@@ -81,7 +81,7 @@ impl Shard {
                 send_reply(reply, ids.iter().filter_map(sample).collect());
             }
             StatisticsQuery::ConsumersOf(id, reply) => {
-                let samples = self.queues.get(&id).map(|queue| consumer_samples(queue));
+                let samples = self.queues.get(&id).map(|queue| queue.consumer_samples());
                 send_reply(reply, samples.unwrap_or_default());
             }
             StatisticsQuery::Queue(id, reply) => {

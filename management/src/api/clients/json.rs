@@ -65,7 +65,7 @@ pub(super) fn channel(one: &ChannelStats, out: &mut Object<'_>) {
 }
 
 /// A native consumer has no channel, and is shown on channel 0.
-pub(super) fn consumer(one: &ConsumerStats, out: &mut Object<'_>) {
+pub(in crate::api) fn consumer(one: &ConsumerStats, out: &mut Object<'_>) {
     let ((peer_host, peer_port), number) = (split(&one.peer), one.channel.unwrap_or(0));
     let arguments = match one.priority {
         0 => json!({}),
