@@ -161,8 +161,6 @@ fn stored_checkpoint_and_batch_are_those_that_a_queue_writes() {
     forget(&mut queue, which.clone());
     let record = Record::ForgetProducers(which);
     let batch = Batch::encode(QueueId(uuid::Uuid::from_u128(1)), Epoch(1), Offset(2), &record);
-    std::fs::write("fixtures/checkpoint-version-15", queue.checkpoint()).unwrap();
-    std::fs::write("fixtures/batch-kind-24", batch.bytes()).unwrap();
     assert_eq!(queue.checkpoint(), CHECKPOINT_VERSION_15);
     assert_eq!(batch.bytes(), BATCH_KIND_24);
 
