@@ -56,6 +56,15 @@ pub fn preview(cluster: &ClusterView<'_>, memory: &Memory, now: Duration, max: u
     run(cluster, &mut memory.clone(), now, Pace::Preview(max))
 }
 
+/// The replica moves under way, including those that `memory` has not seen yet.
+#[must_use]
+pub fn running(cluster: &ClusterView<'_>, memory: &Memory, now: Duration) -> Vec<Move> {
+    let mut memory = memory.clone();
+    memory.observe_brokers(&cluster.brokers, now);
+    memory.observe_moves(&cluster.queues, now);
+    memory.running().copied().collect()
+}
+
 /// The first of `brokers` that has no replica of `queue` and no space for one.
 #[must_use]
 pub fn lacks_space(

@@ -34,8 +34,12 @@ impl LeaderGraph {
         let mut edges = vec![vec![Vec::new(); layout.brokers.len()]; layout.brokers.len()];
         for (index, queue) in layout.queues.iter().enumerate().rev() {
             let Some((from, others)) = queue.replicas.split_first() else { continue };
+            // A handover is pending, which an operator may be waiting for.
+            if queue.is_pinned() || !queue.view.state.is_led_by_preferred() {
+                continue;
+            }
             for to in others {
-                if layout.brokers[*to].can_receive() && !queue.is_pinned() {
+                if layout.brokers[*to].can_receive() {
                     edges[*from][*to].push(index);
                 }
             }

@@ -29,7 +29,7 @@ pub(super) fn run(round: &mut Round<'_>) -> Vec<Obstacle> {
             round.memory.full.stop(brokers[from].id);
             round.layout.move_replica(queue, Some(from), to, Reason::Space);
             crowded.push(from);
-        } else if brokers[from].usage() > USAGE_HIGH {
+        } else if brokers[from].usage() > USAGE_HIGH && brokers.len() > 1 {
             obstacles.push(Obstacle::NoRelief(brokers[from].id));
         }
     }

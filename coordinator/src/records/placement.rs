@@ -47,6 +47,12 @@ impl QueueState {
         self.isr.iter().any(|member| member.broker == broker)
     }
 
+    /// Whether the leader is on the first broker of the replica set.
+    #[must_use]
+    pub fn is_led_by_preferred(&self) -> bool {
+        self.leader.is_some_and(|leader| self.replicas.first() == Some(&leader.broker))
+    }
+
     /// The brokers that have left the replica set and are still in the ISR.
     pub fn departing(&self) -> impl Iterator<Item = BrokerId> {
         self.isr.iter().map(|member| member.broker).filter(|broker| !self.replicas.contains(broker))

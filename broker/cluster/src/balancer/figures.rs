@@ -153,7 +153,7 @@ impl Figures {
             if written + delivered == 0 {
                 continue;
             }
-            let has_led = replica.is_leader || before.is_leader;
+            let has_led = replica.is_leader || before.is_leader || written > 0;
             let traffic = match has_led && QueueKind::of(queue).is_replicated() {
                 true => self.traffic.entry(queue).or_default(),
                 false => &mut local,

@@ -49,7 +49,7 @@ impl Balancer {
         self.local_report(preview).await
     }
 
-    /// The report from this broker's figures. Only the controller's has the running moves.
+    /// The report from this broker's figures. Only the controller's knows the traffic.
     ///
     /// # Errors
     /// The planner failed.
@@ -111,14 +111,14 @@ impl Balancer {
                 let name = self.catalog().name_of(first);
                 let more =
                     if queues > 1 { format!(" and {} more", queues - 1) } else { String::new() };
-                format!("no broker has the disk space for a new replica of queue {name}{more}")
+                format!("No broker has the disk space for a new replica of queue {name}{more}")
             }
             Obstacle::NoRelief(broker) => format!(
-                "broker {broker} is short of disk space, and racks, pins and the other disks let \
+                "Broker {broker} is short of disk space, and racks, pins and the other disks let \
                  none of its replicas move"
             ),
         };
-        format!("{problem}: add a broker or disk space")
+        format!("{problem}: add a broker or disk space.")
     }
 }
 
@@ -130,7 +130,8 @@ fn draft(cluster: &ClusterView<'_>, state: &State, now: Duration, preview: bool)
         planned.extend(plan.changes.into_iter().flat_map(|change| change.moves));
         obstacles = plan.obstacles;
     }
-    let running: Vec<Move> = state.memory.running().take(MOVES_MAX).copied().collect();
+    let mut running = balance::running(cluster, &state.memory, now);
+    running.truncate(MOVES_MAX);
     let mut sizes: HashMap<QueueId, u64> =
         running.iter().chain(&planned).map(|one| (one.queue, 0)).collect();
     for view in &cluster.queues {

@@ -152,3 +152,12 @@ fn leaderships_are_balanced_through_a_third_broker_if_two_share_no_queue() {
     world.round();
     assert_eq!(world.leaders(), [1; 3]);
 }
+
+#[test]
+fn counts_do_not_cancel_a_pending_handover() {
+    let mut world = World::new("...");
+    world.add_queues(3, 0);
+    world.queues[0].state.replicas.swap(0, 1);
+    world.run(60);
+    assert_eq!((world.queues[0].brokers()[0], world.leaders()), (1, vec![1; 3]));
+}

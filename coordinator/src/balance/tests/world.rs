@@ -144,6 +144,10 @@ impl World {
                     }
                 }
             }
+            if state.is_in_sync(state.replicas[0]) && !state.is_led_by_preferred() {
+                state.leader.as_mut().unwrap().broker = state.replicas[0];
+                state.given_up.clear();
+            }
             if state.replicas.iter().all(|broker| state.is_in_sync(*broker)) {
                 state.isr.retain(|one| state.replicas.contains(&one.broker));
                 received.clear();

@@ -56,6 +56,9 @@ impl Declarations {
                 format!("queue {name} cannot move: {why}"),
             )
         };
+        if self.catalog.tree().is_standalone {
+            return Err(refused("a standalone broker is its only place".to_owned()));
+        }
         if !QueueKind::of(id).is_replicated() {
             return Err(refused("an exclusive queue stays with its connection".to_owned()));
         }
