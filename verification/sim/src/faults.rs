@@ -54,6 +54,7 @@ impl World {
             }
             66..69 => self.ensemble_leaves(),
             69..75 => self.expire(node),
+            75..82 if self.favours_unclean_elections() => self.leave_one_behind(),
             75..82 => self.wrong_evidence(node),
             82..86 => self.wipe(node),
             86..88 => {

@@ -15,6 +15,11 @@ use crate::running::Running;
 use crate::world::{SESSION_TIMEOUT_US, World};
 
 impl World {
+    /// Unclean elections are rare, so every fifth history with follower reads has more of them.
+    pub(crate) fn favours_unclean_elections(&self) -> bool {
+        self.numbers.workload.has_follower_reads && self.seed.is_multiple_of(5)
+    }
+
     /// Orders the leader to give up the rest of the ISR, which loses no data. The leader refuses
     /// while enough members are available.
     pub(crate) fn leader_goes_on_alone(&mut self) {

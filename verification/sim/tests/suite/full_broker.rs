@@ -123,6 +123,19 @@ fn streams_keep_their_offsets_retention_and_cursors() {
     }
 }
 
+/// Seeds whose streams may be read from followers.
+const FOLLOWER_READS: [u64; 6] =
+    [1750000004, 1750000029, 1750000032, 1750000039, 1750000042, 1750000044];
+
+#[test]
+fn followers_serve_only_committed_messages_without_a_gap_or_a_repeat() {
+    let mut counts = Counts::default();
+    for seed in FOLLOWER_READS {
+        counts.add(&run_and_check(seed, Mode::of(seed)).counts);
+    }
+    assert!(counts.features.contains_key(&Feature::FollowerRead));
+}
+
 #[test]
 fn stream_regression_seeds_violate_no_guarantee() {
     // Retention removes messages while compaction copies them, which inflates the live bytes.
