@@ -27,6 +27,9 @@ const REPORT_AGE_MAX: Duration = Duration::from_secs(5);
 /// an ended process had sent has arrived by then, or was lost with its connections.
 const ENDED_AFTER: Duration = Duration::from_secs(60);
 
+/// How long a retired broker's last floors still apply. It may only be cut off, and resend later.
+const RETIRED_KEPT_FOR: Duration = Duration::from_secs(24 * 3_600);
+
 /// The floors of one process, by bucket of queues.
 #[derive(Clone, Debug)]
 pub struct Report {
@@ -126,7 +129,7 @@ impl RetryFloors {
             state.known = None;
             return;
         };
-        state.peers.retain(|peer, (_, at)| peers.contains(peer) || now <= *at + REPORT_AGE_MAX);
+        state.peers.retain(|peer, (_, at)| peers.contains(peer) || now <= *at + RETIRED_KEPT_FOR);
         let oldest = peers.iter().try_fold(now, |at, peer| Some(at.min(state.peers.get(peer)?.1)));
         let fresh_until = oldest.map(|at| at + REPORT_AGE_MAX).filter(|until| now <= *until);
         state.stable_since = fresh_until.map(|_| state.stable_since.unwrap_or(now));

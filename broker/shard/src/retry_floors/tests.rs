@@ -49,3 +49,12 @@ fn no_process_counts_as_ended_while_a_broker_is_silent_or_has_just_restarted() {
     assert!(!have_ended_after(60, Some(8)));
     assert_eq!(floors.known().unwrap().of(OTHER)[0], (8, Seq(0)));
 }
+
+#[test]
+fn a_retired_broker_that_falls_silent_keeps_its_floor() {
+    let floors = RetryFloors::default();
+    let now = Instant::now();
+    floors.observe(now, PEER, Report { process: 7, floors: vec![Seq(3); BUCKETS] });
+    floors.advance(now + 10 * ENDED_AFTER, Some(&[]));
+    assert_eq!(floors.known().unwrap().of(OTHER)[0], (7, Seq(3)));
+}

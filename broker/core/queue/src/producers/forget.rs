@@ -2,8 +2,8 @@
 //!
 //! - A broker's own producer is *finished* once its process will send none of its stored messages
 //!   again. An abandoned attempt may still be in transit, so the process leaves a *fence*.
-//! - A native client's producer is *evicted* when memory is short. As after any eviction, a resend
-//!   that the queue cannot judge is refused.
+//! - A native client's unnamed producer is *evicted* when memory is short. As after any eviction, a
+//!   resend that the queue cannot judge is refused.
 
 use std::collections::BTreeMap;
 
@@ -100,7 +100,7 @@ impl Producers {
             return Vec::new();
         }
         let mut shares = OwnerShares::default();
-        for (used, name) in self.by_use.iter().filter(|(_, name)| is_of_client(name)) {
+        for (used, name) in self.by_use.iter().filter(|(_, name)| is_generated_by_client(name)) {
             shares.insert(name.owner(), *used);
         }
         let in_order = std::iter::from_fn(|| {
@@ -114,7 +114,11 @@ impl Producers {
     }
 }
 
-/// Only a client can be told that it was forgotten. A broker resends until a message is stored.
-fn is_of_client(name: &ProducerName) -> bool {
-    OwnProducer::of(name).is_none() && !name.is_of_dead_letters() && !name.is_of_moved()
+/// Whether the name ends in the 32 random digits of the client's unnamed producers. A named producer
+/// may replay after a restart without marking that as a resend, and a broker resends until a
+/// message is stored, so neither could be told that it was forgotten.
+fn is_generated_by_client(name: &ProducerName) -> bool {
+    let is_random =
+        |digits: &str| digits.len() == 32 && digits.bytes().all(|it| it.is_ascii_hexdigit());
+    name.as_str().rsplit_once('-').is_some_and(|(_, digits)| is_random(digits))
 }

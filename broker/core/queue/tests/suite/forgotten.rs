@@ -21,6 +21,10 @@ fn own(process: u64, slot: u64) -> String {
     OwnProducer { process, slot, sends_dead_letters: false }.name().to_string()
 }
 
+fn unnamed(client: &str) -> String {
+    format!("{client}-{:032x}", 7)
+}
+
 fn forget(queue: &mut Queue, which: ForgetProducers) {
     let left = queue.producers() - queue.forgettable_producers(&which);
     queue.apply(queue.applied(), &Record::ForgetProducers(which), &mut Vec::new()).unwrap();
@@ -127,12 +131,13 @@ fn an_eviction_for_memory_takes_idle_clients_of_the_largest_user_and_survives_a_
             store(&mut queue, &name, 5);
         }
     }
-    let names = ["@1:a/only", "@1:b/idle", "@1:b/busy", "@1:b/new"];
+    let names = ["@1:a/only", "@1:b/idle", "@1:b/busy", "@1:b/new"].map(unnamed);
+    store(&mut queue, "@1:b/named", 5);
     for (name, time_ms) in names.iter().zip([5, 5, HOUR_MS, HOUR_MS]) {
         store(&mut queue, name, time_ms);
     }
     forget(&mut queue, ForgetProducers { evictions: 100, idle_before_ms: 9, ..below(1) });
-    assert_eq!((queue.producers(), knows(&queue, "@1:b/idle")), (18, false));
+    assert_eq!((queue.producers(), knows(&queue, &names[1])), (19, false));
     for queue in [restored(&queue), queue] {
         assert!(queue.may_have_forgotten(Some(HOUR_MS - 60_000)));
         assert!(!queue.may_have_forgotten(Some(30_000)));
@@ -157,7 +162,7 @@ fn stored_checkpoint_and_batch_are_those_that_a_queue_writes() {
     let which = ForgetProducers { evictions: 1, idle_before_ms: 9, others_ended: true, ..below(2) };
     let mut queue = Queue::new();
     store(&mut queue, &own(PROCESS, 0), 5);
-    store(&mut queue, "client", 6);
+    store(&mut queue, &unnamed("client"), 6);
     forget(&mut queue, which.clone());
     let record = Record::ForgetProducers(which);
     let batch = Batch::encode(QueueId(uuid::Uuid::from_u128(1)), Epoch(1), Offset(2), &record);

@@ -12,8 +12,12 @@ use crate::telemetry::memory::Pool;
 /// Fewer finished producers are not worth a record, and a queue may always keep this many.
 const PRODUCERS_MIN: usize = 16;
 
-/// A producer is idle this long after its last message.
+/// The producer of an ended process is idle this long after its last message.
 const IDLE_MS: u64 = 10_000;
+
+/// The same for an eviction. It is twice the margin that a queue allows for a publish in transit,
+/// so that no late attempt is stored twice (G7), and new producers' resends are not refused.
+const EVICTION_IDLE_MS: u64 = 20 * 60 * 1_000;
 
 /// One review evicts at most `1 / EVICTION_DIVISOR` of a table, so that the largest tables give up
 /// the most, and the evictions stop soon after the pool has space again.
@@ -37,11 +41,12 @@ impl ReplicatedLog {
         if !may_append || evictions == 0 && self.machine.own_producers() < PRODUCERS_MIN {
             return 0;
         }
+        let idle_ms = if evictions > 0 { EVICTION_IDLE_MS } else { IDLE_MS };
         let which = ForgetProducers {
             floors: known.of(self.id),
             others_ended: known.have_others_ended(ctx.now),
             evictions: evictions as u32,
-            idle_before_ms: self.next_time(ctx).saturating_sub(IDLE_MS),
+            idle_before_ms: self.next_time(ctx).saturating_sub(idle_ms),
         };
         let worthwhile = if evictions > 0 { 1 } else { PRODUCERS_MIN };
         if self.machine.forgettable_producers(&which) >= worthwhile {
@@ -56,7 +61,11 @@ impl ReplicatedLog {
     /// How many producers of clients to evict: none within an equal share of the pool.
     fn wanted_evictions(&self, ctx: &ShardContext) -> usize {
         let memory = &ctx.environment.metrics.memory;
-        let limit = memory.limit_of(Pool::Producers).filter(|_| memory.is_full(Pool::Producers));
+        // Tables within their pool must not keep the memory alarm set.
+        let limit = match memory.is_above_limit() {
+            true => Some(0),
+            false => memory.limit_of(Pool::Producers).filter(|_| memory.is_full(Pool::Producers)),
+        };
         let Some(limit) = limit else { return 0 };
         let producers = self.machine.producers();
         let Some(bytes_each) = self.machine.producer_bytes().checked_div(producers as u64) else {

@@ -199,11 +199,12 @@ async fn finished_producers_free_their_memory_once_every_broker_can_read_the_rec
 
 #[tokio::test]
 async fn clients_are_evicted_only_from_a_full_pool_and_their_resends_are_not_stored() {
-    let name = |slot| ProducerName::new(format!("client-{slot}")).unwrap();
+    const HALF_HOUR_MS: u64 = 1_800_000;
+    let name = |slot| ProducerName::new(format!("client-{slot:032x}")).unwrap();
     let mut world = World::with_producers(|_, slot| name(slot)).await;
     let metrics = world.shard.context.environment.metrics.clone();
     metrics.memory.set_limits(PoolLimits::split(100 << 20, 1 << 20, 1 << 20));
-    world.log_mut().skip_time(60_000);
+    world.log_mut().skip_time(HALF_HOUR_MS);
     let others = MemoryCharge::new(&metrics, Pool::Producers, 20 << 20);
     assert_eq!(world.reviews_producers(Some(&[])).await, 20, "it is within its share");
     drop(others);
@@ -212,7 +213,8 @@ async fn clients_are_evicted_only_from_a_full_pool_and_their_resends_are_not_sto
     let _others = MemoryCharge::new(&metrics, Pool::Producers, 20 << 20);
     assert_eq!(world.reviews_producers(Some(&[])).await, 16);
     let resend = |publish: &mut QueuePublish| {
-        (publish.producer, publish.resent, publish.age_ms) = (Some(name(0)), true, Some(60_000));
+        (publish.producer, publish.resent, publish.age_ms) =
+            (Some(name(0)), true, Some(HALF_HOUR_MS));
     };
     let refused = world.outcome_of(1, 1, false, resend).await.unwrap_err();
     assert_eq!((refused.code, world.stored()), (ErrorCode::ProducerForgotten, 20));
