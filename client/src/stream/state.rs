@@ -115,11 +115,14 @@ impl Shared {
         let mut ranges = merged(held().chain(state.unsent_acks.iter().copied()).collect());
         let messages: u64 = ranges.iter().map(|range| range.count()).sum();
         let mut terms = state.terms.clone();
-        // Too much to claim, so read again from the cursor.
+        // Too much to claim. A cursor's reader reads again, and any other just continues.
         if ranges.len() > SETTLE_RANGES_MAX || messages > CLAIM_MESSAGES_MAX {
-            terms.progress.iter_mut().for_each(|progress| {
-                (progress.next, progress.is_active) = (ranges[0].first, false)
-            });
+            if let Some(progress) = &mut terms.progress {
+                progress.is_active = false;
+                if terms.cursor.is_some() {
+                    progress.next = ranges[0].first;
+                }
+            }
             ranges.clear();
         }
         let progress = terms.progress.filter(|_| !ranges.is_empty());

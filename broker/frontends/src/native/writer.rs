@@ -315,6 +315,7 @@ impl<W: AsyncWrite + Unpin> Writer<W> {
         self.unflushed.clear();
         if let Some(Chunk { delivery: Some(pending), partly_written: true, .. }) =
             self.chunks.front().filter(|_| self.withholds_started_deliveries())
+            && pending.lease.covers_started_deliveries()
         {
             // A partly written delivery cannot be recalled, but the client cannot use it if the
             // rest is withheld.
@@ -402,6 +403,7 @@ impl<W: AsyncWrite + Unpin> Writer<W> {
             let Some(chunk) = self.chunks.front_mut() else { return };
             if let Some(PendingDelivery { lease, .. }) = &chunk.delivery
                 && withholds
+                && lease.covers_started_deliveries()
                 && !self.unflushed.iter().any(|known| known.is_same(lease))
             {
                 self.unflushed.push(lease.clone());

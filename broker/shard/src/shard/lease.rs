@@ -26,6 +26,7 @@ pub struct Lease(Arc<LeaseState>);
 struct LeaseState {
     granted: AtomicBool,
     ended: AtomicBool,
+    is_of_follower: bool,
     /// One entry per other ISR member.
     grants: ArcSwap<Vec<Arc<LeaseGrants>>>,
 }
@@ -39,10 +40,18 @@ impl Lease {
     }
 
     /// A follower's lease, which is valid while its leader's read grants are.
-    pub(crate) fn of_follower(grants: Arc<LeaseGrants>) -> Lease {
-        let lease = Lease::default();
+    #[must_use]
+    pub fn of_follower(grants: Arc<LeaseGrants>) -> Lease {
+        let lease = Lease(Arc::new(LeaseState { is_of_follower: true, ..LeaseState::default() }));
         lease.grant(vec![grants]);
         lease
+    }
+
+    /// Whether the rest of a started delivery needs the lease too (G3). A follower's readers settle
+    /// nothing, so it does not for them.
+    #[must_use]
+    pub fn covers_started_deliveries(&self) -> bool {
+        !self.0.is_of_follower
     }
 
     /// Whether a delivery may be written at `now`.
@@ -210,7 +219,8 @@ impl LeaseGrants {
     }
 
     /// The same by a shard's clock.
-    pub(crate) fn none_at(now: Instant) -> LeaseGrants {
+    #[must_use]
+    pub fn none_at(now: Instant) -> LeaseGrants {
         LeaseGrants { until: AtomicU64::new(0), origin: now }
     }
 

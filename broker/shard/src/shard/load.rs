@@ -20,7 +20,7 @@ impl Shard {
             let mut load = ReplicaLoad::new(log.id());
             load.bytes = logs.live_bytes(log.id()) + log.staged_bytes();
             load.published_bytes = log.counters().published_bytes;
-            load.delivered_bytes = log.counters().delivered_bytes;
+            load.delivered_bytes = log.served_bytes();
             load.is_leader = log.current_term().is_some();
             if load.bytes + load.published_bytes + load.delivered_bytes > 0 {
                 replicas.push(load);

@@ -19,6 +19,8 @@ const ATTACH_TIMEOUT: Duration = Duration::from_secs(2);
 /// because an attempt interrupts the deliveries.
 const FALLBACK_MIN: Duration = Duration::from_secs(1);
 const FALLBACK_MAX: Duration = Duration::from_secs(60);
+/// A follower that has served for this long starts again from [`FALLBACK_MIN`].
+const STABLE_AFTER: Duration = Duration::from_secs(30);
 
 pub(super) struct ReplicaChoice {
     /// No follower is tried before this time.
@@ -48,6 +50,7 @@ impl ReplicaChoice {
             .read_follower(shared.queue)
             .filter(|_| Instant::now() >= fallback_until);
         let attachment = shared.attach(follower.unwrap_or(leader));
+        let attached_at = Instant::now();
         let is_silent = async {
             sleep(ATTACH_TIMEOUT).await;
             if shared.read(|state| state.attached().is_some()) {
@@ -57,9 +60,6 @@ impl ReplicaChoice {
         let has_better_replica = async {
             accepted(shared, attachment).await;
             self.previous = None;
-            if follower.is_some() {
-                self.next_fallback = FALLBACK_MIN;
-            }
             sleep_until(fallback_until).await;
             leaders.read_follower_changed(shared.queue, follower).await;
         };
@@ -77,6 +77,9 @@ impl ReplicaChoice {
         shared.detach(None);
         let error = shared.read(|state| state.failure().cloned()).unwrap_or_else(replica_changed);
         if has_failed && follower.is_some() {
+            if attached_at.elapsed() >= STABLE_AFTER {
+                self.next_fallback = FALLBACK_MIN;
+            }
             self.fallback_until = Instant::now() + self.next_fallback;
             self.next_fallback = (self.next_fallback * 2).min(FALLBACK_MAX);
             return ErrorBody { code: ErrorCode::NotLeader, ..error };

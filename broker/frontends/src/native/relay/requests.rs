@@ -150,7 +150,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
                 attach: Box::new(attach),
                 terms,
                 flow: Some(flow),
-                any_replica: true,
+                any_replica: link.is_none(),
             },
             None => ShardInput::AttachRelayed { attach: Box::new(attach), exclusive, flow, link },
         };

@@ -142,6 +142,23 @@ async fn partly_written_delivery_is_abandoned_when_the_lease_ends() {
     assert!(rest.len() < 1024 * 1024, "{} bytes", rest.len());
 }
 
+#[tokio::test]
+async fn partly_written_delivery_of_a_follower_is_finished_after_its_lease() {
+    use bellwether_shard::shard::input::{Lease, LeaseGrants};
+    let mut world = World::new().await;
+    let consumer = world.attach_consumer().await;
+    let now = std::time::Instant::now();
+    let grants = std::sync::Arc::new(LeaseGrants::none_at(now));
+    grants.extend(now + TEST_TIMEOUT);
+    let ends = Lease::of_follower(grants);
+    consumer.sink.deliver(Epoch(1), ends.clone(), vec![run(0, big(1024 * 1024))]);
+    world.client.get_mut().read_exact(&mut [0]).await.unwrap();
+    ends.end();
+    let mut rest = vec![0; 1024 * 1024];
+    let read = timeout(TEST_TIMEOUT, world.client.get_mut().read_exact(&mut rest)).await;
+    read.unwrap().expect("the connection stays open");
+}
+
 /// An isolated leader does not learn of its successor, so its lease lapses instead of ending. The
 /// message may be settled on the new leader before the slow client resumes reading (guarantee G3).
 #[tokio::test(start_paused = true)]

@@ -98,6 +98,8 @@ pub(crate) struct ReplicatedLog {
     index_memory: IndexMemory,
     /// Traffic counted while this process led the queue.
     counters: QueueCounters,
+    /// The message bytes that this replica has delivered itself. `counters` include its followers'.
+    served_bytes: u64,
     /// Traffic of a follower's readers that the leader does not know of yet.
     unreported: QueueCounters,
     /// The cause of the pending election, for metrics.
@@ -134,6 +136,7 @@ impl ReplicatedLog {
             corruption: Corruption::default(),
             index_memory: IndexMemory::new(&ctx.environment.metrics),
             counters: QueueCounters::default(),
+            served_bytes: 0,
             unreported: QueueCounters::default(),
             trigger: ElectionTrigger::default(),
             commit_recorded_at: None,

@@ -153,8 +153,13 @@ impl ReplicatedLog {
         QueueCounts { consumers, high_watermark, log_end, ..self.machine.counts() }
     }
 
+    pub fn served_bytes(&self) -> u64 {
+        self.served_bytes
+    }
+
     /// Counts and traces deliveries.
     pub fn count_delivered(&mut self, ctx: &ShardContext, runs: &[DeliveredRun]) {
+        self.served_bytes += runs.iter().map(|run| run.messages.len() as u64).sum::<u64>();
         let counters = self.delivery_counters();
         for run in runs {
             let messages = u64::from(run.messages.count());

@@ -212,7 +212,13 @@ impl FollowerReads {
                 self.roster.remove(key);
             }
         }
-        for key in self.roster.overdue(ctx.now) {
+        let overdue = self.roster.overdue(ctx.now);
+        if !overdue.is_empty() && self.readers.is_empty() {
+            // This tells the leader that they are on their way, so the stream stays in use (G13).
+            self.close(log, ctx);
+            return Ok(());
+        }
+        for key in overdue {
             self.attaches.refuse_one(key, redirect_to_leader(log, ctx));
             self.roster.remove(key);
         }
@@ -238,7 +244,7 @@ impl FollowerReads {
     fn close_with(&mut self, log: &mut ReplicatedLog, ctx: &mut ShardContext, error: &ErrorBody) {
         let FollowerReads { readers, mut attaches, roster, session } = std::mem::take(self);
         if let Some(session) = session {
-            session.end(log, ctx, !readers.is_empty());
+            session.end(log, ctx, !readers.is_empty() || !attaches.is_empty());
         }
         for reader in readers.values() {
             reader.sink().closed(error.clone());
