@@ -101,6 +101,9 @@ class WebUiCluster(BrowserTest, QueueTest):
         source = self.declare_and_watch_from_another_broker(queue, quorum_initial_group_size=1)
         self.addCleanup(cli, "queue", "delete", queue)
         cli("publish", "--queue", queue, stdin=("x" * 65535 + "\n") * 128)
+        # Only reads from disk are throttled, and a restart empties the cache.
+        self.cluster.wait_for_restart(self.cluster.kill(source))
+        eventually("the cluster is healthy", self.is_healthy)
         destination = source % 3 + 1
         cli("queue", "move", queue, f"--brokers={destination}", "--no-wait")
         self.browser.click("Cluster")

@@ -129,8 +129,8 @@ async fn preview(client: &Client) -> Result<BalanceReport, Failure> {
     Ok(report)
 }
 
-/// The number of moves worth waiting for. A queue is under-replicated while its replica moves, and
-/// stays so if an obstacle prevents its repair.
+/// The number of moves worth waiting for. A running repair also counts as an under-replicated queue,
+/// and such a queue stays so if an obstacle prevents its repair.
 fn moves_left(report: &BalanceReport, under_replicated: u64) -> u64 {
     let catching_up = if report.obstacles.is_empty() { under_replicated } else { 0 };
     report.planned.len() as u64 + catching_up.max(report.running.len() as u64)

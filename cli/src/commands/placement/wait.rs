@@ -115,9 +115,10 @@ fn is_same_set(left: &[BrokerId], right: &[BrokerId]) -> bool {
 }
 
 fn cancelled(queue: &QueueName, placement: &Placement) -> String {
+    let by = if placement.pinned { "" } else { " or the balancer (which --pin prevents)" };
     format!(
         "the move of queue {queue} was cancelled, because a destination is down, full or drained, \
-         or because another move replaced it. The queue is now assigned to {}; check `bellwether \
+         or by another `queue move`{by}. The queue is now assigned to {}; check `bellwether \
          cluster status`",
         brokers(&placement.brokers)
     )

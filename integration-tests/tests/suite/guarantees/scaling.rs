@@ -16,8 +16,8 @@ use super::scenario::{Scenario, TIMEOUT, assert_no_client_errors};
 const PAGE: &str = include_str!("../../../../docs/operate/scaling.md");
 const FAST_REBALANCE: [&str; 2] = ["--leader-settle", "300ms"];
 const QUEUE: &str = "orders";
-/// With 16 KiB each, these messages take a minute to move at the lowest rate.
-const BACKLOG: u64 = 256;
+/// With 16 KiB each, these messages take a minute to move at 256 KiB/s.
+const BACKLOG: u64 = 1_000;
 const UNTHROTTLE: &str = "cluster config unset snapshot-bytes-per-second";
 
 #[tokio::test(flavor = "multi_thread")]
@@ -215,9 +215,11 @@ async fn wait_until_on(scenario: &Scenario, brokers: &[u32]) {
 
 /// Starts a cluster whose queue is pinned to brokers 1 to 3, and moves too slowly to finish.
 async fn with_throttled_backlog(brokers: u32) -> Scenario {
-    let scenario = Scenario::with_brokers(brokers, &FAST_REBALANCE).await;
+    // Only reads from disk are throttled.
+    let flags = [FAST_REBALANCE, ["--cache-bytes", "1MiB"]].concat();
+    let scenario = Scenario::with_brokers(brokers, &flags).await;
     scenario.queue(QUEUE).await;
-    succeed(&scenario, "cluster config set snapshot-bytes-per-second 64KiB").await;
+    succeed(&scenario, "cluster config set snapshot-bytes-per-second 256KiB").await;
     succeed(&scenario, "queue move orders --brokers 1,2,3 --leader 1 --pin").await;
     publish(&scenario, 0..BACKLOG).await;
     scenario
