@@ -7,9 +7,7 @@ from harness import ClusterTest, eventually
 BINDINGS = 2100
 
 
-class Paging(ClusterTest):
-    brokers = 3
-
+class PagingTest(ClusterTest):
     def get(self, path):
         return self.expect(200, self.http.get(f"/api/{path}"))
 
@@ -30,13 +28,16 @@ class Paging(ClusterTest):
                     self.assertEqual(page["total_count"], total)
                     self.assertEqual(page["filtered_count"], len(whole))
 
+
+class Topology(PagingTest):
     def test_topology_is_paged_across_runs_and_virtual_hosts(self):
         self.expect(201, self.http.put("/api/vhosts/other"))
         names = [f"n{number:02}" for number in range(20)]
         bound = [(names[n % 3], names[n % 20], f"key{n}") for n in range(BINDINGS)]
         fields = ("source", "destination", "routing_key")
         rows = [dict(zip(fields, one, strict=True), destination_type="queue") for one in bound]
-        for host, bindings in (("%2F", rows[:5]), ("other", rows)):
+        imports = [("other", rows[at : at + 150]) for at in range(0, BINDINGS, 150)]
+        for host, bindings in [("%2F", rows[:5]), *imports]:
             definitions = {
                 "queues": [{"name": name} for name in names],
                 "exchanges": [{"name": name, "type": "direct"} for name in names[:3]],
@@ -59,6 +60,10 @@ class Paging(ClusterTest):
         self.check_pages("exchanges?columns=name,vhost,type", 6, "n0")
         self.check_pages("queues?columns=name,vhost", 7, "n1")
         self.expect(400, self.http.get("/api/bindings?name=(&use_regex=true"))
+
+
+class Clients(PagingTest):
+    brokers = 3
 
     def test_clients_are_paged_across_brokers(self):
         channels = [self.channel(1 + number % 3) for number in range(9)]
