@@ -65,7 +65,7 @@ impl Injector {
             self.missed("there are too few queues for new brokers to get replicas".to_owned());
             return Ok(());
         }
-        self.kill_during_a_move(&driver, victim, &[]).await?;
+        self.kill_during_a_move(&driver, victim, &joined, &[]).await?;
         tokio::time::sleep(lasts).await;
         self.cluster.start_brokers().await?;
         for broker in joined {
@@ -83,7 +83,9 @@ impl Injector {
             self.retire(*broker).await?;
         }
         self.recorder.note(&format!("brokers {leaving:?} are retiring"));
-        let killed = self.kill_during_a_move(&driver, victim, leaving).await?;
+        let mut staying: Vec<u32> = self.cluster.brokers().iter().map(|one| one.id()).collect();
+        staying.retain(|broker| !leaving.contains(broker));
+        let killed = self.kill_during_a_move(&driver, victim, &staying, leaving).await?;
         tokio::time::sleep(lasts).await;
         // A retirement must finish without the broker.
         let stays_down = killed.is_some_and(|broker| leaving.contains(&broker));
@@ -106,9 +108,10 @@ impl Injector {
         &mut self,
         driver: &Driver,
         role: Role,
+        takers: &[u32],
         leaving: &[u32],
     ) -> Result<Option<u32>> {
-        let find = async || find_in_a_move(driver, role, leaving).await;
+        let find = async || find_in_a_move(driver, role, takers, leaving).await;
         match eventually("a move", MOVE_SEEN_WITHIN, find).await {
             Ok((broker, queue)) => {
                 self.cluster.broker(broker).kill()?;
@@ -153,11 +156,17 @@ impl Injector {
     }
 }
 
-/// The broker that has `role` in a move under way, and the queue's name.
-async fn find_in_a_move(driver: &Driver, role: Role, leaving: &[u32]) -> Result<(u32, String)> {
+/// The broker that has `role` in a move to one of `takers`, and the queue's name.
+async fn find_in_a_move(
+    driver: &Driver,
+    role: Role,
+    takers: &[u32],
+    leaving: &[u32],
+) -> Result<(u32, String)> {
     let controller = driver.client().cluster_status().await?.controller;
     for queue in driver.client().queues().await? {
-        let catching_up = queue.replicas.iter().find(|broker| !queue.in_sync.contains(broker));
+        let mut candidates = queue.replicas.iter().filter(|broker| takers.contains(&broker.0));
+        let catching_up = candidates.find(|broker| !queue.in_sync.contains(broker));
         // If only a follower lagged, fewer replicas would be in sync.
         let Some(destination) = catching_up.filter(|_| queue.in_sync.len() >= REPLICAS) else {
             continue;
