@@ -14,7 +14,7 @@ import { badge, brokerName, chips, muted, name, queueLink } from "./text.js";
  * @import { Tone } from "./text.js"
  */
 
-const CONSUMERS_MAX = 100;
+export const CONSUMERS_MAX = 100;
 
 /** @type {Record<string, [string, Tone]>} */
 const HEALTH = {
@@ -83,9 +83,10 @@ export function unansweredNotice(brokers, what) {
 /**
  * @param {Consumer[]} consumers
  * @param {"queue" | "connection"} differing
+ * @param {number} [total] The number of all consumers, if only the first were fetched.
  */
-export function consumerTable(consumers, differing) {
-  const hidden = consumers.length - CONSUMERS_MAX;
+export function consumerTable(consumers, differing, total = consumers.length) {
+  const hidden = consumers.length < CONSUMERS_MAX ? 0 : total - CONSUMERS_MAX;
   const identify = (/** @type {Consumer} */ { channel_details: channel, consumer_tag }) => [
     channel.connection_name,
     channel.number,

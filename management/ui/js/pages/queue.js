@@ -13,7 +13,7 @@ import {
 } from "../components/blocks.js";
 import { historyCharts, historyQuery, rangeSelector } from "../components/history.js";
 import { loadScheduled, scheduledCard } from "../components/scheduled.js";
-import { consumerTable, healthBadge, oldest } from "../components/shared.js";
+import { CONSUMERS_MAX, consumerTable, healthBadge, oldest } from "../components/shared.js";
 import { loadPage, pagedCard } from "../components/table.js";
 import { badge, brokerName, chips, muted, name, pairs } from "../components/text.js";
 import { api, attempt, get } from "../core/api.js";
@@ -64,6 +64,7 @@ async function load(vhost, name, signal) {
   const [queue, access, bindings, elections] = await Promise.all([
     get(api("queues", vhost, name), signal, {
       allow_unknown: "true",
+      consumers_limit: String(tab === "overview" ? CONSUMERS_MAX : 0),
       ...(tab === "overview" && historyQuery()),
     }),
     loadAccess(vhost, name, signal),
@@ -170,6 +171,7 @@ function actions(queue, may) {
 /** @param {Queue} queue */
 function overviewTab(queue) {
   const consumers = queue.consumer_details ?? [];
+  const listed = consumerTable(consumers, "connection", queue.consumers ?? undefined);
   const none =
     queue.consumers === 0
       ? empty(
@@ -185,7 +187,7 @@ function overviewTab(queue) {
   return [
     h("div.row.spread", null, h("h2", null, "Activity"), rangeSelector()),
     historyCharts(queue, queue.message_stats),
-    card("Consumers", null, consumers.length > 0 ? consumerTable(consumers, "connection") : none),
+    card("Consumers", null, consumers.length > 0 ? listed : none),
     card("Settings", null, cardBody(settings(queue))),
   ];
 }
