@@ -106,6 +106,8 @@ struct Session {
     at: Attachment,
     epoch: Epoch,
     settles: u64,
+    /// The `TakenBack` frames read. Without this count, a late settle could apply to a redelivery.
+    take_backs: u64,
     /// Whether a pull is in progress.
     pulls: bool,
     /// The unanswered time check, and when it was sent.
@@ -140,6 +142,7 @@ impl RawConsumer {
             at,
             epoch: answer.epoch,
             settles: 0,
+            take_backs: 0,
             pulls: false,
             time_check: None,
             written_after: Duration::ZERO,
@@ -319,6 +322,12 @@ impl RawConsumer {
                     }
                 }
             }
+            BrokerFrame::TakenBack { ranges, .. } => {
+                session.take_backs += 1;
+                for offset in ranges.iter().flat_map(|range| range.first.0..range.end.0) {
+                    self.unsettled.remove(&offset);
+                }
+            }
             BrokerFrame::Response { response: Response::Pulled { total }, .. } => {
                 session.pulls = false;
                 self.recorder.pulled(session.at, total);
@@ -397,7 +406,7 @@ impl RawConsumer {
                 settlement,
                 ranges: ranges(offsets),
                 to: None,
-                take_backs: None,
+                take_backs: Some(session.take_backs),
             };
             session.wire.send(ClientFrame::Settle(settle)).await?;
         }
