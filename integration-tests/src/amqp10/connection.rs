@@ -175,7 +175,8 @@ impl Connection {
         self.backlog.iter()
     }
 
-    pub(super) fn send_detach(&mut self, handle: u32) {
+    /// Detaches a link without waiting for the answer.
+    pub fn send_detach(&mut self, handle: u32) {
         if !std::mem::replace(&mut self.links.get(handle).has_sent_detach, true) {
             self.send(&Performative::Detach(Detach { handle, closed: true, error: None }));
         }

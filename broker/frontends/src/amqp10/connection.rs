@@ -105,12 +105,12 @@ impl Connection {
     fn handle_input(&mut self) -> Result<(), Stop> {
         let mut requests = 0;
         while let Some((channel, performative)) = self.next_frame()? {
-            if matches!(performative, Performative::Close(_)) {
-                return Err(Stop::Left);
-            }
             if self.sessions.must_postpone(channel, &performative, &mut self.cx) {
                 self.postponed = Some(Box::new((channel, performative)));
                 break;
+            }
+            if matches!(performative, Performative::Close(_)) {
+                return Err(Stop::Left);
             }
             requests += u32::from(is_request(&performative));
             self.sessions.handle(channel, performative, &mut self.cx)?;

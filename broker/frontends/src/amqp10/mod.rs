@@ -18,6 +18,7 @@ mod farewell;
 mod gauges;
 mod handshake;
 mod inspect;
+mod linger;
 mod link;
 mod management;
 mod session;

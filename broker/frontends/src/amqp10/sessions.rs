@@ -58,6 +58,9 @@ impl Sessions {
         performative: &Performative,
         cx: &mut Context,
     ) -> bool {
+        if matches!(performative, Performative::Close(_)) {
+            return self.links().any(Link::has_waiting_requests);
+        }
         self.by_channel.get(&channel).is_some_and(|session| session.must_postpone(performative, cx))
     }
 
@@ -139,7 +142,7 @@ impl Sessions {
         self.settle_publishes(cx);
         for session in self.by_channel.values_mut() {
             session.flush(cx);
-            session.report_failures(cx);
+            session.write_last_detaches(cx);
         }
     }
 

@@ -71,6 +71,16 @@ impl Attaching {
         Attaching { opening: Some(opening), terms, flow: None, answer }
     }
 
+    pub fn keep_flow(&mut self, flow: &Flow) {
+        let earlier = self.flow.take().unwrap_or_default();
+        self.flow = Some(Flow {
+            link_credit: flow.link_credit.or(earlier.link_credit),
+            echo: flow.echo || earlier.echo,
+            properties: Map::default(),
+            ..*flow
+        });
+    }
+
     pub fn acceptance(&self, opened: &Opened) -> Performative {
         let mut answer = self.answer.clone();
         match (&opened.node, &mut answer.source, &mut answer.target) {

@@ -8,6 +8,7 @@
 mod attach;
 mod consumer;
 mod credit;
+mod detach;
 mod inflow;
 mod listing;
 mod nodes;
@@ -21,17 +22,16 @@ use std::task::Waker;
 use attach::Attaching;
 pub(super) use attach::default_outcome;
 use bellwether_amqp10::condition::{RESOURCE_LIMIT_EXCEEDED, TRANSFER_LIMIT_EXCEEDED};
-use bellwether_amqp10::{Attach, Detach, Error, Flow, Map, Performative, Role, Transfer};
+use bellwether_amqp10::{Attach, Error, Flow, Role, Transfer};
 use bellwether_protocol::names::QueueName;
 use bytes::Bytes;
 use consumer::Consumer;
-use futures::FutureExt;
+use detach::Leaving;
 use inflow::Inflow;
-use nodes::{Node, Opened};
+use nodes::Node;
 use outflow::Outflow;
 use publisher::Publisher;
 use requests::Requests;
-use tokio::task::JoinHandle;
 
 use super::channel::Channel;
 use super::context::{Context, LinkId, Share, Slot, take_result};
@@ -47,6 +47,7 @@ pub(super) struct Link {
     listed_address: String,
     id: LinkId,
     state: State,
+    leaving: Option<Box<Leaving>>,
     waker: Waker,
     /// A queue that was declared for this link, and ends with it.
     temporary: Option<QueueName>,
@@ -92,6 +93,7 @@ impl Link {
             name: attach.name,
             id: cx.new_link_id(slot),
             state: State::Attaching(Box::new(attaching)),
+            leaving: None,
             waker,
             temporary: None,
             _counted: counted,
@@ -129,26 +131,9 @@ impl Link {
         matches!(&self.state, State::Publisher(publisher) if !publisher.inflow.has_partial())
     }
 
-    pub fn has_waiting_messages(&self) -> bool {
-        matches!(&self.state, State::Publisher(publisher) if publisher.has_waiting())
-    }
-
-    /// Frees the handle if the client has detached, and returns whether it is free.
-    pub fn vacate(&mut self, channel: &mut Channel, cx: &mut Context) -> bool {
-        let State::Detaching(farewell) = &mut self.state else { return false };
-        farewell.vacate(channel, cx)
-    }
-
-    pub fn is_over(&self) -> bool {
-        matches!(&self.state, State::Detaching(farewell) if farewell.is_over())
-    }
-
     pub fn handle_flow(&mut self, flow: &Flow, channel: &mut Channel, cx: &mut Context) {
         match &mut self.state {
-            State::Attaching(attaching) => {
-                let link_credit = flow.link_credit.or_else(|| attaching.flow.as_ref()?.link_credit);
-                attaching.flow = Some(Flow { link_credit, properties: Map::default(), ..*flow });
-            }
+            State::Attaching(attaching) => attaching.keep_flow(flow),
             State::Publisher(Publisher { inflow, .. })
             | State::Requests(Requests { inflow, .. }) => {
                 inflow.handle_flow(flow, channel, cx);
@@ -166,6 +151,9 @@ impl Link {
         channel: &mut Channel,
         cx: &mut Context,
     ) -> Result<(), Error> {
+        if self.is_leaving() {
+            return Ok(());
+        }
         match &mut self.state {
             State::Publisher(publisher) => {
                 publisher.handle_transfer(transfer, payload, channel, cx)
@@ -178,22 +166,6 @@ impl Link {
             State::Detaching(_) | State::Released => {}
         }
         Ok(())
-    }
-
-    /// Detaches a publisher whose failure still waits for earlier outcomes. A client that leaves
-    /// would otherwise not learn that its later messages were discarded.
-    pub fn report_failure(&mut self, channel: &mut Channel, cx: &mut Context) {
-        if let Some(error) = self.publisher_mut().and_then(Publisher::take_failure) {
-            self.fail(error, channel, cx);
-        }
-    }
-
-    pub fn handle_detach(&mut self, closed: bool, channel: &mut Channel, cx: &mut Context) {
-        self.report_failure(channel, cx);
-        self.detach(closed, None, channel, cx);
-        if let State::Detaching(farewell) = &mut self.state {
-            farewell.has_client_left = true;
-        }
     }
 
     /// Does what is due, other than deliveries. Returns a management response if one is ready.
@@ -244,32 +216,6 @@ impl Link {
         self.consumer().map_or(Ok(()), |consumer| consumer.source.check_permissions(client))
     }
 
-    pub fn fail(&mut self, error: Error, channel: &mut Channel, cx: &mut Context) {
-        let client = &cx.connection.client;
-        client.service.link_failed(&error.to_string(), client);
-        self.detach(true, Some(error), channel, cx);
-    }
-
-    /// Stops the link without a frame. Returns the task that requeues its messages and deletes its
-    /// temporary queue, if it needs one.
-    pub fn release(&mut self, cx: &mut Context) -> Option<JoinHandle<()>> {
-        let client = cx.connection.client.clone();
-        let temporary = self.temporary.take();
-        let cleanup = match std::mem::replace(&mut self.state, State::Released) {
-            State::Attaching(attaching) => attaching.abandon(client)?,
-            State::Consumer(consumer) => {
-                let requeue = cx.requeues.begin(consumer.source.queue);
-                let node = Node::Source(consumer.into_source(&cx.connection.socket));
-                Opened { node, temporary }.close(client).map(|()| drop(requeue)).boxed()
-            }
-            State::Publisher(_) => nodes::delete_temporary(client, temporary?).boxed(),
-            State::Requests(requests) => requests.into_running()?.map(drop).boxed(),
-            State::Detaching(farewell) => farewell.into_wait()?,
-            State::Responses(_) | State::Released => return None,
-        };
-        Some(cx.cleanups.spawn(cleanup))
-    }
-
     fn finish_attach(&mut self, channel: &mut Channel, cx: &mut Context) -> Result<(), Error> {
         let State::Attaching(attaching) = &mut self.state else { return Ok(()) };
         let Some(opened) = take_result(&mut attaching.opening, &self.waker) else { return Ok(()) };
@@ -298,29 +244,5 @@ impl Link {
         }
         cx.touch(self.id.slot());
         Ok(())
-    }
-
-    fn detach(
-        &mut self,
-        closed: bool,
-        error: Option<Error>,
-        channel: &mut Channel,
-        cx: &mut Context,
-    ) {
-        if matches!(self.state, State::Detaching(_)) {
-            return;
-        }
-        if let State::Attaching(attaching) = &self.state {
-            channel.send(&attaching.refusal(), cx);
-        }
-        let handle = self.id.slot().handle;
-        if self.consumer().is_some() {
-            channel.unsettled.remove_link(handle);
-        }
-        let cleanups = self.release(cx).into_iter().collect();
-        let detach = Performative::Detach(Detach { handle, closed, error });
-        let mut farewell = Farewell::new(cleanups, detach, self.waker.clone());
-        farewell.advance(channel, cx);
-        self.state = State::Detaching(farewell);
     }
 }

@@ -20,6 +20,7 @@ use super::inflow::{Arrived, Inflow, Waiting};
 use super::routing::{self, Destination, Lookup, Routed};
 use crate::amqp10::channel::Channel;
 use crate::amqp10::context::{Context, LinkId, take_result};
+use crate::amqp10::linger::Unfinished;
 use crate::common::errors::exception;
 use crate::common::outbound::{Message, Route};
 use crate::common::{Answered, Connection, Ticket};
@@ -53,8 +54,14 @@ impl Publisher {
         }
     }
 
-    pub fn has_waiting(&self) -> bool {
-        !self.waiting.is_empty()
+    pub fn unfinished(&self) -> Unfinished {
+        if !self.waiting.is_empty() {
+            Unfinished::Transfers
+        } else if self.unconfirmed > 0 {
+            Unfinished::Answers
+        } else {
+            Unfinished::Nothing
+        }
     }
 
     pub fn take_failure(&mut self) -> Option<Error> {
@@ -73,7 +80,7 @@ impl Publisher {
         }
         match self.inflow.receive(transfer, payload, cx) {
             Ok(None) => {}
-            Ok(Some(arrived)) if self.has_waiting() => {
+            Ok(Some(arrived)) if !self.waiting.is_empty() => {
                 self.waiting.push_back(Waiting::new(&arrived, cx))
             }
             Ok(Some(arrived)) => self.publish_or_reject(&arrived, None, channel, cx),

@@ -11,6 +11,7 @@ use futures::future::BoxFuture;
 use super::inflow::{Arrived, Inflow, Waiting};
 use crate::amqp10::channel::Channel;
 use crate::amqp10::context::{Context, Slot, take_result};
+use crate::amqp10::linger::Unfinished;
 use crate::amqp10::management::{self, Request};
 
 /// The largest request, as in RabbitMQ. A decoded one can be thirty times as large.
@@ -31,6 +32,16 @@ impl Requests {
 
     pub fn is_busy(&self) -> bool {
         self.running.is_some()
+    }
+
+    pub fn unfinished(&self) -> Unfinished {
+        if !self.waiting.is_empty() {
+            Unfinished::Transfers
+        } else if self.is_busy() {
+            Unfinished::Answers
+        } else {
+            Unfinished::Nothing
+        }
     }
 
     /// The request that must still finish, because it may be declaring an exclusive queue.

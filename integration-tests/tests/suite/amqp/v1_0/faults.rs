@@ -54,14 +54,18 @@ async fn a_queue_that_cannot_commit_stalls_only_its_own_link() -> Result<()> {
     let exclusive = map(&json!({"exclusive": true}));
     assert_eq!(client.manage("PUT", "/queues/local", exclusive).await?.0, 201);
     let blocked = client.sender("/queues/blocked").await?;
+    let leaving = client.sender("/queues/blocked").await?;
     let local = client.receiver("/queues/local", 1).await?;
     let followers = (1..=3).filter(|broker| *broker != leader);
     for follower in followers.clone() {
         cluster.broker(follower).pause()?;
     }
     let waiting = client.transfer(blocked, &message("waits").encode());
+    client.transfer(leaving, &message("in doubt").encode());
+    client.send_detach(leaving);
     fill(&mut client, "/queues/local", &["overtakes"]).await?;
     assert_eq!(client.receive(local).await?.body(), b"overtakes");
+    client.detach(leaving).await?;
     assert!(!client.backlog().any(|event| matches!(event, Event::Disposition(_))));
 
     for follower in followers {

@@ -1,6 +1,7 @@
 //! AMQP 1.0 on real brokers. The scenarios without faults share one cluster.
 
 mod faults;
+mod leaving;
 mod management;
 mod receiving;
 mod sending;
@@ -34,6 +35,10 @@ async fn links_and_management_behave_as_documented() -> Result<()> {
         sending::an_aborted_message_is_discarded_and_a_large_one_arrives,
         sending::a_forged_user_id_detaches_the_link,
         sending::a_failure_is_reported_to_a_client_that_leaves_at_once,
+        leaving::outcomes_precede_the_answer_to_a_detach,
+        leaving::outcomes_precede_the_answer_to_an_end,
+        leaving::requests_before_a_detach_are_executed,
+        receiving::settling_without_an_outcome_counts_as_a_failure,
         receiving::outcomes_requeue_count_annotate_and_dead_letter,
         receiving::settling_returns_no_credit_and_a_detach_requeues,
         receiving::a_closed_window_stops_deliveries,
@@ -44,6 +49,7 @@ async fn links_and_management_behave_as_documented() -> Result<()> {
     }
     receiving::withdrawn_credit_frees_the_parked_messages(&cluster.broker(1).amqp_endpoint())
         .await?;
+    leaving::requests_before_a_close_are_executed(&cluster.broker(1).amqp_endpoint()).await?;
     faults::a_bad_frame_closes_only_its_connection(&mut cluster).await?;
     management::permissions_apply_to_requests_and_links(&mut cluster).await?;
     assert_eq!(cluster.crashes()?, []);

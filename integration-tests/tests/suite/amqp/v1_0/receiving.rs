@@ -129,3 +129,14 @@ pub async fn a_stream_is_read_from_an_offset_through_a_filter(
     }
     Ok(())
 }
+
+pub async fn settling_without_an_outcome_counts_as_a_failure(
+    client: &mut Connection,
+) -> Result<()> {
+    fill(client, "undecided", &["m"]).await?;
+    let link = client.receiver("undecided", 2).await?;
+    let first = client.receive(link).await?;
+    client.settle(first.id, DeliveryState::Received(Default::default()));
+    assert_eq!(client.receive(link).await?.message.metadata.header.delivery_count, 1);
+    Ok(())
+}

@@ -1,26 +1,31 @@
 //! A session: passes the frames of one channel to its links. An error of a link detaches only that
 //! link, and a frame for an unknown handle ends only the session.
 
+mod ending;
+
 use std::collections::BTreeMap;
 
 use bellwether_amqp10::condition::{
     FRAMING_ERROR, HANDLE_IN_USE, ILLEGAL_STATE, PRECONDITION_FAILED, UNATTACHED_HANDLE,
 };
 use bellwether_amqp10::{
-    Attach, Begin, DeliveryState, Disposition, End, Error, Flow, Performative, Role,
+    Attach, Begin, DeliveryState, Disposition, Error, Flow, Performative, Role,
 };
+use ending::Leaving;
 
 use super::HANDLE_MAX;
 use super::channel::Channel;
 use super::context::{Context, Slot};
 use super::farewell::Farewell;
+use super::linger::Unfinished;
 use super::link::{Link, default_outcome};
 use crate::common::Answered;
 
 pub(super) struct Session {
     channel: Channel,
     links: BTreeMap<u32, Box<Link>>,
-    /// Set once either side ends the session, which then has no links.
+    leaving: Option<Box<Leaving>>,
+    /// Set once the session has ended, and has no links.
     farewell: Option<Farewell>,
 }
 
@@ -29,6 +34,7 @@ impl Session {
         Session {
             channel: Channel::begin(number, begin, cx),
             links: BTreeMap::new(),
+            leaving: None,
             farewell: None,
         }
     }
@@ -37,30 +43,23 @@ impl Session {
         self.links.values().map(Box::as_ref)
     }
 
-    pub fn is_over(&self) -> bool {
-        self.farewell.as_ref().is_some_and(Farewell::is_over)
-    }
-
-    /// Frees the channel if the client has ended the session, and returns whether it is free.
-    pub fn vacate(&mut self, cx: &mut Context) -> bool {
-        self.farewell.as_mut().is_some_and(|farewell| farewell.vacate(&mut self.channel, cx))
-    }
-
-    /// A link ends only after its messages are published, and a new message needs memory.
+    /// A frame waits if it would discard earlier transfers, or if its message lacks memory.
     pub fn must_postpone(&self, performative: &Performative, cx: &mut Context) -> bool {
         let link = |handle: u32| self.links.get(&handle).map(Box::as_ref);
         match performative {
-            Performative::Detach(detach) => {
-                link(detach.handle).is_some_and(Link::has_waiting_messages)
+            Performative::Attach(attach) => link(attach.handle).is_some_and(|link| {
+                link.is_leaving() && link.unfinished() == Unfinished::Transfers
+            }),
+            Performative::Begin(_) => {
+                self.leaving.is_some() && self.unfinished() == Unfinished::Transfers
             }
-            Performative::End(_) => self.links().any(Link::has_waiting_messages),
             Performative::Transfer(transfer, _) => {
                 link(transfer.handle).is_some_and(Link::awaits_new_message)
                     && !cx.alarm.admits(transfer, &mut cx.connection)
             }
             Performative::Open(_)
-            | Performative::Begin(_)
-            | Performative::Attach(_)
+            | Performative::Detach(_)
+            | Performative::End(_)
             | Performative::Flow(_)
             | Performative::Disposition(_)
             | Performative::Close(_) => false,
@@ -73,7 +72,8 @@ impl Session {
             Performative::Open(_) | Performative::Begin(_) | Performative::Close(_) => {
                 return Err(Error::new(ILLEGAL_STATE, "the connection is already open"));
             }
-            Performative::End(_) => self.end(None, cx).has_client_left = true,
+            _ if self.leaving.is_some() => {}
+            Performative::End(_) => self.handle_end(cx),
             // The client sent this before it saw the broker's `end`.
             _ if self.farewell.is_some() => {}
             Performative::Attach(attach) => self.attach(*attach, cx)?,
@@ -104,9 +104,13 @@ impl Session {
             self.respond(handle, &response, cx);
         }
         self.flush(cx);
-        if self.links.get(&handle).is_some_and(|link| link.is_over()) {
-            self.links.remove(&handle);
+        if let Some(link) = self.links.get_mut(&handle) {
+            link.leave_if_finished(&mut self.channel, cx);
+            if link.is_over() {
+                self.links.remove(&handle);
+            }
         }
+        self.leave_if_finished(cx);
     }
 
     /// Writes a link's next messages, and returns whether there were any.
@@ -127,10 +131,13 @@ impl Session {
     /// Sends a management response on the link that is paired with the link of the request.
     pub fn respond(&mut self, handle: u32, response: &[u8], cx: &mut Context) {
         cx.touch(self.slot(handle));
-        let Some(name) = self.links.get(&handle).map(|link| link.name.clone()) else { return };
+        let Some(requests) = self.links.get(&handle) else { return };
+        let name = requests.name.clone();
+        let is_leaving = requests.is_leaving() || self.leaving.is_some();
         let mut named = self.links.values_mut().filter(|link| link.name == name);
         let sent = match named.find_map(|link| link.responses()) {
             Some(outflow) => outflow.send_response(response, &mut self.channel, cx),
+            None if is_leaving => Ok(()),
             None => Err(Error::new(
                 PRECONDITION_FAILED,
                 "attach a receiver of the same name to /management",
@@ -156,29 +163,6 @@ impl Session {
                 && let Err(error) = consumer.check(held_since, &self.channel, &cx.connection)
             {
                 link.fail(error, &mut self.channel, cx);
-            }
-        }
-    }
-
-    pub fn report_failures(&mut self, cx: &mut Context) {
-        for link in self.links.values_mut() {
-            link.report_failure(&mut self.channel, cx);
-        }
-    }
-
-    pub fn release_all_but_publishers(&mut self, cx: &mut Context) {
-        for link in self.links.values_mut() {
-            if link.publisher_mut().is_none() {
-                link.release(cx);
-            }
-        }
-    }
-
-    /// Cancel-safe.
-    pub async fn publish_waiting(&mut self, cx: &mut Context) {
-        for link in self.links.values_mut() {
-            if let Some(publisher) = link.publisher_mut() {
-                publisher.publish_waiting(&mut self.channel, cx).await;
             }
         }
     }
@@ -229,7 +213,7 @@ impl Session {
         }
         let outcome = match &disposition.state {
             None | Some(DeliveryState::Received(_)) if !disposition.settled => return,
-            None => &default_outcome(),
+            None | Some(DeliveryState::Received(_)) => &default_outcome(),
             Some(state) => state,
         };
         let last = disposition.last.unwrap_or(disposition.first);
@@ -274,17 +258,6 @@ impl Session {
         let link = self.links.get_mut(&handle)?;
         let result = action(link, &mut self.channel, cx);
         result.map_err(|error| link.fail(error, &mut self.channel, cx)).ok()
-    }
-
-    fn end(&mut self, error: Option<Error>, cx: &mut Context) -> &mut Farewell {
-        self.report_failures(cx);
-        let slot = self.slot(0);
-        cx.touch(slot);
-        self.farewell.get_or_insert_with(|| {
-            let links = std::mem::take(&mut self.links).into_values();
-            let cleanups = links.filter_map(|mut link| link.release(cx)).collect();
-            Farewell::new(cleanups, Performative::End(End { error }), cx.waker(slot))
-        })
     }
 
     fn slot(&self, handle: u32) -> Slot {
