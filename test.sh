@@ -72,6 +72,7 @@ upgrade_from_previous_release() {
     local old
     old="$(integration-tests/upgrade.sh --from "$previous_release" --build-only | tail -n 1)" || return
     BELLWETHER_OLD_BIN="$old" "${tests[@]}" --quiet -- --include-ignored guarantees::upgrade:: \
+        mqtt::large_messages::largest_message_from_before \
         mqtt::backlogs::upgrade
 }
 

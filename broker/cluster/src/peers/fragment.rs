@@ -7,9 +7,13 @@ use bellwether_protocol::message::MESSAGE_BYTES_MAX;
 use bellwether_protocol::peer::{AppendRun, CHUNK_BYTES_MAX, PeerFrame};
 use bytes::{Bytes, BytesMut};
 
-/// The size limit of a reassembled forward: a client's largest publish frame plus the names.
-const FORWARD_LIMITS: Limits =
-    Limits { frame_bytes_max: MESSAGE_BYTES_MAX + 2 * FRAME_OVERHEAD_BYTES };
+/// The largest message that brokers pass to each other. A topic log adds to a client's message its
+/// names, and an MQTT topic of up to 64 KiB or the `BCC` keys from an AMQP frame of 128 KiB.
+pub const PEER_MESSAGE_BYTES_MAX: usize = MESSAGE_BYTES_MAX + 132 * 1024;
+
+/// The size limit of a reassembled forward, and of a frame that the relay reads.
+pub(crate) const PEER_MESSAGE_LIMITS: Limits =
+    Limits { frame_bytes_max: PEER_MESSAGE_BYTES_MAX + FRAME_OVERHEAD_BYTES };
 
 /// The most bytes in a forward besides its messages: names of up to 255 bytes, and numbers.
 const FORWARD_HEAD_BYTES_MAX: usize = 2 * 1024;
@@ -128,7 +132,7 @@ impl Reassembler {
         last: bool,
         bytes: &Bytes,
     ) -> Result<Option<PeerFrame>, ReassemblyError> {
-        let bytes_max = FORWARD_LIMITS.frame_bytes_max;
+        let bytes_max = PEER_MESSAGE_LIMITS.frame_bytes_max;
         if self.forward.len() + bytes.len() > bytes_max {
             return Err(ReassemblyError::TooLong { what: "forward", bytes_max });
         }
@@ -137,7 +141,7 @@ impl Reassembler {
             return Ok(None);
         }
         let whole = self.forward.split().freeze();
-        match PeerFrame::decode(whole, &FORWARD_LIMITS)? {
+        match PeerFrame::decode(whole, &PEER_MESSAGE_LIMITS)? {
             forward @ PeerFrame::Forward(_) => Ok(Some(forward)),
             _ => Err(ReassemblyError::NotForward),
         }

@@ -47,6 +47,8 @@ pub use connection::idle_timeout;
 use connection::{ConnectionEnd, PeerConnection};
 use dial::{Suspect, Target};
 use flapping::Flapping;
+pub use fragment::PEER_MESSAGE_BYTES_MAX;
+pub(crate) use fragment::PEER_MESSAGE_LIMITS;
 use handshake::Framed;
 use outbox::PushResult;
 use pending_handshakes::PendingHandshakes;

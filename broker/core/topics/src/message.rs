@@ -62,6 +62,12 @@ impl Content {
             as u64
     }
 
+    /// Its size inside a command.
+    #[must_use]
+    pub fn encoded_bytes(&self) -> usize {
+        postcard::experimental::serialized_size(self).expect("every length is known")
+    }
+
     /// Copies it out of the buffer that it arrived in.
     #[must_use]
     pub fn detached(self) -> Content {

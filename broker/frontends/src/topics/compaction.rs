@@ -3,8 +3,9 @@
 
 use std::time::{Duration, Instant};
 
+use bellwether_cluster::peers::PEER_MESSAGE_BYTES_MAX;
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
-use bellwether_protocol::message::{HEADERS_ALLOWANCE_BYTES, MESSAGE_BYTES_MAX};
+use bellwether_protocol::message::MESSAGE_BYTES_MAX;
 use bellwether_topics::{Command, Content, Published};
 use futures::future::try_join_all;
 use tokio::time::sleep;
@@ -38,9 +39,10 @@ pub(super) async fn run(hub: &Hub) -> Result<(), ErrorBody> {
     Ok(())
 }
 
-/// Refuses a message that would make its command too large, which would stop the hub.
+/// Refuses a message that would make its command too large, which would stop the hub. Every message
+/// that a broker has accepted must pass (G20), so only a corrupt export is refused.
 pub(super) fn carried(content: Content) -> Result<Box<Content>, ErrorBody> {
-    if content.bytes() > (MESSAGE_BYTES_MAX + HEADERS_ALLOWANCE_BYTES) as u64 {
+    if content.encoded_bytes() > PEER_MESSAGE_BYTES_MAX {
         let text = "a waiting or retained message is too large to append to the topic log again";
         return Err(ErrorBody::not_done(ErrorCode::MessageTooLarge, text));
     }

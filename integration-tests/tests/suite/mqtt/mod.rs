@@ -3,6 +3,7 @@
 mod backlogs;
 mod failover;
 mod faults;
+mod large_messages;
 mod operations;
 mod protocol;
 mod salvage;

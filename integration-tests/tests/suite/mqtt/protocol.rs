@@ -26,7 +26,7 @@ async fn brokers_follow_the_standard() -> Result<()> {
     keys_that_are_not_topics_are_skipped(cluster).await.context("routing keys")
 }
 
-async fn over_amqp(cluster: &mut Cluster) -> Result<amqp::Connection> {
+pub(super) async fn over_amqp(cluster: &mut Cluster) -> Result<amqp::Connection> {
     let mut connection = amqp::Connection::open(&cluster.broker(3).amqp_endpoint()).await?;
     connection.select_confirms().await?;
     Ok(connection)

@@ -11,7 +11,7 @@ use bellwether_protocol::client::{
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::{BrokerLife, ConsumerHandle, RequestId};
 use bellwether_protocol::names::VirtualHost;
-use bellwether_protocol::{Frame, FrameCodec, Limits};
+use bellwether_protocol::{Frame, FrameCodec};
 use bellwether_shard::telemetry::memory::{Memory, Pool};
 use bytes::BytesMut;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
@@ -20,6 +20,7 @@ use tokio_util::codec::Decoder;
 
 use super::{Item, Pending, RelayConnection};
 use crate::listener::Duplex;
+use crate::peers::PEER_MESSAGE_LIMITS;
 use crate::relay::direct::CLIENT_NAME_PREFIX;
 use crate::relay::state::{Event, Output};
 use crate::relay::{RelayDialer, retry};
@@ -94,7 +95,7 @@ impl Socket {
         ClientFrame::Hello(hello).encode(&mut bytes);
         stream.write_all(&bytes).await?;
         stream.flush().await?;
-        let codec = FrameCodec::new(Limits::CLIENT);
+        let codec = FrameCodec::new(PEER_MESSAGE_LIMITS);
         let mut reader = FrameReader { codec, buffer: BytesMut::new() };
         let BrokerFrame::Welcome(welcome) = reader.next(&mut stream).await? else {
             return Err(io::Error::other("the broker did not answer Hello with Welcome"));
