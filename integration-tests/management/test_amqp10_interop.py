@@ -110,3 +110,12 @@ class Interop(ClusterTest):
         self.assertEqual((got.body, got.subject), ({"k": [1]}, "kept"))
         self.assertEqual(repr(dict(got.properties)), repr(typed))
         self.assertEqual([it["queue"] for it in got.annotations["x-opt-deaths"]], ["first"])
+
+    def test_a_shovel_without_confirms_keeps_the_original_sections(self):
+        for mode in ("on-publish", "no-ack"):
+            self.declare(f"{mode}-from", f"{mode}-to")
+            self.send(f"/queues/{mode}-from", "text", subject="kept")
+            shovel = {"src-uri": "amqp://", "src-queue": f"{mode}-from", "ack-mode": mode}
+            shovel |= {"dest-uri": "amqp://", "dest-queue": f"{mode}-to"}
+            self.expect(201, self.http.put(f"/api/parameters/shovel/%2F/{mode}", {"value": shovel}))
+            self.assertEqual(self.receive(f"{mode}-to").subject, "kept", mode)

@@ -29,7 +29,8 @@ pub(crate) struct Rewrite {
     hop: Table,
     /// Set for a federated exchange.
     downstream: Option<Downstream>,
-    is_target_native: bool,
+    /// Whether an AMQP 1.0 message keeps its original sections.
+    keeps_sections: bool,
 }
 
 /// Removes the headers that a source adds to a redelivery.
@@ -55,18 +56,18 @@ impl Rewrite {
         source: &Uri,
         target: &Uri,
         upstream: &str,
-        is_target_native: bool,
+        keeps_sections: bool,
     ) -> Rewrite {
         match &cx.link.kind {
             Kind::Shovel(shovel) => Rewrite {
                 hop: shovel_hop(cx, shovel, source, target),
                 downstream: None,
-                is_target_native,
+                keeps_sections,
             },
             Kind::Queue(queue) => {
                 let mut hop = federation_hop(cx.link, source, upstream);
                 hop.set("queue", Field::text(&queue.upstream_queue));
-                Rewrite { hop, downstream: None, is_target_native }
+                Rewrite { hop, downstream: None, keeps_sections }
             }
             Kind::Exchange(exchange) => {
                 let mut hop = federation_hop(cx.link, source, upstream);
@@ -76,14 +77,14 @@ impl Rewrite {
                     cluster: cx.cluster.clone(),
                     virtual_host: Some(cx.link.virtual_host.clone()),
                 };
-                Rewrite { hop, downstream: Some(downstream), is_target_native }
+                Rewrite { hop, downstream: Some(downstream), keeps_sections }
             }
         }
     }
 
     /// Turns a delivery into its publish. Returns `false` if it must not cross this link.
     pub fn apply(&self, link: &Link, message: &mut Delivery) -> Result<bool, Exception> {
-        if !self.is_target_native {
+        if !self.keeps_sections {
             remove_sections(message)?;
         }
         if message.redelivered {

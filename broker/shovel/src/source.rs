@@ -59,7 +59,7 @@ impl Source {
         cx: &Context<'_>,
         source_uri: &Uri,
         target_uri: &Uri,
-        is_target_native: bool,
+        keeps_sections: bool,
     ) -> Result<Source, AmqpError> {
         let mut connection = cx.connect(source_uri).await?;
         let consumer = Consumer::of(cx);
@@ -69,7 +69,7 @@ impl Source {
         };
         let backlog = ensure_queue(&mut connection, &consumer.queue).await?;
         let upstream = connection.server.cluster_name().unwrap_or_default();
-        let rewrite = Rewrite::new(cx, source_uri, target_uri, upstream, is_target_native);
+        let rewrite = Rewrite::new(cx, source_uri, target_uri, upstream, keeps_sections);
         Ok(Source {
             rewrite,
             connection,

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use bellwether_amqp::Method;
+use bellwether_amqp::{LINK_CAPABILITY, Method};
 use tokio::time::Instant;
 
 use crate::client::{AmqpError, Connection, Delivery, Event, as_text};
@@ -58,6 +58,11 @@ impl Target {
             expected: None,
             is_checking_queue: false,
         })
+    }
+
+    /// Whether the server can use the original sections of an AMQP 1.0 message, in any ack mode.
+    pub fn keeps_sections(&self) -> bool {
+        self.connection.server.has_capability(LINK_CAPABILITY)
     }
 
     /// Publishes what the window and the socket allow. Returns the last one's delivery tag.
