@@ -136,7 +136,7 @@ impl Connection {
         Ok((metadata.properties.subject.context("the response has no status")?.parse()?, body))
     }
 
-    async fn wait_for_credit(&mut self, handle: u32) -> Result<()> {
+    pub async fn wait_for_credit(&mut self, handle: u32) -> Result<()> {
         while self.credit(handle) == 0 {
             self.wait_on(handle, |event| matches!(event, Event::Flow(_)).then_some(())).await?;
         }

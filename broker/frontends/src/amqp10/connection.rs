@@ -105,11 +105,16 @@ impl Connection {
     fn handle_input(&mut self) -> Result<(), Stop> {
         let mut requests = 0;
         while let Some((channel, performative)) = self.next_frame()? {
+            let is_close = matches!(performative, Performative::Close(_));
+            if is_close {
+                // The client discards deliveries from now on, even if its `close` must wait.
+                self.sessions.release_consumers(&mut self.cx);
+            }
             if self.sessions.must_postpone(channel, &performative, &mut self.cx) {
                 self.postponed = Some(Box::new((channel, performative)));
                 break;
             }
-            if matches!(performative, Performative::Close(_)) {
+            if is_close {
                 return Err(Stop::Left);
             }
             requests += u32::from(is_request(&performative));

@@ -97,6 +97,11 @@ impl Context {
         LinkId(u64::from(self.last_serial) << 32 | u64::from(channel) << 16 | u64::from(handle))
     }
 
+    /// Whether a token from this link waits in `renewals`.
+    pub fn is_renewing(&self, link: Slot) -> bool {
+        self.renewals.iter().any(|(slot, _)| *slot == link)
+    }
+
     /// Gives the slot a turn before the connection waits again.
     pub fn touch(&mut self, slot: Slot) {
         self.touched.insert(slot);

@@ -124,6 +124,12 @@ impl Sessions {
         }
     }
 
+    pub fn release_consumers(&mut self, cx: &mut Context) {
+        for session in self.by_channel.values_mut() {
+            session.release_consumers(cx);
+        }
+    }
+
     /// Begins the end of the connection. Publishers stay for their last outcomes.
     pub fn release_all_but_publishers(&mut self, cx: &mut Context) {
         for session in self.by_channel.values_mut() {

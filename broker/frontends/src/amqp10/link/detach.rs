@@ -1,6 +1,6 @@
 //! `detach`: how a link ends, at the client's request or after an error.
 
-use bellwether_amqp10::{Detach, Error, Performative};
+use bellwether_amqp10::{Attach, Detach, Error, Performative, Role};
 use futures::FutureExt;
 use tokio::task::JoinHandle;
 
@@ -38,6 +38,12 @@ impl Link {
         self.leaving.is_some()
     }
 
+    /// Whether the client has detached this sender, and `attach` reuses its handle or its name.
+    pub fn is_replaced_by(&self, attach: &Attach) -> bool {
+        let has_name = || attach.role == Role::Sender && attach.name == self.name;
+        self.is_leaving() && (attach.handle == self.id.slot().handle || has_name())
+    }
+
     pub fn handle_detach(&mut self, closed: bool, channel: &mut Channel, cx: &mut Context) {
         if let State::Detaching(farewell) = &mut self.state {
             farewell.has_client_left = true;
@@ -48,6 +54,9 @@ impl Link {
     }
 
     pub fn leave_if_finished(&mut self, channel: &mut Channel, cx: &mut Context) {
+        if cx.is_renewing(self.id.slot()) {
+            return;
+        }
         let unfinished = self.unfinished();
         if self.leaving.as_mut().is_some_and(|leaving| leaving.linger.is_over(unfinished)) {
             self.leave(channel, cx);

@@ -120,6 +120,11 @@ impl Link {
         Some(outflow)
     }
 
+    /// Whether it is a consumer, or may become one.
+    pub fn may_consume(&self) -> bool {
+        matches!(self.state, State::Attaching(_) | State::Consumer(_))
+    }
+
     /// Whether it may be declaring a queue.
     pub fn is_busy(&self) -> bool {
         matches!(self.state, State::Attaching(_))

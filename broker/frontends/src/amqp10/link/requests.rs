@@ -71,9 +71,8 @@ impl Requests {
         channel: &mut Channel,
         cx: &mut Context,
     ) -> Result<Option<Bytes>, Error> {
-        let is_renewing = cx.renewals.iter().any(|(slot, _)| *slot == self.slot);
         if !self.is_busy()
-            && !is_renewing
+            && !cx.is_renewing(self.slot)
             && let Some(next) = self.waiting.pop_front()
         {
             let Arrived { delivery, payload } = next.into_arrived();

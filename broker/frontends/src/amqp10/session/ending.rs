@@ -12,7 +12,7 @@ use crate::amqp10::link::Link;
 /// An `end` of the client that waits for the session's last transfers.
 pub(super) struct Leaving {
     linger: Linger,
-    /// The cleanups of the links that had no transfers to wait for.
+    /// The cleanups of the links that must deliver nothing more.
     cleanups: Vec<JoinHandle<()>>,
 }
 
@@ -35,6 +35,14 @@ impl Session {
             link.report_failure(&mut self.channel, cx);
             if link.is_leaving() && link.unfinished() != Unfinished::Transfers {
                 link.vacate(&mut self.channel, cx);
+            }
+        }
+    }
+
+    pub fn release_consumers(&mut self, cx: &mut Context) {
+        for link in self.links.values_mut() {
+            if link.may_consume() {
+                link.release(cx);
             }
         }
     }
@@ -67,8 +75,7 @@ impl Session {
         }
         let mut cleanups = Vec::new();
         for link in self.links.values_mut() {
-            if link.unfinished() == Unfinished::Nothing {
-                link.report_failure(&mut self.channel, cx);
+            if link.may_consume() {
                 cleanups.extend(link.release(cx));
             }
         }
@@ -78,7 +85,8 @@ impl Session {
     }
 
     pub(super) fn leave_if_finished(&mut self, cx: &mut Context) {
-        if self.leaving.is_none() {
+        let is_renewing = cx.renewals.iter().any(|(slot, _)| slot.channel == self.channel.number);
+        if self.leaving.is_none() || is_renewing {
             return;
         }
         let unfinished = self.unfinished();

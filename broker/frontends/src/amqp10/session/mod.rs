@@ -47,8 +47,8 @@ impl Session {
     pub fn must_postpone(&self, performative: &Performative, cx: &mut Context) -> bool {
         let link = |handle: u32| self.links.get(&handle).map(Box::as_ref);
         match performative {
-            Performative::Attach(attach) => link(attach.handle).is_some_and(|link| {
-                link.is_leaving() && link.unfinished() == Unfinished::Transfers
+            Performative::Attach(attach) => self.links().any(|link| {
+                link.is_replaced_by(attach) && link.unfinished() == Unfinished::Transfers
             }),
             Performative::Begin(_) => {
                 self.leaving.is_some() && self.unfinished() == Unfinished::Transfers
@@ -173,6 +173,9 @@ impl Session {
             let text = format!("handle {handle} exceeds the handle-max of {HANDLE_MAX}");
             return Err(Error::new(FRAMING_ERROR, text));
         }
+        self.links.retain(|_, link| {
+            !(link.is_replaced_by(&attach) && link.vacate(&mut self.channel, cx))
+        });
         if let Some(earlier) = self.links.get_mut(&handle)
             && !earlier.vacate(&mut self.channel, cx)
         {

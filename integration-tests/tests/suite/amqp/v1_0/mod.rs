@@ -37,6 +37,8 @@ async fn links_and_management_behave_as_documented() -> Result<()> {
         sending::a_failure_is_reported_to_a_client_that_leaves_at_once,
         leaving::outcomes_precede_the_answer_to_a_detach,
         leaving::outcomes_precede_the_answer_to_an_end,
+        leaving::a_detach_is_answered_before_an_attach_of_the_same_name,
+        leaving::responses_precede_the_answer_to_an_end,
         leaving::requests_before_a_detach_are_executed,
         receiving::settling_without_an_outcome_counts_as_a_failure,
         receiving::outcomes_requeue_count_annotate_and_dead_letter,
