@@ -16,7 +16,7 @@ def lengths(http, path="/api/overview", query=DAY):
 
 
 def has_run_for_a_while(broker):
-    """A broker copies the history a second after its start."""
+    """A broker copies the history within a second of its registration."""
     return broker.http.get(f"/api/nodes/bellwether@{broker.id}").json.get("uptime", 0) > 8_000
 
 

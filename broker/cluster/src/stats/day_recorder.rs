@@ -25,8 +25,10 @@ const FEATURE_LEVEL_DAY_HISTORY: u32 = FEATURE_LEVEL_VERIFIED_LOGS;
 /// How long after the full minute the brokers are asked: halfway between two of their samples.
 const DELAY_MS: u64 = HISTORY_STEP_MS / 2;
 
-/// How long a starting broker gives the others to see its registration.
-const START_DELAY: Duration = Duration::from_secs(1);
+/// The others answer a starting broker only once it is registered. After a crash, that waits for
+/// its old session to expire.
+const COPY_INTERVAL: Duration = Duration::from_secs(1);
+const COPY_ATTEMPTS_MAX: u32 = 60;
 
 /// A record with fewer points is still worth replacing with another broker's.
 const YOUNG_POINTS: usize = 5;
@@ -34,19 +36,7 @@ const YOUNG_POINTS: usize = 5;
 impl Statistics {
     /// Never returns.
     pub(super) async fn record_days(&self) {
-        sleep(START_DELAY).await;
-        loop {
-            let is_young = lock(&self.day).point_count() < YOUNG_POINTS;
-            if is_young {
-                self.copy_longest_day().await;
-            }
-            sleep(Duration::from_millis(MINUTE_MS - now_ms() % MINUTE_MS + DELAY_MS)).await;
-            let at_ms = now_ms() / MINUTE_MS * MINUTE_MS;
-            self.tracker().end_minute(at_ms);
-            if let Some(minute) = self.gather_minute().await {
-                lock(&self.day).push(at_ms, minute);
-            }
-        }
+        tokio::join!(self.copy_day_at_start(), self.record_minutes());
     }
 
     /// The sum over the virtual hosts that the user may see.
@@ -87,17 +77,47 @@ impl Statistics {
         hosts.into_iter().map(report).collect()
     }
 
-    async fn copy_longest_day(&self) {
-        for id in self.sources.catalog.members().into_keys() {
+    async fn copy_day_at_start(&self) {
+        for _ in 0..COPY_ATTEMPTS_MAX {
+            sleep(COPY_INTERVAL).await;
+            if self.copy_longest_day().await {
+                return;
+            }
+        }
+    }
+
+    async fn record_minutes(&self) {
+        loop {
+            sleep(Duration::from_millis(MINUTE_MS - now_ms() % MINUTE_MS + DELAY_MS)).await;
+            let at_ms = now_ms() / MINUTE_MS * MINUTE_MS;
+            self.tracker().end_minute(at_ms);
+            let minute = self.gather_minute().await;
+            let is_young = lock(&self.day).point_count() < YOUNG_POINTS;
+            if is_young {
+                self.copy_longest_day().await;
+            }
+            if let Some(minute) = minute {
+                lock(&self.day).push(at_ms, minute);
+            }
+        }
+    }
+
+    /// Returns whether another broker has answered.
+    async fn copy_longest_day(&self) -> bool {
+        let catalog = &self.sources.catalog;
+        let mut has_answer = false;
+        for id in catalog.members().into_keys().filter(|id| *id != catalog.me()) {
             let Some(hosts) = self.histories_of(id, ReportRequest::ClusterDay).await else {
                 continue;
             };
+            has_answer = true;
             let theirs = DayHistory::new(hosts.into_iter().map(|host| (host.name, host.history)));
             let mut own = lock(&self.day);
             if theirs.point_count() > own.point_count() {
                 *own = theirs;
             }
         }
+        has_answer
     }
 
     /// `None` if a live broker does not answer, because the sum would show a dip that did not happen.
