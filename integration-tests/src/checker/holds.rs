@@ -93,6 +93,8 @@ struct Hold {
     fresh: bool,
     /// The ack deadline, after which any consumer may receive the message.
     until: Option<Duration>,
+    /// The latest unanswered settle of an earlier delivery to this attachment that had timed out.
+    late_settle: Option<Moment>,
 }
 
 #[derive(Clone, Debug)]
@@ -158,6 +160,10 @@ impl Holds {
         let since = self.tick();
         let Some(epoch) = self.attached.get(&number).map(|attached| attached.epoch) else { return };
         let mut others = self.held.remove(&offset).unwrap_or_default();
+        let late_settle = others
+            .iter()
+            .find(|other| other.by == number && other.until.is_some_and(|until| until <= at))
+            .and_then(|expired| expired.settling.or(expired.late_settle));
         // Expired holds need not leave `Allowance::fresh`: only queues with a single active
         // consumer use that count, and their consumers have no ack timeout.
         others.retain(|other| other.until.is_none_or(|until| at < until));
@@ -187,7 +193,8 @@ impl Holds {
             !again
         });
         allowance.takes(fresh);
-        others.push(Hold { by: number, settling: None, fresh, until: allowance.ack_deadline() });
+        let until = allowance.ack_deadline();
+        others.push(Hold { by: number, settling: None, fresh, until, late_settle });
         self.held.insert(offset, others);
     }
 
@@ -238,7 +245,7 @@ impl Holds {
         at: Duration,
     ) -> Vec<Suspicion> {
         let now = self.tick();
-        let may_have_expired = self.may_have_expired(number, settled, at);
+        let may_have_expired = self.may_have_expired(number, sent, settled, at);
         let offsets: Vec<u64> = settled.iter().map(|(offset, _)| *offset).collect();
         let mut held = None;
         for &(offset, message) in settled {
@@ -287,12 +294,22 @@ impl Holds {
 
     /// Whether the ack timeout has passed for any of these messages. The leader may then refuse
     /// all.
-    fn may_have_expired(&self, number: u64, settled: &[(u64, MessageId)], at: Duration) -> bool {
+    fn may_have_expired(
+        &self,
+        number: u64,
+        sent: Moment,
+        settled: &[(u64, MessageId)],
+        at: Duration,
+    ) -> bool {
         let terms =
             self.attached.get(&number).and_then(|attached| attached.allowance.ack_deadline());
         let holds = |offset: &u64| {
             let mut holds = self.held.get(offset).into_iter().flatten();
-            holds.any(|hold| hold.by == number && hold.until.is_some_and(|until| at < until))
+            holds.any(|hold| {
+                let is_for_earlier_delivery = hold.late_settle.is_some_and(|late| sent <= late);
+                let is_in_time = hold.until.is_some_and(|until| at < until);
+                hold.by == number && is_in_time && !is_for_earlier_delivery
+            })
         };
         terms.is_some() && !settled.iter().all(|(offset, _)| holds(offset))
     }

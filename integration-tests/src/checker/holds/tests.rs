@@ -383,6 +383,29 @@ fn settle_may_be_refused_only_after_the_ack_timeout() {
     after(within - Duration::from_millis(1)).assert_violations(&[("taken_away", 1)]);
 }
 
+/// Message 5 returns to the same consumer, with a new deadline, while its settle is in flight.
+#[test]
+fn settle_that_crosses_a_redelivery_is_judged_by_the_first_deadline() {
+    let within = Duration::from_secs(2);
+    let after = |time: Duration| {
+        let mut history = History::of(9);
+        let a = history.attaches(EPOCH, Terms::Pulls { within });
+        history.checker.asks(a, 1, history.now);
+        history.gets(a, 5);
+        history.checker.pulled(a, 1);
+        history.now = time;
+        history.checker.asks(a, 2, history.now);
+        history.gets(a, 6);
+        let late = history.sends(a, Settling::Final, &[5, 6]);
+        history.gets(a, 5);
+        history.receives_answer(late, Answer::Stale);
+        history.acks(a, 5);
+        history
+    };
+    after(within).assert_violations(&[]);
+    after(within - Duration::from_millis(1)).assert_violations(&[("taken_away", 1)]);
+}
+
 /// A pull's answer can precede its messages, so the next pull may be sent before they arrive. Their
 /// ack timeout still counts from the first pull.
 #[test]
