@@ -24,6 +24,9 @@ const SETTLE_INTERVAL: Duration = Duration::from_millis(25);
 /// How long a broker tries to detach the subscription of a closed connection.
 const STALE_SUBSCRIPTION_MAX: Duration = Duration::from_secs(30);
 
+/// The reasons for a close after which the broker cannot detach the subscription at once.
+const CUT_OFF_REASONS: [&str; 2] = ["cut off from its cluster", "cannot reach the leader of queue"];
+
 struct Consumer {
     client: Client,
     name: String,
@@ -49,7 +52,7 @@ pub(super) async fn run(
             // A refused handshake names its step first, and leaves no subscription.
             let text = format!("{error:#}");
             let was_open = text.starts_with("the server closed") || text.starts_with("amqp:");
-            if was_open && text.contains("cut off from its cluster") {
+            if was_open && CUT_OFF_REASONS.iter().any(|reason| text.contains(reason)) {
                 consumer.cut_off_at = Some(Instant::now());
             }
             consumer.client.handle_failure(&consumer.name, &error).await;
