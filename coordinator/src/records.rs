@@ -184,8 +184,14 @@ pub const FEATURE_LEVEL_LINK_TERMS: u32 = FEATURE_LEVEL_VERIFIED_LOGS;
 /// Adds message credit, selectors and annotations for AMQP 1.0, which belong to the same release.
 pub const FEATURE_LEVEL_AMQP10: u32 = FEATURE_LEVEL_VERIFIED_LOGS;
 
+/// Adds recovery from every replica's evidence, and the record of an orderly shutdown.
+pub const FEATURE_LEVEL_RECOVERY_EVIDENCE: u32 = 12;
+
+/// Adds the third version of the topic log's rules, which belongs to the same release.
+pub const FEATURE_LEVEL_TOPIC_RULES_3: u32 = FEATURE_LEVEL_RECOVERY_EVIDENCE;
+
 /// The feature level that this version supports.
-pub const FEATURE_LEVEL: u32 = FEATURE_LEVEL_VERIFIED_LOGS;
+pub const FEATURE_LEVEL: u32 = FEATURE_LEVEL_RECOVERY_EVIDENCE;
 
 impl BrokerRecord {
     /// The address advertised to clients.
