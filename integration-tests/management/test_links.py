@@ -77,6 +77,14 @@ class Links(QueueTest):
         shown += [Path(broker.log).read_text() for broker in self.cluster.brokers]
         self.assertNotIn(PASSWORD, "".join(shown))
 
+    def test_a_password_after_an_encoded_colon_logs_in_and_is_masked(self) -> None:
+        uri = self.remote().replace(f":{PASSWORD}", f"%3A{PASSWORD}")
+        self.expect(201, self.put("encoded", uri=uri))
+        self.link("encoded")
+        mover = self.http.as_user("mover", PASSWORD)
+        masked = self.expect(200, mover.get("/api/parameters/shovel/%2F/encoded"))
+        self.assertNotIn(PASSWORD, str(masked) + self.cluster.cli("link", "definitions"))
+
     def test_link_hosts_refuses_new_links_and_stops_running_ones(self) -> None:
         self.expect(201, self.put("dials", uri=self.remote()))
         self.link("dials")

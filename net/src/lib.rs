@@ -20,3 +20,20 @@ pub fn mask_credentials(address: &str) -> String {
         _ => format!("***@{host}"),
     }
 }
+
+/// Splits a URI's login into the user and the password, without decoding them. Parsing and masking
+/// both use this, so that no password can pass for a part of the user's name and be shown.
+///
+/// A login without a colon is split at an encoded one, as tools encode `user:password` as a whole,
+/// and sometimes twice.
+#[must_use]
+pub fn split_login(login: &str) -> (&str, Option<&str>) {
+    let at_encoded_colon = |(at, _): (usize, &str)| {
+        let (code, password) = login[at + 1..].trim_start_matches("25").split_at_checked(2)?;
+        code.eq_ignore_ascii_case("3A").then_some((&login[..at], password))
+    };
+    match login.split_once(':').or_else(|| login.match_indices('%').find_map(at_encoded_colon)) {
+        Some((user, password)) => (user, Some(password)),
+        None => (login, None),
+    }
+}

@@ -3,6 +3,7 @@
 
 use std::fmt;
 
+use bellwether_net::split_login;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -147,11 +148,11 @@ fn masked_uri(uri: &str) -> String {
 
 /// Masks up to the last `@`, because a password may lack its percent-encoding.
 fn with_masked_login(uri: &str) -> String {
-    let start = uri.find("://").map_or(0, |at| at + "://".len());
-    let login = uri[start..].find(':').map(|at| start + at).zip(uri.rfind('@'));
-    match login.filter(|(colon, at)| colon < at) {
-        Some((colon, at)) => format!("{}:***{}", &uri[..colon], &uri[at..]),
-        None => uri.to_owned(),
+    let Some((before, host)) = uri.rsplit_once('@') else { return uri.to_owned() };
+    let (scheme, login) = before.split_at(before.find("://").map_or(0, |at| at + "://".len()));
+    match split_login(login) {
+        (user, Some(_)) => format!("{scheme}{user}:***@{host}"),
+        (_, None) => uri.to_owned(),
     }
 }
 
@@ -165,6 +166,11 @@ mod tests {
             ("amqp://ann:iris@h:1/v", "amqp://ann:***@h:1/v"),
             ("amqp://ann:i@r/i:s@h", "amqp://ann:***@h"),
             ("amqp://ann@h:1/v", "amqp://ann@h:1/v"),
+            ("amqp://ann%3Airis@h:1/v", "amqp://ann:***@h:1/v"),
+            ("amqp://ann%3air%3ais@/v", "amqp://ann:***@/v"),
+            ("amqp://shop%3Aann:iris@h", "amqp://shop%3Aann:***@h"),
+            (" AMQP://ann%40west%253Airis@h", " AMQP://ann%40west:***@h"),
+            ("amqp://ann@h/a%3Ab", "amqp://ann@h/a%3Ab"),
             ("amqp://", "amqp://"),
             ("amqps://h?password=iris&heartbeat=5", "amqps://h?password=***&heartbeat=5"),
         ] {

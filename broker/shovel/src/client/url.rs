@@ -37,7 +37,7 @@ impl FromStr for Url {
             let why = "write / as %2F and ? as %3F in the login, and @ as %40 in the virtual host";
             return Err(InvalidEndpoint::Url(why));
         }
-        let (user, password) = login.split_once(':').map_or((login, None), |(u, p)| (u, Some(p)));
+        let (user, password) = bellwether_net::split_login(login);
         let (rest, query) = rest.split_once('?').unwrap_or((rest, ""));
         let (address, path) = rest.split_once('/').unwrap_or((rest, ""));
         let (host, port) = parse_address(address)?;
