@@ -100,6 +100,13 @@ class ClientPorts(unittest.TestCase):
                 self.assertEqual(self.answer(name, LOGIN, None, headers), NOT_AUTHORIZED[name])
                 self.assertEqual(self.answer(name, (), self.certified, headers), ACCEPTED[name])
 
+    def test_a_name_without_a_password_must_be_the_one_in_the_certificate(self) -> None:
+        self.assertEqual(self.answer("mqtt", ("/:app", ""), self.certified), ACCEPTED["mqtt"])
+        for name in PROTOCOLS:
+            self.assertEqual(self.answer(name, ("app", ""), self.certified), ACCEPTED[name])
+            self.assertNotEqual(self.answer(name, ("app", ""), self.tls), ACCEPTED[name])
+            self.assertNotEqual(self.answer(name, ("admin", ""), self.certified), ACCEPTED[name])
+
     def test_only_a_protocol_with_an_anonymous_user_admits_anonymous_clients(self) -> None:
         self.assertEqual(self.answer("mqtt", (), None), ACCEPTED["mqtt"])
         self.assertEqual(self.answer("stomp", (), None), NOT_AUTHORIZED["stomp"])

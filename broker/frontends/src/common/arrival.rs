@@ -166,6 +166,9 @@ impl Arrival {
         host: VirtualHost,
         client_id: Option<&str>,
     ) -> Result<Admitted, Refusal> {
+        // A client may repeat its certificate's name, as in MQTT's `VHOST:USER`.
+        let certified = self.origin.certificate.as_ref().map(|it| (it.name.as_str(), ""));
+        let credentials = credentials.filter(|given| Some(*given) != certified);
         let authenticated = self.authenticate(credentials).await?;
         self.admit(authenticated, host, client_id).await
     }
