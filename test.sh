@@ -16,7 +16,7 @@ if ! command -v cargo >/dev/null; then
 fi
 
 # Release 0.1.3.
-previous_release=dd4c45d5
+previous_release=575a0a27
 
 durations=()
 step() {

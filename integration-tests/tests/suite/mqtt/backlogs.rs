@@ -59,10 +59,11 @@ async fn three_gibibytes_arrive_and_one_old_message_does_not_keep_their_disk_spa
     Ok(())
 }
 
-/// Without `BELLWETHER_OLD_BIN`, both versions are the binary under test.
+/// Without `BELLWETHER_OLD_BIN`, both versions are the binary under test. Only release 0.1.3 starts
+/// with the messages in memory.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "needs the previous release; ./test.sh --full runs it"]
-async fn upgrade_keeps_every_message_and_frees_its_memory() -> Result<()> {
+async fn upgrade_keeps_every_message_and_ends_with_none_in_memory() -> Result<()> {
     let count = 4 * MIB / BODY_BYTES;
     let mut cluster = filled(count, binary::older()?).await?;
     for id in 1..=3 {
