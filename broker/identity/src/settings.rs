@@ -1,5 +1,5 @@
-//! The `[oauth]` and `[ldap]` sections of the configuration file. docs/operate/oauth-ldap.md describes
-//! each key.
+//! The `[oauth]` and `[ldap]` sections of the configuration file. docs/reference/login-settings.md
+//! describes each key.
 
 use std::collections::BTreeMap;
 use std::fmt;

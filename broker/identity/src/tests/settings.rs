@@ -61,7 +61,7 @@ fn a_mistake_is_named_and_no_secret_is_quoted() {
 
 #[test]
 fn the_manual_describes_every_key() {
-    let manual = include_str!("../../../../docs/operate/oauth-ldap.md");
+    let manual = include_str!("../../../../docs/reference/login-settings.md");
     for section in Settings::SECTIONS {
         let error = open(&format!("[{section}]\nx = 1")).unwrap_err();
         let (_, keys) = error.split_once("one of ").unwrap();

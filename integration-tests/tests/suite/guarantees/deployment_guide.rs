@@ -17,6 +17,7 @@ use bellwether_integration_tests::process::Process;
 use serde_json::{Value, json};
 
 const GUIDE: &str = include_str!("../../../../docs/operate/deployment.md");
+const RUNBOOKS: &str = include_str!("../../../../docs/runbooks.md");
 const BROKER_UNIT: &str = include_str!("../../../../deploy/systemd/bellwether.service");
 const PORTS: [u16; 7] = [7400, 7410, 5671, 15671, 2281, 2888, 3888];
 const TIMEOUT: Duration = Duration::from_secs(120);
@@ -52,7 +53,7 @@ async fn secure_cluster_of_the_guide_starts_and_is_rebuilt_with_its_passwords() 
         fs::remove_dir_all(site.root(id).join("var/lib/zookeeper/version-2"))?;
     }
     let _servers = site.install(server).await?;
-    let rebuild = &blocks("If ZooKeeper loses its data")[0];
+    let rebuild = &blocks("Rebuilding a cluster from setup or Helm")[0];
     let (preview, _) = rebuild.trim_end().rsplit_once('\n').context("no preview")?;
     eventually("all brokers to wait for the rebuild", TIMEOUT, async || {
         let shown = site.shell(preview).await?;
@@ -131,7 +132,8 @@ async fn start_standalone(site: &Site) -> Result<(Process, String)> {
 
 /// The shell blocks between `heading` and the next heading, with loopback addresses as hosts.
 fn blocks(heading: &str) -> Vec<String> {
-    let (_, rest) = GUIDE.split_once(&format!("## {heading}\n")).expect("no such heading");
+    let pages = [GUIDE, RUNBOOKS].concat();
+    let (_, rest) = pages.split_once(&format!("## {heading}\n")).expect("no such heading");
     let section = rest.split("\n##").next().unwrap_or_default();
     let blocks = section.split("```").filter_map(|block| block.strip_prefix("sh\n"));
     let local =
