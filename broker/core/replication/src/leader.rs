@@ -17,6 +17,7 @@ use bellwether_protocol::ids::{BrokerId, BrokerLife, Epoch, Member, Offset};
 use crate::isr::{MemberHealth, triggered_guards};
 use crate::progress::{FollowerProgress, Lag};
 use crate::provisional::Provisional;
+use crate::rejoin::RejoinBackoff;
 use crate::slow_members::next_isr_avoiding;
 use crate::{CasOutcome, Effect, Guard, LogState, Replica, Role, Timing};
 
@@ -43,6 +44,7 @@ pub(crate) struct LeaderState {
     pub since: Instant,
     /// Earliest time to retry after an aborted leadership move.
     pub next_move_at: Instant,
+    rejoins: RejoinBackoff,
 }
 
 /// Handover progress. During a handover the leader accepts nothing new and waits for its log to
@@ -91,8 +93,11 @@ impl LeaderState {
     }
 
     /// Whether an ISR member is unsubscribed or any follower is behind, so that the lag limit must
-    /// be checked.
+    /// be checked. A follower that waits to rejoin counts too.
     pub fn has_lagging_follower(&self, log: &LogState) -> bool {
+        if self.rejoins.is_waiting() {
+            return true;
+        }
         self.followers.iter().any(|follower| {
             !follower.subscribed && self.committed_isr.contains(&follower.member)
                 || follower.subscribed && follower.durable.is_none_or(|durable| durable < log.end)
@@ -215,6 +220,7 @@ impl Replica {
             handover_since: now,
             since: now,
             next_move_at: now,
+            rejoins: RejoinBackoff::default(),
         };
         for member in state.isr.iter().filter(|member| **member != me) {
             let dead = known_dead.contains(member) || leading.is_sole_survivor();
@@ -368,7 +374,7 @@ impl Replica {
         if self.slow.is_empty() && self.is_fully_replicated(now) {
             return;
         }
-        let members = self.members(now);
+        let members = self.members_after_backoff(now);
         let slow = self.avoided_brokers().to_vec();
         self.count_blocked_joins();
         let Role::Leader(leading) = &mut self.role else { return };
@@ -401,6 +407,18 @@ impl Replica {
         // leader.
         effects.push(Effect::LeaseChanged);
         effects.push(Effect::Cas { version: seen.version, state: proposal });
+    }
+
+    /// The followers' health, with the rejoin back-off applied. It is waived while a member is
+    /// degraded, because the queue may need a replacement for that member (G18).
+    fn members_after_backoff(&self, now: Instant) -> Vec<MemberHealth> {
+        let mut members = self.members(now);
+        if let Role::Leader(leading) = &self.role
+            && !leading.committed_isr.iter().any(|member| self.should_not_lead(member.broker))
+        {
+            leading.rejoins.hold_back(&mut members, leading.min_isr);
+        }
+        members
     }
 
     fn is_fully_replicated(&self, now: Instant) -> bool {
@@ -444,6 +462,9 @@ impl Replica {
                 .followers
                 .retain(|follower| follower.subscribed || committed.contains(&follower.member));
             for follower in &mut leading.followers {
+                if follower.in_sync_since.is_some() && !committed.contains(&follower.member) {
+                    leading.rejoins.record_departure(now, follower.member.broker);
+                }
                 let since = follower.in_sync_since.unwrap_or(now);
                 follower.in_sync_since = committed.contains(&follower.member).then_some(since);
             }
@@ -492,6 +513,9 @@ impl Replica {
         }
         self.answer_deferred_subscriptions(now, effects);
         self.resign_without_voucher(now, effects);
+        if let Role::Leader(leading) = &mut self.role {
+            leading.rejoins.end_due_waits(now);
+        }
         self.maybe_change_isr(now, effects);
     }
 

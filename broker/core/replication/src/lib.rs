@@ -33,7 +33,7 @@
 //! 3. `leader` starts an epoch, `subscriptions` answers the followers, and `progress` tracks them.
 //!    `high_watermark` commits.
 //! 4. `follower` is the other side: it subscribes, truncates and reports.
-//! 5. `isr` decides who leaves and joins the ISR.
+//! 5. `isr` decides who leaves and joins the ISR, and `rejoin` delays one that keeps leaving.
 //! 6. `election` replaces a leader that is gone, and `partition` one that is unreachable.
 //!    `handover` replaces one that cooperates.
 //! 7. `verification` and `provisional` guard against a disk that lost data across a restart.
@@ -219,6 +219,7 @@ mod partition;
 mod progress;
 mod provisional;
 mod rebuild;
+mod rejoin;
 mod removal;
 mod slow_members;
 mod slowness;
@@ -602,8 +603,8 @@ impl Replica {
         }
     }
 
-    /// Whether it leads and a follower is behind or disconnected, as is normal during appends. It
-    /// then needs [`Event::Tick`] several times per lag limit.
+    /// Whether it leads and a follower is behind, as is normal during appends, is disconnected or
+    /// waits to rejoin. It then needs [`Event::Tick`] several times per lag limit.
     #[must_use]
     pub fn has_lagging_follower(&self) -> bool {
         matches!(&self.role, Role::Leader(leading) if leading.has_lagging_follower(&self.log))

@@ -6,6 +6,7 @@ mod election;
 mod isr;
 mod lag;
 mod lease;
+mod rejoin;
 mod snapshot;
 mod truncation;
 
