@@ -99,6 +99,7 @@ fn as_json(
         "brokers": brokers.collect::<Vec<_>>(),
         "absent": absent.collect::<Vec<_>>(),
         "critical_racks": racks.collect::<Vec<_>>(),
+        "queues_with_lowered_min_isr": view.conditions.registered.lowered_min_isr.count,
         "open_ports": ports.collect::<Vec<_>>(),
         "blocked_transfers": view.transfers.as_json(),
         "controller": status.controller.map(|broker| broker.0),

@@ -196,23 +196,20 @@ impl<'a> Layout<'a> {
         }
     }
 
-    /// The states to write: those of the moves, and those that restore the requested `min_isr`
-    /// because the ISR has reached the requested number of replicas.
+    /// The states to write: those of the moves, and those that restore the requested `min_isr`.
     pub fn changes(&self) -> Vec<Change> {
         let mut changes: Vec<Change> = Vec::new();
         let mut positions = BTreeMap::new();
         for (queue, planned) in self.planned() {
             let at = *positions.entry(queue).or_insert(changes.len());
             if at == changes.len() {
-                changes.push(self.change(queue, self.queues[queue].view.state.min_isr));
+                changes.push(self.change(queue));
             }
             changes[at].moves.push(*planned);
         }
-        for (queue, Queue { view, isr, .. }) in self.queues.iter().enumerate() {
-            let can_raise =
-                view.state.min_isr < view.min_isr && isr.len() >= usize::from(view.wanted);
-            if can_raise && !positions.contains_key(&queue) {
-                changes.push(self.change(queue, view.min_isr));
+        for queue in 0..self.queues.len() {
+            if self.can_restore_min_isr(queue) && !positions.contains_key(&queue) {
+                changes.push(self.change(queue));
             }
         }
         changes
@@ -272,8 +269,22 @@ impl<'a> Layout<'a> {
         }
     }
 
-    fn change(&self, queue: QueueIndex, min_isr: u8) -> Change {
+    /// Whether the queue's `min_isr` is lowered, and it could confirm with the requested one (G1).
+    /// Members that are offline, full or moving away are about to leave the ISR, and do not count.
+    fn can_restore_min_isr(&self, queue: QueueIndex) -> bool {
+        let Queue { view, isr, replicas, .. } = &self.queues[queue];
+        let staying = isr.iter().filter(|index| {
+            let broker = &self.brokers[**index];
+            let is_usable = broker.availability != BrokerAvailability::Offline && !broker.is_full;
+            is_usable && replicas.contains(index)
+        });
+        view.state.min_isr < view.min_isr && staying.count() >= usize::from(view.min_isr)
+    }
+
+    fn change(&self, queue: QueueIndex) -> Change {
         let Queue { view, replicas, .. } = &self.queues[queue];
+        let min_isr =
+            if self.can_restore_min_isr(queue) { view.min_isr } else { view.state.min_isr };
         let replicas = replicas.iter().map(|broker| self.brokers[*broker].id).collect();
         let state = QueueState { replicas, min_isr, ..view.state.clone() };
         Change { queue: view.queue, version: view.version, state, moves: Vec::new() }

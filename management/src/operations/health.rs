@@ -24,6 +24,7 @@ const FAILED_DISK: &str = "has a failed disk: repair or replace it, and restart 
 const CORRUPTION: &str = "has detected corrupt or missing data since it started: see its log for the \
     location, and check the disk. A damaged replica is fetched again from a whole one; for a queue \
     that has none, `bellwether recover` salvages the intact messages";
+const LOWERED_MIN_ISR: &str = "with a lowered min-isr (until enough replicas are in sync)";
 const NO_DESCRIPTOR: &str = "has no file descriptor left for its journal and refuses publishes: \
     raise the open file limit (LimitNOFILE), or lower connections-max";
 const LOW_DISK: &str =
@@ -221,6 +222,7 @@ impl<'a> HealthView<'a> {
         all.extend(degraded(Warning, |one| matches!(one, Slow { .. })));
         all.extend(degraded(Warning, |one| matches!(one, ClockSkewed { .. } | ClockDisputed)));
         all.extend(queues(Warning, "under-replicated", &self.under_replicated));
+        all.extend(queues(Warning, LOWERED_MIN_ISR, &self.conditions.registered.lowered_min_isr));
         all.extend(self.stuck.iter().cloned().map(warning));
         all.extend(
             (!absent.is_empty()).then(|| warning(format!("Not live: {}.", brokers(&absent)))),

@@ -219,7 +219,7 @@ impl<'a> Controller<'a> {
         let name = self.balancer.catalog().name_of(change.queue);
         if change.moves.is_empty() {
             metrics.controller_raises_min_isr.increment();
-            info!(queue = name, queue.id = %change.queue, min_isr = change.state.min_isr, "raised a queue's min_isr now that it has all its replicas");
+            info!(queue = name, queue.id = %change.queue, min_isr = change.state.min_isr, "raised a queue's min_isr now that enough replicas are in sync");
         }
         for &Move { queue, kind, from, to, reason } in &change.moves {
             let Some(from) = from else {

@@ -148,6 +148,21 @@ fn missing_replicas_are_added_and_min_isr_is_raised_once_they_are_in_sync() {
 }
 
 #[test]
+fn min_isr_returns_once_that_many_live_replicas_are_in_sync() {
+    for (dead, min_isr) in [(&[2][..], 2), (&[1, 2], 1)] {
+        let mut world = World::new("...");
+        let queue = world.add_queue(&[0, 1, 2], 0);
+        queue.state.isr.truncate(2);
+        queue.state.min_isr = 1;
+        for broker in dead {
+            world.kill(*broker);
+        }
+        world.run(4);
+        assert_eq!(world.queues[0].state.min_isr, min_isr);
+    }
+}
+
+#[test]
 fn one_of_two_replicas_in_a_rack_moves_to_an_unused_rack() {
     let mut world = World::new("aabb");
     world.add_queue(&[0, 1, 2], 0);

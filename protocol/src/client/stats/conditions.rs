@@ -18,6 +18,9 @@ record! {
         /// The ports that other machines can use without a login. Empty in an answer about one
         /// queue, which needs no monitoring tag.
         open_ports: Vec<OpenPort>,
+        /// The queues whose `min_isr` is below the requested one, until enough replicas are in
+        /// sync. Empty in an answer about one queue.
+        lowered_min_isr: Troubled,
     }
 }
 

@@ -41,6 +41,7 @@ impl Catalog {
         };
         if only.is_none() {
             conditions.open_ports = records.values().copied().flat_map(open_ports).collect();
+            conditions.lowered_min_isr = lowered_min_isr(&tree, limit);
         }
         Ok(conditions)
     }
@@ -108,14 +109,36 @@ fn live_records(tree: &Tree) -> BTreeMap<BrokerId, &BrokerRecord> {
     ids.filter_map(|id| Some((id, &**tree.broker_by_id(id)?))).collect()
 }
 
+/// Counts the queues that confirm with fewer replicas than requested, and names the first `limit`.
+fn lowered_min_isr(tree: &Tree, limit: usize) -> Troubled {
+    let mut lowered = Troubled::default();
+    for (definition, state) in queues_by_name(tree) {
+        let (_, requested) = tree.replication_target(definition);
+        // A queue that never had that many replicas is only under-replicated.
+        if state.min_isr < requested && state.replicas.len() >= usize::from(requested) {
+            add_queue(&mut lowered, definition, limit);
+        }
+    }
+    lowered
+}
+
+fn add_queue(queues: &mut Troubled, definition: &QueueDefinition, limit: usize) {
+    queues.count += 1;
+    if queues.first.len() < limit {
+        queues.first.push((definition.virtual_host.clone(), definition.name.clone()));
+    }
+}
+
 /// The queues with more replicas than `min_isr`, by name. The others stop with any one of their
 /// brokers, so no layout of racks could end a warning about them.
 fn redundant_queues(tree: &Tree) -> impl Iterator<Item = (&QueueDefinition, &QueueState)> {
+    queues_by_name(tree).filter(|(_, state)| state.replicas.len() > usize::from(state.min_isr))
+}
+
+fn queues_by_name(tree: &Tree) -> impl Iterator<Item = (&QueueDefinition, &QueueState)> {
     let hosts: BTreeMap<_, _> = tree.names.iter().collect();
     let ids = hosts.into_values().flat_map(BTreeMap::values);
-    ids.filter_map(|id| tree.queue(*id))
-        .map(|(definition, state, _)| (&**definition, state))
-        .filter(|(_, state)| state.replicas.len() > usize::from(state.min_isr))
+    ids.filter_map(|id| tree.queue(*id)).map(|(definition, state, _)| (&**definition, state))
 }
 
 /// The rack of each live broker that has one. Any other broker counts as outside every rack.
@@ -136,11 +159,7 @@ impl<'a> Racks<'a> {
         let mut racks: BTreeMap<&str, Troubled> = BTreeMap::new();
         for (definition, state) in queues {
             for rack in self.critical_for(state) {
-                let affected = racks.entry(rack).or_default();
-                affected.count += 1;
-                if affected.first.len() < limit {
-                    affected.first.push((definition.virtual_host.clone(), definition.name.clone()));
-                }
+                add_queue(racks.entry(rack).or_default(), definition, limit);
             }
         }
         racks.into_iter().map(|(rack, affected)| (rack.to_owned(), affected)).collect()
