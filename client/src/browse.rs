@@ -29,6 +29,8 @@ pub struct BrowsedMessage {
     message: Message,
     ttl_and_priority: Properties,
     schedule: Option<Schedule>,
+    /// For a stream's message, the generation of its reader in which it arrived.
+    pub(crate) generation: u64,
 }
 
 impl std::fmt::Debug for BrowsedMessage {
@@ -336,5 +338,6 @@ pub(crate) fn messages_of(run: DeliveredRun) -> impl Iterator<Item = BrowsedMess
         message,
         ttl_and_priority,
         schedule,
+        generation: 0,
     })
 }

@@ -29,6 +29,9 @@ pub const FILTER_VALUES_MAX: usize = 256;
 /// Maximum cursors of a stream.
 pub const CURSORS_MAX: usize = 1_000;
 
+/// Maximum epochs in a [`Lineage`].
+const LINEAGE_EPOCHS_MAX: usize = 8;
+
 /// The units of an interval, in seconds. A month has 30 days, and a year 365.
 const UNITS: [(char, u64); 6] =
     [('Y', 31_536_000), ('M', 2_592_000), ('D', 86_400), ('h', 3_600), ('m', 60), ('s', 1)];
@@ -191,6 +194,52 @@ pub struct ReadProgress {
     pub is_active: bool,
     /// The lowest offset that it has requeued. Its cursor does not pass that message.
     pub requeued: Option<Offset>,
+    /// `None` if the reader or its last broker is older than release 0.1.5.
+    pub lineage: Option<Lineage>,
+}
+
+/// Identifies the log that a reader has attached to. The reader returns it unchanged, so that the
+/// next broker can tell whether its offsets were reused (guarantee G24).
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Lineage {
+    epochs: [(Epoch, Offset); LINEAGE_EPOCHS_MAX],
+    count: usize,
+    awaited: Option<Offset>,
+}
+
+impl Lineage {
+    /// Keeps the last of a log's epochs. `starts` has each with its first log offset, ascending.
+    #[must_use]
+    pub fn new(starts: &[(Epoch, Offset)], awaited: Option<Offset>) -> Lineage {
+        let count = starts.len().min(LINEAGE_EPOCHS_MAX);
+        let mut epochs = [(Epoch(0), Offset(0)); LINEAGE_EPOCHS_MAX];
+        epochs[..count].copy_from_slice(&starts[starts.len() - count..]);
+        Lineage { epochs, count, awaited }
+    }
+
+    /// The log's last epochs, each with its first log offset, ascending.
+    #[must_use]
+    pub fn epochs(&self) -> &[(Epoch, Offset)] {
+        &self.epochs[..self.count]
+    }
+
+    /// The stream offset at which the reader attached, if the stream had not reached it yet.
+    #[must_use]
+    pub fn awaited(&self) -> Option<Offset> {
+        self.awaited
+    }
+}
+
+/// Encoded as `[[[epoch, start], …], awaited]`.
+impl Wire for Lineage {
+    fn put(&self, out: &mut BytesMut) {
+        (self.epochs().to_vec(), self.awaited).put(out);
+    }
+
+    fn take(reader: &mut Reader) -> Result<Self, FrameError> {
+        let (starts, awaited): (Vec<(Epoch, Offset)>, _) = Wire::take(reader)?;
+        Ok(Lineage::new(&starts, awaited))
+    }
 }
 
 /// A leader's answer to a reader.
@@ -220,7 +269,7 @@ impl ReadTerms {
 
 wire_struct!(StreamFilter { values, match_unfiltered });
 wire_struct!(ReadTerms { reader, start, filter, cursor, progress; selector });
-wire_struct!(ReadProgress { queue, epoch, next, is_active, requeued });
+wire_struct!(ReadProgress { queue, epoch, next, is_active, requeued; lineage });
 wire_struct!(ReaderAttached { progress, has_resumed });
 
 #[cfg(test)]

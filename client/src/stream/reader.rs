@@ -113,7 +113,8 @@ impl ReaderBuilder {
 }
 
 /// Reads a stream in order. With a cursor it reads from the stream's leader, and without one from
-/// any in-sync replica. A failover causes neither a gap nor a repeat.
+/// any in-sync replica. A failover causes neither a gap nor a repeat. If the stream loses messages
+/// that the reader has received, the reader goes back to the first offset that is reused.
 ///
 /// ```no_run
 /// use bellwether_client::StreamPosition;
@@ -157,7 +158,10 @@ impl Reader {
             let run = self.run.as_mut().filter(|(generation, _)| {
                 !self.has_cursor || *generation == self.shared.generation()
             });
-            if let Some(message) = run.and_then(|(_, messages)| messages.next()) {
+            if let Some((generation, messages)) = run
+                && let Some(mut message) = messages.next()
+            {
+                message.generation = *generation;
                 return Ok(message);
             }
             match self.shared.next_item().await? {
@@ -166,10 +170,13 @@ impl Reader {
                 }
                 (generation, Item::Run(run)) => {
                     if !self.has_cursor {
-                        self.shared.ack(OffsetRange::new(
-                            run.first,
-                            run.first.plus(run.messages.count().into()),
-                        ));
+                        self.shared.ack(
+                            generation,
+                            OffsetRange::new(
+                                run.first,
+                                run.first.plus(run.messages.count().into()),
+                            ),
+                        );
                     }
                     self.run = Some((generation, Box::new(messages_of(run))));
                 }
@@ -182,7 +189,7 @@ impl Reader {
     pub fn ack(&self, message: &StreamMessage) {
         if self.has_cursor {
             let offset = Offset(message.offset());
-            self.shared.ack(OffsetRange::new(offset, offset.plus(1)));
+            self.shared.ack(message.generation, OffsetRange::new(offset, offset.plus(1)));
         }
     }
 

@@ -65,8 +65,8 @@ struct State {
 struct Attachment {
     link: Arc<Link>,
     consumer: ConsumerHandle,
-    /// Deliveries that arrive before the driver has seen the response. `None` after that.
-    early: Option<Vec<DeliveredRun>>,
+    /// What arrives before the driver has seen the response. `None` after that.
+    early: Option<Vec<Item>>,
     last_settle: u64,
     /// The link is going to pull the acknowledgements.
     is_scheduled: bool,
@@ -139,6 +139,8 @@ impl Shared {
             state.runs.retain(|run| !has_cursor && run.first < progress.next);
             state.held.clear();
             state.unsent_acks.clear();
+            state.missed.retain(|gap| gap.first < progress.next);
+            state.missed_to = state.missed_to.min(progress.next);
         }
         let early = state.attachment.as_mut().and_then(|attachment| attachment.early.take());
         state.receive(early.unwrap_or_default());
@@ -183,9 +185,13 @@ impl Shared {
         .await
     }
 
-    /// Acknowledges messages of one run. Others, such as those of an earlier generation, are ignored.
-    pub fn ack(self: &Arc<Self>, range: OffsetRange) {
+    /// Acknowledges messages of one run. Those that the reader does not hold are ignored.
+    pub fn ack(self: &Arc<Self>, generation: u64, range: OffsetRange) {
         let mut state = self.state.lock();
+        // The offsets of an earlier generation may mean other messages by now (G24).
+        if generation != self.generation() {
+            return;
+        }
         let run = state.held.range(range.end..).next().map(|(end, first)| (*first, *end));
         let Some((first, end)) = run.filter(|(first, _)| *first <= range.first) else { return };
         match range.end < end {
@@ -256,13 +262,34 @@ impl Shared {
 }
 
 impl State {
-    fn receive(&mut self, runs: Vec<DeliveredRun>) {
-        for run in runs {
-            let end = run.first.plus(run.messages.count().into());
-            self.terms.on_delivered(end);
-            self.held.insert(end, run.first);
-            self.runs.push_back(run);
+    fn receive(&mut self, items: impl IntoIterator<Item = Item>) {
+        if let Some(early) = self.attachment.as_mut().and_then(|one| one.early.as_mut()) {
+            return early.extend(items);
         }
+        for item in items {
+            match item {
+                Item::Run(run) => self.add_run(run),
+                Item::Missed(range) => self.add_gap(range),
+            }
+        }
+    }
+
+    fn add_run(&mut self, run: DeliveredRun) {
+        let end = run.first.plus(run.messages.count().into());
+        self.terms.on_delivered(end);
+        self.held.insert(end, run.first);
+        self.runs.push_back(run);
+    }
+
+    /// A new leader reports a gap again unless a later message has arrived.
+    fn add_gap(&mut self, range: OffsetRange) {
+        let gap = OffsetRange { first: range.first.max(self.missed_to), end: range.end };
+        match self.missed.back_mut() {
+            _ if gap.first >= gap.end => return,
+            Some(last) if last.end == gap.first => last.end = gap.end,
+            _ => self.missed.push_back(gap),
+        }
+        self.missed_to = gap.end;
     }
 
     /// The report of a gap may arrive ahead of earlier messages, but never behind later ones.
@@ -278,10 +305,7 @@ impl State {
 impl ConsumerHandler for Shared {
     fn on_deliver(self: Arc<Self>, link: LinkId, deliver: Deliver) -> Result<(), String> {
         self.on_frame(link, deliver.consumer, |state| {
-            match state.attachment.as_mut().and_then(|attachment| attachment.early.as_mut()) {
-                Some(early) => early.extend(deliver.runs),
-                None => state.receive(deliver.runs),
-            }
+            state.receive(deliver.runs.into_iter().map(Item::Run));
         });
         Ok(())
     }
@@ -304,18 +328,9 @@ impl ConsumerHandler for Shared {
         }
     }
 
-    /// A new leader reports a gap again unless a later message has arrived.
     fn on_revoked(&self, link: LinkId, consumer: ConsumerHandle, ranges: &[OffsetRange]) {
         self.on_frame(link, consumer, |state| {
-            for range in ranges {
-                let gap = OffsetRange { first: range.first.max(state.missed_to), end: range.end };
-                match state.missed.back_mut() {
-                    _ if gap.first >= gap.end => continue,
-                    Some(last) if last.end == gap.first => last.end = gap.end,
-                    _ => state.missed.push_back(gap),
-                }
-                state.missed_to = gap.end;
-            }
+            state.receive(ranges.iter().copied().map(Item::Missed))
         });
     }
 

@@ -6,6 +6,7 @@ mod consuming;
 mod ephemeral;
 mod login;
 mod publishing;
+mod reading;
 mod released_api;
 mod requests;
 mod rpc;

@@ -4,7 +4,7 @@ use bellwether_protocol::client::*;
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::*;
 use bellwether_protocol::names::*;
-use bellwether_protocol::stream::{ReadProgress, ReaderAttached};
+use bellwether_protocol::stream::{Lineage, ReadProgress, ReaderAttached};
 
 use super::{
     address, arguments, cluster, credentials, life, member, messages, name, not_leader,
@@ -18,6 +18,7 @@ pub(super) fn read_progress() -> ReadProgress {
         next: Offset(5),
         is_active: true,
         requeued: Some(Offset(3)),
+        lineage: None,
     }
 }
 
@@ -422,6 +423,16 @@ fn responses() -> Vec<(&'static str, Response)> {
                 has_resumed: true,
             }),
         ),
+        (
+            "ReaderAttachedWithLineage",
+            Response::ReaderAttached(ReaderAttached {
+                progress: ReadProgress {
+                    lineage: Some(Lineage::new(&[(Epoch(2), Offset(4))], Some(Offset(5)))),
+                    ..read_progress()
+                },
+                has_resumed: true,
+            }),
+        ),
         ("Changed", Response::Backlog(BacklogResponse::Changed { messages: 2 })),
         (
             "Groups",
@@ -454,6 +465,10 @@ fn responses() -> Vec<(&'static str, Response)> {
         ("BlockedTransfers", Response::BlockedTransfers(vec![super::stats::blocked_transfer()])),
         ("BrokerConditions", Response::BrokerConditions(super::stats::broker_conditions())),
         ("BrokerConditionsWithOpenPorts", Response::BrokerConditions(super::stats::open_ports())),
+        (
+            "BrokerConditionsWithLoweredMinIsr",
+            Response::BrokerConditions(super::stats::lowered_min_isr()),
+        ),
         ("UpgradeFinalized", Response::UpgradeFinalized { previous: 7, format: 8 }),
         ("ProducerAttached", Response::ProducerAttached { routes: false }),
         ("ProducerAttachedTold", Response::ProducerAttached { routes: true }),

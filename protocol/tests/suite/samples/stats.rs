@@ -137,6 +137,12 @@ pub fn broker_conditions() -> BrokerConditions {
     conditions
 }
 
+pub fn lowered_min_isr() -> BrokerConditions {
+    let mut conditions = BrokerConditions::default();
+    conditions.lowered_min_isr.count = 2;
+    conditions
+}
+
 pub fn open_ports() -> BrokerConditions {
     let mut conditions = broker_conditions();
     conditions.open_ports = vec![OpenPort::new(BrokerId(1), "listen".into(), "h:1".into())];

@@ -25,6 +25,7 @@ use bellwether_protocol::client::{
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::{BrokerLife, ConsumerHandle, Epoch, Offset, OffsetRange, QueueId};
 use bellwether_protocol::stream::{ReadProgress, ReadTerms, ReaderAttached};
+use bellwether_protocol::topic_log::is_topic_log_id;
 use bellwether_queue::{LINK_MESSAGES_REMEMBERED, merged};
 use bytes::Bytes;
 use credit::Credit;
@@ -572,6 +573,11 @@ impl SubscriptionState {
         let mut held = std::mem::take(&mut self.claimed);
         held.retain(|_| has_resumed);
         let Some(terms) = &mut self.read else { return };
+        // The records that a topic log's reader has applied cannot be undone (G24).
+        if is_topic_log_id(progress.queue) && terms.progress.is_some() && !has_resumed {
+            let text = "the topic log may have lost records that this broker has applied";
+            return self.end(ErrorBody::unknown(ErrorCode::Stale, text));
+        }
         // The answer lacks what was requeued during the attach.
         let requeued = terms.progress.and_then(|before| before.requeued).filter(|_| has_resumed);
         terms.progress = Some(progress);

@@ -79,6 +79,9 @@ async fn keep_attached(shared: &Arc<Shared>) -> ErrorBody {
             None => stay_attached(shared, leader).await,
         };
         debug!(queue.id = %queue, reason = %error.message, "a relayed consumer is not attached");
+        if shared.read(|state| state.ended().is_some()) {
+            return error;
+        }
         if started.elapsed() >= STABLE_AFTER {
             (backoff, refused_since) = (Backoff::new(), None);
         }

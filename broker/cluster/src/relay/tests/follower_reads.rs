@@ -35,6 +35,7 @@ impl Far {
             next: Offset(next),
             is_active: true,
             requeued: None,
+            lineage: None,
         };
         let attached = ReaderAttached { progress, has_resumed: terms.progress.is_some() };
         self.send(BrokerFrame::Response { id, response: Response::ReaderAttached(attached) }).await;

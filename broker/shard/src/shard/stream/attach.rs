@@ -8,9 +8,12 @@ use bellwether_protocol::client::Flow;
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::{Epoch, Offset, OffsetRange, POSITION_MAX};
 use bellwether_protocol::peer::ReadGrant;
-use bellwether_protocol::stream::{ReadProgress, ReadTerms, ReaderAttached, StreamPosition};
+use bellwether_protocol::stream::{
+    Lineage, ReadProgress, ReadTerms, ReaderAttached, StreamPosition,
+};
 
 use super::cursors::Cursors;
+use super::divergence::shared_end;
 use super::reader::{DeliveryTerm, Reader};
 use super::seek::Seek;
 use super::service::Readers;
@@ -216,12 +219,12 @@ impl Attach {
         ctx: &mut ShardContext,
         cursors: &Cursors,
     ) -> Result<Option<Offset>, Fault> {
-        if let Some(cursor) = self.terms.cursor.as_ref().and_then(|name| cursors.get(name)) {
+        if let Some(cursor) = self.cursor(cursors) {
             return Ok(Some(cursor.offset));
         }
         if let Some(progress) = self.terms.progress {
-            let reused = reused_from(log, ctx, progress, self.forced_epoch(log));
-            return Ok(Some(progress.next.min(reused)));
+            let earlier = [self.reused_from(log, ctx, cursors), self.first_unacked()];
+            return Ok(Some(earlier.into_iter().flatten().fold(progress.next, Offset::min)));
         }
         let OffsetRange { first, end } = log.machine().stream_offsets();
         let time_ms = match self.terms.start {
@@ -255,14 +258,57 @@ impl Attach {
         Ok(found.map(|log_offset| log.machine().to_stream_offset(log_offset)))
     }
 
-    /// The progress to continue from. There is none if the offsets may have changed their meaning,
-    /// or if the cursor has had another reader or was reset.
-    fn resumable(&self, log: &ReplicatedLog, cursors: &Cursors) -> Option<ReadProgress> {
-        let cursor = self.terms.cursor.as_ref().and_then(|name| cursors.get(name));
+    fn cursor<'a>(&self, cursors: &'a Cursors) -> Option<&'a Cursor> {
+        cursors.get(self.terms.cursor.as_ref()?)
+    }
+
+    /// The first message that a cursor's reader holds or has requeued. If the log has lost the
+    /// cursor, the new one must not pass that message (G17).
+    fn first_unacked(&self) -> Option<Offset> {
+        let progress = self.terms.progress.filter(|_| self.terms.cursor.is_some())?;
+        self.claimed().iter().map(|range| range.first).chain(progress.requeued).min()
+    }
+
+    /// The first stream offset that the reader has passed, and that may now mean another message.
+    fn reused_from(
+        &self,
+        log: &ReplicatedLog,
+        ctx: &ShardContext,
+        cursors: &Cursors,
+    ) -> Option<Offset> {
+        let progress = self.terms.progress.as_ref()?;
+        // A reader that waits for a future offset is beyond the log without any loss.
+        let is_waiting = match &progress.lineage {
+            Some(lineage) => lineage.awaited() == Some(progress.next),
+            None => {
+                self.terms.start == StreamPosition::Offset(progress.next.0)
+                    || self.cursor(cursors).is_some_and(|cursor| cursor.offset >= progress.next)
+            }
+        };
+        if is_waiting && progress.epoch >= self.forced_epoch(log) {
+            return None;
+        }
+        let shared = shared_end(ctx.logs.epochs(log.id()).starts(), progress)?;
+        Some(log.machine().to_stream_offset(shared)).filter(|end| *end < progress.next)
+    }
+
+    /// The progress to continue from. There is none if the offsets may have changed their meaning
+    /// (G24), or if the cursor has had another reader or was reset.
+    fn resumable(
+        &self,
+        log: &ReplicatedLog,
+        ctx: &ShardContext,
+        cursors: &Cursors,
+    ) -> Option<ReadProgress> {
+        let suits_cursor = match self.cursor(cursors) {
+            Some(cursor) => cursor.reader == Some(self.terms.reader),
+            None => self.first_unacked().is_none(),
+        };
         self.terms.progress.filter(|progress| {
             progress.is_active
                 && progress.epoch >= self.forced_epoch(log)
-                && cursor.is_none_or(|cursor| cursor.reader == Some(self.terms.reader))
+                && suits_cursor
+                && self.reused_from(log, ctx, cursors).is_none()
         })
     }
 
@@ -275,12 +321,12 @@ impl Attach {
         next: Offset,
         term: &DeliveryTerm,
     ) {
-        let (key, resumed) = (self.request.consumer, self.resumable(log, cursors));
+        let key = self.request.consumer;
+        let resumed = self.resumable(log, ctx, cursors);
         let mut reader =
             Reader::new(&self.request, self.relayed, self.terms.clone(), next, term.clone());
         if let Some(progress) = resumed {
-            let cursor = self.terms.cursor.as_ref().and_then(|name| cursors.get(name));
-            reader.resume(progress, self.claimed(), cursor);
+            reader.resume(progress, self.claimed(), self.cursor(cursors));
         }
         // A standby that was activated without learning of it is the cursor's reader too.
         let mut is_holder = resumed.is_some();
@@ -309,12 +355,14 @@ impl Attach {
         readers.insert(key, reader);
         cursors.join(log, ctx, readers, key, is_holder);
         let reader = &readers[&key];
+        let awaited = Some(reader.next()).filter(|next| *next > log.machine().stream_offsets().end);
         let progress = ReadProgress {
             queue: log.id(),
             epoch: term.epoch,
             next: reader.next(),
             is_active: reader.is_active(),
             requeued: reader.requeued(),
+            lineage: Some(Lineage::new(ctx.logs.epochs(log.id()).starts(), awaited)),
         };
         reader.sink().reader_attached(ReaderAttached { progress, has_resumed: resumed.is_some() });
         send_reply(self.request.reply, Ok(()));
@@ -324,20 +372,4 @@ impl Attach {
 /// Appends an empty record, and returns its end.
 pub(super) fn append_barrier(log: &mut ReplicatedLog, ctx: &mut ShardContext) -> Offset {
     log.append(ctx, &Record::Cursors(Vec::new()))
-}
-
-/// The stream offset from which an unclean election may have replaced the messages that a reader
-/// saw. It reads those offsets again, or it would skip their new messages.
-fn reused_from(
-    log: &ReplicatedLog,
-    ctx: &ShardContext,
-    progress: ReadProgress,
-    forced: Epoch,
-) -> Offset {
-    if progress.epoch >= forced {
-        return Offset(POSITION_MAX);
-    }
-    let starts = ctx.logs.epochs(log.id()).starts();
-    let later = starts.iter().find(|(epoch, _)| *epoch > progress.epoch);
-    log.machine().to_stream_offset(later.map_or(Offset(0), |(_, start)| *start))
 }

@@ -7,6 +7,7 @@
 
 mod attach;
 mod cursors;
+mod divergence;
 mod fence;
 mod follower;
 mod gaps;

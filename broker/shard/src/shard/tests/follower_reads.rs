@@ -5,7 +5,7 @@ use bellwether_log::{Batch, Record};
 use bellwether_protocol::ids::Offset;
 use bellwether_protocol::message::{Message, Properties};
 use bellwether_protocol::peer::{AppendRun, ReadGrant, ReaderReport};
-use bellwether_protocol::stream::{ReadProgress, ReadTerms, StreamPosition};
+use bellwether_protocol::stream::{Lineage, ReadProgress, ReadTerms, StreamPosition};
 
 use super::credit::{credit, drain};
 use super::invalid_peer::{EPOCH, epoch_start, messages};
@@ -42,8 +42,14 @@ fn from(start: StreamPosition) -> ReadTerms {
 }
 
 fn resuming(epoch: Epoch, next: u64) -> ReadTerms {
-    let progress =
-        ReadProgress { queue: STREAM, epoch, next: Offset(next), is_active: true, requeued: None };
+    let progress = ReadProgress {
+        queue: STREAM,
+        epoch,
+        next: Offset(next),
+        is_active: true,
+        requeued: None,
+        lineage: None,
+    };
     ReadTerms { progress: Some(progress), ..ReadTerms::default() }
 }
 
@@ -207,13 +213,38 @@ async fn seek_by_time_skips_earlier_messages_that_were_not_committed_yet() {
     assert_eq!((reading.answer.try_recv(), reading.inbox.take()), (Ok(Ok(())), vec![]));
 }
 
-/// G16: only the leader knows so far that its election was unclean.
+/// G24: no broker knows of the loss. A reader that waits for a future offset proves none.
+#[tokio::test]
+async fn reader_goes_back_to_where_its_log_diverges() {
+    let common = (EARLIER, Offset(0));
+    // In this log the epoch began after message 0, so message 1 was another one.
+    let forked = (EPOCH, Offset(2));
+    for (lineage, expected) in [
+        (None, &[2, 3, 4][..]),
+        (Some(Lineage::new(&[common], None)), &[2, 3, 4]),
+        (Some(Lineage::new(&[common, forked], None)), &[1, 2, 3, 4]),
+        (Some(Lineage::new(&[common], Some(Offset(4)))), &[4]),
+        (Some(Lineage::new(&[common], Some(Offset(3)))), &[2, 3, 4]),
+    ] {
+        let mut follower = Follower::new();
+        follower.append(EPOCH, &messages(3));
+        let mut terms = resuming(EARLIER, 4);
+        terms.progress.as_mut().unwrap().lineage = lineage;
+        let reading = follower.read(terms);
+        follower.grant();
+        assert_eq!(reading.inbox.take(), expected, "{lineage:?}");
+    }
+}
+
+/// G24: an older reader that is still at its start offset may be waiting for that offset. Only the
+/// leader knows so far that its election was unclean.
 #[tokio::test]
 async fn reader_goes_back_to_the_offsets_that_an_unclean_election_has_reused() {
     for (forced_epoch, expected) in [(Epoch(0), &[4][..]), (EPOCH, &[2, 3, 4])] {
         let mut follower = Follower::new();
         follower.append(EPOCH, &messages(3));
-        let reading = follower.read(resuming(EARLIER, 4));
+        let reading =
+            follower.read(ReadTerms { start: StreamPosition::Offset(4), ..resuming(EARLIER, 4) });
         follower.answer(Some(ReadGrant { forced_epoch, ..grant_at(follower.end()) }));
         assert_eq!(reading.inbox.take(), expected);
     }
@@ -246,15 +277,15 @@ async fn readers_are_closed_once_the_follower_may_not_serve_them() {
     assert_closed("new epoch", |it| set_state(it, LATER, 2, &[1, 2]));
     assert_closed("elected", |it| set_state(it, LATER, 1, &[1]));
     assert_closed("refused", |it| it.answer(None));
-    assert_closed("silent leader", |it| it.advance(2_500));
+    assert_closed("silent leader", |it| it.advance(2_000));
     assert_closed("late grant", |it| {
-        it.advance(2_000);
+        it.advance(1_500);
         it.grant();
         it.advance(1_000);
     });
     assert_closed("lagging", |it| {
         it.answer(Some(grant_at(it.end().plus(1))));
-        it.advance(2_500);
+        it.advance(2_000);
     });
     assert_closed("snapshot", |it| {
         it.receive(PeerFrame::SnapshotNeeded { queue: STREAM, epoch: EPOCH })

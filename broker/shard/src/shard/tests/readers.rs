@@ -32,8 +32,14 @@ impl Read {
     fn returning(self, held: std::ops::Range<u64>, requeued: Option<u64>) -> Read {
         let next = Offset(held.end);
         let requeued = requeued.map(Offset);
-        let progress =
-            ReadProgress { queue: STREAM, epoch: Epoch(1), next, is_active: true, requeued };
+        let progress = ReadProgress {
+            queue: STREAM,
+            epoch: Epoch(1),
+            next,
+            is_active: true,
+            requeued,
+            lineage: None,
+        };
         let claim = (!held.is_empty()).then(|| OffsetRange::new(Offset(held.start), next));
         Read { progress: Some(progress), claim, ..self }
     }
@@ -246,4 +252,24 @@ async fn gaps_stay_out_of_the_log_until_the_upgrade_is_final() {
     assert_eq!(stream.read(reader(2, 9)).await.take(), [1]);
     let stored = stream.log().machine().cursors().values().next().unwrap();
     assert_eq!((stored.offset, stored.acked.len()), (Offset(1), 0));
+}
+
+/// G24: the reader has acked five messages, of which this log has two.
+#[tokio::test]
+async fn cursor_does_not_follow_its_reader_past_reused_offsets() {
+    let mut stream = Served::stream(2, true).await;
+    let inbox = stream.read(reader(1, 9)).await;
+    stream.process(1, inbox.take(), &[]).await;
+    stream.fail_over().await;
+    stream.fill(4).await;
+    assert_eq!(stream.read(reader(1, 9).returning(5..5, None)).await.take(), [2, 3, 4, 5]);
+}
+
+#[tokio::test]
+async fn lost_cursor_starts_again_at_the_first_unacked_message_of_its_reader() {
+    for (requeued, expected) in [(None, &[2, 3][..]), (Some(1), &[1, 2, 3])] {
+        let mut stream = Served::stream(4, true).await;
+        stream.fail_over().await;
+        assert_eq!(stream.read(reader(1, 9).returning(2..4, requeued)).await.take(), expected);
+    }
 }

@@ -160,7 +160,8 @@ fn discarded_messages_are_not_settled_and_hold_back_the_cursor() {
 
     let mut fixture = Fixture::new(PUSH);
     let (queue, epoch, next) = (fixture.state.queue, Epoch(1), Offset(0));
-    let progress = Some(ReadProgress { queue, epoch, next, is_active: true, requeued: None });
+    let progress =
+        Some(ReadProgress { queue, epoch, next, is_active: true, requeued: None, lineage: None });
     fixture.state.set_read_terms(Some(Box::new(ReadTerms { progress, ..ReadTerms::default() })));
     fixture.deliver(run(0..5));
     fixture.state.take(2).unwrap();

@@ -17,6 +17,7 @@ fn progress(epoch: u64, next: u64) -> ReadProgress {
         next: Offset(next),
         is_active: true,
         requeued: None,
+        lineage: None,
     }
 }
 
@@ -47,4 +48,16 @@ fn untaken_messages_beyond_the_largest_claim_are_read_again() {
         fixture.deliver(run(offset..offset + 1));
     }
     assert_eq!(reattach(&mut fixture).next, Offset(first_unclaimed));
+}
+
+#[test]
+fn reader_of_a_topic_log_ends_instead_of_going_back() {
+    for has_resumed in [true, false] {
+        let mut fixture = reader();
+        reattach(&mut fixture);
+        let queue = bellwether_protocol::topic_log::id(1);
+        let progress = ReadProgress { queue, ..progress(2, 0) };
+        fixture.event(Event::ReaderAttached(ReaderAttached { progress, has_resumed }));
+        assert_eq!(fixture.state.ended().is_none(), has_resumed);
+    }
 }

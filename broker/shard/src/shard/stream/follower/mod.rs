@@ -6,8 +6,8 @@
 //! *Invariants:*
 //! - Readers see only the applied log, which is committed (guarantee G4).
 //! - A reader attaches only under a grant that was requested after it arrived.
-//! - No reader outlasts its session, so each meets the check for an unclean election in every new
-//!   epoch (G16).
+//! - No reader outlasts its session, so each meets the check for reused offsets in every new epoch
+//!   (G24).
 
 mod roster;
 mod session;

@@ -16,6 +16,10 @@ use crate::shard::stream::remote_readers::GRANT_DURATION;
 /// The time between two reports while the readers stay the same.
 const REPORT_INTERVAL: Duration = Duration::from_millis(500);
 
+/// The part of a grant that the follower uses. A deposed leader can still grant during its own
+/// lease of up to 500 ms, and G3's 3 s count from the election.
+const LEASE_DURATION: Duration = GRANT_DURATION.saturating_sub(Duration::from_millis(500));
+
 pub(super) struct Session {
     leader: BrokerLife,
     term: DeliveryTerm,
@@ -30,7 +34,7 @@ impl Session {
     pub fn new(leader: BrokerLife, epoch: Epoch, now: Instant) -> Session {
         let grants = Arc::new(LeaseGrants::none_at(now));
         let term = DeliveryTerm { epoch, lease: Lease::of_follower(Arc::clone(&grants)) };
-        let expires_at = now + GRANT_DURATION;
+        let expires_at = now + LEASE_DURATION;
         Session { leader, term, grants, expires_at, reported_at: now, in_flight: None }
     }
 
@@ -88,7 +92,7 @@ impl Session {
         let grant = self.in_flight?.1.filter(|grant| grant.high_watermark <= applied)?;
         self.in_flight = None;
         // The answer may have been under way for any time, so the grant counts from the report.
-        self.expires_at = self.reported_at + GRANT_DURATION;
+        self.expires_at = self.reported_at + LEASE_DURATION;
         self.grants.extend(self.expires_at);
         Some(grant)
     }
