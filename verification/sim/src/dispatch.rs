@@ -121,6 +121,11 @@ impl World {
                 self.checker.overtakes(incarnation, delivered, requeued);
             }
             Fact::Delivers { epoch, within, run, messages, redelivered } => {
+                if self.checker.is_follower(incarnation.broker, epoch) {
+                    let checked =
+                        self.checker.stream.check_follower_lease(epoch, self.schedule.now_us());
+                    checked.unwrap_or_else(|violation| self.checker.report(violation));
+                }
                 self.checker.delivers(incarnation, epoch, within, run, &messages, redelivered);
             }
             Fact::Stopped { why } if why == STORE_FAILED => {}

@@ -318,6 +318,7 @@ impl World {
         let before = self.ensemble.state().clone();
         let won = self.ensemble.apply(&cas);
         if let Some(version) = won {
+            self.checker.stream.elected(cas.state.epoch, self.schedule.now_us());
             self.count(&before, &cas.state);
             self.record_unclean_election(node, &cas);
             self.log_step(|| format!("ensemble: version {} is written, by b{}", version.0, cas.by));

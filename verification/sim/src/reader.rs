@@ -1,7 +1,7 @@
 //! A simulated reader of a stream. It resumes as the bundled client does, and checks that it sees no
 //! gap and no repeat.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use bellwether_protocol::client::Settlement;
 use bellwether_protocol::ids::{Epoch, Offset, OffsetRange};
@@ -24,7 +24,7 @@ pub struct Reader {
     /// The key of the current attachment. 0 if there is none.
     key: u64,
     attached: Option<Epoch>,
-    held: BTreeSet<Offset>,
+    held: BTreeMap<Offset, MessageId>,
     /// The unconfirmed settles by number, each with the offset that the cursor has reached once it
     /// is confirmed.
     settling: BTreeMap<u64, Offset>,
@@ -34,8 +34,6 @@ pub struct Reader {
     asked_at: (usize, Offset),
     any_replica: bool,
     next_number: u64,
-    /// The last message received.
-    last: Option<(Offset, MessageId)>,
 }
 
 impl Reader {
@@ -72,28 +70,28 @@ impl Reader {
         if leaves {
             self.lost();
             if quiet || random.chance(50) {
-                (self.terms.progress, self.last) = (None, None);
+                self.terms.progress = None;
                 self.held.clear();
             }
             return Some(Request::Detach { consumer });
         }
         let some: Vec<_> =
-            self.held.iter().copied().filter(|_| quiet || random.chance(60)).collect();
+            self.held.keys().copied().filter(|_| quiet || random.chance(60)).collect();
         let settlement = match random.between(0, 299) {
             0 if !quiet => Settlement::Return,
             1..20 => Settlement::Reject,
             _ => Settlement::Ack,
         };
         for offset in &some {
-            self.held.remove(offset);
+            let id = self.held.remove(offset).expect("the offset is held");
             match &self.terms.cursor {
                 _ if settlement == Settlement::Return => self.terms.on_requeued(*offset),
-                Some(cursor) => stream.finishes(cursor, *offset),
+                Some(cursor) => stream.finishes(cursor, *offset, id),
                 None => {}
             }
         }
         let progress = self.terms.progress.filter(|_| !some.is_empty())?;
-        let unfinished = self.held.first().copied().into_iter().chain(progress.requeued);
+        let unfinished = self.held.keys().next().copied().into_iter().chain(progress.requeued);
         self.next_number += 1;
         let (number, ranges) = (self.next_number, ranges_of(some));
         self.settling.insert(number, unfinished.fold(progress.next, Offset::min));
@@ -123,7 +121,7 @@ impl Reader {
             };
         }
         stream.attaches(self.key, &self.terms);
-        let (terms, claim) = (Box::new(self.terms.clone()), ranges_of(self.held.iter().copied()));
+        let (terms, claim) = (Box::new(self.terms.clone()), ranges_of(self.held.keys().copied()));
         Request::Read { consumer: self.key, prefetch: self.prefetch, terms, claim }
     }
 
@@ -145,13 +143,12 @@ impl Reader {
                 }
                 (self.attached, self.terms.progress) =
                     (Some(attached.progress.epoch), Some(attached.progress));
-                self.held.retain(|_| attached.has_resumed);
+                self.held.retain(|_, _| attached.has_resumed);
             }
             Reply::Deliver { consumer, messages, .. } if consumer == self.key => {
                 for (offset, id) in messages {
                     self.advance(OffsetRange::new(offset, offset.plus(1)), stream)?;
-                    self.held.insert(offset);
-                    self.last = Some((offset, id));
+                    self.held.insert(offset, id);
                 }
                 require("G6", self.held.len() <= self.prefetch as usize, || {
                     format!("a reader holds {:?} with a prefetch of {}", self.held, self.prefetch)
@@ -225,18 +222,22 @@ impl Reader {
         // Retention may have removed more since the broker answered.
         let is_at = |wanted: Offset| (wanted..=wanted.max(stream.first)).contains(&next);
         let is_right = match (self.terms.progress, self.terms.start) {
-            // The broker cannot know that nothing was lost, so the reader starts again, with no gap.
-            (Some(was), _)
-                if stream.is_current(was.epoch) && was.epoch < stream.tainted && !has_resumed =>
-            {
-                next <= was.next.max(stream.first)
+            (Some(was), _) if stream.is_current(was.epoch) && was.epoch >= stream.tainted => {
+                has_resumed && next == was.next
             }
-            (Some(was), _) if stream.is_current(was.epoch) => has_resumed && next == was.next,
-            // After an unclean election, it must not continue behind a message that was replaced.
-            (Some(_), _) => self.last.is_none_or(|(offset, id)| {
-                let is_kept = stream.message(offset).is_some_and(|(kept, _)| kept == id);
-                is_kept || next <= offset.max(stream.first)
-            }),
+            (Some(was), _) => {
+                let target = stream.rewind_target(&was);
+                // It has passed no message if it still waits for the offset that it asked for.
+                let is_waiting = self.terms.start == StreamPosition::Offset(was.next.0)
+                    && was.lineage.and_then(|lineage| lineage.awaited()) == Some(was.next);
+                let is_right = match has_resumed {
+                    true => next == was.next && (is_at(target) || is_waiting),
+                    false => next <= was.next && is_at(target),
+                };
+                return require("G24", is_right, || {
+                    format!("a reader is put at {next} instead of {target}: {:?}", self.terms)
+                });
+            }
             (None, StreamPosition::First) => is_at(Offset(0)),
             (None, StreamPosition::Offset(offset)) => is_at(Offset(offset)),
             (None, StreamPosition::Time(time_ms)) => {

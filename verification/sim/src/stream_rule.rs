@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use bellwether_log::{Batch, Cursor, Record};
 use bellwether_protocol::ids::{Epoch, Offset, OffsetRange};
 use bellwether_protocol::names::CursorName;
-use bellwether_protocol::stream::ReadTerms;
+use bellwether_protocol::stream::{ReadProgress, ReadTerms};
 use bellwether_queue::ClockOffsets;
 
 use crate::checker::Violation;
@@ -22,6 +22,12 @@ pub(crate) fn require(
 ) -> Result<(), Violation> {
     if holds { Ok(()) } else { Err(Violation { guarantee, what: what() }) }
 }
+
+/// How long after an election the old leader's followers may serve readers (G3).
+const FOLLOWER_READS_US_MAX: u64 = 3_000_000;
+
+/// A committed message, its time, and the epoch that stored it.
+type Stored = (MessageId, u64, Epoch);
 
 /// A committed batch of messages that retention has not removed.
 struct Retained {
@@ -39,10 +45,14 @@ pub struct StreamRule {
     pub used: BTreeSet<Feature>,
     max_bytes: Option<u64>,
     max_age_ms: Option<u64>,
-    /// Each committed message and its time, by stream offset.
-    messages: Vec<(MessageId, u64)>,
+    /// Each committed message, by stream offset.
+    messages: Vec<Stored>,
     /// The same before each unclean election, with the epoch of that election.
-    replaced: Vec<(Vec<(MessageId, u64)>, Epoch)>,
+    replaced: Vec<(Vec<Stored>, Epoch)>,
+    /// The epochs of the committed records.
+    epochs: BTreeSet<Epoch>,
+    /// When the coordinator stored each epoch's election.
+    elected_at_us: BTreeMap<Epoch, u64>,
     retained: VecDeque<Retained>,
     retained_bytes: u64,
     /// The stream offset of the oldest retained message.
@@ -57,8 +67,8 @@ pub struct StreamRule {
     /// Each of their earlier versions, with the epoch that replaced it.
     earlier_clocks: Vec<(ClockOffsets, Epoch)>,
     cursors: BTreeMap<CursorName, Cursor>,
-    /// The offsets that the readers of each cursor have acked or rejected.
-    finished: BTreeSet<(CursorName, Offset)>,
+    /// The messages that the readers of each cursor have acked or rejected at each offset.
+    finished: BTreeMap<(CursorName, Offset), BTreeSet<MessageId>>,
     /// The cursor and the reader behind each attachment that has a cursor.
     attachments: BTreeMap<u64, (CursorName, u64)>,
     /// The epoch of the last unclean election. What earlier leaders said no longer holds.
@@ -90,7 +100,7 @@ impl StreamRule {
     /// The message at a stream offset, with its time.
     #[must_use]
     pub fn message(&self, offset: Offset) -> Option<(MessageId, u64)> {
-        self.messages.get(offset.0 as usize).copied()
+        self.messages.get(offset.0 as usize).map(|(id, time_ms, _)| (*id, *time_ms))
     }
 
     /// The timestamp of a log time, unless a leader may have corrected it already.
@@ -118,7 +128,7 @@ impl StreamRule {
         let earlier = self.earlier_clocks[version.min(known)..].iter().map(|(clock, _)| clock);
         earlier.chain([&self.clock]).map(move |clock| {
             let log_ms = clock.log_time_ms(unix_ms);
-            Offset(self.messages.partition_point(|(_, at_ms)| *at_ms < log_ms) as u64)
+            Offset(self.messages.partition_point(|(_, at_ms, _)| *at_ms < log_ms) as u64)
         })
     }
 
@@ -138,25 +148,31 @@ impl StreamRule {
         self.attachments.extend(terms.cursor.clone().map(|name| (consumer, (name, terms.reader))));
     }
 
-    pub fn finishes(&mut self, cursor: &CursorName, offset: Offset) {
-        self.finished.insert((cursor.clone(), offset));
+    pub fn finishes(&mut self, cursor: &CursorName, offset: Offset, id: MessageId) {
+        self.finished.entry((cursor.clone(), offset)).or_default().insert(id);
     }
 
     /// The first retained message in `range` that no reader of the cursor has acked or rejected.
     fn first_unfinished(&self, cursor: &CursorName, range: OffsetRange) -> Option<Offset> {
         let mut retained = (range.first.max(self.first).0..range.end.0).map(Offset);
-        retained.find(|offset| !self.finished.contains(&(cursor.clone(), *offset)))
+        retained.find(|offset| {
+            // The ack of a lost message does not count for the one that reuses its offset (G24).
+            let acked = self.finished.get(&(cursor.clone(), *offset));
+            acked.zip(self.message(*offset)).is_none_or(|(acked, (id, _))| !acked.contains(&id))
+        })
     }
 
     /// Whether readers of the cursor have acked or rejected all of `range`.
     #[must_use]
     pub fn has_finished(&self, cursor: &CursorName, range: OffsetRange) -> bool {
-        (range.first.0..range.end.0).all(|at| self.finished.contains(&(cursor.clone(), Offset(at))))
+        (range.first.0..range.end.0)
+            .all(|at| self.finished.contains_key(&(cursor.clone(), Offset(at))))
     }
 
     /// Starts over after an unclean election. The surviving records are committed again.
     pub fn forget_log(&mut self, forced: Epoch) {
         self.replaced.push((std::mem::take(&mut self.messages), forced));
+        self.epochs.clear();
         self.retained.clear();
         self.cursors.clear();
         self.earlier_clocks.push((std::mem::take(&mut self.clock), forced));
@@ -169,12 +185,15 @@ impl StreamRule {
     /// # Errors
     /// The record violates a guarantee.
     pub fn committed(&mut self, batch: &Batch, record: &Record) -> Result<(), Violation> {
+        self.epochs.insert(batch.epoch());
         match record {
             Record::Enqueue(enqueue) if self.is_used => {
                 let (time_ms, bytes) = (enqueue.time_ms, batch.bytes().len() as u64);
                 let trimmed = self.trimmed_at.take().filter(|(epoch, _)| *epoch == batch.epoch());
-                let last_ms = self.messages.last().map_or(0, |(_, at_ms)| *at_ms);
-                self.messages.extend(ids_in(&enqueue.messages).into_iter().map(|id| (id, time_ms)));
+                let last_ms = self.messages.last().map_or(0, |(_, at_ms, _)| *at_ms);
+                self.messages.extend(
+                    ids_in(&enqueue.messages).into_iter().map(|id| (id, time_ms, batch.epoch())),
+                );
                 let (log_end, stream_end) = (batch.end(), self.end());
                 self.retained.push_back(Retained { log_end, stream_end, bytes, time_ms });
                 self.retained_bytes += bytes;
@@ -279,14 +298,49 @@ impl StreamRule {
         require("G17", !self.attachments.contains_key(&consumer), || {
             "a follower serves a reader with a cursor".to_owned()
         })?;
-        let replaced = self.replaced.iter().find(|(_, forced)| epoch < *forced);
-        let log = replaced.map_or(&self.messages, |(log, _)| log);
+        let log = self.log_of(epoch);
         messages.iter().try_for_each(|(offset, id)| {
-            let committed = log.get(offset.0 as usize).map(|(id, _)| id);
+            let committed = log.get(offset.0 as usize).map(|(id, ..)| id);
             require("G4", committed == Some(id), || {
                 format!("a follower delivers {id:?} at {offset}, where {committed:?} is committed")
             })
         })
+    }
+
+    /// Records that the coordinator holds a state of `epoch`.
+    pub fn elected(&mut self, epoch: Epoch, now_us: u64) {
+        self.elected_at_us.entry(epoch).or_insert(now_us);
+    }
+
+    /// Checks the time at which a follower of the leader of `epoch` delivers.
+    ///
+    /// # Errors
+    /// The next election was more than 3 s ago.
+    pub fn check_follower_lease(&self, epoch: Epoch, now_us: u64) -> Result<(), Violation> {
+        let election = self.elected_at_us.range(epoch.next()..).next();
+        let late_us = election.map_or(0, |(_, at_us)| now_us - at_us);
+        require("G3", late_us <= FOLLOWER_READS_US_MAX, || {
+            format!("a follower delivers in epoch {epoch}, {late_us} µs after the next election")
+        })
+    }
+
+    /// Where a reader must continue after a loss: at the first message that differs from the log
+    /// that it has read. If it knows no epoch of the current log, it starts over.
+    #[must_use]
+    pub fn rewind_target(&self, was: &ReadProgress) -> Offset {
+        let mut known = was.lineage.iter().flat_map(|lineage| lineage.epochs());
+        if !known.any(|(epoch, _)| self.epochs.contains(epoch)) {
+            return Offset(0);
+        }
+        let read = self.log_of(was.epoch).iter().take_while(|(.., epoch)| *epoch <= was.epoch);
+        let shared = read.zip(&self.messages).take_while(|(old, new)| old == new).count();
+        was.next.min(Offset(shared as u64))
+    }
+
+    /// The committed messages of the log that `epoch` belongs to.
+    fn log_of(&self, epoch: Epoch) -> &[Stored] {
+        let replaced = self.replaced.iter().find(|(_, forced)| epoch < *forced);
+        replaced.map_or(&self.messages, |(log, _)| log)
     }
 
     /// How many unclean elections there have been, and the stream's end since the last one.
