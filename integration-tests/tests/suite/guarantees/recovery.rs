@@ -57,6 +57,17 @@ impl Scenario {
         self.wait_for_verdict("no leader").await;
     }
 
+    async fn wait_for_lowered_min_isr(&self, is_lowered: bool) {
+        let shown = eventually("the status to show the state of min-isr", TIMEOUT, async || {
+            let status = self.run_cli_json(&["cluster", "status"]).await.json();
+            let warns = status["attention"].to_string().contains("lowered min-isr");
+            ensure!(status["queues_with_lowered_min_isr"] == u64::from(is_lowered), "{status:#}");
+            ensure!(warns == is_lowered, "{status:#}");
+            Ok(())
+        });
+        shown.await.unwrap();
+    }
+
     async fn assert_recovered_with_first_300(&mut self) {
         self.cluster.start_brokers().await.unwrap();
         self.cluster.whole(&["orders"]).await.unwrap();
@@ -135,6 +146,10 @@ async fn recover_previews_the_exact_loss_and_requires_confirmation() {
     let again = scenario.run_cli_json(&["recover", "orders", "--force", "--yes"]).await;
     assert_eq!(again.code, Some(1));
     assert!(again.stderr.contains("nothing to recover"), "{}", again.stderr);
+    scenario.wait_for_lowered_min_isr(true).await;
+    scenario.cluster.broker(others[0]).start().unwrap();
+    scenario.cluster.broker(others[0]).ready().await.unwrap();
+    scenario.wait_for_lowered_min_isr(false).await;
     scenario.assert_recovered_with_first_300().await;
 }
 

@@ -9,6 +9,7 @@ use bellwether_client::{
     StreamPosition,
 };
 use bellwether_integration_tests::binary::bellwether;
+use bellwether_integration_tests::damage::files::copy_directory;
 use bellwether_integration_tests::eventually::eventually;
 use bellwether_integration_tests::unclean_stream::{self, read_at};
 
@@ -65,6 +66,38 @@ async fn follower_serves_a_counted_reader_until_its_replica_moves_away() {
 async fn readers_on_every_replica_notice_an_unclean_election() {
     let mut scenario = Scenario::start().await;
     assert_eq!(unclean_stream::run(&mut scenario.cluster).await.unwrap(), [""; 0]);
+}
+
+/// G24: the only replica cannot know of its loss, so no election is marked as unclean.
+#[tokio::test(flavor = "multi_thread")]
+async fn readers_go_back_when_the_only_disk_of_a_stream_reverts() {
+    let mut scenario = start(StreamOptions::default().replicas(1)).await;
+    let leader = scenario.cluster.leader_of(STREAM).await.unwrap();
+    publish(&scenario, 0..10).await;
+    let backup = scenario.cluster.folder().join("backup");
+    scenario.cluster.broker(leader).kill().unwrap();
+    copy_directory(scenario.cluster.broker(leader).data(), &backup).unwrap();
+    scenario.cluster.start_brokers().await.unwrap();
+
+    publish(&scenario, 10..30).await;
+    let plain = from(&scenario, StreamPosition::First).start().await.unwrap();
+    let mut waiting = from(&scenario, StreamPosition::Offset(35)).start().await.unwrap();
+    let mut readers = [plain, cursor(&scenario).await];
+    for reader in &mut readers {
+        for message in expect(reader, 0..30).await {
+            reader.ack(&message);
+        }
+        reader.flush().await.unwrap();
+    }
+
+    scenario.cluster.broker(leader).kill().unwrap();
+    copy_directory(&backup, scenario.cluster.broker(leader).data()).unwrap();
+    scenario.cluster.start_brokers().await.unwrap();
+    publish(&scenario, 10..40).await;
+    for reader in &mut readers {
+        expect(reader, 10..40).await;
+    }
+    expect(&mut waiting, 35..40).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
