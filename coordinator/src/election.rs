@@ -38,6 +38,17 @@ pub fn elected(
     Ok(QueueState { isr, ..next_epoch(state, me) })
 }
 
+/// `state` with a complete replica in the ISR (G25), in place of any earlier member on its broker.
+#[must_use]
+pub fn with_complete_member(state: &QueueState, member: Member) -> QueueState {
+    let mut isr = state.isr.clone();
+    isr.retain(|other| other.broker != member.broker);
+    isr.push(member);
+    let order = |member: &Member| state.replicas.iter().position(|it| *it == member.broker);
+    isr.sort_by_key(|member| order(member).unwrap_or(usize::MAX));
+    QueueState { isr, ..state.clone() }
+}
+
 /// The ISR of `state` without `dead` members, but never below `min_isr`.
 // Keeping a dead member costs nothing, because nothing commits below min_isr anyway. Dropping it
 // would let one more lost disk destroy the queue and its confirmed messages.

@@ -11,6 +11,7 @@ pub mod placement;
 pub mod reassignment;
 pub mod rebuild;
 pub mod records;
+pub mod recovery;
 mod session;
 pub mod state_loss;
 pub mod stuck;

@@ -3,15 +3,17 @@
 
 #[cfg(test)]
 mod compatibility;
+mod forced_epoch;
 mod history;
 mod json;
 mod parameters;
 mod placement;
+mod shutdown;
 mod survivor;
 mod unknown_fields;
 
 pub use history::{
-    Cleared, Committed, ELECTIONS_MAX, Election, LeaderHistory, Resignation, Trigger,
+    Cleared, Committed, ELECTIONS_MAX, Election, LeaderHistory, LogPoint, Resignation, Trigger,
     UncleanElection, WHY_CHARS_MAX, truncate_reason,
 };
 pub use json::{LimitsJson, OverflowJson, RecordError, arguments_from_json, arguments_to_json};
@@ -19,6 +21,7 @@ pub use parameters::{
     LinkTerms, ParametersRecord, ShovelProgress, StoredParameter, has_masked_password,
 };
 pub use placement::{OperatorPlacement, REPLICAS_MAX};
+pub use shutdown::Shutdown;
 pub use survivor::SoleSurvivor;
 pub use unknown_fields::{UnknownEntryFields, UnknownStateFields};
 

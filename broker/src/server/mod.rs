@@ -39,7 +39,7 @@ use bellwether_shard::shard::Shards;
 use bellwether_shard::telemetry::traces::ExportError;
 use initialize::Hooks;
 use process::Process;
-use shutdown::{drain, save_copy, shut_down};
+use shutdown::{drain, record_final_offsets, save_copy, shut_down};
 use standalone::{Coordination, StandaloneError};
 use storage::Storage;
 use tokio_util::sync::CancellationToken;
@@ -140,6 +140,9 @@ async fn serve(
         tokio::join!(drain(&cluster.shards, timeout), frontends.links.close(timeout));
     }
     frontends.sessions.close_connections().await;
+    if session_end.is_none() {
+        record_final_offsets(&cluster.shards).await;
+    }
     let last_incarnation = cluster.incarnations.borrow().clone();
     process.stop.cancel();
     shut_down(last_incarnation, frontends.serving, &process.tracker, journal_thread).await;

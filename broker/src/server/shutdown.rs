@@ -46,6 +46,35 @@ pub(super) async fn drain(shards: &Shards, timeout: Duration) {
     }
 }
 
+/// Lets the queues that found no successor record their final offsets, so that any complete replica
+/// may lead them next (G25). They confirm nothing afterwards.
+pub(super) async fn record_final_offsets(shards: &Shards) {
+    let mut fewest = usize::MAX;
+    let mut progress_at = Instant::now();
+    loop {
+        let mut left = 0;
+        for shard in shards.all() {
+            let (reply, answer) = oneshot::channel();
+            shard.send(ShardInput::ShutDown { reply }).await;
+            left += answer.await.unwrap_or(0);
+        }
+        if left == 0 {
+            return;
+        }
+        if left < fewest {
+            fewest = left;
+            progress_at = Instant::now();
+        } else if progress_at.elapsed() >= SHUTDOWN_STEP_TIMEOUT {
+            warn!(
+                queues = left,
+                "the coordinator did not record all final offsets: those queues restart as after a crash"
+            );
+            return;
+        }
+        tokio::time::sleep(DRAIN_POLL_INTERVAL).await;
+    }
+}
+
 /// Saves the broker's last writes to the coordinator.
 pub(super) async fn save_copy(copy: &MetadataCopy) {
     let saved = tokio::time::timeout(SHUTDOWN_STEP_TIMEOUT, copy.save()).await;

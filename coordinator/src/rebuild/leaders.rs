@@ -11,6 +11,7 @@ use bellwether_protocol::ids::{BrokerId, BrokerLife, Epoch, Incarnation, Member,
 use super::replica::{LogPosition, Replica};
 use crate::election::resigned;
 use crate::records::{QueueState, UncleanElection};
+use crate::recovery::{Answer, Evidence, Loss, ReportedLog, judge};
 
 /// Why a queue may lose confirmed messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -71,6 +72,8 @@ pub(super) fn choose(
     let last_epoch = replicas.iter().map(|replica| Epoch(replica.position().0)).max();
     state.epoch = copied.epoch.max(last_epoch.unwrap_or_default()).next();
     state.given_up.clear();
+    // The copy may be older than the logs, so its final offset bounds nothing (G25).
+    state.history.shutdown = None;
     state.isr = match (winners.is_empty(), replicas.is_empty()) {
         (false, _) => winners.iter().map(|replica| replica.member).collect(),
         // An empty leader would overwrite the corrupt logs, so the queue waits for an operator.
@@ -81,9 +84,21 @@ pub(super) fn choose(
     state.isr.sort_by_key(|member| order(member).unwrap_or(usize::MAX));
 
     let position = best.map(Replica::position).unwrap_or_default();
-    let risk = logs.risk(best, present).or(is_contested.then_some(Risk::Contested));
-    if risk.is_some() && (!winners.is_empty() || replicas.is_empty()) {
-        state.history.unclean_election = Some(taint(&state, Offset(position.1), now_ms));
+    let loss = logs.loss(best, state.isr[0]);
+    let risk = logs.risk(best, present, loss).or(is_contested.then_some(Risk::Contested));
+    let has_leader = !winners.is_empty() || replicas.is_empty();
+    if has_leader && (risk.is_some() || loss.is_short()) {
+        state.history.record_forced_epoch(UncleanElection {
+            epoch: state.epoch.next(),
+            by: BrokerLife { broker: state.isr[0].broker, incarnation: Incarnation(0) },
+            at_ms: now_ms,
+            end: Offset(position.1),
+            lost: loss.messages(),
+            maybe_more_lost: risk.is_some(),
+            cleared: None,
+        });
+        // The new ISR would otherwise be short, and wait for an operator again (G21).
+        state.history.committed = None;
     }
     // Truncation relies on each epoch having one leader, and on no committed record being dropped.
     let cannot_truncate = |loser: &Replica<'_>| {
@@ -129,7 +144,26 @@ impl<'a> Logs<'a> {
         isr.iter().all(|member| self.is_usable(member)) && *isr != [lone.member]
     }
 
-    fn risk(&self, best: Option<&Replica<'_>>, present: &[Member]) -> Option<Risk> {
+    /// What is lost if `member` leads with the log `best`, or with an empty one. The other logs
+    /// prove nothing, because a report does not say how much of them is committed.
+    fn loss(&self, best: Option<&Replica<'_>>, member: Member) -> Loss {
+        let point = |(epoch, end): LogPosition| (Epoch(epoch), Offset(end));
+        let (last, rank) = best.map(|best| (best.position(), best.rank())).unwrap_or_default();
+        let log = ReportedLog::new(member, point(last), point(rank));
+        let history = &self.copied.history;
+        // A rebuild by release 0.1.4 kept the offset whose loss it had accepted.
+        let tainted_in = history.taint().map(|taint| taint.epoch);
+        let verdict = judge(&Evidence {
+            isr: &self.copied.isr,
+            committed: history.committed.filter(|it| it.term.map(|term| term.0) >= tainted_in),
+            shutdown: None,
+            forced_epoch: history.forced_epoch(),
+            answers: vec![(member.broker, Answer::Log(log))],
+        });
+        verdict.of(member).map_or(Loss::Unknown, |candidate| candidate.loss)
+    }
+
+    fn risk(&self, best: Option<&Replica<'_>>, present: &[Member], loss: Loss) -> Option<Risk> {
         // An in-sync replica without a log shows that nothing was confirmed, or has lost its log.
         let has_records = best.is_some_and(|best| best.rank().1 > 0);
         let has_no_log = |member: &Member| self.all.iter().all(|it| it.member != *member);
@@ -142,7 +176,8 @@ impl<'a> Logs<'a> {
         if best.is_some_and(|best| self.drops_a_fork(best)) {
             return Some(Risk::Forked);
         }
-        self.is_shortened(best).then_some(Risk::Shortened)
+        let is_shortened = matches!(loss, Loss::AtLeast { .. }) || self.is_behind_corrupt_log(best);
+        is_shortened.then_some(Risk::Shortened)
     }
 
     /// Whether `best` lacks records that may have been confirmed under another tree: in one of its
@@ -159,13 +194,7 @@ impl<'a> Logs<'a> {
     }
 
     /// Two intact ISR members cannot both have lost synced data (G1), but a single one can.
-    fn is_shortened(&self, best: Option<&Replica<'_>>) -> bool {
-        let history = &self.copied.history;
-        let forced_epoch = history.unclean_election.as_ref().map(|unclean| unclean.epoch);
-        let committed = history.committed.filter(|it| it.term.map(|term| term.0) >= forced_epoch);
-        if committed.is_some_and(|it| it.end.0 > best.map_or(0, |best| best.log.end)) {
-            return true;
-        }
+    fn is_behind_corrupt_log(&self, best: Option<&Replica<'_>>) -> bool {
         let intact = self.copied.isr.iter().filter(|member| self.is_usable(member)).count();
         let mut corrupt = self.all.iter().filter(|replica| replica.log.is_corrupt);
         intact < 2 && best.is_some_and(|best| corrupt.any(|it| it.rank() > best.rank()))
@@ -178,10 +207,4 @@ fn empty_replicas(replicas: &mut Vec<BrokerId>, present: &[Member]) -> Vec<Membe
         *replicas = present.iter().take(replicas.len().max(1)).map(|it| it.broker).collect();
     }
     present.iter().filter(|member| replicas.contains(&member.broker)).copied().collect()
-}
-
-fn taint(state: &QueueState, end: Offset, at_ms: u64) -> UncleanElection {
-    let by = BrokerLife { broker: state.isr[0].broker, incarnation: Incarnation(0) };
-    let epoch = state.epoch.next();
-    UncleanElection { epoch, by, at_ms, end, lost: 0, maybe_more_lost: true, cleared: None }
 }

@@ -128,6 +128,22 @@ fn format_12_documents_round_trip() {
     }
 }
 
+/// An orderly shutdown, and a forced epoch without a loss.
+const FORMAT_13: &str = include_str!("../../fixtures/tree-format-13.json");
+
+#[test]
+fn format_13_documents_round_trip() {
+    let documents = documents(FORMAT_13);
+    assert_eq!((documents.len(), format_of(FEATURE_LEVEL_RECOVERY_EVIDENCE)), (1, 13));
+    let (kind, document) = &documents[0];
+    let again = round_trip(kind, document.to_string().as_bytes());
+    assert_eq!(serde_json::from_slice::<Value>(&again).unwrap(), *document);
+
+    let state = QueueState::parse(&again).unwrap();
+    assert!(state.shutdown().is_some());
+    assert_eq!((state.history.forced_epoch(), state.history.taint()), (Epoch(5), None));
+}
+
 /// Imported users and policies, and added virtual hosts.
 const FORMAT_8_ACCOUNTS: &str = include_str!("../../fixtures/tree-format-8-accounts.json");
 

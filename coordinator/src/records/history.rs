@@ -1,11 +1,13 @@
 //! The leadership history in a queue's state: recent elections, the last resignation, the last
-//! recorded committed offset, any unclean leader election, and the elections of sole survivors. The
-//! elections and the resignation are for operators; the protocol acts on the rest.
+//! recorded committed offset, any unclean leader election, the elections of sole survivors, and an
+//! orderly shutdown. The elections and the resignation are for operators; the protocol acts on the
+//! rest.
 
 use bellwether_protocol::ids::{BrokerLife, Epoch, Offset};
 use serde::{Deserialize, Serialize};
 
 use super::UnknownFields;
+use super::shutdown::{Shutdown, ShutdownJson};
 use super::survivor::{SoleSurvivor, SoleSurvivorJson};
 use super::unknown_fields::UnknownStateFields;
 use crate::paths;
@@ -15,6 +17,9 @@ use crate::paths;
 pub const ELECTIONS_MAX: usize = 8;
 /// Maximum characters of a stored reason: enough for a sentence, while keeping the state small.
 pub const WHY_CHARS_MAX: usize = 240;
+
+/// A place in a log: a record's epoch, and the offset after that record. Later places are greater.
+pub type LogPoint = (Epoch, Offset);
 
 /// A queue's leadership history. Documents of older versions lack all of these fields.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -27,6 +32,11 @@ pub struct LeaderHistory {
     pub unclean_election: Option<UncleanElection>,
     /// Oldest first.
     pub sole_survivors: Vec<SoleSurvivor>,
+    /// The last epoch that was won with an unverified log. If several disks have lost data, that
+    /// leader lacked confirmed messages, which an older log may still hold (G23).
+    pub unverified_epoch: Option<Epoch>,
+    /// Read it with [`super::QueueState::shutdown`], because it may be outdated.
+    pub shutdown: Option<Shutdown>,
     /// Unknown fields that a newer version wrote inside the state's entries.
     pub entry_fields: Option<Box<UnknownStateFields>>,
 }
@@ -126,6 +136,9 @@ pub struct Committed {
     /// The recording leader's epoch and its first offset. A replica whose last epoch is older may
     /// hold uncommitted messages from that offset on. `None` if written by an older version.
     pub term: Option<(Epoch, Offset)>,
+    /// From here up to `end`, the log holds only records whose loss is no loss (G22). `None` if
+    /// written by a version before 0.1.5.
+    pub content: Option<LogPoint>,
 }
 
 /// An unclean leader election: an operator forced a leader that may lack confirmed messages, or a
@@ -155,10 +168,11 @@ pub struct Cleared {
 }
 
 impl LeaderHistory {
-    /// Adds an election and clears the pending resignation.
+    /// Adds an election and clears the pending resignation and the record of a shutdown.
     #[must_use]
     pub fn with_election(mut self, election: Election) -> LeaderHistory {
         self.resignation = None;
+        self.shutdown = None;
         self.push(election);
         self
     }
@@ -243,6 +257,8 @@ pub(super) struct CommittedJson {
     epoch: Option<u64>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     epoch_start: Option<u64>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    content: Option<(u64, u64)>,
     #[serde(flatten)]
     unknown: UnknownFields,
 }
@@ -282,6 +298,10 @@ pub(super) struct PastJson {
     tainted: Option<TaintJson>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     sole_survivors: Vec<SoleSurvivorJson>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    shutdown: Option<ShutdownJson>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    unverified_epoch: Option<u64>,
 }
 
 impl From<&LeaderHistory> for PastJson {
@@ -312,6 +332,7 @@ impl From<&LeaderHistory> for PastJson {
                 at_ms: committed.at_ms,
                 epoch: committed.term.map(|(epoch, _)| epoch.0),
                 epoch_start: committed.term.map(|(_, start)| start.0),
+                content: committed.content.map(|(epoch, end)| (epoch.0, end.0)),
                 unknown: later.committed.get(&committed),
             }),
             tainted: past.unclean_election.as_ref().map(|taint| TaintJson {
@@ -329,6 +350,8 @@ impl From<&LeaderHistory> for PastJson {
                 unknown: later.taint(taint),
             }),
             sole_survivors: past.sole_survivors.iter().map(SoleSurvivorJson::from).collect(),
+            shutdown: past.shutdown.as_ref().map(ShutdownJson::from),
+            unverified_epoch: past.unverified_epoch.map(|epoch| epoch.0),
         }
     }
 }
@@ -353,10 +376,15 @@ impl PastJson {
         }
         let mut noted = None;
         if let Some(json) = self.committed {
-            let CommittedJson { end, enqueued, settled, at_ms, epoch, epoch_start, unknown } = json;
-            let term = epoch.map(Epoch).zip(epoch_start.map(Offset));
-            let committed = Committed { end: Offset(end), enqueued, settled, at_ms, term };
-            entry_fields.committed.insert(committed, unknown);
+            let committed = Committed {
+                end: Offset(json.end),
+                enqueued: json.enqueued,
+                settled: json.settled,
+                at_ms: json.at_ms,
+                term: json.epoch.map(Epoch).zip(json.epoch_start.map(Offset)),
+                content: json.content.map(|(epoch, end)| (Epoch(epoch), Offset(end))),
+            };
+            entry_fields.committed.insert(committed, json.unknown);
             noted = Some(committed);
         }
         let mut tainted = None;
@@ -378,6 +406,8 @@ impl PastJson {
             committed: noted,
             unclean_election: tainted,
             sole_survivors,
+            shutdown: self.shutdown.map(Shutdown::from),
+            unverified_epoch: self.unverified_epoch.map(Epoch),
             entry_fields,
         })
     }

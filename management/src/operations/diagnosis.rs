@@ -2,8 +2,10 @@
 //! operator. Does no I/O.
 
 use bellwether_client::{BrokerId, CopyRole, CopyStatus, Drain, Member};
+use bellwether_coordinator::recovery::{Candidate, Wait};
 
 use super::facts::{Facts, ReplicaReport};
+use super::recovery::{salvage_brokers, successor, verdict};
 pub use super::text::{brokers, time};
 use super::text::{grouped, quote_for_shell};
 
@@ -70,7 +72,7 @@ pub struct Explanation {
 pub fn explain(facts: &Facts) -> Explanation {
     let mut explanation = match (facts.condition.fresh, facts.leader()) {
         (false, _) => unreachable_coordinator(facts),
-        (true, _) if !facts.salvage_brokers().is_empty() => without_whole_replica(facts),
+        (true, _) if !salvage_brokers(facts).is_empty() => without_whole_replica(facts),
         (true, None) => without_leader(facts),
         (true, Some(leader)) => with_leader(facts, leader),
     };
@@ -318,7 +320,7 @@ fn fully_replicated(facts: &Facts, leader: BrokerId, missing: Vec<String>) -> Ex
 /// A replica is damaged, and no live in-sync replica can replace it.
 fn without_whole_replica(facts: &Facts) -> Explanation {
     let name = &facts.condition.queue.name;
-    let damaged = brokers(&facts.salvage_brokers());
+    let damaged = brokers(&salvage_brokers(facts));
     let sentence = match facts.leader() {
         Some(_) => format!(
             "Queue {name} delivers only up to its unreadable messages: the log on {damaged} is \
@@ -355,13 +357,46 @@ fn without_leader(facts: &Facts) -> Explanation {
             format!("Broker {} resigned as leader: {}.", resigned.by.broker, resigned.why),
         );
     }
-    if let Some(survivor) = facts.sole_survivor() {
-        return awaiting_verification(facts, survivor.member.broker, missing);
+    let verdict = verdict(facts);
+    if let Some(successor) = successor(facts, &verdict) {
+        return electing(facts, successor, missing);
     }
-    if let Some(eligible) = condition.isr.iter().find(|member| facts.usable(**member).is_some()) {
-        return electing(facts, eligible.broker, missing);
+    let is_usable = |it: &&Candidate| facts.in_sync(it.member) && facts.usable(it.member).is_some();
+    match verdict.candidates.iter().find(is_usable) {
+        Some(best) if best.loss.is_short() => with_short_log(facts, best, missing),
+        Some(best) => awaiting_verification(facts, best.member.broker, missing),
+        None => without_eligible_replica(facts, missing),
     }
-    without_eligible_replica(facts, missing)
+}
+
+/// The best in-sync replica lacks committed records, which may still exist (G21).
+fn with_short_log(facts: &Facts, best: &Candidate, missing: Vec<String>) -> Explanation {
+    let name = &facts.condition.queue.name;
+    let lost = match best.loss.messages() {
+        0 => "committed records".to_owned(),
+        messages => format!("at least {} confirmed messages", grouped(messages)),
+    };
+    let mut advice = Vec::new();
+    if let Err(Wait::Short { awaited, with_more }) = &best.clearance {
+        if !awaited.is_empty() {
+            let awaited = brokers(awaited);
+            advice.push(format!("Start {awaited} with the original disk, which may hold them."));
+        }
+        if !with_more.is_empty() {
+            advice.push(format!("There is a longer or corrupt log on {}.", brokers(with_more)));
+        }
+    }
+    advice.push(format!(
+        "`bellwether recover {}` previews the loss of each replica. With --force it elects the \
+         one that loses the least.",
+        quote_for_shell(name.as_str())
+    ));
+    let sentence = format!(
+        "Queue {name} has no leader: the disk of broker {} has lost {lost}, and only an operator \
+         may give them up.",
+        best.member.broker
+    );
+    Explanation { verdict: Verdict::NoLeader, sentence, missing, advice }
 }
 
 fn electing(facts: &Facts, successor: BrokerId, missing: Vec<String>) -> Explanation {

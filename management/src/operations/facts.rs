@@ -98,28 +98,6 @@ impl Facts {
         (fit && copy.member == member).then_some(copy)
     }
 
-    /// The only usable ISR member, if it may not campaign because no other can verify its log.
-    pub fn sole_survivor(&self) -> Option<&CopyStatus> {
-        let mut usable = self.condition.isr.iter().filter_map(|member| self.usable(*member));
-        let first = usable.next().filter(|replica| replica.is_unverified())?;
-        usable.next().is_none().then_some(first)
-    }
-
-    /// The brokers on which a salvage can run, best first. There are none unless a replica is
-    /// damaged and no in-sync replica is whole. A live leader must run it.
-    pub fn salvage_brokers(&self) -> Vec<BrokerId> {
-        let is_whole = |member: &Member| self.usable(*member).is_some_and(|it| !it.is_damaged());
-        if !self.condition.fresh || self.condition.isr.iter().any(is_whole) {
-            return Vec::new();
-        }
-        let damaged =
-            self.hosts.iter().filter(|host| host.replica().is_some_and(|it| it.is_damaged()));
-        let mut brokers: Vec<BrokerId> = damaged.map(|host| host.broker).collect();
-        brokers.retain(|broker| self.leader().is_none_or(|leader| leader == *broker));
-        brokers.sort_by_key(|broker| self.condition.isr.iter().all(|it| it.broker != *broker));
-        brokers
-    }
-
     /// Whether the leader's disk is too full for this queue's class. Always `false` for class
     /// vital, whose lower threshold only shows when a publish is refused.
     pub fn refuses_publishes(&self) -> bool {

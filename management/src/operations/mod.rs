@@ -11,6 +11,7 @@ pub mod index_overruns;
 pub mod links;
 pub mod moving;
 pub mod open_ports;
+pub mod recovery;
 pub mod replica_moves;
 pub mod scheduled;
 pub mod sessions;

@@ -281,6 +281,23 @@ pub struct Subscription {
     /// The last epoch and the end of its log without the final epochs that hold only an uncommitted
     /// start record. `None` if there are no such epochs, or the sender is older than 0.1.4.
     pub rank: Option<(Epoch, Offset)>,
+    /// `None` if the sender is older than 0.1.5.
+    pub evidence: Option<LogEvidence>,
+}
+
+/// What a replica knows about its log, for judging whether another log has lost data.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LogEvidence {
+    /// The rank of the log without its final epoch starts, consumer records and clock records.
+    pub content: (Epoch, Offset),
+    /// The rank of the part below the replica's high watermark.
+    pub committed: (Epoch, Offset),
+    /// A lower bound of the messages that were ever enqueued in that part.
+    pub committed_messages: u64,
+    /// While the log is unverified, the highest high watermark that a leader has sent. Otherwise 0.
+    pub heard_committed: Offset,
+    /// The disk has a corrupt or abandoned log, which may hold more than is reported.
+    pub is_corrupt: bool,
 }
 
 /// A run of whole batches of one queue's log.
@@ -311,6 +328,8 @@ pub struct Position {
     pub log_end: Offset,
     /// As in [`Subscription::rank`].
     pub rank: Option<(Epoch, Offset)>,
+    /// `None` if the sender is older than 0.1.5.
+    pub evidence: Option<LogEvidence>,
 }
 
 /// A replica, existing or not yet created, whose log end position is unavailable.

@@ -3,8 +3,8 @@
 use bytes::{Bytes, BytesMut};
 
 use super::{
-    AppendRun, DelayComparison, Forward, ForwardResult, NoPosition, PeerDelay, PeerFrame,
-    PeerHello, Position, Purpose, StallReport, Subscription,
+    AppendRun, DelayComparison, Forward, ForwardResult, LogEvidence, NoPosition, PeerDelay,
+    PeerFrame, PeerHello, Position, Purpose, StallReport, Subscription,
 };
 use crate::error::ErrorBody;
 use crate::frame::{Frame, FrameError, Limits, Problem, decode_frame, encode_frame};
@@ -28,9 +28,10 @@ wire_struct!(PeerHello {
 wire_struct!(PeerDelay { round_trip_us, sync_us });
 wire_struct!(DelayComparison { yours, others });
 wire_struct!(StallReport { own_disk, yours, others });
-wire_struct!(Subscription { queue, epoch, member, last_epoch, log_end, number; rank });
+wire_struct!(Subscription { queue, epoch, member, last_epoch, log_end, number; rank, evidence });
+wire_struct!(LogEvidence { content, committed, committed_messages, heard_committed, is_corrupt });
 wire_struct!(AppendRun { queue, epoch, high_watermark, batches });
-wire_struct!(Position { queue, member, seen, last_epoch, log_end; rank });
+wire_struct!(Position { queue, member, seen, last_epoch, log_end; rank, evidence });
 wire_struct!(NoPosition { queue, member, stopped });
 wire_struct!(Forward {
     token,

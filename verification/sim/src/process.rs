@@ -344,7 +344,14 @@ impl Process {
         if self.replica.should_record_committed() {
             let counts = self.machine.counts();
             let (end, enqueued) = (self.machine.applied(), counts.enqueued);
-            let noted = Committed { end, enqueued, settled: counts.gone(), at_ms: 0, term: None };
+            let noted = Committed {
+                end,
+                enqueued,
+                settled: counts.gone(),
+                at_ms: 0,
+                term: None,
+                content: None,
+            };
             self.step(disk, Event::RecordCommitted(noted));
         }
         if self.replica.leadership_move_target(self.now).is_some() {

@@ -1,6 +1,7 @@
 //! One queue's log as its shard sees it: start, end and durable offsets, the index of its batches,
 //! and its live (unsettled) bytes per segment.
 
+mod contents;
 mod sparse;
 mod usage;
 
@@ -40,6 +41,8 @@ pub struct Log {
     pub retain_from: Option<Offset>,
     /// The dead bytes that compaction has copied for that reason.
     pub retained_bytes: u64,
+    /// The last run of consecutive bookkeeping records.
+    bookkeeping: OffsetRange,
     index: Index,
     /// The rest of a stream's index. `None` for a queue.
     sparse: Option<Box<Sparse>>,
@@ -96,6 +99,7 @@ impl Log {
             since_checkpoint: SinceCheckpoint::default(),
             retain_from: None,
             retained_bytes: 0,
+            bookkeeping: OffsetRange::new(Offset(0), Offset(0)),
             index: Index::default(),
             pending: VecDeque::new(),
             sparse: has_sparse_index(queue).then(Box::default),
@@ -107,6 +111,7 @@ impl Log {
         assert_eq!(batch.base(), self.end, "the batch does not start at the log end offset");
         self.epochs.append(batch.epoch(), batch.base());
         self.end = batch.end();
+        self.note_kind(batch.kind(), batch.base());
         self.since_checkpoint.bytes += batch.bytes().len() as u64;
         self.since_checkpoint.batches += 1;
         self.track_pending(batch);
@@ -226,6 +231,7 @@ impl Log {
         }
         self.lineage.truncate(to, next);
         self.epochs.truncate(to);
+        self.truncate_bookkeeping(to);
         self.end = to;
         self.durable = self.durable.min(to);
         to

@@ -92,6 +92,12 @@ impl RecordKind {
         }
     }
 
+    /// Whether the record changes no message, so that its loss is no loss (G22).
+    #[must_use]
+    pub fn is_bookkeeping(self) -> bool {
+        matches!(self, RecordKind::EpochStart | RecordKind::Consumers | RecordKind::Clock)
+    }
+
     /// Whether this is one of the enqueue kinds.
     #[must_use]
     pub fn holds_messages(self) -> bool {

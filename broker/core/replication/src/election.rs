@@ -17,13 +17,14 @@ use std::time::{Duration, Instant};
 
 use bellwether_coordinator::coordinator::Version;
 use bellwether_coordinator::election::{
-    ElectionContext, elected, is_electable, with_election_recorded,
+    ElectionContext, elected, is_electable, with_complete_member, with_election_recorded,
 };
 use bellwether_coordinator::records::{QueueState, Trigger};
+use bellwether_coordinator::recovery::{Clearance, Loss};
 use bellwether_protocol::ids::{BrokerId, BrokerLife, Epoch};
 use bellwether_protocol::peer::Position;
 
-use crate::verification::{Clearance, rank_of};
+use crate::evidence::{rank_at, reported};
 use crate::{CasOutcome, Effect, Guard, Replica, Role};
 
 /// Election stagger: the extra wait per rank for each queue that lost the same leader. The
@@ -82,9 +83,12 @@ impl Replica {
         let (Some(seen), Some(incarnation)) = (&self.metadata, self.incarnation) else {
             return false;
         };
+        let is_eligible = is_electable(&seen.state, self.identity.member)
+            || self.may_campaign_as_complete(&seen.state);
         if !self.connected
             || !self.metadata_synced
-            || !is_electable(&seen.state, self.identity.member)
+            || !is_eligible
+            || self.is_shutting_down
             || !matches!(self.role, Role::Idle | Role::Follower(_))
         {
             return false;
@@ -154,12 +158,12 @@ impl Replica {
     }
 
     /// The other members of the ISR that may be alive. After this broker's restart, the former
-    /// leader may have restarted too.
+    /// leader may have restarted too, and any replica may show that this log is short (G21).
     fn other_members(&self, state: &QueueState) -> Vec<BrokerId> {
-        let leader = match state.leader {
-            Some(incarnation) if self.is_verified => Some(incarnation.broker),
-            Some(_) | None => None,
-        };
+        if !self.is_verified {
+            return self.other_replicas(state);
+        }
+        let leader = state.leader.map(|incarnation| incarnation.broker);
         state
             .isr
             .iter()
@@ -179,7 +183,7 @@ impl Replica {
         if position.seen > known {
             self.refresh_metadata(now, effects);
         }
-        self.force_handle_position(now, from, position.member, effects);
+        self.force_handle_position(now, from, &position, effects);
         self.record_reply(now, position.member, Some(&position));
         if let Some(candidacy) = &mut self.candidacy {
             candidacy.awaiting_reply.retain(|broker| *broker != position.member.broker);
@@ -201,7 +205,12 @@ impl Replica {
 
     /// Campaigns in rank order: after a wait for replies, the longest log goes at once and each
     /// later rank one step after the previous.
-    fn campaign_when_due(&mut self, now: Instant, clearance: Clearance, effects: &mut Vec<Effect>) {
+    fn campaign_when_due(
+        &mut self,
+        now: Instant,
+        clearance: (Clearance, Loss),
+        effects: &mut Vec<Effect>,
+    ) {
         let (Some(candidacy), Some(seen)) = (&self.candidacy, &self.metadata) else { return };
         let step = self.timing.election_step;
         let stagger =
@@ -251,7 +260,7 @@ impl Replica {
             .iter()
             .filter(|other| state.isr.contains(&other.member) && other.member != me)
             .filter(|other| {
-                let theirs = rank_of(other);
+                let theirs = rank_at(reported(other).rank);
                 let earlier =
                     preference_rank(state, other.member.broker) < preference_rank(state, me.broker);
                 theirs > mine || (theirs == mine && earlier)
@@ -259,7 +268,12 @@ impl Replica {
             .count()
     }
 
-    fn become_candidate(&mut self, now: Instant, clearance: Clearance, effects: &mut Vec<Effect>) {
+    fn become_candidate(
+        &mut self,
+        now: Instant,
+        clearance: (Clearance, Loss),
+        effects: &mut Vec<Effect>,
+    ) {
         let (Some(seen), Some(incarnation)) = (self.metadata.clone(), self.incarnation) else {
             return;
         };
@@ -270,8 +284,12 @@ impl Replica {
             seen.state.leader.map(|leader| leader.broker).filter(|leader| *leader != me.broker);
         // An unverified candidate keeps the whole ISR, because any member may hold what it lacks.
         let dropped = if self.is_verified { leader } else { None };
+        let is_complete = matches!(clearance, (Clearance::Complete, _));
+        self.is_verified |= is_complete;
+        let joined = is_complete.then(|| with_complete_member(&seen.state, me));
+        let before = joined.as_ref().unwrap_or(&seen.state);
         let Ok(mut proposal) =
-            elected(&seen.state, incarnation, me, |member| Some(member.broker) == dropped)
+            elected(before, incarnation, me, |member| Some(member.broker) == dropped)
         else {
             return;
         };

@@ -82,6 +82,9 @@ pub enum Event {
     /// Record the committed offset in the queue state. See
     /// [`crate::Replica::should_record_committed`].
     RecordCommitted(Committed),
+    /// The broker is about to stop: confirm nothing more, and record the final offset. Repeated
+    /// while [`crate::Replica::owes_final_offset`].
+    ShutDown(Committed),
     /// The local disk is stalled (`true`) or healthy again (`false`).
     DiskStalled(bool),
     /// Syncs complete again after a stall, but the disk is not yet healthy. Sent repeatedly.
@@ -139,6 +142,7 @@ impl Event {
             | Event::MoveLeadership
             | Event::ForceLeader(_)
             | Event::RecordCommitted(_)
+            | Event::ShutDown(_)
             | Event::DiskStalled(_)
             | Event::DiskRecovering
             | Event::JournalFull(_)
@@ -255,11 +259,11 @@ pub enum Warning {
     )]
     SoleSurvivor,
     #[error(
-        "this replica lacks committed records, and no other in-sync replica is left; marking the queue as tainted"
+        "this replica lacks committed records with at least {messages} messages, and no other replica is available with more; marking the queue as tainted"
     )]
-    LeaderLacksRecords,
+    LeaderLacksRecords { messages: u64 },
     #[error(
-        "broker {broker} has returned with records that a sole survivor lacked; marking the queue as tainted"
+        "broker {broker} has returned with records that a restarted leader lacked; marking the queue as tainted"
     )]
     SurvivorLackedRecords { broker: BrokerId },
 }

@@ -174,6 +174,7 @@ impl Replica {
             log_end: self.log.end,
             number: self.subscription_number,
             rank: self.reported_rank(),
+            evidence: Some(self.log_evidence()),
         };
         effects.push(Effect::Subscribe { leader, subscription });
         self.set_phase(Phase::AwaitingEpochEnd);

@@ -134,7 +134,7 @@ impl Replica {
     /// may still deliver (guarantee G3).
     pub(crate) fn maybe_complete_handover(&mut self, now: Instant, effects: &mut Vec<Effect>) {
         let (Role::Leader(leading), Some(_)) = (&mut self.role, &self.metadata) else { return };
-        if !leading.is_handing_over() || leading.pending.is_some() {
+        if !leading.is_handing_over() || leading.pending.is_some() || self.is_shutting_down {
             return;
         }
         if let Handover::Moving { to, until } = leading.handover

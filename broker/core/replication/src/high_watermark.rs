@@ -93,6 +93,10 @@ impl Replica {
     /// ISR have at least `min_isr` members.
     pub(crate) fn advance_high_watermark(&mut self, effects: &mut Vec<Effect>) {
         let Role::Leader(leading) = &mut self.role else { return };
+        if self.is_shutting_down {
+            // The final offset must bound every confirm (G25).
+            return;
+        }
         let pending_len =
             leading.pending.as_ref().map_or(usize::MAX, |pending| pending.proposal.isr.len());
         if leading.committed_isr.len().min(pending_len) < leading.min_isr {

@@ -274,6 +274,10 @@ impl Replica {
         if !leading.serves || leading.pending.as_ref().is_some_and(|pending| pending.is_handover) {
             return None;
         }
+        if self.is_shutting_down {
+            // A replica that grants this leader no lease may succeed it (G3, G25).
+            return None;
+        }
         leading
             .maximal_isr()
             .filter(|member| *member != self.identity.member)

@@ -18,7 +18,8 @@
 //! # Invariants
 //!
 //! - Every ISR member holds every committed record on its disk, unless that disk has lost synced
-//!   data (G1). Only an ISR member may lead, unless an operator forces an election.
+//!   data (G1). Only an ISR member may lead, unless an operator forces an election, or the log is
+//!   complete after an orderly shutdown (G25).
 //! - An epoch has at most one leader. A replica leads an epoch at most once, and takes no part in
 //!   an epoch that it has fenced (G2).
 //! - A follower appends and reports nothing until its log is a prefix of the leader's.
@@ -37,6 +38,8 @@
 //! 6. `election` replaces a leader that is gone, and `partition` one that is unreachable.
 //!    `handover` replaces one that cooperates.
 //! 7. `verification` and `provisional` guard against a disk that lost data across a restart.
+//!    `evidence` feeds the recovery rule, `loss` records what it finds, and `shutdown` leaves the
+//!    final offset.
 //! 8. `stop`, `rebuild`, `removal` and `unclean_election` handle replicas that fail, are corrupt,
 //!    are moved or are lost.
 //! 9. `stall_detector`, `disk_stall`, `slowness` and `slow_members` avoid degraded brokers.
@@ -165,10 +168,12 @@
 //! uncommitted start record do not count, because a replica with a short log could have written
 //! them.
 //!
-//! An unverified member asks the other ISR members for their ranks, including the former leader
-//! (`seek_clearance`). It campaigns only if one of them is not ahead of it, or if the ISR has no
-//! other member. With one damaged disk, one of the two logs is intact, so the higher one holds
-//! every committed record.
+//! An unverified member asks every other replica for its position, including the former leader
+//! (`seek_clearance`), and applies the recovery rule ([`bellwether_coordinator::recovery`]). It
+//! campaigns only if another ISR member is not ahead of it, or if the ISR has no other member. With
+//! one damaged disk, one of the two logs is intact, so the higher one holds every committed record.
+//! A member that is known to lack committed records also waits until every replica has answered
+//! without more (G21), and its election taints the queue (G22).
 //!
 //! That comparison can be stale, because a deposed leader may still commit with an acknowledgement
 //! that the member sent before its restart. An unverified leader is therefore *provisional*
@@ -208,12 +213,14 @@
 mod disk_stall;
 mod election;
 mod event;
+mod evidence;
 mod follower;
 mod guard;
 mod handover;
 mod high_watermark;
 mod isr;
 mod leader;
+mod loss;
 mod metadata;
 mod partition;
 mod progress;
@@ -221,6 +228,7 @@ mod provisional;
 mod rebuild;
 mod rejoin;
 mod removal;
+mod shutdown;
 mod slow_members;
 mod slowness;
 mod stall_detector;
@@ -238,6 +246,7 @@ use bellwether_protocol::ids::{BrokerId, BrokerLife, Epoch, Member, Offset, Queu
 use bellwether_protocol::peer::{NoPosition, Position, Subscription};
 
 pub use event::{CasOutcome, Effect, Event, Warning};
+pub use evidence::LogContents;
 pub use follower::Admit;
 pub use guard::{Guard, Guards};
 pub use isr::MemberHealth;
@@ -382,6 +391,9 @@ pub struct Replica {
     /// Incarnations whose process appears dead. This is not proof: any message from one clears it.
     suspected_dead: Vec<BrokerLife>,
     log: LogState,
+    contents: Option<LogContents>,
+    /// The broker is about to stop, so the replica neither campaigns, commits nor delivers.
+    is_shutting_down: bool,
     role: Role,
     /// Brokers that would decline to lead.
     unready: Vec<BrokerId>,
@@ -451,6 +463,8 @@ impl Replica {
             departed: Vec::new(),
             suspected_dead: Vec::new(),
             log,
+            contents: None,
+            is_shutting_down: false,
             role: Role::Idle,
             unready: Vec::new(),
             slow: Vec::new(),
@@ -573,6 +587,7 @@ impl Replica {
             Event::LogLost { store, why } => self.discard_log(now, store, why, effects),
             Event::ForceLeader(order) => self.handle_force(now, order, effects),
             Event::RecordCommitted(committed) => self.record_committed(committed, effects),
+            Event::ShutDown(committed) => self.shut_down(now, committed, effects),
             Event::Paused => self.handle_pause(now),
             Event::Tick => self.tick(now, effects),
         }
@@ -717,6 +732,7 @@ impl Replica {
             last_epoch: self.log.epochs.last().unwrap_or_default(),
             log_end: self.log.end,
             rank: self.reported_rank(),
+            evidence: Some(self.log_evidence()),
         })
     }
 

@@ -6,7 +6,7 @@ use std::time::Instant;
 use bellwether_coordinator::coordinator::Version;
 use bellwether_coordinator::election::was_handed_over;
 use bellwether_coordinator::records::QueueState;
-use bellwether_protocol::ids::BrokerLife;
+use bellwether_protocol::ids::{BrokerLife, Offset};
 
 use crate::{Effect, Guard, Replica, Role, VersionedState};
 
@@ -58,6 +58,10 @@ impl Replica {
                 self.fenced_epoch = before;
                 self.guards.held(Guard::AnswersAgainInNextSession);
             }
+        }
+        if state.history.forced_epoch() > self.last_forced_epoch() {
+            // What an older leader committed may have been given up.
+            self.known_committed = Offset(0);
         }
         self.metadata = Some(VersionedState { state, version });
         self.metadata_synced |= synced && self.incarnation.is_some();

@@ -13,14 +13,13 @@
 
 use std::time::Instant;
 
-use bellwether_coordinator::records::{QueueState, SoleSurvivor, UncleanElection, UnknownFields};
+use bellwether_coordinator::records::{QueueState, SoleSurvivor};
 use bellwether_log::LogRank;
-use bellwether_protocol::ids::{BrokerId, BrokerLife, Epoch, Member};
+use bellwether_protocol::ids::{BrokerId, Member, Offset};
 use bellwether_protocol::peer::Subscription;
 
-use crate::leader::{LeaderState, PendingCas};
-use crate::verification::Clearance;
-use crate::{Effect, Guard, Replica, Role, Warning};
+use crate::leader::LeaderState;
+use crate::{Effect, Guard, Replica, Role};
 
 /// How many lag limits a provisional leader waits for a voucher. It then resigns and waits as a
 /// possible sole survivor, because the member that it compared its log with has died.
@@ -28,6 +27,7 @@ const VOUCHER_WAIT_LAG_LIMITS: u32 = 10;
 
 /// The resignation reasons stored in the queue state, for operators.
 const REASON_BEHIND: &str = "its log is unverified, and another in-sync replica holds more";
+const REASON_SHORT: &str = "its log lacks records that another replica has committed";
 const REASON_NO_VOUCHER: &str = "its log is unverified, and no other in-sync replica follows it";
 
 /// An unverified leader, until its epoch start is committed.
@@ -71,34 +71,6 @@ impl LeaderState {
 }
 
 impl Replica {
-    /// Adds to the proposal of an unverified candidate what its clearance requires.
-    pub(crate) fn record_clearance(
-        &mut self,
-        proposal: &mut QueueState,
-        clearance: Clearance,
-        effects: &mut Vec<Effect>,
-    ) {
-        let Some(by) = proposal.leader else { return };
-        let epoch = proposal.epoch;
-        match clearance {
-            Clearance::Verified | Clearance::Compared => return,
-            Clearance::OnlyMember => {}
-            Clearance::SoleSurvivor => {
-                self.guards.held(Guard::SoleSurvivorIsRecorded);
-                let LogRank { epoch: last_epoch, end } = self.log_rank();
-                let unknown = UnknownFields::new();
-                let survivor = SoleSurvivor { epoch, by, last_epoch, end, unknown };
-                proposal.history.add_sole_survivor(survivor);
-                effects.push(Effect::Warn(Warning::SoleSurvivor));
-            }
-        }
-        if self.lacks_committed_records(proposal) {
-            taint(proposal, epoch, by, self.log_rank(), self.wall_ms);
-            self.known_committed = self.log.high_watermark;
-            effects.push(Effect::Warn(Warning::LeaderLacksRecords));
-        }
-    }
-
     /// The provisional state of this replica as the leader that `state` names. `None` if its log
     /// is verified, or the ISR has no other member.
     pub(crate) fn provisional_in(&self, state: &QueueState) -> Option<Provisional> {
@@ -124,6 +96,13 @@ impl Replica {
         let Role::Leader(leading) = &self.role else { return false };
         if leading.serves {
             return true;
+        }
+        if let Some(end) = self.committed_beyond_log().filter(|_| !self.is_verified) {
+            // The next comparison then finds this log short, whoever answers first (G21).
+            self.known_committed = self.known_committed.max(end);
+            self.guards.held(Guard::UnverifiedLeaderResigns);
+            self.step_down(now, REASON_SHORT, effects);
+            return false;
         }
         let mut has_voucher = leading.status() == Some(VoucherStatus::Vouched);
         let mut brokers_ahead = Vec::new();
@@ -155,6 +134,14 @@ impl Replica {
         !leading.awaits_voucher()
     }
 
+    /// How far a waiting subscriber has committed beyond this log, unless that was given up.
+    fn committed_beyond_log(&self) -> Option<Offset> {
+        let reports = self.deferred_subscriptions.iter().filter_map(|(_, it)| it.evidence);
+        let committed = reports.map(|evidence| evidence.committed);
+        let current = committed.filter(|(epoch, _)| *epoch >= self.last_forced_epoch());
+        current.map(|(_, end)| end).max().filter(|end| *end > self.log.end)
+    }
+
     /// Whether a log of `rank` has records that this log lacks, and is ahead of the log that this
     /// leader or a sole survivor was elected with.
     fn is_outranked_by(&self, leading: &LeaderState, rank: LogRank) -> bool {
@@ -179,37 +166,9 @@ impl Replica {
             |one: &&SoleSurvivor| rank.epoch < one.epoch && rank > rank_at_election(one);
         survivors.iter().rfind(was_behind)
     }
-
-    /// Marks the queue as tainted if the subscriber holds records that a sole survivor lacked.
-    /// Returns whether the answer must wait for that mark, so that no loss is silent (G12).
-    pub(crate) fn taint_before_answering(
-        &mut self,
-        subscription: &Subscription,
-        effects: &mut Vec<Effect>,
-    ) -> bool {
-        let rank = rank_of(subscription);
-        let (Some(survivor), Some(seen)) = (self.survivor_behind(rank), &self.metadata) else {
-            return false;
-        };
-        let is_marked = self.last_forced_epoch() >= survivor.epoch;
-        if is_marked || self.log.epochs.covers(self.log.end, rank) {
-            return false;
-        }
-        let mut proposal = seen.state.clone();
-        taint(&mut proposal, survivor.epoch, survivor.by, rank_at_election(survivor), self.wall_ms);
-        let Role::Leader(leading) = &mut self.role else { return true };
-        if leading.pending.is_none() && !leading.is_handing_over() {
-            self.guards.held(Guard::LateMemberTaints);
-            leading.pending = Some(PendingCas::new(seen.version, proposal));
-            effects.extend(leading.pending_cas());
-            let broker = subscription.member.broker;
-            effects.push(Effect::Warn(Warning::SurvivorLackedRecords { broker }));
-        }
-        true
-    }
 }
 
-fn rank_of(subscription: &Subscription) -> LogRank {
+pub(crate) fn rank_of(subscription: &Subscription) -> LogRank {
     let last = (subscription.last_epoch.unwrap_or_default(), subscription.log_end);
     let (epoch, end) = subscription.rank.unwrap_or(last);
     LogRank { epoch, end }
@@ -217,21 +176,4 @@ fn rank_of(subscription: &Subscription) -> LogRank {
 
 fn rank_at_election(survivor: &SoleSurvivor) -> LogRank {
     LogRank { epoch: survivor.last_epoch, end: survivor.end }
-}
-
-/// Marks the election of `by` for `epoch`, with a log of `rank`, as unclean.
-fn taint(state: &mut QueueState, epoch: Epoch, by: BrokerLife, rank: LogRank, at_ms: u64) {
-    let history = &mut state.history;
-    let lost = history.uncleared_unclean_election().map_or(0, |before| before.lost);
-    history.unclean_election = Some(UncleanElection {
-        epoch,
-        by,
-        at_ms,
-        end: rank.end,
-        lost,
-        maybe_more_lost: true,
-        cleared: None,
-    });
-    // The log may not reach the recorded offset, and later leaders would be compared against it.
-    history.committed = None;
 }

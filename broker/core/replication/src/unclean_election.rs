@@ -24,12 +24,12 @@ use bellwether_coordinator::election::with_election_recorded;
 use bellwether_coordinator::records::{
     Committed, LeaderHistory, QueueState, Trigger, UncleanElection,
 };
+use bellwether_coordinator::recovery::{Clearance, Loss};
 use bellwether_protocol::ids::{BrokerId, BrokerLife, Epoch, Member, Offset};
-use bellwether_protocol::peer::NoPosition;
+use bellwether_protocol::peer::{NoPosition, Position};
 
 use crate::election::CandidateState;
 use crate::leader::PendingCas;
-use crate::verification::Clearance;
 use crate::{Effect, Guard, Replica, Role};
 
 /// How many election steps (about two seconds) a request waits for replies from the live brokers of
@@ -122,17 +122,21 @@ impl Replica {
     /// missing from the queue's log.
     #[must_use]
     pub fn last_forced_epoch(&self) -> Epoch {
-        let taint =
-            self.metadata.as_ref().and_then(|seen| seen.state.history.unclean_election.as_ref());
-        taint.map_or(Epoch(0), |taint| taint.epoch)
+        self.metadata.as_ref().map_or(Epoch(0), |seen| seen.state.history.forced_epoch())
+    }
+
+    /// `committed` with the fields that only this state machine knows.
+    pub(crate) fn complete_commit_record(&self, committed: Committed) -> Committed {
+        let term = self.log.epochs.starts().last().copied();
+        Committed { term, content: Some(self.content_below(committed.end)), ..committed }
     }
 
     pub(crate) fn record_committed(&mut self, committed: Committed, effects: &mut Vec<Effect>) {
         if !self.should_record_committed() {
             return;
         }
+        let committed = self.complete_commit_record(committed);
         let (Role::Leader(leading), Some(seen)) = (&mut self.role, &self.metadata) else { return };
-        let committed = Committed { term: Some((leading.epoch, leading.start)), ..committed };
         let history = Box::new(LeaderHistory {
             committed: Some(committed),
             ..LeaderHistory::clone(&seen.state.history)
@@ -165,16 +169,20 @@ impl Replica {
         self.force_when_due(now, effects);
     }
 
-    /// An ISR member that reports a position is usable, so no data loss is necessary.
+    /// An ISR member that reports a position is usable, so no data loss is necessary, unless its
+    /// log is short.
     pub(crate) fn force_handle_position(
         &mut self,
         now: Instant,
         from: BrokerLife,
-        member: Member,
+        position: &Position,
         effects: &mut Vec<Effect>,
     ) {
-        if self.pending_force.is_some() && self.is_in_sync(member) && member != self.identity.member
-        {
+        let (Some(_), Some((state, _))) = (&self.pending_force, self.state()) else { return };
+        let member = position.member;
+        // A leader has every committed record, and waits for any member that answers.
+        let is_short = !self.is_leading() && self.verdict(state, Some(position)).is_short(member);
+        if self.is_in_sync(member) && member != self.identity.member && !is_short {
             self.pending_force = None;
             return self.reject_force(ForceError::InSync(member.broker), effects);
         }
@@ -329,12 +337,12 @@ impl Replica {
         };
         // An unverified ISR member probably holds everything. It leads as a sole survivor.
         let is_survivor = seen.state.isr.contains(&me) && request.lost == 0;
+        let loss = self.judge_self(&seen.state).map_or(Loss::Unknown, |me| me.loss);
         if is_survivor {
-            self.record_clearance(&mut proposal, Clearance::SoleSurvivor, effects);
+            self.record_clearance(&mut proposal, (Clearance::SoleSurvivor, loss), effects);
         } else {
-            *proposal.history = self.tainted_history(&seen.state, incarnation, request);
+            *proposal.history = self.tainted_history(&seen.state, incarnation, request, loss);
         }
-        self.known_committed = Offset(0);
         let proposal = with_election_recorded(
             &seen.state,
             proposal,
@@ -366,27 +374,23 @@ impl Replica {
         state: &QueueState,
         incarnation: BrokerLife,
         request: &ForceRequest,
+        loss: Loss,
     ) -> LeaderHistory {
-        // Do not count losses that an operator has already cleared.
-        let before = state.history.uncleared_unclean_election();
-        let taint = UncleanElection {
+        // Drop the recorded committed offset: the new log may not reach it, and later leaders would
+        // be compared against it.
+        let mut history = LeaderHistory { committed: None, ..LeaderHistory::clone(&state.history) };
+        let lost = request.lost.max(loss.messages());
+        history.record_forced_epoch(UncleanElection {
             epoch: state.epoch.next(),
             by: incarnation,
             at_ms: self.wall_ms,
             end: self.log.end,
-            // Losses accumulate over successive unclean elections.
-            lost: request.lost.saturating_add(before.map_or(0, |before| before.lost)),
-            maybe_more_lost: request.maybe_more_lost
-                || before.is_some_and(|before| before.maybe_more_lost),
+            lost,
+            // The request cannot rule out a loss that the evidence leaves open (G22).
+            maybe_more_lost: request.maybe_more_lost || (lost == 0 && loss != Loss::Nothing),
             cleared: None,
-        };
-        // Drop the recorded committed offset: the new log may not reach it, and later leaders would
-        // be compared against it.
-        LeaderHistory {
-            unclean_election: Some(taint),
-            committed: None,
-            ..LeaderHistory::clone(&state.history)
-        }
+        });
+        history
     }
 
     /// Whether an unclean election happened after this log's last epoch, so that records committed

@@ -2,9 +2,8 @@
 //! without a trace, so the log that a restarted broker finds is *unverified*.
 //!
 //! The log is verified once it has caught up with a leader, or once this replica has committed an
-//! epoch start as leader. Until then the member campaigns only with a [`Clearance`]. With one
-//! damaged disk, a member that is not behind another ISR member has every committed record: one of
-//! the two logs is intact.
+//! epoch start as leader. Until then the member asks every other replica for its position, and
+//! campaigns only with a [`Clearance`] from the recovery rule.
 //!
 //! The comparison here only keeps a short log from starting epochs. Module `provisional` repeats it
 //! after the election, when the other member's log can no longer grow.
@@ -13,11 +12,12 @@ use std::time::{Duration, Instant};
 
 use bellwether_coordinator::coordinator::Version;
 use bellwether_coordinator::records::QueueState;
-use bellwether_log::LogRank;
+use bellwether_coordinator::recovery::{Answer, Clearance, Loss, Wait};
 use bellwether_protocol::client::CopyStatus;
-use bellwether_protocol::ids::{BrokerId, BrokerLife, Epoch, Member, Offset};
+use bellwether_protocol::ids::{BrokerId, BrokerLife, Member};
 use bellwether_protocol::peer::Position;
 
+use crate::evidence::reported;
 use crate::rebuild::LogHealth;
 use crate::{Effect, Guard, Replica, Role};
 
@@ -33,18 +33,8 @@ pub struct Membership {
     pub retired: Vec<BrokerId>,
     /// Whether more brokers are live than absent.
     pub is_majority_live: bool,
-}
-
-/// Why a member may campaign.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Clearance {
-    Verified,
-    /// The ISR has no other member that could hold more.
-    OnlyMember,
-    /// Another ISR member has reported a log that is not ahead of this one.
-    Compared,
-    /// Every other member is gone for good, or has been away for `replace-after` (guarantee G10).
-    SoleSurvivor,
+    /// Whether a broker of release 0.1.4 or earlier may take part.
+    pub has_older_brokers: bool,
 }
 
 /// The wait of an unverified member whose queue needs a leader.
@@ -55,7 +45,7 @@ pub(crate) struct Comparison {
     asked_at: Instant,
     /// Since when no member has reported a log, while most brokers were live.
     alone_since: Option<Instant>,
-    /// The latest reply of each broker in the ISR.
+    /// The latest reply of each broker in the replica set or the ISR.
     replies: Vec<Reply>,
 }
 
@@ -63,8 +53,7 @@ pub(crate) struct Comparison {
 struct Reply {
     broker: BrokerId,
     at: Instant,
-    /// The member's rank, or `None` if its broker now has another store.
-    rank: Option<LogRank>,
+    answer: Answer,
 }
 
 impl Comparison {
@@ -86,8 +75,7 @@ impl Comparison {
     }
 
     /// Starts, continues or ends the wait that counts toward `replace-after`.
-    fn update_alone_since(&mut self, now: Instant, is_majority_live: bool) {
-        let is_alone = is_majority_live && !self.has_rank();
+    fn update_alone_since(&mut self, now: Instant, is_alone: bool) {
         if !is_alone {
             self.alone_since = None;
         } else if self.alone_since.is_none() {
@@ -95,17 +83,8 @@ impl Comparison {
         }
     }
 
-    /// Whether another member has reported its log.
-    fn has_rank(&self) -> bool {
-        self.ranks().next().is_some()
-    }
-
-    fn ranks(&self) -> impl Iterator<Item = LogRank> + '_ {
-        self.replies.iter().filter_map(|reply| reply.rank)
-    }
-
-    fn has_replied(&self, broker: BrokerId) -> bool {
-        self.replies.iter().any(|reply| reply.broker == broker)
+    pub fn answer_of(&self, broker: BrokerId) -> Option<Answer> {
+        self.replies.iter().find(|reply| reply.broker == broker).map(|reply| reply.answer)
     }
 }
 
@@ -130,22 +109,31 @@ impl Replica {
         self.membership.clone_from(membership);
     }
 
-    /// Why this member does not campaign although the queue needs a leader, for operators.
+    /// Why this unverified member does not campaign or serve yet, for operators.
     #[must_use]
     pub fn verification_wait(&self) -> Option<String> {
-        let comparison = self.comparison.as_ref()?;
-        let seen = self.metadata.as_ref()?;
-        if self.candidacy.is_some() {
+        let unverified = CopyStatus::UNVERIFIED;
+        if matches!(&self.role, Role::Leader(leading) if leading.is_sole_survivor()) {
+            return Some(format!(
+                "{unverified} since a restart, and it leads as the sole survivor"
+            ));
+        }
+        if self.comparison.is_none() || self.candidacy.is_some() {
             return None;
         }
-        let unverified = CopyStatus::UNVERIFIED;
-        if comparison.has_rank() {
-            return Some(format!("{unverified} since a restart, and another in-sync log is ahead"));
-        }
-        let awaited = self.awaited_members(comparison, &seen.state);
-        let awaited: Vec<String> = awaited.map(|member| member.broker.to_string()).collect();
+        let (state, _) = self.state()?;
+        let wait = match self.judge_self(state)?.clearance.err()? {
+            Wait::OutOfSync => return None,
+            Wait::Behind => "another in-sync log is ahead".to_owned(),
+            Wait::Comparison { awaited } => self.describe_comparison(&awaited),
+            Wait::Short { awaited, with_more } => describe_short_log(&awaited, &with_more),
+        };
+        Some(format!("{unverified} since a restart, and {wait}"))
+    }
+
+    fn describe_comparison(&self, awaited: &[BrokerId]) -> String {
         let until = match self.timing.replace_after {
-            _ if self.knows_of_damage(&seen.state) => "It is known to be damaged".to_owned(),
+            _ if self.log_health != LogHealth::Valid => "It is known to be damaged".to_owned(),
             None => "`replace-after` is off".to_owned(),
             Some(_) if !self.membership.is_majority_live => "Most brokers are down".to_owned(),
             Some(after) => format!(
@@ -153,99 +141,57 @@ impl Replica {
                 after.as_secs()
             ),
         };
-        Some(format!(
-            "{unverified} since a restart, and it waits to compare it with that of broker {}. {until}, only an operator can let it lead without a comparison",
-            awaited.join(" or ")
-        ))
+        format!(
+            "it waits to compare it with that of broker {}. {until}, only an operator can let it lead without a comparison",
+            either(awaited)
+        )
     }
 
-    /// The rank of the local log.
-    pub(crate) fn log_rank(&self) -> LogRank {
-        self.log.epochs.rank_with_commits(self.log.end, self.log.high_watermark)
-    }
-
-    /// The rank as peers are told it: only if the last epoch and the log end do not imply it.
-    pub(crate) fn reported_rank(&self) -> Option<(Epoch, Offset)> {
-        let rank = self.log_rank();
-        (rank.end != self.log.end).then_some((rank.epoch, rank.end))
-    }
-
-    /// Returns this member's clearance to campaign. Without one, it asks the other members for
-    /// their positions when that is due.
+    /// Returns this replica's clearance to campaign, and what its election would lose. An
+    /// unverified one asks the other replicas for their positions when that is due.
     pub(crate) fn seek_clearance(
         &mut self,
         now: Instant,
         effects: &mut Vec<Effect>,
-    ) -> Option<Clearance> {
+    ) -> Option<(Clearance, Loss)> {
         let seen = self.metadata.as_ref()?;
-        if self.is_verified {
-            return Some(Clearance::Verified);
+        if self.is_verified && seen.state.isr.contains(&self.identity.member) {
+            return Some((Clearance::Verified, Loss::Nothing));
         }
-        let me = self.identity.member;
-        let others = seen.state.isr.iter().filter(|member| **member != me);
-        let brokers: Vec<BrokerId> = others.map(|member| member.broker).collect();
-        if brokers.is_empty() {
-            return Some(Clearance::OnlyMember);
-        }
+        let brokers = self.other_replicas(&seen.state);
         let version = seen.version;
-        let earlier = self.comparison.take();
-        let must_ask = earlier.as_ref().is_none_or(|one| one.must_ask_again(now, version));
-        let mut comparison = earlier.unwrap_or_else(|| Comparison::new(now, version));
+        let must_ask = self.comparison.as_ref().is_none_or(|one| one.must_ask_again(now, version));
+        let comparison = self.comparison.get_or_insert_with(|| Comparison::new(now, version));
         comparison.drop_stale_replies(now, version);
-        comparison.update_alone_since(now, self.membership.is_majority_live);
-        let clearance = self.clearance_by(now, &comparison, &seen.state);
-        if clearance.is_none() {
-            self.guards.held(Guard::UnverifiedDoesNotCampaign);
-        }
         // A member with a clearance asks too, or the replies could expire before its turn (G10).
-        if must_ask {
+        if must_ask && !brokers.is_empty() {
             comparison.asked_at = now;
             effects.push(Effect::RequestPositions { brokers });
         }
-        self.comparison = Some(comparison);
-        clearance
-    }
-
-    fn clearance_by(
-        &self,
-        now: Instant,
-        comparison: &Comparison,
-        state: &QueueState,
-    ) -> Option<Clearance> {
-        if let Some(lowest) = comparison.ranks().min() {
-            return (lowest <= self.log_rank()).then_some(Clearance::Compared);
-        }
-        let are_others_gone = self.awaited_members(comparison, state).next().is_none();
+        let judged = self.judge_self(&seen.state)?;
+        let is_alone = matches!(judged.clearance, Err(Wait::Comparison { .. }));
+        let comparison = self.comparison.as_mut()?;
+        comparison.update_alone_since(now, is_alone && self.membership.is_majority_live);
         let has_waited = match (comparison.alone_since, self.timing.replace_after) {
             (Some(since), Some(replace_after)) => now >= since + replace_after,
             _ => false,
         };
-        let may_lead = are_others_gone || (has_waited && !self.knows_of_damage(state));
-        may_lead.then_some(Clearance::SoleSurvivor)
+        match judged.clearance {
+            Ok(clearance) => Some((clearance, judged.loss)),
+            Err(_) if has_waited && self.log_health == LogHealth::Valid => {
+                Some((Clearance::SoleSurvivor, judged.loss))
+            }
+            Err(_) => {
+                self.guards.held(Guard::UnverifiedDoesNotCampaign);
+                None
+            }
+        }
     }
 
-    /// The other ISR members that have not replied and may still return.
-    fn awaited_members<'a>(
-        &'a self,
-        comparison: &'a Comparison,
-        state: &'a QueueState,
-    ) -> impl Iterator<Item = &'a Member> {
-        state.isr.iter().filter(move |member| {
-            // An earlier member on this broker had another store.
-            member.broker != self.identity.member.broker
-                && !comparison.has_replied(member.broker)
-                && !self.membership.retired.contains(&member.broker)
-        })
-    }
-
-    fn knows_of_damage(&self, state: &QueueState) -> bool {
-        self.log_health != LogHealth::Valid || self.lacks_committed_records(state)
-    }
-
-    /// Whether a leader has committed more than this log holds.
-    pub(crate) fn lacks_committed_records(&self, state: &QueueState) -> bool {
-        let recorded = state.history.committed.map_or(Offset(0), |committed| committed.end);
-        recorded.max(self.known_committed) > self.log.end
+    /// The other brokers in the replica set or the ISR.
+    pub(crate) fn other_replicas(&self, state: &QueueState) -> Vec<BrokerId> {
+        let brokers = state.replicas.iter().copied().chain(state.departing());
+        brokers.filter(|broker| *broker != self.identity.member.broker).collect()
     }
 
     /// Records that `member`'s broker has replied, with its position if it has one.
@@ -256,25 +202,26 @@ impl Replica {
         position: Option<&Position>,
     ) {
         let (Some(comparison), Some(seen)) = (&mut self.comparison, &self.metadata) else { return };
-        let isr = &seen.state.isr;
-        if isr.iter().all(|other| other.broker != member.broker) {
+        let state = &seen.state;
+        let is_assigned = state.replicas.contains(&member.broker);
+        if !is_assigned && state.departing().all(|broker| broker != member.broker) {
             return;
         }
-        let rank = if isr.contains(&member) {
+        let answer = match position {
+            Some(position) => Answer::Log(reported(position)),
             // A member without a position is starting or has stopped, and may hold everything.
-            let Some(position) = position else { return };
-            Some(rank_of(position))
-        } else {
-            // The broker has another store now, so the ISR member's log is gone.
-            None
+            None if state.isr.contains(&member) => return,
+            None if is_assigned => Answer::Unread(member),
+            // The broker has lost a departing member's store, and will create no replica.
+            None => Answer::Gone,
         };
         comparison.replies.retain(|reply| reply.broker != member.broker);
-        comparison.replies.push(Reply { broker: member.broker, at: now, rank });
+        comparison.replies.push(Reply { broker: member.broker, at: now, answer });
     }
 
     /// Whether a comparison is under way, and `broker` has not replied.
     pub(crate) fn awaits_reply_of(&self, broker: BrokerId) -> bool {
-        self.comparison.as_ref().is_some_and(|comparison| !comparison.has_replied(broker))
+        self.comparison.as_ref().is_some_and(|comparison| comparison.answer_of(broker).is_none())
     }
 
     /// Asks `from` for its position if that is still awaited. A member that has asked for this
@@ -301,8 +248,18 @@ impl Replica {
     }
 }
 
-/// The rank of the log that `position` describes.
-pub(crate) fn rank_of(position: &Position) -> LogRank {
-    let (epoch, end) = position.rank.unwrap_or((position.last_epoch, position.log_end));
-    LogRank { epoch, end }
+fn describe_short_log(awaited: &[BrokerId], with_more: &[BrokerId]) -> String {
+    let elsewhere = if with_more.is_empty() {
+        format!("broker {}, which has not answered", either(awaited))
+    } else {
+        format!("broker {}, whose log is longer or corrupt", either(with_more))
+    };
+    format!(
+        "it is known to be damaged: it lacks committed records. They may be on {elsewhere}, so only an operator can give them up"
+    )
+}
+
+fn either(brokers: &[BrokerId]) -> String {
+    let ids: Vec<String> = brokers.iter().map(BrokerId::to_string).collect();
+    ids.join(" or ")
 }

@@ -182,6 +182,7 @@ impl Shard {
             ShardInput::DiskRecovering => {
                 self.for_each_queue(|queue, ctx| queue.step(ctx, Event::DiskRecovering));
             }
+            ShardInput::ShutDown { reply } => send_reply(reply, self.record_final_offsets()),
             ShardInput::HandOver { begin, reply } => {
                 if begin {
                     self.context.draining = true;

@@ -181,6 +181,9 @@ pub enum ShardInput {
     DiskStalls(bool),
     /// Syncs complete again after a stall, but have not been healthy for long enough yet.
     DiskRecovering,
+    /// The broker is about to stop: its remaining leaders record their final offsets (G25). Replies
+    /// with the number that have yet to, and is repeated until that is zero.
+    ShutDown { reply: oneshot::Sender<usize> },
     /// The broker is draining. `begin` starts handing over leaderships. Replies with the number
     /// still to hand over.
     HandOver { begin: bool, reply: oneshot::Sender<usize> },

@@ -30,6 +30,17 @@ impl Shard {
         }
     }
 
+    /// Ends all confirms, and returns the number of final offsets that are still to be recorded.
+    pub(super) fn record_final_offsets(&mut self) -> usize {
+        let mut owed = 0;
+        self.for_each_queue(|queue, ctx| {
+            let committed = queue.log().commit_position(ctx);
+            queue.step(ctx, Event::ShutDown(committed));
+            owed += usize::from(queue.log().replica().owes_final_offset());
+        });
+        owed
+    }
+
     pub(super) fn stopped_replicas(&self, limit: usize) -> (u64, Vec<StoppedCopy>) {
         let stopped =
             self.queues.values().filter(|queue| queue.log().replica().stop_reason().is_some());

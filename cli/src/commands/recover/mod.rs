@@ -2,6 +2,7 @@
 //! lost. Previews the data loss, asks for confirmation, and forces a replica to lead. If no replica
 //! is whole, it [salvages](salvage) the queue instead.
 
+mod all;
 pub mod preview;
 mod salvage;
 mod tails;
@@ -10,7 +11,7 @@ mod tests;
 
 use std::io::{BufRead, IsTerminal as _, Write};
 
-use bellwether_client::{BrokerId, Client, QueueName, Recover};
+use bellwether_client::{BrokerId, Client, QueueName, QueueSummary, Recover};
 use bellwether_shard::names::shell_quote::quote_for_shell;
 use clap::Args;
 use serde_json::{Value, json};
@@ -27,7 +28,11 @@ use crate::outcome::Failure;
 #[derive(Args, Debug)]
 pub struct RecoverArgs {
     /// Queue to recover
-    queue: QueueName,
+    #[arg(required_unless_present = "all")]
+    queue: Option<QueueName>,
+    /// Recover every queue, in all virtual hosts, that has no leader or too few in-sync replicas
+    #[arg(long, conflicts_with_all = ["queue", "broker", "clear_taint"])]
+    all: bool,
     /// Elect a replica that may lack confirmed messages, or salvage damaged ones. Without this
     /// flag, only preview the data loss
     #[arg(long)]
@@ -47,36 +52,56 @@ pub struct RecoverArgs {
 
 /// Runs `recover`.
 pub async fn run(args: RecoverArgs) -> Result<(), Failure> {
+    let (Some(queue), false) = (&args.queue, args.all) else { return all::run(&args).await };
     let client = args.client.client().await?;
-    if args.clear_taint {
-        return clear_taint(&client, &args.queue, args.client.json).await;
-    }
-    // Counting the messages of a damaged log would fail.
-    let facts = gather(&client, args.queue.as_str(), false).await?;
-    if let Some(broker) = salvage::broker_for(&facts, args.broker.map(BrokerId)) {
-        return salvage::run(&client, &facts, broker, &args).await;
-    }
-    let mut facts = gather(&client, args.queue.as_str(), true).await?;
-    tails::count(&client, &mut facts).await;
-    let preview = preview(&facts);
     let json = args.client.json;
-    if !args.force {
-        return show(&facts, &preview, json, false);
+    if args.clear_taint {
+        return clear_taint(&client, queue, json).await;
     }
-    if !json {
-        show(&facts, &preview, false, true)?;
+    let (facts, remedy) = examine(&client, queue, args.broker.map(BrokerId)).await?;
+    let preview = match remedy {
+        Remedy::Salvage(broker) => return salvage::run(&client, &facts, broker, &args).await,
+        Remedy::Election(preview) => preview,
+    };
+    show(&facts, &preview, &args)?;
+    if !args.force {
+        return Ok(());
     }
     if let Some(obstacle) = &preview.obstacle {
-        return Err(Failure::NotDone(format!(
-            "queue {} was not recovered: {obstacle}",
-            args.queue
-        )));
+        return Err(Failure::NotDone(format!("queue {queue} was not recovered: {obstacle}")));
     }
     let chosen = choose(&preview, args.broker.map(BrokerId))?;
     let terminal = std::io::stdin();
     let terminal = terminal.is_terminal().then(|| terminal.lock());
     confirm_with_operator(&facts, chosen, args.yes, terminal, &mut std::io::stderr())?;
-    force_election(&client, &facts, chosen, json).await
+    let now = force_election(&client, &facts, chosen).await?;
+    if json {
+        return print_json(&outcome_json(chosen, &now));
+    }
+    let outcome = describe_outcome(chosen, &now);
+    print_line(&format!("{outcome}. More replicas are created as brokers become available."))
+}
+
+/// How a queue can be recovered.
+enum Remedy {
+    Salvage(BrokerId),
+    Election(Preview),
+}
+
+async fn examine(
+    client: &Client,
+    queue: &QueueName,
+    chosen: Option<BrokerId>,
+) -> Result<(Facts, Remedy), Failure> {
+    // Counting the messages of a damaged log would fail.
+    let facts = gather(client, queue.as_str(), false).await?;
+    if let Some(broker) = salvage::broker_for(&facts, chosen) {
+        return Ok((facts, Remedy::Salvage(broker)));
+    }
+    let mut facts = gather(client, queue.as_str(), true).await?;
+    tails::count(client, &mut facts).await;
+    let preview = preview(&facts);
+    Ok((facts, Remedy::Election(preview)))
 }
 
 fn choose(preview: &Preview, broker: Option<BrokerId>) -> Result<&Candidate, Failure> {
@@ -179,14 +204,12 @@ async fn force_election(
     client: &Client,
     facts: &Facts,
     chosen: &Candidate,
-    json: bool,
-) -> Result<(), Failure> {
-    let queue = facts.condition.queue.name.clone();
+) -> Result<QueueSummary, Failure> {
     let address = facts
         .address(chosen.broker)
         .ok_or_else(|| Failure::NotDone(format!("broker {} is no longer live", chosen.broker)))?;
     let order = Recover {
-        queue: queue.clone(),
+        queue: facts.condition.queue.name.clone(),
         version: facts.condition.version,
         last_epoch: chosen.replica.last_epoch,
         log_end: chosen.replica.log_end,
@@ -194,34 +217,36 @@ async fn force_election(
         lost: chosen.lost,
         more: chosen.more,
     };
-    let now = client.recover(&address, order).await?;
-    if json {
-        return print_json(&json!({
-            "queue": queue.as_str(), "leader": now.leader.map(|leader| leader.0),
-            "epoch": now.epoch.0, "lost": chosen.lost, "more": chosen.more,
-        }));
-    }
-    let cost = match (chosen.lost, chosen.more) {
-        (0, false) if chosen.replica.is_unverified() => {
-            "nothing was lost, unless its disk had lost data".to_owned()
-        }
-        (0, false) => "nothing was lost".to_owned(),
-        (lost, _) => format!(
-            "{} confirmed messages are known to be lost, possibly more; the queue is marked as \
-             tainted",
-            grouped(lost)
-        ),
-    };
-    print_line(&format!(
-        "broker {} leads queue {queue} in epoch {}: {cost}. More replicas are created as brokers \
-         become available.",
-        chosen.broker, now.epoch
-    ))
+    Ok(client.recover(&address, order).await?)
 }
 
-fn show(facts: &Facts, preview: &Preview, json: bool, forced: bool) -> Result<(), Failure> {
-    if json {
-        return print_json(&as_json(facts, preview));
+fn outcome_json(chosen: &Candidate, now: &QueueSummary) -> Value {
+    json!({
+        "queue": now.name.as_str(), "leader": now.leader.map(|leader| leader.0),
+        "epoch": now.epoch.0, "lost": chosen.lost, "more": chosen.more,
+    })
+}
+
+fn describe_outcome(chosen: &Candidate, now: &QueueSummary) -> String {
+    let is_lossy = now.tainted && (chosen.is_short || !chosen.in_sync);
+    let cost = if is_lossy {
+        format!(
+            "{} confirmed messages are known to be lost, possibly more; the queue is marked as \
+             tainted",
+            grouped(chosen.lost)
+        )
+    } else if chosen.more {
+        "nothing was lost, unless its disk had lost messages".to_owned()
+    } else {
+        "nothing was lost".to_owned()
+    };
+    format!("broker {} leads queue {} in epoch {}: {cost}", chosen.broker, now.name, now.epoch)
+}
+
+fn show(facts: &Facts, preview: &Preview, args: &RecoverArgs) -> Result<(), Failure> {
+    if args.client.json {
+        // A forced election prints its outcome as the only document.
+        return if args.force { Ok(()) } else { print_json(&as_json(facts, preview)) };
     }
     print_line(&format!("Data loss preview for queue {}:", facts.condition.queue.name))?;
     for prospect in &preview.candidates {
@@ -232,7 +257,7 @@ fn show(facts: &Facts, preview: &Preview, json: bool, forced: bool) -> Result<()
     }
     match &preview.obstacle {
         Some(obstacle) => print_line(&format!("\nCannot recover now: {obstacle}."))?,
-        None if forced => {}
+        None if args.force => {}
         None => print_line(
             "\n\
              Nothing was changed. Pass --force to elect the first candidate, and --broker to \

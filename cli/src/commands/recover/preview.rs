@@ -1,7 +1,9 @@
 //! Data loss preview for an unclean leader election: for each candidate replica, the confirmed
 //! messages known to be lost and whether there may be more. Does no I/O.
 
-use bellwether_client::{BrokerId, CopyRole, CopyStatus, Epoch, Member};
+use bellwether_client::{BrokerId, CopyStatus, Member};
+use bellwether_coordinator::recovery::{self, Loss, Verdict};
+use bellwether_management::operations::recovery::{successor, verdict_with};
 
 use super::tails::{self, Tail};
 use crate::commands::explain::diagnosis::{brokers, is_available, time};
@@ -14,6 +16,8 @@ pub struct Candidate {
     pub broker: BrokerId,
     pub replica: CopyStatus,
     pub in_sync: bool,
+    /// Whether it is known to lack committed records.
+    pub is_short: bool,
     /// Confirmed messages that are known to be lost.
     pub lost: u64,
     /// Whether more messages may be lost that no surviving replica knows about.
@@ -34,18 +38,12 @@ pub struct Preview {
 
 /// Computes the data loss for each candidate, and whether recovery may proceed.
 pub fn preview(facts: &Facts) -> Preview {
+    let verdict = verdict_with(facts, |copy| tails::held(facts, copy).0);
     let mut candidates: Vec<Candidate> =
-        facts.hosts.iter().filter_map(|holder| prospect(facts, holder.replica()?)).collect();
-    let rank = |one: &Candidate| {
-        (
-            one.in_sync,
-            one.replica.last_epoch.unwrap_or(Epoch(0)),
-            one.replica.log_end,
-            one.replica.enqueued,
-        )
-    };
-    candidates.sort_by(|a, b| rank(b).cmp(&rank(a)).then(a.broker.cmp(&b.broker)));
-    let obstacle = obstacle(facts, &candidates);
+        verdict.candidates.iter().filter_map(|judged| prospect(facts, judged)).collect();
+    // Beside a live leader, no other replica can be elected.
+    candidates.sort_by_key(|candidate| Some(candidate.broker) != facts.leader());
+    let obstacle = obstacle(facts, &verdict, &candidates);
     Preview { candidates, obstacle }
 }
 
@@ -54,36 +52,22 @@ pub fn given_up(facts: &Facts, chosen: Member) -> Vec<Member> {
     facts.condition.isr.iter().copied().filter(|member| *member != chosen).collect()
 }
 
-fn prospect(facts: &Facts, copy: &CopyStatus) -> Option<Candidate> {
-    if matches!(copy.role, CopyRole::Stopped | CopyRole::Fetches) {
-        return None;
-    }
-    let in_sync = facts.in_sync(copy.member);
-    if in_sync {
-        // An in-sync replica has every confirmed message (G1).
-        return Some(Candidate {
-            broker: copy.member.broker,
-            replica: copy.clone(),
-            in_sync,
-            lost: 0,
-            more: false,
-            exact: true,
-        });
-    }
-    let noted = facts.condition.committed.map_or(0, |note| note.enqueued);
-    let others = facts.hosts.iter().filter_map(|holder| holder.replica());
-    let known = others
-        .filter(|other| tails::is_fully_committed(other))
-        .map(|other| other.enqueued)
-        .max()
-        .unwrap_or(0);
-    let (held, exact) = tails::held(facts, copy);
-    let lost = noted.max(known).saturating_sub(held);
-    let broker = copy.member.broker;
-    Some(Candidate { broker, replica: copy.clone(), in_sync, lost, more: true, exact })
+fn prospect(facts: &Facts, judged: &recovery::Candidate) -> Option<Candidate> {
+    let copy = facts.usable(judged.member)?;
+    let more = judged.loss != Loss::Nothing;
+    let (_, is_tail_known) = tails::held(facts, copy);
+    Some(Candidate {
+        broker: copy.member.broker,
+        replica: copy.clone(),
+        in_sync: facts.in_sync(copy.member),
+        is_short: judged.loss.is_short(),
+        lost: judged.loss.messages(),
+        more,
+        exact: !more || is_tail_known,
+    })
 }
 
-fn obstacle(facts: &Facts, prospects: &[Candidate]) -> Option<String> {
+fn obstacle(facts: &Facts, verdict: &Verdict, prospects: &[Candidate]) -> Option<String> {
     let condition = &facts.condition;
     if !condition.fresh {
         return Some("the coordinator cannot be reached, so no leader can be elected".to_owned());
@@ -106,12 +90,10 @@ fn obstacle(facts: &Facts, prospects: &[Candidate]) -> Option<String> {
             )),
         };
     }
-    let fit = condition.isr.iter().find(|member| facts.usable(**member).is_some());
-    if let Some(fit) = fit.filter(|_| facts.sole_survivor().is_none()) {
+    if let Some(broker) = successor(facts, verdict) {
         return Some(format!(
-            "broker {} is live with a usable in-sync replica: it is about to become leader \
-             without data loss",
-            fit.broker
+            "broker {broker} is live with a usable in-sync replica: it is about to become leader \
+             without an operator"
         ));
     }
     let silent = condition.isr.iter().find(|member| {
@@ -141,11 +123,11 @@ impl Candidate {
     /// Describes this candidate's data loss, with exact numbers where they are known.
     pub fn description(&self, facts: &Facts) -> String {
         let broker = self.broker;
-        if self.in_sync && self.replica.is_unverified() {
+        if self.in_sync && self.more && !self.is_short {
             return format!(
-                "with broker {broker} no confirmed message is lost, unless its disk has lost \
-                 data: its replica is in sync, but no other replica has verified it since its \
-                 restart."
+                "with broker {broker} the loss is unknown: its replica is in sync, but no other \
+                 replica has verified it since its restart. No confirmed message is lost, unless \
+                 its disk has lost data."
             );
         }
         if !self.more {
@@ -181,7 +163,9 @@ impl Candidate {
             (0, _) if !self.exact => {
                 "whether confirmed messages are lost cannot be determined".to_owned()
             }
-            (0, _) => "no confirmed message is known to be lost".to_owned(),
+            (0, _) => {
+                "the loss is unknown, although no confirmed message is known to be lost".to_owned()
+            }
             (lost, Some(note)) if note.enqueued == tails::held(facts, &self.replica).0 + lost => {
                 format!(
                     "at least {} confirmed messages are lost (the leader recorded {} at {})",
@@ -206,13 +190,19 @@ impl Candidate {
              of them",
             beyond.max(self.replica.log_end)
         );
-        format!("with broker {broker} {known}; {has}; {unknown}.")
+        let damage = if self.in_sync { "; its disk has lost committed records" } else { "" };
+        format!("with broker {broker} {known}{damage}; {has}; {unknown}.")
     }
 }
 
 /// The split-brain warning shown before ISR members are dropped.
 pub fn warning(facts: &Facts, chosen: Member) -> Option<String> {
     let away: Vec<BrokerId> = given_up(facts, chosen).iter().map(|member| member.broker).collect();
+    abandonment_warning(&away)
+}
+
+/// The warning for giving up the in-sync replicas on the brokers `away`.
+pub fn abandonment_warning(away: &[BrokerId]) -> Option<String> {
     if away.is_empty() {
         return None;
     }
@@ -220,6 +210,6 @@ pub fn warning(facts: &Facts, chosen: Member) -> Option<String> {
         "This abandons the in-sync replicas on {}. Make sure that these brokers are permanently \
          stopped: an old leader that is still running, isolated together with its whole ISR, \
          keeps confirming messages, and those are lost too.",
-        brokers(&away)
+        brokers(away)
     ))
 }

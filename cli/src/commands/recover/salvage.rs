@@ -5,6 +5,7 @@ use std::io::IsTerminal as _;
 use std::time::Duration;
 
 use bellwether_client::{BrokerId, Client, QueueName, SalvageReport};
+use bellwether_management::operations::recovery::salvage_brokers;
 use bellwether_protocol::ids::OffsetRange;
 use serde_json::{Value, json};
 
@@ -20,7 +21,7 @@ const SALVAGE_TIMEOUT: Duration = Duration::from_secs(24 * 3_600);
 
 /// The broker on which to salvage the queue, unless `chosen` names an intact replica to elect.
 pub fn broker_for(facts: &Facts, chosen: Option<BrokerId>) -> Option<BrokerId> {
-    let able = facts.salvage_brokers();
+    let able = salvage_brokers(facts);
     match chosen {
         Some(chosen) => able.contains(&chosen).then_some(chosen),
         None => able.first().copied(),
@@ -33,7 +34,7 @@ pub async fn run(
     broker: BrokerId,
     args: &RecoverArgs,
 ) -> Result<(), Failure> {
-    let queue = &args.queue;
+    let queue = &facts.condition.queue.name;
     let json = args.client.json;
     let address = facts
         .address(broker)

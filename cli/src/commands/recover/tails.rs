@@ -57,7 +57,7 @@ pub fn tail(facts: &Facts, copy: &CopyStatus) -> Tail {
 
 /// Whether the replica's messages are counted and all committed. Only then is its count evidence of
 /// confirmed messages.
-pub fn is_fully_committed(copy: &CopyStatus) -> bool {
+fn is_fully_committed(copy: &CopyStatus) -> bool {
     copy.counted && copy.high_watermark == copy.log_end
 }
 

@@ -1,10 +1,11 @@
 //! Tests of the data loss that `recover` previews, and of the limits of that estimate.
 
-use bellwether_client::{BrokerId, CopyRole, Epoch, Offset};
+use bellwether_client::{BrokerId, CopyRole, CopyStatus, Epoch, Offset};
 
 use super::confirm_with_operator;
 use super::preview::{given_up, preview, warning};
 use super::tails::{Tail, tail};
+use crate::commands::explain::diagnosis::explain;
 use crate::commands::explain::facts::ReplicaReport;
 use crate::commands::explain::fixture::{Fixture, member};
 use crate::outcome::Failure;
@@ -232,4 +233,30 @@ fn the_whole_log_of_a_replica_in_the_notes_epoch_counts() {
     fixture.replica(3).high_watermark = Offset(10);
     let best = &preview(&fixture.0).candidates[0];
     assert_eq!((best.lost, best.exact), (500, true));
+}
+
+/// Broker 1 has restarted with 10 messages, and broker 2 is lost. Broker 3 left the ISR with 60.
+fn restarted_member() -> Fixture {
+    let mut fixture = Fixture::healthy().in_sync(&[1, 2]).down(2).holds(1, 10).holds(3, 60);
+    fixture.0.condition.leader = None;
+    fixture.replica(1).why = Some(CopyStatus::UNVERIFIED.to_owned());
+    fixture.role(1, CopyRole::Waits)
+}
+
+#[test]
+fn a_short_member_comes_after_a_longer_replica_outside_the_isr() {
+    let fixture = restarted_member().with_commit_note(110);
+    let preview = preview(&fixture.0);
+    let losses: Vec<_> = preview.candidates.iter().map(|it| (it.broker.0, it.lost)).collect();
+    assert_eq!((losses, preview.obstacle), (vec![(3, 50), (1, 100)], None));
+    let sentence = explain(&fixture.0).sentence;
+    assert!(sentence.contains("broker 1 has lost at least 100 confirmed messages"), "{sentence}");
+}
+
+#[test]
+fn the_loss_of_an_unverified_member_is_unknown() {
+    let fixture = restarted_member().down(3);
+    let best = &preview(&fixture.0).candidates[0];
+    assert_eq!((best.lost, best.more), (0, true));
+    assert!(best.description(&fixture.0).contains("the loss is unknown"));
 }

@@ -177,7 +177,7 @@ fn every_sign_of_lost_records_needs_force() {
 
     let end = bellwether_protocol::ids::Offset(50);
     copied.history.committed =
-        Some(Committed { end, enqueued: 0, settled: 0, at_ms: 0, term: None });
+        Some(Committed { end, enqueued: 0, settled: 0, at_ms: 0, term: None, content: None });
     assert_eq!(outcome(&reports(&copied)).1, Some(Risk::Shortened));
 
     let mut corrupt = reports(&state(&[1], &[1, 2]));

@@ -53,6 +53,7 @@ fn leader_history() -> LeaderHistory {
             settled: 2,
             at_ms: 5,
             term: Some((Epoch(3), Offset(6))),
+            content: None,
         }),
         unclean_election: Some(UncleanElection {
             epoch: Epoch(3),
@@ -70,6 +71,8 @@ fn leader_history() -> LeaderHistory {
             end: Offset(4),
             unknown: UnknownFields::new(),
         }],
+        shutdown: None,
+        unverified_epoch: Some(Epoch(3)),
         entry_fields: None,
     }
 }
@@ -344,7 +347,8 @@ fn fields_of_a_later_version_survive_in_a_cleared_taint() {
 #[test]
 fn a_replaced_entry_loses_its_unknown_fields() {
     let read = QueueState::parse(NEWER_STATE.as_bytes()).unwrap();
-    let noted = Committed { end: Offset(10), enqueued: 8, settled: 2, at_ms: 6, term: None };
+    let noted =
+        Committed { end: Offset(10), enqueued: 8, settled: 2, at_ms: 6, term: None, content: None };
     let history =
         Box::new(LeaderHistory { committed: Some(noted), ..LeaderHistory::clone(&read.history) });
     let again = json(&QueueState { history, ..read.clone() });

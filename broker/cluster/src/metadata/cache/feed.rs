@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 
 use bellwether_coordinator::records::{
     BrokerRecord, FEATURE_LEVEL_AMQP, FEATURE_LEVEL_AMQP10, FEATURE_LEVEL_CLUSTER_TIME,
-    FEATURE_LEVEL_REQUEUE_CAUSES, QueueDefinition, QueueState,
+    FEATURE_LEVEL_RECOVERY_EVIDENCE, FEATURE_LEVEL_REQUEUE_CAUSES, QueueDefinition, QueueState,
 };
 use bellwether_protocol::ids::{BrokerId, QueueId};
 use bellwether_replication::Membership;
@@ -150,12 +150,13 @@ fn has_replica_on(state: &QueueState, broker: BrokerId) -> bool {
 
 fn live_brokers(tree: &Tree, has_all_queues: bool) -> LiveBrokers {
     let retired = tree.retired.iter().copied().filter(|one| tree.broker_by_id(*one).is_none());
+    let brokers: Vec<_> = tree.brokers.values().map(|record| BrokerRecord::clone(record)).collect();
     let membership = Membership {
         retired: retired.collect(),
         // The absent brokers are known only once every queue has been read.
         is_majority_live: has_all_queues && tree.brokers.len() > tree.absent().len(),
+        has_older_brokers: !tree.format.guarantees(FEATURE_LEVEL_RECOVERY_EVIDENCE, &brokers),
     };
-    let brokers: Vec<_> = tree.brokers.values().map(|record| BrokerRecord::clone(record)).collect();
     LiveBrokers {
         keyed_records: tree.format.guarantees(FEATURE_LEVEL_AMQP, &brokers),
         consumer_records: tree.format.guarantees(FEATURE_LEVEL_REQUEUE_CAUSES, &brokers),

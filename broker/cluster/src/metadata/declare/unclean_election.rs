@@ -87,7 +87,7 @@ fn next_state(
     cleared: &Cleared,
 ) -> Result<Option<QueueState>, ErrorBody> {
     let refused = |code, text| Err(ErrorBody::not_done(code, text));
-    let Some(taint) = &state.history.unclean_election else {
+    let Some(taint) = state.history.taint() else {
         let text = format!("queue {name} is not tainted: it has had no unclean leader election");
         return refused(ErrorCode::NothingToRecover, text);
     };

@@ -189,7 +189,7 @@ fn condition(
             at_ms: committed.at_ms,
             term: committed.term,
         }),
-        taint: past.unclean_election.as_ref().map(|taint| TaintNote {
+        taint: past.taint().map(|taint| TaintNote {
             epoch: taint.epoch,
             by: taint.by,
             at_ms: taint.at_ms,

@@ -323,6 +323,7 @@ fn subscription(queue: QueueId, epoch: Epoch) -> Subscription {
         log_end: Offset(0),
         number: 1,
         rank: None,
+        evidence: None,
     }
 }
 

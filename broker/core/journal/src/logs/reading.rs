@@ -46,6 +46,19 @@ impl Logs {
         }
     }
 
+    /// The log end without the final bookkeeping records, as far as they are known.
+    #[must_use]
+    pub fn content_end(&self, queue: QueueId) -> Offset {
+        self.log(queue).content_end()
+    }
+
+    /// An upper bound of the messages from `from` on, without a read. It is exact for synced
+    /// batches after the checkpoint.
+    #[must_use]
+    pub fn messages_from(&self, queue: QueueId, from: Offset) -> u64 {
+        self.log(queue).messages_from(from)
+    }
+
     /// The offset up to which the batches that hold the ascending `ranges` fit into `bytes_max`.
     /// The first batch always fits. Batches that are not yet on disk are not counted, and a span
     /// of a stream counts as one batch.

@@ -247,14 +247,14 @@ impl LogBuilder {
                 }
                 continue;
             }
-            if RecordKind::from_number(header.record_kind).is_none() {
+            let Some(kind) = RecordKind::from_number(header.record_kind) else {
                 // The checksum is valid, so a later version wrote this record, and its effect on
                 // the queue is unknown.
                 let what = format!("a record of queue {}", header.queue);
                 let found = header.record_kind.into();
                 let known = RecordKind::NEWEST.into();
                 return Err(NewerFormat { what, found, known });
-            }
+            };
             let location = entry.located_in(segment.seq).location;
             let is_copy = header.kind == EntryKind::Copy || header.base < partial.log.end;
             // The crash interrupted compaction. Prefer the original, which is intact, to its
@@ -265,6 +265,7 @@ impl LogBuilder {
             }
             if !is_copy {
                 partial.log.end = header.end();
+                partial.log.note_kind(kind, header.base);
                 partial.last_append = Some((segment.seq, entry.position.into()));
             }
             partial.log.add_recovered(header.base, segment, location, is_copy);

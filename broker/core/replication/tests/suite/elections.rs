@@ -99,14 +99,19 @@ fn a_resent_election_cas_is_identical_including_its_timestamp() {
 
 #[test]
 fn a_leader_records_the_committed_offset_only_while_a_replica_is_out_of_sync() {
-    let recorded = Committed { end: Offset(1), enqueued: 0, settled: 0, at_ms: 7, term: None };
+    let recorded =
+        Committed { end: Offset(1), enqueued: 0, settled: 0, at_ms: 7, term: None, content: None };
     let mut one = Fixture::leader_of_three();
     one.handle(Event::RecordCommitted(recorded));
     assert_eq!(one.cas(), None, "every replica is in the ISR");
     let mut one = Fixture::leader_with_isr(&[1, 2]);
     one.handle(Event::RecordCommitted(recorded));
     let note = one.cas().expect("broker 3 is out of the ISR");
-    let stored = Committed { term: Some((Epoch(1), Offset(0))), ..recorded };
+    let stored = Committed {
+        term: Some((Epoch(1), Offset(0))),
+        content: Some(Default::default()),
+        ..recorded
+    };
     let history = Box::new(LeaderHistory { committed: Some(stored), ..LeaderHistory::default() });
     assert_eq!(note.1, QueueState { history, ..state(1, Some(1), &[1, 2]) });
     one.cas_completes(&note, CasOutcome::Done { version: version(1) });
@@ -118,7 +123,8 @@ fn a_leader_records_the_committed_offset_only_while_a_replica_is_out_of_sync() {
 #[test]
 fn recording_the_committed_offset_does_not_affect_confirms() {
     let mut one = Fixture::leader_with_isr(&[1, 2]);
-    let recorded = Committed { end: Offset(1), enqueued: 0, settled: 0, at_ms: 7, term: None };
+    let recorded =
+        Committed { end: Offset(1), enqueued: 0, settled: 0, at_ms: 7, term: None, content: None };
     one.handle(Event::RecordCommitted(recorded));
     one.appends(1);
     one.durable_here();
@@ -137,7 +143,8 @@ fn the_committed_offset_is_not_recorded_while_an_isr_change_is_undecided() {
     one.durable_at(3, 1);
     let joins = one.cas().expect("broker 3 has everything");
     one.cas_completes(&joins, CasOutcome::Undecided);
-    let recorded = Committed { end: Offset(1), enqueued: 0, settled: 0, at_ms: 7, term: None };
+    let recorded =
+        Committed { end: Offset(1), enqueued: 0, settled: 0, at_ms: 7, term: None, content: None };
     one.handle(Event::RecordCommitted(recorded));
     assert_eq!(one.cas(), None);
     one.appends(1);

@@ -297,6 +297,7 @@ impl Fixture {
             log_end: Offset(log_end),
             number: 1,
             rank: None,
+            evidence: None,
         };
         self.handle(Event::Subscribe { from, subscription });
     }
@@ -317,6 +318,7 @@ impl Fixture {
             last_epoch: Epoch(last_epoch),
             log_end: Offset(end),
             rank: None,
+            evidence: None,
         };
         self.handle(Event::Position { from: incarnation(broker), position });
     }

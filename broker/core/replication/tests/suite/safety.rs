@@ -309,6 +309,7 @@ fn a_broker_that_returns_with_a_new_disk_replaces_its_old_member() {
         log_end: Offset(0),
         number: 1,
         rank: None,
+        evidence: None,
     };
     one.handle(Event::Subscribe { from, subscription });
     assert_eq!(one.lease_members(), None, "the member that granted the lease is gone");
@@ -355,6 +356,7 @@ fn a_report_from_an_earlier_incarnation_does_not_count_for_a_new_disk() {
         log_end: Offset(0),
         number: 1,
         rank: None,
+        evidence: None,
     };
     one.handle(Event::Subscribe { from: next_incarnation(2), subscription });
     one.durable_at(2, 1);
@@ -377,6 +379,7 @@ fn the_expiry_of_an_earlier_incarnation_does_not_affect_the_current_one() {
         log_end: Offset(1),
         number: 1,
         rank: None,
+        evidence: None,
     };
     one.handle(Event::Subscribe { from, subscription });
     one.handle(Event::SessionExpired { incarnation: incarnation(2) });

@@ -77,7 +77,8 @@ fn the_last_replica_leads_alone_and_the_state_records_the_loss() {
 #[test]
 fn an_unclean_election_clears_the_committed_offset_and_adds_up_the_losses() {
     let mut three = survivor();
-    let recorded = Committed { end: Offset(9), enqueued: 8, settled: 0, at_ms: 7, term: None };
+    let recorded =
+        Committed { end: Offset(9), enqueued: 8, settled: 0, at_ms: 7, term: None, content: None };
     let unclean = UncleanElection {
         epoch: Epoch(1),
         by: incarnation(2),
@@ -273,8 +274,15 @@ fn a_broker_with_a_replaced_disk_does_not_block_the_request() {
     three
         .handle(Event::ForceLeader(ForceRequest { must_reply: vec![incarnation(2)], ..request() }));
     let (seen, last_epoch, log_end) = (Epoch(1), Epoch(0), Offset(0));
-    let position =
-        Position { queue: queue(), member: emptied, seen, last_epoch, log_end, rank: None };
+    let position = Position {
+        queue: queue(),
+        member: emptied,
+        seen,
+        last_epoch,
+        log_end,
+        rank: None,
+        evidence: None,
+    };
     three.handle(Event::Position { from: incarnation(2), position });
     assert!(three.cas().is_some());
 
@@ -467,7 +475,7 @@ fn leader_left_alone() -> (Fixture, ForceRequest) {
 fn a_leader_with_a_pending_cas_refuses_the_request() {
     let (mut one, request) = leader_left_alone();
     let term = None;
-    let note = Committed { end: Offset(1), enqueued: 0, settled: 0, at_ms: 7, term };
+    let note = Committed { end: Offset(1), enqueued: 0, settled: 0, at_ms: 7, term, content: None };
     one.handle(Event::RecordCommitted(note));
     assert!(one.cas().is_some(), "a CAS is pending");
     one.take_effects();

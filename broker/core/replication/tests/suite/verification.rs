@@ -53,7 +53,11 @@ fn sole_survivor() -> (Fixture, QueueState) {
 }
 
 fn waits_with_majority(three: &mut Fixture, time: Duration) {
-    three.set_membership(&Membership { retired: Vec::new(), is_majority_live: true });
+    three.set_membership(&Membership {
+        retired: Vec::new(),
+        is_majority_live: true,
+        has_older_brokers: false,
+    });
     three.advance_without_ticks(time);
     three.advance(MOMENT);
 }
@@ -125,9 +129,10 @@ fn replica_outside_the_isr_verifies_nobody() {
 }
 
 #[test]
-fn only_member_leads_at_once() {
+fn only_member_leads_without_an_answer() {
     let mut three = Fixture::restarted(3, &[(1, 0)], SHORT);
     three.reads_state(QueueState { min_isr: 1, ..state(1, None, &[3]) }, 0);
+    three.advance(MOMENT);
     let state = wins(&mut three);
     assert_eq!(three.serves(), Some(Epoch(2)));
     assert_eq!(state.history.unclean_election, None);
@@ -186,11 +191,15 @@ fn sole_survivor_leads_when_the_others_have_new_disks_or_are_retired() {
     three.receives_no_position(incarnation(2), emptied, false);
     three.advance(MOMENT);
     assert_eq!(three.cas(), None, "broker 1 may still return");
-    three.set_membership(&Membership { retired: vec![BrokerId(1)], is_majority_live: false });
+    three.set_membership(&Membership {
+        retired: vec![BrokerId(1)],
+        is_majority_live: false,
+        has_older_brokers: false,
+    });
     three.advance(MOMENT);
     let state = wins(&mut three);
     assert_eq!(state.history.sole_survivors[0].end, Offset(SHORT));
-    assert_eq!(state.history.unclean_election, None);
+    assert_eq!((state.history.forced_epoch(), state.history.taint()), (Epoch(2), None));
 }
 
 #[test]
@@ -209,13 +218,20 @@ fn survivor_that_knows_of_damage_waits_and_taints_when_nobody_is_left() {
     let mut state = state(1, Some(1), &[1, 3]);
     let end = Offset(FULL);
     state.history.committed =
-        Some(Committed { end, enqueued: 0, settled: 0, at_ms: 0, term: None });
+        Some(Committed { end, enqueued: 0, settled: 0, at_ms: 0, term: None, content: None });
     let mut three = restarted(SHORT, state);
     waits_with_majority(&mut three, 2 * REPLACE_AFTER);
     assert_eq!(three.cas(), None);
-    three.set_membership(&Membership { retired: vec![BrokerId(1)], is_majority_live: true });
+    three.set_membership(&Membership {
+        retired: vec![BrokerId(1)],
+        is_majority_live: true,
+        has_older_brokers: false,
+    });
     three.advance(MOMENT);
-    assert!(wins(&mut three).history.unclean_election.is_some());
+    assert_eq!(three.cas(), None, "broker 2 is out of sync, but may hold more (G21)");
+    three.position_of(2, 1, SHORT);
+    three.advance(MOMENT);
+    assert!(wins(&mut three).history.taint().is_some());
 }
 
 #[test]
@@ -232,7 +248,7 @@ fn operator_lets_an_unverified_member_lead_without_a_taint() {
     }));
     let state = wins(&mut three);
     assert_eq!(three.serves(), Some(Epoch(2)));
-    assert_eq!((state.history.sole_survivors.len(), state.history.unclean_election), (1, None));
+    assert_eq!((state.history.sole_survivors.len(), state.history.taint()), (1, None));
 }
 
 #[test]
@@ -256,7 +272,7 @@ fn old_member_that_returns_too_late_taints_the_queue_before_it_is_answered() {
     three.follower_joins_epoch(1, Epoch(2), Some(1), FULL);
     assert!(!answers_a_follower(&three));
     let taint = three.cas().expect("the leader marks the queue");
-    assert_eq!(taint.1.history.unclean_election.as_ref().unwrap().epoch, Epoch(2));
+    assert_eq!(taint.1.history.taint().unwrap().epoch, Epoch(2));
     three.cas_completes(&taint, CasOutcome::Done { version: version(3) });
     assert!(answers_a_follower(&three));
 }

@@ -31,6 +31,14 @@ impl ReplicatedLog {
     pub fn step(&mut self, ctx: &ShardContext, event: Event) -> Vec<Effect> {
         let mut effects = Vec::new();
         self.replica.set_wall_clock(ctx.time_ms);
+        let is_progress = matches!(
+            event,
+            Event::Durable { .. } | Event::LocalDurable { .. } | Event::Committed { .. }
+        );
+        // These events come with every batch, and judge no log.
+        if !is_progress {
+            self.describe_contents(ctx);
+        }
         self.replica.step(ctx.now, event, &mut effects);
         effects
     }

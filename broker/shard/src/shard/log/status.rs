@@ -10,7 +10,7 @@ use bellwether_protocol::client::{
 };
 use bellwether_protocol::error::ErrorBody;
 use bellwether_protocol::ids::{BrokerLife, OffsetRange};
-use bellwether_replication::{Event, ForceError};
+use bellwether_replication::{Event, ForceError, LogContents};
 use tokio::sync::oneshot;
 
 use super::ReplicatedLog;
@@ -122,17 +122,41 @@ impl ReplicatedLog {
     }
 
     pub fn record_commit(&mut self, ctx: &ShardContext) -> Event {
-        let counts = self.machine.counts();
         self.commit_recorded_at = Some(ctx.now);
-        let committed = Committed {
+        Event::RecordCommitted(self.commit_position(ctx))
+    }
+
+    pub fn commit_position(&self, ctx: &ShardContext) -> Committed {
+        let counts = self.machine.counts();
+        Committed {
             end: self.machine.applied(),
             enqueued: counts.enqueued,
             settled: counts.gone(),
             at_ms: ctx.time_ms,
             // Filled in by the replication state machine.
             term: None,
+            content: None,
+        }
+    }
+
+    /// Tells the replication state machine what the log's records are, so that it can count a loss
+    /// (G22).
+    pub(super) fn describe_contents(&mut self, ctx: &ShardContext) {
+        let end = self.replica.log().end;
+        let is_own_log = !self.is_being_replaced() && ctx.logs.contains(self.id);
+        if !is_own_log || ctx.logs.end(self.id) != end {
+            return;
+        }
+        let committed_messages = self.machine.counts().enqueued;
+        let applied = self.machine.applied();
+        let messages = match self.replica.contents() {
+            // Only an unverified log can be short, so no other is worth a walk through the index.
+            _ if self.replica.is_verified() => committed_messages + end.0.saturating_sub(applied.0),
+            Some(known) => known.messages,
+            None => committed_messages + ctx.logs.messages_from(self.id, applied),
         };
-        Event::RecordCommitted(committed)
+        let content_end = ctx.logs.content_end(self.id);
+        self.replica.set_contents(LogContents { end, content_end, messages, committed_messages });
     }
 
     /// The counts of a queue led here, which has that many `consumers`.

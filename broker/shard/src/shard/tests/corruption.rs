@@ -123,6 +123,7 @@ async fn corrupt_leader_confirms_replicated_publishes_before_resigning() {
         log_end,
         number: 2,
         rank: None,
+        evidence: None,
     };
     world.hears_on(PeerFrame::Subscribe(vec![subscription]), connection);
     assert!(

@@ -236,6 +236,7 @@ async fn follower_report_inside_a_batch_is_ignored() {
         log_end: Offset(log_end),
         number: 1,
         rank: None,
+        evidence: None,
     };
     let (peer, side, store) = (incarnation(2), Side::Accepted, StoreId(Uuid::nil()));
     world.shard.handle_input(ShardInput::Peer(PeerEvent::Up { peer, store, side, promises: None }));

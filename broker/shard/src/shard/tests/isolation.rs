@@ -129,6 +129,7 @@ impl World {
             log_end: Offset(0),
             number: 1,
             rank: None,
+            evidence: None,
         };
         self.hears_on(PeerFrame::Subscribe(vec![subscription]), connection);
         self.has_everything(connection);

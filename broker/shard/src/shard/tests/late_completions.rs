@@ -59,6 +59,7 @@ impl World {
             log_end,
             number: 1,
             rank: None,
+            evidence: None,
         };
         self.hears(side, PeerFrame::Subscribe(vec![asked]));
     }

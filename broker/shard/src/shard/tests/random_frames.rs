@@ -79,6 +79,7 @@ impl FrameFuzzer {
                 log_end: self.offset(),
                 number: self.number(),
                 rank: None,
+                evidence: None,
             }]),
             2 => PeerFrame::Unsubscribe(vec![(queue, epoch)]),
             3 => PeerFrame::NotLeading { queue, epoch, seen: self.epoch() },
@@ -104,6 +105,7 @@ impl FrameFuzzer {
                     last_epoch: self.epoch(),
                     log_end: self.offset(),
                     rank: None,
+                    evidence: None,
                 };
                 let silent = NoPosition { queue, member: self.member(), stopped: self.0.random() };
                 PeerFrame::Positions(vec![position], vec![silent])

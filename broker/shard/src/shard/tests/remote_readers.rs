@@ -48,6 +48,7 @@ impl Leader {
             log_end,
             number: 1,
             rank: None,
+            evidence: None,
         };
         world.hears(Side::Accepted, PeerFrame::Subscribe(vec![subscription]));
         self.replicate().await;

@@ -22,6 +22,7 @@ impl World {
             log_end: Offset(0),
             number: 1,
             rank: None,
+            evidence: None,
         };
         self.hears(side, PeerFrame::Subscribe(vec![subscription]));
     }

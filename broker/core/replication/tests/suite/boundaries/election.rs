@@ -55,6 +55,7 @@ fn only_a_position_from_a_newer_epoch_triggers_a_metadata_read() {
             last_epoch: Epoch(seen),
             log_end: Offset(1),
             rank: None,
+            evidence: None,
         };
         two.handle(Event::Position { from: incarnation(3), position });
         assert_eq!(two.effects().contains(&Effect::ReadState), rereads, "epoch {seen}");

@@ -127,7 +127,15 @@ fn one_failed_member_blocks_publishes_only_without_the_coordinator() {
 
 fn subscription_after_restart(member: Member, last_epoch: Option<Epoch>, end: u64) -> Event {
     let (epoch, log_end) = (Epoch(1), Offset(end));
-    let subscription =
-        Subscription { queue: queue(), epoch, member, last_epoch, log_end, number: 1, rank: None };
+    let subscription = Subscription {
+        queue: queue(),
+        epoch,
+        member,
+        last_epoch,
+        log_end,
+        number: 1,
+        rank: None,
+        evidence: None,
+    };
     Event::Subscribe { from: next_incarnation(member.broker.0), subscription }
 }

@@ -1,0 +1,117 @@
+//! The evidence for the recovery rule ([`judge`]): what this replica reports about its log, and how
+//! it reads the reports of others.
+
+use bellwether_coordinator::records::{LogPoint, QueueState};
+use bellwether_coordinator::recovery::{Answer, Candidate, Evidence, ReportedLog, Verdict, judge};
+use bellwether_log::LogRank;
+use bellwether_protocol::ids::{BrokerId, Offset};
+use bellwether_protocol::peer::{LogEvidence, Position};
+
+use crate::Replica;
+use crate::rebuild::LogHealth;
+
+/// What the records of the local log are. Without it, every record counts as a message.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LogContents {
+    /// The log end that the other fields describe.
+    pub end: Offset,
+    /// From here on, the log holds only epoch starts, consumer records and clock records.
+    pub content_end: Offset,
+    /// An upper bound of the messages that were ever enqueued.
+    pub messages: u64,
+    /// A lower bound of those below the high watermark.
+    pub committed_messages: u64,
+}
+
+impl Replica {
+    /// Describes the log's records, until its end changes.
+    pub fn set_contents(&mut self, contents: LogContents) {
+        self.contents = Some(contents);
+    }
+
+    /// The description of the log's records, unless it is outdated.
+    #[must_use]
+    pub fn contents(&self) -> Option<LogContents> {
+        self.contents.filter(|contents| contents.end == self.log.end)
+    }
+
+    /// The rank of the local log.
+    pub(crate) fn log_rank(&self) -> LogRank {
+        self.log.epochs.rank_with_commits(self.log.end, self.log.high_watermark)
+    }
+
+    /// The rank as peers are told it: only if the last epoch and the log end do not imply it.
+    pub(crate) fn reported_rank(&self) -> Option<LogPoint> {
+        let rank = self.log_rank();
+        (rank.end != self.log.end).then_some(point_of(rank))
+    }
+
+    /// The rank of the log below `end`, without its final bookkeeping records.
+    pub(crate) fn content_below(&self, end: Offset) -> LogPoint {
+        let content_end = self.contents().map_or(end, |contents| contents.content_end.min(end));
+        point_of(self.log.epochs.rank(content_end))
+    }
+
+    pub(crate) fn log_evidence(&self) -> LogEvidence {
+        LogEvidence {
+            content: self.content_below(self.log.end),
+            committed: point_of(self.log.epochs.rank(self.log.high_watermark)),
+            committed_messages: self.contents().map_or(0, |contents| contents.committed_messages),
+            heard_committed: if self.is_verified { Offset(0) } else { self.known_committed },
+            is_corrupt: self.log_health != LogHealth::Valid,
+        }
+    }
+
+    /// Judges the queue by the local log, the replies so far, and `latest`.
+    pub(crate) fn verdict(&self, state: &QueueState, latest: Option<&Position>) -> Verdict {
+        let answer = |broker: BrokerId| match latest {
+            _ if broker == self.identity.member.broker => self.own_answer(),
+            Some(position) if position.member.broker == broker => Answer::Log(reported(position)),
+            Some(_) | None => self.answer_of(broker),
+        };
+        judge(&Evidence::new(state, answer))
+    }
+
+    /// The judgement of this replica. `None` if the state does not list its broker.
+    pub(crate) fn judge_self(&self, state: &QueueState) -> Option<Candidate> {
+        self.verdict(state, None).of(self.identity.member).cloned()
+    }
+
+    fn own_answer(&self) -> Answer {
+        let Ok(position) = self.position() else { return Answer::Unread(self.identity.member) };
+        let log = reported(&position);
+        let messages = self.contents().map_or(log.messages, |contents| contents.messages);
+        Answer::Log(ReportedLog { messages, is_verified: self.is_verified, ..log })
+    }
+
+    fn answer_of(&self, broker: BrokerId) -> Answer {
+        match self.comparison.as_ref().and_then(|comparison| comparison.answer_of(broker)) {
+            Some(answer) => answer,
+            None if self.membership.retired.contains(&broker) => Answer::Gone,
+            None => Answer::Silent,
+        }
+    }
+}
+
+/// The log that `position` describes.
+pub(crate) fn reported(position: &Position) -> ReportedLog {
+    let last = (position.last_epoch, position.log_end);
+    let log = ReportedLog::new(position.member, last, position.rank.unwrap_or(last));
+    let Some(evidence) = position.evidence else { return log };
+    ReportedLog {
+        content: evidence.content,
+        committed: evidence.committed,
+        committed_messages: evidence.committed_messages,
+        heard_committed: evidence.heard_committed,
+        is_corrupt: evidence.is_corrupt,
+        ..log
+    }
+}
+
+pub(crate) fn rank_at((epoch, end): LogPoint) -> LogRank {
+    LogRank { epoch, end }
+}
+
+fn point_of(rank: LogRank) -> LogPoint {
+    (rank.epoch, rank.end)
+}
