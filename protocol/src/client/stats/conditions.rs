@@ -2,6 +2,7 @@
 
 use crate::client::Troubled;
 use crate::ids::BrokerId;
+use crate::names::{ExchangeName, VirtualHost};
 
 record! {
     /// The conditions of the live brokers. They come from the brokers' registrations, so they
@@ -21,6 +22,9 @@ record! {
         /// The queues whose `min_isr` is below the requested one, until enough replicas are in
         /// sync. Empty in an answer about one queue.
         lowered_min_isr: Troubled,
+        /// The first built-in exchanges that an older release has stored with another type. Empty
+        /// in an answer about one queue.
+        retyped_exchanges: Vec<(VirtualHost, ExchangeName)>,
     }
 }
 

@@ -469,6 +469,7 @@ fn responses() -> Vec<(&'static str, Response)> {
             "BrokerConditionsWithLoweredMinIsr",
             Response::BrokerConditions(super::stats::lowered_min_isr()),
         ),
+        ("BrokerConditionsWithRetyped", Response::BrokerConditions(super::stats::retyped())),
         ("UpgradeFinalized", Response::UpgradeFinalized { previous: 7, format: 8 }),
         ("ProducerAttached", Response::ProducerAttached { routes: false }),
         ("ProducerAttachedTold", Response::ProducerAttached { routes: true }),

@@ -143,6 +143,12 @@ pub fn lowered_min_isr() -> BrokerConditions {
     conditions
 }
 
+pub fn retyped() -> BrokerConditions {
+    let mut conditions = BrokerConditions::default();
+    conditions.retyped_exchanges = vec![(name("/"), name("amq.topic"))];
+    conditions
+}
+
 pub fn open_ports() -> BrokerConditions {
     let mut conditions = broker_conditions();
     conditions.open_ports = vec![OpenPort::new(BrokerId(1), "listen".into(), "h:1".into())];
