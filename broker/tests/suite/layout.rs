@@ -21,6 +21,8 @@ const LAYERS: &[&[&str]] = &[
         "shovel",
     ],
     &["shard"],
+    &["config"],
+    &["metadata"],
     &["cluster"],
     &["frontends"],
     &["."],
@@ -87,8 +89,8 @@ fn client_protocols_share_one_layer_and_do_not_import_each_other() {
 
 #[test]
 fn metadata_submodules_form_no_cycle() {
-    let source = in_broker("cluster/src/metadata");
-    let imports = imports_of(&source, "crate::metadata::");
+    let source = in_broker("metadata/src");
+    let imports = imports_of(&source, "crate::");
     assert!(imports["declare"].contains("cache"), "too few imports: {imports:?}");
     for (module, named) in &imports {
         // An item that is imported through a re-export of `metadata` could hide a cycle.

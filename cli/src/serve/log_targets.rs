@@ -7,6 +7,16 @@ const BROKER: &str = "bellwether_broker";
 /// The crates that were split off [`BROKER`].
 const BROKER_CRATES: &[&str] = &["bellwether_cluster", "bellwether_frontends", "bellwether_shard"];
 
+/// The crate that held the settings and the metadata in release 0.1.4.
+const CLUSTER: &str = "bellwether_cluster";
+
+/// The modules that were split off [`CLUSTER`], with their present paths.
+const CLUSTER_MODULES: &[(&str, &str)] = &[
+    ("bellwether_cluster::auth::users", "bellwether_metadata::users"),
+    ("bellwether_cluster::config", "bellwether_config"),
+    ("bellwether_cluster::metadata", "bellwether_metadata"),
+];
+
 /// The modules of [`BROKER`] in release 0.1.3, with their present paths.
 const MODULES: &[(&str, &str)] = &[
     ("amqp", "bellwether_frontends::amqp"),
@@ -15,13 +25,13 @@ const MODULES: &[(&str, &str)] = &[
     ("cluster", "bellwether_cluster::membership"),
     ("cluster", "bellwether_cluster::balancer"),
     ("cluster_time", "bellwether_shard::cluster_time"),
-    ("config", "bellwether_cluster::config"),
+    ("config", "bellwether_config"),
     ("dead_letter", "bellwether_cluster::dead_letter"),
     ("gateway", "bellwether_frontends::gateway"),
     ("http", "bellwether_cluster::monitoring"),
     ("links", "bellwether_frontends::links"),
     ("listener", "bellwether_cluster::listener"),
-    ("metadata", "bellwether_cluster::metadata"),
+    ("metadata", "bellwether_metadata"),
     ("mqtt", "bellwether_frontends::mqtt"),
     ("names", "bellwether_shard::names"),
     ("native", "bellwether_frontends::native"),
@@ -40,7 +50,7 @@ const MODULES: &[(&str, &str)] = &[
 /// The modules of [`BROKER`] in release 0.1.0 that later had other names.
 const FIRST_MODULES: &[(&str, &str)] = &[
     ("admin", "bellwether_cluster::monitoring"),
-    ("catalog", "bellwether_cluster::metadata"),
+    ("catalog", "bellwether_metadata"),
     ("connection", "bellwether_frontends::native"),
     ("controller", "bellwether_cluster::balancer::controller"),
     ("descriptors", "bellwether_cluster::listener::fd_limit"),
@@ -52,7 +62,7 @@ const FIRST_MODULES: &[(&str, &str)] = &[
     ("run", "bellwether_broker::server"),
     ("session", "bellwether_cluster::membership::session"),
     ("stall", "bellwether_broker::server::disk_stall"),
-    ("tls", "bellwether_cluster::config::tls"),
+    ("tls", "bellwether_config::tls"),
     ("traces", "bellwether_shard::telemetry::traces"),
 ];
 
@@ -83,12 +93,19 @@ pub fn is_broker_module(name: &str) -> bool {
 pub fn with_current_paths(mut directives: Vec<String>) -> Vec<String> {
     // Two targets can have the same present path. The later directive wins then, and must be the
     // more specific one.
-    directives.sort_by_key(|directive| target_of(directive).len());
+    directives.sort_by_key(|directive| {
+        let target = target_of(directive);
+        let was_split = [BROKER, CLUSTER].contains(&target);
+        (!was_split, target.len())
+    });
     let mut current = Vec::new();
     for directive in directives {
         let (target, span_and_level) = directive.split_at(target_of(&directive).len());
         for path in current_paths(target) {
             current.push(format!("{}{span_and_level}", renamed(&path)));
+            for moved in split_off_cluster(&path) {
+                current.push(format!("{moved}{span_and_level}"));
+            }
         }
         current.push(directive);
     }
@@ -110,6 +127,19 @@ fn current_paths(target: &str) -> Vec<String> {
     }
     for (old, new) in MODULES {
         if old.starts_with(path) {
+            paths.push((*new).to_owned());
+        }
+    }
+    paths
+}
+
+/// The present paths of the code that `path` selected in [`CLUSTER`] and that has left it.
+fn split_off_cluster(path: &str) -> Vec<String> {
+    let mut paths = Vec::new();
+    for (old, new) in CLUSTER_MODULES {
+        if let Some(below) = below(path, old) {
+            paths.push(format!("{new}{below}"));
+        } else if path.starts_with(CLUSTER) && old.starts_with(path) {
             paths.push((*new).to_owned());
         }
     }
@@ -151,6 +181,10 @@ mod tests {
             ("bellwether_broker::cluster=debug", "bellwether_shard::cluster_time=debug"),
             ("bellwether_broker=debug", "bellwether_shard=debug"),
             ("bellwether_broker", "bellwether_cluster"),
+            ("bellwether_broker=debug", "bellwether_metadata=debug"),
+            ("bellwether_cluster=debug", "bellwether_config=debug"),
+            ("bellwether_cluster::auth=off", "bellwether_metadata::users=off"),
+            ("bellwether_cluster::metadata::copy=off", "bellwether_metadata::copy=off"),
             ("bellwether_link=debug", "bellwether_shovel=debug"),
         ] {
             let directives = translated(released);
@@ -164,13 +198,17 @@ mod tests {
             translated("bellwether_broker::cluster_time=off,bellwether_broker::cluster=debug");
         let last = directives.iter().rfind(|one| one.starts_with("bellwether_shard::cluster_time"));
         assert_eq!(last.unwrap(), "bellwether_shard::cluster_time=off");
+
+        let directives = translated("bellwether_config=off,bellwether_cluster=debug");
+        let last = directives.iter().rfind(|one| one.starts_with("bellwether_config"));
+        assert_eq!(last.unwrap(), "bellwether_config=off");
     }
 
     #[test]
     fn every_present_path_is_a_module() {
         let broker = Path::new(env!("CARGO_MANIFEST_DIR")).join("../broker");
-        for (_, path) in MODULES.iter().chain(FIRST_MODULES) {
-            let (name, modules) = path.split_once("::").unwrap();
+        for (_, path) in MODULES.iter().chain(FIRST_MODULES).chain(CLUSTER_MODULES) {
+            let (name, modules) = path.split_once("::").unwrap_or((path, "lib"));
             let directory =
                 if name == BROKER { "" } else { name.trim_start_matches("bellwether_") };
             let module = broker.join(directory).join("src").join(modules.replace("::", "/"));

@@ -10,9 +10,8 @@ use std::net::IpAddr;
 use bellwether_protocol::client::LoginStart;
 use bellwether_protocol::names::UserName;
 use serde::{Deserialize, Serialize};
-use sha2::{Digest, Sha256};
 
-use super::{OutsideCredentials, User};
+use super::OutsideCredentials;
 
 const MECHANISM: &str = "BELLWETHER-DELEGATED";
 
@@ -44,23 +43,5 @@ impl Delegation {
         }
         let delegation: Delegation = serde_json::from_slice(&login.initial_response.0).ok()?;
         Some((UserName::new(&delegation.user).ok()?, delegation))
-    }
-}
-
-impl User {
-    /// Identifies the user's credentials, and changes when the password does. SCRAM keys that are
-    /// added to an imported hash leave it as it is.
-    #[must_use]
-    pub fn credentials_id(&self) -> [u8; 32] {
-        match self.outside_login() {
-            Some(outside) => outside.fingerprint(),
-            None => Sha256::digest(self.record.secret.export().1).into(),
-        }
-    }
-
-    /// Compares hashes of the ids, so that the time taken reveals nothing about the right one.
-    pub fn has_credentials(&self, id: &[u8; 32]) -> bool {
-        // Anyone can compute the id of a user without a password.
-        self.has_password() && Sha256::digest(self.credentials_id()) == Sha256::digest(id)
     }
 }

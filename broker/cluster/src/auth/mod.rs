@@ -7,38 +7,34 @@
 mod access;
 mod audit;
 mod delegation;
-mod deletions;
 mod guest;
 mod outside;
 mod password;
 mod password_cache;
-mod pattern_cache;
 mod refused_name;
 mod revalidate;
 mod throttle;
-mod users;
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 pub use access::{Access, ResourceKind, Rights};
-pub use audit::{AuditLimiter, audit_event_for, log_user_changes};
+pub use audit::{AuditLimiter, audit_event_for};
+pub use bellwether_metadata::users::{
+    self, Deletions, Outside, OutsideCredentials, User, Users, VerifiedPassword, being_deleted,
+};
 use bellwether_protocol::names::UserName;
 use bellwether_shard::telemetry::log_rate_limit::SharedLogRateLimiter;
 use bellwether_tls::CertificateIdentity;
 pub use delegation::Delegation;
-pub use deletions::{Deletions, being_deleted};
 pub use guest::remote_guest_refusal;
-pub use outside::{Outside, OutsideCredentials};
-pub use password::{PasswordError, VerifiedPassword};
+pub use password::PasswordError;
 use password_cache::PasswordCache;
-pub(crate) use pattern_cache::PatternCache;
 pub use refused_name::loggable_name;
 pub use revalidate::LoginProof;
 use throttle::{Decision, Throttle};
 use tokio::sync::Semaphore;
-pub use users::{User, Users};
 
 /// Concurrent key derivations for PLAIN logins. Each takes tens of milliseconds of CPU, which the
 /// shards and the journal also need.

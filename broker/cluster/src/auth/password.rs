@@ -6,11 +6,10 @@ use std::sync::Arc;
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::names::UserName;
 use bellwether_protocol::scram::{Credentials, Password};
-use bellwether_protocol::secret::PasswordHash;
 use tokio::sync::OwnedSemaphorePermit;
 use tracing::{error, warn};
 
-use super::{Login, User, Users};
+use super::{Login, User, Users, VerifiedPassword};
 
 /// Why a password login failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -41,14 +40,6 @@ impl From<PasswordError> for ErrorBody {
         };
         ErrorBody::not_done(code, error.to_string())
     }
-}
-
-/// A password that matched the RabbitMQ hash of a user without SCRAM keys.
-#[derive(Debug)]
-pub struct VerifiedPassword {
-    pub user: Arc<User>,
-    pub hash: PasswordHash,
-    pub password: Password,
 }
 
 /// Records a failed login when dropped, unless `failed` was cleared.

@@ -373,7 +373,7 @@ impl Rights {
             return true;
         }
         if let Some(outside) = user.outside() {
-            return outside.has_any_permission(self.host_name(), name);
+            return outside::has_any_permission(outside, self.host_name(), name);
         }
         let Some(permitted) = user.permitted(&self.host) else { return false };
         let patterns = [&permitted.configure, &permitted.write, &permitted.read];
@@ -407,7 +407,7 @@ impl Rights {
             return Ok(());
         }
         if let Some(outside) = user.outside() {
-            return outside.check(operation, self.host_name(), resource);
+            return outside::check(outside, operation, self.host_name(), resource);
         }
         let pattern = user.permitted(&self.host).and_then(|permitted| operation.of(permitted));
         if pattern.is_some_and(|pattern| pattern.permits(resource.name())) {
@@ -444,7 +444,10 @@ impl Rights {
         let name = &user.name;
         let tags: Vec<&str> = tags.iter().map(|tag| tag.name()).collect();
         if let Some(outside) = user.outside() {
-            return Err(outside.refusal(&format!("{to} without the tag {}", tags.join(" or "))));
+            return Err(outside::refusal(
+                outside,
+                &format!("{to} without the tag {}", tags.join(" or ")),
+            ));
         }
         let text = format!(
             "user {name} may not {to}: this requires the tag {}; an administrator can grant it with `bellwether user tags {} {}`",

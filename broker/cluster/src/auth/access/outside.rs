@@ -16,46 +16,44 @@ impl From<Operation> for Permission {
     }
 }
 
-impl Outside {
-    pub(super) fn has_any_permission(&self, host: &str, name: &str) -> bool {
-        let all = [Permission::Configure, Permission::Write, Permission::Read];
-        all.into_iter().any(|permission| self.identity.grants.permits(permission, host, name))
-    }
+pub(super) fn has_any_permission(user: &Outside, host: &str, name: &str) -> bool {
+    let all = [Permission::Configure, Permission::Write, Permission::Read];
+    all.into_iter().any(|permission| user.identity.grants.permits(permission, host, name))
+}
 
-    pub(super) fn check(
-        &self,
-        operation: Operation,
-        host: &str,
-        resource: Resource<'_>,
-    ) -> Result<(), ErrorBody> {
-        if self.identity.grants.permits(operation.into(), host, resource.name()) {
-            return Ok(());
-        }
-        let operation = operation.name();
-        let kind = resource.kind();
-        let name = resource.name();
-        Err(self.refusal(&format!("{operation} {kind} {name} in virtual host {host}")))
+pub(super) fn check(
+    user: &Outside,
+    operation: Operation,
+    host: &str,
+    resource: Resource<'_>,
+) -> Result<(), ErrorBody> {
+    if user.identity.grants.permits(operation.into(), host, resource.name()) {
+        return Ok(());
     }
+    let operation = operation.name();
+    let kind = resource.kind();
+    let name = resource.name();
+    Err(refusal(user, &format!("{operation} {kind} {name} in virtual host {host}")))
+}
 
-    pub(super) fn check_key(
-        &self,
-        operation: Operation,
-        host: &str,
-        exchange: &str,
-        key: &str,
-    ) -> Result<(), ErrorBody> {
-        if self.identity.grants.permits_key(operation.into(), host, exchange, key) {
-            return Ok(());
-        }
-        let verb = operation.name();
-        let action = format!("{verb} topic {key:?} of exchange {exchange} in virtual host {host}");
-        Err(self.refusal(&action))
+pub(super) fn check_key(
+    user: &Outside,
+    operation: Operation,
+    host: &str,
+    exchange: &str,
+    key: &str,
+) -> Result<(), ErrorBody> {
+    if user.identity.grants.permits_key(operation.into(), host, exchange, key) {
+        return Ok(());
     }
+    let verb = operation.name();
+    let action = format!("{verb} topic {key:?} of exchange {exchange} in virtual host {host}");
+    Err(refusal(user, &action))
+}
 
-    pub(super) fn refusal(&self, action: &str) -> ErrorBody {
-        let text = format!("user {} may not {action}; {}", self.principal, self.rights_hint());
-        ErrorBody::not_done(ErrorCode::AccessRefused, text)
-    }
+pub(super) fn refusal(user: &Outside, action: &str) -> ErrorBody {
+    let text = format!("user {} may not {action}; {}", user.principal, user.rights_hint());
+    ErrorBody::not_done(ErrorCode::AccessRefused, text)
 }
 
 impl Rights {

@@ -4,7 +4,7 @@
 use bellwether_protocol::error::ErrorBody;
 use bellwether_shard::names::reply;
 
-use super::{Operation, ResourceKind, Rights};
+use super::{Operation, ResourceKind, Rights, outside};
 
 /// The default exchange's name in RabbitMQ's permissions.
 pub(super) const DEFAULT_EXCHANGE: &str = "amq.default";
@@ -37,7 +37,13 @@ impl Rights {
     /// that only allows binding the queue, and publishing needs it on `amq.default`.
     pub(super) fn may_publish_to_queue(&self, queue: &str) -> Result<(), ErrorBody> {
         if let Some(outside) = self.outside().filter(|_| !reply::is_reserved(queue)) {
-            outside.check_key(Operation::Write, self.host_name(), DEFAULT_EXCHANGE, queue)?;
+            outside::check_key(
+                outside,
+                Operation::Write,
+                self.host_name(),
+                DEFAULT_EXCHANGE,
+                queue,
+            )?;
         }
         match self.has_rabbitmq_rules() {
             true => self.may_write(ResourceKind::Exchange, DEFAULT_EXCHANGE),

@@ -4,7 +4,7 @@ use bellwether_coordinator::users::Pattern;
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::names::{ExchangeName, RoutingKey};
 
-use super::{Operation, Rights};
+use super::{Operation, Rights, outside};
 
 /// `{client_id}`, as a stored pattern has it.
 const CLIENT_ID: &str = r"\{client_id\}";
@@ -28,7 +28,13 @@ impl Rights {
     ) -> Result<(), ErrorBody> {
         let Some(user) = &self.user else { return Ok(()) };
         if let Some(outside) = user.outside() {
-            return outside.check_key(operation, self.host_name(), exchange.as_str(), key.as_str());
+            return outside::check_key(
+                outside,
+                operation,
+                self.host_name(),
+                exchange.as_str(),
+                key.as_str(),
+            );
         }
         let Some(keys) = user.topics(&self.host, exchange) else { return Ok(()) };
         let client_id = self.client_id.as_deref();

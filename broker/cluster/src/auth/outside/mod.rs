@@ -4,11 +4,9 @@
 //! with `stored-permissions`. The login of a stored user with a password never waits for a provider,
 //! and its password never reaches one.
 
-mod stored;
 #[cfg(test)]
 mod tests;
 mod turns;
-mod user;
 mod watch;
 
 use std::net::IpAddr;
@@ -24,11 +22,10 @@ use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout_at};
 use tracing::warn;
 use turns::AddressTurns;
-pub use user::{Outside, OutsideCredentials};
 pub use watch::LoginWatch;
 
 use super::password::Verdict;
-use super::{Login, LoginProof, PasswordError, User, Users};
+use super::{Login, LoginProof, Outside, OutsideCredentials, PasswordError, User, Users};
 use crate::config::Timing;
 
 /// The bytes allowed for the fields of a login frame other than its token.

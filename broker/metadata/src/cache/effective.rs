@@ -1,0 +1,110 @@
+//! A queue's effective definition: its stored definition and its policy go through the option
+//! resolver, and the result comes back in the form that the shards use.
+
+use bellwether_amqp::options::{
+    PolicySettings, QueueType, Settings, default_delivery_limit, key, resolve,
+};
+use bellwether_coordinator::records::{QueueBehavior, QueueDefinition};
+use bellwether_protocol::client::{Lifetime, QueueLimits, QueueOptions, RetryDelays};
+use bellwether_protocol::delayed_exchange::DELAY_QUEUE_PREFIX;
+use bellwether_protocol::stream::interval_ms;
+
+/// A queue's options in effect, without defaults.
+pub(crate) struct Effective {
+    pub settings: Settings,
+    kind: QueueType,
+    /// The native retry delays, which have no key.
+    retries: Option<RetryDelays>,
+}
+
+impl Effective {
+    /// `policy_retries` are the native retry delays of the policy.
+    pub fn new(
+        declared: &QueueDefinition,
+        kind: QueueType,
+        policy: &PolicySettings,
+        policy_retries: Option<RetryDelays>,
+    ) -> Effective {
+        let options = declared_options(declared);
+        let own = match &declared.amqp {
+            Some(amqp) => Settings::of_declaration(&options, &amqp.arguments),
+            None => Settings::of_options(&options),
+        };
+        let mut settings = resolve(kind, &own, policy);
+        if declared.limits.retries.is_some() {
+            for key in [key::RETRY_TYPE, key::RETRY_MIN, key::RETRY_MAX] {
+                settings.disable(key, "the queue was declared with retry delays");
+            }
+        }
+        // A single active consumer needs ordered delivery, which delayed retries would break.
+        let given = policy_retries.filter(|_| !declared.single_active_consumer);
+        Effective { settings, kind, retries: declared.limits.retries.or(given) }
+    }
+
+    /// The declared definition with these options and the defaults.
+    pub fn definition(&self, declared: &QueueDefinition) -> QueueDefinition {
+        let Effective { settings, kind, retries } = self;
+        let (limits, default) = (settings.limits(), default_delivery_limit(*kind, settings));
+        QueueDefinition {
+            limits: QueueLimits {
+                delivery_limit: limits.delivery_limit.or(default),
+                retries: *retries,
+                ..limits
+            },
+            dead_letters: settings.dead_letters(),
+            lifetime: Lifetime { expires_ms: settings.count(key::EXPIRES), ..declared.lifetime },
+            default_delivery_limit: default.is_some(),
+            behavior: self.behavior(declared),
+            ..declared.clone()
+        }
+    }
+
+    fn behavior(&self, declared: &QueueDefinition) -> QueueBehavior {
+        let Effective { settings, kind, .. } = self;
+        let has_exchange = settings.has(key::DEAD_LETTER_EXCHANGE);
+        let delay_max = settings.count(key::RETRY_MAX).or(settings.count(key::RETRY_MIN));
+        let delay = |cause: &str| {
+            let applies =
+                settings.text(key::RETRY_TYPE).is_some_and(|it| it == "all" || it == cause);
+            settings.count(key::RETRY_MIN).min(delay_max).filter(|_| applies).unwrap_or(0)
+        };
+        QueueBehavior {
+            group_by: settings.text(key::GROUP_BY).and_then(|text| text.parse().ok()),
+            is_delay_queue: is_delay_queue(declared),
+            max_age_ms: settings.text(key::MAX_AGE).and_then(interval_ms),
+            is_quorum: *kind == QueueType::Quorum,
+            forbids_requeue: settings.count(key::DELIVERY_LIMIT) == Some(0),
+            drops_unroutable: has_exchange
+                && *kind != QueueType::Native
+                && settings.text(key::DEAD_LETTER_STRATEGY) != Some("at-least-once"),
+            dead_letters_refused: has_exchange
+                && settings.text(key::OVERFLOW) == Some("reject-publish-dlx"),
+            consumer_timeout_ms: settings.count(key::CONSUMER_TIMEOUT),
+            failed_delay_ms: delay("failed"),
+            failed_delay_ms_max: delay_max.unwrap_or(0),
+            returned_delay_ms: delay("returned"),
+        }
+    }
+}
+
+/// Whether the queue holds the messages of a delayed exchange.
+pub(crate) fn is_delay_queue(declared: &QueueDefinition) -> bool {
+    declared.name.as_str().starts_with(DELAY_QUEUE_PREFIX)
+        && super::exchange_types::is_delayed(declared.amqp.as_ref())
+}
+
+/// The options that would declare this queue again.
+pub fn declared_options(definition: &QueueDefinition) -> QueueOptions {
+    let delivery_limit =
+        definition.limits.delivery_limit.filter(|_| !definition.default_delivery_limit);
+    QueueOptions {
+        replicas: definition.replicas_wanted,
+        min_isr: Some(definition.min_isr),
+        strict: false,
+        class: definition.class,
+        single_active_consumer: definition.single_active_consumer,
+        limits: QueueLimits { delivery_limit, ..definition.limits },
+        dead_letters: definition.dead_letters.clone(),
+        lifetime: definition.lifetime,
+    }
+}

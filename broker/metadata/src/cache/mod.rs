@@ -1,0 +1,285 @@
+//! The metadata cache: an in-memory mirror of the coordinator's tree, the watcher that keeps it
+//! current, and the feed that sends changes to shards and peer connections. Nothing here changes
+//! the coordinator's tree.
+
+mod added_binding;
+mod announced;
+pub(super) mod effective;
+pub(super) mod exchange_types;
+mod features;
+mod federation;
+mod feed;
+mod format;
+mod leaders;
+pub(super) mod lookups;
+pub(super) mod own_deletes;
+pub(super) mod own_write;
+mod pending;
+pub(super) mod policies;
+pub(super) mod quota_usage;
+mod read_replicas;
+mod recent_deletes;
+mod recent_updates;
+pub(super) mod refresh;
+pub(super) mod routing;
+pub(super) mod topic_logs;
+pub(super) mod tree;
+mod users;
+mod watcher;
+
+use std::collections::HashSet;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{
+    Arc, Mutex, OnceLock, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard, Weak,
+};
+
+use arc_swap::ArcSwap;
+use bellwether_config::BrokerConfig;
+use bellwether_coordinator::coordinator::Coordinator;
+use bellwether_protocol::ids::{BrokerId, ClusterId, QueueId, StoreId};
+use bellwether_shard::publish::{PeerPort, ShardPort};
+use tokio::sync::{Notify, mpsc, oneshot, watch};
+
+use self::own_deletes::OwnDeletes;
+use self::tree::Tree;
+use crate::copy::MetadataCopy;
+use crate::session::IncarnationSession;
+use crate::users::{Users, VerifiedPassword};
+
+/// Capacity of the watcher's command channel. Each declaration waits for its reply, so it has at
+/// most one command outstanding.
+const COMMANDS_MAX: usize = 256;
+
+/// Startup parameters of the catalog.
+#[derive(Clone, Debug)]
+pub struct CatalogConfig {
+    pub me: BrokerId,
+    /// The id of this broker's data directory.
+    pub store: StoreId,
+    pub cluster: ClusterId,
+    /// Queues with a log in this broker's journal, so that one missing from the coordinator is
+    /// detected.
+    pub local_queues: Vec<QueueId>,
+    /// Where a new replica's definition is saved before its first confirm.
+    pub copy: Option<Arc<MetadataCopy>>,
+}
+
+/// Read-only handle to the metadata cache. Clones share the cache.
+#[derive(Clone)]
+pub struct Catalog {
+    shared: Arc<Shared>,
+}
+
+struct Shared {
+    config: CatalogConfig,
+    tree: RwLock<Tree>,
+    /// Lock-free snapshot of the tree's users.
+    users: ArcSwap<Users>,
+    /// Passwords from which to derive SCRAM keys.
+    verified_passwords: mpsc::Sender<VerifiedPassword>,
+    /// Set after the first full read. From then on, an object missing from the tree did not exist.
+    complete: AtomicBool,
+    /// No watch event can have been missed since the last full read.
+    up_to_date: AtomicBool,
+    /// Lock-free copy of the tree's routing version.
+    routing_version: AtomicU64,
+    incarnations: watch::Receiver<Option<IncarnationSession>>,
+    shards: Arc<dyn ShardPort>,
+    peers: Arc<dyn PeerPort>,
+    changed: watch::Sender<u64>,
+    rereads: Mutex<HashSet<QueueId>>,
+    reread: Notify,
+    commands: mpsc::Sender<Command>,
+    /// The reloadable configuration, which holds the declaration quotas.
+    settings: watch::Receiver<Arc<BrokerConfig>>,
+    /// See [`Catalog::allows_keyed_records`].
+    keyed_records: AtomicBool,
+    topic_subscribers: OnceLock<Weak<dyn topic_logs::TopicSubscribers>>,
+    deletes: Arc<dyn OwnDeletes>,
+}
+
+/// A request from a declaration to the watcher.
+enum Command {
+    /// Read these paths, and reply once they are in the cache.
+    Refresh(Vec<bellwether_coordinator::coordinator::Path>, oneshot::Sender<()>),
+    /// Apply a committed write of this broker, and reply once it is in the cache.
+    Written(own_write::OwnWrite, oneshot::Sender<()>),
+    /// Reply once the cache routes by the binding that another broker has announced.
+    Announced(Box<announced::AnnouncedQueue>, oneshot::Sender<()>),
+    /// Sync, apply every change committed so far, and reply.
+    CatchUp(oneshot::Sender<()>),
+}
+
+impl Catalog {
+    /// Creates the catalog and its watcher future, which the caller must run. The watcher follows
+    /// each incarnation's session.
+    pub(super) fn new(
+        config: CatalogConfig,
+        settings: watch::Receiver<Arc<BrokerConfig>>,
+        incarnations: watch::Receiver<Option<IncarnationSession>>,
+        shards: Arc<dyn ShardPort>,
+        peers: Arc<dyn PeerPort>,
+        deletes: Arc<dyn OwnDeletes>,
+        verified_passwords: mpsc::Sender<VerifiedPassword>,
+    ) -> (Catalog, impl Future<Output = ()> + Send + use<>) {
+        let (commands, inbox) = mpsc::channel(COMMANDS_MAX);
+        let (changed, _) = watch::channel(0);
+        let mut tree = Tree::default();
+        tree.is_standalone = settings.borrow().standalone;
+        let shared = Arc::new(Shared {
+            verified_passwords,
+            users: ArcSwap::from_pointee(users::empty_users()),
+            tree: RwLock::new(tree),
+            complete: AtomicBool::new(false),
+            up_to_date: AtomicBool::new(false),
+            routing_version: AtomicU64::new(0),
+            incarnations,
+            shards,
+            peers,
+            changed,
+            rereads: Mutex::new(HashSet::new()),
+            reread: Notify::new(),
+            commands,
+            settings,
+            keyed_records: AtomicBool::new(false),
+            topic_subscribers: OnceLock::new(),
+            deletes,
+            config,
+        });
+        let watcher = watcher::Watcher::new(Arc::clone(&shared), inbox);
+        (Catalog { shared }, watcher.run())
+    }
+
+    /// A counter that changes whenever leaders, brokers or routes change.
+    #[must_use]
+    pub fn changes(&self) -> watch::Receiver<u64> {
+        self.shared.changed.subscribe()
+    }
+
+    /// A counter that changes whenever routes change; see [`Catalog::route`].
+    #[must_use]
+    pub fn routing_version(&self) -> u64 {
+        self.shared.routing_version.load(Ordering::Acquire)
+    }
+
+    /// Whether the coordinator session is connected.
+    #[must_use]
+    pub fn is_connected(&self) -> bool {
+        self.shared.connected().is_some()
+    }
+
+    /// Whether the first full read has finished.
+    #[must_use]
+    pub fn is_complete(&self) -> bool {
+        self.shared.complete.load(Ordering::Acquire)
+    }
+
+    /// Whether the cache follows the coordinator without a gap, so that what it lacks does not
+    /// exist.
+    pub fn is_up_to_date(&self) -> bool {
+        self.shared.in_touch() && self.shared.up_to_date.load(Ordering::Acquire)
+    }
+
+    /// The broker's present configuration.
+    pub fn broker_config(&self) -> Arc<BrokerConfig> {
+        self.shared.settings.borrow().clone()
+    }
+
+    /// The cluster's id.
+    #[must_use]
+    pub fn cluster(&self) -> ClusterId {
+        self.shared.config.cluster
+    }
+
+    /// This broker's id.
+    #[must_use]
+    pub fn me(&self) -> BrokerId {
+        self.shared.config.me
+    }
+}
+
+// What reports and declarations may use of the shared state. They cannot change the tree.
+impl Catalog {
+    pub(super) fn tree(&self) -> RwLockReadGuard<'_, Tree> {
+        self.shared.tree()
+    }
+
+    pub(super) fn config(&self) -> &CatalogConfig {
+        &self.shared.config
+    }
+
+    pub(super) fn shards(&self) -> &dyn ShardPort {
+        &*self.shared.shards
+    }
+
+    pub(super) fn incarnations(&self) -> &watch::Receiver<Option<IncarnationSession>> {
+        &self.shared.incarnations
+    }
+
+    pub(super) fn session(&self) -> Option<Arc<dyn Coordinator>> {
+        self.shared.session()
+    }
+
+    /// The session, if it is currently connected.
+    pub(super) fn connected(&self) -> Option<Arc<dyn Coordinator>> {
+        self.shared.connected()
+    }
+
+    /// Whether the session is connected or was disconnected only briefly.
+    pub(super) fn in_touch(&self) -> bool {
+        self.shared.in_touch()
+    }
+
+    /// Asks the watcher to read the states of these queues again.
+    pub(super) fn reread(&self, queues: Vec<QueueId>) {
+        self.shared.rereads.lock().unwrap_or_else(PoisonError::into_inner).extend(queues);
+        self.shared.reread.notify_one();
+    }
+}
+
+#[cfg(test)]
+impl Catalog {
+    pub(super) fn tree_mut(&self) -> RwLockWriteGuard<'_, Tree> {
+        self.shared.tree_mut()
+    }
+
+    pub(super) fn set_complete(&self, complete: bool) {
+        self.shared.complete.store(complete, Ordering::Release);
+    }
+}
+
+impl Shared {
+    fn tree(&self) -> RwLockReadGuard<'_, Tree> {
+        self.tree.read().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn tree_mut(&self) -> RwLockWriteGuard<'_, Tree> {
+        self.tree.write().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn session(&self) -> Option<Arc<dyn Coordinator>> {
+        self.incarnations.borrow().as_ref().map(|incarnation| Arc::clone(&incarnation.coordinator))
+    }
+
+    /// The session, if it is currently connected.
+    fn connected(&self) -> Option<Arc<dyn Coordinator>> {
+        let incarnation = self.incarnations.borrow();
+        incarnation
+            .as_ref()
+            .filter(|incarnation| incarnation.connected)
+            .map(|incarnation| Arc::clone(&incarnation.coordinator))
+    }
+
+    /// Whether the session is connected or was disconnected only briefly.
+    fn in_touch(&self) -> bool {
+        self.incarnations
+            .borrow()
+            .as_ref()
+            .is_some_and(|incarnation| incarnation.recently_connected)
+    }
+
+    /// Wakes the subscribers to metadata changes.
+    fn notify_changed(&self) {
+        self.changed.send_modify(|version| *version += 1);
+    }
+}

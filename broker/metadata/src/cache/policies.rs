@@ -1,0 +1,222 @@
+//! Policies: options applied to queues and exchanges by name pattern. Each broker evaluates them in
+//! its own cache, so changing a policy takes one write, and a definition read from the cache
+//! already has its policy applied.
+
+use std::cmp::Reverse;
+use std::collections::HashMap;
+use std::sync::Arc;
+
+use bellwether_amqp::options::{PolicySettings, QueueType, Settings};
+use bellwether_coordinator::coordinator::Path;
+use bellwether_coordinator::paths;
+use bellwether_coordinator::records::{PoliciesRecord, QueueDefinition};
+use bellwether_coordinator::users::Pattern;
+use bellwether_protocol::client::{ApplyTo, ExchangeOptions, Policy, PolicyDetails};
+use bellwether_protocol::names::{ExchangeName, PolicyName, VirtualHost};
+use bellwether_protocol::topic_log::is_topic_log;
+use bellwether_shard::names::QueueKind;
+use tracing::warn;
+
+use super::Catalog;
+use super::effective::Effective;
+use crate::users::PatternCache;
+
+/// A policy with its compiled pattern.
+#[derive(Debug)]
+struct CompiledPolicy {
+    pattern: Arc<Pattern>,
+    details: PolicyDetails,
+    for_queues: PolicySettings,
+}
+
+/// The policies of all virtual hosts.
+#[derive(Debug, Default)]
+pub struct Policies {
+    /// In order of precedence: by descending priority, then by name.
+    by_host: HashMap<VirtualHost, Vec<CompiledPolicy>>,
+    /// The type of the queues that declare none, where it is not `classic`.
+    default_queue_types: HashMap<VirtualHost, String>,
+    patterns: PatternCache,
+}
+
+impl Policies {
+    /// Replaces the policies of a virtual host with those in its document.
+    pub fn replace(&mut self, host: &VirtualHost, record: Option<PoliciesRecord>) {
+        let Some(record) = record else {
+            self.by_host.remove(host);
+            return;
+        };
+        let matching = |details: PolicyDetails| match self.patterns.compile(&details.policy.pattern)
+        {
+            Ok(pattern) => {
+                Some(CompiledPolicy { pattern, for_queues: PolicySettings::of(&details), details })
+            }
+            Err(error) => {
+                warn!(policy = %details.policy.name, virtual_host = %host, %error, "ignoring a policy with an invalid pattern");
+                None
+            }
+        };
+        let mut all: Vec<CompiledPolicy> =
+            record.policies.into_iter().filter_map(matching).collect();
+        all.sort_by_key(|one| {
+            (Reverse(one.details.policy.priority), one.details.policy.name.clone())
+        });
+        self.by_host.insert(host.clone(), all);
+    }
+
+    /// Sets a virtual host's default queue type. Returns whether it changed.
+    pub fn set_default_queue_type(&mut self, host: &VirtualHost, kind: Option<String>) -> bool {
+        let before = match kind.clone() {
+            Some(kind) => self.default_queue_types.insert(host.clone(), kind),
+            None => self.default_queue_types.remove(host),
+        };
+        before != kind
+    }
+
+    /// The policies that match a name, in order of precedence.
+    fn matching(
+        &self,
+        host: &VirtualHost,
+        name: &str,
+        applies: impl Fn(&PolicyDetails) -> bool,
+    ) -> impl Iterator<Item = &CompiledPolicy> {
+        let all = self.by_host.get(host).into_iter().flatten();
+        all.filter(move |one| applies(&one.details) && one.pattern.permits(name))
+    }
+
+    /// A queue's type in RabbitMQ's terms.
+    pub fn queue_type<'a>(&'a self, declared: &'a QueueDefinition) -> &'a str {
+        let given = || declared.amqp.as_ref()?.arguments.get("x-queue-type")?.as_str();
+        // In RabbitMQ only classic queues can be exclusive, transient or auto-delete.
+        let is_temporary = declared.owner.is_some()
+            || declared
+                .amqp
+                .as_ref()
+                .is_some_and(|it| !it.durable || declared.lifetime.auto_delete);
+        let default = declared
+            .inherited_type
+            .as_ref()
+            .or(self.default_queue_types.get(&declared.virtual_host));
+        let name = given().or(default.filter(|_| !is_temporary).map(String::as_str));
+        // Only the id makes a queue a stream.
+        name.filter(|name| *name != "stream" || QueueKind::of(declared.queue).is_stream())
+            .unwrap_or("classic")
+    }
+
+    /// A queue's options in effect, and the policy that applies to it.
+    fn resolve(&self, declared: &QueueDefinition) -> (Effective, Option<&Policy>) {
+        let type_name = self.queue_type(declared);
+        let kind = match (&declared.amqp, type_name) {
+            _ if QueueKind::of(declared.queue).is_stream() => QueueType::Stream,
+            (None, _) => QueueType::Native,
+            (Some(_), "quorum") => QueueType::Quorum,
+            (Some(_), _) => QueueType::Classic,
+        };
+        let applies = |details: &PolicyDetails| match details.apply_to {
+            // A catch-all TTL or length limit would lose the messages of a delayed exchange.
+            _ if super::effective::is_delay_queue(declared) => false,
+            // Retention would remove sessions and retained messages.
+            _ if is_topic_log(declared.name.as_str()) => false,
+            None => details.policy.options.concerns_queues(),
+            Some(ApplyTo::All | ApplyTo::Queues) => true,
+            Some(ApplyTo::ClassicQueues) => type_name == "classic",
+            Some(ApplyTo::QuorumQueues) => type_name == "quorum",
+            Some(ApplyTo::Streams) => kind == QueueType::Stream,
+            Some(_) => false,
+        };
+        let mut skipped = Vec::new();
+        let chosen =
+            self.matching(&declared.virtual_host, declared.name.as_str(), applies).find(|one| {
+                let foreign = one.for_queues.foreign_key(kind);
+                skipped.extend(foreign.map(|key| (&one.details.policy.name, key)));
+                foreign.is_none() && one.for_queues.concerns(kind)
+            });
+        let (policy, none) = (chosen.map(|one| &one.details.policy), PolicySettings::default());
+        let given = chosen.map_or(&none, |one| &one.for_queues);
+        let retries = policy.and_then(|policy| policy.options.limits.retries);
+        let mut effective = Effective::new(declared, kind, given, retries);
+        for (name, key) in skipped {
+            let reason = format!("it sets {key}, which {type_name} queues lack");
+            effective.settings.ignore(format!("policy {name}"), reason);
+        }
+        (effective, policy)
+    }
+
+    /// A queue's effective definition, and the policy that applies to it.
+    pub fn queue(
+        &self,
+        declared: &Arc<QueueDefinition>,
+    ) -> (Arc<QueueDefinition>, Option<PolicyName>) {
+        let (effective, policy) = self.resolve(declared);
+        let definition = match effective.definition(declared) {
+            same if same == **declared => Arc::clone(declared),
+            changed => Arc::new(changed),
+        };
+        (definition, policy.map(|policy| policy.name.clone()))
+    }
+
+    /// An exchange's effective options, and the policy that applies to it.
+    pub fn exchange(
+        &self,
+        host: &VirtualHost,
+        name: &ExchangeName,
+        declared: &ExchangeOptions,
+    ) -> (ExchangeOptions, Option<PolicyName>) {
+        let applies = |details: &PolicyDetails| match details.apply_to {
+            None => details.policy.options.concerns_exchanges(),
+            Some(apply_to) => matches!(apply_to, ApplyTo::All | ApplyTo::Exchanges),
+        };
+        let first = self.matching(host, name.as_str(), applies).next();
+        let Some(policy) = first.map(|one| &one.details.policy) else {
+            return (declared.clone(), None);
+        };
+        // A catch-all pattern also matches the alternate exchange, which must not be its own
+        // alternate.
+        let given = policy.options.alternate.clone().filter(|alternate| alternate != name);
+        let alternate = declared.alternate.clone().or(given);
+        (ExchangeOptions { alternate, ..declared.clone() }, Some(policy.name.clone()))
+    }
+
+    /// The policies of a virtual host, sorted by name.
+    pub fn list(&self, host: &VirtualHost) -> Vec<PolicyDetails> {
+        let all = self.by_host.get(host).into_iter().flatten();
+        let mut all: Vec<PolicyDetails> = all.map(|one| one.details.clone()).collect();
+        all.sort_by(|one, two| one.policy.name.cmp(&two.policy.name));
+        all
+    }
+
+    /// The virtual hosts that have a policy.
+    pub fn hosts(&self) -> impl Iterator<Item = &VirtualHost> {
+        self.by_host.keys().filter(|host| self.has_any(host))
+    }
+
+    /// Whether the virtual host has a policy.
+    pub fn has_any(&self, host: &VirtualHost) -> bool {
+        self.by_host.get(host).is_some_and(|all| !all.is_empty())
+    }
+
+    /// The paths of all cached policy documents.
+    pub fn paths(&self) -> impl Iterator<Item = Path> {
+        self.by_host.keys().map(paths::policies)
+    }
+}
+
+impl Catalog {
+    /// The options in effect for a queue, and what has no effect on it.
+    #[must_use]
+    pub fn effective_settings(&self, declared: &QueueDefinition) -> Settings {
+        self.shared.tree().policies.resolve(declared).0.settings
+    }
+
+    /// The policies of a virtual host, sorted by name.
+    #[must_use]
+    pub fn policies(&self, host: &VirtualHost) -> Vec<Policy> {
+        self.policy_details(host).into_iter().map(|details| details.policy).collect()
+    }
+
+    /// The policies of a virtual host with their details, sorted by name.
+    #[must_use]
+    pub fn policy_details(&self, host: &VirtualHost) -> Vec<PolicyDetails> {
+        self.shared.tree().policies.list(host)
+    }
+}

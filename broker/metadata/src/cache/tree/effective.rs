@@ -1,0 +1,71 @@
+//! Effective queue definitions and exchange options: the declared ones with policies applied.
+
+use std::sync::Arc;
+
+use bellwether_coordinator::records::QueueDefinition;
+use bellwether_protocol::client::VirtualHostOptions;
+use bellwether_protocol::ids::QueueId;
+use bellwether_protocol::names::{PolicyName, VirtualHost};
+
+use super::{Changes, Tree};
+use crate::cache::exchange_types::hash_of;
+
+impl Tree {
+    /// Reapplies a virtual host's policies to its queues and exchanges. This is the only update
+    /// that iterates over all queues.
+    pub(super) fn apply_policies(&mut self, host: &VirtualHost, changes: &mut Changes) {
+        let mut rerouted = false;
+        for (id, entry) in &mut self.queues {
+            let Some(declared) = entry.as_declared.as_ref().filter(|of| of.virtual_host == *host)
+            else {
+                continue;
+            };
+            let (definition, policy) = self.policies.queue(declared);
+            entry.policy = policy;
+            if entry.definition.as_ref() != Some(&definition) {
+                entry.definition = Some(definition);
+                changes.queues.insert(*id);
+                // Cached routes include a run limit that depends on the queue's limits.
+                rerouted = true;
+            }
+        }
+        let known = self.exchanges.iter().filter(|((of, _), _)| of == host);
+        for ((_, name), (record, _)) in known {
+            let (options, _) = self.policies.exchange(host, name, &record.options);
+            if self.routing.options(host, name) != Some(&options) {
+                self.routing.set_exchange(host, name.clone(), options, hash_of(record));
+                rerouted = true;
+            }
+        }
+        if rerouted {
+            self.bump_routing_version(changes);
+        }
+    }
+
+    /// Applies a virtual host's document. Its default queue type decides which policies apply.
+    pub(super) fn apply_virtual_host(
+        &mut self,
+        host: VirtualHost,
+        options: Option<VirtualHostOptions>,
+        changes: &mut Changes,
+    ) {
+        let queue_type = options.as_ref().and_then(|options| options.default_queue_type.clone());
+        if self.policies.set_default_queue_type(&host, queue_type) {
+            self.apply_policies(&host, changes);
+        }
+        match options {
+            Some(options) => self.virtual_hosts.insert(host, options),
+            None => self.virtual_hosts.remove(&host),
+        };
+    }
+
+    /// The policy that applies to a queue.
+    pub fn policy_of(&self, id: QueueId) -> Option<&PolicyName> {
+        self.queues.get(&id)?.policy.as_ref()
+    }
+
+    /// A queue's definition without its policy applied.
+    pub fn as_declared(&self, id: QueueId) -> Option<&Arc<QueueDefinition>> {
+        self.queues.get(&id)?.as_declared.as_ref()
+    }
+}

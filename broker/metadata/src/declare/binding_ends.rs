@@ -1,0 +1,281 @@
+//! The two ends of a binding, as a bind or an unbind needs them: the source exchange, and the
+//! document of the destination to change. They come from the cache where that is safe, because the
+//! write checks their versions and a stale cache only costs a retry.
+
+use std::sync::Arc;
+
+use bellwether_coordinator::coordinator::{Coordinator, Document, Path, Version, Write};
+use bellwether_coordinator::paths::{self, PathKind};
+use bellwether_coordinator::records::{
+    self, BindingsRecord, ExchangeRecord, NameRecord, RecordError,
+};
+use bellwether_protocol::client::Destination;
+use bellwether_protocol::error::ErrorBody;
+use bellwether_protocol::ids::QueueId;
+use bellwether_protocol::names::{ExchangeName, QueueName, VirtualHost};
+use bellwether_shard::names::{QueueKind, ephemeral};
+use bytes::Bytes;
+use tokio::time::Instant;
+
+use super::Declarations;
+use super::binding_pages::{choose_page, deciding_pages};
+use super::bindings::{BindingChange, check_source};
+use super::ephemeral::held_exclusively;
+use super::exchanges::{RACES_MAX, no_such_exchange, unreadable};
+use super::queues::raced;
+use crate::cache::lookups::no_such_queue;
+use crate::cache::refresh::unavailable;
+use crate::cache::tree::{QueueBindings, Tree};
+
+/// A document that stores bindings: one of a queue's pages, or an exchange's record.
+#[derive(Clone, Debug)]
+pub(crate) enum BindingsDocument {
+    Queue(BindingsRecord),
+    Exchange(Box<ExchangeRecord>),
+}
+
+impl BindingsDocument {
+    /// Returns `None` if documents at `path` do not hold bindings.
+    pub fn parse(path: &Path, bytes: &[u8]) -> Option<Result<BindingsDocument, RecordError>> {
+        match paths::parse(path)? {
+            PathKind::Bindings(..) => {
+                Some(BindingsRecord::parse(bytes).map(BindingsDocument::Queue))
+            }
+            PathKind::Exchange(..) => Some(
+                ExchangeRecord::parse(bytes)
+                    .map(|record| BindingsDocument::Exchange(Box::new(record))),
+            ),
+            _ => None,
+        }
+    }
+
+    pub fn to_bytes(&self) -> Bytes {
+        match self {
+            BindingsDocument::Queue(record) => record.to_bytes(),
+            BindingsDocument::Exchange(record) => record.to_bytes(),
+        }
+    }
+
+    pub(super) fn bindings(&self) -> &Vec<records::Binding> {
+        match self {
+            BindingsDocument::Queue(record) => &record.bindings,
+            BindingsDocument::Exchange(record) => &record.bindings,
+        }
+    }
+
+    pub(super) fn bindings_mut(&mut self) -> &mut Vec<records::Binding> {
+        match self {
+            BindingsDocument::Queue(record) => &mut record.bindings,
+            BindingsDocument::Exchange(record) => &mut record.bindings,
+        }
+    }
+
+    /// Removes the bindings whose source is `exchange`. Returns whether there were any.
+    pub fn remove_bindings_from(&mut self, exchange: &ExchangeName) -> bool {
+        let before = self.bindings().len();
+        self.bindings_mut().retain(|binding| binding.exchange != *exchange);
+        self.bindings().len() < before
+    }
+}
+
+/// The document of a binding's destination that holds the binding or is to get it.
+pub(super) struct DestinationState {
+    pub path: Path,
+    pub document: BindingsDocument,
+    /// `None` if the document does not exist yet.
+    pub version: Option<Version>,
+    /// Further steps of the write: for a queue, its page table and a check that it still exists.
+    pub steps: Vec<Write>,
+    /// The destination has the binding.
+    pub is_bound: bool,
+    pub is_ephemeral: bool,
+    /// The number of the destination's bindings, in all of its documents.
+    pub count: usize,
+    /// The size of the bindings in its other documents.
+    pub bytes_elsewhere: usize,
+}
+
+impl DestinationState {
+    /// Whether this is a queue's page with a binding from `source`. A delete of that exchange
+    /// rewrites such a page, so it conflicts with any change to it.
+    pub fn is_guarded_by(&self, source: &ExchangeName) -> bool {
+        matches!(self.document, BindingsDocument::Queue(_))
+            && self.document.bindings().iter().any(|binding| binding.exchange == *source)
+    }
+}
+
+/// A binding's source exchange and its destination.
+pub(super) struct Ends {
+    pub source: ExchangeRecord,
+    pub source_version: Version,
+    pub destination: DestinationState,
+    pub is_cached: bool,
+}
+
+impl Declarations {
+    /// The ends from the cache. `None` if the cache shows nothing to change, which no write would
+    /// verify, or if a durable queue's bind has to rewrite the source.
+    pub(super) fn cached_ends(&self, change: &BindingChange<'_>) -> Option<Ends> {
+        let BindingChange { host, binding, .. } = *change;
+        let tree = self.catalog.tree();
+        let id = tree.routing.queue(host, binding.destination.queue()?)?;
+        let mut destination = self.cached_page(&tree, id, change)?;
+        let is_usable = match destination.is_ephemeral {
+            // Page 0 exists exactly as long as the queue has its name.
+            true => ephemeral::broker(id) == self.catalog.me() && has_first_page(&tree, id),
+            false => destination.is_guarded_by(&binding.exchange),
+        };
+        if !is_usable || destination.is_bound == change.wanted {
+            return None;
+        }
+        if !destination.is_ephemeral {
+            let (path, version) = (paths::queue(id), tree.definition_version(id));
+            destination.steps.push(Write::Check { path, version });
+        }
+        let (source, source_version) =
+            tree.exchanges.get(&(host.clone(), binding.exchange.clone()))?.clone();
+        check_source(binding, &source).ok()?;
+        Some(Ends { source, source_version, destination, is_cached: true })
+    }
+
+    /// Reads both ends of a binding.
+    pub(super) async fn read_ends(&self, change: &BindingChange<'_>) -> Result<Ends, ErrorBody> {
+        let BindingChange { host, binding, deadline, .. } = *change;
+        let source_path = paths::exchange(host, &binding.exchange);
+        let destination = async {
+            match &binding.destination {
+                Destination::Queue(name) => self.read_queue_end(name, change).await,
+                Destination::Exchange(name) => self.read_exchange_end(name, change).await,
+            }
+        };
+        let (source, destination) =
+            tokio::join!(self.read_exchange(&source_path, deadline), destination);
+        let (source, source_version) =
+            source?.ok_or_else(|| no_such_exchange(host, &binding.exchange))?;
+        Ok(Ends { source, source_version, destination: destination?, is_cached: false })
+    }
+
+    async fn read_exchange_end(
+        &self,
+        name: &ExchangeName,
+        change: &BindingChange<'_>,
+    ) -> Result<DestinationState, ErrorBody> {
+        let path = paths::exchange(change.host, name);
+        let found = self.read_exchange(&path, change.deadline).await?;
+        let (record, version) = found.ok_or_else(|| no_such_exchange(change.host, name))?;
+        Ok(DestinationState {
+            path,
+            version: Some(version),
+            steps: Vec::new(),
+            is_bound: record.bindings.contains(&change.stored),
+            is_ephemeral: false,
+            count: record.bindings.len(),
+            bytes_elsewhere: 0,
+            document: BindingsDocument::Exchange(Box::new(record)),
+        })
+    }
+
+    /// Reads the queue's name. Its pages come from the cache, which is refreshed first if it shows
+    /// nothing to change or lacks pages.
+    async fn read_queue_end(
+        &self,
+        name: &QueueName,
+        change: &BindingChange<'_>,
+    ) -> Result<DestinationState, ErrorBody> {
+        let (id, version) = self.read_queue_name(change.host, name, change.deadline).await?;
+        if QueueKind::of(id).is_ephemeral() && ephemeral::broker(id) != self.catalog.me() {
+            return Err(held_exclusively(name, id));
+        }
+        for refreshes in 0..RACES_MAX {
+            let (page, is_missing) = {
+                let tree = self.catalog.tree();
+                // An ephemeral queue is created and deleted together with its page 0.
+                let is_missing = QueueKind::of(id).is_ephemeral() && !has_first_page(&tree, id);
+                (self.cached_page(&tree, id, change), is_missing)
+            };
+            match page {
+                _ if is_missing && refreshes > 0 => return Err(no_such_queue(change.host, name)),
+                Some(mut page)
+                    if !is_missing && (refreshes > 0 || page.is_bound != change.wanted) =>
+                {
+                    page.steps.push(Write::Check { path: paths::name(change.host, name), version });
+                    return Ok(page);
+                }
+                Some(_) | None => self.refresh_pages(id, change).await?,
+            }
+        }
+        Err(raced())
+    }
+
+    async fn refresh_pages(
+        &self,
+        id: QueueId,
+        change: &BindingChange<'_>,
+    ) -> Result<(), ErrorBody> {
+        if !change.wanted {
+            // A lagging server may lack a binding that another broker has just added.
+            self.catalog.catch_up(change.deadline).await?;
+        }
+        let mut refreshed = Vec::new();
+        // The second round follows a page table that has changed.
+        for _ in 0..2 {
+            let pages = self.catalog.tree().queue_bindings(id).map_or_else(
+                || vec![paths::bindings(id)],
+                |stored| deciding_pages((id, stored), &change.stored),
+            );
+            let is_new = pages.iter().any(|page| !refreshed.contains(page));
+            if is_new && !self.catalog.try_refresh_paths(pages.clone(), change.deadline).await {
+                return Err(unavailable());
+            }
+            refreshed = pages;
+        }
+        Ok(())
+    }
+
+    fn cached_page(
+        &self,
+        tree: &Tree,
+        id: QueueId,
+        change: &BindingChange<'_>,
+    ) -> Option<DestinationState> {
+        let none = QueueBindings::default();
+        let stored = tree.queue_bindings(id).unwrap_or(&none);
+        // Release 0.1.0 reads only page 0, so pages need the same guarantee as keyed records.
+        let may_add_page = self.catalog.allows_keyed_records()
+            && (!QueueKind::of(id).is_ephemeral() || self.has_spare_paths(tree));
+        choose_page((id, stored), (&change.stored, change.wanted), may_add_page)
+    }
+
+    /// Reads a document. If it is missing, syncs and reads again, because another broker may have
+    /// just created it.
+    pub(crate) async fn read_document(
+        &self,
+        path: &Path,
+        deadline: Instant,
+    ) -> Result<Option<Document>, ErrorBody> {
+        let read = |session: Arc<dyn Coordinator>| async move {
+            if let Some(found) = session.read(path).await? {
+                return Ok(Some(found));
+            }
+            session.sync().await?;
+            session.read(path).await
+        };
+        self.catalog.read_with_retry(deadline, read).await
+    }
+
+    async fn read_queue_name(
+        &self,
+        host: &VirtualHost,
+        queue: &QueueName,
+        deadline: Instant,
+    ) -> Result<(QueueId, Version), ErrorBody> {
+        let document = self.read_document(&paths::name(host, queue), deadline).await?;
+        let document = document.ok_or_else(|| no_such_queue(host, queue))?;
+        let record = NameRecord::parse(&document.bytes).map_err(|error| unreadable(&error))?;
+        Ok((record.queue, document.version))
+    }
+}
+
+fn has_first_page(tree: &Tree, id: QueueId) -> bool {
+    tree.queue_bindings(id).is_some_and(|stored| stored.page(0).is_some())
+}

@@ -1,0 +1,420 @@
+//! Binding and unbinding. A binding is stored with its destination (in one of a queue's pages, or in
+//! the exchange's document), so one write deletes both.
+//!
+//! A bind must conflict with a concurrent delete of its source exchange, which would otherwise leave
+//! the binding behind. It does if its page already has a binding from that exchange. Otherwise it
+//! also rewrites the exchange's document. Ephemeral queues are bound so often that these rewrites
+//! would conflict, so their binds only check the exchange's version, unless it is auto-delete.
+//! If the two documents are too large for one write, the bind also checks the version, and rewrites
+//! the source in a second write.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use bellwether_coordinator::coordinator::{
+    Conflict, Coordinator, Document, Path, ReadError, Version, WRITE_BYTES_MAX, Write,
+};
+use bellwether_coordinator::paths;
+use bellwether_coordinator::records::{
+    self, BINDINGS_BYTES_MAX, ExchangeRecord, FEATURE_LEVEL_EXCHANGES, FEATURE_LEVEL_REQUEUE_CAUSES,
+};
+use bellwether_protocol::client::{Binding, Destination, ExchangeKind};
+use bellwether_protocol::delayed_exchange::DELAY_QUEUE_PREFIX;
+use bellwether_protocol::error::{ErrorBody, ErrorCode, Outcome};
+use bellwether_protocol::federation::BOUND_FROM;
+use bellwether_protocol::hash_exchange::HashExchange;
+use bellwether_protocol::names::{ExchangeName, QueueName, VirtualHost};
+use bytes::Bytes;
+use tokio::time::Instant;
+
+use super::Declarations;
+use super::binding_ends::{BindingsDocument, DestinationState, Ends};
+use super::exchanges::{RACES_MAX, no_such_exchange, reject_default, unreadable};
+use super::queues::raced;
+use super::quotas::QuotaReservation;
+use super::writes::Decision;
+use crate::cache::exchange_types::hash_of;
+use crate::cache::own_write::OwnWrite;
+use crate::cache::quota_usage::ObjectKind;
+use crate::cache::refresh::REQUEST_TIMEOUT;
+use crate::cache::tree::without_destination;
+
+/// A bind or an unbind in progress.
+pub(super) struct BindingChange<'a> {
+    pub host: &'a VirtualHost,
+    pub binding: &'a Binding,
+    /// The binding as it is stored.
+    pub stored: records::Binding,
+    /// Whether the binding is to exist.
+    pub wanted: bool,
+    pub deadline: Instant,
+    /// It waited for another change to the same destination through this broker.
+    is_queued: bool,
+    reservation: Option<QuotaReservation>,
+}
+
+impl BindingChange<'_> {
+    fn source_path(&self) -> Path {
+        paths::exchange(self.host, &self.binding.exchange)
+    }
+}
+
+impl Declarations {
+    /// Binds a queue or an exchange to an exchange. Idempotent.
+    ///
+    /// # Errors
+    /// The source or destination does not exist or is the default exchange, the arguments do
+    /// not fit the exchange type, or the coordinator is unreachable.
+    pub async fn bind(&self, host: &VirtualHost, binding: &Binding) -> Result<(), ErrorBody> {
+        check_ends(binding)?;
+        match self.set_binding(host, binding, true).await {
+            Err(error)
+                if self.may_answer_from_cache(&error)
+                    && self.catalog.has_binding(host, binding) =>
+            {
+                Ok(())
+            }
+            answer => answer,
+        }
+    }
+
+    /// Removes a binding. Idempotent. An auto-delete exchange is deleted with its last binding.
+    ///
+    /// # Errors
+    /// As for [`Declarations::bind`].
+    pub async fn unbind(&self, host: &VirtualHost, binding: &Binding) -> Result<(), ErrorBody> {
+        reject_default(&binding.exchange, "every queue stays bound to it by its own name")?;
+        self.set_binding(host, binding, false).await?;
+        self.delete_unbound(host, [binding.exchange.clone()]).await;
+        Ok(())
+    }
+
+    async fn set_binding(
+        &self,
+        host: &VirtualHost,
+        binding: &Binding,
+        wanted: bool,
+    ) -> Result<(), ErrorBody> {
+        let (deadline, locks) = (Instant::now() + REQUEST_TIMEOUT, &self.state.bind_locks);
+        let turn = locks.destinations.lock((host, &binding.destination), deadline).await?;
+        let (stored, is_queued) = (without_destination(binding), turn.has_waited);
+        let mut change =
+            BindingChange { host, binding, stored, wanted, deadline, is_queued, reservation: None };
+        let (mut source_turn, mut last, mut repeats) = (None, None, 0);
+        while repeats < RACES_MAX && Instant::now() < deadline {
+            let ends = match self.cached_ends(&change) {
+                Some(ends) => ends,
+                None => {
+                    if wanted && source_turn.is_none() {
+                        let source = (host, &binding.exchange);
+                        source_turn = Some(locks.sources.lock(source, deadline).await?);
+                    }
+                    self.read_ends(&change).await?
+                }
+            };
+            // An attempt that lost to another change of the destination does not count, because a
+            // burst through another broker can win many times in a row.
+            let attempt = Some((ends.destination.path.clone(), ends.destination.version));
+            repeats += usize::from(attempt == last);
+            last = attempt;
+            if self.try_change(&mut change, ends).await? {
+                return Ok(());
+            }
+        }
+        // The cache skips a document that it cannot parse, so every write based on it is refused.
+        if let Some((path, _)) = last
+            && let Some(document) = self.read_document(&path, deadline).await?
+            && let Some(Err(error)) = BindingsDocument::parse(&path, &document.bytes)
+        {
+            return Err(unreadable(&error));
+        }
+        Err(raced())
+    }
+
+    /// Makes one attempt. Returns `false` if the ends were out of date.
+    async fn try_change(
+        &self,
+        change: &mut BindingChange<'_>,
+        ends: Ends,
+    ) -> Result<bool, ErrorBody> {
+        let Ends { source, source_version, destination: mut end, is_cached } = ends;
+        let (source_path, deadline) = (change.source_path(), change.deadline);
+        if change.wanted {
+            check_source(change.binding, &source)?;
+        }
+        if end.is_bound == change.wanted {
+            self.catalog.refresh_paths(vec![end.path, source_path], deadline).await;
+            return Ok(true);
+        }
+        if change.wanted {
+            self.admit_binding(change, &end).await?;
+        }
+        let is_own_source = end.path == source_path;
+        if let BindingsDocument::Exchange(record) = &mut end.document {
+            record.used |= is_own_source && record.options.auto_delete;
+        }
+        let is_guarded = is_own_source || end.is_guarded_by(&change.binding.exchange);
+        let mut writes = destination_steps(change, &mut end)?;
+        let mut is_deferred = false;
+        if change.wanted && !is_guarded {
+            is_deferred = add_source_step(&mut writes, &source_path, source, source_version, &end);
+        } else if change.wanted && end.is_ephemeral {
+            // The page's other bindings may be left from an exchange that is being deleted.
+            writes.push(Write::Check { path: source_path, version: source_version });
+        }
+        let is_done = self.write_change(change, writes, &end, is_cached).await?;
+        if is_done && is_deferred {
+            self.rewrite_source(change.host, &change.binding.exchange, deadline).await?;
+        }
+        Ok(is_done)
+    }
+
+    /// Checks the feature level and the quotas for a new binding.
+    async fn admit_binding(
+        &self,
+        change: &mut BindingChange<'_>,
+        end: &DestinationState,
+    ) -> Result<(), ErrorBody> {
+        let (destination, deadline) = (&change.binding.destination, change.deadline);
+        if let Some((level, what)) = feature_level(change.binding) {
+            self.require_feature_level(level, what, deadline).await?;
+        }
+        self.check_binding_quota(destination, end.count)?;
+        if change.reservation.is_none() {
+            change.reservation = Some(self.reserve_quota(ObjectKind::Binding, deadline).await?);
+        }
+        Ok(())
+    }
+
+    /// Sends the write and updates the cache. Returns `false` if the write was refused.
+    async fn write_change(
+        &self,
+        change: &BindingChange<'_>,
+        writes: Vec<Write>,
+        end: &DestinationState,
+        is_cached: bool,
+    ) -> Result<bool, ErrorBody> {
+        let (deadline, was_undecided) = (change.deadline, AtomicBool::new(false));
+        // A queued change reads its result back. Back-to-back writes would otherwise starve other
+        // brokers, which need a read between two attempts.
+        let own_write = (is_cached && !change.is_queued).then(|| self.own_page_write(&writes, end));
+        let mut involved: Vec<Path> = writes.iter().map(|write| write.path().clone()).collect();
+        involved.push(change.source_path());
+        let is_done = |session: Arc<dyn Coordinator>| {
+            was_undecided.store(true, Ordering::Relaxed);
+            async move { Ok(holds(&*session, &end.path, &change.stored).await? == change.wanted) }
+        };
+        let decision = self.decide(writes, deadline, is_done).await?;
+        let is_current = match (decision, own_write.flatten()) {
+            // After an undecided write, the page may be the result of another broker's change.
+            (Decision::Done, Some(write)) if !was_undecided.load(Ordering::Relaxed) => {
+                self.catalog.cache_own_write(write, deadline).await
+            }
+            (Decision::Refused { index: 0, conflict: Conflict::Missing }, _)
+                if end.version.is_none() =>
+            {
+                self.create_parents(std::slice::from_ref(&end.path)).await?;
+                true
+            }
+            (Decision::Done | Decision::Refused { .. }, _) => false,
+        };
+        if !is_current {
+            self.catalog.refresh_paths(involved, deadline).await;
+        }
+        Ok(decision == Decision::Done)
+    }
+
+    /// The result of `writes`, if they replace one page and only check everything else.
+    fn own_page_write(&self, writes: &[Write], end: &DestinationState) -> Option<OwnWrite> {
+        let (Write::Set { path, bytes, version }, others) = writes.split_first()? else {
+            return None;
+        };
+        let (version, own_ephemeral) = (Version(version.0.checked_add(1)?), end.is_ephemeral);
+        let document = Document { bytes: bytes.clone(), version, own_ephemeral };
+        let is_alone = others.iter().all(|step| matches!(step, Write::Check { .. }));
+        is_alone.then(|| OwnWrite::new(&self.catalog.tree(), vec![(path.clone(), Some(document))]))
+    }
+
+    /// The second write of a large bind. From then on, a delete of the exchange that did not see the
+    /// binding fails its version check.
+    async fn rewrite_source(
+        &self,
+        host: &VirtualHost,
+        name: &ExchangeName,
+        deadline: Instant,
+    ) -> Result<(), ErrorBody> {
+        // The binding exists by now, unless it was deleted with its exchange (G11).
+        let unknown = |error| ErrorBody { outcome: Outcome::Unknown, ..error };
+        let path = &paths::exchange(host, name);
+        for _ in 0..RACES_MAX {
+            let found = self.read_exchange(path, deadline).await.map_err(unknown)?;
+            let (source, version) = found.ok_or_else(|| no_such_exchange(host, name))?;
+            let writes = vec![source_write(path, source, version, false)];
+            // Rewriting twice is harmless, so an undecided write is simply repeated.
+            let decided = self.decide_once(writes, deadline, |_| async { Ok(false) }).await;
+            if decided.map_err(unknown)? == Some(Decision::Done) {
+                return Ok(());
+            }
+        }
+        Err(unknown(raced()))
+    }
+}
+
+/// Changes the destination's document. Returns the step that writes it, followed by its other steps.
+fn destination_steps(
+    change: &BindingChange<'_>,
+    end: &mut DestinationState,
+) -> Result<Vec<Write>, ErrorBody> {
+    match change.wanted {
+        true => end.document.bindings_mut().push(change.stored.clone()),
+        false => end.document.bindings_mut().retain(|other| *other != change.stored),
+    }
+    let (path, bytes) = (end.path.clone(), encode_within_limit(end, change)?);
+    let mut steps = vec![match end.version {
+        Some(version) => Write::Set { path, bytes, version },
+        None => Write::Create { path, bytes, ephemeral: end.is_ephemeral },
+    }];
+    steps.append(&mut end.steps);
+    Ok(steps)
+}
+
+/// Adds [`source_write`] to a bind's `writes`, or only a version check if it does not fit. Returns
+/// whether the source still has to be rewritten.
+fn add_source_step(
+    writes: &mut Vec<Write>,
+    path: &Path,
+    source: ExchangeRecord,
+    version: Version,
+    end: &DestinationState,
+) -> bool {
+    writes.push(source_write(path, source, version, end.is_ephemeral));
+    let is_too_large = Write::total_bytes(writes) > WRITE_BYTES_MAX;
+    if is_too_large {
+        writes.pop();
+        writes.push(Write::Check { path: path.clone(), version });
+    }
+    is_too_large
+}
+
+/// The step of a bind that fails if the source exchange has changed or been deleted.
+fn source_write(
+    path: &Path,
+    mut source: ExchangeRecord,
+    version: Version,
+    to_ephemeral: bool,
+) -> Write {
+    let path = path.clone();
+    if to_ephemeral && !source.options.auto_delete {
+        return Write::Check { path, version };
+    }
+    source.used |= source.options.auto_delete;
+    Write::Set { path, bytes: source.to_bytes(), version }
+}
+
+/// The feature level that a binding needs, with the feature's name.
+pub fn feature_level(binding: &Binding) -> Option<(u32, &'static str)> {
+    match &binding.destination {
+        Destination::Queue(_) => None,
+        Destination::Exchange(name) if *name == binding.exchange => {
+            Some((FEATURE_LEVEL_REQUEUE_CAUSES, "binding an exchange to itself"))
+        }
+        Destination::Exchange(_) => {
+            Some((FEATURE_LEVEL_EXCHANGES, "exchange-to-exchange bindings"))
+        }
+    }
+}
+
+/// Rejects a binding of the default exchange.
+pub(super) fn check_ends(binding: &Binding) -> Result<(), ErrorBody> {
+    reject_default(
+        &binding.exchange,
+        "every queue is bound to it by its own name, and no other binding can be added",
+    )?;
+    if let Destination::Exchange(destination) = &binding.destination {
+        reject_default(destination, "it cannot be bound to another exchange")?;
+    }
+    // Such a binding would bypass the permissions of the queue's exchange.
+    let is_delay_queue = |queue: &&QueueName| queue.as_str().starts_with(DELAY_QUEUE_PREFIX);
+    if let Some(queue) = binding.destination.queue().filter(is_delay_queue) {
+        return Err(super::delay_queues::reserved(queue));
+    }
+    Ok(())
+}
+
+/// Checks a binding's key and arguments against its source exchange.
+pub(super) fn check_source(binding: &Binding, source: &ExchangeRecord) -> Result<(), ErrorBody> {
+    check_arguments(binding, source.options.kind, hash_of(source).as_ref())
+}
+
+/// Checks the key and arguments of a binding whose source is of this `kind`, or this hash exchange.
+///
+/// # Errors
+/// The binding has arguments and the source is not a headers exchange, or its key is no valid
+/// weight.
+pub fn check_arguments(
+    binding: &Binding,
+    kind: ExchangeKind,
+    hash: Option<&HashExchange>,
+) -> Result<(), ErrorBody> {
+    let Binding { exchange, routing_key, arguments, .. } = binding;
+    if hash.is_some_and(|hash| hash.weight(routing_key.as_str()).is_none()) {
+        let text = format!(
+            "the binding key is {:?}, but exchange {exchange} is x-consistent-hash, where it is a \
+             weight: use an integer from 1 to {}",
+            routing_key.as_str(),
+            u32::MAX
+        );
+        return Err(ErrorBody::not_done(ErrorCode::InvalidOption, text));
+    }
+    match kind {
+        ExchangeKind::Headers => Ok(()),
+        _ if arguments.iter().all(|(name, _)| name == BOUND_FROM) => Ok(()),
+        kind => {
+            let kind = hash.map_or(kind.name(), HashExchange::name);
+            let text = format!(
+                "arguments are {arguments}, but exchange {exchange} is {kind}: only headers exchanges \
+                 accept binding arguments; omit them"
+            );
+            Err(ErrorBody::not_done(ErrorCode::InvalidOption, text))
+        }
+    }
+}
+
+/// Encodes the document. Fails if a new binding takes the destination over the size limit.
+fn encode_within_limit(
+    end: &DestinationState,
+    change: &BindingChange<'_>,
+) -> Result<Bytes, ErrorBody> {
+    let bytes = end.document.to_bytes();
+    if change.wanted && bytes.len() + end.bytes_elsewhere > BINDINGS_BYTES_MAX {
+        let what = destination_kind(&change.binding.destination);
+        let text = format!(
+            "the {what} has {} bindings, which fill the {BINDINGS_BYTES_MAX} bytes allowed for the \
+             bindings of one {what}: unbind some, or use shorter names",
+            end.count
+        );
+        return Err(ErrorBody::not_done(ErrorCode::LimitReached, text));
+    }
+    Ok(bytes)
+}
+
+/// The destination's kind, for error messages.
+pub(crate) fn destination_kind(destination: &Destination) -> &'static str {
+    match destination {
+        Destination::Queue(_) => "queue",
+        Destination::Exchange(_) => "exchange",
+    }
+}
+
+async fn holds(
+    session: &dyn Coordinator,
+    path: &Path,
+    binding: &records::Binding,
+) -> Result<bool, ReadError> {
+    let Some(document) = session.read(path).await? else { return Ok(false) };
+    match BindingsDocument::parse(path, &document.bytes) {
+        Some(Ok(holder)) => Ok(holder.bindings().contains(binding)),
+        Some(Err(error)) => Err(ReadError::Denied(error.to_string())),
+        None => Ok(false),
+    }
+}

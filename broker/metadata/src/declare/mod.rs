@@ -1,0 +1,149 @@
+//! Declarations: requests that write to the coordinator, such as declaring or deleting a queue,
+//! exchange, binding, policy or user, and the checks that they must pass. Operators' writes (drains
+//! and unclean elections) and the upkeep of tombstones are here too.
+
+mod auto_delete;
+mod bind_locks;
+mod binding_ends;
+mod binding_pages;
+pub(super) mod bindings;
+mod cas_batch;
+mod create;
+mod deferred_create;
+mod deferred_delete;
+mod delay_queues;
+mod delete;
+mod drain;
+mod dry_run;
+mod ephemeral;
+mod ephemeral_space;
+pub(super) mod exchanges;
+pub(super) mod groups;
+mod message_moves;
+pub(super) mod message_options;
+pub(super) mod parameters;
+mod placement;
+pub(super) mod policies;
+mod queue_limits;
+mod queue_state;
+pub(super) mod queues;
+mod quotas;
+mod reassign;
+mod recover;
+mod salvage;
+mod scram_keys;
+mod settings;
+pub(super) mod streams;
+mod tombstone_ack;
+pub(super) mod tombstones;
+mod unclean_election;
+mod upgrade;
+mod users;
+pub(super) mod virtual_host_deletion;
+mod virtual_hosts;
+mod writes;
+
+use std::collections::HashSet;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, AtomicUsize};
+
+use arc_swap::ArcSwap;
+use bellwether_config::BrokerConfig;
+use bellwether_coordinator::coordinator::{Document, Path};
+use bellwether_protocol::ids::{BrokerId, QueueId};
+use bellwether_shard::publish::{PeerPort, ShardPort};
+use bellwether_shard::telemetry::metrics::Counter;
+use tokio::sync::{mpsc, watch};
+use tokio_util::sync::CancellationToken;
+
+use crate::cache::own_deletes::OwnDeletes;
+use crate::cache::{Catalog, CatalogConfig};
+use crate::session::IncarnationSession;
+
+/// Handle for changing the cluster's metadata. It checks a change against its [`Catalog`], writes
+/// it to the coordinator and loads the result into that catalog. Clones share their state.
+#[derive(Clone)]
+pub struct Declarations {
+    catalog: Catalog,
+    state: Arc<WriteState>,
+}
+
+/// What this broker's writes share besides the cache.
+#[derive(Default)]
+struct WriteState {
+    declarations_in_flight: quotas::DeclarationsInFlight,
+    refused_by_quota: Counter,
+    /// Per-message TTLs are enabled: brokers that lack support can no longer join.
+    ttls_allowed: AtomicBool,
+    /// Likewise for scheduled messages.
+    schedules_allowed: AtomicBool,
+    /// Likewise for moving messages between queues.
+    moves_allowed: AtomicBool,
+    /// Likewise for AMQP and ephemeral queues.
+    amqp_allowed: AtomicBool,
+    bind_locks: bind_locks::BindLocks,
+    deferred_creates: deferred_create::DeferredCreates,
+    deferred_deletes: deferred_delete::DeferredDeletes,
+    ephemeral_deletes: ephemeral::EphemeralDeletes,
+    /// The path bytes of the ephemeral queues that this broker is creating.
+    ephemeral_bytes_in_flight: Arc<AtomicUsize>,
+    cas_batcher: Arc<cas_batch::CasBatcher>,
+    tombstones: tombstone_ack::TombstoneAcks,
+    /// The brokers that the controller last found short of disk space.
+    short_of_space: ArcSwap<Vec<BrokerId>>,
+}
+
+impl Declarations {
+    /// Creates the handle, its catalog and a future that the caller must run. Until `shutdown`, the
+    /// future keeps the cache current, acknowledges tombstones and stores SCRAM keys.
+    pub fn new(
+        config: CatalogConfig,
+        settings: watch::Receiver<Arc<BrokerConfig>>,
+        incarnations: watch::Receiver<Option<IncarnationSession>>,
+        shards: Arc<dyn ShardPort>,
+        peers: Arc<dyn PeerPort>,
+        shutdown: CancellationToken,
+    ) -> (Declarations, impl Future<Output = ()> + Send + use<>) {
+        let state = Arc::new(WriteState::default());
+        let deletes = Arc::clone(&state) as Arc<dyn OwnDeletes>;
+        let (verified, passwords) = mpsc::channel(scram_keys::WAITING_MAX);
+        let (catalog, watcher) =
+            Catalog::new(config, settings, incarnations, shards, peers, deletes, verified);
+        let declarations = Declarations { catalog, state };
+        let keys = scram_keys::run(declarations.clone(), passwords);
+        let Declarations { catalog, state } = declarations.clone();
+        let run = async move {
+            tokio::select! {
+                () = watcher => {}
+                () = tombstone_ack::run(&catalog, &state.tombstones) => {}
+                () = keys => {}
+                () = shutdown.cancelled() => {}
+            }
+        };
+        (declarations, run)
+    }
+
+    /// The cache that these declarations write through.
+    #[must_use]
+    pub fn catalog(&self) -> &Catalog {
+        &self.catalog
+    }
+}
+
+impl OwnDeletes for WriteState {
+    fn is_deleting_ephemeral(&self, id: QueueId) -> bool {
+        self.ephemeral_deletes.contains(id)
+    }
+
+    fn is_deferred(&self, id: QueueId) -> bool {
+        self.deferred_deletes.contains(id)
+    }
+
+    fn hide_deferred(&self, paths: &[Path], documents: &mut [Option<Document>]) {
+        self.deferred_deletes.hide(paths, documents);
+    }
+
+    fn shards_notified(&self, deleted: &HashSet<QueueId>) {
+        self.tombstones.told(deleted);
+    }
+}

@@ -1,0 +1,198 @@
+//! Replica placement for a new queue, and the warnings and errors for too few brokers.
+
+use std::sync::Arc;
+
+use bellwether_coordinator::placement::place;
+use bellwether_coordinator::records::{
+    BrokerRecord, Election, LeaderHistory, QueueBehavior, QueueDefinition, QueueState, Trigger,
+    UnknownFields,
+};
+use bellwether_protocol::client::QueueOptions;
+use bellwether_protocol::error::{ErrorBody, ErrorCode};
+use bellwether_protocol::ids::{BrokerId, Epoch, Member, QueueId};
+use bellwether_protocol::names::{QueueName, VirtualHost};
+
+use super::queues::now_ms;
+use super::{Declarations, queue_limits};
+use crate::cache::tree::PlacementCandidates;
+
+/// The definition and initial state of a queue that is about to be created.
+pub struct Plan {
+    pub definition: QueueDefinition,
+    pub state: QueueState,
+    pub warning: Option<String>,
+}
+
+impl Declarations {
+    /// Makes new queues avoid these brokers.
+    pub fn set_short_of_space(&self, brokers: Vec<BrokerId>) {
+        self.state.short_of_space.store(Arc::new(brokers));
+    }
+
+    /// Chooses the replica set, which may be smaller than requested.
+    pub fn plan(
+        &self,
+        id: QueueId,
+        host: &VirtualHost,
+        name: &QueueName,
+        options: &QueueOptions,
+    ) -> Result<Plan, ErrorBody> {
+        let tree = self.catalog.tree();
+        let candidates = tree.placement_candidates(&self.state.short_of_space.load());
+        let chosen = place(id, &candidates.brokers, options.replicas);
+        let records: Vec<&Arc<BrokerRecord>> =
+            chosen.iter().filter_map(|broker| tree.broker_by_id(*broker)).collect();
+        let found = u8::try_from(records.len()).expect("at most REPLICAS_MAX were requested");
+        let warning =
+            check_broker_count(options, found, &candidates)?.filter(|_| !tree.is_standalone);
+        let lost = options.dead_letters.exchange.as_ref().filter(|exchange| {
+            !exchange.is_default() && tree.routing.exchange(host, exchange).is_none()
+        });
+        let lost = lost.map(|exchange| {
+            format!("there is no exchange {exchange} yet: dead letters stay in the queue until it is declared")
+        });
+        let warning =
+            warning.into_iter().chain(lost).reduce(|one, other| format!("{one}; {other}"));
+        let Some(first) = records.first() else {
+            return Err(ErrorBody::not_done(
+                ErrorCode::TooFewBrokers,
+                no_broker_message(&candidates),
+            ));
+        };
+        let definition = definition(id, host, name, options);
+        let state = QueueState {
+            epoch: Epoch(1),
+            leader: Some(first.incarnation),
+            isr: records
+                .iter()
+                .map(|record| Member { broker: record.incarnation.broker, store: record.store })
+                .collect(),
+            // Default to a majority of the replicas actually placed. A majority of the requested
+            // count could leave no tolerance for a failure.
+            min_isr: options.min_isr.unwrap_or(majority(found)),
+            replicas: chosen,
+            given_up: Vec::new(),
+            history: Box::new(LeaderHistory::default().with_election(Election {
+                epoch: Epoch(1),
+                at_ms: now_ms(),
+                from: None,
+                to: first.incarnation,
+                trigger: Trigger::Declared,
+                why: None,
+                took_ms: 0,
+            })),
+            unknown: UnknownFields::new(),
+        };
+        Ok(Plan { definition, state, warning })
+    }
+}
+
+/// The definition of a new durable queue.
+pub fn definition(
+    id: QueueId,
+    host: &VirtualHost,
+    name: &QueueName,
+    options: &QueueOptions,
+) -> QueueDefinition {
+    QueueDefinition {
+        queue: id,
+        virtual_host: host.clone(),
+        name: name.clone(),
+        replicas_wanted: options.replicas,
+        min_isr: min_isr(options),
+        class: options.class,
+        single_active_consumer: options.single_active_consumer,
+        limits: queue_limits::stored(options),
+        dead_letters: options.dead_letters.clone(),
+        lifetime: options.lifetime,
+        used: false,
+        amqp: None,
+        owner: None,
+        default_delivery_limit: queue_limits::has_default_delivery_limit(options),
+        inherited_type: None,
+        placement: None,
+        behavior: QueueBehavior::default(),
+        unknown: UnknownFields::new(),
+    }
+}
+
+/// The requested `min_isr`, or a majority of the replicas.
+pub fn min_isr(options: &QueueOptions) -> u8 {
+    options.min_isr.unwrap_or(majority(options.replicas))
+}
+
+fn majority(replicas: u8) -> u8 {
+    replicas / 2 + 1
+}
+
+/// Returns a warning or an error if there are fewer eligible brokers than requested replicas.
+fn check_broker_count(
+    options: &QueueOptions,
+    found: u8,
+    candidates: &PlacementCandidates,
+) -> Result<Option<String>, ErrorBody> {
+    // The caller has a separate error for the case of no broker at all.
+    if found >= options.replicas || found == 0 {
+        return Ok(None);
+    }
+    let too_few = |text: String| Err(ErrorBody::not_done(ErrorCode::TooFewBrokers, text));
+    let (wanted, have, more) = (options.replicas, describe_brokers(candidates), remedy(candidates));
+    if options.strict {
+        return too_few(format!(
+            "{wanted} replicas were requested, but {have}: {more}, request fewer replicas, or \
+             declare the queue without strict"
+        ));
+    }
+    match options.min_isr {
+        Some(min_isr) if min_isr > found => too_few(format!(
+            "min_isr {min_isr} was requested, but {have}: the queue could not confirm any message; \
+             {more}, or lower min_isr"
+        )),
+        _ => {
+            Ok(Some(format!("{wanted} replicas were requested, but {have}: the queue has {found}")))
+        }
+    }
+}
+
+/// The error message for when no broker can hold a replica.
+fn no_broker_message(candidates: &PlacementCandidates) -> String {
+    if candidates.draining.is_empty() {
+        return "no live broker is known yet; try again shortly".to_owned();
+    }
+    format!(
+        "no broker can hold a replica: {}; {}",
+        describe_brokers(candidates),
+        remedy(candidates)
+    )
+}
+
+/// Describes how many brokers are live, and which are being drained of their replicas.
+fn describe_brokers(candidates: &PlacementCandidates) -> String {
+    let live = match candidates.brokers.len() + candidates.draining.len() {
+        1 => "1 broker is live".to_owned(),
+        live => format!("{live} brokers are live"),
+    };
+    match candidates.draining.as_slice() {
+        [] => live,
+        [one] => format!("{live}, of which broker {one} is being drained of its replicas"),
+        many => {
+            format!("{live}, of which brokers {} are being drained of their replicas", names(many))
+        }
+    }
+}
+
+/// Advice on how to get more eligible brokers.
+fn remedy(candidates: &PlacementCandidates) -> String {
+    match candidates.draining.first() {
+        None => "start more brokers".to_owned(),
+        Some(first) => {
+            format!(
+                "start more brokers, or end a drain (`bellwether cluster drain {first} --undo`)"
+            )
+        }
+    }
+}
+
+fn names(brokers: &[BrokerId]) -> String {
+    brokers.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")
+}

@@ -1,0 +1,201 @@
+//! Coordinator writes that are retried until their outcome is known: done, refused, or unknown if
+//! the deadline passes first.
+
+use std::sync::Arc;
+
+use bellwether_coordinator::coordinator::{
+    Conflict, Coordinator, Path, ReadError, Write, WriteError,
+};
+use bellwether_protocol::error::{ErrorBody, ErrorCode, Outcome};
+use tokio::time::Instant;
+
+use super::Declarations;
+use crate::cache::refresh::{RETRY_DELAY, unavailable};
+
+/// The outcome of a write.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Decision {
+    Done,
+    /// Step `index` was refused; nothing was applied.
+    Refused {
+        index: usize,
+        conflict: Conflict,
+    },
+}
+
+impl Declarations {
+    /// Sends a write and determines its outcome. The write must be conditional so that it applies
+    /// at most once. `done` reads from the given session, after a sync, whether it has been applied
+    /// by any broker.
+    ///
+    /// # Errors
+    /// "Not done" if nothing was sent; "unknown" if the write is still undecided at `deadline`.
+    pub async fn decide<D, F>(
+        &self,
+        writes: Vec<Write>,
+        deadline: Instant,
+        done: D,
+    ) -> Result<Decision, ErrorBody>
+    where
+        D: Fn(Arc<dyn Coordinator>) -> F,
+        F: Future<Output = Result<bool, ReadError>>,
+    {
+        self.decide_after(false, writes, deadline, done).await
+    }
+
+    /// Like `decide`. `sent` means that the write was sent before and its outcome is unknown.
+    ///
+    /// # Errors
+    /// As for [`Declarations::decide`], but always "unknown" if the write was sent before.
+    pub(crate) async fn decide_after<D, F>(
+        &self,
+        mut sent: bool,
+        writes: Vec<Write>,
+        deadline: Instant,
+        done: D,
+    ) -> Result<Decision, ErrorBody>
+    where
+        D: Fn(Arc<dyn Coordinator>) -> F,
+        F: Future<Output = Result<bool, ReadError>>,
+    {
+        loop {
+            // Resending is safe: every step is conditional, so the write applies at most once.
+            let decision = match (self.send(sent, writes.clone(), deadline).await?, sent) {
+                (Some(Decision::Done), _) => return Ok(Decision::Done),
+                (Some(refused), false) => return Ok(refused),
+                (decision, _) => decision,
+            };
+            // An earlier attempt may have been applied, so check for its effect.
+            sent = true;
+            match (self.was_applied(deadline, &done).await?, decision) {
+                (true, _) => return Ok(Decision::Done),
+                (false, Some(refused)) => return Ok(refused),
+                (false, None) => self.pause(deadline).await?,
+            }
+        }
+    }
+
+    /// Like [`Declarations::decide`], for a write that must not be resent. `None` if its effect is
+    /// not visible, in which case it may still have been applied and undone.
+    pub(crate) async fn decide_once<D, F>(
+        &self,
+        writes: Vec<Write>,
+        deadline: Instant,
+        done: D,
+    ) -> Result<Option<Decision>, ErrorBody>
+    where
+        D: Fn(Arc<dyn Coordinator>) -> F,
+        F: Future<Output = Result<bool, ReadError>>,
+    {
+        match self.send(false, writes, deadline).await? {
+            Some(decision) => Ok(Some(decision)),
+            None => Ok(self.was_applied(deadline, &done).await?.then_some(Decision::Done)),
+        }
+    }
+
+    /// Makes one attempt. `None` if there was no answer.
+    async fn send(
+        &self,
+        sent: bool,
+        writes: Vec<Write>,
+        deadline: Instant,
+    ) -> Result<Option<Decision>, ErrorBody> {
+        let session = match sent {
+            true => self.wait_for_session(deadline).await?,
+            false => self.catalog.connected().ok_or_else(unavailable)?,
+        };
+        let answer = tokio::time::timeout_at(deadline, session.write(writes)).await;
+        match answer.map_err(|_elapsed| timed_out())? {
+            Ok(_) => Ok(Some(Decision::Done)),
+            Err(WriteError::Refused { index, conflict }) => {
+                Ok(Some(Decision::Refused { index, conflict }))
+            }
+            Err(WriteError::Invalid(why)) if sent => {
+                Err(ErrorBody::unknown(ErrorCode::InvalidOption, why))
+            }
+            Err(WriteError::Invalid(why)) => {
+                Err(ErrorBody::not_done(ErrorCode::InvalidOption, why))
+            }
+            Err(WriteError::Undecided(_) | WriteError::SessionOver) => Ok(None),
+        }
+    }
+
+    /// Syncs and evaluates `done`.
+    async fn was_applied<D, F>(&self, deadline: Instant, done: &D) -> Result<bool, ErrorBody>
+    where
+        D: Fn(Arc<dyn Coordinator>) -> F,
+        F: Future<Output = Result<bool, ReadError>>,
+    {
+        loop {
+            let session = self.wait_for_session(deadline).await?;
+            let applied = async {
+                session.sync().await?;
+                done(session).await
+            };
+            match tokio::time::timeout_at(deadline, applied)
+                .await
+                .map_err(|_elapsed| timed_out())?
+            {
+                Ok(applied) => return Ok(applied),
+                Err(_unread) => self.pause(deadline).await?,
+            }
+        }
+    }
+
+    /// Waits for a connected session on which to resolve an undecided write.
+    async fn wait_for_session(&self, deadline: Instant) -> Result<Arc<dyn Coordinator>, ErrorBody> {
+        loop {
+            match self.catalog.connected() {
+                Some(session) => return Ok(session),
+                None if self.catalog.in_touch() => self.pause(deadline).await?,
+                // This broker is isolated. The client can check or retry sooner through another
+                // broker.
+                None => return Err(timed_out()),
+            }
+        }
+    }
+
+    /// Sleeps before a retry, or fails with "unknown" if the deadline would pass.
+    async fn pause(&self, deadline: Instant) -> Result<(), ErrorBody> {
+        if Instant::now() + RETRY_DELAY >= deadline {
+            return Err(timed_out());
+        }
+        tokio::time::sleep(RETRY_DELAY).await;
+        Ok(())
+    }
+
+    /// Creates the parent directories of these documents.
+    pub(crate) async fn create_parents(&self, paths: &[Path]) -> Result<(), ErrorBody> {
+        let session = self.catalog.connected().ok_or_else(unavailable)?;
+        for dir in paths.iter().filter_map(Path::parent) {
+            // Creating a directory is idempotent. An undecided result costs at most a refusal of
+            // the next write.
+            match session.make_parents(&dir).await {
+                Ok(()) | Err(WriteError::Undecided(_)) => {}
+                Err(WriteError::SessionOver | WriteError::Refused { .. }) => {
+                    return Err(unavailable());
+                }
+                Err(WriteError::Invalid(why)) => {
+                    return Err(ErrorBody::not_done(ErrorCode::InvalidOption, why));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether a declaration that failed with `error` may be answered from the cache, if the cache
+    /// already holds the same object: nothing was written, and only the coordinator was missing.
+    pub(crate) fn may_answer_from_cache(&self, error: &ErrorBody) -> bool {
+        (error.code, error.outcome) == (ErrorCode::CoordinatorUnavailable, Outcome::NotDone)
+            && self.catalog.is_complete()
+    }
+}
+
+/// The error for a write that was sent but not decided in time.
+fn timed_out() -> ErrorBody {
+    ErrorBody::unknown(
+        ErrorCode::TimedOut,
+        "the connection to the coordinator was lost during the request, so it may or may not have \
+         been applied: check, or repeat the request",
+    )
+}

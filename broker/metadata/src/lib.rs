@@ -1,0 +1,44 @@
+//! Cluster metadata, in five layers. Each imports only the ones before it.
+//!
+//! - `copy`: the durable copy of the tree, from which a lost coordinator is rebuilt.
+//! - `users`: the snapshot of the users and their compiled permissions.
+//! - `cache`: the [`Catalog`], a watched, read-only cache of the coordinator's tree (brokers,
+//!   queues and their leaders, exchanges and bindings). It feeds the shards, the peer connections
+//!   and the publishers.
+//! - `report`: the catalog's listings and diagnostics.
+//! - `declare`: [`Declarations`], which change the tree.
+//!
+//! *Invariants:*
+//! - The version of a cached queue state never decreases.
+//! - Only a tombstone deletes a durable queue. An ephemeral queue ends with its definition.
+//! - A shard is told that a leader's registration is gone only after the state naming that leader
+//!   was read on the same session.
+
+mod cache;
+pub mod copy;
+mod declare;
+mod report;
+pub mod session;
+#[cfg(any(test, feature = "test-support"))]
+pub mod test_support;
+#[cfg(test)]
+mod tests;
+pub mod users;
+
+pub use cache::effective::declared_options;
+pub use cache::exchange_types::{declared_type, routing_type};
+pub use cache::topic_logs::TopicSubscribers;
+pub use cache::{Catalog, CatalogConfig};
+pub use declare::Declarations;
+pub use declare::bindings::check_arguments as check_binding_arguments;
+pub use declare::exchanges::Unless;
+pub use declare::groups::is_same_grouped_queue;
+pub use declare::message_options::MessageOption;
+pub use declare::parameters::ParameterChange;
+pub use declare::policies::POLICIES_MAX;
+pub use declare::queues::now_ms;
+pub use declare::streams::is_same_stream;
+pub use declare::tombstones::ReplacedStores;
+pub use declare::virtual_host_deletion::DeletionStep;
+pub use report::inventory::QueueRecord;
+pub use report::links::{Federated, LinkSources};

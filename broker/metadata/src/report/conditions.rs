@@ -1,0 +1,179 @@
+//! Broker conditions: the racks and degradations that brokers have registered (G18), and the queues
+//! that the loss of one rack would stop.
+
+use std::collections::BTreeMap;
+
+use bellwether_coordinator::records::{BrokerRecord, QueueDefinition, QueueState};
+use bellwether_protocol::client::Troubled;
+use bellwether_protocol::client::stats::{BrokerCondition, BrokerConditions, OpenPort};
+use bellwether_protocol::error::ErrorBody;
+use bellwether_protocol::ids::BrokerId;
+use bellwether_protocol::names::{QueueName, VirtualHost};
+use bellwether_shard::names::QueueKind;
+
+use super::listings::PAGE_MAX;
+use crate::cache::Catalog;
+use crate::cache::tree::Tree;
+
+impl Catalog {
+    /// The live brokers' conditions, and the racks that `queue`, or any queue, depends on. Each
+    /// rack names its first `limit` queues.
+    ///
+    /// # Errors
+    /// There is no such queue.
+    pub fn broker_conditions(
+        &self,
+        host: &VirtualHost,
+        queue: Option<&QueueName>,
+        limit: u32,
+    ) -> Result<BrokerConditions, ErrorBody> {
+        let only = queue.map(|name| self.resolve_queue(host, name)).transpose()?;
+        let tree = self.tree();
+        let (records, racks) = (live_records(&tree), Racks::of(&tree));
+        let limit = usize::try_from(limit).unwrap_or(PAGE_MAX).min(PAGE_MAX);
+        let mut conditions = BrokerConditions::default();
+        conditions.brokers = records.iter().map(|(id, one)| (*id, condition_of(one))).collect();
+        conditions.critical_racks = match only {
+            _ if racks.0.is_empty() => Vec::new(),
+            Some(id) if QueueKind::of(id).is_ephemeral() => Vec::new(),
+            Some(id) => racks.group(tree.queue(id).map(|(one, state, _)| (&**one, state)), limit),
+            None => racks.group(redundant_queues(&tree), limit),
+        };
+        if only.is_none() {
+            conditions.open_ports = records.values().copied().flat_map(open_ports).collect();
+            conditions.lowered_min_isr = lowered_min_isr(&tree, limit);
+        }
+        Ok(conditions)
+    }
+
+    /// The number of queues that survive the loss of any broker, but not the loss of any rack.
+    #[must_use]
+    pub fn rack_dependent_queues(&self) -> u64 {
+        let tree = self.tree();
+        let racks = Racks::of(&tree);
+        if racks.0.is_empty() {
+            return 0;
+        }
+        let queues = redundant_queues(&tree);
+        queues.filter(|(_, state)| !racks.critical_for(state).is_empty()).count() as u64
+    }
+
+    /// Why new clients should prefer another broker to this one. There is no reason unless most
+    /// live brokers are better, so that a load balancer is never left with too few.
+    #[must_use]
+    pub fn reason_to_avoid_me(&self) -> Option<String> {
+        let tree = self.tree();
+        let records = live_records(&tree);
+        let reason = reason_to_avoid(&tree, records.get(&self.me())?)?;
+        let better = records.values().filter(|record| reason_to_avoid(&tree, record).is_none());
+        (better.count() > records.len() / 2).then_some(reason)
+    }
+}
+
+fn reason_to_avoid(tree: &Tree, record: &BrokerRecord) -> Option<String> {
+    let broker = record.incarnation.broker;
+    if tree.retired.contains(&broker) {
+        Some("retired: this broker is being removed".to_owned())
+    } else if tree.drained.contains_key(&broker) {
+        Some("drained: this broker takes no new work".to_owned())
+    } else if let Some(evidence) = &record.slow {
+        Some(format!("slow: {evidence}"))
+    } else if record.disk_stalls {
+        Some("the disk is stalled".to_owned())
+    } else if record.disk_full {
+        Some("the disk is nearly full".to_owned())
+    } else {
+        record.clock_skew_ms.map(|ms| format!("the clock is off by {} ms", ms.unsigned_abs()))
+    }
+}
+
+pub(super) fn condition_of(record: &BrokerRecord) -> BrokerCondition {
+    let mut condition = BrokerCondition::default();
+    condition.rack.clone_from(&record.rack);
+    condition.slow.clone_from(&record.slow);
+    condition.clock_skew_ms = record.clock_skew_ms;
+    condition.clock_disputed = record.clock_disputed;
+    condition.disk_full = record.disk_full;
+    condition.disk_stalled = record.disk_stalls;
+    condition
+}
+
+fn open_ports(record: &BrokerRecord) -> impl Iterator<Item = OpenPort> {
+    let ports = record.open_ports.iter().cloned();
+    ports.map(|(setting, address)| OpenPort::new(record.incarnation.broker, setting, address))
+}
+
+/// One record per broker, although two of its incarnations may briefly be registered together.
+fn live_records(tree: &Tree) -> BTreeMap<BrokerId, &BrokerRecord> {
+    let ids = tree.brokers.keys().map(|incarnation| incarnation.broker);
+    ids.filter_map(|id| Some((id, &**tree.broker_by_id(id)?))).collect()
+}
+
+/// Counts the queues that confirm with fewer replicas than requested, and names the first `limit`.
+fn lowered_min_isr(tree: &Tree, limit: usize) -> Troubled {
+    let mut lowered = Troubled::default();
+    for (definition, state) in queues_by_name(tree) {
+        let (_, requested) = tree.replication_target(definition);
+        // A queue that never had that many replicas is only under-replicated.
+        if state.min_isr < requested && state.replicas.len() >= usize::from(requested) {
+            add_queue(&mut lowered, definition, limit);
+        }
+    }
+    lowered
+}
+
+fn add_queue(queues: &mut Troubled, definition: &QueueDefinition, limit: usize) {
+    queues.count += 1;
+    if queues.first.len() < limit {
+        queues.first.push((definition.virtual_host.clone(), definition.name.clone()));
+    }
+}
+
+/// The queues with more replicas than `min_isr`, by name. The others stop with any one of their
+/// brokers, so no layout of racks could end a warning about them.
+fn redundant_queues(tree: &Tree) -> impl Iterator<Item = (&QueueDefinition, &QueueState)> {
+    queues_by_name(tree).filter(|(_, state)| state.replicas.len() > usize::from(state.min_isr))
+}
+
+fn queues_by_name(tree: &Tree) -> impl Iterator<Item = (&QueueDefinition, &QueueState)> {
+    let hosts: BTreeMap<_, _> = tree.names.iter().collect();
+    let ids = hosts.into_values().flat_map(BTreeMap::values);
+    ids.filter_map(|id| tree.queue(*id)).map(|(definition, state, _)| (&**definition, state))
+}
+
+/// The rack of each live broker that has one. Any other broker counts as outside every rack.
+struct Racks<'a>(BTreeMap<BrokerId, &'a str>);
+
+impl<'a> Racks<'a> {
+    fn of(tree: &'a Tree) -> Racks<'a> {
+        let records = live_records(tree).into_iter();
+        Racks(records.filter_map(|(id, record)| Some((id, record.rack.as_deref()?))).collect())
+    }
+
+    /// Lists `queues` under each rack that they depend on.
+    fn group(
+        &self,
+        queues: impl IntoIterator<Item = (&'a QueueDefinition, &'a QueueState)>,
+        limit: usize,
+    ) -> Vec<(String, Troubled)> {
+        let mut racks: BTreeMap<&str, Troubled> = BTreeMap::new();
+        for (definition, state) in queues {
+            for rack in self.critical_for(state) {
+                add_queue(racks.entry(rack).or_default(), definition, limit);
+            }
+        }
+        racks.into_iter().map(|(rack, affected)| (rack.to_owned(), affected)).collect()
+    }
+
+    /// The racks outside of which the queue has fewer than `min_isr` replicas. This judges the
+    /// replica set, because a short ISR is reported as under-replication.
+    fn critical_for(&self, state: &QueueState) -> Vec<&'a str> {
+        let placed = || state.replicas.iter().map(|broker| self.0.get(broker).copied());
+        let outside = |rack: &str| placed().filter(|other| *other != Some(rack)).count();
+        let mut racks: Vec<&str> =
+            placed().flatten().filter(|rack| outside(rack) < usize::from(state.min_isr)).collect();
+        racks.sort_unstable();
+        racks.dedup();
+        racks
+    }
+}

@@ -1,0 +1,126 @@
+//! The queues and brokers of the whole cluster, as the statistics need them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use bellwether_coordinator::records::{BrokerRecord, QueueDefinition};
+use bellwether_protocol::client::QueueSummary;
+use bellwether_protocol::client::stats::BrokerStats;
+use bellwether_protocol::ids::{BrokerId, QueueId};
+use bellwether_protocol::names::{ExchangeName, QueueName, VirtualHost};
+
+use super::conditions::condition_of;
+use super::listings::{SCAN_CHUNK_MAX, current_summary};
+use crate::cache::Catalog;
+use crate::cache::tree::Tree;
+
+/// What the catalog knows about a queue.
+#[derive(Clone, Debug)]
+pub struct QueueRecord {
+    /// The definition as declared.
+    pub declared: Arc<QueueDefinition>,
+    /// The state, and the options with the policy applied.
+    pub summary: QueueSummary,
+    /// The in-sync replicas whose brokers are live.
+    pub live_in_sync: usize,
+    /// The replicas with which the queue is healthy.
+    pub replicas_needed: u8,
+}
+
+impl Catalog {
+    /// All queues, sorted by virtual host and name. The cache lock is released between chunks.
+    pub async fn queue_records(&self) -> Vec<QueueRecord> {
+        let ids: Vec<QueueId> = {
+            let tree = self.tree();
+            let hosts: BTreeMap<_, _> = tree.names.iter().collect();
+            hosts.into_values().flat_map(|names| names.values().copied()).collect()
+        };
+        let mut records = Vec::with_capacity(ids.len());
+        for chunk in ids.chunks(SCAN_CHUNK_MAX) {
+            {
+                let tree = self.tree();
+                records.extend(chunk.iter().filter_map(|id| record(&tree, *id)));
+            }
+            tokio::task::yield_now().await;
+        }
+        records
+    }
+
+    /// The virtual hosts that have queues, sorted.
+    #[must_use]
+    pub fn hosts_with_queues(&self) -> BTreeSet<VirtualHost> {
+        self.tree().names.keys().cloned().collect()
+    }
+
+    /// The queues of a virtual host, sorted by name.
+    #[must_use]
+    pub fn queue_names(&self, host: &VirtualHost) -> Vec<(QueueName, QueueId)> {
+        let tree = self.tree();
+        let Some(names) = tree.names.get(host) else { return Vec::new() };
+        names.iter().map(|(name, id)| (name.clone(), *id)).collect()
+    }
+
+    /// A counter that grows with every change, except those of ephemeral queues.
+    #[must_use]
+    pub fn lasting_version(&self) -> u64 {
+        self.tree().lasting_updates
+    }
+
+    /// One queue.
+    #[must_use]
+    pub fn queue_record(&self, id: QueueId) -> Option<QueueRecord> {
+        record(&self.tree(), id)
+    }
+
+    /// The number of declared exchanges in each virtual host that has any.
+    #[must_use]
+    pub fn exchange_counts(&self) -> BTreeMap<VirtualHost, u64> {
+        let mut counts = BTreeMap::new();
+        for (host, _) in self.tree().exchanges.keys() {
+            *counts.entry(host.clone()).or_default() += 1;
+        }
+        counts
+    }
+
+    /// Whether an exchange exists. The default exchange always does.
+    #[must_use]
+    pub fn has_exchange(&self, host: &VirtualHost, name: &ExchangeName) -> bool {
+        name.is_default() || self.tree().exchanges.contains_key(&(host.clone(), name.clone()))
+    }
+
+    /// This broker, the live ones and the expected ones, each with its newest registration.
+    #[must_use]
+    pub fn members(&self) -> BTreeMap<BrokerId, Option<Arc<BrokerRecord>>> {
+        let tree = self.tree();
+        let ids = tree.brokers.keys().map(|live| live.broker).chain(tree.absent());
+        ids.chain([self.me()]).map(|id| (id, tree.broker_by_id(id).cloned())).collect()
+    }
+
+    /// A broker's registration, replica count and drain mode.
+    #[must_use]
+    pub fn describe_broker(&self, id: BrokerId) -> BrokerStats {
+        let tree = self.tree();
+        let mut broker = BrokerStats::new(id);
+        broker.replicas = tree.replica_count(id).into();
+        broker.drain = tree.drained.get(&id).copied();
+        if let Some(record) = tree.broker_by_id(id) {
+            broker.live = true;
+            broker.condition = condition_of(record);
+            broker.host.clone_from(&record.host);
+            broker.address.clone_from(&record.client_address);
+            broker.version.clone_from(&record.version);
+        } else {
+            broker.last_address = tree.last_addresses.get(&id).cloned();
+        }
+        broker
+    }
+}
+
+fn record(tree: &Tree, id: QueueId) -> Option<QueueRecord> {
+    let summary = current_summary(tree, tree.queue(id)?);
+    let live = summary.in_sync.iter().filter(|broker| tree.broker_by_id(**broker).is_some());
+    let live_in_sync = live.count();
+    let declared = Arc::clone(tree.as_declared(id)?);
+    let (replicas_needed, _) = tree.replication_target(&declared);
+    Some(QueueRecord { declared, summary, live_in_sync, replicas_needed })
+}
