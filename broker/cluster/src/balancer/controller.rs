@@ -23,7 +23,7 @@ use tokio::sync::watch;
 use tracing::{debug, error, info};
 
 use super::{Balancer, State};
-use crate::metadata::ReplacedStores;
+use crate::metadata::TombstoneMaintenance;
 use crate::metadata::session::IncarnationSession;
 
 /// Interval between polls.
@@ -87,8 +87,7 @@ struct Controller<'a> {
     absent_since: HashMap<BrokerId, Instant>,
     /// Since when replicas have been moving without a pause.
     moving_since: Option<Instant>,
-    /// Replaced stores that tombstones still list.
-    replaced_stores: ReplacedStores,
+    tombstones: TombstoneMaintenance,
 }
 
 impl<'a> Controller<'a> {
@@ -101,7 +100,7 @@ impl<'a> Controller<'a> {
             replaced_states: Vec::new(),
             absent_since: HashMap::new(),
             moving_since: None,
-            replaced_stores: ReplacedStores::default(),
+            tombstones: TombstoneMaintenance::new(balancer.catalog().clone()),
         }
     }
 
@@ -125,9 +124,8 @@ impl<'a> Controller<'a> {
             Ok(plan) => self.execute(me, &plan).await,
             Err(failure) => error!(reason = %failure.message, "the controller skips a round"),
         }
-        let declarations = &self.balancer.declarations;
-        declarations.delete_unbound_exchanges().await;
-        if let Err(error) = declarations.maintain_tombstones(&mut self.replaced_stores, now).await {
+        self.balancer.declarations.delete_unbound_exchanges().await;
+        if let Err(error) = self.tombstones.run_batch(now).await {
             debug!(%error, "tombstone maintenance failed; will retry");
         }
     }

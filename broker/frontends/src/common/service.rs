@@ -281,6 +281,7 @@ impl Service {
             return Err(Exception::new(ReplyCode::NotAllowed, format!("vhost {host} not found")));
         }
         declarations
+            .features()
             .allow_amqp()
             .await
             .map_err(|error| Exception::new(ReplyCode::NotAllowed, error.message))

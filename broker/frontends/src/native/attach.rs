@@ -180,7 +180,9 @@ async fn attach(
         Ok(id) => id,
         Err(error) => return outlet.fail_attach(error),
     };
-    if let Err(error) = service.declarations.allow_terms(terms, SHARD_REPLY_TIMEOUT).await {
+    if let Err(error) =
+        service.declarations.features().allow_terms(terms, SHARD_REPLY_TIMEOUT).await
+    {
         return outlet.fail_attach(error);
     }
     outlet.set_queue(id);

@@ -66,7 +66,7 @@ impl Declarations {
             return Ok(());
         }
         let what = "expiring and auto-delete queues";
-        self.require_feature_level(FEATURE_LEVEL_POLICIES, what, deadline).await
+        self.features.require_level(FEATURE_LEVEL_POLICIES, what, deadline).await
     }
 
     /// Records a redeclare of an expiring or auto-delete queue. It counts as use and blocks any
@@ -120,7 +120,7 @@ impl Declarations {
             let is_note = |other| is_used_flag_update(definition, version, &other, now.version);
             Ok(now.version > version && !other.is_some_and(is_note))
         };
-        Ok(self.decide(vec![write], deadline, has_moved).await? == Decision::Done)
+        Ok(self.writer.decide(vec![write], deadline, has_moved).await? == Decision::Done)
     }
 
     /// Persists that an auto-delete queue has had a consumer. A future leader that lacks this flag
@@ -142,7 +142,9 @@ impl Declarations {
         let (deadline, path) = (Instant::now() + REQUEST_TIMEOUT, paths::queue(queue));
         for _ in 0..RACES_MAX {
             // If the queue is gone, the caller's next step reports that.
-            let Some(document) = self.read_document(&path, deadline).await? else { return Ok(()) };
+            let Some(document) = self.writer.read_document(&path, deadline).await? else {
+                return Ok(());
+            };
             let definition = parse(&document)?;
             if !is_first(&definition) {
                 break;
@@ -157,7 +159,7 @@ impl Declarations {
                     Ok(found.is_none_or(|now| !is_first(&now)))
                 }
             };
-            if self.decide(vec![write], deadline, is_noted).await? == Decision::Done {
+            if self.writer.decide(vec![write], deadline, is_noted).await? == Decision::Done {
                 break;
             }
         }

@@ -2,9 +2,7 @@
 //! document of the destination to change. They come from the cache where that is safe, because the
 //! write checks their versions and a stale cache only costs a retry.
 
-use std::sync::Arc;
-
-use bellwether_coordinator::coordinator::{Coordinator, Document, Path, Version, Write};
+use bellwether_coordinator::coordinator::{Path, Version, Write};
 use bellwether_coordinator::paths::{self, PathKind};
 use bellwether_coordinator::records::{
     self, BindingsRecord, ExchangeRecord, NameRecord, RecordError,
@@ -246,30 +244,13 @@ impl Declarations {
         choose_page((id, stored), (&change.stored, change.wanted), may_add_page)
     }
 
-    /// Reads a document. If it is missing, syncs and reads again, because another broker may have
-    /// just created it.
-    pub(crate) async fn read_document(
-        &self,
-        path: &Path,
-        deadline: Instant,
-    ) -> Result<Option<Document>, ErrorBody> {
-        let read = |session: Arc<dyn Coordinator>| async move {
-            if let Some(found) = session.read(path).await? {
-                return Ok(Some(found));
-            }
-            session.sync().await?;
-            session.read(path).await
-        };
-        self.catalog.read_with_retry(deadline, read).await
-    }
-
     async fn read_queue_name(
         &self,
         host: &VirtualHost,
         queue: &QueueName,
         deadline: Instant,
     ) -> Result<(QueueId, Version), ErrorBody> {
-        let document = self.read_document(&paths::name(host, queue), deadline).await?;
+        let document = self.writer.read_document(&paths::name(host, queue), deadline).await?;
         let document = document.ok_or_else(|| no_such_queue(host, queue))?;
         let record = NameRecord::parse(&document.bytes).map_err(|error| unreadable(&error))?;
         Ok((record.queue, document.version))

@@ -69,7 +69,7 @@ impl Declarations {
         check_ends(binding)?;
         match self.set_binding(host, binding, true).await {
             Err(error)
-                if self.may_answer_from_cache(&error)
+                if self.writer.may_answer_from_cache(&error)
                     && self.catalog.has_binding(host, binding) =>
             {
                 Ok(())
@@ -123,7 +123,7 @@ impl Declarations {
         }
         // The cache skips a document that it cannot parse, so every write based on it is refused.
         if let Some((path, _)) = last
-            && let Some(document) = self.read_document(&path, deadline).await?
+            && let Some(document) = self.writer.read_document(&path, deadline).await?
             && let Some(Err(error)) = BindingsDocument::parse(&path, &document.bytes)
         {
             return Err(unreadable(&error));
@@ -177,7 +177,7 @@ impl Declarations {
     ) -> Result<(), ErrorBody> {
         let (destination, deadline) = (&change.binding.destination, change.deadline);
         if let Some((level, what)) = feature_level(change.binding) {
-            self.require_feature_level(level, what, deadline).await?;
+            self.features.require_level(level, what, deadline).await?;
         }
         self.check_binding_quota(destination, end.count)?;
         if change.reservation.is_none() {
@@ -204,7 +204,7 @@ impl Declarations {
             was_undecided.store(true, Ordering::Relaxed);
             async move { Ok(holds(&*session, &end.path, &change.stored).await? == change.wanted) }
         };
-        let decision = self.decide(writes, deadline, is_done).await?;
+        let decision = self.writer.decide(writes, deadline, is_done).await?;
         let is_current = match (decision, own_write.flatten()) {
             // After an undecided write, the page may be the result of another broker's change.
             (Decision::Done, Some(write)) if !was_undecided.load(Ordering::Relaxed) => {
@@ -213,7 +213,7 @@ impl Declarations {
             (Decision::Refused { index: 0, conflict: Conflict::Missing }, _)
                 if end.version.is_none() =>
             {
-                self.create_parents(std::slice::from_ref(&end.path)).await?;
+                self.writer.create_parents(std::slice::from_ref(&end.path)).await?;
                 true
             }
             (Decision::Done | Decision::Refused { .. }, _) => false,
@@ -251,7 +251,7 @@ impl Declarations {
             let (source, version) = found.ok_or_else(|| no_such_exchange(host, name))?;
             let writes = vec![source_write(path, source, version, false)];
             // Rewriting twice is harmless, so an undecided write is simply repeated.
-            let decided = self.decide_once(writes, deadline, |_| async { Ok(false) }).await;
+            let decided = self.writer.decide_once(writes, deadline, |_| async { Ok(false) }).await;
             if decided.map_err(unknown)? == Some(Decision::Done) {
                 return Ok(());
             }

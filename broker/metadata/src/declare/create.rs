@@ -2,14 +2,12 @@
 //! cache is returned without asking the coordinator, and the caller compares its options.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
-use std::time::Duration;
 
 use bellwether_coordinator::coordinator::{Conflict, Coordinator};
 use bellwether_coordinator::paths;
 use bellwether_coordinator::records::{
-    AmqpDeclaration, ExchangeRecord, FEATURE_LEVEL_AMQP, FEATURE_LEVEL_SCHEDULES,
-    FEATURE_LEVEL_STREAMS, FEATURE_LEVEL_TOPIC_LOGS, QueueDefinition, REPLICAS_MAX,
+    AmqpDeclaration, ExchangeRecord, FEATURE_LEVEL_SCHEDULES, FEATURE_LEVEL_STREAMS,
+    FEATURE_LEVEL_TOPIC_LOGS, QueueDefinition, REPLICAS_MAX,
 };
 use bellwether_protocol::client::{ExchangeOptions, QueueOptions};
 use bellwether_protocol::error::{ErrorBody, ErrorCode, Outcome};
@@ -19,7 +17,6 @@ use bellwether_protocol::names::{ExchangeName, QueueName, VirtualHost};
 use bellwether_protocol::topic_log;
 use bellwether_shard::names::QueueKind;
 use tokio::time::Instant;
-use tracing::debug;
 use uuid::Uuid;
 
 use super::exchanges::{exchange_feature_level, reject_default};
@@ -30,34 +27,9 @@ use super::writes::Decision;
 use super::{Declarations, delay_queues, groups, streams};
 use crate::cache::exchange_types::is_delayed;
 use crate::cache::quota_usage::ObjectKind;
-use crate::cache::refresh::{REQUEST_TIMEOUT, unavailable};
-
-/// The feature's name in error messages.
-const FEATURE: &str = "AMQP or named exclusive queues";
-
-/// How long a new connection waits for the cluster format to be raised.
-const ADMIT_TIMEOUT: Duration = Duration::from_secs(2);
+use crate::cache::refresh::REQUEST_TIMEOUT;
 
 impl Declarations {
-    /// Checks that every live broker supports AMQP, and raises the cluster format the first time.
-    /// Without the coordinator the format stays as it is, and the next declaration raises it.
-    ///
-    /// # Errors
-    /// A live broker is too old, or this broker has not loaded the cluster's metadata yet.
-    pub async fn allow_amqp(&self) -> Result<(), ErrorBody> {
-        let deadline = Instant::now() + ADMIT_TIMEOUT;
-        let raised = tokio::time::timeout_at(deadline, self.require_amqp(deadline)).await;
-        let Err(error) = raised.unwrap_or_else(|_elapsed| Err(unavailable())) else {
-            return Ok(());
-        };
-        let is_away = matches!(error.code, ErrorCode::CoordinatorUnavailable | ErrorCode::TimedOut);
-        if !is_away || !self.catalog.is_complete() {
-            return Err(error);
-        }
-        debug!(error = %error.message, "the cluster format could not be raised for AMQP yet");
-        self.catalog.check_live_feature_level(FEATURE_LEVEL_AMQP, FEATURE)
-    }
-
     /// Creates a queue unless one has that name. Returns the queue as declared, and whether this
     /// call created it. `is_ephemeral` makes it an ephemeral queue, which the caller must delete with
     /// [`Declarations::delete_ephemeral`]; if the call fails or is dropped, no such queue remains.
@@ -117,9 +89,9 @@ impl Declarations {
                 return Ok((options, amqp, false));
             }
             if let Some((level, what)) = needs {
-                self.require_feature_level(level, what, deadline).await?;
+                self.features.require_level(level, what, deadline).await?;
             }
-            self.require_amqp(deadline).await?;
+            self.features.require_amqp(deadline).await?;
             let _reservation = match self.reserve_quota(ObjectKind::Exchange, deadline).await {
                 Err(_) if self.catalog.find_exchange(host, name).is_some() => continue,
                 reserved => reserved?,
@@ -135,7 +107,7 @@ impl Declarations {
                 };
                 writes.push(check);
             }
-            match self.decide(writes, deadline, is_there).await? {
+            match self.writer.decide(writes, deadline, is_there).await? {
                 Decision::Done => {
                     self.catalog.refresh_paths(vec![path.clone()], deadline).await;
                     // If the response was lost, another client's write may be the one that applied.
@@ -152,32 +124,6 @@ impl Declarations {
             }
         }
         Err(raced())
-    }
-
-    /// Ensures that all brokers understand imported users, policy details and added virtual hosts.
-    /// A dry run only checks the live brokers.
-    pub(super) async fn allow_rabbitmq_metadata(
-        &self,
-        what: &str,
-        dry_run: bool,
-        deadline: Instant,
-    ) -> Result<(), ErrorBody> {
-        self.catalog.check_live_feature_level(FEATURE_LEVEL_AMQP, what)?;
-        if dry_run { Ok(()) } else { self.require_amqp(deadline).await }
-    }
-
-    /// Ensures that all current and future brokers support AMQP and ephemeral queues.
-    async fn require_amqp(&self, deadline: Instant) -> Result<(), ErrorBody> {
-        let state = &self.state;
-        if state.amqp_allowed.load(Ordering::Acquire) {
-            return self.catalog.check_live_feature_level(FEATURE_LEVEL_AMQP, FEATURE);
-        }
-        self.require_feature_level(FEATURE_LEVEL_AMQP, FEATURE, deadline).await?;
-        // A feature level includes all lower ones.
-        for allowed in [&state.ttls_allowed, &state.moves_allowed, &state.amqp_allowed] {
-            allowed.store(true, Ordering::Release);
-        }
-        Ok(())
     }
 
     /// Sets `in_doubt` if an attempt may have created a durable queue (G11).
@@ -201,12 +147,12 @@ impl Declarations {
             }
             if topic_log::is_topic_log(name.as_str()) {
                 let what = "MQTT sessions and STOMP topics";
-                self.require_feature_level(FEATURE_LEVEL_TOPIC_LOGS, what, deadline).await?;
+                self.features.require_level(FEATURE_LEVEL_TOPIC_LOGS, what, deadline).await?;
             }
             if let Some((level, what)) = queue_feature_level(wanted.amqp.as_ref()) {
-                self.require_feature_level(level, what, deadline).await?;
+                self.features.require_level(level, what, deadline).await?;
             }
-            self.require_amqp(deadline).await?;
+            self.features.require_amqp(deadline).await?;
             let reservation = match self.reserve_quota(kind, deadline).await {
                 // The cache has caught up by now. An existing queue needs no quota.
                 Err(_) if self.catalog.find_queue(host, name).is_some() => continue,

@@ -37,7 +37,7 @@ impl Declarations {
             return Err(reserved(&name));
         }
         let path = paths::queue(queue.queue);
-        let found = self.read_document(&path, deadline).await?;
+        let found = self.writer.read_document(&path, deadline).await?;
         Ok(found.map(|document| Write::Check { path, version: document.version }))
     }
 
@@ -54,7 +54,7 @@ impl Declarations {
         let path = paths::exchange(&host, &exchange);
         match self.read_exchange(&path, deadline).await? {
             None => {
-                self.create_parents(std::slice::from_ref(&path)).await?;
+                self.writer.create_parents(std::slice::from_ref(&path)).await?;
                 Ok(Write::absent(path).into())
             }
             Some((record, _)) if is_delayed(record.amqp.as_ref()) => {

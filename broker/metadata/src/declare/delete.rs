@@ -232,7 +232,7 @@ impl Declarations {
             let is_deleted = |session: Arc<dyn Coordinator>| async move {
                 Ok(session.read(&paths::deleted(queue)).await?.is_some())
             };
-            match self.decide_after(in_doubt, writes, deadline, is_deleted).await? {
+            match self.writer.decide_after(in_doubt, writes, deadline, is_deleted).await? {
                 Decision::Done => {
                     self.sweep_bindings(queue, &bindings).await;
                     return Ok(Deletion::Done);
@@ -251,7 +251,7 @@ impl Declarations {
                     return Err(ErrorBody::not_done(ErrorCode::InUse, text));
                 }
                 Decision::Refused { index: 3, conflict: Conflict::Missing } => {
-                    self.create_parents(&[paths::deleted(queue)]).await?;
+                    self.writer.create_parents(&[paths::deleted(queue)]).await?;
                 }
                 // The bindings changed in the meantime, or a broker registered.
                 Decision::Refused { .. } => {}

@@ -71,7 +71,7 @@ impl Declarations {
                 let next = next(session);
                 async move { Ok(next.await?.is_none()) }
             };
-            if self.decide(writes, deadline, done).await? == Decision::Done {
+            if self.writer.decide(writes, deadline, done).await? == Decision::Done {
                 tracing::info!(
                     broker = broker.0,
                     ?drain,

@@ -82,7 +82,7 @@ impl Declarations {
         documents: &[Path],
         deadline: Instant,
     ) -> Result<(), ErrorBody> {
-        self.create_parents(documents).await?;
+        self.writer.create_parents(documents).await?;
         let mut writes = Vec::new();
         for dir in documents.iter().filter_map(|path| path.parent()?.parent()) {
             let at = &dir;

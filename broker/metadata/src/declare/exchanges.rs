@@ -1,18 +1,18 @@
-//! Declaring and deleting exchanges, and the feature-level checks that declarations share. Deleting
-//! an exchange also removes its outgoing bindings from their destinations' documents. A bind that
-//! rewrites one of those or the source exchange's document cannot slip in behind a delete. Others
-//! can (see `bindings`), and are removed afterwards.
+//! Declaring and deleting exchanges. Deleting an exchange also removes its outgoing bindings from
+//! their destinations' documents. A bind that rewrites one of those or the source exchange's
+//! document cannot slip in behind a delete. Others can (see `bindings`), and are removed
+//! afterwards.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bellwether_coordinator::coordinator::{
-    Conflict, Coordinator, Document, Path, Version, Write, WriteError,
+    Conflict, Coordinator, Path, Version, Write, WriteError,
 };
 use bellwether_coordinator::paths;
 use bellwether_coordinator::records::{
-    AmqpDeclaration, ClusterRecord, ExchangeRecord, FEATURE_LEVEL_EXCHANGES,
-    FEATURE_LEVEL_HASH_EXCHANGES, FEATURE_LEVEL_LINKS, FEATURE_LEVEL_SCHEDULES, format_of,
+    AmqpDeclaration, ExchangeRecord, FEATURE_LEVEL_EXCHANGES, FEATURE_LEVEL_HASH_EXCHANGES,
+    FEATURE_LEVEL_LINKS, FEATURE_LEVEL_SCHEDULES,
 };
 use bellwether_protocol::client::{ExchangeKind, ExchangeOptions};
 use bellwether_protocol::error::{ErrorBody, ErrorCode, Outcome};
@@ -66,7 +66,7 @@ impl Declarations {
             })
         };
         match self.create_or_compare_exchange(host, name, &options).await {
-            Err(error) if self.may_answer_from_cache(&error) && is_cached() => Ok(()),
+            Err(error) if self.writer.may_answer_from_cache(&error) && is_cached() => Ok(()),
             answer => answer,
         }
     }
@@ -97,7 +97,7 @@ impl Declarations {
             }
             if !needs_no_feature_level(options) {
                 let what = "exchanges of this kind or with these options";
-                self.require_feature_level(FEATURE_LEVEL_EXCHANGES, what, deadline).await?;
+                self.features.require_level(FEATURE_LEVEL_EXCHANGES, what, deadline).await?;
             }
             if reservation.is_none() {
                 reservation = Some(self.reserve_quota(ObjectKind::Exchange, deadline).await?);
@@ -118,7 +118,7 @@ impl Declarations {
                 let path = path.clone();
                 async move { Ok(session.read(&path).await?.is_some()) }
             };
-            match self.decide(writes, deadline, is_there).await? {
+            match self.writer.decide(writes, deadline, is_there).await? {
                 // Another client may have created it. The next round compares the options.
                 Decision::Done | Decision::Refused { conflict: Conflict::Exists, .. } => {}
                 Decision::Refused { index: 0, .. } => {
@@ -126,59 +126,6 @@ impl Declarations {
                 }
                 // The alternate exchange got a binding or was deleted.
                 Decision::Refused { .. } => {}
-            }
-        }
-        Err(raced())
-    }
-
-    /// Ensures that every live broker supports the feature level, and that older versions can no
-    /// longer join. A broker that does not know an exchange type would confirm and drop its
-    /// messages, and one that does not know a queue option would serve the queue incorrectly.
-    pub async fn require_feature_level(
-        &self,
-        feature_level: u32,
-        what: &str,
-        deadline: Instant,
-    ) -> Result<(), ErrorBody> {
-        self.catalog.check_live_feature_level(feature_level, what)?;
-        self.raise_cluster_format(feature_level, deadline).await?;
-        // Catch up to see any broker that joined before the format was raised.
-        self.catalog.catch_up(deadline).await?;
-        self.catalog.check_live_feature_level(feature_level, what)
-    }
-
-    /// Raises the metadata format in the cluster record, which every version checks before it
-    /// joins.
-    async fn raise_cluster_format(
-        &self,
-        feature_level: u32,
-        deadline: Instant,
-    ) -> Result<(), ErrorBody> {
-        let format = format_of(feature_level);
-        for _ in 0..RACES_MAX {
-            let path = paths::cluster();
-            let Some(document) = self.read_document(&path, deadline).await? else {
-                let text = "the coordinator has no cluster record; it may have been restored empty. Restart the brokers and run `bellwether cluster rebuild`";
-                return Err(ErrorBody::not_done(ErrorCode::CoordinatorUnavailable, text));
-            };
-            let read = |document: &Document| ClusterRecord::parse(&document.bytes);
-            let record = read(&document).map_err(|error| unreadable(&error))?;
-            if record.format >= format {
-                return Ok(());
-            }
-            let bytes = ClusterRecord { format, ..record }.to_bytes();
-            let writes = vec![Write::Set { path, bytes, version: document.version }];
-            let is_raised = |session: Arc<dyn Coordinator>| async move {
-                let found = session.read(&paths::cluster()).await?;
-                let found = found.and_then(|document| read(&document).ok());
-                Ok(found.is_some_and(|record| record.format >= format))
-            };
-            if self.decide(writes, deadline, is_raised).await? == Decision::Done {
-                info!(
-                    format,
-                    "raised the cluster format: older broker versions can no longer join"
-                );
-                return Ok(());
             }
         }
         Err(raced())
@@ -247,7 +194,7 @@ impl Declarations {
                 let path = path.clone();
                 async move { Ok(session.read(&path).await?.is_none()) }
             };
-            if self.decide(writes, deadline, is_gone).await? == Decision::Done {
+            if self.writer.decide(writes, deadline, is_gone).await? == Decision::Done {
                 self.catalog.refresh_paths(touched, deadline).await;
                 if let Err(error) = self.remove_late_bindings(host, name, deadline).await {
                     warn!(exchange = %name, virtual_host = %host, error = %error.message, "could not check a deleted exchange for late bindings");
@@ -422,7 +369,9 @@ impl Declarations {
         path: &Path,
         deadline: Instant,
     ) -> Result<Option<(ExchangeRecord, Version)>, ErrorBody> {
-        let Some(document) = self.read_document(path, deadline).await? else { return Ok(None) };
+        let Some(document) = self.writer.read_document(path, deadline).await? else {
+            return Ok(None);
+        };
         let record = ExchangeRecord::parse(&document.bytes).map_err(|error| unreadable(&error))?;
         Ok(Some((record, document.version)))
     }

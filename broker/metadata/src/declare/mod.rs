@@ -18,9 +18,8 @@ mod dry_run;
 mod ephemeral;
 mod ephemeral_space;
 pub(super) mod exchanges;
+pub(super) mod features;
 pub(super) mod groups;
-mod message_moves;
-pub(super) mod message_options;
 pub(super) mod parameters;
 mod placement;
 pub(super) mod policies;
@@ -37,15 +36,14 @@ pub(super) mod streams;
 mod tombstone_ack;
 pub(super) mod tombstones;
 mod unclean_election;
-mod upgrade;
 mod users;
 pub(super) mod virtual_host_deletion;
 mod virtual_hosts;
-mod writes;
+pub(super) mod writes;
 
 use std::collections::HashSet;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize};
+use std::sync::atomic::AtomicUsize;
 
 use arc_swap::ArcSwap;
 use bellwether_config::BrokerConfig;
@@ -56,6 +54,8 @@ use bellwether_shard::telemetry::metrics::Counter;
 use tokio::sync::{mpsc, watch};
 use tokio_util::sync::CancellationToken;
 
+use self::features::FeatureGates;
+use self::writes::Writer;
 use crate::cache::own_deletes::OwnDeletes;
 use crate::cache::{Catalog, CatalogConfig};
 use crate::session::IncarnationSession;
@@ -65,6 +65,8 @@ use crate::session::IncarnationSession;
 #[derive(Clone)]
 pub struct Declarations {
     catalog: Catalog,
+    writer: Writer,
+    features: Arc<FeatureGates>,
     state: Arc<WriteState>,
 }
 
@@ -73,14 +75,6 @@ pub struct Declarations {
 struct WriteState {
     declarations_in_flight: quotas::DeclarationsInFlight,
     refused_by_quota: Counter,
-    /// Per-message TTLs are enabled: brokers that lack support can no longer join.
-    ttls_allowed: AtomicBool,
-    /// Likewise for scheduled messages.
-    schedules_allowed: AtomicBool,
-    /// Likewise for moving messages between queues.
-    moves_allowed: AtomicBool,
-    /// Likewise for AMQP and ephemeral queues.
-    amqp_allowed: AtomicBool,
     bind_locks: bind_locks::BindLocks,
     deferred_creates: deferred_create::DeferredCreates,
     deferred_deletes: deferred_delete::DeferredDeletes,
@@ -109,9 +103,11 @@ impl Declarations {
         let (verified, passwords) = mpsc::channel(scram_keys::WAITING_MAX);
         let (catalog, watcher) =
             Catalog::new(config, settings, incarnations, shards, peers, deletes, verified);
-        let declarations = Declarations { catalog, state };
+        let writer = Writer::new(catalog.clone());
+        let features = Arc::new(FeatureGates::new(catalog.clone()));
+        let declarations = Declarations { catalog, writer, features, state };
         let keys = scram_keys::run(declarations.clone(), passwords);
-        let Declarations { catalog, state } = declarations.clone();
+        let Declarations { catalog, state, .. } = declarations.clone();
         let run = async move {
             tokio::select! {
                 () = watcher => {}
@@ -127,6 +123,12 @@ impl Declarations {
     #[must_use]
     pub fn catalog(&self) -> &Catalog {
         &self.catalog
+    }
+
+    /// The gates of the features that older brokers lack.
+    #[must_use]
+    pub fn features(&self) -> &FeatureGates {
+        &self.features
     }
 }
 

@@ -77,7 +77,7 @@ impl Declarations {
         if dry_run {
             self.catalog.check_live_feature_level(level, feature)?;
         } else if matches!(change, ParameterChange::Put { .. }) {
-            self.require_feature_level(level, feature, deadline).await?;
+            self.features.require_level(level, feature, deadline).await?;
         }
         let edit = Edit { component: component.name(), name, change, revision: rand::random() };
         let path = &paths::parameters(host);

@@ -149,11 +149,11 @@ impl Declarations {
         let deadline = Instant::now() + REQUEST_TIMEOUT;
         let is_extended = Pattern::new(&details.policy.pattern).is_ok_and(|it| it.is_extended());
         if is_extended || details.apply_to.is_some() || details.source.is_some() {
-            self.allow_rabbitmq_metadata("RabbitMQ's policies", dry_run, deadline).await?;
+            self.features.allow_rabbitmq_metadata("RabbitMQ's policies", dry_run, deadline).await?;
         } else if dry_run {
             self.catalog.check_live_feature_level(FEATURE_LEVEL_POLICIES, "policies")?;
         } else {
-            self.require_feature_level(FEATURE_LEVEL_POLICIES, "policies", deadline).await?;
+            self.features.require_level(FEATURE_LEVEL_POLICIES, "policies", deadline).await?;
         }
         if !dry_run {
             let policy = &details.policy;
@@ -216,11 +216,14 @@ impl Declarations {
                 None => (None, PutOutcome::Unchanged),
             };
             if let Some(write) = write.filter(|_| !dry_run)
-                && self.decide([vec![write], at_start.checks()].concat(), deadline, done).await?
+                && self
+                    .writer
+                    .decide([vec![write], at_start.checks()].concat(), deadline, done)
+                    .await?
                     != Decision::Done
             {
                 self.prepare_host_checks(at_start, deadline).await?;
-                self.create_parents(std::slice::from_ref(path)).await?;
+                self.writer.create_parents(std::slice::from_ref(path)).await?;
                 continue;
             }
             self.catalog.refresh_paths(vec![path.clone()], deadline).await;

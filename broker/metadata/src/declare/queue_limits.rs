@@ -23,7 +23,7 @@ impl Declarations {
         deadline: Instant,
     ) -> Result<(), ErrorBody> {
         let Some((level, what)) = feature_level(options) else { return Ok(()) };
-        self.require_feature_level(level, what, deadline).await
+        self.features.require_level(level, what, deadline).await
     }
 }
 

@@ -47,7 +47,7 @@ impl Declarations {
         let mut in_doubt = false;
         match self.create_or_find(host, name, &options, &mut in_doubt).await {
             Err(error) if in_doubt => Err(ErrorBody { outcome: Outcome::Unknown, ..error }),
-            Err(error) if self.may_answer_from_cache(&error) => {
+            Err(error) if self.writer.may_answer_from_cache(&error) => {
                 self.cached_redeclare(host, name, &options).ok_or(error)
             }
             answer => answer,
@@ -91,7 +91,7 @@ impl Declarations {
             }
             if options.single_active_consumer {
                 let what = "queues with a single active consumer";
-                self.require_feature_level(FEATURE_LEVEL_EXCHANGES, what, deadline).await?;
+                self.features.require_level(FEATURE_LEVEL_EXCHANGES, what, deadline).await?;
             }
             self.allow_limits(options, deadline).await?;
             self.allow_lifetime(options.lifetime, deadline).await?;
@@ -147,12 +147,12 @@ impl Declarations {
             let path = name_path.clone();
             async move { Ok(read_name(&*session, &path).await? == Some(id)) }
         };
-        let mut decision = self.decide_once(writes.clone(), deadline, &is_mine).await?;
+        let mut decision = self.writer.decide_once(writes.clone(), deadline, &is_mine).await?;
         if let Some(Decision::Refused { conflict: Conflict::Missing, .. }) = decision {
             // Keep the id, because another one would need another bucket.
             self.create_parents_in(at_start, &[name_path.clone(), paths::queue(id)], deadline)
                 .await?;
-            decision = self.decide_once(writes, deadline, &is_mine).await?;
+            decision = self.writer.decide_once(writes, deadline, &is_mine).await?;
         }
         if decision == Some(Decision::Done) {
             info!(queue = %name, queue.id = %id, virtual_host = %host, replicas = ?plan.state.replicas, "queue declared");

@@ -87,7 +87,7 @@ impl Declarations {
         let (definition, state) = (&next.definition.0, &next.state.0);
         let id = definition.queue;
         if definition.placement.is_some() {
-            self.require_feature_level(FEATURE_LEVEL_BALANCING, FEATURE, deadline).await?;
+            self.features.require_level(FEATURE_LEVEL_BALANCING, FEATURE, deadline).await?;
         }
         // The definition comes first, so that no cache pairs the new state with the old definition.
         let writes = vec![
@@ -106,7 +106,7 @@ impl Declarations {
             let Some(found) = read(session, id).await? else { return Ok(false) };
             Ok(placement_of(&found.definition.0, &found.state.0) == placement_of(definition, state))
         };
-        if self.decide(writes, deadline, done).await? != Decision::Done {
+        if self.writer.decide(writes, deadline, done).await? != Decision::Done {
             return Ok(false);
         }
         info!(queue = %definition.name, queue.id = %id, replicas = ?state.replicas, "an operator placed the queue");

@@ -61,7 +61,7 @@ impl Declarations {
                     Ok(state.history.unclean_election == next.history.unclean_election)
                 }
             };
-            if self.decide(vec![write], deadline, done).await? == Decision::Done {
+            if self.writer.decide(vec![write], deadline, done).await? == Decision::Done {
                 self.catalog.refresh_paths(vec![path], deadline).await;
                 return Ok(());
             }

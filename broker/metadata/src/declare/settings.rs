@@ -62,7 +62,7 @@ impl Declarations {
                 let next = next(session);
                 async move { Ok(matches!(next.await?, Ok(None))) }
             };
-            if self.decide(vec![write], deadline, done).await? == Decision::Done {
+            if self.writer.decide(vec![write], deadline, done).await? == Decision::Done {
                 tracing::info!(key, value, "changed a cluster-wide setting");
                 return Ok(());
             }

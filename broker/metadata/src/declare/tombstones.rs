@@ -9,12 +9,12 @@ use std::time::Instant;
 use bellwether_coordinator::coordinator::{Coordinator, Path, ReadError, Version, Write};
 use bellwether_coordinator::paths;
 use bellwether_coordinator::records::{BrokerRecord, DrainRecord, RecordError, StoreRecord};
-pub use bellwether_coordinator::tombstone::ReplacedStores;
-use bellwether_coordinator::tombstone::{Stores, lost, reconcile, without_given_up};
+use bellwether_coordinator::tombstone::{
+    ReplacedStores, Stores, lost, reconcile, without_given_up,
+};
 use bellwether_protocol::ids::{BrokerId, Incarnation, QueueId, StoreId};
 use tracing::{debug, info};
 
-use super::Declarations;
 use super::tombstone_ack::{BATCH, rewrite};
 use crate::cache::Catalog;
 use crate::cache::tree::PendingStores;
@@ -92,16 +92,25 @@ async fn documents(
     Ok(session.read_many(&children).await?.into_iter().flatten().collect())
 }
 
-impl Declarations {
+/// The controller's upkeep of tombstones and store records.
+pub struct TombstoneMaintenance {
+    catalog: Catalog,
+    /// The replaced stores that tombstones still list.
+    replaced: ReplacedStores,
+}
+
+impl TombstoneMaintenance {
+    /// Starts the wait for each replaced store from zero.
+    #[must_use]
+    pub fn new(catalog: Catalog) -> TombstoneMaintenance {
+        TombstoneMaintenance { catalog, replaced: ReplacedStores::default() }
+    }
+
     /// Runs one batch of tombstone maintenance. Does not sync if there is no work.
     ///
     /// # Errors
     /// The coordinator did not answer. The caller retries later.
-    pub async fn maintain_tombstones(
-        &self,
-        replaced: &mut ReplacedStores,
-        now: Instant,
-    ) -> Result<(), ReadError> {
+    pub async fn run_batch(&mut self, now: Instant) -> Result<(), ReadError> {
         let (none, retired) = {
             let tree = self.catalog.tree();
             (tree.tombstones.is_empty() && tree.former_stores.is_empty(), tree.retired.clone())
@@ -114,9 +123,9 @@ impl Declarations {
         }
         let known = KnownStores::read(&self.catalog, &session).await?;
         let gone = retired_and_offline(&session, &known, retired).await?;
-        let to_update = self.tombstones_to_update(&known, &gone, replaced, now);
+        let to_update = self.tombstones_to_update(&known, &gone, now);
         let update = |record: &_| {
-            let given_up = |broker, store| replaced.is_given_up((broker, store), now);
+            let given_up = |broker, store| self.replaced.is_given_up((broker, store), now);
             reconcile(record, &known.stores, |broker| gone.contains(&broker), given_up)
         };
         let done = rewrite(&session, &to_update, update).await;
@@ -124,26 +133,25 @@ impl Declarations {
             info!(tombstones = done.len(), gone = ?gone, "updated the stores that tombstones wait for");
         }
         self.remove_retired_stores(&session, &known, &gone).await;
-        self.remove_former_stores(&session, &known, replaced, now).await;
+        self.remove_former_stores(&session, &known, now).await;
         Ok(())
     }
 
     /// A batch of tombstones that need an update.
     fn tombstones_to_update(
-        &self,
+        &mut self,
         known: &KnownStores,
         gone: &BTreeSet<BrokerId>,
-        replaced: &mut ReplacedStores,
         now: Instant,
     ) -> Vec<QueueId> {
         let tree = self.catalog.tree();
         let listed = tree.tombstones.values().flatten().flat_map(|stores| stores.iter().copied());
         let lost = lost(listed, &known.stores, &known.live);
-        replaced.update(&lost, now);
+        self.replaced.update(&lost, now);
         let wants = |waiting: &PendingStores| match waiting {
             None => true,
             Some(stores) => stores.iter().any(|listed| {
-                let given_up = |store| replaced.is_given_up((listed.0, store), now);
+                let given_up = |store| self.replaced.is_given_up((listed.0, store), now);
                 gone.contains(&listed.0) || listed.1.is_some_and(given_up)
             }),
         };
@@ -180,16 +188,13 @@ impl Declarations {
             }
         }
     }
-}
 
-impl Declarations {
     /// Removes former stores that were given up and that no tombstone lists, so later deletes do
     /// not wait for them. A concurrent registration changes the version and makes the write fail.
     async fn remove_former_stores(
         &self,
         session: &Arc<dyn Coordinator>,
         known: &KnownStores,
-        replaced: &ReplacedStores,
         now: Instant,
     ) {
         let listed: HashSet<(BrokerId, Option<StoreId>)> = {
@@ -197,7 +202,7 @@ impl Declarations {
             tree.tombstones.values().flatten().flat_map(|stores| stores.iter().copied()).collect()
         };
         for (broker, (record, version)) in &known.records {
-            let given_up = |broker, store| replaced.is_given_up((broker, store), now);
+            let given_up = |broker, store| self.replaced.is_given_up((broker, store), now);
             let Some(next) = without_given_up(record, given_up, &listed) else { continue };
             let bytes = next.to_bytes();
             let write = Write::Set { path: paths::store(*broker), bytes, version: *version };

@@ -69,7 +69,7 @@ impl Declarations {
                 }
             };
             // On a refusal, the leader or another broker changed the state first: retry.
-            if self.decide(vec![write], deadline, done).await? == Decision::Done {
+            if self.writer.decide(vec![write], deadline, done).await? == Decision::Done {
                 warn!(queue = %name, queue.id = %id, by = %cleared.by, "an operator cleared the queue's unclean-election mark (tainted)");
                 self.catalog.refresh_paths(vec![path], deadline).await;
                 return Ok(());

@@ -85,13 +85,13 @@ impl Declarations {
                 let step = change.step(user, session.read(path).await?.as_ref());
                 Ok(step.map_or_else(|error| is_gone(&error), |write| write.is_none()))
             };
-            if dry_run || self.decide(writes, deadline, done).await? == Decision::Done {
+            if dry_run || self.writer.decide(writes, deadline, done).await? == Decision::Done {
                 break change.outcome(present.as_ref());
             }
             for host in &hosts {
                 self.prepare_host_checks(*host, deadline).await?;
             }
-            self.create_parents(std::slice::from_ref(path)).await?;
+            self.writer.create_parents(std::slice::from_ref(path)).await?;
             sent = true;
             if Instant::now() >= deadline {
                 return Err(raced());
@@ -114,7 +114,7 @@ impl Declarations {
             matches!(change, UserChange::Grant(grant) if grant.rabbitmq.is_some());
         if is_from_rabbitmq || is_extended(write) || change.has_extended_pattern() {
             let what = "users with RabbitMQ's password hashes, tags or patterns";
-            self.allow_rabbitmq_metadata(what, dry_run, deadline).await?;
+            self.features.allow_rabbitmq_metadata(what, dry_run, deadline).await?;
         }
         let sets_topic_permissions =
             matches!(change, UserChange::Put(update) if !update.set_topics.is_empty());
@@ -123,7 +123,7 @@ impl Declarations {
             if dry_run {
                 self.catalog.check_live_feature_level(FEATURE_LEVEL_SCHEDULES, what)?;
             } else {
-                self.require_feature_level(FEATURE_LEVEL_SCHEDULES, what, deadline).await?;
+                self.features.require_level(FEATURE_LEVEL_SCHEDULES, what, deadline).await?;
             }
         }
         Ok(())

@@ -81,7 +81,7 @@ impl Declarations {
         deadline: Instant,
     ) -> Result<(), ErrorBody> {
         self.check_host_remains(at_start, deadline).await?;
-        self.create_parents(paths).await?;
+        self.writer.create_parents(paths).await?;
         self.check_host_remains(at_start, deadline).await
     }
 
@@ -134,7 +134,7 @@ impl Declarations {
             return Err(ErrorBody::not_done(ErrorCode::NotAllowed, text));
         }
         let deadline = Instant::now() + REQUEST_TIMEOUT;
-        self.allow_rabbitmq_metadata("deleting virtual hosts", false, deadline).await?;
+        self.features.allow_rabbitmq_metadata("deleting virtual hosts", false, deadline).await?;
         self.sync_cache(deadline).await?;
         if !self.catalog.virtual_host_exists(host) {
             return Ok(false);
@@ -146,12 +146,12 @@ impl Declarations {
         for _ in 0..RACES_MAX {
             let mark = vec![create(marker, Bytes::new())];
             if self.catalog.read_with_retry(deadline, is_marked).await?
-                || self.decide(mark, deadline, is_marked).await? == Decision::Done
+                || self.writer.decide(mark, deadline, is_marked).await? == Decision::Done
             {
                 self.catalog.refresh_paths(vec![marker.clone()], deadline).await;
                 return Ok(true);
             }
-            self.create_parents(std::slice::from_ref(marker)).await?;
+            self.writer.create_parents(std::slice::from_ref(marker)).await?;
         }
         Err(raced())
     }
@@ -277,7 +277,7 @@ impl Declarations {
 
     /// Whether the write is known to be applied. If it is not, the next step reads what is left.
     async fn write_once(&self, writes: Vec<Write>, deadline: Instant) -> Result<bool, ErrorBody> {
-        let decision = self.decide_once(writes, deadline, |_| async { Ok(false) }).await?;
+        let decision = self.writer.decide_once(writes, deadline, |_| async { Ok(false) }).await?;
         Ok(decision == Some(Decision::Done))
     }
 }

@@ -43,7 +43,7 @@ impl Declarations {
     ) -> Result<PutOutcome, ErrorBody> {
         options.map(check_options).transpose()?;
         let deadline = Instant::now() + REQUEST_TIMEOUT;
-        self.allow_rabbitmq_metadata("adding virtual hosts", dry_run, deadline).await?;
+        self.features.allow_rabbitmq_metadata("adding virtual hosts", dry_run, deadline).await?;
         let (path, marker) = (paths::virtual_host(host), paths::virtual_host_deletion(host));
         let (path, marker) = (&path, &marker);
         let read = |session: Arc<dyn Coordinator>| async move {
@@ -63,8 +63,8 @@ impl Declarations {
                     let now = session.read(path).await?;
                     Ok(matches!(to_write(path, now.as_ref(), options), Ok(None)))
                 };
-                if self.decide(writes, deadline, done).await? != Decision::Done {
-                    self.create_parents(&[path.clone(), marker.clone()]).await?;
+                if self.writer.decide(writes, deadline, done).await? != Decision::Done {
+                    self.writer.create_parents(&[path.clone(), marker.clone()]).await?;
                     continue;
                 }
             }

@@ -4,12 +4,12 @@
 use std::sync::Arc;
 
 use bellwether_coordinator::coordinator::{
-    Conflict, Coordinator, Path, ReadError, Write, WriteError,
+    Conflict, Coordinator, Document, Path, ReadError, Write, WriteError,
 };
 use bellwether_protocol::error::{ErrorBody, ErrorCode, Outcome};
 use tokio::time::Instant;
 
-use super::Declarations;
+use crate::cache::Catalog;
 use crate::cache::refresh::{RETRY_DELAY, unavailable};
 
 /// The outcome of a write.
@@ -23,7 +23,17 @@ pub enum Decision {
     },
 }
 
-impl Declarations {
+/// Writes to the coordinator on the catalog's session.
+#[derive(Clone)]
+pub(crate) struct Writer {
+    catalog: Catalog,
+}
+
+impl Writer {
+    pub fn new(catalog: Catalog) -> Writer {
+        Writer { catalog }
+    }
+
     /// Sends a write and determines its outcome. The write must be conditional so that it applies
     /// at most once. `done` reads from the given session, after a sync, whether it has been applied
     /// by any broker.
@@ -46,8 +56,8 @@ impl Declarations {
     /// Like `decide`. `sent` means that the write was sent before and its outcome is unknown.
     ///
     /// # Errors
-    /// As for [`Declarations::decide`], but always "unknown" if the write was sent before.
-    pub(crate) async fn decide_after<D, F>(
+    /// As for [`Writer::decide`], but always "unknown" if the write was sent before.
+    pub async fn decide_after<D, F>(
         &self,
         mut sent: bool,
         writes: Vec<Write>,
@@ -75,9 +85,9 @@ impl Declarations {
         }
     }
 
-    /// Like [`Declarations::decide`], for a write that must not be resent. `None` if its effect is
+    /// Like [`Writer::decide`], for a write that must not be resent. `None` if its effect is
     /// not visible, in which case it may still have been applied and undone.
-    pub(crate) async fn decide_once<D, F>(
+    pub async fn decide_once<D, F>(
         &self,
         writes: Vec<Write>,
         deadline: Instant,
@@ -164,8 +174,25 @@ impl Declarations {
         Ok(())
     }
 
+    /// Reads a document. If it is missing, syncs and reads again, because another broker may have
+    /// just created it.
+    pub async fn read_document(
+        &self,
+        path: &Path,
+        deadline: Instant,
+    ) -> Result<Option<Document>, ErrorBody> {
+        let read = |session: Arc<dyn Coordinator>| async move {
+            if let Some(found) = session.read(path).await? {
+                return Ok(Some(found));
+            }
+            session.sync().await?;
+            session.read(path).await
+        };
+        self.catalog.read_with_retry(deadline, read).await
+    }
+
     /// Creates the parent directories of these documents.
-    pub(crate) async fn create_parents(&self, paths: &[Path]) -> Result<(), ErrorBody> {
+    pub async fn create_parents(&self, paths: &[Path]) -> Result<(), ErrorBody> {
         let session = self.catalog.connected().ok_or_else(unavailable)?;
         for dir in paths.iter().filter_map(Path::parent) {
             // Creating a directory is idempotent. An undecided result costs at most a refusal of
@@ -185,7 +212,7 @@ impl Declarations {
 
     /// Whether a declaration that failed with `error` may be answered from the cache, if the cache
     /// already holds the same object: nothing was written, and only the coordinator was missing.
-    pub(crate) fn may_answer_from_cache(&self, error: &ErrorBody) -> bool {
+    pub fn may_answer_from_cache(&self, error: &ErrorBody) -> bool {
         (error.code, error.outcome) == (ErrorCode::CoordinatorUnavailable, Outcome::NotDone)
             && self.catalog.is_complete()
     }

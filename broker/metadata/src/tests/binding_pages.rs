@@ -20,7 +20,7 @@ fn long(to: &str, number: usize) -> Binding {
 
 async fn broker() -> TestBroker {
     let world = TestBroker::new().await;
-    world.declarations.finalize_upgrade().await.unwrap();
+    world.declarations.features().finalize_upgrade().await.unwrap();
     declare_events(&world).await;
     world
 }
@@ -199,7 +199,7 @@ async fn cluster_that_an_older_broker_can_join_keeps_one_document() {
     let id = world.declare("q").await;
     bind_all(&world, "q", 0..MANY).await;
     assert_eq!((pages(&world, id).await.len(), format(&world).await), (1, FORMAT_FIRST));
-    world.declarations.finalize_upgrade().await.unwrap();
+    world.declarations.features().finalize_upgrade().await.unwrap();
     bind_all(&world, "q", MANY..MANY + 1).await;
     assert_eq!(pages(&world, id).await.len(), 2);
 }

@@ -107,7 +107,7 @@ async fn unchanged_redeclares_succeed_without_the_coordinator() {
 async fn amqp_raises_the_format_once_the_coordinator_is_reachable() {
     let world = TestBroker::new().await;
     world.set_connected(false);
-    world.declarations.allow_amqp().await.unwrap();
+    world.declarations.features().allow_amqp().await.unwrap();
     assert_eq!(format(&world).await, FORMAT_FIRST);
     world.set_connected(true);
     create(&world, "q", options(1)).await.unwrap();
@@ -120,7 +120,10 @@ async fn amqp_is_refused_while_an_older_broker_is_live() {
     let old = BrokerRecord { feature_level: FEATURE_LEVEL_MOVES, ..record(incarnation_of(2)) };
     register_with(&*world.session, old).await;
     world.until("both are known", |catalog| catalog.live_brokers().len() == 2).await;
-    assert_eq!(world.declarations.allow_amqp().await.unwrap_err().code, ErrorCode::NotAllowed);
+    assert_eq!(
+        world.declarations.features().allow_amqp().await.unwrap_err().code,
+        ErrorCode::NotAllowed
+    );
     assert_eq!(create(&world, "q", options(1)).await.unwrap_err().code, ErrorCode::NotAllowed);
     assert_eq!(format(&world).await, FORMAT_FIRST);
 }

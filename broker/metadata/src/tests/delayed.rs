@@ -95,7 +95,10 @@ async fn older_broker_rules_out_groups_delayed_exchanges_and_schedules() {
     block.push_scheduled(None, b"", Properties::default(), Some(Schedule::After(1)));
     let scheduled = block.finish();
     let current = TestBroker::new().await;
-    assert_eq!(current.declarations.option_to_enable(&scheduled), Some(MessageOption::Schedule));
+    assert_eq!(
+        current.declarations.features().option_to_enable(&scheduled),
+        Some(MessageOption::Schedule)
+    );
 
     let mixed = TestBroker::new().await;
     let feature_level = FEATURE_LEVEL_SCHEDULES - 1;
@@ -104,6 +107,6 @@ async fn older_broker_rules_out_groups_delayed_exchanges_and_schedules() {
     mixed.until("both are known", |catalog| catalog.live_brokers().len() == 2).await;
     assert_eq!(declare_delayed(&mixed, "later").await, Err(ErrorCode::NotAllowed));
     assert_eq!(declare_grouped(&mixed, options(1)).await, Err(ErrorCode::NotAllowed));
-    let checked = mixed.declarations.check_message_options(&scheduled);
+    let checked = mixed.declarations.features().check_message_options(&scheduled);
     assert_eq!(checked.unwrap_err().code, ErrorCode::NotAllowed);
 }

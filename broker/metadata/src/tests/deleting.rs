@@ -1,6 +1,7 @@
 //! Queue deletion, including lost replies and lagging ensemble servers.
 
 use super::*;
+use crate::declare::writes::Writer;
 
 #[tokio::test]
 async fn deleted_queue_leaves_a_tombstone_and_frees_its_name() {
@@ -56,8 +57,7 @@ async fn declare_with_a_lost_reply_does_not_recreate_a_deleted_queue() {
     let name = paths::name(&host(), &queue("orders"));
     let queues =
         (0..=u8::MAX).map(|byte| paths::queue(QueueId(uuid::Uuid::from_bytes([byte; 16]))));
-    world
-        .declarations
+    Writer::new(world.catalog.clone())
         .create_parents(&queues.chain([name.clone()]).collect::<Vec<_>>())
         .await
         .unwrap();
@@ -102,7 +102,7 @@ async fn undecided_delete_is_not_treated_as_refused_during_a_coordinator_outage(
     let world = TestBroker::new().await;
     let id = world.declare("orders").await;
     let (host, name) = (host(), queue("orders"));
-    world.declarations.create_parents(&[paths::deleted(id)]).await.unwrap();
+    Writer::new(world.catalog.clone()).create_parents(&[paths::deleted(id)]).await.unwrap();
     let late = DelayedCoordinator { inner: world.session.clone(), after: Duration::from_secs(60) };
     world
         .incarnations

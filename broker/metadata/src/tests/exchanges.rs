@@ -236,7 +236,7 @@ async fn alternate_exchange_counts_as_in_use_but_can_be_deleted_unconditionally(
 #[tokio::test]
 async fn auto_delete_exchange_is_deleted_when_two_brokers_remove_its_last_bindings() {
     let one = TestBroker::new().await;
-    one.declarations.finalize_upgrade().await.unwrap();
+    one.declarations.features().finalize_upgrade().await.unwrap();
     declare(&one, "events", auto_delete()).await;
     for name in ["a", "b"] {
         one.declare(name).await;
@@ -411,7 +411,7 @@ async fn queue_limits_and_message_ttls_lock_out_earlier_versions() {
     let world = TestBroker::new().await;
     let mut messages = MessageBlock::builder();
     messages.push_with_properties(None, b"plain", Properties::default());
-    assert!(world.declarations.option_to_enable(&messages.finish()).is_none());
+    assert!(world.declarations.features().option_to_enable(&messages.finish()).is_none());
     messages.push_with_properties(
         None,
         b"quote",
@@ -419,16 +419,17 @@ async fn queue_limits_and_message_ttls_lock_out_earlier_versions() {
     );
     let messages = messages.finish();
     assert!(
-        world.declarations.option_to_enable(&messages).is_some()
-            && world.declarations.check_message_options(&messages).is_err()
+        world.declarations.features().option_to_enable(&messages).is_some()
+            && world.declarations.features().check_message_options(&messages).is_err()
     );
     assert_eq!(format(&world).await, FORMAT_FIRST);
     world
         .declarations
+        .features()
         .enable_option(crate::MessageOption::Ttl, std::time::Duration::from_secs(10))
         .await;
     assert_eq!(format(&world).await, format_of(FEATURE_LEVEL_LIMITS));
-    assert_eq!(world.declarations.check_message_options(&messages), Ok(()));
+    assert_eq!(world.declarations.features().check_message_options(&messages), Ok(()));
 }
 
 /// Broker 2 is connected to a lagging ensemble server. If it reported that the exchange still

@@ -33,11 +33,11 @@ async fn finalizing_allows_keyed_records_on_running_and_later_brokers() {
     assert!(!one.catalog.allows_keyed_records() && !two.catalog.allows_keyed_records());
 
     let finalized = |previous| Ok(Response::UpgradeFinalized { previous, format: FORMAT });
-    assert_eq!(one.declarations.finalize_upgrade().await, finalized(FORMAT_FIRST));
+    assert_eq!(one.declarations.features().finalize_upgrade().await, finalized(FORMAT_FIRST));
     assert_eq!(format(&one).await, FORMAT);
     expect_keyed_records(&one, true).await;
     expect_keyed_records(&two, true).await;
-    assert_eq!(two.declarations.finalize_upgrade().await, finalized(FORMAT));
+    assert_eq!(two.declarations.features().finalize_upgrade().await, finalized(FORMAT));
 
     let three = TestBroker::join(one.embedded.clone(), 3, Vec::new()).await;
     assert!(three.catalog.allows_keyed_records());
@@ -47,7 +47,7 @@ async fn finalizing_allows_keyed_records_on_running_and_later_brokers() {
 async fn finalizing_is_refused_while_an_older_broker_is_live() {
     let world = TestBroker::new().await;
     register_older_broker(&world).await;
-    let refused = world.declarations.finalize_upgrade().await.unwrap_err();
+    let refused = world.declarations.features().finalize_upgrade().await.unwrap_err();
     assert_eq!((refused.code, refused.outcome), (ErrorCode::NotAllowed, Outcome::NotDone));
     assert!(refused.message.starts_with("broker 2 runs version"), "{}", refused.message);
     assert_eq!(format(&world).await, FORMAT_FIRST);

@@ -38,7 +38,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
         let (exchange, routing_key) = self.publisher.address_of(frame);
         !self.access.rights().depends_on_key(exchange)
             && self.service.catalog.allows_keyed_records()
-            && self.service.declarations.option_to_enable(&frame.messages).is_none()
+            && self.service.declarations.features().option_to_enable(&frame.messages).is_none()
             && self.access.may_publish(exchange, routing_key).is_ok()
     }
 

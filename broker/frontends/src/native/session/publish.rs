@@ -113,7 +113,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
                 return;
             }
             let route = self.route(&publish);
-            let option = self.service.declarations.option_to_enable(&publish.messages);
+            let option = self.service.declarations.features().option_to_enable(&publish.messages);
             if route.is_ok() && option.is_none() {
                 return self.publish_routed(publish, route);
             }
@@ -152,7 +152,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
     ) {
         let traced = traced(&self.service, &publish);
         let now = Instant::now();
-        let route = self.service.declarations.check_message_options(&publish.messages).and(route);
+        let route = self
+            .service
+            .declarations
+            .features()
+            .check_message_options(&publish.messages)
+            .and(route);
         let (counts, messages) = (&mut self.publishing.exchange_counts, publish.messages.count());
         if let Ok(CachedRoute::To(targets) | CachedRoute::InRuns(targets, _)) = &route {
             counts.add(self.publisher.address_of(&publish).0, messages, targets.queues.len());
@@ -223,7 +228,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
     fn enable_option(&mut self, option: MessageOption) {
         let (declarations, inbox) = (self.service.declarations.clone(), Arc::clone(&self.inbox));
         self.requests.spawn(async move {
-            declarations.enable_option(option, CATALOG_REFRESH_TIMEOUT).await;
+            declarations.features().enable_option(option, CATALOG_REFRESH_TIMEOUT).await;
             inbox.add(|events| events.catalog_refreshed = true);
             Finished::Other
         });
@@ -232,7 +237,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
     /// Publishes what was parked. A name that is still unknown does not exist.
     pub(super) fn publish_parked(&mut self) {
         let declarations = &self.service.declarations;
-        let needs = |publish: &Publish| declarations.option_to_enable(&publish.messages);
+        let needs = |publish: &Publish| declarations.features().option_to_enable(&publish.messages);
         // Try to enable an option only once. If that fails, the publishes are refused.
         let option = self.publishing.parked.iter().filter_map(needs).max();
         let option = option.filter(|option| Some(*option) > self.publishing.enabling);

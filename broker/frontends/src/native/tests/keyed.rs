@@ -58,7 +58,7 @@ impl World {
     }
 
     pub(super) async fn allow_keyed_records(&self) {
-        self.test_broker.declarations.finalize_upgrade().await.unwrap();
+        self.test_broker.declarations.features().finalize_upgrade().await.unwrap();
         let allowed = |input| matches!(input, ShardInput::Brokers(live) if live.keyed_records);
         self.test_broker.shard.next(|input| allowed(input).then_some(())).await;
     }
@@ -160,7 +160,7 @@ async fn keyed_messages_wait_behind_a_parked_publish() {
     let mut expiring = MessageBlock::builder();
     expiring.push_with_properties(None, b"o.a", Properties { ttl_ms: Some(60_000), priority: 0 });
     let parked = Publish { messages: expiring.finish(), ..keyed(1, "events", &["o.a"]) };
-    assert!(world.test_broker.declarations.option_to_enable(&parked.messages).is_some());
+    assert!(world.test_broker.declarations.features().option_to_enable(&parked.messages).is_some());
     world.client.feed(ClientFrame::Publish(parked)).await.unwrap();
     world.send(ClientFrame::Publish(keyed(2, "events", &["o.b", "o.c"]))).await;
     assert_eq!(world.described_runs(3).await, ["1 o.a", "2 o.b", "3 o.c"]);

@@ -15,9 +15,9 @@ use tokio::task::JoinHandle;
 use uuid::Uuid;
 
 use super::*;
+use crate::TombstoneMaintenance;
 use crate::declare::tombstones::KnownStores;
 use crate::test_support::*;
-use crate::{Declarations, ReplacedStores};
 
 /// Shards that hold no logs and allow every delete.
 struct EmptyShards(JoinHandle<()>);
@@ -117,9 +117,9 @@ impl TestBroker {
     }
 }
 
-/// Runs one controller pass.
-async fn attend(declarations: &Declarations, replaced: &mut ReplacedStores, now: Instant) {
-    declarations.maintain_tombstones(replaced, now).await.unwrap();
+/// Runs the first pass of a new controller.
+async fn maintain_once(broker: &TestBroker) {
+    TombstoneMaintenance::new(broker.catalog.clone()).run_batch(Instant::now()).await.unwrap();
 }
 
 /// The queue's replica on broker 2 was moved away while that broker was offline, so no metadata
@@ -134,7 +134,7 @@ async fn broker_that_was_offline_during_a_delete_drops_its_old_replica_on_return
     until_left(&one.session, id, &[2]).await;
     // However long it takes, only the broker itself can report what its disk holds.
     for _ in 0..3 {
-        attend(&one.declarations, &mut ReplacedStores::default(), Instant::now()).await;
+        maintain_once(&one).await;
     }
     assert_eq!(brokers(waits_for(&one.session, id).await), [2]);
     one.catalog.try_catch_up(TEST_TIMEOUT).await;
@@ -267,7 +267,7 @@ async fn tombstone_of_an_earlier_version_gets_a_store_list_and_is_removed_normal
         None,
         "the tombstone must have no store list yet"
     );
-    attend(&one.declarations, &mut ReplacedStores::default(), Instant::now()).await;
+    maintain_once(&one).await;
     until_left(&one.session, id, &[3]).await;
     let three = TestBroker::join(one.embedded.clone(), 3, vec![id]).await;
     let _its_shards = empty_shards(&three);
@@ -288,13 +288,13 @@ async fn retired_store_that_returns_after_tombstone_removal_restores_nothing() {
 
     // The tombstone still waits for a broker that is only drained of its replicas.
     one.declarations.drain(BrokerId(2), Some(Drain::Copies), false).await.unwrap();
-    attend(&one.declarations, &mut ReplacedStores::default(), Instant::now()).await;
+    maintain_once(&one).await;
     assert_eq!(brokers(waits_for(&one.session, id).await), [2]);
     one.declarations.drain(BrokerId(2), Some(Drain::Copies), true).await.unwrap();
-    attend(&one.declarations, &mut ReplacedStores::default(), Instant::now()).await;
+    maintain_once(&one).await;
     until_left(&one.session, id, &[]).await;
     one.catalog.try_catch_up(TEST_TIMEOUT).await;
-    attend(&one.declarations, &mut ReplacedStores::default(), Instant::now()).await;
+    maintain_once(&one).await;
     assert!(one.session.read(&paths::store(BrokerId(2))).await.unwrap().is_none());
     assert_eq!(one.catalog.absent(), [], "a retired broker must not be listed as absent");
 
@@ -316,7 +316,7 @@ async fn tombstone_waits_for_a_retired_broker_that_is_live() {
     let id = one.declare("orders").await;
     delete(&one, "orders").await;
     until_left(&one.session, id, &[2]).await;
-    attend(&one.declarations, &mut ReplacedStores::default(), Instant::now()).await;
+    maintain_once(&one).await;
     assert_eq!(brokers(waits_for(&one.session, id).await), [2]);
     assert!(one.session.read(&paths::store(BrokerId(2))).await.unwrap().is_some());
     let _its_shards = empty_shards(&two);
@@ -340,19 +340,20 @@ async fn tombstone_waits_for_a_replaced_store_for_a_while_and_then_for_its_succe
     };
     write_tombstone(&one.session, &record).await;
     one.catalog.try_catch_up(TEST_TIMEOUT).await;
-    let (mut replaced, seen) = (ReplacedStores::default(), Instant::now());
+    let mut maintenance = TombstoneMaintenance::new(one.catalog.clone());
+    let seen = Instant::now();
     // The broker was seen once with another store and is offline, perhaps to get its disk back.
     for later in [0, 600, 6_000] {
-        attend(&one.declarations, &mut replaced, seen + Duration::from_secs(later)).await;
+        maintenance.run_batch(seen + Duration::from_secs(later)).await.unwrap();
         assert_eq!(waits_for(&one.session, id).await.unwrap()[0].store, Some(lost));
     }
     let two = TestBroker::join(one.embedded.clone(), 2, Vec::new()).await;
     let seen = seen + Duration::from_secs(7_000);
     for later in [0, 599] {
-        attend(&one.declarations, &mut replaced, seen + Duration::from_secs(later)).await;
+        maintenance.run_batch(seen + Duration::from_secs(later)).await.unwrap();
         assert_eq!(waits_for(&one.session, id).await.unwrap()[0].store, Some(lost));
     }
-    attend(&one.declarations, &mut replaced, seen + Duration::from_secs(600)).await;
+    maintenance.run_batch(seen + Duration::from_secs(600)).await.unwrap();
     assert_eq!(waits_for(&one.session, id).await.unwrap()[0].store, store(2));
     let _its_shards = empty_shards(&two);
     until_left(&one.session, id, &[]).await;
@@ -462,10 +463,11 @@ async fn long_absent_disk_is_forgotten() {
     let id = one.declare("orders").await;
     delete(&one, "orders").await;
     until_left(&one.session, id, &[2, 2]).await;
-    let (mut replaced, seen) = (ReplacedStores::default(), Instant::now());
+    let mut maintenance = TombstoneMaintenance::new(one.catalog.clone());
+    let seen = Instant::now();
     for (later, former, listed) in [(0, 1, 2), (599, 1, 2), (600, 1, 1), (601, 0, 1)] {
         one.catalog.try_catch_up(TEST_TIMEOUT).await;
-        attend(&one.declarations, &mut replaced, seen + Duration::from_secs(later)).await;
+        maintenance.run_batch(seen + Duration::from_secs(later)).await.unwrap();
         assert_eq!(store_record(&one.session).await.former.len(), former, "after {later} s");
         assert_eq!(waits_for(&one.session, id).await.unwrap().len(), listed, "after {later} s");
     }
@@ -512,8 +514,8 @@ async fn delete_is_refused_when_a_store_record_is_unreadable() {
     )
     .await;
     one.catalog.try_catch_up(TEST_TIMEOUT).await;
-    let mut replaced = ReplacedStores::default();
-    one.declarations.maintain_tombstones(&mut replaced, Instant::now()).await.unwrap_err();
+    let mut maintenance = TombstoneMaintenance::new(one.catalog.clone());
+    maintenance.run_batch(Instant::now()).await.unwrap_err();
 
     one.session.write(vec![set(before.bytes, versions[0].unwrap())]).await.unwrap();
     delete(&one, "orders").await;
@@ -574,7 +576,7 @@ async fn a_broker_whose_retirement_was_cancelled_does_not_assume_that_the_state_
     one.declarations.drain(BrokerId(2), Some(Drain::Copies), true).await.unwrap();
     two.session.close().await.unwrap();
     one.until("broker 2 is gone", |catalog| catalog.status().brokers.len() == 1).await;
-    attend(&one.declarations, &mut ReplacedStores::default(), Instant::now()).await;
+    maintain_once(&one).await;
     assert!(one.session.read(&paths::store(BrokerId(2))).await.unwrap().is_none());
     one.declarations.drain(BrokerId(2), None, false).await.unwrap();
 

@@ -7,10 +7,10 @@ use bellwether_protocol::client::Response;
 use bellwether_protocol::error::{ErrorBody, Outcome};
 use tokio::time::Instant;
 
-use super::Declarations;
+use super::FeatureGates;
 use crate::cache::refresh::REQUEST_TIMEOUT;
 
-impl Declarations {
+impl FeatureGates {
     /// Raises the cluster format to the newest one that this version supports. Idempotent.
     ///
     /// # Errors
@@ -23,7 +23,7 @@ impl Declarations {
         self.catalog.check_live_feature_level(FEATURE_LEVEL, &what)?;
         let previous = self.catalog.tree().format.current();
         // This can fail after the format was raised (G11).
-        let raised = self.require_feature_level(FEATURE_LEVEL, &what, deadline).await;
+        let raised = self.require_level(FEATURE_LEVEL, &what, deadline).await;
         raised.map_err(|error| ErrorBody { outcome: Outcome::Unknown, ..error })?;
         Ok(Response::UpgradeFinalized { previous, format: FORMAT.max(previous) })
     }

@@ -9,7 +9,7 @@ use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::message::MessageBlock;
 use tokio::time::Instant;
 
-use super::Declarations;
+use super::FeatureGates;
 
 /// A message option that needs a feature level. A later one includes the earlier ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -28,12 +28,12 @@ impl MessageOption {
     }
 }
 
-impl Declarations {
+impl FeatureGates {
     /// Checks that every current and future broker supports the options in `messages`.
     ///
     /// # Errors
     /// `NotAllowed` if a live broker is too old. `CoordinatorUnavailable`: see
-    /// [`Declarations::option_to_enable`].
+    /// [`FeatureGates::option_to_enable`].
     pub fn check_message_options(&self, messages: &MessageBlock) -> Result<(), ErrorBody> {
         let Some(option) = self.disabled_option(messages) else { return Ok(()) };
         let (level, what) = option.feature();
@@ -44,7 +44,7 @@ impl Declarations {
         Err(ErrorBody::not_done(ErrorCode::CoordinatorUnavailable, text))
     }
 
-    /// The option to pass to [`Declarations::enable_option`] first, because these are the first
+    /// The option to pass to [`FeatureGates::enable_option`] first, because these are the first
     /// messages with it that this broker has seen.
     #[must_use]
     pub fn option_to_enable(&self, messages: &MessageBlock) -> Option<MessageOption> {
@@ -57,7 +57,7 @@ impl Declarations {
     /// Tries for up to `time` to keep brokers without the option from joining the cluster.
     pub async fn enable_option(&self, option: MessageOption, time: Duration) {
         let (level, what) = option.feature();
-        if let Err(error) = self.require_feature_level(level, what, Instant::now() + time).await {
+        if let Err(error) = self.require_level(level, what, Instant::now() + time).await {
             return tracing::debug!(error = %error.message, "{what} could not be enabled yet");
         }
         for included in [MessageOption::Ttl, option] {
@@ -79,8 +79,8 @@ impl Declarations {
 
     fn is_enabled(&self, option: MessageOption) -> &AtomicBool {
         match option {
-            MessageOption::Ttl => &self.state.ttls_allowed,
-            MessageOption::Schedule => &self.state.schedules_allowed,
+            MessageOption::Ttl => &self.ttls_allowed,
+            MessageOption::Schedule => &self.schedules_allowed,
         }
     }
 }

@@ -8,9 +8,9 @@ use bellwether_protocol::client::ConsumerTerms;
 use bellwether_protocol::error::ErrorBody;
 use tokio::time::Instant;
 
-use super::Declarations;
+use super::FeatureGates;
 
-impl Declarations {
+impl FeatureGates {
     /// Ensures, within `time`, that any future leader of the queue supports these consumer options.
     /// Older versions cannot read the log records of moved messages, so the first consumer that
     /// moves messages keeps them from joining.
@@ -29,11 +29,11 @@ impl Declarations {
         let what = "moving messages between queues";
         // Raise the format only once, so that consumers can reattach to a new leader while the
         // coordinator is unreachable.
-        if self.state.moves_allowed.load(Ordering::Acquire) {
+        if self.moves_allowed.load(Ordering::Acquire) {
             return self.catalog.check_live_feature_level(FEATURE_LEVEL_MOVES, what);
         }
-        self.require_feature_level(FEATURE_LEVEL_MOVES, what, Instant::now() + time).await?;
-        self.state.moves_allowed.store(true, Ordering::Release);
+        self.require_level(FEATURE_LEVEL_MOVES, what, Instant::now() + time).await?;
+        self.moves_allowed.store(true, Ordering::Release);
         Ok(())
     }
 }
