@@ -41,5 +41,6 @@ pub use declare::queues::now_ms;
 pub use declare::streams::is_same_stream;
 pub use declare::tombstones::TombstoneMaintenance;
 pub use declare::virtual_host_deletion::DeletionStep;
-pub use report::inventory::QueueRecord;
-pub use report::links::{Federated, LinkSources};
+pub use report::inventory::{Inventory, QueueRecord};
+pub use report::links::{Federated, LinkDefinitions, LinkSources};
+pub use report::rebalance::Placements;

@@ -70,7 +70,8 @@ async fn catch_up(catalog: &Catalog, shards: &Shards, lag_limit: Duration) {
         let now = every.tick().await;
         // Shards end only when the broker stops.
         let Some(unusable) = super::unusable_replicas::list(shards).await else { continue };
-        let behind = catalog.replicas_out_of_sync(|queue| unusable.contains_key(&queue));
+        let behind =
+            catalog.placements().replicas_out_of_sync(|queue| unusable.contains_key(&queue));
         if !behind.is_empty() {
             in_sync_since = None;
         } else if now - *in_sync_since.get_or_insert(now) >= lag_limit * 2 {

@@ -49,7 +49,7 @@ impl Balancer {
             tokio::time::sleep(if is_moving { MOVE_POLL_INTERVAL } else { POLL_INTERVAL }).await;
             let session = incarnations.borrow().clone();
             let session = session.filter(|session| session.connected && catalog.is_complete());
-            match (session, catalog.controller()) {
+            match (session, catalog.placements().controller()) {
                 (Some(session), Some(holder)) if holder == session.id => {
                     controller.get_or_insert_with(|| Controller::new(&self)).poll(holder).await;
                 }
@@ -134,12 +134,13 @@ impl<'a> Controller<'a> {
     async fn is_round_due(&self) -> bool {
         let Some(elapsed) = self.planned_at.map(|at| at.elapsed()) else { return true };
         let catalog = self.balancer.catalog();
-        let is_cached =
-            |(queue, old): &(QueueId, Version)| catalog.state_version(*queue) == Some(*old);
+        let is_cached = |(queue, old): &(QueueId, Version)| {
+            catalog.placements().state_version(*queue) == Some(*old)
+        };
         if elapsed < CACHE_TIMEOUT && self.replaced_states.iter().any(is_cached) {
             return false;
         }
-        let has_arrived = |one: &Move| catalog.is_in_sync(one.queue, one.to);
+        let has_arrived = |one: &Move| catalog.placements().is_in_sync(one.queue, one.to);
         elapsed >= REPLAN_INTERVAL
             || !self.replaced_states.is_empty()
             || self.changes.has_changed().unwrap_or(false)
@@ -163,7 +164,7 @@ impl<'a> Controller<'a> {
     fn given_up(&mut self, now: Instant) -> BTreeSet<BrokerId> {
         let catalog = self.balancer.catalog();
         let since = |broker| (broker, self.absent_since.get(&broker).copied().unwrap_or(now));
-        self.absent_since = catalog.absent().into_iter().map(since).collect();
+        self.absent_since = catalog.placements().absent().into_iter().map(since).collect();
         // Replace brokers only while a majority is live. Otherwise the fault is probably elsewhere,
         // and the remaining brokers could not hold everything.
         let may_replace = catalog.live_broker_count() > self.absent_since.len();

@@ -105,7 +105,7 @@ impl Balancer {
         let scope = self.config.borrow().balance;
         let now = self.started.elapsed();
         let done = tokio::task::spawn_blocking(move || {
-            catalog.with_cluster_view(&state.given_up.clone(), scope, |mut cluster| {
+            catalog.placements().with_cluster_view(&state.given_up.clone(), scope, |mut cluster| {
                 state.figures.fill_in(&mut cluster);
                 work(&cluster, &mut state, now)
             })

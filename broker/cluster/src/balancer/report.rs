@@ -38,7 +38,7 @@ impl Balancer {
     /// # Errors
     /// The planner failed.
     pub async fn report(&self, preview: bool) -> Result<BalanceReport, ErrorBody> {
-        if let Some(controller) = self.catalog().controller()
+        if let Some(controller) = self.catalog().placements().controller()
             && controller.broker != self.catalog().me()
             && self.reporting_brokers().contains(&controller)
             && let Some(Response::Balance(report)) =
@@ -68,7 +68,9 @@ impl Balancer {
         if preview {
             let changed: HashSet<QueueId> =
                 draft.planned.iter().map(|one| one.planned.queue).collect();
-            report.planned.extend(self.catalog().pending_leader_moves(&changed, MOVES_MAX + 1));
+            report
+                .planned
+                .extend(self.catalog().placements().pending_leader_moves(&changed, MOVES_MAX + 1));
         }
         report.more = report.planned.len() > MOVES_MAX;
         report.planned.truncate(MOVES_MAX);

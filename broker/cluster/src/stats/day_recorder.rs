@@ -56,8 +56,9 @@ impl Statistics {
         name: &QueueName,
     ) -> Result<Vec<HistoryPoint>, ErrorBody> {
         let catalog = &self.sources.catalog;
-        let record =
-            catalog.find_queue(host, name).and_then(|found| catalog.queue_record(found.queue));
+        let record = catalog
+            .find_queue(host, name)
+            .and_then(|found| catalog.inventory().queue_record(found.queue));
         let Some(record) = record else {
             let text = format!("there is no queue {name} in virtual host {host}");
             return Err(ErrorBody::not_done(ErrorCode::NoSuchQueue, text));

@@ -64,7 +64,7 @@ impl Statistics {
                 }
             }
         }
-        for (host, exchanges) in self.sources.catalog.exchange_counts() {
+        for (host, exchanges) in self.sources.catalog.inventory().exchange_counts() {
             hosts.entry(host).or_default().exchanges = exchanges;
         }
         // The default exchange is not declared.
@@ -78,7 +78,7 @@ impl Statistics {
             *leaderships.entry(leader).or_default() += 1;
         }
         let brokers = snapshot.brokers.iter().map(|(id, part)| {
-            let mut broker = self.sources.catalog.describe_broker(*id);
+            let mut broker = self.sources.catalog.inventory().describe_broker(*id);
             broker.leaderships = leaderships.get(id).copied().unwrap_or_default();
             broker.facts = part.as_ref().map(|part| part.facts.clone());
             broker

@@ -56,13 +56,13 @@ impl Statistics {
         let catalog = &self.sources.catalog;
         let hosts = match &query.virtual_host {
             Some(host) => [host.clone()].into(),
-            None => catalog.hosts_with_queues(),
+            None => catalog.inventory().hosts_with_queues(),
         };
         let mut page = Page::default();
         let mut rows = Vec::new();
         for (host_rank, host) in hosts.iter().enumerate() {
             let Some(rights) = rights.in_host(host) else { continue };
-            let mut names = catalog.queue_names(host);
+            let mut names = catalog.inventory().queue_names(host);
             names.retain(|(name, _)| rights.can_see(name.as_str()));
             page.total += names.len() as u64;
             names.retain(|(name, _)| matcher.matches(name.as_str()));
@@ -77,7 +77,8 @@ impl Statistics {
         let wanted = rows.iter().skip(query.offset as usize).take(limit as usize);
         // A queue that is being created or deleted has a name and no record. The snapshot leaves
         // it out of the rows and the counts alike.
-        page.items = wanted.map(|(.., id)| catalog.queue_record(*id)).collect::<Option<_>>()?;
+        page.items =
+            wanted.map(|(.., id)| catalog.inventory().queue_record(*id)).collect::<Option<_>>()?;
         Some(page)
     }
 }

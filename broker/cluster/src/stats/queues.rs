@@ -72,7 +72,7 @@ impl Statistics {
         name: &QueueName,
     ) -> Result<QueueDetail, ErrorBody> {
         let catalog = &self.sources.catalog;
-        let find = || catalog.queue_record(catalog.find_queue(host, name)?.queue);
+        let find = || catalog.inventory().queue_record(catalog.find_queue(host, name)?.queue);
         if find().is_none() {
             // The queue may have just been declared through another broker.
             catalog.try_catch_up(CATCH_UP_TIMEOUT).await;

@@ -76,7 +76,7 @@ impl Statistics {
     /// A recent snapshot. It has every queue that the catalog had when this was called, except
     /// ephemeral ones, whose churn would make every request gather again.
     pub(super) async fn snapshot(&self) -> Arc<Snapshot> {
-        let version = || self.sources.catalog.lasting_version();
+        let version = || self.sources.catalog.inventory().lasting_version();
         let (asked_at, wanted) = (Instant::now(), version());
         let mut cached = self.snapshots.0.lock().await;
         if let Some(last) = &cached.last
@@ -97,7 +97,7 @@ impl Statistics {
         let catalog = &self.sources.catalog;
         let ask = |id| self.report_of(id, ReportRequest::Broker);
         // The catalog is read first, so that the leaders already have the queues that it names.
-        let records = catalog.queue_records().await;
+        let records = catalog.inventory().queue_records().await;
         let reports = join_all(catalog.members().into_keys().map(ask)).await;
         Snapshot::join(now_ms(), records, reports)
     }

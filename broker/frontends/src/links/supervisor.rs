@@ -112,15 +112,15 @@ impl Planner {
     /// Returns `None` while the current plan holds, or the catalog is incomplete.
     fn new_plan(&mut self, catalog: &Catalog) -> Option<Plan> {
         let summary = CatalogSummary {
-            sources_version: catalog.link_sources_version(),
-            brokers: catalog.link_runners(),
+            sources_version: catalog.links().sources_version(),
+            brokers: catalog.links().runners(),
             hosts: catalog.broker_config().link_hosts.clone(),
         };
         if !catalog.is_complete() || self.scanned.as_ref() == Some(&summary) {
             return None;
         }
         let inputs = Inputs {
-            sources: catalog.link_sources(),
+            sources: catalog.links().sources(),
             brokers: summary.brokers.clone(),
             hosts: summary.hosts.clone(),
         };

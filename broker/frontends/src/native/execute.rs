@@ -156,7 +156,7 @@ pub(super) async fn execute(
             Box::pin(service.balancer()?.own_load(short_of_space)).await.map(Response::Load)
         }
         Request::Stuck { suppose, limit } => {
-            catalog.stuck(suppose, limit).await.map(Response::Stuck)
+            catalog.placements().stuck(suppose, limit).await.map(Response::Stuck)
         }
         Request::AddUser { .. }
         | Request::SetPassword { .. }

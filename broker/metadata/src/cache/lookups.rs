@@ -1,15 +1,18 @@
 //! Lookups of single objects in the metadata cache. They never wait for the coordinator, so they
 //! also work while it is unreachable.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use bellwether_coordinator::records::{AmqpDeclaration, BrokerRecord, QueueDefinition};
+use bellwether_coordinator::records::{
+    AmqpDeclaration, BrokerRecord, ParametersRecord, QueueDefinition,
+};
 use bellwether_protocol::client::{Binding, ExchangeKind, ExchangeOptions};
 use bellwether_protocol::error::{BrokerAddress, ErrorBody, ErrorCode};
-use bellwether_protocol::ids::QueueId;
+use bellwether_protocol::ids::{BrokerId, QueueId};
 use bellwether_protocol::names::{ExchangeName, QueueName, VirtualHost};
 use bellwether_protocol::topic_log::is_topic_log_id;
-use bellwether_shard::names::shell_quote::vhost_flag;
+use bellwether_shard::names::shell_quote::{quote_for_shell, vhost_flag};
 
 use super::Catalog;
 
@@ -147,6 +150,49 @@ impl Catalog {
             error.message
         );
         ErrorBody::not_done(ErrorCode::CoordinatorUnavailable, text)
+    }
+
+    /// The number of live brokers.
+    #[must_use]
+    pub fn live_broker_count(&self) -> usize {
+        self.tree().brokers.len()
+    }
+
+    /// The queue's name for logging, or an empty string if it no longer exists.
+    #[must_use]
+    pub fn name_of(&self, queue: QueueId) -> String {
+        let tree = self.tree();
+        tree.queue(queue).map_or_else(String::new, |(definition, ..)| definition.name.to_string())
+    }
+
+    /// The command `bellwether queue VERB` for this queue, quoted for a shell. If the queue no
+    /// longer exists, the command that lists the queues.
+    #[must_use]
+    pub fn queue_command(&self, verb: &str, queue: QueueId) -> String {
+        let tree = self.tree();
+        let Some((definition, ..)) = tree.queue(queue) else {
+            return "bellwether queue list".to_owned();
+        };
+        let host = vhost_flag(&definition.virtual_host);
+        format!("bellwether queue {verb}{host} {}", quote_for_shell(definition.name.as_str()))
+    }
+
+    /// Whether an exchange exists. The default exchange always does.
+    #[must_use]
+    pub fn has_exchange(&self, host: &VirtualHost, name: &ExchangeName) -> bool {
+        name.is_default() || self.tree().exchanges.contains_key(&(host.clone(), name.clone()))
+    }
+
+    /// This broker, the live ones and the expected ones, each with its newest registration.
+    #[must_use]
+    pub fn members(&self) -> BTreeMap<BrokerId, Option<Arc<BrokerRecord>>> {
+        let tree = self.tree();
+        let ids = tree.brokers.keys().map(|live| live.broker).chain(tree.absent());
+        ids.chain([self.me()]).map(|id| (id, tree.broker_by_id(id).cloned())).collect()
+    }
+
+    pub fn parameters(&self, host: &VirtualHost) -> Arc<ParametersRecord> {
+        self.tree().parameters.get(host).cloned().unwrap_or_default()
     }
 }
 

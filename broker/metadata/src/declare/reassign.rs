@@ -66,7 +66,7 @@ impl Declarations {
             let stored =
                 self.catalog.read_with_retry(deadline, |session| read(session, id)).await?;
             let mut stored = stored.ok_or_else(gone)?;
-            let brokers = self.catalog.broker_views();
+            let brokers = self.catalog.placements().broker_views();
             let (definition, state) = (&mut stored.definition.0, &mut stored.state.0);
             reassign(definition, state, change, &brokers)
                 .map_err(|why| refused(why.to_string()))?;

@@ -3,11 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use bellwether_coordinator::records::{BrokerRecord, QueueDefinition};
+use bellwether_coordinator::records::QueueDefinition;
 use bellwether_protocol::client::QueueSummary;
 use bellwether_protocol::client::stats::BrokerStats;
 use bellwether_protocol::ids::{BrokerId, QueueId};
-use bellwether_protocol::names::{ExchangeName, QueueName, VirtualHost};
+use bellwether_protocol::names::{QueueName, VirtualHost};
 
 use super::conditions::condition_of;
 use super::listings::{SCAN_CHUNK_MAX, current_summary};
@@ -27,18 +27,27 @@ pub struct QueueRecord {
     pub replicas_needed: u8,
 }
 
-impl Catalog {
+/// The queues and brokers, for the statistics.
+pub struct Inventory<'a> {
+    catalog: &'a Catalog,
+}
+
+impl<'a> Inventory<'a> {
+    pub(super) fn new(catalog: &'a Catalog) -> Inventory<'a> {
+        Inventory { catalog }
+    }
+
     /// All queues, sorted by virtual host and name. The cache lock is released between chunks.
     pub async fn queue_records(&self) -> Vec<QueueRecord> {
         let ids: Vec<QueueId> = {
-            let tree = self.tree();
+            let tree = self.catalog.tree();
             let hosts: BTreeMap<_, _> = tree.names.iter().collect();
             hosts.into_values().flat_map(|names| names.values().copied()).collect()
         };
         let mut records = Vec::with_capacity(ids.len());
         for chunk in ids.chunks(SCAN_CHUNK_MAX) {
             {
-                let tree = self.tree();
+                let tree = self.catalog.tree();
                 records.extend(chunk.iter().filter_map(|id| record(&tree, *id)));
             }
             tokio::task::yield_now().await;
@@ -49,13 +58,13 @@ impl Catalog {
     /// The virtual hosts that have queues, sorted.
     #[must_use]
     pub fn hosts_with_queues(&self) -> BTreeSet<VirtualHost> {
-        self.tree().names.keys().cloned().collect()
+        self.catalog.tree().names.keys().cloned().collect()
     }
 
     /// The queues of a virtual host, sorted by name.
     #[must_use]
     pub fn queue_names(&self, host: &VirtualHost) -> Vec<(QueueName, QueueId)> {
-        let tree = self.tree();
+        let tree = self.catalog.tree();
         let Some(names) = tree.names.get(host) else { return Vec::new() };
         names.iter().map(|(name, id)| (name.clone(), *id)).collect()
     }
@@ -63,43 +72,29 @@ impl Catalog {
     /// A counter that grows with every change, except those of ephemeral queues.
     #[must_use]
     pub fn lasting_version(&self) -> u64 {
-        self.tree().lasting_updates
+        self.catalog.tree().lasting_updates
     }
 
     /// One queue.
     #[must_use]
     pub fn queue_record(&self, id: QueueId) -> Option<QueueRecord> {
-        record(&self.tree(), id)
+        record(&self.catalog.tree(), id)
     }
 
     /// The number of declared exchanges in each virtual host that has any.
     #[must_use]
     pub fn exchange_counts(&self) -> BTreeMap<VirtualHost, u64> {
         let mut counts = BTreeMap::new();
-        for (host, _) in self.tree().exchanges.keys() {
+        for (host, _) in self.catalog.tree().exchanges.keys() {
             *counts.entry(host.clone()).or_default() += 1;
         }
         counts
     }
 
-    /// Whether an exchange exists. The default exchange always does.
-    #[must_use]
-    pub fn has_exchange(&self, host: &VirtualHost, name: &ExchangeName) -> bool {
-        name.is_default() || self.tree().exchanges.contains_key(&(host.clone(), name.clone()))
-    }
-
-    /// This broker, the live ones and the expected ones, each with its newest registration.
-    #[must_use]
-    pub fn members(&self) -> BTreeMap<BrokerId, Option<Arc<BrokerRecord>>> {
-        let tree = self.tree();
-        let ids = tree.brokers.keys().map(|live| live.broker).chain(tree.absent());
-        ids.chain([self.me()]).map(|id| (id, tree.broker_by_id(id).cloned())).collect()
-    }
-
     /// A broker's registration, replica count and drain mode.
     #[must_use]
     pub fn describe_broker(&self, id: BrokerId) -> BrokerStats {
-        let tree = self.tree();
+        let tree = self.catalog.tree();
         let mut broker = BrokerStats::new(id);
         broker.replicas = tree.replica_count(id).into();
         broker.drain = tree.drained.get(&id).copied();

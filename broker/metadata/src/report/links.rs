@@ -34,19 +34,24 @@ pub struct Federated {
     pub resources: Vec<(LinkKind, String)>,
 }
 
-impl Catalog {
-    pub fn parameters(&self, host: &VirtualHost) -> Arc<ParametersRecord> {
-        self.tree().parameters.get(host).cloned().unwrap_or_default()
+/// What defines the links, and the brokers that may run them.
+pub struct LinkDefinitions<'a> {
+    catalog: &'a Catalog,
+}
+
+impl<'a> LinkDefinitions<'a> {
+    pub(super) fn new(catalog: &'a Catalog) -> LinkDefinitions<'a> {
+        LinkDefinitions { catalog }
     }
 
-    /// Changes whenever [`Catalog::link_sources`] may have.
-    pub fn link_sources_version(&self) -> u64 {
-        self.tree().lasting_updates
+    /// Changes whenever [`LinkDefinitions::sources`] may have.
+    pub fn sources_version(&self) -> u64 {
+        self.catalog.tree().lasting_updates
     }
 
     /// Scans the queues and exchanges of the virtual hosts that have a federation policy.
-    pub fn link_sources(&self) -> Vec<LinkSources> {
-        let tree = self.tree();
+    pub fn sources(&self) -> Vec<LinkSources> {
+        let tree = self.catalog.tree();
         let kept =
             tree.parameters.iter().filter(|(host, _)| !tree.users.deletions.is_running(host));
         kept.map(|(host, parameters)| LinkSources {
@@ -58,8 +63,8 @@ impl Catalog {
     }
 
     /// The live brokers that are neither drained nor slow, or all live ones if there is no such.
-    pub fn link_runners(&self) -> Vec<BrokerId> {
-        let tree = self.tree();
+    pub fn runners(&self) -> Vec<BrokerId> {
+        let tree = self.catalog.tree();
         let is_avoided = |it: &BrokerRecord| {
             it.slow.is_some() || tree.drained.contains_key(&it.incarnation.broker)
         };

@@ -13,60 +13,43 @@ use bellwether_protocol::client::{Drain, MoveDetail, Moved, Stuck, StuckQueues, 
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::{BrokerId, BrokerLife, QueueId};
 use bellwether_shard::names::QueueKind;
-use bellwether_shard::names::shell_quote::{quote_for_shell, vhost_flag};
 
 use super::listings::PAGE_MAX;
 use crate::cache::Catalog;
 use crate::cache::tree::Tree;
 
-impl Catalog {
+/// Where the replicas and the leaders are, for the controller.
+pub struct Placements<'a> {
+    catalog: &'a Catalog,
+}
+
+impl<'a> Placements<'a> {
+    pub(super) fn new(catalog: &'a Catalog) -> Placements<'a> {
+        Placements { catalog }
+    }
+
     /// The incarnation that holds `/controller`.
     #[must_use]
     pub fn controller(&self) -> Option<BrokerLife> {
-        self.tree().controller
+        self.catalog.tree().controller
     }
 
     /// Offline brokers that have replicas or are being drained.
     #[must_use]
     pub fn absent(&self) -> Vec<BrokerId> {
-        self.tree().absent()
-    }
-
-    /// The number of live brokers.
-    #[must_use]
-    pub fn live_broker_count(&self) -> usize {
-        self.tree().brokers.len()
+        self.catalog.tree().absent()
     }
 
     /// Whether the queue exists and has an in-sync replica on `broker`.
     #[must_use]
     pub fn is_in_sync(&self, queue: QueueId, broker: BrokerId) -> bool {
-        self.tree().queue(queue).is_some_and(|(_, state, _)| state.is_in_sync(broker))
+        self.catalog.tree().queue(queue).is_some_and(|(_, state, _)| state.is_in_sync(broker))
     }
 
     /// The version of the queue's cached state.
     #[must_use]
     pub fn state_version(&self, queue: QueueId) -> Option<Version> {
-        self.tree().queue(queue).map(|(_, _, version)| version)
-    }
-
-    /// The queue's name for logging, or an empty string if it no longer exists.
-    #[must_use]
-    pub fn name_of(&self, queue: QueueId) -> String {
-        let tree = self.tree();
-        tree.queue(queue).map_or_else(String::new, |(definition, ..)| definition.name.to_string())
-    }
-
-    /// The command `bellwether queue VERB` for this queue, quoted for a shell. If the queue no
-    /// longer exists, the command that lists the queues.
-    #[must_use]
-    pub fn queue_command(&self, verb: &str, queue: QueueId) -> String {
-        let tree = self.tree();
-        let Some((definition, ..)) = tree.queue(queue) else {
-            return "bellwether queue list".to_owned();
-        };
-        let host = vhost_flag(&definition.virtual_host);
-        format!("bellwether queue {verb}{host} {}", quote_for_shell(definition.name.as_str()))
+        self.catalog.tree().queue(queue).map(|(_, _, version)| version)
     }
 
     /// The queues with a replica that is assigned to this broker and is not in the ISR. Ignores
@@ -74,7 +57,7 @@ impl Catalog {
     /// cannot interrupt them.
     #[must_use]
     pub fn replicas_out_of_sync(&self, is_unusable: impl Fn(QueueId) -> bool) -> Vec<QueueId> {
-        let (me, tree) = (self.me(), self.tree());
+        let (me, tree) = (self.catalog.me(), self.catalog.tree());
         let states = tree.queues.keys().filter_map(|id| Some((*id, tree.queue(*id)?.1)));
         // A rebuilt replica has a store id of its own, so only its shard can tell whether the ISR
         // means this replica or an earlier one.
@@ -94,7 +77,7 @@ impl Catalog {
         scope: Scope,
         read: impl FnOnce(ClusterView<'_>) -> T,
     ) -> T {
-        let tree = self.tree();
+        let tree = self.catalog.tree();
         read(ClusterView {
             brokers: broker_views(&tree, given_up),
             queues: queue_views(&tree),
@@ -104,14 +87,14 @@ impl Catalog {
 
     /// Every broker that is live, has replicas or is being drained.
     pub(crate) fn broker_views(&self) -> Vec<BrokerView> {
-        broker_views(&self.tree(), &BTreeSet::new())
+        broker_views(&self.catalog.tree(), &BTreeSet::new())
     }
 
     /// Up to `max` leaderships that will move once the preferred leader has been in sync for long
     /// enough, for example after its restart.
     #[must_use]
     pub fn pending_leader_moves(&self, except: &HashSet<QueueId>, max: usize) -> Vec<MoveDetail> {
-        let tree = self.tree();
+        let tree = self.catalog.tree();
         let queues = tree.queues.keys().filter(|queue| !except.contains(queue));
         let mut moves: Vec<MoveDetail> =
             queues.filter_map(|queue| pending_leader_move(&tree, *queue)).take(max).collect();
@@ -126,7 +109,7 @@ impl Catalog {
         suppose: Option<(BrokerId, Drain)>,
         limit: u32,
     ) -> Result<Stuck, ErrorBody> {
-        let catalog = self.clone();
+        let catalog = self.catalog.clone();
         // This iterates over all queues and clones the names of the stuck ones.
         let judged = tokio::task::spawn_blocking(move || {
             let limit = usize::try_from(limit).unwrap_or(PAGE_MAX).min(PAGE_MAX);

@@ -76,7 +76,7 @@ async fn a_degradation_is_known_from_the_registration_alone() {
     let shown = conditions.of(BrokerId(2)).unwrap();
     assert_eq!((&shown.slow, shown.clock_skew_ms), (&degraded.slow, Some(-9_000)));
     assert!(shown.disk_full && !shown.disk_stalled && !shown.clock_disputed);
-    assert_eq!(world.catalog.describe_broker(BrokerId(2)).condition, *shown);
+    assert_eq!(world.catalog.inventory().describe_broker(BrokerId(2)).condition, *shown);
 }
 
 #[tokio::test]

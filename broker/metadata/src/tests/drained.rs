@@ -158,7 +158,7 @@ async fn queues_that_block_a_drain_are_named_in_the_preview_and_during_the_drain
     one.until("both are known", both).await;
     two.until("both are known", both).await;
     let named = async |world: &TestBroker, suppose| {
-        let stuck = world.catalog.stuck(suppose, 10).await.unwrap();
+        let stuck = world.catalog.placements().stuck(suppose, 10).await.unwrap();
         let queues = stuck.queues.iter().map(|one| {
             let first: Vec<_> = one.queues.first.iter().map(|(_, name)| name.as_str()).collect();
             (one.what, one.missing, one.copies, first.join(","))

@@ -131,6 +131,7 @@ async fn balancer_drain_health_and_backups_skip_it() {
     assert!(
         world
             .catalog
+            .placements()
             .with_cluster_view(&given_up, Default::default(), |view| view.queues.is_empty())
     );
     assert!(world.catalog.definitions(&host(), None, 10, |_| true).is_empty());
@@ -296,9 +297,9 @@ async fn only_other_queues_change_the_lasting_version() {
     // The first one raises the cluster format, after which the brokers are read again.
     exclusive(&world, "first").await;
     world.catalog.try_catch_up(Duration::from_secs(60)).await;
-    let before = world.catalog.lasting_version();
+    let before = world.catalog.inventory().lasting_version();
     exclusive(&world, "reply").await;
-    assert_eq!(world.catalog.lasting_version(), before);
+    assert_eq!(world.catalog.inventory().lasting_version(), before);
     world.declare("orders").await;
-    assert!(world.catalog.lasting_version() > before);
+    assert!(world.catalog.inventory().lasting_version() > before);
 }

@@ -23,7 +23,9 @@ async fn a_replica_is_behind_only_while_its_queue_has_a_live_leader() {
         (state.leader, state.epoch) = (leader, Epoch(state.epoch.0 + 1));
         let (path, bytes, version) = (path.clone(), state.to_bytes(), document.version);
         world.session.write(vec![Write::Set { path, bytes, version }]).await.unwrap();
-        let counted = |catalog: &Catalog| catalog.replicas_out_of_sync(|_| false).len() == behind;
+        let counted = |catalog: &Catalog| {
+            catalog.placements().replicas_out_of_sync(|_| false).len() == behind
+        };
         world.until(&format!("{behind} behind with leader {leader:?}"), counted).await;
     }
 }

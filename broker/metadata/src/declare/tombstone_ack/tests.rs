@@ -296,7 +296,11 @@ async fn retired_store_that_returns_after_tombstone_removal_restores_nothing() {
     one.catalog.try_catch_up(TEST_TIMEOUT).await;
     maintain_once(&one).await;
     assert!(one.session.read(&paths::store(BrokerId(2))).await.unwrap().is_none());
-    assert_eq!(one.catalog.absent(), [], "a retired broker must not be listed as absent");
+    assert_eq!(
+        one.catalog.placements().absent(),
+        [],
+        "a retired broker must not be listed as absent"
+    );
 
     let again = one.declare("orders").await;
     assert_ne!(again, id);
