@@ -6,6 +6,7 @@ use bellwether_replication::Event;
 
 use super::context::ShardContext;
 use super::input::{QueuePublish, ShardInput};
+use super::log::browse::Browser;
 use super::log::{DeleteRequest, ReplicatedLog};
 use super::queue::LocalQueue;
 use super::relayed::Relayed;
@@ -99,16 +100,14 @@ impl Shard {
                 };
                 send_reply(reply, described);
             }
-            ShardInput::Browse { queue, look, reply } => match self.queues.get(&queue) {
-                Some(queue) => queue.log().browse(&self.context, look, reply),
-                None => send_reply(reply, Err(no_replica_error())),
+            ShardInput::Browse { queue, look, reply } => match self.browser(queue) {
+                Ok(browser) => browser.browse(look, reply),
+                Err(error) => send_reply(reply, Err(error)),
             },
-            ShardInput::Export { queue, in_transfer, within, reply } => {
-                match self.queues.get(&queue) {
-                    Some(queue) => queue.log().export(&self.context, in_transfer, within, reply),
-                    None => send_reply(reply, Err(no_replica_error())),
-                }
-            }
+            ShardInput::Export { queue, in_transfer, within, reply } => match self.browser(queue) {
+                Ok(browser) => browser.export(in_transfer, within, reply),
+                Err(error) => send_reply(reply, Err(error)),
+            },
             ShardInput::Backup { queue, input } => self.request(queue, Request::Backup(input)),
             ShardInput::Queues(update) => {
                 for update in update {
@@ -272,6 +271,11 @@ impl Shard {
         let mut gone = self.context.logs.durably_removed(queues);
         gone.retain(|queue| !self.queues.contains_key(queue));
         gone
+    }
+
+    fn browser(&self, queue: QueueId) -> Result<Browser<'_>, ErrorBody> {
+        let queue = self.queues.get(&queue).ok_or_else(no_replica_error)?;
+        Browser::open(queue.log(), &self.context)
     }
 }
 

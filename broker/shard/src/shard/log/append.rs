@@ -19,7 +19,7 @@ impl ReplicatedLog {
         let end = self.append_batch(ctx, record);
         self.machine.appended(base, record);
         if let Record::Enqueue(enqueue) = record {
-            self.charge_admitted(enqueue, end);
+            self.index_memory.charge_admitted(enqueue, end);
         }
         end
     }

@@ -2,15 +2,16 @@
 //! shown, and only under the lease, because a deposed leader could show messages that its successor
 //! has settled.
 
+use bellwether_coordinator::records::QueueDefinition;
 use bellwether_journal::ReadResult;
 use bellwether_log::Batch;
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::{Epoch, Offset, OffsetRange};
 use bellwether_protocol::saved::PAGE_BYTES;
-use bellwether_queue::{BrowsedRun, ClockOffsets, ExportedRun};
+use bellwether_queue::{BrowsedRun, ClockOffsets, ExportedRun, Queue};
 use tokio::sync::oneshot;
 
-use super::ReplicatedLog;
+use super::{ReplicatedLog, Term};
 use crate::names::QueueKind;
 use crate::names::shell_quote::{quote_for_shell, vhost_flag};
 use crate::shard::background_io::ReadReservation;
@@ -53,53 +54,60 @@ pub struct BrowseResult {
 /// The reply channel of a browse request.
 pub type BrowseReply = oneshot::Sender<Result<Box<BrowseResult>, ErrorBody>>;
 
-impl ReplicatedLog {
-    pub fn browse(&self, ctx: &ShardContext, look: BrowseRange, reply: BrowseReply) {
-        match self.begin_browsing(ctx, look) {
-            Err(error) => send_reply(reply, Err(error)),
-            Ok(browsing) => self.read_for(ctx, browsing, look.bytes_max, reply),
+/// Read access to a queue's messages. It exists only while the leader serves under its lease.
+pub(crate) struct Browser<'a> {
+    ctx: &'a ShardContext,
+    definition: &'a QueueDefinition,
+    machine: &'a Queue,
+    term: &'a Term,
+    clock_offsets: &'a ClockOffsets,
+}
+
+impl<'a> Browser<'a> {
+    pub fn open(log: &'a ReplicatedLog, ctx: &'a ShardContext) -> Result<Browser<'a>, ErrorBody> {
+        let term = log.current_term().filter(|_| log.is_serving() && log.may_append());
+        let Some(term) = term else { return Err(log.not_leader(ctx)) };
+        if !term.lease().is_valid(ctx.now) {
+            return Err(no_lease_error(log.name().as_str()));
         }
+        Ok(Browser {
+            ctx,
+            definition: log.definition(),
+            machine: log.machine(),
+            term,
+            clock_offsets: log.clock_offsets(),
+        })
+    }
+
+    pub fn browse(&self, look: BrowseRange, reply: BrowseReply) {
+        self.read_for(self.select(look), look.bytes_max, reply);
     }
 
     /// Reads a page of a backup.
-    pub fn export(
-        &self,
-        ctx: &ShardContext,
-        in_transfer: bool,
-        within: OffsetRange,
-        reply: BrowseReply,
-    ) {
+    pub fn export(&self, in_transfer: bool, within: OffsetRange, reply: BrowseReply) {
         let nothing = BrowseRange { from: Offset(0), until: None, messages_max: 0, bytes_max: 0 };
-        let mut browsing = match self.begin_browsing(ctx, nothing) {
-            Ok(browsing) => browsing,
-            Err(error) => return send_reply(reply, Err(error)),
-        };
+        let mut browsing = self.select(nothing);
         browsing.exported = match in_transfer {
             true => self.machine.export_transfers(within),
-            false if QueueKind::of(self.id).is_stream() => self.machine.export_stream(within),
+            false if self.is_stream() => self.machine.export_stream(within),
             false => self.machine.export(within),
         };
-        self.read_for(ctx, browsing, PAGE_BYTES, reply);
+        self.read_for(browsing, PAGE_BYTES, reply);
     }
 
-    fn read_for(
-        &self,
-        ctx: &ShardContext,
-        mut browsing: Box<BrowseResult>,
-        bytes_max: usize,
-        reply: BrowseReply,
-    ) {
+    fn read_for(&self, mut browsing: Box<BrowseResult>, bytes_max: usize, reply: BrowseReply) {
         let shown = browsing.shown.iter().map(|shown| shown.run);
         let ranges: Vec<_> = shown.chain(browsing.exported.iter().map(|it| it.run)).collect();
         let annotations = self.machine.annotations_in(ranges.iter().copied());
-        match ctx.logs.read_live(self.id, &ranges, bytes_max) {
+        let id = self.definition.queue;
+        match self.ctx.logs.read_live(id, &ranges, bytes_max) {
             ReadResult::Ready(batches) => {
                 browsing.batches = batches;
                 annotations.apply_to_batches(&mut browsing.batches);
                 send_reply(reply, Ok(browsing));
             }
             ReadResult::OnDisk(request) => {
-                ctx.background_io.browse(self.id, request, browsing, annotations, reply);
+                self.ctx.background_io.browse(id, request, browsing, annotations, reply);
             }
             ReadResult::Gone => {
                 let text = format!(
@@ -114,17 +122,13 @@ impl ReplicatedLog {
         }
     }
 
-    fn begin_browsing(
-        &self,
-        ctx: &ShardContext,
-        mut look: BrowseRange,
-    ) -> Result<Box<BrowseResult>, ErrorBody> {
-        let term = self.term.as_ref().filter(|_| self.is_serving() && self.may_append());
-        let Some(term) = term else { return Err(self.not_leader(ctx)) };
-        if !term.lease().is_valid(ctx.now) {
-            return Err(self.no_lease_error());
-        }
-        let stream_offsets = QueueKind::of(self.id).is_stream().then(|| {
+    fn is_stream(&self) -> bool {
+        QueueKind::of(self.definition.queue).is_stream()
+    }
+
+    /// Finds the messages, and reads no batch yet.
+    fn select(&self, mut look: BrowseRange) -> Box<BrowseResult> {
+        let stream_offsets = self.is_stream().then(|| {
             let OffsetRange { first, end } = self.machine.stream_offsets();
             OffsetRange { first: look.from.max(first), end }
         });
@@ -136,22 +140,18 @@ impl ReplicatedLog {
         let until = look.until.map_or(high_watermark, |until| until.min(high_watermark));
         let within = OffsetRange::new(look.from.min(until), until);
         let (shown, next) = self.machine.browse(within, look.messages_max);
-        Ok(Box::new(BrowseResult {
-            epoch: term.epoch(),
-            lease: term.lease().clone(),
+        Box::new(BrowseResult {
+            epoch: self.term.epoch(),
+            lease: self.term.lease().clone(),
             shown,
             next: next.max(look.from),
             high_watermark,
             exported: Vec::new(),
             batches: Vec::new(),
-            clock_offsets: self.clock_offsets().clone(),
+            clock_offsets: self.clock_offsets.clone(),
             stream_offsets,
             held: None,
-        }))
-    }
-
-    fn no_lease_error(&self) -> ErrorBody {
-        no_lease_error(self.definition.name.as_str())
+        })
     }
 }
 

@@ -138,7 +138,9 @@ impl ReplicatedLog {
     #[must_use]
     pub fn confirm_committed(&mut self, ctx: &mut ShardContext) -> Vec<SettleId> {
         let committed = self.replica.log().high_watermark.min(self.machine.applied());
-        self.trace_committed(ctx, committed);
+        if let Some(term) = &mut self.term {
+            term.traced.committed(ctx, &self.definition, committed);
+        }
         let mut settles = Vec::new();
         if self.is_deleting() {
             return settles;

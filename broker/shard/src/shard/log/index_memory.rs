@@ -6,14 +6,13 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
+use bellwether_coordinator::records::QueueDefinition;
 use bellwether_log::Enqueue;
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::Offset;
 use bellwether_queue::Queue;
 
-use super::ReplicatedLog;
 use crate::names::QueueKind;
-use crate::shard::context::ShardContext;
 use crate::telemetry::memory::{MemoryCharge, Pool};
 use crate::telemetry::metrics::Metrics;
 
@@ -53,6 +52,65 @@ impl IndexMemory {
             metrics: Arc::clone(metrics),
         }
     }
+
+    /// Whether the pool is full and this replica holds more than its share.
+    pub fn overruns(&self, machine: &Queue, log_end: Offset) -> bool {
+        let memory = &self.metrics.memory;
+        let Some(limit) = memory.limit_of(Pool::Queues) else { return false };
+        let Some(over) = memory.held(Pool::Queues).get().checked_sub(limit) else { return false };
+        let margin = limit / MARGIN_DIVISOR;
+        let reserve = margin / memory.replicas.get().max(SHARE_DIVISOR);
+        let share = reserve.max(margin.saturating_sub(over) / SHARE_DIVISOR);
+        self.charge.bytes() >= share && backlog(machine, log_end) >= RESERVED_MESSAGES
+    }
+
+    /// Updates the metric of overruns.
+    pub fn set_overrun(&mut self, is_overrun: bool) {
+        match (self.is_overrun, is_overrun) {
+            (false, true) => self.metrics.index_overruns.add(1),
+            (true, false) => self.metrics.index_overruns.subtract(1),
+            (false, false) | (true, true) => {}
+        }
+        self.is_overrun = is_overrun;
+    }
+
+    /// The error for a publish while the replica overruns its share.
+    pub fn refusal(&self, definition: &QueueDefinition) -> ErrorBody {
+        let (kind, remedy) = match QueueKind::of(definition.queue).is_stream() {
+            true => ("stream", "shorten its retention"),
+            false => ("queue", "consume or purge its messages"),
+        };
+        let name = &definition.name;
+        let kib = self.charge.bytes().div_ceil(1024);
+        let text = format!(
+            "the indexes of {kind} {name} take {kib} KiB, more than its share of its leader's memory (queue_indexes); {remedy} or raise the broker's memory-limit, then send again"
+        );
+        ErrorBody::not_done(ErrorCode::QueueFull, text)
+    }
+
+    /// Charges a record that was just appended and ends at `end`.
+    pub fn charge_admitted(&mut self, enqueue: &Enqueue, end: Offset) {
+        let bytes = Queue::index_bytes_of(enqueue);
+        if bytes > 0 {
+            self.admitted.push_back((end, bytes));
+            self.admitted_bytes += bytes;
+            self.charge.set(self.charge.bytes() + bytes);
+        }
+    }
+
+    /// Sets the charge to the indexes' current size and the estimates of unapplied records.
+    pub fn charge_indexes(&mut self, machine: &Queue, journal_bytes: u64, is_leader: bool) {
+        // A former leader's records may never be applied.
+        while let Some(&(end, bytes)) = self.admitted.front()
+            && (end <= machine.applied() || !is_leader)
+        {
+            self.admitted.pop_front();
+            self.admitted_bytes -= bytes;
+        }
+        let indexed = journal_bytes + machine.index_bytes();
+        self.charge.set(indexed + self.admitted_bytes);
+        self.producers.set(machine.producer_bytes());
+    }
 }
 
 impl Drop for IndexMemory {
@@ -62,75 +120,9 @@ impl Drop for IndexMemory {
     }
 }
 
-impl ReplicatedLog {
-    /// Whether the pool is full and this replica holds more than its share.
-    pub fn overruns_index_memory(&self) -> bool {
-        let memory = &self.index_memory.metrics.memory;
-        let Some(limit) = memory.limit_of(Pool::Queues) else { return false };
-        let Some(over) = memory.held(Pool::Queues).get().checked_sub(limit) else { return false };
-        let margin = limit / MARGIN_DIVISOR;
-        let reserve = margin / memory.replicas.get().max(SHARE_DIVISOR);
-        let share = reserve.max(margin.saturating_sub(over) / SHARE_DIVISOR);
-        self.index_memory.charge.bytes() >= share && self.backlog() >= RESERVED_MESSAGES
-    }
-
-    /// Charges what compaction and snapshots have changed, and updates the metric. Returns whether
-    /// the replica overruns its share.
-    pub fn review_index_memory(&mut self, ctx: &ShardContext) -> bool {
-        self.charge_indexes(ctx);
-        let (is_overrun, gauge) =
-            (self.overruns_index_memory(), &ctx.environment.metrics.index_overruns);
-        match (std::mem::replace(&mut self.index_memory.is_overrun, is_overrun), is_overrun) {
-            (false, true) => gauge.add(1),
-            (true, false) => gauge.subtract(1),
-            (false, false) | (true, true) => {}
-        }
-        is_overrun
-    }
-
-    pub(super) fn index_memory_error(&self) -> ErrorBody {
-        let (kind, remedy) = match QueueKind::of(self.id).is_stream() {
-            true => ("stream", "shorten its retention"),
-            false => ("queue", "consume or purge its messages"),
-        };
-        let name = self.name();
-        let kib = self.index_memory.charge.bytes().div_ceil(1024);
-        let text = format!(
-            "the indexes of {kind} {name} take {kib} KiB, more than its share of its leader's memory (queue_indexes); {remedy} or raise the broker's memory-limit, then send again"
-        );
-        ErrorBody::not_done(ErrorCode::QueueFull, text)
-    }
-
-    /// Charges a record that was just appended and ends at `end`.
-    pub(super) fn charge_admitted(&mut self, enqueue: &Enqueue, end: Offset) {
-        let memory = &mut self.index_memory;
-        let bytes = Queue::index_bytes_of(enqueue);
-        if bytes > 0 {
-            memory.admitted.push_back((end, bytes));
-            memory.admitted_bytes += bytes;
-            memory.charge.set(memory.charge.bytes() + bytes);
-        }
-    }
-
-    /// Sets the charge to the indexes' current size and the estimates of unapplied records.
-    pub(super) fn charge_indexes(&mut self, ctx: &ShardContext) {
-        let memory = &mut self.index_memory;
-        // A former leader's records may never be applied.
-        while let Some(&(end, bytes)) = memory.admitted.front()
-            && (end <= self.machine.applied() || self.term.is_none())
-        {
-            memory.admitted.pop_front();
-            memory.admitted_bytes -= bytes;
-        }
-        let indexed = ctx.logs.index_bytes(self.id) + self.machine.index_bytes();
-        memory.charge.set(indexed + memory.admitted_bytes);
-        memory.producers.set(self.machine.producer_bytes());
-    }
-
-    /// The stored messages, with each unapplied offset counted as one.
-    fn backlog(&self) -> u64 {
-        let counts = self.machine.counts();
-        let unapplied = self.replica.log().end.0.saturating_sub(self.machine.applied().0);
-        counts.enqueued.saturating_sub(counts.gone()) + unapplied
-    }
+/// The stored messages, with each unapplied offset counted as one.
+fn backlog(machine: &Queue, log_end: Offset) -> u64 {
+    let counts = machine.counts();
+    let unapplied = log_end.0.saturating_sub(machine.applied().0);
+    counts.enqueued.saturating_sub(counts.gone()) + unapplied
 }

@@ -220,6 +220,25 @@ impl ReplicatedLog {
         (self.replica.take_guards(), self.machine.take_guards())
     }
 
+    /// Whether the pool for indexes is full and this replica holds more than its share.
+    pub fn overruns_index_memory(&self) -> bool {
+        self.index_memory.overruns(&self.machine, self.replica.log().end)
+    }
+
+    /// Charges what compaction and snapshots have changed, and updates the metric. Returns whether
+    /// the replica overruns its share.
+    pub fn review_index_memory(&mut self, ctx: &ShardContext) -> bool {
+        self.charge_indexes(ctx);
+        let is_overrun = self.overruns_index_memory();
+        self.index_memory.set_overrun(is_overrun);
+        is_overrun
+    }
+
+    fn charge_indexes(&mut self, ctx: &ShardContext) {
+        let journal_bytes = ctx.logs.index_bytes(self.id);
+        self.index_memory.charge_indexes(&self.machine, journal_bytes, self.term.is_some());
+    }
+
     /// Tells the replication state machine where the log starts, which compaction changes.
     pub fn update_start(&mut self, ctx: &ShardContext) {
         self.replica.set_log_start(ctx.logs.start(self.id));
@@ -228,7 +247,9 @@ impl ReplicatedLog {
     /// Handles the journal's report that the log is durable up to `end`.
     pub fn on_durable(&mut self, ctx: &ShardContext, end: Offset) -> Event {
         self.update_start(ctx);
-        self.trace_durable(ctx, end);
+        if let Some(term) = &mut self.term {
+            term.traced.durable(ctx, &self.definition, end);
+        }
         Event::LocalDurable { end }
     }
 

@@ -310,8 +310,10 @@ impl ReplicatedLog {
         let base = ctx.logs.end(self.id);
         let record = Record::Enqueue(enqueue);
         let end = self.append(ctx, &record);
-        if let Record::Enqueue(enqueue) = &record {
-            self.trace_appended(ctx, base, &enqueue.messages);
+        if let Record::Enqueue(enqueue) = &record
+            && let Some(term) = &mut self.term
+        {
+            term.traced.appended(ctx, base, &enqueue.messages);
         }
         end
     }
@@ -350,7 +352,7 @@ impl ReplicatedLog {
             ));
         }
         if self.overruns_index_memory() {
-            return Err(self.index_memory_error());
+            return Err(self.index_memory.refusal(&self.definition));
         }
         if self.is_disk_too_full(ctx) || !ctx.logs.has_space_for(0, Headroom::Ample) {
             let class = self.definition.class;

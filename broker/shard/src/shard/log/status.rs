@@ -9,7 +9,7 @@ use bellwether_protocol::client::{
     CopyHealth, CopyRole, CopyStatus, DeliveredRun, QueueCounts, Settlement,
 };
 use bellwether_protocol::error::ErrorBody;
-use bellwether_protocol::ids::{BrokerLife, OffsetRange};
+use bellwether_protocol::ids::{BrokerLife, Offset, OffsetRange};
 use bellwether_replication::{Event, ForceError, LogContents};
 use tokio::sync::oneshot;
 
@@ -193,6 +193,13 @@ impl ReplicatedLog {
         }
         if let (Some(traces), Some(term)) = (&ctx.environment.traces, &mut self.term) {
             term.traced.delivered(traces, &self.definition, ctx.now, runs);
+        }
+    }
+
+    /// Associates this turn's traced settles with the record that ends at `end`.
+    pub fn trace_settles_appended(&mut self, end: Offset) {
+        if let Some(term) = &mut self.term {
+            term.traced.settles_appended(end);
         }
     }
 

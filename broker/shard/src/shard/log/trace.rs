@@ -3,12 +3,12 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Instant;
 
+use bellwether_coordinator::records::QueueDefinition;
 use bellwether_protocol::client::DeliveredRun;
 use bellwether_protocol::ids::{Offset, OffsetRange};
 use bellwether_protocol::message::MessageBlock;
 use opentelemetry::KeyValue;
 
-use super::ReplicatedLog;
 use crate::shard::context::ShardContext;
 use crate::telemetry::traces::{Parent, Step, Traces};
 
@@ -31,88 +31,68 @@ pub(super) struct TracedMessages {
     settled: VecDeque<(Offset, Offset, Parent, Instant)>,
 }
 
-impl ReplicatedLog {
+impl TracedMessages {
     /// Starts tracking the traced messages among those just appended.
-    pub(super) fn trace_appended(
-        &mut self,
-        ctx: &ShardContext,
-        base: Offset,
-        messages: &MessageBlock,
-    ) {
-        let (Some(traces), Some(term)) = (&ctx.environment.traces, &mut self.term) else {
-            return;
-        };
+    pub(super) fn appended(&mut self, ctx: &ShardContext, base: Offset, messages: &MessageBlock) {
+        let Some(traces) = &ctx.environment.traces else { return };
         for (offset, parent) in traces.sampled_messages(base, messages) {
-            if term.traced.appended.len() < TRACED_MAX {
-                term.traced.appended.push_back((offset, parent, ctx.now, false));
+            if self.appended.len() < TRACED_MAX {
+                self.appended.push_back((offset, parent, ctx.now, false));
             }
         }
     }
 
     /// Finishes the append spans below the durable offset `end`.
-    pub(super) fn trace_durable(&mut self, ctx: &ShardContext, end: Offset) {
-        let (Some(traces), Some(term)) = (&ctx.environment.traces, &mut self.term) else {
-            return;
-        };
-        let durable = term.traced.appended.iter_mut().take_while(|(offset, ..)| *offset < end);
+    pub(super) fn durable(
+        &mut self,
+        ctx: &ShardContext,
+        definition: &QueueDefinition,
+        end: Offset,
+    ) {
+        let Some(traces) = &ctx.environment.traces else { return };
+        let durable = self.appended.iter_mut().take_while(|(offset, ..)| *offset < end);
         for (offset, parent, since, is_durable) in durable.filter(|(.., is_durable)| !is_durable) {
-            traces.record_span(
-                *parent,
-                Step::Append,
-                *since,
-                span_attributes(&self.definition, *offset),
-            );
+            traces.record_span(*parent, Step::Append, *since, span_attributes(definition, *offset));
             (*since, *is_durable) = (ctx.environment.clock_and_ids.now(), true);
         }
     }
 
     /// Finishes the commit and settle spans up to the committed offset `end`.
-    pub(super) fn trace_committed(&mut self, ctx: &ShardContext, end: Offset) {
-        let (Some(traces), Some(term)) = (&ctx.environment.traces, &mut self.term) else {
-            return;
-        };
-        let traced = &mut term.traced;
-        while let Some(&(offset, parent, since, _)) = traced.appended.front()
+    pub(super) fn committed(
+        &mut self,
+        ctx: &ShardContext,
+        definition: &QueueDefinition,
+        end: Offset,
+    ) {
+        let Some(traces) = &ctx.environment.traces else { return };
+        while let Some(&(offset, parent, since, _)) = self.appended.front()
             && offset < end
         {
-            traced.appended.pop_front();
-            traces.record_span(
-                parent,
-                Step::Commit,
-                since,
-                span_attributes(&self.definition, offset),
-            );
+            self.appended.pop_front();
+            traces.record_span(parent, Step::Commit, since, span_attributes(definition, offset));
         }
-        while let Some(&(record, offset, parent, since)) = traced.settled.front()
+        while let Some(&(record, offset, parent, since)) = self.settled.front()
             && record <= end
         {
-            traced.settled.pop_front();
-            traces.record_span(
-                parent,
-                Step::Settle,
-                since,
-                span_attributes(&self.definition, offset),
-            );
+            self.settled.pop_front();
+            traces.record_span(parent, Step::Settle, since, span_attributes(definition, offset));
         }
     }
 
     /// Associates this turn's settles with the record that ends at `end`.
-    pub fn trace_settles_appended(&mut self, end: Offset) {
-        let Some(term) = &mut self.term else { return };
-        for (offset, parent, since) in term.traced.settling.drain(..) {
-            if term.traced.settled.len() < TRACED_MAX {
-                term.traced.settled.push_back((end, offset, parent, since));
+    pub(super) fn settles_appended(&mut self, end: Offset) {
+        for (offset, parent, since) in self.settling.drain(..) {
+            if self.settled.len() < TRACED_MAX {
+                self.settled.push_back((end, offset, parent, since));
             }
         }
     }
-}
 
-impl TracedMessages {
     /// Records delivery spans for the traced messages in `runs`.
     pub(super) fn delivered(
         &mut self,
         traces: &Traces,
-        definition: &bellwether_coordinator::records::QueueDefinition,
+        definition: &QueueDefinition,
         began: Instant,
         runs: &[DeliveredRun],
     ) {
@@ -134,11 +114,7 @@ impl TracedMessages {
     }
 
     /// Reports the spans that were waiting for a commit as aborted, after the leadership was lost.
-    pub(super) fn abort(
-        self,
-        traces: &Traces,
-        definition: &bellwether_coordinator::records::QueueDefinition,
-    ) {
+    pub(super) fn abort(self, traces: &Traces, definition: &QueueDefinition) {
         for (offset, parent, since, is_durable) in self.appended {
             let step = if is_durable { Step::Commit } else { Step::Append };
             traces.record_aborted_span(parent, step, since, span_attributes(definition, offset));
@@ -171,10 +147,7 @@ impl TracedMessages {
     }
 }
 
-fn span_attributes(
-    definition: &bellwether_coordinator::records::QueueDefinition,
-    offset: Offset,
-) -> Vec<KeyValue> {
+fn span_attributes(definition: &QueueDefinition, offset: Offset) -> Vec<KeyValue> {
     vec![
         KeyValue::new("messaging.system", "bellwether"),
         KeyValue::new("messaging.destination.name", definition.name.to_string()),
