@@ -13,6 +13,7 @@ pub mod frame;
 pub mod groups;
 pub mod hash_exchange;
 pub mod headers;
+pub mod hidden_headers;
 pub mod ids;
 pub mod message;
 pub mod names;

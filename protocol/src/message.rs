@@ -272,6 +272,23 @@ impl MessageBlock {
         (0..self.count).map(move |_| take_message(&mut reader))
     }
 
+    /// Where each message's headers, or the `nil` in their place, begin in the block's bytes.
+    pub(crate) fn header_positions(&self) -> impl Iterator<Item = usize> + use<> {
+        let mut reader = Reader::new(self.bytes.clone());
+        (0..self.count).map(move |_| {
+            let fields = reader.array().expect(CHECKED);
+            let position = reader.at();
+            skip_fields(&mut reader, fields);
+            position
+        })
+    }
+
+    /// Replaces the bytes with a copy that differs only inside binary values.
+    pub(crate) fn replace_bytes(&mut self, bytes: Bytes) {
+        assert_eq!(bytes.len(), self.bytes.len());
+        self.bytes = bytes;
+    }
+
     /// Returns `count` messages starting at the zero-based index `first`, without copying.
     ///
     /// # Panics
@@ -453,13 +470,18 @@ fn skip_messages(reader: &mut Reader, count: u32) {
     tests::SKIPPED.set(tests::SKIPPED.get() + u64::from(count));
     for _ in 0..count {
         let fields = reader.array().expect(CHECKED);
-        if !reader.nil() {
-            walk(reader, Rules::UNKNOWN_FIELD).expect(CHECKED);
-        }
-        reader.skip_bin().expect(CHECKED);
-        for _ in 2..fields {
-            walk(reader, Rules::UNKNOWN_FIELD).expect(CHECKED);
-        }
+        skip_fields(reader, fields);
+    }
+}
+
+#[inline]
+fn skip_fields(reader: &mut Reader, fields: u32) {
+    if !reader.nil() {
+        walk(reader, Rules::UNKNOWN_FIELD).expect(CHECKED);
+    }
+    reader.skip_bin().expect(CHECKED);
+    for _ in 2..fields {
+        walk(reader, Rules::UNKNOWN_FIELD).expect(CHECKED);
     }
 }
 

@@ -4,7 +4,7 @@
 use uuid::Uuid;
 
 use crate::ids::QueueId;
-use crate::names::QueueName;
+use crate::names::{ExchangeName, QueueName};
 
 /// The stream's name in every virtual host.
 pub const QUEUE: &str = "amq.bellwether.topics";
@@ -23,6 +23,12 @@ const ID_MASK: u128 = 0x0000_0000_ffff_ffff_ffff_ffff_0000_0000;
 #[must_use]
 pub fn queue_name() -> QueueName {
     QueueName::new(QUEUE).expect("the name is valid")
+}
+
+/// [`EXCHANGE`] as a name.
+#[must_use]
+pub fn exchange_name() -> ExchangeName {
+    ExchangeName::new(EXCHANGE).expect("the name is valid")
 }
 
 /// Whether a queue with this name is a topic log.
