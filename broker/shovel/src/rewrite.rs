@@ -8,6 +8,7 @@ use std::time::UNIX_EPOCH;
 use bellwether_amqp::{BasicProperties, Exception, Field, Table};
 use bellwether_protocol::amqp_properties::SECTIONS;
 use bellwether_protocol::federation::{Downstream, RECEIVED_FROM};
+use bellwether_protocol::hidden_headers::REMOVED_BY_LINKS;
 use bytes::{Bytes, BytesMut};
 
 use crate::client::Delivery;
@@ -41,10 +42,11 @@ pub fn without_redelivery_headers(encoded: Bytes) -> Result<Bytes, Exception> {
     without_headers(encoded, &REDELIVERY_HEADERS)
 }
 
-/// Removes the original of an AMQP 1.0 message, which only Bellwether can use.
-fn remove_sections(message: &mut Delivery) -> Result<(), Exception> {
-    if message.properties.windows(SECTIONS.len()).any(|window| window == SECTIONS.as_bytes()) {
-        message.properties = without_headers(message.properties.clone(), &[SECTIONS])?;
+/// Removes a hidden header. Searching the bytes first saves decoding most messages' properties.
+#[inline]
+fn remove_hidden(message: &mut Delivery, name: &str) -> Result<(), Exception> {
+    if message.properties.windows(name.len()).any(|window| window == name.as_bytes()) {
+        message.properties = without_headers(message.properties.clone(), &[name])?;
     }
     Ok(())
 }
@@ -85,7 +87,8 @@ impl Rewrite {
     /// Turns a delivery into its publish. Returns `false` if it must not cross this link.
     pub fn apply(&self, link: &Link, message: &mut Delivery) -> Result<bool, Exception> {
         if !self.keeps_sections {
-            remove_sections(message)?;
+            // Only Bellwether can use the original of an AMQP 1.0 message.
+            remove_hidden(message, SECTIONS)?;
         }
         if message.redelivered {
             message.properties = without_redelivery_headers(message.properties.clone())?;
@@ -97,6 +100,7 @@ impl Rewrite {
                 Ok(true)
             }
             Kind::Exchange(exchange) => {
+                remove_hidden(message, REMOVED_BY_LINKS)?;
                 exchange.exchange.as_bytes().clone_into(&mut message.exchange);
                 self.federate(message, exchange.trust_user_id)
             }
@@ -230,6 +234,7 @@ fn route_to_shovel_target(message: &mut Delivery, target: &ShovelTarget) -> Resu
     match target {
         ShovelTarget::Queue(queue) => route_to_queue(message, &queue.name)?,
         ShovelTarget::Exchange { name, key } => {
+            remove_hidden(message, REMOVED_BY_LINKS)?;
             if let Some(name) = name {
                 name.as_bytes().clone_into(&mut message.exchange);
             }

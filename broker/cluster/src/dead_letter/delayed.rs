@@ -3,6 +3,7 @@
 
 use bellwether_protocol::delayed_exchange::{DELAY_HEADER, delay_ms};
 use bellwether_protocol::headers::{HeaderValue, Headers};
+use bellwether_protocol::hidden_headers::mark_as_copy;
 use bellwether_protocol::message::MessageBlock;
 use bellwether_shard::shard::dead_letter_port::DeadMessages;
 use bytes::Bytes;
@@ -23,6 +24,7 @@ pub(super) fn with_ended_delays(dead: &DeadMessages) -> MessageBlock {
     let ended = |encoded: &Bytes| {
         let mut headers = Headers::decode(encoded).ok()?;
         end_delay(&mut headers);
+        mark_as_copy(&mut headers);
         if !dead.from_dead_lettering {
             mark_from_client(&mut headers);
         }

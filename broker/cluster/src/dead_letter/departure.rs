@@ -3,6 +3,7 @@
 
 use bellwether_protocol::amqp_properties::{Envelope, Property, PropertyList};
 use bellwether_protocol::headers::{HeaderValue, Headers};
+use bellwether_protocol::hidden_headers;
 use bellwether_protocol::names::RoutingKey;
 use bellwether_shard::shard::dead_letter_port::{DeadMessages, SourceQueue};
 use bytes::Bytes;
@@ -74,6 +75,9 @@ impl<'a> Departure<'a> {
             && (!self.dead.from_dead_lettering || is_from_client(headers))
         {
             clear_history(headers);
+        }
+        if !self.source.is_delay_queue {
+            hidden_headers::end_effects(headers);
         }
         let mut keys = vec![self.dead.routing_key.clone()];
         // In a message from a native client, `CC` is an ordinary header.

@@ -29,10 +29,10 @@ pub fn mqtt(data: &[u8]) {
         }
         let message = publish.message;
         let stored = importer.import(&message).unwrap();
-        let properties = export(stored.headers.as_ref(), stored.properties);
+        let properties = export(stored.headers.as_ref(), stored.properties, &message.payload);
         assert_delivered(&message, &properties, |received| *received == message);
         for headers in forged_headers(&message.payload) {
-            let properties = export(Some(&headers), Properties::default());
+            let properties = export(Some(&headers), Properties::default(), &message.payload);
             assert_delivered(&message, &properties, |received| received.payload == message.payload);
         }
     }

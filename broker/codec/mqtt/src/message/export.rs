@@ -1,29 +1,30 @@
 //! Export: the MQTT 5 properties of a stored message, whichever protocol published it.
 
-use std::sync::Arc;
+use std::collections::BTreeMap;
 
-use bellwether_amqp::message::ENCODED_TYPE;
-use bellwether_amqp::{BasicProperties, Field, Table};
+use bellwether_amqp::{BasicProperties, Field};
+use bellwether_protocol::hidden_headers::is_from_mqtt_client;
 use bellwether_protocol::message::Properties;
 use bytes::{Bytes, BytesMut};
-use mqtt_proto::TopicName;
 use mqtt_proto::v5::{PacketType, PublishProperties, UserProperty};
 
-use super::{EXACT_PROPERTIES, REPLY_TO_TOPIC, encode, is_reserved};
+use super::visible::{from_amqp, visible};
+use super::{EXACT_PROPERTIES, encode};
 use crate::decode::forwarded;
 use crate::varint::CONTINUATION_BIT;
 
-/// RabbitMQ's content type for a payload of encoded AMQP 1.0 sections.
-const ENCODED_CONTENT_TYPE: &str = "message/vnd.rabbitmq.amqp";
-
 /// The encoded properties, without their length, of a message with these native headers and
 /// properties. They are valid whatever the headers hold.
-pub fn export(headers: Option<&Bytes>, properties: Properties) -> Bytes {
+pub fn export(headers: Option<&Bytes>, properties: Properties, body: &[u8]) -> Bytes {
     let mut amqp = BytesMut::new();
     bellwether_amqp::message::export(headers, properties, 0, &mut amqp);
     // Exported properties always decode.
     let amqp = BasicProperties::decode(&amqp.freeze()).unwrap_or_default();
-    let mqtt_properties = exact(&amqp).unwrap_or_else(|| from_amqp(&amqp));
+    let mqtt_properties = match exact(&amqp) {
+        Some(exact) if is_from_mqtt_client(headers) => exact,
+        Some(exact) => with_edits(exact, from_amqp(&amqp), body),
+        None => from_amqp(&amqp),
+    };
     let encoded = encode(&mqtt_properties);
     // The encoding starts with its length as a variable byte integer.
     let length_bytes = 1 + encoded.iter().take_while(|byte| **byte & CONTINUATION_BIT != 0).count();
@@ -40,53 +41,38 @@ fn exact(amqp: &BasicProperties) -> Option<PublishProperties> {
     Some(*checked)
 }
 
-pub(super) fn from_amqp(amqp: &BasicProperties) -> PublishProperties {
-    let mut properties = PublishProperties {
-        content_type: amqp.content_type.as_deref().and_then(text),
-        correlation_data: amqp.correlation_id.clone(),
-        ..PublishProperties::default()
-    };
-    if amqp.kind.as_deref() == Some(ENCODED_TYPE.as_bytes()) {
-        properties.content_type = Some(ENCODED_CONTENT_TYPE.into());
+/// The properties of a message that was published again. Each exact one counts only if its visible
+/// form is unchanged. See [`bellwether_protocol::hidden_headers`].
+fn with_edits(
+    mut exact: PublishProperties,
+    current: PublishProperties,
+    body: &[u8],
+) -> PublishProperties {
+    let published = from_amqp(&visible(&exact));
+    if current.content_type != published.content_type {
+        exact.content_type = current.content_type;
     }
-    let Some(headers) = &amqp.headers else { return properties };
-    properties.response_topic = response_topic(headers);
-    for (name, value) in &headers.0 {
-        if !is_reserved(name)
-            && let Some(name) = text(name.as_bytes())
-            && let Some(value) = field_text(value)
-        {
-            properties.user_properties.push(UserProperty { name, value });
-        }
+    if current.correlation_data != published.correlation_data {
+        exact.correlation_data = current.correlation_data;
     }
-    properties
+    if current.response_topic != published.response_topic {
+        exact.response_topic = current.response_topic;
+    }
+    // A subscriber may close its connection over a payload that is wrongly marked as text.
+    exact.payload_is_utf8.take_if(|is_text| *is_text && std::str::from_utf8(body).is_err());
+    let before = by_name(&published.user_properties);
+    let now = by_name(&current.user_properties);
+    let is_edited = |it: &UserProperty| before.get(&*it.name) != now.get(&*it.name);
+    exact.user_properties.retain(|it| !is_edited(it));
+    let edited = current.user_properties.iter().filter(|it| is_edited(it));
+    exact.user_properties.extend(edited.cloned());
+    exact
 }
 
-fn response_topic(headers: &Table) -> Option<TopicName> {
-    let key = field_text(headers.get(REPLY_TO_TOPIC)?)?;
-    if key.is_empty() {
-        return None;
+fn by_name(properties: &[UserProperty]) -> BTreeMap<&str, Vec<&str>> {
+    let mut values: BTreeMap<_, Vec<_>> = BTreeMap::new();
+    for property in properties {
+        values.entry(&*property.name).or_default().push(&*property.value);
     }
-    let topic = key.replace('.', "/");
-    TopicName::try_from(topic.as_str()).ok()
-}
-
-fn field_text(field: &Field) -> Option<Arc<str>> {
-    let shown = match field {
-        Field::LongString(bytes) => return text(bytes),
-        Field::Bool(value) => value.to_string(),
-        // `Debug` uses an exponent where `Display` would print 300 digits.
-        Field::F32(value) => format!("{value:?}"),
-        Field::F64(value) => format!("{value:?}"),
-        Field::Timestamp(seconds) => seconds.to_string(),
-        other => other.as_integer()?.to_string(),
-    };
-    Some(shown.into())
-}
-
-/// `bytes` as an MQTT string. Clients may treat control characters as a malformed packet.
-fn text(bytes: &[u8]) -> Option<Arc<str>> {
-    let text = std::str::from_utf8(bytes).ok()?;
-    let fits = u16::try_from(text.len()).is_ok();
-    if fits && !text.contains(char::is_control) { Some(text.into()) } else { None }
+    values
 }

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use bellwether_amqp::message::Imported as Native;
-use bellwether_amqp::{BasicProperties, Field, Table};
-use bellwether_protocol::amqp_properties::{Envelope, SHORT_STRING_BYTES_MAX, split_map};
+use bellwether_amqp::{BasicProperties, Field};
+use bellwether_protocol::amqp_properties::{Envelope, split_map};
 use bellwether_protocol::message::{Properties, TTL_MS_MAX};
 use bellwether_protocol::names::{NAME_BYTES_MAX, RoutingKey};
 use bellwether_topics::headers::{CLIENT_ID, MQTT_COPY_BYTES_MAX, OWNER, QOS, RETAIN, TOPIC};
@@ -12,8 +12,8 @@ use bellwether_topics::{Address, NameHash};
 use bytes::{Bytes, BytesMut};
 use mqtt_proto::v5::PublishProperties;
 
-use super::export::from_amqp;
-use super::{EXACT_PROPERTIES, REPLY_TO_TOPIC, encode, is_reserved};
+use super::visible::{from_amqp, visible};
+use super::{EXACT_PROPERTIES, encode};
 use crate::{Connect, Error, Message, Reason, Version, topic};
 
 /// The AMQP delivery modes.
@@ -150,23 +150,7 @@ fn marked_as_mqtt(headers: &[u8]) -> Option<Bytes> {
 }
 
 fn to_amqp(properties: &PublishProperties) -> BasicProperties {
-    let short = |bytes: &[u8]| {
-        (bytes.len() <= SHORT_STRING_BYTES_MAX).then(|| Bytes::copy_from_slice(bytes))
-    };
-    let mut headers: Table = (properties.user_properties.iter())
-        .filter(|property| (1..=SHORT_STRING_BYTES_MAX).contains(&property.name.len()))
-        .filter(|property| !is_reserved(&property.name))
-        .map(|property| (&*property.name, Field::text(&property.value)))
-        .collect();
-    if let Some(topic) = &properties.response_topic {
-        headers.set(REPLY_TO_TOPIC, Field::text(&topic.replace('/', ".")));
-    }
-    let mut amqp = BasicProperties {
-        content_type: properties.content_type.as_deref().map(str::as_bytes).and_then(short),
-        correlation_id: properties.correlation_data.as_deref().and_then(short),
-        headers: (!headers.is_empty()).then_some(headers),
-        ..BasicProperties::default()
-    };
+    let mut amqp = visible(properties);
     if from_amqp(&amqp) != *properties {
         let exact = Field::Bytes(encode(properties).into());
         amqp.headers.get_or_insert_default().set(EXACT_PROPERTIES, exact);

@@ -9,6 +9,7 @@ mod export;
 mod import;
 #[cfg(test)]
 pub(crate) mod tests;
+mod visible;
 
 use mqtt_proto::Encodable;
 use mqtt_proto::v5::PublishProperties;

@@ -1,6 +1,9 @@
 //! Tests of message conversion.
 
+use bellwether_amqp::message::{export_decoded, import_decoded};
+use bellwether_amqp::{BasicProperties, Field};
 use bellwether_protocol::headers::{HeaderValue, Headers};
+use bellwether_protocol::hidden_headers::is_from_mqtt_client;
 use bellwether_protocol::message::{Properties, TTL_MS_MAX};
 use bellwether_topics::headers::{QOS, RETAIN, TOPIC};
 use bytes::Bytes;
@@ -32,7 +35,8 @@ fn round_trip(topic: &str, properties: PublishProperties) -> Headers {
     assert!(sent.len() <= PROPERTIES_BYTES_MAX);
     let message = Message { properties: Some(Box::new(properties)), ..message(topic) };
     let imported = Importer::new(Some("client".into())).import(&message).unwrap();
-    let received = export(imported.headers.as_ref(), imported.properties);
+    let received = export(imported.headers.as_ref(), imported.properties, b"");
+    assert!(is_from_mqtt_client(imported.headers.as_ref()));
     assert_eq!(received, sent[varint::width(received.len())..]);
     Headers::decode(&imported.headers.unwrap()).unwrap()
 }
@@ -82,7 +86,7 @@ fn headers_that_mqtt_cannot_carry_are_left_out() {
         ("n", HeaderValue::UInt(7)),
     ];
     let headers = Headers(headers.map(|(name, value)| (name.to_owned(), value)).into());
-    let exported = export(Some(&headers.encode().unwrap()), Properties::default());
+    let exported = export(Some(&headers.encode().unwrap()), Properties::default(), b"");
     assert_eq!(exported[..], *b"\x26\0\x01n\0\x017");
 }
 
@@ -100,4 +104,48 @@ fn a_message_inherits_nothing_from_the_previous_one() {
         assert_eq!(importer.import(message), Importer::new(None).import(message));
     }
     assert_eq!(importer.import(&messages[4]).unwrap().properties.ttl_ms, Some(TTL_MS_MAX));
+}
+
+/// Properties that need the exact form.
+fn reading() -> PublishProperties {
+    PublishProperties {
+        payload_is_utf8: Some(true),
+        content_type: Some("text/csv".into()),
+        response_topic: Some("v1.0/answers".try_into().unwrap()),
+        correlation_data: Some(vec![7; 300].into()),
+        ..pairs([("CC", "reserved"), ("unit", "fahrenheit"), ("secret", "1")])
+    }
+}
+
+/// Checks what a subscriber gets after an AMQP client has published [`reading`] again.
+fn assert_republished(edit: fn(&mut BasicProperties), body: &[u8], expected: &PublishProperties) {
+    let message = Message { properties: Some(Box::new(reading())), ..message("t") };
+    let first = Importer::new(None).import(&message).unwrap();
+    let mut consumed = export_decoded(first.headers.as_ref(), first.properties);
+    edit(&mut consumed);
+    let second = import_decoded(consumed).unwrap();
+    let received = export(second.headers.as_ref(), second.properties, body);
+    assert_eq!(received, encode(expected)[varint::width(received.len())..]);
+}
+
+#[test]
+fn republished_message_keeps_the_exact_form_of_what_was_not_edited() {
+    assert_republished(|_| {}, b"70", &reading());
+    let edit = |amqp: &mut BasicProperties| {
+        amqp.content_type = Some("application/json".into());
+        let headers = amqp.headers.as_mut().unwrap();
+        headers.set("unit", Field::text("celsius"));
+        headers.remove("secret");
+    };
+    let expected = PublishProperties {
+        content_type: Some("application/json".into()),
+        user_properties: pairs([("CC", "reserved"), ("unit", "celsius")]).user_properties,
+        ..reading()
+    };
+    assert_republished(edit, b"21", &expected);
+}
+
+#[test]
+fn republished_binary_payload_is_not_marked_as_text() {
+    assert_republished(|_| {}, b"\xff", &PublishProperties { payload_is_utf8: None, ..reading() });
 }

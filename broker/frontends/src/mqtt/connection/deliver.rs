@@ -57,9 +57,9 @@ impl Connection {
             let left_ms = message.expires_ms.map(|at_ms| at_ms.saturating_sub(self.log.now_ms()));
             publish.expiry_s = left_ms.map(|ms| ms.div_ceil(1000).try_into().unwrap_or(u32::MAX));
             publish.subscription_ids = delivery.ids.as_slice();
-            let encoded = message
-                .encoded
-                .get_or_init(|| export(content.headers.as_ref(), content.properties));
+            let encoded = message.encoded.get_or_init(|| {
+                export(content.headers.as_ref(), content.properties, &content.body)
+            });
             publish.properties = encoded;
         }
         let fits = self.encoder.publish(&mut self.transport.output, &publish);
