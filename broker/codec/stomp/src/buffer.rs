@@ -42,6 +42,19 @@ impl<M> Buffer<M> {
         self.ready.insert(self.last_position, Entry { message, bytes, redelivered: false });
     }
 
+    /// Drops the expired messages at the front, and returns their number. As in a queue, a message
+    /// does not expire while its consumer holds it.
+    pub fn expire(&mut self, has_expired: impl Fn(&M) -> bool) -> u64 {
+        let mut count = 0;
+        while let Some(first) = self.ready.first_entry()
+            && has_expired(&first.get().message)
+        {
+            self.bytes -= first.remove().bytes;
+            count += 1;
+        }
+        count
+    }
+
     /// Delivers the next message. Returns its id, the message, and whether it was delivered before.
     pub fn take(&mut self) -> Option<(u64, &M, bool)> {
         if self.delivered.len() >= self.prefetch {

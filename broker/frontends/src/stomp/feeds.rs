@@ -11,20 +11,21 @@ use tokio::sync::Notify;
 use super::{Operation, Slot};
 use crate::common::errors::exception;
 use crate::common::topology::Client;
-use crate::topics::{Session, Topics};
+use crate::topics::{Session, TopicLog, Topics};
 
 #[derive(Default)]
 pub(super) struct Feeds {
     /// Notified when the log has messages, or has ended the session.
     pub arrived: Arc<Notify>,
     session: Option<Arc<Session>>,
+    log: Option<TopicLog>,
     /// Each filter and its subscriptions, by the slot of the first that used it.
     by_id: BTreeMap<Slot, (Filter, Vec<Slot>)>,
 }
 
 impl Feeds {
     /// Starts a session, unless there is one. Pass it to [`Feeds::opened`].
-    pub fn open(&self, topics: &Topics, client: &Client) -> Option<Operation<Session>> {
+    pub fn open(&self, topics: &Topics, client: &Client) -> Option<Operation<(TopicLog, Session)>> {
         if self.session.is_some() {
             return None;
         }
@@ -35,12 +36,18 @@ impl Feeds {
             (topics.clone(), client.host.clone(), Arc::clone(&self.arrived));
         Some(Box::pin(async move {
             let log = topics.open(&host).await.map_err(exception)?;
-            Ok(log.connect(connect, arrived).await.map_err(exception)?.0)
+            let (session, _) = log.connect(connect, arrived).await.map_err(exception)?;
+            Ok((log, session))
         }))
     }
 
-    pub fn opened(&mut self, session: Session) {
+    pub fn opened(&mut self, (log, session): (TopicLog, Session)) {
+        self.log = Some(log);
         self.session = Some(Arc::new(session));
+    }
+
+    pub fn log(&self) -> TopicLog {
+        self.log.clone().expect("the session is opened first")
     }
 
     /// Adds a subscription. For a new filter, the operation completes when it is in effect.

@@ -40,7 +40,7 @@ impl Session {
                     self.subscriptions.feeds.opened(session);
                 }
                 (
-                    Source::Topic(Buffer::new(options.prefetch)),
+                    Source::Topic(Buffer::new(options.prefetch), self.subscriptions.feeds.log()),
                     self.subscriptions.feeds.join(slot, filter),
                 )
             }

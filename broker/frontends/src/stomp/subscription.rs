@@ -18,6 +18,7 @@ use super::consumer::Consumer;
 use super::declare::Reads;
 use crate::common::Connection;
 use crate::common::upkeep::Unwritten;
+use crate::topics::TopicLog;
 
 /// Messages that a queue's subscription is sent before the next one has its turn.
 const RUN_MESSAGES_MAX: u32 = 64;
@@ -31,7 +32,8 @@ pub(super) struct Style {
 
 pub(super) enum Source {
     Queue(Consumer),
-    Topic(Buffer<Arc<Message>>),
+    /// The messages expire by the log's clock.
+    Topic(Buffer<Arc<Message>>, TopicLog),
 }
 
 pub(super) struct Subscription {
@@ -93,14 +95,14 @@ impl Subscription {
     pub fn consumer(&self) -> Option<&Consumer> {
         match &self.source {
             Source::Queue(consumer) => Some(consumer),
-            Source::Topic(_) => None,
+            Source::Topic(..) => None,
         }
     }
 
     pub fn buffer(&mut self) -> Option<&mut Buffer<Arc<Message>>> {
         match &mut self.source {
             Source::Queue(_) => None,
-            Source::Topic(buffer) => Some(buffer),
+            Source::Topic(buffer, _) => Some(buffer),
         }
     }
 
@@ -119,7 +121,12 @@ impl Subscription {
                 let is_stream = QueueKind::of(*queue).is_stream();
                 self.write_run(&taken, is_stream, to, connection)?
             }
-            Source::Topic(buffer) => {
+            Source::Topic(buffer, log) => {
+                let expired =
+                    buffer.expire(|it| it.expires_ms.is_some_and(|at| at <= log.now_ms()));
+                if expired > 0 {
+                    connection.client.service.metrics.topic_dropped_expired.add(expired);
+                }
                 let Some((id, message, redelivered)) = buffer.take() else { return Ok(false) };
                 let message = Arc::clone(message);
                 let Content { exchange, headers, properties, body, .. } = &message.content;
@@ -213,7 +220,7 @@ impl Subscription {
         let cause = if requeues { RequeueCause::Returned } else { RequeueCause::Failed };
         match &mut self.source {
             Source::Queue(consumer) => consumer.relayed.settle_as((settlement, cause), ids),
-            Source::Topic(buffer) => {
+            Source::Topic(buffer, _) => {
                 ids.iter().for_each(|ids| buffer.settle(ids.clone(), requeues))
             }
         }

@@ -112,7 +112,7 @@ impl Subscriptions {
         let Subscription { reads, source, .. } = *self.by_slot.remove(&slot)?;
         let ended = match source {
             Source::Queue(consumer) => consumer.close(client.clone()),
-            Source::Topic(buffer) => {
+            Source::Topic(buffer, _) => {
                 self.buffered.set(self.buffered.bytes() - buffer.bytes() as u64);
                 self.feeds.leave(slot).unwrap_or_else(|| future::ok(()).boxed())
             }
@@ -129,7 +129,7 @@ impl Subscriptions {
             }
             match one.source {
                 Source::Queue(consumer) => Some(consumer.close(connection.client.clone())),
-                Source::Topic(_) => None,
+                Source::Topic(..) => None,
             }
         });
         future::join_all(closes).map(|results| results.into_iter().collect()).boxed()

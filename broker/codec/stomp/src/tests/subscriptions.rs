@@ -49,3 +49,19 @@ fn requeued_messages_return_to_their_positions_within_the_prefetch() {
     assert_eq!(buffer.bytes(), MESSAGE_BYTES);
     assert_eq!(buffer.take(), Some((5, &'c', NEW)));
 }
+
+#[test]
+fn waiting_and_requeued_messages_expire_but_held_ones_do_not() {
+    const REQUEUE: bool = true;
+    let has_expired = |message: &&str| *message != "fresh";
+    let mut buffer = Buffer::new(Some(1));
+    for message in ["held", "stale", "fresh"] {
+        buffer.push(message, message.len());
+    }
+    assert_eq!(buffer.take(), Some((1, &"held", false)));
+    assert_eq!(buffer.expire(has_expired), 1);
+    buffer.settle(1..2, REQUEUE);
+    assert_eq!(buffer.expire(has_expired), 1);
+    assert_eq!(buffer.bytes(), "fresh".len());
+    assert_eq!(buffer.take(), Some((2, &"fresh", false)));
+}
