@@ -103,6 +103,14 @@ impl Catalog {
             true => DeadLetterRoute::Dropped,
             false => DeadLetterRoute::Unroutable,
         };
+        // The queues that are bound to `amq.topic` got these messages when they were published.
+        if sender.is_delay_queue
+            && self.delays_for_subscribers(&sender.virtual_host, &sender.exchange)
+        {
+            let log = self.topic_log(&sender.virtual_host);
+            let route = log.map_or(without_target, |log| DeadLetterRoute::To(vec![log]));
+            return vec![route; letters.len()];
+        }
         let tree = self.shared.tree();
         let route = |(keys, headers): &(Vec<RoutingKey>, Headers)| {
             let (host, exchange) = (&sender.virtual_host, &sender.exchange);

@@ -3,13 +3,18 @@
 
 use std::sync::Weak;
 
-use bellwether_coordinator::records::{BrokerRecord, FEATURE_LEVEL_VERIFIED_LOGS};
+use bellwether_coordinator::records::{
+    BrokerRecord, FEATURE_LEVEL_RECOVERY_EVIDENCE, FEATURE_LEVEL_VERIFIED_LOGS,
+};
+use bellwether_protocol::delayed_exchange::delay_queue_of;
+use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::{BrokerId, Epoch, QueueId};
-use bellwether_protocol::names::{RoutingKey, VirtualHost};
-use bellwether_protocol::topic_log::{is_topic_log_id, queue_name};
+use bellwether_protocol::names::{ExchangeName, RoutingKey, VirtualHost};
+use bellwether_protocol::topic_log::{EXCHANGE, exchange_name, is_topic_log_id, queue_name};
 use bellwether_shard::publish::Leadership;
 
 use super::Catalog;
+use super::exchange_types::is_delayed;
 
 /// This broker's view of the MQTT and STOMP subscriptions.
 pub trait TopicSubscribers: Send + Sync {
@@ -58,9 +63,38 @@ impl Catalog {
     /// Whether every broker that may read a topic log knows the second version of its rules and
     /// its wrapped messages.
     pub fn allows_topic_log_v2(&self) -> bool {
+        self.guarantees(FEATURE_LEVEL_VERIFIED_LOGS)
+    }
+
+    /// Whether every present and future broker has this feature level.
+    fn guarantees(&self, feature_level: u32) -> bool {
         let tree = self.shared.tree();
         let live = Vec::from_iter(tree.brokers.values().map(|record| BrokerRecord::clone(record)));
-        tree.format.guarantees(FEATURE_LEVEL_VERIFIED_LOGS, &live)
+        tree.format.guarantees(feature_level, &live)
+    }
+
+    /// The queue in which scheduled messages wait for topic subscribers, once it has been created.
+    ///
+    /// # Errors
+    /// The leader of that queue might route its messages to the bound queues a second time.
+    pub fn subscriber_delay_queue(&self, host: &VirtualHost) -> Result<Option<QueueId>, ErrorBody> {
+        let exchange = exchange_name();
+        let remedy = if !self.guarantees(FEATURE_LEVEL_RECOVERY_EVIDENCE) {
+            "upgrade all brokers and run `bellwether cluster finalize-upgrade`"
+        } else if !self.delays_for_subscribers(host, &exchange) {
+            "use the x-delay header, because amq.topic was declared as a delayed exchange"
+        } else {
+            return Ok(delay_queue_of(&exchange).and_then(|name| self.queue_named(host, &name)));
+        };
+        let text =
+            format!("a scheduled message cannot wait for MQTT or STOMP subscribers; {remedy}");
+        Err(ErrorBody::not_done(ErrorCode::NotAllowed, text))
+    }
+
+    /// Whether this exchange's delay queue holds messages for the topic log alone.
+    pub(crate) fn delays_for_subscribers(&self, host: &VirtualHost, name: &ExchangeName) -> bool {
+        name.as_str() == EXCHANGE
+            && self.find_exchange(host, name).is_none_or(|(_, amqp)| !is_delayed(amqp.as_ref()))
     }
 
     pub fn set_topic_subscribers(&self, subscribers: Weak<dyn TopicSubscribers>) {

@@ -1,6 +1,8 @@
 //! The delay queue of a delayed exchange. It exists whenever the exchange does: the write that
 //! creates the exchange checks for the queue, and the write that deletes the queue checks that the
 //! exchange is gone. An empty delay queue without an exchange expires.
+//!
+//! `amq.topic` gets a delay queue with the first scheduled message for its topic log.
 
 use bellwether_coordinator::coordinator::Write;
 use bellwether_coordinator::paths;
@@ -13,6 +15,7 @@ use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::hash_exchange::TYPE_ARGUMENT;
 use bellwether_protocol::ids::QueueId;
 use bellwether_protocol::names::{ExchangeName, NAME_BYTES_MAX, QueueName, VirtualHost};
+use bellwether_protocol::topic_log;
 use tokio::time::Instant;
 
 use super::Declarations;
@@ -23,6 +26,17 @@ use crate::cache::exchange_types::is_delayed;
 const EXPIRES_MS: u64 = 60_000;
 
 impl Declarations {
+    /// Creates the queue in which scheduled messages wait for topic subscribers.
+    ///
+    /// # Errors
+    /// A quota is reached, or the coordinator is unreachable.
+    pub async fn create_subscriber_delay_queue(&self, host: &VirtualHost) -> Result<(), ErrorBody> {
+        let exchange = topic_log::exchange_name();
+        let (options, amqp) = declaration(&exchange);
+        let name = checked_name(&exchange)?;
+        self.create_queue(host, &name, options, Some(amqp), false).await.map(drop)
+    }
+
     /// Creates the delay queue of an exchange that is about to be created. Returns the step that
     /// checks that it still exists, or `None` if it has just been deleted.
     pub(super) async fn create_delay_queue(
@@ -67,11 +81,13 @@ impl Declarations {
         }
     }
 
-    /// Whether the cache shows a delayed exchange that needs this queue.
+    /// Whether the cache shows a delayed exchange or a topic log that needs this queue.
     pub(super) fn is_delay_queue_in_use(&self, queue: QueueId) -> bool {
-        let found = self
-            .exchange_of(queue)
-            .and_then(|(host, name)| self.catalog.find_exchange(&host, &name));
+        let Some((host, name)) = self.exchange_of(queue) else { return false };
+        if self.catalog.delays_for_subscribers(&host, &name) {
+            return self.catalog.topic_log(&host).is_some();
+        }
+        let found = self.catalog.find_exchange(&host, &name);
         found.is_some_and(|(_, amqp)| is_delayed(amqp.as_ref()))
     }
 

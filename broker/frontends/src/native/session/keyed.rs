@@ -39,7 +39,14 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
         !self.access.rights().depends_on_key(exchange)
             && self.service.catalog.allows_keyed_records()
             && self.service.declarations.features().option_to_enable(&frame.messages).is_none()
+            && !self.may_delay_for_subscribers(frame)
             && self.access.may_publish(exchange, routing_key).is_ok()
+    }
+
+    fn may_delay_for_subscribers(&self, frame: &Publish) -> bool {
+        !frame.messages.is_plain()
+            && self.service.catalog.topic_log(&self.host).is_some()
+            && frame.messages.has_schedules()
     }
 
     /// How many leading messages go to the same queues, and those queues. `None` if the first

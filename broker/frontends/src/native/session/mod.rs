@@ -6,6 +6,7 @@ mod linger;
 mod publish;
 mod relay_origin;
 mod settle;
+mod subscribers;
 
 use std::collections::{HashMap, HashSet};
 use std::future::pending;

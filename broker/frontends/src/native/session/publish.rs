@@ -9,6 +9,7 @@ use bellwether_cluster::stats::{ExchangeCounts, RateMeter};
 use bellwether_protocol::client::BrokerFrame;
 use bellwether_protocol::client::Publish;
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
+use bellwether_protocol::hidden_headers::mark_as_copies;
 use bellwether_protocol::ids::{Offset, QueueId};
 use bellwether_routing::Targets;
 use bellwether_shard::names::ephemeral;
@@ -20,7 +21,7 @@ use bellwether_shard::telemetry::traces::{Parent, Step};
 use opentelemetry::KeyValue;
 use tokio::io::{AsyncRead, AsyncWrite};
 
-use super::{CATALOG_REFRESH_TIMEOUT, Finished, Session};
+use super::{CATALOG_REFRESH_TIMEOUT, Finished, Session, subscribers};
 use crate::native::Service;
 
 /// Bytes of publishes that may wait for a catalog refresh before reading pauses. One refresh serves
@@ -46,6 +47,8 @@ pub(super) struct PublishState {
     flushed: Option<QueueId>,
     /// The parked publishes are now waiting for a message option to be enabled, not for names.
     enabling: Option<MessageOption>,
+    /// The parked publishes have waited for the delay queue of the topic subscribers.
+    awaited_delay_queue: bool,
     bytes_open: u64,
     frames: Vec<BrokerFrame>,
     meter: RateMeter,
@@ -66,6 +69,7 @@ impl PublishState {
             parked_bytes: 0,
             flushed: None,
             enabling: None,
+            awaited_delay_queue: false,
             bytes_open: 0,
             frames: Vec::new(),
             meter: RateMeter::default(),
@@ -114,7 +118,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
             }
             let route = self.route(&publish);
             let option = self.service.declarations.features().option_to_enable(&publish.messages);
-            if route.is_ok() && option.is_none() {
+            if route.is_ok() && option.is_none() && !self.awaits_delay_queue(&publish, &route) {
                 return self.publish_routed(publish, route);
             }
             let (_, routing_key) = self.publisher.address_of(&publish);
@@ -147,7 +151,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
     /// Passes a publish to the publisher. With header routing, each message is routed separately.
     pub(super) fn publish_routed(
         &mut self,
-        publish: Publish,
+        mut publish: Publish,
         route: Result<CachedRoute, ErrorBody>,
     ) {
         let traced = traced(&self.service, &publish);
@@ -163,17 +167,30 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
             counts.add(self.publisher.address_of(&publish).0, messages, targets.queues.len());
         }
         self.publishing.meter.add(now, messages.into());
+        let (catalog, host) = (&self.service.catalog, &self.host);
+        let has_subscribers =
+            route.as_ref().is_ok_and(|it| subscribers::may_reach(catalog, host, it));
+        if has_subscribers {
+            mark_as_copies(&mut publish.messages);
+        }
+        let is_delayed = has_subscribers && publish.messages.has_schedules();
+        let delayed = |publish: &Publish, runs| match is_delayed {
+            true => subscribers::delay(catalog, host, publish, runs),
+            false => Ok(runs),
+        };
         match route {
+            Ok(CachedRoute::To(targets)) if is_delayed => {
+                let runs = |all: &Publish| delayed(all, vec![(messages, Targets::clone(&targets))]);
+                self.publisher.publish_each(now, publish, runs, traced);
+            }
             Ok(CachedRoute::To(targets)) => {
                 self.publisher.publish_traced(now, publish, Ok(&targets), traced);
             }
             Ok(CachedRoute::InRuns(targets, most)) => {
-                let runs =
-                    |publish: &Publish| Ok(most.split(publish, publish.messages.count(), &targets));
+                let runs = |all: &Publish| delayed(all, most.split(all, messages, &targets));
                 self.publisher.publish_each(now, publish, runs, traced);
             }
             Ok(CachedRoute::ByHeaders) => {
-                let (catalog, host) = (&self.service.catalog, &self.host);
                 let name = self.publisher.name_of(publish.producer).cloned();
                 let route = |publish: &Publish| {
                     let Publish { exchange, routing_key, messages, first, .. } = publish;
@@ -193,7 +210,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
                         Some(most) => most.split(publish, count, &targets),
                         None => vec![(count, targets)],
                     };
-                    Ok(runs.into_iter().flat_map(cut).collect())
+                    delayed(publish, runs.into_iter().flat_map(cut).collect())
                 };
                 self.publisher.publish_each(now, publish, route, traced);
             }
@@ -234,6 +251,34 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
         });
     }
 
+    fn awaits_delay_queue(
+        &self,
+        publish: &Publish,
+        route: &Result<CachedRoute, ErrorBody>,
+    ) -> bool {
+        let Ok(route) = route else { return false };
+        subscribers::awaits_delay_queue(&self.service.catalog, &self.host, &publish.messages, route)
+    }
+
+    fn create_delay_queue(&mut self) {
+        self.publishing.awaited_delay_queue = true;
+        let (service, inbox) = (Arc::clone(&self.service), Arc::clone(&self.inbox));
+        let host = self.host.clone();
+        self.requests.spawn(async move {
+            if let Err(error) = service.declarations.create_subscriber_delay_queue(&host).await {
+                tracing::debug!(error = %error.message, "could not create a delay queue");
+            }
+            inbox.add(|events| events.catalog_refreshed = true);
+            Finished::Other
+        });
+    }
+
+    fn park_again(&mut self, first: Publish, later: impl Iterator<Item = Publish>) {
+        let rest: Vec<_> = std::iter::once(first).chain(later).collect();
+        self.publishing.parked_bytes = rest.iter().map(|one| one.messages.len()).sum();
+        self.publishing.parked = rest;
+    }
+
     /// Publishes what was parked. A name that is still unknown does not exist.
     pub(super) fn publish_parked(&mut self) {
         let declarations = &self.service.declarations;
@@ -257,13 +302,16 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
                 && let Some(queue) = ephemeral_queue
                 && self.publishing.flushed != Some(queue)
             {
-                let rest: Vec<_> = std::iter::once(publish).chain(parked).collect();
-                self.publishing.parked_bytes = rest.iter().map(|one| one.messages.len()).sum();
-                self.publishing.parked = rest;
+                self.park_again(publish, parked);
                 return self.refresh_catalog(Some(queue));
+            }
+            if !self.publishing.awaited_delay_queue && self.awaits_delay_queue(&publish, &route) {
+                self.park_again(publish, parked);
+                return self.create_delay_queue();
             }
             self.publish_routed(publish, route);
         }
+        self.publishing.awaited_delay_queue = false;
     }
 
     /// Accounts for publishes that were read but not yet dispatched, and returns whether reading
