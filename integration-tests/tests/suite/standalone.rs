@@ -301,7 +301,7 @@ async fn backup_saves_the_other_queues_and_names_a_stopped_one() -> Result<()> {
     machine.admin("queue delete orders").await?;
     machine.admin("queue delete other").await?;
     let said = machine.admin("restore --all nightly").await?;
-    assert!(said.contains("which had stopped: orders"), "{said}");
+    assert!(said.contains("which it could not read: orders"), "{said}");
     assert_eq!((machine.messages("orders").await?, machine.messages("other").await?), (0, 1));
     Ok(())
 }

@@ -5,6 +5,7 @@ mod amqp;
 mod apply;
 mod document;
 mod parameters;
+mod placements;
 mod plan;
 mod policies;
 mod preflight;
@@ -30,10 +31,11 @@ use crate::signals::Signals;
 use amqp::AmqpJson;
 use document::{
     BindingJson, Exchange, FORMAT_WITH_ACCOUNTS, FORMAT_WITH_AMQP, FORMAT_WITH_EXTENSIONS,
-    FORMAT_WITH_POLICIES, FORMAT_WITH_USERS, Options, format_of,
+    FORMAT_WITH_PLACEMENTS, FORMAT_WITH_POLICIES, FORMAT_WITH_USERS, Options, format_of,
 };
 pub use document::{Definitions, parse};
 pub use parameters::ParameterJson;
+use placements::{PlacementJson, Placements};
 use plan::{Plan, plan};
 use policies::PolicyJson;
 pub use restore::Planned;
@@ -63,6 +65,11 @@ pub async fn save(
             found.format = found.format.max(ParameterJson::format_of(&parameters));
         }
         found.parameters = parameters;
+    }
+    found.placements = placements::read(client, found.queues.keys().cloned().collect()).await?;
+    found.placements.retain(|name, it| *it != PlacementJson::unpinned(found.queues[name].replicas));
+    if !found.placements.is_empty() {
+        found.format = found.format.max(FORMAT_WITH_PLACEMENTS);
     }
     if with_users {
         let users = users::read(client).await?;
@@ -157,7 +164,7 @@ pub async fn restore(args: RestoreArgs) -> Result<(), Failure> {
         .await?;
         signals.interruptible(planned.restore_users()).await?;
     }
-    print_report(&planned.plan, args.dry_run, args.client.json)
+    print_report(&planned, args.dry_run, args.client.json)
 }
 
 /// Reads the definitions of `host` from a backup of the whole cluster.
@@ -211,6 +218,7 @@ pub fn write_new(path: &Path, text: &[u8]) -> Result<(), Failure> {
     file.write_all(text).and_then(|()| file.sync_all()).map_err(failed)
 }
 
+/// Reads everything but the users and the placements.
 async fn read_cluster(client: &Client, host: &str) -> Result<Definitions, Failure> {
     let exchanges = client.exchanges().await?.into_iter().filter(|one| !one.name.is_default());
     let exchanges = exchanges.map(|one| (one.name.to_string(), Exchange::from(one.options)));
@@ -248,6 +256,7 @@ async fn read_cluster(client: &Client, host: &str) -> Result<Definitions, Failur
         virtual_host_options,
         exchanges,
         queues,
+        placements: Placements::new(),
         bindings,
         policies,
         parameters,
@@ -257,13 +266,14 @@ async fn read_cluster(client: &Client, host: &str) -> Result<Definitions, Failur
     })
 }
 
-fn print_report(plan: &Plan, dry_run: bool, json: bool) -> Result<(), Failure> {
+fn print_report(planned: &Planned<'_>, dry_run: bool, json: bool) -> Result<(), Failure> {
+    let plan = &planned.plan;
     let Plan { exchanges, queues, bindings, policies, settings, users, .. } = plan;
     if json {
         return print_json(&json!({
             "dry_run": dry_run, "exchanges": exchanges.len(), "queues": queues.len(),
             "bindings": bindings.len(), "policies": policies.len(), "settings": settings.len(), "users": users.len(),
-            "parameters": plan.parameters.len(),
+            "parameters": plan.parameters.len(), "warnings": planned.warnings,
         }));
     }
     let verb = if dry_run { "would create" } else { "created" };

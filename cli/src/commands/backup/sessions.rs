@@ -60,14 +60,16 @@ pub fn added_line(added: u64) -> String {
 }
 
 /// Saves the client's virtual host, unless it has no topic log. Returns whether it has written the
-/// file, or `None` if the log has stopped.
-pub async fn save_unless_stopped(client: &Client, path: &Path) -> Result<Option<bool>, Failure> {
+/// file, or `None` if the log has stopped or no leader answers.
+pub async fn save_if_readable(client: &Client, path: &Path) -> Result<Option<bool>, Failure> {
     match download(client, path).await {
         Ok((_, 0)) => Ok(Some(false)),
         Ok((part, _)) => persist(part, path).map(|()| Some(true)),
-        Err(DownloadError::Broker(ManageError::Refused {
-            code: ErrorCode::QueueStopped, ..
-        })) => Ok(None),
+        Err(DownloadError::Broker(
+            ManageError::Refused { code: ErrorCode::QueueStopped, .. }
+            | ManageError::Unavailable { .. }
+            | ManageError::Unknown { .. },
+        )) => Ok(None),
         Err(error) => Err(error.failure(path)),
     }
 }

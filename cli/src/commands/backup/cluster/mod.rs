@@ -34,14 +34,14 @@ struct SavedHost {
     /// Whether it has a file of sessions and retained messages.
     #[serde(default)]
     has_sessions: bool,
-    /// The queues whose messages are missing because they had stopped. The topic log stands for the
-    /// MQTT sessions. Older releases ignore this, and restore everything else.
+    /// The queues whose messages are missing because they had stopped or had no leader. The topic
+    /// log stands for the MQTT sessions. Older releases ignore this, and restore everything else.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     stopped_queues: Vec<String>,
 }
 
 impl Manifest {
-    /// The virtual host and name of every queue that had stopped.
+    /// The virtual host and name of every queue that the backup could not read.
     fn stopped_queues(&self) -> Vec<(&str, &str)> {
         let mut queues = Vec::new();
         for host in &self.virtual_hosts {

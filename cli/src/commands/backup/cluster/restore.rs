@@ -73,7 +73,7 @@ fn incomplete_warning(manifest: &Manifest) -> Option<String> {
         return None;
     }
     let names = stopped::names(&queues);
-    Some(format!("the backup lacks the messages of these queues, which had stopped: {names}"))
+    Some(format!("the backup lacks the messages of these queues, which it could not read: {names}"))
 }
 
 /// Validates every file. Returns the virtual hosts, and the definitions to restore after them.
@@ -119,9 +119,10 @@ async fn restore_host(
         // An empty virtual host exists only if it is added.
         client.put(Put::VirtualHost(client.virtual_host().clone(), None)).await?;
         let wanted = Definitions { parameters: Vec::new(), ..host.definitions.clone() };
-        Planned::new(args, client, &wanted).await?.create().await
+        let mut planned = Planned::new(args, client, &wanted).await?;
+        planned.create().await.map(|()| planned.warnings)
     };
-    signals.interruptible(define).await?;
+    restored.warnings.extend(signals.interruptible(define).await?);
     // Sessions come first, because a restored queue may send them its dead letters.
     if let Some(path) = &host.sessions {
         let saved = sessions::Saved::open(path)?;

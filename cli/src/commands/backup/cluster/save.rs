@@ -80,7 +80,7 @@ async fn save_host(
 
     // A message can move from a queue to a session, so this order cannot miss one.
     let path = sessions_path(dir, index);
-    let written = signals.interruptible(sessions::save_unless_stopped(client, &path)).await?;
+    let written = signals.interruptible(sessions::save_if_readable(client, &path)).await?;
     if written.is_none() {
         saved.stopped.push(topic_log::QUEUE.to_owned());
     }

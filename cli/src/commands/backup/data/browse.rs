@@ -22,9 +22,7 @@ pub async fn save(
     let mut browser = client.browse(name.as_str()).map_err(within)?;
     let mut page = match browser.next_page().await {
         Ok(page) => page,
-        Err(QueryError::NoSuchQueue { .. }) => return Ok(Turn::Deleted),
-        Err(QueryError::QueueStopped { .. }) => return Ok(Turn::Stopped),
-        Err(error) => return Err(within(error)),
+        Err(error) => return part.leave_out(name, &error),
     };
     let id = browser.queue_id().map(|id| id.to_string()).unwrap_or_default();
     let until = browser.until().unwrap_or_default();
@@ -39,7 +37,10 @@ pub async fn save(
             })
         });
         written?;
-        page = next.map_err(within)?;
+        page = match next {
+            Ok(page) => page,
+            Err(error) => return part.leave_out(name, &error),
+        };
     }
     part.end_queue().map(Turn::Saved)
 }

@@ -2,7 +2,7 @@
 //! end that the queue had when its turn began.
 
 use bellwether_client::backup::QueueBackup;
-use bellwether_client::{Client, Offset, QueryError, QueueSummary};
+use bellwether_client::{Client, Offset, QueueSummary};
 use bellwether_protocol::ids::{OffsetRange, POSITION_MAX};
 use bellwether_shard::names::QueueKind;
 
@@ -19,27 +19,29 @@ pub async fn save(
     meter: &mut Meter,
 ) -> Result<Turn, Failure> {
     let QueueSummary { name, id, .. } = summary;
-    let failed = |error: QueryError| Failure::NotDone(format!("queue {name}: {error}"));
     let mut queue = QueueBackup::new(client, summary);
     let outline = match queue.outline().await {
-        Err(QueryError::NoSuchQueue { .. }) => return Ok(Turn::Deleted),
-        Err(QueryError::QueueStopped { .. }) => return Ok(Turn::Stopped),
-        outline => outline.map_err(failed)?,
+        Ok(outline) => outline,
+        Err(error) => return part.leave_out(name, &error),
     };
     let end = outline.end;
     let outline = Some(Outline::of(outline, QueueKind::of(*id).is_stream()));
     part.queue(QueueBegin { name: name.to_string(), id: id.to_string(), until: end.0, outline })?;
     for (in_transfer, end) in [(true, Offset(POSITION_MAX)), (false, end)] {
-        let mut page =
-            queue.export(in_transfer, OffsetRange::new(Offset(0), end)).await.map_err(failed)?;
-        while let Some(last) = page.0.last() {
+        let mut answer = queue.export(in_transfer, OffsetRange::new(Offset(0), end)).await;
+        loop {
+            let page = match answer {
+                Ok(page) => page,
+                Err(error) => return part.leave_out(name, &error),
+            };
+            let Some(last) = page.0.last() else { break };
             meter.add(page.count());
             let rest = OffsetRange { first: last.first.plus(last.count()), end };
             // Fetch the next page while writing this one.
             let write = async { tokio::task::block_in_place(|| part.page(&page)) };
             let (next, written) = tokio::join!(queue.export(in_transfer, rest), write);
             written?;
-            page = next.map_err(failed)?;
+            answer = next;
         }
     }
     part.end_queue().map(Turn::Saved)

@@ -16,6 +16,7 @@ mod restore;
 mod save;
 #[cfg(test)]
 mod tests;
+mod unreadable;
 mod verify;
 mod write;
 

@@ -4,16 +4,17 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bellwether_client::backup::QueueBackup;
-use bellwether_client::{ErrorCode, QueryError};
+use bellwether_client::{ErrorCode, QueryError, QueueName};
 use bellwether_protocol::client::{BACKUP_LEASE, RESTORE_HOLDER};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use tokio::sync::Mutex;
 use tokio::task::JoinHandle;
 
+use super::unreadable::is_silence;
 use crate::outcome::Failure;
 
 /// Queues that are asked at once, so that their records share a sync.
-const CONCURRENCY: usize = 32;
+pub const CONCURRENCY: usize = 32;
 const RENEW_INTERVAL: Duration = Duration::from_secs(BACKUP_LEASE.as_secs() / 6);
 
 /// Paused queues, whose leases are renewed until this is dropped.
@@ -38,18 +39,24 @@ impl Pauses {
         Pauses { holder, queues, renewer }
     }
 
-    pub async fn add(&self, queues: Vec<QueueBackup>) -> Result<(), Failure> {
+    /// For a backup, this and the other steps return the queues that have not answered.
+    pub async fn add(&self, queues: Vec<QueueBackup>) -> Result<Vec<QueueName>, Failure> {
         self.queues.lock().await.extend(queues.iter().cloned());
         self.each(queues, async |queue| queue.pause(self.holder).await).await
     }
 
+    /// Stops asking these queues. Their pauses end with their leases.
+    pub async fn forget(&self, is_lost: impl Fn(&QueueName) -> bool) {
+        self.queues.lock().await.retain(|queue| !is_lost(queue.name()));
+    }
+
     /// Fails unless every pause has lasted until now.
-    pub async fn check(&self) -> Result<(), Failure> {
+    pub async fn check(&self) -> Result<Vec<QueueName>, Failure> {
         let queues = self.queues.lock().await.clone();
         self.each(queues, async |queue| queue.renew(self.holder).await).await
     }
 
-    pub async fn end(&self) -> Result<(), Failure> {
+    pub async fn end(&self) -> Result<Vec<QueueName>, Failure> {
         let queues = self.queues.lock().await.clone();
         self.each(queues, async |queue| match queue.resume(self.holder).await {
             // The pause was refused for the same reason.
@@ -69,17 +76,21 @@ impl Pauses {
         &self,
         queues: Vec<QueueBackup>,
         step: impl AsyncFn(&mut QueueBackup) -> Result<(), QueryError>,
-    ) -> Result<(), Failure> {
+    ) -> Result<Vec<QueueName>, Failure> {
         let step = &step;
         let is_backup = self.holder != RESTORE_HOLDER;
         let steps = stream::iter(queues).map(|mut queue| async move {
             match step(&mut queue).await {
-                Ok(()) | Err(QueryError::NoSuchQueue { .. }) => Ok(()),
-                Err(QueryError::QueueStopped { .. }) if is_backup => Ok(()),
+                Ok(()) | Err(QueryError::NoSuchQueue { .. }) => Ok(None),
+                Err(QueryError::QueueStopped { .. }) if is_backup => Ok(None),
+                Err(error) if is_backup && is_silence(&error) => Ok(Some(queue.name().clone())),
                 Err(error) => Err(Failure::NotDone(format!("queue {}: {error}", queue.name()))),
             }
         });
-        steps.buffer_unordered(CONCURRENCY).try_collect().await
+        let answers: Vec<_> = steps.buffer_unordered(CONCURRENCY).try_collect().await?;
+        let silent = Vec::from_iter(answers.into_iter().flatten());
+        self.forget(|name| silent.contains(name)).await;
+        Ok(silent)
     }
 }
 

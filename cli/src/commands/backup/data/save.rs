@@ -8,11 +8,13 @@ use bellwether_client::backup::QueueBackup;
 use bellwether_client::{Client, QueryError, QueueName, QueueSummary};
 use bellwether_protocol::client::BACKUP_LEASE;
 use bellwether_shard::names::QueueKind;
+use futures::future::join_all;
 use serde_json::{Value, json};
 use uuid::Uuid;
 
 use super::format::{Begin, QueueEnd};
-use super::pauses::{Pauses, why_unsupported};
+use super::pauses::{CONCURRENCY, Pauses, why_unsupported};
+use super::unreadable::{Unreadable, is_silence};
 use super::write::{BackupWriter, Turn};
 use super::{browse, export, now_ms};
 use crate::commands::backup::{BackupArgs, is_selected, stopped};
@@ -33,9 +35,9 @@ const NOT_SAVED: &str = "the backup lacks pending dead letters, messages that mo
 #[derive(Default)]
 pub struct Saved {
     pub kept: Vec<(QueueName, QueueEnd)>,
-    /// The queues that were deleted before their turn.
+    /// The queues that were deleted before the end of their turn.
     left_out: Vec<String>,
-    /// The queues that had stopped at their turn.
+    /// The queues that had stopped, or for which no leader answered.
     pub stopped: Vec<String>,
     pub warnings: Vec<String>,
 }
@@ -82,7 +84,7 @@ pub async fn save(
     let timeout = if saved.is_ok() { BACKUP_LEASE } else { CLEANUP_TIMEOUT };
     if !matches!(
         tokio::time::timeout(timeout, signals.interruptible(pauses.end())).await,
-        Ok(Ok(()))
+        Ok(Ok(silent)) if silent.is_empty()
     ) {
         print_warning(&format!(
             "not every queue confirmed the end of its pause; its transfers resume within {BACKUP_LEASE:?}"
@@ -107,21 +109,28 @@ async fn write(
         version: env!("CARGO_PKG_VERSION").to_owned(),
     };
     let mut part = BackupWriter::begin(file, begin)?;
-    let unsupported = probe(client, &queues).await?;
+    let mut unreadable = Unreadable::default();
+    let unsupported = probe(client, &queues, &mut unreadable).await?;
     match &unsupported {
         Some(why) => saved.warnings.push(format!("{NOT_SAVED}, because {why}")),
-        None => queues = pause_all(client, patterns, queues, pauses).await?,
+        None => queues = pause_all(client, patterns, queues, pauses, &mut unreadable).await?,
     }
     saved.warnings.iter().for_each(|warning| print_warning(warning));
     let mut meter = Meter::start("read", None);
     for queue in queues {
         let turn = match unsupported {
+            _ if unreadable.contains(&queue.name) => Turn::Stopped,
             Some(_) => browse::save(client, &queue.name, &mut part, &mut meter).await?,
             None => export::save(client, &queue, &mut part, &mut meter).await?,
         };
         match turn {
             Turn::Saved(end) => saved.kept.push((queue.name, end)),
             Turn::Stopped => saved.stopped.push(queue.name.to_string()),
+            Turn::Silent => {
+                saved.stopped.push(queue.name.to_string());
+                unreadable.add(client, vec![queue.name]).await?;
+                pauses.forget(|name| unreadable.contains(name)).await;
+            }
             Turn::Deleted if patterns.iter().any(|exact| exact == queue.name.as_str()) => {
                 return Err(Failure::NotDone(format!(
                     "queue {} was deleted during the backup",
@@ -131,7 +140,17 @@ async fn write(
             Turn::Deleted => saved.left_out.push(queue.name.to_string()),
         }
     }
-    pauses.check().await?;
+    let silent = pauses.check().await?;
+    for (name, _) in &saved.kept {
+        if silent.contains(name) || unreadable.contains(name) {
+            let warning = format!(
+                "queue {name} became unavailable after it was saved, so it could not confirm that \
+                 its transfers stayed paused"
+            );
+            print_warning(&warning);
+            saved.warnings.push(warning);
+        }
+    }
     if !saved.kept.is_empty() {
         tokio::task::block_in_place(|| part.finish())?;
     }
@@ -151,17 +170,30 @@ async fn selected_queues(
     Ok(queues)
 }
 
-/// Why the cluster cannot save the state of queues, if it cannot.
-async fn probe(client: &Client, queues: &[QueueSummary]) -> Result<Option<String>, Failure> {
-    for queue in queues {
-        match QueueBackup::new(client, queue).outline().await {
-            Ok(_) => break,
-            Err(QueryError::NoSuchQueue { .. } | QueryError::QueueStopped { .. }) => {}
-            Err(error) => {
-                let failed = || Failure::NotDone(format!("queue {}: {error}", queue.name));
-                return why_unsupported(&error).map(Some).ok_or_else(failed);
+/// Why the cluster cannot save the state of queues, if it cannot. Also finds the unreadable queues,
+/// so that no pause lasts while the backup waits for them.
+async fn probe(
+    client: &Client,
+    queues: &[QueueSummary],
+    unreadable: &mut Unreadable,
+) -> Result<Option<String>, Failure> {
+    for some in queues.chunks(CONCURRENCY) {
+        let mut asked = Vec::new();
+        for queue in some.iter().filter(|queue| !unreadable.contains(&queue.name)) {
+            asked.push(async move { (queue, QueueBackup::new(client, queue).outline().await) });
+        }
+        let mut silent = Vec::new();
+        for (queue, answer) in join_all(asked).await {
+            match answer {
+                Ok(_) | Err(QueryError::NoSuchQueue { .. } | QueryError::QueueStopped { .. }) => {}
+                Err(error) if is_silence(&error) => silent.push(queue.name.clone()),
+                Err(error) => {
+                    let failed = || Failure::NotDone(format!("queue {}: {error}", queue.name));
+                    return why_unsupported(&error).map(Some).ok_or_else(failed);
+                }
             }
         }
+        unreadable.add(client, silent).await?;
     }
     Ok(None)
 }
@@ -172,18 +204,19 @@ async fn pause_all(
     patterns: &[String],
     mut queues: Vec<QueueSummary>,
     pauses: &Pauses,
+    unreadable: &mut Unreadable,
 ) -> Result<Vec<QueueSummary>, Failure> {
     let mut paused = HashSet::new();
     for round in 0..=RELISTINGS_MAX {
         if round > 0 {
             queues = selected_queues(client, patterns).await?;
         }
-        let new = queues.iter().filter(|queue| paused.insert(queue.id));
+        let new = queues.iter().filter(|it| !unreadable.contains(&it.name) && paused.insert(it.id));
         let new: Vec<_> = new.map(|queue| QueueBackup::new(client, queue)).collect();
         if new.is_empty() {
             break;
         }
-        pauses.add(new).await?;
+        unreadable.add(client, pauses.add(new).await?).await?;
     }
     Ok(queues)
 }

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use bellwether_client::{HeaderValue, Headers};
+use bellwether_client::{HeaderValue, Headers, QueryError, QueueName};
 use bytes::Bytes;
 use uuid::Uuid;
 
@@ -249,4 +249,33 @@ fn a_file_created_during_the_backup_is_not_overwritten() {
     std::fs::write(&path, b"first").unwrap();
     assert!(matches!(part.finish(), Err(Failure::Usage(text)) if text.contains("already")));
     assert_eq!(std::fs::read(&path).unwrap(), b"first");
+}
+
+#[test]
+fn queue_that_fails_during_its_turn_leaves_nothing_in_the_file() {
+    let dir = tempfile::tempdir().unwrap();
+    let queue =
+        |name: &str| QueueBegin { name: name.into(), id: "i".into(), until: 9, outline: None };
+    let name = QueueName::new("lost").unwrap();
+    let silence = QueryError::Unknown { message: "no answer".into() };
+    let [with_failures, without] = [true, false].map(|fails| {
+        let path = dir.path().join(fails.to_string());
+        let mut part = write::BackupWriter::begin(&path, begin()).unwrap();
+        for kept in ["first", "second"] {
+            part.queue(queue(kept)).unwrap();
+            part.message(&message(1)).unwrap();
+            part.end_queue().unwrap();
+            if fails {
+                // One queue fails before it has begun, and one after a frame was written.
+                part.leave_out(&name, &silence).unwrap();
+                part.queue(queue("lost")).unwrap();
+                part.message(&message(super::format::FRAME_TARGET_BYTES as u64)).unwrap();
+                part.message(&message(2)).unwrap();
+                part.leave_out(&name, &silence).unwrap();
+            }
+        }
+        part.finish().unwrap();
+        std::fs::read(path).unwrap()
+    });
+    assert_eq!(with_failures, without);
 }

@@ -2,10 +2,11 @@
 //! so a file with that name is always complete.
 
 use std::fs::{File, OpenOptions, TryLockError};
-use std::io::{BufWriter, Write as _};
+use std::io::{BufWriter, Seek as _, SeekFrom, Write as _};
 use std::os::unix::fs::{FileExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
+use bellwether_client::{QueryError, QueueName};
 use bellwether_protocol::saved::SavedPage;
 use bytes::{Bytes, BytesMut};
 use sha2::{Digest as _, Sha256};
@@ -15,6 +16,7 @@ use super::format::{
     QueueBegin, QueueEnd,
 };
 use super::hex;
+use super::unreadable::is_silence;
 use crate::outcome::Failure;
 
 /// An unfinished backup file.
@@ -23,6 +25,8 @@ pub struct BackupWriter {
     path: PathBuf,
     part: PathBuf,
     buffer: BytesMut,
+    /// The position in the file at which the unfinished queue begins.
+    queue_start: Option<u64>,
     queue: QueueEnd,
     sha256: Sha256,
     end: End,
@@ -59,6 +63,7 @@ impl BackupWriter {
             path: path.to_owned(),
             part,
             buffer: BytesMut::with_capacity(2 * FRAME_TARGET_BYTES),
+            queue_start: None,
             queue: QueueEnd::default(),
             sha256: Sha256::new(),
             end: End::default(),
@@ -75,6 +80,8 @@ impl BackupWriter {
         if queue.outline.is_some() {
             self.format = FORMAT_WITH_STATE;
         }
+        let position = self.file.stream_position().map_err(|error| failed(&self.part, &error))?;
+        self.queue_start = Some(position);
         self.entry(&Entry::Queue(queue))
     }
 
@@ -107,10 +114,30 @@ impl BackupWriter {
         self.flush_messages()?;
         let sha256 = hex(&self.sha256.finalize_reset());
         let queue = QueueEnd { sha256, ..std::mem::take(&mut self.queue) };
+        self.queue_start = None;
         self.end.queues += 1;
         self.end.messages += queue.messages;
         self.entry(&Entry::QueueEnd(queue.clone()))?;
         Ok(queue)
+    }
+
+    /// Ends the turn of a queue that could not be read, and removes what was written of it. Fails
+    /// unless the backup can go on without that queue.
+    pub fn leave_out(&mut self, name: &QueueName, error: &QueryError) -> Result<Turn, Failure> {
+        let turn = match error {
+            QueryError::NoSuchQueue { .. } => Turn::Deleted,
+            QueryError::QueueStopped { .. } => Turn::Stopped,
+            _ if is_silence(error) => Turn::Silent,
+            _ => return Err(Failure::NotDone(format!("queue {name}: {error}"))),
+        };
+        if let Some(start) = self.queue_start.take() {
+            self.buffer.clear();
+            self.queue = QueueEnd::default();
+            self.sha256 = Sha256::new();
+            self.file.seek(SeekFrom::Start(start)).map_err(|error| failed(&self.part, &error))?;
+            self.file.get_ref().set_len(start).map_err(|error| failed(&self.part, &error))?;
+        }
+        Ok(turn)
     }
 
     /// Writes the trailer, syncs the file and gives it its final name. Never overwrites an existing
@@ -184,4 +211,6 @@ pub enum Turn {
     Deleted,
     /// No replica can serve the queue without an operator.
     Stopped,
+    /// No leader answered within the timeout.
+    Silent,
 }

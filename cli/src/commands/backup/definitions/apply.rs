@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use bellwether_client::{Client, ExchangeKind, Put, QueueName};
 
 use super::amqp::AmqpJson;
-use super::document::{Exchange, Options};
+use super::document::{Definitions, Exchange, Options};
 use super::plan::Plan;
 use super::settings::{Setting, lowers_quota};
 use crate::commands::table::print_notice;
@@ -19,9 +19,14 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 /// Applies the plan in dependency order: settings first because they may raise quotas, and bindings
 /// after both of their ends. An interrupted restore can be rerun, since existing objects are left
-/// alone.
-pub async fn apply(client: &Client, plan: &Plan, amqp: &AmqpJson) -> Result<(), Failure> {
-    let mut restore = Restore { client, amqp, last_setting_at: None };
+/// alone. Adds a warning for each placement that the cluster refuses.
+pub async fn apply(
+    client: &Client,
+    plan: &Plan,
+    wanted: &Definitions,
+    warnings: &mut Vec<String>,
+) -> Result<(), Failure> {
+    let mut restore = Restore { client, amqp: &wanted.amqp, last_setting_at: None };
     let (last, first): (Vec<_>, Vec<_>) = plan.settings.iter().partition(|one| lowers_quota(one));
     for setting in first {
         restore.change_setting(setting).await?;
@@ -49,6 +54,9 @@ pub async fn apply(client: &Client, plan: &Plan, amqp: &AmqpJson) -> Result<(), 
     }
     for (name, options) in &plan.queues {
         restore.step(async || restore.declare_queue(name, options).await).await?;
+        if let Some(placement) = wanted.placements.get(name) {
+            warnings.extend(placement.restore(client, name, options.replicas).await?);
+        }
     }
     for bound in &plan.bindings {
         restore.step(async || Ok(client.bind_with(bound.binding()?).await?)).await?;

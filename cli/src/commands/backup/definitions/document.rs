@@ -13,6 +13,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use super::amqp::AmqpJson;
 use super::parameters::ParameterJson;
+use super::placements::Placements;
 use super::policies::PolicyJson;
 use super::syntax;
 use super::virtual_host::VirtualHostJson;
@@ -47,7 +48,9 @@ pub const FORMAT_WITH_EXTENSIONS: u32 = 10;
 pub const FORMAT_WITH_LINKS: u32 = 11;
 /// Adds imported links without an owner, and upstreams that default to their own virtual host.
 pub const FORMAT_WITH_LINK_TERMS: u32 = 12;
-pub const FORMAT_NEWEST: u32 = FORMAT_WITH_LINK_TERMS;
+/// Adds the replica counts and pins that operators have set.
+pub const FORMAT_WITH_PLACEMENTS: u32 = 13;
+pub const FORMAT_NEWEST: u32 = FORMAT_WITH_PLACEMENTS;
 
 /// The backup document. Unknown keys are refused, so a new field needs a new `format` and an entry
 /// in `syntax.rs`.
@@ -59,6 +62,9 @@ pub struct Definitions {
     pub virtual_host_options: Option<VirtualHostJson>,
     pub exchanges: BTreeMap<String, Exchange>,
     pub queues: BTreeMap<String, Options>,
+    /// Only those that differ from the queue's declaration.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub placements: Placements,
     pub bindings: BTreeSet<BindingJson>,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub policies: BTreeMap<String, PolicyJson>,
@@ -399,6 +405,12 @@ pub fn parse(text: &[u8]) -> Result<Definitions, String> {
         // Without a dead-letter exchange, 0 and unset both mean unlimited. With one, unset means
         // 20.
         options.limits.delivery_limit = options.limits.delivery_limit.filter(|limit| *limit > 0);
+    }
+    for (queue, placement) in &wanted.placements {
+        if !wanted.queues.contains_key(queue) {
+            return Err(format!("placements[{queue:?}] names no queue of this file; remove it"));
+        }
+        placement.check(queue)?;
     }
     Ok(wanted)
 }

@@ -6,10 +6,10 @@ use bellwether_client::{Client, UserName};
 
 use super::document::Definitions;
 use super::plan::{Plan, conflict_message, plan};
-use super::{apply, preflight, read_cluster};
+use super::{apply, placements, preflight, read_cluster};
 use crate::commands::backup::RestoreArgs;
 use crate::commands::backup::users::{self, UserAction};
-use crate::commands::table::print_notice;
+use crate::commands::table::{print_notice, print_warning};
 use crate::outcome::Failure;
 
 /// A restore without conflicts.
@@ -18,6 +18,8 @@ pub struct Planned<'a> {
     wanted: &'a Definitions,
     found: Definitions,
     pub(super) plan: Plan,
+    /// One for each queue whose placement differs from the backup's.
+    pub warnings: Vec<String>,
 }
 
 impl<'a> Planned<'a> {
@@ -56,7 +58,16 @@ impl<'a> Planned<'a> {
         if !plan.differences.is_empty() {
             return Err(Failure::NotDone(conflict_message(&plan.differences)));
         }
-        Ok(Planned { client, wanted, found, plan })
+        let placed = wanted.placements.keys().filter(|name| found.queues.contains_key(*name));
+        let placed = placed.cloned().collect();
+        let mut warnings = Vec::new();
+        for (name, here) in placements::read(client, placed).await? {
+            let saved = &wanted.placements[&name];
+            if here != *saved {
+                warnings.push(saved.difference(&name, &here, "a restore moves no existing queue"));
+            }
+        }
+        Ok(Planned { client, wanted, found, plan, warnings })
     }
 
     /// Fails if the cluster would refuse a part. Declarations are checked only if `may_declare`.
@@ -66,6 +77,7 @@ impl<'a> Planned<'a> {
 
     pub fn print_remarks(&self) {
         self.plan.remarks.iter().for_each(|remark| print_notice(remark));
+        self.warnings.iter().for_each(|warning| print_warning(warning));
     }
 
     /// Checks and creates everything but the users.
@@ -77,7 +89,9 @@ impl<'a> Planned<'a> {
     pub async fn create_with(&mut self, report: fn(&str)) -> Result<(), Failure> {
         self.check(true).await?;
         self.plan.remarks.iter().for_each(|remark| report(remark));
-        apply::apply(self.client, &self.plan, &self.wanted.amqp).await
+        let applied = apply::apply(self.client, &self.plan, self.wanted, &mut self.warnings).await;
+        self.warnings.iter().for_each(|warning| report(&format!("warning: {warning}")));
+        applied
     }
 
     /// Comes last, because a new password closes the client's connections.

@@ -23,6 +23,7 @@ const DOCUMENT: Shape = Fields(&[
     (&["virtual_host_options"], &Fields(&[(&["description", "tags", "default_queue_type"], &Any)])),
     (&["exchanges"], &Each(&EXCHANGE)),
     (&["queues"], &Each(&QUEUE)),
+    (&["placements"], &Each(&Fields(&[(&["replicas", "pinned"], &Any)]))),
     (&["bindings"], &Each(&BINDING)),
     (&["policies"], &Each(&POLICY)),
     (

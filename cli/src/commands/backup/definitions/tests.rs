@@ -39,6 +39,7 @@ fn definitions() -> Definitions {
             },
         )]
         .into(),
+        placements: Placements::new(),
         bindings: [bound].into(),
         virtual_host_options: None,
         policies: Default::default(),
@@ -119,8 +120,8 @@ fn a_conflict_names_both_values() {
 fn a_backup_round_trips_and_a_newer_format_is_refused() {
     let text = serde_json::to_vec(&definitions()).unwrap();
     assert_eq!(parse(&text), Ok(definitions()));
-    let error = parse(br#"{"format": 13, "something": "else"}"#).unwrap_err();
-    assert!(error.contains("format 13") && error.contains("up to 12"), "{error}");
+    let error = parse(br#"{"format": 14, "something": "else"}"#).unwrap_err();
+    assert!(error.contains("format 14") && error.contains("up to 13"), "{error}");
     assert!(parse(b"[]").unwrap_err().contains("not a definitions backup"));
 }
 
@@ -356,4 +357,21 @@ fn format_11_keeps_a_shovel_with_its_owner_and_a_conflict_shows_no_password() {
         plan(&wanted, &found).differences,
         [r#"shovel "orders" differs from the one in the backup"#]
     );
+}
+
+#[test]
+fn format_13_keeps_placements_and_refuses_invalid_ones() {
+    let text = include_str!("../../../../fixtures/definitions-format-13.json");
+    let placements = parse(text.as_bytes()).unwrap().placements;
+    assert_eq!(placements["audit"], PlacementJson::unpinned(5));
+    assert_eq!(placements["orders"], PlacementJson { replicas: 3, pinned: vec![2, 1, 3] });
+    for (edited, expected) in [
+        (r#""audit": { "replicas": 0 }"#, "1 to 7 replicas"),
+        (r#""audits": { "replicas": 5 }"#, "names no queue"),
+        (r#""audit": { "replicas": 1, "pined": [1] }"#, r#"did you mean "pinned""#),
+    ] {
+        let text = text.replace(r#""audit": { "replicas": 5 }"#, edited);
+        let error = parse(text.as_bytes()).unwrap_err();
+        assert!(error.contains(expected), "{error}");
+    }
 }
