@@ -24,6 +24,7 @@ use crate::commands::recover::RecoverArgs;
 use crate::commands::request::RequestArgs;
 use crate::commands::session::SessionArgs;
 use crate::commands::session::retained::RetainedArgs;
+use crate::commands::set_aside::SetAsideArgs;
 use crate::commands::setup::SetupArgs;
 use crate::commands::stats::connections::ConnectionArgs;
 use crate::commands::stats::consumers::ConsumerArgs;
@@ -107,6 +108,8 @@ pub enum Command {
     Elections(ElectionsArgs),
     /// Preview the data loss of an unclean leader election or a salvage; with --force, perform it
     Recover(RecoverArgs),
+    /// List, show, republish or discard the messages that replicas saved because their leader lacks them
+    SetAside(SetAsideArgs),
     /// Generate TLS certificates for testing and small installations
     Certs(CertsArgs),
     /// Benchmark end-to-end throughput and latency with one producer and one consumer

@@ -110,6 +110,7 @@ async fn run(understood: ParsedArgs) -> Result<(), Failure> {
         Command::Backup(args) => commands::backup::backup(args).await,
         Command::Restore(args) => commands::backup::restore(args).await,
         Command::Migrate(args) => commands::migrate::run(*args, &matches).await,
+        Command::SetAside(args) => commands::set_aside::run(args).await,
         Command::Elections(args) => commands::elections::run(args).await,
         Command::Recover(args) => commands::recover::run(args).await,
         Command::Setup(args) => commands::setup::run(&args),

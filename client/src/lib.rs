@@ -54,6 +54,8 @@ pub mod dialer;
 mod dry_run;
 mod error;
 mod groups;
+#[doc(hidden)]
+pub mod leftovers;
 mod link;
 mod lock;
 mod login;

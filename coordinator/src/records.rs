@@ -8,6 +8,7 @@ mod history;
 mod json;
 mod parameters;
 mod placement;
+mod salvage_gaps;
 mod shutdown;
 mod survivor;
 mod unknown_fields;
@@ -21,6 +22,7 @@ pub use parameters::{
     LinkTerms, ParametersRecord, ShovelProgress, StoredParameter, has_masked_password,
 };
 pub use placement::{OperatorPlacement, REPLICAS_MAX};
+pub use salvage_gaps::SalvageGaps;
 pub use shutdown::Shutdown;
 pub use survivor::SoleSurvivor;
 pub use unknown_fields::{UnknownEntryFields, UnknownStateFields};

@@ -91,6 +91,14 @@ enum ClusterCommand {
     /// Brokers with data wait when they find ZooKeeper empty. Use this only if `cluster rebuild`
     /// cannot restore its state.
     AcceptEmpty(Box<AcceptEmptyArgs>),
+    /// Delete the logs of queues that no longer exist, as a reverted disk brings them back
+    ///
+    /// Do not use this if ZooKeeper has lost queues that you need: run `cluster rebuild` instead.
+    DropOrphanedLogs {
+        /// Delete the logs; without this flag, only list them
+        #[arg(long)]
+        yes: bool,
+    },
     /// Enable the newest storage formats after an upgrade; downgrading is then no longer possible
     ///
     /// Refused while a live broker runs an older version. An older broker that is down must be
@@ -149,6 +157,9 @@ pub async fn run(args: ClusterArgs) -> Result<(), Failure> {
         ClusterCommand::Rejoin(flags) => rejoin::run(&flags, &args.client).await,
         ClusterCommand::AcceptEmpty(accept) => accept_empty::run(&accept, &args.client).await,
         ClusterCommand::Status { check } => cluster_status::run(&connect.await?, json, check).await,
+        ClusterCommand::DropOrphanedLogs { yes } => {
+            super::orphaned_logs::run(&connect.await?, &args.client, yes).await
+        }
         ClusterCommand::FinalizeUpgrade => finalize_upgrade::run(&connect.await?, json).await,
         ClusterCommand::Limits => super::quotas::show(&connect.await?, json).await,
         ClusterCommand::Config { command } => configure(&connect.await?, json, command).await,

@@ -3,6 +3,7 @@
 use bellwether_client::{BalanceReport, BrokerId, Client, ClusterStatus, Drain, MoveProgress};
 use bellwether_management::operations::blocked_transfers::BlockedTransfers;
 use bellwether_management::operations::index_overruns::IndexOverruns;
+use bellwether_management::operations::leftovers::ClusterLeftovers;
 use bellwether_management::operations::{balance, links, sessions};
 use bellwether_management::operations::{open_ports, replica_moves};
 use serde_json::json;
@@ -16,10 +17,11 @@ pub async fn run(client: &Client, json: bool, check: bool) -> Result<(), Failure
     let status = client.cluster_status().await?;
     // JSON output can list more queue names than is readable in a terminal.
     let named = if json { health::NAMED_JSON_MAX } else { health::NAMED_MAX };
-    let (answers, conditions, transfers, overruns, links, sessions, moves, report) = tokio::join!(
+    let (answers, conditions, transfers, leftovers, overruns, links, sessions, moves, report) = tokio::join!(
         health::query_brokers(client, &status, named),
         health::Conditions::query(client, None, named),
         BlockedTransfers::query(client, &status),
+        ClusterLeftovers::for_status(client, &status),
         IndexOverruns::query(client, &status, named),
         links::issues(client),
         sessions::issues(client),
@@ -33,6 +35,7 @@ pub async fn run(client: &Client, json: bool, check: bool) -> Result<(), Failure
     let view = health::HealthView::new(&status, &answers, stuck)
         .with_conditions(conditions?)
         .with_transfers(transfers)
+        .with_leftovers(leftovers)
         .with_overruns(overruns)
         .with_links(links)
         .with_sessions(sessions);
@@ -102,6 +105,7 @@ fn as_json(
         "queues_with_lowered_min_isr": view.conditions.registered.lowered_min_isr.count,
         "open_ports": ports.collect::<Vec<_>>(),
         "blocked_transfers": view.transfers.as_json(),
+        "set_aside_files": view.leftovers.file_count(),
         "controller": status.controller.map(|broker| broker.0),
         "coordinator_connected": status.coordinator_connected,
         "session_timeout_ms": status.session_timeout_ms,
@@ -167,6 +171,9 @@ fn print(
     }
     if !troubles.is_empty() {
         print_line("")?;
+    }
+    if let Some(note) = view.leftovers.note() {
+        print_line(&format!("{note}\n"))?;
     }
     let ports = open_ports::lines(&view.conditions.registered.open_ports);
     if !ports.is_empty() {

@@ -29,6 +29,7 @@ pub struct LeaderHistory {
     /// Who resigned and why. Set only while there is no leader.
     pub resignation: Option<Resignation>,
     pub committed: Option<Committed>,
+    pub salvage_gaps: super::SalvageGaps,
     pub unclean_election: Option<UncleanElection>,
     /// Oldest first.
     pub sole_survivors: Vec<SoleSurvivor>,
@@ -294,6 +295,8 @@ pub(super) struct PastJson {
     resigned: Option<ResignationJson>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     committed: Option<CommittedJson>,
+    #[serde(default, skip_serializing_if = "super::SalvageGaps::is_empty")]
+    salvage_gaps: super::SalvageGaps,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     tainted: Option<TaintJson>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -335,6 +338,7 @@ impl From<&LeaderHistory> for PastJson {
                 content: committed.content.map(|(epoch, end)| (epoch.0, end.0)),
                 unknown: later.committed.get(&committed),
             }),
+            salvage_gaps: past.salvage_gaps.clone(),
             tainted: past.unclean_election.as_ref().map(|taint| TaintJson {
                 epoch: taint.epoch.0,
                 by: taint.by.to_string(),
@@ -404,6 +408,7 @@ impl PastJson {
             elections,
             resignation,
             committed: noted,
+            salvage_gaps: self.salvage_gaps,
             unclean_election: tainted,
             sole_survivors,
             shutdown: self.shutdown.map(Shutdown::from),

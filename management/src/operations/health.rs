@@ -13,6 +13,7 @@ use futures::stream::{FuturesUnordered, StreamExt as _};
 use super::blocked_transfers::BlockedTransfers;
 use super::conditions::{Conditions, Degradation};
 use super::index_overruns::IndexOverruns;
+use super::leftovers::ClusterLeftovers;
 use super::text::{brokers, grouped};
 
 /// Per-broker timeout, so that one frozen broker cannot block the whole report.
@@ -129,6 +130,7 @@ pub struct HealthView<'a> {
     pub conditions: Conditions,
     pub transfers: BlockedTransfers,
     overruns: IndexOverruns,
+    pub leftovers: ClusterLeftovers,
     link_issues: Vec<Issue>,
     session_issues: Vec<Issue>,
 }
@@ -157,6 +159,7 @@ impl<'a> HealthView<'a> {
             conditions: Conditions::default(),
             transfers: BlockedTransfers::default(),
             overruns: IndexOverruns::default(),
+            leftovers: ClusterLeftovers::default(),
             link_issues: Vec::new(),
             session_issues: Vec::new(),
         }
@@ -176,6 +179,11 @@ impl<'a> HealthView<'a> {
     #[must_use]
     pub fn with_overruns(self, overruns: IndexOverruns) -> HealthView<'a> {
         HealthView { overruns, ..self }
+    }
+
+    #[must_use]
+    pub fn with_leftovers(self, leftovers: ClusterLeftovers) -> HealthView<'a> {
+        HealthView { leftovers, ..self }
     }
 
     #[must_use]
@@ -210,7 +218,9 @@ impl<'a> HealthView<'a> {
             (!self.status.coordinator_connected).then(|| issue(Critical, COORDINATOR.into())),
         );
         all.extend(queues(Critical, "without a leader", &self.without_leader));
-        all.extend(stopped(&heard));
+        all.extend(stopped(&heard, &self.leftovers));
+        let has_answered = |broker| heard.iter().any(|one| one.broker == broker);
+        all.extend(self.leftovers.issues(has_answered));
         all.extend(on_brokers(Critical, |one| one.store_failed, FAILED_DISK));
         all.extend(degraded(Critical, |one| *one == DiskStalled));
         all.extend(queues(Critical, "tainted (by an unclean leader election)", &self.tainted));
@@ -233,7 +243,6 @@ impl<'a> HealthView<'a> {
         all.extend(degraded(Critical, |one| matches!(one, DiskFull { .. })));
         all.extend(on_brokers(Warning, |one| one.disk_low && !one.disk_full, LOW_DISK));
         all.extend(on_brokers(Critical, |one| one.memory_above_limit, MEMORY));
-        let has_answered = |broker| heard.iter().any(|one| one.broker == broker);
         all.extend(self.overruns.issues(has_answered));
         all.extend_from_slice(&self.link_issues);
         all.extend_from_slice(&self.session_issues);
@@ -280,11 +289,18 @@ fn queues(severity: Severity, what: &str, troubled: &Troubled) -> Option<Issue> 
     })
 }
 
-fn stopped(heard: &[&Attention]) -> Option<Issue> {
-    let count: u64 = heard.iter().map(|one| one.stopped_count).sum();
+/// Orphaned logs have an issue of their own.
+fn stopped(heard: &[&Attention], leftovers: &ClusterLeftovers) -> Option<Issue> {
+    let orphans = leftovers.orphans();
+    let others = |one: &&Attention| {
+        let own = orphans.iter().filter(|(.., broker)| *broker == one.broker);
+        one.stopped_count.saturating_sub(own.count() as u64)
+    };
+    let count: u64 = heard.iter().map(others).sum();
     let first = heard.iter().flat_map(|one| {
         one.stopped.iter().map(|copy| (copy.virtual_host.clone(), copy.queue.clone(), one.broker))
     });
+    let first = first.filter(|replica| !orphans.contains(replica));
     (count > 0).then(|| Issue {
         severity: Severity::Critical,
         text: format!("Replicas stopped after an error: {}", grouped(count)),

@@ -8,6 +8,7 @@ pub mod facts;
 pub mod groups;
 pub mod health;
 pub mod index_overruns;
+pub mod leftovers;
 pub mod links;
 pub mod moving;
 pub mod open_ports;

@@ -13,6 +13,7 @@ mod diagnostics;
 mod dry_run;
 mod exchanges;
 mod frames;
+mod leftovers;
 mod lifetime;
 mod login;
 mod move_progress;
@@ -65,6 +66,10 @@ pub use exchanges::{
 pub use frames::{
     BrokerFrame, ClientFrame, Deliver, DeliveredRun, Hello, Publish, ROUTE_UNCERTAIN, Settle,
     Settlement, Welcome, Withheld,
+};
+pub use leftovers::{
+    LEFTOVERS_LISTED_MAX, Leftovers, LeftoversRequest, LeftoversResponse, SetAsideFile,
+    SetAsidePage, WaitingReplica,
 };
 pub use lifetime::Lifetime;
 pub use login::{EXTERNAL, LoginData, LoginStart, PLAIN, Permissions, UserSummary, UserTag};

@@ -370,6 +370,8 @@ pub enum Request {
     AttachReader(Box<super::AttachReader>),
     /// Previews or performs the salvage of a queue that has no whole replica.
     Salvage(Box<super::SalvageRequest>),
+    /// Lists, reads or discards a broker's set-aside messages and orphaned logs.
+    Leftovers(Box<super::LeftoversRequest>),
     /// Reads what is left of a queue's log, for another broker's salvage.
     ReadRemnant(super::RemnantRequest),
 }

@@ -8,6 +8,7 @@ use super::backlog::{put_backlog_request, take_backlog_request};
 use super::backup::BACKUP;
 use super::balance::{BALANCE, PLACE_QUEUE, REPORT_LOAD};
 use super::dry_run::{DRY_RUN, put_dry_run, take_dry_run};
+use super::leftovers::LEFTOVERS;
 use super::relay_codec::{put_relay_request, take_relay_request};
 use super::salvage::{READ_REMNANT, SALVAGE};
 use super::sessions::SESSIONS;
@@ -215,6 +216,7 @@ impl Wire for Request {
             Request::Sessions(request) => put_variant(out, SESSIONS, &[request]),
             Request::Backup(request) => put_struct_variant(out, BACKUP, &**request),
             Request::Salvage(request) => put_struct_variant(out, SALVAGE, &**request),
+            Request::Leftovers(step) => put_variant(out, LEFTOVERS, &[step]),
             Request::ReadRemnant(request) => put_struct_variant(out, READ_REMNANT, request),
             Request::Backlog(request) => put_backlog_request(out, request),
             Request::AttachReader(attach) => put_struct_variant(out, ATTACH_READER, &**attach),
@@ -281,6 +283,7 @@ impl Wire for Request {
             SESSIONS => Request::Sessions(items.next("Sessions.operation")?),
             BACKUP => Request::Backup(Box::new(items.fields()?)),
             SALVAGE => Request::Salvage(Box::new(items.fields()?)),
+            LEFTOVERS => Request::Leftovers(items.next("Leftovers.step")?),
             READ_REMNANT => Request::ReadRemnant(items.fields()?),
             kind @ 60..=64 => Request::Backlog(take_backlog_request(&mut items, kind)?),
             ATTACH_READER => {

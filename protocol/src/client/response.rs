@@ -151,6 +151,8 @@ pub enum Response {
     ReaderAttached(crate::stream::ReaderAttached),
     /// What a salvage keeps and loses.
     Salvaged(Box<super::SalvageReport>),
+    /// The answer about a broker's set-aside messages and orphaned logs.
+    Leftovers(Box<super::LeftoversResponse>),
     /// A piece of what is left of a queue's log.
     Remnant(super::RemnantChunk),
 }

@@ -6,6 +6,7 @@ use super::account_requests::{put_account_response, take_account_response};
 use super::backlog::{put_backlog_response, take_backlog_response};
 use super::backup::BACKUP;
 use super::balance::{BALANCE, PLACE_QUEUE, REPORT_LOAD};
+use super::leftovers::LEFTOVERS;
 use super::salvage::{READ_REMNANT, SALVAGE};
 use super::sessions::SESSIONS;
 use super::stats::{put_stats_response, take_stats_response};
@@ -160,6 +161,7 @@ impl Wire for Response {
             Response::Sessions(response) => put_variant(out, SESSIONS, &[response]),
             Response::Backup(response) => put_variant(out, BACKUP, &[response]),
             Response::Salvaged(report) => put_variant(out, SALVAGE, &[report]),
+            Response::Leftovers(result) => put_variant(out, LEFTOVERS, &[result]),
             Response::Remnant(chunk) => put_variant(out, READ_REMNANT, &[chunk]),
             Response::Backlog(response) => put_backlog_response(out, response),
             Response::ReaderAttached(attached) => {
@@ -206,6 +208,7 @@ impl Wire for Response {
             SESSIONS => Response::Sessions(items.next("Sessions.result")?),
             BACKUP => Response::Backup(items.next("Backup.result")?),
             SALVAGE => Response::Salvaged(items.next("Salvaged.report")?),
+            LEFTOVERS => Response::Leftovers(items.next("Leftovers.result")?),
             READ_REMNANT => Response::Remnant(items.next("Remnant.chunk")?),
             kind @ 60..=63 => Response::Backlog(take_backlog_response(&mut items, kind)?),
             kind @ (46 | 78 | 100..=104) => {

@@ -15,6 +15,7 @@ use crate::disk::Image;
 use crate::group_rule::GroupRule;
 use crate::mode::Mode;
 use crate::schedule_rule::ScheduleRule;
+use crate::set_aside_rule::Destruction;
 use crate::stream_rule::StreamRule;
 use crate::takeover_rule::{ConsumerFact, TakeoverRule};
 
@@ -67,6 +68,8 @@ pub struct InvariantChecker {
     pub stream: StreamRule,
     pub clocks: ClockRule,
     pub violation: Option<Violation>,
+    /// Whether a replica has set messages aside.
+    has_set_aside: bool,
     pub deliveries: u64,
     pub redeliveries: u64,
     /// Messages that consumers kept when their leader changed.
@@ -102,6 +105,7 @@ impl InvariantChecker {
             .chain(&self.clocks.used)
             .copied()
             .chain(more.into_iter().flatten())
+            .chain(self.has_set_aside.then_some(Feature::SetAside))
     }
 
     /// Messages confirmed to their producers.
@@ -502,6 +506,15 @@ impl InvariantChecker {
                 let what = format!("the settle of {offset} was confirmed and is not committed");
                 self.violated("G3", what);
             }
+        }
+    }
+
+    pub fn destroys(&mut self, by: BrokerLife, gone: &Destruction) {
+        self.has_set_aside |= !gone.saved.is_empty();
+        let is_lost = |batch: &Batch| self.discarded.contains_key(&(batch.base(), batch.epoch()));
+        if let Some((offset, id)) = gone.first_unsaved(is_lost) {
+            let what = format!("b{by} destroyed the lost message {} at {offset}", id.0);
+            self.violated("G23", what);
         }
     }
 

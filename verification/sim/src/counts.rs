@@ -94,6 +94,7 @@ counted! {
         ScheduledAndGrouped: "both",
         Split: "a scheduled publish split into several records",
         SplitInterrupted: "a failover between the records of one publish",
+        SetAside: "messages that a replica has set aside",
         ReleasedEarly: "a release by an operator",
         Cancelled: "a cancellation by an operator",
         TrimmedByAge: "a stream's retention by age",

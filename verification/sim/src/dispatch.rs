@@ -135,6 +135,7 @@ impl World {
                 self.may_lose_the_ensemble(node);
             }
             Fact::Stopped { why } => self.checker.stopped(incarnation, &why),
+            Fact::Destroys(gone) => self.checker.destroys(incarnation, &gone),
             Fact::Lost { what } => self.checker.lost_durable_data(incarnation, &what),
         }
     }

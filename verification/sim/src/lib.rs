@@ -46,6 +46,7 @@ pub mod running;
 pub mod schedule;
 pub mod schedule_rule;
 mod serving;
+pub mod set_aside_rule;
 mod stall_reports;
 mod stalling;
 pub mod stream_rule;

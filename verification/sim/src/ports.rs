@@ -189,6 +189,8 @@ pub enum Fact {
     Stopped {
         why: String,
     },
+    /// A full broker has given up durable records.
+    Destroys(crate::set_aside_rule::Destruction),
     /// After a restart, the journal lacks data that it had reported durable.
     Lost {
         what: String,

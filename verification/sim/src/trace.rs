@@ -204,6 +204,13 @@ impl World {
             }
             Fact::Resigns { epoch } => self.log_step(|| format!("b{me} resigns, in epoch {epoch}")),
             Fact::Stopped { why } => self.log_step(|| format!("b{me} stops: {why}")),
+            Fact::Destroys(gone) => self.log_step(|| {
+                let saved = gone.saved.len();
+                format!(
+                    "b{me} gives up {} batches, with {saved} messages set aside",
+                    gone.batches.len()
+                )
+            }),
             Fact::Lost { what } => {
                 self.log_step(|| format!("b{me} restarted without durable data: {what}"))
             }

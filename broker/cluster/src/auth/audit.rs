@@ -9,8 +9,8 @@ use std::time::Instant;
 use bellwether_protocol::client::SalvageReport;
 use bellwether_protocol::client::stats::StatsRequest;
 use bellwether_protocol::client::{
-    AccountRequest, BacklogRequest, BackupStep, Drain, Put, Request, Response, SessionsRequest,
-    UserTag,
+    AccountRequest, BacklogRequest, BackupStep, Drain, LeftoversRequest, Put, Request, Response,
+    SessionsRequest, UserTag,
 };
 use bellwether_protocol::error::{ErrorBody, ErrorCode, Outcome};
 use bellwether_protocol::names::UserName;
@@ -79,6 +79,21 @@ pub fn audit_event_for(request: &Request) -> Option<AuditEvent> {
             let loss = format!("lost {lost}, unreadable {unreadable}");
             event("salvage", format!("queue {queue} from brokers {sources:?}, {loss}"))
         }
+        Request::Leftovers(request) => match &**request {
+            LeftoversRequest::List(_) => None,
+            LeftoversRequest::Read { file, from: (position, _) } => {
+                event("read the set-aside file", format!("{file:?} from byte {position}"))
+            }
+            LeftoversRequest::DiscardFile(file) => {
+                event("discard the set-aside file", format!("{file:?}"))
+            }
+            LeftoversRequest::DiscardWaiting(id) => {
+                event("discard the unsaved messages of", format!("queue {id}"))
+            }
+            LeftoversRequest::DropOrphan(id) => {
+                event("drop the orphaned log of", format!("queue {id}"))
+            }
+        },
         Request::PlaceQueue { queue, change } if !change.is_empty() && !change.dry_run => {
             event("place", format!("queue {queue}: {change:?}"))
         }

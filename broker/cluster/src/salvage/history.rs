@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 
 use bellwether_coordinator::records::QueueState;
 use bellwether_log::EpochHistory;
-use bellwether_protocol::ids::{Epoch, Offset, OffsetRange};
+use bellwether_protocol::ids::{BrokerId, Epoch, Offset, OffsetRange};
 
 use super::source::Source;
 use super::wire::Head;
@@ -26,8 +26,15 @@ pub(super) struct History {
 }
 
 impl History {
-    pub fn of(sources: &[Source], state: &QueueState) -> History {
-        let is_member = |source: &Source| state.isr.iter().any(|it| it.broker == source.broker());
+    /// The logs of the `short` brokers lack committed records.
+    pub fn of(sources: &[Source], state: &QueueState, short: &[BrokerId]) -> History {
+        // An interrupted salvage has made its own broker the ISR, which then proves no end.
+        let taint = state.history.unclean_election.as_ref();
+        let is_end_unknown = taint.is_some_and(|it| it.epoch > state.epoch && it.maybe_more_lost);
+        let is_member = |source: &Source| {
+            let is_in_sync = state.isr.iter().any(|it| it.broker == source.broker());
+            is_in_sync && !is_end_unknown && !short.contains(&source.broker())
+        };
         let heads: Vec<_> =
             sources.iter().map(|source| (source.head(), is_member(source))).collect();
         let committed = state.history.committed.map_or(Offset(0), |committed| committed.end);
@@ -39,9 +46,11 @@ impl History {
         let mut logs: Vec<Spans> = heads.iter().map(|(head, _)| spans_of(head, epoch)).collect();
         logs.sort_by_key(|spans| Reverse(recency(spans)));
         let mut spans = logs.first().cloned().unwrap_or_default();
-        // One log may prove an epoch that connects another.
-        for log in logs.iter().cycle().take(logs.len() * logs.len()) {
-            add_shared_prefix(&mut spans, log);
+        // One log may prove an epoch that connects another, so each log can need a round of its own.
+        for _round in 0..logs.len() {
+            for log in &logs {
+                add_shared_prefix(&mut spans, log);
+            }
         }
         let found_end = spans.values().next_back().map_or(Offset(0), |span| span.end);
         // An in-sync replica had every confirmed record, unless its disk was replaced.
@@ -62,6 +71,12 @@ impl History {
     pub fn contains(&self, epoch: Epoch, offsets: OffsetRange) -> bool {
         let span = self.spans.get(&epoch);
         span.is_some_and(|span| span.first <= offsets.first && offsets.end <= span.end)
+    }
+
+    /// Whether the source has no record outside the history.
+    pub fn includes(&self, source: &Source) -> bool {
+        let spans = spans_of(source.head(), self.epoch);
+        spans.into_iter().all(|(epoch, offsets)| self.contains(epoch, offsets))
     }
 
     /// The offset of the source's checkpoint, if that is a state of this history.

@@ -7,6 +7,7 @@ use bellwether_journal::DamagedBatches;
 use bellwether_log::{Batch, RecordKind};
 use bellwether_protocol::error::ErrorBody;
 use bellwether_protocol::ids::{Offset, OffsetRange};
+use bellwether_queue::OffsetSet;
 
 use super::history::History;
 use super::source::Source;
@@ -39,11 +40,6 @@ impl<'a> Merge<'a> {
         let reader = |source| Reader { source, batches: VecDeque::new(), from: Some(from) };
         let readers = sources.iter().map(reader).collect();
         Merge { history, readers, damaged: BTreeMap::new(), next: from }
-    }
-
-    /// Passes over the offsets below `offset`.
-    pub fn skip_to(&mut self, offset: Offset) {
-        self.next = self.next.max(offset);
     }
 
     pub async fn next(&mut self) -> Result<Option<Piece>, ErrorBody> {
@@ -104,5 +100,28 @@ impl<'a> Merge<'a> {
         let offsets = OffsetRange::new(self.next, end.min(limit));
         self.next = offsets.end;
         Piece::Lost(offsets, kind)
+    }
+}
+
+/// The batches that hold a salvaged log's messages.
+pub(super) struct NeededBatches<'a> {
+    merge: Merge<'a>,
+    messages: &'a OffsetSet,
+}
+
+impl<'a> NeededBatches<'a> {
+    pub fn new(sources: &'a [Source], history: &'a History, messages: &'a OffsetSet) -> Self {
+        NeededBatches { merge: Merge::new(sources, history, Offset(0)), messages }
+    }
+
+    pub async fn next(&mut self) -> Result<Option<Batch>, ErrorBody> {
+        let rest = OffsetRange::new(self.merge.next, self.merge.history.end());
+        let Some(wanted) = self.messages.next_run(rest, 1) else { return Ok(None) };
+        self.merge.next = wanted.first;
+        match self.merge.next().await? {
+            Some(Piece::Intact(batch)) => Ok(Some(batch)),
+            // The final check finds a message that has become unreadable since the replay.
+            Some(Piece::Lost(..)) | None => Ok(None),
+        }
     }
 }

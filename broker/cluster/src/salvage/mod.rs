@@ -4,18 +4,22 @@
 //!
 //! 1. Each live replica's broker searches its journal for the log (`remnants.rs`).
 //! 2. The batches of one history are merged, each from any broker that has it (`merge.rs`).
-//! 3. A replay of them gives the queue's state and the losses. A preview ends here.
+//! 3. A replay of them gives the queue's state and the losses. The result must fit on the disk
+//!    (`space.rs`). A preview ends here.
 //! 4. A second pass stages the batches that this state needs, like a snapshot (`stage.rs`).
 //! 5. The coordinator makes this replica the ISR, and one journal record replaces the damaged log.
 //!
 //! *Invariant:* no log changes before the last step, so an interrupted salvage can be repeated.
 
 mod history;
+mod leftovers;
 mod local;
 mod merge;
 mod remnants;
 mod source;
+mod space;
 mod stage;
+mod verdict;
 mod wire;
 
 use std::sync::Arc;
@@ -31,13 +35,15 @@ use bellwether_queue::{LogUse, Queue, Salvage, Salvaged};
 use bellwether_shard::names::QueueKind;
 use bellwether_shard::publish::ShardPort;
 use bellwether_shard::shard::salvage::SalvageStep;
+use bellwether_shard::shard::set_aside::{SetAside, SetAsideError, Successor};
 use futures::future::try_join_all;
 use tokio::sync::Mutex;
 
 use self::history::History;
+pub use self::leftovers::LeftoverRequests;
 use self::local::LocalReplica;
 use self::merge::{Merge, Piece};
-use self::remnants::Remnants;
+use self::remnants::{Remnants, blocking};
 use self::source::Source;
 use self::stage::Staging;
 use crate::metadata::Declarations;
@@ -48,6 +54,7 @@ pub struct Salvager {
     declarations: Declarations,
     shards: Arc<dyn ShardPort>,
     relay: Relay,
+    disk: Arc<dyn Disk>,
     remnants: Arc<Remnants>,
     /// One salvage runs at a time, which bounds their memory.
     turn: Mutex<()>,
@@ -60,8 +67,17 @@ impl Salvager {
         relay: Relay,
         disk: Arc<dyn Disk>,
     ) -> Salvager {
-        let remnants = Arc::new(Remnants::new(disk, Arc::clone(&shards)));
-        Salvager { declarations, shards, relay, remnants, turn: Mutex::default() }
+        let remnants = Arc::new(Remnants::new(Arc::clone(&disk), Arc::clone(&shards)));
+        Salvager { declarations, shards, relay, disk, remnants, turn: Mutex::default() }
+    }
+
+    /// The handler for what recoveries have left in this broker's data directory.
+    pub fn leftovers(&self) -> LeftoverRequests<'_> {
+        LeftoverRequests {
+            catalog: self.declarations.catalog(),
+            shards: &*self.shards,
+            disk: &self.disk,
+        }
     }
 
     pub async fn read_remnant(&self, request: RemnantRequest) -> Result<RemnantChunk, ErrorBody> {
@@ -83,20 +99,22 @@ impl Salvager {
         if accepted.as_ref().is_some_and(|it| (it.epoch, &it.sources) != (state.epoch, &ids)) {
             return Err(outdated("the queue's replicas have changed"));
         }
-        let Some(accepted) = accepted else {
-            return Ok(self.read(id, &state, &brokers).await?.salvaged.report);
-        };
-        if local.step(SalvageStep::Inspect).await?.is_in_use {
-            // The next step stops the queue, so first find out whether the salvage would be refused.
-            self.read(id, &state, &brokers).await?.check_losses(&accepted)?;
-        }
-        // The log must stand still while it is read.
+        let was_in_use = local.step(SalvageStep::Inspect).await?.is_in_use;
+        let mut reading = self.read(id, &state, &brokers).await?;
+        space::check(&local, &reading).await?;
+        let Some(accepted) = accepted else { return Ok(reading.salvaged.report) };
+        // Whatever can refuse the salvage comes first, because the discard stops the queue.
+        reading.check_losses(&accepted)?;
+        self.preserve(id, &mut reading).await?;
         local.discard().await?;
-        let reading = self.read(id, &state, &brokers).await.map_err(still_stopped)?;
-        reading.check_losses(&accepted).map_err(still_stopped)?;
-        let Reading { sources, history, salvaged } = reading;
-        let report =
-            self.install(local, &sources, &history, salvaged).await.map_err(still_stopped)?;
+        if was_in_use {
+            // Only now does the log stand still.
+            drop(reading);
+            reading = self.read(id, &state, &brokers).await.map_err(still_stopped)?;
+            reading.check_losses(&accepted).map_err(still_stopped)?;
+            self.preserve(id, &mut reading).await.map_err(still_stopped)?;
+        }
+        let report = self.install(local, reading).await.map_err(still_stopped)?;
         let SalvageReport { messages, lost, unreadable, may_lack_tail, may_repeat, .. } = report;
         tracing::warn!(queue = %name, queue.id = %id, messages, lost, unreadable, may_lack_tail, may_repeat, lost_offsets = ?report.lost_offsets, kept_files = ?report.kept_files, "an operator salvaged the queue");
         Ok(report)
@@ -111,12 +129,13 @@ impl Salvager {
     ) -> Result<Reading, ErrorBody> {
         let open = |broker: &BrokerLife| self.open_source(*broker, id);
         let sources = try_join_all(brokers.iter().map(open)).await?;
-        self.check_none_is_whole(state, &sources)?;
-        let history = History::of(&sources, state);
-        let mut salvaged = replay(id, &sources, &history).await?;
+        let short = verdict::short_brokers(state, &sources);
+        self.check_none_is_whole(state, &sources, &short)?;
+        let history = History::of(&sources, state, &short);
+        let (mut salvaged, replayed_bytes) = replay(id, &sources, &history).await?;
         salvaged.report.epoch = state.epoch;
         salvaged.report.sources = brokers.iter().map(|broker| broker.broker).collect();
-        Ok(Reading { sources, history, salvaged })
+        Ok(Reading { sources, history, salvaged, replayed_bytes })
     }
 
     /// The live brokers that may have a replica, if a salvage may start on this one.
@@ -167,37 +186,70 @@ impl Salvager {
         Source::open(link, broker, queue).await
     }
 
-    /// An in-sync replica that is in use will lead, or can be made to, without a loss (G1).
-    fn check_none_is_whole(&self, state: &QueueState, sources: &[Source]) -> Result<(), ErrorBody> {
+    /// An in-sync replica that is in use and not short can lead without a loss (G1).
+    fn check_none_is_whole(
+        &self,
+        state: &QueueState,
+        sources: &[Source],
+        short: &[BrokerId],
+    ) -> Result<(), ErrorBody> {
         let me = self.declarations.catalog().me();
         let is_whole = |source: &&Source| {
             let member = source.head().member_in_use(source.broker());
-            source.broker() != me && member.is_some_and(|member| state.isr.contains(&member))
+            let is_in_sync = member.is_some_and(|member| state.isr.contains(&member));
+            is_in_sync && source.broker() != me && !short.contains(&source.broker())
         };
         let Some(whole) = sources.iter().find(is_whole) else { return Ok(()) };
         let text = format!("broker {} has an in-sync replica that is in use", whole.broker());
         Err(ErrorBody::not_done(ErrorCode::InSyncCopyLives, text))
     }
 
+    /// Keeps the damaged segments, and sets aside the local messages that lie outside the history
+    /// (G23). The other replicas set theirs aside when they fetch the salvaged log.
+    async fn preserve(&self, queue: QueueId, reading: &mut Reading) -> Result<(), ErrorBody> {
+        let Reading { sources, history, salvaged, .. } = reading;
+        for source in sources.iter() {
+            for name in source.keep_damaged_files().await? {
+                salvaged.report.kept_files.push((source.broker(), name));
+            }
+        }
+        let me = self.declarations.catalog().me();
+        if sources.iter().any(|source| source.broker() == me && history.includes(source)) {
+            return Ok(());
+        }
+        let successor = Some(Successor {
+            epochs: history.epochs(),
+            end: history.end(),
+            gaps: salvaged.gaps.clone(),
+            lossy_epoch: salvaged.report.epoch.next(),
+            ..Successor::default()
+        });
+        let disk = Arc::clone(&self.disk);
+        let job = SetAside { disk, queue, tail: None, successor, free_bytes_min: 0 };
+        let Err(error) = blocking(move || Ok(job.run())).await? else { return Ok(()) };
+        let code = match error {
+            SetAsideError::NoSpace { .. } => ErrorCode::DiskFull,
+            SetAsideError::Io(_) => ErrorCode::CopyUnusable,
+        };
+        let text = format!("broker {me} cannot set aside what the salvage leaves out: {error}");
+        Err(ErrorBody::not_done(code, text))
+    }
+
     async fn install(
         &self,
         local: LocalReplica,
-        sources: &[Source],
-        history: &History,
-        salvaged: Salvaged,
+        reading: Reading,
     ) -> Result<SalvageReport, ErrorBody> {
-        let staging = Staging::begin(local, history, &salvaged).await?;
-        staging.copy(sources, history, &salvaged).await?;
-        let (end, mut report) = (salvaged.queue.applied(), salvaged.report);
-        for source in sources {
-            let names = source.keep_damaged_files().await?;
-            report.kept_files.extend(names.into_iter().map(|name| (source.broker(), name)));
-        }
+        let Reading { sources, history, salvaged, .. } = reading;
+        let staging = Staging::begin(local, &history, &salvaged).await?;
+        staging.copy(&sources, &history, &salvaged).await?;
+        let end = salvaged.queue.applied();
+        let Salvaged { report, gaps, .. } = salvaged;
         let declarations = self.declarations.clone();
         // These steps finish even if the operator's connection closes.
         let finish = tokio::spawn(async move {
             let member = staging.check().await?;
-            declarations.record_salvage(staging.queue(), member, end, &report).await?;
+            declarations.record_salvage(staging.queue(), member, end, &gaps, &report).await?;
             staging.install().await.map(|()| report)
         });
         finish.await.map_err(|error| ErrorBody::unknown(ErrorCode::Internal, error.to_string()))?
@@ -209,6 +261,8 @@ struct Reading {
     sources: Vec<Source>,
     history: History,
     salvaged: Salvaged,
+    /// The size of all replayed batches, which bounds that of the salvaged log.
+    replayed_bytes: u64,
 }
 
 impl Reading {
@@ -221,7 +275,12 @@ impl Reading {
     }
 }
 
-async fn replay(id: QueueId, sources: &[Source], history: &History) -> Result<Salvaged, ErrorBody> {
+/// Also returns the size of the replayed batches.
+async fn replay(
+    id: QueueId,
+    sources: &[Source],
+    history: &History,
+) -> Result<(Salvaged, u64), ErrorBody> {
     let usage = match QueueKind::of(id).is_stream() {
         true if is_topic_log_id(id) => LogUse::TopicLog,
         true => LogUse::Stream,
@@ -229,13 +288,17 @@ async fn replay(id: QueueId, sources: &[Source], history: &History) -> Result<Sa
     };
     let mut salvage = Salvage::new(newest_checkpoint(sources, history).await?, usage);
     let mut merge = Merge::new(sources, history, salvage.first_needed());
+    let mut bytes = 0;
     while let Some(piece) = merge.next().await? {
         match piece {
-            Piece::Intact(batch) => salvage.add(&batch),
+            Piece::Intact(batch) => {
+                bytes += space::stored_bytes(&batch);
+                salvage.add(&batch);
+            }
             Piece::Lost(offsets, kind) => salvage.skip(offsets, kind),
         }
     }
-    Ok(salvage.finish(history.may_lack_tail()))
+    Ok((salvage.finish(history.may_lack_tail()), bytes))
 }
 
 /// The state of the latest checkpoint that belongs to the history, or an empty one.

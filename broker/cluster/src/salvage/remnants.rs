@@ -57,10 +57,7 @@ impl Remnants {
             (_, Some(scan)) if request.position > 0 => scan,
             (RemnantPart::Head, _) => self.begin(request).await?,
             (_, Some(scan)) => blocking(move || scan.answer(request)).await?,
-            (_, None) => {
-                let text = "the broker has restarted or serves too many salvages; try again";
-                return Err(ErrorBody::not_done(ErrorCode::Changed, text));
-            }
+            (_, None) => return Err(scan_ended()),
         };
         let first = scan.answer.len().min(request.position.try_into().unwrap_or(usize::MAX));
         let end = scan.answer.len().min(first + CHUNK_BYTES);
@@ -71,6 +68,13 @@ impl Remnants {
         scan.used_at = Instant::now();
         self.keep(request.scan, scan);
         Ok(chunk)
+    }
+
+    pub async fn bytes_to_keep(&self, id: u64) -> Result<u64, ErrorBody> {
+        let scan = self.scans().remove(&id).ok_or_else(scan_ended)?;
+        let (bytes, scan) = blocking(move || Ok((scan.remnant.bytes_to_keep()?, scan))).await?;
+        self.keep(id, scan);
+        Ok(bytes)
     }
 
     async fn begin(self: &Arc<Self>, request: RemnantRequest) -> Result<Scan, ErrorBody> {
@@ -131,7 +135,12 @@ impl Scan {
     }
 }
 
-async fn blocking<T: Send + 'static>(
+fn scan_ended() -> ErrorBody {
+    let text = "the broker has restarted or serves too many salvages; try again";
+    ErrorBody::not_done(ErrorCode::Changed, text)
+}
+
+pub(super) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> Result<T, ErrorBody> {
     let done = tokio::task::spawn_blocking(work).await.map_err(io::Error::other);

@@ -68,6 +68,14 @@ impl Source {
         wire::decode(&self.fetch(RemnantPart::KeepFiles, Offset(0)).await?)
     }
 
+    /// The space that [`Source::keep_damaged_files`] will take on the salvaging broker.
+    pub async fn local_bytes_to_keep(&self) -> Result<u64, ErrorBody> {
+        match &self.link {
+            Link::Local(remnants) => remnants.bytes_to_keep(self.scan).await,
+            Link::Remote(_) => Ok(0),
+        }
+    }
+
     async fn fetch(&self, part: RemnantPart, from: Offset) -> Result<Bytes, ErrorBody> {
         let mut answer = BytesMut::new();
         while answer.len() <= ANSWER_BYTES_MAX {

@@ -13,7 +13,7 @@ use bytes::Bytes;
 
 use super::history::History;
 use super::local::LocalReplica;
-use super::merge::{Merge, Piece};
+use super::merge::NeededBatches;
 use super::source::Source;
 use super::wire::invalid;
 
@@ -64,13 +64,8 @@ impl Staging {
         let (epochs, batches) = (history.epochs(), Vec::new());
         let mut output =
             Output { staging: self, salvaged, epochs, batches, bytes: 0, end: Offset(0) };
-        let mut merge = Merge::new(sources, history, Offset(0));
-        let mut rest = OffsetRange::new(Offset(0), history.end());
-        while let Some(wanted) = salvaged.messages.next_run(rest, 1) {
-            merge.skip_to(wanted.first);
-            // The final check finds a message that has become unreadable since the replay.
-            let Some(Piece::Intact(batch)) = merge.next().await? else { break };
-            rest.first = batch.end();
+        let mut needed = NeededBatches::new(sources, history, &salvaged.messages);
+        while let Some(batch) = needed.next().await? {
             output.add_messages(batch).await?;
         }
         let Salvaged { queue, .. } = salvaged;

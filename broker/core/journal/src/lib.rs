@@ -169,7 +169,7 @@ pub use events::{
     LogCondition, QueueExtent, ReadResult,
 };
 pub use inspect::{Replay, Replayed};
-pub use logs::{Excess, Headroom, Logs, SetAside};
+pub use logs::{Excess, Headroom, Logs};
 pub use metrics::{JournalMetrics, SYNC_BUCKETS_US};
 pub use read::{ReadError, ReadRequest};
 pub use recovery::NewerFormat;
@@ -406,8 +406,9 @@ impl Journal {
             by_shard[shard_of(queue)].insert(queue, log);
         }
         let by_shard = by_shard.into_iter().enumerate();
-        let logs =
-            by_shard.map(|(shard, logs)| Logs::new(shard, Arc::clone(&shared), logs, &config));
+        let logs = by_shard.map(|(shard, logs)| {
+            Logs::new(shard, Arc::clone(&shared), data_dir.disk(), logs, &config)
+        });
         let mut logs: Vec<Logs> = logs.collect();
         for queue in deleted {
             logs[shard_of(queue)].remove(queue);

@@ -8,12 +8,11 @@ mod corruption;
 mod deferred;
 mod memory;
 mod reading;
-mod set_aside;
 mod size_limit;
 mod snapshot;
 mod space;
+mod tail;
 
-pub use set_aside::SetAside;
 pub use size_limit::Excess;
 pub use space::Headroom;
 
@@ -29,6 +28,7 @@ use tracing::error;
 
 use self::cache::Cache;
 use self::snapshot::Staging;
+use crate::disk::Disk;
 use crate::format::{EntryHeader, EntryKind, SegmentSeq, Stamp};
 use crate::log::{Log, SinceCheckpoint};
 use crate::log_metadata;
@@ -43,6 +43,7 @@ use compaction::PendingTrim;
 pub struct Logs {
     shard: usize,
     shared: Arc<Shared>,
+    disk: Arc<dyn Disk>,
     logs: FxHashMap<QueueId, Log>,
     staging: FxHashMap<QueueId, Staging>,
     /// Entries buffered since the last flush.
@@ -100,6 +101,7 @@ impl Logs {
     pub(crate) fn new(
         shard: usize,
         shared: Arc<Shared>,
+        disk: Arc<dyn Disk>,
         logs: FxHashMap<QueueId, Log>,
         config: &JournalConfig,
     ) -> Logs {
@@ -110,6 +112,7 @@ impl Logs {
         Logs {
             shard,
             shared,
+            disk,
             logs,
             staging: FxHashMap::default(),
             buffered: Vec::new(),
@@ -126,6 +129,12 @@ impl Logs {
                 batches: config.checkpoint_batches,
             },
         }
+    }
+
+    /// The data directory, for work in the background.
+    #[must_use]
+    pub fn disk(&self) -> Arc<dyn Disk> {
+        Arc::clone(&self.disk)
     }
 
     /// The queues that have a log here, corrupt ones included.

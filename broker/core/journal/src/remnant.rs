@@ -21,7 +21,7 @@ use self::segment::{SegmentReader, is_freed};
 use crate::disk::Disk;
 use crate::format::{EntryHeader, SegmentSeq, Stamp};
 use crate::recovery::scan::ScannedEntry;
-use crate::segment::number_in;
+use crate::segment::{number_in, segment_name};
 
 pub use self::history::{EpochSpan, RemnantCheckpoint};
 
@@ -131,6 +131,16 @@ impl Remnant {
     /// An I/O error, such as a full disk.
     pub fn keep_damaged_files(&self) -> io::Result<Vec<String>> {
         self.damaged.iter().map(|seq| segment::keep(&*self.disk, *seq)).collect()
+    }
+
+    /// The disk space that [`Remnant::keep_damaged_files`] will take.
+    ///
+    /// # Errors
+    /// An I/O error.
+    pub fn bytes_to_keep(&self) -> io::Result<u64> {
+        let names = self.disk.list_files()?;
+        let unkept = self.damaged.iter().filter(|seq| !names.contains(&segment::kept_name(**seq)));
+        unkept.map(|seq| self.disk.open(&segment_name(*seq))?.length()).sum()
     }
 
     /// Repeats `step` if compaction frees a segment under it. The batches are then in another one.

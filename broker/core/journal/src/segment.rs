@@ -57,11 +57,6 @@ impl std::fmt::Debug for Segment {
 }
 
 impl Segment {
-    /// The data directory that holds the segment.
-    pub fn disk(&self) -> Arc<dyn Disk> {
-        self.caches.files.disk()
-    }
-
     /// `file` stays open until [`Segment::seal`]. Without it, the file is opened on demand.
     pub fn new(
         seq: SegmentSeq,

@@ -163,7 +163,7 @@ pub use producers::{PRODUCER_RETENTION_MS, PRODUCERS_MAX};
 pub use ranges::merged;
 pub use requeued::LOW_PRIORITY_MIN;
 pub use retry_delays::{DELAYS_MAX, LinearDelays};
-pub use salvage::{LogUse, Salvage, Salvaged};
+pub use salvage::{LogUse, OFFSET_JUMP, Salvage, Salvaged};
 pub use schedule::SCHEDULED_MAX;
 
 use leader::LeaderState;

@@ -15,7 +15,7 @@ use crate::{OffsetSet, Queue};
 
 /// How far a salvaged log continues beyond the damaged one. A replica that returns with the old
 /// log then ends before the new log starts, so it needs a snapshot and cannot keep its old state.
-const OFFSET_JUMP: u64 = 1 << 32;
+pub const OFFSET_JUMP: u64 = 1 << 32;
 
 /// The most ranges in one list of a report.
 const REPORTED_RANGES_MAX: usize = 100;
@@ -37,6 +37,7 @@ pub struct Salvage {
     /// The messages below this offset may have been settled by a record that is lost.
     unsure_below: Offset,
     numbering: Numbering,
+    gaps: Vec<OffsetRange>,
     report: SalvageReport,
 }
 
@@ -50,6 +51,8 @@ pub struct Salvaged {
     pub shift: u64,
     /// The log offsets at which a stream needs placeholders for lost messages.
     pub placeholders: OffsetSet,
+    /// The offsets at which another replica may hold messages that the salvaged log lacks.
+    pub gaps: Vec<OffsetRange>,
     pub report: SalvageReport,
 }
 
@@ -63,6 +66,7 @@ impl Salvage {
             usage,
             intact: OffsetSet::default(),
             unsure_below: Offset(0),
+            gaps: Vec::new(),
             report: SalvageReport::default(),
         }
     }
@@ -117,6 +121,7 @@ impl Salvage {
             None => {
                 self.numbering.add_gap(&self.queue, offsets);
                 self.lose_changes(offsets);
+                self.gaps.push(offsets);
                 self.report.unreadable += offsets.count();
                 list(&mut self.report.unreadable_offsets, [offsets]);
             }
@@ -124,6 +129,12 @@ impl Salvage {
         // The states of a restore would go to the wrong messages.
         self.queue.state.backup.import = None;
         self.queue.state.applied = offsets.end;
+    }
+
+    /// The state so far, which still lists the messages that were not found.
+    #[must_use]
+    pub fn state(&self) -> &Queue {
+        &self.queue
     }
 
     /// Ends the replay. `may_lack_tail` means that the log may have gone on for an unknown length.
@@ -143,12 +154,16 @@ impl Salvage {
         self.report.lost = lost.len();
         self.report.may_repeat = (unsure + recalled).min(messages.len());
         self.report.may_lack_tail = may_lack_tail;
+        let end = self.queue.applied();
+        self.gaps.extend(lost.iter());
+        self.gaps.push(OffsetRange::new(end, end.plus(OFFSET_JUMP)));
         let mut salvaged = Salvaged {
             moved_from: self.queue.applied(),
             queue: self.queue,
             messages,
             shift: OFFSET_JUMP,
             placeholders: OffsetSet::default(),
+            gaps: self.gaps,
             report: self.report,
         };
         match self.usage {

@@ -239,8 +239,8 @@ pub enum Effect {
     /// is applied.
     ForceResult(Result<Box<QueueState>, ForceError>),
     /// The leader lacks records that are or may be committed here, after an unclean election or
-    /// that of a sole survivor. Set aside this log's records from `from` on, and send
-    /// [`Event::LogLost`].
+    /// that of a sole survivor. The logs differ from `from` on, or earlier. Send [`Event::LogLost`],
+    /// and set aside what the leader's snapshot lacks before it replaces the log.
     Superseded { from: Offset, why: String },
     /// A replica that stopped because of a corrupt log rejoins as a new member. Its log and state
     /// will come from a snapshot.

@@ -12,7 +12,7 @@ use bellwether_protocol::peer::Subscription;
 
 use crate::partition::PreVotes;
 use crate::rebuild::LogHealth;
-use crate::{Effect, Guard, Replica, Role};
+use crate::{Effect, Event, Guard, Replica, Role};
 
 /// The followed leader and the progress of reconciliation with it.
 #[derive(Debug)]
@@ -24,6 +24,8 @@ pub(crate) struct FollowerState {
     pub since: Instant,
     /// The highest high watermark that this leader has sent.
     pub high_watermark: Option<Offset>,
+    /// The replica is no longer needed, but must compare its log with the leader's first.
+    pub defers_removal: bool,
     phase: Phase,
 }
 
@@ -42,7 +44,7 @@ enum Phase {
 
 impl FollowerState {
     pub fn wants_ticks(&self) -> bool {
-        matches!(self.phase, Phase::Waiting { retry_at: Some(_) })
+        self.defers_removal || matches!(self.phase, Phase::Waiting { retry_at: Some(_) })
     }
 
     /// Whether the leader answered the last subscription, showing that it leads and holds this
@@ -95,6 +97,43 @@ impl Replica {
             Role::Follower(f) if f.phase == Phase::FetchingSnapshot => Some(f.epoch),
             _ => None,
         }
+    }
+
+    /// The last epoch whose leader may have lacked confirmed records. An older log may hold their only
+    /// copy (guarantee G23).
+    #[must_use]
+    pub fn last_lossy_epoch(&self) -> Epoch {
+        let Some((state, _)) = self.state() else { return Epoch(0) };
+        let survivor = state.history.sole_survivors.last().map(|survivor| survivor.epoch);
+        let unverified = survivor.max(state.history.unverified_epoch);
+        self.last_forced_epoch().max(unverified.unwrap_or_default())
+    }
+
+    /// Where `event` would truncate records that may have been confirmed. The caller must set their
+    /// messages aside before it steps the event (guarantee G23). The high watermark does not bound
+    /// such records, because it lags, most of all after a restart.
+    #[must_use]
+    pub fn lossy_truncation(&self, event: &Event) -> Option<Offset> {
+        let Event::EpochEnd { from, epoch, last_epoch, end, number } = *event else { return None };
+        let is_awaited = number == self.subscription_number
+            && self.phase_with(from, epoch) == Some(Phase::AwaitingEpochEnd);
+        let to = self.end_to_keep(last_epoch, end);
+        let rank = self.log_rank();
+        let is_lossy = to < rank.end && rank.epoch < self.last_lossy_epoch();
+        let truncates = to >= self.log.high_watermark && self.reason_to_set_aside(to).is_none();
+        (is_awaited && is_lossy && truncates).then_some(to)
+    }
+
+    /// Whether the disk may hold confirmed messages that the leader lacks, and that are not set aside.
+    pub(crate) fn may_hold_last_copy(&self) -> bool {
+        let Role::Follower(following) = &self.role else { return true };
+        let leader_holds_log = match following.phase {
+            Phase::Replicating => true,
+            // A salvaged log has the same epochs, and fewer messages.
+            Phase::FetchingSnapshot => !self.awaits_snapshot() && !self.is_superseded(),
+            Phase::Waiting { .. } | Phase::AwaitingEpochEnd => false,
+        };
+        !leader_holds_log && self.log_rank().epoch < self.last_lossy_epoch()
     }
 
     /// Decides whether batches starting at `base`, streamed by `from` in `epoch`, may be appended.
@@ -151,6 +190,7 @@ impl Replica {
             pre_votes: PreVotes::default(),
             since: now,
             high_watermark: None,
+            defers_removal: false,
             phase: Phase::Waiting { retry_at: None },
         });
         self.subscribe(now, effects);
@@ -247,16 +287,7 @@ impl Replica {
         if self.phase_with(from, epoch) != Some(Phase::AwaitingEpochEnd) {
             return self.guards.held(Guard::UnaskedEpochEndIgnored);
         }
-        let keep = match last_epoch {
-            // The leader has no epoch this old, so it holds nothing of this log.
-            None => Offset(0),
-            Some(theirs) => match self.log.epochs.end_of(theirs, self.log.end) {
-                Some((shared, my_end)) if shared == theirs => my_end.min(end),
-                // The leader's epoch is not in this log: keep the older epochs and ask again.
-                Some((_, my_end)) => my_end,
-                None => Offset(0),
-            },
-        };
+        let keep = self.end_to_keep(last_epoch, end);
         if keep > self.log.high_watermark {
             self.guards.held(Guard::KeepsAboveHighWatermark);
         }
@@ -272,6 +303,20 @@ impl Replica {
             self.report_durable(effects);
         } else {
             self.subscribe(now, effects);
+        }
+    }
+
+    /// How much of the log remains after the leader's answer that `last_epoch` ends at `end`.
+    fn end_to_keep(&self, last_epoch: Option<Epoch>, end: Offset) -> Offset {
+        match last_epoch {
+            // The leader has no epoch this old, so it holds nothing of this log.
+            None => Offset(0),
+            Some(theirs) => match self.log.epochs.end_of(theirs, self.log.end) {
+                Some((shared, my_end)) if shared == theirs => my_end.min(end),
+                // The leader's epoch is not in this log: keep the older epochs and ask again.
+                Some((_, my_end)) => my_end,
+                None => Offset(0),
+            },
         }
     }
 
@@ -454,6 +499,12 @@ impl Replica {
             && now >= at
         {
             self.subscribe(now, effects);
+        }
+        if let Role::Follower(following) = &mut self.role
+            && following.defers_removal
+        {
+            following.defers_removal = false;
+            self.maybe_start_removal(now, effects);
         }
     }
 }

@@ -70,6 +70,13 @@ impl Replica {
         {
             return;
         }
+        // Following the leader sets aside what it lacks (guarantee G23).
+        if self.may_hold_last_copy()
+            && let Role::Follower(following) = &mut self.role
+        {
+            following.defers_removal = true;
+            return;
+        }
         let mut proposal = state.clone();
         proposal.given_up.push(me);
         let removal = RemovalState { version: seen.version, proposal, resend_at: None };

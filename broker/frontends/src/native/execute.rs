@@ -67,6 +67,10 @@ pub(super) async fn execute(
             let report = Box::pin(service.salvager()?.execute(host, *request)).await?;
             Ok(Response::Salvaged(Box::new(report)))
         }
+        Request::Leftovers(request) => {
+            let result = Box::pin(service.salvager()?.leftovers().execute(host, *request)).await?;
+            Ok(Response::Leftovers(Box::new(result)))
+        }
         Request::ReadRemnant(_) if !service.serves_relay => Err(super::relay::not_a_relay()),
         Request::ReadRemnant(request) => {
             Box::pin(service.salvager()?.read_remnant(request)).await.map(Response::Remnant)

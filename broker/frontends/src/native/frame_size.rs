@@ -3,8 +3,8 @@
 use bellwether_cluster::stats::Size;
 use bellwether_protocol::client::stats::BrokerConditions;
 use bellwether_protocol::client::{
-    Account, AccountResponse, BacklogResponse, BackupResponse, BrokerFrame, Permissions,
-    QueueSummary, Response, TopicPermission, UserSummary,
+    Account, AccountResponse, BacklogResponse, BackupResponse, BrokerFrame, LeftoversResponse,
+    Permissions, QueueSummary, Response, TopicPermission, UserSummary,
 };
 use bellwether_protocol::error::ErrorBody;
 
@@ -253,6 +253,14 @@ fn response_size(response: &Response) -> usize {
             let ranges = report.lost_offsets.len() + report.unreadable_offsets.len();
             (1 + ranges + report.kept_files.len()) * ENTRY
         }
+        Response::Leftovers(result) => match &**result {
+            LeftoversResponse::Done => 0,
+            LeftoversResponse::Listed(all) => {
+                // A file or a replica has a queue's name and a text beside its numbers.
+                (3 * (all.files.len() + all.waiting.len()) + all.orphans.len()) * ENTRY
+            }
+            LeftoversResponse::Page(read) => read.page.0.iter().map(|run| run.size()).sum(),
+        },
         Response::Remnant(chunk) => chunk.bytes.len(),
         Response::Done
         | Response::Purged { .. }

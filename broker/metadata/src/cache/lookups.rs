@@ -137,6 +137,14 @@ impl Catalog {
         tree.queue(queue).map(|(definition, ..)| definition.name.clone())
     }
 
+    /// Like [`Catalog::queue_name`], with the virtual host.
+    #[must_use]
+    pub fn qualified_queue_name(&self, queue: QueueId) -> Option<(VirtualHost, QueueName)> {
+        let tree = self.shared.tree();
+        let (definition, ..) = tree.queue(queue)?;
+        Some((definition.virtual_host.clone(), definition.name.clone()))
+    }
+
     /// Returns a not-found error unchanged only if the cache is fully loaded and the session is
     /// connected. Otherwise makes it retryable, because clients treat not-found as final and the
     /// cache may be stale.

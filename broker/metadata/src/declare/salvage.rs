@@ -10,7 +10,7 @@ use bellwether_coordinator::paths;
 use bellwether_coordinator::records::{LeaderHistory, QueueState, UncleanElection};
 use bellwether_protocol::client::SalvageReport;
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
-use bellwether_protocol::ids::{BrokerLife, Member, Offset, QueueId};
+use bellwether_protocol::ids::{BrokerLife, Member, Offset, OffsetRange, QueueId};
 use bellwether_protocol::names::{QueueName, VirtualHost};
 use tokio::time::Instant;
 
@@ -39,6 +39,7 @@ impl Declarations {
         id: QueueId,
         member: Member,
         end: Offset,
+        gaps: &[OffsetRange],
         report: &SalvageReport,
     ) -> Result<(), ErrorBody> {
         let deadline = Instant::now() + REQUEST_TIMEOUT;
@@ -48,7 +49,11 @@ impl Declarations {
             let read = read.filter(|read| is_still_needed(&read.state, &read.live, report));
             let read = read.ok_or_else(overtaken)?;
             let me = read.live.iter().find(|live| live.broker == member.broker);
-            let next = salvaged(&read.state, (*me.ok_or_else(unavailable)?, member), end, report);
+            let mut next =
+                salvaged(&read.state, (*me.ok_or_else(unavailable)?, member), end, report);
+            for gap in gaps {
+                next.history.salvage_gaps.add(*gap);
+            }
             let write =
                 Write::Set { path: path.clone(), bytes: next.to_bytes(), version: read.version };
             let done = |session: Arc<dyn Coordinator>| {

@@ -6,20 +6,20 @@ use std::time::{Duration, Instant};
 
 use bellwether_coordinator::coordinator::Version;
 use bellwether_coordinator::records::QueueState;
-use bellwether_journal::{ReadError, ReadRequest, SetAside};
+use bellwether_journal::{ReadError, ReadRequest};
 use bellwether_log::Batch;
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::{BrokerLife, QueueId};
-use bellwether_protocol::names::QueueName;
 use bellwether_queue::Annotations;
 use bellwether_replication::CasOutcome;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
+use tokio::sync::{Mutex, OwnedSemaphorePermit, Semaphore, mpsc};
 
 use super::input::ConsumerKey;
 use super::log::browse::{BrowseReply, BrowseResult};
 use super::pending_reads::PendingReads;
 use super::ports::QueueStateStore;
 use super::request::send_reply;
+use super::set_aside::{SetAside, SetAsideError};
 use crate::shard::pacer::Pacer;
 use crate::telemetry::memory::{MemoryCharge, Pool};
 use crate::telemetry::metrics::Metrics;
@@ -57,6 +57,8 @@ pub enum IoCompletion {
     },
     /// A read that hit corruption may be retried.
     RetryRead { queue: QueueId, purpose: ReadPurpose },
+    /// A set-aside file is synced, or cannot be written.
+    SetAside { queue: QueueId, ticket: u64, result: Result<(), SetAsideError> },
     /// A compare-and-set finished.
     Cas { queue: QueueId, version: Version, state: QueueState, outcome: CasOutcome },
 }
@@ -86,8 +88,8 @@ pub trait BackgroundIo: Send {
         version: Version,
         state: QueueState,
     );
-    /// Writes the messages of a superseded log to their file, and logs the result.
-    fn set_aside(&self, queue: QueueName, messages: SetAside);
+    /// Starts a set-aside file, which completes with [`IoCompletion::SetAside`].
+    fn set_aside(&self, ticket: u64, job: SetAside);
     /// Deletes the queue if [`super::ShardInput::PrepareAutoDelete`] confirms that it is still unused.
     fn delete_unused(&self, queue: QueueId);
     /// Syncs with the coordinator, then reads these queues' states and then the live brokers. The
@@ -122,6 +124,8 @@ pub struct IoHandles {
     /// The budget for disk reads, in permits of [`READ_PERMIT_BYTES`].
     reads: Arc<Semaphore>,
     reads_max: u64,
+    /// One set-aside file is written at a time, which bounds their memory and disk space.
+    set_aside_turn: Mutex<()>,
 }
 
 impl IoHandles {
@@ -135,7 +139,16 @@ impl IoHandles {
         let reads_max = (bytes / READ_PERMIT_BYTES).clamp(1, u64::from(u32::MAX));
         let reads = Arc::new(Semaphore::new(usize::try_from(reads_max).unwrap_or(usize::MAX)));
         let pending_reads = PendingReads::default();
-        IoHandles { keeper, runtime, metrics, pending_reads, pacer, reads, reads_max }
+        IoHandles {
+            keeper,
+            runtime,
+            metrics,
+            pending_reads,
+            pacer,
+            reads,
+            reads_max,
+            set_aside_turn: Mutex::default(),
+        }
     }
 
     /// Waits until `bytes` more may be read from disk. Otherwise reads for thousands of lagging
@@ -190,13 +203,14 @@ impl BackgroundIo for TokioBackgroundIo {
         });
     }
 
-    fn set_aside(&self, queue: QueueName, messages: SetAside) {
-        self.handles.runtime.spawn_blocking(move || {
-            let file = messages.name().to_owned();
-            match messages.write() {
-                Ok(()) => tracing::warn!(%queue, file, "set aside the messages that the queue's leader lacks, in the data directory"),
-                Err(error) => tracing::error!(%queue, file, %error, "failed to set aside the messages that the queue's leader lacks"),
-            }
+    fn set_aside(&self, ticket: u64, job: SetAside) {
+        let (handles, completions) = (self.handles.clone(), self.completions.clone());
+        self.handles.runtime.spawn(async move {
+            let _turn = handles.set_aside_turn.lock().await;
+            let queue = job.queue;
+            let joined = tokio::task::spawn_blocking(move || job.run()).await;
+            let result = joined.unwrap_or_else(|panic| Err(std::io::Error::other(panic).into()));
+            forward(&completions, IoCompletion::SetAside { queue, ticket, result }).await;
         });
     }
 

@@ -10,7 +10,6 @@ use bellwether_coordinator::records::QueueState;
 use bellwether_journal::{Logs, ReadRequest};
 use bellwether_protocol::error::{BrokerAddress, ErrorBody};
 use bellwether_protocol::ids::{BrokerId, BrokerLife, Epoch, Member, Offset, QueueId};
-use bellwether_protocol::names::QueueName;
 use bellwether_protocol::peer::{AppendRun, PeerFrame};
 use bellwether_replication::Timing;
 use indexmap::IndexMap;
@@ -23,6 +22,7 @@ use super::input::{LeaseGrants, Leases, LiveBrokers, PublishOrigin};
 use super::log_bursts::LogBursts;
 use super::ports::{ClockAndIds, PeerSender, RelayPort, SendOutcome};
 use super::removal_log::RemovalLog;
+use super::set_aside::SetAside;
 use super::turn::QueueSet;
 use super::waves::Waves;
 use crate::cluster_time::ClusterTime;
@@ -267,11 +267,9 @@ impl ShardContext {
         self.background_io.read(queue, purpose, request);
     }
 
-    /// Saves the log's messages from offset `from` on to a file, for the operator.
-    pub fn set_aside(&self, queue: QueueId, name: &QueueName, from: Offset) {
-        if let Some(messages) = self.logs.set_aside(queue, from) {
-            self.background_io.set_aside(name.clone(), messages);
-        }
+    /// Starts a set-aside file, which completes with [`super::IoCompletion::SetAside`].
+    pub fn set_aside(&self, ticket: u64, job: SetAside) {
+        self.background_io.set_aside(ticket, job);
     }
 
     /// Schedules [`super::IoCompletion::RetryRead`] for a read that hit corruption. By then the

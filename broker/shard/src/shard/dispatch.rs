@@ -169,6 +169,7 @@ impl Shard {
             }
             ShardInput::UnusableReplicas { reply } => send_reply(reply, self.unusable_replicas()),
             ShardInput::Force(order) => self.force(*order),
+            ShardInput::Leftovers(step) => self.handle_leftovers(step),
             ShardInput::Salvage { queue, step, reply } => {
                 let mut answer = Ok(None);
                 self.with_queue(queue, |queue, ctx| answer = queue.salvage(ctx, step).map(Some));

@@ -9,7 +9,7 @@ use bellwether_coordinator::coordinator::Version;
 use bellwether_coordinator::records::{BrokerRecord, QueueDefinition, QueueState};
 use bellwether_protocol::client::{
     BacklogRequest, BacklogResponse, BackupResponse, BackupStep, Claim, ConsumerAttached,
-    ConsumerHistory, ConsumerTerms, CopyStatus, DeliveredRun, Extend, Flow, QueueCounts,
+    ConsumerHistory, ConsumerTerms, CopyStatus, DeliveredRun, Extend, Flow, Leftovers, QueueCounts,
     RelayCounts, RequeueCause, Settlement, StoppedCopy,
 };
 use bellwether_protocol::error::ErrorBody;
@@ -175,6 +175,8 @@ pub enum ShardInput {
     UnusableReplicas { reply: oneshot::Sender<Vec<(QueueId, Version)>> },
     /// An operator forces the local replica to lead (unclean leader election).
     Force(Box<ForceLeaderRequest>),
+    /// An operator lists or gives up orphaned logs, or messages that cannot be set aside.
+    Leftovers(LeftoverStep),
     /// A step of the salvage of a damaged queue.
     Salvage { queue: QueueId, step: SalvageStep, reply: oneshot::Sender<SalvageAnswer> },
     /// The disk has stalled (`true`), or has been healthy for long enough again (`false`).
@@ -187,6 +189,14 @@ pub enum ShardInput {
     /// The broker is draining. `begin` starts handing over leaderships. Replies with the number
     /// still to hand over.
     HandOver { begin: bool, reply: oneshot::Sender<usize> },
+}
+
+/// A shard's part of a [`LeftoversRequest`](bellwether_protocol::client::LeftoversRequest).
+pub enum LeftoverStep {
+    /// Replies with the waiting replicas and the orphaned logs.
+    List(oneshot::Sender<Leftovers>),
+    DiscardWaiting(QueueId, oneshot::Sender<Result<(), ErrorBody>>),
+    DropOrphan(QueueId, oneshot::Sender<Result<(), ErrorBody>>),
 }
 
 /// A step of a backup or a restore.

@@ -66,6 +66,7 @@ impl Shard {
             self.indexes_counted = Some(self.context.now);
             self.review_index_memory();
             self.poll_disk_space();
+            self.poll_set_asides();
             self.plan_producer_reviews();
         }
         self.review_producers();
@@ -325,6 +326,9 @@ impl Shard {
             }
             IoCompletion::Read { queue, purpose, result: Ok(batches), held: _held } => {
                 self.with_queue(queue, |queue, ctx| queue.read_done(ctx, &purpose, &batches));
+            }
+            IoCompletion::SetAside { queue, ticket, result } => {
+                self.with_log(queue, |log, ctx| log.on_set_aside(ctx, ticket, result));
             }
             IoCompletion::RetryRead { queue, purpose } => {
                 self.with_queue(queue, |queue, ctx| queue.retry_read(ctx, &purpose));

@@ -118,11 +118,10 @@ impl Shard {
             }
             PeerFrame::EpochEnd { queue, epoch, last_epoch, end, number } => {
                 self.with_queue(queue, |queue, ctx| {
-                    if !queue.log().is_installing() {
-                        queue.step(
-                            ctx,
-                            Event::EpochEnd { from: peer, epoch, last_epoch, end, number },
-                        );
+                    let answer = Event::EpochEnd { from: peer, epoch, last_epoch, end, number };
+                    let log = queue.log_mut();
+                    if !log.is_installing() && log.set_aside_before_answer(ctx, &answer) {
+                        queue.step(ctx, answer);
                     }
                 })
             }

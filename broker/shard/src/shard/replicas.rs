@@ -50,7 +50,8 @@ impl Shard {
             QueueUpdate::DefinitionSaved(id) => {
                 if self.unsaved.swap_remove(&id) == Some(true) {
                     self.with_log(id, |log, ctx| {
-                        (!log.is_being_replaced()).then(|| log.on_durable(ctx, ctx.logs.durable(id)))
+                        (!log.is_being_replaced())
+                            .then(|| log.on_durable(ctx, ctx.logs.durable(id)))
                     });
                 }
             }
@@ -58,6 +59,7 @@ impl Shard {
                 self.apply_queue_state((definition, declared), state, version, synced);
             }
             QueueUpdate::Deleted(id) => {
+                self.orphans.swap_remove(&id);
                 if let Some(mut queue) = self.queues.swap_remove(&id) {
                     tracing::debug!(queue = %queue.log().name(), queue.id = %id, "the queue was deleted; removing its log");
                     queue.on_deleted(&mut self.context);
@@ -66,10 +68,7 @@ impl Shard {
                     self.context.logs.remove(id);
                 }
             }
-            QueueUpdate::Vanished(id) => self.with_queue(id, |queue, ctx| {
-                let why = "the coordinator holds neither its state nor a tombstone: the coordinator was restored empty or to an older state, or the queue was deleted while this broker was retired or used another data directory. The log is kept. In the first case restore the coordinator's newer state, or start all brokers with an empty chroot and run `bellwether cluster rebuild`; otherwise start this broker with an empty data directory".to_owned();
-                queue.step(ctx, Event::InvariantViolated { why });
-            }),
+            QueueUpdate::Vanished(id) => self.stop_orphan(id),
         }
     }
 
@@ -81,6 +80,7 @@ impl Shard {
         synced: bool,
     ) {
         let id = definition.queue;
+        self.orphans.swap_remove(&id);
         if !self.queues.contains_key(&id) {
             let me = self.context.environment.member;
             if !state.replicas.contains(&me.broker) && !state.isr.contains(&me) {

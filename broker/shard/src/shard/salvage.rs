@@ -12,6 +12,9 @@ pub const FORKED_LOG: &str = "it may hold an epoch that was elected in an outdat
 pub enum SalvageStep {
     /// Changes nothing.
     Inspect,
+    /// Fails unless the journal has space for `staged` bytes after other files have taken `files`
+    /// bytes. A failure asks compaction for space.
+    CheckSpace { staged: u64, files: u64 },
     /// Takes a corrupt log out of use, if it still serves its readable messages.
     Discard,
     /// Stages the salvaged state.

@@ -40,6 +40,8 @@ pub struct Shard {
     pub(super) unready: Vec<BrokerId>,
     /// Whether a queue may name a leader that is not among the live brokers of the context.
     pub(super) has_unlisted_leader: bool,
+    /// The queues with a log here of which the coordinator has neither a state nor a tombstone.
+    pub(super) orphans: QueueSet,
     /// Syncs are stalled, or have not been healthy for long enough since a stall. Kept for replicas
     /// opened meanwhile.
     pub(super) disk_stalls: bool,
@@ -84,6 +86,7 @@ impl Shard {
             store_failed: None,
             unready: Vec::new(),
             has_unlisted_leader: false,
+            orphans: QueueSet::default(),
             disk_stalls: false,
             disk_exhausted: false,
             ticks: 0,

@@ -64,6 +64,7 @@ fn leader_history() -> LeaderHistory {
             maybe_more_lost: true,
             cleared: Some(Cleared { at_ms: 7, by: "user ops".to_owned() }),
         }),
+        salvage_gaps: Default::default(),
         sole_survivors: vec![crate::records::SoleSurvivor {
             epoch: Epoch(3),
             by: incarnation,

@@ -2,11 +2,11 @@
 
 use std::path::PathBuf;
 
-use anyhow::{Context as _, ensure};
+use anyhow::ensure;
 use bellwether_integration_tests::damage::files::copy_directory;
 use bellwether_integration_tests::eventually::eventually;
 
-use super::scenario::{Scenario, TIMEOUT, body};
+use super::scenario::{Scenario, TIMEOUT};
 
 const EARLY: u64 = 100;
 const ALL: u64 = 200;
@@ -95,16 +95,23 @@ async fn forced_survivor_that_lacked_messages_taints_the_queue_when_the_others_r
     scenario.cluster.whole(&["orders"]).await.unwrap();
     assert!(scenario.is_tainted().await);
     assert_eq!(scenario.drain("orders").await, (0..EARLY).collect::<Vec<_>>());
-    let data = scenario.cluster.broker(1).data();
-    let kept = eventually("the lost messages to be set aside", TIMEOUT, async || {
-        let paths = std::fs::read_dir(data)?.flatten().map(|entry| entry.path());
-        let mut files = paths.filter(|path| path.extension().is_some_and(|one| one == "batches"));
-        let bytes = std::fs::read(files.next().context("there is no such file")?)?;
-        let holds = |number| bytes.windows(body(number).len()).any(|part| part == body(number));
-        ensure!((EARLY..ALL).all(holds));
-        Ok(())
-    });
-    kept.await.unwrap();
+
+    // Both replicas have saved the same messages, which return once.
+    let listed = scenario.run_cli_json(&["set-aside", "list"]).await.json();
+    let counts = listed["files"].as_array().unwrap().iter().map(|file| file["messages"].as_u64());
+    assert_eq!(counts.collect::<Vec<_>>(), [Some(ALL - EARLY); 2], "{listed:#}");
+    let shown = scenario.run_cli_json(&["set-aside", "show", "orders", "--limit", "999"]).await;
+    assert_eq!(shown.expect_success().lines().count() as u64, ALL - EARLY);
+    let path = scenario.cluster.broker(1).data().join(listed["files"][0]["file"].as_str().unwrap());
+    let file = std::fs::read(&path).unwrap();
+    for expected in [ALL - EARLY, 0] {
+        // The second round is like a command that was killed before it deleted the file.
+        std::fs::write(&path, &file).unwrap();
+        let done = scenario.run_cli_json(&["set-aside", "republish", "orders"]).await.json();
+        assert_eq!(done["messages"], expected);
+        assert!(!path.exists());
+    }
+    assert_eq!(scenario.drain("orders").await, (EARLY..ALL).collect::<Vec<_>>());
 }
 
 #[tokio::test(flavor = "multi_thread")]

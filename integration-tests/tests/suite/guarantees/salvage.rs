@@ -88,4 +88,6 @@ async fn replica_that_returns_after_a_salvage_takes_the_salvaged_log() {
     scenario.kill_each_in_turn("orders", [1, 2].into_iter()).await;
     confirmed.retain(|number| *number != MARKED[1]);
     assert_eq!(scenario.drain("orders").await, confirmed);
+    scenario.run_cli(&["set-aside", "republish", "orders"]).await.expect_success();
+    assert_eq!(scenario.drain("orders").await, [MARKED[1]]);
 }

@@ -11,6 +11,7 @@ use crate::operations::blocked_transfers::BlockedTransfers;
 use crate::operations::conditions::Conditions;
 use crate::operations::health::{HealthView, Issue, Severity, Subject, query_brokers};
 use crate::operations::index_overruns::IndexOverruns;
+use crate::operations::leftovers::ClusterLeftovers;
 use crate::operations::text::grouped;
 use crate::operations::{balance, links, sessions};
 use crate::operations::{open_ports, replica_moves};
@@ -35,11 +36,23 @@ pub(super) fn routes() -> Vec<Route> {
 async fn list(caller: Caller) -> Answer {
     let client = caller.any_client().await?;
     let status = client.cluster_status().await?;
-    let (reports, stuck, conditions, transfers, overruns, links, sessions, moves, balance) = tokio::join!(
+    let (
+        reports,
+        stuck,
+        conditions,
+        transfers,
+        leftovers,
+        overruns,
+        links,
+        sessions,
+        moves,
+        balance,
+    ) = tokio::join!(
         query_brokers(&client, &status, SEARCHED_MAX),
         client.stuck(None, SEARCHED_MAX),
         Conditions::query(&client, None, SEARCHED_MAX),
         BlockedTransfers::query(&client, &status),
+        ClusterLeftovers::for_status(&client, &status),
         IndexOverruns::query(&client, &status, NAMED_MAX),
         links::issues(&client),
         sessions::issues(&client),
@@ -52,16 +65,18 @@ async fn list(caller: Caller) -> Answer {
     // Containers open the metrics port for their probes, which deserves no permanent warning here.
     let ports = conditions.registered.open_ports.iter();
     let ports = open_ports::lines(ports.filter(|port| port.setting != open_ports::METRICS_SETTING));
+    let set_aside = leftovers.note();
     let mut issues = HealthView::new(&status, &reports, obstacles)
         .with_conditions(conditions)
         .with_transfers(transfers)
+        .with_leftovers(leftovers)
         .with_overruns(overruns)
         .with_links(links)
         .with_sessions(sessions)
         .issues();
     // Replicas that were never created are already listed as under-replicated queues.
     issues.extend(stuck?.queues.into_iter().filter(|one| !one.missing).map(blocked_move));
-    let notes = moves.iter().map(replica_moves::describe).chain(ports);
+    let notes = moves.iter().map(replica_moves::describe).chain(ports).chain(set_aside);
     issues.extend(notes.map(|text| Issue {
         severity: Severity::Warning,
         text,

@@ -191,6 +191,7 @@ pub fn client_frames() -> Vec<(&'static str, ClientFrame)> {
     frames.extend(super::backup::requests().map(|(name, asked)| (name, request(asked))));
     frames.extend(super::balance::requests().map(|(name, asked)| (name, request(asked))));
     frames.extend(super::topology::requests().map(|(name, asked)| (name, request(asked))));
+    frames.extend(super::leftovers::requests().map(|(name, asked)| (name, request(asked))));
     frames.extend(super::salvage::requests().map(|(name, asked)| (name, request(asked))));
     frames.extend(super::sessions::requests().map(|(name, asked)| (name, request(asked))));
     let amqp = amqp_requests().into_iter();

@@ -5,6 +5,7 @@ mod backup;
 mod balance;
 mod broker;
 mod client;
+mod leftovers;
 mod peer;
 mod salvage;
 mod sessions;

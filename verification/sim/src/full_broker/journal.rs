@@ -18,7 +18,9 @@ use crate::random::Random;
 #[derive(Clone, Debug)]
 pub struct Store {
     pub(super) id: StoreId,
-    disk: CrashDisk,
+    pub(super) disk: CrashDisk,
+    /// The operator has given up the messages that the replica cannot set aside.
+    pub(super) is_discard_ordered: bool,
     /// The capacity that remains when all faults have ended.
     limit: Option<u64>,
 }
@@ -47,7 +49,7 @@ impl Store {
     pub(crate) fn empty(broker: BrokerId, id: StoreId) -> Store {
         let disk = CrashDisk::default();
         DataDir::initialize(&disk, broker, id).expect("an empty disk can be initialized");
-        Store { id, disk, limit: None }
+        Store { id, disk, is_discard_ordered: false, limit: None }
     }
 
     /// Opens the journal, as a starting process does.

@@ -28,6 +28,7 @@ mod ports;
 mod probes;
 mod process;
 mod requeue_order;
+mod set_aside;
 mod shadow;
 mod snapshot_arrival;
 mod snapshots;

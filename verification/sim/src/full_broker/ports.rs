@@ -10,13 +10,13 @@ use bellwether_coordinator::coordinator::Version;
 use bellwether_coordinator::records::QueueState;
 use bellwether_journal::ReadRequest;
 use bellwether_protocol::ids::{BrokerId, BrokerLife, Epoch, QueueId, StoreId};
-use bellwether_protocol::names::QueueName;
 use bellwether_protocol::peer::PeerFrame;
 use bellwether_shard::cluster_time::Timeline;
 use bellwether_shard::shard::browse::{BrowseReply, BrowseResult};
 use bellwether_shard::shard::ports::{
     ClockAndIds, FetchGuard, NeededFrom, PeerSender, RelayPort, SendOutcome,
 };
+use bellwether_shard::shard::set_aside::SetAside;
 use bellwether_shard::shard::{BackgroundIo, ReadPurpose};
 
 use crate::ports::{Fact, Output, Side};
@@ -81,6 +81,8 @@ pub(super) struct Inner {
     pub full: BTreeSet<BrokerLife>,
     /// Pending disk reads. An entry without a request is the retry of a read that found corruption.
     pub reads: BTreeMap<u64, (QueueId, ReadPurpose, Option<ReadRequest>)>,
+    /// Pending set-aside files with their tickets. They are numbered and delayed like reads.
+    pub set_asides: BTreeMap<u64, (u64, SetAside)>,
     pub next_read: u64,
     /// The latest snapshot fetch.
     pub fetch: (u64, NeededFrom),
@@ -203,8 +205,13 @@ impl BackgroundIo for SimBackgroundIo {
         asked.out.push(Output::ReadAgainLater { number });
     }
 
-    /// The file is only for operators, and would change how full the simulated disk is.
-    fn set_aside(&self, _: QueueName, _: bellwether_journal::SetAside) {}
+    fn set_aside(&self, ticket: u64, job: SetAside) {
+        let mut asked = self.0.lock();
+        let number = asked.next_read;
+        asked.next_read += 1;
+        asked.set_asides.insert(number, (ticket, job));
+        asked.out.push(Output::Read { number });
+    }
 
     fn browse(
         &self,

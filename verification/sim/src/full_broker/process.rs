@@ -277,6 +277,11 @@ impl FullBroker {
                 self.disk_monitor.syncing_since = None;
             }
             Input::Read { number } => {
+                let job = self.asked.lock().set_asides.remove(&number);
+                if let Some((ticket, job)) = job {
+                    let result = job.run();
+                    self.answers.push(IoCompletion::SetAside { queue: self.queue, ticket, result });
+                }
                 let waiting = self.asked.lock().reads.remove(&number);
                 if let Some((queue, purpose, request)) = waiting {
                     self.answers.push(match request {
@@ -371,6 +376,7 @@ impl FullBroker {
         self.sockets_drain();
         self.outboxes_drain();
         self.continue_arrival();
+        self.discard_if_stuck();
         self.turn(disk, WakeReason::Tick);
     }
 

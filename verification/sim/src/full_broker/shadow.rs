@@ -48,7 +48,7 @@ impl FullBroker {
         if !logs.contains(self.queue) {
             if self.shadowed.take().is_some() {
                 // The next store id is not known yet, so use one that no state names.
-                disk.record_durable(&Write::Drop(StoreId(uuid::Uuid::nil())));
+                self.record_destructive(disk, &Write::Drop(StoreId(uuid::Uuid::nil())));
             }
             return;
         }
@@ -68,17 +68,15 @@ impl FullBroker {
         if self.shadowed != Some(store) || installed {
             // A snapshot replaced the log, or a new log was created.
             self.shadowed = Some(store);
-            return disk.record_durable(&Write::Replace(
-                Box::new(image_of(logs, self.queue, durable)),
-                store,
-            ));
+            let image = Box::new(image_of(logs, self.queue, durable));
+            return self.record_destructive(disk, &Write::Replace(image, store));
         }
         if !disk.holds() {
             return;
         }
         let known = disk.synced().end;
         if durable < known {
-            disk.record_durable(&Write::Truncate(durable));
+            self.record_destructive(disk, &Write::Truncate(durable));
         } else if durable > known {
             for batch in read(logs, self.queue, known, durable) {
                 disk.record_durable(&Write::Append(batch));

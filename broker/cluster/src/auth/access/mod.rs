@@ -19,7 +19,7 @@ use bellwether_coordinator::users::Pattern;
 use bellwether_protocol::client::stats::StatsRequest;
 use bellwether_protocol::client::{
     AmqpRequest, AttachConsumerWith, Browse, DeadLetters, Destination, ExchangeKind,
-    ExchangeOptions, Request, UserTag, tag,
+    ExchangeOptions, LeftoversRequest, Request, UserTag, tag,
 };
 use bellwether_protocol::delayed_exchange::exchange_of_delay_queue;
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
@@ -197,6 +197,12 @@ impl Rights {
             | Request::Salvage(_)
             | Request::ReadRemnant(_) => {
                 self.require_tag(&[UserTag::Administrator], "recover queues with data loss")
+            }
+            Request::Leftovers(request) if matches!(**request, LeftoversRequest::List(_)) => {
+                self.require_tag(&[UserTag::Administrator, UserTag::Monitoring], "view the cluster")
+            }
+            Request::Leftovers(_) => {
+                self.require_tag(&[UserTag::Administrator], "read or discard set-aside data")
             }
             // A restore chooses routing keys and target queues.
             Request::Backup(request) if request.step.is_of_restore() => {

@@ -6,8 +6,9 @@ use bellwether_coordinator::users::UserRecord;
 use bellwether_protocol::client::stats::ShedRequest;
 use bellwether_protocol::client::{
     AmqpDeclaration, Backlog, BacklogRequest, BackupRequest, BackupStep, Binding, Browse,
-    ConsumerTerms, Drain, DryRun, ExchangeKind, ExchangeOptions, Extend, Grant, Permissions,
-    Policy, PolicyOptions, QueueOptions, RESTORE_HOLDER, Recover, SalvageRequest, SessionsRequest,
+    ConsumerTerms, Drain, DryRun, ExchangeKind, ExchangeOptions, Extend, Grant, LeftoversRequest,
+    Permissions, Policy, PolicyOptions, QueueOptions, RESTORE_HOLDER, Recover, SalvageRequest,
+    SessionsRequest,
 };
 use bellwether_protocol::ids::{BrokerId, ConsumerHandle, Epoch, Offset, ProducerHandle, Seq};
 use bellwether_protocol::names::PolicyName;
@@ -106,6 +107,7 @@ fn needs(request: &Request) -> Needs {
         | Request::ReplicaStatus { count: false, .. }
         | Request::BrokerConditions { queue: Some(_), .. }
         | Request::Elections { queue: Some(_), .. } => PatternsOrTag(["", "", "q"]),
+        Request::Leftovers(step) if matches!(**step, LeftoversRequest::List(_)) => AnyTag,
         Request::Drain { .. }
         | Request::Retire { .. }
         | Request::PlaceQueue { .. }
@@ -114,6 +116,7 @@ fn needs(request: &Request) -> Needs {
         | Request::ChangeSetting { .. }
         | Request::Recover(_)
         | Request::Salvage(_)
+        | Request::Leftovers(_)
         | Request::ReadRemnant(_)
         | Request::SetPolicy(_)
         | Request::DeletePolicy { .. }
@@ -278,6 +281,8 @@ fn requests() -> Vec<Request> {
         Request::Elections { queue: None, limit: 1 },
         Request::Recover(recover),
         Request::Salvage(Box::new(SalvageRequest { queue: q(), accepted: None })),
+        Request::Leftovers(Box::new(LeftoversRequest::List(None))),
+        Request::Leftovers(Box::new(LeftoversRequest::DiscardFile(String::new()))),
         Request::BlockedTransfers { limit: 1 },
         Request::IndexOverruns { limit: 1 },
         Request::Attention { limit: 1 },

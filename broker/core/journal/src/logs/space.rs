@@ -46,6 +46,18 @@ impl Logs {
         is_measured.then_some(free.saturating_add(own).saturating_sub(low))
     }
 
+    /// The free space below which publishes are refused.
+    #[must_use]
+    pub fn disk_low_bytes(&self) -> u64 {
+        self.shared.disk_low_bytes.load(Relaxed)
+    }
+
+    /// The file system's free space, as last measured.
+    #[must_use]
+    pub fn disk_free_bytes(&self) -> u64 {
+        self.shared.metrics.disk_free_bytes.load(Relaxed)
+    }
+
     /// Asks compaction to free the dead bytes that it keeps while the disk is not low.
     pub fn request_space(&self) {
         self.shared.is_space_wanted.store(true, Relaxed);

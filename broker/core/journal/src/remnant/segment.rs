@@ -49,9 +49,13 @@ pub fn is_freed(error: &io::Error) -> bool {
     error.kind() == io::ErrorKind::NotFound
 }
 
+pub fn kept_name(seq: SegmentSeq) -> String {
+    format!("damaged-{}", segment_name(seq))
+}
+
 /// Copies a segment to a file that the journal ignores, unless that exists. Returns its name.
 pub fn keep(disk: &dyn Disk, seq: SegmentSeq) -> io::Result<String> {
-    let name = format!("damaged-{}", segment_name(seq));
+    let name = kept_name(seq);
     if disk.list_files()?.contains(&name) {
         return Ok(name);
     }

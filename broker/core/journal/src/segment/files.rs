@@ -29,10 +29,6 @@ impl FilePool {
         FilePool { disk, open: Mutex::default(), returned: Condvar::new() }
     }
 
-    pub fn disk(&self) -> Arc<dyn Disk> {
-        Arc::clone(&self.disk)
-    }
-
     /// Runs `action` on a file, which must not use the pool itself.
     pub fn with<T>(
         &self,

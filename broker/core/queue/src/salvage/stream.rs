@@ -108,7 +108,7 @@ impl Numbering {
     }
 
     fn renumber(&self, salvaged: &mut Salvaged, usage: LogUse) {
-        let Salvaged { queue, messages, moved_from, shift, placeholders, report } = salvaged;
+        let Salvaged { queue, messages, moved_from, shift, placeholders, report, .. } = salvaged;
         let moved = OffsetRange::new(*moved_from, queue.applied());
         let shifted =
             |run: OffsetRange| OffsetRange::new(run.first.plus(*shift), run.end.plus(*shift));

@@ -128,8 +128,7 @@ impl ReplicatedLog {
                     send_reply(reply, outcome);
                 }
             }
-            Effect::Superseded { from, why } => {
-                ctx.set_aside(queue, &self.definition.name, from);
+            Effect::Superseded { from: _, why } => {
                 return self.on_log_superseded(ctx, &why).map(FollowUp::Step);
             }
             Effect::MoveAborted => return Some(FollowUp::Resume),
@@ -150,6 +149,7 @@ impl ReplicatedLog {
     fn truncate(&mut self, ctx: &mut ShardContext, to: Offset) -> Option<Event> {
         self.abandon_snapshot(ctx);
         let cut = ctx.logs.truncate(self.id, to);
+        self.set_aside = None;
         // A pending read may include uncommitted records that were just truncated.
         self.applying_from_disk = None;
         ctx.environment.metrics.truncations.increment();

@@ -25,6 +25,7 @@ mod link_publish;
 mod producers;
 mod publish;
 mod reindex;
+mod set_aside;
 mod snapshot;
 mod snapshot_holdings;
 mod space;
@@ -93,6 +94,7 @@ pub(crate) struct ReplicatedLog {
     /// Set while this broker leads.
     term: Option<Box<Term>>,
     snapshot: SnapshotFetch,
+    set_aside: Option<Box<set_aside::Attempt>>,
     space: SpaceShortage,
     corruption: Corruption,
     index_memory: IndexMemory,
@@ -132,6 +134,7 @@ impl ReplicatedLog {
             indexing_from_disk: None,
             term: None,
             snapshot: SnapshotFetch::default(),
+            set_aside: None,
             space: SpaceShortage::default(),
             corruption: Corruption::default(),
             index_memory: IndexMemory::new(&ctx.environment.metrics),

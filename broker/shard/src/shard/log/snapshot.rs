@@ -281,6 +281,10 @@ impl ReplicatedLog {
             ));
         }
         let target = Target { at, epochs: history, live: machine.retained_set(), machine };
+        if !self.set_aside_before_snapshot(ctx, &target) {
+            self.cancel_snapshot(ctx);
+            return Ok(None);
+        }
         let (holdings, refusals) = self.choose_holdings(ctx, &target, state.len())?;
         let missing = target.live.count_in(OffsetRange::new(holdings.end(), at));
         if !self.admit_snapshot(ctx, epoch, missing) {
@@ -460,6 +464,7 @@ impl ReplicatedLog {
         }
         self.machine = target.machine;
         self.corruption.clear();
+        self.set_aside = None;
         (self.applying_from_disk, self.indexing_from_disk) = (None, None);
         let epochs = target.epochs.starts().to_vec();
         Some((Event::SnapshotInstalled { at: end, epochs }, corruption))

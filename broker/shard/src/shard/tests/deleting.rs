@@ -76,6 +76,19 @@ async fn a_queue_that_has_vanished_without_a_tombstone_stops_and_keeps_its_log()
     assert!(why.contains("neither its state nor a tombstone"), "{why}");
 }
 
+#[tokio::test]
+async fn operator_can_drop_a_log_only_while_it_is_orphaned() {
+    let mut world = World::follows();
+    assert!(world.shard.drop_orphan(QUEUE).is_err());
+    world.shard.apply_queue_update(QueueUpdate::Vanished(QUEUE));
+    world.reads(QueueState { epoch: EPOCH, ..state(Some(2), &[1, 2]) }, 1);
+    assert!(world.shard.drop_orphan(QUEUE).is_err());
+    world.shard.apply_queue_update(QueueUpdate::Vanished(QUEUE));
+    world.shard.drop_orphan(QUEUE).unwrap();
+    assert!(!world.shard.context.logs.contains(QUEUE));
+    assert_eq!(world.shard.context.environment.metrics.queues_stopped.get(), 0);
+}
+
 /// Both would find the queue empty. If the first then failed, the leader would resume and confirm a
 /// message, which the second would delete (guarantee G1).
 #[tokio::test]

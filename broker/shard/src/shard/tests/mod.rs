@@ -33,6 +33,7 @@ mod remote_readers;
 mod removals;
 mod reply_queue;
 mod schedules;
+mod set_aside;
 mod snapshots;
 mod streaming;
 mod takeover;

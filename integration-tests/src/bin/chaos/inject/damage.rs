@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
+use bellwether_integration_tests::binary::bellwether;
 use bellwether_integration_tests::checker::Violation;
 use bellwether_integration_tests::damage::{self, FlippedBit, Hit, Part};
 use bellwether_integration_tests::eventually::eventually;
@@ -19,8 +20,6 @@ const REBUILT_WITHIN: Duration = Duration::from_secs(60);
 const KEPT_DAMAGED: &str = "bellwether_damaged_copies_kept";
 /// The metric for segments that are kept because a replica is corrupt.
 const SEGMENTS_DAMAGED: &str = "bellwether_journal_segments_damaged";
-/// The broker's message about the log of a queue that the coordinator does not know.
-const UNKNOWN_LOG: &str = "neither its state nor a tombstone";
 
 /// Corruption injected into a stopped broker.
 pub(super) struct Damaged {
@@ -151,15 +150,16 @@ impl Injector {
             }
         }
         let broker = self.cluster.broker(id);
-        let keeps_unknown_logs = broker.logged()?.contains(UNKNOWN_LOG);
         let mended = eventually("the corruption to be repaired", REBUILT_WITHIN, async || {
             let kept = broker.metric(KEPT_DAMAGED).await?;
             ensure!(kept == 0.0, "{KEPT_DAMAGED} is {kept}");
             let segments = broker.metric(SEGMENTS_DAMAGED).await?;
-            // An earlier fault may have made the disk forget that a queue was deleted. The broker
-            // keeps such a log for the operator, with any segment in which it is damaged.
-            let is_earlier_damage = keeps_unknown_logs && !turned.lies_there();
-            ensure!(segments == 0.0 || is_earlier_damage, "{SEGMENTS_DAMAGED} is {segments}");
+            if segments > 0.0 {
+                // An earlier fault may have made the disk forget that a queue was deleted. The broker
+                // keeps such a log for the operator, with any segment in which it is damaged.
+                drop_orphaned_logs(&broker.address()).await?;
+            }
+            ensure!(segments == 0.0, "{SEGMENTS_DAMAGED} is {segments}");
             Ok(())
         });
         if let Err(error) = mended.await {
@@ -168,4 +168,20 @@ impl Injector {
         }
         Ok(())
     }
+}
+
+async fn drop_orphaned_logs(address: &str) -> Result<()> {
+    let mut command = tokio::process::Command::new(bellwether()?);
+    command.args([
+        "cluster",
+        "drop-orphaned-logs",
+        "--yes",
+        "--timeout",
+        "5s",
+        "--connect",
+        address,
+    ]);
+    let output = command.kill_on_drop(true).output().await?;
+    ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    Ok(())
 }

@@ -38,6 +38,7 @@ impl ReplicatedLog {
     ) -> Result<Option<Event>, ErrorBody> {
         match step {
             SalvageStep::Inspect => {}
+            SalvageStep::CheckSpace { staged, files } => check_space(ctx, staged, files)?,
             SalvageStep::Discard => return Ok(self.abandon_retained_log(ctx)),
             SalvageStep::Begin { ticket, epochs, state } => {
                 self.begin_salvage(ctx, ticket, epochs, state)?;
@@ -144,6 +145,24 @@ impl ReplicatedLog {
         let incoming = self.snapshot.receiving().ok();
         incoming.filter(|incoming| incoming.salvage == Some(ticket)).ok_or_else(interrupted)
     }
+}
+
+fn check_space(ctx: &ShardContext, staged: u64, files: u64) -> Result<(), ErrorBody> {
+    let needed = staged.saturating_add(files);
+    if files <= ctx.logs.disk_free_bytes() && ctx.logs.has_space_for(needed, Headroom::Ample) {
+        return Ok(());
+    }
+    ctx.logs.request_space();
+    // The journal uses free space only in whole segments.
+    let advised = needed.saturating_add(ctx.logs.segment_bytes());
+    let text = format!(
+        "broker {} has {} MiB of free disk space, and needs about {} MiB for a second copy of the \
+         queue's messages and its damaged files; free some space and try again",
+        ctx.environment.member.broker,
+        ctx.logs.disk_free_bytes() >> 20,
+        advised.div_ceil(1 << 20),
+    );
+    Err(ErrorBody::not_done(ErrorCode::DiskFull, text))
 }
 
 fn interrupted() -> ErrorBody {

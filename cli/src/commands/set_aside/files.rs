@@ -1,0 +1,117 @@
+//! Reads a queue's set-aside files from all brokers. Several replicas save the same messages, and
+//! each is returned once.
+
+use std::collections::BTreeMap;
+
+use bellwether_client::leftovers::BrokerLeftovers;
+use bellwether_management::operations::leftovers::Holder;
+use bellwether_protocol::client::SetAsideFile;
+use bellwether_protocol::ids::{Epoch, Offset, OffsetRange};
+use bellwether_protocol::saved::{SavedPage, SavedRun};
+use bellwether_queue::OffsetSet;
+
+use crate::outcome::Failure;
+
+/// A file and its broker.
+#[derive(Clone, Copy)]
+pub struct File<'a> {
+    pub broker: &'a BrokerLeftovers,
+    pub listed: &'a SetAsideFile,
+}
+
+/// The files by name, which is by their first offset. Fails if there is none.
+pub fn in_order(holders: &[Holder]) -> Result<Vec<File<'_>>, Failure> {
+    let mut files = Vec::new();
+    for Holder { requests, leftovers, .. } in holders {
+        files.extend(leftovers.files.iter().map(|listed| File { broker: requests, listed }));
+    }
+    if files.is_empty() {
+        let text = "the messages are not saved yet; `bellwether set-aside list` shows why";
+        return Err(Failure::not_done(text));
+    }
+    files.sort_by(|one, other| one.listed.file.cmp(&other.listed.file));
+    Ok(files)
+}
+
+/// The pages of one file, without the messages that were seen before.
+pub struct Pages<'a> {
+    file: File<'a>,
+    seen: &'a mut Seen,
+    from: Option<(u64, Offset)>,
+}
+
+impl<'a> Pages<'a> {
+    pub fn of(file: File<'a>, seen: &'a mut Seen) -> Pages<'a> {
+        // Files of the same name have the same contents.
+        let is_new = seen.last_file != file.listed.file;
+        seen.last_file.clone_from(&file.listed.file);
+        Pages { file, seen, from: is_new.then_some((0, Offset(0))) }
+    }
+
+    /// A page may be empty, or have more runs than a request may.
+    pub async fn next(&mut self) -> Result<Option<SavedPage>, Failure> {
+        let Some(from) = self.from else { return Ok(None) };
+        let read = self.file.broker.read(&self.file.listed.file, from).await?;
+        self.from = read.next;
+        Ok(Some(self.seen.keep_new(read.epoch, read.page)))
+    }
+}
+
+/// The messages that were returned so far.
+#[derive(Default)]
+pub struct Seen {
+    last_file: String,
+    offsets: BTreeMap<Epoch, OffsetSet>,
+}
+
+impl Seen {
+    fn keep_new(&mut self, epoch: Epoch, page: SavedPage) -> SavedPage {
+        // The offsets of this epoch identify nothing.
+        if epoch == Epoch(0) {
+            return page;
+        }
+        let seen = self.offsets.entry(epoch).or_default();
+        let mut kept = SavedPage::default();
+        for run in page.0 {
+            let offsets = OffsetRange::new(run.first, run.first.plus(run.count()));
+            for part in OffsetSet::from_iter([offsets]).without(seen).iter() {
+                let skipped = part.first.0 - run.first.0;
+                let messages = run.messages.slice(skipped as u32, part.count() as u32);
+                kept.0.push(SavedRun { first: part.first, messages, ..run.clone() });
+            }
+            seen.insert(offsets);
+        }
+        kept
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bellwether_protocol::message::MessageBlock;
+    use bellwether_protocol::names::RoutingKey;
+
+    use super::*;
+
+    fn run(offsets: std::ops::Range<u64>) -> SavedRun {
+        SavedRun {
+            first: Offset(offsets.start),
+            time_ms: 1,
+            exchange: Default::default(),
+            routing_key: RoutingKey::new("key").unwrap(),
+            messages: MessageBlock::from_messages(offsets.map(|n| (None, n.to_string().into()))),
+            state: Default::default(),
+        }
+    }
+
+    #[test]
+    fn message_in_two_files_is_returned_once_unless_its_epochs_differ() {
+        let mut seen = Seen::default();
+        let mut read =
+            |epoch, offsets| seen.keep_new(Epoch(epoch), SavedPage(vec![run(offsets)])).0;
+        assert_eq!(read(1, 3..5), [run(3..5)]);
+        assert_eq!(read(1, 1..9), [run(1..3), run(5..9)]);
+        for epoch in [2, 0, 0] {
+            assert_eq!(read(epoch, 3..5), [run(3..5)]);
+        }
+    }
+}

@@ -1,0 +1,139 @@
+//! Leftovers: asks every broker for its set-aside messages and orphaned logs, and words them for the
+//! cluster's status.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use bellwether_client::leftovers::BrokerLeftovers;
+use bellwether_client::{
+    BrokerId, Client, ClusterStatus, ErrorCode, QueryError, QueueName, VirtualHost,
+};
+use bellwether_protocol::client::Leftovers;
+use futures::future::join_all;
+
+use super::health::{Issue, Severity, Subject};
+use super::text::{brokers, grouped, size};
+
+const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The replicas that an issue names. The commands list them all.
+const NAMED_MAX: usize = 5;
+
+const ORPHANED: &str = "Replicas stopped because their queues no longer exist (if those were \
+    deleted, run `bellwether cluster drop-orphaned-logs`)";
+const WAITING: &str = "Replicas that cannot set aside messages which their leader lacks (free disk \
+    space, or give the messages up with `bellwether set-aside discard QUEUE`)";
+
+/// The answers of all live brokers.
+#[derive(Debug, Default)]
+pub struct ClusterLeftovers {
+    /// Sorted by broker id.
+    pub holders: Vec<Holder>,
+    pub failures: Vec<(BrokerId, QueryError)>,
+}
+
+/// One broker and its leftovers.
+#[derive(Debug)]
+pub struct Holder {
+    pub broker: BrokerId,
+    pub requests: BrokerLeftovers,
+    pub leftovers: Leftovers,
+}
+
+impl ClusterLeftovers {
+    pub async fn for_status(client: &Client, status: &ClusterStatus) -> ClusterLeftovers {
+        ClusterLeftovers::query(client, status, None, STATUS_TIMEOUT).await
+    }
+
+    /// `queue` is a name or an id. A broker older than 0.1.5 reports nothing.
+    pub async fn query(
+        client: &Client,
+        status: &ClusterStatus,
+        queue: Option<&QueueName>,
+        timeout: Duration,
+    ) -> ClusterLeftovers {
+        let mut asked = Vec::new();
+        for live in &status.brokers {
+            let requests = BrokerLeftovers::new(client, &live.address, timeout);
+            asked.push(async move {
+                let answer = requests.list(queue.cloned()).await;
+                (live.address.broker, requests, answer)
+            });
+        }
+        let mut all = ClusterLeftovers::default();
+        for (broker, requests, answer) in join_all(asked).await {
+            match answer {
+                Ok(leftovers) => all.holders.push(Holder { broker, requests, leftovers }),
+                Err(QueryError::Refused { code: ErrorCode::MalformedFrame, .. }) => {}
+                Err(error) => all.failures.push((broker, error)),
+            }
+        }
+        all.holders.sort_by_key(|holder| holder.broker);
+        all
+    }
+
+    /// The orphaned logs, which go by their queues' ids.
+    pub fn orphans(&self) -> BTreeSet<(VirtualHost, QueueName, BrokerId)> {
+        let mut all = BTreeSet::new();
+        for holder in &self.holders {
+            for (id, _) in &holder.leftovers.orphans {
+                let name = QueueName::new(id.to_string()).expect("a uuid is a valid name");
+                all.insert((VirtualHost::default(), name, holder.broker));
+            }
+        }
+        all
+    }
+
+    /// A broker that did not answer the health query either is already reported.
+    pub fn issues(&self, has_answered: impl Fn(BrokerId) -> bool) -> Vec<Issue> {
+        let mut waiting = BTreeSet::new();
+        for holder in &self.holders {
+            for replica in &holder.leftovers.waiting {
+                let (host, name) = replica.queue.clone();
+                waiting.insert((host, name, holder.broker));
+            }
+        }
+        let mut issues = Vec::new();
+        issues.extend(replicas(Severity::Critical, ORPHANED, self.orphans()));
+        issues.extend(replicas(Severity::Warning, WAITING, waiting));
+        for (broker, why) in self.failures.iter().filter(|(broker, _)| has_answered(*broker)) {
+            let text = format!("Broker {broker} did not report its set-aside messages: {why}.");
+            issues.push(Issue { severity: Severity::Warning, text, subject: Subject::Cluster });
+        }
+        issues
+    }
+
+    pub fn file_count(&self) -> usize {
+        self.holders.iter().map(|holder| holder.leftovers.files.len()).sum()
+    }
+
+    /// Set-aside files are no health issue: a proven loss taints its queue, and a power cut can
+    /// leave a file of messages that were never confirmed.
+    pub fn note(&self) -> Option<String> {
+        let holders = self.holders.iter().filter(|holder| !holder.leftovers.files.is_empty());
+        let ids: Vec<BrokerId> = holders.clone().map(|holder| holder.broker).collect();
+        let files = holders.flat_map(|holder| &holder.leftovers.files);
+        let bytes: u64 = files.map(|file| file.bytes).sum();
+        (!ids.is_empty()).then(|| {
+            format!(
+                "Messages that their queues lack are set aside on {} ({}): see `bellwether \
+                 set-aside list`.",
+                brokers(&ids),
+                size(bytes)
+            )
+        })
+    }
+}
+
+fn replicas(
+    severity: Severity,
+    what: &str,
+    all: BTreeSet<(VirtualHost, QueueName, BrokerId)>,
+) -> Option<Issue> {
+    let count = all.len() as u64;
+    (count > 0).then(|| Issue {
+        severity,
+        text: format!("{what}: {}", grouped(count)),
+        subject: Subject::Replicas { count, first: all.into_iter().take(NAMED_MAX).collect() },
+    })
+}

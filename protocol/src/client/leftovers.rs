@@ -1,0 +1,159 @@
+//! Leftovers: data that a broker keeps only for an operator. These are set-aside messages, which a
+//! queue's leader lacks, and orphaned logs, whose queues the coordinator does not know. Each broker
+//! answers for its own data directory. Older brokers reject the request.
+
+use bytes::BytesMut;
+
+use super::stats::record;
+use super::wire::unknown;
+use crate::frame::FrameError;
+use crate::ids::{Epoch, Offset, QueueId};
+use crate::names::{QueueName, VirtualHost};
+use crate::saved::SavedPage;
+use crate::wire::{Items, Reader, Wire, put_variant};
+
+/// The kind of the request and of its response.
+pub(super) const LEFTOVERS: u8 = 211;
+
+/// The most entries in each list of [`Leftovers`].
+pub const LEFTOVERS_LISTED_MAX: usize = 1_000;
+
+/// What to do with a broker's leftovers. Every request may be repeated.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum LeftoversRequest {
+    /// Lists them all, or those of the queue with this name or id.
+    List(Option<QueueName>),
+    /// Reads a page of a set-aside file.
+    Read {
+        /// The file's name.
+        file: String,
+        /// Zeros for the first page, and then [`SetAsidePage::next`].
+        from: (u64, Offset),
+    },
+    /// Deletes the set-aside file of this name.
+    DiscardFile(String),
+    /// Lets a [`WaitingReplica`] continue without setting its messages aside.
+    DiscardWaiting(QueueId),
+    /// Deletes this queue's log, if it is orphaned.
+    DropOrphan(QueueId),
+}
+
+/// The response to a [`LeftoversRequest`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum LeftoversResponse {
+    /// The data is given up.
+    Done,
+    /// The answer to [`LeftoversRequest::List`].
+    Listed(Leftovers),
+    /// The answer to [`LeftoversRequest::Read`].
+    Page(SetAsidePage),
+}
+
+record! {
+    /// The leftovers of one broker.
+    #[derive(Default)]
+    Leftovers {
+        /// The set-aside files, sorted by name.
+        files: Vec<SetAsideFile>,
+        /// The replicas that cannot write theirs.
+        waiting: Vec<WaitingReplica>,
+        /// The orphaned logs, each with its size in bytes.
+        orphans: Vec<(QueueId, u64)>,
+    }
+}
+
+record! {
+    /// A file of messages that a replica held and its leader lacks.
+    SetAsideFile {
+        /// Its name in the data directory.
+        file: String,
+        /// The id of the messages' queue.
+        id: QueueId,
+        /// Its size.
+        bytes: u64,
+    }
+    with_defaults {
+        /// The queue, unless it no longer exists.
+        queue: Option<(VirtualHost, QueueName)>,
+        /// The number of messages. Unknown for a file that release 0.1.4 wrote.
+        messages: Option<u64>,
+    }
+}
+
+record! {
+    /// A replica that stays out of sync because it cannot write its set-aside file.
+    WaitingReplica {
+        /// The queue's id.
+        id: QueueId,
+        /// The queue.
+        queue: (VirtualHost, QueueName),
+        /// Why the file cannot be written.
+        why: String,
+    }
+    with_defaults {}
+}
+
+record! {
+    /// Messages of a set-aside file, at their offsets in the replaced log.
+    #[derive(Default)]
+    SetAsidePage {
+        /// The epoch in which they were stored. With an offset, it identifies a message in the
+        /// files of all brokers, unless it is 0.
+        epoch: Epoch,
+        /// The messages.
+        page: SavedPage,
+        /// Where the next page starts. `None` after the last one.
+        next: Option<(u64, Offset)>,
+    }
+}
+
+impl Wire for LeftoversRequest {
+    fn put(&self, out: &mut BytesMut) {
+        match self {
+            LeftoversRequest::List(queue) => put_variant(out, 1, &[queue]),
+            LeftoversRequest::Read { file, from } => put_variant(out, 2, &[file, from]),
+            LeftoversRequest::DiscardFile(file) => put_variant(out, 3, &[file]),
+            LeftoversRequest::DiscardWaiting(id) => put_variant(out, 4, &[id]),
+            LeftoversRequest::DropOrphan(id) => put_variant(out, 5, &[id]),
+        }
+    }
+
+    fn take(reader: &mut Reader) -> Result<Self, FrameError> {
+        let mut items = Items::begin(reader)?;
+        let request = match items.next("leftovers step")? {
+            1 => LeftoversRequest::List(items.next("List.queue")?),
+            2 => LeftoversRequest::Read {
+                file: items.next("Read.file")?,
+                from: items.next("Read.from")?,
+            },
+            3 => LeftoversRequest::DiscardFile(items.next("DiscardFile.file")?),
+            4 => LeftoversRequest::DiscardWaiting(items.next("DiscardWaiting.id")?),
+            5 => LeftoversRequest::DropOrphan(items.next("DropOrphan.id")?),
+            step => return Err(unknown("leftovers step", step)),
+        };
+        items.end()?;
+        Ok(request)
+    }
+}
+
+impl Wire for LeftoversResponse {
+    fn put(&self, out: &mut BytesMut) {
+        match self {
+            LeftoversResponse::Done => put_variant(out, 1, &[]),
+            LeftoversResponse::Listed(leftovers) => put_variant(out, 2, &[leftovers]),
+            LeftoversResponse::Page(page) => put_variant(out, 3, &[page]),
+        }
+    }
+
+    fn take(reader: &mut Reader) -> Result<Self, FrameError> {
+        let mut items = Items::begin(reader)?;
+        let response = match items.next("leftovers result")? {
+            1 => LeftoversResponse::Done,
+            2 => LeftoversResponse::Listed(items.next("Listed.leftovers")?),
+            3 => LeftoversResponse::Page(items.next("Page.page")?),
+            result => return Err(unknown("leftovers result", result)),
+        };
+        items.end()?;
+        Ok(response)
+    }
+}
