@@ -395,7 +395,11 @@ impl Watcher {
                 if tombstone.is_none() {
                     tree.mark_missing(*id, changes);
                     if self.feed.local().contains(id) {
-                        warn!(queue.id = %id, "this broker has a log of the queue, but the coordinator has neither its state nor a tombstone. Either the coordinator was restored from an older backup, or the queue was deleted after this data directory was given up (its broker was retired, or ran for ten minutes with another directory). The log is kept but not served. Restore the newer coordinator state, or start all brokers with an empty chroot and run `bellwether cluster rebuild`; or, if queues were deleted in the meantime, stop this broker, move its data directory aside and start it with an empty one");
+                        warn!(
+                            queue.id = %id,
+                            "this broker has a log of the queue, but the coordinator has neither \
+                             its state nor a tombstone; the log is kept but not served"
+                        );
                     }
                 }
             }

@@ -115,6 +115,35 @@ async fn forced_survivor_that_lacked_messages_taints_the_queue_when_the_others_r
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn log_of_a_deleted_queue_that_returns_is_kept_until_the_operator_drops_it() {
+    let mut scenario = Scenario::start().await;
+    scenario.queue_whose_isr_never_shrinks().await;
+    let backup = scenario.publish_around_a_backup(3).await;
+    scenario.run_cli(&["queue", "delete", "orders"]).await.expect_success();
+    let forgotten = eventually("the tombstone to be removed", TIMEOUT, async || {
+        let status = scenario.driver.client().cluster_status().await?;
+        ensure!(status.queues == 0 && status.tombstones.is_empty());
+        Ok(())
+    });
+    forgotten.await.unwrap();
+    scenario.cluster.broker(3).kill().unwrap();
+    copy_directory(&backup, scenario.cluster.broker(3).data()).unwrap();
+    scenario.start_broker_alone(3).await;
+    let named = eventually("the status to name the command", TIMEOUT, async || {
+        let status = scenario.run_cli(&["cluster", "status"]).await.stdout;
+        ensure!(status.contains("`bellwether cluster drop-orphaned-logs`"), "{status}");
+        Ok(())
+    });
+    named.await.unwrap();
+
+    scenario.run_cli(&["cluster", "drop-orphaned-logs"]).await.expect_success();
+    let dropped = scenario.run_cli_json(&["cluster", "drop-orphaned-logs", "--yes"]).await.json();
+    assert_eq!(dropped["logs"][0]["broker"], 3, "{dropped:#}");
+    let status = scenario.run_cli(&["cluster", "status"]).await.expect_success();
+    assert!(!status.contains("stopped"), "{status}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn restarted_survivor_leads_when_the_other_members_have_new_disks() {
     let mut scenario = Scenario::start().await;
     scenario.queue("orders").await;

@@ -1,6 +1,7 @@
 //! Salvage in a cluster in which no replica is whole.
 
 use anyhow::ensure;
+use bellwether_integration_tests::broker::BrokerOptions;
 use bellwether_integration_tests::eventually::eventually;
 use bytes::Bytes;
 use serde_json::Value;
@@ -60,6 +61,31 @@ async fn replicas_damaged_in_different_places_lose_nothing() {
     assert!(scenario.cluster.broker(leader).data().join("damaged-segment-00000000").exists());
     scenario.kill_each_in_turn("orders", [leader].into_iter()).await;
     assert_eq!(scenario.drain("orders").await, confirmed);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn salvage_without_space_changes_nothing_and_can_be_repeated() {
+    let mut scenario =
+        Scenario::with(BrokerOptions { bad_disk: true, ..BrokerOptions::default() }).await;
+    fill_and_kill(&mut scenario).await;
+    flip(&mut scenario, 1, MARKED[1]);
+    scenario.cluster.broker(1).start().unwrap();
+    scenario.cluster.broker(1).ready().await.unwrap();
+    preview(&scenario).await;
+    scenario.cluster.broker(1).limit_disk_to_its_files().unwrap();
+    let refused = eventually("the preview to find the disk full", TIMEOUT, async || {
+        let error = scenario.run_cli(&["recover", "orders"]).await.stderr;
+        ensure!(error.contains("free some space"), "{error}");
+        Ok(())
+    });
+    refused.await.unwrap();
+    let salvage = ["recover", "orders", "--force", "--yes"];
+    assert_eq!(scenario.run_cli(&salvage).await.code, Some(1));
+    assert!(scenario.driver.client().queue_condition("orders").await.unwrap().taint.is_none());
+
+    scenario.cluster.broker(1).disk_is_mended().unwrap();
+    scenario.run_cli(&salvage).await.expect_success();
+    assert_eq!(scenario.queue_depth("orders").await, 103);
 }
 
 /// The returning replica is whole, but keeping its state would make the replicas differ.
