@@ -33,10 +33,10 @@ command -v java >/dev/null || missing+=(default-jre-headless)
 # Of the package prometheus only this one file: installed as a whole it would start a server.
 promtool=no
 command -v promtool >/dev/null && promtool=yes
-[ ${#missing[@]} -eq 0 ] && [ "$promtool" = yes ] && exit 0
+[ ${#missing[@]} -eq 0 ] && [ "$promtool" = yes ] && command -v haproxy >/dev/null && exit 0
 
 if ! command -v apt-get >/dev/null; then
-    echo "The tests need ${missing[*]} (Debian's names) and promtool (of Debian's prometheus), and there is no apt-get here to install them." >&2
+    echo "The tests need ${missing[*]} (Debian's names), haproxy and promtool (of Debian's prometheus), and there is no apt-get here to install them." >&2
     exit 1
 fi
 as_root=()
@@ -55,14 +55,27 @@ install_packages() {
 install_packages || { "${as_root[@]}" apt-get update -qq && install_packages; }
 [ -e /usr/share/java/zookeeper.jar ] || { echo "ZooKeeper is still missing: /usr/share/java/zookeeper.jar" >&2; exit 1; }
 
+folder="$(mktemp -d)"
+trap 'rm -rf "$folder"' EXIT
 fetch_promtool() {
     (cd "$1" && apt-get -o APT::Sandbox::User=root download -qq prometheus && dpkg-deb --fsys-tarfile prometheus_*.deb | tar -x ./usr/bin/promtool)
 }
 if [ "$promtool" = no ]; then
     echo "Taking promtool out of Debian's prometheus"
-    folder="$(mktemp -d)"
-    trap 'rm -rf "$folder"' EXIT
     fetch_promtool "$folder" || { "${as_root[@]}" apt-get update -qq && fetch_promtool "$folder"; }
     "${as_root[@]}" install -m 755 "$folder/usr/bin/promtool" /usr/local/bin/promtool
 fi
 command -v promtool >/dev/null || { echo "promtool is still missing" >&2; exit 1; }
+
+# The package haproxy would start a server too, so install only its libraries and its program.
+fetch_haproxy() {
+    (cd "$1" && apt-get -o APT::Sandbox::User=root download -qq haproxy) &&
+        "${as_root[@]}" env DEBIAN_FRONTEND=noninteractive apt-get satisfy -y -qq \
+            --no-install-recommends "$(dpkg-deb --field "$1"/haproxy_*.deb Depends)" >/dev/null
+}
+if ! command -v haproxy >/dev/null; then
+    echo "Taking haproxy out of its Debian package"
+    fetch_haproxy "$folder" || { "${as_root[@]}" apt-get update -qq && fetch_haproxy "$folder"; }
+    dpkg-deb --extract "$folder"/haproxy_*.deb "$folder"
+    "${as_root[@]}" install -m 755 "$folder/usr/sbin/haproxy" /usr/local/bin/haproxy
+fi
