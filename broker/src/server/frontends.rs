@@ -105,6 +105,7 @@ fn start_sessions(
     statistics: &Statistics,
 ) -> Arc<common::Service> {
     let parts = common::Parts {
+        traces: cluster.traces.clone(),
         cluster_time: cluster.time.clone(),
         retry_floors: cluster.retry_floors.clone(),
         registry: statistics.registry().clone(),

@@ -24,6 +24,7 @@ const LAYERS: &[&[&str]] = &[
     &["config"],
     &["metadata"],
     &["cluster"],
+    &["admission"],
     &["frontends"],
     &["."],
 ];

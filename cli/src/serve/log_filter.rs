@@ -26,6 +26,7 @@ const LEVEL_ALIASES: &[(&str, &str)] = &[
 const TARGETS: &[&str] = &[
     "audit",
     "bellwether",
+    "bellwether_admission",
     "bellwether_broker",
     "bellwether_cli",
     "bellwether_client",

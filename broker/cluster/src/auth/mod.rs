@@ -5,7 +5,6 @@
 //! incomplete catalog all permit nothing.
 
 mod access;
-mod audit;
 mod delegation;
 mod guest;
 mod outside;
@@ -20,7 +19,6 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 pub use access::{Access, ResourceKind, Rights};
-pub use audit::{AuditLimiter, audit_event_for};
 pub use bellwether_metadata::users::{
     self, Deletions, Outside, OutsideCredentials, User, Users, VerifiedPassword, being_deleted,
 };

@@ -1,5 +1,6 @@
 //! Describes a federated exchange or queue to its link, which declares the same upstream.
 
+use bellwether_admission::built_in_exchange;
 use bellwether_amqp::{Field, Table, table_of};
 use bellwether_cluster::metadata::{Catalog, declared_type};
 use bellwether_protocol::arguments::Argument;
@@ -7,8 +8,6 @@ use bellwether_protocol::client::Binding;
 use bellwether_protocol::hash_exchange::TYPE_ARGUMENT;
 use bellwether_protocol::names::{ExchangeName, QueueName, VirtualHost};
 use bellwether_shovel::{LocalExchange, QueueEnd};
-
-use crate::common::topology::standard_exchange;
 
 /// The exchange and its bindings. `None` if it does not exist, or the cache may lack a binding,
 /// which the link would then remove upstream (G19).
@@ -18,7 +17,7 @@ pub(crate) fn local_exchange(
     name: &str,
 ) -> Option<LocalExchange> {
     let name = ExchangeName::new(name).ok().filter(|_| catalog.is_up_to_date())?;
-    let standard = || Some((standard_exchange(&name)?, None));
+    let standard = || Some((built_in_exchange(&name)?, None));
     let (options, amqp) = catalog.find_exchange(host, &name).or_else(standard)?;
     let mut arguments = amqp.as_ref().map(|amqp| table_of(&amqp.arguments)).unwrap_or_default();
     arguments.remove(TYPE_ARGUMENT);

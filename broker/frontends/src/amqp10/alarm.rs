@@ -46,5 +46,5 @@ impl Alarm {
 }
 
 fn is_short_of_memory(connection: &Connection) -> bool {
-    connection.client.service.metrics.memory.is_above_limit()
+    connection.client.admission.has_memory_alarm()
 }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use bellwether_admission::{Admission, WayIn};
 use bellwether_amqp::{Exception, ReplyCode};
 use bellwether_cluster::auth::{Access, LoginProof, Origin};
 use bellwether_cluster::config::{BrokerConfig, PortProtocol};
@@ -72,7 +73,7 @@ pub(crate) struct Authenticated {
 
 /// A client that has logged in and may use its virtual host.
 pub struct Admitted {
-    pub access: Access,
+    pub admission: Admission,
     pub login: UserName,
     pub(super) host: VirtualHost,
     pub(super) saved: SavedLogin,
@@ -215,7 +216,13 @@ impl Arrival {
         let Identity { name, user, proof } = identity;
         let access = Access::with_client_id(user, host.clone(), client_id.map(Arc::from));
         let saved = SavedLogin::new(gate.login.clone(), proof, self.origin.address, users_version);
-        Ok(Admitted { access, login: name, host, saved, mechanism })
+        let admission = self.service.admission.open(
+            WayIn::ClientPort,
+            access,
+            self.origin.address,
+            &self.config.limits,
+        );
+        Ok(Admitted { admission, login: name, host, saved, mechanism })
     }
 
     /// Reports a failed handshake, sends `farewell` and closes the socket.
@@ -233,7 +240,7 @@ impl Arrival {
         describe: impl FnOnce(&mut ConnectionStats),
     ) -> Connection {
         let stats = self.service.registry.describe(&self.origin).map(|mut stats| {
-            let user = admitted.access.rights().user_name().unwrap_or(&admitted.login);
+            let user = admitted.admission.rights().user_name().unwrap_or(&admitted.login);
             stats.user = Some(user.clone());
             stats.auth_mechanism = Some(admitted.mechanism.to_owned());
             stats.virtual_host = admitted.host.clone();

@@ -12,13 +12,21 @@ use bellwether_protocol::stream::ReadTerms;
 use bellwether_shard::names::QueueKind;
 use bellwether_shard::shard::input::ShardInput;
 
-use super::errors::{exception, precondition};
+use super::errors::{exception, precondition, refused};
 use super::topology::Client;
 
 /// How a consumer would use a stream, and whether it can use another queue.
 pub struct Uses {
     pub stream: Result<Box<ReadTerms>, Exception>,
     pub queue: Result<(), Exception>,
+    /// Whether messages are pushed to it and wait for its acks, so that `prefetch-max` applies.
+    pub holds_messages: bool,
+}
+
+impl Uses {
+    pub fn prefetch_max(&self, client: &Client) -> u32 {
+        if self.holds_messages { client.admission.prefetch_max() } else { u32::MAX }
+    }
 }
 
 impl Client {
@@ -30,13 +38,18 @@ impl Client {
         Ok(queue)
     }
 
-    /// Attaches a consumer. The caller has checked the permission.
+    /// Admits a consumer and attaches it. No other function gives a client a subscription.
     pub async fn attach(
         &self,
         (queue, name): (QueueId, &QueueName),
-        (options, uses): (SubscribeOptions, Uses),
+        (mut options, uses): (SubscribeOptions, Uses),
         waker: Arc<dyn Fn() + Send + Sync>,
     ) -> Result<Subscription, Exception> {
+        if !QueueKind::of(queue).is_reply() {
+            self.admission.consume_queue(name).map_err(refused)?;
+            self.admission.use_queue(queue, name).map_err(refused)?;
+        }
+        options.prefetch = options.prefetch.min(uses.prefetch_max(self));
         let read = match QueueKind::of(queue) {
             QueueKind::Stream => Some(uses.stream?),
             QueueKind::Durable | QueueKind::Ephemeral => uses.queue.map(|()| None)?,

@@ -1,5 +1,6 @@
 //! Exceptions: names as clients send them, and the reply codes for the broker's errors.
 
+use bellwether_admission::{Refusal, Rule};
 use bellwether_amqp::{Exception, ReplyCode};
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::names::{ExchangeName, InvalidName, QueueName, RoutingKey, VirtualHost};
@@ -23,6 +24,14 @@ pub(crate) fn exception(error: ErrorBody) -> Exception {
         _ => ReplyCode::InternalError,
     };
     Exception::new(code, error.message)
+}
+
+/// The exception for a refusal of the admission layer.
+pub(crate) fn refused(Refusal { rule, error }: Refusal) -> Exception {
+    match rule {
+        Rule::Ownership => Exception::new(ReplyCode::ResourceLocked, error.message),
+        Rule::Permission | Rule::ReservedName | Rule::UserId | Rule::Limit => exception(error),
+    }
 }
 
 pub(crate) fn precondition(text: impl Into<String>) -> Exception {

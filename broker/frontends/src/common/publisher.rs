@@ -147,7 +147,7 @@ impl Publisher {
     pub fn of(service: &Arc<Service>, host: &VirtualHost) -> Arc<Publisher> {
         let start = || {
             let state = Mutex::new(State {
-                outbound: Outbound::new(Arc::clone(&service.producers)),
+                outbound: service.new_outbound(),
                 commands: Outbound::new(Arc::clone(&service.producers)),
                 senders: FxHashMap::default(),
                 last_tag: 0,
@@ -248,7 +248,7 @@ impl State {
         let ports = &Ports { service, origin: publisher.command_outcomes.clone() };
         publisher.command_outcomes.pass_to(&mut self.commands, now, ports);
         self.commands.dispatch(now, &AfterMessages { ports, messages: &self.outbound });
-        for finished in self.outbound.take_finished() {
+        for finished in service.take_finished(&mut self.outbound) {
             self.answer_senders(finished, now, service);
         }
         for finished in self.commands.take_finished() {

@@ -4,6 +4,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
+use bellwether_admission::{AdmissionLayer, record_publish_spans};
 use bellwether_amqp::{Exception, ReplyCode};
 use bellwether_cluster::config::{Limits, PortProtocol};
 use bellwether_cluster::metadata::session::IncarnationSession;
@@ -17,13 +18,14 @@ use bellwether_shard::publish::{LeaderLookup, Leadership, PeerPort, ShardPort};
 use bellwether_shard::retry_floors::RetryFloors;
 use bellwether_shard::telemetry::log_rate_limit::SharedLogRateLimiter;
 use bellwether_shard::telemetry::metrics::Metrics;
+use bellwether_shard::telemetry::traces::Traces;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 use tracing::{info, warn};
 
-use super::outbound::ProducerPool;
+use super::outbound::{Finished, Outbound, ProducerPool};
 use super::publisher::Publishers;
 use super::topology::Client;
 
@@ -39,6 +41,7 @@ const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The parts of the broker that the connections use.
 pub struct Parts {
+    pub traces: Option<Traces>,
     pub declarations: Declarations,
     pub shards: Arc<dyn ShardPort>,
     pub peers: Arc<dyn PeerPort>,
@@ -52,6 +55,8 @@ pub struct Parts {
 
 /// The state that the connections share.
 pub struct Service {
+    pub admission: Arc<AdmissionLayer>,
+    traces: Option<Arc<Traces>>,
     pub catalog: Catalog,
     pub declarations: Declarations,
     pub shards: Arc<dyn ShardPort>,
@@ -82,6 +87,8 @@ impl Service {
         let Parts { declarations, shards, peers, relay, registry, metrics, incarnations, .. } =
             parts;
         Arc::new(Service {
+            admission: AdmissionLayer::new(declarations.clone(), Arc::clone(&metrics)),
+            traces: parts.traces.map(Arc::new),
             catalog: declarations.catalog().clone(),
             declarations,
             shards,
@@ -176,6 +183,23 @@ impl Service {
         own_bytes >= limits.producer_credit_bytes || (own_bytes > 0 && is_broker_full)
     }
 
+    /// An empty [`Outbound`] for clients' messages.
+    pub(crate) fn new_outbound(&self) -> Outbound {
+        Outbound::new(Arc::clone(&self.producers)).with_traces(self.traces.clone())
+    }
+
+    /// The batches that all their queues have answered. Their publish spans end here.
+    pub(crate) fn take_finished(&self, outbound: &mut Outbound) -> Vec<Finished> {
+        let mut finished = outbound.take_finished();
+        if let Some(traces) = &self.traces {
+            for batch in &mut finished {
+                let parents = std::mem::take(&mut batch.traced);
+                record_publish_spans(traces, parents, batch.created_at, batch.refusal.is_none());
+            }
+        }
+        finished
+    }
+
     /// Closes all connections, and waits briefly for their last publishes and acks. Call it while
     /// the rest of the broker still runs.
     pub async fn close_connections(&self) {
@@ -251,14 +275,14 @@ impl Service {
     /// Logs a refusal of publishes for which the client asked for no confirm.
     pub(crate) fn unconfirmed_refused(&self, reason: &str, client: &Client) {
         if let Some(times) = self.refusal_log.record() {
-            let user = client.rights.user_name().map(|user| user.as_str());
+            let user = client.admission.rights().user_name().map(|user| user.as_str());
             warn!(?reason, user, times, "refused publishes without telling the client why");
         }
     }
 
     pub(super) fn log(&self, closed: &str, reason: &str, client: &Client) {
         if let Some(times) = self.error_log.record() {
-            let user = client.rights.user_name().map(|user| user.as_str());
+            let user = client.admission.rights().user_name().map(|user| user.as_str());
             info!(?reason, user, times, "closed {closed}");
         }
     }

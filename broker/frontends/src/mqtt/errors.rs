@@ -23,6 +23,10 @@ pub(super) fn of_broker(error: ErrorBody) -> Error {
     reason.because(error.message)
 }
 
+pub(super) fn of_admission(refusal: bellwether_admission::Refusal) -> Error {
+    of_broker(refusal.error)
+}
+
 /// For a publish that was not sent to any queue.
 pub(super) fn of_exception(exception: Exception) -> Error {
     let reason = match exception.code {

@@ -15,7 +15,7 @@ use bytes::BytesMut;
 use tokio::sync::Notify;
 
 use super::connection::{Connection, Joined};
-use super::errors::of_refusal;
+use super::errors::{of_admission, of_refusal};
 use super::permissions::Permissions;
 use super::sys::SysTopics;
 use super::{Server, content};
@@ -75,12 +75,15 @@ async fn admit(
     connect.check_supported()?;
     assign_client_id(arrival, connect)?;
     let (host, admitted) = log_in(arrival, connect).await?;
-    let rights = admitted.access.rights();
+    let rights = admitted.admission.rights();
     let user = rights.user_name().map(ToString::to_string).unwrap_or_default();
     let will = will(server, connect, arrival, &user)?;
+    if let Some(will) = &will {
+        admitted.admission.message(super::outline(&will.content), &[]).map_err(of_admission)?;
+    }
     let will_key = will.as_ref().map(|will| will.content.whole_key());
-    let permissions = Permissions::new(rights, &server.exchange, will_key);
-    permissions.check_will().inspect_err(|_| arrival.service.metrics.access_refused.increment())?;
+    let permissions = Permissions::new(&admitted.admission, &server.exchange, will_key);
+    permissions.check_will()?;
     let request = bellwether_topics::Connect {
         client_id: connect.client_id.to_string(),
         user,
@@ -146,11 +149,7 @@ fn will(
     arrival: &Arrival,
     user: &str,
 ) -> Result<Option<Will>, Error> {
-    let bytes_max = arrival.config.limits.message_bytes_max;
     let Some(bellwether_mqtt::Will { message, delay_s }) = &connect.will else { return Ok(None) };
-    if message.payload.len() as u64 > bytes_max {
-        return Err(Reason::QuotaExceeded.because(format!("a will may have {bytes_max} bytes")));
-    }
     let imported = Importer::for_client(connect, user).import(message)?;
     let content = content(&arrival.service, &server.exchange, imported, message.payload.clone())?;
     Ok(Some(Will { content, delay_s: *delay_s }))

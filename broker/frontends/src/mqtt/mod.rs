@@ -14,6 +14,7 @@ mod will_order;
 use std::sync::Arc;
 use std::time::Instant;
 
+use bellwether_admission::MessageOutline;
 use bellwether_mqtt::message::Imported;
 use bellwether_mqtt::{Error, Reason};
 use bellwether_protocol::names::ExchangeName;
@@ -64,4 +65,13 @@ fn content(
         return Err(Reason::TopicNameInvalid.because(text));
     }
     Ok(Content { exchange: exchange.clone(), routing_key, headers, properties, body, address })
+}
+
+/// MQTT has no `user-id`.
+fn outline(content: &Content) -> MessageOutline<'_> {
+    MessageOutline {
+        headers: content.headers.as_ref(),
+        user_id: None,
+        body_bytes: content.body.len() as u64,
+    }
 }

@@ -2,19 +2,19 @@
 //! their messages and its will.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 
+use bellwether_admission::Admission;
 use bellwether_cluster::auth::{ResourceKind, Rights, Users};
 use bellwether_mqtt::{Error, topic};
 use bellwether_protocol::names::{ExchangeName, RoutingKey};
 use bellwether_topics::Message;
 
-use super::errors::of_broker;
+use super::errors::of_admission;
 use crate::topics::Reader;
 
 #[derive(Clone)]
 pub(super) struct Permissions {
-    rights: Arc<Rights>,
+    admission: Admission,
     exchange: ExchangeName,
     will: Option<RoutingKey>,
     /// The session's filters, all of which are permitted. The topic log limits their number.
@@ -26,23 +26,23 @@ pub(super) struct Permissions {
 
 impl Permissions {
     pub fn new(
-        rights: &Arc<Rights>,
+        admission: &Admission,
         exchange: &ExchangeName,
         will: Option<RoutingKey>,
     ) -> Permissions {
         Permissions {
-            rights: Arc::clone(rights),
+            admission: admission.clone(),
             exchange: exchange.clone(),
             will,
             filters: BTreeSet::new(),
             dotted: BTreeSet::new(),
-            reads_every_topic: reads_every_topic(rights, exchange),
+            reads_every_topic: reads_every_topic(admission.rights(), exchange),
         }
     }
 
     /// Empty for the guest of a development cluster.
     pub fn user_name(&self) -> String {
-        self.rights.user_name().map(ToString::to_string).unwrap_or_default()
+        self.admission.rights().user_name().map(ToString::to_string).unwrap_or_default()
     }
 
     pub fn exchange(&self) -> &ExchangeName {
@@ -50,22 +50,22 @@ impl Permissions {
     }
 
     /// Applies the user's new rights. Fails if the will or a subscription is no longer permitted.
-    pub fn update(&mut self, rights: &Arc<Rights>) -> Result<(), Error> {
-        self.rights = Arc::clone(rights);
-        self.reads_every_topic = reads_every_topic(rights, &self.exchange);
+    pub fn update(&mut self, admission: &Admission) -> Result<(), Error> {
+        self.admission = admission.clone();
+        self.reads_every_topic = reads_every_topic(admission.rights(), &self.exchange);
         self.check_will()?;
         self.filters.iter().try_for_each(|filter| self.check_filter(filter))
     }
 
     pub fn check_will(&self) -> Result<(), Error> {
         let Some(key) = &self.will else { return Ok(()) };
-        self.rights.may_publish(&self.exchange, key).map_err(of_broker)
+        self.admission.address(&self.exchange, key).map(drop).map_err(of_admission)
     }
 
     /// Keeps the will only if its permission outlasts the login (MQTT-3.1.2-8).
     pub fn log_out(&mut self, users: Option<&Users>, reason: &str) {
-        match users.and_then(|users| self.rights.after_logout(users, reason)) {
-            Some(rights) => self.rights = Arc::new(rights),
+        match users.and_then(|users| self.admission.after_logout(users, reason)) {
+            Some(admission) => self.admission = admission,
             None => self.will = None,
         }
     }
@@ -101,7 +101,7 @@ impl Permissions {
         let content = &message.content;
         let extra_keys = content.extra_keys().iter().filter_map(|key| RoutingKey::new(key).ok());
         let may_read = |key: RoutingKey| {
-            self.rights.may_subscribe(&self.exchange, &key).is_ok()
+            self.admission.rights().may_subscribe(&self.exchange, &key).is_ok()
                 || self.filters.iter().any(|it| topic::spelled_as(it, key.as_str()).is_some())
         };
         std::iter::once(content.whole_key()).chain(extra_keys).any(may_read)
@@ -127,7 +127,7 @@ impl Permissions {
     }
 
     pub fn check_filter(&self, filter: &str) -> Result<(), Error> {
-        self.rights.may_subscribe(&self.exchange, &topic::binding_key(filter)?).map_err(of_broker)
+        self.admission.subscribe(&self.exchange, &topic::binding_key(filter)?).map_err(of_admission)
     }
 }
 

@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use bellwether_admission::Admission;
 use bellwether_coordinator::records::FEATURE_LEVEL_AMQP;
 use bellwether_protocol::client::{AttachConsumerWith, ConsumerHistory, ConsumerTerms, Response};
 use bellwether_protocol::error::{ErrorBody, ErrorCode, Outcome};
@@ -14,7 +15,6 @@ use tokio::sync::oneshot;
 
 use super::Service;
 use super::consumer::ClientConsumer;
-use super::ephemeral::EphemeralQueues;
 use super::pull::check_terms;
 use super::session::{Finished, Session, no_such_consumer};
 use super::shard_requests::{SHARD_REPLY_TIMEOUT, find_led_queue, shard_timeout};
@@ -31,7 +31,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
         // Scope the producer name to the user. Otherwise anyone who may publish to a queue could
         // use another user's producer name with very high sequence numbers, and that producer's
         // later messages would be confirmed as duplicates without being stored.
-        let name = match self.access.user() {
+        let name = match self.admission.user() {
             Some(user) => name.map(|name| name.owned_by(user.principal())),
             None => name,
         };
@@ -82,10 +82,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
             Err(error) => return self.answer(id, Err(error)),
         };
         let (service, host) = (Arc::clone(&self.service), self.host.clone());
-        wanted.prefetch = wanted.prefetch.min(service.limits.prefetch_max);
-        let ephemeral = Arc::clone(&self.ephemeral);
+        wanted.prefetch = wanted.prefetch.min(self.admission.prefetch_max());
+        let admission = self.admission.clone();
         self.requests.spawn(async move {
-            attach(&service, &host, &ephemeral, outlet, own, wanted, history).await;
+            attach(&service, &host, &admission, outlet, own, wanted, history).await;
             Finished::Other
         });
     }
@@ -111,10 +111,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
         if self.consumers.len() >= limit.min(self.consumers.capacity()) {
             self.consumers.retain(|_, outlet| !outlet.is_closed());
         }
-        if self.consumers.len() >= limit {
-            let text = format!("this connection has {limit} consumers, the maximum allowed");
-            return Err(ErrorBody::not_done(ErrorCode::ConnectionLimit, text));
-        }
+        self.admission.one_more("consumers", self.consumers.len())?;
         let max = self.service.limits.bounds.consumers_max;
         check_broker_limit(
             self.service.metrics.consumers.get(),
@@ -165,7 +162,7 @@ pub(super) fn check_prefetch(prefetch: u32) -> Result<(), ErrorBody> {
 async fn attach(
     service: &Arc<Service>,
     host: &VirtualHost,
-    ephemeral: &EphemeralQueues,
+    admission: &Admission,
     outlet: Arc<ClientConsumer>,
     own: Option<QueueId>,
     wanted: AttachConsumerWith,
@@ -176,10 +173,13 @@ async fn attach(
         Some(id) => Ok(id),
         None => find_led_queue(service, host, &queue).await,
     };
-    let id = match found.and_then(|id| ephemeral.check_owner(id, &queue).map(|()| id)) {
+    let id = match found {
         Ok(id) => id,
         Err(error) => return outlet.fail_attach(error),
     };
+    if let Err(refusal) = admission.use_queue(id, &queue) {
+        return outlet.fail_attach(refusal.into());
+    }
     if let Err(error) =
         service.declarations.features().allow_terms(terms, SHARD_REPLY_TIMEOUT).await
     {

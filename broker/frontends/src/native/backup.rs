@@ -39,7 +39,7 @@ pub(super) async fn execute(
             .await
             .map(BackupResponse::Page);
     }
-    let (bytes_max, mut targets) = (service.publish_limits().message_bytes_max, BTreeMap::new());
+    let (bytes_max, mut targets) = (service.limits.message_bytes_max as usize, BTreeMap::new());
     if let BackupStep::Import { page, .. } = &step {
         for run in &page.0 {
             run.messages.check_sizes_with_allowance(bytes_max)?;

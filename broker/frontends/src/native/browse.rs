@@ -36,7 +36,7 @@ pub(super) async fn browse(
     }
     let messages_max = u64::from(messages_max.min(BROWSE_MESSAGES_MAX));
     let bytes_max = bytes_max.min(BROWSE_BYTES_MAX) as usize;
-    let bytes_max = bytes_max.min(service.publish_limits().message_bytes_max);
+    let bytes_max = bytes_max.min(service.limits.message_bytes_max as usize);
     let look = BrowseRange { from, until, messages_max, bytes_max };
     let ask = |queue, reply| ShardInput::Browse { queue, look, reply };
     let (id, browsing) = ask_shard(service, host, &queue, Outcome::NotDone, ask).await?;

@@ -1,6 +1,7 @@
 //! Executes the requests that concern the cluster rather than one connection: declarations,
-//! listings and administration. The caller has already checked the user's permissions.
+//! listings and administration.
 
+use bellwether_admission::AdmittedRequest;
 use bellwether_cluster::auth::Rights;
 use bellwether_cluster::metadata::{Catalog, Unless};
 use bellwether_cluster::stats::Scan;
@@ -18,6 +19,18 @@ use super::shard_requests::{ask_shard, find_led_queue};
 use super::{Service, operator_requests};
 
 pub(super) async fn execute(
+    service: &Service,
+    host: &VirtualHost,
+    admitted: AdmittedRequest,
+) -> Result<Response, ErrorBody> {
+    for exchange in admitted.needed_exchanges() {
+        service.store_built_in(host, exchange).await?;
+    }
+    let rights = admitted.admission().rights().clone();
+    admitted.execute(|request| dispatch(service, host, &rights, request)).await
+}
+
+async fn dispatch(
     service: &Service,
     host: &VirtualHost,
     rights: &Rights,

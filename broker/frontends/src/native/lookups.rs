@@ -3,9 +3,8 @@
 //! coordinator for elections, and responses are built only while there is memory for them.
 
 use std::collections::VecDeque;
-use std::sync::Arc;
 
-use bellwether_cluster::auth::Rights;
+use bellwether_admission::AdmittedRequest;
 use bellwether_cluster::listener::admission::TokenBucket;
 use bellwether_protocol::client::stats::StatsRequest;
 use bellwether_protocol::client::{
@@ -97,8 +96,7 @@ pub(super) struct LookupQueue {
 /// A lookup, with the permissions in effect when it was received.
 pub(super) struct Lookup {
     pub id: RequestId,
-    pub request: Request,
-    pub rights: Arc<Rights>,
+    pub admitted: AdmittedRequest,
 }
 
 impl LookupQueue {
@@ -145,7 +143,7 @@ impl LookupQueue {
 impl Lookup {
     pub async fn answer(self, service: &Service, host: &VirtualHost, outbox: &Outbox) {
         let turns = &service.lookups;
-        match source(&self.request) {
+        match source(self.admitted.request()) {
             Some(Source::Shards) => {
                 self.answer_with_permit(&turns.shards, service, host, outbox).await
             }
@@ -153,7 +151,7 @@ impl Lookup {
                 self.answer_with_permit(&turns.coordinator, service, host, outbox).await
             }
             Some(Source::Statistics) => {
-                turns.pace_statistics(&self.request).await;
+                turns.pace_statistics(self.admitted.request()).await;
                 self.answer_with_permit(&turns.statistics, service, host, outbox).await
             }
             Some(Source::Memory) | None => self.answer_from_memory(service, host, outbox).await,
@@ -161,7 +159,7 @@ impl Lookup {
     }
 
     async fn answer_from_memory(self, service: &Service, host: &VirtualHost, outbox: &Outbox) {
-        let Lookup { id, request, rights } = self;
+        let Lookup { id, admitted } = self;
         // Hold the lock until the response is counted, so that the next lookup sees the remaining
         // memory.
         let mut pace = service.lookups.memory.lock().await;
@@ -170,7 +168,7 @@ impl Lookup {
         }
         service.lookups.room(service).await;
         let began = Instant::now();
-        let answer = answer(id, execute(service, host, &rights, request).await);
+        let answer = answer(id, execute(service, host, admitted).await);
         let took = began.elapsed().as_micros() / TYPICAL_LOOKUP_TIME.as_micros();
         pace.charge(
             estimated_size(&answer) / BYTES_PER_LOOKUP
@@ -186,10 +184,10 @@ impl Lookup {
         host: &VirtualHost,
         outbox: &Outbox,
     ) {
-        let Lookup { id, request, rights } = self;
+        let Lookup { id, admitted } = self;
         let _turn = turns.acquire().await.expect("the semaphore is never closed");
         service.lookups.room(service).await;
-        outbox.push(answer(id, execute(service, host, &rights, request).await));
+        outbox.push(answer(id, execute(service, host, admitted).await));
     }
 }
 
@@ -212,8 +210,7 @@ impl LookupLimiter {
     }
 }
 
-/// The source that answers `request`, or `None` if it is not a lookup. Lookups are not audited, so
-/// a read of secrets is none.
+/// The source that answers `request`, or `None` if it is not a lookup.
 fn source(request: &Request) -> Option<Source> {
     match request {
         Request::ListExchanges
@@ -238,7 +235,7 @@ fn source(request: &Request) -> Option<Source> {
         | Request::Elections { .. }
         | Request::BrokerConditions { .. }
         | Request::ClusterStatus => Some(Source::Memory),
-        // A close is audited, which lookups are not.
+        // These change something.
         Request::Stats(StatsRequest::CloseConnection { .. }) => None,
         Request::Stats(StatsRequest::Shed(request)) if !request.dry_run => None,
         Request::Stats(_) => Some(Source::Statistics),

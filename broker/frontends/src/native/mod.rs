@@ -52,6 +52,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 pub use accept::serve;
+use bellwether_admission::{AdmissionLayer, store_built_in};
 use bellwether_cluster::auth::Login;
 use bellwether_cluster::balancer::Balancer;
 use bellwether_cluster::config::reload::{ClusterSettings, NoClusterSettings};
@@ -66,7 +67,7 @@ use bellwether_cluster::stats::Statistics;
 use bellwether_protocol::client::{Binding, Response};
 use bellwether_protocol::error::{ErrorBody, ErrorCode, Outcome};
 use bellwether_protocol::ids::{BrokerId, QueueId};
-use bellwether_protocol::names::VirtualHost;
+use bellwether_protocol::names::{ExchangeName, VirtualHost};
 use bellwether_shard::publish::{PeerPort, PublishLimits, ShardPort};
 use bellwether_shard::shard::input::{ConsumerKey, ShardInput};
 use bellwether_shard::telemetry::memory::Pool;
@@ -106,6 +107,7 @@ const LINGER: Duration = Duration::from_secs(2);
 /// they were announced in its handshake.
 #[derive(Clone)]
 pub struct Service {
+    admission: Arc<AdmissionLayer>,
     pub catalog: Catalog,
     pub declarations: Declarations,
     pub shards: Arc<dyn ShardPort>,
@@ -153,6 +155,7 @@ impl Service {
         let room = metrics.memory.limit_of(Pool::Frames).unwrap_or(FRAME_BUDGET_UNLIMITED);
         let frame_budget = FrameBudget::new(room.max(2 * limits.frame_bytes_max));
         Service {
+            admission: AdmissionLayer::new(declarations.clone(), Arc::clone(&metrics)),
             catalog: declarations.catalog().clone(),
             declarations,
             shards,
@@ -287,6 +290,18 @@ impl Service {
         }
     }
 
+    /// Stores a built-in exchange at its first use. It does nothing for any other name.
+    async fn store_built_in(
+        &self,
+        host: &VirtualHost,
+        name: &ExchangeName,
+    ) -> Result<(), ErrorBody> {
+        if store_built_in(&self.declarations, host, name).await? {
+            self.propagate().await;
+        }
+        Ok(())
+    }
+
     /// Waits until the other brokers route by a binding that this broker has just committed.
     async fn propagate_binding(&self, host: &VirtualHost, binding: &Binding) {
         if let Some(relay) = &self.relay {
@@ -330,7 +345,6 @@ impl Service {
             producers_max: self.limits.producers_per_connection_max,
             credit_messages: self.limits.producer_credit_messages,
             credit_bytes: self.limits.producer_credit_bytes,
-            message_bytes_max: usize::try_from(self.limits.message_bytes_max).unwrap_or(usize::MAX),
         }
     }
 

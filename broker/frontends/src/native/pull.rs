@@ -126,7 +126,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
         // A move needs the same permission as a publish to the target queue.
         let key = RoutingKey::new(name.as_str())
             .map_err(|error| ErrorBody::not_done(ErrorCode::InvalidName, error.to_string()))?;
-        self.access.may_publish(&ExchangeName::default(), &key)?;
+        self.admission.cached_address(&ExchangeName::default(), &key)?;
         self.service.catalog.move_destination(&self.host, name).map(Some)
     }
 }

@@ -20,6 +20,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
         let AttachReader { consumer, stream, prefetch, prefetch_bytes, claim, terms, any_replica } =
             wanted;
         let any_replica = any_replica && terms.cursor.is_none();
+        let prefetch = prefetch.min(self.admission.prefetch_max());
         let plain = ConsumerTerms::default();
         let outlet = match self.register_consumer(id, consumer, stream, prefetch, plain) {
             Ok(outlet) => outlet,
@@ -39,7 +40,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
             let attach = AttachConsumer {
                 queue,
                 consumer: outlet.key,
-                prefetch: prefetch.min(service.limits.prefetch_max),
+                prefetch,
                 prefetch_bytes,
                 claim: claim.map(Box::new),
                 history: None,

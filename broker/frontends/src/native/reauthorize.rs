@@ -31,7 +31,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
     }
 
     async fn revalidate(&mut self) -> Result<(), ErrorBody> {
-        let Some(before) = self.access.user().map(Arc::clone) else { return Ok(()) };
+        let Some(before) = self.admission.user().map(Arc::clone) else { return Ok(()) };
         let users = self.service.catalog.users()?;
         let now = self.service.login.revalidate(&users, (&before, &mut self.login), self.from);
         let now =
@@ -43,7 +43,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
         if Arc::ptr_eq(&now, &before) {
             return Ok(());
         }
-        self.access.replace(now);
+        self.admission.replace_user(now);
         self.close_unauthorized_consumers().await;
         Ok(())
     }
@@ -66,7 +66,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
     }
 
     async fn replace_login(&mut self, token: &str) -> Result<AccountResponse, ErrorBody> {
-        let Some(before) = self.access.user().filter(|_| self.secured) else {
+        let Some(before) = self.admission.user().filter(|_| self.secured) else {
             let text = "this connection did not log in with a token";
             return Err(ErrorBody::not_done(ErrorCode::LoginRefused, text));
         };
@@ -78,13 +78,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
     }
 
     async fn close_unauthorized_consumers(&mut self) {
-        let rights = Arc::clone(self.access.rights());
         // Settles received before the change are still honoured.
         self.send_settles().await;
         for outlet in self.consumers.values().filter(|outlet| !outlet.is_closed()) {
-            let Err(refused) = rights.may_read(&outlet.queue_name) else { continue };
-            self.service.metrics.access_refused.increment();
-            outlet.closed(refused);
+            let Err(refused) = self.admission.consume_queue(&outlet.queue_name) else { continue };
+            outlet.closed(refused.into());
             if let Some(queue) = outlet.queue() {
                 let shard = self.service.shards.shard_of(queue);
                 let detach = ShardInput::Detach { queue, consumer: outlet.key };

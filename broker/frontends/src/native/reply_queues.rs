@@ -16,14 +16,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
     /// Declares a reply queue. The shard is notified before the client learns the name, and
     /// therefore before anyone can publish to it.
     pub(super) async fn declare_reply_queue(&mut self) -> Result<Response, ErrorBody> {
-        // Each reply queue may have a consumer, so the consumer limit applies.
-        let max = self.service.limits.consumers_per_connection_max;
-        if self.reply_queues.len() >= max {
-            let text = format!(
-                "this connection has {max} reply queues, the maximum allowed; delete those that are no longer needed"
-            );
-            return Err(ErrorBody::not_done(ErrorCode::ConnectionLimit, text));
-        }
+        self.admission.one_more("reply queues", self.reply_queues.len())?;
         if self.service.metrics.memory.is_full(Pool::Outboxes) {
             let text = "cannot create a reply queue: this broker's memory for client outboxes is full; retry shortly, or use another broker";
             return Err(ErrorBody::not_done(ErrorCode::ConnectionLimit, text));

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use bellwether_cluster::auth::audit_event_for;
+use bellwether_admission::AdmittedRequest;
 use bellwether_protocol::client::{
     AccountRequest, AmqpRequest, AttachConsumerWith, BrokerFrame, ConsumerTerms, Request, Response,
 };
@@ -20,10 +20,10 @@ use super::session::{Finished, Session};
 impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
     /// Starts a request. Requests that affect only this connection are answered at once.
     pub(super) async fn handle_request(&mut self, id: RequestId, request: Request) {
-        if let Err(refused) = self.access.rights().check(&request) {
-            self.service.metrics.access_refused.increment();
-            return self.answer(id, Err(refused));
-        }
+        let (request, permit) = match self.admission.request(request) {
+            Ok(admitted) => admitted.into_parts(),
+            Err(refusal) => return self.answer(id, Err(refusal.into())),
+        };
         match request {
             Request::Relay(_) if !self.service.serves_relay => {
                 self.answer(id, Err(relay::not_a_relay()));
@@ -60,7 +60,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
                 | AccountRequest::ListParameters { secrets: true }
                 | AccountRequest::GetAccount { secrets: true, .. },
             ) if !self.secured => {
-                self.answer(id, Err(credentials_need_tls()));
+                let refused =
+                    self.admission.permit("read credentials", &"", Err(credentials_need_tls()));
+                self.answer(id, refused.map(|()| Response::Done).map_err(ErrorBody::from));
             }
             _ if self.open_requests() >= self.service.limits.requests_in_flight_max => {
                 let text = format!(
@@ -71,8 +73,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
             }
             Request::DeclareEphemeral { queue, options } => {
                 let queues = Arc::clone(&self.ephemeral);
-                let rights = Arc::clone(self.access.rights());
-                self.answer_later(id, async move { queues.declare(&rights, queue, options).await });
+                let admission = self.admission.clone();
+                self.answer_later(
+                    id,
+                    async move { queues.declare(&admission, queue, options).await },
+                );
             }
             Request::DeleteEphemeral { queue } => {
                 let queues = Arc::clone(&self.ephemeral);
@@ -125,37 +130,26 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
                 self.answer(id, Ok(Response::Done));
             }
             request if LookupQueue::is_lookup(&request) => {
-                let rights = Arc::clone(self.access.rights());
-                self.lookups.add(Lookup { id, request, rights });
+                self.lookups.add(Lookup { id, admitted: permit.rejoin(request) });
                 self.start_next_lookup();
             }
-            request => self.start_cluster_request(id, request),
+            request => self.start_cluster_request(id, permit.rejoin(request)),
         }
     }
 
-    /// Executes a request in a task of its own, which also audits it and propagates its effect.
-    fn start_cluster_request(&mut self, id: RequestId, request: Request) {
+    /// Executes a request in a task of its own, which also propagates its effect.
+    fn start_cluster_request(&mut self, id: RequestId, admitted: AdmittedRequest) {
         let service = Arc::clone(&self.service);
         let host = self.host.clone();
-        let rights = Arc::clone(self.access.rights());
-        let from = self.from;
-        let audit_limiter = Arc::clone(&self.audit_limiter);
         let outbox = Arc::clone(&self.outbox);
-        let permitted = self.ephemeral.check_request(&request);
         self.requests.spawn(async move {
-            let audit_event = audit_event_for(&request);
-            let must_propagate = changes_routing(&request) || changes_user(&request);
-            let bound = match &request {
+            let request = admitted.request();
+            let must_propagate = changes_routing(request) || changes_user(request);
+            let bound = match request {
                 Request::Bind(binding) => Some(binding.clone()),
                 _ => None,
             };
-            let done = match permitted {
-                Ok(()) => execute(&service, &host, &rights, request).await,
-                Err(refused) => Err(refused),
-            };
-            if let Some(audit_event) = audit_event {
-                audit_event.log(&rights, from, &done, &audit_limiter);
-            }
+            let done = execute(&service, &host, admitted).await;
             if must_propagate && done.is_ok() {
                 match bound {
                     Some(binding) => service.propagate_binding(&host, &binding).await,

@@ -52,7 +52,11 @@ impl Consumer {
             link: None,
         };
         let stream = read_terms(arguments, rand::random()).map(Box::new);
-        let uses = Uses { stream, queue: check_not_reading(arguments) };
+        let uses = Uses {
+            stream,
+            queue: check_not_reading(arguments),
+            holds_messages: *ack != AckMode::Auto,
+        };
         let relayed = client.attach((queue, &name), (options, uses), waker).await?;
         Ok(Consumer { relayed, queue, name, prefetch: *prefetch, priority, own_timeout_ms })
     }

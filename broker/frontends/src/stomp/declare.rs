@@ -1,7 +1,8 @@
 //! The queues and bindings that destinations imply, and the permissions that a subscription needs.
 
+use bellwether_admission::Reads;
 use bellwether_amqp::{Exception, Method, Table};
-use bellwether_protocol::names::{ExchangeName, QueueName, RoutingKey};
+use bellwether_protocol::names::QueueName;
 use bellwether_stomp::{Destination, QueueOptions, TOPIC_EXCHANGE};
 use bellwether_topics::Filter;
 use sha2::{Digest, Sha256};
@@ -13,32 +14,11 @@ use crate::common::topology::Client;
 /// RabbitMQ's prefix for the queue of a subscription, which imported permissions may name.
 const QUEUE_PREFIX: &str = "stomp-subscription-";
 
-/// What a subscription reads, as far as permissions are concerned.
-#[derive(Clone, Default)]
-pub(super) struct Reads {
-    queue: Option<QueueName>,
-    binding: Option<(ExchangeName, RoutingKey)>,
-}
-
 /// How a subscription gets its messages.
 pub(super) enum Plan {
     Topic(Filter),
     /// With options, the queue is declared.
     Queue(QueueName, Option<QueueOptions>),
-}
-
-impl Reads {
-    pub fn check(&self, client: &Client) -> Result<(), Exception> {
-        if let Some((exchange, key)) = &self.binding {
-            client.permit(client.rights.may_subscribe(exchange, key))?;
-        }
-        self.queue.iter().try_for_each(|queue| client.permit(client.rights.may_read(queue)))
-    }
-
-    /// The queue that `UNSUBSCRIBE` may delete.
-    pub fn bound_queue(&self) -> Option<QueueName> {
-        self.queue.clone().filter(|_| self.binding.is_some())
-    }
 }
 
 /// Plans the subscription `id`.

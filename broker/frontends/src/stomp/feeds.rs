@@ -29,7 +29,8 @@ impl Feeds {
         if self.session.is_some() {
             return None;
         }
-        let user = client.rights.user_name().map(ToString::to_string).unwrap_or_default();
+        let user =
+            client.admission.rights().user_name().map(ToString::to_string).unwrap_or_default();
         let connect =
             Connect { client_id: String::new(), user, clean_start: true, expiry_s: 0, will: None };
         let (topics, host, arrived) =

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use bellwether_amqp::Exception;
+use bellwether_admission::{MessageOutline, MessagePermit};
 use bellwether_amqp::message::{self, Imported};
 use bellwether_protocol::topic_log::is_topic_log_id;
 use bellwether_stomp::{Destination, Frame, QueueOptions, TEMP_QUEUE_PREFIX, properties_of};
@@ -11,7 +11,7 @@ use futures::FutureExt;
 
 use super::declare;
 use super::session::{Session, Stop};
-use crate::common::errors::{exception, exchange_name, precondition, queue_name, routing_key};
+use crate::common::errors::{exception, exchange_name, queue_name, refused, routing_key};
 use crate::common::outbound::{Message, Route};
 use crate::topics::TopicLog;
 
@@ -20,12 +20,18 @@ pub(super) struct Publish {
     route: Arc<Route>,
     imported: Imported,
     body: Bytes,
+    permit: MessagePermit,
 }
 
 impl Publish {
     fn message(&self) -> Message<'_> {
         let Imported { headers, properties, .. } = &self.imported;
-        Message { headers: headers.as_deref(), properties: *properties, body: &self.body }
+        Message {
+            headers: headers.as_deref(),
+            properties: *properties,
+            body: &self.body,
+            permit: self.permit,
+        }
     }
 }
 
@@ -33,10 +39,6 @@ impl Session {
     pub async fn prepare(&mut self, frame: Frame) -> Result<Publish, Stop> {
         let destination = Destination::parse(frame.required("destination")?)?;
         let mut properties = properties_of(&frame)?;
-        let (login, rights) = (self.connection.login.as_str(), &self.connection.client.rights);
-        if frame.header("user-id").is_some_and(|user| user != login) && !rights.may_impersonate() {
-            return Err(precondition(format!("user-id must be the login, '{login}'")).into());
-        }
         if let Some(name) = frame.header("reply-to").filter(|to| to.starts_with(TEMP_QUEUE_PREFIX))
         {
             properties.reply_to = Some(Box::pin(self.temp_queue(name)).await?.into());
@@ -48,16 +50,19 @@ impl Session {
         if let Some(log) = self.lagging_log(&route) {
             self.drive(async move { log.caught_up().await }.map(Ok).boxed()).await?;
         }
-        let publish = Publish { route, imported, body: frame.body };
-        self.connection.check_message(&publish.route, &publish.message())?;
-        Ok(publish)
+        let outline = MessageOutline {
+            headers: imported.headers.as_ref(),
+            user_id: imported.user_id.as_ref(),
+            body_bytes: frame.body.len() as u64,
+        };
+        let permit = self.connection.admit_message(&route, outline)?;
+        Ok(Publish { route, imported, body: frame.body, permit })
     }
 
     /// Confirms arrive in order, so the tag only asks for one.
-    pub fn publish(&mut self, publish: &Publish) -> Result<(), Exception> {
-        self.connection.publish(&publish.route, &publish.message(), Some(0))?;
+    pub fn publish(&mut self, publish: &Publish) {
+        self.connection.publish(&publish.route, &publish.message(), Some(0));
         self.receipts.count_publish();
-        Ok(())
     }
 
     /// Whether `/queue/NAME` is served by the topic log.
@@ -81,13 +86,18 @@ impl Session {
     ) -> Result<Arc<Route>, Stop> {
         let (exchange, key) = destination.address();
         let (exchange, key) = (exchange_name(exchange)?, routing_key(key)?);
-        // This checks the permission, for a session queue too.
         match (self.connection.route(&exchange, &key, headers)?, destination) {
             (_, Destination::Queue(name)) if self.is_session_queue(name) => {
+                let permit = self
+                    .connection
+                    .client
+                    .admission
+                    .cached_address(&exchange, &key)
+                    .map_err(refused)?;
                 let (topics, host) = (self.topics.clone(), self.connection.client.host.clone());
                 let open = async move { topics.open(&host).await.map_err(exception) }.boxed();
                 let queues = vec![self.drive(open).await?.id()];
-                return Ok(Arc::new(Route { exchange, routing_key: key, queues, run_limit: None }));
+                return Ok(Arc::new(Route::new(permit, exchange, key, queues)));
             }
             (Some(route), _) => return Ok(route),
             (None, Destination::Queue(name)) => {

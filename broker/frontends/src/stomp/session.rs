@@ -137,14 +137,16 @@ impl Session {
     async fn handle(&mut self, frame: Frame) -> Result<(), Stop> {
         self.receipt = frame.header("receipt").map(checked_id).transpose()?;
         let (command, is_deferred) = (frame.command, frame.header("transaction").is_some());
+        if command == Command::Send {
+            self.until(|this| this.connection.may_publish()).await?;
+        }
         match command {
             Command::Send | Command::Ack | Command::Nack if is_deferred => {
                 self.transactions.add(frame, &self.connection)?;
             }
             Command::Send => {
                 let publish = self.prepare(frame).await?;
-                self.until(|this| this.connection.may_publish()).await?;
-                self.publish(&publish)?;
+                self.publish(&publish);
             }
             Command::Ack | Command::Nack => self.settle(&frame)?,
             Command::Subscribe => Box::pin(self.subscribe(&frame)).await?,

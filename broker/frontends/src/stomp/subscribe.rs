@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use bellwether_admission::Reads;
 use bellwether_amqp::ReplyCode;
 use bellwether_amqp::message::DIRECT_REPLY_TO;
 use bellwether_protocol::names::QueueName;
@@ -10,11 +11,11 @@ use bellwether_stomp::{AckMode, Buffer, ConsumerOptions, Destination, Frame, Que
 use futures::FutureExt;
 
 use super::consumer::Consumer;
-use super::declare::{self, Plan, Reads};
+use super::declare::{self, Plan};
 use super::session::{Session, Stop};
 use super::subscription::{Source, Subscription};
 use super::{Operation, Slot, checked_id};
-use crate::common::errors::precondition;
+use crate::common::errors::{precondition, refused};
 
 /// Attempts to declare a queue and attach to it. An auto-delete queue can end in between.
 const ATTACH_ATTEMPTS_MAX: usize = 4;
@@ -29,7 +30,7 @@ impl Session {
                 self.is_session_queue(queue)
             })?;
         let id = id.map(checked_id).transpose()?;
-        reads.check(&self.connection.client)?;
+        self.connection.client.admission.consume(&reads).map_err(refused)?;
         let slot = self.subscriptions.new_slot(name, &self.connection)?;
         let (source, started) = match plan {
             Plan::Topic(filter) => {
@@ -50,7 +51,7 @@ impl Session {
             }
         };
         // The permissions may have changed meanwhile.
-        let permitted = reads.check(&self.connection.client);
+        let permitted = self.connection.client.admission.consume(&reads).map_err(refused);
         let subscription = Subscription::new(id, text, options.ack, reads, source);
         self.subscriptions.add(slot, subscription.listed(&self.connection));
         permitted?;
@@ -68,7 +69,10 @@ impl Session {
             return if deletes { Err(precondition(text).into()) } else { Ok(()) };
         };
         self.drive(ended).await?;
-        let Some(queue) = reads.bound_queue().filter(|_| deletes) else { return Ok(()) };
+        let was_declared_for_it = reads.binding.is_some();
+        let Some(queue) = reads.queue.filter(|_| deletes && was_declared_for_it) else {
+            return Ok(());
+        };
         let deleted = declare::delete(self.connection.client.clone(), queue).boxed();
         self.drive(deleted).await
     }

@@ -3,6 +3,7 @@
 use std::ops::Range;
 use std::sync::Arc;
 
+use bellwether_admission::Reads;
 use bellwether_amqp::{BasicProperties, Exception, message};
 use bellwether_cluster::relay::Taken;
 use bellwether_cluster::stats::IndexedConsumer;
@@ -15,7 +16,6 @@ use bytes::{Bytes, BytesMut};
 
 use super::Slot;
 use super::consumer::Consumer;
-use super::declare::Reads;
 use crate::common::Connection;
 use crate::common::upkeep::Unwritten;
 use crate::topics::TopicLog;

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
+use bellwether_admission::Reads;
 use bellwether_amqp::{Exception, ReplyCode};
 use bellwether_cluster::stats::Inspection;
 use bellwether_protocol::client::Settlement;
@@ -14,12 +15,11 @@ use bellwether_shard::telemetry::memory::{MemoryCharge, Pool};
 use bellwether_stomp::{AckMode, Command, Frame, MessageId};
 use futures::future::{self, FutureExt};
 
-use super::declare::Reads;
 use super::feeds::{Feeds, too_slow};
 use super::subscription::{Source, Style, Subscription};
 use super::{Operation, Slot};
 use crate::common::Connection;
-use crate::common::errors::precondition;
+use crate::common::errors::{precondition, refused};
 use crate::common::topology::Client;
 
 /// The turn in which the topic log hands over one message.
@@ -70,11 +70,15 @@ impl Subscriptions {
 
     /// The slot for a new subscription, if the connection may have it.
     pub fn new_slot(&mut self, name: &str, connection: &Connection) -> Result<Slot, Exception> {
-        let max = connection.config.limits.consumers_per_connection_max;
+        connection
+            .client
+            .admission
+            .one_more("subscriptions", self.by_slot.len())
+            .map_err(refused)?;
         let text = if self.find(name).is_some() {
             format!("subscription '{name}' exists already; use another id")
-        } else if self.by_slot.len() >= max || self.last_slot == Slot::MAX {
-            format!("a connection may have {max} subscriptions (consumers-per-connection-max)")
+        } else if self.last_slot == Slot::MAX {
+            "this connection has used up its subscriptions; connect again".to_owned()
         } else {
             self.last_slot += 1;
             return Ok(self.last_slot);
@@ -193,7 +197,10 @@ impl Subscriptions {
     }
 
     pub fn check_permissions(&self, client: &Client) -> Result<(), Exception> {
-        self.by_slot.values().try_for_each(|one| one.reads.check(client))
+        self.by_slot
+            .values()
+            .try_for_each(|one| client.admission.consume(&one.reads))
+            .map_err(refused)
     }
 
     /// Describes the connection and its consumers for the statistics.

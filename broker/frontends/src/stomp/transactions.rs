@@ -11,7 +11,7 @@ use bytes::Bytes;
 use super::checked_id;
 use super::session::{Session, Stop};
 use crate::common::Connection;
-use crate::common::errors::precondition;
+use crate::common::errors::{precondition, refused};
 
 /// The open transactions of one connection. Clients use one per message in progress.
 const OPEN_MAX: usize = 1_024;
@@ -43,13 +43,7 @@ impl Transactions {
         let id = frame.required("transaction")?;
         let frames = self.open.get_mut(id).ok_or_else(|| not_open(id))?;
         let bytes = self.memory.bytes() + frame.bytes() as u64;
-        let max = connection.config.limits.publish_bytes_in_flight_max;
-        if bytes > max || connection.client.service.metrics.memory.is_full(Pool::Connections) {
-            return Err(precondition(format!(
-                "there is no memory for transactions of {bytes} bytes; at most {max} are allowed \
-                 (publish-bytes-in-flight-max, memory-limit), so commit more often"
-            )));
-        }
+        connection.client.admission.transaction(bytes).map_err(refused)?;
         self.memory.set(bytes);
         // The copy does not keep the read buffer alive.
         frames.push(Frame { body: Bytes::copy_from_slice(&frame.body), ..frame });
@@ -79,7 +73,7 @@ impl Session {
             }
         }
         for publish in publishes {
-            self.publish(&publish)?;
+            self.publish(&publish);
         }
         // The acks wait for the publishes. A crash in between then redelivers a message that was
         // being forwarded, instead of losing it.

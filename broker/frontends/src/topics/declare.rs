@@ -3,9 +3,10 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use bellwether_admission::store_built_in;
 use bellwether_coordinator::records::AmqpDeclaration;
 use bellwether_protocol::arguments::Arguments;
-use bellwether_protocol::client::{Binding, Destination, ExchangeKind, QueueOptions};
+use bellwether_protocol::client::{Binding, Destination, QueueOptions};
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::QueueId;
 use bellwether_protocol::names::{ExchangeName, RoutingKey, VirtualHost};
@@ -17,7 +18,7 @@ use crate::common::Service;
 /// Creates the stream unless it exists.
 pub(super) async fn create(service: &Service, host: &VirtualHost) -> Result<QueueId, ErrorBody> {
     let arguments = [(QUEUE_TYPE_ARGUMENT.to_owned(), STREAM_TYPE.into())].into_iter().collect();
-    let amqp = Some(AmqpDeclaration { arguments, ..durable() });
+    let amqp = Some(AmqpDeclaration { arguments, durable: true, ..AmqpDeclaration::default() });
     let name = queue_name();
     let options = QueueOptions::default();
     let is_ephemeral = false;
@@ -71,9 +72,7 @@ impl Feed {
     async fn bind(&self, service: &Service, host: &VirtualHost) -> Result<(), ErrorBody> {
         self.is_propagated.store(false, Ordering::Release);
         if !service.catalog.has_binding(host, &self.binding) {
-            let exchange = &self.binding.exchange;
-            let options = ExchangeKind::Topic.into();
-            service.declarations.create_exchange(host, exchange, options, durable()).await?;
+            store_built_in(&service.declarations, host, &self.binding.exchange).await?;
             service.declarations.bind(host, &self.binding).await?;
         }
         // An existing binding is propagated too, because its creator may not have finished that.
@@ -83,8 +82,4 @@ impl Feed {
         self.is_propagated.store(true, Ordering::Release);
         Ok(())
     }
-}
-
-fn durable() -> AmqpDeclaration {
-    AmqpDeclaration { durable: true, ..AmqpDeclaration::default() }
 }

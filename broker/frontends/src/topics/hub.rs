@@ -9,6 +9,7 @@ use std::sync::atomic::{AtomicI64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::time::{Duration, Instant};
 
+use bellwether_admission::{AddressPermit, MessagePermit};
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::{Epoch, QueueId};
 use bellwether_protocol::names::VirtualHost;
@@ -168,8 +169,13 @@ impl Hub {
         queues: Vec<QueueId>,
     ) -> BoxFuture<'static, Result<(), ErrorBody>> {
         let Content { exchange, routing_key, headers, properties, body, .. } = content.clone();
-        let route = Arc::new(Route { exchange, routing_key, queues, run_limit: None });
-        let message = Message { headers: headers.as_deref(), properties, body: &body };
+        let route = Arc::new(Route::new(AddressPermit::OF_BROKER, exchange, routing_key, queues));
+        let message = Message {
+            headers: headers.as_deref(),
+            properties,
+            body: &body,
+            permit: MessagePermit::OF_BROKER,
+        };
         self.service.publish(&self.host, &route, &message)
     }
 

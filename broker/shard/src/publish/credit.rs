@@ -59,6 +59,12 @@ impl Credit {
         );
     }
 
+    /// Counts bytes that were published and need no answer.
+    pub fn refund(&mut self, bytes: u64) {
+        self.published_bytes += bytes;
+        self.completed_bytes += bytes;
+    }
+
     /// The totals granted so far.
     #[must_use]
     pub fn granted(&self) -> Grant {
@@ -124,5 +130,15 @@ mod tests {
         assert!(!credit.publish(1, 1), "the large message must use up the byte credit");
         credit.complete(1, 5_000);
         assert_eq!(credit.grant(), Some(Grant { messages: 11, bytes: 6_000 }));
+    }
+
+    #[test]
+    fn refunded_bytes_are_granted_again() {
+        let mut credit = Credit::new(10, 100);
+        assert!(credit.grant().is_some());
+        assert!(credit.publish(1, 70));
+        credit.refund(30);
+        credit.complete(1, 70);
+        assert_eq!(credit.grant(), Some(Grant { messages: 11, bytes: 200 }));
     }
 }

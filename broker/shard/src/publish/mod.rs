@@ -60,8 +60,6 @@ pub struct PublishLimits {
     pub credit_messages: u64,
     /// Maximum unanswered bytes per producer. One frame may exceed it.
     pub credit_bytes: u64,
-    /// Maximum message size in bytes.
-    pub message_bytes_max: usize,
 }
 
 /// `at` minus `ms`, or `at` on underflow.

@@ -56,12 +56,7 @@ impl Producer {
     }
 
     /// Validates a frame before routing.
-    pub fn check(
-        &mut self,
-        frame: &Publish,
-        granted: bool,
-        message_bytes_max: usize,
-    ) -> Result<(), ErrorBody> {
+    pub fn check(&mut self, frame: &Publish, granted: bool) -> Result<(), ErrorBody> {
         let count = u64::from(frame.messages.count());
         if count == 0 || frame.first.0 == 0 || frame.first.0.checked_add(count).is_none() {
             let text = "a publish must have at least one message, with sequence numbers from 1 and below 2^64";
@@ -79,7 +74,6 @@ impl Producer {
             let text = "this broker is slow; resend with the same sequence number, at another broker if possible";
             return Err(ErrorBody::not_done(ErrorCode::NotLeader, text));
         }
-        frame.messages.check_sizes_with_allowance(message_bytes_max)?;
         // An importer restores the priorities that a queue held, which AMQP allows up to 255.
         match self.import_address.is_some() {
             true => frame.messages.check_properties_up_to(u8::MAX),

@@ -266,6 +266,14 @@ impl Publisher {
         }
     }
 
+    /// Returns the credit for `bytes` that the producer sent, but that were removed from its last
+    /// frame.
+    pub fn refund(&mut self, producer: ProducerHandle, bytes: u64) {
+        if let Some(producer) = self.producers.get_mut(&producer) {
+            producer.credit.refund(bytes);
+        }
+    }
+
     /// Charges a frame against the credit and runs the checks that precede routing. Returns `None`,
     /// having already failed the frame, if its producer is not attached.
     fn admit(&mut self, frame: &Publish) -> Option<Result<(), ErrorBody>> {
@@ -281,7 +289,7 @@ impl Publisher {
         self.counters.published_messages += count;
         self.counters.published_bytes += bytes;
         let granted = producer.credit.publish(count, bytes);
-        Some(producer.check(frame, granted, self.limits.message_bytes_max))
+        Some(producer.check(frame, granted))
     }
 
     fn accept(

@@ -97,7 +97,6 @@ impl World {
             producers_max: 4,
             credit_messages,
             credit_bytes: 100 * credit_messages,
-            message_bytes_max: 1_000,
         };
         let mut publisher = Publisher::new(limits);
         publisher.attach(P, name.map(|name| ProducerName::new(name).unwrap()), true).unwrap();
@@ -511,27 +510,6 @@ fn publish_beyond_the_credit_is_refused_and_not_dispatched() {
     world.publish(1_001, 1, &[ORDERS]);
     assert_eq!(world.failed(), [(1_001, ErrorCode::CreditExceeded, Outcome::NotDone)]);
     assert_eq!(world.dispatch().len(), 1);
-}
-
-#[test]
-fn a_message_over_the_limit_is_refused_by_its_size() {
-    let mut world = World::named();
-    let messages = MessageBlock::from_messages([(None, Bytes::from(vec![0; 1_001]))]);
-    let frame = Publish {
-        producer: P,
-        first: Seq(1),
-        resent: false,
-        exchange: ExchangeName::default(),
-        routing_key: RoutingKey::new("orders").unwrap(),
-        messages,
-        mandatory: false,
-        route: None,
-        waited_ms: 0,
-        expected_route: None,
-        age_ms: None,
-    };
-    world.publisher.publish(world.now, frame, Ok(&to(&[ORDERS])));
-    assert_eq!(world.failed(), [(1, ErrorCode::MessageTooLarge, Outcome::NotDone)]);
 }
 
 #[test]

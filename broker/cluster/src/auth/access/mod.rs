@@ -122,6 +122,11 @@ impl Rights {
         self.host.as_str()
     }
 
+    #[must_use]
+    pub fn host(&self) -> &VirtualHost {
+        &self.host
+    }
+
     /// Checks that the user may make this request.
     ///
     /// # Errors
@@ -509,6 +514,21 @@ pub struct Access {
     any_key: RoutingKey,
 }
 
+impl From<Arc<Rights>> for Access {
+    fn from(rights: Arc<Rights>) -> Access {
+        let any_key = RoutingKey::new("").expect("a routing key may be empty");
+        Access { rights, permitted: HashSet::new(), any_key }
+    }
+}
+
+/// A clone starts with an empty cache, so that a request's task can take one cheaply.
+impl Clone for Access {
+    fn clone(&self) -> Access {
+        let rights = Arc::clone(&self.rights);
+        Access { rights, permitted: HashSet::new(), any_key: self.any_key.clone() }
+    }
+}
+
 impl Access {
     #[must_use]
     pub fn new(user: Option<Arc<User>>, host: VirtualHost) -> Access {
@@ -520,12 +540,7 @@ impl Access {
         host: VirtualHost,
         client_id: Option<Arc<str>>,
     ) -> Access {
-        let any_key = RoutingKey::new("").expect("a routing key may be empty");
-        Access {
-            rights: Arc::new(Rights { user, host, client_id }),
-            permitted: HashSet::new(),
-            any_key,
-        }
+        Access::from(Arc::new(Rights { user, host, client_id }))
     }
 
     #[must_use]

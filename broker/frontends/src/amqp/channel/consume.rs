@@ -17,7 +17,7 @@ use super::unacked::Slot;
 use super::{Channel, Completion};
 use crate::amqp::connection::{Context, Waker};
 use crate::common::consuming::Uses;
-use crate::common::errors::{not_for_streams, precondition, queue_name};
+use crate::common::errors::{not_for_streams, precondition, queue_name, refused};
 use crate::common::generated_name;
 use crate::common::topology::Client;
 
@@ -44,7 +44,7 @@ impl Channel {
                 return Err(precondition("reply consumer already set"));
             }
             DIRECT_REPLY_TO => {}
-            _ => cx.client.permit(cx.client.rights.may_read(&name))?,
+            _ => cx.client.admission.consume_queue(&name).map_err(refused)?,
         }
         let own_prefetch = self.consumers.prefetch;
         let own_timeout_ms = consumer_timeout_ms(arguments)?;
@@ -73,7 +73,11 @@ impl Channel {
         {
             terms.cursor.get_or_insert_with(|| link.name.clone());
         }
-        let uses = Uses { stream: as_reader.map(Box::new), queue: check_not_reading(arguments) };
+        let uses = Uses {
+            stream: as_reader.map(Box::new),
+            queue: check_not_reading(arguments),
+            holds_messages: !no_ack,
+        };
         self.start(cx, async move {
             let consumer = subscribe(&client, name, (options, uses), waker).await?;
             let consumer = Consumer {
@@ -168,7 +172,7 @@ impl Channel {
         cx: &mut Context,
     ) -> Result<(), Exception> {
         let name = queue_name(queue)?;
-        cx.client.permit(cx.client.rights.may_read(&name))?;
+        cx.client.admission.consume_queue(&name).map_err(refused)?;
         let requeues = self.consumers.requeues_committed();
         let current = cx.client.service.catalog.queue_named(&cx.client.host, &name);
         let is_reusable = |one: &Consumer| one.role == Role::Puller && Some(one.queue) == current;
@@ -196,8 +200,11 @@ impl Channel {
             let puller = match known_or_waker {
                 Either::Left(known) => known,
                 Either::Right(waker) => {
-                    let uses =
-                        Uses { stream: Err(not_for_streams("basic.get", &name)), queue: Ok(()) };
+                    let uses = Uses {
+                        stream: Err(not_for_streams("basic.get", &name)),
+                        queue: Ok(()),
+                        holds_messages: false,
+                    };
                     subscribe(&client, name.clone(), (options, uses), waker).await?
                 }
             };
@@ -244,6 +251,7 @@ async fn subscribe(
         true => client.open_reply_queue().await?,
         false => client.usable_queue(&queue_name).await?.queue,
     };
+    let prefetch_max = uses.prefetch_max(client);
     let subscription = client.attach((queue, &queue_name), (options, uses), waker).await?;
     let reply_address = is_reply.then(|| format!("{DIRECT_REPLY_TO}.{}", reply::name(queue)));
     let role = Role::Puller;
@@ -255,6 +263,7 @@ async fn subscribe(
         no_ack: false,
         prefetch: 0,
         credit: options.prefetch,
+        prefetch_max,
         own_timeout_ms: None,
         timeout: None,
         priority: options.priority,

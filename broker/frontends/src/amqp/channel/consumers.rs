@@ -43,6 +43,8 @@ pub(in crate::amqp) struct Consumer {
     pub(super) prefetch: u16,
     /// The prefetch that its leader applies.
     pub(super) credit: u32,
+    /// The limit that the admission layer puts on `credit`.
+    pub(super) prefetch_max: u32,
     /// Its `x-consumer-timeout`, which replaces the queue's.
     pub(super) own_timeout_ms: Option<u64>,
     /// The timeout in effect.

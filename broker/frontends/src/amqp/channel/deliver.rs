@@ -14,6 +14,7 @@ use super::consumers::{Consumer, Outcome, Role};
 use super::unacked::{Run, Slot};
 use super::{Channel, Completion};
 use crate::amqp::connection::Context;
+use crate::common::errors::refused;
 use crate::common::outbound::ChannelId;
 
 /// Messages that one consumer is sent before the next one has its turn.
@@ -120,7 +121,7 @@ impl Channel {
         for consumer in self.consumers.by_slot.values() {
             let is_active = matches!(consumer.role, Role::Active(_));
             if is_active && consumer.reply_address.is_none() {
-                cx.client.permit(cx.client.rights.may_read(&consumer.queue_name))?;
+                cx.client.admission.consume_queue(&consumer.queue_name).map_err(refused)?;
             }
         }
         Ok(())

@@ -177,7 +177,7 @@ impl LinkChannel {
     /// Covers the user, so that nobody can make another user's messages look like duplicates.
     fn digest(&self, origin: &str, cx: &Context) -> u128 {
         let mut digest = Sha256::new();
-        let user = cx.client.rights.user_name().map_or("", |user| user.as_str());
+        let user = cx.client.admission.rights().user_name().map_or("", |user| user.as_str());
         for part in [user, self.name.as_str(), origin] {
             digest.update((part.len() as u64).to_be_bytes());
             digest.update(part);

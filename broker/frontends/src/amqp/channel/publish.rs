@@ -4,18 +4,17 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use bellwether_admission::{MessageOutline, MessagePermit};
 use bellwether_amqp::message::{self, Imported};
 use bellwether_amqp::{ContentHeader, Exception, Frame, Method, ReplyCode, encode_content};
-use bellwether_protocol::groups::GROUP_KEY_BYTES_MAX;
 use bellwether_protocol::ids::QueueId;
-use bellwether_protocol::message::MESSAGE_BYTES_MAX;
 use bellwether_shard::telemetry::memory::{MemoryCharge, Pool};
 use bytes::Bytes;
 
 use super::Channel;
 use super::routes::{Address, Flushed, Lookup};
 use crate::amqp::connection::Context;
-use crate::common::errors::precondition;
+use crate::common::errors::{precondition, refused};
 use crate::common::outbound::{Message, Receipt, Route};
 
 /// The class and method of `basic.publish`.
@@ -67,6 +66,7 @@ pub(super) struct Publish {
     address: Arc<Address>,
     route: Arc<Route>,
     properties: Arc<Properties>,
+    permit: MessagePermit,
 }
 
 impl Publish {
@@ -133,15 +133,14 @@ impl Channel {
     fn begin_publish(&mut self, payload: Bytes, cx: &mut Context) -> Result<(), Exception> {
         self.method = PUBLISH;
         let frame = |payload| Frame::Method { channel: 0, payload };
-        cx.blocked_by_memory =
-            cx.client.service.metrics.memory.is_above_limit() && !cx.has_partial_body();
+        cx.blocked_by_memory = cx.client.admission.must_wait_for_memory(|| cx.has_partial_body());
         // Reading pauses at the credit, but one read can fan out to far more than that.
         if cx.blocked_by_memory || cx.outbound.bytes() > 2 * cx.limits().producer_credit_bytes {
             self.retry_after(frame(payload), cx, check_memory_later());
             return Ok(());
         }
         let caught_up = self.is_caught_up.then_some(&self.flushed);
-        match cx.routes.look_up(&payload, caught_up, (&cx.client, &mut cx.access))? {
+        match cx.routes.look_up(&payload, caught_up, &mut cx.client)? {
             Lookup::Found(address) => self.incoming.expected = Expected::Header(address),
             Lookup::Unknown { exchange, key, mandatory, server_named } => {
                 let flushed = Flushed::pending(server_named.into_iter().collect());
@@ -173,14 +172,7 @@ impl Channel {
         cx: &mut Context,
     ) -> Result<(), Exception> {
         let ContentHeader { body_size, properties } = ContentHeader::decode(payload.clone())?;
-        let properties = self.import(&properties, cx)?;
-        let headers = properties.imported.headers.as_ref().map_or(0, Bytes::len);
-        let max = cx.limits().message_bytes_max.min((MESSAGE_BYTES_MAX - headers) as u64);
-        if body_size > max {
-            return Err(precondition(format!(
-                "message size {body_size} is larger than configured max size {max}"
-            )));
-        }
+        let properties = self.import(&properties)?;
         let missing = address.missing_server_named(&properties.imported, &cx.client);
         let is_flushed = missing.is_empty() || (self.is_caught_up && self.flushed.covers(&missing));
         if !is_flushed {
@@ -198,20 +190,20 @@ impl Channel {
             self.retry_caught_up(retry, cx, catch_up);
             return Ok(());
         }
-        let mut route =
-            address.route_message(&properties.imported, (&cx.client, &mut cx.access))?;
-        if headers > GROUP_KEY_BYTES_MAX
-            && let Some(large) = &properties.imported.headers
-        {
-            let checked = cx.client.service.catalog.check_group_keys(&route.queues, large);
-            checked.map_err(|error| precondition(error.message))?;
-        }
+        let mut route = address.route_message(&properties.imported, &mut cx.client)?;
+        let Imported { headers, user_id, .. } = &properties.imported;
+        let outline = MessageOutline {
+            headers: headers.as_ref(),
+            user_id: user_id.as_ref(),
+            body_bytes: body_size,
+        };
+        let permit = cx.client.admission.message(outline, &route.queues).map_err(refused)?;
         // A confirm would claim that a queue which may exist has stored the message (G1).
         if !missing.is_empty() && !self.flushed.is_written {
             address = address.refused(&cx.client);
             route = Arc::clone(&address.route);
         }
-        let publish = Publish { address, route, properties };
+        let publish = Publish { address, route, properties, permit };
         match body_size as usize {
             0 => return self.accept(publish, &[], cx),
             size => self.incoming.expected = Expected::Body(publish, size),
@@ -219,8 +211,8 @@ impl Channel {
         Ok(())
     }
 
-    /// Converts and checks a message's properties, unless they equal the previous message's.
-    fn import(&mut self, encoded: &Bytes, cx: &Context) -> Result<Arc<Properties>, Exception> {
+    /// Converts a message's properties, unless they equal the previous message's.
+    fn import(&mut self, encoded: &Bytes) -> Result<Arc<Properties>, Exception> {
         if let Some(last) = &self.incoming.properties
             && *last.encoded == encoded[..]
             && !last.imported.direct_reply
@@ -232,22 +224,9 @@ impl Channel {
         if imported.direct_reply && reply_address.is_none() {
             return Err(precondition("fast reply consumer does not exist"));
         }
-        let foreign = imported.user_id.take().filter(|user| user != cx.login.as_bytes());
-        if let Some(claimed) = &foreign
-            && !cx.client.rights.may_impersonate()
-            && !cx.own_link.may_impersonate(&cx.client.rights)
-        {
-            let claimed = String::from_utf8_lossy(claimed);
-            let login = &cx.login;
-            return Err(precondition(format!(
-                "user_id property set to '{claimed}' but authenticated user was '{login}'"
-            )));
-        }
+        // A slice would keep the whole read buffer allocated.
+        imported.user_id = imported.user_id.map(|user| Bytes::copy_from_slice(&user));
         let properties = Arc::new(Properties { encoded: encoded[..].into(), imported });
-        // Reusing them would skip the check after the user has lost its tag.
-        if foreign.is_some() {
-            return Ok(properties);
-        }
         Ok(Arc::clone(self.incoming.properties.insert(properties)))
     }
 
@@ -350,7 +329,12 @@ impl Channel {
         {
             return self.drop_unroutable(publish, body, tag, cx);
         }
-        let message = Message { headers: headers.as_deref(), properties: *properties, body };
+        let message = Message {
+            headers: headers.as_deref(),
+            properties: *properties,
+            body,
+            permit: publish.permit,
+        };
         cx.outbound.publish_addressed(
             cx.now,
             (self.id, tag),

@@ -3,9 +3,9 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use bellwether_admission::{AddressPermit, built_in_exchange};
 use bellwether_amqp::message::Imported;
 use bellwether_amqp::{Exception, Method, ReplyCode};
-use bellwether_cluster::auth::Access;
 use bellwether_protocol::error::ErrorCode;
 use bellwether_protocol::ids::QueueId;
 use bellwether_protocol::names::{ExchangeName, RoutingKey};
@@ -13,9 +13,9 @@ use bellwether_routing::Targets;
 use bellwether_shard::names::ephemeral;
 use bytes::Bytes;
 
-use crate::common::errors::{self, exception, not_found};
+use crate::common::errors::{self, exception, not_found, refused};
 use crate::common::outbound::Route;
-use crate::common::topology::{Client, standard_exchange};
+use crate::common::topology::Client;
 
 /// Maximum cached addresses. The cache is cleared when it is full.
 const ADDRESSES_MAX: usize = 4_096;
@@ -80,7 +80,7 @@ impl Routes {
         &mut self,
         payload: &Bytes,
         caught_up: Option<&Flushed>,
-        (client, access): (&Client, &mut Access),
+        client: &mut Client,
     ) -> Result<Lookup, Exception> {
         let catalog = &client.service.catalog;
         let version = catalog.routing_version();
@@ -92,7 +92,7 @@ impl Routes {
             return Ok(Lookup::Found(Arc::clone(address)));
         }
         let (exchange, key, mandatory) = parse(payload)?;
-        client.permit(access.may_publish(&exchange, &key))?;
+        let permit = client.admission.cached_address(&exchange, &key).map_err(refused)?;
         let found = catalog.route(&client.host, &exchange, &key);
         let is_missing_queue = found.is_err() && exchange.is_default();
         let server_named = is_missing_queue.then(|| ephemeral::named(key.as_str())).flatten();
@@ -107,7 +107,7 @@ impl Routes {
                 );
                 return Err(Exception::new(ReplyCode::AccessRefused, text));
             }
-            Err(_) if flushed.is_none() || standard_exchange(&exchange).is_some() => {
+            Err(_) if flushed.is_none() || built_in_exchange(&exchange).is_some() => {
                 return Ok(Lookup::Unknown { exchange, key, mandatory, server_named });
             }
             Err(_) if exchange.is_default() => (Targets::default(), false),
@@ -120,7 +120,7 @@ impl Routes {
         let may_be_unwritten =
             server_named.is_some() && flushed.is_some_and(|flushed| !flushed.is_written);
         let is_uncertain = lookup_failed || may_be_unwritten;
-        let route = route(client, exchange, key, targets);
+        let route = route(client, permit, exchange, key, targets);
         let address = Arc::new(Address { mandatory, route, by_headers, is_uncertain });
         if found.is_ok() {
             self.addresses.insert(payload[..].into(), Arc::clone(&address));
@@ -140,12 +140,13 @@ fn parse(payload: &Bytes) -> Result<(ExchangeName, RoutingKey, bool), Exception>
 
 fn route(
     client: &Client,
+    permit: AddressPermit,
     exchange: ExchangeName,
     routing_key: RoutingKey,
     targets: Targets,
 ) -> Arc<Route> {
     let run_limit = client.service.catalog.run_limit(&targets);
-    Arc::new(Route { exchange, routing_key, queues: targets.queues, run_limit })
+    Arc::new(Route { exchange, routing_key, queues: targets.queues, run_limit, permit })
 }
 
 impl Address {
@@ -165,7 +166,13 @@ impl Address {
     /// This address without queues, so that its message is stored nowhere and nacked.
     pub fn refused(&self, client: &Client) -> Arc<Address> {
         let Route { exchange, routing_key, .. } = &*self.route;
-        let route = route(client, exchange.clone(), routing_key.clone(), Targets::default());
+        let route = route(
+            client,
+            self.route.permit,
+            exchange.clone(),
+            routing_key.clone(),
+            Targets::default(),
+        );
         Arc::new(Address { route, is_uncertain: true, ..*self })
     }
 
@@ -173,7 +180,7 @@ impl Address {
     pub fn route_message(
         &self,
         message: &Imported,
-        (client, access): (&Client, &mut Access),
+        client: &mut Client,
     ) -> Result<Arc<Route>, Exception> {
         if !self.by_headers && message.extra_keys.is_empty() {
             return Ok(Arc::clone(&self.route));
@@ -182,7 +189,7 @@ impl Address {
         let keys: Vec<_> =
             std::iter::once(routing_key).chain(&message.extra_keys).cloned().collect();
         for key in &keys {
-            client.permit(access.may_publish(exchange, key))?;
+            client.admission.cached_address(exchange, key).map_err(refused)?;
         }
         let headers = message.headers.as_ref();
         let targets = client.service.catalog.route_keys(&client.host, exchange, &keys, headers);
@@ -190,6 +197,6 @@ impl Address {
             ErrorCode::NoSuchExchange => not_found("exchange", exchange.as_str(), &client.host),
             _ => exception(error),
         })?;
-        Ok(route(client, exchange.clone(), routing_key.clone(), targets))
+        Ok(route(client, self.route.permit, exchange.clone(), routing_key.clone(), targets))
     }
 }

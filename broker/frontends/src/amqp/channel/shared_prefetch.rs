@@ -125,7 +125,7 @@ impl Consumer {
 
     fn set_credit(&mut self, credit: u32) {
         if std::mem::replace(&mut self.credit, credit) != credit {
-            self.subscription.set_prefetch(credit);
+            self.subscription.set_prefetch(credit.min(self.prefetch_max));
         }
     }
 }

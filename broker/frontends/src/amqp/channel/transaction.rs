@@ -16,7 +16,7 @@ use super::publish::Publish;
 use super::unacked::{Run, Slot};
 use super::{Channel, Completion, Wait};
 use crate::amqp::connection::Context;
-use crate::common::errors::precondition;
+use crate::common::errors::{precondition, refused};
 
 /// The open transaction of a channel.
 pub(super) struct Transaction {
@@ -51,14 +51,7 @@ impl Transaction {
         cx: &Context,
     ) -> Result<(), Exception> {
         self.bytes += (publish.bytes() + body.len()) as u64;
-        let max = cx.limits().publish_bytes_in_flight_max;
-        if self.bytes > max || cx.client.service.metrics.memory.is_full(Pool::Connections) {
-            return Err(precondition(format!(
-                "there is no memory for a transaction of {} bytes; at most {max} are allowed \
-                 (publish-bytes-in-flight-max, memory-limit), so commit more often",
-                self.bytes
-            )));
-        }
+        cx.client.admission.transaction(self.bytes).map_err(refused)?;
         self.memory.set(self.bytes);
         self.publishes.push((publish, body.into()));
         Ok(())

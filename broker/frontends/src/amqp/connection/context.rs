@@ -6,8 +6,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
-use bellwether_amqp::{Exception, Field, Method, ReplyCode, Table};
-use bellwether_cluster::auth::Access;
+use bellwether_amqp::{Exception, Field, Method, Table};
 use bellwether_cluster::config::{BrokerConfig, Limits};
 use bellwether_cluster::stats::{ClientMeters, ConnectionConsumers, ExchangeCounts};
 use bellwether_protocol::error::ErrorBody;
@@ -18,8 +17,8 @@ use futures::stream::FuturesUnordered;
 use tokio::sync::Notify;
 
 use crate::amqp::channel::{Completion, Routes};
-use crate::amqp::listener::OwnLink;
 use crate::common::Published;
+use crate::common::errors::refused;
 use crate::common::outbound::{ChannelId, Outbound};
 use crate::common::topology::Client;
 use crate::common::upkeep::{Health, OutputMemory, Unwritten};
@@ -32,9 +31,7 @@ pub(in crate::amqp) type Waker = Arc<dyn Fn() + Send + Sync>;
 /// The state of a connection that its channels use.
 pub(in crate::amqp) struct Context {
     pub client: Client,
-    pub access: Access,
     pub login: String,
-    pub own_link: OwnLink,
     pub capabilities: Capabilities,
     pub config: Arc<BrokerConfig>,
     pub frame_max: usize,
@@ -112,14 +109,10 @@ impl Context {
     /// The waker for a new subscription. It counts against the consumer limit until it is dropped.
     /// A channel's first one is exempt, because the client was offered that channel.
     pub fn consumer_waker(&self, channel: ChannelId, is_first: bool) -> Result<Waker, Exception> {
-        let max = self.limits().consumers_per_connection_max;
         let registration = Registration(Arc::clone(&self.inbox));
         let others = self.inbox.subscriptions.fetch_add(1, Ordering::Relaxed);
-        if others >= max && !is_first {
-            let text = format!(
-                "this connection has {max} consumers, the maximum allowed (consumers-per-connection-max)"
-            );
-            return Err(Exception::new(ReplyCode::NotAllowed, text));
+        if !is_first {
+            self.client.admission.one_more("consumers", others).map_err(refused)?;
         }
         Ok(Arc::new(move || registration.wake(channel.number)))
     }

@@ -38,7 +38,6 @@ use tokio_util::sync::CancellationToken;
 use super::channel::{Channel, Routes};
 use super::failure::Failure;
 use super::listener::{Opened, Sessions};
-use crate::common::outbound::Outbound;
 use crate::common::socket::{Socket, Transfer};
 use crate::common::topology::Client;
 use crate::common::upkeep::{FloodLimit, Health, OutputMemory, SavedLogin, Unwritten};
@@ -103,22 +102,19 @@ impl Sessions for Service {
 impl Connection {
     pub fn new(service: Arc<Service>, stream: Box<dyn Duplex>, opened: Opened) -> Connection {
         let stats = listing::describe(&service.registry, &opened);
-        let own_link = opened.own_link();
+        let way_in = opened.way_in();
         let Opened { user, proof, logins, login, host, origin, frame_max, config, .. } = opened;
         let now = Instant::now();
         let access = Access::new(user, host.clone());
-        let rights = Arc::clone(access.rights());
-        let owned_max = config.limits.consumers_per_connection_max;
-        let client = Client::new(Arc::clone(&service), host, rights, origin.address, owned_max);
+        let admission = service.admission.open(way_in, access, origin.address, &config.limits);
+        let client = Client::new(Arc::clone(&service), host, admission);
         let inbox = Arc::new(Inbox::default());
         let woken_by_eviction = Arc::clone(&inbox);
         let output_memory =
             OutputMemory::new(&client, move || woken_by_eviction.arrived.notify_one());
         let mut cx = Context {
             client,
-            access,
             login,
-            own_link,
             capabilities: Capabilities::of(&opened.client_properties),
             config,
             frame_max,
@@ -131,7 +127,7 @@ impl Connection {
             delivers: true,
             starved: BTreeSet::new(),
             routes: Routes::default(),
-            outbound: Outbound::new(Arc::clone(&service.producers)),
+            outbound: service.new_outbound(),
             published: Published::default(),
             exchange_counts: Default::default(),
             meters: Default::default(),

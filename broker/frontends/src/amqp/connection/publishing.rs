@@ -21,7 +21,7 @@ impl Connection {
             cx.outbound.handle_outcome(cx.now, outcome, &ports);
         }
         cx.outbound.dispatch(cx.now, &ports);
-        for finished in cx.outbound.take_finished() {
+        for finished in cx.client.service.take_finished(&mut cx.outbound) {
             self.finish_publishes(finished);
         }
         self.update_publish_metrics();
@@ -89,8 +89,7 @@ impl Connection {
     /// Sends `connection.blocked` and `connection.unblocked`.
     pub(super) fn notify_blocked(&mut self) {
         let cx = &mut self.cx;
-        cx.blocked_by_memory =
-            cx.blocked_by_memory && cx.client.service.metrics.memory.is_above_limit();
+        cx.blocked_by_memory = cx.blocked_by_memory && cx.client.admission.has_memory_alarm();
         let reason = match (cx.blocked_by_memory, cx.outbound.is_out_of_space()) {
             (true, _) => Some("low on memory"),
             (false, true) => {

@@ -17,7 +17,7 @@ impl Connection {
 
     /// A method cannot span frames, so a new token may exceed the negotiated frame size.
     pub(super) fn input_frame_max(&self) -> usize {
-        match self.cx.client.rights.outside_login() {
+        match self.cx.client.admission.rights().outside_login() {
             Some(_) => self.login.token_frame_bytes_max(self.cx.frame_max),
             None => self.cx.frame_max,
         }
@@ -26,7 +26,7 @@ impl Connection {
     /// Handles `connection.update-secret`. A stored user's login does not expire, so there is
     /// nothing to update for it.
     pub(super) fn update_secret(&mut self, secret: Bytes) {
-        match self.cx.client.rights.outside_login() {
+        match self.cx.client.admission.rights().outside_login() {
             Some(_) => self.new_secret = Some(secret),
             None => Method::ConnectionUpdateSecretOk.encode(0, &mut self.cx.output),
         }
@@ -37,7 +37,7 @@ impl Connection {
     pub(super) async fn apply_user_changes(&mut self) -> Result<(), Exception> {
         let Some(secret) = self.new_secret.take() else { return self.reauthorize().await };
         let secret = String::from_utf8_lossy(&secret);
-        let renewed = self.login.renew(&self.cx.client, &self.cx.access, &secret).await;
+        let renewed = self.login.renew(&self.cx.client, &secret).await;
         renewed.map_err(secret_refused)?;
         self.reauthorize().await?;
         Method::ConnectionUpdateSecretOk.encode(0, &mut self.cx.output);
@@ -45,7 +45,7 @@ impl Connection {
     }
 
     async fn reauthorize(&mut self) -> Result<(), Exception> {
-        match self.login.reauthorize(&mut self.cx.client, &mut self.cx.access).await {
+        match self.login.reauthorize(&mut self.cx.client).await {
             Ok(Reauthorized::SameRights) => Ok(()),
             Ok(Reauthorized::NewRights) => self.apply_new_rights(),
             Err(ReauthorizeError::Withdrawn(text)) => Err(forced(text)),

@@ -4,8 +4,8 @@
 use std::net::Ipv4Addr;
 use std::sync::Arc;
 
-use bellwether_cluster::auth::{LoginProof, Origin, Rights};
-use bellwether_protocol::client::tag;
+use bellwether_admission::WayIn;
+use bellwether_cluster::auth::{LoginProof, Origin};
 use bellwether_protocol::names::UserName;
 use tokio::io::DuplexStream;
 use tokio_util::sync::CancellationToken;
@@ -48,33 +48,12 @@ impl InternalPort {
     }
 }
 
-/// Whether a connection belongs to one of this broker's links.
-#[derive(Clone, Copy, Debug)]
-pub(in crate::amqp) enum OwnLink {
-    No,
-    Owned,
-    Imported,
-}
-
-impl OwnLink {
-    /// An administrator's link may forward any `user_id`, as may a link with full access.
-    pub fn may_impersonate(self, rights: &Rights) -> bool {
-        match self {
-            OwnLink::No => false,
-            OwnLink::Owned => {
-                rights.user().is_none_or(|user| user.has_any_tag(&[tag::ADMINISTRATOR]))
-            }
-            OwnLink::Imported => true,
-        }
-    }
-}
-
 impl Opened {
-    pub(in crate::amqp) fn own_link(&self) -> OwnLink {
+    pub(in crate::amqp) fn way_in(&self) -> WayIn {
         match self.mechanism.as_str() {
-            MECHANISM => OwnLink::Owned,
-            IMPORTED_MECHANISM => OwnLink::Imported,
-            _ => OwnLink::No,
+            MECHANISM => WayIn::Link,
+            IMPORTED_MECHANISM => WayIn::ImportedLink,
+            _ => WayIn::ClientPort,
         }
     }
 }

@@ -27,7 +27,6 @@ use bellwether_cluster::listener::Duplex;
 use bellwether_protocol::names::VirtualHost;
 use bytes::BytesMut;
 pub use internal::InternalPort;
-pub(super) use internal::OwnLink;
 use tokio_util::sync::CancellationToken;
 
 use crate::common::Entrance;

@@ -84,7 +84,14 @@ impl Link {
         if links.get() + cx.cleanups.len() as u64 >= 2 * max + REFUSED_LINKS_MAX {
             return Err(too_many());
         }
-        let permitted = if links.get() < max { Ok(()) } else { Err(too_many()) };
+        let permitted = match attach.role {
+            Role::Sender if links.get() < max => Ok(()),
+            Role::Sender => Err(too_many()),
+            Role::Receiver => {
+                let fits = cx.connection.client.admission.one_more(kind, links.get() as usize);
+                fits.map_err(|refusal| Error::new(RESOURCE_LIMIT_EXCEEDED, refusal.error.message))
+            }
+        };
         let counted = links.share(1);
         let waker = cx.waker(slot);
         let attaching = Attaching::new(&attach, permitted, &waker, cx);

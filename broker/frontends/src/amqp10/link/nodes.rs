@@ -3,12 +3,12 @@
 use std::sync::Arc;
 use std::task::Waker;
 
+use bellwether_admission::Reads;
 use bellwether_amqp::message::DIRECT_REPLY_TO;
 use bellwether_amqp::{Exception, Method, ReplyCode, Table, read_terms};
 use bellwether_amqp10::condition::{INTERNAL_ERROR, INVALID_FIELD, UNAUTHORIZED_ACCESS};
 use bellwether_amqp10::path::queue_address;
 use bellwether_amqp10::{Address, Error, Role, StreamFilters};
-use bellwether_cluster::auth::ResourceKind;
 use bellwether_cluster::relay::{SubscribeOptions, Subscription};
 use bellwether_protocol::ids::QueueId;
 use bellwether_protocol::names::{ExchangeName, QueueName, RoutingKey};
@@ -18,7 +18,7 @@ use bellwether_shard::names::{QueueKind, ephemeral, reply};
 use super::routing::Destination;
 use crate::amqp10::farewell::Requeues;
 use crate::common::consuming::Uses;
-use crate::common::errors::{exchange_name, not_found, queue_name, routing_key};
+use crate::common::errors::{exchange_name, not_found, queue_name, refused, routing_key};
 use crate::common::topology::Client;
 
 /// The node that a client asks for.
@@ -59,8 +59,7 @@ pub(in crate::amqp10) struct Source {
     pub queue: QueueId,
     pub name: QueueName,
     pub priority: i16,
-    /// Set if the link's address is an exchange.
-    binding: Option<(ExchangeName, RoutingKey)>,
+    reads: Reads,
 }
 
 impl Opened {
@@ -96,13 +95,7 @@ impl Source {
     }
 
     pub fn check_permissions(&self, client: &Client) -> Result<(), Error> {
-        if let Some((exchange, key)) = &self.binding {
-            client.permit(client.rights.may_subscribe(exchange, key))?;
-        }
-        if !QueueKind::of(self.queue).is_reply() {
-            client.permit(client.rights.may_read(&self.name))?;
-        }
-        Ok(())
+        Ok(client.admission.consume(&self.reads).map_err(refused)?)
     }
 }
 
@@ -121,13 +114,11 @@ pub(super) async fn open_target(client: Client, wanted: Wanted) -> Result<Opened
     };
     let destination = Destination::of(&address)?;
     let Destination { exchange, key } = &destination;
-    match key {
-        Some(key) => client.permit(client.rights.may_publish(exchange, key))?,
-        None if exchange.is_default() => {}
-        None => {
-            client.permit(client.rights.may_write(ResourceKind::Exchange, exchange.as_str()))?
-        }
-    }
+    let admitted = match key {
+        Some(key) => client.admission.address(exchange, key).map(drop),
+        None => client.admission.sender(exchange),
+    };
+    admitted.map_err(refused)?;
     if let Address::Queue { name, declare } = &address {
         check_target_queue(&client, &queue_name(name)?, *declare).await?;
     } else {
@@ -148,7 +139,7 @@ pub(super) async fn open_source(
         Wanted::Address(Address::Queue { name, declare }) => {
             let name = queue_name(&name)?;
             if declare {
-                client.permit(client.rights.may_read(&name))?;
+                client.admission.consume_queue(&name).map_err(refused)?;
                 declare_if_missing(&client, &name).await?;
             }
             subscribe_by_name(&client, name, reading).await?
@@ -230,8 +221,9 @@ async fn open_temporary_source(
         subscribe_by_name(&client, name.clone(), reading).await
     };
     match subscribed.await {
-        Ok(source) => {
-            Ok(Opened { node: Node::Source(Source { binding, ..source }), temporary: Some(name) })
+        Ok(mut source) => {
+            source.reads.binding = binding;
+            Ok(Opened { node: Node::Source(source), temporary: Some(name) })
         }
         Err(error) => {
             delete_temporary(client, name).await;
@@ -245,7 +237,7 @@ async fn subscribe_by_name(
     name: QueueName,
     reading: Reading,
 ) -> Result<Source, Exception> {
-    client.permit(client.rights.may_read(&name))?;
+    client.admission.consume_queue(&name).map_err(refused)?;
     let queue = client.usable_queue(&name).await?.queue;
     subscribe(client, queue, name, reading).await
 }
@@ -271,10 +263,12 @@ async fn subscribe(
         let start = filters.start_ms.map_or(terms.start, StreamPosition::Time);
         Box::new(ReadTerms { start, selector: filters.selector, ..terms })
     });
-    let uses = Uses { stream, queue: fits_queue };
+    let is_reply = QueueKind::of(queue).is_reply();
+    let reads = Reads { queue: (!is_reply).then(|| name.clone()), binding: None };
+    let uses = Uses { stream, queue: fits_queue, holds_messages: !is_reply };
     let wake = Arc::new(move || waker.wake_by_ref());
     let relayed = client.attach((queue, &name), (options, uses), wake).await?;
-    Ok(Source { relayed, queue, name, priority, binding: None })
+    Ok(Source { relayed, queue, name, priority, reads })
 }
 
 impl Reading {

@@ -6,6 +6,7 @@ use std::future::poll_fn;
 use std::sync::Arc;
 use std::task::{Poll, Waker};
 
+use bellwether_admission::{MessageOutline, Refusal, Rule};
 use bellwether_amqp::Exception;
 use bellwether_amqp10::condition::{
     NOT_FOUND, RESOURCE_DELETED, RESOURCE_LIMIT_EXCEEDED, UNAUTHORIZED_ACCESS,
@@ -21,7 +22,7 @@ use super::routing::{self, Destination, Lookup, Routed};
 use crate::amqp10::channel::Channel;
 use crate::amqp10::context::{Context, LinkId, take_result};
 use crate::amqp10::linger::Unfinished;
-use crate::common::errors::exception;
+use crate::common::errors::{exception, refused};
 use crate::common::outbound::{Message, Route};
 use crate::common::{Answered, Connection, Ticket};
 
@@ -177,7 +178,6 @@ impl Publisher {
         cx: &mut Context,
     ) -> Result<(), Error> {
         let imported = cx.importer.import(&arrived.payload)?;
-        check_user_id(&imported, &cx.connection)?;
         let routed = match found {
             Some(found) => Routed::Now(found?),
             None => routing::route(self.target.as_ref(), &imported, &mut cx.connection)?,
@@ -190,7 +190,7 @@ impl Publisher {
                 return Ok(());
             }
         };
-        let Imported { headers, properties, body, extra_keys, .. } = &imported;
+        let Imported { headers, properties, body, extra_keys, user_id, .. } = &imported;
         let service = &cx.connection.client.service;
         let mut keys = std::iter::once(&route.routing_key).chain(extra_keys);
         // The topic log takes every message of its exchange, even if nobody subscribes.
@@ -200,9 +200,17 @@ impl Publisher {
             Arc::make_mut(&mut route).queues.clear();
         }
         let address = service.address_for_keys(&route, extra_keys);
-        let message = Message { headers: headers.as_deref(), properties: *properties, body };
+        let outline = MessageOutline {
+            headers: headers.as_ref(),
+            user_id: user_id.as_ref(),
+            body_bytes: body.len() as u64,
+        };
+        let permit =
+            cx.connection.client.admission.message(outline, &route.queues).map_err(error_of)?;
+        let message =
+            Message { headers: headers.as_deref(), properties: *properties, body, permit };
         let ticket = Ticket { link: self.id.0, delivery: arrived.delivery };
-        let bytes = cx.connection.publish_unordered(&route, &message, ticket, address.as_ref())?;
+        let bytes = cx.connection.publish_unordered(&route, &message, ticket, address.as_ref());
         cx.alarm.count_publish(bytes, &cx.connection);
         self.inflow.credit.charge(bytes);
         self.unconfirmed += 1;
@@ -215,18 +223,11 @@ impl Publisher {
     }
 }
 
-fn check_user_id(message: &Imported, connection: &Connection) -> Result<(), Error> {
-    let login = connection.login.as_str();
-    let is_foreign = |user: &Bytes| !user.is_empty() && user != login.as_bytes();
-    if message.user_id.as_ref().is_some_and(is_foreign)
-        && !connection.client.rights.may_impersonate()
-    {
-        return Err(Error::new(
-            UNAUTHORIZED_ACCESS,
-            format!("user-id must be the login, '{login}'"),
-        ));
+fn error_of(refusal: Refusal) -> Error {
+    if refusal.rule == Rule::UserId {
+        return Error::new(UNAUTHORIZED_ACCESS, refusal.error.message);
     }
-    Ok(())
+    refused(refusal).into()
 }
 
 /// The error of a message that a queue has refused. `info` names the queue, if only one can have.

@@ -13,7 +13,7 @@ use bytes::Bytes;
 use futures::future::BoxFuture;
 
 use crate::common::Connection;
-use crate::common::errors::{exception, exchange_name, routing_key};
+use crate::common::errors::{exception, exchange_name, refused, routing_key};
 use crate::common::outbound::Route;
 use crate::common::topology::Client;
 
@@ -94,9 +94,10 @@ async fn route_keys(
     headers: Option<Bytes>,
 ) -> Result<Arc<Route>, Exception> {
     let catalog = &client.service.catalog;
+    let permit = client.admission.address(&exchange, &keys[0]).map_err(refused)?;
     let mut missing = Vec::new();
     for key in &keys {
-        client.permit(client.rights.may_publish(&exchange, key))?;
+        client.admission.address(&exchange, key).map_err(refused)?;
         if exchange.is_default() && catalog.route(&client.host, &exchange, key).is_err() {
             missing.push(key);
         }
@@ -115,5 +116,6 @@ async fn route_keys(
         routing_key: keys[0].clone(),
         queues: targets.queues,
         run_limit,
+        permit,
     }))
 }

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Instant;
 
+use bellwether_admission::MessagePermit;
 use bellwether_protocol::error::ErrorBody;
 use bellwether_protocol::ids::QueueId;
 use bellwether_protocol::message::Properties;
@@ -27,6 +28,7 @@ struct Waiting {
     headers: Option<Vec<u8>>,
     properties: Properties,
     body: Vec<u8>,
+    permit: MessagePermit,
     _charge: MemoryCharge,
 }
 
@@ -44,7 +46,12 @@ impl Connection {
         for part in self.publishing.deferred.0.remove(&queue).unwrap_or_default() {
             let route = Arc::new(Route { queues: vec![queue], ..Route::clone(&part.route) });
             let headers = part.headers.as_deref();
-            let message = Message { headers, properties: part.properties, body: &part.body };
+            let message = Message {
+                headers,
+                properties: part.properties,
+                body: &part.body,
+                permit: part.permit,
+            };
             let sender = Sender::Part(Arc::clone(&self.inbox), part.number);
             let holder = self.publishing.holder.as_ref().filter(|_| part.has_tag);
             let extras = Extras { address: None, holder };
@@ -82,6 +89,7 @@ impl Connection {
             headers: message.headers.map(Vec::from),
             properties: message.properties,
             body: message.body.to_vec(),
+            permit: message.permit,
             _charge: MemoryCharge::new(metrics, Pool::Connections, TRACKING_BYTES + bytes),
         });
         let mut queues = Vec::new();

@@ -16,14 +16,12 @@ use std::sync::Arc;
 use std::task::{self, Poll};
 use std::time::{Duration, Instant};
 
-use bellwether_cluster::auth::Access;
 use bellwether_cluster::config::{BrokerConfig, PortProtocol};
 use bellwether_cluster::stats::{
     ClientMeters, Command, Inspection, ListedConnection, Registration, ShedOffer,
 };
 use bellwether_protocol::client::stats::{ClientKind, ConnectionStats};
 use bellwether_protocol::error::ErrorCode;
-use bellwether_protocol::names::UserName;
 use bellwether_shard::publish::RETRY_TIMEOUT;
 use bytes::BytesMut;
 pub(crate) use publishing::Confirm;
@@ -79,9 +77,6 @@ pub enum Ending {
 /// One client connection.
 pub struct Connection {
     pub client: Client,
-    pub access: Access,
-    /// The name that the client logged in with.
-    pub login: UserName,
     pub config: Arc<BrokerConfig>,
     pub socket: Socket,
     /// Whole frames that the socket has not accepted yet.
@@ -121,11 +116,9 @@ impl Connection {
     ) -> Connection {
         let mut buffers = buffers::Buffers::new(&arrival.service.metrics, &arrival.config);
         buffers.large.waits = !arrival.is_websocket();
-        let Arrival { mut socket, origin, config, service, protocol, .. } = arrival;
-        let Admitted { access, login, host, saved, .. } = admitted;
-        let rights = Arc::clone(access.rights());
-        let owned_max = config.limits.consumers_per_connection_max;
-        let client = Client::new(Arc::clone(&service), host, rights, origin.address, owned_max);
+        let Arrival { mut socket, config, service, protocol, .. } = arrival;
+        let Admitted { admission, host, saved, .. } = admitted;
+        let client = Client::new(Arc::clone(&service), host, admission);
         let now = Instant::now();
         let inbox = Arc::new(Inbox::new(client.clone()));
         let woken_by_eviction = Arc::clone(&inbox);
@@ -143,8 +136,6 @@ impl Connection {
         Connection {
             buffers,
             client,
-            access,
-            login,
             config,
             socket,
             output: BytesMut::new(),
@@ -194,10 +185,10 @@ impl Connection {
     /// Replaces the token of an outside login, and applies its rights. A stored user's login does
     /// not expire, so there is nothing to renew for it.
     pub async fn renew_login(&mut self, secret: &str) -> Result<Event, Ending> {
-        if self.client.rights.outside_login().is_none() {
+        if self.client.admission.rights().outside_login().is_none() {
             return Ok(Event::Progress);
         }
-        if let Err(error) = self.saved.renew(&self.client, &self.access, secret).await {
+        if let Err(error) = self.saved.renew(&self.client, secret).await {
             let text = format!("the new token was refused: {}", error.message);
             let is_wrong = error.code == ErrorCode::LoginRefused;
             return Err(if is_wrong {
@@ -283,7 +274,7 @@ impl Connection {
 
     /// Cancel-safe.
     async fn apply_user_changes(&mut self) -> Result<Event, Ending> {
-        match self.saved.reauthorize(&mut self.client, &mut self.access).await {
+        match self.saved.reauthorize(&mut self.client).await {
             Ok(Reauthorized::SameRights) => Ok(Event::Progress),
             Ok(Reauthorized::NewRights) => {
                 self.publishing.last_route = None;

@@ -2,11 +2,10 @@
 
 use std::sync::Arc;
 
+use bellwether_admission::{AddressPermit, MessageOutline, MessagePermit};
 use bellwether_amqp::Exception;
 use bellwether_cluster::stats::ListedConnection;
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
-use bellwether_protocol::groups::GROUP_KEY_BYTES_MAX;
-use bellwether_protocol::message::{HEADERS_BYTES_MAX, MESSAGE_BYTES_MAX};
 use bellwether_protocol::names::{ExchangeName, NAME_BYTES_MAX, RoutingKey};
 use bellwether_routing::Route::{ByHeaders, To};
 use bellwether_shard::names::ephemeral;
@@ -18,7 +17,7 @@ use super::Connection;
 use super::deferred::Deferred;
 use super::unordered::{Answered, Ticket, Unordered};
 use super::window::Window;
-use crate::common::errors::{exception, not_found, precondition};
+use crate::common::errors::{exception, not_found, refused};
 use crate::common::outbound::{Holder, Message, Route};
 use crate::common::publisher::{Extras, Publisher, Sender, TRACKING_BYTES};
 use crate::common::topology::Client;
@@ -51,8 +50,8 @@ impl Connection {
     pub fn may_publish(&mut self) -> bool {
         let service = &self.client.service;
         let metrics = &service.metrics;
-        // Holding back a large message that has arrived would keep the memory alarm on.
-        let waits_for_memory = metrics.memory.is_above_limit() && self.buffers.large.bytes() == 0;
+        let waits_for_memory =
+            self.client.admission.must_wait_for_memory(|| self.buffers.large.bytes() > 0);
         let own_bytes = self.publishing.window.bytes() + self.publishing.unordered.budget_bytes();
         let is_blocked =
             waits_for_memory || service.has_too_many_publishes(own_bytes, &self.config.limits);
@@ -86,13 +85,8 @@ impl Connection {
         {
             return Ok(Some(Arc::clone(route)));
         }
-        if key.as_str().len() > NAME_BYTES_MAX {
-            // The keys of long MQTT topics would make the caches large.
-            self.client.permit(self.client.rights.may_publish(exchange, key))?;
-            return Ok(look_up(&self.client, exchange, key, headers).ok().map(|(route, _)| route));
-        }
-        self.client.permit(self.access.may_publish(exchange, key))?;
-        let Ok((route, is_reusable)) = look_up(&self.client, exchange, key, headers) else {
+        let permit = self.client.admission.cached_address(exchange, key).map_err(refused)?;
+        let Ok((route, is_reusable)) = look_up(&self.client, permit, exchange, key, headers) else {
             return Ok(None);
         };
         self.publishing.last_route = is_reusable.then(|| (version, Arc::clone(&route)));
@@ -109,18 +103,17 @@ impl Connection {
     ) -> BoxFuture<'static, Result<Arc<Route>, Exception>> {
         let client = self.client.clone();
         Box::pin(async move {
-            client.permit(client.rights.may_publish(&exchange, &key))?;
+            let permit = client.admission.address(&exchange, &key).map_err(refused)?;
             if exchange.is_default() {
                 let server_named = ephemeral::named(key.as_str());
                 client.wait_for_queues(Some(&key), server_named.as_slice()).await?;
             } else {
                 client.find_exchange(&exchange).await?;
             }
-            match look_up(&client, &exchange, &key, headers.as_ref()) {
+            match look_up(&client, permit, &exchange, &key, headers.as_ref()) {
                 Ok((route, _)) => Ok(route),
                 Err(_) if exchange.is_default() => {
-                    let queues = Vec::new();
-                    Ok(Arc::new(Route { exchange, routing_key: key, queues, run_limit: None }))
+                    Ok(Arc::new(Route::new(permit, exchange, key, Vec::new())))
                 }
                 Err(error) if error.code == ErrorCode::NoSuchExchange => {
                     Err(not_found("exchange", exchange.as_str(), &client.host))
@@ -132,13 +125,8 @@ impl Connection {
 
     /// Publishes a message. It is retried across failovers, also after the connection has ended.
     /// With a `tag`, it gets a [`Confirm`].
-    pub fn publish(
-        &mut self,
-        route: &Arc<Route>,
-        message: &Message<'_>,
-        tag: Option<u64>,
-    ) -> Result<(), Exception> {
-        self.publish_addressed(route, message, tag, None)
+    pub fn publish(&mut self, route: &Arc<Route>, message: &Message<'_>, tag: Option<u64>) {
+        self.publish_addressed(route, message, tag, None);
     }
 
     /// Makes the publishes with a tag wait while a queue is full or has stopped, or ends that wait.
@@ -153,8 +141,8 @@ impl Connection {
         message: &Message<'_>,
         tag: Option<u64>,
         address: Option<&Address>,
-    ) -> Result<(), Exception> {
-        let bytes = self.check_message(route, message)? + address.map_or(0, Address::bytes) as u64;
+    ) {
+        let bytes = message.bytes() + address.map_or(0, Address::bytes) as u64;
         let tracking = TRACKING_BYTES * route.queues.len().max(1) as u64;
         let number = self.publishing.window.push(tag, route, bytes + tracking);
         let undeferred = self.defer_parts(number, route, message, tag.is_some());
@@ -162,7 +150,6 @@ impl Connection {
         let extras = Extras { address, holder: holder.as_ref() };
         self.pass_to_publisher(number, undeferred.as_ref().unwrap_or(route), message, extras);
         self.count_publish(route);
-        Ok(())
     }
 
     /// Like [`Connection::publish_addressed`], but the answer waits for no other publish. Returns
@@ -173,13 +160,13 @@ impl Connection {
         message: &Message<'_>,
         ticket: Ticket,
         address: Option<&Address>,
-    ) -> Result<u64, Exception> {
-        let size = self.check_message(route, message)? + address.map_or(0, Address::bytes) as u64;
+    ) -> u64 {
+        let size = message.bytes() + address.map_or(0, Address::bytes) as u64;
         let bytes = size + TRACKING_BYTES * route.queues.len().max(1) as u64;
         let number = self.publishing.unordered.push(ticket, route, bytes);
         self.pass_to_publisher(number, route, message, Extras { address, holder: None });
         self.count_publish(route);
-        Ok(bytes)
+        bytes
     }
 
     /// The new answers to [`Connection::publish_unordered`].
@@ -212,18 +199,12 @@ impl Connection {
 
     /// Like [`Connection::publish`] on a route without queues, for a message that the caller stores
     /// after its confirm. It does not count as unroutable.
-    pub fn confirm_unsent(
-        &mut self,
-        route: &Arc<Route>,
-        message: &Message<'_>,
-        tag: Option<u64>,
-    ) -> Result<(), Exception> {
+    pub fn confirm_unsent(&mut self, route: &Arc<Route>, message: &Message<'_>, tag: Option<u64>) {
         debug_assert!(route.queues.is_empty());
-        let bytes = self.check_message(route, message)?;
+        let bytes = message.bytes();
         self.publishing.window.push(tag, route, bytes);
         self.meters.published.add(self.now, 1);
         self.inbox.wake();
-        Ok(())
     }
 
     /// The new confirms, in the order of the publishes.
@@ -232,26 +213,13 @@ impl Connection {
         std::mem::take(&mut self.publishing.confirms)
     }
 
-    /// Returns the message's size. A leader would refuse the whole batch for an invalid message,
-    /// and with it the messages of other clients.
-    pub fn check_message(&self, route: &Route, message: &Message<'_>) -> Result<u64, Exception> {
-        let headers = message.headers.unwrap_or_default();
-        let size = message.body.len() as u64;
-        if headers.len() > HEADERS_BYTES_MAX {
-            return Err(precondition(format!("the headers exceed {HEADERS_BYTES_MAX} bytes")));
-        }
-        let max =
-            self.config.limits.message_bytes_max.min((MESSAGE_BYTES_MAX - headers.len()) as u64);
-        if size > max {
-            let text = format!("message size {size} is larger than configured max size {max}");
-            return Err(precondition(text));
-        }
-        if headers.len() > GROUP_KEY_BYTES_MAX {
-            let catalog = &self.client.service.catalog;
-            let checked = catalog.check_group_keys(&route.queues, &Bytes::copy_from_slice(headers));
-            checked.map_err(|error| precondition(error.message))?;
-        }
-        Ok(size + headers.len() as u64)
+    /// Admits a message for `route`.
+    pub fn admit_message(
+        &self,
+        route: &Route,
+        message: MessageOutline<'_>,
+    ) -> Result<MessagePermit, Exception> {
+        self.client.admission.message(message, &route.queues).map_err(refused)
     }
 
     pub(super) fn collect_answers(&mut self) {
@@ -278,6 +246,7 @@ impl Connection {
 /// A message's route, and whether it holds for every message with this address.
 fn look_up(
     client: &Client,
+    permit: AddressPermit,
     exchange: &ExchangeName,
     key: &RoutingKey,
     headers: Option<&Bytes>,
@@ -285,7 +254,8 @@ fn look_up(
     let catalog = &client.service.catalog;
     let host = &client.host;
     let (targets, is_reusable) = match catalog.route(host, exchange, key)? {
-        To(targets) => (targets, true),
+        // A shortened key could be taken for another one.
+        To(targets) => (targets, key.as_str().len() <= NAME_BYTES_MAX),
         ByHeaders => {
             (catalog.route_keys(host, exchange, std::slice::from_ref(key), headers)?, false)
         }
@@ -300,6 +270,7 @@ fn look_up(
         },
         queues: targets.queues,
         run_limit,
+        permit,
     };
     Ok((Arc::new(route), is_reusable))
 }

@@ -92,7 +92,12 @@ mod tests {
         let route = |queues| {
             let (exchange, routing_key) = (Default::default(), "key".parse().unwrap());
             let queues = vec![QueueId(uuid::Uuid::nil()); queues];
-            Arc::new(Route { exchange, routing_key, queues, run_limit: None })
+            Arc::new(Route::new(
+                bellwether_admission::AddressPermit::OF_BROKER,
+                exchange,
+                routing_key,
+                queues,
+            ))
         };
         let mut window = Window::default();
         let [untagged, _unroutable, refused, last] =

@@ -5,6 +5,7 @@ use std::ops::Range;
 use std::sync::{Arc, Weak};
 use std::time::Instant;
 
+use bellwether_admission::AddressPermit;
 use bellwether_protocol::ids::{QueueId, Seq};
 use bellwether_protocol::message::{
     HEADERS_BYTES_MAX, KEYED_BYTES_MAX, MessageBlock, MessageBlockBuilder,
@@ -35,6 +36,19 @@ pub struct Route {
     pub routing_key: RoutingKey,
     pub queues: Vec<QueueId>,
     pub run_limit: Option<RunLimit>,
+    pub permit: AddressPermit,
+}
+
+impl Route {
+    /// A route without a run limit.
+    pub fn new(
+        permit: AddressPermit,
+        exchange: ExchangeName,
+        routing_key: RoutingKey,
+        queues: Vec<QueueId>,
+    ) -> Route {
+        Route { exchange, routing_key, queues, run_limit: None, permit }
+    }
 }
 
 /// The publishes that a batch answers for.

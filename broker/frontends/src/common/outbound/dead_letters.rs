@@ -5,6 +5,7 @@
 use std::sync::Arc;
 use std::time::Instant;
 
+use bellwether_admission::{AddressPermit, MessagePermit};
 use bellwether_cluster::dead_letter::Refused;
 use bellwether_protocol::ids::QueueId;
 
@@ -40,10 +41,15 @@ impl Outbound {
                 outbound.last_token = DEAD_LETTER_TOKENS;
                 outbound
             });
-            let route = Arc::new(Route { exchange, routing_key, queues, run_limit: None });
+            let route =
+                Arc::new(Route::new(AddressPermit::OF_BROKER, exchange, routing_key, queues));
             for (one, properties) in messages.iter().zip(messages.properties()) {
-                let message =
-                    Message { headers: one.headers.as_deref(), properties, body: &one.body };
+                let message = Message {
+                    headers: one.headers.as_deref(),
+                    properties,
+                    body: &one.body,
+                    permit: MessagePermit::OF_BROKER,
+                };
                 outbound.publish(now, (owner, None), &route, &message);
                 pending.unanswered += 1;
             }

@@ -17,13 +17,15 @@ use std::time::Instant;
 
 pub(crate) use batch::{ChannelId, Receipt, Route};
 use batch::{Open, Sealed};
+use bellwether_admission::MessagePermit;
 use bellwether_cluster::dead_letter::Refused;
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
-use bellwether_protocol::ids::{QueueId, Seq};
+use bellwether_protocol::ids::{Offset, QueueId, Seq};
 use bellwether_protocol::message::{MessageBlock, Properties};
 use bellwether_shard::names::QueueKind;
 use bellwether_shard::publish::{Dispatch, LeaderTerm, Leadership};
 use bellwether_shard::retry_floors::Generation;
+use bellwether_shard::telemetry::traces::{Parent, Traces};
 use dead_letters::DEAD_LETTER_TOKENS;
 pub(crate) use held::Holder;
 use lane::Lane;
@@ -54,6 +56,13 @@ pub struct Message<'a> {
     pub headers: Option<&'a [u8]>,
     pub properties: Properties,
     pub body: &'a [u8],
+    pub permit: MessagePermit,
+}
+
+impl Message<'_> {
+    pub fn bytes(&self) -> u64 {
+        (self.headers.unwrap_or_default().len() + self.body.len()) as u64
+    }
 }
 
 /// A batch that all its queues have answered.
@@ -64,6 +73,8 @@ pub(crate) struct Finished {
     pub refusal: Option<ErrorBody>,
     /// A queue could not tell whether it had these messages of a link, and got them anyway.
     pub may_repeat: bool,
+    /// The producers' spans of its traced messages.
+    pub traced: Vec<Parent>,
 }
 
 struct Pending {
@@ -94,6 +105,7 @@ pub(crate) struct Outbound {
     dead_letters: Option<Box<Outbound>>,
     /// Set on a link's connection: why a queue last had no space.
     link_refusal: Option<String>,
+    traces: Option<Arc<Traces>>,
 }
 
 impl Outbound {
@@ -113,7 +125,14 @@ impl Outbound {
             out_of_space: FxHashSet::default(),
             dead_letters: None,
             link_refusal: None,
+            traces: None,
         }
+    }
+
+    /// Makes [`Finished::traced`] list the messages that `traces` samples.
+    pub fn with_traces(mut self, traces: Option<Arc<Traces>>) -> Outbound {
+        self.traces = traces;
+        self
     }
 
     /// Adds a message. `route` must have at least one queue.
@@ -190,7 +209,11 @@ impl Outbound {
         let wrapped_bytes = wrapped.as_ref().map_or(0, |(_, block)| block.len() as u64);
         self.bytes += keys;
         let bytes = messages.len() as u64 + keys + wrapped_bytes + LANE_ENTRY_BYTES * unanswered;
-        let finished = Finished { receipt, created_at: now, refusal: None, may_repeat: false };
+        let sampled =
+            self.traces.as_ref().map(|traces| traces.sampled_messages(Offset(0), &messages));
+        let traced = sampled.into_iter().flatten().map(|(_, parent)| parent).collect();
+        let finished =
+            Finished { receipt, created_at: now, refusal: None, may_repeat: false, traced };
         self.pending.insert(first.0, Pending { finished, unanswered, bytes });
         let batch =
             Arc::new(Sealed { route, first, messages, created_at: now, stamp, holders, wrapped });

@@ -3,6 +3,7 @@
 use std::cell::{Cell, RefCell};
 use std::time::Duration;
 
+use bellwether_admission::AddressPermit;
 use bellwether_log::{Enqueue, ForgetProducers, ProducerSequence, Record};
 use bellwether_protocol::error::Outcome;
 use bellwether_protocol::ids::{BrokerId, BrokerLife, Epoch, Incarnation};
@@ -95,12 +96,18 @@ fn queue(id: u128) -> QueueId {
 
 fn publish(outbound: &mut Outbound, now: Instant, body: u8, queues: &[u128]) {
     let route = Arc::new(Route {
+        permit: AddressPermit::OF_BROKER,
         exchange: ExchangeName::default(),
         routing_key: RoutingKey::new("key").unwrap(),
         queues: queues.iter().copied().map(queue).collect(),
         run_limit: None,
     });
-    let message = Message { headers: None, properties: Properties::default(), body: &[body] };
+    let message = Message {
+        permit: MessagePermit::OF_BROKER,
+        headers: None,
+        properties: Properties::default(),
+        body: &[body],
+    };
     outbound.publish(now, (CHANNEL, Some(body.into())), &route, &message);
 }
 
@@ -223,6 +230,7 @@ fn a_producer_name_is_reused_only_after_everything_was_answered() {
 
 fn publish_with_key(outbound: &mut Outbound, address: (&str, &str), to: u128, message: &Message) {
     let route = Arc::new(Route {
+        permit: AddressPermit::OF_BROKER,
         exchange: ExchangeName::new(address.0).unwrap(),
         routing_key: RoutingKey::new(address.1).unwrap(),
         queues: vec![queue(to)],
@@ -232,7 +240,12 @@ fn publish_with_key(outbound: &mut Outbound, address: (&str, &str), to: u128, me
 }
 
 fn with_body(body: &[u8]) -> Message<'_> {
-    Message { headers: None, properties: Properties::default(), body }
+    Message {
+        permit: MessagePermit::OF_BROKER,
+        headers: None,
+        properties: Properties::default(),
+        body,
+    }
 }
 
 /// Each message's routing key, as the leader would store it.
@@ -357,6 +370,7 @@ fn a_full_or_stopped_queue_keeps_only_the_batches_whose_holders_remain() {
         let (mut outbound, mut cluster) = (Outbound::new(Arc::default()), Cluster::default());
         let mut now = Instant::now();
         let route = Route {
+            permit: AddressPermit::OF_BROKER,
             exchange: ExchangeName::default(),
             routing_key: RoutingKey::new("key").unwrap(),
             queues: vec![queue(BLOCKED), queue(OTHER)],

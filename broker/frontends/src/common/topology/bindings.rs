@@ -1,6 +1,7 @@
 //! Binding and unbinding queues and exchanges. The reply waits until every broker routes by the
 //! change.
 
+use bellwether_admission::AdmittedRequest;
 use bellwether_amqp::{Exception, Method, ReplyCode, Table, binding_arguments};
 use bellwether_coordinator::records::FEATURE_LEVEL_REQUEUE_CAUSES;
 use bellwether_protocol::arguments::Arguments;
@@ -40,15 +41,22 @@ impl Client {
             routing_key: errors::routing_key(key)?,
             arguments: Arguments::default(),
         };
-        self.permit(self.rights.check(&Request::Bind(binding.clone())))?;
+        let admitted = self.admit(Request::Bind(binding.clone())).await?;
         match reply {
-            Method::QueueBindOk | Method::ExchangeBindOk => self.bind(binding, arguments).await?,
-            _ => self.unbind(binding, arguments).await?,
+            Method::QueueBindOk | Method::ExchangeBindOk => {
+                self.bind(admitted, binding, arguments).await?
+            }
+            _ => self.unbind(admitted, binding, arguments).await?,
         }
         Ok(reply)
     }
 
-    async fn bind(&self, binding: Binding, arguments: &Table) -> Result<(), Exception> {
+    async fn bind(
+        &self,
+        admitted: AdmittedRequest,
+        binding: Binding,
+        arguments: &Table,
+    ) -> Result<(), Exception> {
         let Some(binding) = self.resolve(binding, arguments).await? else { return Ok(()) };
         let catalog = &self.service.catalog;
         let declarations = &self.service.declarations;
@@ -60,7 +68,8 @@ impl Client {
             self.ensure_current().await?;
         }
         if !catalog.has_binding(&self.host, &binding) {
-            with_retries(|| declarations.bind(&self.host, &binding)).await.map_err(exception)?;
+            let bind = || declarations.bind(&self.host, &binding);
+            admitted.execute(|_| with_retries(bind)).await.map_err(exception)?;
         } else if !catalog.is_connected() {
             return Ok(());
         }
@@ -70,13 +79,19 @@ impl Client {
     }
 
     /// As in RabbitMQ, it is no error if the binding or either of its ends does not exist.
-    async fn unbind(&self, binding: Binding, arguments: &Table) -> Result<(), Exception> {
+    async fn unbind(
+        &self,
+        admitted: AdmittedRequest,
+        binding: Binding,
+        arguments: &Table,
+    ) -> Result<(), Exception> {
         let binding = match self.resolve(binding, arguments).await {
             Ok(Some(binding)) => binding,
             Err(error) if error.code != ReplyCode::NotFound => return Err(error),
             Ok(None) | Err(_) => return Ok(()),
         };
-        match with_retries(|| self.service.declarations.unbind(&self.host, &binding)).await {
+        let unbind = || self.service.declarations.unbind(&self.host, &binding);
+        match admitted.execute(|_| with_retries(unbind)).await {
             Ok(()) => self.service.relay.propagate().await,
             Err(error)
                 if matches!(error.code, ErrorCode::NoSuchQueue | ErrorCode::NoSuchExchange) => {}

@@ -1,6 +1,7 @@
-//! `exchange.declare` and `exchange.delete`, and the standard `amq.*` exchanges.
+//! `exchange.declare` and `exchange.delete`.
 
-use bellwether_amqp::{Exception, ReplyCode, STANDARD_EXCHANGES};
+use bellwether_admission::{AdmittedRequest, built_in_exchange, is_reserved, store_built_in};
+use bellwether_amqp::{Exception, ReplyCode};
 use bellwether_cluster::auth::ResourceKind;
 use bellwether_cluster::metadata::Unless;
 use bellwether_coordinator::records::AmqpDeclaration;
@@ -9,10 +10,7 @@ use bellwether_protocol::error::ErrorCode;
 use bellwether_protocol::names::ExchangeName;
 
 use super::{Client, equivalence, with_retries};
-use crate::common::errors::{exception, exchange_name, not_found, precondition};
-
-/// Only the broker creates queues and exchanges whose names begin with this.
-pub(super) const RESERVED_PREFIX: &str = "amq.";
+use crate::common::errors::{exception, exchange_name, not_found, precondition, refused};
 
 type Found = (ExchangeOptions, Option<AmqpDeclaration>);
 
@@ -23,16 +21,19 @@ impl Client {
         if let Some(found) = catalog.find_exchange(&self.host, name) {
             return Ok(Some(found));
         }
-        if let Some(options) = standard_exchange(name) {
-            let declaration = AmqpDeclaration { durable: true, ..AmqpDeclaration::default() };
-            return self.create_exchange(name, &options, &declaration).await.map(Some);
+        let store = || store_built_in(&self.service.declarations, &self.host, name);
+        if with_retries(store).await.map_err(exception)? {
+            self.service.relay.propagate().await;
         }
-        self.catch_up().await;
+        if catalog.find_exchange(&self.host, name).is_none() {
+            self.catch_up().await;
+        }
         Ok(catalog.find_exchange(&self.host, name))
     }
 
     async fn create_exchange(
         &self,
+        admitted: AdmittedRequest,
         name: &ExchangeName,
         options: &ExchangeOptions,
         declaration: &AmqpDeclaration,
@@ -40,7 +41,8 @@ impl Client {
         let declarations = &self.service.declarations;
         let create =
             || declarations.create_exchange(&self.host, name, options.clone(), declaration.clone());
-        let (options, declaration, created) = with_retries(create).await.map_err(exception)?;
+        let (options, declaration, created) =
+            admitted.execute(|_| with_retries(create)).await.map_err(exception)?;
         if created {
             // Another exchange may already name this one as its alternate.
             self.service.relay.propagate().await;
@@ -52,7 +54,7 @@ impl Client {
     pub(super) async fn check_exchange(&self, name: &str) -> Result<(), Exception> {
         let name = named_exchange(name)?;
         self.permit_passive(name.as_str())?;
-        if standard_exchange(&name).is_none()
+        if built_in_exchange(&name).is_none()
             && self.service.catalog.find_exchange(&self.host, &name).is_some()
         {
             self.ensure_current().await?;
@@ -69,8 +71,9 @@ impl Client {
     ) -> Result<(), Exception> {
         let name = named_exchange(name)?;
         let request = Request::DeclareExchange { exchange: name.clone(), options: options.clone() };
-        let may_create = self.rights.check(&request);
-        self.permit(self.rights.may_redeclare(ResourceKind::Exchange, name.as_str(), &may_create))?;
+        self.admission
+            .redeclare(ResourceKind::Exchange, name.as_str(), &request)
+            .map_err(refused)?;
         let check = |(is, declared): &Found| {
             equivalence::check_exchange(
                 (&self.host, &name),
@@ -78,13 +81,10 @@ impl Client {
                 (&options, &declaration),
             )
         };
-        if name.as_str().starts_with(RESERVED_PREFIX) {
-            return check(
-                &self
-                    .find_exchange(&name)
-                    .await?
-                    .ok_or_else(|| reserved("exchange", name.as_str()))?,
-            );
+        if is_reserved(name.as_str())
+            && let Some(found) = self.find_exchange(&name).await?
+        {
+            return check(&found);
         }
         let is_cached = || {
             let cached = self.service.catalog.find_exchange(&self.host, &name);
@@ -99,8 +99,8 @@ impl Client {
         if is_cached() {
             return Ok(());
         }
-        self.permit(may_create)?;
-        check(&self.create_exchange(&name, &options, &declaration).await?)
+        let admitted = self.admit(request).await?;
+        check(&self.create_exchange(admitted, &name, &options, &declaration).await?)
     }
 
     pub(super) async fn delete_exchange(
@@ -109,26 +109,16 @@ impl Client {
         if_unused: bool,
     ) -> Result<(), Exception> {
         let name = named_exchange(name)?;
-        if name.as_str().starts_with(RESERVED_PREFIX) {
-            let text = format!(
-                "deletion of system exchange '{name}' in vhost '{}' not allowed",
-                self.host
-            );
-            return Err(Exception::new(ReplyCode::AccessRefused, text));
-        }
         let request = Request::DeleteExchange { exchange: name.clone(), if_unused };
-        self.permit(self.rights.check(&request))?;
+        let admitted = self.admit(request).await?;
         if if_unused {
             // The bindings of a server-named queue outlive it until its delete is written.
             self.service.relay.flush_others().await;
         }
         self.flush_deferred().await;
         let unless = if if_unused { Unless::Used } else { Unless::Nothing };
-        let deleted =
-            with_retries(|| self.service.declarations.delete_exchange(&self.host, &name, unless))
-                .await;
-        self.audit(&request, &deleted);
-        match deleted {
+        let delete = || self.service.declarations.delete_exchange(&self.host, &name, unless);
+        match admitted.execute(|_| with_retries(delete)).await {
             Ok(()) => self.service.relay.propagate().await,
             Err(error) if error.code == ErrorCode::NoSuchExchange => {}
             Err(error) if error.code == ErrorCode::InUse => {
@@ -143,21 +133,10 @@ impl Client {
     }
 }
 
-/// The options of a standard exchange.
-pub(crate) fn standard_exchange(name: &ExchangeName) -> Option<ExchangeOptions> {
-    let (_, kind, internal) = STANDARD_EXCHANGES.into_iter().find(|one| one.0 == name.as_str())?;
-    Some(ExchangeOptions { internal, ..kind.into() })
-}
-
 /// Parses the name of any exchange but the default one.
 pub(super) fn named_exchange(name: &str) -> Result<ExchangeName, Exception> {
     let refusal = || {
         Exception::new(ReplyCode::AccessRefused, "operation not permitted on the default exchange")
     };
     Some(exchange_name(name)?).filter(|name| !name.is_default()).ok_or_else(refusal)
-}
-
-pub(super) fn reserved(kind: &str, name: &str) -> Exception {
-    let text = format!("{kind} name '{name}' contains reserved prefix '{RESERVED_PREFIX}*'");
-    Exception::new(ReplyCode::AccessRefused, text)
 }

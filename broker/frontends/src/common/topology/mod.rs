@@ -6,26 +6,23 @@ mod equivalence;
 mod exchanges;
 mod queues;
 
-use std::collections::HashMap;
-use std::net::IpAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
+use bellwether_admission::{Admission, AdmittedRequest};
 use bellwether_amqp::{Exception, Method, ReplyCode};
-use bellwether_cluster::auth::{AuditLimiter, Rights, audit_event_for};
 use bellwether_cluster::relay::InboxBudget;
-use bellwether_protocol::client::{Binding, Request, Response};
+use bellwether_protocol::client::{Binding, Request};
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
-use bellwether_protocol::ids::{BrokerLife, QueueId};
+use bellwether_protocol::ids::QueueId;
 use bellwether_protocol::names::{QueueName, RoutingKey, VirtualHost};
 use bellwether_shard::names::QueueKind;
 use bellwether_shard::names::ephemeral;
 use bellwether_shard::publish::{LeaderLookup, RETRY_BACKOFF_MAX, RETRY_TIMEOUT};
-pub(crate) use exchanges::standard_exchange;
 use tokio::time::Instant;
 
 use super::Service;
-use super::errors::exception;
+use super::errors::{exception, refused};
 
 /// How long one attempt to catch up with the coordinator may take.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
@@ -38,43 +35,21 @@ const COORDINATOR_RETRY: Duration = Duration::from_millis(50);
 pub struct Client {
     pub service: Arc<Service>,
     pub host: VirtualHost,
-    pub rights: Arc<Rights>,
+    pub admission: Admission,
     /// Bounds the messages that wait for this connection's consumers.
     pub inbox_budget: Arc<InboxBudget>,
-    shared: Arc<Shared>,
-}
-
-struct Shared {
-    from: Option<IpAddr>,
-    audit: AuditLimiter,
-    /// The exclusive queues, with the incarnation whose session holds their znodes.
-    owned: Mutex<HashMap<QueueId, BrokerLife>>,
-    owned_max: usize,
-    /// Held while an exclusive queue is declared, so that another channel finds it in `owned`.
-    declaring: tokio::sync::Mutex<()>,
+    /// Held while an exclusive queue is declared, so that another channel finds it owned.
+    declaring: Arc<tokio::sync::Mutex<()>>,
 }
 
 impl Client {
-    pub fn new(
-        service: Arc<Service>,
-        host: VirtualHost,
-        rights: Arc<Rights>,
-        from: Option<IpAddr>,
-        owned_max: usize,
-    ) -> Client {
-        let shared = Shared {
-            from,
-            audit: AuditLimiter::default(),
-            owned: Mutex::default(),
-            owned_max,
-            declaring: tokio::sync::Mutex::default(),
-        };
-        Client { service, host, rights, inbox_budget: Arc::default(), shared: Arc::new(shared) }
+    pub fn new(service: Arc<Service>, host: VirtualHost, admission: Admission) -> Client {
+        Client { service, host, admission, inbox_budget: Arc::default(), declaring: Arc::default() }
     }
 
     /// The exclusive queues that this connection owns.
     pub fn exclusive_queues(&self) -> Vec<QueueId> {
-        self.owned().keys().copied().collect()
+        self.admission.owned_queues().keys().copied().collect()
     }
 
     /// Whether a queue could end with this client: an exclusive queue, or a reply queue or an
@@ -84,7 +59,7 @@ impl Client {
             let definition = self.service.catalog.effective_queue(queue);
             QueueKind::of(queue).is_reply() || definition.is_some_and(|it| it.lifetime.auto_delete)
         };
-        let owns_queues = !self.owned().is_empty();
+        let owns_queues = !self.admission.owned_queues().is_empty();
         owns_queues || consumed.any(needs_consumer)
     }
 
@@ -221,7 +196,7 @@ impl Client {
     /// The id of this connection's server-named queue, if its create is still deferred.
     fn deferred_queue(&self, name: &QueueName) -> Option<QueueId> {
         let queue = ephemeral::named(name.as_str())?;
-        let is_owned = self.owned().contains_key(&queue);
+        let is_owned = self.admission.owned_queues().contains_key(&queue);
         (is_owned && self.service.declarations.is_create_deferred(queue)).then_some(queue)
     }
 
@@ -232,35 +207,23 @@ impl Client {
         }
     }
 
-    /// Maps the result of a permission check, and counts a refusal.
-    pub fn permit(&self, check: Result<(), ErrorBody>) -> Result<(), Exception> {
-        check.inspect_err(|_| self.service.metrics.access_refused.increment()).map_err(exception)
+    /// Admits a request. An exclusive queue in the cache may have ended a moment ago.
+    async fn admit(&self, request: Request) -> Result<AdmittedRequest, Exception> {
+        if let Some(name) = self.admission.locked_queue(&request) {
+            self.catch_up_on_queues(ephemeral::named(name.as_str()).as_slice()).await;
+        }
+        self.admission.request(request).map_err(refused)
     }
 
-    /// Checks a passive declare.
+    /// Admits a passive declare.
     pub fn permit_passive(&self, name: &str) -> Result<(), Exception> {
-        if self.rights.may_check_existence(name) {
-            return Ok(());
-        }
-        let text = format!("the user has no permission on '{name}' in vhost '{}'", self.host);
-        self.permit(Err(ErrorBody::not_done(ErrorCode::AccessRefused, text)))
-    }
-
-    fn audit<T>(&self, request: &Request, result: &Result<T, ErrorBody>) {
-        if let Some(event) = audit_event_for(request) {
-            let result = result.as_ref().map(|_| Response::Done).map_err(Clone::clone);
-            event.log(&self.rights, self.shared.from, &result, &self.shared.audit);
-        }
-    }
-
-    fn owned(&self) -> MutexGuard<'_, HashMap<QueueId, BrokerLife>> {
-        self.shared.owned.lock().unwrap_or_else(PoisonError::into_inner)
+        self.admission.passive_declare(name).map_err(refused)
     }
 
     /// Fails if the coordinator session that held this connection's exclusive queues has ended.
     pub fn check_owned_queues(&self) -> Result<(), Exception> {
         let current = self.service.incarnation();
-        if self.owned().values().all(|owner| Some(*owner) == current) {
+        if self.admission.owned_queues().values().all(|queue| queue.incarnation == current) {
             return Ok(());
         }
         let text = "the broker lost its coordinator session, and with it this connection's exclusive queues";
@@ -269,7 +232,7 @@ impl Client {
 
     /// Deletes the exclusive queues when the connection ends.
     pub async fn delete_owned_queues(&self) {
-        let owned = std::mem::take(&mut *self.owned());
+        let owned = std::mem::take(&mut *self.admission.owned_queues());
         let deletes = owned.into_keys().map(|queue| async move {
             if let Err(error) = self.service.declarations.delete_ephemeral(queue).await {
                 tracing::debug!(queue.id = %queue, error = %error.message, "the delete of an exclusive queue continues in the background");

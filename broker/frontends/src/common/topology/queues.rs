@@ -1,8 +1,9 @@
-//! `queue.declare`, `queue.purge` and `queue.delete`, and who may use an exclusive queue.
+//! `queue.declare`, `queue.purge` and `queue.delete`.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use bellwether_admission::{AdmittedRequest, OwnedQueue, is_reserved};
 use bellwether_amqp::message::DIRECT_REPLY_TO;
 use bellwether_amqp::{Exception, Method, ReplyCode, Table, arguments_json, queue_options};
 use bellwether_cluster::auth::ResourceKind;
@@ -16,9 +17,10 @@ use bellwether_shard::names::{QueueKind, reply};
 use futures::TryFutureExt;
 
 use super::equivalence::{self, QueueFlags, declares_stream};
-use super::exchanges::{RESERVED_PREFIX, reserved};
 use super::{Client, with_retries};
-use crate::common::errors::{exception, not_for_streams, not_found, precondition, queue_name};
+use crate::common::errors::{
+    exception, not_for_streams, not_found, precondition, queue_name, refused,
+};
 use crate::common::generated_name;
 
 /// Attempts at a declaration. Each further one means that the queue was deleted meanwhile.
@@ -31,14 +33,12 @@ impl Client {
         if let Some(queue) = self.deferred_queue(name) {
             self.finish_create(queue, None).await?;
         }
-        if find().is_none_or(|queue| self.is_foreign(&queue)) {
+        if find().is_none_or(|queue| self.admission.is_foreign(queue.queue)) {
             self.catch_up_on_queues(ephemeral::named(name.as_str()).as_slice()).await;
         }
-        match find() {
-            Some(queue) if self.is_foreign(&queue) => Err(self.locked(name)),
-            Some(queue) => Ok(queue),
-            None => Err(self.no_queue(name.as_str())),
-        }
+        let queue = find().ok_or_else(|| self.no_queue(name.as_str()))?;
+        self.admission.use_queue(queue.queue, name).map_err(refused)?;
+        Ok(queue)
     }
 
     /// Executes `declare` unless a queue of that name exists, whatever its options.
@@ -58,11 +58,6 @@ impl Client {
             }
             result => result.map(drop),
         }
-    }
-
-    /// Whether the queue is exclusive to another connection.
-    fn is_foreign(&self, queue: &QueueDefinition) -> bool {
-        queue.owner.is_some() && !self.owned().contains_key(&queue.queue)
     }
 
     /// The queue's counts, or `None` if it has been deleted. With `touch` its expiry restarts.
@@ -113,10 +108,10 @@ impl Client {
         }
         let name = self.declared_name(name, flags).await?;
         let options = queue_options(name.as_str(), &self.host, flags.auto_delete, arguments)?;
-        let may_create = self.rights.may_declare_queue(&name, &options.dead_letters);
-        self.permit(self.rights.may_redeclare(ResourceKind::Queue, name.as_str(), &may_create))?;
+        let request = Request::DeclareQueue { queue: name.clone(), options: options.clone() };
+        self.admission.redeclare(ResourceKind::Queue, name.as_str(), &request).map_err(refused)?;
         let _one_at_a_time = match flags.exclusive && !is_generated {
-            true => Some(self.shared.declaring.lock().await),
+            true => Some(self.declaring.lock().await),
             false => None,
         };
         let catalog = &self.service.catalog;
@@ -125,31 +120,29 @@ impl Client {
             let matches = |queue: &Arc<QueueDefinition>| {
                 self.check_same(queue, &options, flags, arguments).is_ok()
             };
-            let cached = catalog.find_queue(&self.host, &name).filter(matches);
-            if cached.is_none() {
-                self.permit(may_create.clone())?;
+            let mut found = catalog.find_queue(&self.host, &name).filter(matches);
+            if found.is_none() && is_reserved(name.as_str()) && !is_generated {
+                self.catch_up_on_queues(ephemeral::named(name.as_str()).as_slice()).await;
+                found = catalog.find_queue(&self.host, &name);
             }
-            let queue = match cached {
-                Some(queue) => queue,
-                None if name.as_str().starts_with(RESERVED_PREFIX) && !is_generated => {
-                    self.catch_up_on_queues(ephemeral::named(name.as_str()).as_slice()).await;
-                    let found = catalog.find_queue(&self.host, &name);
-                    found.ok_or_else(|| reserved("queue", name.as_str()))?
+            let (queue, is_new) = match found {
+                Some(queue) => (queue, false),
+                None => {
+                    let admitted = match is_generated {
+                        true => self.admission.server_named_queue(&name, &options),
+                        false => self.admission.request(request.clone()),
+                    };
+                    self.create_queue(admitted.map_err(refused)?, &name, &options, flags, arguments)
+                        .await?
                 }
-                None => match self.create_queue(&name, &options, flags, arguments).await? {
-                    (queue, false) => queue,
-                    (queue, true) => {
-                        if let Some(owner) = queue.owner {
-                            self.owned().insert(queue.queue, owner);
-                        }
-                        // Another broker may still route this name to a queue that has ended.
-                        if !is_generated {
-                            self.service.relay.propagate().await;
-                        }
-                        return Ok(declare_ok(name.as_str(), RelayCounts::default()));
-                    }
-                },
             };
+            if is_new {
+                // Another broker may still route this name to a queue that has ended.
+                if !is_generated {
+                    self.service.relay.propagate().await;
+                }
+                return Ok(declare_ok(name.as_str(), RelayCounts::default()));
+            }
             let same = self.check_same(&queue, &options, flags, arguments);
             // Ask the leader before refusing. If an exclusive queue's broker has died, this waits
             // until its session has expired, and the client that came back gets the name again.
@@ -174,13 +167,15 @@ impl Client {
     /// Returns the queue, and whether this call created it.
     async fn create_queue(
         &self,
+        admitted: AdmittedRequest,
         name: &QueueName,
         options: &QueueOptions,
         QueueFlags { durable, exclusive, .. }: QueueFlags,
         arguments: &Table,
     ) -> Result<(Arc<QueueDefinition>, bool), Exception> {
         if exclusive {
-            self.check_owned_limit()?;
+            let fits = self.admission.one_more_exclusive_queue();
+            fits.map_err(|refusal| precondition(refusal.error.message))?;
         }
         let declaration = AmqpDeclaration {
             durable,
@@ -200,32 +195,19 @@ impl Client {
                 in_doubt.fetch_or(error.outcome == Outcome::Unknown, Ordering::Relaxed);
             })
         };
-        let (queue, created) = with_retries(create).await.map_err(exception)?;
+        let (queue, created) =
+            admitted.execute(|_| with_retries(create)).await.map_err(exception)?;
         // An attempt whose answer was lost may have created the exclusive queue that a retry finds.
         let is_own = exclusive
             && in_doubt.load(Ordering::Relaxed)
             && queue.owner.is_some()
             && queue.owner == self.service.incarnation();
-        Ok((queue, created || is_own))
-    }
-
-    fn check_owned_limit(&self) -> Result<(), Exception> {
-        let mut owned = self.owned();
-        let max = self.shared.owned_max;
-        if owned.len() >= max {
-            // Queues that expired or deleted themselves are still listed.
-            let catalog = &self.service.catalog;
-            let declarations = &self.service.declarations;
-            owned.retain(|queue, _| {
-                declarations.is_create_deferred(*queue) || catalog.effective_queue(*queue).is_some()
-            });
+        let is_new = created || is_own;
+        if is_new && exclusive {
+            let owned = OwnedQueue { incarnation: queue.owner, options: Box::new(options.clone()) };
+            self.admission.owned_queues().insert(queue.queue, owned);
         }
-        if owned.len() < max {
-            return Ok(());
-        }
-        Err(precondition(format!(
-            "this connection has {max} exclusive queues, the maximum allowed (consumers-per-connection-max)"
-        )))
+        Ok((queue, is_new))
     }
 
     fn check_same(
@@ -235,8 +217,8 @@ impl Client {
         flags: QueueFlags,
         arguments: &Table,
     ) -> Result<(), Exception> {
-        if self.is_foreign(queue) || queue.owner.is_some() != flags.exclusive {
-            return Err(self.locked(&queue.name));
+        if self.admission.is_foreign(queue.queue) || queue.owner.is_some() != flags.exclusive {
+            return Err(refused(self.admission.locked(&queue.name)));
         }
         equivalence::check_queue(queue, options, flags.durable, arguments)
     }
@@ -244,13 +226,12 @@ impl Client {
     pub(super) async fn purge_queue(&self, name: &str) -> Result<Method, Exception> {
         let name = queue_name(name)?;
         let request = Request::PurgeQueue { queue: name.clone() };
-        self.permit(self.rights.check(&request))?;
+        let admitted = self.admit(request).await?;
         let queue = self.usable_queue(&name).await?;
         if QueueKind::of(queue.queue).is_stream() {
             return Err(not_for_streams("queue.purge", &name));
         }
-        let purged = self.service.relay.purge(&self.host, queue.queue).await;
-        self.audit(&request, &purged);
+        let purged = admitted.execute(|_| self.service.relay.purge(&self.host, queue.queue)).await;
         let purged = purged.map_err(|error| self.queue_exception(&name, error))?;
         Ok(Method::QueuePurgeOk { message_count: saturate(purged) })
     }
@@ -263,17 +244,19 @@ impl Client {
     ) -> Result<Method, Exception> {
         let name = queue_name(name)?;
         let request = Request::DeleteQueue { queue: name.clone(), if_unused, if_empty };
-        self.permit(self.rights.check(&request))?;
+        let admitted = self.admit(request).await?;
         let queue = match self.usable_queue(&name).await {
             Err(error) if error.code == ReplyCode::NotFound => {
                 return Ok(Method::QueueDeleteOk { message_count: 0 });
             }
             found => found?,
         };
-        let deleted = self.remove_queue(&queue, if_unused, if_empty).await;
-        if queue.owner.is_none() {
-            self.audit(&request, &deleted);
-        }
+        let remove = || self.remove_queue(&queue, if_unused, if_empty);
+        // An application may delete an exclusive queue for each request, so that is not audited.
+        let deleted = match queue.owner {
+            Some(_) => remove().await,
+            None => admitted.execute(|_| remove()).await,
+        };
         Ok(Method::QueueDeleteOk { message_count: saturate(deleted.map_err(exception)?) })
     }
 
@@ -303,7 +286,7 @@ impl Client {
         if queue.owner.is_none() {
             self.service.relay.propagate().await;
         }
-        self.owned().remove(&queue.queue);
+        self.admission.owned_queues().remove(&queue.queue);
         Ok(messages)
     }
 
@@ -317,14 +300,6 @@ impl Client {
 
     fn no_queue(&self, name: &str) -> Exception {
         not_found("queue", name, &self.host)
-    }
-
-    fn locked(&self, name: &QueueName) -> Exception {
-        let text = format!(
-            "cannot obtain exclusive access to locked queue '{name}' in vhost '{}'. It was declared on another connection, or with another exclusive flag",
-            self.host
-        );
-        Exception::new(ReplyCode::ResourceLocked, text)
     }
 }
 

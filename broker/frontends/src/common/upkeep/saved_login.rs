@@ -5,7 +5,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::task::{self, Poll};
 
-use bellwether_cluster::auth::{Access, Login, LoginProof, User};
+use bellwether_cluster::auth::{Login, LoginProof, User};
 use bellwether_protocol::error::ErrorBody;
 use futures::FutureExt;
 use futures::future::{BoxFuture, Either};
@@ -97,30 +97,24 @@ impl SavedLogin {
 
     /// Replaces the token or password of an outside login. The new rights take effect at the next
     /// [`SavedLogin::reauthorize`].
-    pub async fn renew(
-        &mut self,
-        client: &Client,
-        access: &Access,
-        secret: &str,
-    ) -> Result<(), ErrorBody> {
+    pub async fn renew(&mut self, client: &Client, secret: &str) -> Result<(), ErrorBody> {
         // A client that sends many secrets at once must not hold the thread.
         tokio::task::yield_now().await;
-        let Some(before) = access.user() else { return Ok(()) };
+        let Some(before) = client.admission.user() else { return Ok(()) };
         let users = client.service.catalog.users()?;
         let user = self.logins.renew(&users, self.address, before, secret).await?;
         self.state = State::valid(self.logins.proof(&user, secret));
         Ok(())
     }
 
-    /// Checks the login against the current users, and updates the rights in `client` and `access`.
+    /// Checks the login against the current users, and updates the rights in `client`.
     /// Waits only if the user has new SCRAM keys, for one key derivation. Cancel-safe.
     pub async fn reauthorize(
         &mut self,
         client: &mut Client,
-        access: &mut Access,
     ) -> Result<Reauthorized, ReauthorizeError> {
         if matches!(self.state, State::Valid { .. }) {
-            self.begin_check(client, access)?;
+            self.begin_check(client)?;
         }
         let checked = match &mut self.state {
             // A connection with full access has no user to check.
@@ -135,16 +129,15 @@ impl SavedLogin {
             return Err(ReauthorizeError::Withdrawn(text.to_owned()));
         }
         self.state = State::valid(proof);
-        if access.user().is_some_and(|before| Arc::ptr_eq(&user, before)) {
+        if client.admission.user().is_some_and(|before| Arc::ptr_eq(&user, before)) {
             return Ok(Reauthorized::SameRights);
         }
-        access.replace(user);
-        client.rights = Arc::clone(access.rights());
+        client.admission.replace_user(user);
         Ok(Reauthorized::NewRights)
     }
 
     /// Checks the virtual host, and starts the check of the user if there is one.
-    fn begin_check(&mut self, client: &Client, access: &Access) -> Result<(), ReauthorizeError> {
+    fn begin_check(&mut self, client: &Client) -> Result<(), ReauthorizeError> {
         let catalog = &client.service.catalog;
         let host = &client.host;
         let checked_version = self.users_version;
@@ -152,7 +145,7 @@ impl SavedLogin {
         if catalog.was_deleted_since(host, checked_version) {
             return Err(ReauthorizeError::Withdrawn(format!("vhost '{host}' is deleted")));
         }
-        let Some(before) = access.user().cloned() else { return Ok(()) };
+        let Some(before) = client.admission.user().cloned() else { return Ok(()) };
         let users = catalog.users().map_err(ReauthorizeError::Unavailable)?;
         let logins = Arc::clone(&self.logins);
         let address = self.address;

@@ -157,7 +157,9 @@ impl Connection {
     fn handle_event(&mut self, event: Result<Event, Ending>) -> Result<(), Close> {
         match event {
             Ok(Event::Progress) => {}
-            Ok(Event::RightsChanged) => self.permissions.update(self.transport.access.rights())?,
+            Ok(Event::RightsChanged) => {
+                self.permissions.update(&self.transport.client.admission)?
+            }
             Ok(Event::Inspect(_, reply)) => {
                 let _caller_gone = reply.send(self.transport.inspection());
             }

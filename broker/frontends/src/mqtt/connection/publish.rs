@@ -11,8 +11,8 @@ use bytes::Bytes;
 use super::Connection;
 use crate::common::outbound::{self, Route};
 use crate::mqtt::answers::State;
-use crate::mqtt::content;
 use crate::mqtt::errors::of_exception;
+use crate::mqtt::{content, outline};
 
 /// How often a QoS 2 message that waits for disk space checks again.
 const SPACE_CHECK_INTERVAL: Duration = Duration::from_millis(500);
@@ -104,12 +104,13 @@ impl Connection {
             Arc::make_mut(&mut route).queues.push(log);
         }
         let (headers, properties) = (content.headers.as_deref(), content.properties);
-        let message = outbound::Message { headers, properties, body: &content.body };
+        let permit = self.transport.admit_message(&route, outline(&content))?;
+        let message = outbound::Message { headers, properties, body: &content.body, permit };
         let tag = (flags.qos > 0).then(|| self.answers.next_tag());
         if is_staged && route.queues.is_empty() {
-            self.transport.confirm_unsent(&route, &message, tag)?;
+            self.transport.confirm_unsent(&route, &message, tag);
         } else {
-            self.transport.publish_addressed(&route, &message, tag, content.address.as_deref())?;
+            self.transport.publish_addressed(&route, &message, tag, content.address.as_deref());
         }
         if !is_staged {
             return Ok(State::Publishing);

@@ -110,9 +110,6 @@ impl Connection {
                 }
             }
         }
-        if granted.contains(&Err(Reason::NotAuthorized)) {
-            self.transport.client.service.metrics.access_refused.increment();
-        }
         self.encoder.suback(&mut self.transport.output, id, &granted, refusal.as_ref());
         Ok(())
     }

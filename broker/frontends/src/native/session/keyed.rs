@@ -3,6 +3,7 @@
 
 use std::sync::Arc;
 
+use bellwether_admission::AddressPermit;
 use bellwether_protocol::client::Publish;
 use bellwether_protocol::ids::Seq;
 use bellwether_protocol::message::MessageBlock;
@@ -15,16 +16,16 @@ use super::Session;
 
 impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
     pub(super) fn publish_keyed(&mut self, mut frame: Publish) {
-        let may_stay_keyed = self.may_stay_keyed(&frame);
+        let permit = self.permit_to_stay_keyed(&frame);
         loop {
             // Nothing may overtake a parked publish (guarantee G5).
-            if may_stay_keyed
+            if let Some(permit) = permit
                 && !self.publishing.has_parked()
                 && let Some((count, targets)) = self.leading_route(&frame)
             {
                 let (key, messages) = (frame.routing_key.clone(), frame.messages.split_to(count));
                 let run = next_run(&mut frame, key, messages);
-                self.publish_routed(run, Ok(CachedRoute::To(targets)));
+                self.publish_routed(run, Ok((permit, CachedRoute::To(targets))));
             } else if let Some((key, messages)) = frame.messages.split_by_key(&frame.routing_key) {
                 self.publish(next_run(&mut frame, key, messages));
             } else {
@@ -33,14 +34,16 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
         }
     }
 
-    /// Whether every broker can read keyed blocks, and only routing can refuse these messages.
-    fn may_stay_keyed(&mut self, frame: &Publish) -> bool {
+    /// A permit if every broker can read keyed blocks, and no message can be refused for its key.
+    fn permit_to_stay_keyed(&mut self, frame: &Publish) -> Option<AddressPermit> {
         let (exchange, routing_key) = self.publisher.address_of(frame);
-        !self.access.rights().depends_on_key(exchange)
-            && self.service.catalog.allows_keyed_records()
-            && self.service.declarations.features().option_to_enable(&frame.messages).is_none()
-            && !self.may_delay_for_subscribers(frame)
-            && self.access.may_publish(exchange, routing_key).is_ok()
+        let permit = self.admission.every_key(exchange, routing_key)?;
+        let needs_option =
+            self.service.declarations.features().option_to_enable(&frame.messages).is_some();
+        let may_stay = self.service.catalog.allows_keyed_records()
+            && !needs_option
+            && !self.may_delay_for_subscribers(frame);
+        may_stay.then_some(permit)
     }
 
     fn may_delay_for_subscribers(&self, frame: &Publish) -> bool {

@@ -15,7 +15,8 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Instant;
 
-use bellwether_cluster::auth::{Access, AuditLimiter, LoginProof};
+use bellwether_admission::{Admission, WayIn};
+use bellwether_cluster::auth::{Access, LoginProof};
 use bellwether_cluster::stats::Registration;
 use bellwether_protocol::client::{
     AccountRequest, BrokerFrame, ClientFrame, Request, RequeueCause,
@@ -87,11 +88,9 @@ pub(super) struct Session<S> {
     pub host: VirtualHost,
     /// The identity in the client's verified certificate.
     pub certificate: Option<CertificateIdentity>,
-    pub access: Access,
+    pub admission: Admission,
     pub login: LoginProof,
     pub from: Option<IpAddr>,
-    /// Rate-limits audit lines for a request that this client keeps retrying.
-    pub audit_limiter: Arc<AuditLimiter>,
     /// Whether the connection is safe from eavesdropping (TLS or loopback).
     pub secured: bool,
     /// The version of the user list that this connection was last authorized against.
@@ -190,15 +189,18 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
             Arc::clone(&service.peers),
             origin,
         );
-        let ephemeral =
-            EphemeralQueues::new(Arc::clone(&service), greeted.hello.virtual_host.clone());
+        let host = &greeted.hello.virtual_host;
+        let is_delegated = greeted.origin.is_none() && !service.serves_relay;
+        let way_in = if is_delegated { WayIn::Http } else { WayIn::Native };
+        let access = Access::new(greeted.user.clone(), host.clone());
+        let admission = service.admission.open(way_in, access, greeted.from, &service.limits);
+        let ephemeral = EphemeralQueues::new(Arc::clone(&service), host.clone(), admission.clone());
         let ephemeral = Arc::new(ephemeral);
         Session {
             registration: listing::register(&service, &greeted, &inbox, &ephemeral),
-            access: Access::new(greeted.user, greeted.hello.virtual_host.clone()),
+            admission,
             login: greeted.login,
             from: greeted.from,
-            audit_limiter: Arc::default(),
             secured: greeted.secured,
             // The user may have changed during the handshake, so force a recheck before the first
             // frame.

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use bellwether_admission::{AddressPermit, built_in_exchange, record_publish_spans};
 use bellwether_cluster::metadata::MessageOption;
 use bellwether_cluster::stats::{ExchangeCounts, RateMeter};
 use bellwether_protocol::client::BrokerFrame;
@@ -11,14 +12,14 @@ use bellwether_protocol::client::Publish;
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::hidden_headers::mark_as_copies;
 use bellwether_protocol::ids::{Offset, QueueId};
+use bellwether_protocol::names::ExchangeName;
 use bellwether_routing::Targets;
 use bellwether_shard::names::ephemeral;
 use bellwether_shard::publish::{
     CachedRoute, CreditPolicy, Dispatch, Dispatcher, RouteCache, Stalled, TracedPublish,
 };
 use bellwether_shard::telemetry::metrics::Metrics;
-use bellwether_shard::telemetry::traces::{Parent, Step};
-use opentelemetry::KeyValue;
+use bellwether_shard::telemetry::traces::Parent;
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::{CATALOG_REFRESH_TIMEOUT, Finished, Session, subscribers};
@@ -43,8 +44,8 @@ pub(super) struct PublishState {
     /// Publishes to unknown names, and all later ones, waiting for a catalog refresh.
     parked: Vec<Publish>,
     parked_bytes: usize,
-    /// The server-named queue whose owner the last refresh flushed.
-    flushed: Option<QueueId>,
+    /// What the last refresh had written first.
+    flushed: Option<Unwritten>,
     /// The parked publishes are now waiting for a message option to be enabled, not for names.
     enabling: Option<MessageOption>,
     /// The parked publishes have waited for the delay queue of the topic subscribers.
@@ -53,6 +54,13 @@ pub(super) struct PublishState {
     frames: Vec<BrokerFrame>,
     meter: RateMeter,
     exchange_counts: ExchangeCounts,
+}
+
+/// A target that exists, although the coordinator may not have it yet.
+#[derive(Clone, PartialEq, Eq)]
+enum Unwritten {
+    ServerNamedQueue(QueueId),
+    BuiltInExchange(ExchangeName),
 }
 
 impl PublishState {
@@ -111,18 +119,15 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
         }
         if self.publishing.parked.is_empty() {
             let (exchange, routing_key) = self.publisher.address_of(&publish);
-            if let Err(refused) = self.access.may_publish(exchange, routing_key) {
-                self.service.metrics.access_refused.increment();
-                self.publisher.publish(Instant::now(), publish, Err(refused));
-                return;
-            }
-            let route = self.route(&publish);
+            let route = match self.admission.cached_address(exchange, routing_key) {
+                Ok(permit) => self.route(&publish).map(|route| (permit, route)),
+                Err(refusal) => return self.publish_routed(publish, Err(refusal.into())),
+            };
             let option = self.service.declarations.features().option_to_enable(&publish.messages);
             if route.is_ok() && option.is_none() && !self.awaits_delay_queue(&publish, &route) {
                 return self.publish_routed(publish, route);
             }
-            let (_, routing_key) = self.publisher.address_of(&publish);
-            self.refresh_catalog(ephemeral::named(routing_key.as_str()));
+            self.refresh_catalog(self.unwritten_target(&publish));
         }
         self.publishing.parked_bytes += publish.messages.len();
         self.publishing.parked.push(publish);
@@ -148,20 +153,30 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
         }
     }
 
-    /// Passes a publish to the publisher. With header routing, each message is routed separately.
+    /// Admits the messages of a publish whose address has been admitted and routed.
     pub(super) fn publish_routed(
         &mut self,
         mut publish: Publish,
-        route: Result<CachedRoute, ErrorBody>,
+        route: Result<(AddressPermit, CachedRoute), ErrorBody>,
     ) {
+        let sent_bytes = publish.messages.len();
+        let route = route.and_then(|(_, route)| {
+            self.admission.block(&mut publish.messages)?;
+            self.service.declarations.features().check_message_options(&publish.messages)?;
+            Ok(route)
+        });
+        let removed_bytes = sent_bytes - publish.messages.len();
+        let producer = publish.producer;
+        self.pass_to_publisher(publish, route);
+        if removed_bytes > 0 {
+            self.publisher.refund(producer, removed_bytes as u64);
+        }
+    }
+
+    /// With header routing, each message is routed separately.
+    fn pass_to_publisher(&mut self, mut publish: Publish, route: Result<CachedRoute, ErrorBody>) {
         let traced = traced(&self.service, &publish);
         let now = Instant::now();
-        let route = self
-            .service
-            .declarations
-            .features()
-            .check_message_options(&publish.messages)
-            .and(route);
         let (counts, messages) = (&mut self.publishing.exchange_counts, publish.messages.count());
         if let Ok(CachedRoute::To(targets) | CachedRoute::InRuns(targets, _)) = &route {
             counts.add(self.publisher.address_of(&publish).0, messages, targets.queues.len());
@@ -227,14 +242,32 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
         self.publishing.parked_bytes >= PARKED_BYTES_MAX
     }
 
-    fn refresh_catalog(&mut self, server_named: Option<QueueId>) {
-        self.publishing.flushed = server_named;
+    fn unwritten_target(&self, publish: &Publish) -> Option<Unwritten> {
+        let (exchange, routing_key) = self.publisher.address_of(publish);
+        if exchange.is_default() {
+            return ephemeral::named(routing_key.as_str()).map(Unwritten::ServerNamedQueue);
+        }
+        built_in_exchange(exchange).map(|_| Unwritten::BuiltInExchange(exchange.clone()))
+    }
+
+    fn refresh_catalog(&mut self, target: Option<Unwritten>) {
+        self.publishing.flushed.clone_from(&target);
         let (service, inbox) = (Arc::clone(&self.service), Arc::clone(&self.inbox));
+        let host = self.host.clone();
         self.requests.spawn(async move {
-            if let (Some(queue), Some(relay)) = (server_named, &service.relay) {
-                let deadline = tokio::time::Instant::now() + CATALOG_REFRESH_TIMEOUT;
-                service.declarations.finish_create(queue, None, deadline).await;
-                relay.flush_owners(&[queue]).await;
+            match (target, &service.relay) {
+                (Some(Unwritten::ServerNamedQueue(queue)), Some(relay)) => {
+                    let deadline = tokio::time::Instant::now() + CATALOG_REFRESH_TIMEOUT;
+                    service.declarations.finish_create(queue, None, deadline).await;
+                    relay.flush_owners(&[queue]).await;
+                }
+                (Some(Unwritten::BuiltInExchange(exchange)), _) => {
+                    // After an error, routing refuses the publish.
+                    if let Err(error) = service.store_built_in(&host, &exchange).await {
+                        tracing::debug!(%exchange, error = error.message, "could not store a built-in exchange");
+                    }
+                }
+                (Some(Unwritten::ServerNamedQueue(_)), None) | (None, _) => {}
             }
             service.catalog.try_catch_up(CATALOG_REFRESH_TIMEOUT).await;
             inbox.add(|events| events.catalog_refreshed = true);
@@ -254,9 +287,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
     fn awaits_delay_queue(
         &self,
         publish: &Publish,
-        route: &Result<CachedRoute, ErrorBody>,
+        route: &Result<(AddressPermit, CachedRoute), ErrorBody>,
     ) -> bool {
-        let Ok(route) = route else { return false };
+        let Ok((_, route)) = route else { return false };
         subscribers::awaits_delay_queue(&self.service.catalog, &self.host, &publish.messages, route)
     }
 
@@ -294,16 +327,19 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
         let mut parked = std::mem::take(&mut self.publishing.parked).into_iter();
         while let Some(publish) = parked.next() {
             let (exchange, routing_key) = self.publisher.address_of(&publish);
-            let ephemeral_queue = ephemeral::named(routing_key.as_str());
-            let permitted = self.access.may_publish(exchange, routing_key);
-            let route = permitted.and_then(|()| self.route(&publish));
-            // The refresh flushed only the owner of the first publish's queue.
-            if route.as_ref().is_err_and(|error| error.code == ErrorCode::NoSuchQueue)
-                && let Some(queue) = ephemeral_queue
-                && self.publishing.flushed != Some(queue)
+            let permit =
+                self.admission.cached_address(exchange, routing_key).map_err(ErrorBody::from);
+            let route = permit.and_then(|permit| Ok((permit, self.route(&publish)?)));
+            let is_missing = route.as_ref().is_err_and(|error| {
+                matches!(error.code, ErrorCode::NoSuchQueue | ErrorCode::NoSuchExchange)
+            });
+            // The refresh had only the first publish's target written.
+            if is_missing
+                && let Some(target) = self.unwritten_target(&publish)
+                && self.publishing.flushed.as_ref() != Some(&target)
             {
                 self.park_again(publish, parked);
-                return self.refresh_catalog(Some(queue));
+                return self.refresh_catalog(Some(target));
             }
             if !self.publishing.awaited_delay_queue && self.awaits_delay_queue(&publish, &route) {
                 self.park_again(publish, parked);
@@ -371,10 +407,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
         }
         if let Some(traces) = &self.service.traces {
             for TracedPublish { parents, received_at, confirmed } in self.publisher.take_traced() {
-                for parent in parents {
-                    let about = vec![KeyValue::new("messaging.confirmed", confirmed)];
-                    traces.record_span(parent, Step::Publish, received_at, about);
-                }
+                record_publish_spans(traces, parents, received_at, confirmed);
             }
         }
     }
@@ -384,7 +417,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
         let metrics = &self.service.metrics;
         let full =
             metrics.publish_bytes_in_flight.get() > self.service.limits.publish_bytes_in_flight_max;
-        if metrics.memory.is_above_limit() {
+        if self.admission.has_memory_alarm() {
             CreditPolicy::Stopped
         } else if full || metrics.disk_low.get() > 0 || !self.publishing.stalled.shards.is_empty() {
             CreditPolicy::WhenIdle

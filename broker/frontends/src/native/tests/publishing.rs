@@ -184,3 +184,15 @@ async fn buffered_publishes_reach_the_shard_as_one_batch_even_before_a_goodbye()
     world.client.get_mut().write_all(&bytes).await.unwrap();
     assert_eq!(world.shard_takes_publishes().await.len(), 2_000);
 }
+
+#[tokio::test]
+async fn a_message_over_the_limit_is_refused_by_its_size() {
+    let limits = Limits { message_bytes_max: 2_000, ..Limits::default() };
+    let mut world = World::with(timing(), limits).await;
+    world.attach_producer().await;
+    let ClientFrame::Publish(publish) = one_message(1, "orders") else { unreachable!() };
+    let messages = MessageBlock::from_messages([(None, vec![0; 2_001].into())]);
+    world.send(ClientFrame::Publish(Publish { messages, ..publish })).await;
+    let BrokerFrame::PublishFailed { error, .. } = world.answer().await else { panic!() };
+    assert_eq!((error.code, error.outcome), (ErrorCode::MessageTooLarge, Outcome::NotDone));
+}

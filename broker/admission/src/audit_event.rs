@@ -2,21 +2,24 @@
 //! outcome. Lines have the target `audit` and also the field `audit`, because text logs do not show
 //! targets.
 
+use std::fmt::Display;
 use std::net::IpAddr;
 use std::sync::{Mutex, PoisonError};
 use std::time::Instant;
 
+use bellwether_cluster::auth::Rights;
 use bellwether_protocol::client::SalvageReport;
 use bellwether_protocol::client::stats::StatsRequest;
 use bellwether_protocol::client::{
-    AccountRequest, BacklogRequest, BackupStep, Drain, LeftoversRequest, Put, Request, Response,
+    AccountRequest, BacklogRequest, BackupStep, Drain, LeftoversRequest, Put, Request,
     SessionsRequest, UserTag,
 };
 use bellwether_protocol::error::{ErrorBody, ErrorCode, Outcome};
 use bellwether_protocol::names::UserName;
 use bellwether_shard::telemetry::log_rate_limit::LogRateLimiter;
 
-use super::Rights;
+/// The characters of an object's description that are logged. A refused one was never validated.
+const TEXT_CHARS_MAX: usize = 4_096;
 
 /// An audited action and its object. Never contains keys or passwords.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -283,27 +286,37 @@ fn put_event(put: &Put) -> AuditEvent {
 }
 
 impl AuditEvent {
-    /// Logs the event. A redirected request is logged by the broker that executes it. A repeated
-    /// failure is rate-limited, and logged at once when its outcome changes.
-    pub fn log(
+    pub fn new(what: &'static str, object: &dyn Display) -> AuditEvent {
+        AuditEvent { what, with: format!("{object:.255}") }
+    }
+
+    pub fn action(&self) -> &'static str {
+        self.what
+    }
+
+    /// Writes the line. Only a refusal has a `reason`: other errors may quote a secret.
+    pub fn write(
         &self,
         rights: &Rights,
         from: Option<IpAddr>,
-        done: &Result<Response, ErrorBody>,
-        audit_limiter: &AuditLimiter,
+        failure: Option<&ErrorBody>,
+        reason: Option<&str>,
+        times: u64,
     ) {
-        let Some(times) = audit_limiter.record(self, done, Instant::now()) else { return };
         let from = from.map(tracing::field::display);
         let user = rights.user_name().map_or("nobody", |user| user.as_str());
-        let (what, with) = (self.what, self.with.as_str());
-        let outcome = match done {
-            Ok(_) => "done".to_owned(),
-            Err(error) => {
+        let what = self.what;
+        let with = format!("{:.TEXT_CHARS_MAX$}", self.with);
+        let reason = reason.map(|reason| format!("{reason:.TEXT_CHARS_MAX$}"));
+        let outcome = match failure {
+            None => "done".to_owned(),
+            Some(error) => {
                 let known = if error.outcome == Outcome::Unknown { "unknown" } else { "not done" };
                 format!("{known}: {:?}", error.code)
             }
         };
-        tracing::info!(target: "audit", audit = true, user, virtual_host = rights.host_name(), from, what, with, outcome, times);
+        let virtual_host = rights.host_name();
+        tracing::info!(target: "audit", audit = true, user, virtual_host, from, what, with, outcome, times, reason);
     }
 }
 
@@ -322,20 +335,20 @@ struct LastFailure {
 impl AuditLimiter {
     /// Records an outcome. If it should be logged, returns how often it has occurred since the last
     /// line.
-    fn record(
+    pub fn record(
         &self,
         event: &AuditEvent,
-        done: &Result<Response, ErrorBody>,
+        failure: Option<&ErrorBody>,
         now: Instant,
     ) -> Option<u64> {
         let mut last = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        let code = match done {
-            Ok(_) => {
+        let code = match failure {
+            None => {
                 *last = None;
                 return Some(1);
             }
-            Err(error) if is_redirect(error) => return None,
-            Err(error) => error.code,
+            Some(error) if is_redirect(error) => return None,
+            Some(error) => error.code,
         };
         match last.as_mut().filter(|last| last.event == *event && last.code == code) {
             Some(last) => last.limiter.record(now),
@@ -397,20 +410,29 @@ mod tests {
         let (audit_limiter, now) = (AuditLimiter::default(), Instant::now());
         let purge =
             audit_event_for(&Request::PurgeQueue { queue: QueueName::new("q").unwrap() }).unwrap();
-        let refused = |code| Err(ErrorBody::not_done(code, "x"));
+        let refused = |code| ErrorBody::not_done(code, "x");
         let stuck = refused(ErrorCode::NotEnoughReplicas);
-        assert_eq!(audit_limiter.record(&purge, &stuck, now), Some(1));
+        assert_eq!(audit_limiter.record(&purge, Some(&stuck), now), Some(1));
         for _ in 0..30 {
-            assert_eq!(audit_limiter.record(&purge, &stuck, now), None);
+            assert_eq!(audit_limiter.record(&purge, Some(&stuck), now), None);
         }
-        assert_eq!(audit_limiter.record(&purge, &stuck, now + Duration::from_secs(11)), Some(31));
-        assert_eq!(audit_limiter.record(&purge, &refused(ErrorCode::AccessRefused), now), Some(1));
-        assert_eq!(audit_limiter.record(&purge, &Ok(Response::Done), now), Some(1));
+        assert_eq!(
+            audit_limiter.record(&purge, Some(&stuck), now + Duration::from_secs(11)),
+            Some(31)
+        );
+        assert_eq!(
+            audit_limiter.record(&purge, Some(&refused(ErrorCode::AccessRefused)), now),
+            Some(1)
+        );
+        assert_eq!(audit_limiter.record(&purge, None, now), Some(1));
 
         let leader = BrokerAddress { broker: BrokerId(2), address: "h:1".to_owned() };
         let elsewhere =
             ErrorBody { leader: Some(leader), ..ErrorBody::not_done(ErrorCode::NotLeader, "x") };
-        assert_eq!(audit_limiter.record(&purge, &Err(elsewhere), now), None);
-        assert_eq!(audit_limiter.record(&purge, &refused(ErrorCode::NotLeader), now), Some(1));
+        assert_eq!(audit_limiter.record(&purge, Some(&elsewhere), now), None);
+        assert_eq!(
+            audit_limiter.record(&purge, Some(&refused(ErrorCode::NotLeader)), now),
+            Some(1)
+        );
     }
 }

@@ -1,0 +1,117 @@
+//! Reserved names and built-in exchanges. Every virtual host has the built-in exchanges, which are
+//! stored at their first use. Nobody may delete or retype one: other users' bindings, topic
+//! permissions and MQTT sessions depend on them. Only native clients may create other `amq.` names.
+
+use bellwether_amqp::STANDARD_EXCHANGES;
+use bellwether_cluster::metadata::{Declarations, declared_type};
+use bellwether_coordinator::records::AmqpDeclaration;
+use bellwether_protocol::client::{self, ExchangeOptions};
+use bellwether_protocol::error::{ErrorBody, ErrorCode};
+use bellwether_protocol::names::{ExchangeName, QueueName, VirtualHost};
+
+use crate::{Admission, Refusal, Rule, WayIn};
+
+const RESERVED_PREFIX: &str = "amq.";
+
+#[must_use]
+pub fn is_reserved(name: &str) -> bool {
+    name.starts_with(RESERVED_PREFIX)
+}
+
+/// The options of a built-in exchange.
+#[must_use]
+pub fn built_in_exchange(name: &ExchangeName) -> Option<ExchangeOptions> {
+    let (_, kind, internal) = STANDARD_EXCHANGES.into_iter().find(|one| one.0 == name.as_str())?;
+    Some(ExchangeOptions { internal, ..kind.into() })
+}
+
+/// Stores `name` if it is a built-in exchange, and returns whether it was missing. The caller then
+/// waits for the other brokers.
+pub async fn store_built_in(
+    declarations: &Declarations,
+    host: &VirtualHost,
+    name: &ExchangeName,
+) -> Result<bool, ErrorBody> {
+    let Some(options) = built_in_exchange(name) else { return Ok(false) };
+    let durable = AmqpDeclaration { durable: true, ..AmqpDeclaration::default() };
+    let (_, _, created) =
+        Box::pin(declarations.create_exchange(host, name, options, durable)).await?;
+    Ok(created)
+}
+
+impl Admission {
+    pub(crate) fn check_queue_name(&self, name: &QueueName) -> Result<(), Refusal> {
+        if self.may_use_name(name.as_str())
+            || self.catalog().queue_named(self.host(), name).is_some()
+        {
+            return Ok(());
+        }
+        Err(reserved("queue", name.as_str()))
+    }
+
+    pub(crate) fn check_exchange_name(
+        &self,
+        name: &ExchangeName,
+        options: &ExchangeOptions,
+        amqp: Option<&client::AmqpDeclaration>,
+    ) -> Result<(), Refusal> {
+        // The declaration of an exchange that exists only compares the options.
+        if self.catalog().find_exchange(self.host(), name).is_some() {
+            return Ok(());
+        }
+        let Some(built_in) = built_in_exchange(name) else {
+            let is_allowed = self.may_use_name(name.as_str());
+            return if is_allowed { Ok(()) } else { Err(reserved("exchange", name.as_str())) };
+        };
+        // The declaration itself reports malformed arguments.
+        let arguments = amqp.and_then(|amqp| serde_json::from_str(&amqp.arguments).ok());
+        let amqp = arguments.map(|arguments| AmqpDeclaration { arguments, ..Default::default() });
+        if !is_retyped(&built_in, options, amqp.as_ref()) {
+            return Ok(());
+        }
+        let text = format!(
+            "exchange {name} is built in: it has the type {}, and cannot be made internal or \
+             auto-delete; choose another name",
+            built_in.kind.name()
+        );
+        Err(Rule::ReservedName.refusal(ErrorCode::OptionsDiffer, text))
+    }
+
+    /// Deleting a built-in exchange that is stored with another type restores the original.
+    pub(crate) fn check_exchange_deletion(&self, name: &ExchangeName) -> Result<(), Refusal> {
+        let stored = self.catalog().find_exchange(self.host(), name);
+        let is_intact_built_in = built_in_exchange(name).is_some_and(|built_in| {
+            stored.is_none_or(|(options, amqp)| !is_retyped(&built_in, &options, amqp.as_ref()))
+        });
+        if self.may_use_name(name.as_str()) && !is_intact_built_in {
+            return Ok(());
+        }
+        let host = self.host();
+        let text = format!("deletion of system exchange '{name}' in vhost '{host}' not allowed");
+        Err(Rule::ReservedName.refusal(ErrorCode::AccessRefused, text))
+    }
+
+    fn may_use_name(&self, name: &str) -> bool {
+        match self.connection.way_in {
+            WayIn::Native => true,
+            WayIn::Http | WayIn::ClientPort | WayIn::Link | WayIn::ImportedLink => {
+                !is_reserved(name)
+            }
+        }
+    }
+}
+
+fn is_retyped(
+    built_in: &ExchangeOptions,
+    options: &ExchangeOptions,
+    amqp: Option<&AmqpDeclaration>,
+) -> bool {
+    declared_type(options, amqp) != built_in.kind.name()
+        || options.auto_delete
+        || (options.internal && !built_in.internal)
+}
+
+fn reserved(kind: &str, name: &str) -> Refusal {
+    let text = format!("{kind} name '{name}' contains reserved prefix '{RESERVED_PREFIX}*'");
+    Rule::ReservedName.refusal(ErrorCode::AccessRefused, text)
+}

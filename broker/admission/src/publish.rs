@@ -1,0 +1,194 @@
+//! The rules for publishes: the address, the message's size, the memory alarm, and the trace span.
+
+use std::time::Instant;
+
+use bellwether_cluster::auth::ResourceKind;
+use bellwether_protocol::error::ErrorCode;
+use bellwether_protocol::groups::GROUP_KEY_BYTES_MAX;
+use bellwether_protocol::ids::QueueId;
+use bellwether_protocol::message::{
+    HEADERS_ALLOWANCE_BYTES, HEADERS_BYTES_MAX, MESSAGE_BYTES_MAX, MessageBlock,
+};
+use bellwether_protocol::names::{ExchangeName, NAME_BYTES_MAX, RoutingKey};
+use bellwether_shard::telemetry::memory::Pool;
+use bellwether_shard::telemetry::traces::{Parent, Step, Traces};
+use bytes::Bytes;
+use opentelemetry::KeyValue;
+
+use crate::audit_event::AuditEvent;
+use crate::{Admission, Refusal, Rule, WayIn};
+
+/// Proof that the client may publish to an address. It holds until the user changes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct AddressPermit(());
+
+/// Proof that a message has passed the rules for its size and its `user-id`.
+#[derive(Clone, Copy, Debug)]
+pub struct MessagePermit(());
+
+impl AddressPermit {
+    /// For what the broker itself sends: dead letters, wills and the topic log's commands.
+    pub const OF_BROKER: AddressPermit = AddressPermit(());
+}
+
+impl MessagePermit {
+    /// See [`AddressPermit::OF_BROKER`].
+    pub const OF_BROKER: MessagePermit = MessagePermit(());
+}
+
+/// What the rules need of a message. Its body may not have arrived yet.
+#[derive(Clone, Copy)]
+pub struct MessageOutline<'a> {
+    /// The encoded native headers.
+    pub headers: Option<&'a Bytes>,
+    pub user_id: Option<&'a Bytes>,
+    pub body_bytes: u64,
+}
+
+impl Admission {
+    /// Admits publishes to an address.
+    pub fn address(
+        &self,
+        exchange: &ExchangeName,
+        key: &RoutingKey,
+    ) -> Result<AddressPermit, Refusal> {
+        let checked = self.rights().may_publish(exchange, key);
+        self.permit("publish to", &target(exchange, key), checked).map(AddressPermit)
+    }
+
+    /// Like [`Admission::address`], and remembers a permitted address.
+    #[inline]
+    pub fn cached_address(
+        &mut self,
+        exchange: &ExchangeName,
+        key: &RoutingKey,
+    ) -> Result<AddressPermit, Refusal> {
+        // The keys of long MQTT topics would make the cache large.
+        if key.as_str().len() <= NAME_BYTES_MAX && self.access.may_publish(exchange, key).is_ok() {
+            return Ok(AddressPermit(()));
+        }
+        self.address(exchange, key)
+    }
+
+    /// A permit for every key of the exchange. Without one, each key must be admitted by itself.
+    pub fn every_key(
+        &mut self,
+        exchange: &ExchangeName,
+        key: &RoutingKey,
+    ) -> Option<AddressPermit> {
+        let is_permitted = !self.rights().depends_on_key(exchange)
+            && self.access.may_publish(exchange, key).is_ok();
+        is_permitted.then_some(AddressPermit(()))
+    }
+
+    /// Admits a sender whose messages bring their own keys, each of which is admitted later.
+    pub fn sender(&self, exchange: &ExchangeName) -> Result<(), Refusal> {
+        if exchange.is_default() {
+            return Ok(());
+        }
+        let checked = self.rights().may_write(ResourceKind::Exchange, exchange.as_str());
+        self.permit("publish to", exchange, checked)
+    }
+
+    /// Admits a message for `queues`. Their leaders would refuse a whole batch for one invalid
+    /// message, and with it the messages of other clients.
+    #[inline]
+    pub fn message(
+        &self,
+        message: MessageOutline<'_>,
+        queues: &[QueueId],
+    ) -> Result<MessagePermit, Refusal> {
+        if let Some(claimed) = message.user_id {
+            self.check_user_id(claimed)?;
+        }
+        self.check_size(message.headers.map_or(0, Bytes::len), message.body_bytes)?;
+        if let Some(headers) = message.headers.filter(|it| it.len() > GROUP_KEY_BYTES_MAX) {
+            let checked = self.catalog().check_group_keys(queues, headers);
+            checked.map_err(|error| self.over_limit(ErrorCode::InvalidOption, error.message))?;
+        }
+        Ok(MessagePermit(()))
+    }
+
+    /// Admits the messages of a native frame, which may get shorter by a `user-id`.
+    pub fn block(&self, messages: &mut MessageBlock) -> Result<MessagePermit, Refusal> {
+        if messages.len() as u64 > self.connection.message_bytes_max {
+            for message in messages.iter() {
+                self.check_size(message.size() - message.body.len(), message.body.len() as u64)?;
+            }
+        }
+        self.check_user_ids(messages).map(MessagePermit)
+    }
+
+    /// Whether the memory alarm holds back the next publish. A large message that has begun to
+    /// arrive goes on, because its memory would otherwise keep the alarm on.
+    #[inline]
+    #[must_use]
+    pub fn must_wait_for_memory(&self, has_begun_large_message: impl FnOnce() -> bool) -> bool {
+        self.has_memory_alarm() && !has_begun_large_message()
+    }
+
+    /// Whether producers get no new credit.
+    #[inline]
+    #[must_use]
+    pub fn has_memory_alarm(&self) -> bool {
+        self.metrics().memory.is_above_limit()
+    }
+
+    /// Admits the growth of a transaction to `bytes`.
+    pub fn transaction(&self, bytes: u64) -> Result<(), Refusal> {
+        let max = self.connection.transaction_bytes_max;
+        if bytes <= max && !self.metrics().memory.is_full(Pool::Connections) {
+            return Ok(());
+        }
+        let text = format!(
+            "there is no memory for a transaction of {bytes} bytes; at most {max} are allowed \
+             (publish-bytes-in-flight-max, memory-limit), so commit more often"
+        );
+        Err(self.over_limit(ErrorCode::LimitReached, text))
+    }
+
+    /// The limit applies to the body. Large headers lower it, so that the message fits in a frame.
+    #[inline]
+    fn check_size(&self, header_bytes: usize, body_bytes: u64) -> Result<(), Refusal> {
+        let limit = self.connection.message_bytes_max;
+        let max = match self.connection.way_in {
+            WayIn::Native | WayIn::Http => {
+                limit.saturating_sub(header_bytes.saturating_sub(HEADERS_ALLOWANCE_BYTES) as u64)
+            }
+            WayIn::ClientPort | WayIn::Link | WayIn::ImportedLink => {
+                limit.min(MESSAGE_BYTES_MAX.saturating_sub(header_bytes) as u64)
+            }
+        };
+        let text = if header_bytes > HEADERS_BYTES_MAX {
+            format!("the headers exceed {HEADERS_BYTES_MAX} bytes")
+        } else if body_bytes > max {
+            format!("message size {body_bytes} is larger than configured max size {max}")
+        } else {
+            return Ok(());
+        };
+        Err(self.over_limit(ErrorCode::MessageTooLarge, text))
+    }
+
+    #[cold]
+    fn over_limit(&self, code: ErrorCode, text: String) -> Refusal {
+        self.refuse(&AuditEvent::new("publish over a limit", &""), Rule::Limit.refusal(code, text))
+    }
+}
+
+/// Records the span from receipt to answer for each traced message of a publish.
+pub fn record_publish_spans(
+    traces: &Traces,
+    parents: Vec<Parent>,
+    received_at: Instant,
+    confirmed: bool,
+) {
+    for parent in parents {
+        let attributes = vec![KeyValue::new("messaging.confirmed", confirmed)];
+        traces.record_span(parent, Step::Publish, received_at, attributes);
+    }
+}
+
+/// The name that the audit log gives an address.
+fn target<'a>(exchange: &'a ExchangeName, key: &'a RoutingKey) -> &'a str {
+    if exchange.is_default() { key.as_str() } else { exchange.as_str() }
+}
