@@ -68,6 +68,15 @@ finish_release_build() {
     return "$status"
 }
 
+lint_workflows() {
+    local PATH="$PATH:$target/tools/actionlint/bin"
+    if ! command -v actionlint >/dev/null; then
+        micromamba create --yes --quiet --prefix "$target/tools/actionlint" --channel conda-forge \
+            actionlint=1.7 || return
+    fi
+    actionlint
+}
+
 upgrade_from_previous_release() {
     local old
     old="$(integration-tests/upgrade.sh --from "$previous_release" --build-only | tail -n 1)" || return
@@ -156,6 +165,11 @@ if [ $# -eq 0 ] && [ "$tier" != quick ]; then
         step "Installing the Helm chart" integration-tests/helm/run.sh cluster
     else
         skip "Installing the Helm chart: it needs root, and Kubernetes' programs or micromamba"
+    fi
+    if command -v actionlint >/dev/null || command -v micromamba >/dev/null; then
+        step "Workflow lints" lint_workflows
+    else
+        skip "Workflow lints: they need actionlint or micromamba"
     fi
     step "Chaos" "$target/debug/chaos" --seed 1 --minutes 0.3 --faults kill,pause,term,zk-kill
     step "Demo" "$BELLWETHER_BIN" demo --json

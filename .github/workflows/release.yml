@@ -26,6 +26,10 @@ jobs:
             exit 1
           fi
 
+  full:
+    needs: version
+    uses: ./.github/workflows/full.yml
+
   packages:
     needs: version
     strategy:
@@ -117,7 +121,7 @@ jobs:
 
   # Only this job may write, and it runs no code from the repository or its dependencies.
   publish:
-    needs: [packages, image, chart]
+    needs: [full, packages, image, chart]
     runs-on: ubuntu-24.04
     timeout-minutes: 20
     permissions:
