@@ -237,6 +237,8 @@ async fn inject_faults(
     let kinds = options.kinds().0;
     let (brokers, servers) = (options.brokers as usize, injector.servers());
     let mut plan = (!kinds.is_empty()).then(|| Plan::new(seed, &kinds, brokers, servers));
+    // A combo is counted as the two faults that it draws.
+    faults.never_ran.extend(kinds.iter().filter(|kind| **kind != FaultKind::Combo));
     let mut commands = Commands::new(seed, &options.fault_command);
     while !faults.are_over(recorder) {
         if let Some(drawn) = commands.draw(kinds.len()) {
@@ -251,6 +253,7 @@ async fn inject_faults(
             }
             let begun = faults.begin(recorder, &fault.to_string());
             let gaps = injector.inject(&fault).await?;
+            faults.never_ran.retain(|kind| fault.injections().all(|one| one.kind != *kind));
             let name = report_misses(fault.name(), &injector.take_misses());
             faults.end(recorder, begun, name, gaps);
         } else {

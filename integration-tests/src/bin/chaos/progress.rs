@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use bellwether_integration_tests::faults::FaultKind;
 use bellwether_integration_tests::recorder::{Gaps, Recorder};
 
 use crate::page::Band;
@@ -19,6 +20,8 @@ pub struct Faults {
     printed: usize,
     pub table: Table,
     pub bands: Vec<Band>,
+    /// The requested kinds of fault whose turn has not come.
+    pub never_ran: Vec<FaultKind>,
 }
 
 impl Faults {
@@ -27,6 +30,7 @@ impl Faults {
         Faults {
             begun: Instant::now(),
             until,
+            never_ran: Vec::new(),
             printed: 0,
             table: Table::default(),
             bands: Vec::new(),

@@ -35,6 +35,10 @@ impl Summary {
     /// Prints the results, and writes the HTML report to `page` if one is given.
     pub fn print_results(&self, page: Option<&Path>) -> Result<()> {
         print!("{}", self.faults.table);
+        if !self.faults.never_ran.is_empty() {
+            let names = Vec::from_iter(self.faults.never_ran.iter().map(ToString::to_string));
+            println!("never ran: {}", names.join(","));
+        }
         for (queue, messages) in &self.verdict.checked {
             println!("{queue}: {messages} messages checked");
         }
