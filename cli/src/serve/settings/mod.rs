@@ -361,7 +361,7 @@ pub struct LimitSettings {
     /// Maximum prefetch: the number of unsettled messages that one consumer may hold
     ///
     /// A larger requested prefetch is capped at this value. Lower it to spread messages more evenly
-    /// across consumers.
+    /// across consumers. At its default, it caps only native consumers.
     #[arg(long, value_name = "N", env = "BELLWETHER_PREFETCH_MAX", default_value_t = Limits::default().prefetch_max)]
     pub prefetch_max: u32,
     /// Maximum number of unconfirmed messages per producer
