@@ -61,7 +61,8 @@ impl System {
                 "synced (fdatasync) by every in-sync replica, of which there are at least two; here three"
             }
             System::RabbitMq => {
-                "synced (fsync of the log) by a majority of the replicas; in a stream, written by a majority and not synced"
+                "synced (fsync of the log) by a majority of the replicas; in a stream, written by \
+                 a majority and not synced"
             }
             System::RabbitMqClassic => "written by the one node that has the queue, not synced",
             System::NatsSyncing => "written and synced by a majority of the replicas",

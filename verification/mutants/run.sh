@@ -68,7 +68,7 @@ named_guards() {
         why="$(sed -n "s/^$name: //p" "$here/second-lines")"
         [ -n "$named" ] || [ -z "$why" ] || { named="second line"; rule="$rule: $why"; }
         printf '%s\t%s\t%s\n' "$name" "${named:--}" "$rule"
-    done < <(sed -nE 's/^    ([A-Z][A-Za-z]+): "(.*)",$/\1\t\2/p' "${guards[@]}")
+    done < <(sed -z 's/\\\n *//g' "${guards[@]}" | sed -nE 's/^    ([A-Z][A-Za-z]+): "(.*)",$/\1\t\2/p')
 }
 
 list_guards() {

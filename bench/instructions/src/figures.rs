@@ -80,8 +80,10 @@ impl Figures {
         }
         if !holds {
             add_line(format!(
-                "\nA path differs by more than {:.0} %. If that is intended, store the new figures and commit them:\n\n    bench/instructions.sh --store\n\n\
-                 To profile a path: valgrind --tool=callgrind target/release/bellwether-instructions --walk PATH, then callgrind_annotate.",
+                "\nA path differs by more than {:.0} %. If that is intended, store the new figures \
+                 and commit them:\n\n    bench/instructions.sh --store\n\nTo profile a path: \
+                 valgrind --tool=callgrind target/release/bellwether-instructions --walk PATH, \
+                 then callgrind_annotate.",
                 tolerance * 100.0
             ));
         }

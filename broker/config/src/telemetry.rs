@@ -42,7 +42,9 @@ impl TelemetryConfig {
             return Err(InvalidSetting {
                 key: "metrics-queues",
                 given: format!("{:?}", self.queues),
-                allowed: "use comma-separated queue name patterns, such as orders.*,billing; to disable per-queue metrics, set metrics-queues-max to 0".to_owned(),
+                allowed: "use comma-separated queue name patterns, such as orders.*,billing; to \
+                          disable per-queue metrics, set metrics-queues-max to 0"
+                    .to_owned(),
             });
         }
         if let Some(endpoint) = &self.otlp_endpoint
@@ -51,7 +53,10 @@ impl TelemetryConfig {
             return Err(InvalidSetting {
                 key: "otlp-endpoint",
                 given: format!("{:?}", bellwether_net::mask_credentials(endpoint)),
-                allowed: "use the address of an OTLP/HTTP collector, such as http://127.0.0.1:4318; https is not supported, so run the collector on this machine or network".to_owned(),
+                allowed: "use the address of an OTLP/HTTP collector, such as \
+                          http://127.0.0.1:4318; https is not supported, so run the collector on \
+                          this machine or network"
+                    .to_owned(),
             });
         }
         check_range("metrics-queues-max", self.queues_max as u64, 0, METRICS_QUEUES_MAX as u64)

@@ -168,7 +168,11 @@ impl Tls {
 /// mounted by an orchestrator may be readable by all users of the container.
 fn warn_if_key_is_exposed(files: &Files) {
     if files.key_is_open() {
-        warn!(key = %files.key.display(), "every user on this machine can read or modify this private key: chmod 600 it, and make the broker's user its owner");
+        warn!(
+            key = %files.key.display(),
+            "every user on this machine can read or modify this private key: chmod 600 it, and \
+             make the broker's user its owner"
+        );
     }
 }
 
@@ -191,8 +195,12 @@ fn bad_certificate(material: &Material, why: String) -> TlsError {
 /// unfinished.
 const PLAINTEXT_WARNING_INTERVAL: Duration = Duration::from_secs(3600);
 
-const PLAINTEXT_PEERS_WARNING: &str = "--peer-tls accept: connections with brokers that do not use TLS are neither encrypted nor authenticated. Once all brokers run with their certificates, restart each with --peer-tls require";
-const PLAINTEXT_CLIENTS_WARNING: &str = "--tls accept: connections of clients that do not use TLS can be read and modified in transit. Once bellwether_client_connections_plain_total stops increasing, restart each broker with --tls require";
+const PLAINTEXT_PEERS_WARNING: &str = "--peer-tls accept: connections with brokers that do not use \
+    TLS are neither encrypted nor authenticated. Once all brokers run with their certificates, \
+    restart each with --peer-tls require";
+const PLAINTEXT_CLIENTS_WARNING: &str = "--tls accept: connections of clients that do not use TLS \
+    can be read and modified in transit. Once bellwether_client_connections_plain_total stops \
+    increasing, restart each broker with --tls require";
 
 /// Repeats the warning until `stop`.
 async fn repeat_plaintext_warning(text: &'static str, stop: CancellationToken) {
@@ -277,7 +285,11 @@ pub async fn watch_certificates(tls: Tls, metrics: Arc<Metrics>, stop: Cancellat
         watched = match polled.await {
             Ok(watched) => watched,
             Err(failure) => {
-                error!(%failure, "the certificate watcher failed, so certificates are no longer reloaded; please report this");
+                error!(
+                    %failure,
+                    "the certificate watcher failed, so certificates are no longer reloaded; \
+                     please report this"
+                );
                 return;
             }
         };
@@ -301,11 +313,17 @@ impl WatchedCertificate {
             ReloadOutcome::Unchanged => self.refused = false,
             ReloadOutcome::Replaced(facts) => {
                 (self.refused, self.warned) = (false, false);
-                info!(port = ?self.port, serial = facts.serial, "reloaded the certificate, CA and revocation list files");
+                info!(
+                    port = ?self.port, serial = facts.serial,
+                    "reloaded the certificate, CA and revocation list files"
+                );
             }
             ReloadOutcome::Refused(why) => {
                 self.refused = true;
-                error!(port = ?self.port, %why, "the new certificate files are invalid: the old certificate stays in use");
+                error!(
+                    port = ?self.port, %why,
+                    "the new certificate files are invalid: the old certificate stays in use"
+                );
             }
             ReloadOutcome::Unsettled | ReloadOutcome::StillRefused => {}
         }

@@ -86,7 +86,8 @@ async fn catch_up(catalog: &Catalog, shards: &Shards, lag_limit: Duration) {
             warn!(
                 behind = behind.len(),
                 waited_s = CATCH_UP_WARN_AFTER.as_secs(),
-                "replicas on this broker are still not in sync: do not restart the next broker until /readyz/copies succeeds. `{command}` shows the cause for one of them"
+                "replicas on this broker are still not in sync: do not restart the next broker \
+                 until /readyz/copies succeeds. `{command}` shows the cause for one of them"
             );
         }
     }

@@ -67,7 +67,8 @@ impl Condition {
         }
         match (before.is_disputed, self.is_disputed) {
             (false, true) => warn!(
-                "the brokers' clocks disagree, and no majority shares a time; queues count only elapsed time. Check NTP on every host"
+                "the brokers' clocks disagree, and no majority shares a time; queues count only \
+                 elapsed time. Check NTP on every host"
             ),
             (true, false) => info!("the brokers' clocks are no longer in dispute"),
             _ => {}
@@ -75,7 +76,8 @@ impl Condition {
         match (before.is_missing, self.is_missing) {
             (false, true) => warn!(
                 brokers = ?Vec::from_iter(voters.iter().map(|broker| broker.0)),
-                "no majority of the brokers has confirmed this broker's clock; downtime does not count toward delays and TTLs. Start or retire the missing brokers"
+                "no majority of the brokers has confirmed this broker's clock; downtime does not \
+                 count toward delays and TTLs. Start or retire the missing brokers"
             ),
             (true, false) => info!("a majority of the brokers' clocks agree on the time"),
             _ => {}

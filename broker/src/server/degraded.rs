@@ -76,7 +76,8 @@ impl Monitor {
                 warn!(
                     evidence,
                     ?probation,
-                    "this broker is much slower than its peers: it hands over its leaderships and leaves the ISRs until it has been fast for the probation"
+                    "this broker is much slower than its peers: it hands over its leaderships and \
+                     leaves the ISRs until it has been fast for the probation"
                 );
             }
             None if was_slow => info!("this broker's probation has ended: it rejoins the ISRs"),

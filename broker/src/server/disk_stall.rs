@@ -75,7 +75,8 @@ impl StallContext {
                 warn!(
                     ?busy,
                     ?limit,
-                    "the disk is stalled: writes and syncs do not return. Resigning leaderships that another in-sync replica can take; check the disk"
+                    "the disk is stalled: writes and syncs do not return. Resigning leaderships \
+                     that another in-sync replica can take; check the disk"
                 );
                 self.metrics.disk_stalled.set(1);
                 self.metrics.disk_stalls.increment();

@@ -78,7 +78,9 @@ pub(super) async fn run(
     }
     if is_standalone && catalog.users().is_ok_and(|users| users.names().next().is_none()) {
         warn!(
-            "this broker has no user, so no client can log in. To create the first, start it again with --default-user NAME, and the password in BELLWETHER_DEFAULT_PASSWORD or --default-password-file FILE"
+            "this broker has no user, so no client can log in. To create the first, start it again \
+             with --default-user NAME, and the password in BELLWETHER_DEFAULT_PASSWORD or \
+             --default-password-file FILE"
         );
     }
     health.clear(&HealthIssue::Importing);

@@ -60,7 +60,11 @@ pub(super) async fn join(
     let joined = connect_and_join(connector, &guard, dir.cluster(), config.cluster).await;
     if let Err(SessionError::Register(RegisterError::LeftOut)) = joined {
         let aside = dir.set_aside(&FILE_NAMES)?;
-        warn!(directory = %aside.display(), "`bellwether cluster rebuild` ran without this broker: its logs were set aside, and it starts again as with a new disk. Delete that directory once you no longer need them");
+        warn!(
+            directory = %aside.display(),
+            "`bellwether cluster rebuild` ran without this broker: its logs were set aside, and it \
+             starts again as with a new disk. Delete that directory once you no longer need them"
+        );
     }
     for log in recovered {
         if superseded.get().is_some_and(|all| all.contains(&(log.queue.0, log.store.0))) {

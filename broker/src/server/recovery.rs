@@ -49,7 +49,11 @@ pub(super) async fn bridge_sole_members(
             Ok(isr) if isr == [Member { broker, store }] => bridge.apply(journal, recovered),
             Ok(_) => {}
             Err(error) => {
-                warn!(queue.id = %queue, error, "a damaged log stays out of use, because its queue's state cannot be read; a restart tries again");
+                warn!(
+                    queue.id = %queue, error,
+                    "a damaged log stays out of use, because its queue's state cannot be read; a \
+                     restart tries again"
+                );
             }
         }
     }

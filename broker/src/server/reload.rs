@@ -147,7 +147,10 @@ async fn read(
         None => BTreeMap::new(),
         Some(Ok(record)) => record.settings,
         Some(Err(error)) => {
-            warn!(%error, path = %paths::settings(), "the cluster-wide settings cannot be read; keeping the previous values");
+            warn!(
+                %error, path = %paths::settings(),
+                "the cluster-wide settings cannot be read; keeping the previous values"
+            );
             return true;
         }
     };

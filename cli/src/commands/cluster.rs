@@ -412,15 +412,22 @@ async fn wait_until_moved(
         if left.all() < moved.0 || is_known {
             moved = (left.all(), Instant::now());
         } else if moved.1.elapsed() > STALL_WARNING_AFTER {
-            bar.suspend(|| print_notice(&format!("No progress for {} s, with {} left to move. Check `bellwether cluster status`, \
-                 or cancel the drain with `bellwether cluster drain {broker} --undo`.", STALL_WARNING_AFTER.as_secs(), left.description())));
+            bar.suspend(|| {
+                print_notice(&format!(
+                    "No progress for {} s, with {} left to move. Check `bellwether cluster \
+                     status`, or cancel the drain with `bellwether cluster drain {broker} --undo`.",
+                    STALL_WARNING_AFTER.as_secs(),
+                    left.description()
+                ))
+            });
             moved.1 = Instant::now();
         }
         tokio::select! {
             () = signals.next() => {
                 bar.finish_and_clear();
-                return Err(Failure::NotDone(format!("stopped waiting: the drain of broker {broker} continues in the background; \
-                     cancel it with `bellwether cluster drain {broker} --undo`")));
+                return Err(Failure::NotDone(format!("stopped waiting: the drain of broker {broker} \
+                    continues in the background; cancel it with `bellwether cluster drain {broker} \
+                    --undo`")));
             }
             () = tokio::time::sleep(POLL_INTERVAL) => {}
         }

@@ -34,7 +34,8 @@ pub fn check_fits(numbers: &[Number], more: &[(NumberOf, usize)]) -> Result<(), 
         (*more > 0 && wanted > number.most).then(|| {
             let (setting, most) = (of.setting(), number.most);
             format!(
-                "\n  {} would be {wanted}, and {setting} allows {most}: `bellwether cluster config set {setting} {wanted}`",
+                "\n  {} would be {wanted}, and {setting} allows {most}: `bellwether cluster config \
+                 set {setting} {wanted}`",
                 of.what()
             )
         })

@@ -307,8 +307,8 @@ where
                     continue;
                 }
                 if give_up_at.is_some() {
-                    return Err(Failure::not_done("stopped immediately by a second signal, before the queues were handed \
-                         over"));
+                    return Err(Failure::not_done("stopped immediately by a second signal, before \
+                        the queues were handed over"));
                 }
                 drain_timeout = reconfigurer.config().timing.drain_timeout;
                 info!(?drain_timeout, "shutting down: handing over queue leadership");

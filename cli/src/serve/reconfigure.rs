@@ -354,7 +354,8 @@ mod tests {
         let message = broker.reconfigurer.reload().unwrap();
         assert_eq!(
             message,
-            "changed: log from (not set) to warn, replace-after from 10m to off, heartbeat from 11s to 12s; needs a restart: data from a to b"
+            "changed: log from (not set) to warn, replace-after from 10m to off, heartbeat from \
+             11s to 12s; needs a restart: data from a to b"
         );
         let config = broker.reconfigurer.config();
         assert_eq!(config.timing.heartbeat, Duration::from_secs(12));

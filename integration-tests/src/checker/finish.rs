@@ -136,7 +136,8 @@ impl Checker {
             let vanished = self.vanished(history);
             if vanished > removed || counts.enqueued > stored + removed {
                 wrong.push(format!(
-                    "the leader counts {} enqueued and {removed} removed, but {stored} distinct messages were delivered and {vanished} confirmed messages are gone",
+                    "the leader counts {} enqueued and {removed} removed, but {stored} distinct \
+                     messages were delivered and {vanished} confirmed messages are gone",
                     counts.enqueued
                 ));
             }

@@ -379,7 +379,8 @@ fn message_of_a_deleted_queue_in_its_successor_is_reported() {
         let verdict = history.verdict();
         assert_only(&verdict, "came_back_after_delete", 1);
         let text = format!(
-            "orders was deleted and redeclared, and offset 7 holds p0#{number}, which was published to the deleted queue"
+            "orders was deleted and redeclared, and offset 7 holds p0#{number}, which was \
+             published to the deleted queue"
         );
         assert_eq!(verdict.evidence, [text]);
     }

@@ -224,13 +224,15 @@ impl fmt::Display for Violation {
             Violation::HeldTwice { queue, message, offset, epoch, by: [first, second] } => {
                 write!(
                     f,
-                    "{queue}: {message} at offset {offset} was held by {first} when it was delivered to {second}, in epoch {epoch}"
+                    "{queue}: {message} at offset {offset} was held by {first} when it was \
+                     delivered to {second}, in epoch {epoch}"
                 )
             }
             Violation::TakenAway { queue, message, offset, epoch, from } => {
                 write!(
                     f,
-                    "{queue}: {from} held {message} at offset {offset} in epoch {epoch} and stayed attached, but its settle was refused as stale"
+                    "{queue}: {from} held {message} at offset {offset} in epoch {epoch} and stayed \
+                     attached, but its settle was refused as stale"
                 )
             }
             Violation::PrefetchExceeded { queue, consumer, held, prefetch } => {

@@ -188,7 +188,9 @@ impl ScheduleRule {
         }
         if !self.release_requests.contains(&offset) {
             return Err(format!(
-                "{offset}, of epoch {epoch}, was released {early_us} µs early in epoch {}: it is due at {due_us} µs by its leader's clock and at {queue_due_us} µs by the queue's; the fastest leader's clock shows {fastest_us} µs; drifts in ppm: {:?}",
+                "{offset}, of epoch {epoch}, was released {early_us} µs early in epoch {}: it is \
+                 due at {due_us} µs by its leader's clock and at {queue_due_us} µs by the queue's; \
+                 the fastest leader's clock shows {fastest_us} µs; drifts in ppm: {:?}",
                 batch.epoch(),
                 self.drifts
             ));

@@ -62,7 +62,8 @@ impl TakeoverRule {
                 let (before, previous) = self.terms.range(..epoch).next_back()?;
                 let consumer = previous.served.first().filter(|_| is_early)?;
                 return Some(format!(
-                    "the leader of epoch {epoch} answered {what} before consumer {consumer} of epoch {before} could return"
+                    "the leader of epoch {epoch} answered {what} before consumer {consumer} of \
+                     epoch {before} could return"
                 ));
             }
         }

@@ -158,6 +158,10 @@ async fn compare(
     let fits = (min..=max).contains(&counts.expired);
     Ok((!fits).then(|| {
         let at = after.as_secs();
-        format!("after {at} s {} had expired and {taken} were consumed; expected {min} to {max} expired", counts.expired)
+        format!(
+            "after {at} s {} had expired and {taken} were consumed; expected {min} to {max} \
+             expired",
+            counts.expired
+        )
     }))
 }

@@ -84,7 +84,11 @@ impl Login {
         if users.is_loopback_refusal(name, address)
             && let Some(times) = self.loopback_log.record()
         {
-            warn!(user = %name, from = ?address, times, "this user may log in only from loopback; `bellwether user loopback NAME off` lifts that");
+            warn!(
+                user = %name, from = ?address, times,
+                "this user may log in only from loopback; `bellwether user loopback NAME off` \
+                 lifts that"
+            );
         }
     }
 

@@ -218,7 +218,10 @@ impl<'a> Controller<'a> {
         let name = self.balancer.catalog().name_of(change.queue);
         if change.moves.is_empty() {
             metrics.controller_raises_min_isr.increment();
-            info!(queue = name, queue.id = %change.queue, min_isr = change.state.min_isr, "raised a queue's min_isr now that enough replicas are in sync");
+            info!(
+                queue = name, queue.id = %change.queue, min_isr = change.state.min_isr,
+                "raised a queue's min_isr now that enough replicas are in sync"
+            );
         }
         for &Move { queue, kind, from, to, reason } in &change.moves {
             let Some(from) = from else {
@@ -228,7 +231,10 @@ impl<'a> Controller<'a> {
             };
             if kind == MoveKind::Leadership {
                 metrics.controller_leads.increment();
-                debug!(queue.id = %queue, from = from.0, to = to.0, reason = reason.name(), "changed a queue's preferred leader");
+                debug!(
+                    queue.id = %queue, from = from.0, to = to.0, reason = reason.name(),
+                    "changed a queue's preferred leader"
+                );
                 continue;
             }
             let counter = match reason {
@@ -242,7 +248,10 @@ impl<'a> Controller<'a> {
                 Reason::Counts => &metrics.controller_evens_copies,
             };
             counter.increment();
-            info!(queue = name, queue.id = %queue, from = from.0, to = to.0, reason = reason.name(), "moving a replica");
+            info!(
+                queue = name, queue.id = %queue, from = from.0, to = to.0, reason = reason.name(),
+                "moving a replica"
+            );
         }
     }
 }

@@ -30,7 +30,8 @@ pub fn fit_connections(wanted: usize) -> usize {
         limit,
         connections_max = fit,
         wanted,
-        "accepting fewer connections than configured because the open file limit is too low; raise it (ulimit -n, LimitNOFILE)"
+        "accepting fewer connections than configured because the open file limit is too low; raise \
+         it (ulimit -n, LimitNOFILE)"
     );
     fit
 }

@@ -381,7 +381,10 @@ impl<R: AsyncRead + Unpin> Reader<R> {
         match frame {
             PeerFrame::Heartbeat => {}
             PeerFrame::Goodbye(error) => {
-                tracing::warn!(peer = %self.connection.peer, reason = error.message, "the peer is closing the connection");
+                tracing::warn!(
+                    peer = %self.connection.peer, reason = error.message,
+                    "the peer is closing the connection"
+                );
                 return Err(ConnectionEnd::Closed);
             }
             PeerFrame::PromiseAsk { number } => {

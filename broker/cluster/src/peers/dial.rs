@@ -113,11 +113,17 @@ pub(super) async fn keep_dialing(
                 }
             }
             Err(DialError::Tls(error)) if !matches!(error, PeerTlsError::Ended) => {
-                tracing::warn!(peer.broker = %broker, peer.address = target.address, %error, "could not establish TLS with a peer");
+                tracing::warn!(
+                    peer.broker = %broker, peer.address = target.address, %error,
+                    "could not establish TLS with a peer"
+                );
                 backoff = BACKOFF_MAX;
             }
             Err(DialError::Hello(error @ (HelloError::Refused(_) | HelloError::Goodbye(_)))) => {
-                tracing::warn!(peer.broker = %broker, peer.address = target.address, %error, "peer handshake was rejected");
+                tracing::warn!(
+                    peer.broker = %broker, peer.address = target.address, %error,
+                    "peer handshake was rejected"
+                );
                 backoff = BACKOFF_MAX;
             }
             Err(error) => {

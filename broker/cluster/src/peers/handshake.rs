@@ -154,7 +154,8 @@ fn check_hello(
         return Err(ErrorBody::not_done(
             ErrorCode::WrongCertificate,
             format!(
-                "the peer claims to be broker {} of cluster {}, but its certificate is for {named}: give that broker its own certificate",
+                "the peer claims to be broker {} of cluster {}, but its certificate is for \
+                 {named}: give that broker its own certificate",
                 theirs.life.broker, theirs.cluster,
             ),
         ));
@@ -165,8 +166,9 @@ fn check_hello(
             // Do not reveal this cluster's id: without TLS, anyone who knows it is accepted as a
             // broker.
             format!(
-                "broker {} claims to belong to cluster {}, but broker {} belongs to another: one of them has the wrong coordinator, data directory or peer address; \
-                 `bellwether cluster status --json` shows the id of a cluster",
+                "broker {} claims to belong to cluster {}, but broker {} belongs to another: one \
+                 of them has the wrong coordinator, data directory or peer address; `bellwether \
+                 cluster status --json` shows the id of a cluster",
                 theirs.life.broker, theirs.cluster, mine.life.broker,
             ),
         ));

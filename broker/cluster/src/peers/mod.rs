@@ -524,7 +524,10 @@ impl PeerConnection {
         shared.flapping.record_loss(self.peer, self.side, std::time::Instant::now());
         match &end {
             ConnectionEnd::Broken(error) => {
-                tracing::warn!(peer = %self.peer, side = ?self.side, reason = error.message, "closed a peer connection after a protocol error");
+                tracing::warn!(
+                    peer = %self.peer, side = ?self.side, reason = error.message,
+                    "closed a peer connection after a protocol error"
+                );
             }
             ConnectionEnd::Reset | ConnectionEnd::Silent | ConnectionEnd::Closed => {
                 tracing::info!(peer = %self.peer, side = ?self.side, ?end, "peer disconnected");

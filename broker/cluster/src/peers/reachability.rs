@@ -126,7 +126,8 @@ pub(super) async fn monitor(shared: Arc<Shared>) {
             if !brokers.is_empty() {
                 tracing::warn!(
                     ?brokers,
-                    "lease grants from these brokers arrive too late: the queues led here continue without them; check the network, or raise `promise`"
+                    "lease grants from these brokers arrive too late: the queues led here continue \
+                     without them; check the network, or raise `promise`"
                 );
             }
             shared.broadcast(|| PeerEvent::LateGrants { brokers: brokers.clone() }).await;

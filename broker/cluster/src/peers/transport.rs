@@ -112,7 +112,13 @@ pub(super) async fn secure_inbound(
             return Ok((Stream::Plain(stream), None));
         }
         Ok(_) if first[0] != TLS_FIRST_BYTE => {
-            refuse(stream, ErrorCode::TlsExpected, "this broker requires TLS from other brokers: pass --peer-tls-cert, --peer-tls-key and --peer-tls-ca, and use --peer-tls accept while migrating a running cluster").await;
+            refuse(
+                stream,
+                ErrorCode::TlsExpected,
+                "this broker requires TLS from other brokers: pass --peer-tls-cert, --peer-tls-key \
+                 and --peer-tls-ca, and use --peer-tls accept while migrating a running cluster",
+            )
+            .await;
             return Err(PeerTlsError::Plain);
         }
         Ok(_) => {}

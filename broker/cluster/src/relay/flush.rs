@@ -32,7 +32,10 @@ impl Relay {
             let answer = tokio::time::timeout(FLUSH_TIMEOUT, call).await;
             let is_flushed = matches!(answer, Ok(Ok(_)));
             if !is_flushed {
-                debug!(broker = %other.broker, ?answer, "a broker did not flush; its newest server-named queues may appear missing");
+                debug!(
+                    broker = %other.broker, ?answer,
+                    "a broker did not flush; its newest server-named queues may appear missing"
+                );
             }
             is_flushed
         };

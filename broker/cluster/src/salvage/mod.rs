@@ -116,7 +116,18 @@ impl Salvager {
         }
         let report = self.install(local, reading).await.map_err(still_stopped)?;
         let SalvageReport { messages, lost, unreadable, may_lack_tail, may_repeat, .. } = report;
-        tracing::warn!(queue = %name, queue.id = %id, messages, lost, unreadable, may_lack_tail, may_repeat, lost_offsets = ?report.lost_offsets, kept_files = ?report.kept_files, "an operator salvaged the queue");
+        tracing::warn!(
+            queue = %name,
+            queue.id = %id,
+            messages,
+            lost,
+            unreadable,
+            may_lack_tail,
+            may_repeat,
+            lost_offsets = ?report.lost_offsets,
+            kept_files = ?report.kept_files,
+            "an operator salvaged the queue"
+        );
         Ok(report)
     }
 

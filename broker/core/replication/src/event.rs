@@ -251,7 +251,8 @@ pub enum Effect {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Warning {
     #[error(
-        "the disk of broker {broker} has lost synced data: its log ends at {end}, but it had acknowledged {acknowledged}. It leaves the ISR until it has caught up"
+        "the disk of broker {broker} has lost synced data: its log ends at {end}, but it had \
+         acknowledged {acknowledged}. It leaves the ISR until it has caught up"
     )]
     FollowerLostData { broker: BrokerId, end: Offset, acknowledged: Offset },
     #[error(
@@ -259,7 +260,8 @@ pub enum Warning {
     )]
     SoleSurvivor,
     #[error(
-        "this replica lacks committed records with at least {messages} messages, and no other replica is available with more; marking the queue as tainted"
+        "this replica lacks committed records with at least {messages} messages, and no other \
+         replica is available with more; marking the queue as tainted"
     )]
     LeaderLacksRecords { messages: u64 },
     #[error(

@@ -333,7 +333,8 @@ impl Replica {
             self.guards.held(Guard::CutBelowCommittedRefused);
             self.stop(
                 format!(
-                    "the leader's log ends at {to}, below offset {}, which is committed here: this replica is left unchanged. Compare the replicas before deleting anything",
+                    "the leader's log ends at {to}, below offset {}, which is committed here: this \
+                     replica is left unchanged. Compare the replicas before deleting anything",
                     self.log.high_watermark
                 ),
                 effects,
@@ -363,7 +364,8 @@ impl Replica {
         }
         if self.is_superseded() {
             return Some(format!(
-                "an unclean election forced a leader whose log ends at {to}, but this replica is committed up to {committed}"
+                "an unclean election forced a leader whose log ends at {to}, but this replica is \
+                 committed up to {committed}"
             ));
         }
         let why = format!("the leader lacks committed epoch starts from {to} on, and nothing else");

@@ -4,7 +4,8 @@
 bellwether_log::guards! {
     // Metadata from the coordinator.
     OlderStateIgnored: "a state older than the last version read is ignored",
-    OlderEpochStops: "an epoch older than one already seen means the coordinator was restored: the replica stops and reports it",
+    OlderEpochStops: "an epoch older than one already seen means the coordinator was restored: the \
+        replica stops and reports it",
     StaleStateDoubted: "an unsynced read of a state older than the log proves nothing: the state is read again",
     UnreadTakesNoRole: "a replica takes no role before a synced read in this incarnation",
     LateAnswerIgnored: "the outcome of a compare-and-set from an earlier role or incarnation is ignored",
@@ -13,14 +14,16 @@ bellwether_log::guards! {
     RefusedIsReadAgain: "a refused compare-and-set may have been applied by an earlier attempt: the state is read",
     UndecidedIsSentAgain: "an undecided compare-and-set is resent unchanged, and no other is started",
     AnswersAgainOnceDecided: "after a lost election, the old epoch is unfenced only once the version has changed",
-    AnswersAgainInNextSession: "after an undecided election, the old epoch is unfenced only by a synced read in a new session",
+    AnswersAgainInNextSession: "after an undecided election, the old epoch is unfenced only by a \
+        synced read in a new session",
     SessionEndStopsLeader: "the end of the session ends the leadership",
     // Elections.
     OutsideIsrStandsNot: "a replica outside the ISR does not campaign",
     OtherStoreStandsNot: "a broker whose ISR member had a different store does not campaign",
     DisconnectedStandsNot: "a member without a connected session does not campaign",
     UnreadStandsNot: "a member does not campaign before a synced read in this incarnation",
-    LiveLeaderNeedsMajority: "a member that cannot reach a live leader does not campaign without a majority that has lost it too",
+    LiveLeaderNeedsMajority: "a member that cannot reach a live leader does not campaign without a \
+        majority that has lost it too",
     StandsInTurn: "a member waits for members with longer logs, or with equal logs and earlier in the replica set",
     ListensBeforeStanding: "a member waits for the others to report their log ends",
     SilentBeforeAsking: "a candidate fences the old epoch before it sends its compare-and-set",
@@ -29,8 +32,10 @@ bellwether_log::guards! {
     StoppedEpochNotFollowed: "a fenced epoch is not followed",
     // Unverified logs.
     UnverifiedDoesNotCampaign: "a restarted member does not campaign until it is not behind another ISR member",
-    UnvouchedLeaderAnswersNobody: "an unverified leader answers no follower until an ISR member that is not ahead has subscribed",
-    UnverifiedLeaderResigns: "an unverified leader that has committed nothing resigns for an ISR member that holds more",
+    UnvouchedLeaderAnswersNobody: "an unverified leader answers no follower until an ISR member \
+        that is not ahead has subscribed",
+    UnverifiedLeaderResigns: "an unverified leader that has committed nothing resigns for an ISR \
+        member that holds more",
     SoleSurvivorIsRecorded: "the state records a member that is elected without a comparison",
     LateMemberTaints: "the queue is tainted before a replica gives up records that a sole survivor lacked",
     ForgetfulFollowerFails: "a member that has less than it acknowledged counts as failed until it has caught up",
@@ -96,7 +101,8 @@ bellwether_log::guards! {
     StallsAndDeclines: "a broker named leader while its disk is stalled never leads that epoch",
     LeavesItToOthers: "a member with a stalled disk lets the others campaign first",
     StoppedTakesNoPart: "a stopped replica does not participate",
-    DamagedReportsNothing: "a corrupt replica reports no durable offset: the leader might discard its own log in reliance on it",
+    DamagedReportsNothing: "a corrupt replica reports no durable offset: the leader might discard \
+        its own log in reliance on it",
     DamagedWaitsToBeUnnamed: "a corrupt replica is rebuilt only once the state no longer names it as leader",
     DamagedBeginsAnew: "a corrupt replica rejoins as a new, empty member",
     NamedForLostLogResigns: "a broker named leader as the member whose log it discarded resigns",

@@ -34,7 +34,10 @@ impl Replica {
             self.guards.held(Guard::ReportBeyondLogStops);
             let broker = follower.member.broker;
             return self.stop(
-                format!("broker {broker} reports its replica durable up to {end}, but the leader's log ends at {log_end}"),
+                format!(
+                    "broker {broker} reports its replica durable up to {end}, but the leader's log \
+                     ends at {log_end}"
+                ),
                 effects,
             );
         }

@@ -28,7 +28,9 @@ impl Replica {
                 self.guards.held(Guard::OlderEpochStops);
                 return self.stop(
                     format!(
-                        "the coordinator holds epoch {} although epoch {} was seen: it was restored to an older state. Restore its newer state, or start all brokers with an empty chroot and run `bellwether cluster rebuild`",
+                        "the coordinator holds epoch {} although epoch {} was seen: it was \
+                         restored to an older state. Restore its newer state, or start all brokers \
+                         with an empty chroot and run `bellwether cluster rebuild`",
                         state.epoch, seen.state.epoch
                     ),
                     effects,
@@ -44,7 +46,9 @@ impl Replica {
             self.guards.held(Guard::OlderEpochStops);
             return self.stop(
                 format!(
-                    "the coordinator holds epoch {} although the log here has epoch {last}: it was restored to an older state. Restore its newer state, or start all brokers with an empty chroot and run `bellwether cluster rebuild`",
+                    "the coordinator holds epoch {} although the log here has epoch {last}: it was \
+                     restored to an older state. Restore its newer state, or start all brokers \
+                     with an empty chroot and run `bellwether cluster rebuild`",
                     state.epoch
                 ),
                 effects,

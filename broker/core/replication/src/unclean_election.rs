@@ -69,7 +69,9 @@ pub enum ForceError {
     InSync(BrokerId),
     /// A live broker may have an in-sync replica and does not reply.
     #[error(
-        "broker {} is live but has not reported whether its in-sync replica is usable: it is starting, hung, or unreachable from this broker. Wait and try again, or stop that broker permanently",
+        "broker {} is live but has not reported whether its in-sync replica is usable: it is \
+         starting, hung, or unreachable from this broker. Wait and try again, or stop that broker \
+         permanently",
         .0.broker
     )]
     NoReply(BrokerLife),

@@ -142,7 +142,8 @@ impl Replica {
             ),
         };
         format!(
-            "it waits to compare it with that of broker {}. {until}, only an operator can let it lead without a comparison",
+            "it waits to compare it with that of broker {}. {until}, only an operator can let it \
+             lead without a comparison",
             either(awaited)
         )
     }
@@ -255,7 +256,8 @@ fn describe_short_log(awaited: &[BrokerId], with_more: &[BrokerId]) -> String {
         format!("broker {}, whose log is longer or corrupt", either(with_more))
     };
     format!(
-        "it is known to be damaged: it lacks committed records. They may be on {elsewhere}, so only an operator can give them up"
+        "it is known to be damaged: it lacks committed records. They may be on {elsewhere}, so \
+         only an operator can give them up"
     )
 }
 

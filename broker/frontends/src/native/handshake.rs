@@ -112,7 +112,13 @@ pub(super) async fn serve_accepted<S>(
             service.metrics.client_connections.add(1);
             let user = greeted.user.as_ref().map(|user| user.name.as_str());
             let certificate = greeted.certificate.as_ref().map(|named| named.name.as_str());
-            debug!(client = ?greeted.hello.client_name, user, certificate, virtual_host = %greeted.hello.virtual_host, "client connected");
+            debug!(
+                client = ?greeted.hello.client_name,
+                user,
+                certificate,
+                virtual_host = %greeted.hello.virtual_host,
+                "client connected"
+            );
             Session::serve(socket, greeted, Arc::clone(&service), shutdown).await;
             service.metrics.client_connections.subtract(1);
             return;

@@ -65,7 +65,8 @@ pub(super) async fn execute(
             Ok(Response::Attention(Box::new(attention)))
         }
         _ => {
-            let text = "internal error: a non-operator request reached the operator request handler; please report this";
+            let text = "internal error: a non-operator request reached the operator request \
+                        handler; please report this";
             Err(ErrorBody::not_done(ErrorCode::Internal, text))
         }
     }

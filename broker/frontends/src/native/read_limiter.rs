@@ -178,14 +178,20 @@ impl ReadLimiter {
         let (bytes, timeout) = (self.frame_bytes, self.timeout.as_secs_f32());
         let text = match self.timeout_cause() {
             TimeoutCause::Slow => format!(
-                "a frame of {bytes} bytes is still incomplete after {timeout} s plus 1 s per 256 KiB; send frames without pauses, and use smaller frames on a slow network (frame-timeout)"
+                "a frame of {bytes} bytes is still incomplete after {timeout} s plus 1 s per 256 \
+                 KiB; send frames without pauses, and use smaller frames on a slow network \
+                 (frame-timeout)"
             ),
             TimeoutCause::Contended => format!(
-                "a frame of {bytes} bytes is still incomplete after {} s plus 1 s per 8 MiB, while other clients wait for the memory reserved for it; send frames without pauses, or send smaller frames",
+                "a frame of {bytes} bytes is still incomplete after {} s plus 1 s per 8 MiB, while \
+                 other clients wait for the memory reserved for it; send frames without pauses, or \
+                 send smaller frames",
                 CONTENDED_TIMEOUT.as_secs()
             ),
             TimeoutCause::NoBudget => format!(
-                "there was no memory for a frame of {bytes} bytes within {timeout} s because other clients have incomplete large frames; retry, send smaller frames, or use another broker (frame-timeout, memory-limit)"
+                "there was no memory for a frame of {bytes} bytes within {timeout} s because other \
+                 clients have incomplete large frames; retry, send smaller frames, or use another \
+                 broker (frame-timeout, memory-limit)"
             ),
         };
         ErrorBody::not_done(ErrorCode::FrameTimeout, text)

@@ -259,7 +259,8 @@ fn malformed_login(error: ScramError) -> HandshakeError {
 
 fn login_required(why: &str) -> HandshakeError {
     let text = format!(
-        "{why}; log in with {} (user and password), {PLAIN} (user and password, over TLS) or {EXTERNAL} (client certificate)",
+        "{why}; log in with {} (user and password), {PLAIN} (user and password, over TLS) or \
+         {EXTERNAL} (client certificate)",
         scram::MECHANISM
     );
     HandshakeError::Rejected(ErrorBody::not_done(ErrorCode::LoginRequired, text))

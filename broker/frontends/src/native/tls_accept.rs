@@ -75,14 +75,16 @@ pub(super) fn goodbye(reason: ErrorBody) -> BytesMut {
 pub(super) fn tls_unexpected() -> ErrorBody {
     ErrorBody::not_done(
         ErrorCode::TlsUnexpected,
-        "the client sent TLS, but this port does not speak TLS: connect without TLS, or give the broker a certificate (--tls-cert, --tls-key)",
+        "the client sent TLS, but this port does not speak TLS: connect without TLS, or give the \
+         broker a certificate (--tls-cert, --tls-key)",
     )
 }
 
 fn tls_expected() -> ErrorBody {
     ErrorBody::not_done(
         ErrorCode::TlsExpected,
-        "this port speaks TLS, but the client sent plaintext: connect with TLS (--tls, or --tls-ca FILE with the cluster's CA)",
+        "this port speaks TLS, but the client sent plaintext: connect with TLS (--tls, or --tls-ca \
+         FILE with the cluster's CA)",
     )
 }
 

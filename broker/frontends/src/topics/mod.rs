@@ -188,7 +188,10 @@ impl Hubs {
             }
             let is_new_failure = was_ready || reason != last_reason;
             if is_new_failure && !self.service.is_closing_connections() {
-                warn!(virtual_host = %host, reason, "cannot follow the topic log; closed its connections and reloading it");
+                warn!(
+                    virtual_host = %host, reason,
+                    "cannot follow the topic log; closed its connections and reloading it"
+                );
             }
             last_reason = reason;
         }

@@ -52,7 +52,10 @@ impl Policies {
                 Some(CompiledPolicy { pattern, for_queues: PolicySettings::of(&details), details })
             }
             Err(error) => {
-                warn!(policy = %details.policy.name, virtual_host = %host, %error, "ignoring a policy with an invalid pattern");
+                warn!(
+                    policy = %details.policy.name, virtual_host = %host, %error,
+                    "ignoring a policy with an invalid pattern"
+                );
                 None
             }
         };

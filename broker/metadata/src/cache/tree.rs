@@ -400,7 +400,12 @@ impl Tree {
                 // An ordinary read may be stale. An older version after a sync means that the
                 // ensemble itself was rolled back.
                 if synced {
-                    error!(queue.id = %id, seen = before.0, read = version.0, "the coordinator has an older state of this queue than was seen before: it was restored from an old backup. Restore its newer state, or start all brokers with an empty chroot and run `bellwether cluster rebuild`");
+                    error!(
+                        queue.id = %id, seen = before.0, read = version.0,
+                        "the coordinator has an older state of this queue than was seen before: it \
+                         was restored from an old backup. Restore its newer state, or start all \
+                         brokers with an empty chroot and run `bellwether cluster rebuild`"
+                    );
                     changes.missing.insert(id);
                 }
                 return;

@@ -35,7 +35,11 @@ pub async fn run(copy: Arc<MetadataCopy>, shards: Arc<dyn ShardPort>) {
         let saved = copy.save().await;
         match &saved {
             Err(error) if failures.record(Instant::now()).is_some() => {
-                error!(%error, "the metadata copy cannot be saved: until it can, `bellwether cluster rebuild` depends on the other brokers' copies. Check the disk");
+                error!(
+                    %error,
+                    "the metadata copy cannot be saved: until it can, `bellwether cluster rebuild` \
+                     depends on the other brokers' copies. Check the disk"
+                );
             }
             Ok(()) if has_failed => info!("the metadata copy is saved again"),
             Ok(()) | Err(_) => {}

@@ -68,7 +68,11 @@ impl MetadataCopy {
         let saved = self.save().await;
         let stamped = tokio::task::spawn_blocking(move || file.write(stamp)).await;
         if let Err(error) = saved.and(stamped.unwrap_or_else(|panic| Err(panic.into()))) {
-            error!(%error, "a deletion or a user's change has not reached the metadata copy, which therefore cannot replace lost metadata files. Check the disk");
+            error!(
+                %error,
+                "a deletion or a user's change has not reached the metadata copy, which therefore \
+                 cannot replace lost metadata files. Check the disk"
+            );
         }
     }
 }

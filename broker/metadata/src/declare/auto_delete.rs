@@ -127,7 +127,11 @@ impl Declarations {
     /// keeps the queue until it has served a consumer itself.
     pub async fn record_consumer(&self, queue: QueueId) {
         if let Err(error) = self.mark_used(queue).await {
-            tracing::warn!(queue.id = %queue, error = %error.message, "could not record the queue's first consumer: after a leader change it will not be auto-deleted until it has had another");
+            tracing::warn!(
+                queue.id = %queue, error = %error.message,
+                "could not record the queue's first consumer: after a leader change it will not be \
+                 auto-deleted until it has had another"
+            );
         }
     }
 
@@ -183,7 +187,10 @@ impl Declarations {
                 tracing::info!(queue = %name, virtual_host = %host, "deleted an unused queue");
             }
             Ok(Err(error)) => {
-                tracing::debug!(queue = %name, virtual_host = %host, error = %error.message, "could not delete an unused queue");
+                tracing::debug!(
+                    queue = %name, virtual_host = %host, error = %error.message,
+                    "could not delete an unused queue"
+                );
             }
             Err(_stopped) => {}
         }

@@ -220,7 +220,10 @@ impl Declarations {
                 Err(WriteError::Undecided(_)) => {}
                 Err(WriteError::SessionOver) => return,
                 Err(error @ (WriteError::Refused { .. } | WriteError::Invalid(_))) => {
-                    error!(queue = %queue.name, %error, "cannot store an ephemeral queue; its client will find it missing");
+                    error!(
+                        queue = %queue.name, %error,
+                        "cannot store an ephemeral queue; its client will find it missing"
+                    );
                     return;
                 }
             }

@@ -73,7 +73,8 @@ impl Declarations {
             }
             Some((record, _)) if is_delayed(record.amqp.as_ref()) => {
                 let text = format!(
-                    "the queue holds the messages of the delayed exchange {exchange}; purge it, or delete the exchange first"
+                    "the queue holds the messages of the delayed exchange {exchange}; purge it, or \
+                     delete the exchange first"
                 );
                 Err(ErrorBody::not_done(ErrorCode::InUse, text))
             }

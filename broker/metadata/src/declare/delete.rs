@@ -155,7 +155,11 @@ impl Declarations {
             match decided {
                 Err(error) if error.outcome == Outcome::Unknown => {
                     if !std::mem::replace(&mut in_doubt, true) {
-                        warn!(queue = %tombstone.name, "queue delete outcome unknown; the queue stays stopped until the coordinator answers");
+                        warn!(
+                            queue = %tombstone.name,
+                            "queue delete outcome unknown; the queue stays stopped until the \
+                             coordinator answers"
+                        );
                     }
                     if let Some(result_tx) = result_tx.take() {
                         // The delete continues even if the client is gone.
@@ -238,11 +242,15 @@ impl Declarations {
                     return Ok(Deletion::Done);
                 }
                 Decision::Refused { index: 0, conflict: Conflict::Missing } => {
-                    warn!(queue = %tombstone.name, queue.id = %queue, "the queue to delete is missing from the coordinator and has no tombstone");
+                    warn!(
+                        queue = %tombstone.name, queue.id = %queue,
+                        "the queue to delete is missing from the coordinator and has no tombstone"
+                    );
                     return Ok(Deletion::NoTombstone);
                 }
                 Decision::Refused { index: 0, .. } => {
-                    let text = "the queue's state changed during the delete (a failover or another delete); check the queue and try again";
+                    let text = "the queue's state changed during the delete (a failover or another \
+                                delete); check the queue and try again";
                     return Err(ErrorBody::not_done(ErrorCode::NotLeader, text));
                 }
                 // The client that redeclared the queue was told that it exists.

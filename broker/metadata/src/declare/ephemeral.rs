@@ -249,7 +249,11 @@ impl Declarations {
                 Err(WriteError::Refused { index: 1, conflict: Conflict::VersionMoved }) => {}
                 Err(WriteError::Undecided(_)) => tokio::time::sleep(RETRY_DELAY).await,
                 Err(error @ (WriteError::Refused { .. } | WriteError::Invalid(_))) => {
-                    error!(queue = %definition.name, queue.id = %id, %error, "cannot delete an exclusive queue; it remains until this broker's coordinator session ends");
+                    error!(
+                        queue = %definition.name, queue.id = %id, %error,
+                        "cannot delete an exclusive queue; it remains until this broker's \
+                         coordinator session ends"
+                    );
                     break;
                 }
             }

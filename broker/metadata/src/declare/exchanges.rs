@@ -108,7 +108,8 @@ impl Declarations {
                 let (_, version) =
                     self.read_exchange(&path, deadline).await?.ok_or_else(|| ErrorBody {
                         message: format!(
-                            "alternate is {alternate}, but there is no such exchange in virtual host {host}; declare it first"
+                            "alternate is {alternate}, but there is no such exchange in virtual \
+                             host {host}; declare it first"
                         ),
                         ..no_such_exchange(host, alternate)
                     })?;
@@ -197,7 +198,10 @@ impl Declarations {
             if self.writer.decide(writes, deadline, is_gone).await? == Decision::Done {
                 self.catalog.refresh_paths(touched, deadline).await;
                 if let Err(error) = self.remove_late_bindings(host, name, deadline).await {
-                    warn!(exchange = %name, virtual_host = %host, error = %error.message, "could not check a deleted exchange for late bindings");
+                    warn!(
+                        exchange = %name, virtual_host = %host, error = %error.message,
+                        "could not check a deleted exchange for late bindings"
+                    );
                 }
                 return Ok(record.bindings.into_iter().map(|binding| binding.exchange).collect());
             }
@@ -282,11 +286,17 @@ impl Declarations {
             }
             match self.delete_one(host, &name, Unless::NotAutoDeletable, &mut false).await {
                 Ok(sources) => {
-                    info!(exchange = %name, virtual_host = %host, "auto-deleted an exchange after its last binding was removed");
+                    info!(
+                        exchange = %name, virtual_host = %host,
+                        "auto-deleted an exchange after its last binding was removed"
+                    );
                     ahead.extend(sources);
                 }
                 Err(error) => {
-                    debug!(exchange = %name, virtual_host = %host, error = %error.message, "could not auto-delete an unbound exchange");
+                    debug!(
+                        exchange = %name, virtual_host = %host, error = %error.message,
+                        "could not auto-delete an unbound exchange"
+                    );
                 }
             }
         }

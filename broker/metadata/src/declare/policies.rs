@@ -48,7 +48,9 @@ pub(super) fn checked(details: impl Into<PolicyDetails>) -> Result<PolicyDetails
     auto_delete::check(Lifetime { expires_ms: *expires_ms, auto_delete: false })?;
     if alternate.as_ref().is_some_and(ExchangeName::is_default) {
         return invalid(
-            "alternate is the default exchange; use another one, such as a fanout exchange bound to the queue for unroutable messages".to_owned(),
+            "alternate is the default exchange; use another one, such as a fanout exchange bound \
+             to the queue for unroutable messages"
+                .to_owned(),
         );
     }
     // Without dead-lettering, a delivery limit of 0 is the same as none.

@@ -69,7 +69,11 @@ pub fn checked(options: &QueueOptions) -> Result<QueueLimits, ErrorBody> {
     let limits = checked_limits(options.limits)?;
     let invalid = |text: String| Err(ErrorBody::not_done(ErrorCode::InvalidOption, text));
     if options.single_active_consumer && limits.retries.is_some() {
-        return invalid("a queue with a single active consumer delivers in order, and delayed retries would reorder messages; omit single_active_consumer or retries".to_owned());
+        return invalid(
+            "a queue with a single active consumer delivers in order, and delayed retries would \
+             reorder messages; omit single_active_consumer or retries"
+                .to_owned(),
+        );
     }
     let DeadLetters { exchange, routing_key } = &options.dead_letters;
     match (exchange, routing_key) {
@@ -78,7 +82,9 @@ pub fn checked(options: &QueueOptions) -> Result<QueueLimits, ErrorBody> {
              omit the key"
         )),
         (Some(exchange), None) if exchange.is_default() => invalid(
-            "dead_letter_exchange is the default exchange, which routes by queue name; set dead_letter_routing_key to the name of a queue".to_owned(),
+            "dead_letter_exchange is the default exchange, which routes by queue name; set \
+             dead_letter_routing_key to the name of a queue"
+                .to_owned(),
         ),
         (Some(_), _) => Ok(options.limits),
         (None, None) => Ok(limits),

@@ -155,7 +155,13 @@ impl Declarations {
             decision = self.writer.decide_once(writes, deadline, &is_mine).await?;
         }
         if decision == Some(Decision::Done) {
-            info!(queue = %name, queue.id = %id, virtual_host = %host, replicas = ?plan.state.replicas, "queue declared");
+            info!(
+                queue = %name,
+                queue.id = %id,
+                virtual_host = %host,
+                replicas = ?plan.state.replicas,
+                "queue declared"
+            );
             let written = vec![paths::queue(id), paths::queue_state(id), name_path];
             self.catalog.refresh_paths(written, deadline).await;
         }

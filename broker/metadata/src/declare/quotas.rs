@@ -130,7 +130,9 @@ impl Declarations {
         }
         self.state.refused_by_quota.increment();
         let text = format!(
-            "the {} has {used} bindings; bindings-per-queue-max allows {most}. Unbind some, use a fanout exchange, or raise it: `bellwether cluster config set bindings-per-queue-max N`",
+            "the {} has {used} bindings; bindings-per-queue-max allows {most}. Unbind some, use a \
+             fanout exchange, or raise it: `bellwether cluster config set bindings-per-queue-max \
+             N`",
             destination_kind(end)
         );
         Err(ErrorBody::not_done(ErrorCode::LimitReached, text))

@@ -54,7 +54,10 @@ impl Declarations {
                 }
                 ElectionOutcome::Unknown => return Err(outcome_undeterminable(&asked.queue)),
                 ElectionOutcome::Done => {
-                    tracing::warn!(queue = %asked.queue, queue.id = %id, "an operator recovered the queue from the replica on this broker");
+                    tracing::warn!(
+                        queue = %asked.queue, queue.id = %id,
+                        "an operator recovered the queue from the replica on this broker"
+                    );
                     self.catalog.refresh_paths(vec![paths::queue_state(id)], deadline).await;
                     let tree = self.catalog.tree();
                     let (definition, ..) = tree.queue(id).ok_or_else(gone)?;

@@ -20,7 +20,10 @@ pub async fn run(declarations: Declarations, mut verified: mpsc::Receiver<Verifi
         match store(&declarations, &login).await {
             Ok(()) => info!(%user, "added SCRAM keys to an imported user"),
             Err(error) => {
-                warn!(%user, error = %error.message, "could not add SCRAM keys to an imported user; its next login tries again");
+                warn!(
+                    %user, error = %error.message,
+                    "could not add SCRAM keys to an imported user; its next login tries again"
+                );
                 login.user.forget_offered_password();
             }
         }

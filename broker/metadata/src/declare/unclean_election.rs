@@ -70,7 +70,10 @@ impl Declarations {
             };
             // On a refusal, the leader or another broker changed the state first: retry.
             if self.writer.decide(vec![write], deadline, done).await? == Decision::Done {
-                warn!(queue = %name, queue.id = %id, by = %cleared.by, "an operator cleared the queue's unclean-election mark (tainted)");
+                warn!(
+                    queue = %name, queue.id = %id, by = %cleared.by,
+                    "an operator cleared the queue's unclean-election mark (tainted)"
+                );
                 self.catalog.refresh_paths(vec![path], deadline).await;
                 return Ok(());
             }

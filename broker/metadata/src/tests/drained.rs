@@ -63,8 +63,9 @@ async fn too_few_brokers_error_names_the_drained_ones_and_how_to_undo_the_drain(
     assert_eq!(error.code, ErrorCode::TooFewBrokers);
     assert_eq!(
         error.message,
-        "3 replicas were requested, but 3 brokers are live, of which broker 3 is being drained of its replicas: start more brokers, \
-         or end a drain (`bellwether cluster drain 3 --undo`), request fewer replicas, or declare the queue without strict"
+        "3 replicas were requested, but 3 brokers are live, of which broker 3 is being drained of \
+         its replicas: start more brokers, or end a drain (`bellwether cluster drain 3 --undo`), \
+         request fewer replicas, or declare the queue without strict"
     );
     world.declarations.drain(BrokerId(2), Some(Drain::Copies), false).await.unwrap();
     let error = declare(QueueOptions { min_isr: Some(2), ..options(3) }).await.unwrap_err();

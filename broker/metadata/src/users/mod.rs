@@ -63,15 +63,17 @@ impl User {
         record: UserRecord,
         cache: &mut PatternCache,
     ) -> User {
-        let mut compile = |what: &str, host: &VirtualHost, pattern: &str| match cache
-            .compile(pattern)
-        {
-            Ok(pattern) => Some(pattern),
-            Err(error) => {
-                warn!(user = %name, virtual_host = %host, permission = what, %error, "invalid permission pattern; it permits nothing");
-                None
-            }
-        };
+        let mut compile =
+            |what: &str, host: &VirtualHost, pattern: &str| match cache.compile(pattern) {
+                Ok(pattern) => Some(pattern),
+                Err(error) => {
+                    warn!(
+                        user = %name, virtual_host = %host, permission = what, %error,
+                        "invalid permission pattern; it permits nothing"
+                    );
+                    None
+                }
+            };
         let permitted = record.grants.iter().map(|(host, grant)| {
             let Permissions { configure, write, read } = &grant.permissions;
             let permitted = PermissionPatterns {

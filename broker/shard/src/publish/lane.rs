@@ -287,7 +287,8 @@ impl Lane {
             // Do not redirect. A client that replies to many requesters would resend all its
             // replies repeatedly until the unreachable broker's session expires.
             if QueueKind::of(self.queue).is_reply() && leaders.is_current() {
-                let text = "the broker that hosts the reply queue does not answer: its consumer is gone or soon will be";
+                let text = "the broker that hosts the reply queue does not answer: its consumer is \
+                            gone or soon will be";
                 return self.fail_all_as_deleted(text, answers);
             }
             return self.redirect_all(leaders.alternative_broker(self.queue), answers);

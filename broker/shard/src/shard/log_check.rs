@@ -83,7 +83,11 @@ impl Bridge {
     pub fn apply(self, journal: &mut Journal, recovered: &mut [RecoveredLog]) {
         let log = &mut recovered[self.index];
         if log.condition == self.condition {
-            warn!(queue.id = %log.queue, "a queue needs none of the damaged records in its log, and continues without them; check the disk");
+            warn!(
+                queue.id = %log.queue,
+                "a queue needs none of the damaged records in its log, and continues without them; \
+                 check the disk"
+            );
             journal.skip_losses(log, self.checkpoint);
         }
     }

@@ -220,7 +220,11 @@ impl Shard {
                     }
                 }
                 JournalEvent::Failed(why) => {
-                    tracing::error!(%why, "the journal failed: all replicas in this store are stopped; repair the storage and restart the broker");
+                    tracing::error!(
+                        %why,
+                        "the journal failed: all replicas in this store are stopped; repair the \
+                         storage and restart the broker"
+                    );
                     self.context.guards.held(Guard::FailedStoreStops);
                     self.context.environment.metrics.journal_failed.set(1);
                     self.context.environment.health.raise(HealthIssue::StoreFailed(why.clone()));

@@ -34,7 +34,11 @@ impl Shard {
                 });
             }
             PeerEvent::Dead { peer } => {
-                tracing::debug!(peer = %peer, "peer broker is dead: its connection was reset, and its address refuses connections or belongs to another incarnation");
+                tracing::debug!(
+                    peer = %peer,
+                    "peer broker is dead: its connection was reset, and its address refuses \
+                     connections or belongs to another incarnation"
+                );
                 self.stagger_elections(|leader| leader == peer);
                 self.for_each_queue(|queue, ctx| {
                     queue.step(ctx, Event::ProcessDead { incarnation: peer })

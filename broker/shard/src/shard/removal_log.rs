@@ -83,10 +83,20 @@ impl Removal {
                 info!(%queue, %vhost, messages, reason = "expired", "{verb} messages whose TTL passed");
             }
             Removal::DeliveryLimit => {
-                warn!(%queue, %vhost, messages, reason = "delivery_limit", limit = definition.limits.delivery_limit, "{verb} messages that exceeded the queue's delivery limit");
+                warn!(
+                    %queue,
+                    %vhost,
+                    messages,
+                    reason = "delivery_limit",
+                    limit = definition.limits.delivery_limit,
+                    "{verb} messages that exceeded the queue's delivery limit"
+                );
             }
             Removal::LengthLimit => {
-                info!(%queue, %vhost, messages, reason = "maxlen", "{verb} the oldest messages at the queue's length limit");
+                info!(
+                    %queue, %vhost, messages, reason = "maxlen",
+                    "{verb} the oldest messages at the queue's length limit"
+                );
             }
             Removal::Rejected => {
                 info!(%queue, %vhost, messages, reason = "rejected", "{verb} messages that a consumer rejected");
@@ -98,10 +108,21 @@ impl Removal {
                 info!(%queue, %vhost, messages, reason = "queue_deleted", "removed messages with their queue");
             }
             Removal::DeadLetterCycle => {
-                warn!(%queue, %vhost, messages, reason = "cycle", "dropped dead letters that would loop forever without reaching a consumer");
+                warn!(
+                    %queue, %vhost, messages, reason = "cycle",
+                    "dropped dead letters that would loop forever without reaching a consumer"
+                );
             }
             Removal::UnroutableDeadLetter => {
-                warn!(%queue, %vhost, messages, reason = "unroutable", exchange = exchange.map(|name| name.as_str()), "dropped unroutable dead letters; bind a queue to the dead-letter exchange, or set x-dead-letter-strategy to at-least-once to keep them");
+                warn!(
+                    %queue,
+                    %vhost,
+                    messages,
+                    reason = "unroutable",
+                    exchange = exchange.map(|name| name.as_str()),
+                    "dropped unroutable dead letters; bind a queue to the dead-letter exchange, or \
+                     set x-dead-letter-strategy to at-least-once to keep them"
+                );
             }
         }
     }

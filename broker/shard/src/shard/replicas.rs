@@ -61,7 +61,10 @@ impl Shard {
             QueueUpdate::Deleted(id) => {
                 self.orphans.swap_remove(&id);
                 if let Some(mut queue) = self.queues.swap_remove(&id) {
-                    tracing::debug!(queue = %queue.log().name(), queue.id = %id, "the queue was deleted; removing its log");
+                    tracing::debug!(
+                        queue = %queue.log().name(), queue.id = %id,
+                        "the queue was deleted; removing its log"
+                    );
                     queue.on_deleted(&mut self.context);
                     self.timers.remove(id);
                 } else {

@@ -178,7 +178,8 @@ impl ReplyQueue {
         if ctx.environment.metrics.memory.is_full(Pool::Outboxes) {
             let name = reply::name(self.id);
             let text = format!(
-                "reply queue {name} accepts nothing for now: its broker's memory for client outboxes is full; try again shortly"
+                "reply queue {name} accepts nothing for now: its broker's memory for client \
+                 outboxes is full; try again shortly"
             );
             return Err(ErrorBody::not_done(ErrorCode::QueueFull, text));
         }

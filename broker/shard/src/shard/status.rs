@@ -75,7 +75,15 @@ impl Shard {
         if let Err(error) = queue.log().check_may_force() {
             return send_reply(reply, Err(error));
         }
-        tracing::warn!(queue = %queue.log().name(), queue.id = %id, given_up = ?order.given_up, lost = order.lost, more = order.maybe_more_lost, "unclean leader election: an operator forces the replica on this broker to lead without the in-sync set");
+        tracing::warn!(
+            queue = %queue.log().name(),
+            queue.id = %id,
+            given_up = ?order.given_up,
+            lost = order.lost,
+            more = order.maybe_more_lost,
+            "unclean leader election: an operator forces the replica on this broker to lead \
+             without the in-sync set"
+        );
         self.has_unlisted_leader = true;
         queue.step(&mut self.context, Event::State { state, version, synced: true });
         if let Some(incarnation) = gone {

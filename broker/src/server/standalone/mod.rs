@@ -142,7 +142,11 @@ impl Coordination {
                     let sources = Sources { report, last_withdrawal };
                     let started = start(&dir, is_new, sources, user, metrics, timeout)?;
                     if let Err(error) = copy.guard_withdrawals(&*data) {
-                        warn!(%error, "until the next start, the metadata copy may lag behind deletions and users' changes");
+                        warn!(
+                            %error,
+                            "until the next start, the metadata copy may lag behind deletions and \
+                             users' changes"
+                        );
                     }
                     Ok(started)
                 });
@@ -236,7 +240,8 @@ async fn prepare_move(dir: PathBuf, copy: &MetadataCopy) -> Result<(), Standalon
         Err(StandaloneError::Corrupt(what)) => {
             error!(
                 what,
-                "both metadata files are damaged: the rebuild uses the metadata copy, which after a crash may lack the changes of the last second"
+                "both metadata files are damaged: the rebuild uses the metadata copy, which after \
+                 a crash may lack the changes of the last second"
             );
             Ok(())
         }

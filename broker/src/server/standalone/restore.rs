@@ -71,7 +71,9 @@ pub(super) fn load_tree(
     keep_damaged_files(disk)?;
     error!(
         what,
-        "both metadata files were lost, and are restored from the metadata copy. After a crash, that may lack the last second's changes to exchanges, bindings, policies and settings. Check the disk"
+        "both metadata files were lost, and are restored from the metadata copy. After a crash, \
+         that may lack the last second's changes to exchanges, bindings, policies and settings. \
+         Check the disk"
     );
     Ok(Loaded::restored(documents))
 }

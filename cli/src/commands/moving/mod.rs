@@ -95,8 +95,9 @@ const MOVE_AFTER_HELP: &str = "Moves the messages that are ready when the comman
      Each message arrives exactly once, even if brokers or this command are killed. If \
      interrupted, the command leaves the rest in place; run it again to continue.";
 
-const PLACEMENT_AFTER_HELP: &str = "Without TO: Moves the queue's replicas or leadership while it keeps serving, and waits until \
-     they have arrived. If interrupted, the move continues. Needs the administrator tag.";
+const PLACEMENT_AFTER_HELP: &str = "Without TO: Moves the queue's replicas or leadership while it \
+    keeps serving, and waits until they have arrived. If interrupted, the move continues. Needs \
+    the administrator tag.";
 
 fn header(text: &str) -> Result<(String, String), String> {
     match text.split_once('=') {

@@ -101,7 +101,8 @@ impl Measurement {
         let close = self.meanwhile.is_close_to(&self.without);
         let small = limit.is_none_or(|limit| self.memory[1] <= limit);
         println!(
-            "{:<28} {before:>10.1} {most:>7.1} {after:>7.1} {:>15.2} {:>10.2} {:>15.2} {:>10.2} {:>7.2} {:>7} {:>7}{}{}",
+            "{:<28} {before:>10.1} {most:>7.1} {after:>7.1} {:>15.2} {:>10.2} {:>15.2} {:>10.2} \
+             {:>7.2} {:>7} {:>7}{}{}",
             self.attack.name(),
             self.without.p50_ms(),
             self.meanwhile.p50_ms(),

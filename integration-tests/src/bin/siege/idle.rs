@@ -35,7 +35,9 @@ pub async fn run(target: &Target, connections: usize, time: Duration) -> Result<
     drop(crowd);
     let before = before.and(&probe.measure_for(time).await?)?;
     println!(
-        "{connections} connections in {:.1} s: {each} bytes each. Well-behaved client's p99: {:.2} ms without them, {:.2} ms while they connected ({:.2}x), {:.2} ms while they were idle ({:.2}x).",
+        "{connections} connections in {:.1} s: {each} bytes each. Well-behaved client's p99: {:.2} \
+         ms without them, {:.2} ms while they connected ({:.2}x), {:.2} ms while they were idle \
+         ({:.2}x).",
         took.as_secs_f64(),
         before.p99_ms(),
         coming.p99_ms(),

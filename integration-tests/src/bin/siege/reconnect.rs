@@ -40,7 +40,8 @@ pub async fn run(clients: usize, time: Duration) -> Result<bool> {
     let (meanwhile, back) = probe.measure_during(storm(&mut cluster, &crowd)).await?;
     let before = before.and(&probe.measure_for(time).await?)?;
     println!(
-        "All {clients} were served again {:.2} s after the broker was started again. The other client's p99: {:.2} ms before and after, {:.2} ms meanwhile ({:.2}x, {} confirms).",
+        "All {clients} were served again {:.2} s after the broker was started again. The other \
+         client's p99: {:.2} ms before and after, {:.2} ms meanwhile ({:.2}x, {} confirms).",
         back.as_secs_f64(),
         before.p99_ms(),
         meanwhile.p99_ms(),

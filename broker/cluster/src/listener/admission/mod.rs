@@ -82,14 +82,16 @@ impl ConnectionLimits {
         if count.handshakes >= self.handshakes_per_address {
             let max = self.handshakes_per_address;
             let text = format!(
-                "{max} connections from {address} are still in the handshake, the maximum per address (handshakes-per-address-max); reconnect shortly"
+                "{max} connections from {address} are still in the handshake, the maximum per \
+                 address (handshakes-per-address-max); reconnect shortly"
             );
             return refuse(ErrorCode::TooManyHandshakes, text);
         }
         if all.handshakes >= self.handshakes {
             let max = self.handshakes;
             let text = format!(
-                "{max} connections to this broker are still in the handshake, the maximum allowed (handshakes-max); reconnect shortly"
+                "{max} connections to this broker are still in the handshake, the maximum allowed \
+                 (handshakes-max); reconnect shortly"
             );
             return refuse(ErrorCode::TooManyHandshakes, text);
         }
@@ -113,7 +115,8 @@ impl ConnectionLimits {
         if count.connections >= self.per_address {
             let max = self.per_address;
             let text = format!(
-                "{address} has {max} connections to this broker, the maximum per address (connections-per-address-max); share connections, or connect to another broker"
+                "{address} has {max} connections to this broker, the maximum per address \
+                 (connections-per-address-max); share connections, or connect to another broker"
             );
             return refuse(ErrorCode::TooManyConnections, text);
         }

@@ -98,7 +98,8 @@ impl AdmissionState {
             return Ok(());
         }
         let text = format!(
-            "{max} connections are waiting for their handshake, the maximum allowed (half of connections-max); reconnect shortly"
+            "{max} connections are waiting for their handshake, the maximum allowed (half of \
+             connections-max); reconnect shortly"
         );
         Err(ErrorBody::not_done(ErrorCode::TooManyHandshakes, text))
     }

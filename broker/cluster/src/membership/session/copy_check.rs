@@ -60,7 +60,8 @@ impl CopyCheck {
             };
             if verdict == Verdict::Wait(StateLoss::Outdated) {
                 error!(
-                    "the coordinator lacks writes that this broker has made, or was replaced: stopping all brokers that use it until `bellwether cluster rebuild` has run"
+                    "the coordinator lacks writes that this broker has made, or was replaced: \
+                     stopping all brokers that use it until `bellwether cluster rebuild` has run"
                 );
                 head.set_mark(session, &Mark::default()).await?;
             }

@@ -76,7 +76,13 @@ impl LossGuard {
                     self.health.clear(&HealthIssue::CoordinatorStateLost);
                     if lost_log.record(Instant::now()).is_some() {
                         let broker = self.broker;
-                        error!(%cluster, "this broker is stray: it has run on another copy of the coordinator, while other brokers went on with this one. It keeps its data and serves nothing; the others are not affected. If this coordinator is the right one, run `bellwether cluster rejoin {broker}`");
+                        error!(
+                            %cluster,
+                            "this broker is stray: it has run on another copy of the coordinator, \
+                             while other brokers went on with this one. It keeps its data and \
+                             serves nothing; the others are not affected. If this coordinator is \
+                             the right one, run `bellwether cluster rejoin {broker}`"
+                        );
                     }
                 }
                 Ok(Some(loss)) => {
@@ -84,9 +90,20 @@ impl LossGuard {
                     self.health.raise(HealthIssue::CoordinatorStateLost);
                     let is_due = lost_log.record(Instant::now()).is_some();
                     if is_due && self.expects_rebuild {
-                        info!(%cluster, evidence = %loss, "ready to move into the cluster: the coordinator lacks the state of this standalone broker until you run `bellwether cluster rebuild`");
+                        info!(
+                            %cluster, evidence = %loss,
+                            "ready to move into the cluster: the coordinator lacks the state of \
+                             this standalone broker until you run `bellwether cluster rebuild`"
+                        );
                     } else if is_due {
-                        error!(%cluster, evidence = %loss, "the coordinator lacks the state of this data directory's cluster: it was restored empty, it was restored to an older state, or the chroot is wrong. This broker keeps its data and serves nothing. Check --zookeeper, start all brokers and run `bellwether cluster rebuild`. To give up all data instead, run `bellwether cluster accept-empty`");
+                        error!(
+                            %cluster, evidence = %loss,
+                            "the coordinator lacks the state of this data directory's cluster: it \
+                             was restored empty, it was restored to an older state, or the chroot \
+                             is wrong. This broker keeps its data and serves nothing. Check \
+                             --zookeeper, start all brokers and run `bellwether cluster rebuild`. \
+                             To give up all data instead, run `bellwether cluster accept-empty`"
+                        );
                     }
                 }
                 Err(RegisterError::Refused(why)) => {

@@ -117,7 +117,11 @@ pub async fn run_incarnations(
         };
         match registered {
             Ok(()) => {
-                info!(life = %id, session.timeout_ms = coordinator.session().timeout.as_millis() as u64, "broker registered");
+                info!(
+                    life = %id,
+                    session.timeout_ms = coordinator.session().timeout.as_millis() as u64,
+                    "broker registered"
+                );
                 incarnations.send_replace(Some(IncarnationSession {
                     id,
                     coordinator: coordinator.clone(),
@@ -129,7 +133,11 @@ pub async fn run_incarnations(
                 if shutdown.is_cancelled() {
                     return Ok(());
                 }
-                warn!(life = %id, "the coordinator session expired: resigning all leaderships and starting a new incarnation");
+                warn!(
+                    life = %id,
+                    "the coordinator session expired: resigning all leaderships and starting a new \
+                     incarnation"
+                );
             }
             Err(RegisterError::SessionOver) => {
                 warn!("the coordinator session expired while the broker was registering");
@@ -168,7 +176,11 @@ async fn watch_session(
                 () = sleep_until(isolated_at) => {
                     isolated_at = None;
                     incarnations.send_if_modified(mark_isolated);
-                    warn!("the coordinator has been unreachable for so long that other brokers may lead this broker's queues: redirecting clients of queues with too few followers");
+                    warn!(
+                        "the coordinator has been unreachable for so long that other brokers may \
+                         lead this broker's queues: redirecting clients of queues with too few \
+                         followers"
+                    );
                     continue;
                 }
                 () = shutdown.cancelled() => return,

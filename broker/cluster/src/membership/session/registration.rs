@@ -62,7 +62,8 @@ pub enum RegisterError {
     #[error("the coordinator session has expired")]
     SessionOver,
     #[error(
-        "the coordinator is empty, outdated or replaced: restarting to wait for `bellwether cluster rebuild` or `rejoin`"
+        "the coordinator is empty, outdated or replaced: restarting to wait for `bellwether \
+         cluster rebuild` or `rejoin`"
     )]
     Restart,
     #[error("`bellwether cluster rebuild` ran without this broker: restarting without its logs")]
@@ -263,7 +264,10 @@ pub(super) async fn register(
             });
         }
         if !logged {
-            info!(former = %theirs.incarnation, host = %theirs.host, "this broker id is still registered; waiting for that session to expire");
+            info!(
+                former = %theirs.incarnation, host = %theirs.host,
+                "this broker id is still registered; waiting for that session to expire"
+            );
             logged = true;
         }
         tokio::time::sleep(HOLDER_POLL_INTERVAL).await;
@@ -348,7 +352,11 @@ async fn store_write(
     if let Some(before) = before.as_ref().filter(|before| before.store != record.store) {
         let (former, now) = (before.store, record.store);
         if logged.replace(former) != Some(former) {
-            info!(%former, %now, "this broker last registered with another data directory: queue deletions also wait for that directory until it is given up");
+            info!(
+                %former, %now,
+                "this broker last registered with another data directory: queue deletions also \
+                 wait for that directory until it is given up"
+            );
         }
     }
     let bytes = registered(before, record.incarnation.broker, record.store).to_bytes();

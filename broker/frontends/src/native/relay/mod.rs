@@ -94,6 +94,7 @@ pub(super) fn not_a_relay() -> ErrorBody {
 
 /// The error for any other request on a relay connection, which has no user to check it against.
 pub(super) fn not_for_relays() -> ErrorBody {
-    let text = "a relay connection accepts only relay requests, reports, Pull and DetachConsumer; send this request to the client port";
+    let text = "a relay connection accepts only relay requests, reports, Pull and DetachConsumer; \
+                send this request to the client port";
     ErrorBody::not_done(ErrorCode::NotAllowed, text)
 }

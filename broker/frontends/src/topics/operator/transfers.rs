@@ -55,7 +55,8 @@ impl<T: Send + 'static> Transfers<T> {
 }
 
 pub(super) fn stale() -> ErrorBody {
-    let text = "this broker does not hold the earlier parts of the sessions' snapshot; try again when no other backup or restore is running";
+    let text = "this broker does not hold the earlier parts of the sessions' snapshot; try again \
+                when no other backup or restore is running";
     ErrorBody::not_done(ErrorCode::Stale, text)
 }
 

@@ -39,7 +39,8 @@ impl FeatureGates {
         let (level, what) = option.feature();
         self.catalog.check_live_feature_level(level, what)?;
         let text = format!(
-            "the first use of {what} needs the coordinator, to keep older brokers from joining, and the coordinator cannot be reached: try again"
+            "the first use of {what} needs the coordinator, to keep older brokers from joining, \
+             and the coordinator cannot be reached: try again"
         );
         Err(ErrorBody::not_done(ErrorCode::CoordinatorUnavailable, text))
     }

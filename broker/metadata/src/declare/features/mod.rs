@@ -74,7 +74,8 @@ impl FeatureGates {
         for _ in 0..RACES_MAX {
             let path = paths::cluster();
             let Some(document) = self.writer.read_document(&path, deadline).await? else {
-                let text = "the coordinator has no cluster record; it may have been restored empty. Restart the brokers and run `bellwether cluster rebuild`";
+                let text = "the coordinator has no cluster record; it may have been restored \
+                            empty. Restart the brokers and run `bellwether cluster rebuild`";
                 return Err(ErrorBody::not_done(ErrorCode::CoordinatorUnavailable, text));
             };
             let read = |document: &Document| ClusterRecord::parse(&document.bytes);

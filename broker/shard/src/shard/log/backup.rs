@@ -120,7 +120,8 @@ impl ReplicatedLog {
         match ctx.brokers.clock_records {
             None => Err(self.not_leader(ctx)),
             Some(false) => {
-                let text = "the cluster's upgrade is not finalized; upgrade all brokers, then run `bellwether cluster finalize-upgrade`";
+                let text = "the cluster's upgrade is not finalized; upgrade all brokers, then run \
+                            `bellwether cluster finalize-upgrade`";
                 Err(ErrorBody::not_done(ErrorCode::UnsupportedVersion, text))
             }
             Some(true) if self.term().lease().is_valid(ctx.now) => Ok(()),

@@ -90,7 +90,8 @@ impl CommitWaits {
             match waiter {
                 Waiter::Publish { origin, token } => {
                     let text = format!(
-                        "queue {name}: {why} after the message was appended; it may be stored. Send it again with the same sequence number"
+                        "queue {name}: {why} after the message was appended; it may be stored. \
+                         Send it again with the same sequence number"
                     );
                     let error = ErrorBody::unknown(ErrorCode::Unconfirmed, text);
                     ctx.outcome(&origin, token, Err(error));

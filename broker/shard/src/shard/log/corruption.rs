@@ -91,9 +91,14 @@ impl ReplicatedLog {
 
     fn abandon_corrupt_log(&mut self, ctx: &mut ShardContext, what: &str) -> Option<Event> {
         ctx.guards.held(Guard::DamagedGivenUp);
-        tracing::error!(queue = %self.definition.name, queue.id = %self.id, what, "a queue's log on this broker is damaged; it is fetched again from another replica, and if none is whole, `bellwether recover` salvages the intact messages");
+        tracing::error!(
+            queue = %self.definition.name, queue.id = %self.id, what,
+            "a queue's log on this broker is damaged; it is fetched again from another replica, \
+             and if none is whole, `bellwether recover` salvages the intact messages"
+        );
         let why = format!(
-            "{DAMAGED_LOG}: {what}. Nothing of it is deleted until it is fetched again from another replica. If none is whole, `bellwether recover` salvages the intact messages"
+            "{DAMAGED_LOG}: {what}. Nothing of it is deleted until it is fetched again from \
+             another replica. If none is whole, `bellwether recover` salvages the intact messages"
         );
         let lost = self.abandon_log(ctx, what, why.clone())?;
         self.corruption.description = Some(why);
@@ -109,7 +114,8 @@ impl ReplicatedLog {
     ) -> Option<Event> {
         ctx.guards.held(Guard::SupersededGivenUp);
         let why = format!(
-            "its log on this broker has been superseded: {what}. It is fetched again from the leader; nothing of it is deleted until then"
+            "its log on this broker has been superseded: {what}. It is fetched again from the \
+             leader; nothing of it is deleted until then"
         );
         self.abandon_log(ctx, what, why)
     }
@@ -134,12 +140,19 @@ impl ReplicatedLog {
     // G10).
     fn retain_corrupt_log(&mut self, ctx: &mut ShardContext, what: &str) {
         ctx.guards.held(Guard::LastCopyKept);
-        tracing::error!(queue = %self.definition.name, queue.id = %self.id, what, "a queue's log on this broker is damaged and no other in-sync replica is available; serving the readable messages and holding the rest. Bring the other brokers back, or salvage the intact messages with `bellwether recover`");
+        tracing::error!(
+            queue = %self.definition.name, queue.id = %self.id, what,
+            "a queue's log on this broker is damaged and no other in-sync replica is available; \
+             serving the readable messages and holding the rest. Bring the other brokers back, or \
+             salvage the intact messages with `bellwether recover`"
+        );
         let metrics = ctx.environment.metrics.clone();
         metrics.damaged_copies_kept.add(1);
         self.corruption.retained = Some(RetainedCorruptLog { what: what.to_owned(), metrics });
         self.corruption.description = Some(format!(
-            "{DAMAGED_LOG}: {what}. No other in-sync replica is available, so readable messages are served and the rest are held. The log is fetched again when such a replica returns. If there is none, `bellwether recover` salvages the intact messages"
+            "{DAMAGED_LOG}: {what}. No other in-sync replica is available, so readable messages \
+             are served and the rest are held. The log is fetched again when such a replica \
+             returns. If there is none, `bellwether recover` salvages the intact messages"
         ));
         ctx.logs.keep_corrupt(self.id);
     }

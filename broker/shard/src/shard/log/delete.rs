@@ -175,13 +175,16 @@ impl DeleteBlocker {
         match self {
             DeleteBlocker::PendingStateChange => {
                 let text = format!(
-                    "the coordinator has not decided a pending state change of queue {name}; nothing was deleted: try again"
+                    "the coordinator has not decided a pending state change of queue {name}; \
+                     nothing was deleted: try again"
                 );
                 ErrorBody::not_done(ErrorCode::CoordinatorUnavailable, text)
             }
             DeleteBlocker::PendingMoves => {
                 let text = format!(
-                    "messages moved from queue {name} have not been accepted by their target queues yet; nothing was deleted: free capacity in those queues, or delete them to bring the messages back, then try again"
+                    "messages moved from queue {name} have not been accepted by their target \
+                     queues yet; nothing was deleted: free capacity in those queues, or delete \
+                     them to bring the messages back, then try again"
                 );
                 ErrorBody::not_done(ErrorCode::InUse, text)
             }

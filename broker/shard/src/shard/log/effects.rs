@@ -109,7 +109,14 @@ impl ReplicatedLog {
                 } else {
                     ctx.environment.metrics.isr_expands.increment();
                 }
-                log_in_burst!(ctx.log_bursts.isr_changed, ctx.now, queue = %self.definition.name, from = ?ids(&from), to = ?ids(&to), "the in-sync set changed");
+                log_in_burst!(
+                    ctx.log_bursts.isr_changed,
+                    ctx.now,
+                    queue = %self.definition.name,
+                    from = ?ids(&from),
+                    to = ?ids(&to),
+                    "the in-sync set changed"
+                );
             }
             Effect::Warn(warning) => {
                 if let Warning::FollowerLostData { .. } = warning {
@@ -120,7 +127,10 @@ impl ReplicatedLog {
             Effect::Stopped { why } => {
                 self.abandon_snapshot(ctx);
                 ctx.environment.metrics.queues_stopped.add(1);
-                tracing::error!(queue = %self.definition.name, queue.id = %queue, %why, "the queue's replica stopped on this broker");
+                tracing::error!(
+                    queue = %self.definition.name, queue.id = %queue, %why,
+                    "the queue's replica stopped on this broker"
+                );
                 return Some(FollowUp::StopLeading);
             }
             Effect::ForceResult(outcome) => {
@@ -133,12 +143,21 @@ impl ReplicatedLog {
             }
             Effect::MoveAborted => return Some(FollowUp::Resume),
             Effect::Removed => {
-                tracing::info!(queue = %self.definition.name, queue.id = %queue, "the queue's replicas moved to other brokers; removing the local log");
+                tracing::info!(
+                    queue = %self.definition.name, queue.id = %queue,
+                    "the queue's replicas moved to other brokers; removing the local log"
+                );
                 ctx.remove_replica(queue);
             }
             Effect::RebuildStarted => {
                 ctx.environment.metrics.queues_stopped.subtract(1);
-                tracing::warn!(queue = %self.definition.name, queue.id = %queue, store = %self.replica.member().store, "rebuilding the queue's replica on this broker; it fetches everything from the leader once there is one");
+                tracing::warn!(
+                    queue = %self.definition.name,
+                    queue.id = %queue,
+                    store = %self.replica.member().store,
+                    "rebuilding the queue's replica on this broker; it fetches everything from the \
+                     leader once there is one"
+                );
                 self.machine = bellwether_queue::Queue::new();
                 self.applying_from_disk = None;
             }
@@ -153,7 +172,10 @@ impl ReplicatedLog {
         // A pending read may include uncommitted records that were just truncated.
         self.applying_from_disk = None;
         ctx.environment.metrics.truncations.increment();
-        log_in_burst!(ctx.log_bursts.truncated, ctx.now, queue = %self.definition.name, to = %to, "truncated the log to match the leader's");
+        log_in_burst!(
+            ctx.log_bursts.truncated, ctx.now, queue = %self.definition.name, to = %to,
+            "truncated the log to match the leader's"
+        );
         (cut != to).then(|| Event::InvariantViolated {
             why: format!("cannot truncate the log at {to}, which is inside the batch at {cut}"),
         })

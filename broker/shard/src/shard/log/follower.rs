@@ -78,7 +78,11 @@ impl ReplicatedLog {
     ) -> Event {
         let leads = self.term.as_ref().is_some_and(|term| term.epoch() == epoch);
         if leads && end < ctx.logs.end(self.id) && !ctx.logs.is_batch_boundary(self.id, end) {
-            tracing::error!(peer = %from, queue = %self.definition.name, %end, "a follower reported a durable offset inside a batch; ignoring the follower until it subscribes again");
+            tracing::error!(
+                peer = %from, queue = %self.definition.name, %end,
+                "a follower reported a durable offset inside a batch; ignoring the follower until \
+                 it subscribes again"
+            );
             ctx.guards.held(Guard::PartReportRefused);
             return Event::Unsubscribe { from, epoch };
         }
@@ -89,7 +93,9 @@ impl ReplicatedLog {
 /// Stops the replica after an invalid batch. Fetching again would return the same batch.
 fn invalid_batch_event(leader: BrokerLife, base: Offset, invalid: &InvalidBatch) -> Event {
     let why = format!(
-        "its leader, broker {}, streamed an invalid batch at {base}: {invalid}. The batch was discarded, and this replica is stopped until this broker is restarted; first find out what software that broker runs",
+        "its leader, broker {}, streamed an invalid batch at {base}: {invalid}. The batch was \
+         discarded, and this replica is stopped until this broker is restarted; first find out \
+         what software that broker runs",
         leader.broker
     );
     Event::InvariantViolated { why }

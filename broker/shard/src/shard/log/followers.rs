@@ -84,7 +84,10 @@ impl ReplicatedLog {
         let term = self.term.as_mut()?;
         if !ctx.logs.is_batch_boundary(self.id, from) {
             let epoch = term.epoch();
-            tracing::error!(peer = %to, queue = %self.definition.name, %from, "a follower's log ends inside one of the leader's batches; not streaming to it");
+            tracing::error!(
+                peer = %to, queue = %self.definition.name, %from,
+                "a follower's log ends inside one of the leader's batches; not streaming to it"
+            );
             ctx.guards.held(Guard::PartSubscriptionRefused);
             return Some(Event::Unsubscribe { from: to, epoch });
         }

@@ -92,7 +92,8 @@ impl ReplicatedLog {
         // One wrong clock must not expire restored messages or make them due (G15).
         if ctx.clock.agreed().is_none() {
             let text = format!(
-                "queue {name} accepts no restore until a majority of the brokers agree on the time; start the other brokers or correct their clocks"
+                "queue {name} accepts no restore until a majority of the brokers agree on the \
+                 time; start the other brokers or correct their clocks"
             );
             return Err(ErrorBody::not_done(ErrorCode::NotEnoughReplicas, text));
         }
@@ -113,7 +114,8 @@ impl ReplicatedLog {
             }
             if keeps_offsets && (run.first != next || self.machine.has_uncommitted_messages()) {
                 let text = format!(
-                    "stream {name} has received other messages, so offset {} cannot be restored; delete the stream, declare it again and start over",
+                    "stream {name} has received other messages, so offset {} cannot be restored; \
+                     delete the stream, declare it again and start over",
                     run.first
                 );
                 return Err(ErrorBody::not_done(ErrorCode::InUse, text));

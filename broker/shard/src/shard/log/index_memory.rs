@@ -83,7 +83,8 @@ impl IndexMemory {
         let name = &definition.name;
         let kib = self.charge.bytes().div_ceil(1024);
         let text = format!(
-            "the indexes of {kind} {name} take {kib} KiB, more than its share of its leader's memory (queue_indexes); {remedy} or raise the broker's memory-limit, then send again"
+            "the indexes of {kind} {name} take {kib} KiB, more than its share of its leader's \
+             memory (queue_indexes); {remedy} or raise the broker's memory-limit, then send again"
         );
         ErrorBody::not_done(ErrorCode::QueueFull, text)
     }

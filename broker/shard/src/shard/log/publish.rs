@@ -338,7 +338,8 @@ impl ReplicatedLog {
             return Err(ErrorBody::not_done(
                 ErrorCode::NotEnoughReplicas,
                 format!(
-                    "queue {name} has fewer live in-sync replicas than min_isr ({}); start the brokers of its other replicas and send again",
+                    "queue {name} has fewer live in-sync replicas than min_isr ({}); start the \
+                     brokers of its other replicas and send again",
                     self.definition.replication().1
                 ),
             ));
@@ -347,7 +348,9 @@ impl ReplicatedLog {
             return Err(ErrorBody::not_done(
                 ErrorCode::DiskFull,
                 format!(
-                    "the broker that leads queue {name} has no file descriptor left for its journal; settles and deletes still work. Raise its open file limit (LimitNOFILE) or close connections, then send again"
+                    "the broker that leads queue {name} has no file descriptor left for its \
+                     journal; settles and deletes still work. Raise its open file limit \
+                     (LimitNOFILE) or close connections, then send again"
                 ),
             ));
         }
@@ -359,7 +362,9 @@ impl ReplicatedLog {
             return Err(ErrorBody::not_done(
                 ErrorCode::DiskFull,
                 format!(
-                    "the disk of the broker that leads queue {name} is too full for a queue of class {class}; settles and deletes still work. Consume or free space, then send again"
+                    "the disk of the broker that leads queue {name} is too full for a queue of \
+                     class {class}; settles and deletes still work. Consume or free space, then \
+                     send again"
                 ),
             ));
         }
@@ -367,7 +372,9 @@ impl ReplicatedLog {
             return Err(ErrorBody::not_done(
                 ErrorCode::DiskFull,
                 format!(
-                    "fewer than min_isr in-sync replicas of queue {name} have free space: the disk of broker {full} is too full; settles and deletes still work. Consume or free space, then send again"
+                    "fewer than min_isr in-sync replicas of queue {name} have free space: the disk \
+                     of broker {full} is too full; settles and deletes still work. Consume or free \
+                     space, then send again"
                 ),
             ));
         }
@@ -430,7 +437,9 @@ pub(crate) fn retried_for_amqp(error: ErrorBody, producer: Option<&ProducerName>
 
 fn rerouted_error(publish: &QueuePublish) -> ErrorBody {
     let text = format!(
-        "message {} of the producer was resent after the bindings of exchange {:?} changed, or may have changed; this queue has later messages from the producer and cannot tell whether it has this one: it may be stored here, elsewhere, or nowhere",
+        "message {} of the producer was resent after the bindings of exchange {:?} changed, or may \
+         have changed; this queue has later messages from the producer and cannot tell whether it \
+         has this one: it may be stored here, elsewhere, or nowhere",
         publish.first, publish.exchange
     );
     ErrorBody::unknown(ErrorCode::Rerouted, text)

@@ -452,7 +452,10 @@ impl ReplicatedLog {
         let IncomingSnapshot { target, holdings, corruption, .. } =
             *incoming.take_if(|one| one.phase == Phase::Installing && one.target.at == end)?;
         let fetched = holdings.beyond_log(&target);
-        tracing::info!(queue = %self.definition.name, end = %end, kept = target.live.len() - fetched, fetched, "a snapshot replaced the log");
+        tracing::info!(
+            queue = %self.definition.name, end = %end, kept = target.live.len() - fetched, fetched,
+            "a snapshot replaced the log"
+        );
         if QueueKind::of(self.id).is_stream() {
             // Retention removes a prefix, however many runs it has.
             let first = target.live.first().unwrap_or(end);
@@ -482,12 +485,14 @@ fn validate_head(
     if machine.applied() != at || high_watermark != at {
         let applied = machine.applied();
         return Err(format!(
-            "the snapshot ends at {at}, its state at {applied} and its high watermark at {high_watermark}; all three must be equal"
+            "the snapshot ends at {at}, its state at {applied} and its high watermark at \
+             {high_watermark}; all three must be equal"
         ));
     }
     match epochs.starts().last() {
         Some((last, start)) if *last > epoch || *start >= at => Err(format!(
-            "the snapshot's last epoch {last}, starting at {start}, does not fit its end {at} or the leader's epoch {epoch}"
+            "the snapshot's last epoch {last}, starting at {start}, does not fit its end {at} or \
+             the leader's epoch {epoch}"
         )),
         None if at > Offset(0) => Err(format!("the snapshot ends at {at} but lists no epoch")),
         _ => Ok(()),

@@ -199,13 +199,17 @@ impl ReplicatedLog {
         ctx.logs.remove(self.id);
         ctx.logs.create_as(self.id, store);
         let why = format!(
-            "the disk is full, and the leader needs only {kept} of the {held} messages in this out-of-sync log. The log is discarded, and fetched again when it fits"
+            "the disk is full, and the leader needs only {kept} of the {held} messages in this \
+             out-of-sync log. The log is discarded, and fetched again when it fits"
         );
         Some(Event::LogLost { store, why })
     }
 
     fn pause(&mut self, ctx: &ShardContext, epoch: Epoch, needed_bytes: u64) -> &mut Pause {
-        tracing::warn!(queue = %self.definition.name, needed_bytes, "the disk is full; the replica pauses until there is space");
+        tracing::warn!(
+            queue = %self.definition.name, needed_bytes,
+            "the disk is full; the replica pauses until there is space"
+        );
         self.pause_quietly(ctx, epoch, needed_bytes)
     }
 

@@ -173,7 +173,14 @@ impl ReplicatedLog {
             return None;
         }
         if awaited.lost_relay || awaited.natives > Some(0) {
-            log_in_burst!(ctx.log_bursts.missed_takeover, now, queue = %self.definition.name, native = awaited.natives, lost_broker = awaited.lost_relay, "the takeover ends without some of the previous leader's consumers");
+            log_in_burst!(
+                ctx.log_bursts.missed_takeover,
+                now,
+                queue = %self.definition.name,
+                native = awaited.natives,
+                lost_broker = awaited.lost_relay,
+                "the takeover ends without some of the previous leader's consumers"
+            );
         }
         let gave_up = awaited.lost_relay || awaited.natives != Some(0);
         term.takeover = None;

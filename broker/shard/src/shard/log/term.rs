@@ -143,7 +143,14 @@ impl ReplicatedLog {
 
     /// Becomes leader, without serving clients yet.
     pub(super) fn begin_term(&mut self, ctx: &mut ShardContext, epoch: Epoch) {
-        log_in_burst!(ctx.log_bursts.became_leader, ctx.now, queue = %self.definition.name, queue.id = %self.id, %epoch, "this broker leads the queue");
+        log_in_burst!(
+            ctx.log_bursts.became_leader,
+            ctx.now,
+            queue = %self.definition.name,
+            queue.id = %self.id,
+            %epoch,
+            "this broker leads the queue"
+        );
         std::mem::take(&mut self.trigger).count(&ctx.environment.metrics);
         ctx.environment.metrics.queues_led.add(1);
         self.term = Some(Box::new(Term {
@@ -204,7 +211,14 @@ impl ReplicatedLog {
     #[must_use]
     pub fn end_term(&mut self, ctx: &mut ShardContext) -> Vec<UnknownSettle> {
         let Some(mut term) = self.term.take() else { return Vec::new() };
-        log_in_burst!(ctx.log_bursts.lost_leadership, ctx.now, queue = %self.definition.name, queue.id = %self.id, epoch = %term.epoch, "this broker no longer leads the queue");
+        log_in_burst!(
+            ctx.log_bursts.lost_leadership,
+            ctx.now,
+            queue = %self.definition.name,
+            queue.id = %self.id,
+            epoch = %term.epoch,
+            "this broker no longer leads the queue"
+        );
         term.lease.end();
         ctx.waves.committed(self.id, Offset(u64::MAX));
         ctx.environment.leases.remove(self.id);

@@ -108,7 +108,8 @@ impl ReplicatedLog {
             return Ok(());
         }
         let text = format!(
-            "queue {} accepts no due times until a majority of the brokers agree on the time; start the other brokers, correct their clocks, or use a delay",
+            "queue {} accepts no due times until a majority of the brokers agree on the time; \
+             start the other brokers, correct their clocks, or use a delay",
             self.name()
         );
         Err(match stored {

@@ -428,7 +428,13 @@ impl Reader {
         (self.next, self.next_in_log) = (first, None);
         ctx.environment.metrics.stream_messages_missed.add(missed.count());
         if ctx.overtaken_warning.record(ctx.now).is_some() {
-            tracing::warn!(queue = %log.name(), cursor = ?self.cursor, from = %missed.first, messages = missed.count(), "retention removed messages of a stream before a reader received them");
+            tracing::warn!(
+                queue = %log.name(),
+                cursor = ?self.cursor,
+                from = %missed.first,
+                messages = missed.count(),
+                "retention removed messages of a stream before a reader received them"
+            );
         }
         if self.relayed.is_none() {
             self.sink.revoked(vec![missed]);

@@ -31,7 +31,8 @@ use crate::shard::log::{
 use crate::shard::request::{Reply, Request, send_reply};
 use crate::shard::service::{ConsumerSample, Service};
 
-const WHY_NO_PURGE: &str = "only its retention removes messages; lower that with `bellwether policy set --streams`, or delete the stream";
+const WHY_NO_PURGE: &str = "only its retention removes messages; lower that with `bellwether \
+    policy set --streams`, or delete the stream";
 
 /// How long a conditional delete waits for the followers to report that their readers have left. A
 /// client that closes its reader and then deletes the stream can be faster than that report.

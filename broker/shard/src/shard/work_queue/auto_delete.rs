@@ -162,11 +162,13 @@ impl UsageTracker {
             )
         } else if request.if_unused && self.may_still_be_used(log, now, users) {
             format!(
-                "queue {name} is not deleted yet: its consumers may be reconnecting, or its dead letters are waiting; it deletes itself once it is unused"
+                "queue {name} is not deleted yet: its consumers may be reconnecting, or its dead \
+                 letters are waiting; it deletes itself once it is unused"
             )
         } else if request.if_empty && unsettled > 0 {
             format!(
-                "queue {name} holds messages ({unsettled}) and is not deleted; consume them, or delete it without if_empty"
+                "queue {name} holds messages ({unsettled}) and is not deleted; consume them, or \
+                 delete it without if_empty"
             )
         } else if request.automatic && !self.is_still_unused(log, now) {
             format!("queue {name} is in use again")

@@ -115,7 +115,8 @@ pub(super) fn check_message_options(
     // The record stores each message's size, and a million sizes would not fit.
     if limits.max_bytes.is_some() && messages.count() > ASKING_MESSAGES_MAX {
         let text = format!(
-            "queue {} has a byte limit and accepts at most {ASKING_MESSAGES_MAX} messages per frame, not {}; split them over several frames",
+            "queue {} has a byte limit and accepts at most {ASKING_MESSAGES_MAX} messages per \
+             frame, not {}; split them over several frames",
             log.name(),
             messages.count()
         );
@@ -129,7 +130,8 @@ pub(super) fn check_message_options(
     };
     if let Some(old) = broker_below_feature_level(ctx, feature_level) {
         let text = format!(
-            "broker {} runs version {}, which does not support queues with {what}, such as {}; upgrade all brokers first",
+            "broker {} runs version {}, which does not support queues with {what}, such as {}; \
+             upgrade all brokers first",
             old.incarnation.broker,
             old.version,
             log.name()
@@ -144,7 +146,8 @@ pub(super) fn check_message_options(
     let name = log.name();
     if let Some(old) = broker_without_limits(ctx) {
         let text = format!(
-            "broker {} runs version {}, which does not support the message TTL set on this message or on queue {name}; upgrade all brokers first",
+            "broker {} runs version {}, which does not support the message TTL set on this message \
+             or on queue {name}; upgrade all brokers first",
             old.incarnation.broker, old.version
         );
         return Err(ErrorBody::not_done(ErrorCode::NotAllowed, text));
@@ -153,7 +156,8 @@ pub(super) fn check_message_options(
         return Ok(());
     }
     let text = format!(
-        "the waiting messages of queue {name} expire at {DEADLINES_MAX} different times, which is the limit; consume some, or send messages with the same TTL as the ones before them"
+        "the waiting messages of queue {name} expire at {DEADLINES_MAX} different times, which is \
+         the limit; consume some, or send messages with the same TTL as the ones before them"
     );
     Err(ErrorBody::not_done(ErrorCode::QueueFull, text))
 }

@@ -244,7 +244,8 @@ fn count(ranges: &[OffsetRange]) -> u64 {
 
 fn too_large() -> ErrorBody {
     let text = format!(
-        "the messages to move with one settle span more than {SETTLE_BYTES_MAX} bytes of the log; split them over several settles"
+        "the messages to move with one settle span more than {SETTLE_BYTES_MAX} bytes of the log; \
+         split them over several settles"
     );
     ErrorBody::not_done(ErrorCode::InvalidOption, text)
 }

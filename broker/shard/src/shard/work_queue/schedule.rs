@@ -87,7 +87,8 @@ pub(super) fn check_messages(
     }
     if let Some(old) = broker_below_feature_level(ctx, FEATURE_LEVEL_SCHEDULES) {
         let text = format!(
-            "broker {} runs version {}, which supports neither scheduled messages nor groups; upgrade all brokers first",
+            "broker {} runs version {}, which supports neither scheduled messages nor groups; \
+             upgrade all brokers first",
             old.incarnation.broker, old.version
         );
         return Err(ErrorBody::not_done(ErrorCode::NotAllowed, text));
@@ -100,7 +101,8 @@ pub(super) fn check_messages(
         }
         // The record may need an entry for each message.
         _ if messages.count() > ASKING_MESSAGES_MAX => format!(
-            "queue {name} accepts at most {ASKING_MESSAGES_MAX} messages per frame, not {}; split them over several frames",
+            "queue {name} accepts at most {ASKING_MESSAGES_MAX} messages per frame, not {}; split \
+             them over several frames",
             messages.count()
         ),
         _ => return Ok(()),

@@ -184,7 +184,8 @@ fn check_reject(
         && let Some(old) = broker_below_feature_level(ctx, FEATURE_LEVEL_DEAD_LETTERS)
     {
         let text = format!(
-            "broker {} runs version {}, which does not support dead letters, and queue {} has a dead-letter exchange; upgrade all brokers first",
+            "broker {} runs version {}, which does not support dead letters, and queue {} has a \
+             dead-letter exchange; upgrade all brokers first",
             old.incarnation.broker,
             old.version,
             log.name()

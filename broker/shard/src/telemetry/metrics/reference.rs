@@ -133,20 +133,21 @@ fn sections() -> Vec<(&'static str, &'static str, Vec<Family>)> {
         ),
         (
             "Links",
-            "Reported by the broker that runs a [shovel or federation link](../operate/links.md). `link` names the shovel or\n\
-             the upstream. Counters start at zero when the link restarts or moves.",
+            "Reported by the broker that runs a [shovel or federation link](../operate/links.md). \
+             `link` names the shovel or\nthe upstream. Counters start at zero when the link \
+             restarts or moves.",
             column_families(links::LINK_METRICS),
         ),
         (
             "MQTT sessions",
-            "Each broker reports the [sessions and retained messages](../operate/sessions.md) of the whole cluster, so take\n\
-             the maximum over the brokers, not the sum.",
+            "Each broker reports the [sessions and retained messages](../operate/sessions.md) of \
+             the whole cluster, so take\nthe maximum over the brokers, not the sum.",
             column_families(topics::TOPIC_METRICS),
         ),
         (
             "Memory",
-            "Memory use by pool. [Memory](../internals/memory.md#pools) describes each pool and what happens when it is\n\
-             full.",
+            "Memory use by pool. [Memory](../internals/memory.md#pools) describes each pool and \
+             what happens when it is\nfull.",
             memory::POOL_METRICS.iter().map(|(family, _)| *family).chain([memory::LIMIT]).collect(),
         ),
         ("Process", "Build information and the standard Prometheus process metrics.", process),
@@ -199,7 +200,8 @@ mod tests {
         let written = include_str!("../../../../../docs/reference/metrics.md");
         assert!(
             written == reference(),
-            "docs/reference/metrics.md is outdated; regenerate it: bellwether serve --print-metrics > docs/reference/metrics.md"
+            "docs/reference/metrics.md is outdated; regenerate it: bellwether serve \
+             --print-metrics > docs/reference/metrics.md"
         );
     }
 }

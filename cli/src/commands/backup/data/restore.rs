@@ -83,7 +83,11 @@ impl<'a> Restore<'a> {
             }
         }
         if resumed && progress.imports && has_lapsed(client, &there, &progress).await? {
-            warnings.push("the interrupted restore has left queues unpaused, so messages may have moved between them".to_owned());
+            warnings.push(
+                "the interrupted restore has left queues unpaused, so messages may have moved \
+                 between them"
+                    .to_owned(),
+            );
         }
         let mut preflight = Preflight {
             client,

@@ -87,7 +87,8 @@ pub fn lines(axis: Axis, bands: &[Band], scale: Scale, unit: &str, lines: &[Line
         put(
             &mut svg,
             format_args!(
-                "<line class=\"rule\" x1=\"{LEFT}\" x2=\"{}\" y1=\"{at:.1}\" y2=\"{at:.1}\"/><text x=\"{}\" y=\"{:.1}\" text-anchor=\"end\">{text}</text>",
+                "<line class=\"rule\" x1=\"{LEFT}\" x2=\"{}\" y1=\"{at:.1}\" y2=\"{at:.1}\"/><text \
+                 x=\"{}\" y=\"{:.1}\" text-anchor=\"end\">{text}</text>",
                 WIDTH - RIGHT,
                 LEFT - 8.0,
                 at + 4.0
@@ -136,7 +137,9 @@ pub fn rows(axis: Axis, bands: &[Band], queues: &[String], leaderships: &[Leader
             put(
                 &mut svg,
                 format_args!(
-                    "<rect x=\"{:.1}\" y=\"{top:.1}\" width=\"{:.1}\" height=\"{:.1}\" fill=\"{}\"><title>{} led by broker {leader} from {from:.1} s to {to:.1} s</title></rect>",
+                    "<rect x=\"{:.1}\" y=\"{top:.1}\" width=\"{:.1}\" height=\"{:.1}\" \
+                     fill=\"{}\"><title>{} led by broker {leader} from {from:.1} s to {to:.1} \
+                     s</title></rect>",
                     axis.x(from),
                     axis.x(to) - axis.x(from),
                     ROW - 5.0,
@@ -170,7 +173,10 @@ fn draw_bands(svg: &mut String, axis: Axis, bands: &[Band], bottom: f64) {
         put(
             svg,
             format_args!(
-                "<rect class=\"band\" x=\"{from:.1}\" y=\"{TOP}\" width=\"{:.1}\" height=\"{:.1}\"><title>{}. {}, {:.1} s to {:.1} s</title></rect><line class=\"edge\" x1=\"{from:.1}\" x2=\"{from:.1}\" y1=\"{TOP}\" y2=\"{bottom:.1}\"/>",
+                "<rect class=\"band\" x=\"{from:.1}\" y=\"{TOP}\" width=\"{:.1}\" \
+                 height=\"{:.1}\"><title>{}. {}, {:.1} s to {:.1} s</title></rect><line \
+                 class=\"edge\" x1=\"{from:.1}\" x2=\"{from:.1}\" y1=\"{TOP}\" \
+                 y2=\"{bottom:.1}\"/>",
                 (to - from).max(1.0),
                 bottom - TOP,
                 number + 1,

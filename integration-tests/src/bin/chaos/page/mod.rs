@@ -41,10 +41,13 @@ impl Page<'_> {
         let (spans, length) = self.timeline.spans(POINTS_MAX);
         let axis = Axis { seconds: spans.len() as f64 * length as f64 };
         format!(
-            "<!doctype html>\n<html lang=\"en\">\n<head>\n<meta charset=\"utf-8\">\n<meta name=\"viewport\" content=\"width=device-width\">\n\
-             <title>Chaos: {title}</title>\n<style>\n{style}</style>\n</head>\n<body>\n<h1>Bellwether under chaos</h1>\n<p class=\"facts\">{facts}</p>\n\
-             {verdict}{counts}<h2>Messages per second</h2>\n{throughput}{throughput_key}<h2>Confirm latency</h2>\n{latency}{latency_key}\
-             <h2>Leaders</h2>\n{leaders}{leaders_key}{faults}{list}</body>\n</html>\n",
+            "<!doctype html>\n<html lang=\"en\">\n<head>\n<meta charset=\"utf-8\">\n<meta \
+             name=\"viewport\" content=\"width=device-width\">\n<title>Chaos: {title}</title>\n\
+             <style>\n{style}</style>\n</head>\n<body>\n<h1>Bellwether under chaos</h1>\n<p \
+             class=\"facts\">{facts}</p>\n{verdict}{counts}<h2>Messages per second</h2>\n\
+             {throughput}{throughput_key}<h2>Confirm latency</h2>\n\
+             {latency}{latency_key}<h2>Leaders</h2>\n{leaders}{leaders_key}{faults}{list}</body>\n\
+             </html>\n",
             title = if self.verdict.is_clean() {
                 "every promise kept"
             } else {
@@ -125,7 +128,10 @@ impl Page<'_> {
         if rows.is_empty() {
             return String::new();
         }
-        let mut table = "<h2>Longest gaps, in milliseconds</h2>\n<table><tr><th>fault</th><th>times</th><th>confirms, median</th><th>worst</th><th>deliveries, median</th><th>worst</th></tr>\n".to_owned();
+        let mut table = "<h2>Longest gaps, in milliseconds</h2>\n\
+            <table><tr><th>fault</th><th>times</th><th>confirms, \
+            median</th><th>worst</th><th>deliveries, median</th><th>worst</th></tr>\n"
+            .to_owned();
         for Row {
             fault,
             times,
@@ -135,7 +141,13 @@ impl Page<'_> {
             delivery_gap_worst_ms,
         } in rows
         {
-            writeln!(table, "<tr><td>{fault}</td><td>{times}</td><td>{confirm_gap_median_ms}</td><td>{confirm_gap_worst_ms}</td><td>{delivery_gap_median_ms}</td><td>{delivery_gap_worst_ms}</td></tr>").expect("writing to a String cannot fail");
+            writeln!(
+                table,
+                "<tr><td>{fault}</td><td>{times}</td>\
+                 <td>{confirm_gap_median_ms}</td><td>{confirm_gap_worst_ms}</td>\
+                 <td>{delivery_gap_median_ms}</td><td>{delivery_gap_worst_ms}</td></tr>"
+            )
+            .expect("writing to a String cannot fail");
         }
         table + "</table>\n"
     }

@@ -225,7 +225,8 @@ impl Consumer {
             return Ok(());
         }
         ctx.guards.held(Guard::UndeliveredRefused);
-        let text = "not all of these messages have been delivered to this consumer yet; settle or extend only messages that were received";
+        let text = "not all of these messages have been delivered to this consumer yet; settle or \
+                    extend only messages that were received";
         Err(ErrorBody::not_done(ErrorCode::Stale, text))
     }
 }

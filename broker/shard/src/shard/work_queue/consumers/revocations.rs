@@ -45,7 +45,8 @@ impl Revocations {
         };
         let mut crossed = self.recent.iter().rev().take_while(|(number, _)| *number > seen);
         if seen < self.forgotten || crossed.any(|(_, gone)| is_named(gone)) {
-            let text = "the ack timeout expired and messages were requeued while this settle was in flight; nothing was settled, and they will be redelivered";
+            let text = "the ack timeout expired and messages were requeued while this settle was \
+                        in flight; nothing was settled, and they will be redelivered";
             return Err(ErrorBody::not_done(ErrorCode::Stale, text));
         }
         Ok(())

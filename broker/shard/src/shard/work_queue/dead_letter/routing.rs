@@ -138,7 +138,11 @@ impl Routing {
             self.reroute_at = Some(ctx.now + reroute_delay(aside));
         }
         if ctx.dead_letter_warning.record(ctx.now).is_some() {
-            tracing::warn!(queue = %source.name, exchange = %source.exchange, messages = aside, "dead letters are unroutable; they are kept until the dead-letter exchange exists and routes them to a queue");
+            tracing::warn!(
+                queue = %source.name, exchange = %source.exchange, messages = aside,
+                "dead letters are unroutable; they are kept until the dead-letter exchange exists \
+                 and routes them to a queue"
+            );
         }
     }
 }

@@ -56,7 +56,11 @@ impl Stalls {
         if let Some(stall) = self.0.get(&target).filter(|it| ctx.now >= it.since + BLOCKED_AFTER)
             && ctx.dead_letter_warning.record(ctx.now).is_some()
         {
-            tracing::warn!(queue = %log.name(), target.id = %target, error = %stall.why, "a target queue rejects dead letters or moved messages; they wait in their source queue");
+            tracing::warn!(
+                queue = %log.name(), target.id = %target, error = %stall.why,
+                "a target queue rejects dead letters or moved messages; they wait in their source \
+                 queue"
+            );
         }
     }
 
