@@ -111,7 +111,6 @@ pub struct Broker {
     zookeeper: String,
     options: BrokerOptions,
     process: Option<Process>,
-    paused: bool,
 }
 
 impl Broker {
@@ -134,7 +133,6 @@ impl Broker {
             zookeeper: zookeeper.to_owned(),
             options,
             process: None,
-            paused: false,
         })
     }
 
@@ -224,12 +222,6 @@ impl Broker {
         self.process.is_some()
     }
 
-    /// Whether the process exists and is not paused.
-    #[must_use]
-    pub fn is_responsive(&self) -> bool {
-        self.process.is_some() && !self.paused
-    }
-
     /// The options for the next start.
     pub fn options(&mut self) -> &mut BrokerOptions {
         &mut self.options
@@ -250,7 +242,6 @@ impl Broker {
         ensure!(self.process.is_none(), "broker {} is running", self.id);
         self.process =
             Some(Process::start(&format!("broker {}", self.id), &self.command()?, &self.log)?);
-        self.paused = false;
         Ok(())
     }
 
@@ -411,14 +402,12 @@ impl Broker {
     /// SIGSTOP.
     pub fn pause(&mut self) -> Result<()> {
         self.running()?.pause()?;
-        self.paused = true;
         Ok(())
     }
 
     /// SIGCONT.
     pub fn resume(&mut self) -> Result<()> {
         self.running()?.resume()?;
-        self.paused = false;
         Ok(())
     }
 

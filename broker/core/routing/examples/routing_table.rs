@@ -46,7 +46,7 @@ fn main() {
     for kind in [ExchangeKind::Direct, ExchangeKind::Topic, ExchangeKind::Headers] {
         for bindings in [10, 100, 1_000, 10_000] {
             let mut table = RoutingTable::default();
-            table.add_exchange(&host, exchange.clone(), kind.into());
+            table.set_exchange(&host, exchange.clone(), kind.into(), None);
             for n in 0..bindings {
                 let target = Target::Queue(QueueId(Uuid::from_u128(n as u128)));
                 table.bind(&host, binding(kind, n), target);

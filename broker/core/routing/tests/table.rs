@@ -71,7 +71,7 @@ impl Fixture {
     }
 
     fn exchange(mut self, name: &str, options: impl Into<ExchangeOptions>) -> Fixture {
-        self.0.add_exchange(&host(), exchange(name), options.into());
+        self.0.set_exchange(&host(), exchange(name), options.into(), None);
         self
     }
 
@@ -244,7 +244,7 @@ fn virtual_hosts_are_isolated_and_leave_nothing_behind() {
     let other = VirtualHost::new("other").unwrap();
     let binding = to_queue("events", "orders", "");
     table.add_queue(&other, queue("orders"), id("orders"));
-    table.add_exchange(&other, exchange("events"), ExchangeKind::Fanout.into());
+    table.set_exchange(&other, exchange("events"), ExchangeKind::Fanout.into(), None);
     table.bind(&other, binding.clone(), target(&binding));
     assert!(table.route(&host(), &exchange("events"), &key("")).is_err());
     table.remove_exchange(&other, &exchange("events"));
@@ -448,7 +448,7 @@ fn build(model: &Model) -> RoutingTable {
         table.bind(&host(), binding.clone(), target(binding));
     }
     for (name, options) in &model.exchanges {
-        table.add_exchange(&host(), name.clone(), options.clone());
+        table.set_exchange(&host(), name.clone(), options.clone(), None);
     }
     table
 }
@@ -476,7 +476,7 @@ proptest! {
         for step in steps {
             match step {
                 Step::Declare(name, options) => {
-                    table.add_exchange(&host(), exchange(name), options.clone());
+                    table.set_exchange(&host(), exchange(name), options.clone(), None);
                     model.exchanges.insert(exchange(name), options);
                 }
                 Step::Delete(name) => {

@@ -20,6 +20,7 @@ mod dispatch;
 mod feature_level;
 mod guard;
 pub mod input;
+#[cfg(any(test, feature = "test-support"))]
 mod inspect;
 mod lease;
 mod leftovers;

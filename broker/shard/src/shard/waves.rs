@@ -182,6 +182,7 @@ impl Waves {
 
 impl Shard {
     /// Changes when waves form, so that a simulation with few publishes has them too.
+    #[cfg(any(test, feature = "test-support"))]
     pub fn set_wave_threshold(&mut self, threshold: WaveThreshold) {
         self.context.waves.threshold = threshold;
     }

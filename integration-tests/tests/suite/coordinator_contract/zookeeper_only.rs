@@ -55,7 +55,7 @@ async fn nodes_created_with_a_login_deny_other_sessions() {
     let fixture = Fixture::zookeeper("logins").await;
     let login = |password: &str| {
         let digest = Digest { user: "bellwether".to_owned(), password: password.to_owned() };
-        config(&fixture, "/closed").with_digest(digest)
+        config(&fixture, "/closed").with_login(Login::Digest(digest))
     };
     let owner = connect(login("right")).await;
     apply(&owner, create("/secret", "x")).await;
@@ -88,7 +88,7 @@ async fn first_login_protects_existing_nodes() {
     for document in ["/users/root", "/config", "/queues/3f/one/state", "/cluster"] {
         apply(&before, create(document, "x")).await;
     }
-    let owner = connect(config(&fixture, chroot).with_digest(digest("right"))).await;
+    let owner = connect(config(&fixture, chroot).with_login(Login::Digest(digest("right")))).await;
     owner.sync().await.unwrap();
     before.sync().await.unwrap();
     for closed in
@@ -106,11 +106,14 @@ async fn first_login_protects_existing_nodes() {
 async fn chroot_owned_by_another_login_is_refused_with_instructions() {
     let fixture = Fixture::zookeeper("strangers").await;
     let chroot = "/strangers";
-    let outsider = connect(config(&fixture, chroot).with_digest(digest("another"))).await;
+    let outsider =
+        connect(config(&fixture, chroot).with_login(Login::Digest(digest("another")))).await;
     apply(&outsider, create("/config", "x")).await;
-    let refused = ZooKeeperConnector::new(config(&fixture, chroot).with_digest(digest("right")))
-        .connect()
-        .await;
+    let refused = ZooKeeperConnector::new(
+        config(&fixture, chroot).with_login(Login::Digest(digest("right"))),
+    )
+    .connect()
+    .await;
     let Err(ConnectError::Invalid(text)) = refused else { panic!("{refused:?}") };
     for expected in [chroot, "addauth digest bellwether:PASSWORD", "setAcl -R /strangers"] {
         assert!(text.contains(expected), "{expected:?} is missing in: {text}");
@@ -127,7 +130,7 @@ async fn acls_are_not_set_while_brokers_without_the_login_are_live() {
     living.make_parents(&path("/brokers/live")).await.unwrap();
     apply(&living, ephemeral("/brokers/live/1.0000000000000abc")).await;
     let with_login = || {
-        let config = config(&fixture, chroot).with_digest(digest("right"));
+        let config = config(&fixture, chroot).with_login(Login::Digest(digest("right")));
         async move { ZooKeeperConnector::new(config).connect().await }
     };
     let refused = with_login().await;
@@ -185,7 +188,9 @@ async fn nodes_created_with_a_certificate_login_deny_other_subjects() {
 async fn a_login_without_a_chroot_is_refused() {
     let fixture = Fixture::zookeeper("no-chroot").await;
     let refused =
-        ZooKeeperConnector::new(config(&fixture, "").with_digest(digest("right"))).connect().await;
+        ZooKeeperConnector::new(config(&fixture, "").with_login(Login::Digest(digest("right"))))
+            .connect()
+            .await;
     let Err(ConnectError::Invalid(text)) = refused else { panic!("{refused:?}") };
     assert!(text.contains("chroot") && text.contains("/bellwether"), "{text}");
 }
@@ -201,7 +206,7 @@ async fn login_survives_a_reconnect() {
     let digest = Digest { user: "u".to_owned(), password: "p".to_owned() };
     let config =
         ZooKeeperConfig::new(&format!("{}/login-kept", proxy.address()), SESSION_TIMEOUT).unwrap();
-    let session = connect(config.with_digest(digest)).await;
+    let session = connect(config.with_login(Login::Digest(digest))).await;
     apply(&session, create("/secret", "x")).await;
     let mut events = session.watch(&[]).await.unwrap();
     proxy.cut();

@@ -7,7 +7,7 @@ use bellwether_client::{
     QueryError, UserError, UserName, VirtualHost,
 };
 use bellwether_coordinator::coordinator::{Connector, Path, ReadError};
-use bellwether_coordinator::zookeeper::{Digest, ZooKeeperConfig, ZooKeeperConnector};
+use bellwether_coordinator::zookeeper::{Digest, Login, ZooKeeperConfig, ZooKeeperConnector};
 use bellwether_integration_tests::broker::BrokerOptions;
 use bellwether_integration_tests::cluster::{Cluster, Setup};
 use bellwether_integration_tests::eventually::eventually;
@@ -261,7 +261,10 @@ async fn digest_login_protects_every_znode_that_brokers_create() {
     let config =
         || ZooKeeperConfig::new(&fixture.cluster.zookeeper(), Duration::from_secs(10)).unwrap();
     let digest = Digest { user: AUTH.0.to_owned(), password: AUTH.1.to_owned() };
-    let authorized = ZooKeeperConnector::new(config().with_digest(digest)).connect().await.unwrap();
+    let authorized = ZooKeeperConnector::new(config().with_login(Login::Digest(digest)))
+        .connect()
+        .await
+        .unwrap();
     let anonymous = ZooKeeperConnector::new(config()).connect().await.unwrap();
     authorized.sync().await.unwrap();
     anonymous.sync().await.unwrap();

@@ -46,8 +46,8 @@ use bellwether_coordinator::records::{QueueDefinition, QueueState};
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::{BrokerId, BrokerLife, Offset, QueueId};
 use bellwether_protocol::names::QueueName;
-use bellwether_queue::{self as queue, Queue};
-use bellwether_replication::{self as replication, Event, ForceError, Membership, Replica};
+use bellwether_queue::Queue;
+use bellwether_replication::{Event, ForceError, Membership, Replica};
 pub(super) use clock::CORRECTION_MS_MIN;
 use clock::LogClock;
 pub(super) use confirm::{SettleId, UnknownSettle, Waiter};
@@ -219,7 +219,8 @@ impl ReplicatedLog {
     }
 
     /// Takes the guard counts of the two state machines since the last call.
-    pub fn take_guards(&mut self) -> (replication::Guards, queue::Guards) {
+    #[cfg(any(test, feature = "test-support"))]
+    pub fn take_guards(&mut self) -> (bellwether_replication::Guards, bellwether_queue::Guards) {
         (self.replica.take_guards(), self.machine.take_guards())
     }
 
