@@ -57,6 +57,7 @@ pub async fn run(client: &Client, json: bool, check: bool) -> Result<(), Failure
     }
 }
 
+/// The released value of `drain` in `--json`.
 fn drain_name(drain: Option<Drain>) -> Option<&'static str> {
     drain.map(|drain| match drain {
         Drain::Leaderships => "leaderships",
@@ -204,10 +205,9 @@ fn print(
 
 fn print_brokers(status: &ClusterStatus, conditions: &health::Conditions) -> Result<(), Failure> {
     let mut headers =
-        vec!["broker", "address", "leads", "replicas", "drain", "version", "incarnation"];
+        vec!["broker", "address", "leads", "replicas", "drained of", "version", "run id"];
     headers.extend(health::condition_headers(conditions));
     let mut rows = table(&headers);
-    let drain = |drain| drain_name(drain).unwrap_or("-").to_owned();
     // List offline brokers first, since they matter most during an incident.
     for broker in &status.absent {
         let cells = [
@@ -215,7 +215,7 @@ fn print_brokers(status: &ClusterStatus, conditions: &health::Conditions) -> Res
             "NOT LIVE".to_owned(),
             "-".to_owned(),
             grouped(broker.copies),
-            drain(broker.drain),
+            drained_of(broker.drain).to_owned(),
             "-".to_owned(),
             "-".to_owned(),
         ];
@@ -227,7 +227,7 @@ fn print_brokers(status: &ClusterStatus, conditions: &health::Conditions) -> Res
             broker.address.address.clone(),
             grouped(broker.leads),
             grouped(broker.copies),
-            drain(broker.drain),
+            drained_of(broker.drain).to_owned(),
             broker.version.clone(),
             broker.incarnation.clone(),
         ];
@@ -235,6 +235,14 @@ fn print_brokers(status: &ClusterStatus, conditions: &health::Conditions) -> Res
         rows.add_row(cells.into_iter().chain(health::condition_cells(conditions, id)));
     }
     print_table(&rows)
+}
+
+fn drained_of(drain: Option<Drain>) -> &'static str {
+    match drain {
+        None => "-",
+        Some(Drain::Leaderships) => "leaderships",
+        Some(Drain::Copies) => "replicas",
+    }
 }
 
 fn print_balance(report: &BalanceReport) -> Result<(), Failure> {
