@@ -67,6 +67,8 @@ pub struct InvariantChecker {
     pub groups: GroupRule,
     pub stream: StreamRule,
     pub clocks: ClockRule,
+    /// The kinds of recovery that an outage has led to.
+    pub recoveries: BTreeSet<Feature>,
     pub violation: Option<Violation>,
     /// Whether a replica has set messages aside.
     has_set_aside: bool,
@@ -103,6 +105,7 @@ impl InvariantChecker {
             .iter()
             .chain(&self.stream.used)
             .chain(&self.clocks.used)
+            .chain(&self.recoveries)
             .copied()
             .chain(more.into_iter().flatten())
             .chain(self.has_set_aside.then_some(Feature::SetAside))
@@ -120,10 +123,9 @@ impl InvariantChecker {
         self.leaders.len() as u64
     }
 
-    /// The epoch of the last unclean election.
-    #[must_use]
-    pub fn given_up_in(&self) -> Option<Epoch> {
-        self.given_up.map(|(epoch, _)| epoch)
+    /// The committed log.
+    pub fn committed(&self) -> impl Iterator<Item = &Batch> {
+        self.committed.values()
     }
 
     /// The end of the committed log.

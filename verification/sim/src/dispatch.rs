@@ -98,7 +98,10 @@ impl World {
             Fact::Consumers { epoch, fact } => {
                 self.checker.consumer_fact(epoch, fact, self.schedule.now_us());
             }
-            Fact::Applied { batch } => self.checker.applied(incarnation, &batch),
+            Fact::Applied { batch } => {
+                self.checker.applied(incarnation, &batch);
+                self.check_final_offset();
+            }
             Fact::Confirms { epoch, end } => {
                 self.check_forgetful_disk();
                 let (nodes, forgetful) = (&self.nodes, self.forgetful_node());

@@ -14,7 +14,7 @@ use crate::world::World;
 impl World {
     /// Injects one random fault and schedules the next.
     pub(crate) fn fault(&mut self) {
-        if self.quiet {
+        if self.quiet || crate::outage::is_used(self.seed) {
             return;
         }
         let pause = self.random.between(20_000, 900_000);
@@ -469,6 +469,8 @@ impl World {
         // The process exits after the handover, or when its time limit passes.
         let generation = self.nodes[node].generation;
         let delay = self.random.between(1_000, 800_000);
+        self.schedule
+            .after(delay / 2, SimEvent::Input { node, generation, input: Input::ShutDown });
         self.schedule.after(delay, SimEvent::Terminate { node, generation });
     }
 

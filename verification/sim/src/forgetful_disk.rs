@@ -65,6 +65,12 @@ impl World {
         if self.random.chance(50) {
             self.kill_others(node);
         }
+        self.forgetful = Some(Forgetful { node, end: self.nodes[node].disk.synced().end });
+        self.restore_backup(node, backup);
+    }
+
+    /// Reverts the disk of a broker that is down.
+    pub(crate) fn restore_backup(&mut self, node: usize, backup: Backup) {
         self.counts.fault(Fault::DiskReverted);
         self.checker.has_reverted_disk = true;
         let it = &mut self.nodes[node];
@@ -72,7 +78,6 @@ impl World {
         let free_space = it.disk.free_space();
         (it.disk, it.store) = (backup.disk, backup.store);
         it.disk.set_free_space(free_space);
-        self.forgetful = Some(Forgetful { node, end });
         self.log_step(|| {
             format!("fault: the log of b{} reverts from {end} to {reverted}", node + 1)
         });

@@ -37,11 +37,13 @@ pub mod mode;
 pub mod network;
 pub mod nodes;
 mod operator;
+pub mod outage;
 mod partition;
 pub mod ports;
 pub mod process;
 pub mod random;
 pub mod reader;
+pub mod recovery_rule;
 pub mod running;
 pub mod schedule;
 pub mod schedule_rule;
@@ -138,25 +140,33 @@ pub fn run_history_trusting_logs(seed: u64, mode: Mode) -> Outcome {
 }
 
 fn run(world: &mut World, mode: Mode) -> Option<u64> {
+    if outage::is_used(world.seed) {
+        world.run_outage();
+        // The reverted disks can be checked only once they have caught up.
+        let settled = settle(world, world.schedule.now_us());
+        world.check_loss_is_reported();
+        world.run_final_checks(Mode::Liveness);
+        return settled;
+    }
     world.run_until(FAULTS_US);
     let settled = match mode {
         Mode::Safety => None,
-        Mode::Liveness => settle(world),
+        Mode::Liveness => settle(world, FAULTS_US),
     };
     world.run_final_checks(mode);
     settled
 }
 
 /// Ends the faults and returns how long the cluster took to recover.
-fn settle(world: &mut World) -> Option<u64> {
+fn settle(world: &mut World, from_us: u64) -> Option<u64> {
     if world.checker.violation.is_some() {
         return None;
     }
     world.heal();
-    let mut until = FAULTS_US;
-    while until < FAULTS_US + SETTLE_US && world.checker.violation.is_none() {
+    let mut until = from_us;
+    while until < from_us + SETTLE_US && world.checker.violation.is_none() {
         if world.unsettled().is_none() {
-            return Some(until - FAULTS_US);
+            return Some(until - from_us);
         }
         until += 100_000;
         world.run_until(until);

@@ -320,7 +320,8 @@ impl World {
         if let Some(version) = won {
             self.checker.stream.elected(cas.state.epoch, self.schedule.now_us());
             self.count(&before, &cas.state);
-            self.record_unclean_election(node, &cas);
+            self.record_unclean_election(node, &before, &cas);
+            self.check_final_offset();
             self.log_step(|| format!("ensemble: version {} is written, by b{}", version.0, cas.by));
             self.ensemble_changed();
         }

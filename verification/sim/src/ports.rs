@@ -73,6 +73,8 @@ pub enum Input {
         client: ClientId,
     },
     HandOver,
+    /// The drain is over, and a leader records its final offset.
+    ShutDown,
     /// An operator orders an unclean election of this replica. Carries the state read for the
     /// order.
     Force {

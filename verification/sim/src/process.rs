@@ -169,6 +169,7 @@ impl Process {
             Input::Snapshot { .. } => self.guarded(crate::guards::Guard::OldSnapshotRefused),
             Input::Client { client, request } => self.request(disk, client, request),
             Input::ClientLost { client } => self.client_lost(disk, client),
+            Input::ShutDown => self.step(disk, Event::ShutDown(self.commit_position())),
             Input::HandOver => self.step(disk, Event::HandOver),
             Input::Force { state, version, gone, order } => {
                 self.known = self.known.max(Some(version));
@@ -323,6 +324,18 @@ impl Process {
         clock.max(self.machine.time_ms())
     }
 
+    fn commit_position(&self) -> Committed {
+        let counts = self.machine.counts();
+        Committed {
+            end: self.machine.applied(),
+            enqueued: counts.enqueued,
+            settled: counts.gone(),
+            at_ms: 0,
+            term: None,
+            content: None,
+        }
+    }
+
     fn tick(&mut self, disk: &mut Disk) {
         if self.now - self.last_tick > std::time::Duration::from_millis(250) {
             self.step(disk, Event::Paused);
@@ -342,17 +355,7 @@ impl Process {
             self.asked.retain(|_, asked| *asked >= forget);
         }
         if self.replica.should_record_committed() {
-            let counts = self.machine.counts();
-            let (end, enqueued) = (self.machine.applied(), counts.enqueued);
-            let noted = Committed {
-                end,
-                enqueued,
-                settled: counts.gone(),
-                at_ms: 0,
-                term: None,
-                content: None,
-            };
-            self.step(disk, Event::RecordCommitted(noted));
+            self.step(disk, Event::RecordCommitted(self.commit_position()));
         }
         if self.replica.leadership_move_target(self.now).is_some() {
             self.step(disk, Event::MoveLeadership);

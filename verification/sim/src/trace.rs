@@ -393,6 +393,7 @@ fn describe_input(input: &Input) -> Option<(bool, String)> {
             step(format!("is sent a snapshot up to {}, in epoch {epoch}", image.end))
         }
         Input::Snapshot { image: None, .. } => step("fails to fetch a snapshot".to_owned()),
+        Input::ShutDown => step("is told to record its final offset".to_owned()),
         Input::HandOver => step("is told to hand over".to_owned()),
         Input::Force { .. } => step("is ordered to lead".to_owned()),
         Input::StoreFailed => step("finds that a sync failed".to_owned()),

@@ -2,12 +2,14 @@
 //! lacks confirmed messages takes over. The invariant checker is told what was lost, and all other
 //! guarantees must still hold.
 
+use bellwether_coordinator::records::{QueueState, Trigger};
 use bellwether_protocol::ids::{BrokerLife, Epoch};
 use bellwether_replication::ForceRequest;
 
 use crate::clients::Kind;
 use crate::coordinator::Cas;
 use crate::counts::Fault;
+use crate::disk::Image;
 use crate::events::SimEvent;
 use crate::nodes::member_of;
 use crate::ports::Input;
@@ -141,23 +143,28 @@ impl World {
         self.schedule.after(delay, SimEvent::Ordered { node, generation, order });
     }
 
+    pub(crate) fn log_of(&self, node: usize) -> Image {
+        let it = &self.nodes[node];
+        it.process.as_ref().map_or_else(|| it.disk.synced().clone(), Running::log)
+    }
+
     /// If `cas` completed an unclean election, tells the checker that the new leader's log is
     /// authoritative.
-    pub(crate) fn record_unclean_election(&mut self, node: usize, cas: &Cas) {
+    pub(crate) fn record_unclean_election(&mut self, node: usize, before: &QueueState, cas: &Cas) {
         if let Some(taint) = &cas.state.history.unclean_election {
             self.checker.stream.tainted = taint.epoch;
         }
-        let forced = cas.state.history.unclean_election.as_ref().is_some_and(|taint| {
-            taint.epoch == cas.state.epoch && cas.state.leader == Some(taint.by)
-        });
+        let history = &cas.state.history;
         let epoch = cas.state.epoch;
+        let is_forced = epoch > before.epoch
+            && history.elections.last().is_some_and(|it| it.trigger == Trigger::Forced);
         // A sole survivor is in the ISR, so it must lose nothing, even if the queue gets tainted.
-        let is_survivor = cas.state.history.sole_survivors.iter().any(|one| one.epoch == epoch);
-        if !forced || is_survivor || self.checker.given_up_in() == Some(epoch) {
+        let is_survivor = history.sole_survivors.iter().any(|one| one.epoch == epoch);
+        let may_lose = self.check_recovery(node, before) || (is_forced && !is_survivor);
+        if !may_lose {
             return;
         }
-        let it = &self.nodes[node];
-        let log = it.process.as_ref().map_or_else(|| it.disk.synced().clone(), Running::log);
+        let log = self.log_of(node);
         self.checker.forced(epoch, &log);
         // A reverted disk could bring back what the election has discarded.
         self.nodes.iter_mut().for_each(|node| node.backup = None);

@@ -19,6 +19,7 @@ use crate::network::Connection;
 use crate::nodes::{Node, member_of};
 use crate::random::Random;
 use crate::reader::Reader;
+use crate::recovery_rule::RecoveryRule;
 use crate::running::Running;
 use crate::schedule::Schedule;
 use crate::stream_rule::StreamRule;
@@ -60,6 +61,8 @@ pub struct World {
     pub(crate) schedule: Schedule<SimEvent>,
     pub nodes: Vec<Node>,
     pub(crate) forgetful: Option<Forgetful>,
+    /// Set from an outage on.
+    pub(crate) recovery: Option<RecoveryRule>,
     /// Plain brokers do not verify their logs after a restart.
     pub(crate) trusts_logs: bool,
     /// Whether this is a history of [`crate::minority`].
@@ -133,6 +136,7 @@ impl World {
             schedule: Schedule::new(),
             nodes,
             forgetful: None,
+            recovery: None,
             trusts_logs: false,
             has_minority_fault: false,
             watches_stalls: false,

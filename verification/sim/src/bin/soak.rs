@@ -10,7 +10,7 @@ use bellwether_sim::counts::Counts;
 use bellwether_sim::minority::MinorityHistory;
 use bellwether_sim::mode::Mode;
 use bellwether_sim::workload::{self, Workload};
-use bellwether_sim::{large_logs, wall_clocks};
+use bellwether_sim::{large_logs, outage, wall_clocks};
 use clap::{Parser, ValueEnum};
 
 /// Simulates clusters under faults, one history per seed.
@@ -44,6 +44,10 @@ struct Arguments {
     /// Seeds below 1,500,000,000 have none, and are skipped.
     #[arg(long, requires = "whole")]
     large_logs: bool,
+    /// Run only the seeds whose histories stop all brokers and damage any number of disks. Seeds
+    /// below 2,000,000,000 do not, and are skipped.
+    #[arg(long)]
+    outages: bool,
     /// Simulate queue deletions instead: tombstones, with disks that are swapped, restored and
     /// lost.
     #[arg(long, conflicts_with_all = ["whole", "mode", "tell", "cover"])]
@@ -95,7 +99,10 @@ impl Arguments {
         let first = first.max(if clocks { wall_clocks::FIRST_SEED } else { lowest });
         let large_logs = self.large_logs;
         let first = first.max(if large_logs { large_logs::FIRST_SEED } else { 0 });
+        let outages = self.outages;
+        let first = first.max(if outages { outage::FIRST_SEED } else { 0 });
         let seeds = (first..u64::MAX)
+            .filter(move |seed| !outages || outage::is_used(*seed))
             .filter(move |seed| !large_logs || large_logs::is_used(*seed))
             .filter(move |seed| is_wanted(Workload::of(*seed)))
             .filter(move |seed| !clocks || wall_clocks::is_used(*seed))

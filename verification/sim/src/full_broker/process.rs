@@ -329,6 +329,9 @@ impl FullBroker {
             Input::Snapshot { fetch, image, .. } => self.snapshot(fetch, image),
             Input::Client { client, request } => self.request(client, request),
             Input::ClientLost { client } => self.client_lost(client),
+            Input::ShutDown => {
+                self.mailbox.push_back(ShardInput::ShutDown { reply: oneshot::channel().0 });
+            }
             Input::HandOver => {
                 let reply = oneshot::channel().0;
                 self.mailbox.push_back(ShardInput::HandOver { begin: true, reply });

@@ -4,5 +4,6 @@ mod deletion;
 mod determinism;
 mod full_broker;
 mod histories;
+mod outages;
 mod topics;
 mod wall_clocks;

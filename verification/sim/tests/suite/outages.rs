@@ -1,0 +1,26 @@
+//! Outages that damage any number of disks (G21 to G25). `sim-soak --outages` tries new seeds.
+
+use bellwether_sim::counts::{Counts, Feature};
+use bellwether_sim::mode::Mode;
+use bellwether_sim::{Outcome, full_broker, outage};
+
+fn check_outages(histories: usize, run_and_check: fn(u64, Mode) -> Outcome) {
+    let mut counts = Counts::default();
+    for seed in (outage::FIRST_SEED..).filter(|seed| outage::is_used(*seed)).take(histories) {
+        counts.add(&run_and_check(seed, Mode::Liveness).counts);
+    }
+    for feature in [Feature::SeveralDisksReverted, Feature::ProvableLoss, Feature::CompleteReplica]
+    {
+        assert!(counts.features.contains_key(&feature), "no history has {feature:?}");
+    }
+}
+
+#[test]
+fn outages_of_plain_brokers_keep_the_recovery_guarantees() {
+    check_outages(24, bellwether_sim::run_and_check);
+}
+
+#[test]
+fn outages_of_full_brokers_keep_the_recovery_guarantees() {
+    check_outages(12, full_broker::run_and_check);
+}
