@@ -196,3 +196,49 @@ async fn leader_names_a_follower_that_returns_with_less_than_it_acknowledged() {
     logged.await.unwrap();
     scenario.wait_until_all_hold(ALL).await;
 }
+
+/// G25: the last broker to stop never returns, and the disk of another has reverted.
+#[tokio::test(flavor = "multi_thread")]
+async fn complete_replica_leads_after_an_orderly_shutdown_and_a_short_one_does_not() {
+    let mut scenario = Scenario::start().await;
+    scenario.queue("orders").await;
+    let backup = scenario.publish_around_a_backup(2).await;
+    for broker in [2, 3, 1] {
+        scenario.cluster.broker(broker).terminate().unwrap();
+        scenario.cluster.broker(broker).end(TIMEOUT).await.unwrap();
+    }
+    copy_directory(&backup, scenario.cluster.broker(2).data()).unwrap();
+    scenario.start_broker_alone(2).await;
+    let previewed = eventually("the loss to be previewed", TIMEOUT, async || {
+        let preview = scenario.run_cli_json(&["recover", "orders"]).await.json();
+        ensure!(preview["obstacle"].is_null(), "{preview:#}");
+        ensure!(preview["prospects"][0]["lost"] == ALL - EARLY, "{preview:#}");
+        Ok(())
+    });
+    previewed.await.unwrap();
+    scenario.start_broker_alone(3).await;
+    scenario.wait_for_new_leader("orders", 1).await;
+    assert_eq!(scenario.drain("orders").await, (0..ALL).collect::<Vec<_>>());
+    assert!(!scenario.is_tainted().await);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn one_command_recovers_every_queue_of_a_sole_survivor() {
+    let mut scenario = Scenario::start().await;
+    for queue in ["orders", "invoices"] {
+        scenario.driver.declare_queue(queue, 3, Some(3)).await.unwrap();
+        scenario.publish(queue, EARLY).await;
+    }
+    scenario.cluster.kill_all().unwrap();
+    scenario.start_broker_alone(3).await;
+    let previewed = eventually("both queues to be previewed", TIMEOUT, async || {
+        let preview = scenario.run_cli_json(&["recover", "--all"]).await.json();
+        ensure!((0..2).all(|at| preview["queues"][at]["outcome"] == "previewed"), "{preview:#}");
+        Ok(())
+    });
+    previewed.await.unwrap();
+    scenario.run_cli(&["recover", "--all", "--force", "--yes"]).await.expect_success();
+    for queue in ["orders", "invoices"] {
+        assert_eq!(scenario.drain(queue).await, (0..EARLY).collect::<Vec<_>>());
+    }
+}

@@ -12,6 +12,7 @@ mod partitions;
 mod safety;
 mod slow_members;
 mod slowness;
+mod small_recoveries;
 mod stall_watch;
 mod stalls;
 mod streams;

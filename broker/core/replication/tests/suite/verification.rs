@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use bellwether_coordinator::records::{Committed, QueueState};
+use bellwether_coordinator::records::{Committed, QueueState, Shutdown};
 use bellwether_protocol::ids::{BrokerId, Epoch, Member, Offset, StoreId};
 use bellwether_replication::{CasOutcome, Effect, Event, ForceRequest, Membership, Warning};
 
@@ -310,4 +310,52 @@ fn follower_with_less_than_it_acknowledged_is_named_and_leaves_the_isr() {
     assert_eq!(brokers(&one.cas().expect("the ISR shrinks").1.isr), [1, 2]);
     one.durable_at(2, FULL);
     assert_eq!(one.high_watermark(), Offset(1), "the old acknowledgement must be void");
+}
+
+/// Epoch 1 committed up to `FULL`, and has only bookkeeping records from `content_end` on.
+fn committed_to_full(content_end: u64) -> Committed {
+    let term = Some((Epoch(1), Offset(0)));
+    let content = Some((Epoch(1), Offset(content_end)));
+    Committed { end: Offset(FULL), enqueued: content_end - 1, settled: 0, at_ms: 0, term, content }
+}
+
+#[test]
+fn lost_bookkeeping_records_force_an_epoch_without_a_taint() {
+    let mut state = state(1, Some(1), &[1, 3]);
+    state.history.committed = Some(committed_to_full(SHORT));
+    let mut three = restarted(SHORT, state);
+    three.positions_agree(&[1, 2]);
+    three.advance(MOMENT);
+    let history = wins(&mut three).history;
+    assert_eq!((history.forced_epoch(), history.taint()), (Epoch(2), None));
+}
+
+#[test]
+fn leader_confirms_and_delivers_nothing_after_its_final_offset() {
+    let mut one = Fixture::leader_of_three();
+    one.appends(FULL - 1);
+    one.handle(Event::ShutDown(Committed { end: Offset(1), ..committed_to_full(1) }));
+    let cas = one.cas().expect("the leader records its final offset");
+    assert_eq!(cas.1.shutdown().unwrap().last, (Epoch(1), Offset(1)));
+    one.durable_here();
+    one.durable_at(2, FULL);
+    one.durable_at(3, FULL);
+    assert_eq!((one.high_watermark(), one.lease_members()), (Offset(1), None));
+    assert!(one.machine().owes_final_offset());
+    one.cas_completes(&cas, CasOutcome::Done { version: version(1) });
+    assert!(!one.machine().owes_final_offset());
+}
+
+/// A leader of release 0.1.4 preserves the record, and confirms more in epoch 2.
+#[test]
+fn final_offset_counts_only_in_its_epoch() {
+    for (epoch, campaigns) in [(1, true), (2, false)] {
+        let mut state = state(epoch, Some(1), &[1, 2]);
+        let last = (Epoch(1), Offset(FULL));
+        state.history.shutdown =
+            Some(Shutdown { epoch: Epoch(1), last, unknown: Default::default() });
+        let mut three = restarted(FULL, state);
+        three.advance(MOMENT);
+        assert_eq!(three.cas().is_some(), campaigns);
+    }
 }
