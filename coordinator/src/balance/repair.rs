@@ -32,7 +32,10 @@ pub(super) fn needs(layout: &Layout<'_>, queue: QueueIndex) -> Vec<Option<Broker
     let queue = &layout.queues[queue];
     let mut needs = Vec::new();
     for broker in &queue.replicas {
-        if layout.brokers[*broker].availability == BrokerAvailability::Leaving {
+        // An election awaits only the brokers that the state names, and this one may hold what the
+        // ISR has lost (G21).
+        let may_be_awaited = !queue.view.is_led && !queue.isr.contains(broker);
+        if layout.brokers[*broker].availability == BrokerAvailability::Leaving && !may_be_awaited {
             needs.push(Some(*broker));
         }
     }

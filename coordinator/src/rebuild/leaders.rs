@@ -157,7 +157,7 @@ impl<'a> Logs<'a> {
             isr: &self.copied.isr,
             committed: history.committed.filter(|it| it.term.map(|term| term.0) >= tainted_in),
             shutdown: None,
-            forced_epoch: history.forced_epoch(),
+            forced_epoch: tainted_in.unwrap_or_default(),
             answers: vec![(member.broker, Answer::Log(log))],
         });
         verdict.of(member).map_or(Loss::Unknown, |candidate| candidate.loss)

@@ -12,7 +12,8 @@ pub struct Evidence<'a> {
     pub committed: Option<Committed>,
     /// An upper bound of what was confirmed. See [`QueueState::shutdown`].
     pub shutdown: Option<&'a Shutdown>,
-    /// The last forced epoch, or zero. What a replica committed before it may have been given up.
+    /// The last forced epoch that tainted the queue, or zero. What a replica committed before it may
+    /// have been given up.
     pub forced_epoch: Epoch,
     /// One answer for each broker in the replica set or the ISR.
     pub answers: Vec<(BrokerId, Answer)>,
@@ -62,7 +63,7 @@ impl<'a> Evidence<'a> {
             isr: &state.isr,
             committed: state.history.committed,
             shutdown: state.shutdown(),
-            forced_epoch: state.history.forced_epoch(),
+            forced_epoch: state.history.taint().map_or(Epoch(0), |taint| taint.epoch),
             answers: brokers.map(|broker| (broker, answer(broker))).collect(),
         }
     }

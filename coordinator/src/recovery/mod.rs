@@ -156,9 +156,9 @@ fn proven_loss(evidence: &Evidence<'_>, log: &ReportedLog) -> Option<Loss> {
     for other in evidence.logs().filter(|_| !is_current) {
         lacks_content |= evidence.is_in_sync(other) && end < other.heard_committed;
         let (epoch, _) = other.committed;
-        if epoch >= evidence.forced_epoch {
-            is_short |= log.rank < other.committed;
-            lacks_content |= log.rank < other.committed.min(other.content);
+        if epoch >= evidence.forced_epoch && log.rank < other.committed {
+            is_short = true;
+            lacks_content |= log.rank < other.content;
             confirmed_messages = confirmed_messages.max(other.committed_messages);
         }
     }

@@ -81,7 +81,13 @@ impl Replica {
         let Ok(position) = self.position() else { return Answer::Unread(self.identity.member) };
         let log = reported(&position);
         let messages = self.contents().map_or(log.messages, |contents| contents.messages);
-        Answer::Log(ReportedLog { messages, is_verified: self.is_verified, ..log })
+        Answer::Log(ReportedLog {
+            committed: log.committed.max(self.committed_elsewhere),
+            content: log.content.max(self.committed_elsewhere),
+            messages,
+            is_verified: self.is_verified,
+            ..log
+        })
     }
 
     fn answer_of(&self, broker: BrokerId) -> Answer {

@@ -240,7 +240,7 @@ mod verification;
 use std::time::{Duration, Instant};
 
 use bellwether_coordinator::coordinator::Version;
-use bellwether_coordinator::records::QueueState;
+use bellwether_coordinator::records::{LogPoint, QueueState};
 use bellwether_log::EpochHistory;
 use bellwether_protocol::ids::{BrokerId, BrokerLife, Epoch, Member, Offset, QueueId};
 use bellwether_protocol::peer::{NoPosition, Position, Subscription};
@@ -420,6 +420,8 @@ pub struct Replica {
     wall_ms: u64,
     /// The highest high watermark received from a leader. The local log may end below it.
     known_committed: Offset,
+    /// What a subscriber had committed beyond this log, when this replica resigned because of it.
+    committed_elsewhere: LogPoint,
     /// An unclean election request that is waiting for replies.
     pending_force: Option<PendingForce>,
     guards: Guards,
@@ -477,6 +479,7 @@ impl Replica {
             reread_after: None,
             wall_ms: 0,
             known_committed: Offset(0),
+            committed_elsewhere: LogPoint::default(),
             pending_force: None,
             guards: Guards::default(),
         }

@@ -13,11 +13,12 @@
 
 use std::time::Instant;
 
-use bellwether_coordinator::records::{QueueState, SoleSurvivor};
+use bellwether_coordinator::records::{LogPoint, QueueState, SoleSurvivor};
 use bellwether_log::LogRank;
-use bellwether_protocol::ids::{BrokerId, Member, Offset};
+use bellwether_protocol::ids::{BrokerId, Member};
 use bellwether_protocol::peer::Subscription;
 
+use crate::evidence::rank_at;
 use crate::leader::LeaderState;
 use crate::{Effect, Guard, Replica, Role};
 
@@ -97,9 +98,9 @@ impl Replica {
         if leading.serves {
             return true;
         }
-        if let Some(end) = self.committed_beyond_log().filter(|_| !self.is_verified) {
+        if let Some(committed) = self.committed_beyond_log().filter(|_| !self.is_verified) {
             // The next comparison then finds this log short, whoever answers first (G21).
-            self.known_committed = self.known_committed.max(end);
+            self.committed_elsewhere = committed;
             self.guards.held(Guard::UnverifiedLeaderResigns);
             self.step_down(now, REASON_SHORT, effects);
             return false;
@@ -134,12 +135,14 @@ impl Replica {
         !leading.awaits_voucher()
     }
 
-    /// How far a waiting subscriber has committed beyond this log, unless that was given up.
-    fn committed_beyond_log(&self) -> Option<Offset> {
+    /// How far a waiting subscriber has committed messages or settles beyond this log, unless they
+    /// were given up.
+    fn committed_beyond_log(&self) -> Option<LogPoint> {
+        let tainted_in = self.state()?.0.history.taint().map(|taint| taint.epoch);
         let reports = self.deferred_subscriptions.iter().filter_map(|(_, it)| it.evidence);
-        let committed = reports.map(|evidence| evidence.committed);
-        let current = committed.filter(|(epoch, _)| *epoch >= self.last_forced_epoch());
-        current.map(|(_, end)| end).max().filter(|end| *end > self.log.end)
+        let committed = reports.map(|evidence| evidence.committed.min(evidence.content));
+        let furthest = committed.filter(|(epoch, _)| Some(*epoch) >= tainted_in).max()?;
+        (rank_at(furthest) > self.log_rank()).then_some(furthest)
     }
 
     /// Whether a log of `rank` has records that this log lacks, and is ahead of the log that this

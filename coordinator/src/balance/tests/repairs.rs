@@ -17,6 +17,17 @@ fn repairs_start_with_the_least_redundant_queue_and_share_the_destinations() {
 }
 
 #[test]
+fn leaderless_queue_keeps_a_leaving_replica_that_is_out_of_sync() {
+    let mut world = World::new("....");
+    world.add_queue(&[0, 1, 2], 0);
+    world.queues[0].state.isr.truncate(1);
+    world.kill(0);
+    world.retire(2);
+    world.round();
+    assert_eq!(world.queues[0].brokers(), [0, 1, 2]);
+}
+
+#[test]
 fn repair_prefers_another_rack_and_avoids_drained_brokers() {
     let mut world = World::new("abcacc");
     world.add_queue(&[0, 1, 2], 0);

@@ -157,6 +157,9 @@ impl Cluster {
             messages: messages(log).len() as u64,
             committed_messages: committed.filter(|(_, message)| message.is_some()).count() as u64,
         });
+        if let Some(from) = replica.lossy_truncation(&event) {
+            self.set_aside.extend(messages(&log[from.0 as usize..]));
+        }
         let mut effects = Vec::new();
         replica.step(self.now, event, &mut effects);
         for effect in effects {
