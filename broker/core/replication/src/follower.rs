@@ -362,7 +362,8 @@ impl Replica {
         if to >= committed {
             return None;
         }
-        if self.is_superseded() {
+        // The leader taints the queue before it answers, but that state may not have arrived here.
+        if self.is_superseded() || rank.epoch < self.last_lossy_epoch() {
             return Some(format!(
                 "an unclean election forced a leader whose log ends at {to}, but this replica is \
                  committed up to {committed}"

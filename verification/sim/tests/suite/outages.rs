@@ -4,7 +4,7 @@ use bellwether_sim::counts::{Counts, Feature};
 use bellwether_sim::mode::Mode;
 use bellwether_sim::{Outcome, full_broker, outage};
 
-fn check_outages(histories: usize, run_and_check: fn(u64, Mode) -> Outcome) {
+fn check_outages(histories: usize, run_and_check: fn(u64, Mode) -> Outcome) -> Counts {
     let mut counts = Counts::default();
     for seed in (outage::FIRST_SEED..).filter(|seed| outage::is_used(*seed)).take(histories) {
         counts.add(&run_and_check(seed, Mode::Liveness).counts);
@@ -13,6 +13,7 @@ fn check_outages(histories: usize, run_and_check: fn(u64, Mode) -> Outcome) {
     {
         assert!(counts.features.contains_key(&feature), "no history has {feature:?}");
     }
+    counts
 }
 
 #[test]
@@ -22,5 +23,6 @@ fn outages_of_plain_brokers_keep_the_recovery_guarantees() {
 
 #[test]
 fn outages_of_full_brokers_keep_the_recovery_guarantees() {
-    check_outages(12, full_broker::run_and_check);
+    let counts = check_outages(12, full_broker::run_and_check);
+    assert!(counts.features.contains_key(&Feature::SetAside));
 }

@@ -99,7 +99,8 @@ fn an_unclean_election_clears_the_committed_offset_and_adds_up_the_losses() {
     let (_, forced) = three.cas().expect("the replica proposes itself as leader");
     assert_eq!(forced.history.committed, None);
     let unclean = forced.history.unclean_election.expect("the unclean election is recorded");
-    assert_eq!((unclean.epoch, unclean.lost, unclean.maybe_more_lost), (Epoch(2), 9, true));
+    // The request counts 5, but a log of one record lacks at least 7 of the 8 messages (G22).
+    assert_eq!((unclean.epoch, unclean.lost, unclean.maybe_more_lost), (Epoch(2), 4 + 7, true));
 }
 
 /// The client supplies the loss count and may send any value. An overflow would panic the shard and

@@ -359,3 +359,14 @@ fn final_offset_counts_only_in_its_epoch() {
         assert_eq!(three.cas().is_some(), campaigns);
     }
 }
+
+#[test]
+fn replica_that_proves_a_loss_is_superseded_before_it_has_read_the_taint() {
+    let mut two = Fixture::follower_of_three(2);
+    two.restart_with_log(&[(1, 0)], FULL, FULL);
+    let mut state = state(2, Some(3), &[1, 3]);
+    state.history.unverified_epoch = Some(Epoch(2));
+    two.reads_state(state, 5);
+    two.epoch_ends(3, 2, Some(1), SHORT);
+    assert!(two.effects().iter().any(|effect| matches!(effect, Effect::Superseded { .. })));
+}

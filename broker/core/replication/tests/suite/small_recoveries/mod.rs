@@ -229,7 +229,10 @@ impl Case<'_> {
         while let Some(broker) = brokers.pop().filter(|_| !cluster.is_serving()) {
             cluster.force(broker);
         }
-        assert_eq!(cluster.is_serving(), self.most_present(cluster) > 0, "G10: {self:?}");
+        // No order gives up a working member, so two of them wait for capacity (G10).
+        let lacks_capacity = (2..cluster.state.min_isr.into()).contains(&cluster.nodes.len());
+        let is_recovered = cluster.is_serving() || (lacks_capacity && cluster.leader().is_some());
+        assert_eq!(is_recovered, self.most_present(cluster) > 0, "G10: {self:?}");
         self.check_loss_is_reported(cluster);
     }
 
