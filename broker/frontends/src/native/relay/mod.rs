@@ -47,12 +47,13 @@ async fn run_relay(
     service: Arc<Service>,
     shutdown: CancellationToken,
 ) {
-    let greeting = perform_relay_handshake(&mut stream, &service);
+    let current = Arc::new(service.with_current_limits());
+    let greeting = perform_relay_handshake(&mut stream, &current);
     let greeting = tokio::time::timeout(service.handshake_timeout, greeting);
     match shutdown.run_until_cancelled(greeting).await {
         Some(Ok(Ok(greeted))) => {
             let service = match greeted.hello.login {
-                Some(_) => service,
+                Some(_) => current,
                 None => {
                     let relay_origin = dialing_broker(&greeted.hello.client_name);
                     Arc::new(Service { relay_origin, ..service.for_relay() })
@@ -73,6 +74,14 @@ async fn run_relay(
 }
 
 impl Service {
+    /// A copy with the limits that a new client would get, for an HTTP caller. The frame limit
+    /// stays, because the handshake announces it to relay connections too.
+    fn with_current_limits(&self) -> Service {
+        let frame_bytes_max = self.limits.frame_bytes_max;
+        let limits = Limits { frame_bytes_max, ..self.catalog.broker_config().limits.clone() };
+        Service { limits, ..self.clone() }
+    }
+
     /// A copy for a relay connection. It carries the consumers of all AMQP clients of one broker,
     /// so only the broker-wide limits apply.
     fn for_relay(&self) -> Service {
