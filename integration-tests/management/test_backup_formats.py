@@ -32,6 +32,20 @@ class Formats(ScheduleTest):
         self.assertEqual(self.bodies("orders")[:2], ["first", "second"])
         self.assertIn("app", self.cluster.cli("user", "list"))
 
+    def test_a_retyped_built_in_exchange_gets_its_own_type_and_keeps_suitable_bindings(self):
+        path = self.fixtures / "retyped.json"
+        self.cluster.cli("queue", "declare", "jobs")
+        self.cluster.cli("backup", str(path))
+        saved = json.loads(path.read_text())
+        saved["exchanges"] = {"amq.topic": "fanout", "amq.direct": "headers"}
+        saved["bindings"] = [
+            {"exchange": "amq.topic", "queue": "jobs", "routing_key": "news"},
+            {"exchange": "amq.direct", "queue": "jobs", "routing_key": "", "arguments": {"a": 1}},
+        ]
+        path.write_text(json.dumps(saved))
+        self.assertEqual([self.restore(path.name)["bindings"] for _ in range(2)], [1, 0])
+        self.assertEqual(self.http.get("/api/exchanges/%2F/amq.topic").json["type"], "topic")
+
     def test_release_0_1_0(self):
         self.restore_release("0.1.0")
 

@@ -29,7 +29,7 @@ use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::names::VirtualHost;
 use bellwether_shard::telemetry::metrics::Metrics;
 pub use consume::Reads;
-pub use names::{built_in_exchange, is_reserved, store_built_in};
+pub use names::{built_in_exchange, is_reserved, is_retyped, retyped_built_ins, store_built_in};
 pub use ownership::OwnedQueue;
 pub use publish::{AddressPermit, MessageOutline, MessagePermit, record_publish_spans};
 pub use request::{AdmittedRequest, RequestPermit};

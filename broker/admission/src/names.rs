@@ -3,7 +3,7 @@
 //! permissions and MQTT sessions depend on them. Only native clients may create other `amq.` names.
 
 use bellwether_amqp::STANDARD_EXCHANGES;
-use bellwether_cluster::metadata::{Declarations, declared_type};
+use bellwether_cluster::metadata::{Catalog, Declarations, declared_type};
 use bellwether_coordinator::records::AmqpDeclaration;
 use bellwether_protocol::client::{self, ExchangeOptions};
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
@@ -12,6 +12,9 @@ use bellwether_protocol::names::{ExchangeName, QueueName, VirtualHost};
 use crate::{Admission, Refusal, Rule, WayIn};
 
 const RESERVED_PREFIX: &str = "amq.";
+
+/// The most retyped exchanges that the status names.
+const RETYPED_NAMED_MAX: usize = 20;
 
 #[must_use]
 pub fn is_reserved(name: &str) -> bool {
@@ -37,6 +40,16 @@ pub async fn store_built_in(
     let (_, _, created) =
         Box::pin(declarations.create_exchange(host, name, options, durable)).await?;
     Ok(created)
+}
+
+/// The first built-in exchanges that an older release has stored with another type.
+#[must_use]
+pub fn retyped_built_ins(catalog: &Catalog) -> Vec<(VirtualHost, ExchangeName)> {
+    let names = STANDARD_EXCHANGES.map(|(name, ..)| ExchangeName::new(name).expect("a valid name"));
+    let hosts = catalog.virtual_host_names();
+    let all = hosts.iter().flat_map(|host| names.iter().map(move |name| (host, name)));
+    let retyped = all.filter(|(host, name)| is_stored_retyped(catalog, host, name));
+    retyped.take(RETYPED_NAMED_MAX).map(|(host, name)| (host.clone(), name.clone())).collect()
 }
 
 impl Admission {
@@ -79,10 +92,8 @@ impl Admission {
 
     /// Deleting a built-in exchange that is stored with another type restores the original.
     pub(crate) fn check_exchange_deletion(&self, name: &ExchangeName) -> Result<(), Refusal> {
-        let stored = self.catalog().find_exchange(self.host(), name);
-        let is_intact_built_in = built_in_exchange(name).is_some_and(|built_in| {
-            stored.is_none_or(|(options, amqp)| !is_retyped(&built_in, &options, amqp.as_ref()))
-        });
+        let is_intact_built_in = built_in_exchange(name).is_some()
+            && !is_stored_retyped(self.catalog(), self.host(), name);
         if self.may_use_name(name.as_str()) && !is_intact_built_in {
             return Ok(());
         }
@@ -101,7 +112,9 @@ impl Admission {
     }
 }
 
-fn is_retyped(
+/// Whether an exchange with these `options` would behave unlike the built-in one.
+#[must_use]
+pub fn is_retyped(
     built_in: &ExchangeOptions,
     options: &ExchangeOptions,
     amqp: Option<&AmqpDeclaration>,
@@ -109,6 +122,11 @@ fn is_retyped(
     declared_type(options, amqp) != built_in.kind.name()
         || options.auto_delete
         || (options.internal && !built_in.internal)
+}
+
+fn is_stored_retyped(catalog: &Catalog, host: &VirtualHost, name: &ExchangeName) -> bool {
+    let both = built_in_exchange(name).zip(catalog.find_exchange(host, name));
+    both.is_some_and(|(built_in, (options, amqp))| is_retyped(&built_in, &options, amqp.as_ref()))
 }
 
 fn reserved(kind: &str, name: &str) -> Refusal {

@@ -97,6 +97,9 @@ fn as_json(
     let ports = view.conditions.registered.open_ports.iter().map(
         |port| json!({ "broker": port.broker.0, "setting": port.setting, "address": port.address }),
     );
+    let retyped = view.conditions.registered.retyped_exchanges.iter();
+    let retyped =
+        retyped.map(|(host, name)| json!({ "vhost": host.as_str(), "name": name.as_str() }));
     json!({
         "cluster": status.cluster.to_string(),
         "attention": health::lines(view),
@@ -105,6 +108,7 @@ fn as_json(
         "critical_racks": racks.collect::<Vec<_>>(),
         "queues_with_lowered_min_isr": view.conditions.registered.lowered_min_isr.count,
         "open_ports": ports.collect::<Vec<_>>(),
+        "retyped_exchanges": retyped.collect::<Vec<_>>(),
         "blocked_transfers": view.transfers.as_json(),
         "set_aside_files": view.leftovers.file_count(),
         "controller": status.controller.map(|broker| broker.0),
@@ -176,9 +180,10 @@ fn print(
     if let Some(note) = view.leftovers.note() {
         print_line(&format!("{note}\n"))?;
     }
-    let ports = open_ports::lines(&view.conditions.registered.open_ports);
-    if !ports.is_empty() {
-        print_line(&format!("Security warnings:\n  - {}\n", ports.join("\n  - ")))?;
+    let mut warnings = open_ports::lines(&view.conditions.registered.open_ports);
+    warnings.extend(view.conditions.retyped_exchange_lines());
+    if !warnings.is_empty() {
+        print_line(&format!("Security warnings:\n  - {}\n", warnings.join("\n  - ")))?;
     }
     let connected = if status.coordinator_connected { "connected" } else { "NOT CONNECTED" };
     let controller = status

@@ -8,7 +8,7 @@ use bellwether_client::stats::{BrokerCondition, BrokerConditions};
 use bellwether_client::{BrokerId, Client, ErrorCode, QueryError};
 use serde_json::{Value, json};
 
-use super::text::{brokers, size};
+use super::text::{brokers, size, vhost_flag};
 
 /// What the cluster does about a slow broker.
 const SLOW_EFFECT: &str = "On purpose, it hands over its leaderships and its replicas \
@@ -66,6 +66,18 @@ impl Conditions {
     pub fn degradations(&self, broker: BrokerId) -> Vec<Degradation> {
         let free = self.disk_free.get(&broker).copied();
         self.registered.of(broker).map(|one| Degradation::all(one, free)).unwrap_or_default()
+    }
+
+    /// A warning for each built-in exchange that is stored with another type.
+    pub fn retyped_exchange_lines(&self) -> impl Iterator<Item = String> {
+        self.registered.retyped_exchanges.iter().map(|(host, name)| {
+            format!(
+                "The built-in exchange {name} in virtual host {host} was declared with another \
+                 type or flags, so messages may reach the wrong queues or none. To restore it, run \
+                 `bellwether exchange delete {name}{}`, and create its bindings again.",
+                vhost_flag(host)
+            )
+        })
     }
 
     /// Adds the fields of [`with_condition`] to the JSON object of a broker or its replica.

@@ -39,7 +39,10 @@ fn conditions_size(conditions: &BrokerConditions) -> usize {
     let queues = queues.map(|(host, queue)| entry_size([host.as_str(), queue.as_str()]));
     let ports = conditions.open_ports.iter();
     let ports = ports.map(|port| entry_size([port.setting.as_str(), port.address.as_str()]));
+    let retyped = conditions.retyped_exchanges.iter();
+    let retyped = retyped.map(|(host, name)| entry_size([host.as_str(), name.as_str()]));
     brokers
+        .chain(retyped)
         .chain(queues)
         .chain(ports)
         .chain(racks.map(|(rack, _)| entry_size([rack.as_str()])))

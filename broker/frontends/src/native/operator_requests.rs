@@ -1,6 +1,7 @@
 //! Operator requests: a queue's condition, the local replica's status, recent elections, health
 //! issues, and unclean leader election.
 
+use bellwether_admission::retyped_built_ins;
 use bellwether_log::{Batch, Record};
 use bellwether_protocol::client::{
     Attention, CopyRole, CopyStatus, ReplicaStatus, Request, Response,
@@ -48,7 +49,11 @@ pub(super) async fn execute(
             if let Some(queue) = &queue {
                 refresh_if_unknown(service, host, queue).await;
             }
-            catalog.broker_conditions(host, queue.as_ref(), limit).map(Response::BrokerConditions)
+            let mut conditions = catalog.broker_conditions(host, queue.as_ref(), limit)?;
+            if queue.is_none() {
+                conditions.retyped_exchanges = retyped_built_ins(catalog);
+            }
+            Ok(Response::BrokerConditions(conditions))
         }
         Request::Recover(recover) => {
             let queue = declarations.recover(host, recover).await?;

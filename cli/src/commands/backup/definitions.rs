@@ -3,6 +3,7 @@
 
 mod amqp;
 mod apply;
+mod built_in;
 mod document;
 mod parameters;
 mod placements;

@@ -66,6 +66,7 @@ async fn list(caller: Caller) -> Answer {
     let ports = conditions.registered.open_ports.iter();
     let ports = open_ports::lines(ports.filter(|port| port.setting != open_ports::METRICS_SETTING));
     let set_aside = leftovers.note();
+    let retyped: Vec<String> = conditions.retyped_exchange_lines().collect();
     let mut issues = HealthView::new(&status, &reports, obstacles)
         .with_conditions(conditions)
         .with_transfers(transfers)
@@ -76,7 +77,8 @@ async fn list(caller: Caller) -> Answer {
         .issues();
     // Replicas that were never created are already listed as under-replicated queues.
     issues.extend(stuck?.queues.into_iter().filter(|one| !one.missing).map(blocked_move));
-    let notes = moves.iter().map(replica_moves::describe).chain(ports).chain(set_aside);
+    let notes =
+        moves.iter().map(replica_moves::describe).chain(ports).chain(retyped).chain(set_aside);
     issues.extend(notes.map(|text| Issue {
         severity: Severity::Warning,
         text,

@@ -5,6 +5,7 @@ mod admission;
 mod bounds;
 mod browsing;
 mod buffering_socket;
+mod built_in;
 mod delegation;
 mod deliveries;
 mod ephemeral;

@@ -6,7 +6,7 @@ use bellwether_client::{Client, UserName};
 
 use super::document::Definitions;
 use super::plan::{Plan, conflict_message, plan};
-use super::{apply, placements, preflight, read_cluster};
+use super::{apply, built_in, placements, preflight, read_cluster};
 use crate::commands::backup::RestoreArgs;
 use crate::commands::backup::users::{self, UserAction};
 use crate::commands::table::{print_notice, print_warning};
@@ -15,7 +15,7 @@ use crate::outcome::Failure;
 /// A restore without conflicts.
 pub struct Planned<'a> {
     client: &'a Client,
-    wanted: &'a Definitions,
+    wanted: Definitions,
     found: Definitions,
     pub(super) plan: Plan,
     /// One for each queue whose placement differs from the backup's.
@@ -42,7 +42,10 @@ impl<'a> Planned<'a> {
         wanted: &'a Definitions,
     ) -> Result<Planned<'a>, Failure> {
         let found = read_cluster(client, client.virtual_host().as_str()).await?;
-        let mut plan = plan(wanted, &found);
+        let mut wanted = wanted.clone();
+        let remarks = built_in::reset_retyped(&mut wanted, &found)?;
+        let mut plan = plan(&wanted, &found);
+        plan.remarks.extend(remarks);
         if let Some(wanted) = &wanted.users {
             let in_file = |why: String| Failure::Usage(format!("{}: {why}", file.display()));
             let found = users::read(client).await?;
@@ -72,7 +75,7 @@ impl<'a> Planned<'a> {
 
     /// Fails if the cluster would refuse a part. Declarations are checked only if `may_declare`.
     pub async fn check(&mut self, may_declare: bool) -> Result<(), Failure> {
-        preflight::check(self.client, &mut self.plan, self.wanted, &self.found, may_declare).await
+        preflight::check(self.client, &mut self.plan, &self.wanted, &self.found, may_declare).await
     }
 
     pub fn print_remarks(&self) {
@@ -89,7 +92,7 @@ impl<'a> Planned<'a> {
     pub async fn create_with(&mut self, report: fn(&str)) -> Result<(), Failure> {
         self.check(true).await?;
         self.plan.remarks.iter().for_each(|remark| report(remark));
-        let applied = apply::apply(self.client, &self.plan, self.wanted, &mut self.warnings).await;
+        let applied = apply::apply(self.client, &self.plan, &self.wanted, &mut self.warnings).await;
         self.warnings.iter().for_each(|warning| report(&format!("warning: {warning}")));
         applied
     }
