@@ -91,6 +91,10 @@ impl Gateway for NativeGateway {
         builder.connect([&self.broker]).await
     }
 
+    fn audit_refusal(&self, identity: &Identity, _: Peer, request: &str, reason: &str) {
+        eprintln!("refused {request} for {}: {reason}", identity.name);
+    }
+
     fn node(&self) -> Node {
         let listeners = vec![Listener { protocol: "http", address: self.listen }];
         Node {

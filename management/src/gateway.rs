@@ -27,6 +27,9 @@ pub trait Gateway: Send + Sync {
         peer: Peer,
     ) -> Result<Client, ConnectError>;
 
+    /// Writes the audit line for a request that was refused before it reached a broker.
+    fn audit_refusal(&self, identity: &Identity, peer: Peer, request: &str, reason: &str);
+
     /// The broker that serves the port.
     fn node(&self) -> Node;
 

@@ -170,6 +170,7 @@ fn start_http_ports(
         dialer: cluster.dialer.clone(),
         metrics: native.metrics.clone(),
         admission: admission.clone(),
+        rules: native.admission.clone(),
         admits_guest: process.config.amqp.guest,
         config: process.live.config.clone(),
     };

@@ -126,6 +126,12 @@ impl Gateway for BrokerGateway {
         builder.deadline(DEADLINE).heartbeat(HEARTBEAT).connect_through(Arc::new(dialer)).await
     }
 
+    fn audit_refusal(&self, identity: &Identity, peer: Peer, request: &str, reason: &str) {
+        let stored = || self.broker.catalog.users().ok()?.get(&identity.name).cloned();
+        let user = outside_caller(identity).map(|caller| caller.user()).or_else(stored);
+        self.broker.audit_refusal(user, http_peer(peer), request, reason);
+    }
+
     fn sign_in(&self) -> Option<&dyn SignIn> {
         self.broker.has_sign_in().then_some(self as &dyn SignIn)
     }

@@ -11,7 +11,7 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::json;
 use sha2::{Digest, Sha256};
 
-use super::exchanges::{create_if_standard, exchange_name, named_exchange};
+use super::exchanges::{exchange_name, named_exchange};
 use super::input::{Fields, Segments};
 use super::listing::{Listing, Window};
 use super::topology::{self, Span};
@@ -115,9 +115,6 @@ async fn bind(
         return Err(ApiError::bad_request(reason));
     };
     check_arguments_kept(&body, &binding)?;
-    if let Destination::Exchange(name) = &binding.destination {
-        create_if_standard(&client, name).await?;
-    }
     let escape = |text: &str| utf8_percent_encode(text, ESCAPED).to_string();
     let key = properties_key(&binding).split('~').map(escape).collect::<Vec<_>>().join("~");
     let location = format!("{}/{key}", escape(binding.destination.name()));
@@ -146,10 +143,8 @@ async fn unbind(caller: Caller, path: Segments) -> Status {
 }
 
 async fn kind_of(client: &Client, name: &ExchangeName) -> Result<ExchangeKind, ApiError> {
-    if let Some(found) = client.exchange_details(Some(name)).await?.pop() {
-        return Ok(found.summary.options.kind);
-    }
-    create_if_standard(client, name).await?.ok_or_else(|| {
+    let found = topology::exchange(client, name).await?;
+    found.map(|found| found.summary.options.kind).ok_or_else(|| {
         let host = client.virtual_host();
         ApiError::not_found_because(format!("no exchange '{name}' in vhost '{host}'"))
     })

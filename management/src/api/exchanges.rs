@@ -3,8 +3,8 @@
 use axum::http::StatusCode;
 use bellwether_client::stats::{ExchangeStats, Meter, Page};
 use bellwether_client::{
-    Client, DeclareError, ErrorCode, ExchangeDetails, ExchangeKind, ExchangeName, PolicyName,
-    QueryError, TopologyQuery, VirtualHost,
+    Client, DeclareError, ErrorCode, ExchangeDetails, ExchangeName, PolicyName, QueryError,
+    TopologyQuery, VirtualHost,
 };
 use bellwether_definitions::Exchange;
 use futures::future::try_join_all;
@@ -15,7 +15,7 @@ use super::input::{Fields, Parameters, Segments};
 use super::listing::{Listing, Window};
 use super::topology::{self, Span};
 use super::writer::Object;
-use super::{RESERVED_PREFIX, Route, Status, Written, merge, put_status, reserved, scope};
+use super::{Route, Status, Written, merge, put_status, scope};
 use crate::{ApiError, Caller};
 
 const ONE: &str = "/api/exchanges/{vhost}/{name}";
@@ -52,20 +52,6 @@ pub(super) fn exchange_name(segment: &str) -> Result<ExchangeName, ApiError> {
 pub(super) fn named_exchange(segment: &str) -> Result<ExchangeName, ApiError> {
     let refusal = || ApiError::not_authorised("operation not permitted on the default exchange");
     Some(exchange_name(segment)?).filter(|name| !name.is_default()).ok_or_else(refusal)
-}
-
-/// Creates `name` if it is a standard exchange, because those are stored only from their first use.
-/// Returns its kind if so.
-pub(super) async fn create_if_standard(
-    client: &Client,
-    name: &ExchangeName,
-) -> Result<Option<ExchangeKind>, ApiError> {
-    let Some(standard) = Exchange::standard(name.as_str()) else { return Ok(None) };
-    match standard.declare(client).await {
-        // A native client has declared it, perhaps with other options.
-        Err(DeclareError::OptionsDiffer { .. }) => Ok(None),
-        declared => Ok(declared.map(|()| Some(standard.options.kind))?),
-    }
 }
 
 /// The orders in which a page needs only its own rows.
@@ -211,17 +197,13 @@ async fn declare(caller: Caller, path: Segments, body: Fields) -> Status {
     let (client, name) = (scope::client(&caller, &path).await?, named_exchange(path.get("name"))?);
     let wanted = Exchange::parse(name.as_str(), body.with_default("durable", false).json())?;
     let before = find(&client, &wanted).await?;
-    let current = if name.as_str().starts_with(RESERVED_PREFIX) {
-        before.ok_or_else(|| reserved("exchange", name.as_str()))?
-    } else {
-        match wanted.declare(&client).await {
-            Ok(()) => return Ok(put_status(before.is_none())),
-            // The broker compares the arguments themselves, and AMQP compares what they mean.
-            Err(error @ DeclareError::OptionsDiffer { .. }) => {
-                find(&client, &wanted).await?.ok_or(error)?
-            }
-            Err(error) => return Err(error.into()),
+    let current = match wanted.declare(&client).await {
+        Ok(()) => return Ok(put_status(before.is_none())),
+        // The broker compares the arguments themselves, and AMQP compares what they mean.
+        Err(error @ DeclareError::OptionsDiffer { .. }) => {
+            find(&client, &wanted).await?.ok_or(error)?
         }
+        Err(error) => return Err(error.into()),
     };
     let Some(difference) = wanted.difference(&current) else {
         return Ok(StatusCode::NO_CONTENT);
@@ -232,10 +214,6 @@ async fn declare(caller: Caller, path: Segments, body: Fields) -> Status {
 
 async fn delete(caller: Caller, path: Segments, parameters: Parameters) -> Status {
     let (client, name) = (scope::client(&caller, &path).await?, named_exchange(path.get("name"))?);
-    if name.as_str().starts_with(RESERVED_PREFIX) {
-        let reason = format!("deletion of system exchange '{name}' not allowed");
-        return Err(ApiError::not_authorised(reason));
-    }
     client.delete_exchange_with(&name, parameters.flag("if-unused")?).await?;
     Ok(StatusCode::NO_CONTENT)
 }

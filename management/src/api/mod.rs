@@ -37,9 +37,6 @@ pub(crate) use route::Route;
 
 use crate::ApiError;
 
-/// Only the broker creates queues and exchanges whose names begin with this.
-const RESERVED_PREFIX: &str = "amq.";
-
 type Answer = Result<Json<Value>, ApiError>;
 type Written = Result<writer::JsonText, ApiError>;
 type Status = Result<StatusCode, ApiError>;
@@ -76,11 +73,6 @@ pub(crate) fn router() -> Router {
 
 fn put_status(created: bool) -> StatusCode {
     if created { StatusCode::CREATED } else { StatusCode::NO_CONTENT }
-}
-
-fn reserved(kind: &str, name: &str) -> ApiError {
-    let reason = format!("{kind} name '{name}' contains reserved prefix '{RESERVED_PREFIX}*'");
-    ApiError::not_authorised(reason)
 }
 
 /// `object` with the fields of `more`, which may be null.

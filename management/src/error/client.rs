@@ -18,7 +18,7 @@ impl ApiError {
             ErrorCode::NoSuchQueue | ErrorCode::NoSuchExchange | ErrorCode::NoSuchUser => {
                 ApiError::not_found_because(reason)
             }
-            ErrorCode::AccessRefused => ApiError::not_authorised(reason),
+            ErrorCode::AccessRefused => ApiError::refused_by_broker(reason),
             ErrorCode::LoginRefused | ErrorCode::LoginRequired => ApiError::login_required(reason),
             ErrorCode::QueueStopped => ApiError::unavailable(reason),
             _ if code.is_worth_retrying() => ApiError::unavailable(reason),
@@ -59,7 +59,7 @@ from_operation_errors! {
     DrainError { NoSuchBroker => not_found_because, InvalidName => bad_request }
     ManageError {
         NoSuchUser => not_found_because,
-        AccessRefused => not_authorised,
+        AccessRefused => refused_by_broker,
         InvalidName | Invalid | NotAllowed | LimitReached => bad_request
     }
     MoveFailure { NoSuchQueue => not_found_because, InvalidName | NotAllowed => bad_request }
@@ -79,7 +79,7 @@ from_operation_errors! {
     SettleError {}
     UserError {
         NoSuchUser => not_found_because,
-        AccessRefused => not_authorised,
+        AccessRefused => refused_by_broker,
         InvalidName | Exists | InvalidPattern | LastAdministrator => bad_request
     }
 }

@@ -19,11 +19,17 @@ pub struct ApiError {
     pub error: &'static str,
     /// The explanation for people.
     pub reason: String,
+    /// Whether this crate has refused the user, so that no broker has audited the request.
+    needs_audit: bool,
 }
+
+/// The reason for a refusal that has yet to be audited, as an extension of its response.
+#[derive(Clone)]
+pub(crate) struct UnauditedRefusal(pub String);
 
 impl ApiError {
     pub fn new(status: StatusCode, error: &'static str, reason: impl Into<String>) -> ApiError {
-        ApiError { status, error, reason: reason.into() }
+        ApiError { status, error, reason: reason.into(), needs_audit: false }
     }
 
     pub fn bad_request(reason: impl Into<String>) -> ApiError {
@@ -42,6 +48,10 @@ impl ApiError {
 
     /// The user lacks a permission. The status is 401 as in RabbitMQ, and 403 in a session.
     pub fn not_authorised(reason: impl Into<String>) -> ApiError {
+        ApiError { needs_audit: true, ..ApiError::refused_by_broker(reason) }
+    }
+
+    fn refused_by_broker(reason: impl Into<String>) -> ApiError {
         ApiError::new(StatusCode::UNAUTHORIZED, "not_authorised", reason)
     }
 
@@ -94,6 +104,9 @@ impl IntoResponse for ApiError {
         let mut response = (self.status, body).into_response();
         if matches!(self.status, StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE) {
             response.headers_mut().insert(header::RETRY_AFTER, HeaderValue::from(1));
+        }
+        if self.needs_audit {
+            response.extensions_mut().insert(UnauditedRefusal(self.reason));
         }
         response
     }

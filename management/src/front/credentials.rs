@@ -66,11 +66,11 @@ impl Authenticator {
         let login = tokio::time::timeout(LOGIN_TIMEOUT, self.gateway.login(user, password, peer));
         let timed_out =
             |_| ApiError::unavailable("the password was not checked in time; try again");
-        require_a_tag(login.await.map_err(timed_out)??)
+        self.require_a_tag(login.await.map_err(timed_out)??, peer)
     }
 
     pub async fn redeem(&self, code: &AuthorizationCode, peer: Peer) -> Result<Identity, ApiError> {
-        require_a_tag(sign_in::configured(&*self.gateway)?.redeem(code, peer).await?)
+        self.require_a_tag(sign_in::configured(&*self.gateway)?.redeem(code, peer).await?, peer)
     }
 
     /// The request's session, with the user's present tags and permissions.
@@ -88,8 +88,17 @@ impl Authenticator {
         if matches!(refreshed, Err(LoginError::Refused(_))) {
             self.sessions.end(cookie);
         }
-        session.identity = require_a_tag(refreshed?)?;
+        session.identity = self.require_a_tag(refreshed?, peer)?;
         Ok(session)
+    }
+
+    fn require_a_tag(&self, identity: Identity, peer: Peer) -> Result<Identity, ApiError> {
+        if identity.has(Tag::Management) {
+            return Ok(identity);
+        }
+        let refusal = ApiError::missing_tag(Tag::Management);
+        self.gateway.audit_refusal(&identity, peer, "login", &refusal.reason);
+        Err(refusal)
     }
 }
 
@@ -135,13 +144,6 @@ pub(super) fn check_transport(peer: Peer) -> Result<(), ApiError> {
     let reason = "passwords from other machines need TLS: connect with https://, or start the \
                   broker with --http-plaintext-login";
     if peer.may_log_in { Ok(()) } else { Err(ApiError::forbidden(reason)) }
-}
-
-fn require_a_tag(identity: Identity) -> Result<Identity, ApiError> {
-    match identity.has(Tag::Management) {
-        true => Ok(identity),
-        false => Err(ApiError::missing_tag(Tag::Management)),
-    }
 }
 
 fn parse_authorization(value: &HeaderValue) -> Option<(String, String)> {

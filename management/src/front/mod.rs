@@ -25,7 +25,7 @@ use tower::ServiceExt;
 
 use crate::assets::Assets;
 use crate::caller::Caller;
-use crate::error::ApiError;
+use crate::error::{ApiError, UnauditedRefusal};
 use crate::gateway::{Gateway, Peer};
 use crate::pool::Pool;
 use crate::server::Options;
@@ -111,7 +111,11 @@ impl Front {
         let identity = self.authenticator.authenticate(&parts, peer).await?;
         let from_ui = credentials::is_from_ui(&parts);
         let caller = Caller::new(identity, peer, Arc::clone(&self.pool));
-        let mut response = self.route(parts, body, caller).await?;
+        let request = loggable_request(&parts);
+        let mut response = self.route(parts, body, caller.clone()).await?;
+        if let Some(UnauditedRefusal(reason)) = response.extensions().get() {
+            self.pool.gateway().audit_refusal(caller.identity(), peer, &request, reason);
+        }
         // For the UI, 401 means only that the session has ended.
         if from_ui && response.status() == StatusCode::UNAUTHORIZED {
             *response.status_mut() = StatusCode::FORBIDDEN;
@@ -143,6 +147,14 @@ impl Front {
             ApiError::internal("the request failed and may have taken effect; see the broker's log")
         })
     }
+}
+
+/// The method and the start of the path, without the password that one route has in its path.
+fn loggable_request(parts: &Parts) -> String {
+    const HASH_PASSWORD: &str = "/api/auth/hash_password/";
+    let path = parts.uri.path();
+    let path = if path.starts_with(HASH_PASSWORD) { HASH_PASSWORD } else { path };
+    format!("{} {path:.255}", parts.method)
 }
 
 /// The read buffer's limit stops larger requests earlier, but it is not exact.

@@ -32,6 +32,10 @@ impl Gateway for Throttling {
         Err(ConnectError::NoAddress)
     }
 
+    fn audit_refusal(&self, _: &Identity, _: Peer, _: &str, _: &str) {
+        unreachable!("nobody logs in");
+    }
+
     fn node(&self) -> Node {
         Node {
             cluster: ClusterId(uuid::Uuid::nil()),

@@ -10,8 +10,9 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
 use async_trait::async_trait;
+use bellwether_admission::{AdmissionLayer, WayIn};
 use bellwether_cluster::auth::{
-    Delegation, Login, PasswordError, User, Users, loggable_name, remote_guest_refusal,
+    Access, Delegation, Login, PasswordError, User, Users, loggable_name, remote_guest_refusal,
 };
 pub use bellwether_cluster::listener::Duplex;
 use bellwether_cluster::listener::admission::Admission;
@@ -19,8 +20,9 @@ use bellwether_cluster::metadata::Catalog;
 use bellwether_cluster::relay::RelayDialer;
 use bellwether_identity::is_token;
 use bellwether_protocol::client::LoginStart;
+use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::{BrokerId, BrokerLife, ClusterId, Incarnation};
-use bellwether_protocol::names::UserName;
+use bellwether_protocol::names::{UserName, VirtualHost};
 use bellwether_shard::telemetry::metrics::Metrics;
 pub use listener::serve;
 pub use outside::OutsideCaller;
@@ -88,6 +90,7 @@ pub struct Gateway {
     pub dialer: Arc<dyn RelayDialer>,
     pub metrics: Arc<Metrics>,
     pub admission: Arc<Admission>,
+    pub rules: Arc<AdmissionLayer>,
     pub admits_guest: bool,
     pub config: tokio::sync::watch::Receiver<Arc<bellwether_cluster::config::BrokerConfig>>,
 }
@@ -193,6 +196,22 @@ impl Gateway {
                 Err(LoginError::Refused("the user was deleted or changed; log in again".to_owned()))
             }
         }
+    }
+
+    /// Counts and audits a request that the HTTP service has refused without opening a session.
+    pub fn audit_refusal(
+        &self,
+        user: Option<Arc<User>>,
+        peer: HttpPeer,
+        request: &str,
+        reason: &str,
+    ) {
+        let access = Access::new(user, VirtualHost::default());
+        let admission =
+            self.rules.open(WayIn::Http, access, Some(peer.address), &self.config.borrow().limits);
+        let error = ErrorBody::not_done(ErrorCode::AccessRefused, reason);
+        // The HTTP service has its own form of this refusal.
+        let _refusal = admission.permit("HTTP request", &request, Err(error));
     }
 
     /// Connects to a broker, which may be this one. The stream carries the client protocol, and a

@@ -107,7 +107,7 @@ const LINGER: Duration = Duration::from_secs(2);
 /// they were announced in its handshake.
 #[derive(Clone)]
 pub struct Service {
-    admission: Arc<AdmissionLayer>,
+    pub admission: Arc<AdmissionLayer>,
     pub catalog: Catalog,
     pub declarations: Declarations,
     pub shards: Arc<dyn ShardPort>,

@@ -12,8 +12,8 @@ use bellwether_protocol::message::{PRIORITY_MAX, Properties};
 use bytes::{Bytes, BytesMut};
 use serde_json::{Map, Value, json};
 
+use crate::ApiError;
 use crate::api::input::Fields;
-use crate::{ApiError, Caller};
 
 /// The longest property or header name.
 const SHORT_STRING_BYTES_MAX: usize = 255;
@@ -58,17 +58,7 @@ pub(crate) fn properties_json(
 }
 
 /// Gives a message the properties of a publish request.
-pub(super) fn with_properties(
-    mut message: Message,
-    fields: &Fields,
-    caller: &Caller,
-) -> Result<Message, ApiError> {
-    let user = caller.identity().name.as_str();
-    if let Some(claimed) = fields.nonempty("user_id")?.filter(|claimed| *claimed != user) {
-        return Err(ApiError::bad_request(format!(
-            "user_id property set to '{claimed}' but authenticated user was '{user}'"
-        )));
-    }
+pub(super) fn with_properties(mut message: Message, fields: &Fields) -> Result<Message, ApiError> {
     let mut encoded = BytesMut::new();
     parse_properties(fields)?.encode(&mut encoded);
     let imported = message::import(&encoded.freeze(), None);

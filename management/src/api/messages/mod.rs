@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 use tokio::sync::Semaphore;
 
 pub(crate) use self::json::{payload_json, properties_json};
-use super::exchanges::{create_if_standard, exchange_name};
+use super::exchanges::exchange_name;
 use super::input::{Fields, Segments, missing};
 use super::{Answer, Route, merge, scope};
 use crate::{ApiError, Caller};
@@ -58,16 +58,10 @@ async fn publish(caller: Caller, path: Segments, body: Fields) -> Answer {
     let message = Message::new(payload(&body)?).to_exchange(&name)?;
     let mut message = message.with_key(body.required_text("routing_key")?)?;
     if let Some(properties) = body.object("properties")? {
-        message = json::with_properties(message, &properties, &caller)?;
+        message = json::with_properties(message, &properties)?;
     }
     let message = with_schedule(message, &body)?;
-    let mut sent = send(&caller, &client, message.clone()).await?;
-    if matches!(sent, Err(PublishError::NoSuchExchange { .. }))
-        && create_if_standard(&client, &name).await?.is_some()
-    {
-        sent = send(&caller, &client, message).await?;
-    }
-    let routed = match sent {
+    let routed = match send(&caller, &client, message).await? {
         Ok(()) => true,
         Err(PublishError::Unroutable { .. } | PublishError::NoSuchQueue { .. }) => false,
         // The queue rejects publishes at its limit, which RabbitMQ reports like this.
@@ -204,7 +198,7 @@ async fn get(
 /// response may hold the only copy of the messages.
 fn get_response(messages: Vec<Value>, unsettled: Option<SettleError>) -> (StatusCode, Json<Value>) {
     let Some(error) = unsettled else { return (StatusCode::OK, Json(messages.into())) };
-    let ApiError { status, error, reason } = ApiError::outcome_unknown(error.to_string());
+    let ApiError { status, error, reason, .. } = ApiError::outcome_unknown(error.to_string());
     (status, Json(json!({ "error": error, "reason": reason, "messages": messages })))
 }
 

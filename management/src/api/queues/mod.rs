@@ -13,7 +13,7 @@ use self::json::{Presenter, declaration, example};
 use super::figures::{self, History};
 use super::input::{Fields, Parameters, Segments};
 use super::listing::Listing;
-use super::{RESERVED_PREFIX, Route, Status, Written, clients, put_status, reserved, scope};
+use super::{Route, Status, Written, clients, put_status, scope};
 use crate::{ApiError, Caller};
 
 const ONE: &str = "/api/queues/{vhost}/{name}";
@@ -142,9 +142,6 @@ async fn declare(caller: Caller, path: Segments, body: Fields) -> Status {
     let (name, host) = (path.get("name"), client.virtual_host());
     let wanted = Queue::parse(name, host, body.with_default("durable", false).json())?;
     let existed = find(&client, name).await?.is_some();
-    if !existed && name.starts_with(RESERVED_PREFIX) {
-        return Err(reserved("queue", name));
-    }
     match wanted.declare(&client).await {
         Ok(()) => Ok(put_status(!existed)),
         // The broker compares the arguments themselves, and AMQP compares what they mean.
