@@ -88,6 +88,8 @@ class Topology(ClusterTest):
         body = {"type": "topic", "durable": True}
         self.expect(204, self.http.put(f"{EXCHANGES}/amq.topic", body))
         self.expect(401, self.http.put(f"{EXCHANGES}/amq.mine", body))
+        transient = {"type": "headers", "durable": False}
+        self.expect(400, self.http.put(f"{EXCHANGES}/amq.match", transient))
         self.expect(401, self.http.delete(f"{EXCHANGES}/amq.topic"))
 
     def test_exchange_is_redeclared_only_as_it_is(self):

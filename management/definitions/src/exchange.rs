@@ -62,8 +62,7 @@ impl Exchange {
         Exchange { name, durable, arguments, options }
     }
 
-    /// The `amq.*` exchanges that every virtual host has. Each is stored only from its first use,
-    /// so declare it before binding to it or publishing to it.
+    /// The `amq.*` exchanges that every virtual host has. Each is stored only from its first use.
     pub fn all_standard() -> impl Iterator<Item = Exchange> {
         STANDARD_EXCHANGES.into_iter().map(|(name, kind, internal)| {
             let name = ExchangeName::new(name).expect("the standard names are valid");

@@ -197,13 +197,17 @@ async fn declare(caller: Caller, path: Segments, body: Fields) -> Status {
     let (client, name) = (scope::client(&caller, &path).await?, named_exchange(path.get("name"))?);
     let wanted = Exchange::parse(name.as_str(), body.with_default("durable", false).json())?;
     let before = find(&client, &wanted).await?;
-    let current = match wanted.declare(&client).await {
-        Ok(()) => return Ok(put_status(before.is_none())),
-        // The broker compares the arguments themselves, and AMQP compares what they mean.
-        Err(error @ DeclareError::OptionsDiffer { .. }) => {
-            find(&client, &wanted).await?.ok_or(error)?
-        }
-        Err(error) => return Err(error.into()),
+    let current = match before {
+        // It exists even if it is not stored yet, so this request must not choose its options.
+        Some(current) if Exchange::standard(name.as_str()).is_some() => current,
+        before => match wanted.declare(&client).await {
+            Ok(()) => return Ok(put_status(before.is_none())),
+            // The broker compares the arguments themselves, and AMQP compares what they mean.
+            Err(error @ DeclareError::OptionsDiffer { .. }) => {
+                find(&client, &wanted).await?.ok_or(error)?
+            }
+            Err(error) => return Err(error.into()),
+        },
     };
     let Some(difference) = wanted.difference(&current) else {
         return Ok(StatusCode::NO_CONTENT);
