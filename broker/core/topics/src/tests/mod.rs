@@ -3,6 +3,7 @@
 mod disk;
 mod eviction;
 mod formats;
+mod golden;
 mod limits;
 mod matching;
 mod packet_ids;
@@ -12,6 +13,7 @@ mod shared;
 
 use std::collections::BTreeMap;
 
+use bellwether_protocol::amqp_properties::{Envelope, split_map};
 use bellwether_protocol::headers::{HeaderValue, Headers};
 use bellwether_protocol::ids::{BrokerId, Epoch};
 use bellwether_protocol::message::Properties;
@@ -303,6 +305,14 @@ fn mqtt_content(topic: &str, qos: u64, retain: bool) -> Content {
         body: "body".into(),
         address: None,
     }
+}
+
+/// Adds the envelope that a broker gives to an MQTT client's publish.
+fn from_mqtt_client(content: Content) -> Content {
+    let (count, entries) = split_map(content.headers.as_ref().unwrap()).unwrap();
+    let copy_bytes_max = headers::MQTT_COPY_BYTES_MAX;
+    let envelope = Envelope { copy_bytes_max, checksum: 1, properties: &[0, 0] };
+    Content { headers: Some(envelope.prepend(count, entries)), ..content }
 }
 
 fn expiring(content: Content, ttl_ms: u64) -> Content {
