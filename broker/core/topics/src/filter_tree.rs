@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use crate::session::SessionId;
 use crate::subscription::Options;
-use crate::{Filter, Message, Rules};
+use crate::{Filter, Message};
 
 /// Ends a path in [`FilterTree::mqtt_as_patterns`]. No key or filter contains it.
 const END: &str = "\0";
@@ -19,6 +19,14 @@ pub(crate) enum Target {
     Session(SessionId),
     /// One member of the shared subscription with this filter.
     Group(Arc<Filter>),
+}
+
+/// What the dots in an MQTT filter mean for a message that has only a routing key.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Dots {
+    Literal,
+    /// The filter also matches as the binding pattern that RabbitMQ makes of it.
+    AlsoSeparators,
 }
 
 #[derive(Default)]
@@ -58,7 +66,7 @@ impl FilterTree {
     }
 
     /// The matching subscriptions, sorted.
-    pub fn matches(&self, message: &Message, rules: Rules) -> Vec<(Target, Options)> {
+    pub fn matches(&self, message: &Message, dots: Dots) -> Vec<(Target, Options)> {
         let content = &message.content;
         let key = content.whole_key();
         let key = key.as_str();
@@ -72,12 +80,12 @@ impl FilterTree {
             levels.extend(self.mqtt.walk_topic(&message.topic, '/'));
         }
         if is_for_mqtt && !self.mqtt_as_patterns.is_unused() && !content.has_exact_topic() {
-            levels.extend(self.mqtt_pattern_levels(key, rules));
+            levels.extend(self.mqtt_pattern_levels(key, dots));
         }
         for key in content.extra_keys() {
             levels.extend(self.patterns.walk(key_words(key), "*"));
             if is_for_mqtt {
-                levels.extend(self.mqtt_levels_of_key(key, rules));
+                levels.extend(self.mqtt_levels_of_key(key, dots));
             }
             dedup(&mut levels);
         }
@@ -85,28 +93,28 @@ impl FilterTree {
         let mut found: Vec<_> =
             targets.map(|(target, options)| (target.clone(), *options)).collect();
         found.sort();
-        if rules == Rules::V2 && found.len() > 1 && !content.has_exact_topic() {
+        if dots == Dots::AlsoSeparators && found.len() > 1 && !content.has_exact_topic() {
             // One filter can match both as it is written and as a pattern.
             found.dedup();
         }
         found
     }
 
-    pub fn has_match(&self, key: &str, rules: Rules) -> bool {
-        let levels = [self.patterns.walk(key_words(key), "*"), self.mqtt_levels_of_key(key, rules)];
+    pub fn has_match(&self, key: &str, dots: Dots) -> bool {
+        let levels = [self.patterns.walk(key_words(key), "*"), self.mqtt_levels_of_key(key, dots)];
         levels.iter().flatten().any(|level| !level.targets.is_empty())
     }
 
-    fn mqtt_levels_of_key(&self, key: &str, rules: Rules) -> Vec<&Level> {
+    fn mqtt_levels_of_key(&self, key: &str, dots: Dots) -> Vec<&Level> {
         let mut levels = self.mqtt.walk_topic(&key.replace('.', "/"), '/');
-        levels.extend(self.mqtt_pattern_levels(key, rules));
+        levels.extend(self.mqtt_pattern_levels(key, dots));
         levels
     }
 
-    fn mqtt_pattern_levels(&self, key: &str, rules: Rules) -> Vec<&Level> {
-        let patterns = match rules {
-            Rules::V1 => return Vec::new(),
-            Rules::V2 => self.mqtt_as_patterns.walk_topic(key, '.'),
+    fn mqtt_pattern_levels(&self, key: &str, dots: Dots) -> Vec<&Level> {
+        let patterns = match dots {
+            Dots::Literal => return Vec::new(),
+            Dots::AlsoSeparators => self.mqtt_as_patterns.walk_topic(key, '.'),
         };
         let ends = patterns.into_iter().filter_map(|level| level.child(END));
         ends.flat_map(|end| end.children.values()).map(|level| &**level).collect()

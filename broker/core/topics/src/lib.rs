@@ -52,7 +52,7 @@
 //!
 //! The log is trimmed only below [`Machine::needed_from`]. So that one old message cannot keep all
 //! later records, the steward appends it again with [`Command::Move`], as a log-structured file
-//! system's cleaner does. A log of release 0.1.3 keeps its own [`Rules`] until it is upgraded.
+//! system's cleaner does.
 //!
 //! ## Failed nodes
 //!
@@ -106,12 +106,13 @@
 //! | `machine/will_progress.rs`, `machine/offline.rs` | The queues that have a will; removal by age |
 //! | `inbox/`, `machine/refill.rs` | One connection's unsent messages, packet ids and handshakes |
 //! | `machine/scans.rs` | Retained messages for a new subscription |
-//! | `machine/space.rs`, `machine/eviction.rs` | What is refused or removed at a limit |
+//! | `machine/eviction/`, `machine/space.rs` | What is refused or removed at a limit |
 //! | `machine/disk.rs` | Trimming and compacting the log |
 //! | `export.rs`, `machine/imports.rs` | Backups and restores |
 //! | `machine/nodes.rs` | Joins, probes and evictions |
 //! | `snapshot.rs`, `machine/saved.rs` | Snapshots in the log, and their encoding |
 //! | `machine/salvaged.rs` | Commands that follow lost records |
+//! | `rules.rs`, `machine/versions/` | The versions of the rules, and the frozen released ones |
 //!
 //! `docs/internals/topic-log.md` describes the stream itself, and what clients see in a failure.
 

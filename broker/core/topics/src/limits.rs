@@ -10,9 +10,6 @@ const MIB: u64 = 1024 * 1024;
 /// The most subscriptions of one session.
 pub(crate) const SUBSCRIPTIONS_MAX: usize = 10_000;
 
-/// A backlog counts as large from this size on.
-pub(crate) const LARGE_BACKLOG_BYTES: u64 = MIB;
-
 /// The limits that an operator sets.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Limits {
@@ -24,25 +21,7 @@ pub struct Limits {
     pub state_bytes: u64,
 }
 
-/// What asks for memory, with the eighths of [`Limits::state_bytes`] at which it is refused.
-/// Under [`crate::Rules::V1`], these steps are all that protects the clients that work.
-#[derive(Clone, Copy)]
-pub(crate) enum Claim {
-    /// A large backlog of a disconnected session.
-    Low = 5,
-    /// A retained message whose publisher can still be refused.
-    Medium = 6,
-    /// Any other large or disconnected backlog, an accepted retained message, or a published will.
-    High = 7,
-    /// A session, a subscription, or a small backlog of a connected session.
-    Essential = 8,
-}
-
 impl Limits {
-    pub(crate) fn of(&self, claim: Claim) -> u64 {
-        self.state_bytes / 8 * claim as u64
-    }
-
     pub(crate) fn is_session_full(&self, messages: usize, bytes: u64) -> bool {
         messages as u64 >= self.session_messages || bytes >= self.session_bytes
     }
@@ -69,20 +48,8 @@ pub(crate) struct Size {
     pub disk: u64,
 }
 
-/// A part of a limit, in 128ths.
-#[derive(Clone, Copy)]
-pub(crate) struct Share(pub u64);
-
 impl Resource {
     pub const ALL: [Resource; 2] = [Resource::Memory, Resource::Disk];
-}
-
-impl Share {
-    pub const ALL: Share = Share(128);
-
-    pub fn of(self, limit: u64) -> u64 {
-        limit / Share::ALL.0 * self.0
-    }
 }
 
 impl Size {

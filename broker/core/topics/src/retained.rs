@@ -26,6 +26,14 @@ pub(crate) struct RetainedRecord {
     pub client: NameHash,
 }
 
+/// The retained message that a new one replaces. Its sizes are zero if the topic had none.
+#[derive(Clone, Copy)]
+pub(crate) struct Replaced {
+    pub size: Size,
+    /// Zero while a backlog still holds the message.
+    pub freed_memory: u64,
+}
+
 /// The 64-bit FNV-1a hash of a name, which stands for it where the name would take too much memory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct NameHash(pub u64);

@@ -1,5 +1,6 @@
 //! Rules: the versions of the state machine's behaviour. All nodes must compute the same state from
 //! a log, so a changed rule applies only after a command in that log has switched to it.
+//! `machine/versions/` holds everything that differs between them.
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Rules {
@@ -11,6 +12,8 @@ pub enum Rules {
 }
 
 impl Rules {
+    pub(crate) const ALL: [Rules; 2] = [Rules::V1, Rules::V2];
+
     /// The first byte of a snapshot.
     pub(crate) const fn snapshot_version(self) -> u8 {
         match self {

@@ -62,7 +62,7 @@ pub(crate) struct Backlog {
     pub extension: BacklogExtension,
 }
 
-/// What [`crate::Rules::V2`] adds to a backlog. A snapshot stores it separately.
+/// The fields of a backlog that a snapshot stores separately, because its first version lacks them.
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub(crate) struct BacklogExtension {
     /// A connection has reported that it sent the entries below this sequence number.

@@ -2,11 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::Rules;
-
 /// The longest filter, which is MQTT's limit for a string.
 const FILTER_BYTES_MAX: usize = u16::MAX as usize;
-const FILTER_BYTES_MAX_V1: usize = 512;
 
 /// Approximate memory of a subscription, and of each of its levels in the index.
 const SUBSCRIPTION_BYTES: usize = 512;
@@ -71,12 +68,8 @@ impl Filter {
 }
 
 impl Subscription {
-    pub(crate) fn is_valid(&self, rules: Rules) -> bool {
-        let bytes_max = match rules {
-            Rules::V1 => FILTER_BYTES_MAX_V1,
-            Rules::V2 => FILTER_BYTES_MAX,
-        };
-        self.qos <= 2 && self.filter.as_str().len() <= bytes_max
+    pub(crate) fn is_valid(&self) -> bool {
+        self.qos <= 2 && self.filter.as_str().len() <= FILTER_BYTES_MAX
     }
 
     pub(crate) fn bytes(&self) -> u64 {
@@ -88,6 +81,16 @@ impl Subscription {
     pub(crate) fn options(&self) -> Options {
         let Subscription { qos, no_local, retain_as_published, id, .. } = *self;
         Options { id, qos, no_local, retain_as_published }
+    }
+}
+
+impl RetainHandling {
+    pub(crate) fn sends_retained(self, is_new_subscription: bool) -> bool {
+        match self {
+            RetainHandling::Always => true,
+            RetainHandling::IfNew => is_new_subscription,
+            RetainHandling::Never => false,
+        }
     }
 }
 

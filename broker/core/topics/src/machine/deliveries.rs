@@ -4,15 +4,11 @@ use super::subscriptions::REASSIGN_DELAY_MS;
 use super::{Count, Effect, Machine};
 use crate::filter_tree::Target;
 use crate::inbox::{Holder, packet_id};
-use crate::limits::Claim;
-use crate::retained::RetainedRecord;
+use crate::retained::{Replaced, RetainedRecord};
 use crate::session::{Entry, SessionId, Terms};
 use crate::store::{MessageId, Published};
 use crate::subscription::Options;
-use crate::{Answer, Content, Event, Filter, Item, Message, Place, Rules};
-
-/// A backlog's search for expired messages waits a further millisecond for this many entries.
-const ENTRIES_PER_MS: u64 = 16;
+use crate::{Answer, Content, Event, Filter, Item, Message, Place};
 
 impl Machine {
     /// `place` is where the log has the content.
@@ -20,13 +16,12 @@ impl Machine {
         // The matches differ between nodes, so the id must not depend on them.
         let id = MessageId(self.state.new_id());
         let message = Message::new(content, self.state.now_ms);
-        let matches = self.index.filters.matches(&message, self.rules());
+        let matches = self.index.filters.matches(&message, self.dots());
         let is_retained = message.retain && message.is_for_mqtt();
         if matches.is_empty() && !is_retained {
             return;
         }
-        let published =
-            self.state.store.share(id, message, place.filter(|_| self.rules >= Rules::V2));
+        let published = self.state.store.share(id, message, self.stored_place(place));
         let message = published.message.as_deref().expect("a new message is in memory");
         if is_retained {
             self.retain(&published, message);
@@ -47,19 +42,13 @@ impl Machine {
     /// the new one does not fit.
     fn retain(&mut self, published: &Published, message: &Message) {
         let memory_before = self.size().memory;
-        let freed = self.retained.remove(&mut self.state.store, &message.topic);
+        let size = self.retained.remove(&mut self.state.store, &message.topic);
+        let replaced = Replaced { size, freed_memory: memory_before - self.size().memory };
         if message.content.body.is_empty() {
             return;
         }
         let record = RetainedRecord::of(published.id, message);
-        let bytes = published.bytes();
-        let fits = match self.rules {
-            Rules::V1 => {
-                self.size().memory + bytes <= memory_before || self.has_space(Claim::High, bytes)
-            }
-            Rules::V2 => self.admit_retained(published, &record, freed),
-        };
-        if fits {
+        if self.admit_retained(published, record.user, replaced) {
             self.retained.insert(&mut self.state.store, &message.topic, record, published);
         } else {
             self.count_drop();
@@ -161,10 +150,8 @@ impl Machine {
 
     /// Schedules the search for expired messages, which visits the whole backlog.
     fn expect_expiry(&mut self, id: SessionId, expires_ms: Option<u64>) {
-        let mut from_ms = self.state.now_ms;
-        if self.rules >= Rules::V2 {
-            from_ms += self.state.sessions[&id].backlog.entries.len() as u64 / ENTRIES_PER_MS;
-        }
+        let entries = self.state.sessions[&id].backlog.entries.len() as u64;
+        let from_ms = self.state.now_ms + self.search_pause_ms(entries);
         self.update(id, |session| session.backlog.expect_expiry(expires_ms, from_ms));
     }
 

@@ -6,9 +6,10 @@
 use serde::{Deserialize, Serialize};
 
 use super::Machine;
+use super::eviction::Pauses;
 use crate::message::OVERHEAD_BYTES;
 use crate::store::fingerprint;
-use crate::{Content, MessageId, Place, Published, Rules};
+use crate::{Content, MessageId, Place, Published};
 
 /// How long a [`crate::Command::Pin`] lasts.
 pub const PIN_MS: u64 = 120_000;
@@ -23,12 +24,9 @@ const INLINE_PER_ROUND: usize = 8192;
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub(super) struct Disk {
     pub bytes_max: u64,
-    /// No backlog is trimmed before these times: in general, and for a lagging session.
-    pub trim_retry_ms: [u64; 2],
-    /// No session is evicted before this time.
-    pub evict_retry_ms: u64,
-    /// The last id that was given under [`Rules::V1`].
-    last_old_id: u64,
+    pub pauses: Pauses,
+    /// The last id that was given before the first [`crate::Command::UseDisk`].
+    pub last_old_id: u64,
     pins: Vec<Pin>,
 }
 
@@ -40,15 +38,6 @@ struct Pin {
 }
 
 impl Machine {
-    /// The offset below which no message's content is needed, now or later (guarantee G20).
-    #[must_use]
-    pub fn needed_from(&self) -> u64 {
-        match self.rules {
-            Rules::V1 => self.batch_start,
-            Rules::V2 => self.state.store.sections.needed_from(),
-        }
-    }
-
     /// The lowest offset that a backup needs at the log time `now_ms`.
     #[must_use]
     pub fn pinned_from(&self, now_ms: u64) -> Option<u64> {
@@ -58,7 +47,7 @@ impl Machine {
     /// Some of the messages that are inline although the log could hold them, oldest first.
     #[must_use]
     pub fn inline_messages(&self) -> Vec<Published> {
-        let count = if self.rules == Rules::V1 { 0 } else { INLINE_PER_ROUND };
+        let count = if self.uses_disk() { INLINE_PER_ROUND } else { 0 };
         self.movable_inline().take(count).map(|id| self.state.store.get(id)).collect()
     }
 
@@ -88,17 +77,6 @@ impl Machine {
     #[must_use]
     pub fn cached_bytes(&self) -> u64 {
         self.state.store.cache.bytes()
-    }
-
-    pub(super) fn use_disk(&mut self, bytes_max: u64) {
-        if self.rules == Rules::V1 {
-            self.rules = Rules::V2;
-            self.state.disk.last_old_id = self.state.last_id;
-            for session in self.state.sessions.values_mut() {
-                session.backlog.extension.orphans_below = session.backlog.next_seq;
-            }
-        }
-        self.state.disk.bytes_max = bytes_max;
     }
 
     /// Whether old inline messages still take memory. Nothing is evicted because of those.

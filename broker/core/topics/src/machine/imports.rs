@@ -6,9 +6,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use bellwether_protocol::headers::Headers;
 
 use super::Machine;
+use crate::limits::Size;
 use crate::retained::RetainedRecord;
 use crate::session::{Entry, Session, SessionId};
-use crate::{Answer, Content, LogError, Message, MessageId, NodeId, Part, Place, Published, Rules};
+use crate::{Answer, Content, LogError, Message, MessageId, NodeId, Part, Place, Published};
 
 /// The messages of an import, by their ids in the export.
 type Copies = BTreeMap<MessageId, Published>;
@@ -39,7 +40,7 @@ impl Machine {
         // The snapshot has the expiry, so this form of the message must not be cached.
         let shared = self.state.store.share(id, Message::expiring(content, None), Some(place));
         let published = Published { message: None, ..shared };
-        if !self.fits_untrimmed(published.size()) {
+        if !self.admit_import(published.size(), 0) {
             return Answer::Full;
         }
         let Some(node) = self.state.nodes.get_mut(&node) else { return Answer::Fenced };
@@ -107,7 +108,7 @@ impl Machine {
         let session_bytes: u64 = sessions.values().map(|session| total_bytes(session)).sum();
         let record_bytes: u64 = sessions.values().map(|session| session.record_bytes()).sum();
         if !self.admit_import(
-            message_bytes + session_bytes,
+            Size::of_memory(message_bytes + session_bytes),
             record_bytes + saved.retained.usage.total().memory,
         ) {
             return Answer::Full;
@@ -167,10 +168,6 @@ impl Machine {
             session.disconnected_ms = self.state.now_ms;
             session.backlog.sent_below = session.backlog.next_seq;
         }
-        if self.rules >= Rules::V2 {
-            session.mark_ids_stale(session.backlog.next_seq);
-            session.backlog.extension.orphans_below = session.backlog.next_seq;
-        }
         let backlog = &mut session.backlog;
         backlog.expiry_check_ms = Some(self.state.now_ms);
         backlog.bytes = 0;
@@ -183,8 +180,11 @@ impl Machine {
         for scan in &mut backlog.extension.scans {
             scan.newest = MessageId(self.state.last_id);
         }
+        let next_seq = backlog.next_seq;
+        backlog.extension.orphans_below = next_seq;
         let id = SessionId(self.state.new_id());
         self.add_session(id, session);
+        self.mark_ids_stale(id, next_seq);
     }
 }
 

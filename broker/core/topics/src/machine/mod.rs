@@ -15,6 +15,7 @@ mod sessions;
 mod space;
 mod steps;
 mod subscriptions;
+mod versions;
 mod will_progress;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -199,9 +200,7 @@ impl Machine {
             self.batch_start = record.offset;
             self.state.store.sections.begin_batch(record.offset);
         }
-        if self.rules >= Rules::V2 {
-            self.state.store.sections.add_written(record.content.bytes());
-        }
+        self.state.store.sections.add_written(record.content.bytes());
     }
 
     /// Emits the effects so far, and those of each session that is due. An eviction can publish
@@ -254,8 +253,8 @@ impl Machine {
             Command::RemoveRetained(filter) => return self.remove_retained(&filter),
             Command::Import(part) => return self.import(node, &part),
             Command::RevokeWill(will) => self.revoke_will(&will),
-            // A salvage has lost the switch to the rules that the other commands need.
-            _ if self.rules == Rules::V1 => return Answer::Invalid,
+            // A salvage has lost the `UseDisk` that the other commands need.
+            _ if !self.uses_disk() => return Answer::Invalid,
             Command::Move(id, content) => self.move_message(id, &content, place),
             Command::Lose(id, at) => self.lose_message(id, at),
             Command::Pin(from) => self.pin(from),

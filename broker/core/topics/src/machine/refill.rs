@@ -1,13 +1,13 @@
 //! Refilling an inbox: turns the run at its front into a page of items, and finds their messages.
 //! None of this changes the state.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use super::Machine;
 use crate::inbox::{Body, Holder, Progress, Slot};
 use crate::session::{Entry, Session};
-use crate::{ConnectionId, Content, Inbox, Item, Message, Published, Rules};
+use crate::{ConnectionId, Content, Inbox, Item, Message, Published};
 
 /// The most items in a page.
 pub(super) const PAGE_ITEMS: usize = 256;
@@ -44,25 +44,35 @@ impl Machine {
     /// up since: the message is lost only if it was not moved or released meanwhile.
     pub fn supply(&mut self, inbox: &mut Inbox, read: Vec<(Published, Option<Content>)>) {
         let store = &mut self.state.store;
-        let mut found = BTreeMap::new();
+        let mut loaded = BTreeMap::new();
+        let mut missing = BTreeSet::new();
         for (published, content) in read {
+            let id = published.id;
+            let has_moved = || store.find(id).is_some_and(|now| now.place() != published.place());
             if let Some(content) = content {
                 let message = store.count(Message::expiring(content, published.expires_ms()));
-                store.cache_if_shared(published.id, &message);
-                found.insert(published.id, Some(message));
-            } else if store.find(published.id).is_none_or(|now| now.place() == published.place()) {
-                found.insert(published.id, None);
+                store.cache_if_shared(id, &message);
+                loaded.insert(id, message);
+            } else if !has_moved() {
+                missing.insert(id);
             }
         }
+        let body_of = |item: &Item| {
+            if let Some(message) = loaded.get(&item.id) {
+                return Some(Body::Loaded(message.clone()));
+            }
+            if !missing.contains(&item.id) {
+                return None;
+            }
+            let is_replaced = item.holder == Holder::RetainedTopic && store.find(item.id).is_none();
+            Some(if is_replaced { Body::Unneeded } else { Body::Lost })
+        };
         let mut items = 0;
         inbox.waiting.change_front(|item| {
-            let is_replaced =
-                || item.holder == Holder::RetainedTopic && store.find(item.id).is_none();
-            match found.get(&item.id).filter(|_| !item.is_ready()) {
-                Some(Some(message)) => item.body = Body::Loaded(message.clone()),
-                Some(None) if is_replaced() => item.body = Body::Unneeded,
-                Some(None) => item.body = Body::Lost,
-                None => {}
+            if !item.is_ready()
+                && let Some(body) = body_of(item)
+            {
+                item.body = body;
             }
             items += 1;
             items < PAGE_ITEMS
@@ -98,7 +108,7 @@ impl Machine {
             Progress::Received
         } else if entry.seq >= backlog.sent_below {
             Progress::Unsent
-        } else if self.rules == Rules::V1 || entry.seq < backlog.extension.reported_below {
+        } else if entry.seq < self.reported_below(backlog) {
             Progress::Sent
         } else {
             Progress::MaybeSent
@@ -113,7 +123,7 @@ impl Machine {
     }
 
     pub(super) fn holder(&self, seq: u64, packet_id: u16) -> Holder {
-        Holder::Backlog { seq, packet_id, may_renumber: self.rules >= Rules::V2 }
+        Holder::Backlog { seq, packet_id, may_renumber: self.may_renumber() }
     }
 
     /// Makes an item ready, or returns its message if that must be read first.
@@ -123,15 +133,19 @@ impl Machine {
             Body::InLog(published) => Some(Published::clone(published)),
             Body::Loaded(_) | Body::Expired | Body::Lost | Body::Unneeded => return None,
         };
-        item.body = match self.state.store.find(item.id).or(last_known) {
-            None => Body::Unneeded,
-            Some(Published { message: Some(message), .. }) => Body::Loaded(message),
-            Some(it) if item.may_expire() && it.summary.has_expired(self.state.now_ms) => {
-                Body::Expired
-            }
-            Some(it) if it.place().is_none() => Body::Lost,
-            Some(published) => return Some(published),
+        let Some(published) = self.state.store.find(item.id).or(last_known) else {
+            item.body = Body::Unneeded;
+            return None;
         };
+        if let Some(message) = published.message {
+            item.body = Body::Loaded(message);
+        } else if item.may_expire() && published.summary.has_expired(self.state.now_ms) {
+            item.body = Body::Expired;
+        } else if published.place().is_none() {
+            item.body = Body::Lost;
+        } else {
+            return Some(published);
+        }
         None
     }
 }

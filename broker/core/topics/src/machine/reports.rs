@@ -8,7 +8,7 @@ use bellwether_protocol::names::RoutingKey;
 
 use super::Machine;
 use crate::store::MessageId;
-use crate::{DelayedWill, Limits, Message, Published, Rules, Subscription};
+use crate::{DelayedWill, Limits, Message, Published, Subscription};
 
 /// A session with a client id.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -49,7 +49,7 @@ pub struct Totals {
     pub bytes_max: u64,
     /// The size of the messages that the log keeps for the state.
     pub disk_bytes: u64,
-    /// Its limit, which is 0 under [`Rules::V1`].
+    /// Its limit, which is 0 unless [`Machine::uses_disk`].
     pub disk_bytes_max: u64,
     /// The messages that the state has ever had no space for.
     pub dropped: u64,
@@ -73,11 +73,6 @@ impl Machine {
     #[must_use]
     pub fn now_ms(&self) -> u64 {
         self.state.now_ms
-    }
-
-    #[must_use]
-    pub fn rules(&self) -> Rules {
-        self.rules
     }
 
     #[must_use]
@@ -147,8 +142,8 @@ impl Machine {
     #[must_use]
     pub fn has_subscribers(&self, key: &RoutingKey) -> bool {
         let key = key.as_str();
-        self.index.filters.has_match(key, self.rules())
-            || self.index.remote_filters.has_match(key, self.rules())
+        self.index.filters.has_match(key, self.dots())
+            || self.index.remote_filters.has_match(key, self.dots())
     }
 
     /// A session's waiting messages that may match none of its subscriptions, with their sequence

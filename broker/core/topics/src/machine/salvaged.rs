@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 
 use super::Machine;
 use crate::store::fingerprint;
-use crate::{Command, LogError, MessageId, NodeId, Place, Record, Rules, Step};
+use crate::{Command, LogError, MessageId, NodeId, Place, Record, Step};
 
 /// Marks the broker id of a node whose `Join` is lost. No live broker has it, so the node is evicted.
 const UNKNOWN_BROKER: u32 = 1 << 31;
@@ -28,7 +28,7 @@ impl Machine {
             return;
         }
         self.last_sure_id = Some(self.state.last_id);
-        if self.rules >= Rules::V2 {
+        if self.uses_disk() {
             let placed = self.state.store.summaries().filter(|(_, it)| it.place.is_some());
             let wanted = placed.map(|(id, summary)| (summary.fingerprint, id)).collect();
             self.rereading = Some(Rereading { wanted, time_ms: u64::MAX });

@@ -15,14 +15,14 @@ use crate::command::{put, take};
 use crate::retained::RetainedRecord;
 use crate::session::{BacklogExtension, Session};
 use crate::store::{MessageId, Sections, Summary};
-use crate::{LogError, NodeId, Rules};
+use crate::{LogError, NodeId, Rules, Subscription};
 
 /// No real counter reaches this, and one that starts below it cannot overflow.
 const COUNTER_MAX: u64 = 1 << 62;
 
-/// What [`Rules::V2`] adds to the state.
+/// The parts of the state that the first version of a snapshot lacks.
 #[derive(Serialize, Deserialize)]
-struct Extension<'a> {
+pub(super) struct Extension<'a> {
     disk: Disk,
     sections: Sections,
     /// Those that are not inline.
@@ -41,10 +41,7 @@ impl Machine {
     #[must_use]
     pub fn snapshot(&self) -> Bytes {
         let out = put(&self.state, vec![self.rules.snapshot_version()]);
-        match self.rules {
-            Rules::V1 => put(&Vec::from_iter(self.retained.all().map(|(_, it)| it.id)), out).into(),
-            Rules::V2 => put(&self.extension(), out).into(),
-        }
+        self.put_extension(out).into()
     }
 
     /// Decodes a state for a node that has no connections in it.
@@ -53,22 +50,19 @@ impl Machine {
     /// The bytes are not a valid state.
     pub fn restore(node: NodeId, snapshot: &[u8]) -> Result<Machine, LogError> {
         let (&version, mut rest) = snapshot.split_first().ok_or(LogError::Malformed)?;
-        let rules = [Rules::V1, Rules::V2].into_iter().find(|it| it.snapshot_version() == version);
+        let rules = Rules::ALL.into_iter().find(|it| it.snapshot_version() == version);
         let rules = rules.ok_or(LogError::Version(version))?;
         let state: State = take(&mut rest)?;
         let mut machine = Machine { rules, state, ..Machine::new(node) };
-        let extended = match rules {
-            Rules::V1 => machine.restore_retained(take(&mut rest)?),
-            Rules::V2 => machine.restore_extension(take(&mut rest)?),
-        };
-        if extended.is_none() || !rest.is_empty() {
+        machine.take_extension(&mut rest)?;
+        if !rest.is_empty() {
             return Err(LogError::Malformed);
         }
         machine.restore_index().ok_or(LogError::Malformed)?;
         Ok(machine)
     }
 
-    fn extension(&self) -> Extension<'_> {
+    pub(super) fn extension(&self) -> Extension<'_> {
         let State { store, sessions, nodes, disk, will_progress, .. } = &self.state;
         Extension {
             disk: disk.clone(),
@@ -84,18 +78,8 @@ impl Machine {
         }
     }
 
-    /// This and the next two return `None` if the state is inconsistent.
-    fn restore_retained(&mut self, ids: Vec<MessageId>) -> Option<()> {
-        for id in ids {
-            let published = self.state.store.find(id)?;
-            let message = published.message.as_ref().filter(|it| it.is_for_mqtt())?;
-            let record = RetainedRecord::of(id, message);
-            self.retained.insert(&mut self.state.store, &message.topic, record, &published);
-        }
-        Some(())
-    }
-
-    fn restore_extension(&mut self, extension: Extension<'_>) -> Option<()> {
+    /// This and the next function return `None` if the state is inconsistent.
+    pub(super) fn restore_extension(&mut self, extension: Extension<'_>) -> Option<()> {
         let State { store, sessions, nodes, disk, will_progress, .. } = &mut self.state;
         *disk = extension.disk;
         *will_progress = extension.will_progress;
@@ -127,9 +111,7 @@ impl Machine {
             self.state.store.hold(&published);
         }
         for (id, mut session) in std::mem::take(&mut self.state.sessions) {
-            if !is_valid(&session, self.rules)
-                || self.index.by_client_id.contains_key(&session.client_id)
-            {
+            if !is_valid(&session) || self.index.by_client_id.contains_key(&session.client_id) {
                 return None;
             }
             for at in 0..session.backlog.entries.len() {
@@ -144,14 +126,14 @@ impl Machine {
 }
 
 /// A backup may have been edited, and every node would fail on it in the same way.
-fn is_valid(session: &Session, rules: Rules) -> bool {
+fn is_valid(session: &Session) -> bool {
     let backlog = &session.backlog;
     let sequence_numbers = backlog.entries.iter().map(|entry| entry.seq);
     let is_ascending =
         sequence_numbers.chain([backlog.next_seq]).is_sorted_by(|one, next| one < next);
     let has_valid_counters = backlog.next_seq < COUNTER_MAX && session.dropped < COUNTER_MAX;
     let has_valid_qos = backlog.entries.iter().all(|entry| matches!(entry.terms.qos, 1 | 2));
-    let has_valid_subscriptions = session.subscriptions.iter().all(|it| it.is_valid(rules));
+    let has_valid_subscriptions = session.subscriptions.iter().all(Subscription::is_valid);
     let can_be_resumed = session.is_persistent && !session.client_id.is_empty();
     let has_valid_expiry = session.expiry_s == 0 || can_be_resumed;
     let BacklogExtension { stale_ids, packet_ids, .. } = &backlog.extension;

@@ -13,25 +13,13 @@ use crate::{Event, Filter, Item, MessageId, Subscription};
 const WINDOW_ENTRIES: usize = 1024;
 
 /// A retained message that a scan has found.
-struct Found<'a> {
+pub(super) struct Found<'a> {
     topic: &'a str,
-    id: MessageId,
-    terms: Terms,
+    pub id: MessageId,
+    pub terms: Terms,
 }
 
 impl Machine {
-    /// Sends the messages without flow control, as [`crate::Rules::V1`] does. Returns how many match.
-    pub(super) fn send_all_retained(&mut self, id: SessionId, subscription: &Subscription) -> u64 {
-        let Some(scan) = self.new_scan(subscription) else { return 0 };
-        let session = &self.state.sessions[&id];
-        let found: Vec<_> = self.scan(session, &scan).map(|it| (it.id, it.terms)).collect();
-        for (message, terms) in found {
-            let published = self.state.store.get(message);
-            self.deliver(id, &published, terms, None);
-        }
-        self.retained.matching(subscription.filter.as_str(), "").count() as u64
-    }
-
     pub(super) fn start_scans(&mut self, id: SessionId, subscription: &Subscription) {
         let Some(scan) = self.new_scan(subscription) else { return };
         let session = &self.state.sessions[&id];
@@ -99,7 +87,7 @@ impl Machine {
     }
 
     /// Only an MQTT subscription that is not shared gets retained messages.
-    fn new_scan(&self, subscription: &Subscription) -> Option<Scan> {
+    pub(super) fn new_scan(&self, subscription: &Subscription) -> Option<Scan> {
         let filter = &subscription.filter;
         let gets_any = matches!(filter, Filter::Mqtt(_)) && filter.shared().is_none();
         let newest = MessageId(self.state.last_id);
@@ -123,7 +111,7 @@ impl Machine {
         self.effects.extend(rest.map(|scan| Effect::Connection(connection, Event::Retained(scan))));
     }
 
-    fn scan<'a>(
+    pub(super) fn scan<'a>(
         &'a self,
         session: &Session,
         scan: &'a Scan,

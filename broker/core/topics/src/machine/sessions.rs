@@ -5,7 +5,6 @@ use crate::session::{Session, SessionId};
 use crate::store::MessageId;
 use crate::{
     Answer, Connect, ConnectionId, DelayedWill, End, Event, Message, NameHash, NodeId, Resumed,
-    Rules,
 };
 
 impl Machine {
@@ -16,7 +15,8 @@ impl Machine {
         request: Connect,
         checked: Option<NameHash>,
     ) -> Answer {
-        let foreign = self.foreign_session(&request);
+        let earlier = self.index.by_client_id.get(&request.client_id).copied();
+        let foreign = earlier.filter(|id| self.needs_check(&self.state.sessions[id], &request));
         let filters_of = |id| NameHash::of_filters(&self.state.sessions[&id].subscriptions);
         if foreign.is_some_and(|id| checked != Some(filters_of(id))) {
             return Answer::OtherUser;
@@ -32,7 +32,6 @@ impl Machine {
             will: will.map(Box::new),
             ..Session::default()
         };
-        let earlier = self.index.by_client_id.get(&new.client_id).copied();
         let freed = earlier.map_or(0, |id| self.state.sessions[&id].own_bytes());
         if new.own_bytes() > freed && !self.admit_record(new.own_bytes() - freed, earlier) {
             return Answer::Full;
@@ -61,14 +60,6 @@ impl Machine {
         let answer = self.open(id, resumed.is_some());
         self.resume_deliveries(id);
         answer
-    }
-
-    /// The session of another user that this request asks to resume.
-    fn foreign_session(&self, request: &Connect) -> Option<SessionId> {
-        let id = *self.index.by_client_id.get(&request.client_id)?;
-        let session = &self.state.sessions[&id];
-        let would_resume = !request.clean_start && session.expiry_s > 0;
-        (self.rules >= Rules::V2 && would_resume && session.user != request.user).then_some(id)
     }
 
     /// Lets a session that has connected take shared and retained messages again.
@@ -210,9 +201,7 @@ impl Machine {
             self.state.store.share(id, Message::new(will.content, self.state.now_ms), None);
         self.state.store.hold(&published);
         self.state.wills.insert(id);
-        if self.rules() == Rules::V2 {
-            self.state.will_progress.add(id, client_id);
-        }
+        self.track_will(id, client_id);
     }
 
     /// Frees the packet ids of QoS 2 publishes once after each unclean election. It may have lost
@@ -223,10 +212,7 @@ impl Machine {
             self.state.forced_epoch = epoch;
             for id in self.state.sessions.keys().copied().collect::<Vec<_>>() {
                 self.update(id, |session| session.received.clear());
-                if self.rules >= Rules::V2 {
-                    let session = self.state.session(id);
-                    session.mark_ids_stale(session.backlog.floor());
-                }
+                self.mark_ids_stale(id, self.state.sessions[&id].backlog.floor());
             }
         }
     }

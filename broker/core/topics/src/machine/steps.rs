@@ -2,7 +2,7 @@
 
 use super::{Effect, Machine};
 use crate::session::SessionId;
-use crate::{Answer, Event, Place, Rules, Step};
+use crate::{Answer, Event, Place, Step};
 
 impl Machine {
     pub(super) fn step(&mut self, id: SessionId, step: Step, place: Place) -> Answer {
@@ -78,7 +78,6 @@ impl Machine {
     }
 
     fn leave(&mut self, id: SessionId, with_will: bool, expiry_s: Option<u32>, sent_below: u64) {
-        let rules = self.rules;
         self.update(id, |session| {
             if !with_will {
                 session.will = None;
@@ -88,10 +87,8 @@ impl Machine {
             {
                 session.expiry_s = expiry_s;
             }
-            if rules >= Rules::V2 {
-                let reported = &mut session.backlog.extension.reported_below;
-                *reported = sent_below.max(*reported);
-            }
+            let reported = &mut session.backlog.extension.reported_below;
+            *reported = sent_below.max(*reported);
         });
         self.disconnect(id, sent_below);
         self.reassign(id);

@@ -10,7 +10,7 @@ use crate::filter_tree::Target;
 use crate::limits::SUBSCRIPTIONS_MAX;
 use crate::session::SessionId;
 use crate::subscription::Options;
-use crate::{Filter, RetainHandling, Rules, Subscription};
+use crate::{Filter, RetainHandling, Subscription};
 
 /// Members take turns while their backlogs differ by less than this.
 const BACKLOG_STEP: usize = 64;
@@ -33,34 +33,23 @@ pub(super) struct Group {
 
 impl Machine {
     /// Returns which of the subscriptions were within the limits.
-    pub(super) fn subscribe(
+    pub(super) fn subscribe_with_scans(
         &mut self,
         id: SessionId,
         wanted: Vec<(Subscription, RetainHandling)>,
     ) -> Vec<bool> {
         let mut accepted = Vec::with_capacity(wanted.len());
-        let mut retained_matches = 0;
         for (subscription, handling) in wanted {
             let is_new = self.state.sessions[&id].position(&subscription.filter).is_err();
             let fits = !is_new || self.admit_subscription(id, &subscription);
-            // This limit bounds the work for a packet that repeats `#`.
-            let is_within_work_limit = retained_matches <= self.state.limits.session_messages;
-            let is_accepted = subscription.is_valid(self.rules()) && fits && is_within_work_limit;
+            let is_accepted = subscription.is_valid() && fits;
             accepted.push(is_accepted);
             if !is_accepted {
                 continue;
             }
-            let wants_retained = match handling {
-                RetainHandling::Always => true,
-                RetainHandling::IfNew => is_new,
-                RetainHandling::Never => false,
-            };
-            if wants_retained && self.rules == Rules::V1 {
-                retained_matches += self.send_all_retained(id, &subscription);
-            }
             self.schedule_reassignment(id, &subscription.filter);
             self.add_subscription(id, subscription.clone());
-            if wants_retained && self.rules >= Rules::V2 {
+            if handling.sends_retained(is_new) {
                 self.start_scans(id, &subscription);
             }
         }
@@ -68,7 +57,11 @@ impl Machine {
         accepted
     }
 
-    fn admit_subscription(&mut self, id: SessionId, subscription: &Subscription) -> bool {
+    pub(super) fn admit_subscription(
+        &mut self,
+        id: SessionId,
+        subscription: &Subscription,
+    ) -> bool {
         self.state.sessions[&id].subscriptions.len() < SUBSCRIPTIONS_MAX
             && self.admit_record(subscription.bytes(), None)
     }
@@ -102,9 +95,7 @@ impl Machine {
         let session = self.state.session(id);
         let Ok(at) = session.position(filter) else { return false };
         let removed = session.subscriptions.remove(at);
-        if self.rules >= Rules::V2 {
-            session.backlog.extension.orphans_below = session.backlog.next_seq;
-        }
+        session.backlog.extension.orphans_below = session.backlog.next_seq;
         self.cancel_scan(id, filter);
         self.index.subscriptions -= 1;
         self.index.bytes -= removed.bytes();

@@ -1,6 +1,6 @@
 //! The message store. It holds a message once, for as long as a session waits for it or it is
 //! retained. Of most messages it holds only a [`Summary`] with their place in the log. The others
-//! are *inline*: wills, and messages that arrived under [`crate::Rules::V1`].
+//! are *inline*: wills, and messages from before the log's [`crate::Command::UseDisk`].
 
 mod cache;
 mod sections;

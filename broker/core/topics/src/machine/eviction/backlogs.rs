@@ -1,21 +1,13 @@
-//! Eviction at a shared limit: trimming offline backlogs, and deleting abandoned sessions. Choosing
-//! the victims visits every session, so each round frees a [`STEP`] more than it must.
+//! Trimming offline backlogs. The user with the most offline backlog loses the oldest message of its
+//! largest backlog, and the choice is repeated for each message.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
 
-use super::space::MINOR;
-use super::{Count, Effect, Machine};
-use crate::Published;
-use crate::limits::{Resource, Share, Size};
+use super::TrimFor;
+use crate::limits::{Resource, Size};
 use crate::session::{ENTRY_BYTES, Entry, SessionId};
-
-const STEP: Share = Share(1);
-
-/// The pause after a round that has run out of victims, and the entries and subscriptions whose
-/// visit adds a millisecond to it.
-const RETRY_MS: u64 = 100;
-const VISITS_PER_MS: u64 = 1_000;
+use crate::{Machine, Published};
 
 /// An offline backlog. The greatest is trimmed first: the largest, and then the longest offline.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -35,75 +27,38 @@ struct Victims {
 }
 
 impl Machine {
-    /// Trims offline backlogs until `bytes` more fit into a share. For a lagging session, it leaves
-    /// the smallest ones.
-    pub(super) fn trim_to_fit(
+    /// Trims offline backlogs until the state stays within `ceiling` if it grows by `bytes`.
+    pub(crate) fn trim_to_fit(
         &mut self,
         resource: Resource,
         bytes: u64,
-        share: Share,
-        is_for_lagging: bool,
+        ceiling: u64,
+        purpose: TrimFor,
     ) {
-        let round = usize::from(is_for_lagging);
-        if self.fits(resource, bytes, share)
-            || self.state.now_ms < self.state.disk.trim_retry_ms[round]
-        {
+        let is_paused = self.state.now_ms < self.state.disk.pauses.trim_from_ms(purpose);
+        if is_paused || self.fits(resource, bytes, ceiling) {
             return;
         }
-        let spared = if is_for_lagging { self.share(resource, MINOR) } else { 0 };
-        let wanted = bytes + self.share(resource, STEP);
+        let spared = match purpose {
+            TrimFor::Anything => 0,
+            TrimFor::LaggingSession { spared } => spared,
+        };
+        let wanted = bytes + self.round_bytes(resource);
         let mut victims =
             if self.is_migrating() { Victims::default() } else { self.victims(resource) };
         let kept = match resource {
-            Resource::Memory => self.index.bytes + self.retained.usage.total().memory,
+            Resource::Memory => self.fixed_memory(),
             Resource::Disk => self.size().disk.saturating_sub(victims.weight),
         };
         // What cannot fit anyway must cost nobody a message.
-        let can_fit = kept + bytes <= self.share(resource, share);
-        while can_fit && !self.fits(resource, wanted, share) && victims.weight > spared {
-            victims.trim_first(|id| Some(self.trim_one(id)?[resource]));
+        let can_fit = kept + bytes <= ceiling;
+        while can_fit && !self.fits(resource, wanted, ceiling) && victims.weight > spared {
+            victims.trim_first(|id| self.trim_one(id).map(|lost| lost[resource]));
         }
-        if !self.fits(resource, wanted, share) {
-            self.state.disk.trim_retry_ms[round] = self.retry_ms();
+        if !self.fits(resource, wanted, ceiling) {
+            let until_ms = self.pause_end_ms();
+            self.state.disk.pauses.pause_trims(purpose, until_ms);
         }
-    }
-
-    /// Deletes the sessions that have been offline longest, if the records exceed `bytes_max`.
-    /// Offline sessions keep half of that, so that connected clients cannot displace them all.
-    pub(super) fn evict_sessions(&mut self, bytes_max: u64, spared: Option<SessionId>) {
-        let must_wait = self.state.now_ms < self.state.disk.evict_retry_ms;
-        if self.index.bytes <= bytes_max || must_wait || self.is_migrating() {
-            return;
-        }
-        let mut offline = Vec::new();
-        let mut connected_bytes = self.index.bytes;
-        for (&id, session) in &self.state.sessions {
-            if session.connection.is_none() && Some(id) != spared {
-                offline.push(Reverse((session.disconnected_ms, id)));
-                connected_bytes -= session.record_bytes();
-            }
-        }
-        offline.sort_unstable();
-        let wanted = bytes_max.saturating_sub(self.share(Resource::Memory, STEP));
-        while self.index.bytes > wanted.max(connected_bytes + bytes_max / 2)
-            && let Some(Reverse((_, id))) = offline.pop()
-        {
-            let entries = self.state.sessions[&id].backlog.entries.iter();
-            for _ in 0..entries.filter(|it| it.group.is_none() && !it.is_received).count() {
-                self.count_drop();
-            }
-            self.effects.push(Effect::Count(Count::SessionEvicted));
-            self.end_session(id);
-        }
-        if self.index.bytes > wanted {
-            self.state.disk.evict_retry_ms = self.retry_ms();
-        }
-    }
-
-    fn retry_ms(&self) -> u64 {
-        self.state.now_ms
-            + RETRY_MS
-            + (self.index.entries + self.index.subscriptions) / VISITS_PER_MS
     }
 
     /// The holders of a message share its size, so that one broadcast makes no fleet the heaviest.
@@ -167,6 +122,7 @@ impl Machine {
 }
 
 impl Victims {
+    /// `trim` returns the weight that the first victim has lost, unless it can lose no more.
     fn trim_first(&mut self, trim: impl FnOnce(SessionId) -> Option<u64>) {
         let (total, victim, user) = self.users.pop().expect("some backlog has the weight");
         let weight = trim(victim.id.0).map_or(0, |lost| victim.weight.saturating_sub(lost));

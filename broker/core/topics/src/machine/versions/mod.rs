@@ -1,0 +1,139 @@
+//! Versions: every place where the [`Rules`] differ. The rest of the machine calls these methods and
+//! names no version. The last arm of each `match` is today's rule, and the other arms are frozen.
+//!
+//! To change what a record does to the state, add a version, move the old code into a frozen module
+//! here, and dispatch to it. `tests/golden` fails if a released version changes.
+
+mod admission;
+mod v1;
+mod v2;
+
+use super::Machine;
+use crate::command::{put, take};
+use crate::filter_tree::Dots;
+use crate::session::{Backlog, Session, SessionId};
+use crate::{Connect, LogError, MessageId, Place, RetainHandling, Rules, Subscription};
+
+/// A backlog's search for expired messages waits a further millisecond for this many entries.
+const ENTRIES_PER_MS: u64 = 16;
+
+impl Machine {
+    #[must_use]
+    pub fn rules(&self) -> Rules {
+        self.rules
+    }
+
+    /// Whether the log has had a [`crate::Command::UseDisk`], and so takes the commands after it.
+    #[must_use]
+    pub fn uses_disk(&self) -> bool {
+        self.rules >= Rules::V2
+    }
+
+    /// The offset below which no message's content is needed, now or later (guarantee G20).
+    #[must_use]
+    pub fn needed_from(&self) -> u64 {
+        match self.rules {
+            Rules::V1 => self.batch_start,
+            Rules::V2 => self.state.store.sections.needed_from(),
+        }
+    }
+
+    pub(super) fn use_disk(&mut self, bytes_max: u64) {
+        if self.rules == Rules::V1 {
+            v1::upgrade(self);
+            self.rules = Rules::V2;
+        }
+        self.state.disk.bytes_max = bytes_max;
+    }
+
+    /// Whether a request may take this session only as a [`crate::Command::Adopt`].
+    pub(super) fn needs_check(&self, session: &Session, request: &Connect) -> bool {
+        match self.rules {
+            Rules::V1 => false,
+            Rules::V2 => v2::needs_check(session, request),
+        }
+    }
+
+    /// Returns which of the subscriptions were within the limits.
+    pub(super) fn subscribe(
+        &mut self,
+        id: SessionId,
+        wanted: Vec<(Subscription, RetainHandling)>,
+    ) -> Vec<bool> {
+        match self.rules {
+            Rules::V1 => v1::subscribe(self, id, wanted),
+            Rules::V2 => self.subscribe_with_scans(id, wanted),
+        }
+    }
+
+    pub(super) fn dots(&self) -> Dots {
+        match self.rules {
+            Rules::V1 => Dots::Literal,
+            Rules::V2 => Dots::AlsoSeparators,
+        }
+    }
+
+    /// The place that the store keeps for a new message. Without one, it keeps the content.
+    pub(super) fn stored_place(&self, place: Option<Place>) -> Option<Place> {
+        match self.rules {
+            Rules::V1 => None,
+            Rules::V2 => place,
+        }
+    }
+
+    /// The added pause between searches for expired messages in a backlog of this length.
+    pub(super) fn search_pause_ms(&self, entries: u64) -> u64 {
+        match self.rules {
+            Rules::V1 => 0,
+            Rules::V2 => entries / ENTRIES_PER_MS,
+        }
+    }
+
+    /// The sequence number below which the entries count as sent for certain.
+    pub(super) fn reported_below(&self, backlog: &Backlog) -> u64 {
+        match self.rules {
+            Rules::V1 => backlog.sent_below,
+            Rules::V2 => backlog.extension.reported_below,
+        }
+    }
+
+    /// Whether an inbox may append a [`crate::Step::Renumber`].
+    pub(super) fn may_renumber(&self) -> bool {
+        match self.rules {
+            Rules::V1 => false,
+            Rules::V2 => true,
+        }
+    }
+
+    /// See [`Session::mark_ids_stale`].
+    pub(super) fn mark_ids_stale(&mut self, id: SessionId, from_seq: u64) {
+        match self.rules {
+            Rules::V1 => {}
+            Rules::V2 => self.state.session(id).mark_ids_stale(from_seq),
+        }
+    }
+
+    /// Starts to record which queues have a published will.
+    pub(super) fn track_will(&mut self, will: MessageId, client_id: String) {
+        match self.rules {
+            Rules::V1 => {}
+            Rules::V2 => self.state.will_progress.add(will, client_id),
+        }
+    }
+
+    /// Encodes what follows the `State` in a snapshot.
+    pub(super) fn put_extension(&self, out: Vec<u8>) -> Vec<u8> {
+        match self.rules {
+            Rules::V1 => put(&v1::extension(self), out),
+            Rules::V2 => put(&self.extension(), out),
+        }
+    }
+
+    pub(super) fn take_extension(&mut self, bytes: &mut &[u8]) -> Result<(), LogError> {
+        let restored = match self.rules {
+            Rules::V1 => v1::restore_extension(self, take(bytes)?),
+            Rules::V2 => self.restore_extension(take(bytes)?),
+        };
+        restored.ok_or(LogError::Malformed)
+    }
+}
