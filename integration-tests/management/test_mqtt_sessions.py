@@ -289,14 +289,14 @@ class StateLimit(SessionTest):
 
 
 class Fleets(SessionTest):
-    def as_user(self, user, readable):
+    def as_user(self, user, readable, persistent=True, writable=".*", names=".*"):
         self.http.put(f"/api/users/{user}", {"password": "a long password", "tags": ""})
-        rights = {"configure": ".*", "write": ".*", "read": ".*"}
+        rights = {"configure": names, "write": names, "read": names}
         self.expect(201, self.http.put(f"/api/permissions/{self.vhost}/{user}", rights))
-        topics = {"exchange": "amq.topic", "write": ".*", "read": readable}
+        topics = {"exchange": "amq.topic", "write": writable, "read": readable}
         self.expect(201, self.http.put(f"/api/topic-permissions/{self.vhost}/{user}", topics))
         login = (f"{self.vhost}:{user}", "a long password")
-        client = MqttClient(self.cluster.broker(1).mqtt_url, "billing", True, login)
+        client = MqttClient(self.cluster.broker(1).mqtt_url, "billing", persistent, login)
         self.addCleanup(client.close)
         return client
 
@@ -311,8 +311,29 @@ class Fleets(SessionTest):
         for user, readable in [("no-filter", "^secret$"), ("no-message", "^meters$")]:
             with self.assertRaises(ConnectionError):
                 self.as_user(user, readable)
+            with self.assertRaisesRegex(ConnectionError, "0x87.*another user's session"):
+                self.as_user(f"clean-{user}", readable, persistent=False)
             self.assertEqual(self.sessions()["billing"]["pending"], 1)
         self.assertEqual(self.as_user("rotated", "^(secret|meters)$").receive().topic, "secret")
+
+    def test_user_without_topic_access_disconnects_nobody(self):
+        owner = self.connect("billing")
+        with self.assertRaisesRegex(ConnectionError, "0x87.*another user's session"):
+            self.as_user("outsider", ".*", persistent=False, names="^invoices$")
+        self.assertTrue(owner.publish("meters", "still connected"))
+
+    def test_other_user_ends_a_will_only_if_it_may_publish_it(self):
+        watcher = self.connect("watcher")
+        watcher.subscribe("gone")
+        login = (f"{self.vhost}:guest", "guest")
+        owner = MqttClient(self.cluster.broker(1).mqtt_url, "billing", True, login, will="gone")
+        self.addCleanup(owner.close)
+        for user, persistent in [("cancels", True), ("triggers", False)]:
+            with self.assertRaisesRegex(ConnectionError, "0x87.*another user's session"):
+                self.as_user(user, ".*", persistent, writable="^meters$")
+        self.assertTrue(owner.publish("gone", "not yet"))
+        self.assertFalse(self.as_user("successor", ".*", False, writable="^gone$").session_present)
+        self.assertEqual([watcher.receive().payload for _ in range(2)], [b"not yet", b"billing"])
 
     def test_restored_qos_2_session_gets_old_and_new_messages_once(self):
         meter = self.connect("meter", persistent=True)

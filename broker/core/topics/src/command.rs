@@ -89,8 +89,11 @@ pub enum Command {
     Stage(MessageId, Box<Content>),
     /// Releases the node's staged messages.
     Unstage,
-    /// `Connect` that may resume another user's session, if that has the filters with this hash.
+    /// `Connect` that may take another user's session, if that still has this
+    /// [`crate::ForeignSession::hash`].
     Adopt(Box<Connect>, NameHash),
+    /// Switches to [`crate::Rules::V3`], after a `UseDisk`. Release 0.1.4 cannot decode it.
+    UseRules3,
 }
 
 /// What a connection does with its session.
@@ -125,7 +128,7 @@ pub enum Step {
 pub struct Connect {
     /// Empty for an anonymous session, which nobody can list, resume or take over.
     pub client_id: String,
-    /// Only [`Command::Adopt`] resumes a session of another user.
+    /// Only [`Command::Adopt`] resumes or replaces a session of another user.
     pub user: String,
     pub clean_start: bool,
     /// How long the session outlives its connection. `u32::MAX` is forever.

@@ -33,7 +33,8 @@
 //! ## Sessions and deliveries
 //!
 //! A [`Command::Connect`] creates or resumes a session, and takes it from its earlier connection.
-//! That connection is then *fenced*: the machine refuses its later steps.
+//! That connection is then *fenced*: the machine refuses its later steps. Another user needs a
+//! [`Command::Adopt`], which its broker appends after checking its permissions.
 //!
 //! A published message is matched against a tree of filters. For a persistent session or a shared
 //! subscription, a delivery at QoS 1 or 2 gets a sequence number in the session's *backlog*. The
@@ -99,6 +100,7 @@
 //! | `command.rs` | The commands and their stored format. Start here. |
 //! | `machine/mod.rs` | The state, and the dispatch of each record to the files beside it |
 //! | `machine/sessions.rs`, `session.rs` | Connects, takeovers, expiry and wills; backlogs |
+//! | `machine/takeover.rs` | Taking another user's session |
 //! | `machine/subscriptions.rs`, `filter_tree.rs` | Subscriptions, shared ones, and matching |
 //! | `machine/deliveries.rs` | A message from its publish to its acknowledgement |
 //! | `message.rs`, `store/`, `retained.rs` | Messages, their holders, and retained topics |
@@ -142,7 +144,9 @@ pub use command::{
 };
 pub use inbox::{Delivery, End, Event, ITEM_BYTES, Inbox, Item, Outgoing};
 pub use limits::Limits;
-pub use machine::{Count, Effect, Machine, OfflineSessions, PIN_MS, SessionInfo, Totals};
+pub use machine::{
+    Count, Effect, ForeignSession, Machine, OfflineSessions, PIN_MS, SessionInfo, Totals,
+};
 pub use message::{Content, Message};
 pub use retained::{NameHash, Scan};
 pub use rules::Rules;

@@ -66,8 +66,7 @@ impl NameHash {
     }
 
     /// The hash of a session's filters, for [`crate::Command::Adopt`].
-    #[must_use]
-    pub fn of_filters(subscriptions: &[Subscription]) -> NameHash {
+    pub(crate) fn of_filters(subscriptions: &[Subscription]) -> NameHash {
         let filters: Vec<_> = subscriptions.iter().map(|it| it.filter.as_str()).collect();
         NameHash::of(&filters.join("\0"))
     }

@@ -7,18 +7,23 @@ pub enum Rules {
     /// The rules of release 0.1.3, with which every log starts. The state holds whole messages.
     #[default]
     V1,
-    /// In force from the first [`crate::Command::UseDisk`] on. The state holds positions in the log.
+    /// The rules of release 0.1.4, from the first [`crate::Command::UseDisk`] on. The state holds
+    /// positions in the log.
     V2,
+    /// Today's rules, from [`crate::Command::UseRules3`] on. They have a simpler eviction policy,
+    /// protect a session from every connect of another user, and ignore copied MQTT headers.
+    V3,
 }
 
 impl Rules {
-    pub(crate) const ALL: [Rules; 2] = [Rules::V1, Rules::V2];
+    pub(crate) const ALL: [Rules; 3] = [Rules::V1, Rules::V2, Rules::V3];
 
     /// The first byte of a snapshot.
     pub(crate) const fn snapshot_version(self) -> u8 {
         match self {
             Rules::V1 => 1,
             Rules::V2 => 2,
+            Rules::V3 => 3,
         }
     }
 }

@@ -115,6 +115,11 @@ impl Session {
         (owner == node).then_some(connection)
     }
 
+    /// Whether a connect with this flag continues the session. Otherwise it ends the session.
+    pub fn is_resumed_by(&self, clean_start: bool) -> bool {
+        !clean_start && self.expiry_s > 0
+    }
+
     pub fn position(&self, filter: &Filter) -> Result<usize, usize> {
         self.subscriptions.binary_search_by(|subscription| subscription.filter.cmp(filter))
     }

@@ -164,12 +164,7 @@ async fn join(
 ) -> Result<Joined, ErrorBody> {
     let (log, wake) = (server.topics.open(host).await?, Arc::new(Notify::new()));
     let client_id = request.client_id.clone();
-    let (session, resumed) = match log.connect(request.clone(), Arc::clone(&wake)).await {
-        Err(error) if error.code == ErrorCode::InUse => {
-            Box::pin(log.adopt(request, &mut permissions.clone(), Arc::clone(&wake))).await?
-        }
-        connected => connected?,
-    };
+    let (session, resumed) = log.connect(request, &permissions, Arc::clone(&wake)).await?;
     let Resumed { is_present, subscriptions, received } = resumed;
     let mut sys = SysTopics::new(server.started_at);
     for subscription in &subscriptions {

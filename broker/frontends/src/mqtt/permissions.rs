@@ -6,11 +6,12 @@ use std::collections::BTreeSet;
 use bellwether_admission::Admission;
 use bellwether_cluster::auth::{ResourceKind, Rights, Users};
 use bellwether_mqtt::{Error, topic};
+use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::names::{ExchangeName, RoutingKey};
-use bellwether_topics::Message;
+use bellwether_topics::{ForeignSession, Message};
 
 use super::errors::of_admission;
-use crate::topics::Reader;
+use crate::topics::Claimant;
 
 #[derive(Clone)]
 pub(super) struct Permissions {
@@ -129,19 +130,46 @@ impl Permissions {
     pub fn check_filter(&self, filter: &str) -> Result<(), Error> {
         self.admission.subscribe(&self.exchange, &topic::binding_key(filter)?).map_err(of_admission)
     }
+
+    fn check_takeover(
+        &self,
+        client_id: &str,
+        read_keys: &[RoutingKey],
+        will_key: Option<&RoutingKey>,
+    ) -> Result<(), ErrorBody> {
+        let decision = self.admission.rights().may_take_over_session(read_keys, will_key);
+        self.admission.permit("take over session", &client_id, decision).map_err(|it| it.error)
+    }
 }
 
-impl Reader for Permissions {
+impl Claimant for Permissions {
+    fn claim_session(
+        &mut self,
+        client_id: &str,
+        session: &ForeignSession,
+    ) -> Result<(), ErrorBody> {
+        let mut keys = Vec::new();
+        for filter in &session.filters {
+            // Only an edited backup can hold a filter without a key.
+            let key = topic::binding_key(filter.as_str());
+            keys.push(
+                key.map_err(|error| ErrorBody::not_done(ErrorCode::AccessRefused, error.text))?,
+            );
+        }
+        self.check_takeover(client_id, &keys, session.will_key.as_ref())?;
+        self.filters.extend(session.filters.iter().map(|filter| filter.as_str().to_owned()));
+        Ok(())
+    }
+
     fn reads_every_topic(&self) -> bool {
         self.reads_every_topic
     }
 
-    fn admit_filter(&mut self, filter: &str) -> bool {
-        self.add(filter).is_ok()
-    }
-
-    fn may_read(&self, message: &Message) -> bool {
-        self.may_receive(message)
+    fn claim_message(&self, client_id: &str, message: &Message) -> Result<(), ErrorBody> {
+        if self.may_receive(message) {
+            return Ok(());
+        }
+        self.check_takeover(client_id, &[message.content.whole_key()], None)
     }
 }
 

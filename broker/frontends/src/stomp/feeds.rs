@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bellwether_amqp::{Exception, ReplyCode};
-use bellwether_topics::{Connect, End, Filter, Message, Outgoing, RetainHandling, Subscription};
+use bellwether_topics::{End, Filter, Message, Outgoing, RetainHandling, Subscription};
 use tokio::sync::Notify;
 
 use super::{Operation, Slot};
@@ -31,13 +31,11 @@ impl Feeds {
         }
         let user =
             client.admission.rights().user_name().map(ToString::to_string).unwrap_or_default();
-        let connect =
-            Connect { client_id: String::new(), user, clean_start: true, expiry_s: 0, will: None };
         let (topics, host, arrived) =
             (topics.clone(), client.host.clone(), Arc::clone(&self.arrived));
         Some(Box::pin(async move {
             let log = topics.open(&host).await.map_err(exception)?;
-            let (session, _) = log.connect(connect, arrived).await.map_err(exception)?;
+            let session = log.connect_anonymous(user, arrived).await.map_err(exception)?;
             Ok((log, session))
         }))
     }

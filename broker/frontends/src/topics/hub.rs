@@ -14,7 +14,7 @@ use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::{Epoch, QueueId};
 use bellwether_protocol::names::VirtualHost;
 use bellwether_shard::telemetry::memory::Pool;
-use bellwether_topics::{Command, Content, Machine, NodeId, Rules};
+use bellwether_topics::{Command, Content, Machine, NodeId};
 use futures::future::BoxFuture;
 use tokio::sync::{OnceCell, Semaphore, watch};
 
@@ -102,10 +102,7 @@ impl Hub {
                 return self.watch_elections().await;
             }
             // The first clients of a new log do not wait for its steward.
-            let has_old_rules = self.machine().rules() == Rules::V1;
-            if has_old_rules && self.service.catalog.allows_topic_log_v2() {
-                limits::apply(self).await?;
-            }
+            limits::upgrade(self).await?;
             slot.send_replace(Some(TopicLog { hub: Arc::clone(self) }));
             tokio::select! {
                 failed = steward::run(self) => failed,

@@ -24,6 +24,18 @@ pub(super) async fn apply(hub: &Hub) -> Result<(), ErrorBody> {
     try_join_all(commits).await.map(drop)
 }
 
+/// Switches to the newest rules that all brokers know. Unlike [`apply`], it leaves the steward's
+/// limits in a log that already uses the disk.
+pub(super) async fn upgrade(hub: &Hub) -> Result<(), ErrorBody> {
+    let uses_disk = hub.machine().uses_disk();
+    if !uses_disk && hub.service.catalog.allows_topic_log_v2() {
+        apply(hub).await?;
+    } else if uses_disk && are_third_rules_due(hub) {
+        hub.commands.ask(&Command::UseRules3).await?;
+    }
+    Ok(())
+}
+
 /// Gives the steward time to apply the settings, which a restore may just have raised.
 pub(super) async fn await_settings(hub: &Hub) -> Result<(), ErrorBody> {
     let deadline = Instant::now() + UPDATE_TIMEOUT;
@@ -45,7 +57,7 @@ async fn due_commands(hub: &Hub) -> Result<Vec<Command>, ErrorBody> {
         state_bytes: settings.state_bytes_max.min(hub.memory_share()),
     };
     let mut commands = Vec::new();
-    let uses_disk = hub.machine().rules() >= Rules::V2;
+    let uses_disk = hub.machine().uses_disk();
     if uses_disk || catalog.allows_topic_log_v2() {
         let totals = hub.machine().totals();
         let memory = without_loss(hub.memory_share(), totals.bytes_max, totals.bytes);
@@ -60,6 +72,9 @@ async fn due_commands(hub: &Hub) -> Result<Vec<Command>, ErrorBody> {
         if totals.disk_bytes_max != bytes_max {
             commands.push(Command::UseDisk(bytes_max));
         }
+        if are_third_rules_due(hub) {
+            commands.push(Command::UseRules3);
+        }
     } else {
         limits = in_memory(limits);
     }
@@ -67,6 +82,11 @@ async fn due_commands(hub: &Hub) -> Result<Vec<Command>, ErrorBody> {
         commands.push(Command::Configure(limits));
     }
     Ok(commands)
+}
+
+fn are_third_rules_due(hub: &Hub) -> bool {
+    let rules = hub.machine().rules();
+    rules < Rules::V3 && hub.service.catalog.allows_topic_log_v3()
 }
 
 /// The limits for messages that wait in memory. They have lower defaults than those on disk.

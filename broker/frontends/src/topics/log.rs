@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use bellwether_protocol::error::ErrorBody;
+use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::QueueId;
 use bellwether_topics::{
     Answer, Command, Connect, Content, Machine, Message, NameHash, Resumed, Totals,
@@ -10,7 +10,10 @@ use bellwether_topics::{
 use tokio::sync::Notify;
 
 use super::hub::Hub;
-use super::{Reader, Session, adoption, barriers, unavailable};
+use super::{Claimant, Session, barriers, takeover, unavailable};
+
+/// How often a connect is repeated because another user's session has appeared or changed.
+const TAKEOVER_RETRIES: u32 = 3;
 
 /// Handle to the hub of one virtual host. Once that hub has failed, every request fails.
 #[derive(Clone)]
@@ -24,25 +27,42 @@ impl TopicLog {
         self.hub.queue
     }
 
-    /// Opens or resumes a session, and closes its earlier connection on any broker. `wake` is
-    /// notified when the session has something new, or has ended.
+    /// Opens a session without a client id, which nobody can take over. `wake` is notified when the
+    /// session has something new, or has ended.
+    pub async fn connect_anonymous(
+        &self,
+        user: String,
+        wake: Arc<Notify>,
+    ) -> Result<Session, ErrorBody> {
+        let request = Connect { user, clean_start: true, ..Connect::default() };
+        let (session, _) = self.open(request, None, wake).await?;
+        Ok(session)
+    }
+
+    /// Opens or resumes a session, and closes its earlier connection on any broker. If that session
+    /// is another user's, `claimant` decides.
     pub async fn connect(
         &self,
         request: Connect,
+        claimant: &impl Claimant,
         wake: Arc<Notify>,
     ) -> Result<(Session, Resumed), ErrorBody> {
-        self.open(request, None, wake).await
-    }
-
-    /// Like [`TopicLog::connect`], after that has failed with `InUse`.
-    pub async fn adopt(
-        &self,
-        request: Connect,
-        reader: &mut dyn Reader,
-        wake: Arc<Notify>,
-    ) -> Result<(Session, Resumed), ErrorBody> {
-        let checked = adoption::check(&self.hub, &request.client_id, reader).await?;
-        self.open(request, Some(checked), wake).await
+        let mut retries = 0;
+        loop {
+            // The older rules accept an unchecked clean start, so the check cannot wait for a
+            // refusal.
+            let is_foreign = self.hub.machine().foreign_session(&request).is_some();
+            let mut checked = None;
+            if is_foreign {
+                checked = Box::pin(takeover::check(self, &request, claimant.clone())).await?;
+            }
+            match self.open(request.clone(), checked, Arc::clone(&wake)).await {
+                Err(error) if error.code == ErrorCode::InUse && retries < TAKEOVER_RETRIES => {
+                    retries += 1
+                }
+                result => return result,
+            }
+        }
     }
 
     /// Whether its publisher's share of the state has space for a retained message.

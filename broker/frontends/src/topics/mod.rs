@@ -8,7 +8,6 @@
 //!
 //! The shared publisher and the relay follow the stream's leader, so a hub never sees a failover.
 
-mod adoption;
 mod barriers;
 mod commands;
 mod compaction;
@@ -28,13 +27,13 @@ mod refill;
 mod session;
 mod source;
 mod steward;
+mod takeover;
 mod wills;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-pub(crate) use adoption::Reader;
 use bellwether_cluster::metadata::TopicSubscribers;
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::QueueId;
@@ -46,6 +45,7 @@ use discards::Discards;
 use hub::Hub;
 pub(crate) use log::TopicLog;
 pub(crate) use session::{FilterChange, Session};
+pub(crate) use takeover::Claimant;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
-use bellwether_topics::{Answer, Command, OfflineSessions, Rules};
+use bellwether_topics::{Answer, Command, OfflineSessions};
 
 use super::hub::Hub;
 use super::unavailable;
@@ -42,7 +42,7 @@ pub(super) async fn remove(
     if dry_run || found == 0 {
         return Ok(found);
     }
-    if hub.machine().rules() == Rules::V1 {
+    if !hub.machine().uses_disk() {
         let text = "older brokers cannot delete sessions by age; finish the upgrade first";
         return Err(ErrorBody::not_done(ErrorCode::NotAllowed, text));
     }

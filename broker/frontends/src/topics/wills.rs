@@ -10,7 +10,7 @@ use std::sync::Arc;
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::QueueId;
 use bellwether_shard::publish::{LeaderLookup, Leadership};
-use bellwether_topics::{Command, Content, Message, Rules};
+use bellwether_topics::{Command, Content, Message};
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
@@ -163,7 +163,7 @@ impl Forwarder {
         if *queues_left == 0 {
             self.unanswered.remove(&sent.will_id);
             hub.commands.tell(&Command::WillForwarded(sent.will_id));
-        } else if hub.machine().rules() == Rules::V2 {
+        } else if hub.machine().uses_disk() {
             hub.commands.tell(&Command::WillReached(sent.will_id, sent.queue.0.as_u128()));
         }
     }

@@ -4,7 +4,8 @@
 use std::sync::Weak;
 
 use bellwether_coordinator::records::{
-    BrokerRecord, FEATURE_LEVEL_RECOVERY_EVIDENCE, FEATURE_LEVEL_VERIFIED_LOGS,
+    BrokerRecord, FEATURE_LEVEL_RECOVERY_EVIDENCE, FEATURE_LEVEL_TOPIC_RULES_3,
+    FEATURE_LEVEL_VERIFIED_LOGS,
 };
 use bellwether_protocol::delayed_exchange::delay_queue_of;
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
@@ -64,6 +65,11 @@ impl Catalog {
     /// its wrapped messages.
     pub fn allows_topic_log_v2(&self) -> bool {
         self.guarantees(FEATURE_LEVEL_VERIFIED_LOGS)
+    }
+
+    /// The same for the third version of its rules.
+    pub fn allows_topic_log_v3(&self) -> bool {
+        self.guarantees(FEATURE_LEVEL_TOPIC_RULES_3)
     }
 
     /// Whether every present and future broker has this feature level.

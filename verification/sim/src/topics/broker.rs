@@ -104,6 +104,9 @@ impl Broker {
         // Each history starts under the old rules.
         if world.fault(300) {
             self.writer.push(&Command::UseDisk(u64::MAX));
+            if self.machine.uses_disk() {
+                self.writer.push(&Command::UseRules3);
+            }
         }
         if world.fault(10) {
             self.compact(world);

@@ -1,10 +1,10 @@
-//! Who may see and delete MQTT sessions and retained messages, and what is allowed on the topic log
-//! that stores them. That stream holds every user's messages and commands, so no pattern covers it.
+//! Who may see, take over and delete MQTT sessions and retained messages, and what is allowed on
+//! the topic log that stores them. That stream holds every user's data, so no pattern covers it.
 
 use bellwether_protocol::client::stats::StatsRequest;
 use bellwether_protocol::client::{AmqpRequest, Request, SessionsRequest, UserTag};
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
-use bellwether_protocol::names::ExchangeName;
+use bellwether_protocol::names::{ExchangeName, RoutingKey};
 use bellwether_protocol::topic_log::{self, is_topic_log};
 
 use super::{Operation, Resource, Rights};
@@ -12,6 +12,36 @@ use super::{Operation, Resource, Rights};
 const OPERATORS: [UserTag; 2] = [UserTag::Administrator, UserTag::Monitoring];
 
 impl Rights {
+    /// Checks that the user may resume or replace another user's MQTT session. Either one closes
+    /// that session's connection, consumes or deletes its messages, and cancels or publishes its
+    /// will. The user must therefore be able to do all that the session does. `read_keys` are the
+    /// keys of its subscriptions and waiting messages.
+    ///
+    /// # Errors
+    /// [`ErrorCode::AccessRefused`]. It names no topic, because those are the other user's.
+    pub fn may_take_over_session(
+        &self,
+        read_keys: &[RoutingKey],
+        will_key: Option<&RoutingKey>,
+    ) -> Result<(), ErrorBody> {
+        let exchange = ExchangeName::new(topic_log::EXCHANGE).expect("a valid exchange name");
+        let may = |operation| {
+            self.check_permission(operation, Resource::Exchange(exchange.as_str())).is_ok()
+        };
+        let may_use_topics = may(Operation::Read) || may(Operation::Write);
+        let may_read_all = read_keys.iter().all(|key| self.may_subscribe(&exchange, key).is_ok());
+        let may_publish_will = will_key.is_none_or(|key| self.may_publish(&exchange, key).is_ok());
+        if may_use_topics && may_read_all && may_publish_will {
+            return Ok(());
+        }
+        let text = format!(
+            "another user's session has this client id, and taking it needs permission on \
+             {exchange} to read its subscriptions and messages and to publish its will; use \
+             another client id, or have an administrator run `bellwether session delete`"
+        );
+        Err(ErrorBody::not_done(ErrorCode::AccessRefused, text))
+    }
+
     pub(super) fn check_sessions_request(
         &self,
         request: &SessionsRequest,

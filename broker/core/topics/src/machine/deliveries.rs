@@ -8,14 +8,18 @@ use crate::retained::{Replaced, RetainedRecord};
 use crate::session::{Entry, SessionId, Terms};
 use crate::store::{MessageId, Published};
 use crate::subscription::Options;
-use crate::{Answer, Content, Event, Filter, Item, Message, Place};
+use crate::{Answer, Content, Event, Filter, Item, Message, NameHash, Place};
 
 impl Machine {
     /// `place` is where the log has the content.
     pub(super) fn publish(&mut self, content: Content, place: Option<Place>) {
         // The matches differ between nodes, so the id must not depend on them.
         let id = MessageId(self.state.new_id());
-        let message = Message::new(content, self.state.now_ms);
+        let mut message = Message::new(content, self.state.now_ms);
+        // A will has no place, and is never a copy.
+        if message.retain && place.is_some() && self.is_retain_copied(&message) {
+            message.retain = false;
+        }
         let matches = self.index.filters.matches(&message, self.dots());
         let is_retained = message.retain && message.is_for_mqtt();
         if matches.is_empty() && !is_retained {
@@ -47,7 +51,10 @@ impl Machine {
         if message.content.body.is_empty() {
             return;
         }
-        let record = RetainedRecord::of(published.id, message);
+        let mut record = RetainedRecord::of(published.id, message);
+        if !self.names_its_publisher(message) {
+            record.client = NameHash::NONE;
+        }
         if self.admit_retained(published, record.user, replaced) {
             self.retained.insert(&mut self.state.store, &message.topic, record, published);
         } else {
@@ -72,7 +79,10 @@ impl Machine {
         published: &Published,
         message: &Message,
     ) {
-        let is_own = || message.is_from(&self.state.sessions[&id].client_id);
+        let is_own = || {
+            self.names_its_publisher(message)
+                && message.is_from(&self.state.sessions[&id].client_id)
+        };
         let matched = subscriptions.iter().map(|(_, options)| *options);
         let wanted = matched.filter(|options| !(options.no_local && is_own()));
         if let Some(terms) = terms(published, wanted) {

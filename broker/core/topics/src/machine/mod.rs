@@ -15,6 +15,7 @@ mod sessions;
 mod space;
 mod steps;
 mod subscriptions;
+mod takeover;
 mod versions;
 mod will_progress;
 
@@ -37,6 +38,7 @@ pub use offline::OfflineSessions;
 pub use reports::{SessionInfo, Totals};
 use salvaged::Rereading;
 use subscriptions::Group;
+pub use takeover::ForeignSession;
 use will_progress::WillProgress;
 
 /// What a record means for the node that applies it.
@@ -255,6 +257,7 @@ impl Machine {
             Command::RevokeWill(will) => self.revoke_will(&will),
             // A salvage has lost the `UseDisk` that the other commands need.
             _ if !self.uses_disk() => return Answer::Invalid,
+            Command::UseRules3 => self.rules = self.rules.max(Rules::V3),
             Command::Move(id, content) => self.move_message(id, &content, place),
             Command::Lose(id, at) => self.lose_message(id, at),
             Command::Pin(from) => self.pin(from),

@@ -162,12 +162,6 @@ impl Machine {
         entries.filter(|it| !it.is_received).map(|it| (it.seq, self.state.store.get(it.message)))
     }
 
-    #[must_use]
-    pub fn subscriptions(&self, client_id: &str) -> &[Subscription] {
-        let id = self.index.by_client_id.get(client_id);
-        id.map_or(&[], |id| &self.state.sessions[id].subscriptions)
-    }
-
     /// A message that the state holds.
     #[must_use]
     pub fn message(&self, id: MessageId) -> Option<Published> {

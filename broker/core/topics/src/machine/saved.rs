@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! | version: u8 = 1 | `State` | the ids of the retained messages |
-//! | version: u8 = 2 | `State` | `Extension` |
+//! | version: u8 = 2 or 3 | `State` | `Extension` |
 //! ```
 
 use std::collections::BTreeMap;

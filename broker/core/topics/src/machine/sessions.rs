@@ -8,7 +8,7 @@ use crate::{
 };
 
 impl Machine {
-    /// `checked` is the hash of the filters that the user may take over from another one.
+    /// `checked` is the hash of another user's session that this user may take.
     pub(super) fn connect(
         &mut self,
         connection: (NodeId, ConnectionId),
@@ -17,8 +17,7 @@ impl Machine {
     ) -> Answer {
         let earlier = self.index.by_client_id.get(&request.client_id).copied();
         let foreign = earlier.filter(|id| self.needs_check(&self.state.sessions[id], &request));
-        let filters_of = |id| NameHash::of_filters(&self.state.sessions[&id].subscriptions);
-        if foreign.is_some_and(|id| checked != Some(filters_of(id))) {
+        if foreign.is_some_and(|id| checked != self.checked_hash(&self.state.sessions[&id])) {
             return Answer::OtherUser;
         }
         let Connect { client_id, user, clean_start, expiry_s, will } = request;
@@ -36,7 +35,10 @@ impl Machine {
         if new.own_bytes() > freed && !self.admit_record(new.own_bytes() - freed, earlier) {
             return Answer::Full;
         }
-        if let Some(id) = foreign {
+        // A resumed session changes its user, and drops the earlier user's will.
+        if let Some(id) = foreign
+            && self.state.sessions[&id].is_resumed_by(clean_start)
+        {
             self.update(id, |session| {
                 session.user.clone_from(&new.user);
                 session.will = None;
@@ -79,8 +81,7 @@ impl Machine {
             self.cut_off(id, End::TakenOver);
         }
         let session = &self.state.sessions[&id];
-        let resumes = !clean_start && session.expiry_s > 0 && session.user == user;
-        if resumes {
+        if session.is_resumed_by(clean_start) && session.user == user {
             self.pass_deadline(id);
             Some(id)
         } else {

@@ -19,6 +19,7 @@ fn retain(node: &mut Node, user: &str, topic: &str, bytes: u64) -> bool {
     let mut values = Headers::decode(content.headers.as_ref().unwrap()).unwrap();
     values.0.insert(headers::OWNER.to_owned(), HeaderValue::UInt(NameHash::of(user).0));
     content.headers = Some(values.encode().unwrap());
+    let content = from_mqtt_client(content);
     let is_admitted = node.machine.may_retain(&Message::new(content.clone(), 0));
     if is_admitted {
         node.append(content);
@@ -177,4 +178,88 @@ fn qos_2_backlog_that_was_sent_loses_its_messages_but_not_its_releases() {
         packets[..3],
         [Outgoing::Release(1), Outgoing::Release(2), Outgoing::Publish(_)]
     ));
+}
+
+#[test]
+fn lagging_subscriber_gets_space_beside_a_stuck_or_abandoned_one() {
+    for is_abandoned in [false, true] {
+        let mut node = limited(MIB, 64 * MIB);
+        let heavy = node.subscriber(permanent("heavy"), mqtt("pictures"));
+        if is_abandoned {
+            node.vanish(heavy);
+        }
+        node.subscriber(permanent("lagging"), mqtt("reports"));
+        for (topic, count) in [("pictures", 300), ("reports", 7)] {
+            for _ in 0..count {
+                node.append(sized(message(topic, QOS_1), MIB / 4));
+            }
+        }
+        assert!(matches!(dropped(&node)[..], [heavy, 0] if heavy > 0));
+    }
+}
+
+#[test]
+fn fleet_of_stuck_subscribers_displaces_no_small_backlog() {
+    let mut node = limited(MIB, u64::MAX);
+    node.sleeper(permanent("valve"), "set");
+    for number in 0..200 {
+        node.subscriber(permanent(&format!("stuck-{number}")), mqtt("pictures"));
+    }
+    for _ in 0..150 {
+        node.append(sized(message("pictures", QOS_1), MIB / 16));
+        node.append(message("set", QOS_1));
+        node.wait_ms(200);
+    }
+    assert!(node.machine.totals().dropped > 0);
+    assert_eq!(node.resume(permanent("valve")).len(), 150);
+}
+
+#[test]
+fn retained_messages_of_many_light_users_leave_space_for_sessions() {
+    let mut node = limited(MIB, u64::MAX);
+    let mut names = (0..10_000).map(|number| number.to_string());
+    assert!(names.any(|name| !retain(&mut node, &name, &name, 1)));
+    for number in 0..50 {
+        node.sleeper(permanent(&number.to_string()), "set");
+    }
+    assert_eq!(node.machine.totals().sessions, 50);
+}
+
+#[test]
+fn upgrade_of_a_full_state_to_the_third_rules_evicts_nothing_more() {
+    let totals = [Command::Tick, Command::UseRules3].map(|command| {
+        let mut node = Node::with_second_rules();
+        node.run(Command::Configure(Limits { state_bytes: MIB, ..Limits::default() }));
+        for number in 0..1000 {
+            node.sleeper(permanent(&number.to_string()), "news");
+        }
+        for _ in 0..5 {
+            node.append(message("news", QOS_1));
+        }
+        node.run(command);
+        node.sleeper(permanent("newcomer"), "set");
+        node.append(message("set", QOS_1));
+        node.machine.totals()
+    });
+    assert!(totals[0].dropped > 0 && totals[0].sessions < 1000);
+    assert_eq!(totals[0], totals[1]);
+}
+
+#[test]
+fn waiting_wills_take_half_of_a_crowded_state() {
+    for mut node in [Node::with_second_rules(), Node::new()] {
+        node.run(Command::Configure(Limits { state_bytes: MIB, ..Limits::default() }));
+        for number in 0..100 {
+            node.sleeper(permanent(&number.to_string()), "news");
+        }
+        for _ in 0..150 {
+            node.append(message("news", QOS_1));
+        }
+        let will = Will { content: sized(message("gone", QOS_1), 4096), delay_s: 0 };
+        for _ in 0..200 {
+            let (id, _) = node.connect(Connect { will: Some(will.clone()), ..clean("device") });
+            node.vanish(id);
+        }
+        assert_eq!(node.machine.wills().count() as u64, MIB / 2 / will.content.bytes());
+    }
 }

@@ -1,5 +1,5 @@
-//! The stored formats, and imports. Release 0.1.3 writes the fixtures of version 1, and 0.1.4 those
-//! of version 2. They never change.
+//! The stored formats, and imports. Release 0.1.3 writes the fixtures of version 1, 0.1.4 those of
+//! version 2, and 0.1.5 that of version 3. They never change.
 
 use super::*;
 
@@ -7,6 +7,7 @@ const COMMANDS: &[u8] = include_bytes!("commands-1.bin");
 const SNAPSHOT: &[u8] = include_bytes!("snapshot-1.bin");
 const ADDED_COMMANDS: &[u8] = include_bytes!("commands-2.bin");
 const EXPORT: &[u8] = include_bytes!("export-2.bin");
+const THIRD_SNAPSHOT: &[u8] = include_bytes!("snapshot-3.bin");
 
 /// Values that the fixtures hold.
 const FORCED_EPOCH: Epoch = Epoch(4);
@@ -99,6 +100,21 @@ fn added_commands_and_exports_keep_their_bytes() {
 }
 
 #[test]
+fn third_rules_keep_their_bytes_and_export_for_the_second() {
+    let mut node = Node::with_old_rules();
+    assert_eq!(node.run(Command::UseRules3), Answer::Invalid, "it must follow `UseDisk`");
+    node.append(every_command());
+    node.append(added_commands());
+    node.run(Command::UseRules3);
+    node.run(Command::UseDisk(2 * MIB));
+    assert_eq!(command::put(&Command::UseRules3, Vec::new()), [25]);
+    assert_eq!(node.machine.snapshot(), THIRD_SNAPSHOT);
+    node.reload();
+    assert_eq!(node.machine.rules(), Rules::V3);
+    assert_eq!(Node::with_second_rules().import(&node.export()), Ok(Answer::Changed(4)));
+}
+
+#[test]
 fn commands_and_snapshots_keep_their_bytes() {
     let mut node = Node::with_old_rules();
     node.append(every_command());
@@ -106,7 +122,7 @@ fn commands_and_snapshots_keep_their_bytes() {
     assert_eq!(forced_epoch_of(COMMANDS), Some(FORCED_EPOCH));
     let restored = Machine::restore(NodeId(3), SNAPSHOT).unwrap();
     assert_eq!((restored.snapshot(), restored.totals()), (SNAPSHOT.into(), node.machine.totals()));
-    assert_eq!(Machine::restore(NodeId(3), &[3]).err(), Some(LogError::Version(3)));
+    assert_eq!(Machine::restore(NodeId(3), &[4]).err(), Some(LogError::Version(4)));
 }
 
 #[test]

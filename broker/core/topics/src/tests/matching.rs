@@ -117,3 +117,28 @@ fn wrapped_message_keeps_its_stored_format() {
     let unwrapped = Content { exchange, body, ..plain.clone() }.unwrapped();
     assert_eq!(unwrapped, Content { address: Some(address.into()), ..plain });
 }
+
+#[test]
+fn copied_headers_neither_retain_a_message_nor_withhold_it_from_its_first_publisher() {
+    let mut node = Node::new();
+    let (id, _) = node.connect(persistent("pump"));
+    let wanted = Subscription {
+        filter: mqtt("#"),
+        qos: 1,
+        no_local: true,
+        retain_as_published: true,
+        id: None,
+    };
+    node.run(Command::Session(id, Step::Subscribe(vec![(wanted, RetainHandling::Never)])));
+    let with_headers_of_pump = |topic| {
+        let content = retained_message(topic, QOS_1);
+        let mut values = Headers::decode(content.headers.as_ref().unwrap()).unwrap();
+        values.0.insert(headers::OWNER.to_owned(), HeaderValue::UInt(1));
+        values.0.insert(headers::CLIENT_ID.to_owned(), HeaderValue::Text("pump".to_owned()));
+        Content { headers: Some(values.encode().unwrap()), ..content }
+    };
+    node.append(from_mqtt_client(with_headers_of_pump("original")));
+    node.append(with_headers_of_pump("copy"));
+    assert_eq!(node.topics(id), ["copy"]);
+    assert!(node.machine.retained("#", "").map(|(topic, _)| topic).eq(["original"]));
+}

@@ -10,6 +10,7 @@ mod packet_ids;
 mod scans;
 mod sessions;
 mod shared;
+mod takeover;
 
 use std::collections::BTreeMap;
 
@@ -54,6 +55,12 @@ struct Node {
 
 impl Node {
     fn new() -> Node {
+        let mut node = Node::with_second_rules();
+        node.run(Command::UseRules3);
+        node
+    }
+
+    fn with_second_rules() -> Node {
         let mut node = Node::with_old_rules();
         node.run(Command::UseDisk(u64::MAX));
         node
@@ -111,9 +118,17 @@ impl Node {
     /// Also returns whether the session was present.
     fn connect(&mut self, request: Connect) -> (ConnectionId, bool) {
         let id = ConnectionId(self.writer.next_number());
-        match self.run(Command::Connect(Box::new(request))) {
+        match self.run(self.permitted(request)) {
             Answer::Connected(resumed) => (id, resumed.is_present),
             refused => panic!("{refused:?}"),
+        }
+    }
+
+    /// The command of a broker that has found all permissions in place.
+    fn permitted(&self, request: Connect) -> Command {
+        match self.machine.foreign_session(&request).and_then(|session| session.hash) {
+            Some(hash) => Command::Adopt(Box::new(request), hash),
+            None => Command::Connect(Box::new(request)),
         }
     }
 

@@ -261,9 +261,7 @@ fn other_user_resumes_only_the_session_that_was_checked_and_drops_its_will() {
     let old = node.subscriber(with_will(Timing { expiry_s: 9, will_delay_s: 0 }), mqtt("a"));
     node.append(message("a", QOS_1));
     let request = Box::new(of_user("other", persistent("device")));
-    let adopt = |node: &Node| {
-        Command::Adopt(request.clone(), NameHash::of_filters(node.machine.subscriptions("device")))
-    };
+    let adopt = |node: &Node| node.permitted(*request.clone());
     let outdated = adopt(&node);
     assert_eq!(node.machine.orphans("device", 0).count(), 0);
     node.run(Command::Session(old, Step::Unsubscribe(vec![mqtt("a")])));

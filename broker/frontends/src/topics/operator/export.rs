@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use bellwether_protocol::client::SnapshotPart;
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
-use bellwether_topics::{Command, PIN_MS, Published, Rules, export};
+use bellwether_topics::{Command, PIN_MS, Published, export};
 use bytes::{Buf, Bytes, BytesMut};
 
 use super::transfers::stale;
@@ -31,7 +31,7 @@ impl Export {
     /// Exports everything that was confirmed before the call.
     pub async fn pinned(hub: Arc<Hub>) -> Result<Export, ErrorBody> {
         let from = hub.machine().needed_from();
-        let uses_disk = hub.machine().rules() >= Rules::V2;
+        let uses_disk = hub.machine().uses_disk();
         let command = if uses_disk { Command::Pin(from) } else { Command::Tick };
         let pin = uses_disk.then(|| (from, Instant::now()));
         hub.commands.ask(&command).await?;

@@ -7,7 +7,7 @@ use bellwether_protocol::client::SnapshotPart;
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::message::MESSAGE_BYTES_MAX;
 use bellwether_topics::export::{Decoder, Frame};
-use bellwether_topics::{Command, LogError, Machine, Part, Rules};
+use bellwether_topics::{Command, LogError, Machine, Part};
 use bytes::Bytes;
 use futures::future::try_join_all;
 use tokio::sync::OwnedMutexGuard;
@@ -110,7 +110,7 @@ impl Import {
 impl Drop for Import {
     fn drop(&mut self) {
         let hub = &self.log.hub;
-        if hub.machine().rules() >= Rules::V2 {
+        if hub.machine().uses_disk() {
             hub.commands.tell(&Command::Unstage);
         }
     }

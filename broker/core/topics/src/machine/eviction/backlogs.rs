@@ -1,5 +1,5 @@
-//! Trimming offline backlogs. The user with the most offline backlog loses the oldest message of its
-//! largest backlog, and the choice is repeated for each message.
+//! Trimming offline backlogs. The user with the most offline backlog loses the oldest message of
+//! its largest backlog, and the choice is repeated for each message.
 
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};

@@ -2,6 +2,7 @@
 
 use super::{v1, v2};
 use crate::limits::Size;
+use crate::machine::eviction;
 use crate::retained::Replaced;
 use crate::session::SessionId;
 use crate::{Machine, Message, NameHash, Published, Rules};
@@ -13,6 +14,7 @@ impl Machine {
         match self.rules {
             Rules::V1 => v1::may_retain(self, message),
             Rules::V2 => v2::may_retain(self, message),
+            Rules::V3 => eviction::may_retain(self, message),
         }
     }
 
@@ -26,6 +28,7 @@ impl Machine {
         match self.rules {
             Rules::V1 => v1::admit_retained(self, published, replaced.freed_memory),
             Rules::V2 => v2::admit_retained(self, published, user, replaced.size),
+            Rules::V3 => eviction::admit_retained(self, published, user, replaced.size),
         }
     }
 
@@ -34,6 +37,7 @@ impl Machine {
         match self.rules {
             Rules::V1 => v1::admit_record(self, bytes),
             Rules::V2 => v2::admit_record(self, bytes, spared),
+            Rules::V3 => eviction::admit_record(self, bytes, spared),
         }
     }
 
@@ -43,6 +47,7 @@ impl Machine {
         match self.rules {
             Rules::V1 => v1::admit_record(self, size.memory),
             Rules::V2 => v2::admit_import(self, size, fixed_bytes),
+            Rules::V3 => eviction::admit_import(self, size, fixed_bytes),
         }
     }
 
@@ -51,6 +56,7 @@ impl Machine {
         match self.rules {
             Rules::V1 => v1::admit_will(self, bytes),
             Rules::V2 => v2::admit_will(self, bytes),
+            Rules::V3 => eviction::admit_will(self, bytes),
         }
     }
 
@@ -64,6 +70,7 @@ impl Machine {
         match self.rules {
             Rules::V1 => v1::admit_entry(self, session, published),
             Rules::V2 => v2::admit_entry(self, id, published),
+            Rules::V3 => eviction::admit_entry(self, id, published),
         }
     }
 
@@ -77,6 +84,7 @@ impl Machine {
         match self.rules {
             Rules::V1 => v1::can_adopt(self, session),
             Rules::V2 => v2::can_adopt(self, session),
+            Rules::V3 => eviction::can_adopt(self, session),
         }
     }
 }

@@ -1,5 +1,6 @@
-//! Versions: every place where the [`Rules`] differ. The rest of the machine calls these methods and
-//! names no version. The last arm of each `match` is today's rule, and the other arms are frozen.
+//! Versions: every place where the [`Rules`] differ. The rest of the machine calls these methods
+//! and names no version. The last arm of each `match` is today's rule, and the other arms are
+//! frozen.
 //!
 //! To change what a record does to the state, add a version, move the old code into a frozen module
 //! here, and dispatch to it. `tests/golden` fails if a released version changes.
@@ -8,11 +9,15 @@ mod admission;
 mod v1;
 mod v2;
 
-use super::Machine;
+use bellwether_protocol::hidden_headers;
+
+use super::{Machine, takeover};
 use crate::command::{put, take};
 use crate::filter_tree::Dots;
 use crate::session::{Backlog, Session, SessionId};
-use crate::{Connect, LogError, MessageId, Place, RetainHandling, Rules, Subscription};
+use crate::{
+    Connect, LogError, Message, MessageId, NameHash, Place, RetainHandling, Rules, Subscription,
+};
 
 /// A backlog's search for expired messages waits a further millisecond for this many entries.
 const ENTRIES_PER_MS: u64 = 16;
@@ -34,7 +39,7 @@ impl Machine {
     pub fn needed_from(&self) -> u64 {
         match self.rules {
             Rules::V1 => self.batch_start,
-            Rules::V2 => self.state.store.sections.needed_from(),
+            Rules::V2 | Rules::V3 => self.state.store.sections.needed_from(),
         }
     }
 
@@ -51,6 +56,16 @@ impl Machine {
         match self.rules {
             Rules::V1 => false,
             Rules::V2 => v2::needs_check(session, request),
+            Rules::V3 => session.user != request.user,
+        }
+    }
+
+    /// See [`crate::ForeignSession::hash`].
+    pub(super) fn checked_hash(&self, session: &Session) -> Option<NameHash> {
+        match self.rules {
+            Rules::V1 => None,
+            Rules::V2 => Some(NameHash::of_filters(&session.subscriptions)),
+            Rules::V3 => Some(takeover::hash(session)),
         }
     }
 
@@ -62,14 +77,30 @@ impl Machine {
     ) -> Vec<bool> {
         match self.rules {
             Rules::V1 => v1::subscribe(self, id, wanted),
-            Rules::V2 => self.subscribe_with_scans(id, wanted),
+            Rules::V2 | Rules::V3 => self.subscribe_with_scans(id, wanted),
         }
     }
 
     pub(super) fn dots(&self) -> Dots {
         match self.rules {
             Rules::V1 => Dots::Literal,
-            Rules::V2 => Dots::AlsoSeparators,
+            Rules::V2 | Rules::V3 => Dots::AlsoSeparators,
+        }
+    }
+
+    /// Whether a message's retain flag was copied from an earlier publish, and so has no effect.
+    pub(super) fn is_retain_copied(&self, message: &Message) -> bool {
+        match self.rules {
+            Rules::V1 | Rules::V2 => false,
+            Rules::V3 => hidden_headers::is_retain_copied(message.content.headers.as_ref()),
+        }
+    }
+
+    /// Whether the client id in a message counts for the No Local option.
+    pub(super) fn names_its_publisher(&self, message: &Message) -> bool {
+        match self.rules {
+            Rules::V1 | Rules::V2 => true,
+            Rules::V3 => hidden_headers::is_from_mqtt_client(message.content.headers.as_ref()),
         }
     }
 
@@ -77,7 +108,7 @@ impl Machine {
     pub(super) fn stored_place(&self, place: Option<Place>) -> Option<Place> {
         match self.rules {
             Rules::V1 => None,
-            Rules::V2 => place,
+            Rules::V2 | Rules::V3 => place,
         }
     }
 
@@ -85,7 +116,7 @@ impl Machine {
     pub(super) fn search_pause_ms(&self, entries: u64) -> u64 {
         match self.rules {
             Rules::V1 => 0,
-            Rules::V2 => entries / ENTRIES_PER_MS,
+            Rules::V2 | Rules::V3 => entries / ENTRIES_PER_MS,
         }
     }
 
@@ -93,7 +124,7 @@ impl Machine {
     pub(super) fn reported_below(&self, backlog: &Backlog) -> u64 {
         match self.rules {
             Rules::V1 => backlog.sent_below,
-            Rules::V2 => backlog.extension.reported_below,
+            Rules::V2 | Rules::V3 => backlog.extension.reported_below,
         }
     }
 
@@ -101,7 +132,7 @@ impl Machine {
     pub(super) fn may_renumber(&self) -> bool {
         match self.rules {
             Rules::V1 => false,
-            Rules::V2 => true,
+            Rules::V2 | Rules::V3 => true,
         }
     }
 
@@ -109,7 +140,7 @@ impl Machine {
     pub(super) fn mark_ids_stale(&mut self, id: SessionId, from_seq: u64) {
         match self.rules {
             Rules::V1 => {}
-            Rules::V2 => self.state.session(id).mark_ids_stale(from_seq),
+            Rules::V2 | Rules::V3 => self.state.session(id).mark_ids_stale(from_seq),
         }
     }
 
@@ -117,7 +148,7 @@ impl Machine {
     pub(super) fn track_will(&mut self, will: MessageId, client_id: String) {
         match self.rules {
             Rules::V1 => {}
-            Rules::V2 => self.state.will_progress.add(will, client_id),
+            Rules::V2 | Rules::V3 => self.state.will_progress.add(will, client_id),
         }
     }
 
@@ -125,14 +156,14 @@ impl Machine {
     pub(super) fn put_extension(&self, out: Vec<u8>) -> Vec<u8> {
         match self.rules {
             Rules::V1 => put(&v1::extension(self), out),
-            Rules::V2 => put(&self.extension(), out),
+            Rules::V2 | Rules::V3 => put(&self.extension(), out),
         }
     }
 
     pub(super) fn take_extension(&mut self, bytes: &mut &[u8]) -> Result<(), LogError> {
         let restored = match self.rules {
             Rules::V1 => v1::restore_extension(self, take(bytes)?),
-            Rules::V2 => self.restore_extension(take(bytes)?),
+            Rules::V2 | Rules::V3 => self.restore_extension(take(bytes)?),
         };
         restored.ok_or(LogError::Malformed)
     }

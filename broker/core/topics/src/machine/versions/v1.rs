@@ -1,4 +1,5 @@
-//! The rules of release 0.1.3, where later ones differ. **Frozen:** old logs replay through this file.
+//! The rules of release 0.1.3, where later ones differ. **Frozen:** old logs replay through this
+//! file.
 //!
 //! The state holds whole messages, and nothing is evicted. A new subscription gets all its retained
 //! messages at once.

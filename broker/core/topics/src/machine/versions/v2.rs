@@ -1,7 +1,8 @@
-//! The rules of release 0.1.4, where later ones differ. **Frozen:** old logs replay through this file.
+//! The rules of release 0.1.4, where later ones differ. **Frozen:** old logs replay through this
+//! file.
 //!
-//! Backlogs take all unused space, and are trimmed for everything else. Session records and retained
-//! messages each leave a share to the other.
+//! Backlogs take all unused space, and are trimmed for everything else. Session records and
+//! retained messages each leave a share to the other.
 
 use crate::limits::{Resource, Size};
 use crate::machine::eviction::TrimFor;
@@ -19,8 +20,8 @@ const LARGE_BACKLOG_BYTES: u64 = 1024 * 1024;
 /// Offline backlogs are trimmed to keep the state within this share.
 const TRIM_ABOVE: Share = Share(124);
 
-/// Large backlogs of connected sessions stop earlier, so that a stuck subscriber cannot displace the
-/// commands for sleeping devices. One that exceeds `MINOR` stops first.
+/// Large backlogs of connected sessions stop earlier, so that a stuck subscriber cannot displace
+/// the commands for sleeping devices. One that exceeds `MINOR` stops first.
 const MAJOR_BACKLOG_MAX: Share = Share(116);
 const MINOR_BACKLOG_MAX: Share = Share(120);
 const MINOR: Share = Share(4);

@@ -45,7 +45,8 @@ pub struct History {
 }
 
 impl History {
-    /// Runs a history that starts under the first rules and is upgraded to `rules`. Returns its line.
+    /// Runs a history that starts under the first rules and is upgraded to `rules`. Returns its
+    /// line.
     pub fn run(seed: u64, rules: Rules) -> String {
         let (state_bytes, disk_bytes, body_bytes_max) = SCALES[seed as usize % SCALES.len()];
         let mut replay = Replay::new();
@@ -59,6 +60,9 @@ impl History {
         for phase in 0..PHASES {
             if rules >= Rules::V2 && phase == upgrade_phase {
                 history.replay.run(Command::UseDisk(disk_bytes));
+            }
+            if rules >= Rules::V3 && phase == 2 * upgrade_phase {
+                history.replay.run(Command::UseRules3);
             }
             history.run_phase();
         }
@@ -98,8 +102,17 @@ impl History {
         if self.one_in(2) {
             return self.replay.run(Command::Connect(request));
         }
-        let checked = NameHash::of_filters(self.replay.machine.subscriptions(&request.client_id));
+        let checked = self.checked_hash(&request);
         self.replay.run(Command::Adopt(request, checked));
+    }
+
+    fn checked_hash(&self, request: &Connect) -> NameHash {
+        let machine = &self.replay.machine;
+        if let Some(hash) = machine.foreign_session(request).and_then(|session| session.hash) {
+            return hash;
+        }
+        let session = machine.sessions("").find(|it| it.client_id == request.client_id);
+        NameHash::of_filters(&session.map(|it| it.subscriptions).unwrap_or_default())
     }
 
     fn leave_session(&mut self) {
