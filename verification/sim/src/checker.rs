@@ -297,6 +297,12 @@ impl InvariantChecker {
         self.last_first.clear();
     }
 
+    /// Records a loss that nobody can know of. It includes the delivery windows, so the leader cannot
+    /// mark the messages that were delivered before it (G5 holds under the disk faults of G1).
+    pub fn forget_deliveries(&mut self) {
+        self.delivered.clear();
+    }
+
     /// Records a resignation. The leader must not confirm or deliver in this epoch again, even if
     /// its disk recovers.
     pub fn resigned(&mut self, epoch: Epoch) {
