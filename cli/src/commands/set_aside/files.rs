@@ -33,34 +33,44 @@ pub fn in_order(holders: &[Holder]) -> Result<Vec<File<'_>>, Failure> {
     Ok(files)
 }
 
+/// The copies of each file. Files of the same name have the same contents.
+pub fn copies<'a>(files: &'a [File<'a>]) -> impl Iterator<Item = &'a [File<'a>]> {
+    files.chunk_by(|one, next| one.listed.file == next.listed.file)
+}
+
 /// The pages of one file, without the messages that were seen before.
 pub struct Pages<'a> {
-    file: File<'a>,
+    copies: &'a [File<'a>],
     seen: &'a mut Seen,
     from: Option<(u64, Offset)>,
 }
 
 impl<'a> Pages<'a> {
-    pub fn of(file: File<'a>, seen: &'a mut Seen) -> Pages<'a> {
-        // Files of the same name have the same contents.
-        let is_new = seen.last_file != file.listed.file;
-        seen.last_file.clone_from(&file.listed.file);
-        Pages { file, seen, from: is_new.then_some((0, Offset(0))) }
+    pub fn of(copies: &'a [File<'a>], seen: &'a mut Seen) -> Pages<'a> {
+        Pages { copies, seen, from: Some((0, Offset(0))) }
     }
 
-    /// A page may be empty, or have more runs than a request may.
+    /// Reads the next page from the first copy that has it intact. A page may be empty, or have more
+    /// runs than a request may.
     pub async fn next(&mut self) -> Result<Option<SavedPage>, Failure> {
         let Some(from) = self.from else { return Ok(None) };
-        let read = self.file.broker.read(&self.file.listed.file, from).await?;
-        self.from = read.next;
-        Ok(Some(self.seen.keep_new(read.epoch, read.page)))
+        let mut errors = Vec::new();
+        for copy in self.copies {
+            match copy.broker.read(&copy.listed.file, from).await {
+                Ok(read) => {
+                    self.from = read.next;
+                    return Ok(Some(self.seen.keep_new(read.epoch, read.page)));
+                }
+                Err(error) => errors.push(error.to_string()),
+            }
+        }
+        Err(Failure::NotDone(errors.join("; ")))
     }
 }
 
 /// The messages that were returned so far.
 #[derive(Default)]
 pub struct Seen {
-    last_file: String,
     offsets: BTreeMap<Epoch, OffsetSet>,
 }
 

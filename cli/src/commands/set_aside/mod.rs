@@ -110,8 +110,9 @@ async fn show(
 ) -> Result<(), Failure> {
     let mut rows = table(&["offset", "stored", "bytes", "exchange", "key", "body"]);
     let mut seen = Seen::default();
-    for file in files::in_order(holders)? {
-        let mut pages = Pages::of(file, &mut seen);
+    let files = files::in_order(holders)?;
+    for copies in files::copies(&files) {
+        let mut pages = Pages::of(copies, &mut seen);
         while left > 0
             && let Some(page) = pages.next().await?
         {

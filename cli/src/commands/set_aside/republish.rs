@@ -68,12 +68,12 @@ async fn import_all(queue: &mut QueueBackup, files: &[File<'_>]) -> Result<u64, 
     let mut seen = Seen::default();
     let mut names = Sha256::new();
     let mut messages = 0;
-    for copies in files.chunk_by(|one, next| one.listed.file == next.listed.file) {
+    for copies in files::copies(files) {
         // What a file adds depends on the files before it, so its id does too.
         names.update(&copies[0].listed.file);
         let digest = names.clone().finalize();
         let id = u64::from_be_bytes(digest[..8].try_into().expect("a digest has 32 bytes"));
-        messages += import(queue, id, Pages::of(copies[0], &mut seen), page_bytes).await?;
+        messages += import(queue, id, Pages::of(copies, &mut seen), page_bytes).await?;
     }
     Ok(messages)
 }
