@@ -220,7 +220,7 @@ impl<'a> HealthView<'a> {
         all.extend(queues(Critical, "without a leader", &self.without_leader));
         all.extend(stopped(&heard, &self.leftovers));
         let has_answered = |broker| heard.iter().any(|one| one.broker == broker);
-        all.extend(self.leftovers.issues(has_answered));
+        all.extend(self.leftovers.orphan_issue());
         all.extend(on_brokers(Critical, |one| one.store_failed, FAILED_DISK));
         all.extend(degraded(Critical, |one| *one == DiskStalled));
         all.extend(queues(Critical, "tainted (by an unclean leader election)", &self.tainted));
@@ -233,6 +233,7 @@ impl<'a> HealthView<'a> {
         all.extend(degraded(Warning, |one| matches!(one, ClockSkewed { .. } | ClockDisputed)));
         all.extend(queues(Warning, "under-replicated", &self.under_replicated));
         all.extend(queues(Warning, LOWERED_MIN_ISR, &self.conditions.registered.lowered_min_isr));
+        all.extend(self.leftovers.warnings(has_answered));
         all.extend(self.stuck.iter().cloned().map(warning));
         all.extend(
             (!absent.is_empty()).then(|| warning(format!("Not live: {}.", brokers(&absent)))),

@@ -84,8 +84,12 @@ impl ClusterLeftovers {
         all
     }
 
+    pub fn orphan_issue(&self) -> Option<Issue> {
+        replicas(Severity::Critical, ORPHANED, self.orphans())
+    }
+
     /// A broker that did not answer the health query either is already reported.
-    pub fn issues(&self, has_answered: impl Fn(BrokerId) -> bool) -> Vec<Issue> {
+    pub fn warnings(&self, has_answered: impl Fn(BrokerId) -> bool) -> Vec<Issue> {
         let mut waiting = BTreeSet::new();
         for holder in &self.holders {
             for replica in &holder.leftovers.waiting {
@@ -94,7 +98,6 @@ impl ClusterLeftovers {
             }
         }
         let mut issues = Vec::new();
-        issues.extend(replicas(Severity::Critical, ORPHANED, self.orphans()));
         issues.extend(replicas(Severity::Warning, WAITING, waiting));
         for (broker, why) in self.failures.iter().filter(|(broker, _)| has_answered(*broker)) {
             let text = format!("Broker {broker} did not report its set-aside messages: {why}.");

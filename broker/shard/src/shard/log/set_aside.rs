@@ -124,6 +124,13 @@ impl ReplicatedLog {
         }
     }
 
+    /// Adds the wait, if there is one, to what else an operator is told about the replica.
+    pub(super) fn with_set_aside_wait(&self, why: Option<&str>) -> Option<String> {
+        let Some(error) = self.set_aside_failure() else { return why.map(str::to_owned) };
+        let before = why.map(|why| format!("{why}; ")).unwrap_or_default();
+        Some(format!("{before}it waits to set aside messages that the leader lacks: {error}"))
+    }
+
     /// Ends the wait once another attempt can succeed, or the leader has changed.
     #[must_use]
     pub fn poll_set_aside(&mut self, ctx: &mut ShardContext) -> Option<Event> {

@@ -62,7 +62,7 @@ impl ReplicatedLog {
         CopyStatus {
             member: replica.member(),
             role: self.role(),
-            why: replica.verification_wait().or(why.map(str::to_owned)),
+            why: replica.verification_wait().or(self.with_set_aside_wait(why)),
             starved: replica.lacks_min_isr(ctx.now),
             last_epoch: log.epochs.last(),
             log_start: log.start,
