@@ -104,19 +104,6 @@ impl Queue {
     fn declaration(&self) -> AmqpDeclaration {
         AmqpDeclaration { durable: self.durable, arguments: json!(self.arguments).to_string() }
     }
-
-    /// The queue as in a definitions file.
-    #[must_use]
-    pub fn to_json(&self, host: &VirtualHost) -> Value {
-        json!({
-            "name": self.name.as_str(),
-            "vhost": host.as_str(),
-            "type": self.kind(),
-            "durable": self.durable,
-            "auto_delete": self.options.lifetime.auto_delete,
-            "arguments": self.arguments,
-        })
-    }
 }
 
 fn normalize(arguments: &mut Map<String, Value>) {

@@ -16,6 +16,7 @@ use super::Service;
 use super::tls_accept::{goodbye, serve_socket};
 
 /// Serves a port that shares its connection limits with no other. See `Service::accept_clients`.
+#[cfg(test)]
 pub async fn serve(
     listener: TcpListener,
     service: Service,

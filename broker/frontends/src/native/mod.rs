@@ -51,6 +51,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+#[cfg(test)]
 pub use accept::serve;
 use bellwether_admission::{AdmissionLayer, store_built_in};
 use bellwether_cluster::auth::Login;

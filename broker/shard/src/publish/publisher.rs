@@ -216,6 +216,7 @@ impl Publisher {
     }
 
     /// Accepts a frame. `routes` holds its target queues or the routing error.
+    #[cfg(any(test, feature = "test-support"))]
     pub fn publish(&mut self, now: Instant, frame: Publish, routes: Result<&Targets, ErrorBody>) {
         self.publish_traced(now, frame, routes, Vec::new());
     }

@@ -133,12 +133,6 @@ impl Shards {
         (Shards { handles: handles.into() }, ShardMailboxes(mailboxes))
     }
 
-    /// The shard that owns this queue.
-    #[must_use]
-    pub fn of(&self, queue: QueueId) -> &ShardHandle {
-        &self.handles[self.index_of(queue)]
-    }
-
     /// The index of the shard that owns this queue.
     #[must_use]
     pub fn index_of(&self, queue: QueueId) -> usize {

@@ -47,7 +47,8 @@ struct Owner {
 }
 
 impl Relay {
-    /// Attaches a consumer to a queue. Dropping the future detaches it.
+    /// Attaches a consumer to a queue, or with `read` a reader to a stream. Dropping the future
+    /// detaches it.
     ///
     /// `wake` is called when messages can be taken and when the subscription ends, possibly before
     /// this function returns. It runs on the shared connection's task and must not block.
@@ -55,21 +56,6 @@ impl Relay {
     /// # Errors
     /// The consumer conflicts with an exclusive one (`InUse`), the leader is at its consumer limit,
     /// or as for [`Relay::counts`].
-    pub async fn subscribe(
-        &self,
-        host: &VirtualHost,
-        queue: QueueId,
-        options: SubscribeOptions,
-        budget: Arc<InboxBudget>,
-        wake: Arc<dyn Fn() + Send + Sync>,
-    ) -> Result<Subscription, ErrorBody> {
-        self.subscribe_or_read(host, queue, (options, None), budget, wake).await
-    }
-
-    /// Like [`Relay::subscribe`]. With `read`, it attaches a reader of a stream.
-    ///
-    /// # Errors
-    /// As for [`Relay::subscribe`].
     pub async fn subscribe_or_read(
         &self,
         host: &VirtualHost,

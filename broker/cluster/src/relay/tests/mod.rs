@@ -177,9 +177,9 @@ impl Fixture {
         let woken = Arc::clone(&self.woken);
         let wake = Arc::new(move || woken.notify_one());
         let budget = Arc::clone(&self.budget);
-        self.spawn(
-            |relay| async move { relay.subscribe(&host(), QUEUE, options, budget, wake).await },
-        )
+        self.spawn(|relay| async move {
+            relay.subscribe_or_read(&host(), QUEUE, (options, None), budget, wake).await
+        })
     }
 
     /// A subscription attached to broker 2.

@@ -12,7 +12,9 @@ pub mod topics;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-pub use reference::{Family, Kind, families, reference};
+#[cfg(any(test, feature = "test-support"))]
+pub use reference::families;
+pub use reference::{Family, Kind, reference};
 
 /// A value that only increases during the life of the process.
 #[derive(Debug, Default)]

@@ -86,6 +86,7 @@ fn column_families<Row, Value>(columns: &[super::queues::Column<Row, Value>]) ->
 
 /// Every metric family that a broker exposes.
 #[must_use]
+#[cfg(any(test, feature = "test-support"))]
 pub fn families() -> Vec<Family> {
     sections().into_iter().flat_map(|(_, _, families)| families).collect()
 }
