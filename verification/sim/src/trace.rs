@@ -58,7 +58,8 @@ pub(crate) fn run_and_trace(mut world: World, mode: Mode, lines_max: usize) -> V
         world.ensemble.description(),
     ));
     trace.push(format!(
-        "Replay: sim-soak{flag} --seed {seed} --mode {mode} --histories 1; with every step: --tell --story-lines 1000000"
+        "Replay: sim-soak{flag} --seed {seed} --mode {mode} --histories 1; with every step: --tell \
+         --story-lines 1000000"
     ));
     if !world.numbers.workload.is_basic() || world.numbers.workload.is_stream {
         trace.push(format!("Workload: {}.", world.numbers.workload));
@@ -100,7 +101,8 @@ fn guarantee(name: &str) -> &'static str {
             "a confirmed message is on the disk of every in-sync replica, and never lost while one of them is left"
         }
         "G2" => {
-            "one leader per epoch; a deposed leader confirms nothing that it appended since, or that its successor lacks"
+            "one leader per epoch; a deposed leader confirms nothing that it appended since, or \
+             that its successor lacks"
         }
         "G3" => {
             "a settle that was confirmed is never undone, and a deposed leader stops delivering within its lease"
@@ -333,7 +335,8 @@ fn describe_node(me: usize, node: &Node) -> String {
     let connected = if node.connected { "" } else { ", not connected to the ensemble" };
     let paused = if node.paused { ", paused by a signal" } else { "" };
     format!(
-        "b{me}{incarnation} {role}{connected}{paused}; its log is {}..{}, durable up to {}, committed up to {}; it has read version {:?}",
+        "b{me}{incarnation} {role}{connected}{paused}; its log is {}..{}, durable up to {}, \
+         committed up to {}; it has read version {:?}",
         log.start,
         log.end,
         log.durable,

@@ -70,7 +70,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
         }
         let outlet = self.find_owned_reply_queue(&wanted.queue).and_then(|own| {
             if own.is_some() && wanted.terms != ConsumerTerms::default() {
-                let text = "consumers of reply queues cannot pull or set an ack timeout: a reply queue pushes its messages at once";
+                let text = "consumers of reply queues cannot pull or set an ack timeout: a reply \
+                            queue pushes its messages at once";
                 return Err(ErrorBody::not_done(ErrorCode::InvalidOption, text));
             }
             let AttachConsumerWith { consumer, prefetch, terms, .. } = wanted;
@@ -240,7 +241,8 @@ fn check_producer_name(name: Option<&ProducerName>) -> Result<(), ErrorBody> {
     match name {
         Some(name) if name.as_str().starts_with('@') => {
             let text = format!(
-                "a producer may not be named {name}: names that begin with @ are reserved for the producers of logged-in users; remove the @"
+                "a producer may not be named {name}: names that begin with @ are reserved for the \
+                 producers of logged-in users; remove the @"
             );
             Err(ErrorBody::not_done(ErrorCode::InvalidOption, text))
         }

@@ -118,7 +118,10 @@ impl Drop for EphemeralQueues {
             let declarations = self.service.declarations.clone();
             runtime.spawn(async move {
                 if let Err(error) = declarations.delete_ephemeral(queue).await {
-                    tracing::debug!(queue.id = %queue, error = %error.message, "the ephemeral queue of a closed connection is not deleted yet");
+                    tracing::debug!(
+                        queue.id = %queue, error = %error.message,
+                        "the ephemeral queue of a closed connection is not deleted yet"
+                    );
                 }
             });
         }

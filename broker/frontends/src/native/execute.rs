@@ -205,7 +205,8 @@ async fn dispatch(
         | Request::Extend(_)
         | Request::Take { .. }
         | Request::DetachConsumer { .. } => {
-            let text = "internal error: a connection-level request reached the cluster request handler; please report this";
+            let text = "internal error: a connection-level request reached the cluster request \
+                        handler; please report this";
             Err(ErrorBody::not_done(ErrorCode::Internal, text))
         }
     }

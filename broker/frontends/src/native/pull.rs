@@ -80,7 +80,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
             Err(error) => return self.outbox.push(answer(id, Err(error))),
         };
         if QueueKind::of(queue).is_reply() {
-            let text = "a reply queue pushes its messages and has no ack timeout: settle each message when it is processed, or declare a queue with one replica to use this request";
+            let text = "a reply queue pushes its messages and has no ack timeout: settle each \
+                        message when it is processed, or declare a queue with one replica to use \
+                        this request";
             let error = ErrorBody::not_done(ErrorCode::InvalidOption, text);
             return self.outbox.push(answer(id, Err(error)));
         }
@@ -138,7 +140,8 @@ fn check_pulls(terms: ConsumerTerms) -> Result<(), ErrorBody> {
     } else if terms.chooses() {
         // Messages that such a consumer releases are requeued as never delivered. If it could pull
         // them, the next consumer would get them without the redelivered flag.
-        "this consumer moves messages that it takes by their offsets (Take); attach one that pulls and does not move (AttachConsumerWith)"
+        "this consumer moves messages that it takes by their offsets (Take); attach one that pulls \
+         and does not move (AttachConsumerWith)"
     } else {
         return Ok(());
     };

@@ -18,7 +18,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
     pub(super) async fn declare_reply_queue(&mut self) -> Result<Response, ErrorBody> {
         self.admission.one_more("reply queues", self.reply_queues.len())?;
         if self.service.metrics.memory.is_full(Pool::Outboxes) {
-            let text = "cannot create a reply queue: this broker's memory for client outboxes is full; retry shortly, or use another broker";
+            let text = "cannot create a reply queue: this broker's memory for client outboxes is \
+                        full; retry shortly, or use another broker";
             return Err(ErrorBody::not_done(ErrorCode::ConnectionLimit, text));
         }
         let queue = self.service.catalog.new_reply_queue_id(&self.host)?;
@@ -45,7 +46,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
             return Ok(Some(queue));
         }
         let text = format!(
-            "this connection has no reply queue {name}: a reply queue can be used only by the connection that declared it, and is deleted when that connection closes"
+            "this connection has no reply queue {name}: a reply queue can be used only by the \
+             connection that declared it, and is deleted when that connection closes"
         );
         Err(ErrorBody::not_done(ErrorCode::NoSuchQueue, text))
     }

@@ -252,6 +252,7 @@ fn is_for_relays(request: &Request) -> bool {
 /// An eavesdropper could use stored credentials to guess passwords offline and to impersonate a
 /// broker.
 fn credentials_need_tls() -> ErrorBody {
-    let text = "password credentials are not sent to another machine without TLS; connect with TLS, or over loopback from the broker's own machine";
+    let text = "password credentials are not sent to another machine without TLS; connect with \
+                TLS, or over loopback from the broker's own machine";
     ErrorBody::not_done(ErrorCode::AccessRefused, text)
 }

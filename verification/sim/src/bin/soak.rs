@@ -173,7 +173,8 @@ impl Totals {
         println!("{}", self.counts);
         let each = (*histories).max(1);
         println!(
-            "Per history: {} operations, {} faults, {} leader changes. {short} of {histories} missed the minimum of {}, {} or {}.",
+            "Per history: {} operations, {} faults, {} leader changes. {short} of {histories} \
+             missed the minimum of {}, {} or {}.",
             self.counts.operations / each,
             self.counts.faults() / each,
             self.counts.leader_changes / each,
@@ -193,11 +194,13 @@ impl Totals {
         }
         println!("{:.0} histories a minute.", *histories as f64 * 60.0 / took.as_secs_f64());
         println!(
-            "Digest of all outcomes and disk contents, in one number: {:08x}. The same --seed and --histories {histories} reproduce it.",
+            "Digest of all outcomes and disk contents, in one number: {:08x}. The same --seed and \
+             --histories {histories} reproduce it.",
             self.all
         );
         println!(
-            "{histories} histories, {epochs} epochs, {confirmed} messages confirmed, {lost} of them lost in {forced} unclean elections: every guarantee held"
+            "{histories} histories, {epochs} epochs, {confirmed} messages confirmed, {lost} of \
+             them lost in {forced} unclean elections: every guarantee held"
         );
     }
 }

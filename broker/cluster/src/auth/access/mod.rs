@@ -461,7 +461,8 @@ impl Rights {
             ));
         }
         let text = format!(
-            "user {name} may not {to}: this requires the tag {}; an administrator can grant it with `bellwether user tags {} {}`",
+            "user {name} may not {to}: this requires the tag {}; an administrator can grant it \
+             with `bellwether user tags {} {}`",
             tags.join(" or "),
             quote_for_shell(name.as_str()),
             tags.last().copied().unwrap_or_default(),

@@ -390,7 +390,8 @@ impl Connection {
         if !self.cx.output_memory.is_evicted() {
             return Ok(());
         }
-        let text = "the client does not read its deliveries, and others wait for the memory; lower its prefetch or raise memory-limit";
+        let text = "the client does not read its deliveries, and others wait for the memory; lower \
+                    its prefetch or raise memory-limit";
         let exception = Exception::new(ReplyCode::ConnectionForced, text);
         self.cx.client.service.connection_failed(&exception, &self.cx.client);
         Err(Ending::Disconnected)

@@ -115,7 +115,10 @@ impl Client {
             catalog.catch_up(Instant::now() + CATCH_UP_TIMEOUT).await
         };
         if let Err(error) = with_retries(attempt).await {
-            tracing::warn!(error = %error.message, "the metadata cache did not catch up; a new name may be reported as missing");
+            tracing::warn!(
+                error = %error.message,
+                "the metadata cache did not catch up; a new name may be reported as missing"
+            );
         }
     }
 
@@ -235,7 +238,10 @@ impl Client {
         let owned = std::mem::take(&mut *self.admission.owned_queues());
         let deletes = owned.into_keys().map(|queue| async move {
             if let Err(error) = self.service.declarations.delete_ephemeral(queue).await {
-                tracing::debug!(queue.id = %queue, error = %error.message, "the delete of an exclusive queue continues in the background");
+                tracing::debug!(
+                    queue.id = %queue, error = %error.message,
+                    "the delete of an exclusive queue continues in the background"
+                );
             }
         });
         futures::future::join_all(deletes).await;

@@ -267,7 +267,10 @@ impl Client {
         if let Err(error) = self.remove_queue(&queue, true, false).await
             && error.code != ErrorCode::InUse
         {
-            tracing::debug!(queue = %queue.name, error = %error.message, "left the deletion of an auto-delete queue to its leader");
+            tracing::debug!(
+                queue = %queue.name, error = %error.message,
+                "left the deletion of an auto-delete queue to its leader"
+            );
         }
     }
 
