@@ -1,5 +1,5 @@
-//! Placements in a definitions backup: the replica counts and pins that operators have set. They are
-//! kept apart from a queue's options, which its application declares again.
+//! Placements in a definitions backup: the replica counts and pins that operators have set. They
+//! are kept apart from a queue's options, which its application declares again.
 
 use std::collections::BTreeMap;
 
