@@ -60,8 +60,11 @@ impl Replica {
         };
         let history = &mut proposal.history;
         let recorded_end = history.committed.map_or(Offset(0), |recorded| recorded.end);
-        if leading.serves && committed.end > recorded_end {
-            history.committed = Some(committed);
+        if committed.end > recorded_end {
+            // A leader that has committed nothing itself still knows of earlier commits (G22).
+            let mut starts = self.log.epochs.starts().iter().copied();
+            let term = starts.rfind(|(_, start)| *start < committed.end);
+            history.committed = Some(Committed { term, ..committed });
         }
         history.shutdown =
             Some(Shutdown { epoch: leading.epoch, last, unknown: UnknownFields::new() });

@@ -370,3 +370,16 @@ fn replica_that_proves_a_loss_is_superseded_before_it_has_read_the_taint() {
     two.epoch_ends(3, 2, Some(1), SHORT);
     assert!(two.effects().iter().any(|effect| matches!(effect, Effect::Superseded { .. })));
 }
+
+/// All brokers stop at once, and the leadership reaches broker 2 when nobody follows any more.
+#[test]
+fn leader_that_never_served_records_what_it_inherited() {
+    let mut two = Fixture::follower_of_three(2);
+    two.restart_with_log(&[(1, 0)], FULL, SHORT);
+    two.reads_state(state(2, Some(2), &[1, 2, 3]), 1);
+    let committed = Committed { end: Offset(SHORT), ..committed_to_full(SHORT) };
+    two.handle(Event::ShutDown(committed));
+    let (_, state) = two.cas().expect("the leader records its final offset");
+    assert_eq!(state.shutdown().unwrap().last, (Epoch(1), Offset(FULL)));
+    assert_eq!(state.history.committed, Some(committed));
+}
