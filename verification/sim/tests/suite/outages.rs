@@ -23,6 +23,6 @@ fn outages_of_plain_brokers_keep_the_recovery_guarantees() {
 
 #[test]
 fn outages_of_full_brokers_keep_the_recovery_guarantees() {
-    let counts = check_outages(12, full_broker::run_and_check);
+    let counts = check_outages(15, full_broker::run_and_check);
     assert!(counts.features.contains_key(&Feature::SetAside));
 }
