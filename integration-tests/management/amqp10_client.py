@@ -20,12 +20,14 @@ class Amqp10Error(Exception):
 class Amqp10Client:
     """A broker that is starting, stopping or dead raises `ConnectionError`."""
 
-    def __init__(self, url: str, vhost: str = "/") -> None:
+    def __init__(
+        self, url: str, vhost: str = "/", login: tuple[str, str] = ("guest", "guest")
+    ) -> None:
         address = urlsplit(url)
         self._socket = socket.create_connection((address.hostname, address.port or 0))
         self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self._connection = proton.Connection()
-        self._connection.user = self._connection.password = "guest"
+        self._connection.user, self._connection.password = login
         self._connection.hostname = f"vhost:{vhost}"
         self._transport = proton.Transport()
         self._transport.sasl().allow_insecure_mechs = True
@@ -34,6 +36,7 @@ class Amqp10Client:
         self._connection.open()
         self._session = self._connection.session()
         self._session.open()
+        self.last_error: Any = None
         self._links = [self._session.sender("anonymous")]
         self._links[0].open()
 
@@ -46,8 +49,33 @@ class Amqp10Client:
         delivery = self._links[0].send(message)
         self._wait(lambda: delivery.settled)
         outcome = delivery.remote_state
+        self.last_error = delivery.remote.condition
         delivery.settle()
         return outcome
+
+    def sender(self, address: str) -> Any:
+        link = self._session.sender(f"sender-{len(self._links)}")
+        link.target.address = address
+        link.open()
+        self._links.append(link)
+        self._wait(lambda: link.credit)
+        return link
+
+    def manage(self, method: str, path: str, body: Any = None) -> Any:
+        """Makes one management request, and returns the response."""
+        name = f"management-{len(self._links)}"
+        requests = self._session.sender(name)
+        responses = self._session.receiver(name)
+        for link in (requests, responses):
+            link.source.address = link.target.address = "/management"
+            link.snd_settle_mode = proton.Link.SND_SETTLED
+            link.properties = {proton.symbol("paired"): True}
+            link.open()
+            self._links.append(link)
+        responses.flow(1)
+        self._wait(lambda: requests.credit)
+        requests.send(proton.Message(body, id=name, subject=method, address=path, reply_to="$me"))
+        return self.receive(responses)[0]
 
     def receiver(self, address: str, credit: int, filters: Mapping[str, str] | None = None) -> Any:
         link = self._session.receiver(f"receiver-{len(self._links)}")

@@ -36,12 +36,14 @@ class MqttClient:
         *,
         keep_alive: int = 600,
         will: str = "",
+        receive_maximum: int | None = None,
     ) -> None:
         """`will` is the topic of a will that holds the client id."""
         address = urlsplit(url)
         self.messages: deque[MQTTMessage] = deque()
         self._reasons: dict[int | None, int] = {}
         self.session_present = False
+        self.last_reason = 0
         self._is_accepted = False
         self._end_reason: str | None = None
         self.paho = Client(
@@ -62,6 +64,8 @@ class MqttClient:
         self.paho.on_subscribe = lambda _c, _u, mid, given, _p: self._answer(mid, given[0].value)
         properties = Properties(PacketTypes.CONNECT)
         properties.SessionExpiryInterval = SESSION_EXPIRY_SECONDS if persistent else 0
+        if receive_maximum:
+            properties.ReceiveMaximum = receive_maximum
         host, port = address.hostname or "", address.port or 0
         self.paho.connect(host, port, keep_alive, clean_start=not persistent, properties=properties)
         self._wait("CONNACK", lambda: self._is_accepted)
@@ -75,8 +79,11 @@ class MqttClient:
         self._wait("CONNACK", lambda: self._is_accepted)
 
     def subscribe(self, topic_filter: str, qos: int = 1) -> None:
-        if not self._succeeds(self.paho.subscribe(topic_filter, qos)[1]):
+        if not self.try_subscribe(topic_filter, qos):
             raise AssertionError(f"the subscription to {topic_filter} was refused")
+
+    def try_subscribe(self, topic_filter: str, qos: int = 1) -> bool:
+        return self._succeeds(self.paho.subscribe(topic_filter, qos)[1])
 
     def publish(
         self,
@@ -120,7 +127,8 @@ class MqttClient:
 
     def _succeeds(self, packet_id: int | None) -> bool:
         self._wait("acknowledgement", lambda: packet_id in self._reasons)
-        return self._reasons.pop(packet_id) < FIRST_FAILURE_REASON
+        self.last_reason = self._reasons.pop(packet_id)
+        return self.last_reason < FIRST_FAILURE_REASON
 
     def _wait(self, what: str, done: Callable[[], bool]) -> None:
         deadline = time.monotonic() + TIMEOUT_SECONDS

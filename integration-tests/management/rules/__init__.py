@@ -1,0 +1,1 @@
+"""The fixtures and the adapters of test_rules.py."""
