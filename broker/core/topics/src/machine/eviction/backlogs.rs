@@ -113,6 +113,7 @@ impl Machine {
         session.backlog.bytes -= store.release(entry.message).bytes();
         store.hold(&Published::EMPTY);
         entry.message = Published::EMPTY.id;
+        // A received entry sends only its PUBREL. The client loses the message unless it had it.
         if !std::mem::replace(&mut entry.is_received, true) {
             session.dropped += 1;
             self.count_drop();

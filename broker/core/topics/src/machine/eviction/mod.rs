@@ -1,14 +1,17 @@
 //! Eviction: who loses what as a virtual host nears its limit on memory or on disk space.
 //!
-//! 1. When the state is nearly full, the user with the most offline backlog loses the oldest
-//!    messages of its largest backlogs (`backlogs.rs`).
-//! 2. When sessions and retained messages crowd it, the sessions that have been offline longest are
-//!    deleted, down to half of the space for sessions (`sessions.rs`).
-//! 3. Everything else is never evicted and stops at a ceiling, and a user's retained messages or a
-//!    lagging backlog must also leave as much free as they take, up to a sixteenth of the limit.
+//! Three independent rules apply:
 //!
-//! The third rule stops the heavy users first, and so keeps space for the light ones. [`Limit`] has
-//! the numbers, and `versions/admission.rs` says what each function below decides.
+//! - When the state is nearly full, the user with the most offline backlog loses the oldest
+//!   messages of its largest backlogs (`backlogs.rs`).
+//! - When sessions and retained messages crowd it, the sessions that have been offline longest are
+//!   deleted, but offline sessions may always keep half of the space for sessions (`sessions.rs`).
+//! - Everything else is never evicted and stops at a ceiling, and a user's retained messages or a
+//!   lagging backlog must also leave as much free as they take, up to a sixteenth of the limit.
+//!
+//! The last rule stops the heavy users first, and so keeps space for the light ones. The levels of
+//! a [`Limit`] are, in ascending order: the ceiling for retained messages (3/4), crowded (7/8), the
+//! ceiling (15/16) and nearly full (31/32).
 
 mod backlogs;
 mod rounds;
@@ -23,7 +26,7 @@ use crate::{Machine, Message, NameHash, Published};
 /// A connected session is *lagging* once its backlog has this size.
 const LAGGING_BYTES: u64 = 1024 * 1024;
 
-/// A topic's retained message may grow by this much even at the ceiling, so that readings go on.
+/// No update of a retained message is refused for growing by this much, so that readings go on.
 const UPDATE_GROWTH_BYTES: u64 = 128;
 
 /// The operator's limit on one resource, in bytes.
@@ -67,6 +70,7 @@ impl Limit {
     }
 }
 
+/// Whether a backlog takes a message. Otherwise the session misses it, and a drop is counted.
 pub(super) fn admit_entry(machine: &mut Machine, id: SessionId, published: &Published) -> bool {
     // Far from the limits, the exact cost does not matter.
     let cost_max = ENTRY_BYTES + published.bytes();
@@ -89,6 +93,8 @@ pub(super) fn admit_entry(machine: &mut Machine, id: SessionId, published: &Publ
     })
 }
 
+/// Whether a backlog has space for a stored message: a retained one, or a shared one of an absent
+/// member. Otherwise that message waits where it is.
 pub(super) fn can_adopt(machine: &Machine, session: &Session) -> bool {
     if session.backlog.entries.is_empty() {
         return true;
@@ -101,15 +107,17 @@ pub(super) fn can_adopt(machine: &Machine, session: &Session) -> bool {
     })
 }
 
-pub(super) fn admit_record(machine: &mut Machine, bytes: u64, spared: Option<SessionId>) -> bool {
+/// Whether a session or a subscription may be added. Otherwise its client is refused.
+pub(super) fn admit_record(machine: &mut Machine, bytes: u64, exempt: Option<SessionId>) -> bool {
     let limit = Limit(machine.limit(Resource::Memory));
     // Retained messages beyond their ceiling, as under a lowered limit, displace no session.
     let retained = machine.retained.usage.total().memory.min(limit.retained_ceiling());
-    machine.evict_sessions(limit.crowded() - retained, spared);
+    machine.evict_sessions(limit.crowded() - retained, exempt);
     let is_below_ceiling = machine.index.bytes + retained + bytes <= limit.ceiling();
     is_below_ceiling && make_space(machine, Size::of_memory(bytes))
 }
 
+/// Whether a publisher may send this retained message. Otherwise the publish is refused.
 pub(super) fn may_retain(machine: &Machine, message: &Message) -> bool {
     let growth = machine.retained_growth(message);
     let is_deletion = message.content.body.is_empty();
@@ -117,6 +125,9 @@ pub(super) fn may_retain(machine: &Machine, message: &Message) -> bool {
     is_deletion || is_update || leaves_headroom(machine, message.user(), growth)
 }
 
+/// Whether to keep a retained message. Otherwise only present subscribers get it. The caller has
+/// already removed the `replaced` message from the totals.
+///
 /// The publisher can no longer be refused. Messages that passed [`may_retain`] at the same time may
 /// therefore exceed the ceiling for retained messages, up to the general one.
 pub(super) fn admit_retained(
@@ -140,7 +151,8 @@ pub(super) fn admit_retained(
         && make_space(machine, published.size())
 }
 
-/// In a crowded state, the wills that wait for their queues may take half of the memory.
+/// In a crowded state, the wills that wait for their queues may take half of the memory. Only
+/// subscribers get a will beyond that.
 pub(super) fn admit_will(machine: &mut Machine, bytes: u64) -> bool {
     let limit = Limit(machine.limit(Resource::Memory));
     let is_crowded = !machine.fits(Resource::Memory, bytes, limit.crowded());
@@ -150,6 +162,7 @@ pub(super) fn admit_will(machine: &mut Machine, bytes: u64) -> bool {
     make_space(machine, Size::of_memory(bytes))
 }
 
+/// Whether a restore fits without an eviction. Otherwise all of it is refused.
 pub(super) fn admit_import(machine: &Machine, size: Size, fixed_bytes: u64) -> bool {
     let memory = Limit(machine.limit(Resource::Memory));
     let deletes_no_session =

@@ -9,7 +9,7 @@ use crate::{Count, Effect, Machine};
 impl Machine {
     /// Deletes the sessions that have been offline longest, if the records exceed `bytes_max`.
     /// Offline sessions keep half of that, so that connected clients cannot displace them all.
-    pub(crate) fn evict_sessions(&mut self, bytes_max: u64, spared: Option<SessionId>) {
+    pub(crate) fn evict_sessions(&mut self, bytes_max: u64, exempt: Option<SessionId>) {
         let must_wait = self.state.now_ms < self.state.disk.pauses.sessions_until_ms;
         if self.index.bytes <= bytes_max || must_wait || self.is_migrating() {
             return;
@@ -17,7 +17,7 @@ impl Machine {
         let mut offline = Vec::new();
         let mut connected_bytes = self.index.bytes;
         for (&id, session) in &self.state.sessions {
-            if session.connection.is_none() && Some(id) != spared {
+            if session.connection.is_none() && Some(id) != exempt {
                 offline.push(Reverse((session.disconnected_ms, id)));
                 connected_bytes -= session.record_bytes();
             }

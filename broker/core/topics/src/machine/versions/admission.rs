@@ -32,12 +32,12 @@ impl Machine {
         }
     }
 
-    /// Whether a session or a subscription of this size may be added. `spared` is never deleted.
-    pub(crate) fn admit_record(&mut self, bytes: u64, spared: Option<SessionId>) -> bool {
+    /// Whether a session or a subscription of this size may be added. `exempt` is never deleted.
+    pub(crate) fn admit_record(&mut self, bytes: u64, exempt: Option<SessionId>) -> bool {
         match self.rules {
             Rules::V1 => v1::admit_record(self, bytes),
-            Rules::V2 => v2::admit_record(self, bytes, spared),
-            Rules::V3 => eviction::admit_record(self, bytes, spared),
+            Rules::V2 => v2::admit_record(self, bytes, exempt),
+            Rules::V3 => eviction::admit_record(self, bytes, exempt),
         }
     }
 
