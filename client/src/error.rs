@@ -542,7 +542,10 @@ impl PublishError {
 
 /// Some messages sent before a flush were not confirmed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("{} not confirmed; the first: {first}", if *failed == 1 { "1 message was".to_owned() } else { format!("{failed} messages were") })]
+#[error(
+    "{} not confirmed; the first: {first}",
+    if *failed == 1 { "1 message was".to_owned() } else { format!("{failed} messages were") }
+)]
 pub struct FlushError {
     /// The number of messages that failed since the last flush.
     pub failed: u64,

@@ -162,7 +162,8 @@ pub struct BrokerName {
 pub enum NotABroker {
     /// It has no broker URI.
     #[error(
-        "it names no broker: its subject alternative names must include the URI bellwether://<cluster id>/broker/<broker id>"
+        "it names no broker: its subject alternative names must include the URI \
+         bellwether://<cluster id>/broker/<broker id>"
     )]
     NoName,
     /// The broker URI is malformed.

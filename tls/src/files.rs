@@ -27,11 +27,13 @@ pub enum TlsError {
     NotPem { path: PathBuf, why: String },
     #[error("there is no certificate in {}: a PEM file with -----BEGIN CERTIFICATE----- is expected", path.display())]
     NoCertificate { path: PathBuf },
-    #[error("there is no usable private key in {} ({why}): an unencrypted PEM file with -----BEGIN PRIVATE KEY----- is expected", path.display())]
+    #[error("there is no usable private key in {} ({why}): an unencrypted PEM file with -----BEGIN \
+             PRIVATE KEY----- is expected", path.display())]
     NoKey { path: PathBuf, why: String },
     #[error("the certificate in {}: {why}", path.display())]
     BadCertificate { path: PathBuf, why: String },
-    #[error("there is no certificate revocation list in {}: a PEM file with -----BEGIN X509 CRL----- is expected", path.display())]
+    #[error("there is no certificate revocation list in {}: a PEM file with -----BEGIN X509 \
+             CRL----- is expected", path.display())]
     NoRevocations { path: PathBuf },
     #[error("the certificate revocation list in {}: {why}", path.display())]
     BadRevocations { path: PathBuf, why: String },

@@ -20,12 +20,18 @@ pub fn explain(error: &io::Error, side: Side) -> Option<String> {
     Some(match error {
         Error::InvalidCertificate(error) => certificate(error, side),
         Error::InvalidMessage(_) => match side {
-            Side::Dialer => "the broker does not answer in TLS: its port accepts plain connections. Omit the TLS options, or give the broker a certificate".to_owned(),
+            Side::Dialer => "the broker does not answer in TLS: its port accepts plain \
+                connections. Omit the TLS options, or give the broker a certificate"
+                .to_owned(),
             Side::Acceptor => "the received data is not TLS".to_owned(),
         },
         Error::AlertReceived(alert) => explain_alert(*alert, side),
-        Error::NoCertificatesPresented => "the client presented no certificate, but this port requires one".to_owned(),
-        Error::PeerIncompatible(why) => format!("no common TLS version or cipher ({why:?}); TLS 1.2 or 1.3 is required"),
+        Error::NoCertificatesPresented => {
+            "the client presented no certificate, but this port requires one".to_owned()
+        }
+        Error::PeerIncompatible(why) => {
+            format!("no common TLS version or cipher ({why:?}); TLS 1.2 or 1.3 is required")
+        }
         other => format!("the TLS handshake failed: {other}"),
     })
 }
@@ -37,7 +43,8 @@ fn certificate(error: &CertificateError, side: Side) -> String {
     };
     match error {
         CertificateError::Expired | CertificateError::ExpiredContext { .. } => format!(
-            "{whose} has expired. Replace it (brokers reload changed files automatically), or correct this machine's clock"
+            "{whose} has expired. Replace it (brokers reload changed files automatically), or \
+             correct this machine's clock"
         ),
         CertificateError::Revoked => format!("{whose} was revoked by its CA"),
         CertificateError::NotValidYet | CertificateError::NotValidYetContext { .. } => format!(
@@ -46,17 +53,20 @@ fn certificate(error: &CertificateError, side: Side) -> String {
         // A bad signature means a CA with the same name but a different key.
         CertificateError::UnknownIssuer | CertificateError::BadSignature => match side {
             Side::Dialer => format!(
-                "{whose} is signed by a CA that is not trusted here. Specify the CA certificate (--tls-ca FILE), and check that it is this cluster's"
+                "{whose} is signed by a CA that is not trusted here. Specify the CA certificate \
+                 (--tls-ca FILE), and check that it is this cluster's"
             ),
             Side::Acceptor => {
                 format!("{whose} is signed by a CA that is not trusted here")
             }
         },
         CertificateError::NotValidForName => format!(
-            "{whose} does not match the host name that was dialed. Connect with a name in the certificate, or set the expected name (--tls-server-name NAME)"
+            "{whose} does not match the host name that was dialed. Connect with a name in the \
+             certificate, or set the expected name (--tls-server-name NAME)"
         ),
         CertificateError::NotValidForNameContext { expected, presented } => format!(
-            "{whose} is for {}, not for {}. Connect with a name in the certificate, or set the expected name (--tls-server-name NAME)",
+            "{whose} is for {}, not for {}. Connect with a name in the certificate, or set the \
+             expected name (--tls-server-name NAME)",
             if presented.is_empty() { "no host".to_owned() } else { presented.join(", ") },
             expected.to_str(),
         ),

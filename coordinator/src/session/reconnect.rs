@@ -160,7 +160,8 @@ async fn reattach(shared: &Shared) -> Option<Attached> {
                 Ok(true) => return Some(attached),
                 Ok(false) => {
                     warn!(
-                        "the coordinator lacks writes of this session: abandoning the session. `bellwether cluster rebuild` restores them"
+                        "the coordinator lacks writes of this session: abandoning the session. \
+                         `bellwether cluster rebuild` restores them"
                     );
                     attached.link.disconnect();
                     return None;

@@ -64,7 +64,10 @@ pub enum UserError {
     NoSuchUser(UserName),
     /// No administrator would be left to create another.
     #[error(
-        "user {0} is the last administrator: without it, users, settings and brokers cannot be managed through a broker. Tag another user first (`bellwether user tags NAME administrator`), or pass --force and create the next one with `bellwether user add --zookeeper ENSEMBLE NAME --tag administrator`"
+        "user {0} is the last administrator: without it, users, settings and brokers cannot be \
+         managed through a broker. Tag another user first (`bellwether user tags NAME \
+         administrator`), or pass --force and create the next one with `bellwether user add \
+         --zookeeper ENSEMBLE NAME --tag administrator`"
     )]
     LastAdministrator(UserName),
     #[error("user {0} already exists; change its password, or delete it first")]

@@ -20,7 +20,8 @@ const COMPILED_BYTES_MAX: usize = 128 * 1024;
 /// An invalid pattern.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "{pattern:?} is not a valid pattern ({reason}); write a regular expression over whole names, such as orders-.* or .*"
+    "{pattern:?} is not a valid pattern ({reason}); write a regular expression over whole names, \
+     such as orders-.* or .*"
 )]
 pub struct InvalidPattern {
     pattern: String,

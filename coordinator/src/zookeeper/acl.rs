@@ -73,7 +73,8 @@ impl Owner {
             Ok(users) => users,
             Err(zk::Error::Unimplemented) => {
                 return Err(DialError::Invalid(
-                    "ZooKeeper reports a certificate's identity only from version 3.7 on: upgrade it, or log in with --zookeeper-auth user:password"
+                    "ZooKeeper reports a certificate's identity only from version 3.7 on: upgrade \
+                     it, or log in with --zookeeper-auth user:password"
                         .to_owned(),
                 ));
             }
@@ -82,7 +83,9 @@ impl Owner {
         let subject = users.iter().find(|user| user.scheme() == X509);
         subject.map(|user| Owner::Certificate(user.user().to_owned())).ok_or_else(|| {
             DialError::Invalid(
-                "ZooKeeper does not accept the certificate of --zookeeper-tls-cert as a login: its servers must require certificates (ssl.clientAuth=need) and support the scheme x509"
+                "ZooKeeper does not accept the certificate of --zookeeper-tls-cert as a login: its \
+                 servers must require certificates (ssl.clientAuth=need) and support the scheme \
+                 x509"
                     .to_owned(),
             )
         })
@@ -185,7 +188,8 @@ impl AclEnforcer<'_> {
             warn!(
                 documents = ?names,
                 count = users.len(),
-                "anyone with access to ZooKeeper may have created or changed these users: check them with `bellwether user list`, and change their passwords"
+                "anyone with access to ZooKeeper may have created or changed these users: check \
+                 them with `bellwether user list`, and change their passwords"
             );
         }
     }
@@ -224,8 +228,8 @@ impl AclEnforcer<'_> {
             }
             if Instant::now() >= until {
                 return Err(DialError::Invalid(format!(
-                    "brokers are running without --zookeeper-auth below {}: {}. Restricting the ACLs now would lock them out: stop all brokers, \
-                     then start them with it",
+                    "brokers are running without --zookeeper-auth below {}: {}. Restricting the \
+                     ACLs now would lock them out: stop all brokers, then start them with it",
                     self.chroot,
                     live.join(", ")
                 )));
@@ -341,9 +345,11 @@ impl AclEnforcer<'_> {
             ),
         };
         DialError::Invalid(format!(
-            "{node} in ZooKeeper has {has}, and {login} may not change that, so the login would protect nothing. {others}\
-             If the documents belong to this cluster, transfer them to the login: in zkCli.sh run `addauth digest` with the login that created them (or ZooKeeper's \
-             super user){way}, then `setAcl -R {chroot} auth::cdrwa`. Otherwise choose another chroot"
+            "{node} in ZooKeeper has {has}, and {login} may not change that, so the login would \
+             protect nothing. {others}If the documents belong to this cluster, transfer them to \
+             the login: in zkCli.sh run `addauth digest` with the login that created them (or \
+             ZooKeeper's super user){way}, then `setAcl -R {chroot} auth::cdrwa`. Otherwise choose \
+             another chroot"
         ))
     }
 }

@@ -65,12 +65,6 @@ impl ZooKeeperConfig {
         Self { login: Some(login), ..self }
     }
 
-    /// Logs in with a name and a password.
-    #[must_use]
-    pub fn with_digest(self, digest: Digest) -> Self {
-        self.with_login(Login::Digest(digest))
-    }
-
     /// Uses TLS with every server.
     #[must_use]
     pub fn with_tls(self, tls: ZooKeeperTls) -> Self {
@@ -186,7 +180,7 @@ mod tests {
     #[test]
     fn a_password_is_not_shown() {
         let digest = Digest { user: "bellwether".into(), password: "s3cret".into() };
-        let config = ZooKeeperConfig::new("h1", TIMEOUT).unwrap().with_digest(digest);
+        let config = ZooKeeperConfig::new("h1", TIMEOUT).unwrap().with_login(Login::Digest(digest));
         assert!(!format!("{config:?} {config}").contains("s3cret"));
     }
 }

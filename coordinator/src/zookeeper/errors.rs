@@ -6,7 +6,8 @@ use zookeeper_client as zk;
 use crate::coordinator::{Conflict, ReadError, WriteError};
 
 /// The advice given when an ACL denies this session.
-const ACL_DENIED_HINT: &str = "its ACL permits only other ZooKeeper logins: use the login that the cluster was created with (--zookeeper-auth, or BELLWETHER_ZOOKEEPER_AUTH)";
+const ACL_DENIED_HINT: &str = "its ACL permits only other ZooKeeper logins: use the login that the \
+    cluster was created with (--zookeeper-auth, or BELLWETHER_ZOOKEEPER_AUTH)";
 
 /// The advice given when the server has attached no identity to a session that logged in.
 pub(super) const NO_LOGIN_HINT: &str = "ZooKeeper ignored the login: for SASL, its servers need \

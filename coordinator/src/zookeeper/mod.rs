@@ -51,7 +51,8 @@ impl Connector for ZooKeeperConnector {
     async fn connect(&self) -> Result<Arc<dyn Coordinator>, ConnectError> {
         if self.config.login().is_some() && self.config.chroot().is_empty() {
             return Err(ConnectError::Invalid(format!(
-                "--zookeeper-auth needs a chroot for the cluster, because ZooKeeper's root stays open to everybody: --zookeeper {}/bellwether",
+                "--zookeeper-auth needs a chroot for the cluster, because ZooKeeper's root stays \
+                 open to everybody: --zookeeper {}/bellwether",
                 self.config
             )));
         }

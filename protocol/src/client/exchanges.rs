@@ -181,7 +181,8 @@ pub struct QueueBinding {
     pub routing_key: RoutingKey,
 }
 
-wire_enum!(ExchangeKind "kind of exchange (1 direct, 2 fanout, 3 topic and 4 headers are known here)" { Direct = 1, Fanout = 2, Topic = 3, Headers = 4 });
+wire_enum!(ExchangeKind "kind of exchange (1 direct, 2 fanout, 3 topic and 4 headers are known \
+    here)" { Direct = 1, Fanout = 2, Topic = 3, Headers = 4 });
 wire_struct!(ExchangeOptions { kind, internal, auto_delete, alternate });
 wire_struct!(ExchangeSummary { name, options, bindings; policy, given_alternate });
 wire_struct!(Binding { exchange, destination, routing_key; arguments });

@@ -33,22 +33,28 @@ pub enum OpenError {
     #[error("data directory {dir} is in use by {by}")]
     InUse { dir: PathBuf, by: String },
     #[error(
-        "data directory {dir} belongs to broker {of}, this is broker {this}: start it with --id {of}, or give this broker its own directory with --data. Delete the directory only if a first start with a wrong --id created it and no broker ever became ready with it"
+        "data directory {dir} belongs to broker {of}, this is broker {this}: start it with --id \
+         {of}, or give this broker its own directory with --data. Delete the directory only if a \
+         first start with a wrong --id created it and no broker ever became ready with it"
     )]
     OtherBroker { dir: PathBuf, of: BrokerId, this: BrokerId },
     #[error(
-        "data directory {dir} belongs to cluster {of}, this is cluster {this}: start the broker with that cluster's --zookeeper, or give it its own directory with --data"
+        "data directory {dir} belongs to cluster {of}, this is cluster {this}: start the broker \
+         with that cluster's --zookeeper, or give it its own directory with --data"
     )]
     OtherCluster { dir: PathBuf, of: ClusterId, this: ClusterId },
     #[error("data directory {dir}: {newer}")]
     Newer { dir: PathBuf, newer: NewerFormat },
     #[error(
-        "data directory {dir} cannot be used: {what}. Move the directory away and start with an empty one, which is refilled from the other replicas"
+        "data directory {dir} cannot be used: {what}. Move the directory away and start with an \
+         empty one, which is refilled from the other replicas"
     )]
     Damaged { dir: PathBuf, what: String },
     /// The verification after a failed sync has failed too.
     #[error(
-        "data directory {dir}: a sync failed ({what}). Repair the storage and start the broker again, or move the directory away and start with an empty one, which is refilled from the other replicas"
+        "data directory {dir}: a sync failed ({what}). Repair the storage and start the broker \
+         again, or move the directory away and start with an empty one, which is refilled from the \
+         other replicas"
     )]
     SyncFailed { dir: PathBuf, what: String },
     #[error("journal setting {0}")]
@@ -169,7 +175,8 @@ impl DataDir {
             match recover_from_bit_flip(&dir, &bytes) {
                 Some(document) => {
                     tracing::error!(
-                        "the data directory's identity file is damaged: a bit flipped in {NAME}. The checksum identified the bit and nothing is lost; check the disk"
+                        "the data directory's identity file is damaged: a bit flipped in {NAME}. \
+                         The checksum identified the bit and nothing is lost; check the disk"
                     );
                     document
                 }

@@ -276,7 +276,12 @@ impl Journal {
             // in elections as if it held everything it had reported durable (guarantee G1). Under a
             // new store id, nobody expects what the old id reported.
             dir.assign_new_id(&recovered.stores, recovered.next_seq)?;
-            tracing::error!(store = %dir.id(), "synced data is damaged and its queue cannot be identified: the data directory continues under a new store id, like a new disk, and is refilled from the other replicas");
+            tracing::error!(
+                store = %dir.id(),
+                "synced data is damaged and its queue cannot be identified: the data directory \
+                 continues under a new store id, like a new disk, and is refilled from the other \
+                 replicas"
+            );
         }
         recovered.next_stamp = recovered.next_stamp.max(dir.first_segment().first_stamp());
         let reports = std::mem::take(&mut recovered.built.reports);

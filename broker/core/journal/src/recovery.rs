@@ -78,8 +78,9 @@ pub struct SealedSegment {
 /// knows. This is not corruption, so it is only reported.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "{what} was written in format {found}; this version of Bellwether knows formats up to {known}. Start the later version again, \
-         or move the data directory away and start with an empty one, which is refilled from the other replicas"
+    "{what} was written in format {found}; this version of Bellwether knows formats up to {known}. \
+     Start the later version again, or move the data directory away and start with an empty one, \
+     which is refilled from the other replicas"
 )]
 pub struct NewerFormat {
     pub what: String,
@@ -309,7 +310,8 @@ fn report_corruption(damage: &[(SegmentSeq, Corruption)]) {
             segment = seq.0,
             position,
             places = places.len(),
-            "synced data on this broker's disk is damaged: {what}. Data that is still needed is fetched from other replicas; check the disk"
+            "synced data on this broker's disk is damaged: {what}. Data that is still needed is \
+             fetched from other replicas; check the disk"
         );
     }
 }
@@ -364,12 +366,20 @@ fn open_segment(
     let intact = checked(&block);
     let header = intact.or_else(|| {
         let header = correct_bit_flip(&block, checked)?;
-        error!(segment = seq.0, "synced data on this broker's disk is damaged: a bit flipped in a segment header. The checksum identified the bit and nothing is lost; check the disk");
+        error!(
+            segment = seq.0,
+            "synced data on this broker's disk is damaged: a bit flipped in a segment header. The \
+             checksum identified the bit and nothing is lost; check the disk"
+        );
         Some(header)
     });
     let header = header.or_else(|| {
         let header = listed?;
-        error!(segment = seq.0, "synced data on this broker's disk is damaged: a segment header is unreadable, and is taken from the journal's manifest; check the disk");
+        error!(
+            segment = seq.0,
+            "synced data on this broker's disk is damaged: a segment header is unreadable, and is \
+             taken from the journal's manifest; check the disk"
+        );
         Some(header)
     });
     match header {

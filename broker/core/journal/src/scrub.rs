@@ -213,7 +213,8 @@ impl Scrubber {
                     segment = seq.0,
                     position = range.start,
                     bytes = range.end - range.start,
-                    "synced data on this broker's disk is damaged: {what}. Data that is still needed is copied elsewhere or fetched from other replicas; check the disk"
+                    "synced data on this broker's disk is damaged: {what}. Data that is still \
+                     needed is copied elsewhere or fetched from other replicas; check the disk"
                 );
             }
         }

@@ -398,7 +398,8 @@ impl Writer {
                 DiskLevel::Ok => info!(free, "the disk has free space again"),
                 DiskLevel::Low => warn!(
                     free,
-                    "the disk is nearly full: publishes are refused until space is freed, except to queues of class vital"
+                    "the disk is nearly full: publishes are refused until space is freed, except \
+                     to queues of class vital"
                 ),
                 DiskLevel::Critical | DiskLevel::Full => warn!(
                     ?level,
@@ -406,7 +407,8 @@ impl Writer {
                 ),
                 DiskLevel::Starved => warn!(
                     free,
-                    "publishes are refused until there is a file descriptor for the journal: raise the limit of open files, or close connections"
+                    "publishes are refused until there is a file descriptor for the journal: raise \
+                     the limit of open files, or close connections"
                 ),
             }
             let shards = 0..self.shared.shards();

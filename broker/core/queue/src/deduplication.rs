@@ -64,14 +64,16 @@ impl Queue {
         // would look like duplicates, and be confirmed without being stored.
         if chained && previous > last {
             let message = format!(
-                "message {first} of producer {producer:?} arrived before message {previous}, which is not stored; resend from the lowest unconfirmed sequence number"
+                "message {first} of producer {producer:?} arrived before message {previous}, which \
+                 is not stored; resend from the lowest unconfirmed sequence number"
             );
             self.guards.held(Guard::OvertakingRefused);
             return refused(ErrorCode::OutOfSequence, message);
         }
         if known.is_none() && resent && self.state.producers.has_forgotten() {
             let message = format!(
-                "producer {producer:?} is unknown to this queue or has been forgotten, so the queue cannot tell whether message {first} is already stored"
+                "producer {producer:?} is unknown to this queue or has been forgotten, so the \
+                 queue cannot tell whether message {first} is already stored"
             );
             self.guards.held(Guard::ForgottenProducerRefused);
             return refused(ErrorCode::ProducerForgotten, message);

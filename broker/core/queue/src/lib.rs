@@ -631,12 +631,6 @@ impl Queue {
         self.serving.as_ref().map_or(Vec::new(), |serving| serving.consumers().held_by(key))
     }
 
-    /// Whether any consumer is attached.
-    #[must_use]
-    pub fn has_consumers(&self) -> bool {
-        self.serving.as_ref().is_some_and(|serving| serving.consumers().count() > 0)
-    }
-
     /// The number of messages that a consumer with capacity would get.
     #[must_use]
     pub fn ready(&self) -> u64 {

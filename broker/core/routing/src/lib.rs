@@ -84,7 +84,8 @@ pub enum RouteError {
     #[error("there is no queue {queue:?} in virtual host {virtual_host:?}; declare it first")]
     NoSuchQueue { virtual_host: VirtualHost, queue: RoutingKey },
     #[error(
-        "exchange {exchange:?} in virtual host {virtual_host:?} is internal: it accepts messages only from other exchanges; publish to an exchange that it is bound to"
+        "exchange {exchange:?} in virtual host {virtual_host:?} is internal: it accepts messages \
+         only from other exchanges; publish to an exchange that it is bound to"
     )]
     Internal { virtual_host: VirtualHost, exchange: ExchangeName },
     /// The queue is created before its exchange, but the table may learn of them in any order.

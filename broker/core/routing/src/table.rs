@@ -234,17 +234,7 @@ impl RoutingTable {
         });
     }
 
-    /// Adds an exchange, or replaces its options.
-    pub fn add_exchange(
-        &mut self,
-        host: &VirtualHost,
-        name: ExchangeName,
-        options: ExchangeOptions,
-    ) {
-        self.set_exchange(host, name, options, None);
-    }
-
-    /// Like [`RoutingTable::add_exchange`]. With `hash`, that routes instead of the options' kind.
+    /// Adds an exchange, or replaces its options. A `hash` routes instead of the options' kind.
     pub fn set_exchange(
         &mut self,
         host: &VirtualHost,

@@ -19,17 +19,17 @@ const RANGES_MAX: usize = 4096;
 
 /// A settle was sent without a response, and the next leader neither has it nor lets this consumer
 /// resend it.
-const LEADER_LOST_AFTER_SEND: &str = "the leader was lost before it responded, and the new leader did not confirm the settle; \
-     the message may be redelivered";
+const LEADER_LOST_AFTER_SEND: &str = "the leader was lost before it responded, and the new leader \
+    did not confirm the settle; the message may be redelivered";
 /// A move was sent without a response, and the next leader did not let this consumer resend it.
-const LEADER_LOST_AFTER_MOVE: &str = "the leader was lost before it confirmed the move; a message that has left the queue may \
-     have been moved, or removed by another consumer";
+const LEADER_LOST_AFTER_MOVE: &str = "the leader was lost before it confirmed the move; a message \
+    that has left the queue may have been moved, or removed by another consumer";
 /// A settle was not yet sent, and the next leader did not let this consumer keep the message.
 const LEADER_LOST_BEFORE_SEND: &str =
     "the leader was lost, and another consumer has the message or will get it";
 /// A settle raced with a revocation and got no response.
-const REVOKED_WHILE_SETTLING: &str = "a message was requeued while it was being settled, and the leader was lost before it \
-     responded; unsettled messages will be redelivered";
+const REVOKED_WHILE_SETTLING: &str = "a message was requeued while it was being settled, and the \
+    leader was lost before it responded; unsettled messages will be redelivered";
 
 /// Identifies a settle frame. Unique over a consumer's lifetime.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]

@@ -55,7 +55,8 @@ pub fn hash_exchange(
         Some(HashExchange::Consistent(_)) => Ok(Some(HashExchange::Consistent(input(stored)?))),
         Some(other) => Ok(Some(other)),
         None => Err(precondition_failed(format!(
-            "the arguments give a {kind} exchange the type {name}; only a fanout exchange can have another type, which must be a hash exchange type"
+            "the arguments give a {kind} exchange the type {name}; only a fanout exchange can have \
+             another type, which must be a hash exchange type"
         ))),
     }
 }

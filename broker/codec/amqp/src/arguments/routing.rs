@@ -48,7 +48,8 @@ pub fn exchange_options(
     let Some(kind) = ExchangeKind::named(kind).or(as_fanout) else {
         let problem = if kind.starts_with("x-") { "unsupported plug-in" } else { "unknown" };
         return Err(precondition_failed(format!(
-            "{problem} exchange type '{kind}'; use direct, fanout, topic, headers, x-consistent-hash, x-modulus-hash, x-random or x-delayed-message"
+            "{problem} exchange type '{kind}'; use direct, fanout, topic, headers, \
+             x-consistent-hash, x-modulus-hash, x-random or x-delayed-message"
         )));
     };
     // The default exchange has no bindings, so as an alternate it routes nothing.

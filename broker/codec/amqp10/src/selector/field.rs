@@ -24,7 +24,8 @@ impl Field {
             "p" | "properties" => Field::property(&name.replace('_', "-")),
             "a" | "application_properties" => Ok(Field::Application(name.to_owned())),
             _ => Err(invalid(format!(
-                "cannot filter by {section}.{name}; use h.priority, p.NAME or an application property, in [brackets] if its name has a dot"
+                "cannot filter by {section}.{name}; use h.priority, p.NAME or an application \
+                 property, in [brackets] if its name has a dot"
             ))),
         }
     }

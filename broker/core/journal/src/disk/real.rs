@@ -141,7 +141,11 @@ fn warn_if_world_accessible(dir: &Path) -> io::Result<()> {
     let mode = std::fs::metadata(dir)?.permissions().mode();
     if mode & 0o007 != 0 {
         let (mode, directory) = (format!("{:03o}", mode & 0o777), dir.display());
-        tracing::warn!(%directory, mode, "the data directory holds messages and is accessible to other users of this machine: chmod 700 it");
+        tracing::warn!(
+            %directory, mode,
+            "the data directory holds messages and is accessible to other users of this machine: \
+             chmod 700 it"
+        );
     }
     Ok(())
 }

@@ -268,7 +268,11 @@ impl ManifestFiles {
             Err(WriteError::Unwritable(error)) => {
                 if !self.is_suspended {
                     self.is_suspended = true;
-                    warn!(%error, "the journal's manifest cannot be written; retrying. Until then, a restart may not notice a lost file");
+                    warn!(
+                        %error,
+                        "the journal's manifest cannot be written; retrying. Until then, a restart \
+                         may not notice a lost file"
+                    );
                 }
                 self.are_damaged |= is_media_error(&error);
                 self.files = None;

@@ -23,7 +23,8 @@ impl ExpectedSegments {
         if let Some(what) = &stored.damage {
             error!(
                 what,
-                "the journal's manifest is damaged and is written again. No queue needs it, but this start may not notice a lost file; check the disk"
+                "the journal's manifest is damaged and is written again. No queue needs it, but \
+                 this start may not notice a lost file; check the disk"
             );
         }
         ExpectedSegments {
@@ -77,7 +78,8 @@ impl ExpectedSegments {
                 error!(
                     file = segment_name(seq),
                     bytes = listed.synced,
-                    "synced data on this broker's disk is damaged: a segment file is missing. Data that is still needed is fetched from other replicas; check the disk"
+                    "synced data on this broker's disk is damaged: a segment file is missing. Data \
+                     that is still needed is fetched from other replicas; check the disk"
                 );
             }
         }

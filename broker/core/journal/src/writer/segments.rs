@@ -513,7 +513,11 @@ impl Segments {
             return;
         }
         self.starved_logged_at = Some(Instant::now());
-        error!(%error, spares = self.spares.len(), "no file descriptor for the journal's next segment; retrying, and appends will wait without one: raise the limit of open files");
+        error!(
+            %error, spares = self.spares.len(),
+            "no file descriptor for the journal's next segment; retrying, and appends will wait \
+             without one: raise the limit of open files"
+        );
     }
 
     /// The synced part of every segment, for the scrubber. Call it only when all writes

@@ -34,12 +34,6 @@ impl SteppedJournal {
         self.writer.maintain()
     }
 
-    /// Whether a sync is in progress.
-    #[must_use]
-    pub fn is_syncing(&self) -> bool {
-        self.written.is_some()
-    }
-
     /// Whether a write or a sync has failed, so that nothing more will be durable.
     #[must_use]
     pub fn has_failed(&self) -> bool {

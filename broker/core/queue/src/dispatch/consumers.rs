@@ -200,7 +200,8 @@ impl Consumers {
         if let Some(range) = ranges.iter().find(|range| !consumer.held.contains(**range)) {
             guards.held(Guard::NotHeldSettleRefused);
             let message = format!(
-                "this consumer does not hold all of the offsets {} to {}: they were already settled or requeued, or were never delivered to it",
+                "this consumer does not hold all of the offsets {} to {}: they were already \
+                 settled or requeued, or were never delivered to it",
                 range.first,
                 range.end.0 - 1,
             );

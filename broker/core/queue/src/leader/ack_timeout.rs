@@ -54,7 +54,8 @@ impl Queue {
         expect_ascending(ranges)?;
         let serving = self.serving.as_mut().filter(|serving| serving.epoch == epoch);
         let Some(serving) = serving.filter(|serving| serving.consumers().holds(key, ranges)) else {
-            let text = "this consumer no longer holds all of these messages: they were settled, or requeued after the ack timeout; no time was added";
+            let text = "this consumer no longer holds all of these messages: they were settled, or \
+                        requeued after the ack timeout; no time was added";
             return Err(ErrorBody::not_done(ErrorCode::Stale, text));
         };
         serving.ack_timeouts.extend(key, ranges, now_ms, for_ms);

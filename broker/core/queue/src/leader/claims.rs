@@ -86,7 +86,8 @@ impl Queue {
         if named > CLAIM_MESSAGES_MAX {
             self.guards.held(Guard::UnsoundClaimRefused);
             let message = format!(
-                "the claim names {named} messages, but a queue has at most {CLAIM_MESSAGES_MAX} in flight: claim only messages that were delivered and are not settled"
+                "the claim names {named} messages, but a queue has at most {CLAIM_MESSAGES_MAX} in \
+                 flight: claim only messages that were delivered and are not settled"
             );
             return Err(ErrorBody::not_done(ErrorCode::InvalidOption, message));
         }
