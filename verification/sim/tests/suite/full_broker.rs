@@ -51,10 +51,10 @@ fn every_guarantee_holds_with_waves() {
 
 /// Seeds that together reach every shard guard that the simulator can trigger. `sim-soak --whole
 /// --cover` finds new ones.
-const COVER: [u64; 24] = [
+const COVER: [u64; 25] = [
     1228164, 1228074, 1228065, 1228040, 1228027, 1228026, 1228024, 1228022, 1228021, 1228020,
     1228018, 1228012, 1228011, 1228010, 1228008, 1228007, 1228004, 1228002, 1228001, 1228000,
-    1500002805, 1500002853, 1500002868, 1500003219,
+    1500002805, 1500002853, 1500002868, 1500003219, 2300000011,
 ];
 
 #[test]
