@@ -185,7 +185,7 @@ class Messaging(StompTest):
             ("SEND", {}, "destination"),
             ("SEND", {"destination": "/exchange/missing"}, "NOT_FOUND"),
             ("SEND", {"destination": "/topic/calm", "content-length": 17 << 20}, "TOO_LARGE"),
-            ("SEND", {"destination": "/topic/calm", "user-id": "other"}, "user-id"),
+            ("SEND", {"destination": "/topic/calm", "user-id": "other"}, "user_id property"),
             ("SUBSCRIBE", {"destination": "/amq/queue/missing", "id": "s"}, "NOT_FOUND"),
             ("SUBSCRIBE", {"destination": "/topic/calm", "id": "s" * 256}, "255"),
             ("COMMIT", {"transaction": "t"}, "not open"),

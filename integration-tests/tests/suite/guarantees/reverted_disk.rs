@@ -131,7 +131,7 @@ async fn log_of_a_deleted_queue_that_returns_is_kept_until_the_operator_drops_it
     scenario.start_broker_alone(3).await;
     let named = eventually("the status to name the command", TIMEOUT, async || {
         let status = scenario.run_cli(&["cluster", "status"]).await.stdout;
-        ensure!(status.contains("`bellwether cluster drop-orphaned-logs`"), "{status}");
+        ensure!(status.contains("`bellwether cluster drop-orphaned-logs --connect"), "{status}");
         Ok(())
     });
     named.await.unwrap();

@@ -1,7 +1,7 @@
 //! Salvage in a cluster in which no replica is whole.
 
 use anyhow::ensure;
-use bellwether_integration_tests::broker::BrokerOptions;
+use bellwether_integration_tests::broker::{BrokerOptions, Failing};
 use bellwether_integration_tests::eventually::eventually;
 use bytes::Bytes;
 use serde_json::Value;
@@ -72,7 +72,7 @@ async fn salvage_without_space_changes_nothing_and_can_be_repeated() {
     scenario.cluster.broker(1).start().unwrap();
     scenario.cluster.broker(1).ready().await.unwrap();
     preview(&scenario).await;
-    scenario.cluster.broker(1).limit_disk_to_its_files().unwrap();
+    scenario.cluster.broker(1).disk_fails(Failing::Full).unwrap();
     let refused = eventually("the preview to find the disk full", TIMEOUT, async || {
         let error = scenario.run_cli(&["recover", "orders"]).await.stderr;
         ensure!(error.contains("free some space"), "{error}");
