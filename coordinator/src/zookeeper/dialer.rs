@@ -15,10 +15,12 @@ use zookeeper_client as zk;
 use super::acl::{AclEnforcer, Owner, acl_for};
 use super::config::host_of;
 use super::link::{Worker, ZooKeeperLink};
-use super::tunnel::NO_CERTIFICATE_HINT;
 use super::{Digest, Login, ZooKeeperConfig, ZooKeeperConnector, ZooKeeperTls, chroot, tunnel};
 use crate::coordinator::SessionInfo;
 use crate::session::{Attached, DialError, Dialer};
+
+pub(super) const NO_CERTIFICATE_HINT: &str = "if it asks for certificates (ssl.clientAuth=need is \
+    its default), pass --zookeeper-tls-cert and --zookeeper-tls-key";
 
 /// Minimum connect timeout per server, however short the session timeout: a loaded ensemble may
 /// respond slowly.

@@ -9,6 +9,7 @@ mod dialer;
 mod errors;
 mod link;
 mod tls;
+#[cfg_attr(not(feature = "zookeeper-tls"), path = "no_tunnel.rs")]
 mod tunnel;
 
 use std::sync::{Arc, OnceLock};

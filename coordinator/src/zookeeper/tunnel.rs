@@ -19,13 +19,11 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::oneshot;
 use zookeeper_client as zk;
 
+use super::dialer::NO_CERTIFICATE_HINT;
 use crate::session::DialError;
 
 /// The validity of the loopback certificate, which is used once, immediately.
 const VALIDITY: Duration = Duration::from_secs(24 * 3600);
-
-pub(super) const NO_CERTIFICATE_HINT: &str = "if it asks for certificates (ssl.clientAuth=need is \
-    its default), pass --zookeeper-tls-cert and --zookeeper-tls-key";
 
 const NOT_TLS: &str = "it does not answer in TLS; check that this is its secureClientPort";
 
