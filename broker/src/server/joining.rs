@@ -1,6 +1,7 @@
 //! The first contact with the coordinator, between the journal's recovery and the shards' start.
 //! This is where a broker waits for a rebuild, and where it applies the outcome to its logs.
 
+use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -10,15 +11,15 @@ use bellwether_cluster::membership::session::{
 };
 use bellwether_cluster::metadata::copy::{FILE_NAMES, MetadataCopy};
 use bellwether_coordinator::coordinator::{Connector, Coordinator};
-use bellwether_coordinator::rebuild::report::LogReport;
+use bellwether_coordinator::rebuild::report::{LogDetails, LogReport};
 use bellwether_journal::{Journal, LogCondition, RecoveredLog};
-use bellwether_log::EpochHistory;
 use bellwether_protocol::ids::{ClusterId, Member};
 use bellwether_queue::Queue;
 use bellwether_shard::shard::salvage::FORKED_LOG;
 use bellwether_shard::telemetry::health::Health;
 use tokio::sync::watch;
 use tracing::warn;
+use uuid::Uuid;
 use zeroize::Zeroizing;
 
 use super::BrokerError;
@@ -48,9 +49,7 @@ pub(super) async fn join(
     health: Arc<Health>,
 ) -> Result<(Arc<dyn Coordinator>, ClusterId), BrokerError> {
     let queues = Vec::from_iter(recovered.iter().map(|log| log.queue));
-    let logs = Vec::from_iter(recovered.iter().map(|log| (log.clone(), journal.epochs(log.queue))));
-    let logs =
-        move || logs.iter().map(|(log, epochs)| (log.queue.0, log_report(log, epochs))).collect();
+    let logs = log_reports(journal, recovered);
     let superseded = Arc::new(OnceLock::new());
     let starting = Some(Starting { logs: Box::new(logs), superseded: Arc::clone(&superseded) });
     let guard = LossGuard::new(config.id, health, move || queues.clone())
@@ -82,13 +81,35 @@ pub(super) async fn keep_beating(beats: &watch::Sender<u64>) -> std::convert::In
     }
 }
 
-pub(super) fn log_report(log: &RecoveredLog, epochs: &EpochHistory) -> LogReport {
-    let is_unreadable =
-        log.checkpoint.as_ref().is_some_and(|it| Queue::restore(&it.state).is_err());
+/// Returns the function that reports the logs. It restores every checkpoint, which only a rebuild is
+/// worth.
+pub(super) fn log_reports(
+    journal: &Journal,
+    recovered: &[RecoveredLog],
+) -> impl Fn() -> BTreeMap<Uuid, LogReport> + Send + Sync + use<> {
+    let logs = Vec::from_iter(recovered.iter().map(|log| (log.clone(), log_report(journal, log))));
+    move || {
+        let mut reports = BTreeMap::new();
+        for (log, report) in &logs {
+            let is_unreadable =
+                log.checkpoint.as_ref().is_some_and(|it| Queue::restore(&it.state).is_err());
+            let is_corrupt = report.is_corrupt || is_unreadable;
+            reports.insert(log.queue.0, LogReport { is_corrupt, ..report.clone() });
+        }
+        reports
+    }
+}
+
+fn log_report(journal: &Journal, log: &RecoveredLog) -> LogReport {
+    let epochs = journal.epochs(log.queue);
+    let is_corrupt = log.condition != LogCondition::Ok;
+    let content_end = journal.content_end(log.queue).filter(|_| !is_corrupt).unwrap_or(log.end);
+    let high_watermark = log.checkpoint.as_ref().map_or(0, |it| it.high_watermark.0);
     LogReport {
         store: log.store.0,
         epochs: epochs.starts().iter().map(|(epoch, start)| (epoch.0, start.0)).collect(),
         end: log.end.0,
-        is_corrupt: is_unreadable || log.condition != LogCondition::Ok,
+        is_corrupt,
+        details: Some(LogDetails { content_end: content_end.0, high_watermark }),
     }
 }

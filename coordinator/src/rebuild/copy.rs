@@ -172,11 +172,22 @@ impl TreeCopy {
         bytes: &[u8],
         copy_in: fn(&mut T) -> &mut TreeCopy,
     ) -> postcard::Result<T> {
+        TreeCopy::take_in(format, bytes, copy_in).map(|(whole, _)| whole)
+    }
+
+    /// Like [`TreeCopy::decode_in`], and also returns the bytes that follow.
+    pub(super) fn take_in<T: serde::de::DeserializeOwned>(
+        format: u8,
+        bytes: &[u8],
+        copy_in: fn(&mut T) -> &mut TreeCopy,
+    ) -> postcard::Result<(T, &[u8])> {
         let (mut whole, rest) = postcard::take_from_bytes(bytes)?;
-        if format > 1 {
-            copy_in(&mut whole).history = Some(postcard::from_bytes(rest)?);
+        if format <= 1 {
+            return Ok((whole, rest));
         }
-        Ok(whole)
+        let (history, rest) = postcard::take_from_bytes(rest)?;
+        copy_in(&mut whole).history = Some(history);
+        Ok((whole, rest))
     }
 
     /// A document that was read or pinned.

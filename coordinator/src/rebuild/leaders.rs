@@ -8,10 +8,10 @@
 
 use bellwether_protocol::ids::{BrokerId, BrokerLife, Epoch, Incarnation, Member, Offset};
 
-use super::replica::{LogPosition, Replica};
+use super::replica::{LogPosition, Replica, point};
 use crate::election::resigned;
 use crate::records::{QueueState, UncleanElection};
-use crate::recovery::{Answer, Evidence, Loss, ReportedLog, judge};
+use crate::recovery::{Answer, Evidence, Loss, ReportedLog, Verdict, judge};
 
 /// Why a queue may lose confirmed messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -57,16 +57,13 @@ pub(super) fn choose(
     now_ms: u64,
 ) -> Choice {
     let logs = Logs { copied, all: replicas };
-    let highest = logs.usable().max_by_key(|replica| replica.key(copied));
-    let is_contested = highest.is_some_and(|highest| logs.is_contested(highest));
-    let best = match highest {
-        Some(lone) if is_contested && logs.is_uncommitted(lone) => {
-            logs.dropped_by(lone).max_by_key(|replica| replica.key(copied))
-        }
-        highest => highest,
-    };
-    let is_best = |it: &&Replica<'_>| best.is_some_and(|best| best.key(copied) == it.key(copied));
-    let (winners, losers): (Vec<_>, Vec<_>) = logs.usable().partition(is_best);
+    let mut winners = logs.best_of(logs.usable());
+    let contested = winners.last().copied().filter(|highest| logs.is_contested(highest));
+    if let Some(lone) = contested.filter(|lone| logs.is_uncommitted(lone)) {
+        winners = logs.best_of(logs.dropped_by(lone));
+    }
+    let is_contested = contested.is_some();
+    let best = winners.last().copied();
 
     let mut state = resigned(copied, "the coordinator was rebuilt");
     let last_epoch = replicas.iter().map(|replica| Epoch(replica.position().0)).max();
@@ -105,7 +102,8 @@ pub(super) fn choose(
         let is_irregular = |best: &&Replica<'_>| is_contested || best.has_forked_epochs(copied);
         best.filter(is_irregular).is_some_and(|it| loser.log.end > loser.shared_end(it, copied))
     };
-    let superseded = losers.iter().filter(|it| it.may_conflict(copied) || cannot_truncate(it));
+    let losers = logs.usable().filter(|it| winners.iter().all(|winner| winner.member != it.member));
+    let superseded = losers.filter(|it| it.may_conflict(copied) || cannot_truncate(it));
     Choice { state, position, superseded: superseded.map(|it| it.member).collect(), risk }
 }
 
@@ -114,14 +112,42 @@ impl<'a> Logs<'a> {
         self.all.iter().filter(|replica| replica.is_usable)
     }
 
+    /// The recovery rule's verdict on `logs`.
+    fn verdict(&self, logs: impl Iterator<Item = ReportedLog>) -> Verdict {
+        let history = &self.copied.history;
+        // A rebuild by release 0.1.4 kept the offset whose loss it had accepted.
+        let tainted_in = history.taint().map(|taint| taint.epoch);
+        judge(&Evidence {
+            // The copy may be older than the logs, so its ISR and final offset favour nobody.
+            isr: &[],
+            shutdown: None,
+            committed: history.committed.filter(|it| it.term.map(|term| term.0) >= tainted_in),
+            forced_epoch: tainted_in.unwrap_or_default(),
+            answers: logs.map(|log| (log.member.broker, Answer::Log(log))).collect(),
+        })
+    }
+
+    /// The equal logs among `replicas` that lose the least.
+    fn best_of(&self, replicas: impl Iterator<Item = &'a Replica<'a>>) -> Vec<&'a Replica<'a>> {
+        let mut best = Vec::from_iter(replicas);
+        let verdict = self.verdict(best.iter().map(|it| it.reported(self.copied)));
+        let first = verdict.candidates.first().map(|candidate| candidate.member);
+        let first = best.iter().find(|it| Some(it.member) == first);
+        let rank = first.map(|it| it.reported(self.copied).rank);
+        best.retain(|it| Some(it.reported(self.copied).rank) == rank);
+        let highest = best.iter().map(|it| it.tie_break(self.copied)).max();
+        best.retain(|it| Some(it.tie_break(self.copied)) == highest);
+        best
+    }
+
     fn is_usable(&self, member: &Member) -> bool {
         self.usable().any(|replica| replica.member == *member)
     }
 
-    /// The logs that lose more than start records if `winner` leads.
+    /// The logs that may lose messages or settles if `winner` leads.
     fn dropped_by(&self, winner: &Replica<'_>) -> impl Iterator<Item = &'a Replica<'a>> {
         let others = self.usable().filter(move |other| other.member != winner.member);
-        others.filter(move |other| other.rank().1 > other.shared_end(winner, self.copied))
+        others.filter(move |other| other.content_end() > other.shared_end(winner, self.copied))
     }
 
     /// Whether `highest` may owe its rank to an election that it won with a shortened log: nobody
@@ -144,28 +170,20 @@ impl<'a> Logs<'a> {
         isr.iter().all(|member| self.is_usable(member)) && *isr != [lone.member]
     }
 
-    /// What is lost if `member` leads with the log `best`, or with an empty one. The other logs
-    /// prove nothing, because a report does not say how much of them is committed.
+    /// What is lost if `member` leads with the log `best`, or with an empty one.
     fn loss(&self, best: Option<&Replica<'_>>, member: Member) -> Loss {
-        let point = |(epoch, end): LogPosition| (Epoch(epoch), Offset(end));
         let (last, rank) = best.map(|best| (best.position(), best.rank())).unwrap_or_default();
-        let log = ReportedLog::new(member, point(last), point(rank));
-        let history = &self.copied.history;
-        // A rebuild by release 0.1.4 kept the offset whose loss it had accepted.
-        let tainted_in = history.taint().map(|taint| taint.epoch);
-        let verdict = judge(&Evidence {
-            isr: &self.copied.isr,
-            committed: history.committed.filter(|it| it.term.map(|term| term.0) >= tainted_in),
-            shutdown: None,
-            forced_epoch: tainted_in.unwrap_or_default(),
-            answers: vec![(member.broker, Answer::Log(log))],
-        });
+        let chosen = ReportedLog::new(member, point(last), point(rank));
+        // A corrupt log's checkpoint still proves commits. A superseded one is of another tree.
+        let others = self.all.iter().filter(|it| it.is_usable || it.log.is_corrupt);
+        let others = others.filter(|it| it.member != member).map(|it| it.reported(self.copied));
+        let verdict = self.verdict(others.chain([chosen]));
         verdict.of(member).map_or(Loss::Unknown, |candidate| candidate.loss)
     }
 
     fn risk(&self, best: Option<&Replica<'_>>, present: &[Member], loss: Loss) -> Option<Risk> {
         // An in-sync replica without a log shows that nothing was confirmed, or has lost its log.
-        let has_records = best.is_some_and(|best| best.rank().1 > 0);
+        let has_records = best.is_some_and(|best| best.content_end() > 0);
         let has_no_log = |member: &Member| self.all.iter().all(|it| it.member != *member);
         let is_intact = |member: &Member| {
             self.is_usable(member) || !has_records && has_no_log(member) && present.contains(member)

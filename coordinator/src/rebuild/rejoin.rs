@@ -153,7 +153,9 @@ impl Rejoin {
                         }
                         (Some(QueueDefinition::parse(&definition.bytes)?), fate)
                     }
-                    [_, _, None] if replica.rank().1 > 0 => (own_definition, Some(Fate::Unserved)),
+                    [_, _, None] if replica.content_end() > 0 => {
+                        (own_definition, Some(Fate::Unserved))
+                    }
                     _ => continue,
                 };
                 if matches!(
@@ -196,7 +198,7 @@ fn fate(replica: &Replica<'_>, real: &QueueState) -> Option<Fate> {
         return replica.may_conflict(real).then_some(Fate::Kept);
     }
     let has_confirmed_alone = replica.suspect.as_ref().is_some_and(|own| own.isr == alone);
-    if has_confirmed_alone && replica.rank().1 > 0 || replica.has_forked_records(real) {
+    if has_confirmed_alone && replica.content_end() > 0 || replica.has_forked_records(real) {
         return Some(Fate::ReplacedWithRecords);
     }
     let is_in_sync = real.isr.contains(&replica.member);

@@ -3,10 +3,11 @@
 
 use std::cmp::Reverse;
 
-use bellwether_protocol::ids::{Epoch, Member};
+use bellwether_protocol::ids::{Epoch, Member, Offset};
 
 use super::report::LogReport;
-use crate::records::{Election, QueueState};
+use crate::records::{Election, LogPoint, QueueState};
+use crate::recovery::ReportedLog;
 
 /// An epoch and a log end.
 pub(super) type LogPosition = (u64, u64);
@@ -40,9 +41,13 @@ pub(super) fn rank(mut epochs: &[(u64, u64)], mut end: u64) -> LogPosition {
         if end > start + 1 {
             return (*epoch, end);
         }
-        (epochs, end) = (earlier, *start);
+        (epochs, end) = (earlier, end.min(*start));
     }
     (0, end)
+}
+
+pub(super) fn point((epoch, end): LogPosition) -> LogPoint {
+    (Epoch(epoch), Offset(end))
 }
 
 impl Replica<'_> {
@@ -54,13 +59,32 @@ impl Replica<'_> {
         rank(&self.log.epochs, self.log.end)
     }
 
-    /// Logs with the same key are equal, and the highest is the best. An epoch that was elected in
-    /// another tree only breaks ties, because its leader may have lacked confirmed messages.
-    pub fn key(&self, real: &QueueState) -> impl Ord + use<> {
+    /// The log end without the final records whose loss is no loss (G22).
+    pub fn content_end(&self) -> u64 {
+        let end = self.log.details.map_or(self.log.end, |details| details.content_end);
+        rank(&self.log.epochs, end.min(self.log.end)).1
+    }
+
+    /// The log as evidence for the recovery rule. It leaves out the epochs that were elected in
+    /// another tree, because their leaders may have lacked confirmed messages.
+    pub fn reported(&self, real: &QueueState) -> ReportedLog {
+        let (epochs, end) = self.real_part(real);
+        let last_epoch = epochs.last().map_or(0, |(epoch, _)| *epoch);
+        let rank_below = |offset: u64| point(rank(epochs, offset.min(end)));
+        ReportedLog {
+            content: rank_below(self.content_end()),
+            committed: rank_below(self.log.details.map_or(0, |details| details.high_watermark)),
+            is_corrupt: self.log.is_corrupt,
+            ..ReportedLog::new(self.member, point((last_epoch, end)), rank_below(end))
+        }
+    }
+
+    /// Orders logs whose real parts have the same rank. Logs with the same key are equal.
+    pub fn tie_break(&self, real: &QueueState) -> impl Ord + use<> {
         let (epochs, end) = self.real_part(real);
         let forked_epochs = self.log.epochs.len() - epochs.len();
         let last = epochs.last().map(|(epoch, _)| *epoch);
-        (rank(epochs, end), self.rank(), end, last, Reverse(forked_epochs), self.position())
+        (self.rank(), end, last, Reverse(forked_epochs), self.position())
     }
 
     /// The offset below which both logs hold the same records.
@@ -82,9 +106,9 @@ impl Replica<'_> {
         self.real_part(real).0.len() < self.log.epochs.len()
     }
 
-    /// Whether the forked epochs hold more than their start records.
+    /// Whether the forked epochs may hold messages or settles.
     pub fn has_forked_records(&self, real: &QueueState) -> bool {
-        self.rank().1 > self.real_part(real).1
+        self.content_end() > self.real_part(real).1
     }
 
     /// Whether the log's last epoch is not proven to be part of the real history.

@@ -3,11 +3,14 @@
 //!
 //! ```text
 //! /rebuild                                   exists once a command has asked for reports
-//! /rebuild/<id>.<session>.<n>                part n of: | format: u8 | postcard |
+//! /rebuild/<id>.<session>.<n>                part n of: | format: u8 | postcard | appendix |
 //! /rebuild/<id>.<session>.complete           all parts are there
 //! /rebuild/<id>.<session>.fenced-<number>    the broker is durably fenced below that generation
 //! /rebuild/<id>.<session>.rejoin             the command permits the stray broker to join
 //! ```
+//!
+//! The appendix is `| version: u8 | postcard |`, and holds each log's [`LogDetails`]. Releases
+//! before 0.1.5 write none and skip it, so their brokers and commands can take part.
 
 use std::collections::BTreeMap;
 
@@ -27,6 +30,7 @@ const PART_BYTES: usize = 512 * 1024;
 /// A report may take 2 GiB, over ten times as much as 100,000 queues need.
 const PARTS_MAX: usize = 4_096;
 const COMPLETE: &str = "complete";
+const APPENDIX_VERSION: u8 = 1;
 
 /// What one broker has on its disk.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -47,24 +51,50 @@ pub struct LogReport {
     pub epochs: Vec<(u64, u64)>,
     pub end: u64,
     pub is_corrupt: bool,
+    /// `None` from a release before 0.1.5. The report's appendix carries it.
+    #[serde(skip)]
+    pub details: Option<LogDetails>,
+}
+
+/// What a log's records are, and how many of them are committed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LogDetails {
+    /// From here on, the log holds only epoch starts, consumer records and clock records.
+    pub content_end: u64,
+    /// The high watermark of the log's checkpoint.
+    pub high_watermark: u64,
 }
 
 impl Report {
     pub(super) fn encode(&self) -> Vec<u8> {
         let (format, mut bytes) = self.copy.encode_in(self);
         bytes.insert(0, format);
+        let details = self.logs.iter().filter_map(|(queue, log)| Some((*queue, log.details?)));
+        let details = BTreeMap::from_iter(details);
+        if !details.is_empty() {
+            bytes.push(APPENDIX_VERSION);
+            bytes.extend(postcard::to_allocvec(&details).expect("ids and numbers always encode"));
+        }
         bytes
     }
 
     pub(super) fn decode(bytes: &[u8]) -> Result<Report, RecordError> {
         let unreadable = |reason| RecordError { what: "broker's report", reason };
-        match bytes {
-            [format @ 1..=COPY_FORMAT, rest @ ..] => {
-                TreeCopy::decode_in(*format, rest, |report: &mut Report| &mut report.copy)
-                    .map_err(|error| unreadable(error.to_string()))
-            }
-            _ => Err(unreadable("use the same version as the brokers".to_owned())),
+        let too_new = || unreadable("use the same version as the brokers".to_owned());
+        let malformed = |error: postcard::Error| unreadable(error.to_string());
+        let [format @ 1..=COPY_FORMAT, rest @ ..] = bytes else { return Err(too_new()) };
+        let (mut report, appendix) =
+            TreeCopy::take_in(*format, rest, |report: &mut Report| &mut report.copy)
+                .map_err(malformed)?;
+        let details: BTreeMap<Uuid, LogDetails> = match appendix {
+            [] => BTreeMap::new(),
+            [APPENDIX_VERSION, rest @ ..] => postcard::from_bytes(rest).map_err(malformed)?,
+            _ => return Err(too_new()),
+        };
+        for (queue, log) in &mut report.logs {
+            log.details = details.get(queue).copied();
         }
+        Ok(report)
     }
 
     pub(super) fn followed_outdated(&self) -> bool {

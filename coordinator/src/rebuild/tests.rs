@@ -8,7 +8,7 @@ use bellwether_protocol::ids::{BrokerLife, Epoch, Incarnation, Member, QueueId, 
 use uuid::Uuid;
 
 use super::copy::{Change, Counter, Edits, Position, Revision, TreeCopy, Value};
-use super::report::{LogReport, Report};
+use super::report::{LogDetails, LogReport, Report};
 use super::*;
 use crate::coordinator::Path;
 use crate::paths;
@@ -71,8 +71,12 @@ fn report(broker: u32, number: i32, state: &QueueState, epochs: &[(u64, u64)], e
     }));
     copy.apply(Change::Read { revision: revision(number), is_full: true, edits });
     let store = member(broker).store.0;
-    let log = LogReport { store, epochs: epochs.to_vec(), end, is_corrupt: false };
+    let log = LogReport { store, epochs: epochs.to_vec(), end, is_corrupt: false, details: None };
     Report { broker, store, copy, logs: [(QUEUE.0, log)].into() }
+}
+
+fn set_details(report: &mut Report, details: LogDetails) {
+    report.logs.get_mut(&QUEUE.0).unwrap().details = Some(details);
 }
 
 /// Three equal logs. Broker 3 has the newest copy.
@@ -87,6 +91,21 @@ fn report_of_format_1_is_read_and_a_newer_one_is_refused() {
     assert_eq!((&report.logs, report.encode()), (&healthy()[0].logs, stored.clone()));
     assert_eq!(plan::Plan::new(&[report], 0, 0).unwrap().queues[0].name.as_str(), "orders");
     stored[0] = copy::COPY_FORMAT + 1;
+    assert!(Report::decode(&stored).is_err());
+}
+
+#[test]
+fn appendix_of_a_report_is_read_and_an_older_release_skips_it() {
+    let without = include_bytes!("../../fixtures/report-format-2");
+    let mut stored = include_bytes!("../../fixtures/report-appendix-1").to_vec();
+    let mut report = Report::decode(without).unwrap();
+    let skipped = TreeCopy::decode_in(stored[0], &stored[1..], |it: &mut Report| &mut it.copy);
+    assert_eq!(skipped.unwrap(), report);
+
+    set_details(&mut report, LogDetails { content_end: 8, high_watermark: 9 });
+    assert_eq!(Report::decode(&stored).unwrap(), report);
+    assert_eq!(report.encode(), stored);
+    stored[without.len()] += 1;
     assert!(Report::decode(&stored).is_err());
 }
 

@@ -317,6 +317,12 @@ impl Journal {
         self.recovered.built.logs.get(&queue).map(|log| log.epochs.clone()).unwrap_or_default()
     }
 
+    /// The end of a recovered log without its final bookkeeping records.
+    #[must_use]
+    pub fn content_end(&self, queue: QueueId) -> Option<Offset> {
+        Some(self.recovered.built.logs.get(&queue)?.content_end())
+    }
+
     /// Starts a new segment and the journal thread, and returns each shard's logs. `shard_of` is
     /// called only during this call. `notify` is called on the journal thread whenever the shard's
     /// [`Logs::poll_events`] has events. It must not block (`Notify::notify_one` is suitable).

@@ -33,7 +33,7 @@ use tracing::{error, info, warn};
 pub use self::first_user::FirstUser;
 use self::restore::Sources;
 use self::store::Store;
-use super::joining::log_report;
+use super::joining::log_reports;
 
 const DIRECTORY: &str = "standalone";
 const SCRUB_INTERVAL: Duration = Duration::from_secs(60);
@@ -179,9 +179,8 @@ pub(super) fn finish_move(config: &BrokerConfig, journal: &Journal) -> Result<()
 }
 
 async fn report(journal: &Journal, recovered: &[RecoveredLog], copy: &MetadataCopy) -> Report {
-    let logs =
-        recovered.iter().map(|log| (log.queue.0, log_report(log, &journal.epochs(log.queue))));
-    let (me, logs) = (copy.member(), logs.collect());
+    let me = copy.member();
+    let logs = log_reports(journal, recovered)();
     Report { broker: me.broker.0, store: me.store.0, copy: copy.decrypted().await, logs }
 }
 

@@ -241,6 +241,9 @@ async fn rejoining_broker_keeps_only_logs_that_cannot_conflict() {
         rejoin(Some(state(&[1], &[3])), leader(12)).await,
         (Some(Fate::Kept), false, Some(2))
     );
+    let mut without_messages = leader(12);
+    set_details(&mut without_messages, LogDetails { content_end: 10, high_watermark: 12 });
+    assert_eq!(rejoin(real(), without_messages).await, (Some(Fate::Replaced), true, Some(2)));
     let with_stray = Some(state(&[1, 2], &[2, 3]));
     assert_eq!(rejoin(with_stray, leader(11)).await, (Some(Fate::ReplacedInSync), true, Some(2)));
     assert_eq!(rejoin(None, leader(12)).await, (Some(Fate::Unserved), false, None));

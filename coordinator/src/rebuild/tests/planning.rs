@@ -53,6 +53,31 @@ fn epochs_of_an_outdated_tree_neither_win_nor_stay_in_use() {
     assert_eq!(new_state(&plan(&again)).isr, [1, 2].map(member));
 }
 
+/// G22: a forced leader logs its consumers even if it stores no message.
+#[test]
+fn bookkeeping_records_of_an_outdated_tree_need_no_force() {
+    for (content_end, risk) in [(4, None), (7, Some(Risk::Forked))] {
+        let mut reports = forked(8);
+        set_details(&mut reports[2], LogDetails { content_end, high_watermark: 8 });
+        let planned = plan(&reports);
+        assert_eq!(planned.queues[0].risk, risk);
+        assert_eq!(new_state(&planned).history.taint().is_some(), risk.is_some());
+        assert!(planned.documents.contains_key(&paths::all_superseded().child("0")));
+    }
+}
+
+/// G22: both intact ISR members have lost the last record.
+#[test]
+fn checkpoint_of_a_corrupt_log_proves_a_loss() {
+    for (high_watermark, risk) in [(10, None), (11, Some(Risk::Shortened))] {
+        let mut reports = healthy();
+        log(&mut reports[0]).is_corrupt = true;
+        log(&mut reports[0]).end = 11;
+        set_details(&mut reports[0], LogDetails { content_end: 11, high_watermark });
+        assert_eq!(plan(&reports).queues[0].risk, risk);
+    }
+}
+
 #[test]
 fn broker_that_used_an_outdated_tree_still_wins_with_the_longest_real_log() {
     let real = |id| report(id, 5, &state(&[1], &[3]), &[(1, 0)], 2);

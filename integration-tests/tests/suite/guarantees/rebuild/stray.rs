@@ -115,10 +115,7 @@ async fn rebuild_of_an_empty_zookeeper_does_not_follow_the_stray_broker() {
     scenario.cluster.broker(stray).terminate().unwrap();
     scenario.cluster.broker(stray).end(TIMEOUT).await.unwrap();
     scenario.cluster.wipe_zookeeper().await.unwrap();
-    // A forced leader logs its consumers, and a rebuild cannot tell that record from a message.
-    scenario.cluster.start_waiting().await.unwrap();
-    let outcome = rebuild::run(&scenario.cluster.zookeeper(), &["--yes", "--force"]).await.unwrap();
-    scenario.cluster.start_brokers().await.unwrap();
+    let outcome = scenario.cluster.rebuild().await.unwrap();
     assert_eq!(
         (&outcome["used_outdated_tree"], &outcome["exchanges"]),
         (&json!([stray]), &json!(0))
