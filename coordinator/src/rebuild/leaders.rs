@@ -116,7 +116,7 @@ impl<'a> Logs<'a> {
     fn verdict(&self, logs: impl Iterator<Item = ReportedLog>) -> Verdict {
         let history = &self.copied.history;
         // A rebuild by release 0.1.4 kept the offset whose loss it had accepted.
-        let tainted_in = history.taint().map(|taint| taint.epoch);
+        let tainted_in = history.last_loss_epoch();
         judge(&Evidence {
             // The copy may be older than the logs, so its ISR and final offset favour nobody.
             isr: &[],

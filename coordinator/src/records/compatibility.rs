@@ -142,6 +142,7 @@ fn format_13_documents_round_trip() {
     let state = QueueState::parse(&again).unwrap();
     assert!(state.shutdown().is_some());
     assert_eq!((state.history.forced_epoch(), state.history.taint()), (Epoch(5), None));
+    assert_eq!(state.history.last_loss_epoch(), Some(Epoch(2)));
 }
 
 /// Imported users and policies, and added virtual hosts.

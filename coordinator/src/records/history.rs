@@ -31,6 +31,12 @@ pub struct LeaderHistory {
     pub committed: Option<Committed>,
     pub salvage_gaps: super::SalvageGaps,
     pub unclean_election: Option<UncleanElection>,
+    /// A forced epoch that lost nothing itself, and the last one before it that did. Read it with
+    /// [`LeaderHistory::last_loss_epoch`], because it may be outdated.
+    pub earlier_loss: Option<(Epoch, Epoch)>,
+    /// The last epoch that was forced or won with an unverified log, and an upper bound of the
+    /// messages that were ever enqueued in that log. A loss that shows later is counted against it.
+    pub inherited_messages: Option<(Epoch, u64)>,
     /// Oldest first.
     pub sole_survivors: Vec<SoleSurvivor>,
     /// The last epoch that was won with an unverified log. If several disks have lost data, that
@@ -299,6 +305,10 @@ pub(super) struct PastJson {
     salvage_gaps: super::SalvageGaps,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     tainted: Option<TaintJson>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    earlier_loss: Option<(u64, u64)>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    inherited_messages: Option<(u64, u64)>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     sole_survivors: Vec<SoleSurvivorJson>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -353,6 +363,8 @@ impl From<&LeaderHistory> for PastJson {
                 }),
                 unknown: later.taint(taint),
             }),
+            earlier_loss: past.earlier_loss.map(|(forced, lossy)| (forced.0, lossy.0)),
+            inherited_messages: past.inherited_messages.map(|(epoch, count)| (epoch.0, count)),
             sole_survivors: past.sole_survivors.iter().map(SoleSurvivorJson::from).collect(),
             shutdown: past.shutdown.as_ref().map(ShutdownJson::from),
             unverified_epoch: past.unverified_epoch.map(|epoch| epoch.0),
@@ -410,6 +422,8 @@ impl PastJson {
             committed: noted,
             salvage_gaps: self.salvage_gaps,
             unclean_election: tainted,
+            earlier_loss: self.earlier_loss.map(|(forced, lossy)| (Epoch(forced), Epoch(lossy))),
+            inherited_messages: self.inherited_messages.map(|(epoch, count)| (Epoch(epoch), count)),
             sole_survivors,
             shutdown: self.shutdown.map(Shutdown::from),
             unverified_epoch: self.unverified_epoch.map(Epoch),

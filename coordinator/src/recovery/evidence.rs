@@ -1,6 +1,6 @@
 //! The input of a recovery verdict: what the coordinator recorded, and what each replica answered.
 
-use bellwether_protocol::ids::{BrokerId, Epoch, Member, Offset};
+use bellwether_protocol::ids::{BrokerId, Epoch, Member};
 
 use crate::records::{Committed, LogPoint, QueueState, Shutdown};
 
@@ -47,8 +47,8 @@ pub struct ReportedLog {
     pub committed_messages: u64,
     /// An upper bound of the confirmed messages that were ever enqueued in this log.
     pub messages: u64,
-    /// The highest high watermark that a leader has sent to it since its restart.
-    pub heard_committed: Offset,
+    /// The latest high watermark that it has received since its restart, with the sender's epoch.
+    pub heard_committed: LogPoint,
     /// The replica is known to hold everything that it ever acknowledged.
     pub is_verified: bool,
     /// The disk has a corrupt log, which may hold more than is reported here.
@@ -63,7 +63,7 @@ impl<'a> Evidence<'a> {
             isr: &state.isr,
             committed: state.history.committed,
             shutdown: state.shutdown(),
-            forced_epoch: state.history.taint().map_or(Epoch(0), |taint| taint.epoch),
+            forced_epoch: state.history.last_loss_epoch().unwrap_or_default(),
             answers: brokers.map(|broker| (broker, answer(broker))).collect(),
         }
     }
@@ -105,9 +105,24 @@ impl ReportedLog {
             committed_messages: 0,
             // Every message takes one offset.
             messages: end.0,
-            heard_committed: Offset(0),
+            heard_committed: LogPoint::default(),
             is_verified: false,
             is_corrupt: false,
+        }
+    }
+
+    /// Whether the log is known to end before a high watermark of the leader of `epoch`. The start
+    /// records of later epochs take offsets, but replace nothing that the log lacks.
+    #[must_use]
+    pub fn ends_before(&self, (epoch, committed): LogPoint) -> bool {
+        let (last_epoch, end) = self.last;
+        let (ranked_epoch, ranked_end) = self.rank;
+        if last_epoch <= epoch {
+            end < committed
+        } else if ranked_epoch == epoch {
+            ranked_end < committed
+        } else {
+            end.0.saturating_sub(1) < committed.0
         }
     }
 }

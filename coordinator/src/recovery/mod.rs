@@ -19,6 +19,9 @@ pub use evidence::{Answer, Evidence, ReportedLog};
 
 use crate::records::Committed;
 
+/// Part of the status of a replica that waits with [`Wait::Short`].
+pub const LACKS_COMMITTED_RECORDS: &str = "it lacks committed records";
+
 /// The judgement of a queue.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Verdict {
@@ -142,7 +145,6 @@ fn judge_log(evidence: &Evidence<'_>, log: &ReportedLog) -> Candidate {
 
 /// The loss of a short log, or `None` if nothing shows that it is short.
 fn proven_loss(evidence: &Evidence<'_>, log: &ReportedLog) -> Option<Loss> {
-    let (_, end) = log.last;
     let mut is_short = false;
     let mut lacks_content = false;
     let mut confirmed_messages = 0;
@@ -154,7 +156,10 @@ fn proven_loss(evidence: &Evidence<'_>, log: &ReportedLog) -> Option<Loss> {
     // A verified member may have answered before the others, while its leader kept committing.
     let is_current = log.is_verified && evidence.is_in_sync(log);
     for other in evidence.logs().filter(|_| !is_current) {
-        lacks_content |= evidence.is_in_sync(other) && end < other.heard_committed;
+        let (heard_in, _) = other.heard_committed;
+        if heard_in >= evidence.forced_epoch && evidence.is_in_sync(other) {
+            lacks_content |= log.ends_before(other.heard_committed);
+        }
         let (epoch, _) = other.committed;
         if epoch >= evidence.forced_epoch && log.rank < other.committed {
             is_short = true;
@@ -172,8 +177,9 @@ fn proven_loss(evidence: &Evidence<'_>, log: &ReportedLog) -> Option<Loss> {
 /// Whether `log` holds the records below a recorded offset. A log of an earlier epoch does not,
 /// however long its uncommitted tail is.
 fn reaches(log: &ReportedLog, recorded: &Committed) -> bool {
-    let (last_epoch, end) = log.last;
-    end >= recorded.end && recorded.term.is_none_or(|(epoch, _)| last_epoch >= epoch)
+    let (last_epoch, _) = log.last;
+    let epoch = recorded.term.map_or(last_epoch, |(epoch, _)| epoch);
+    last_epoch >= epoch && !log.ends_before((epoch, recorded.end))
 }
 
 fn clearance(

@@ -3,7 +3,7 @@
 use bellwether_client::{BrokerId, CopyRole, CopyStatus, Epoch, Member, Offset};
 use bellwether_coordinator::records::{Committed, LogPoint};
 use bellwether_coordinator::recovery::{
-    Answer, Candidate, Clearance, Evidence, ReportedLog, Verdict, judge,
+    Answer, Candidate, Clearance, Evidence, LACKS_COMMITTED_RECORDS, ReportedLog, Verdict, judge,
 };
 
 use super::facts::{Facts, ReplicaHost, ReplicaReport};
@@ -49,7 +49,7 @@ pub fn successor(facts: &Facts, verdict: &Verdict) -> Option<BrokerId> {
         let is_compared = candidate.clearance == Ok(Clearance::Compared);
         let is_cleared = is_compared && !candidate.loss.is_short();
         let usable = facts.usable(candidate.member).filter(|_| facts.in_sync(candidate.member));
-        usable.is_some_and(|copy| !copy.is_unverified() || is_cleared)
+        usable.is_some_and(|copy| !copy.is_unverified() || is_cleared && !waits_as_short(copy))
     };
     verdict.candidates.iter().find(may_lead).map(|candidate| candidate.member.broker)
 }
@@ -73,6 +73,11 @@ pub fn salvage_brokers(facts: &Facts) -> Vec<BrokerId> {
     brokers
 }
 
+/// A replica has evidence that its status omits, so it may wait although the facts clear it (G21).
+fn waits_as_short(copy: &CopyStatus) -> bool {
+    copy.why.as_deref().is_some_and(|why| why.contains(LACKS_COMMITTED_RECORDS))
+}
+
 fn reported(copy: &CopyStatus, held: u64) -> ReportedLog {
     let epoch = copy.last_epoch.unwrap_or_default();
     let start = copy.epoch_start.unwrap_or_default();
@@ -83,12 +88,14 @@ fn reported(copy: &CopyStatus, held: u64) -> ReportedLog {
     let has_commits = copy.epoch_start.is_some() && copy.high_watermark > start.plus(1);
     // The count of an uncounted log ends at its applied offset.
     let is_count_committed = !copy.counted || copy.high_watermark == copy.log_end;
+    let heard = if copy.is_unverified() { copy.heard_committed } else { Offset(0) };
     let log = ReportedLog::new(copy.member, last, rank);
     ReportedLog {
         committed: if has_commits { (epoch, copy.high_watermark) } else { LogPoint::default() },
         committed_messages: if is_count_committed { copy.enqueued } else { 0 },
         messages: if copy.counted { held } else { log.messages },
-        heard_committed: if copy.is_unverified() { copy.heard_committed } else { Offset(0) },
+        // The status does not name the sender, so the records of every epoch count toward it.
+        heard_committed: (Epoch(u64::MAX), heard),
         is_verified: !copy.is_unverified(),
         is_corrupt: copy.is_damaged() || copy.role == CopyRole::Fetches,
         ..log

@@ -294,10 +294,12 @@ pub struct LogEvidence {
     pub committed: (Epoch, Offset),
     /// A lower bound of the messages that were ever enqueued in that part.
     pub committed_messages: u64,
-    /// While the log is unverified, the highest high watermark that a leader has sent. Otherwise 0.
+    /// While the log is unverified, the latest high watermark that a leader has sent. Otherwise 0.
     pub heard_committed: Offset,
     /// The disk has a corrupt or abandoned log, which may hold more than is reported.
     pub is_corrupt: bool,
+    /// The epoch of the leader that sent `heard_committed`, if one did.
+    pub heard_in: Option<Epoch>,
 }
 
 /// A run of whole batches of one queue's log.

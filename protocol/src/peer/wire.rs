@@ -29,7 +29,9 @@ wire_struct!(PeerDelay { round_trip_us, sync_us });
 wire_struct!(DelayComparison { yours, others });
 wire_struct!(StallReport { own_disk, yours, others });
 wire_struct!(Subscription { queue, epoch, member, last_epoch, log_end, number; rank, evidence });
-wire_struct!(LogEvidence { content, committed, committed_messages, heard_committed, is_corrupt });
+wire_struct!(LogEvidence {
+    content, committed, committed_messages, heard_committed, is_corrupt; heard_in
+});
 wire_struct!(AppendRun { queue, epoch, high_watermark, batches });
 wire_struct!(Position { queue, member, seen, last_epoch, log_end; rank, evidence });
 wire_struct!(NoPosition { queue, member, stopped });

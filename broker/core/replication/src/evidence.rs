@@ -53,13 +53,25 @@ impl Replica {
     }
 
     pub(crate) fn log_evidence(&self) -> LogEvidence {
+        let heard = self.heard_committed.filter(|_| !self.is_verified);
         LogEvidence {
             content: self.content_below(self.log.end),
             committed: point_of(self.log.epochs.rank(self.log.high_watermark)),
             committed_messages: self.contents().map_or(0, |contents| contents.committed_messages),
-            heard_committed: if self.is_verified { Offset(0) } else { self.known_committed },
+            heard_committed: heard.map_or(Offset(0), |(_, end)| end),
+            heard_in: heard.map(|(epoch, _)| epoch),
             is_corrupt: self.log_health != LogHealth::Valid,
         }
+    }
+
+    /// The high watermark that another replica has heard, if the local log lacks more below it than
+    /// epoch starts.
+    pub(crate) fn heard_beyond_log(&self, evidence: LogEvidence) -> Option<LogPoint> {
+        let heard_in = evidence.heard_in?;
+        let (last_held, end) = self.log.epochs.end_of(heard_in, self.log.end).unwrap_or_default();
+        let missing_records = evidence.heard_committed.0.saturating_sub(end.0);
+        let missing_epochs = heard_in.0 - last_held.0;
+        (missing_records > missing_epochs).then_some((heard_in, evidence.heard_committed))
     }
 
     /// Judges the queue by the local log, the replies so far, and `latest`.
@@ -108,7 +120,7 @@ pub(crate) fn reported(position: &Position) -> ReportedLog {
         content: evidence.content,
         committed: evidence.committed,
         committed_messages: evidence.committed_messages,
-        heard_committed: evidence.heard_committed,
+        heard_committed: (evidence.heard_in.unwrap_or_default(), evidence.heard_committed),
         is_corrupt: evidence.is_corrupt,
         ..log
     }

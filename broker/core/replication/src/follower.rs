@@ -480,6 +480,7 @@ impl Replica {
         if let Role::Follower(following) = &mut self.role
             && !self.is_verified
         {
+            self.heard_committed = self.heard_committed.max(Some((epoch, high_watermark)));
             following.high_watermark = following.high_watermark.max(Some(high_watermark));
             self.verify_if_caught_up();
         }

@@ -420,6 +420,8 @@ pub struct Replica {
     wall_ms: u64,
     /// The highest high watermark received from a leader. The local log may end below it.
     known_committed: Offset,
+    /// The latest high watermark that it learned of while unverified, with its leader's epoch.
+    heard_committed: Option<LogPoint>,
     /// What a subscriber had committed beyond this log, when this replica resigned because of it.
     committed_elsewhere: LogPoint,
     /// An unclean election request that is waiting for replies.
@@ -479,6 +481,7 @@ impl Replica {
             reread_after: None,
             wall_ms: 0,
             known_committed: Offset(0),
+            heard_committed: None,
             committed_elsewhere: LogPoint::default(),
             pending_force: None,
             guards: Guards::default(),

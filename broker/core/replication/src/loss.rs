@@ -1,10 +1,12 @@
 //! Recording a loss in the queue state, so that it is never silent (guarantee G22).
 //!
 //! An election records what its verdict proves. A replica that returns later may prove more: it has
-//! committed records that the leader lacks, or is ahead of a sole survivor. The leader records that
-//! before it answers the replica, which then sets its log aside.
+//! committed or heard of records that the leader lacks, or is ahead of a sole survivor. The leader
+//! records that before it answers the replica, which then sets its log aside.
 
-use bellwether_coordinator::records::{QueueState, SoleSurvivor, UncleanElection, UnknownFields};
+use bellwether_coordinator::records::{
+    LeaderHistory, QueueState, SoleSurvivor, UncleanElection, UnknownFields,
+};
 use bellwether_coordinator::recovery::{Clearance, Loss};
 use bellwether_log::LogRank;
 use bellwether_protocol::ids::{BrokerLife, Epoch, Offset};
@@ -38,6 +40,7 @@ impl Replica {
             }
         }
         if !self.other_replicas(proposal).is_empty() {
+            proposal.history.inherited_messages = self.inherited_messages(epoch);
             proposal.history.unverified_epoch = Some(epoch);
         }
         // A sole survivor may reuse offsets without knowing it (G24). A leader of release 0.1.4
@@ -55,29 +58,30 @@ impl Replica {
         }
     }
 
+    /// The value of [`LeaderHistory::inherited_messages`] if this log wins `epoch`.
+    pub(crate) fn inherited_messages(&self, epoch: Epoch) -> Option<(Epoch, u64)> {
+        self.contents().map(|contents| (epoch, contents.messages))
+    }
+
     /// Records the loss that a subscriber reveals. Returns whether its answer must wait for that.
     pub(crate) fn taint_before_answering(
         &mut self,
         subscription: &Subscription,
         effects: &mut Vec<Effect>,
     ) -> bool {
-        let (Some(election), Some(seen)) = (self.revealed_by(subscription), &self.metadata) else {
-            return false;
-        };
-        let is_taint = election.maybe_more_lost;
-        let history = &seen.state.history;
-        let recorded = if is_taint { history.taint() } else { history.unclean_election.as_ref() };
-        if recorded.is_some_and(|recorded| Some(recorded.epoch) > subscription.last_epoch) {
-            return false;
-        }
+        let Some(seen) = &self.metadata else { return false };
+        let revealed = [self.shown_by_log(subscription), self.shown_by_hearing(subscription)];
+        let unrecorded = revealed.into_iter().flatten().find_map(|(seen_in, loss)| {
+            Some((self.history_with(subscription, seen_in, loss)?, loss))
+        });
+        let Some((history, loss)) = unrecorded else { return false };
         let Role::Leader(leading) = &mut self.role else { return true };
         if leading.pending.is_none() && !leading.is_handing_over() {
             self.guards.held(Guard::LateMemberTaints);
-            let mut proposal = seen.state.clone();
-            proposal.history.record_forced_epoch(election);
+            let proposal = QueueState { history, ..seen.state.clone() };
             leading.pending = Some(PendingCas::new(seen.version, proposal));
             effects.extend(leading.pending_cas());
-            if is_taint {
+            if loss != Loss::Bookkeeping {
                 let broker = subscription.member.broker;
                 effects.push(Effect::Warn(Warning::SurvivorLackedRecords { broker }));
             }
@@ -85,12 +89,12 @@ impl Replica {
         true
     }
 
-    /// The election that lost records which the subscriber holds, and which are or may be committed.
-    fn revealed_by(&self, subscription: &Subscription) -> Option<UncleanElection> {
+    /// The loss of records which the subscriber holds, and which are or may be committed, with the
+    /// last epoch before that loss.
+    fn shown_by_log(&self, subscription: &Subscription) -> Option<(Epoch, Loss)> {
         let rank = rank_of(subscription);
         let evidence = subscription.evidence;
-        let survivor = self.survivor_behind(rank);
-        let at_stake = match survivor {
+        let at_stake = match self.survivor_behind(rank) {
             Some(_) => rank,
             None => rank_at(evidence?.committed),
         };
@@ -98,20 +102,53 @@ impl Replica {
         if epochs.covers(self.log.end, at_stake) {
             return None;
         }
-        let mut starts = epochs.starts().iter().copied();
-        let (epoch, start) = starts.find(|(epoch, _)| Some(*epoch) > subscription.last_epoch)?;
+        let seen_in = subscription.last_epoch.unwrap_or_default();
         let content = evidence.map_or(rank, |evidence| rank_at(evidence.content));
-        let loss = if epochs.covers(self.log.end, at_stake.min(content)) {
-            Loss::Bookkeeping
-        } else {
-            // The two logs share at most one message for each offset below that start.
-            let committed = evidence.map_or(0, |evidence| evidence.committed_messages);
-            Loss::AtLeast { messages: committed.saturating_sub(start.0) }
+        if epochs.covers(self.log.end, at_stake.min(content)) {
+            return Some((seen_in, Loss::Bookkeeping));
+        }
+        let committed = evidence.map_or(0, |evidence| evidence.committed_messages);
+        let messages = committed.saturating_sub(self.messages_through(seen_in)?);
+        Some((seen_in, Loss::AtLeast { messages }))
+    }
+
+    /// The same for records of which the subscriber has only heard. Nobody knows what they were.
+    fn shown_by_hearing(&self, subscription: &Subscription) -> Option<(Epoch, Loss)> {
+        let (heard_in, _) = self.heard_beyond_log(subscription.evidence?)?;
+        Some((heard_in, Loss::AtLeast { messages: 0 }))
+    }
+
+    /// An upper bound of the messages that were ever enqueued in this log up to the end of `epoch`.
+    fn messages_through(&self, epoch: Epoch) -> Option<u64> {
+        let history = &self.state()?.0.history;
+        // Every message takes one offset.
+        let (_, offsets) = self.first_epoch_after(epoch)?;
+        let Some((counted_in, messages)) = history.inherited_messages else {
+            return Some(offsets.0);
         };
-        let mut elections = self.metadata.as_ref()?.state.history.elections.iter();
-        let elected = elections.find(|election| election.epoch == epoch).map(|it| it.to);
-        let by = survivor.map(|survivor| survivor.by).or(elected).or(self.incarnation)?;
-        Some(self.forced((epoch, start), by, loss))
+        let is_of_this_log = self.log.epochs.starts().iter().any(|(held, _)| *held == counted_in);
+        // A salvaged log no longer counts the messages that it has dropped, even if they were settled.
+        let is_comparable = is_of_this_log && counted_in > epoch && history.salvage_gaps.is_empty();
+        Some(if is_comparable { messages.min(offsets.0) } else { offsets.0 })
+    }
+
+    /// The history with the `loss` of the election after `seen_in`, unless it already has that.
+    fn history_with(
+        &self,
+        subscription: &Subscription,
+        seen_in: Epoch,
+        loss: Loss,
+    ) -> Option<Box<LeaderHistory>> {
+        let (epoch, start) = self.first_epoch_after(seen_in)?;
+        let mut history = self.state()?.0.history.clone();
+        let survivor = self.survivor_behind(rank_of(subscription)).map(|survivor| survivor.by);
+        let elected = history.elections.iter().find(|it| it.epoch == epoch).map(|it| it.to);
+        let by = survivor.or(elected).or(self.incarnation)?;
+        history.record_revealed(self.forced((epoch, start), by, loss), seen_in).then_some(history)
+    }
+
+    fn first_epoch_after(&self, epoch: Epoch) -> Option<(Epoch, Offset)> {
+        self.log.epochs.starts().iter().copied().find(|(later, _)| *later > epoch)
     }
 
     /// The record of an `epoch` that `by` began at `end`.

@@ -18,7 +18,7 @@ use bellwether_log::LogRank;
 use bellwether_protocol::ids::{BrokerId, Member};
 use bellwether_protocol::peer::Subscription;
 
-use crate::evidence::rank_at;
+use crate::evidence::{rank_at, reported};
 use crate::leader::LeaderState;
 use crate::{Effect, Guard, Replica, Role};
 
@@ -98,9 +98,12 @@ impl Replica {
         if leading.serves {
             return true;
         }
-        if let Some(committed) = self.committed_beyond_log().filter(|_| !self.is_verified) {
+        let committed = self.committed_beyond_log();
+        let heard = self.heard_by_subscribers();
+        if !self.is_verified && (committed.is_some() || heard.is_some()) {
             // The next comparison then finds this log short, whoever answers first (G21).
-            self.committed_elsewhere = committed;
+            self.committed_elsewhere = committed.unwrap_or(self.committed_elsewhere);
+            self.heard_committed = heard.or(self.heard_committed);
             self.guards.held(Guard::UnverifiedLeaderResigns);
             self.step_down(now, REASON_SHORT, effects);
             return false;
@@ -138,11 +141,20 @@ impl Replica {
     /// How far a waiting subscriber has committed messages or settles beyond this log, unless they
     /// were given up.
     fn committed_beyond_log(&self) -> Option<LogPoint> {
-        let tainted_in = self.state()?.0.history.taint().map(|taint| taint.epoch);
+        let given_up_before = self.state()?.0.history.last_loss_epoch();
         let reports = self.deferred_subscriptions.iter().filter_map(|(_, it)| it.evidence);
-        let committed = reports.map(|evidence| evidence.committed.min(evidence.content));
-        let furthest = committed.filter(|(epoch, _)| Some(*epoch) >= tainted_in).max()?;
-        (rank_at(furthest) > self.log_rank()).then_some(furthest)
+        let ahead = reports.filter(|it| rank_at(it.committed.min(it.content)) > self.log_rank());
+        ahead.map(|it| it.committed).filter(|(epoch, _)| Some(*epoch) >= given_up_before).max()
+    }
+
+    /// A high watermark that a waiting subscriber has heard, and by which the recovery rule finds
+    /// this log short.
+    fn heard_by_subscribers(&self) -> Option<LogPoint> {
+        let given_up_before = self.state()?.0.history.last_loss_epoch();
+        let reports = self.deferred_subscriptions.iter().filter_map(|(_, it)| it.evidence);
+        let heard = reports.filter_map(|evidence| self.heard_beyond_log(evidence));
+        let latest = heard.filter(|(epoch, _)| Some(*epoch) >= given_up_before).max()?;
+        reported(&self.position().ok()?).ends_before(latest).then_some(latest)
     }
 
     /// Whether a log of `rank` has records that this log lacks, and is ahead of the log that this

@@ -381,6 +381,7 @@ impl Replica {
         // Drop the recorded committed offset: the new log may not reach it, and later leaders would
         // be compared against it.
         let mut history = LeaderHistory { committed: None, ..LeaderHistory::clone(&state.history) };
+        history.inherited_messages = self.inherited_messages(state.epoch.next());
         let lost = request.lost.max(loss.messages());
         history.record_forced_epoch(UncleanElection {
             epoch: state.epoch.next(),

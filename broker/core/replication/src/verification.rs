@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use bellwether_coordinator::coordinator::Version;
 use bellwether_coordinator::records::QueueState;
-use bellwether_coordinator::recovery::{Answer, Clearance, Loss, Wait};
+use bellwether_coordinator::recovery::{Answer, Clearance, LACKS_COMMITTED_RECORDS, Loss, Wait};
 use bellwether_protocol::client::CopyStatus;
 use bellwether_protocol::ids::{BrokerId, BrokerLife, Member};
 use bellwether_protocol::peer::Position;
@@ -256,7 +256,7 @@ fn describe_short_log(awaited: &[BrokerId], with_more: &[BrokerId]) -> String {
         format!("broker {}, whose log is longer or corrupt", either(with_more))
     };
     format!(
-        "it is known to be damaged: it lacks committed records. They may be on {elsewhere}, so \
+        "it is known to be damaged: {LACKS_COMMITTED_RECORDS}. They may be on {elsewhere}, so \
          only an operator can give them up"
     )
 }

@@ -1,6 +1,7 @@
 //! Tests of the data loss that `recover` previews, and of the limits of that estimate.
 
 use bellwether_client::{BrokerId, CopyRole, CopyStatus, Epoch, Offset};
+use bellwether_coordinator::recovery::LACKS_COMMITTED_RECORDS;
 
 use super::confirm_with_operator;
 use super::preview::{given_up, preview, warning};
@@ -259,4 +260,15 @@ fn the_loss_of_an_unverified_member_is_unknown() {
     let best = &preview(&fixture.0).candidates[0];
     assert_eq!((best.lost, best.more), (0, true));
     assert!(best.description(&fixture.0).contains("the loss is unknown"));
+}
+
+/// G21: only an operator can end this wait, so the preview must not announce an election.
+#[test]
+fn members_that_know_they_are_short_can_be_recovered_whatever_the_facts_show() {
+    let mut fixture = restarted_member().in_sync(&[1, 3]).holds(3, 10).role(3, CopyRole::Waits);
+    let why = format!("{}: {LACKS_COMMITTED_RECORDS}", CopyStatus::UNVERIFIED);
+    fixture.replica(3).why = Some(why.clone());
+    assert!(preview(&fixture.0).obstacle.unwrap().contains("broker 1 is live"));
+    fixture.replica(1).why = Some(why);
+    assert_eq!(preview(&fixture.0).obstacle, None);
 }

@@ -64,6 +64,8 @@ fn leader_history() -> LeaderHistory {
             maybe_more_lost: true,
             cleared: Some(Cleared { at_ms: 7, by: "user ops".to_owned() }),
         }),
+        earlier_loss: Some((Epoch(3), Epoch(2))),
+        inherited_messages: Some((Epoch(3), 2)),
         salvage_gaps: Default::default(),
         sole_survivors: vec![crate::records::SoleSurvivor {
             epoch: Epoch(3),

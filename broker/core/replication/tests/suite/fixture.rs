@@ -13,7 +13,8 @@ use bellwether_protocol::ids::{
 };
 use bellwether_protocol::peer::{NoPosition, Position, Subscription};
 use bellwether_replication::{
-    Admit, CasOutcome, Effect, Event, Guard, Identity, LogState, Membership, Replica, Timing,
+    Admit, CasOutcome, Effect, Event, Guard, Identity, LogContents, LogState, Membership, Replica,
+    Timing,
 };
 use uuid::Uuid;
 
@@ -170,6 +171,13 @@ impl Fixture {
     pub fn set_membership(&mut self, membership: &Membership) {
         self.replica.set_membership(membership);
         self.handle(Event::Tick);
+    }
+
+    /// The log has `messages` messages, and its other records are settles.
+    pub fn holds_messages(&mut self, messages: u64) {
+        let end = self.end;
+        let contents = LogContents { end, content_end: end, messages, committed_messages: 0 };
+        self.replica.set_contents(contents);
     }
 
     /// Compaction has removed every record below `start`.

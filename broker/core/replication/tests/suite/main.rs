@@ -7,6 +7,7 @@ mod elections;
 mod fixture;
 mod guards;
 mod liveness;
+mod loss;
 mod moves;
 mod partitions;
 mod safety;

@@ -205,7 +205,8 @@ impl Case<'_> {
         let held = self.confirmed_in(&leader.log);
         match cluster.state.history.uncleared_unclean_election() {
             Some(taint) => {
-                let bounds = self.recorded().saturating_sub(held)..=self.outage.confirmed - held;
+                let least = self.provable(cluster).saturating_sub(held);
+                let bounds = least..=self.outage.confirmed - held;
                 assert!(bounds.contains(&taint.lost), "G22: {taint:?} in {self:?}");
             }
             None => assert!(held >= self.provable(cluster), "G22: {self:?}"),
