@@ -49,6 +49,8 @@ pub struct InvariantChecker {
     /// Messages refused to a producer that does not resend.
     refused: BTreeSet<MessageId>,
     delivered: BTreeSet<Offset>,
+    /// Earlier deliveries whose windows the leader has lost without anybody knowing.
+    forgotten_deliveries: BTreeSet<Offset>,
     /// The last unclean election: its epoch, and the offset from which earlier commits were lost.
     given_up: Option<(Epoch, Offset)>,
     /// The forced leader's batches from that offset on. They are from older epochs, and it commits
@@ -297,10 +299,14 @@ impl InvariantChecker {
         self.last_first.clear();
     }
 
-    /// Records a loss that nobody can know of. It includes the delivery windows, so the leader cannot
-    /// mark the messages that were delivered before it (G5 holds under the disk faults of G1).
-    pub fn forget_deliveries(&mut self) {
-        self.delivered.clear();
+    /// Records an election after an outage. A loss that nothing proves includes the delivery windows,
+    /// so G5 excuses that leader from marking earlier deliveries. A better successor must mark them.
+    pub fn recovers(&mut self, has_unproven_loss: bool) {
+        if has_unproven_loss {
+            self.forgotten_deliveries.append(&mut self.delivered);
+        } else {
+            self.delivered.append(&mut self.forgotten_deliveries);
+        }
     }
 
     /// Records a resignation. The leader must not confirm or deliver in this epoch again, even if

@@ -87,9 +87,9 @@ impl World {
         if !proven.is_empty() {
             self.checker.recoveries.insert(Feature::ProvableLoss);
         }
-        if !is_lossless && history.forced_epoch() <= rule.epoch {
-            self.checker.forget_deliveries();
-        }
+        let is_beyond_g1 = !is_lossless && !rule.is_single_fault;
+        let is_known = !proven.is_empty() || is_forced || history.forced_epoch() > rule.epoch;
+        self.checker.recovers(is_beyond_g1 && !is_known);
         let differs = self.checker.forced > 0 || rule.committed.iter().any(|it| !holds(&log, it));
         for violation in checks.into_iter().filter_map(Result::err) {
             self.checker.report(violation);
