@@ -227,6 +227,9 @@ impl Link {
             BrokerFrame::Heartbeat => {}
             BrokerFrame::Goodbye(error) => return Err(goodbye(&error)),
             BrokerFrame::Welcome(_) => return Err("a second welcome arrived".to_owned()),
+            BrokerFrame::LinkEpochs { .. } => {
+                return Err("the broker sent a frame that is meant for another broker".to_owned());
+            }
             BrokerFrame::Challenge(_) => {
                 return Err("the broker sent a login challenge after its welcome".to_owned());
             }

@@ -42,6 +42,9 @@ pub struct LeaderHistory {
     /// The last epoch that was won with an unverified log. If several disks have lost data, that
     /// leader lacked confirmed messages, which an older log may still hold (G23).
     pub unverified_epoch: Option<Epoch>,
+    /// The first such epoch at feature level 12. The ids that links give to messages include the
+    /// epochs from here on (G24). It never changes, so no message changes its id (G19).
+    pub first_unverified_epoch: Option<Epoch>,
     /// Read it with [`super::QueueState::shutdown`], because it may be outdated.
     pub shutdown: Option<Shutdown>,
     /// Unknown fields that a newer version wrote inside the state's entries.
@@ -315,6 +318,8 @@ pub(super) struct PastJson {
     shutdown: Option<ShutdownJson>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     unverified_epoch: Option<u64>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    first_unverified_epoch: Option<u64>,
 }
 
 impl From<&LeaderHistory> for PastJson {
@@ -368,6 +373,7 @@ impl From<&LeaderHistory> for PastJson {
             sole_survivors: past.sole_survivors.iter().map(SoleSurvivorJson::from).collect(),
             shutdown: past.shutdown.as_ref().map(ShutdownJson::from),
             unverified_epoch: past.unverified_epoch.map(|epoch| epoch.0),
+            first_unverified_epoch: past.first_unverified_epoch.map(|epoch| epoch.0),
         }
     }
 }
@@ -427,6 +433,7 @@ impl PastJson {
             sole_survivors,
             shutdown: self.shutdown.map(Shutdown::from),
             unverified_epoch: self.unverified_epoch.map(Epoch),
+            first_unverified_epoch: self.first_unverified_epoch.map(Epoch),
             entry_fields,
         })
     }

@@ -128,6 +128,14 @@ pub enum BrokerFrame {
         /// The offsets, ascending.
         ranges: Vec<OffsetRange>,
     },
+    /// On a relay connection, ahead of the answer to an attach: the epochs that a link's message ids
+    /// include.
+    LinkEpochs {
+        /// The consumer's handle.
+        consumer: ConsumerHandle,
+        /// Each epoch with its first offset, as deliveries count offsets. Ascending.
+        starts: Vec<(Epoch, Offset)>,
+    },
     /// The broker closed the consumer because its queue was deleted, stopped or changed leader.
     ConsumerClosed {
         /// The consumer's handle.

@@ -60,6 +60,7 @@ mod broker_kind {
     pub(super) const CHALLENGE: u8 = 44;
     pub(super) const ROUTED: u8 = 45;
     pub(super) const TAKEN_BACK: u8 = 50;
+    pub(super) const LINK_EPOCHS: u8 = 57;
 }
 
 impl Frame for ClientFrame {
@@ -196,6 +197,9 @@ fn put_broker_frame(frame: &BrokerFrame, out: &mut BytesMut) {
         BrokerFrame::TakenBack { consumer, ranges } => {
             put_variant(out, kind::TAKEN_BACK, &[consumer, ranges]);
         }
+        BrokerFrame::LinkEpochs { consumer, starts } => {
+            put_variant(out, kind::LINK_EPOCHS, &[consumer, starts]);
+        }
         BrokerFrame::ConsumerClosed { consumer, error } => {
             put_variant(out, kind::CONSUMER_CLOSED, &[consumer, error]);
         }
@@ -251,6 +255,10 @@ fn take_broker_frame(items: &mut Items<'_>) -> Result<BrokerFrame, FrameError> {
         kind::TAKEN_BACK => BrokerFrame::TakenBack {
             consumer: items.next("TakenBack.consumer")?,
             ranges: items.next("TakenBack.ranges")?,
+        },
+        kind::LINK_EPOCHS => BrokerFrame::LinkEpochs {
+            consumer: items.next("LinkEpochs.consumer")?,
+            starts: items.next("LinkEpochs.starts")?,
         },
         kind::CONSUMER_CLOSED => BrokerFrame::ConsumerClosed {
             consumer: items.next("ConsumerClosed.consumer")?,

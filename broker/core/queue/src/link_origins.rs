@@ -171,6 +171,8 @@ impl Origin {
 
     /// Whether the source uses its offsets again, as it does when its disks are put back to an
     /// earlier state: a message is younger than all known ones, but its id is not higher.
+    ///
+    /// A source at feature level 12 does not depend on this, because its ids include epochs.
     fn is_rewound_by(&self, producer: LinkProducer, ids: OffsetRange) -> bool {
         producer.stored_s > self.latest_s.saturating_add(TIMESTAMP_TOLERANCE_S)
             && ids.first.0 < end_of(&self.newer).max(end_of(&self.older))

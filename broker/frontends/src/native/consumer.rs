@@ -10,7 +10,9 @@ use bellwether_protocol::client::{
     BrokerFrame, ConsumerAttached, ConsumerTerms, DeliveredRun, Response,
 };
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
-use bellwether_protocol::ids::{BrokerId, ConsumerHandle, Epoch, OffsetRange, QueueId, RequestId};
+use bellwether_protocol::ids::{
+    BrokerId, ConsumerHandle, Epoch, Offset, OffsetRange, QueueId, RequestId,
+};
 use bellwether_protocol::names::QueueName;
 use bellwether_protocol::stream::ReaderAttached;
 use bellwether_shard::shard::input::{
@@ -198,6 +200,10 @@ impl ConsumerSink for ClientConsumer {
 
     fn relayed_by(&self) -> Option<(BrokerId, ConsumerHandle)> {
         self.service.relay_origin.map(|broker| (broker, self.handle))
+    }
+
+    fn link_epochs(&self, starts: Vec<(Epoch, Offset)>) {
+        self.outbox.push(BrokerFrame::LinkEpochs { consumer: self.handle, starts });
     }
 
     fn attached(&self, attached: ConsumerAttached) {

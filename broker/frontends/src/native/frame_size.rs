@@ -24,6 +24,7 @@ pub(super) fn estimated_size(frame: &BrokerFrame) -> usize {
             | BrokerFrame::ConsumerClosed { error, .. }
             | BrokerFrame::Goodbye(error) => error_size(error),
             BrokerFrame::Confirmed { ranges, .. } => size_of_val(ranges.as_slice()),
+            BrokerFrame::LinkEpochs { starts, .. } => size_of_val(starts.as_slice()),
             BrokerFrame::TakenBack { ranges, .. } => size_of_val(ranges.as_slice()),
             _ => 0,
         }

@@ -364,7 +364,10 @@ pub trait ConsumerSink: Send + Sync {
         None
     }
 
-    /// Reports that the consumer is attached. Called before any other method.
+    /// For a relayed consumer, reports the epochs that a link's ids include, with their first offsets.
+    fn link_epochs(&self, _starts: Vec<(Epoch, Offset)>) {}
+
+    /// Reports that the consumer is attached. Called before the methods below.
     fn attached(&self, attached: ConsumerAttached);
     /// Replaces [`ConsumerSink::attached`] for a reader of a stream.
     fn reader_attached(&self, _attached: ReaderAttached) {}

@@ -76,6 +76,7 @@ fn leader_history() -> LeaderHistory {
         }],
         shutdown: None,
         unverified_epoch: Some(Epoch(3)),
+        first_unverified_epoch: Some(Epoch(2)),
         entry_fields: None,
     }
 }

@@ -6,6 +6,7 @@ use bellwether_client::{Component, Parameter};
 use bellwether_integration_tests::amqp::{Event, PASSWORD, Route, USER};
 use bellwether_integration_tests::binary;
 use bellwether_integration_tests::cluster::{Cluster, Setup};
+use bellwether_integration_tests::damage::files::copy_directory;
 use bellwether_integration_tests::eventually::eventually;
 use bellwether_integration_tests::network::Link;
 use bellwether_protocol::client::stats::{LinkState, LinkStats};
@@ -89,6 +90,19 @@ impl Sites {
                 return connection.close().await;
             }
         }
+    }
+
+    async fn publish_with_priority(&mut self, count: u32, priority: u8) -> Result<()> {
+        let mut connection = connect(&mut self.source, 1).await?;
+        let route = Route::new(EXCHANGE, "");
+        let properties = BasicProperties { priority: Some(priority), ..BasicProperties::default() };
+        for number in self.published..self.published + count {
+            connection
+                .publish_confirmed(&route, &properties, number.to_string().as_bytes())
+                .await?;
+        }
+        self.published += count;
+        connection.close().await
     }
 
     fn hold_acks(&self, held: bool) {
@@ -292,5 +306,57 @@ async fn messages_of_a_force_recovered_source_are_not_taken_for_duplicates() -> 
     sites.publish(1).await?;
     sites.until_moved().await?;
     assert_eq!(sites.received("plain").await?, Vec::from_iter(0..2 * ROUND));
+    Ok(())
+}
+
+/// G24: no broker knows of the loss. The urgent message has an unused offset and overtakes the
+/// others, so their timestamps do not reveal the loss to the target either.
+#[tokio::test(flavor = "multi_thread")]
+async fn link_skips_and_repeats_nothing_when_all_disks_of_its_source_revert() -> Result<()> {
+    const SURVIVING: u32 = 3;
+    const LOST: u32 = 20;
+    const NEW: u32 = 100;
+    let queues = ["quorum", "stream"];
+    let mut sites = Sites::start().await?;
+    for (queue, size) in
+        queues.into_iter().zip(["x-quorum-initial-group-size", "x-initial-cluster-size"])
+    {
+        // With more replicas, a late one could make the leader record an offset that proves the loss.
+        let arguments = json!({ "x-queue-type": queue, size: 1 });
+        sites.link(queue, Some(arguments)).await?;
+    }
+    sites.until_moved().await?;
+    sites.source.whole(&queues).await?;
+    // The link must resend these after each restart.
+    sites.hold_acks(true);
+    sites.publish_with_priority(SURVIVING, 0).await?;
+
+    let folder = sites.source.folder().to_owned();
+    let backup = |broker: u32| folder.join(format!("backup-{broker}"));
+    sites.source.kill_all()?;
+    for broker in 1..=3 {
+        copy_directory(sites.source.broker(broker).data(), &backup(broker))?;
+    }
+    sites.source.start_brokers().await?;
+    sites.source.whole(&queues).await?;
+    sites.hold_acks(false);
+    sites.publish_with_priority(LOST, 0).await?;
+    sites.until_moved().await?;
+
+    sites.source.kill_all()?;
+    sites.hold_acks(true);
+    for broker in 1..=3 {
+        copy_directory(&backup(broker), sites.source.broker(broker).data())?;
+    }
+    sites.source.start_brokers().await?;
+    sites.publish_with_priority(NEW, 0).await?;
+    sites.publish_with_priority(1, 9).await?;
+    sites.hold_acks(false);
+    sites.until_moved().await?;
+    for queue in queues {
+        let mut received = sites.received(queue).await?;
+        received.sort_unstable();
+        assert_eq!(received, Vec::from_iter(0..sites.published), "{queue}");
+    }
     Ok(())
 }

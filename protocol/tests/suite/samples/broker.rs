@@ -222,6 +222,7 @@ pub fn broker_frames() -> Vec<(&'static str, BrokerFrame)> {
                 ranges: vec![OffsetRange::new(Offset(10), Offset(20))],
             },
         ),
+        ("LinkEpochs", BrokerFrame::LinkEpochs { consumer, starts: vec![(Epoch(4), Offset(20))] }),
         ("ConsumerClosed", BrokerFrame::ConsumerClosed { consumer, error: not_leader() }),
         ("Heartbeat", BrokerFrame::Heartbeat),
         ("Goodbye", BrokerFrame::Goodbye(ErrorBody::not_done(ErrorCode::ShuttingDown, "stopping"))),

@@ -170,6 +170,9 @@ fn handle_frame(connection: &RelayConnection, frame: BrokerFrame) -> io::Result<
         BrokerFrame::Deliver(deliver) => {
             notify(connection, deliver.consumer, Event::Delivered(deliver.epoch, deliver.runs));
         }
+        BrokerFrame::LinkEpochs { consumer, starts } => {
+            notify(connection, consumer, Event::LinkEpochs(starts));
+        }
         BrokerFrame::Settled { consumer, up_to } => {
             notify(connection, consumer, Event::Settled(up_to))
         }

@@ -11,6 +11,7 @@
 mod credit;
 mod ids;
 mod inbox;
+mod link_ids;
 mod ranges;
 mod settles;
 #[cfg(test)]
@@ -31,6 +32,7 @@ use bytes::Bytes;
 use credit::Credit;
 use ids::Ids;
 use inbox::Inbox;
+use link_ids::LinkIds;
 pub(super) use settles::SettleMark;
 use settles::Settles;
 
@@ -47,6 +49,8 @@ pub(super) struct AttachmentId(u64);
 /// What a leader or the connection reports about one attachment.
 #[derive(Debug)]
 pub(super) enum Event {
+    /// Precedes the answer to an attach: each epoch of a link's ids, with its first offset.
+    LinkEpochs(Vec<(Epoch, Offset)>),
     Attached(ConsumerAttached),
     ReaderAttached(ReaderAttached),
     Delivered(Epoch, Vec<DeliveredRun>),
@@ -120,6 +124,7 @@ pub(super) struct SubscriptionState {
     credit: Option<Credit>,
     inbox: Inbox,
     ids: Ids,
+    link_ids: LinkIds,
     settles: Settles,
     /// How often acks or rejects were dropped because their messages were no longer held.
     settle_losses: u64,
@@ -169,6 +174,7 @@ impl SubscriptionState {
             credit: options.uses_credit.then(Credit::default),
             inbox: Inbox::default(),
             ids: Ids::default(),
+            link_ids: LinkIds::default(),
             settles: Settles::default(),
             settle_losses: 0,
             failure: None,
@@ -261,6 +267,11 @@ impl SubscriptionState {
         }
         let attached = self.phase == Phase::Attached;
         match event {
+            Event::LinkEpochs(starts) if self.options.link.is_some() => {
+                let first_untaken = self.inbox.offsets().map(|run| run.first).min();
+                self.link_ids.update(starts, first_untaken);
+            }
+            Event::LinkEpochs(_) => {}
             Event::Attached(answer) if !attached => self.handle_attached(&answer),
             Event::ReaderAttached(answer) if !attached => self.handle_reader_attached(answer),
             Event::Delivered(epoch, runs) if attached && Some(epoch) == self.epoch => {
@@ -313,11 +324,17 @@ impl SubscriptionState {
 
     /// Takes messages only if they were delivered in one of `epochs`, and no more than a link's
     /// target remembers. Any message without a committed ack may be delivered again (G19).
-    pub fn take_for_link(&mut self, max: u32, epochs: &RangeInclusive<Epoch>) -> Option<Taken> {
+    pub fn take_for_link(
+        &mut self,
+        max: u32,
+        epochs: &RangeInclusive<Epoch>,
+    ) -> Option<(Taken, u64)> {
         self.epoch.filter(|epoch| epochs.contains(epoch))?;
         let settling: u64 = self.settles.claimable().map(|range| range.count()).sum();
         let room = LINK_MESSAGES_REMEMBERED.saturating_sub(self.ids.count() + settling);
-        self.take(max.min(room as u32))
+        let taken = self.take(max.min(room as u32))?;
+        let id = self.link_ids.id_of(taken.run.first);
+        Some((taken, id))
     }
 
     /// Whether it reads a stream without a cursor. A link ends at any refusal, so it stays on the

@@ -89,8 +89,9 @@ impl Subscription {
 
     /// Like [`Subscription::take`], for messages that were delivered in one of `epochs`. It also
     /// holds messages back while too many acks are uncommitted. `wake` is not called for either.
+    /// Also returns the link's id for the first message.
     #[must_use]
-    pub fn take_for_link(&self, max: u32, epochs: &RangeInclusive<Epoch>) -> Option<Taken> {
+    pub fn take_for_link(&self, max: u32, epochs: &RangeInclusive<Epoch>) -> Option<(Taken, u64)> {
         self.shared().update(|state| state.take_for_link(max, epochs))
     }
 

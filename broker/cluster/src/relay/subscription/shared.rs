@@ -197,6 +197,7 @@ impl Shared {
             | Event::Regulated => true,
             Event::Drained
             | Event::DrainTimedOut
+            | Event::LinkEpochs(_)
             | Event::Settled(_)
             | Event::Cancelled
             | Event::Lost(_) => false,

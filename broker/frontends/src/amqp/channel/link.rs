@@ -109,7 +109,7 @@ impl LinkChannel {
     ) -> Option<Taken> {
         let Consumer { subscription, queue, .. } = consumer;
         let epochs = cx.client.service.catalog.clean_epochs(*queue)?;
-        let Some(taken) = subscription.take_for_link(max, &epochs) else {
+        let Some((taken, id)) = subscription.take_for_link(max, &epochs) else {
             if subscription.has_messages() {
                 self.wake_at = Some(cx.now + RETRY_INTERVAL);
             }
@@ -119,7 +119,7 @@ impl LinkChannel {
             origin: format!("{queue}/{}", epochs.start()),
             session: self.session,
             stored_s: taken.run.time_ms / 1_000,
-            id: taken.run.first.0 + 1,
+            id,
             resent: taken.run.redelivered || QueueKind::of(*queue).is_stream(),
         };
         cx.send(channel, &position);

@@ -21,6 +21,7 @@ mod followers;
 mod import;
 mod index_memory;
 mod isolation;
+mod link_epochs;
 mod link_publish;
 mod producers;
 mod publish;

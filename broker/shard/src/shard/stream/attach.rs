@@ -364,6 +364,12 @@ impl Attach {
             requeued: reader.requeued(),
             lineage: Some(Lineage::new(ctx.logs.epochs(log.id()).starts(), awaited)),
         };
+        // A relayed reader does not say whether it is a link's.
+        if reader.is_relayed()
+            && let Some(starts) = log.link_epochs(ctx)
+        {
+            reader.sink().link_epochs(starts);
+        }
         reader.sink().reader_attached(ReaderAttached { progress, has_resumed: resumed.is_some() });
         send_reply(self.request.reply, Ok(()));
     }

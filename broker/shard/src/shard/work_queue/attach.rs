@@ -109,6 +109,11 @@ impl AttachHandler<'_> {
         }
         let is_passive = relayed.is_some_and(|relayed| relayed.is_passive());
         self.usage.consumer_attached(ctx.now, attach.terms.stays() && !is_passive);
+        if relayed.is_some_and(|relayed| relayed.link().is_some())
+            && let Some(starts) = log.link_epochs(ctx)
+        {
+            attach.sink.link_epochs(starts);
+        }
         attach.sink.attached(attached);
         send_reply(attach.reply, Ok(()));
         self.consumers.update_flow_control(log, attach.consumer);

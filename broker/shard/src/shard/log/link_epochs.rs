@@ -1,0 +1,62 @@
+//! The epochs in the ids of a link's messages. A restarted leader may reuse offsets without knowing
+//! it, but an offset and the epoch that stored it identify one message on every replica (G19, G24).
+
+use bellwether_protocol::ids::{Epoch, Offset};
+use bellwether_protocol::topic_log::is_topic_log_id;
+
+use super::ReplicatedLog;
+use crate::names::QueueKind;
+use crate::shard::context::ShardContext;
+
+impl ReplicatedLog {
+    /// Each epoch with its first offset, as deliveries count offsets. `None` while ids have no
+    /// epochs, which includes every cluster with a broker that could not read them.
+    pub fn link_epochs(&self, ctx: &ShardContext) -> Option<Vec<(Epoch, Offset)>> {
+        let (state, _) = self.replica.state()?;
+        let since = state.history.first_unverified_epoch.filter(|_| !is_topic_log_id(self.id))?;
+        let starts = ctx.logs.epochs(self.id).starts();
+        if QueueKind::of(self.id).is_stream() {
+            return Some(delivered_starts(starts, since, |at| self.machine.to_stream_offset(at)));
+        }
+        Some(delivered_starts(starts, since, |at| at))
+    }
+}
+
+/// Epoch 0 stands for all epochs before `since`. Epochs that a stream has trimmed are left out.
+fn delivered_starts(
+    starts: &[(Epoch, Offset)],
+    since: Epoch,
+    to_delivered: impl Fn(Offset) -> Offset,
+) -> Vec<(Epoch, Offset)> {
+    let first = to_delivered(Offset(0));
+    let mut first_epoch = Epoch(0);
+    let mut delivered = Vec::new();
+    for &(epoch, start) in starts.iter().rev().take_while(|(epoch, _)| *epoch >= since) {
+        let start = to_delivered(start);
+        if start == first {
+            first_epoch = epoch;
+            break;
+        }
+        delivered.push((epoch, start));
+    }
+    delivered.push((first_epoch, first));
+    delivered.reverse();
+    delivered
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_retained_message_keeps_its_epoch_while_a_stream_is_trimmed() {
+        let starts = [(1, 0), (2, 10), (3, 20), (5, 30)].map(|(n, at)| (Epoch(n), Offset(at)));
+        let trimmed_to = |first: u64| {
+            let delivered = delivered_starts(&starts, Epoch(3), |at| at.max(Offset(first)));
+            Vec::from_iter(delivered.iter().map(|(epoch, at)| (epoch.0, at.0)))
+        };
+        assert_eq!(trimmed_to(0), [(0, 0), (3, 20), (5, 30)]);
+        assert_eq!(trimmed_to(25), [(3, 25), (5, 30)]);
+        assert_eq!(trimmed_to(30), [(5, 30)]);
+    }
+}
