@@ -2,6 +2,7 @@
 
 mod damage;
 mod restore;
+mod reverted;
 mod salvage;
 
 use std::fs;

@@ -293,6 +293,10 @@ impl Replica {
         else {
             return;
         };
+        // A reverted state would repeat an epoch, and hide the loss from readers and links (G24).
+        if self.membership.is_standalone && !self.is_verified {
+            proposal.epoch = proposal.epoch.max(Epoch(self.wall_ms / 1_000));
+        }
         self.record_clearance(&mut proposal, clearance, effects);
         let noticed = self.candidacy.as_ref().map_or(now, |candidacy| candidacy.noticed);
         let proposal = with_election_recorded(

@@ -35,6 +35,8 @@ pub struct Membership {
     pub is_majority_live: bool,
     /// Whether a broker of release 0.1.4 or earlier may take part.
     pub has_older_brokers: bool,
+    /// Whether the queue's state is on the same disk as its only log, and can revert with it.
+    pub is_standalone: bool,
 }
 
 /// The wait of an unverified member whose queue needs a leader.

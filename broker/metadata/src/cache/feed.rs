@@ -156,6 +156,7 @@ fn live_brokers(tree: &Tree, has_all_queues: bool) -> LiveBrokers {
         // The absent brokers are known only once every queue has been read.
         is_majority_live: has_all_queues && tree.brokers.len() > tree.absent().len(),
         has_older_brokers: !tree.format.guarantees(FEATURE_LEVEL_RECOVERY_EVIDENCE, &brokers),
+        is_standalone: tree.is_standalone,
     };
     LiveBrokers {
         keyed_records: tree.format.guarantees(FEATURE_LEVEL_AMQP, &brokers),

@@ -56,7 +56,7 @@ fn waits_with_majority(three: &mut Fixture, time: Duration) {
     three.set_membership(&Membership {
         retired: Vec::new(),
         is_majority_live: true,
-        has_older_brokers: false,
+        ..Membership::default()
     });
     three.advance_without_ticks(time);
     three.advance(MOMENT);
@@ -194,7 +194,7 @@ fn sole_survivor_leads_when_the_others_have_new_disks_or_are_retired() {
     three.set_membership(&Membership {
         retired: vec![BrokerId(1)],
         is_majority_live: false,
-        has_older_brokers: false,
+        ..Membership::default()
     });
     three.advance(MOMENT);
     let state = wins(&mut three);
@@ -225,7 +225,7 @@ fn survivor_that_knows_of_damage_waits_and_taints_when_nobody_is_left() {
     three.set_membership(&Membership {
         retired: vec![BrokerId(1)],
         is_majority_live: true,
-        has_older_brokers: false,
+        ..Membership::default()
     });
     three.advance(MOMENT);
     assert_eq!(three.cas(), None, "broker 2 is out of sync, but may hold more (G21)");

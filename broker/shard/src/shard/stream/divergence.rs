@@ -19,7 +19,7 @@ pub(super) fn shared_end(starts: &[(Epoch, Offset)], progress: &ReadProgress) ->
     };
     let mut readers_end = None;
     for &(epoch, start) in lineage.epochs().iter().rev() {
-        // The start must match too, because a reverted standalone broker reuses epochs.
+        // The start must match too, because a reverted coordinator reuses epochs.
         if let Ok(index) = starts.binary_search(&(epoch, start)) {
             return end_of(index).into_iter().chain(readers_end).min();
         }
