@@ -74,7 +74,8 @@
 //! Every batch therefore carries a *forced epoch*: that of the last such election that its broker
 //! knew when it started the node. The stream's leader reads it with [`forced_epoch_of`], and
 //! refuses a batch with an earlier one. An acknowledgement or a snapshot that was in flight thus
-//! cannot remove a newer message.
+//! cannot remove a newer message. A batch's [`Basis`] does the same for a loss that no election
+//! has recorded.
 //!
 //! A salvage is such an election too, and leaves placeholders for the lost records. A machine that
 //! reads a placeholder goes on without those records, even if they include the snapshot. It then
@@ -119,6 +120,7 @@
 //! `docs/internals/topic-log.md` describes the stream itself, and what clients see in a failure.
 
 mod address;
+mod basis;
 mod command;
 pub mod export;
 mod filter_tree;
@@ -138,6 +140,7 @@ mod tests;
 mod usage;
 
 pub use address::Address;
+pub use basis::Basis;
 pub use command::{
     Answer, Command, CommandWriter, Connect, ConnectionId, DelayedWill, LogError, NodeId, Record,
     Resumed, Step, Will, forced_epoch_of,

@@ -163,7 +163,8 @@ fn unreadable(error: ErrorBody) -> ErrorBody {
     }
 }
 
-/// Whether the catalog knows the election of the leader that has answered.
+/// Whether the catalog and the hub's reader know the election of the leader that has answered.
 fn is_current(hub: &Hub, browsed: &Browsed) -> bool {
     matches!(hub.service.catalog.leader(hub.queue), Leadership::Led(term) if term.epoch >= browsed.epoch)
+        && !hub.awaits_attach_in(browsed.epoch)
 }

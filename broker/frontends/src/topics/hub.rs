@@ -10,11 +10,12 @@ use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGua
 use std::time::{Duration, Instant};
 
 use bellwether_admission::{AddressPermit, MessagePermit};
+use bellwether_cluster::relay::Subscription;
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::{Epoch, QueueId};
 use bellwether_protocol::names::VirtualHost;
 use bellwether_shard::telemetry::memory::Pool;
-use bellwether_topics::{Command, Content, Machine, NodeId};
+use bellwether_topics::{Basis, Command, Content, Machine, NodeId};
 use futures::future::BoxFuture;
 use tokio::sync::{OnceCell, Semaphore, watch};
 
@@ -23,7 +24,7 @@ use super::commands::Commands;
 use super::declare::Feed;
 use super::mailboxes::Mailboxes;
 use super::steward::{self, Snapshots};
-use super::{Slot, TopicLog, limits, reader, refill, unavailable};
+use super::{Slot, TopicLog, limits, lock, reader, refill, unavailable};
 use crate::common::Service;
 use crate::common::outbound::{Message, Route};
 
@@ -54,6 +55,8 @@ pub(super) struct Hub {
     /// Lets the reader wait for a snapshot without blocking its thread.
     pub applying: tokio::sync::Mutex<()>,
     machine: RwLock<Machine>,
+    /// The subscription that feeds the machine, from its load until the hub closes.
+    subscription: Mutex<Option<Subscription>>,
     /// The epoch of the last unclean election before this hub. If the catalog lacked it, the
     /// stream's leader refuses this hub's `Join`, and the broker starts another hub.
     forced_epoch: Epoch,
@@ -82,6 +85,7 @@ impl Hub {
             disk_bytes: OnceCell::new(),
             applying: tokio::sync::Mutex::default(),
             machine: RwLock::new(Machine::new(node)),
+            subscription: Mutex::default(),
             forced_epoch,
             started_at: Instant::now(),
             started_ms: AtomicI64::new(0),
@@ -109,7 +113,10 @@ impl Hub {
                 failed = self.watch_progress() => failed,
             }
         };
-        let append = |content: &Content| self.publish(content, vec![self.queue]);
+        let append = |batch: &Content| match self.basis() {
+            Some(basis) => self.publish(&basis.added_to(batch), vec![self.queue]),
+            None => self.publish(batch, vec![self.queue]),
+        };
         let Err(error) = tokio::select! {
             failed = reader::run(self, end) => failed,
             failed = self.commands.append_all(append) => failed,
@@ -123,6 +130,7 @@ impl Hub {
     pub fn close(&self) {
         self.commands.close();
         self.mailboxes.close();
+        *lock(&self.subscription) = None;
         self.behind.send_replace(false);
         *self.machine_mut() = Machine::new(self.node);
     }
@@ -179,6 +187,21 @@ impl Hub {
     /// Whether an unclean election may have removed records that this hub has applied.
     pub fn is_outdated(&self) -> bool {
         self.service.catalog.last_forced_epoch(self.queue) > Some(self.forced_epoch)
+    }
+
+    pub fn set_subscription(&self, subscription: Subscription) {
+        *lock(&self.subscription) = Some(subscription);
+    }
+
+    /// Whether the log of `epoch` may lack records that this hub has applied, for all that it knows.
+    /// Only the reader's attach in that epoch rules out a loss that no election has recorded (G24).
+    pub fn awaits_attach_in(&self, epoch: Epoch) -> bool {
+        self.basis().is_some_and(|basis| basis.epoch < epoch)
+    }
+
+    fn basis(&self) -> Option<Basis> {
+        let progress = lock(&self.subscription).as_ref()?.read_progress()?;
+        Some(Basis { epoch: progress.epoch, end: progress.next })
     }
 
     /// The reader would notice only at the next record, which a lost subscription never gets.

@@ -52,6 +52,7 @@ pub(super) async fn run(hub: &Hub, end: u64) -> Result<Infallible, ErrorBody> {
     let start = StreamPosition::Offset(machine.offset());
     *hub.machine_mut() = machine;
     let mut source = Source::open(hub, start, StreamFilter::default()).await?;
+    hub.set_subscription(source.subscription());
     let mut reader = Reader {
         hub,
         charge: MemoryCharge::new(&hub.service.metrics, Pool::Topics, 0),

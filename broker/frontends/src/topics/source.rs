@@ -52,6 +52,10 @@ impl Source {
         Ok(Source { subscription, arrived, records: Vec::new().into_iter(), first_unsettled: None })
     }
 
+    pub fn subscription(&self) -> Subscription {
+        self.subscription.clone()
+    }
+
     pub fn next(&mut self) -> Option<Record> {
         if self.records.as_slice().is_empty() {
             let Taken { first_id, run } = self.subscription.take(SETTLE_RECORDS as u32)?;

@@ -115,7 +115,9 @@ pub(super) async fn run(hub: &Arc<Hub>) -> Result<Infallible, ErrorBody> {
 pub(super) fn leads(hub: &Hub) -> bool {
     let catalog = &hub.service.catalog;
     let Leadership::Led(term) = catalog.leader(hub.queue) else { return false };
-    term.incarnation.broker == catalog.me() && !hub.is_outdated()
+    term.incarnation.broker == catalog.me()
+        && !hub.is_outdated()
+        && !hub.awaits_attach_in(term.epoch)
 }
 
 async fn repeat<F>(hub: &Hub, duty: impl Fn() -> F) -> Infallible

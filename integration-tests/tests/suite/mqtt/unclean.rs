@@ -4,6 +4,7 @@
 use anyhow::{Result, ensure};
 use bellwether_integration_tests::binary;
 use bellwether_integration_tests::cluster::{Cluster, HEALED_WITHIN};
+use bellwether_integration_tests::damage::files::copy_directory;
 use bellwether_integration_tests::eventually::eventually;
 use bellwether_integration_tests::mqtt::{Ack, Connect, Connection, Publish};
 use bellwether_protocol::topic_log::QUEUE;
@@ -69,6 +70,47 @@ async fn connection_with_a_lost_subscription_closes_although_no_record_arrives()
     cluster.broker(3).kill()?;
     cluster.broker(bystander).resume()?;
     stranded.closed().await.map(drop)
+}
+
+/// G24: the only replica cannot know of its loss, so no election is marked as unclean.
+#[tokio::test(flavor = "multi_thread")]
+async fn late_acknowledgement_removes_no_newer_message_when_the_only_disk_reverts() -> Result<()> {
+    const HOLDER: u32 = 1;
+    const BYSTANDER: u32 = 2;
+    let mut cluster = start().await?;
+    let reading = Connect::persistent("reader");
+    let mut reader = open(&mut cluster, BYSTANDER, &reading).await?;
+    reader.subscribe("data", 1).await?;
+    let mut command = tokio::process::Command::new(binary::bellwether()?);
+    command.args(["queue", "move", QUEUE, "--brokers", &HOLDER.to_string()]);
+    command.args(["--connect", &cluster.broker(HOLDER).address()]);
+    let output = command.env_remove("BELLWETHER_BIN").kill_on_drop(true).output().await?;
+    ensure!(output.status.success(), "{output:?}");
+    cluster
+        .until(QUEUE, "one replica", |it| it.replicas == [HOLDER] && it.in_sync == [HOLDER])
+        .await?;
+
+    let backup = cluster.folder().join("backup");
+    cluster.broker(HOLDER).pause()?;
+    copy_directory(cluster.broker(HOLDER).data(), &backup)?;
+    cluster.broker(HOLDER).resume()?;
+    client(&mut cluster, HOLDER).await?.publish(Publish::new("data", "lost", 1)).await?;
+    let lost = reader.message().await?;
+    cluster.broker(HOLDER).kill()?;
+    reader.send_ack(Ack::Puback, lost.id);
+    reader.ping().await?;
+    cluster.broker(BYSTANDER).pause()?;
+    copy_directory(&backup, cluster.broker(HOLDER).data())?;
+    cluster.broker(HOLDER).start()?;
+
+    let mut writer = reopen(&mut cluster, HOLDER, &Connect::clean("writer")).await?;
+    writer.publish(Publish::new("data", "same sequence number", 1)).await?;
+    writer.publish(Publish::new("data", "last", 1)).await?;
+    cluster.broker(BYSTANDER).resume()?;
+    reader.closed().await?;
+    let mut reader = reopen(&mut cluster, BYSTANDER, &reading).await?;
+    assert_eq!(reader.receive().await?.payload, "same sequence number");
+    Ok(())
 }
 
 /// Leaves the bystander paused.

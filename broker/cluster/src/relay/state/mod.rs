@@ -348,6 +348,10 @@ impl SubscriptionState {
         self.options.link
     }
 
+    pub fn read_progress(&self) -> Option<ReadProgress> {
+        self.read.as_ref()?.progress
+    }
+
     /// For a reader of a stream, the offset of its first message that was not taken.
     pub fn read_position(&self) -> Option<Offset> {
         let next = self.read.as_ref()?.progress?.next;

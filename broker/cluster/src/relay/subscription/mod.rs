@@ -15,7 +15,7 @@ use bellwether_protocol::client::{RequeueCause, Settlement};
 use bellwether_protocol::error::ErrorBody;
 use bellwether_protocol::ids::{ConsumerHandle, Epoch, Offset, QueueId};
 use bellwether_protocol::names::VirtualHost;
-use bellwether_protocol::stream::ReadTerms;
+use bellwether_protocol::stream::{ReadProgress, ReadTerms};
 pub use budget::InboxBudget;
 use bytes::Bytes;
 use driver::CLOSE_TIMEOUT;
@@ -93,6 +93,12 @@ impl Subscription {
     #[must_use]
     pub fn take_for_link(&self, max: u32, epochs: &RangeInclusive<Epoch>) -> Option<(Taken, u64)> {
         self.shared().update(|state| state.take_for_link(max, epochs))
+    }
+
+    /// For a reader of a stream, how far it has received.
+    #[must_use]
+    pub fn read_progress(&self) -> Option<ReadProgress> {
+        self.shared().read(SubscriptionState::read_progress)
     }
 
     /// For a reader of a stream, the offset of its first message that was not taken.

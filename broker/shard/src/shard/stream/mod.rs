@@ -50,7 +50,7 @@ impl PublishRules for StreamRules {
         ctx: &ShardContext,
         publish: &QueuePublish,
     ) -> Result<(), ErrorBody> {
-        fence::check(publish, log.replica().last_forced_epoch())?;
+        fence::check(log, ctx, publish)?;
         let QueuePublish { messages, exchange, .. } = publish;
         // An exchange may also route to queues, which keep the schedule. A refusal would make the
         // whole publish unknown (G11), so the stream stores such a message at once.
