@@ -2,6 +2,8 @@
 //! exchange and keep their times. The queue counts what it has of each file, so a repeated command
 //! stores nothing twice (guarantee G7).
 
+use std::time::{Duration, Instant};
+
 use bellwether_client::backup::QueueBackup;
 use bellwether_client::{Client, QueueName};
 use bellwether_management::operations::leftovers::Holder;
@@ -14,6 +16,10 @@ use sha2::{Digest as _, Sha256};
 use super::files::{self, File, Pages, Seen};
 use crate::commands::table::{counted, print_json, print_line};
 use crate::outcome::Failure;
+
+/// How long the replicas that have just written their files get to join the ISR.
+const REJOIN_WAIT: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 pub async fn run(
     client: &Client,
@@ -28,6 +34,7 @@ pub async fn run(
     let resumed = queue.resume(RESTORE_HOLDER).await;
     let messages = imported.map_err(interrupted)?;
     resumed.map_err(|error| interrupted(error.into()))?;
+    wait_until_replicated(client, name).await.map_err(interrupted)?;
     // Last file first: a repeated command then gives the remaining files the same ids.
     for file in files.iter().rev() {
         let discard = LeftoversRequest::DiscardFile(file.listed.file.clone());
@@ -102,6 +109,26 @@ async fn import(
         }
     }
     Ok(stored - stored_before)
+}
+
+/// A recovery lowers `min-isr` to 1, so the files may be the only copies outside the leader's disk
+/// (guarantee G23). Every in-sync replica has all committed messages.
+async fn wait_until_replicated(client: &Client, name: &QueueName) -> Result<(), Failure> {
+    let deadline = Instant::now() + REJOIN_WAIT;
+    loop {
+        let condition = client.queue_condition(name).await?;
+        let needed = usize::from(condition.min_isr_wanted.max(condition.replicas_wanted.min(2)));
+        if condition.fresh && condition.isr.len() >= needed {
+            return Ok(());
+        }
+        if Instant::now() >= deadline {
+            return Err(Failure::NotDone(format!(
+                "queue {name} has the messages, but their files are kept until {needed} of its \
+                 replicas are known to be in sync; see `bellwether queue explain`"
+            )));
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
 }
 
 /// The queue may have a part of the messages (guarantee G11).

@@ -63,6 +63,15 @@ impl Scenario {
         explained.await.unwrap();
     }
 
+    async fn force_the_survivor_to_lead(&self) {
+        let forced = eventually("the forced election to be accepted", TIMEOUT, async || {
+            let output = self.run_cli(&["recover", "orders", "--force", "--yes"]).await;
+            ensure!(output.code == Some(0), "{}", output.stderr);
+            Ok(())
+        });
+        forced.await.unwrap();
+    }
+
     async fn is_tainted(&self) -> bool {
         self.driver.client().queue_condition("orders").await.unwrap().taint.is_some()
     }
@@ -82,12 +91,7 @@ async fn reverted_broker_that_starts_first_waits_and_erases_nothing() {
 async fn forced_survivor_that_lacked_messages_taints_the_queue_when_the_others_return() {
     let mut scenario = Scenario::start().await;
     scenario.start_reverted_broker_first().await;
-    let forced = eventually("the forced election to be accepted", TIMEOUT, async || {
-        let output = scenario.run_cli(&["recover", "orders", "--force", "--yes"]).await;
-        ensure!(output.code == Some(0), "{}", output.stderr);
-        Ok(())
-    });
-    forced.await.unwrap();
+    scenario.force_the_survivor_to_lead().await;
     assert_eq!(scenario.queue_depth("orders").await, EARLY);
     assert!(!scenario.is_tainted().await, "nothing shows a loss yet");
 
@@ -112,6 +116,19 @@ async fn forced_survivor_that_lacked_messages_taints_the_queue_when_the_others_r
         assert!(!path.exists());
     }
     assert_eq!(scenario.drain("orders").await, (EARLY..ALL).collect::<Vec<_>>());
+
+    // A forced recovery leaves one disk with the log, so the file stays.
+    std::fs::write(&path, &file).unwrap();
+    scenario.cluster.kill_all().unwrap();
+    scenario.start_broker_alone(1).await;
+    scenario.force_the_survivor_to_lead().await;
+    let kept = eventually("the only live broker to keep its file", TIMEOUT, async || {
+        let output = scenario.run_cli(&["set-aside", "republish", "orders"]).await;
+        ensure!(output.stderr.contains("their files are kept"), "{}", output.stderr);
+        Ok(())
+    });
+    kept.await.unwrap();
+    assert!(path.exists());
 }
 
 #[tokio::test(flavor = "multi_thread")]
