@@ -39,6 +39,15 @@ groups:
           summary: "Queues had an unclean leader election"
           description: "{{ $value }} queues may have lost confirmed messages because an operator forced an out-of-sync replica to lead."
           runbook_url: docs/runbooks.md#bellwetherqueuetainted
+      - alert: BellwetherMessagesSetAside
+        expr: 'bellwether_set_aside_files{job="bellwether"} > 0'
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: "A broker holds messages that their queues lack"
+          description: "{{ $labels.instance }} has {{ $value }} set-aside files. No consumer gets their messages until you republish them."
+          runbook_url: docs/runbooks.md#bellwethermessagessetaside
       - alert: BellwetherQueueUnderReplicated
         expr: 'max(bellwether_queues_under_replicated{job="bellwether"}) > 0'
         for: 10m

@@ -8,11 +8,13 @@ use std::time::Duration;
 use bellwether_cluster::metadata::Catalog;
 use bellwether_cluster::metadata::session::IncarnationSession;
 use bellwether_cluster::monitoring::{Health, HealthIssue, Scraper};
+use bellwether_journal::disk::Disk;
 use bellwether_journal::{JournalMetrics, JournalTuner, SYNC_BUCKETS_US};
 use bellwether_protocol::client::NumberOf;
 use bellwether_protocol::ids::BrokerLife;
 use bellwether_shard::shard::Shards;
 use bellwether_shard::shard::input::ShardInput;
+use bellwether_shard::shard::set_aside;
 use bellwether_shard::telemetry::metrics::Metrics;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -22,6 +24,8 @@ use tracing::{error, info, warn};
 const JOURNAL_METRICS_INTERVAL: Duration = Duration::from_secs(1);
 /// How often the cluster's queues are counted. Counting 100,000 queues takes milliseconds.
 const QUEUE_METRICS_INTERVAL: Duration = Duration::from_secs(5);
+/// How often the data directory is searched for set-aside files.
+const SET_ASIDE_METRIC_INTERVAL: Duration = Duration::from_secs(15);
 
 /// How often the result of `/readyz/clients` is updated.
 const AVOIDANCE_INTERVAL: Duration = Duration::from_millis(250);
@@ -202,6 +206,19 @@ pub(super) async fn reclaim_scarce_space(journal: JournalTuner) {
     loop {
         tokio::time::sleep(JOURNAL_METRICS_INTERVAL).await;
         journal.reclaim_if_scarce();
+    }
+}
+
+/// Counts the set-aside files, until the future is dropped. An operator may also delete them by hand.
+pub(super) async fn count_set_aside_files(disk: Arc<dyn Disk>, metrics: Arc<Metrics>) {
+    loop {
+        let disk = Arc::clone(&disk);
+        let counted = tokio::task::spawn_blocking(move || set_aside::file::count(&*disk)).await;
+        match counted.map_err(std::io::Error::other).and_then(|result| result) {
+            Ok(files) => metrics.set_aside_files.set(files),
+            Err(error) => warn!(%error, "cannot count the set-aside files"),
+        }
+        tokio::time::sleep(SET_ASIDE_METRIC_INTERVAL).await;
     }
 }
 

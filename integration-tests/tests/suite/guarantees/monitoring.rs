@@ -349,11 +349,12 @@ fn streams_and_scheduled_messages_need_no_consumer() {
 
 /// For each rule, the values that make it fire when substituted into a real page. A metric name may
 /// be followed by a substring of its labels.
-const ALERT_TRIGGERS: [(&str, &[(&str, &str)]); 50] = [
+const ALERT_TRIGGERS: [(&str, &[(&str, &str)]); 51] = [
     ("BrokerDown", &[("up", "0+0x180")]),
     ("QueueWithoutLeader", &[("bellwether_queues_without_leader", "2+0x180")]),
     ("QueueBelowMinIsr", &[("bellwether_queues_below_min_isr", "1+0x180")]),
     ("QueueTainted", &[("bellwether_queues_tainted", "1+0x180")]),
+    ("MessagesSetAside", &[("bellwether_set_aside_files", "1+0x180")]),
     ("QueueUnderReplicated", &[("bellwether_queues_under_replicated", "2+0x180")]),
     ("QueueStopped", &[("bellwether_queues_stopped", "1+0x180")]),
     ("JournalFailed", &[("bellwether_journal_failed", "1+0x180")]),

@@ -129,6 +129,8 @@ async fn forced_survivor_that_lacked_messages_taints_the_queue_when_the_others_r
     });
     kept.await.unwrap();
     assert!(path.exists());
+    let files = scenario.cluster.broker(1).metric("bellwether_set_aside_files").await.unwrap();
+    assert_eq!(files, 1.0);
 }
 
 #[tokio::test(flavor = "multi_thread")]

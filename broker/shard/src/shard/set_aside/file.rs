@@ -40,6 +40,11 @@ pub fn list(disk: &dyn Disk) -> io::Result<Vec<SetAsideFile>> {
     Ok(files)
 }
 
+/// The number of set-aside files.
+pub fn count(disk: &dyn Disk) -> io::Result<u64> {
+    Ok(disk.list_files()?.iter().filter(|name| parse_name(name).is_some()).count() as u64)
+}
+
 /// Deletes a set-aside file, if it exists.
 pub fn discard(disk: &dyn Disk, name: &str) -> io::Result<()> {
     check_name(name)?;

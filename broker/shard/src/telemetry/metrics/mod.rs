@@ -449,6 +449,9 @@ metrics! {
     Gauge damaged_copies_kept "bellwether_damaged_copies_kept"
         "Corrupt replicas on this broker that remain in use, as far as they are readable, because \
          no other in-sync replica is known to be available.";
+    Gauge set_aside_files "bellwether_set_aside_files"
+        "Files on this broker with possibly confirmed messages that their queues lack. They stay \
+         until an operator republishes or discards them.";
     Gauge slow "bellwether_slow"
         "1 while this broker is judged much slower than its peers, and during its probation \
          afterwards.";
