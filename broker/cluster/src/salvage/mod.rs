@@ -106,6 +106,10 @@ impl Salvager {
         // Whatever can refuse the salvage comes first, because the discard stops the queue.
         reading.check_losses(&accepted)?;
         self.preserve(id, &mut reading).await?;
+        if was_in_use {
+            // The first check could not count the set-aside file, and copying files takes time.
+            space::check(&local, &reading).await?;
+        }
         local.discard().await?;
         if was_in_use {
             // Only now does the log stand still.

@@ -1,4 +1,5 @@
-//! Checks that a salvage fits on the disk, before it changes anything.
+//! Checks that a salvage fits on the disk, before it changes anything, and waits for space if the
+//! disk fills afterwards.
 
 use std::time::Duration;
 
@@ -17,6 +18,8 @@ const PLACEHOLDER_BYTES: u64 = 5;
 
 /// How long compaction gets to free dead data, such as what an interrupted salvage has staged.
 const COMPACTION_WAIT: Duration = Duration::from_secs(3);
+/// The same once the salvage has stopped its queue, so that failing costs more than waiting.
+const STAGING_WAIT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The space that a batch takes in the journal.
@@ -43,19 +46,60 @@ pub(super) async fn check(local: &LocalReplica, reading: &Reading) -> Result<(),
     while let Some(batch) = needed.next().await? {
         bytes += stored_bytes(&batch);
     }
-    let deadline = Instant::now() + COMPACTION_WAIT;
-    while let Err(error) = fits(bytes).await {
-        if error.code != ErrorCode::DiskFull {
-            return Err(error);
-        }
-        if Instant::now() >= deadline {
+    match retry_while_full(COMPACTION_WAIT, || fits(bytes)).await {
+        Err(error) if error.code == ErrorCode::DiskFull => {
             let message = format!(
                 "a salvage would keep {} messages, but {}. Nothing was changed",
                 salvaged.report.messages, error.message
             );
-            return Err(ErrorBody { message, ..error });
+            Err(ErrorBody { message, ..error })
+        }
+        result => result,
+    }
+}
+
+/// Stages `batches` once they fit.
+pub(super) async fn stage(
+    local: &LocalReplica,
+    ticket: u64,
+    batches: Vec<Batch>,
+) -> Result<(), ErrorBody> {
+    let attempt = || local.step(SalvageStep::Stage { ticket, batches: batches.clone() });
+    retry_while_full(STAGING_WAIT, attempt).await
+}
+
+async fn retry_while_full<T, F>(wait: Duration, attempt: impl Fn() -> F) -> Result<(), ErrorBody>
+where
+    F: Future<Output = Result<T, ErrorBody>>,
+{
+    let deadline = Instant::now() + wait;
+    while let Err(error) = attempt().await {
+        if error.code != ErrorCode::DiskFull || Instant::now() >= deadline {
+            return Err(error);
         }
         sleep(POLL_INTERVAL).await;
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::ready;
+
+    use super::*;
+
+    #[tokio::test(start_paused = true)]
+    async fn step_outlasts_a_short_lack_of_space_and_no_other_error() {
+        for (code, lasts, succeeds) in [
+            (ErrorCode::DiskFull, STAGING_WAIT / 2, true),
+            (ErrorCode::DiskFull, STAGING_WAIT * 2, false),
+            (ErrorCode::Changed, POLL_INTERVAL, false),
+        ] {
+            let until = Instant::now() + lasts;
+            let refusal = || Err(ErrorBody::not_done(code, "refused"));
+            let attempt = || ready(if Instant::now() < until { refusal() } else { Ok(()) });
+            let result = retry_while_full(STAGING_WAIT, attempt).await;
+            assert_eq!(result.is_ok(), succeeds, "{code:?} for {lasts:?}");
+        }
+    }
 }

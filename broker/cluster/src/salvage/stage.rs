@@ -15,6 +15,7 @@ use super::history::History;
 use super::local::LocalReplica;
 use super::merge::NeededBatches;
 use super::source::Source;
+use super::space;
 use super::wire::invalid;
 
 /// The bytes that go to the shard at once.
@@ -140,7 +141,7 @@ impl Output<'_> {
         let batches = std::mem::take(&mut self.batches);
         self.bytes = 0;
         local.wait_for("the disk", |status| status.has_capacity).await?;
-        local.step(SalvageStep::Stage { ticket: *ticket, batches }).await.map(drop)
+        space::stage(local, *ticket, batches).await
     }
 }
 

@@ -19,7 +19,7 @@ pub enum SalvageStep {
     Discard,
     /// Stages the salvaged state.
     Begin { ticket: u64, epochs: EpochHistory, state: Bytes },
-    /// Stages the next batches.
+    /// Stages the next batches. Without space for all, it stages none and asks compaction for space.
     Stage { ticket: u64, batches: Vec<Batch> },
     /// Fails unless [`SalvageStep::Install`] would succeed.
     Check { ticket: u64 },

@@ -1,7 +1,7 @@
 //! Installs a salvaged log, as a snapshot that comes from this broker instead of a leader. The
 //! damaged log stays intact until one record replaces it.
 
-use bellwether_journal::Headroom;
+use bellwether_journal::{ENTRY_COST, Headroom};
 use bellwether_log::{Batch, EpochHistory};
 use bellwether_protocol::client::DAMAGED_LOG;
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
@@ -114,16 +114,19 @@ impl ReplicatedLog {
         batches: Vec<Batch>,
     ) -> Result<(), ErrorBody> {
         let incoming = self.staged_salvage(ticket)?;
+        let bytes = batches.iter().map(|batch| batch.bytes().len() as u64 + ENTRY_COST).sum();
+        if !ctx.logs.has_space_for(bytes, Headroom::Minimal) {
+            ctx.logs.request_space();
+            let text = "the disk has no space for a second copy of the queue's messages; free some \
+                        space and try again";
+            return Err(ErrorBody::not_done(ErrorCode::DiskFull, text));
+        }
         for batch in batches {
             if batch.base() < incoming.holdings.end() || batch.end() > incoming.target.at {
                 let text = format!("the salvaged {batch:?} is out of order; please report this");
                 return Err(ErrorBody::not_done(ErrorCode::Internal, text));
             }
-            if !ctx.logs.has_space_for(incoming.holdings.add(&batch), Headroom::Minimal) {
-                let text = "the disk has no space for a second copy of the queue's messages; free \
-                            some space and try again";
-                return Err(ErrorBody::not_done(ErrorCode::DiskFull, text));
-            }
+            incoming.holdings.add(&batch);
             ctx.logs.stage_live(batch);
         }
         Ok(())
