@@ -25,6 +25,8 @@ impl Watcher {
         self.shared.tree_mut().updates.record_gap();
         session.sync().await?;
         let mut listed = HashSet::new();
+        // The format precedes the queues, because it decides what their elections record (G24).
+        self.read_listed(session, events, vec![paths::cluster()], &mut listed).await?;
         // Virtual hosts and policies first, because the definitions sent to the shards include them.
         for dir in [
             paths::virtual_hosts(),
@@ -66,7 +68,7 @@ impl Watcher {
         let dir = paths::users();
         let users = session.children(&dir).await?.iter().map(|user| dir.child(user)).collect();
         self.read_listed(session, events, users, &mut listed).await?;
-        let singles = vec![paths::cluster(), paths::controller(), paths::login()];
+        let singles = vec![paths::controller(), paths::login()];
         self.read_listed(session, events, singles, &mut listed).await?;
         self.read_brokers(session).await?;
         listed.extend(
