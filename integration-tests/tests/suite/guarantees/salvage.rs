@@ -2,6 +2,7 @@
 
 use anyhow::ensure;
 use bellwether_integration_tests::broker::{BrokerOptions, Failing};
+use bellwether_integration_tests::damage::files::copy_directory;
 use bellwether_integration_tests::eventually::eventually;
 use bytes::Bytes;
 use serde_json::Value;
@@ -86,6 +87,28 @@ async fn salvage_without_space_changes_nothing_and_can_be_repeated() {
     scenario.cluster.broker(1).disk_is_mended().unwrap();
     scenario.run_cli(&salvage).await.expect_success();
     assert_eq!(scenario.queue_depth("orders").await, 103);
+}
+
+/// As after a crash before the last step, the ISR names a member that no disk has.
+#[tokio::test(flavor = "multi_thread")]
+async fn salvage_that_only_the_coordinator_remembers_can_be_repeated() {
+    let mut scenario = Scenario::start().await;
+    let mut confirmed = fill_and_kill(&mut scenario).await;
+    flip(&mut scenario, 1, MARKED[1]);
+    let damaged = scenario.cluster.folder().join("damaged");
+    copy_directory(scenario.cluster.broker(1).data(), &damaged).unwrap();
+    for is_interrupted in [true, false] {
+        scenario.cluster.broker(1).start().unwrap();
+        scenario.cluster.broker(1).ready().await.unwrap();
+        assert_eq!(preview(&scenario).await["lost"], 1);
+        scenario.run_cli(&["recover", "orders", "--force", "--yes"]).await.expect_success();
+        if is_interrupted {
+            scenario.cluster.broker(1).kill().unwrap();
+            copy_directory(&damaged, scenario.cluster.broker(1).data()).unwrap();
+        }
+    }
+    confirmed.retain(|number| *number != MARKED[1]);
+    assert_eq!(scenario.drain("orders").await, confirmed);
 }
 
 /// The returning replica is whole, but keeping its state would make the replicas differ.
