@@ -18,8 +18,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::snapshot::loader_headers;
 use crate::{
-    Content, Filter, Limits, MessageId, NameHash, OfflineSessions, Part, Place, RetainHandling,
-    Subscription,
+    Content, Filter, Limits, MessageId, NameHash, OfflineSessions, Part, Place, Quota,
+    RetainHandling, Subscription,
 };
 
 const VERSION: u8 = 1;
@@ -94,6 +94,8 @@ pub enum Command {
     Adopt(Box<Connect>, NameHash),
     /// Switches to [`crate::Rules::V3`], after a `UseDisk`. Release 0.1.4 cannot decode it.
     UseRules3,
+    /// Replaces the quota, after a `UseRules3`.
+    SetQuota(Quota),
 }
 
 /// What a connection does with its session.

@@ -10,7 +10,7 @@
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use crate::command::{put, take};
-use crate::{Content, LogError, MessageId, Rules};
+use crate::{Content, LogError, Machine, MessageId, Rules};
 
 const UNFRAMED: u8 = Rules::V1.snapshot_version();
 const FRAMED: u8 = 2;
@@ -18,13 +18,14 @@ const LENGTH_BYTES: usize = 8;
 
 /// The first bytes of an export.
 #[must_use]
-pub fn begin(snapshot: Bytes) -> BytesMut {
+pub fn begin(machine: &Machine) -> BytesMut {
+    let snapshot = Bytes::from(machine.snapshot_without_quota());
     if snapshot.first() == Some(&UNFRAMED) {
         return snapshot.into();
     }
     let mut out = BytesMut::from(&[FRAMED][..]);
     put_frame(&mut out, &snapshot);
-    // Versions 2 and 3 have the same fields, and an import follows its target's rules. The lower
+    // Versions 2 and 3 differ only in the quota, and an import follows its target's rules. The lower
     // number lets a cluster restore the export before its upgrade is finalized.
     let version = &mut out[size_of_val(&FRAMED) + LENGTH_BYTES];
     if *version == Rules::V3.snapshot_version() {

@@ -110,6 +110,7 @@
 //! | `inbox/`, `machine/refill.rs` | One connection's unsent messages, packet ids and handshakes |
 //! | `machine/scans.rs` | Retained messages for a new subscription |
 //! | `machine/eviction/`, `machine/space.rs` | What is refused or removed at a limit |
+//! | `quota.rs`, `machine/quota.rs` | The bound on all virtual hosts together |
 //! | `machine/disk.rs` | Trimming and compacting the log |
 //! | `export.rs`, `machine/imports.rs` | Backups and restores |
 //! | `machine/nodes.rs` | Joins, probes and evictions |
@@ -129,6 +130,7 @@ mod inbox;
 mod limits;
 mod machine;
 mod message;
+mod quota;
 mod retained;
 mod rules;
 mod session;
@@ -151,6 +153,7 @@ pub use machine::{
     Count, Effect, ForeignSession, Machine, OfflineSessions, PIN_MS, SessionInfo, Totals,
 };
 pub use message::{Content, Message};
+pub use quota::{Ceilings, Load, Quota, Sharing};
 pub use retained::{NameHash, Scan};
 pub use rules::Rules;
 pub use snapshot::{Loader, Part};

@@ -10,8 +10,9 @@ pub enum Rules {
     /// The rules of release 0.1.4, from the first [`crate::Command::UseDisk`] on. The state holds
     /// positions in the log.
     V2,
-    /// Today's rules, from [`crate::Command::UseRules3`] on. They have a simpler eviction policy,
-    /// protect a session from every connect of another user, and ignore copied MQTT headers.
+    /// Today's rules, from [`crate::Command::UseRules3`] on. They have a simpler eviction policy
+    /// and quotas, protect a session from every connect of another user, and ignore copied MQTT
+    /// headers.
     V3,
 }
 

@@ -10,6 +10,13 @@ use crate::store::{MessageId, Published};
 use crate::subscription::Options;
 use crate::{Answer, Content, Event, Filter, Item, Message, NameHash, Place};
 
+/// Where a shared subscription's message comes from.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Origin {
+    Publisher,
+    OtherMember,
+}
+
 impl Machine {
     /// `place` is where the log has the content.
     pub(super) fn publish(&mut self, content: Content, place: Option<Place>) {
@@ -34,7 +41,9 @@ impl Machine {
         for subscriptions in matches.chunk_by(|(one, _), (other, _)| one == other) {
             let (target, _) = &subscriptions[0];
             match target {
-                Target::Group(filter) => self.deliver_to_group(filter, &published),
+                Target::Group(filter) => {
+                    self.deliver_to_group(filter, &published, Origin::Publisher)
+                }
                 Target::Session(id) => {
                     self.deliver_to_session(*id, subscriptions, &published, message)
                 }
@@ -90,9 +99,9 @@ impl Machine {
         }
     }
 
-    fn deliver_to_group(&mut self, filter: &Filter, published: &Published) {
+    fn deliver_to_group(&mut self, filter: &Filter, published: &Published, origin: Origin) {
         if let Some(member) = self.choose_member(filter) {
-            self.deliver_to_member(member, filter, published);
+            self.deliver_to_member(member, filter, published, origin);
         }
     }
 
@@ -101,9 +110,10 @@ impl Machine {
         (id, options): (SessionId, Options),
         filter: &Filter,
         published: &Published,
+        origin: Origin,
     ) {
         if let Some(terms) = terms(published, std::iter::once(options)) {
-            self.deliver(id, published, terms, Some(filter));
+            self.deliver(id, published, terms, Some((filter, origin)));
         }
     }
 
@@ -112,8 +122,10 @@ impl Machine {
         id: SessionId,
         published: &Published,
         terms: Terms,
-        group: Option<&Filter>,
+        shared: Option<(&Filter, Origin)>,
     ) {
+        let (group, origin) = shared.unzip();
+        let is_moved = origin == Some(Origin::OtherMember);
         let session = &self.state.sessions[&id];
         let needs_backlog = terms.qos > 0 && (session.is_persistent || group.is_some());
         if !needs_backlog {
@@ -121,7 +133,9 @@ impl Machine {
                 let item = Item::unsent(published, terms, Holder::Nothing);
                 self.effects.push(Effect::Connection(connection, Event::Deliver(item)));
             }
-        } else if self.admit_entry(id, published) {
+        } else if (is_moved || self.quota_takes_entry(id, published))
+            && self.admit_entry(id, published)
+        {
             self.add_entry(id, published, terms, group);
         } else {
             // The newest message is dropped, because the client may have begun to receive any other.
@@ -208,7 +222,7 @@ impl Machine {
                     && self.can_adopt(member.0)
                 {
                     let published = self.release_entry(id, &entry);
-                    self.deliver_to_member(member, filter, &published);
+                    self.deliver_to_member(member, filter, &published, Origin::OtherMember);
                     continue;
                 }
                 // The group's later messages wait too, so that they keep their order.
@@ -255,7 +269,7 @@ impl Machine {
         if let Some(filter) = &entry.group
             && entry.may_move(sent_below)
         {
-            self.deliver_to_group(filter, &published);
+            self.deliver_to_group(filter, &published, Origin::OtherMember);
         }
     }
 

@@ -6,6 +6,7 @@ mod eviction;
 mod imports;
 mod nodes;
 mod offline;
+mod quota;
 mod refill;
 mod reports;
 mod salvaged;
@@ -29,7 +30,8 @@ use crate::session::{Session, SessionId};
 use crate::snapshot::Sequence;
 use crate::store::{MessageId, Store};
 use crate::{
-    Answer, Command, ConnectionId, Event, Filter, Limits, LogError, NodeId, Place, Record, Rules,
+    Answer, Command, ConnectionId, Event, Filter, Limits, LogError, NodeId, Place, Quota, Record,
+    Rules,
 };
 use disk::Disk;
 pub use disk::PIN_MS;
@@ -112,6 +114,8 @@ struct State {
     forced_epoch: u64,
     #[serde(skip)]
     disk: Disk,
+    #[serde(skip)]
+    quota: Quota,
 }
 
 /// What follows from the state.
@@ -258,6 +262,8 @@ impl Machine {
             // A salvage has lost the `UseDisk` that the other commands need.
             _ if !self.uses_disk() => return Answer::Invalid,
             Command::UseRules3 => self.rules = self.rules.max(Rules::V3),
+            Command::SetQuota(quota) if self.has_quotas() => self.state.quota = quota,
+            Command::SetQuota(_) => return Answer::Invalid,
             Command::Move(id, content) => self.move_message(id, &content, place),
             Command::Lose(id, at) => self.lose_message(id, at),
             Command::Pin(from) => self.pin(from),

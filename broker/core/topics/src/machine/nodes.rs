@@ -40,30 +40,27 @@ impl Machine {
     #[must_use]
     pub fn due_commands(&self, now_ms: u64, available_ms: u64, live: &[BrokerId]) -> Vec<Command> {
         let mut commands = Vec::new();
-        for (&id, node) in &self.state.nodes {
-            if id == self.node {
-                continue;
-            }
-            let is_registered = live.contains(&BrokerId(node.broker));
-            let has_clients = self.sessions_at(id).next().is_some();
-            if is_registered && !has_clients {
-                continue;
-            }
-            let allowed_ms =
-                if is_registered { REGISTERED_SILENCE_MS } else { UNREGISTERED_SILENCE_MS };
+        for (id, node, allowed_ms) in self.watched_nodes(live) {
             if !node.is_probed && now_ms >= node.since_ms + allowed_ms {
                 commands.push(Command::Probe(id));
             } else if now_ms >= node.since_ms.max(available_ms) + allowed_ms {
                 commands.push(Command::Evict(id));
             }
         }
-        let is_session_due =
-            self.index.deadlines.first().is_some_and(|(at_ms, _)| *at_ms <= now_ms);
-        let is_retained_due = self.retained.next_expiry_ms().is_some_and(|at_ms| at_ms <= now_ms);
-        if is_session_due || is_retained_due {
+        if self.next_expiry_ms().is_some_and(|at_ms| at_ms <= now_ms) {
             commands.push(Command::Tick);
         }
         commands
+    }
+
+    /// The log time before which no command is due, unless a record arrives or `live` changes. An
+    /// unanswered probe counts as due, because the caller must then watch that the log is available.
+    #[must_use]
+    pub fn next_due_ms(&self, live: &[BrokerId]) -> Option<u64> {
+        let probes = self.watched_nodes(live).map(|(_, node, allowed_ms)| {
+            if node.is_probed { node.since_ms } else { node.since_ms + allowed_ms }
+        });
+        probes.chain(self.next_expiry_ms()).min()
     }
 
     /// The node and the broker at which this client is connected with a will.
@@ -151,6 +148,24 @@ impl Machine {
         if id == self.node {
             self.effects.push(Effect::Evicted);
         }
+    }
+
+    /// The other nodes that must not stay silent, each with the silence that it is allowed.
+    fn watched_nodes(&self, live: &[BrokerId]) -> impl Iterator<Item = (NodeId, &Node, u64)> {
+        let others = self.state.nodes.iter().filter(move |(id, _)| **id != self.node);
+        others.filter_map(move |(&id, node)| {
+            if !live.contains(&BrokerId(node.broker)) {
+                return Some((id, node, UNREGISTERED_SILENCE_MS));
+            }
+            let has_clients = self.sessions_at(id).next().is_some();
+            has_clients.then_some((id, node, REGISTERED_SILENCE_MS))
+        })
+    }
+
+    /// The first deadline of a session or a retained message.
+    fn next_expiry_ms(&self) -> Option<u64> {
+        let of_sessions = self.index.deadlines.first().map(|(at_ms, _)| *at_ms);
+        of_sessions.into_iter().chain(self.retained.next_expiry_ms()).min()
     }
 
     fn sessions_at(&self, id: NodeId) -> impl Iterator<Item = SessionId> {

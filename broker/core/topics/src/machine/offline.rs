@@ -27,6 +27,13 @@ impl Machine {
         self.offline(wanted).count() as u64
     }
 
+    /// The log time at which the session that has been offline longest lost its connection.
+    #[must_use]
+    pub fn longest_offline_since_ms(&self) -> Option<u64> {
+        let offline = self.state.sessions.values().filter(|it| it.connection.is_none());
+        offline.map(|session| session.disconnected_ms).min()
+    }
+
     pub(super) fn remove_offline(&mut self, wanted: &OfflineSessions) -> Answer {
         let found: Vec<_> = self.offline(wanted).take(OfflineSessions::REMOVED_MAX).collect();
         for id in &found {

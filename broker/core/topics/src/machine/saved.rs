@@ -2,7 +2,8 @@
 //!
 //! ```text
 //! | version: u8 = 1 | `State` | the ids of the retained messages |
-//! | version: u8 = 2 or 3 | `State` | `Extension` |
+//! | version: u8 = 2 | `State` | `Extension` |
+//! | version: u8 = 3 | `State` | `Extension` | `Quota`, unless it is unlimited |
 //! ```
 
 use std::collections::BTreeMap;
@@ -15,7 +16,7 @@ use crate::command::{put, take};
 use crate::retained::RetainedRecord;
 use crate::session::{BacklogExtension, Session};
 use crate::store::{MessageId, Sections, Summary};
-use crate::{LogError, NodeId, Rules, Subscription};
+use crate::{LogError, NodeId, Quota, Rules, Subscription};
 
 /// No real counter reaches this, and one that starts below it cannot overflow.
 const COUNTER_MAX: u64 = 1 << 62;
@@ -40,8 +41,16 @@ impl Machine {
     /// Encodes the state.
     #[must_use]
     pub fn snapshot(&self) -> Bytes {
+        let mut out = self.snapshot_without_quota();
+        if self.state.quota != Quota::default() {
+            out = put(&self.state.quota, out);
+        }
+        out.into()
+    }
+
+    pub(crate) fn snapshot_without_quota(&self) -> Vec<u8> {
         let out = put(&self.state, vec![self.rules.snapshot_version()]);
-        self.put_extension(out).into()
+        self.put_extension(out)
     }
 
     /// Decodes a state for a node that has no connections in it.
@@ -55,6 +64,9 @@ impl Machine {
         let state: State = take(&mut rest)?;
         let mut machine = Machine { rules, state, ..Machine::new(node) };
         machine.take_extension(&mut rest)?;
+        if machine.has_quotas() && !rest.is_empty() {
+            machine.state.quota = take(&mut rest)?;
+        }
         if !rest.is_empty() {
             return Err(LogError::Malformed);
         }

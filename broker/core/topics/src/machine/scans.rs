@@ -6,7 +6,7 @@ use super::refill::PAGE_ITEMS;
 use super::{Effect, Machine};
 use crate::inbox::{Body, Holder, Progress};
 use crate::retained::{NameHash, Scan};
-use crate::session::{Session, SessionId, Terms};
+use crate::session::{ENTRY_BYTES, Session, SessionId, Terms};
 use crate::{Event, Filter, Item, MessageId, Subscription};
 
 /// Scans fill a backlog up to this many entries, and then add one for each acknowledgement.
@@ -43,7 +43,8 @@ impl Machine {
         while left > 0 {
             let session = &self.state.sessions[&id];
             let Some(scan) = session.backlog.extension.scans.front() else { return };
-            if !session.backlog.entries.is_empty() && !self.can_adopt(id) {
+            let has_space = self.can_adopt(id) && self.quota_takes_record(ENTRY_BYTES);
+            if !session.backlog.entries.is_empty() && !has_space {
                 return;
             }
             let next = self.scan(session, scan).find(|it| it.terms.qos > 0);

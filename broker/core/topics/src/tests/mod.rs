@@ -7,6 +7,7 @@ mod golden;
 mod limits;
 mod matching;
 mod packet_ids;
+mod quota;
 mod scans;
 mod sessions;
 mod shared;
@@ -221,7 +222,7 @@ impl Node {
     }
 
     fn export(&self) -> Vec<u8> {
-        let mut out = export::begin(self.machine.snapshot());
+        let mut out = export::begin(&self.machine);
         for message in self.machine.messages_below(u64::MAX) {
             export::put_message(&mut out, message.id, &self.read(&message).unwrap());
         }

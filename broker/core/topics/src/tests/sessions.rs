@@ -307,3 +307,28 @@ fn snapshot_knows_which_queues_have_a_will() {
     assert!(node.machine.has_will_reached(will, blocked));
     assert_eq!(node.machine.wills_of("a").count(), 0);
 }
+
+#[test]
+fn next_due_time_is_that_of_the_first_due_command() {
+    let mut node = Node::new();
+    assert_eq!(node.machine.next_due_ms(NO_BROKERS), None);
+    node.sleeper(persistent("device"), "a");
+    node.append(expiring(retained_message("b", QOS_1), 10_000));
+    let mut other = CommandWriter::new(OTHER_NODE, NO_UNCLEAN_ELECTION);
+    other.push(&Command::Join { broker: OTHER_BROKER });
+    node.append(other.take().remove(0));
+    let mut commands = Vec::new();
+    for _ in 0..70_000 {
+        node.now_ms += 1;
+        let is_awake = node.machine.next_due_ms(NO_BROKERS).is_some_and(|at| at <= node.now_ms);
+        let due = node.machine.due_commands(node.now_ms, ALWAYS_AVAILABLE, NO_BROKERS);
+        let is_probing = commands.last() == Some(&Command::Probe(OTHER_NODE));
+        assert_eq!(is_awake, !due.is_empty() || is_probing, "at {}", node.now_ms);
+        for command in due {
+            node.run(command.clone());
+            commands.push(command);
+        }
+    }
+    let evicting = [Command::Probe(OTHER_NODE), Command::Evict(OTHER_NODE)];
+    assert_eq!(commands, [evicting, [Command::Tick, Command::Tick]].concat());
+}

@@ -121,8 +121,7 @@ pub(super) fn admit_record(machine: &mut Machine, bytes: u64, exempt: Option<Ses
 pub(super) fn may_retain(machine: &Machine, message: &Message) -> bool {
     let growth = machine.retained_growth(message);
     let is_deletion = message.content.body.is_empty();
-    let is_update = growth.memory == 0 && growth.disk <= UPDATE_GROWTH_BYTES;
-    is_deletion || is_update || leaves_headroom(machine, message.user(), growth)
+    is_deletion || is_update(growth) || leaves_headroom(machine, message.user(), growth)
 }
 
 /// Whether to keep a retained message. Otherwise only present subscribers get it. The caller has
@@ -191,7 +190,12 @@ fn leaves_headroom(machine: &Machine, user: NameHash, growth: Size) -> bool {
     })
 }
 
-fn is_lagging(session: &Session) -> bool {
+/// Whether a retained message with this growth replaces one of about its size.
+pub(super) fn is_update(growth: Size) -> bool {
+    growth.memory == 0 && growth.disk <= UPDATE_GROWTH_BYTES
+}
+
+pub(super) fn is_lagging(session: &Session) -> bool {
     session.connection.is_some() && session.backlog.bytes >= LAGGING_BYTES
 }
 

@@ -14,7 +14,7 @@ impl Machine {
         match self.rules {
             Rules::V1 => v1::may_retain(self, message),
             Rules::V2 => v2::may_retain(self, message),
-            Rules::V3 => eviction::may_retain(self, message),
+            Rules::V3 => self.quota_lets_retain(message) && eviction::may_retain(self, message),
         }
     }
 
@@ -28,7 +28,10 @@ impl Machine {
         match self.rules {
             Rules::V1 => v1::admit_retained(self, published, replaced.freed_memory),
             Rules::V2 => v2::admit_retained(self, published, user, replaced.size),
-            Rules::V3 => eviction::admit_retained(self, published, user, replaced.size),
+            Rules::V3 => {
+                self.quota_takes_retained(published, user, replaced.size)
+                    && eviction::admit_retained(self, published, user, replaced.size)
+            }
         }
     }
 
@@ -37,7 +40,9 @@ impl Machine {
         match self.rules {
             Rules::V1 => v1::admit_record(self, bytes),
             Rules::V2 => v2::admit_record(self, bytes, exempt),
-            Rules::V3 => eviction::admit_record(self, bytes, exempt),
+            Rules::V3 => {
+                self.quota_takes_record(bytes) && eviction::admit_record(self, bytes, exempt)
+            }
         }
     }
 

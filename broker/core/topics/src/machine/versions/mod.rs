@@ -43,6 +43,11 @@ impl Machine {
         }
     }
 
+    /// Whether the log takes a [`crate::Command::SetQuota`]. Otherwise its quota is unlimited.
+    pub(super) fn has_quotas(&self) -> bool {
+        self.rules >= Rules::V3
+    }
+
     pub(super) fn use_disk(&mut self, bytes_max: u64) {
         if self.rules == Rules::V1 {
             v1::upgrade(self);

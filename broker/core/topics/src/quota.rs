@@ -1,0 +1,126 @@
+//! Quotas: how the topic logs of all virtual hosts share one *budget* of memory and of disk space.
+//!
+//! A state cannot look at the other logs, because each node has read them to different points. Its
+//! steward therefore logs a [`Quota`]: the present use, plus a share of what is free.
+//!
+//! *Invariant:* a quota only refuses growth. Unlike a limit, it never causes an eviction, so no
+//! virtual host loses what it has because another one has grown (guarantee G20).
+
+use serde::{Deserialize, Serialize};
+
+/// Working clients may exceed the budget by one part in this many. So may small logs together.
+const RESERVE_DIVISOR: u64 = 6;
+
+/// The reserve for small logs is split at least this many ways, so that later logs find some.
+const RESERVE_SHARES_MIN: u64 = 16;
+
+/// A ceiling may be off by one part in this many of a log's reserve. Idle logs then write nothing
+/// while a busy one fluctuates.
+const TOLERANCE_DIVISOR: u64 = 8;
+
+const UNLIMITED: u64 = u64::MAX;
+
+/// The sizes of the state at which it stops growing. This is a stored format.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Quota {
+    pub memory: Ceilings,
+    pub disk: Ceilings,
+}
+
+/// The quota of one resource, in bytes of the whole state. The default is unlimited.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Ceilings {
+    /// Where retained messages and the backlogs of offline or lagging sessions stop.
+    pub stored: u64,
+    /// Where sessions, subscriptions and the messages for clients that keep up stop.
+    pub working: u64,
+}
+
+/// What some topic logs hold together.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Load {
+    pub logs: u64,
+    pub subscriptions: u64,
+    pub memory: u64,
+    pub disk: u64,
+}
+
+/// What a broker knows beyond one log.
+#[derive(Clone, Copy, Debug)]
+pub struct Sharing {
+    pub others: Load,
+    pub memory_budget: u64,
+    pub disk_budget: u64,
+}
+
+/// One log's view of one resource.
+pub(crate) struct Claim {
+    pub budget: u64,
+    /// The log's own limit.
+    pub limit: u64,
+    pub used: u64,
+    pub used_by_others: u64,
+    pub subscriptions: u64,
+    pub all_subscriptions: u64,
+    pub all_logs: u64,
+}
+
+impl Default for Ceilings {
+    fn default() -> Ceilings {
+        Ceilings { stored: UNLIMITED, working: UNLIMITED }
+    }
+}
+
+impl Claim {
+    pub fn ceilings(&self) -> Ceilings {
+        let with_reserve = self.budget.saturating_add(self.budget / RESERVE_DIVISOR);
+        Ceilings {
+            stored: self.ceiling(self.budget, self.own_reserve() / 2),
+            working: self.ceiling(with_reserve, self.own_reserve()),
+        }
+    }
+
+    /// Whether `logged` is far enough from [`Claim::ceilings`] to be replaced.
+    pub fn outdates(&self, logged: Ceilings) -> bool {
+        let wanted = self.ceilings();
+        self.is_off(logged.stored, wanted.stored) || self.is_off(logged.working, wanted.working)
+    }
+
+    /// The size up to which the log can store messages if no other one grows.
+    pub fn attainable(&self) -> u64 {
+        let left = self.budget.saturating_sub(self.used_by_others);
+        left.max(self.own_reserve() / 2).min(self.limit)
+    }
+
+    /// The ceiling that keeps the sum of all logs within `sum_max`, but at least `minimum`.
+    fn ceiling(&self, sum_max: u64, minimum: u64) -> u64 {
+        let left = sum_max.saturating_sub(self.used_by_others);
+        let free = left.saturating_sub(self.used);
+        let ceiling = (self.used + self.share_of(free)).min(left).max(minimum);
+        if ceiling >= self.limit { UNLIMITED } else { ceiling }
+    }
+
+    /// Half is split evenly, and half by subscriptions, because they multiply a message's cost. The
+    /// shares of all logs add up to `free`.
+    fn share_of(&self, free: u64) -> u64 {
+        let weight = u128::from(self.subscriptions + 1);
+        let all_weights = u128::from(self.all_subscriptions + self.all_logs);
+        let by_subscriptions = (u128::from(free) * weight / all_weights) as u64;
+        by_subscriptions.midpoint(free / self.all_logs)
+    }
+
+    /// What the log may take whatever the others hold.
+    fn own_reserve(&self) -> u64 {
+        self.budget / RESERVE_DIVISOR / self.all_logs.max(RESERVE_SHARES_MIN)
+    }
+
+    /// Whether the space below `logged` differs by more than a quarter from that below `wanted`.
+    fn is_off(&self, logged: u64, wanted: u64) -> bool {
+        if wanted == UNLIMITED {
+            return logged != UNLIMITED;
+        }
+        let space_below = |ceiling: u64| ceiling.min(self.limit).saturating_sub(self.used);
+        let tolerance = (space_below(wanted) / 4).max(self.own_reserve() / TOLERANCE_DIVISOR);
+        space_below(logged).abs_diff(space_below(wanted)) > tolerance
+    }
+}
