@@ -206,9 +206,10 @@ fn checked(answer: Option<Answer>) -> Result<Answer, ErrorBody> {
         Answer::Fenced => (ErrorCode::Stale, "the connection has lost its session; connect again"),
         Answer::Full => (
             ErrorCode::LimitReached,
-            "the virtual host's sessions and retained messages are at their limit; remove some, \
-             or raise the one that `bellwether session totals` shows as reached: \
-             mqtt-disk-bytes-max, or mqtt-state-bytes-max and memory-limit",
+            "the virtual host's sessions and retained messages are at their limit, which other \
+             virtual hosts can lower; remove some, or raise the one that \
+             `bellwether session totals` shows as reached: mqtt-disk-bytes-max, or \
+             mqtt-state-bytes-max and memory-limit",
         ),
         Answer::Invalid => {
             (ErrorCode::InvalidOption, "the saved sessions are corrupt or from a newer release")

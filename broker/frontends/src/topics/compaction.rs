@@ -12,7 +12,7 @@ use tokio::time::sleep;
 use tracing::warn;
 
 use super::hub::Hub;
-use super::{contents, lock, steward};
+use super::{contents, lock, no_space, steward};
 
 /// On full disks, a round waits this long for the trim that the previous one has allowed.
 const PAUSE_WHEN_FULL: Duration = Duration::from_secs(2);
@@ -22,7 +22,7 @@ pub(super) async fn run(hub: &Hub) -> Result<(), ErrorBody> {
     while steward::leads(hub) {
         let lacks_space = hub.service.lacks_space(&hub.host, hub.queue);
         if lacks_space && !has_reserve(hub) {
-            break;
+            return Err(no_space());
         }
         let due = due_messages(hub, lacks_space);
         if due.is_empty() {

@@ -64,7 +64,7 @@ impl Feed {
         Box::pin(self.bind(service, host)).await
     }
 
-    fn is_in_place(&self, service: &Service, host: &VirtualHost) -> bool {
+    pub fn is_in_place(&self, service: &Service, host: &VirtualHost) -> bool {
         service.catalog.has_binding(host, &self.binding)
             && self.is_propagated.load(Ordering::Acquire)
     }

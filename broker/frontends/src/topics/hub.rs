@@ -5,7 +5,7 @@
 //! is held while the catalog is read.
 
 use std::convert::Infallible;
-use std::sync::atomic::{AtomicI64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::time::{Duration, Instant};
 
@@ -14,21 +14,22 @@ use bellwether_cluster::relay::Subscription;
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::{Epoch, QueueId};
 use bellwether_protocol::names::VirtualHost;
-use bellwether_shard::telemetry::memory::Pool;
 use bellwether_topics::{Basis, Command, Content, Machine, NodeId};
 use futures::future::BoxFuture;
-use tokio::sync::{OnceCell, Semaphore, watch};
+use tokio::sync::{Semaphore, watch};
 
 use super::barriers::Propagation;
 use super::commands::Commands;
 use super::declare::Feed;
+use super::ledger::Account;
 use super::mailboxes::Mailboxes;
+use super::pacer::Activity;
 use super::steward::{self, Snapshots};
 use super::{Slot, TopicLog, limits, lock, reader, refill, unavailable};
 use crate::common::Service;
 use crate::common::outbound::{Message, Route};
 
-/// How often a hub checks that it still follows the log.
+/// How often an active hub checks that it still follows the log.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The checks for which a command may wait while the log stands still. A failover takes far fewer.
@@ -50,8 +51,10 @@ pub(super) struct Hub {
     pub importing: Arc<tokio::sync::Mutex<()>>,
     /// Limits the connections that read their messages from the log.
     pub readers: Semaphore,
-    /// The size of this broker's disk.
-    pub disk_bytes: OnceCell<u64>,
+    pub account: Arc<Account>,
+    pub activity: Activity,
+    /// Whether the hub has found that it is not the steward since the monitor last woke it for that.
+    pub has_missed_duties: AtomicBool,
     /// Lets the reader wait for a snapshot without blocking its thread.
     pub applying: tokio::sync::Mutex<()>,
     machine: RwLock<Machine>,
@@ -66,7 +69,12 @@ pub(super) struct Hub {
 }
 
 impl Hub {
-    pub fn new(service: Arc<Service>, host: VirtualHost, queue: QueueId) -> Arc<Hub> {
+    pub fn new(
+        service: Arc<Service>,
+        host: VirtualHost,
+        queue: QueueId,
+        account: Arc<Account>,
+    ) -> Arc<Hub> {
         let node = NodeId(rand::random());
         let forced_epoch = service.catalog.last_forced_epoch(queue).unwrap_or_default();
         Arc::new(Hub {
@@ -82,7 +90,9 @@ impl Hub {
             behind: watch::Sender::new(false),
             importing: Arc::default(),
             readers: Semaphore::new(refill::READERS_MAX),
-            disk_bytes: OnceCell::new(),
+            account,
+            activity: Activity::new(),
+            has_missed_duties: AtomicBool::new(false),
             applying: tokio::sync::Mutex::default(),
             machine: RwLock::new(Machine::new(node)),
             subscription: Mutex::default(),
@@ -103,7 +113,7 @@ impl Hub {
         let serving = async {
             joined.answer().await?;
             if self.is_outdated() {
-                return self.watch_elections().await;
+                return self.watch_elections(slot).await;
             }
             // The first clients of a new log do not wait for its steward.
             limits::upgrade(self).await?;
@@ -113,15 +123,19 @@ impl Hub {
                 failed = self.watch_progress() => failed,
             }
         };
-        let append = |batch: &Content| match self.basis() {
-            Some(basis) => self.publish(&basis.added_to(batch), vec![self.queue]),
-            None => self.publish(batch, vec![self.queue]),
+        let append = |batch: &Content| {
+            // The watch for a stalled log starts here, because that log returns no record.
+            self.activity.wake();
+            match self.basis() {
+                Some(basis) => self.publish(&basis.added_to(batch), vec![self.queue]),
+                None => self.publish(batch, vec![self.queue]),
+            }
         };
         let Err(error) = tokio::select! {
             failed = reader::run(self, end) => failed,
             failed = self.commands.append_all(append) => failed,
             failed = serving => failed,
-            failed = self.watch_elections() => failed,
+            failed = self.watch_elections(slot) => failed,
         };
         error
     }
@@ -143,6 +157,10 @@ impl Hub {
         self.machine.write().unwrap_or_else(PoisonError::into_inner)
     }
 
+    pub fn is_applying(&self) -> bool {
+        self.machine.try_read().is_err()
+    }
+
     /// Reads the state on another thread, because a large one would hold up the runtime.
     pub async fn read_paused<T: Send + 'static>(
         self: &Arc<Self>,
@@ -158,6 +176,11 @@ impl Hub {
         self.elapsed_ms().saturating_add_signed(self.started_ms.load(Ordering::Relaxed))
     }
 
+    /// When the log time will be `at_ms`, unless no clock reaches that.
+    pub fn instant_of(&self, at_ms: u64) -> Option<Instant> {
+        Instant::now().checked_add(Duration::from_millis(at_ms.saturating_sub(self.now_ms())))
+    }
+
     pub fn set_time(&self, log_ms: u64) {
         let started_ms = log_ms.cast_signed() - self.elapsed_ms().cast_signed();
         self.started_ms.store(started_ms, Ordering::Relaxed);
@@ -165,7 +188,7 @@ impl Hub {
 
     /// The most memory for the state, and as much again for the connections' inboxes.
     pub fn memory_share(&self) -> u64 {
-        self.service.metrics.memory.limit_of(Pool::Topics).unwrap_or(u64::MAX) / 2
+        self.account.ledger.memory_share
     }
 
     pub fn publish(
@@ -204,10 +227,17 @@ impl Hub {
         Some(Basis { epoch: progress.epoch, end: progress.next })
     }
 
+    pub fn reaches_leader(&self) -> bool {
+        self.service.check_leaders_reachable(std::iter::once(self.queue)).is_ok()
+    }
+
     /// The reader would notice only at the next record, which a lost subscription never gets.
-    async fn watch_elections(&self) -> Result<Infallible, ErrorBody> {
+    async fn watch_elections(&self, slot: &Slot) -> Result<Infallible, ErrorBody> {
+        let mut pacer = self.activity.pacer(CHECK_INTERVAL);
         while !self.is_outdated() {
-            tokio::time::sleep(CHECK_INTERVAL).await;
+            // The monitor watches only the hubs that have loaded.
+            let is_loading = slot.borrow().is_none();
+            pacer.rest(is_loading).await;
         }
         Err(ErrorBody::unknown(ErrorCode::Stale, "it has had an unclean leader election"))
     }
@@ -216,10 +246,9 @@ impl Hub {
     async fn watch_progress(&self) -> Result<Infallible, ErrorBody> {
         let mut offset = 0;
         let mut stalled_checks = 0;
-        while stalled_checks < STALLED_CHECKS_MAX
-            && self.service.check_leaders_reachable(std::iter::once(self.queue)).is_ok()
-        {
-            tokio::time::sleep(CHECK_INTERVAL).await;
+        let mut pacer = self.activity.pacer(CHECK_INTERVAL);
+        while stalled_checks < STALLED_CHECKS_MAX && self.reaches_leader() {
+            pacer.rest(self.commands.has_unanswered()).await;
             let before = offset;
             offset = self.machine().offset();
             let is_stalled = before == offset && self.commands.has_unanswered();

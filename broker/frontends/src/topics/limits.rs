@@ -1,14 +1,17 @@
-//! The state's limits, as this broker's settings, memory and disk give them.
+//! The state's limits and its quota, as this broker's settings, memory and disk give them.
 
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bellwether_cluster::config::{SessionLimits, file_system_bytes};
 use bellwether_protocol::error::ErrorBody;
-use bellwether_topics::{Command, Limits, Rules};
+use bellwether_shard::telemetry::memory::Pool;
+use bellwether_topics::{Command, Limits, Quota, Rules};
 use futures::future::try_join_all;
 
 use super::hub::Hub;
-use super::unavailable;
+use super::ledger::Ledger;
+use crate::common::Service;
 
 /// By default, messages take one part in this many of the disk. The log can be twice their size.
 const DISK_DIVISOR: u64 = 4;
@@ -17,11 +20,35 @@ const DISK_DIVISOR: u64 = 4;
 const UPDATE_TIMEOUT: Duration = Duration::from_secs(3);
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
+/// The default for the disk follows its size and not its free space, so that another queue's growth
+/// costs no session a message.
+pub(super) fn new_ledger(service: &Service) -> Arc<Ledger> {
+    let memory = service.metrics.memory.limit_of(Pool::Topics).unwrap_or(u64::MAX);
+    let disk = file_system_bytes(&service.catalog.broker_config().data).unwrap_or(u64::MAX);
+    Ledger::new(memory / 2, disk / DISK_DIVISOR)
+}
+
 /// Puts this broker's limits into the state, and switches to the newest rules once all brokers
 /// know them.
 pub(super) async fn apply(hub: &Hub) -> Result<(), ErrorBody> {
-    let commits: Vec<_> = due_commands(hub).await?.iter().map(|it| hub.commands.ask(it)).collect();
+    let commits: Vec<_> = due_commands(hub).iter().map(|it| hub.commands.ask(it)).collect();
     try_join_all(commits).await.map(drop)
+}
+
+pub(super) async fn apply_quota(hub: &Hub) -> Result<(), ErrorBody> {
+    match due_quota(hub) {
+        Some(quota) => hub.commands.ask(&Command::SetQuota(quota)).await,
+        None => Ok(()),
+    }
+}
+
+pub(super) fn due_quota(hub: &Hub) -> Option<Quota> {
+    let machine = hub.machine();
+    // The space of the logs that are still loading would look free.
+    if machine.quota() != Quota::default() && hub.account.ledger.is_starting() {
+        return None;
+    }
+    machine.due_quota(&hub.account.sharing())
 }
 
 /// Switches to the newest rules that all brokers know. Unlike [`apply`], it leaves the steward's
@@ -30,6 +57,7 @@ pub(super) async fn upgrade(hub: &Hub) -> Result<(), ErrorBody> {
     let uses_disk = hub.machine().uses_disk();
     if !uses_disk && hub.service.catalog.allows_topic_log_v2() {
         apply(hub).await?;
+        apply_quota(hub).await?;
     } else if uses_disk && are_third_rules_due(hub) {
         hub.commands.ask(&Command::UseRules3).await?;
     }
@@ -37,18 +65,18 @@ pub(super) async fn upgrade(hub: &Hub) -> Result<(), ErrorBody> {
 }
 
 /// Gives the steward time to apply the settings, which a restore may just have raised.
-pub(super) async fn await_settings(hub: &Hub) -> Result<(), ErrorBody> {
+pub(super) async fn await_settings(hub: &Hub) {
     let deadline = Instant::now() + UPDATE_TIMEOUT;
     hub.service.catalog.try_catch_up(UPDATE_TIMEOUT).await;
     loop {
         tokio::time::sleep(CHECK_INTERVAL).await;
-        if due_commands(hub).await?.is_empty() || Instant::now() >= deadline {
-            return Ok(());
+        if due_commands(hub).is_empty() || Instant::now() >= deadline {
+            return;
         }
     }
 }
 
-async fn due_commands(hub: &Hub) -> Result<Vec<Command>, ErrorBody> {
+fn due_commands(hub: &Hub) -> Vec<Command> {
     let catalog = &hub.service.catalog;
     let settings = catalog.broker_config().protocols.sessions;
     let mut limits = Limits {
@@ -65,7 +93,7 @@ async fn due_commands(hub: &Hub) -> Result<Vec<Command>, ErrorBody> {
         let bytes_max = match settings.disk_bytes_max {
             0 => {
                 let current = if uses_disk { totals.disk_bytes_max } else { u64::MAX };
-                without_loss(disk_share(hub).await?, current, totals.disk_bytes)
+                without_loss(hub.account.ledger.disk_share, current, totals.disk_bytes)
             }
             set => set,
         };
@@ -81,7 +109,7 @@ async fn due_commands(hub: &Hub) -> Result<Vec<Command>, ErrorBody> {
     if hub.machine().limits() != limits {
         commands.push(Command::Configure(limits));
     }
-    Ok(commands)
+    commands
 }
 
 fn are_third_rules_due(hub: &Hub) -> bool {
@@ -107,17 +135,6 @@ fn without_loss(own: u64, current: u64, used: u64) -> u64 {
     const STEPS: u64 = 8;
     let with_headroom = (used + used / 3).next_multiple_of((own / STEPS).max(1));
     own.max(current.min(with_headroom))
-}
-
-/// The default follows the disk's size and not its free space, so that another queue's growth
-/// costs no session a message.
-async fn disk_share(hub: &Hub) -> Result<u64, ErrorBody> {
-    let measure = || {
-        let data = hub.service.catalog.broker_config().data.clone();
-        tokio::task::spawn_blocking(move || file_system_bytes(&data).unwrap_or(u64::MAX))
-    };
-    let bytes = hub.disk_bytes.get_or_try_init(measure).await.map_err(|_| unavailable())?;
-    Ok(bytes / DISK_DIVISOR)
 }
 
 #[cfg(test)]

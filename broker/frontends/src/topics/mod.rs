@@ -7,6 +7,7 @@
 //! ```
 //!
 //! The shared publisher and the relay follow the stream's leader, so a hub never sees a failover.
+//! An idle hub has no timers: records and the `monitor` wake it.
 
 mod barriers;
 mod commands;
@@ -16,12 +17,15 @@ mod declare;
 mod delayed_wills;
 mod discards;
 mod hub;
+mod ledger;
 mod limits;
 mod load;
 mod log;
 mod mailboxes;
+mod monitor;
 mod offline;
 pub mod operator;
+mod pacer;
 mod reader;
 mod refill;
 mod session;
@@ -43,6 +47,7 @@ use bellwether_topics::Totals;
 pub(crate) use commands::Commit;
 use discards::Discards;
 use hub::Hub;
+use ledger::{Account, Ledger};
 pub(crate) use log::TopicLog;
 pub(crate) use session::{FilterChange, Session};
 pub(crate) use takeover::Claimant;
@@ -53,7 +58,7 @@ use tracing::warn;
 
 use crate::common::Service;
 
-/// How often the broker looks for new topic logs, and how long it waits to restart a hub.
+/// How long the broker waits to restart a hub, or to check the catalog again.
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 /// How long a caller waits for a hub to load its state.
@@ -71,6 +76,7 @@ pub struct Topics(Arc<Hubs>);
 
 struct Hubs {
     service: Arc<Service>,
+    ledger: Arc<Ledger>,
     slots: Mutex<BTreeMap<QueueId, Slot>>,
     /// Lets one of a wave of first clients create the log.
     creating: tokio::sync::Mutex<()>,
@@ -81,13 +87,14 @@ impl Topics {
     /// Runs a hub for every topic log until `stop`.
     pub fn start(service: Arc<Service>, stop: CancellationToken) -> Topics {
         let hubs = Arc::new(Hubs {
+            ledger: limits::new_ledger(&service),
             service,
             slots: Mutex::default(),
             creating: tokio::sync::Mutex::default(),
             stop: stop.clone(),
         });
         hubs.service.catalog.set_topic_subscribers(Arc::<Hubs>::downgrade(&hubs));
-        tokio::spawn(stop.run_until_cancelled_owned(Arc::clone(&hubs).discover()));
+        tokio::spawn(stop.run_until_cancelled_owned(monitor::run(Arc::clone(&hubs))));
         Topics(hubs)
     }
 
@@ -135,22 +142,28 @@ impl Topics {
         }
     }
 
-    /// The totals of the topic logs that this broker has loaded.
+    /// The totals of the topic logs that this broker has loaded. Each limit is lowered to what the
+    /// other logs leave.
     pub fn totals(&self) -> Vec<(VirtualHost, Totals)> {
-        let logs: Vec<_> =
-            lock(&self.0.slots).values().filter_map(|it| it.borrow().clone()).collect();
-        logs.iter().map(|log| (log.hub.host.clone(), log.hub.machine().totals())).collect()
+        let totals = |hub: &Hub| hub.machine().shared_totals(&hub.account.sharing());
+        self.0.loaded().iter().map(|hub| (hub.host.clone(), totals(hub))).collect()
     }
 }
 
 impl Hubs {
-    async fn discover(self: Arc<Self>) {
-        loop {
-            for (host, queue) in self.service.catalog.topic_logs() {
-                self.slot(&host, queue);
-            }
-            sleep(RETRY_INTERVAL).await;
+    /// Starts the missing hubs, and returns all topic logs.
+    fn discover(self: &Arc<Self>) -> Vec<QueueId> {
+        let mut logs = Vec::new();
+        for (host, queue) in self.service.catalog.topic_logs() {
+            self.slot(&host, queue);
+            logs.push(queue);
         }
+        logs
+    }
+
+    fn loaded(&self) -> Vec<Arc<Hub>> {
+        let slots = lock(&self.slots);
+        slots.values().filter_map(|slot| slot.borrow().clone()).map(|log| log.hub).collect()
     }
 
     /// Starts the log's hub if necessary.
@@ -161,7 +174,8 @@ impl Hubs {
     ) -> watch::Receiver<Option<TopicLog>> {
         let start = || {
             let slot = Slot::new(None);
-            let running = Arc::clone(self).keep_running(host.clone(), queue, slot.clone());
+            let account = self.ledger.open();
+            let running = Arc::clone(self).keep_running(host.clone(), queue, slot.clone(), account);
             tokio::spawn(self.stop.clone().run_until_cancelled_owned(running));
             slot
         };
@@ -169,11 +183,18 @@ impl Hubs {
     }
 
     /// Replaces each hub that fails, until the log is deleted.
-    async fn keep_running(self: Arc<Self>, host: VirtualHost, queue: QueueId, slot: Slot) {
+    async fn keep_running(
+        self: Arc<Self>,
+        host: VirtualHost,
+        queue: QueueId,
+        slot: Slot,
+        account: Arc<Account>,
+    ) {
         let mut last_reason = String::new();
         let mut discards = Discards::default();
         loop {
-            let hub = Hub::new(Arc::clone(&self.service), host.clone(), queue);
+            let hub =
+                Hub::new(Arc::clone(&self.service), host.clone(), queue, Arc::clone(&account));
             discards.send_before(&hub);
             let reason = hub.run(&slot).await.message;
             let was_ready = slot.send_replace(None).is_some();

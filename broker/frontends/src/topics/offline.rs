@@ -1,6 +1,6 @@
 //! The removal of offline sessions, for an operator or because of `mqtt-session-expiry-max`.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_topics::{Answer, Command, OfflineSessions};
@@ -10,14 +10,19 @@ use super::unavailable;
 use crate::common::Service;
 
 /// The pause after a search for expired sessions, which visits every session.
-const EXPIRY_INTERVAL: Duration = Duration::from_secs(1);
+pub(super) const EXPIRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The steward's duty. No session stores the setting, so a change applies to all of them.
 pub(super) async fn expire(hub: &Hub) -> Result<(), ErrorBody> {
     let Some(offline_ms) = expiry_max_ms(&hub.service) else { return Ok(()) };
-    let removed = remove(hub, String::new(), offline_ms, false).await;
-    tokio::time::sleep(EXPIRY_INTERVAL).await;
-    removed.map(drop)
+    remove(hub, String::new(), offline_ms, false).await.map(drop)
+}
+
+/// When [`expire`] will find a session.
+pub(super) fn next_expiry(hub: &Hub) -> Option<Instant> {
+    let offline_ms = expiry_max_ms(&hub.service)?;
+    let since_ms = hub.machine().longest_offline_since_ms()?;
+    hub.instant_of(since_ms.checked_add(offline_ms)?)
 }
 
 pub(super) fn expiry_max_ms(service: &Service) -> Option<u64> {

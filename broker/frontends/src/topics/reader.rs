@@ -36,7 +36,10 @@ const WAITING_MEMORY_DIVISOR: u64 = 4;
 const PAUSE: Duration = Duration::from_millis(5);
 const TAKEN_PER_PAUSE_MIN: u64 = 256;
 
-/// The inboxes' memory while the hubs of all virtual hosts together fill their pool.
+/// How often the memory is counted again while inboxes drain and no record arrives.
+const RECOUNT_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The most memory of the inboxes while the hubs of all virtual hosts together fill their pool.
 const INBOX_BYTES_LOW_MEMORY: u64 = 8 * 1024 * 1024;
 
 /// One record can cause any number of deliveries, so memory is also checked after this many.
@@ -57,11 +60,13 @@ pub(super) async fn run(hub: &Hub, end: u64) -> Result<Infallible, ErrorBody> {
         hub,
         charge: MemoryCharge::new(&hub.service.metrics, Pool::Topics, 0),
         has_joined: false,
+        is_delivering: false,
         counts: false,
         events: 0,
         wakes: Vec::new(),
         failure: None,
     };
+    let mut pacer = hub.activity.pacer(RECOUNT_INTERVAL);
     loop {
         let busy_since = Instant::now();
         while reader.turn(&mut source).await? {
@@ -69,7 +74,7 @@ pub(super) async fn run(hub: &Hub, end: u64) -> Result<Infallible, ErrorBody> {
             pause(hub).await;
         }
         set_behind(hub, false);
-        source.wait().await?;
+        source.wait(pacer.rest(reader.is_delivering)).await?;
     }
 }
 
@@ -117,6 +122,8 @@ struct Reader<'a> {
     hub: &'a Hub,
     charge: MemoryCharge,
     has_joined: bool,
+    /// Whether the inboxes held memory after the last turn.
+    is_delivering: bool,
     /// Whether this broker counts the events that all brokers see.
     counts: bool,
     events: u64,
@@ -162,6 +169,14 @@ impl Reader<'_> {
         let used = || machine.unstored_bytes() + ITEM_BYTES * hub.mailboxes.waiting();
         self.limit_memory(&table, used);
         self.charge.set(machine.totals().bytes + machine.cached_bytes() + used());
+        self.is_delivering = used() > 0;
+        // Before the join, the state is one of the past.
+        if self.has_joined {
+            hub.account.record(machine.load(), self.is_delivering);
+        }
+        if bytes > 0 {
+            hub.activity.wake();
+        }
         Ok(has_more)
     }
 
@@ -201,7 +216,11 @@ impl Reader<'_> {
 
     fn limit_memory(&self, table: &Table, used: impl Fn() -> u64) {
         let is_pool_full = self.hub.service.metrics.memory.is_full(Pool::Topics);
-        let budget = if is_pool_full { INBOX_BYTES_LOW_MEMORY } else { self.hub.memory_share() };
+        let budget = if is_pool_full {
+            INBOX_BYTES_LOW_MEMORY.min(self.hub.account.ledger.inbox_share())
+        } else {
+            self.hub.memory_share()
+        };
         if used() > budget {
             self.hub.mailboxes.shed(table, budget, used);
         }

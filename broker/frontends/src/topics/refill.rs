@@ -24,7 +24,10 @@ pub(super) fn start(hub: &Arc<Hub>, id: ConnectionId, mailbox: &Arc<Mailbox>) {
     if mailbox.is_reading.load(Ordering::Acquire) {
         return;
     }
-    if refill(hub, id, mailbox).is_empty() {
+    let wanted = refill(hub, id, mailbox);
+    // The reader must count the memory of the page.
+    hub.activity.wake();
+    if wanted.is_empty() {
         // The whole page may have expired, and then the next one needs another turn.
         return mailbox.wake.notify_one();
     }
@@ -37,6 +40,7 @@ pub(super) fn start(hub: &Arc<Hub>, id: ConnectionId, mailbox: &Arc<Mailbox>) {
             hub.mailboxes.end(&mailbox);
         }
         mailbox.is_reading.store(false, Ordering::Release);
+        hub.activity.wake();
         mailbox.wake.notify_one();
     });
 }

@@ -9,15 +9,15 @@ use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::stream::{ReadTerms, StreamFilter, StreamPosition};
 use bellwether_topics::Record;
 use tokio::sync::Notify;
-use tokio::time::timeout;
+use tokio::time::sleep;
 
 use super::hub::Hub;
 
 /// The records that are settled together. A settle only frees the relay's memory of them.
 const SETTLE_RECORDS: u64 = 1024;
 
-/// How often an idle reader updates its memory charge.
-const IDLE_INTERVAL: Duration = Duration::from_secs(1);
+/// How often a reader that waits for a record checks for an unclean election.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 pub(super) struct Source {
     subscription: Subscription,
@@ -78,15 +78,20 @@ impl Source {
         while !hub.is_outdated() {
             match self.next() {
                 Some(record) => return Ok(record),
-                None => self.wait().await?,
+                None => self.wait(sleep(CHECK_INTERVAL)).await?,
             }
         }
         let text = "the topic log has had an unclean leader election; try again";
         Err(ErrorBody::not_done(ErrorCode::Stale, text))
     }
 
-    pub async fn wait(&self) -> Result<(), ErrorBody> {
-        let _still_idle = timeout(IDLE_INTERVAL, self.arrived.notified()).await;
+    /// Waits until a record may have arrived, or until `interruption` completes.
+    pub async fn wait(&self, interruption: impl Future<Output = ()>) -> Result<(), ErrorBody> {
+        tokio::select! {
+            biased;
+            () = self.arrived.notified() => {}
+            () = interruption => {}
+        }
         match self.subscription.ended() {
             Some(error) => Err(error),
             None => Ok(()),

@@ -3,30 +3,38 @@
 //! the log.
 //!
 //! Two stewards at once do no harm, except that a queue may get a will twice.
+//!
+//! A duty runs after a record, at its deadline, and again after a failure. Whatever else it depends
+//! on must be in the `monitor`, or an idle hub would not notice a change.
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use bellwether_protocol::client::BacklogRequest;
 use bellwether_protocol::error::ErrorBody;
-use bellwether_protocol::ids::Offset;
+use bellwether_protocol::ids::{BrokerId, Offset};
 use bellwether_protocol::names::CursorName;
 use bellwether_protocol::topic_log::{SNAPSHOT_CURSOR, queue_name};
 use bellwether_shard::publish::{LeaderLookup, Leadership};
 use bellwether_shard::shard::input::ShardInput;
 use bellwether_topics::{Command, Part};
 use tokio::sync::oneshot;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 use tracing::debug;
 
 use super::hub::Hub;
 use super::wills::Forwarder;
 use super::{compaction, delayed_wills, limits, lock, no_space, offline, unavailable};
+use crate::common::Service;
 
-/// How often each duty is checked. Wills and expiries are this much late.
+/// How often an active hub checks each duty. Wills and expiries can be this much late.
 const INTERVAL: Duration = Duration::from_millis(200);
+
+/// The same for the quota, which must stay ahead of a growing state.
+const QUOTA_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A round of timekeeping that takes longer than this shows that the log was unavailable.
 const SLOW_ROUND: Duration = INTERVAL.saturating_mul(10);
@@ -90,6 +98,11 @@ impl Snapshots {
         self.bytes_since + drained >= SNAPSHOT_AFTER_BYTES.max(2 * state_bytes)
     }
 
+    /// When [`Snapshots::trim_offset`] rises next.
+    fn next_trim(&self, now: Instant) -> Option<Instant> {
+        self.untrimmed.iter().map(|snapshot| snapshot.due).find(|due| *due > now)
+    }
+
     pub fn trim_offset(&self, now: Instant) -> u64 {
         let due = self.untrimmed.iter().filter(|snapshot| snapshot.due <= now);
         due.map(|snapshot| snapshot.offset).max().unwrap_or(0)
@@ -98,93 +111,151 @@ impl Snapshots {
 
 /// Each duty has its own loop, so that a blocked queue or a lost coordinator stops no other.
 pub(super) async fn run(hub: &Arc<Hub>) -> Result<Infallible, ErrorBody> {
+    let expiring =
+        repeat(hub, offline::EXPIRY_INTERVAL, offline::next_expiry, || offline::expire(hub));
     tokio::select! {
         never = keep_time(hub) => Ok(never),
         never = keep_trimming(hub) => Ok(never),
         never = keep_checking_wills(hub) => Ok(never),
         never = forward_wills(hub) => Ok(never),
-        never = repeat(hub, || write_snapshot(hub)) => Ok(never),
-        never = repeat(hub, || compaction::run(hub)) => Ok(never),
-        never = repeat(hub, || limits::apply(hub)) => Ok(never),
-        never = repeat(hub, || restore_feed(hub)) => Ok(never),
-        never = repeat(hub, || offline::expire(hub)) => Ok(never),
+        never = repeat(hub, INTERVAL, no_deadline, || write_snapshot(hub)) => Ok(never),
+        never = repeat(hub, INTERVAL, next_trim, || compaction::run(hub)) => Ok(never),
+        never = repeat(hub, INTERVAL, no_deadline, || limits::apply(hub)) => Ok(never),
+        never = repeat(hub, QUOTA_INTERVAL, no_deadline, || limits::apply_quota(hub)) => Ok(never),
+        never = repeat(hub, INTERVAL, no_deadline, || restore_feed(hub)) => Ok(never),
+        never = expiring => Ok(never),
     }
 }
 
 /// An outdated hub does no upkeep. It could trim the log to a snapshot that is lost (G20).
 pub(super) fn leads(hub: &Hub) -> bool {
     let catalog = &hub.service.catalog;
-    let Leadership::Led(term) = catalog.leader(hub.queue) else { return false };
-    term.incarnation.broker == catalog.me()
+    if let Leadership::Led(term) = catalog.leader(hub.queue)
+        && term.incarnation.broker == catalog.me()
         && !hub.is_outdated()
-        && !hub.awaits_attach_in(term.epoch)
+    {
+        if !hub.awaits_attach_in(term.epoch) {
+            return true;
+        }
+        // Nothing announces the attach, so the duties poll for it.
+        hub.activity.wake();
+    }
+    hub.has_missed_duties.store(true, Ordering::Relaxed);
+    false
 }
 
-async fn repeat<F>(hub: &Hub, duty: impl Fn() -> F) -> Infallible
+/// Whether [`leads`] has been false since the last call.
+pub(super) fn take_missed_duties(hub: &Hub) -> bool {
+    hub.has_missed_duties.swap(false, Ordering::Relaxed)
+}
+
+/// Deleting the exchange takes the binding with it, but the subscriptions remain.
+pub(super) fn lacks_feed(hub: &Hub) -> bool {
+    let is_needed = hub.machine().totals().subscriptions > 0;
+    is_needed
+        && !hub.feed.is_in_place(&hub.service, &hub.host)
+        && !hub.service.catalog.is_being_deleted(&hub.host)
+}
+
+pub(super) fn live_brokers(service: &Service) -> Vec<BrokerId> {
+    service.catalog.live_brokers().iter().map(|it| it.incarnation.broker).collect()
+}
+
+/// `next_deadline` is read before the duty, so that no deadline passes unnoticed during it.
+async fn repeat<F>(
+    hub: &Hub,
+    interval: Duration,
+    next_deadline: fn(&Hub) -> Option<Instant>,
+    duty: impl Fn() -> F,
+) -> Infallible
 where
     F: Future<Output = Result<(), ErrorBody>>,
 {
+    let mut pacer = hub.activity.pacer(interval);
     loop {
+        let mut deadline = None;
         if leads(hub) {
-            report(hub, duty().await);
+            deadline = next_deadline(hub);
+            if !report(hub, duty().await) {
+                deadline = Some(Instant::now());
+            }
         }
-        sleep(INTERVAL).await;
+        pacer.rest_until(deadline.map(Into::into)).await;
     }
 }
 
-fn report(hub: &Hub, result: Result<(), ErrorBody>) {
-    if let Err(error) = result {
+fn no_deadline(_: &Hub) -> Option<Instant> {
+    None
+}
+
+/// When more of the log may be trimmed. A backup's pin is polled until it lapses.
+fn next_trim(hub: &Hub) -> Option<Instant> {
+    let now = Instant::now();
+    let is_pinned = hub.machine().pinned_from(hub.now_ms()).is_some();
+    if is_pinned { Some(now) } else { lock(&hub.snapshots).next_trim(now) }
+}
+
+/// Logs a failure. Returns whether the duty has succeeded.
+fn report(hub: &Hub, result: Result<(), ErrorBody>) -> bool {
+    if let Err(error) = &result {
         debug!(virtual_host = %hub.host, reason = %error.message, "a topic log's upkeep failed");
     }
+    result.is_ok()
 }
 
 async fn keep_time(hub: &Hub) -> Infallible {
+    let mut pacer = hub.activity.pacer(INTERVAL);
     let mut available_ms = hub.now_ms();
     loop {
         let began = Instant::now();
         let is_steward = leads(hub);
+        let mut deadline = None;
         if is_steward {
-            for command in due_commands(hub, available_ms) {
+            let live = live_brokers(&hub.service);
+            let commands = hub.machine().due_commands(hub.now_ms(), available_ms, &live);
+            for command in commands {
                 report(hub, hub.commands.ask(&command).await);
             }
+            deadline = hub.machine().next_due_ms(&live).and_then(|at_ms| hub.instant_of(at_ms));
         }
-        sleep(INTERVAL).await;
-        // While a commit was slow, the other nodes could not answer a probe either.
+        pacer.rest_until(deadline.map(Into::into)).await;
+        // While a commit was slow, the other nodes could not answer a probe either. A long rest
+        // delays no eviction, because the steward does not rest during a probe.
         if !is_steward || began.elapsed() > SLOW_ROUND {
             available_ms = hub.now_ms();
         }
     }
 }
 
-fn due_commands(hub: &Hub, available_ms: u64) -> Vec<Command> {
-    let catalog = &hub.service.catalog;
-    let live: Vec<_> = catalog.live_brokers().iter().map(|it| it.incarnation.broker).collect();
-    hub.machine().due_commands(hub.now_ms(), available_ms, &live)
-}
-
 async fn keep_checking_wills(hub: &Hub) -> Infallible {
+    let mut pacer = hub.activity.pacer(INTERVAL);
     let mut checked = None;
     loop {
+        let mut has_failed = false;
         if leads(hub) {
-            report(hub, delayed_wills::recheck(hub, &mut checked).await);
+            has_failed = !report(hub, delayed_wills::recheck(hub, &mut checked).await);
         } else {
             checked = None;
         }
-        sleep(INTERVAL).await;
+        pacer.rest(has_failed).await;
     }
 }
 
 async fn forward_wills(hub: &Hub) -> Infallible {
+    let mut pacer = hub.activity.pacer(INTERVAL);
     let mut wills = Forwarder::default();
     loop {
-        let pause = sleep(INTERVAL);
         if leads(hub) {
             report(hub, wills.route(hub));
-            let _still_waiting = timeout(INTERVAL, wills.forward(hub)).await;
+            let is_finished = timeout(INTERVAL, wills.forward(hub)).await.is_ok();
+            if is_finished {
+                let has_wills = hub.machine().wills().next().is_some();
+                pacer.rest(has_wills).await;
+            }
         } else {
             wills.resign(hub);
+            pacer.rest(wills.awaits_answers()).await;
         }
-        pause.await;
     }
 }
 
@@ -193,8 +264,11 @@ async fn write_snapshot(hub: &Arc<Hub>) -> Result<(), ErrorBody> {
     let fits =
         || bytes <= SNAPSHOT_BYTES_MAX_WHEN_FULL || !hub.service.lacks_space(&hub.host, hub.queue);
     let is_due = lock(&hub.snapshots).is_due(bytes);
-    if !is_due || !fits() {
+    if !is_due {
         return Ok(());
+    }
+    if !fits() {
+        return Err(no_space());
     }
     let (at, state) = hub.read_paused(|it| (it.trim_offset(), it.snapshot())).await?;
     for part in Part::split(state, PART_BYTES) {
@@ -210,8 +284,9 @@ async fn write_snapshot(hub: &Arc<Hub>) -> Result<(), ErrorBody> {
 /// the messages that the state or a backup needs (G20).
 async fn keep_trimming(hub: &Hub) -> Infallible {
     let mut trimmed = 0;
+    let mut pacer = hub.activity.pacer(INTERVAL);
     loop {
-        sleep(INTERVAL).await;
+        let mut deadline = next_trim(hub);
         let replaced_below = lock(&hub.snapshots).trim_offset(Instant::now());
         let below = {
             let machine = hub.machine();
@@ -219,12 +294,13 @@ async fn keep_trimming(hub: &Hub) -> Infallible {
             replaced_below.min(machine.needed_from()).min(pinned_from)
         };
         if below > trimmed && leads(hub) {
-            let result = set_cursor(hub, below).await;
-            if result.is_ok() {
+            if report(hub, set_cursor(hub, below).await) {
                 trimmed = below;
+            } else {
+                deadline = Some(Instant::now());
             }
-            report(hub, result);
         }
+        pacer.rest_until(deadline.map(Into::into)).await;
     }
 }
 
@@ -242,10 +318,8 @@ async fn set_cursor(hub: &Hub, offset: u64) -> Result<(), ErrorBody> {
     }
 }
 
-/// Deleting the exchange takes the binding with it, but the subscriptions remain.
 async fn restore_feed(hub: &Hub) -> Result<(), ErrorBody> {
-    let is_needed = hub.machine().totals().subscriptions > 0;
-    if !is_needed || hub.service.catalog.is_being_deleted(&hub.host) {
+    if !lacks_feed(hub) {
         return Ok(());
     }
     hub.feed.ensure(&hub.service, &hub.host).await

@@ -112,6 +112,10 @@ impl Forwarder {
         }
     }
 
+    pub fn awaits_answers(&self) -> bool {
+        !self.answers.is_empty()
+    }
+
     /// Copies the wills out of the state, because routing reads the catalog, and the machine must
     /// not be locked meanwhile.
     fn unrouted_wills(&self, hub: &Hub) -> Vec<(u64, Arc<Message>)> {

@@ -40,9 +40,8 @@ impl Export {
 
     /// Exports the state that the hub has.
     pub async fn of(hub: Arc<Hub>) -> Result<Export, ErrorBody> {
-        let (buffer, unread) = hub
-            .read_paused(|it| (export::begin(it.snapshot()), it.messages_below(u64::MAX)))
-            .await?;
+        let (buffer, unread) =
+            hub.read_paused(|it| (export::begin(it), it.messages_below(u64::MAX))).await?;
         // A closed hub has an empty state, which must not pass for the real one.
         if hub.commands.is_closed() {
             return Err(unavailable());

@@ -30,10 +30,10 @@ pub(super) struct Import {
 }
 
 impl Import {
-    pub async fn begin(log: TopicLog) -> Result<Import, ErrorBody> {
+    pub async fn begin(log: TopicLog) -> Import {
         let turn = Arc::clone(&log.hub.importing).lock_owned().await;
-        limits::await_settings(&log.hub).await?;
-        Ok(Import { log, decoder: Decoder::default(), received: 0, missing: None, _turn: turn })
+        limits::await_settings(&log.hub).await;
+        Import { log, decoder: Decoder::default(), received: 0, missing: None, _turn: turn }
     }
 
     /// Takes a part, which may be a repeated one.
@@ -70,6 +70,8 @@ impl Import {
             added = self.log.change(&Command::Import(part)).await?;
         }
         let hub = &self.log.hub;
+        // The state may now exceed its quota, which would refuse the returning clients.
+        limits::apply_quota(hub).await?;
         if self.log.totals().subscriptions > 0 {
             hub.feed.ensure(&hub.service, &hub.host).await?;
             barriers::propagate(hub).await?;
@@ -103,7 +105,14 @@ impl Import {
             return Err(ErrorBody::not_done(ErrorCode::NotAllowed, text));
         }
         let missing = hub.read_paused(|machine| saved.missing_from(machine)).await?;
-        missing.map(Box::new).map_err(invalid)
+        let missing = missing.map(Box::new).map_err(invalid)?;
+        if !hub.machine().budget_takes_import(&missing, &hub.account.sharing()) {
+            let text = "other virtual hosts leave too little space for the saved sessions; see \
+                        `bellwether session totals`, and delete sessions or raise memory-limit or \
+                        mqtt-disk-bytes-max";
+            return Err(ErrorBody::not_done(ErrorCode::LimitReached, text));
+        }
+        Ok(missing)
     }
 }
 

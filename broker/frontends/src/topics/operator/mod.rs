@@ -183,9 +183,7 @@ impl TopicOperator {
             None => match self.working_log(host).await {
                 Ok(Some(log)) => Export::pinned(log.hub).await?,
                 Ok(None) => return Ok(SnapshotPart { id, total: 0, offset, bytes: Bytes::new() }),
-                Err(_stalled) => {
-                    Export::of(replay::idle_hub(&self.topics.0.service, host).await?).await?
-                }
+                Err(_stalled) => Export::of(replay::idle_hub(&self.topics.0, host).await?).await?,
             },
         };
         let part = export.part(id, offset, bytes_max).await?;
@@ -206,7 +204,7 @@ impl TopicOperator {
             None if part.offset > 0 => return Err(stale()),
             None => {
                 let log = self.topics.open(host).await.map_err(not_done)?;
-                Import::begin(log).await.map_err(not_done)?
+                Import::begin(log).await
             }
         };
         import.append(&part).await.map_err(not_done)?;

@@ -7,20 +7,17 @@ use bellwether_protocol::error::ErrorBody;
 use bellwether_protocol::names::VirtualHost;
 use bellwether_protocol::stream::{StreamFilter, StreamPosition};
 
-use crate::common::Service;
 use crate::topics::hub::Hub;
 use crate::topics::load::{self, Until};
 use crate::topics::reader::failure;
 use crate::topics::source::Source;
-use crate::topics::unavailable;
+use crate::topics::{Hubs, unavailable};
 
 /// A hub that never runs, and whose state has every record that was committed before the call.
-pub(super) async fn idle_hub(
-    service: &Arc<Service>,
-    host: &VirtualHost,
-) -> Result<Arc<Hub>, ErrorBody> {
+pub(super) async fn idle_hub(hubs: &Hubs, host: &VirtualHost) -> Result<Arc<Hub>, ErrorBody> {
+    let service = &hubs.service;
     let queue = service.catalog.topic_log(host).ok_or_else(unavailable)?;
-    let hub = Hub::new(Arc::clone(service), host.clone(), queue);
+    let hub = Hub::new(Arc::clone(service), host.clone(), queue, hubs.ledger.observer());
     let end = service.relay.counts(host, queue, false).await?.stream_end;
     let mut machine = load::newest_state(&hub, end, Until::End).await?;
     let start = StreamPosition::Offset(machine.offset());
