@@ -38,8 +38,9 @@ fn problem(host: &TopicTotals) -> Option<String> {
     let (used, limit, setting) =
         limits.into_iter().find(|(used, limit, _)| *limit > 0 && *used > limit / 2)?;
     Some(format!(
-        "MQTT sessions and retained messages in virtual host {} take {} of {} ({setting}). Near \
-         that limit, messages are refused or dropped. See `bellwether session list{}`.",
+        "MQTT sessions and retained messages in virtual host {} take {} of {} ({setting}, or what \
+         other virtual hosts leave). Near that limit, messages are refused or dropped. See \
+         `bellwether session list{}`.",
         host.virtual_host,
         size(used),
         size(limit),

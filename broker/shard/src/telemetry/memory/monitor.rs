@@ -29,7 +29,9 @@ pub async fn watch(sources: Sources, stop: CancellationToken) {
     let evictions = SharedLogRateLimiter::default();
     #[cfg(all(feature = "jemalloc", target_os = "linux"))]
     let mut allocator = super::allocator::Regulator::default();
+    let runtime = tokio::runtime::Handle::current().metrics();
     let poll = || {
+        sources.metrics.tasks.set(runtime.num_alive_tasks() as u64);
         sources.poll();
         #[cfg(all(feature = "jemalloc", target_os = "linux"))]
         allocator.poll(sources.metrics.memory.total_limit());

@@ -345,6 +345,8 @@ metrics! {
     Gauge reply_queues "bellwether_exclusive_queues" "Reply queues owned by this broker's connections.";
     Gauge publish_bytes_in_flight "bellwether_publish_bytes_in_flight"
         "Bytes of publishes received and not yet confirmed or refused.";
+    Gauge tasks "bellwether_tasks"
+        "Asynchronous tasks in the process. Growth under a steady load indicates a leak.";
     Gauge memory_above_limit "bellwether_memory_above_limit"
         "1 while producers get no credit because the memory limit is exceeded.";
     Gauge consumers_awaiting_memory "bellwether_consumers_awaiting_memory"

@@ -36,7 +36,7 @@ pub const TOPIC_METRICS: &[Column<TopicTotals, u64>] = &[
     (
         gauge(
             "bellwether_topic_state_limit_bytes",
-            "The limit on that memory (mqtt-state-bytes-max).",
+            "The limit on that memory: mqtt-state-bytes-max, or what other virtual hosts leave.",
         ),
         |host| host.bytes_max,
     ),
@@ -46,7 +46,7 @@ pub const TOPIC_METRICS: &[Column<TopicTotals, u64>] = &[
     (
         gauge(
             "bellwether_topic_disk_limit_bytes",
-            "The limit on that size (mqtt-disk-bytes-max), or 0 before an upgrade is finalized.",
+            "The same for that size and mqtt-disk-bytes-max, or 0 before an upgrade is finalized.",
         ),
         |host| host.disk_bytes_max,
     ),
