@@ -4,10 +4,16 @@
 use bytes::Bytes;
 
 use crate::error::{ErrorBody, ErrorCode};
-use crate::headers::Headers;
+use crate::headers::{HeaderValue, Headers};
 
 /// Maximum bytes of one message's encoded annotations.
 pub const ANNOTATIONS_BYTES_MAX: usize = 4096;
+
+/// The end of a text that [`fit`] has shortened.
+const ELLIPSIS: &str = "...";
+
+/// The most bytes that the length of a map, a name or a text takes within the limit.
+const LENGTH_BYTES: usize = 3;
 
 /// A consumer must not forge the publisher's properties, or the histories that end cycles of dead
 /// letters and of federation.
@@ -43,19 +49,76 @@ pub fn merge(headers: Option<&Bytes>, annotations: &Bytes, bytes_max: usize) -> 
     merged.encode().ok().filter(|encoded| encoded.len() <= bytes_max)
 }
 
-fn is_allowed(name: &str) -> bool {
+/// Encodes as much of `annotations` as [`ANNOTATIONS_BYTES_MAX`] allows, and returns whether that is
+/// all. The smallest get their space first, so an oversized annotation costs only itself: a text is
+/// shortened, and another value is left out.
+#[must_use]
+pub fn fit(annotations: Headers) -> (Option<Bytes>, bool) {
+    if let Ok(whole) = annotations.encode()
+        && whole.len() <= ANNOTATIONS_BYTES_MAX
+    {
+        return ((!annotations.0.is_empty()).then_some(whole), true);
+    }
+    let mut entries: Vec<_> = annotations.0.into_iter().collect();
+    entries.sort_by_cached_key(|(name, value)| entry_bytes(name, value));
+    let mut free = ANNOTATIONS_BYTES_MAX - LENGTH_BYTES;
+    let mut kept = Headers::default();
+    for (name, mut value) in entries {
+        if entry_bytes(&name, &value) > free
+            && let HeaderValue::Text(text) = &mut value
+            && let Some(length) = free.checked_sub(name.len() + 2 * LENGTH_BYTES + ELLIPSIS.len())
+        {
+            let end = (0..=length).rfind(|at| text.is_char_boundary(*at));
+            text.truncate(end.unwrap_or(0));
+            text.push_str(ELLIPSIS);
+        }
+        if let Some(rest) = free.checked_sub(entry_bytes(&name, &value)) {
+            free = rest;
+            kept.0.insert(name, value);
+        }
+    }
+    (kept.encode().ok().filter(|_| !kept.0.is_empty()), false)
+}
+
+/// Whether a consumer may set an annotation of this name.
+#[must_use]
+pub fn is_allowed(name: &str) -> bool {
     name.starts_with("x-") && !RESERVED_PREFIXES.iter().any(|prefix| name.starts_with(*prefix))
+}
+
+/// The encoded size of one annotation, or `usize::MAX` if headers cannot hold it.
+fn entry_bytes(name: &str, value: &HeaderValue) -> usize {
+    let alone = Headers([(name.to_owned(), value.clone())].into());
+    alone.encode().map_or(usize::MAX, |map| map.len() - 1)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::amqp_properties::ENVELOPE;
-    use crate::headers::HeaderValue;
 
     fn one(name: &str, value_bytes: usize) -> Bytes {
         let value = HeaderValue::Text("v".repeat(value_bytes));
         Headers([(name.to_owned(), value)].into()).encode().unwrap()
+    }
+
+    #[test]
+    fn an_oversized_annotation_costs_only_itself() {
+        for repeats in [3_000, 50_000] {
+            let entries = [
+                ("x-dump", HeaderValue::Binary(vec![0; 5_000].into())),
+                ("x-trace", HeaderValue::Text("é".repeat(repeats))),
+                ("x-tries", HeaderValue::UInt(2)),
+            ];
+            let (fitted, is_whole) =
+                fit(Headers(entries.map(|(name, value)| (name.to_owned(), value)).into()));
+            let fitted = fitted.unwrap();
+            assert_eq!((check(&fitted), is_whole), (Ok(()), false));
+            let kept = Headers::decode(&fitted).unwrap().0;
+            assert_eq!(Vec::from_iter(kept.keys()), ["x-trace", "x-tries"]);
+            let HeaderValue::Text(trace) = &kept["x-trace"] else { panic!("{kept:?}") };
+            assert!(trace.len() > 4_000 && trace.ends_with("é..."), "{trace}");
+        }
     }
 
     #[test]

@@ -280,6 +280,14 @@ impl Service {
         }
     }
 
+    /// Counts and logs outcomes that apply without some of their annotations.
+    pub(crate) fn annotations_dropped(&self, queue: &str, messages: u64, reason: &str) {
+        self.metrics.annotations_dropped.add(messages);
+        if let Some(times) = self.refusal_log.record() {
+            warn!(?queue, reason, times, "a consumer's annotations were not stored in full");
+        }
+    }
+
     pub(super) fn log(&self, closed: &str, reason: &str, client: &Client) {
         if let Some(times) = self.error_log.record() {
             let user = client.admission.rights().user_name().map(|user| user.as_str());

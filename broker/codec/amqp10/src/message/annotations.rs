@@ -4,32 +4,29 @@
 use std::collections::BTreeMap;
 
 use bellwether_protocol::amqp_properties::SECTIONS;
+use bellwether_protocol::annotations::{fit, is_allowed};
 use bellwether_protocol::headers::{HeaderValue, Headers};
 use bytes::{Bytes, BytesMut};
 
 use super::from_basic::remove;
+use super::is_reserved;
 use super::values::urn;
-use super::{ANNOTATION_PREFIX, is_reserved};
 use crate::value::Reader;
-use crate::{Error, Map, Value, condition};
+use crate::{Map, Value};
 
 const X_DEATH: &str = "x-death";
 const X_OPT_DEATHS: &str = "x-opt-deaths";
 
-/// The native headers to merge into a message for the annotations of a *modified* outcome.
-///
-/// # Errors
-/// If a key is reserved, or if the annotations exceed the limits of headers.
-pub fn annotation_headers(annotations: &Map) -> Result<Option<Bytes>, Error> {
-    if annotations.is_empty() {
-        return Ok(None);
-    }
+/// The native headers to merge into a message for the annotations of a *modified* outcome, and
+/// whether they are complete. A reserved key is left out, and so is what exceeds the size limit.
+pub fn annotation_headers(annotations: &Map) -> (Option<Bytes>, bool) {
     let mut headers = Headers::default();
+    let mut has_reserved = false;
     for (key, value) in &annotations.0 {
         let name = key.as_str().unwrap_or_default();
-        if !name.starts_with(ANNOTATION_PREFIX) || is_reserved(name) || name == X_DEATH {
-            let text = format!("the annotation '{name}' is reserved; use the prefix x-opt-");
-            return Err(Error::new(condition::INVALID_FIELD, text));
+        if !is_allowed(name) || is_reserved(name) {
+            has_reserved = true;
+            continue;
         }
         headers.0.insert(name.to_owned(), native(value));
         let keeps_type = matches!(
@@ -46,8 +43,8 @@ pub fn annotation_headers(annotations: &Map) -> Result<Option<Bytes>, Error> {
             headers.0.insert(exact_name(name), HeaderValue::Binary(encoded.freeze()));
         }
     }
-    let encoded = headers.encode().map(Some);
-    encoded.map_err(|error| Error::new(condition::INVALID_FIELD, error.to_string()))
+    let (encoded, is_whole) = fit(headers);
+    (encoded, is_whole && !has_reserved)
 }
 
 /// Gives annotations that were converted from `headers` their AMQP 1.0 types.

@@ -50,7 +50,7 @@ fn for_link(message: &Imported) -> BasicProperties {
 
 /// Merges an annotation into the native headers, as a queue's leader does.
 fn annotate(message: &mut Imported, name: &str, value: Value) {
-    let added = annotation_headers(&Map::of_symbols([(name, value)])).unwrap().unwrap();
+    let added = annotation_headers(&Map::of_symbols([(name, value)])).0.unwrap();
     let mut headers = Headers::decode(message.headers.as_ref().unwrap()).unwrap();
     headers.0.extend(Headers::decode(&added).unwrap().0);
     message.headers = Some(headers.encode().unwrap());
@@ -153,7 +153,7 @@ fn new_annotations_keep_their_types_and_leave_the_bare_message_alone() {
         assert!(basic(&message).headers.unwrap().0.iter().all(|it| !it.0.starts_with(SECTIONS)));
     }
     for reserved in ["z", "x-death", "x-amqp-properties", SECTIONS] {
-        assert!(annotation_headers(&Map::of_symbols([(reserved, Value::Null)])).is_err());
+        assert_eq!(annotation_headers(&Map::of_symbols([(reserved, Value::Null)])), (None, false));
     }
 }
 

@@ -1,7 +1,8 @@
 //! Builds `Annotate` records, and finds the annotations of messages that are being read.
 
 use bellwether_log::Record;
-use bellwether_protocol::annotations::{ANNOTATIONS_BYTES_MAX, merge};
+use bellwether_protocol::annotations::{ANNOTATIONS_BYTES_MAX, fit, merge};
+use bellwether_protocol::headers::Headers;
 use bellwether_protocol::ids::{Offset, OffsetRange};
 use bytes::Bytes;
 
@@ -14,23 +15,26 @@ pub const QUEUE_ANNOTATIONS_BYTES_MAX: usize = 8 * 1024 * 1024;
 
 impl Queue {
     /// The record that adds `annotations` to the messages in `ranges`, and the number of messages
-    /// that it leaves out because of a limit. Append it before any other call on the queue.
+    /// that lose an annotation, or a part of one, to a limit. Append it before
+    /// any other call on the queue.
     #[must_use]
     pub fn annotate(&self, ranges: &[OffsetRange], annotations: &Bytes) -> (Option<Record>, u64) {
         let mut bytes: usize = self.annotation_layers().map(Annotations::bytes).sum();
         let mut entries = Vec::new();
+        let mut left_out: u64 = ranges.iter().map(|range| range.count()).sum();
         for offset in ranges.iter().flat_map(|range| range.first.0..range.end.0).map(Offset) {
             if bytes + ENTRY_BYTES + ANNOTATIONS_BYTES_MAX > QUEUE_ANNOTATIONS_BYTES_MAX {
                 break;
             }
             let earlier = self.annotation_layers().filter_map(|layer| layer.get(offset)).last();
-            let merged = merge(earlier, annotations, ANNOTATIONS_BYTES_MAX);
+            let all = merge(earlier, annotations, usize::MAX);
+            let all = all.and_then(|encoded| Headers::decode(&encoded).ok());
+            let (merged, is_whole) = all.map_or((None, false), fit);
+            left_out -= u64::from(is_whole);
             // A failed merge counts too, which bounds the work.
             bytes += ENTRY_BYTES + merged.as_ref().map_or(ANNOTATIONS_BYTES_MAX, Bytes::len);
             entries.extend(merged.map(|merged| (offset, merged)));
         }
-        let messages: u64 = ranges.iter().map(|range| range.count()).sum();
-        let left_out = messages - entries.len() as u64;
         ((!entries.is_empty()).then_some(Record::Annotate(entries)), left_out)
     }
 

@@ -81,7 +81,9 @@ fn annotations_beyond_the_limits_are_left_out() {
     let large = "v".repeat(3_000);
     commit(&mut queue, &Record::Annotate(vec![(Offset(0), headers(&[("x-a", &large)]))]));
     let more = headers(&[("x-b", &large)]);
-    assert_eq!(queue.annotate(&[range(0, 1)], &more), (None, 1));
+    let shortened = headers(&[("x-a", &large), ("x-b", &format!("{}...", &large[..1_074]))]);
+    let record = Record::Annotate(vec![(Offset(0), shortened)]);
+    assert_eq!(queue.annotate(&[range(0, 1)], &more), (Some(record), 1));
     let (record, left_out) = queue.annotate(&[range(1, 5_000)], &more);
     commit(&mut queue, &record.unwrap());
     assert!(left_out > 2_000 && queue.index_bytes() <= QUEUE_ANNOTATIONS_BYTES_MAX as u64);

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use bellwether_amqp10::condition::{NOT_IMPLEMENTED, RESOURCE_DELETED, RESOURCE_LIMIT_EXCEEDED};
 use bellwether_amqp10::message::{self, Delivery, Stored};
-use bellwether_amqp10::{DeliveryState, Error, Flow};
+use bellwether_amqp10::{DeliveryState, Error, Flow, Map};
 use bellwether_cluster::relay::Taken;
 use bellwether_cluster::stats::IndexedConsumer;
 use bellwether_protocol::client::{RequeueCause, Settlement};
@@ -92,7 +92,12 @@ impl Consumer {
         }
     }
 
-    pub fn settle(&self, messages: Range<u64>, outcome: &DeliveryState) -> Result<(), Error> {
+    pub fn settle(
+        &mut self,
+        messages: Range<u64>,
+        outcome: &DeliveryState,
+        cx: &mut Context,
+    ) -> Result<(), Error> {
         let kind = match outcome {
             DeliveryState::Accepted => (Settlement::Ack, RequeueCause::default()),
             DeliveryState::Rejected(_) => (Settlement::Reject, RequeueCause::default()),
@@ -112,16 +117,14 @@ impl Consumer {
                 ));
             }
         };
-        let relayed = &self.source.relayed;
         if let DeliveryState::Modified(modified) = outcome
+            && !modified.message_annotations.is_empty()
             && !self.source.is_stream()
-            && let Some(headers) = message::annotation_headers(&modified.message_annotations)?
         {
-            return relayed
-                .modify(kind, &[messages], headers)
-                .map_err(|error| exception(error).into());
+            self.modify(kind, messages, &modified.message_annotations, &cx.connection);
+        } else {
+            self.source.relayed.settle_as(kind, &[messages]);
         }
-        relayed.settle_as(kind, &[messages]);
         Ok(())
     }
 
@@ -166,6 +169,31 @@ impl Consumer {
             self.source.relayed.forget(id..id + 1);
         }
         self.source
+    }
+
+    /// No annotation ends the link, which would count against every message that it holds.
+    fn modify(
+        &self,
+        kind: (Settlement, RequeueCause),
+        messages: Range<u64>,
+        annotations: &Map,
+        connection: &Connection,
+    ) {
+        let Source { relayed, name, .. } = &self.source;
+        let service = &connection.client.service;
+        let count = messages.end - messages.start;
+        let ids = [messages];
+        let (headers, is_whole) = message::annotation_headers(annotations);
+        let modified = headers.map(|headers| relayed.modify(kind, &ids, headers));
+        if !matches!(modified, Some(Ok(()))) {
+            relayed.settle_as(kind, &ids);
+        }
+        if let Some(Err(error)) = modified {
+            service.annotations_dropped(name.as_str(), count, &error.message);
+        } else if !is_whole {
+            let reason = "one is too large, or has a reserved name";
+            service.annotations_dropped(name.as_str(), count, reason);
+        }
     }
 
     fn can_write(&self, channel: &Channel) -> bool {

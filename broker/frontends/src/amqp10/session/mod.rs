@@ -222,14 +222,20 @@ impl Session {
         let last = disposition.last.unwrap_or(disposition.first);
         let mut is_applied = true;
         for run in self.channel.unsettled.remove(disposition.first, last) {
-            let settled = self.with_link(run.handle, cx, |link, _, _| match link.consumer_mut() {
-                Some(consumer) => consumer.settle(run.messages, outcome),
+            let settled = self.with_link(run.handle, cx, |link, _, cx| match link.consumer_mut() {
+                Some(consumer) => consumer.settle(run.messages, outcome, cx),
                 None => Ok(()),
             });
             is_applied &= settled.is_some();
         }
         if is_applied && !disposition.settled {
-            let answer = Disposition { role: Role::Sender, settled: true, ..disposition };
+            let mut answer = Disposition { role: Role::Sender, settled: true, ..disposition };
+            // The details may exceed the client's own frame size.
+            if let Some(DeliveryState::Modified(modified)) = &mut answer.state {
+                modified.message_annotations.0.clear();
+            } else if let Some(DeliveryState::Rejected(rejected)) = &mut answer.state {
+                rejected.error = None;
+            }
             self.channel.send(&Performative::Disposition(answer), cx);
         }
     }

@@ -16,7 +16,11 @@ pub async fn outcomes_requeue_count_annotate_and_dead_letter(
     declare(client, "/queues/work", arguments).await?;
     fill(client, "work", &["m"]).await?;
     let work = client.receiver("work", 10).await?;
-    let message_annotations = Map::of_symbols([("x-opt-tries", Value::Int(1))]);
+    let message_annotations = Map::of_symbols([
+        ("x-opt-trace", Value::string("at pay()\n".repeat(1_000))),
+        ("x-death", Value::string("forged")),
+        ("x-opt-tries", Value::Int(1)),
+    ]);
     let failed = Modified { delivery_failed: true, undeliverable_here: false, message_annotations };
     for (is_redelivered, count, outcome) in [
         (false, 0, DeliveryState::Released),
@@ -31,6 +35,8 @@ pub async fn outcomes_requeue_count_annotate_and_dead_letter(
     }
     let annotations = client.receive(dead).await?.message.metadata.annotations;
     assert_eq!(annotations.get("x-opt-tries"), Some(&Value::Int(1)));
+    let trace = annotations.get("x-opt-trace").and_then(Value::as_str).unwrap();
+    assert!(trace.starts_with("at pay()") && trace.ends_with("..."), "{trace}");
     assert_eq!(annotations.get("x-first-death-reason"), Some(&Value::string("rejected")));
     Ok(())
 }
