@@ -58,6 +58,10 @@ impl Unsettled {
         removed
     }
 
+    pub fn has_link(&self, handle: u32) -> bool {
+        self.runs.values().any(|run| run.handle == handle)
+    }
+
     pub fn remove_link(&mut self, handle: u32) {
         self.runs.retain(|_, run| run.handle != handle);
     }

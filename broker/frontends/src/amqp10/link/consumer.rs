@@ -18,7 +18,7 @@ use bytes::BytesMut;
 use super::nodes::Source;
 use super::outflow::Outflow;
 use crate::amqp10::channel::Channel;
-use crate::amqp10::context::Context;
+use crate::amqp10::context::{Context, Slot};
 use crate::common::Connection;
 use crate::common::errors::exception;
 use crate::common::socket::Socket;
@@ -29,10 +29,13 @@ const RUN_MESSAGES_MAX: u32 = 128;
 const FRAMES_PER_MESSAGE: u32 = 16;
 /// How long a closed window may keep parked messages while others wait for the memory.
 const PARKED_TIMEOUT_LOW_MEMORY: Duration = Duration::from_secs(5);
+/// How long a link that has met an oversized message waits for the outcomes of earlier ones.
+const OVERSIZED_TIMEOUT: Duration = Duration::from_secs(5);
 
 pub(in crate::amqp10) struct Consumer {
     pub source: Source,
     pub outflow: Outflow,
+    slot: Slot,
     /// On a settled link, the taken messages that the broker has not acked for the client yet.
     unacked: Range<u64>,
     /// When a check first found the link unable to write, if it has taken nothing since.
@@ -43,12 +46,13 @@ pub(in crate::amqp10) struct Consumer {
 }
 
 impl Consumer {
-    pub fn new(source: Source, outflow: Outflow, connection: &Connection) -> Consumer {
+    pub fn new(slot: Slot, source: Source, outflow: Outflow, connection: &Connection) -> Consumer {
         let listed = connection.registration().filter(|_| !QueueKind::of(source.queue).is_reply());
         Consumer {
             _indexed: listed.map(|registration| registration.consumers().add(&source.name)),
             source,
             outflow,
+            slot,
             unacked: 0..0,
             stalled_since: None,
             is_suspended: false,
@@ -68,6 +72,9 @@ impl Consumer {
     /// Writes the next messages, and returns whether there were any. Fails if the queue is gone.
     pub fn deliver(&mut self, channel: &mut Channel, cx: &mut Context) -> Result<bool, Error> {
         self.ack_written();
+        if self.outflow.is_at_oversized() && !channel.unsettled.has_link(self.slot.handle) {
+            self.outflow.check_size()?;
+        }
         if self.can_write(channel) {
             self.stalled_since = None;
             if self.is_suspended {
@@ -117,6 +124,9 @@ impl Consumer {
                 ));
             }
         };
+        if self.outflow.is_at_oversized() {
+            cx.touch(self.slot);
+        }
         if let DeliveryState::Modified(modified) = outcome
             && !modified.message_annotations.is_empty()
             && !self.source.is_stream()
@@ -152,6 +162,12 @@ impl Consumer {
         if !stalled.is_zero() && !self.is_suspended {
             self.is_suspended = true;
             self.source.relayed.set_credit(0, false);
+        }
+        if stalled > OVERSIZED_TIMEOUT && self.outflow.is_at_oversized() {
+            // The earlier messages are not at fault, so their deliveries do not count.
+            let earlier = 0..self.outflow.first_parked().unwrap_or(0);
+            self.source.relayed.settle_as((Settlement::Return, RequeueCause::Released), &[earlier]);
+            return self.outflow.check_size();
         }
         let is_memory_low = client.service.metrics.memory.is_full(Pool::Outboxes);
         if is_parked && is_memory_low && stalled > PARKED_TIMEOUT_LOW_MEMORY {

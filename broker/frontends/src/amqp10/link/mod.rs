@@ -210,9 +210,9 @@ impl Link {
         if let State::Responses(outflow) | State::Consumer(Consumer { outflow, .. }) =
             &mut self.state
         {
-            outflow.resume(channel, cx)?;
+            outflow.resume(channel, cx);
         }
-        Ok(())
+        self.responses().map_or(Ok(()), |outflow| outflow.check_size())
     }
 
     pub fn settle_publish(&mut self, answered: &Answered, channel: &mut Channel, cx: &mut Context) {
@@ -243,7 +243,9 @@ impl Link {
         self.temporary = opened.temporary;
         self.state = match opened.node {
             Node::Target(target) => State::Publisher(Publisher::new(self.id, target, inflow())),
-            Node::Source(source) => State::Consumer(Consumer::new(source, outflow(), connection)),
+            Node::Source(source) => {
+                State::Consumer(Consumer::new(self.id.slot(), source, outflow(), connection))
+            }
             Node::Management(Role::Sender) => {
                 State::Requests(Requests::new(self.id.slot(), inflow()))
             }

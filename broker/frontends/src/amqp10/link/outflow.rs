@@ -77,13 +77,12 @@ impl Outflow {
         self.parked.front()?.message
     }
 
-    /// The messages that cannot have reached the client.
+    /// The messages that cannot have reached the client, other than one that is too large for it.
+    /// That one must count as a failed delivery, or it would block its queue for good.
     pub fn undelivered(&self, socket: &Socket) -> impl Iterator<Item = u64> {
         let written = if socket.is_broken { socket.written } else { u64::MAX };
-        self.unwritten
-            .beyond(written)
-            .copied()
-            .chain(self.parked.iter().filter_map(|it| it.message))
+        let parked = self.parked.iter().skip(self.is_at_oversized().into());
+        self.unwritten.beyond(written).copied().chain(parked.filter_map(|it| it.message))
     }
 
     pub fn handle_flow(&mut self, flow: &Flow, channel: &mut Channel, cx: &mut Context) {
@@ -136,18 +135,31 @@ impl Outflow {
             return Err(Error::new(RESOURCE_LIMIT_EXCEEDED, text));
         }
         self.send(None, response, channel, cx);
-        self.resume(channel, cx)
+        self.resume(channel, cx);
+        self.check_size()
     }
 
-    /// Writes parked messages. Fails at one that is too large for the client.
-    pub fn resume(&mut self, channel: &mut Channel, cx: &mut Context) -> Result<(), Error> {
-        while let Some(mut parked) = self.parked.pop_front() {
+    /// Whether the next message is too large for the client.
+    pub fn is_at_oversized(&self) -> bool {
+        self.parked.front().is_some_and(|next| !self.fits(&next.payload))
+    }
+
+    /// Fails if the next message is too large for the client.
+    pub fn check_size(&self) -> Result<(), Error> {
+        let Some(next) = self.parked.front().filter(|_| self.is_at_oversized()) else {
+            return Ok(());
+        };
+        let size = next.payload.len();
+        let text = format!("a message of {size} bytes exceeds the link's max-message-size");
+        Err(Error::new(MESSAGE_SIZE_EXCEEDED, text))
+    }
+
+    /// Writes parked messages, up to one that is too large for the client.
+    pub fn resume(&mut self, channel: &mut Channel, cx: &mut Context) {
+        while !self.is_at_oversized()
+            && let Some(mut parked) = self.parked.pop_front()
+        {
             let size = parked.payload.len();
-            if !self.fits(&parked.payload) {
-                self.parked.push_front(parked);
-                let text = format!("a message of {size} bytes exceeds the link's max-message-size");
-                return Err(Error::new(MESSAGE_SIZE_EXCEEDED, text));
-            }
             let mut rest = &parked.payload[parked.written..];
             self.write(parked.message, &mut rest, channel, cx);
             if !rest.is_empty() {
@@ -157,7 +169,6 @@ impl Outflow {
             }
             self.parked_memory.set(self.parked_memory.bytes() - size as u64);
         }
-        Ok(())
     }
 
     /// Ends a drain if the credit is used up, or if the source `is_exhausted` and all is written.

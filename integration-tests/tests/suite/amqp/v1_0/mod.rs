@@ -46,6 +46,7 @@ async fn links_and_management_behave_as_documented() -> Result<()> {
         receiving::a_closed_window_stops_deliveries,
         receiving::a_dynamic_source_ends_with_its_link,
         receiving::a_stream_is_read_from_an_offset_through_a_filter,
+        receiving::an_oversized_message_counts_only_against_itself,
         management::each_request_gets_rabbitmqs_status,
         management::a_binding_with_arguments_is_found_and_removed,
     }

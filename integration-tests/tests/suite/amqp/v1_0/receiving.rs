@@ -1,12 +1,14 @@
 //! Links on which the client receives.
 
 use anyhow::Result;
-use bellwether_amqp10::{Attach, DeliveryState, Map, Modified, SenderSettleMode, Source, Value};
+use bellwether_amqp10::{
+    Attach, DeliveryState, Map, Modified, SenderSettleMode, Source, Value, condition,
+};
 use bellwether_integration_tests::amqp::Endpoint;
 use bellwether_integration_tests::amqp10::{Connection, Event, message, receiver};
 use serde_json::json;
 
-use super::{bodies, declare, fill};
+use super::{bodies, declare, fill, refusal};
 
 pub async fn outcomes_requeue_count_annotate_and_dead_letter(
     client: &mut Connection,
@@ -144,5 +146,22 @@ pub async fn settling_without_an_outcome_counts_as_a_failure(
     let first = client.receive(link).await?;
     client.settle(first.id, DeliveryState::Received(Default::default()));
     assert_eq!(client.receive(link).await?.message.metadata.header.delivery_count, 1);
+    Ok(())
+}
+
+pub async fn an_oversized_message_counts_only_against_itself(
+    client: &mut Connection,
+) -> Result<()> {
+    fill(client, "mixed", &["before", &"x".repeat(2_000), "after"]).await?;
+    let small = Attach { max_message_size: Some(1_000), ..receiver("mixed") };
+    let small = client.attach(small).await?.handle;
+    client.flow(small, 10, false);
+    let before = client.receive(small).await?;
+    client.settle(before.id, DeliveryState::Accepted);
+    assert_eq!(refusal(client.receive(small).await), condition::MESSAGE_SIZE_EXCEEDED);
+    let unlimited = client.receiver("mixed", 0).await?;
+    let rest = client.drain(unlimited, 10).await?;
+    let counts = rest.iter().map(|it| (it.body().len(), it.message.metadata.header.delivery_count));
+    assert_eq!(Vec::from_iter(counts), [(2_000, 1), ("after".len(), 0)]);
     Ok(())
 }
