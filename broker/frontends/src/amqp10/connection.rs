@@ -117,7 +117,11 @@ impl Connection {
             if is_close {
                 return Err(Stop::Left);
             }
-            requests += u32::from(is_request(&performative));
+            if is_ping(&performative) {
+                self.cx.connection.count_idle_frame();
+            } else if is_request(&performative) {
+                requests += 1;
+            }
             self.sessions.handle(channel, performative, &mut self.cx)?;
             if self.cx.partial_bytes.get() < self.partial_memory.bytes() {
                 self.partial_memory.finish();
@@ -236,10 +240,16 @@ impl Connection {
     }
 }
 
+/// Whether the frame asks for an echo and grants no credit.
+fn is_ping(performative: &Performative) -> bool {
+    let Performative::Flow(flow) = performative else { return false };
+    flow.echo && (flow.handle.is_none() || flow.link_credit.unwrap_or(0) == 0)
+}
+
 /// Whether the broker answers the frame without a queue or a disk that would slow a flood down.
 fn is_request(performative: &Performative) -> bool {
     matches!(performative, Performative::Begin(_) | Performative::Attach(_))
-        || matches!(performative, Performative::Flow(flow) if flow.echo)
+        || matches!(performative, Performative::Flow(flow) if flow.echo || flow.drain)
 }
 
 impl From<Error> for Stop {

@@ -2,6 +2,8 @@
 //! queue's leader, so a link without credit keeps no messages from other consumers.
 
 use std::ops::Range;
+use std::pin::Pin;
+use std::task;
 use std::time::{Duration, Instant};
 
 use bellwether_amqp10::condition::{NOT_IMPLEMENTED, RESOURCE_DELETED, RESOURCE_LIMIT_EXCEEDED};
@@ -14,7 +16,9 @@ use bellwether_protocol::error::ErrorCode;
 use bellwether_shard::names::QueueKind;
 use bellwether_shard::telemetry::memory::Pool;
 use bytes::BytesMut;
+use tokio::time::{Sleep, sleep};
 
+use super::drain_limit::DrainLimit;
 use super::nodes::Source;
 use super::outflow::Outflow;
 use crate::amqp10::channel::Channel;
@@ -42,6 +46,9 @@ pub(in crate::amqp10) struct Consumer {
     stalled_since: Option<Instant>,
     /// The leader's credit is withdrawn until the session's window opens.
     is_suspended: bool,
+    drain_limit: DrainLimit,
+    /// The leader gets the credit of a drain when this timer expires.
+    drain_delay: Option<Pin<Box<Sleep>>>,
     _indexed: Option<IndexedConsumer>,
 }
 
@@ -56,6 +63,8 @@ impl Consumer {
             unacked: 0..0,
             stalled_since: None,
             is_suspended: false,
+            drain_limit: DrainLimit::default(),
+            drain_delay: None,
         }
     }
 
@@ -66,7 +75,13 @@ impl Consumer {
         if is_shared && let Some(unsent) = self.outflow.unpark() {
             self.requeue_unsent(unsent);
         }
-        self.pass_on_credit();
+        // Credit that the leader still has must be replaced at once.
+        let is_poll = flow.drain && self.source.relayed.credit() == 0;
+        if is_poll && let Some(delay) = self.drain_limit.count_drain(cx.connection.now) {
+            self.drain_delay.get_or_insert_with(|| Box::pin(sleep(delay)));
+        } else {
+            self.pass_on_credit();
+        }
     }
 
     /// Writes the next messages, and returns whether there were any. Fails if the queue is gone.
@@ -74,6 +89,11 @@ impl Consumer {
         self.ack_written();
         if self.outflow.is_at_oversized() && !channel.unsettled.has_link(self.slot.handle) {
             self.outflow.check_size()?;
+        }
+        if let Some(delay) = &mut self.drain_delay
+            && delay.as_mut().poll(&mut task::Context::from_waker(&cx.waker(self.slot))).is_ready()
+        {
+            self.pass_on_credit();
         }
         if self.can_write(channel) {
             self.stalled_since = None;
@@ -93,7 +113,8 @@ impl Consumer {
             }
             Some(error) => Err(exception(error).into()),
             None => {
-                self.outflow.finish_drain(!self.is_suspended && relayed.credit() == 0, channel, cx);
+                let is_passed_on = !self.is_suspended && self.drain_delay.is_none();
+                self.outflow.finish_drain(is_passed_on && relayed.credit() == 0, channel, cx);
                 Ok(false)
             }
         }
@@ -124,6 +145,9 @@ impl Consumer {
                 ));
             }
         };
+        if kind.0 != Settlement::Return {
+            self.drain_limit.note_progress();
+        }
         if self.outflow.is_at_oversized() {
             cx.touch(self.slot);
         }
@@ -227,6 +251,7 @@ impl Consumer {
 
     fn pass_on_credit(&mut self) {
         self.is_suspended = false;
+        self.drain_delay = None;
         self.source.relayed.set_credit(self.outflow.free_credit(), self.outflow.is_draining());
     }
 
@@ -255,6 +280,9 @@ impl Consumer {
         }
         let count = u64::from(run.messages.count());
         cx.connection.meters.delivered.add(cx.connection.now, count);
+        if !run.redelivered || self.outflow.is_settled() {
+            self.drain_limit.note_progress();
+        }
         if self.outflow.is_settled() {
             self.unacked = *first_id..first_id + count;
             self.ack_written();

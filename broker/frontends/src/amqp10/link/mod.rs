@@ -9,6 +9,7 @@ mod attach;
 mod consumer;
 mod credit;
 mod detach;
+mod drain_limit;
 mod inflow;
 mod listing;
 mod nodes;

@@ -47,6 +47,7 @@ async fn links_and_management_behave_as_documented() -> Result<()> {
         receiving::a_dynamic_source_ends_with_its_link,
         receiving::a_stream_is_read_from_an_offset_through_a_filter,
         receiving::an_oversized_message_counts_only_against_itself,
+        receiving::a_flood_of_drains_is_slowed_and_misses_nothing,
         management::each_request_gets_rabbitmqs_status,
         management::a_binding_with_arguments_is_found_and_removed,
     }

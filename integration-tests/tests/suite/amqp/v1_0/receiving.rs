@@ -1,5 +1,7 @@
 //! Links on which the client receives.
 
+use std::time::{Duration, Instant};
+
 use anyhow::Result;
 use bellwether_amqp10::{
     Attach, DeliveryState, Map, Modified, SenderSettleMode, Source, Value, condition,
@@ -163,5 +165,18 @@ pub async fn an_oversized_message_counts_only_against_itself(
     let rest = client.drain(unlimited, 10).await?;
     let counts = rest.iter().map(|it| (it.body().len(), it.message.metadata.header.delivery_count));
     assert_eq!(Vec::from_iter(counts), [(2_000, 1), ("after".len(), 0)]);
+    Ok(())
+}
+
+pub async fn a_flood_of_drains_is_slowed_and_misses_nothing(client: &mut Connection) -> Result<()> {
+    fill(client, "polled", &["m"]).await?;
+    let link = client.receiver("polled", 0).await?;
+    let began = Instant::now();
+    for _ in 0..15 {
+        let polled = client.drain(link, 2).await?;
+        assert_eq!(bodies(&polled), ["m"]);
+        client.settle(polled[0].id, DeliveryState::Released);
+    }
+    assert!(began.elapsed() >= Duration::from_millis(300), "{:?}", began.elapsed());
     Ok(())
 }
