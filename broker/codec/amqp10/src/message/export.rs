@@ -9,7 +9,7 @@ use bytes::{BufMut, Bytes, BytesMut};
 use super::annotations::restore_types;
 use super::sections::{Kind, Sections, put_data_section};
 use super::to_basic::to_basic;
-use super::{ENCODED_TYPE, Header, Metadata, from_basic, original};
+use super::{ENCODED_TYPE, Header, Metadata, framing, from_basic, original};
 use crate::composite::Wire;
 use crate::value::code;
 use crate::value::encode::{put_compound, put_descriptor, put_entries, put_variable};
@@ -103,6 +103,14 @@ impl<'a> Converted<'a> {
     }
 
     fn put_body(&self, out: &mut BytesMut, body: &[u8]) {
+        if let Some(original) = self.original.filter(|it| !it.framing.is_empty())
+            && let Some(slices) = framing::split(original.framing, body)
+        {
+            for slice in slices {
+                out.put_slice(slice);
+            }
+            return;
+        }
         let is_sections =
             || Sections::split(body).is_ok_and(|found| found.body.len() == body.len());
         match &self.original {
@@ -115,7 +123,8 @@ impl<'a> Converted<'a> {
 
 /// Any publisher can write the header, so an invalid original is ignored.
 fn decode_original(encoded: &[u8]) -> Option<(Sections<'_>, Metadata)> {
-    let sections = Sections::split(encoded).ok()?;
+    let mut sections = Sections::split(encoded).ok()?;
+    sections.framing = original::framing(encoded).unwrap_or_default();
     let metadata = sections.metadata().ok()?;
     Some((sections, metadata))
 }

@@ -7,9 +7,9 @@ use bellwether_protocol::message::Properties;
 use bellwether_protocol::names::RoutingKey;
 use bytes::Bytes;
 
-use super::original;
-use super::sections::{Header, Sections};
+use super::sections::{Header, Kind, Sections};
 use super::to_basic::to_basic;
+use super::{framing, original};
 use crate::{Error, condition};
 
 /// The limit for a message's annotations, properties and footer. Native headers hold them twice,
@@ -22,7 +22,7 @@ pub struct Imported {
     /// The encoded native headers.
     pub headers: Option<Bytes>,
     pub properties: Properties,
-    /// Shares the memory of the payload.
+    /// Shares the memory of the payload, unless it was joined from several data sections.
     pub body: Bytes,
     /// The `user-id` property, which the caller compares with the login.
     pub user_id: Option<Bytes>,
@@ -52,6 +52,11 @@ impl Importer {
     /// If the message is malformed, or if the sections around its body are too large.
     pub fn import(&mut self, payload: &Bytes) -> Result<Imported, Error> {
         let sections = Sections::split(payload)?;
+        if sections.body_kind == Some(Kind::Data) && sections.data.is_none() {
+            let (body, framing) = framing::join(sections.body)?;
+            let joined = Sections { data: Some(&body), framing: &framing, ..sections };
+            return convert(&joined, body.clone());
+        }
         let body = payload.slice_ref(sections.data.unwrap_or(sections.body));
         if original::is_needed(&sections) {
             return convert(&sections, body);

@@ -7,6 +7,7 @@
 
 mod annotations;
 mod export;
+mod framing;
 mod from_basic;
 mod import;
 mod original;

@@ -122,20 +122,22 @@ pub(super) enum Kind {
     Footer,
 }
 
+pub(super) const DATA_NAME: &str = "amqp:data:binary";
+
 const KINDS: [(Kind, &str); 9] = [
     (Kind::Header, "amqp:header:list"),
     (Kind::DeliveryAnnotations, "amqp:delivery-annotations:map"),
     (Kind::Annotations, "amqp:message-annotations:map"),
     (Kind::Properties, "amqp:properties:list"),
     (Kind::ApplicationProperties, "amqp:application-properties:map"),
-    (Kind::Data, "amqp:data:binary"),
+    (Kind::Data, DATA_NAME),
     (Kind::Sequence, "amqp:amqp-sequence:list"),
     (Kind::Value, "amqp:amqp-value:*"),
     (Kind::Footer, "amqp:footer:map"),
 ];
 
 /// The encoded sections of a message, with their descriptors. An absent one is empty.
-#[derive(Debug, Default)]
+#[derive(Clone, Copy, Debug, Default)]
 pub(super) struct Sections<'a> {
     pub header: &'a [u8],
     pub annotations: &'a [u8],
@@ -143,10 +145,12 @@ pub(super) struct Sections<'a> {
     pub application_properties: &'a [u8],
     /// All sections of the body.
     pub body: &'a [u8],
-    body_kind: Option<Kind>,
+    pub body_kind: Option<Kind>,
     /// The contents of the body, if it is one data section.
     pub data: Option<&'a [u8]>,
     pub footer: &'a [u8],
+    /// The framing of the data sections that were joined to `data`, if any.
+    pub framing: &'a [u8],
 }
 
 impl<'a> Sections<'a> {
@@ -211,7 +215,9 @@ impl<'a> Sections<'a> {
 }
 
 /// Returns the section's type and, for a data section, its contents.
-fn skip_section<'a>(reader: &mut Reader<'a>) -> Result<(Kind, Option<&'a [u8]>), Malformed> {
+pub(super) fn skip_section<'a>(
+    reader: &mut Reader<'a>,
+) -> Result<(Kind, Option<&'a [u8]>), Malformed> {
     let descriptor = reader.descriptor()?;
     match KINDS.iter().find(|(kind, name)| descriptor.is(*kind as u8, name)) {
         None => Err(descriptor.unexpected("a message section")),

@@ -74,6 +74,8 @@ fn every_kind_of_body_keeps_its_bytes() {
             "005375 b00000000161",
             "00800000000000000075 a00161",
             "005375 a00161 005375 a00162",
+            "005375 40",
+            "005375 a000 005375 40 005375 b00000000162",
             "005376 45 005376 45",
             "",
         ] {
@@ -196,4 +198,26 @@ fn properties_up_to_the_limit_are_stored() {
     assert_eq!(delivered(&stored).application_properties, largest.metadata.application_properties);
     let error = Importer::default().import(&with(30 * 1024).encode()).unwrap_err();
     assert!(error.to_string().contains("move large values to the body"));
+}
+
+#[test]
+fn other_protocols_get_the_contents_of_several_data_sections() {
+    let sent = unhex("005375 a00161 005375 b0000000026263");
+    let stored = import(&sent);
+    assert_eq!((&stored.body[..], basic(&stored).kind), (&b"abc"[..], None));
+    let carried = for_link(&stored);
+    let fixture = unhex(include_str!("../../fixtures/original-1-framing.hex"));
+    assert_eq!(carried.headers.as_ref().unwrap().get(SECTIONS), Some(&Field::Bytes(fixture)));
+    assert!(deliver(&from_basic(carried.clone(), b"abc")).ends_with(&sent));
+    for other in [&b"ab"[..], b"abcd"] {
+        let received = Message::decode(&deliver(&from_basic(carried.clone(), other))).unwrap();
+        assert_eq!(received.body, Body::Data(other.into()));
+    }
+}
+
+#[test]
+fn very_many_data_sections_are_delivered_as_one() {
+    let stored = import(&unhex(&"005375 a00161".repeat(1_000)));
+    let received = Message::decode(&deliver(&stored)).unwrap();
+    assert_eq!(received.body, Body::Data("a".repeat(1_000).into()));
 }
