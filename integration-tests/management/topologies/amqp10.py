@@ -95,7 +95,9 @@ def decode(message: Any, queue: Queue, session: Session) -> Delivery:
     path = (*(death["queue"].removesuffix(TWIN) for death in died), queue.name)
     reasons = tuple(str(death["reason"]) for death in died)
     delivery = Delivery(name, path, reasons, session, time.monotonic())
-    delivery.is_redelivered = not message.first_acquirer
+    # A rejected dead letter has been acquired before, but is new to this queue.
+    is_repeat = "x-delivery-count" in message.annotations
+    delivery.is_redelivered = is_repeat and not message.first_acquirer
     if queue.is_stream:
         delivery.stream_offset = message.annotations["x-stream-offset"]
     return delivery

@@ -61,6 +61,17 @@ pub(super) fn restore_types(annotations: &mut Map, headers: &Headers) {
     }
 }
 
+/// How often a failed delivery has made the message a dead letter.
+pub(super) fn failures_in_history(headers: &Headers) -> u32 {
+    let Some(HeaderValue::List(deaths)) = headers.0.get(X_DEATH) else { return 0 };
+    let counts = deaths.iter().filter_map(|entry| {
+        let HeaderValue::Map(entry) = entry else { return None };
+        let is_failure = matches!(text_of(entry.get("reason")?)?, "rejected" | "delivery_limit");
+        number(entry, "count").filter(|_| is_failure)
+    });
+    u32::try_from(counts.fold(0, u64::saturating_add)).unwrap_or(u32::MAX)
+}
+
 /// The hidden header with an annotation's encoded value. This is a stored format.
 fn exact_name(name: &str) -> String {
     format!("{SECTIONS}:{name}")

@@ -6,7 +6,7 @@ use bellwether_protocol::headers::Headers;
 use bellwether_protocol::message::Properties;
 use bytes::{BufMut, Bytes, BytesMut};
 
-use super::annotations::restore_types;
+use super::annotations::{failures_in_history, restore_types};
 use super::sections::{Kind, Sections, put_data_section};
 use super::to_basic::to_basic;
 use super::{ENCODED_TYPE, Header, Metadata, framing, from_basic, original};
@@ -15,6 +15,7 @@ use crate::value::code;
 use crate::value::encode::{put_compound, put_descriptor, put_entries, put_variable};
 use crate::{Map, Value};
 
+const X_DELIVERY_COUNT: &str = "x-delivery-count";
 const X_EXCHANGE: &str = "x-exchange";
 const X_ROUTING_KEY: &str = "x-routing-key";
 const X_STREAM_OFFSET: &str = "x-stream-offset";
@@ -33,7 +34,7 @@ pub struct Delivery<'a> {
     pub exchange: &'a str,
     pub routing_key: &'a str,
     pub redelivered: bool,
-    /// The earlier deliveries that failed.
+    /// The earlier deliveries from this queue that failed.
     pub delivery_count: u32,
     pub stream_offset: Option<u64>,
 }
@@ -42,9 +43,10 @@ pub struct Delivery<'a> {
 pub fn export(stored: &Stored<'_>, delivery: &Delivery<'_>, out: &mut BytesMut) {
     let original = stored.headers.and_then(original::find);
     let mut message = Converted::new(stored, original.as_deref());
+    let earlier_failures = message.metadata.header.delivery_count;
     let header = Header {
-        first_acquirer: !delivery.redelivered,
-        delivery_count: delivery.delivery_count,
+        first_acquirer: !delivery.redelivered && earlier_failures == 0,
+        delivery_count: delivery.delivery_count.saturating_add(earlier_failures),
         ..message.metadata.header
     };
     header.write(out);
@@ -98,6 +100,7 @@ impl<'a> Converted<'a> {
             && let Some(Ok(headers)) = stored.headers.map(Headers::decode)
         {
             restore_types(&mut metadata.annotations, &headers);
+            metadata.header.delivery_count = failures_in_history(&headers);
         }
         Converted { metadata, original, is_edited, is_encoded }
     }
@@ -132,7 +135,7 @@ fn decode_original(encoded: &[u8]) -> Option<(Sections<'_>, Metadata)> {
 fn put_annotations(out: &mut BytesMut, annotations: &mut Map, delivery: &Delivery<'_>) {
     // A message that a consumer has published again still has those of its earlier delivery.
     from_basic::remove(annotations, |name| {
-        [X_EXCHANGE, X_ROUTING_KEY].contains(&name)
+        [X_EXCHANGE, X_ROUTING_KEY, X_DELIVERY_COUNT].contains(&name)
             || (name == X_STREAM_OFFSET && delivery.stream_offset.is_some())
     });
     put_descriptor(out, Kind::Annotations as u8);
@@ -142,6 +145,11 @@ fn put_annotations(out: &mut BytesMut, annotations: &mut Map, delivery: &Deliver
         {
             put_variable(out, code::SYMBOL_8, name.as_bytes());
             put_variable(out, code::STRING_8, text.as_bytes());
+            count += 2;
+        }
+        if delivery.redelivered {
+            put_variable(out, code::SYMBOL_8, X_DELIVERY_COUNT.as_bytes());
+            Value::Long(delivery.delivery_count.into()).encode(out);
             count += 2;
         }
         if let Some(offset) = delivery.stream_offset {

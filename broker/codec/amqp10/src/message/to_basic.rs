@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 
 use bellwether_amqp::{BasicProperties, Field, Table};
 use bellwether_protocol::amqp_properties::SHORT_STRING_BYTES_MAX;
+use bellwether_protocol::delayed_exchange::DELAY_HEADER;
 use bytes::Bytes;
 
 use super::values::{field_of, seconds, urn};
@@ -57,6 +58,13 @@ fn headers(metadata: &Metadata) -> Table {
     });
     let annotated = annotations.named().filter(|(name, _)| {
         name.starts_with(ANNOTATION_PREFIX) && ![X_BASIC_TYPE, X_CC].contains(name)
+    });
+    // The broker marks a delay that has ended with a negative annotation. A client that sends the
+    // message again may ask for a new delay in the application property.
+    let has_delay_property = application_properties.get(DELAY_HEADER).is_some();
+    let annotated = annotated.filter(|(name, value)| {
+        let is_ended_delay = *name == DELAY_HEADER && value.as_integer().is_some_and(|ms| ms < 0);
+        !(is_ended_delay && has_delay_property)
     });
     let mut seen = BTreeSet::new();
     let mut table = Table::default();

@@ -221,3 +221,15 @@ fn very_many_data_sections_are_delivered_as_one() {
     let received = Message::decode(&deliver(&stored)).unwrap();
     assert_eq!(received.body, Body::Data("a".repeat(1_000).into()));
 }
+
+#[test]
+fn an_ended_delay_does_not_hide_a_new_one() {
+    for (annotation, expected) in [(-1_000, 2_000), (500, 500)] {
+        let mut message = Message::default();
+        message.metadata.annotations = Map::of_symbols([("x-delay", Value::Long(annotation))]);
+        message.metadata.application_properties =
+            Map::of_strings([("x-delay", Value::Long(2_000))]);
+        let headers = basic(&import(&message.encode())).headers.unwrap();
+        assert_eq!(headers.get("x-delay"), Some(&Field::I64(expected)));
+    }
+}

@@ -35,9 +35,13 @@ pub async fn outcomes_requeue_count_annotate_and_dead_letter(
         let delivery = client.receive(work).await?;
         assert_eq!(delivery.is_redelivered(), is_redelivered, "before {outcome:?}");
         assert_eq!(delivery.message.metadata.header.delivery_count, count, "before {outcome:?}");
+        let annotated = delivery.message.metadata.annotations.get("x-delivery-count");
+        assert_eq!(annotated.cloned(), is_redelivered.then_some(Value::Long(count.into())));
         client.settle(delivery.id, outcome);
     }
-    let annotations = client.receive(dead).await?.message.metadata.annotations;
+    let letter = client.receive(dead).await?.message.metadata;
+    assert_eq!((letter.header.first_acquirer, letter.header.delivery_count), (false, 1));
+    let annotations = letter.annotations;
     assert_eq!(annotations.get("x-opt-tries"), Some(&Value::Int(1)));
     let trace = annotations.get("x-opt-trace").and_then(Value::as_str).unwrap();
     assert!(trace.starts_with("at pay()") && trace.ends_with("..."), "{trace}");
