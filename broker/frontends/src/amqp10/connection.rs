@@ -154,7 +154,7 @@ impl Connection {
         let Context { connection, partial_bytes, waiting_bytes, .. } = &self.cx;
         let limits = &connection.config.limits;
         let partial = partial_bytes.get();
-        let partial_max = PARTIAL_MESSAGES_MAX * limits.message_bytes_max;
+        let partial_max = PARTIAL_MESSAGES_MAX * self.cx.payload_bytes_max();
         if partial > partial_max {
             let text = format!("incomplete messages exceed {partial_max} bytes; interleave fewer");
             return Err(Ending::Limit(text));

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{self, Poll, Wake, Waker};
 
 use bellwether_amqp10::Error;
-use bellwether_amqp10::message::Importer;
+use bellwether_amqp10::message::{Importer, METADATA_BYTES_MAX};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use tokio_util::task::TaskTracker;
@@ -90,6 +90,12 @@ impl Context {
             touched: BTreeSet::new(),
             woken: Arc::default(),
         }
+    }
+
+    /// The largest message with all its sections. `message-bytes-max` limits only the body, as on
+    /// every protocol, so that the annotations of a delivery do not keep it from being sent again.
+    pub fn payload_bytes_max(&self) -> u64 {
+        self.connection.config.limits.message_bytes_max + METADATA_BYTES_MAX as u64
     }
 
     pub fn new_link_id(&mut self, Slot { channel, handle }: Slot) -> LinkId {

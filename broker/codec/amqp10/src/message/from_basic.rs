@@ -115,8 +115,10 @@ fn update_headers(metadata: &mut Metadata, old: &ByName<'_>, new: &ByName<'_>) -
 fn by_name(properties: &BasicProperties) -> ByName<'_> {
     let mut found = ByName::new();
     for (name, field) in properties.headers.iter().flat_map(|table| &table.0) {
-        let name = if name == CC { X_CC } else { name.as_str() };
-        if !is_reserved(name) {
+        // Any other value would make an `x-cc` that the broker refuses when it is sent again.
+        let lists_keys = matches!(field, Field::Array(_));
+        let name = if name == CC && lists_keys { X_CC } else { name.as_str() };
+        if name == CC || !is_reserved(name) {
             found.entry(name).or_insert(field);
         }
     }

@@ -1,20 +1,25 @@
 //! Import: turns a published message into a native message's headers, priority, TTL and body.
 
-use bellwether_amqp::Field;
-use bellwether_amqp::message::import_decoded;
+use bellwether_amqp::message::{Imported as Native, import_decoded};
+use bellwether_amqp::{BasicProperties, Exception, Field};
 use bellwether_protocol::amqp_properties::SECTIONS;
-use bellwether_protocol::message::Properties;
+use bellwether_protocol::message::{HEADERS_BYTES_MAX, Properties};
 use bellwether_protocol::names::RoutingKey;
 use bytes::Bytes;
 
-use super::sections::{Header, Kind, Sections};
+use super::reduce::{Reduction, reduced_original, remove_broker_annotations};
+use super::sections::{Header, Kind, Metadata, Sections};
 use super::to_basic::to_basic;
 use super::{framing, original};
 use crate::{Error, condition};
 
-/// The limit for a message's annotations, properties and footer. Native headers hold them twice,
-/// and need space for a dead letter's history.
-const METADATA_BYTES_MAX: usize = 30 * 1024;
+/// The most bytes around a message's body that are decoded. Their 0-9-1 form must also fit in the
+/// native headers.
+pub const METADATA_BYTES_MAX: usize = 2 * HEADERS_BYTES_MAX;
+
+/// The most metadata that keeps its bytes. Native headers hold it twice, and need space for a dead
+/// letter's history.
+const EXACT_BYTES_MAX: usize = 30 * 1024;
 
 /// A published message in native form.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -87,18 +92,21 @@ fn convert(sections: &Sections<'_>, body: Bytes) -> Result<Imported, Error> {
     let size = sections.metadata_bytes();
     if size > METADATA_BYTES_MAX {
         let text = format!(
-            "the message's annotations, properties and footer take {size} bytes, and at most \
-             {METADATA_BYTES_MAX} are allowed; move large values to the body"
+            "the message's annotations, properties and footer take {size} bytes, and must fit in \
+             {HEADERS_BYTES_MAX}; move large values to the body"
         );
         return Err(Error::new(condition::PRECONDITION_FAILED, text));
     }
-    let metadata = sections.metadata()?;
-    let mut basic = to_basic(&metadata, sections.data.is_none() && !body.is_empty());
-    if original::is_needed(sections) {
-        let original = Field::Bytes(original::encode(sections));
-        basic.headers.get_or_insert_default().set(SECTIONS, original);
-    }
-    let native = import_decoded(basic)?;
+    let mut metadata = sections.metadata()?;
+    let is_encoded = sections.data.is_none() && !body.is_empty();
+    let exact = (size <= EXACT_BYTES_MAX).then(|| {
+        let original = original::is_needed(sections).then(|| original::encode(sections));
+        store(to_basic(&metadata, is_encoded), original)
+    });
+    let native = match exact {
+        Some(Ok(native)) => native,
+        Some(Err(_)) | None => store_reduced(sections, &mut metadata, is_encoded)?,
+    };
     Ok(Imported {
         headers: native.headers,
         properties: native.properties,
@@ -108,4 +116,35 @@ fn convert(sections: &Sections<'_>, body: Bytes) -> Result<Imported, Error> {
         to: metadata.properties.to,
         subject: metadata.properties.subject,
     })
+}
+
+/// Gives up as little as possible to make large metadata fit, so that a client can send a message
+/// again that it has received.
+fn store_reduced(
+    sections: &Sections<'_>,
+    metadata: &mut Metadata,
+    is_encoded: bool,
+) -> Result<Native, Exception> {
+    let attempt = |metadata: &Metadata, reduction| {
+        let basic = to_basic(metadata, is_encoded);
+        let original = reduced_original(sections, metadata, &basic, reduction);
+        store(basic, original)
+    };
+    if sections.metadata_bytes() - sections.annotations.len() <= EXACT_BYTES_MAX
+        && let Ok(native) = attempt(metadata, Reduction::Annotations)
+    {
+        return Ok(native);
+    }
+    if let Ok(native) = attempt(metadata, Reduction::ApplicationProperties) {
+        return Ok(native);
+    }
+    remove_broker_annotations(&mut metadata.annotations);
+    attempt(metadata, Reduction::ApplicationProperties)
+}
+
+fn store(mut basic: BasicProperties, original: Option<Bytes>) -> Result<Native, Exception> {
+    if let Some(original) = original {
+        basic.headers.get_or_insert_default().set(SECTIONS, Field::Bytes(original));
+    }
+    import_decoded(basic)
 }

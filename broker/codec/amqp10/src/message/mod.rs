@@ -11,6 +11,7 @@ mod framing;
 mod from_basic;
 mod import;
 mod original;
+mod reduce;
 mod sections;
 mod to_basic;
 mod values;
@@ -20,7 +21,7 @@ use bellwether_protocol::amqp_properties::{ENVELOPE, SECTIONS};
 
 pub use annotations::annotation_headers;
 pub use export::{Delivery, Stored, export, metadata};
-pub use import::{Imported, Importer};
+pub use import::{Imported, Importer, METADATA_BYTES_MAX};
 pub use sections::{Body, Header, Message, MessageProperties, Metadata};
 pub(crate) use values::field_of;
 pub use values::{table_of, value_of};

@@ -245,7 +245,7 @@ pub(super) fn put_data_section(out: &mut BytesMut, data: &[u8]) {
     put_variable(out, code::BINARY_8, data);
 }
 
-fn put_map_section(out: &mut BytesMut, kind: Kind, map: &Map) {
+pub(super) fn put_map_section(out: &mut BytesMut, kind: Kind, map: &Map) {
     if !map.is_empty() {
         put_descriptor(out, kind as u8);
         map.write(out);

@@ -196,7 +196,7 @@ fn properties_up_to_the_limit_are_stored() {
     let mut stored = import(&largest.encode());
     annotate(&mut stored, "x-opt-why", Value::string("y".repeat(3000)));
     assert_eq!(delivered(&stored).application_properties, largest.metadata.application_properties);
-    let error = Importer::default().import(&with(30 * 1024).encode()).unwrap_err();
+    let error = Importer::default().import(&with(64 * 1024).encode()).unwrap_err();
     assert!(error.to_string().contains("move large values to the body"));
 }
 
@@ -232,4 +232,35 @@ fn an_ended_delay_does_not_hide_a_new_one() {
         let headers = basic(&import(&message.encode())).headers.unwrap();
         assert_eq!(headers.get("x-delay"), Some(&Field::I64(expected)));
     }
+}
+
+#[test]
+fn a_delivery_with_the_largest_headers_can_be_sent_again() {
+    for name in ["trace", "x-trace"] {
+        let with = |size| BasicProperties {
+            headers: Some([(name, Field::text(&"x".repeat(size)))].into_iter().collect()),
+            delivery_mode: Some(2),
+            message_id: Some("id".into()),
+            ..BasicProperties::default()
+        };
+        let largest = (0..64 * 1024).rfind(|size| import_decoded(with(*size)).is_ok()).unwrap();
+        for size in [30 * 1024, 40_000, largest] {
+            let first = deliver(&from_basic(with(size), b"m"));
+            assert!(deliver(&import(&first)) == first, "{name} of {size} bytes");
+        }
+    }
+}
+
+#[test]
+fn a_reduced_original_keeps_what_0_9_1_cannot_express() {
+    let mut message = Message::default();
+    message.metadata.properties.subject = Some("s".to_owned());
+    message.metadata.application_properties = Map::of_strings([
+        ("at", Value::Timestamp(1_500)),
+        ("x-own", Value::Int(1)),
+        ("trace", Value::string("x".repeat(50_000))),
+    ]);
+    let received = delivered(&import(&message.encode()));
+    assert_eq!(received.properties, message.metadata.properties);
+    assert!(received.application_properties == message.metadata.application_properties);
 }

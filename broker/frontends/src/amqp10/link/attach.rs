@@ -54,7 +54,7 @@ impl Attaching {
         waker: &Waker,
         cx: &Context,
     ) -> Attaching {
-        let mut answer = answer(attach, cx.connection.config.limits.message_bytes_max);
+        let mut answer = answer(attach, cx.payload_bytes_max());
         let opening = permitted.and_then(|()| check_not_recovering(attach)).and_then(|()| {
             match attach.role {
                 Role::Sender => open_target(attach, cx.connection.client.clone()),

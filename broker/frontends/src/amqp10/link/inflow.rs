@@ -95,8 +95,8 @@ impl Inflow {
             return Ok(None);
         }
         let size = payload.len() + partial.as_ref().map_or(0, |partial| partial.payload.len());
-        let size_max = cx.connection.config.limits.message_bytes_max;
-        if size as u64 > size_max {
+        if size as u64 > cx.payload_bytes_max() {
+            let size_max = cx.connection.config.limits.message_bytes_max;
             let text = format!("the message exceeds {size_max} bytes (message-bytes-max)");
             return Err(Error::new(MESSAGE_SIZE_EXCEEDED, text));
         }

@@ -9,7 +9,8 @@ use std::task::{Poll, Waker};
 use bellwether_admission::{MessageOutline, Refusal, Rule};
 use bellwether_amqp::Exception;
 use bellwether_amqp10::condition::{
-    NOT_FOUND, RESOURCE_DELETED, RESOURCE_LIMIT_EXCEEDED, UNAUTHORIZED_ACCESS,
+    MESSAGE_SIZE_EXCEEDED, NOT_FOUND, RESOURCE_DELETED, RESOURCE_LIMIT_EXCEEDED,
+    UNAUTHORIZED_ACCESS,
 };
 use bellwether_amqp10::message::Imported;
 use bellwether_amqp10::{DeliveryState, Error, Map, Transfer, Value};
@@ -161,7 +162,8 @@ impl Publisher {
         self.inflow.credit.answer(0);
         let condition = error.condition.as_str();
         let has_lost_target = condition == NOT_FOUND && self.target.is_some();
-        if arrived.delivery.is_none() || condition == UNAUTHORIZED_ACCESS || has_lost_target {
+        let is_link_error = [UNAUTHORIZED_ACCESS, MESSAGE_SIZE_EXCEEDED].contains(&condition);
+        if arrived.delivery.is_none() || is_link_error || has_lost_target {
             self.waiting.clear();
             self.fail(error.clone());
         }
@@ -226,6 +228,9 @@ impl Publisher {
 fn error_of(refusal: Refusal) -> Error {
     if refusal.rule == Rule::UserId {
         return Error::new(UNAUTHORIZED_ACCESS, refusal.error.message);
+    }
+    if refusal.error.code == ErrorCode::MessageTooLarge {
+        return Error::new(MESSAGE_SIZE_EXCEEDED, refusal.error.message);
     }
     refused(refusal).into()
 }
