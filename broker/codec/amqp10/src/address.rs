@@ -5,8 +5,12 @@
 //! | `/queues/NAME` | `/amq/queue/NAME`; `/queue/NAME` and `NAME` also declare the queue |
 //! | `/exchanges/NAME/KEY` | `/exchange/NAME/KEY`, `/topic/KEY` |
 //! | `/exchanges/NAME`, with an empty key | `/exchange/NAME` and `/queue`, keyed by the subject |
+//!
+//! Clients of ActiveMQ write `topic://KEY`, which means the same as `/topic/KEY`.
 
 use crate::{Error, condition, path};
+
+const TOPIC_SCHEME: &str = "topic://";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Address {
@@ -27,6 +31,9 @@ pub enum Address {
 
 impl Address {
     pub fn parse(text: &str) -> Result<Address, Error> {
+        if let Some(key) = text.strip_prefix(TOPIC_SCHEME) {
+            return Ok(Address::topic(key));
+        }
         let found = match text.strip_prefix('/') {
             Some(path) => Address::of_path(&path.splitn(4, '/').collect::<Vec<_>>()),
             None => queue(text.to_owned(), true),
@@ -35,6 +42,17 @@ impl Address {
             let advice = "use /queues/NAME or /exchanges/NAME/KEY, and percent-encode each part";
             Error::new(condition::INVALID_FIELD, format!("invalid address '{text}': {advice}"))
         })
+    }
+
+    /// Like [`Address::parse`], but a bare name is a topic if `is_topic`. JMS clients say that
+    /// beside the address.
+    pub fn parse_as(text: &str, is_topic: bool) -> Result<Address, Error> {
+        let is_bare = !text.starts_with('/') && !text.starts_with(TOPIC_SCHEME);
+        if is_topic && is_bare { Ok(Address::topic(text)) } else { Address::parse(text) }
+    }
+
+    fn topic(key: &str) -> Address {
+        Address::Exchange { name: "amq.topic".to_owned(), key: Some(key.to_owned()), is_v1: true }
     }
 
     fn of_path(segments: &[&str]) -> Option<Address> {

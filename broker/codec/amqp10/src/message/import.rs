@@ -11,7 +11,7 @@ use super::reduce::{Reduction, reduced_original, remove_broker_annotations};
 use super::sections::{Header, Kind, Metadata, Sections};
 use super::to_basic::to_basic;
 use super::{framing, original};
-use crate::{Error, condition};
+use crate::{Error, Value, condition};
 
 /// The most bytes around a message's body that are decoded. Their 0-9-1 form must also fit in the
 /// native headers.
@@ -20,6 +20,10 @@ pub const METADATA_BYTES_MAX: usize = 2 * HEADERS_BYTES_MAX;
 /// The most metadata that keeps its bytes. Native headers hold it twice, and need space for a dead
 /// letter's history.
 const EXACT_BYTES_MAX: usize = 30 * 1024;
+
+/// The annotation with the type of a JMS destination, and its values for both kinds of topic.
+const JMS_DESTINATION: &str = "x-opt-jms-dest";
+const JMS_TOPICS: [i64; 2] = [1, 3];
 
 /// A published message in native form.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -34,6 +38,8 @@ pub struct Imported {
     /// The routing keys in the annotation `x-cc`. They may repeat.
     pub extra_keys: Vec<RoutingKey>,
     pub to: Option<String>,
+    /// A JMS client has marked `to` as a topic.
+    pub is_to_topic: bool,
     pub subject: Option<String>,
 }
 
@@ -107,6 +113,7 @@ fn convert(sections: &Sections<'_>, body: Bytes) -> Result<Imported, Error> {
         Some(Ok(native)) => native,
         Some(Err(_)) | None => store_reduced(sections, &mut metadata, is_encoded)?,
     };
+    let jms_destination = metadata.annotations.get(JMS_DESTINATION).and_then(Value::as_integer);
     Ok(Imported {
         headers: native.headers,
         properties: native.properties,
@@ -114,6 +121,7 @@ fn convert(sections: &Sections<'_>, body: Bytes) -> Result<Imported, Error> {
         user_id: metadata.properties.user_id.filter(|user| !user.is_empty()),
         extra_keys: native.extra_keys,
         to: metadata.properties.to,
+        is_to_topic: jms_destination.is_some_and(|kind| JMS_TOPICS.contains(&kind)),
         subject: metadata.properties.subject,
     })
 }

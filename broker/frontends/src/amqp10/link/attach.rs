@@ -20,8 +20,12 @@ use crate::common::topology::Client;
 
 /// The capability of a dynamic source for direct reply-to.
 const VOLATILE_QUEUE: &str = "rabbitmq:volatile-queue";
+/// The capabilities with which a JMS client asks for a topic in place of a queue.
+const TOPIC: &str = "topic";
+const TEMPORARY_TOPIC: &str = "temporary-topic";
 /// The capabilities of a terminus that are confirmed if the client names them.
-const CAPABILITIES: [&str; 3] = ["queue", "temporary-queue", VOLATILE_QUEUE];
+const CAPABILITIES: [&str; 5] =
+    ["queue", "temporary-queue", TOPIC, TEMPORARY_TOPIC, VOLATILE_QUEUE];
 const OUTCOMES: [&str; 4] =
     ["amqp:accepted:list", "amqp:rejected:list", "amqp:released:list", "amqp:modified:list"];
 const PRIORITY: &str = "rabbitmq:priority";
@@ -57,7 +61,7 @@ impl Attaching {
         let mut answer = answer(attach, cx.payload_bytes_max());
         let opening = permitted.and_then(|()| check_not_recovering(attach)).and_then(|()| {
             match attach.role {
-                Role::Sender => open_target(attach, cx.connection.client.clone()),
+                Role::Sender => open_target(attach, &mut answer, cx.connection.client.clone()),
                 Role::Receiver => open_source(attach, &mut answer, waker, cx),
             }
         });
@@ -87,11 +91,13 @@ impl Attaching {
             (Node::Source(node), Some(source), _) => {
                 source.distribution_mode =
                     Some(if node.is_stream() { "copy" } else { "move" }.into());
-                if source.dynamic {
+                if source.dynamic && !is_topic(&source.capabilities) {
                     source.address = opened.dynamic_address();
                 }
             }
-            (Node::Target(_), _, Some(TargetKind::Node(target))) if target.dynamic => {
+            (Node::Target(_), _, Some(TargetKind::Node(target)))
+                if target.dynamic && !is_topic(&target.capabilities) =>
+            {
                 target.address = opened.dynamic_address();
             }
             (Node::Management(_), ..) => {
@@ -190,18 +196,14 @@ fn check_not_recovering(attach: &Attach) -> Result<(), Error> {
     Err(Error::new(NOT_IMPLEMENTED, "link recovery is not supported; attach a new link"))
 }
 
-fn open_target(attach: &Attach, client: Client) -> Result<Opening, Error> {
-    let target = match &attach.target {
-        Some(TargetKind::Node(target)) => target,
-        Some(TargetKind::Coordinator(_)) => {
-            return Err(Error::new(
-                NOT_IMPLEMENTED,
-                "transactions are not supported over AMQP 1.0",
-            ));
-        }
-        None => return Err(Error::new(INVALID_FIELD, "a sender needs a target")),
+fn open_target(attach: &Attach, answer: &mut Attach, client: Client) -> Result<Opening, Error> {
+    if matches!(attach.target, Some(TargetKind::Coordinator(_))) {
+        return Err(Error::new(NOT_IMPLEMENTED, "transactions are not supported over AMQP 1.0"));
+    }
+    let Some(TargetKind::Node(target)) = &mut answer.target else {
+        return Err(Error::new(INVALID_FIELD, "a sender needs a target"));
     };
-    let wanted = wanted(target.address.as_deref(), target.dynamic)?;
+    let wanted = wanted(&mut target.address, target.dynamic, &target.capabilities)?;
     Ok(nodes::open_target(client, wanted).boxed())
 }
 
@@ -217,13 +219,18 @@ fn open_source(
             "a receiver needs a source, because none outlives its link",
         ));
     };
-    if attach.rcv_settle_mode == ReceiverSettleMode::Second {
+    // The mode has no effect on a settled link, where RabbitMQ's Go and .NET clients ask for it.
+    let is_settled = attach.snd_settle_mode == SenderSettleMode::Settled;
+    if attach.rcv_settle_mode == ReceiverSettleMode::Second && !is_settled {
         return Err(Error::new(
             NOT_IMPLEMENTED,
             "rcv-settle-mode second is not supported; use first",
         ));
     }
-    let wanted = wanted(source.address.as_deref(), source.dynamic)?;
+    let wanted = wanted(&mut in_effect.address, source.dynamic, &source.capabilities)?;
+    if matches!(wanted, Wanted::Address(Address::Exchange { .. })) {
+        check_subscription(source)?;
+    }
     let mut filters = StreamFilters::of(&source.filter)?;
     in_effect.filter = std::mem::take(&mut filters.applied);
     let browses = source.distribution_mode.as_ref().is_some_and(|mode| mode.as_str() == "copy");
@@ -238,12 +245,41 @@ fn open_source(
     Ok(nodes::open_source(cx.connection.client.clone(), wanted, reading).boxed())
 }
 
-fn wanted(address: Option<&str>, is_dynamic: bool) -> Result<Wanted, Error> {
-    match address {
-        _ if is_dynamic => Ok(Wanted::Dynamic),
-        None | Some("") => Ok(Wanted::Anonymous),
-        Some(address) => Address::parse(address).map(Wanted::Address),
+/// Gives a temporary topic its `address`. It is only a routing key, so nothing is declared for it.
+fn wanted(
+    address: &mut Option<String>,
+    is_dynamic: bool,
+    capabilities: &[Symbol],
+) -> Result<Wanted, Error> {
+    let is_topic = is_topic(capabilities);
+    if is_dynamic && !is_topic {
+        return Ok(Wanted::Dynamic);
     }
+    if is_dynamic {
+        *address = Some(format!("/topic/temporary.{:032x}", rand::random::<u128>()));
+    }
+    match address.as_deref() {
+        None | Some("") => Ok(Wanted::Anonymous),
+        Some(address) => Address::parse_as(address, is_topic).map(Wanted::Address),
+    }
+}
+
+fn is_topic(capabilities: &[Symbol]) -> bool {
+    capabilities.iter().any(|one| [TOPIC, TEMPORARY_TOPIC].contains(&one.as_str()))
+}
+
+/// A subscription belongs to one link and ends with it. A client that counts on more would miss
+/// messages, or handle them twice. RabbitMQ's own addresses ignore these fields, as they do there.
+fn check_subscription(source: &Source) -> Result<(), Error> {
+    let is_rabbitmq_address = source.address.as_ref().is_some_and(|it| it.starts_with('/'));
+    let is_lasting = source.expiry_policy.as_ref().is_some_and(|it| it.as_str() == "never");
+    let is_shared = source.capabilities.contains(&"shared".into());
+    if !is_rabbitmq_address && (is_lasting || is_shared) {
+        let text = "durable and shared subscriptions are not supported; bind a queue to amq.topic, \
+                    and receive from that queue";
+        return Err(Error::new(NOT_IMPLEMENTED, text));
+    }
+    Ok(())
 }
 
 fn priority(properties: &Map) -> Result<i16, Error> {

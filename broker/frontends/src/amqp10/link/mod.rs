@@ -8,6 +8,7 @@
 mod attach;
 mod consumer;
 mod credit;
+mod declare;
 mod detach;
 mod drain_limit;
 mod inflow;

@@ -1,4 +1,4 @@
-//! Nodes: the queue or exchange behind a link's address, and the queues that an address implies.
+//! Nodes: the queue or exchange behind a link's address.
 
 use std::sync::Arc;
 use std::task::Waker;
@@ -6,7 +6,7 @@ use std::task::Waker;
 use bellwether_admission::Reads;
 use bellwether_amqp::message::DIRECT_REPLY_TO;
 use bellwether_amqp::{Exception, Method, ReplyCode, Table, read_terms};
-use bellwether_amqp10::condition::{INTERNAL_ERROR, INVALID_FIELD, UNAUTHORIZED_ACCESS};
+use bellwether_amqp10::condition::{INVALID_FIELD, UNAUTHORIZED_ACCESS};
 use bellwether_amqp10::path::queue_address;
 use bellwether_amqp10::{Address, Error, Role, StreamFilters};
 use bellwether_cluster::relay::{SubscribeOptions, Subscription};
@@ -15,6 +15,7 @@ use bellwether_protocol::names::{ExchangeName, QueueName, RoutingKey};
 use bellwether_protocol::stream::{ReadTerms, StreamPosition};
 use bellwether_shard::names::{QueueKind, ephemeral, reply};
 
+use super::declare::{declare_if_missing, declare_temporary};
 use super::routing::Destination;
 use crate::amqp10::farewell::Requeues;
 use crate::common::consuming::Uses;
@@ -144,8 +145,8 @@ pub(super) async fn open_source(
             }
             subscribe_by_name(&client, name, reading).await?
         }
-        Wanted::Address(Address::Exchange { name, key: Some(key), is_v1: true }) => {
-            let binding = (exchange_name(&name)?, routing_key(&key)?);
+        Wanted::Address(Address::Exchange { name, key, is_v1: true }) if !name.is_empty() => {
+            let binding = (exchange_name(&name)?, routing_key(&key.unwrap_or_default())?);
             return open_temporary_source(client, Some(binding), reading).await;
         }
         Wanted::Dynamic if reading.is_volatile => {
@@ -279,30 +280,5 @@ impl Reading {
             return Err(Exception::new(ReplyCode::NotImplemented, text));
         }
         Ok(())
-    }
-}
-
-async fn declare_if_missing(client: &Client, name: &QueueName) -> Result<(), Exception> {
-    client.declare_if_missing(name, declaration(name.to_string(), false)).await
-}
-
-async fn declare_temporary(client: &Client) -> Result<QueueName, Error> {
-    let Method::QueueDeclareOk { queue, .. } =
-        client.execute(declaration(String::new(), true)).await?
-    else {
-        return Err(Error::new(INTERNAL_ERROR, "the declaration of a queue returned no name"));
-    };
-    Ok(queue_name(&queue)?)
-}
-
-fn declaration(queue: String, exclusive: bool) -> Method {
-    Method::QueueDeclare {
-        queue,
-        passive: false,
-        durable: !exclusive,
-        exclusive,
-        auto_delete: false,
-        nowait: false,
-        arguments: Table::default(),
     }
 }

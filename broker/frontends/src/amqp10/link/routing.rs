@@ -2,18 +2,19 @@
 
 use std::sync::Arc;
 
-use bellwether_amqp::Exception;
+use bellwether_amqp::{Exception, ReplyCode};
 use bellwether_amqp10::condition::{INVALID_FIELD, PRECONDITION_FAILED};
 use bellwether_amqp10::message::Imported;
 use bellwether_amqp10::{Address, Error};
 use bellwether_protocol::ids::QueueId;
-use bellwether_protocol::names::{ExchangeName, RoutingKey};
-use bellwether_shard::names::ephemeral;
+use bellwether_protocol::names::{ExchangeName, QueueName, RoutingKey};
+use bellwether_shard::names::{ephemeral, reply};
 use bytes::Bytes;
 use futures::future::BoxFuture;
 
+use super::declare::declare_if_missing;
 use crate::common::Connection;
-use crate::common::errors::{exception, exchange_name, refused, routing_key};
+use crate::common::errors::{exception, exchange_name, queue_name, refused, routing_key};
 use crate::common::outbound::Route;
 use crate::common::topology::Client;
 
@@ -58,14 +59,48 @@ pub(super) fn route(
     message: &Imported,
     connection: &mut Connection,
 ) -> Result<Routed, Error> {
-    let Destination { exchange, key } = match (target, &message.to) {
-        (Some(target), _) => target,
-        (None, Some(to)) => &Destination::of(&Address::parse(to)?)?,
-        (None, None) => {
-            let text = "the link has no target address, so each message needs the property 'to'";
-            return Err(Error::new(PRECONDITION_FAILED, text));
-        }
+    if let Some(target) = target {
+        return route_to(target, message, connection);
+    }
+    let Some(to) = &message.to else {
+        let text = "the link has no target address, so each message needs the property 'to'";
+        return Err(Error::new(PRECONDITION_FAILED, text));
     };
+    let address = Address::parse_as(to, message.is_to_topic)?;
+    match (route_to(&Destination::of(&address)?, message, connection)?, &address) {
+        (Routed::Later(lookup), Address::Queue { name, declare: true }) => {
+            let declared = declare_first(connection.client.clone(), queue_name(name)?, lookup);
+            Ok(Routed::Later(Box::pin(declared)))
+        }
+        (routed, _) => Ok(routed),
+    }
+}
+
+/// Declares a missing queue, unless a broker has named it: a late reply must not bring it back.
+async fn declare_first(
+    client: Client,
+    name: QueueName,
+    lookup: Lookup,
+) -> Result<Arc<Route>, Exception> {
+    let key = routing_key(name.as_str())?;
+    client.admission.address(&ExchangeName::default(), &key).map_err(refused)?;
+    let is_server_named =
+        name.as_str().starts_with("amq.") || reply::named(&client.host, name.as_str()).is_some();
+    if !is_server_named && let Err(error) = declare_if_missing(&client, &name).await {
+        // A missing permission would end the link, which serves other addresses too.
+        let code =
+            if error.code == ReplyCode::AccessRefused { ReplyCode::NotFound } else { error.code };
+        let text = format!("no queue '{name}', and it cannot be declared: {}", error.text);
+        return Err(Exception::new(code, text));
+    }
+    lookup.await
+}
+
+fn route_to(
+    Destination { exchange, key }: &Destination,
+    message: &Imported,
+    connection: &mut Connection,
+) -> Result<Routed, Error> {
     let key = match key {
         Some(key) => key,
         None => &routing_key(message.subject.as_deref().unwrap_or_default())?,

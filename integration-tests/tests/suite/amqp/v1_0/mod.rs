@@ -5,6 +5,7 @@ mod leaving;
 mod management;
 mod receiving;
 mod sending;
+mod topics;
 
 use std::fmt::Debug;
 
@@ -48,6 +49,8 @@ async fn links_and_management_behave_as_documented() -> Result<()> {
         receiving::a_stream_is_read_from_an_offset_through_a_filter,
         receiving::an_oversized_message_counts_only_against_itself,
         receiving::a_flood_of_drains_is_slowed_and_misses_nothing,
+        topics::every_subscriber_gets_every_message,
+        topics::a_jms_topic_is_no_queue,
         management::each_request_gets_rabbitmqs_status,
         management::a_binding_with_arguments_is_found_and_removed,
     }

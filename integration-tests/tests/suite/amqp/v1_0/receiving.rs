@@ -4,7 +4,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::Result;
 use bellwether_amqp10::{
-    Attach, DeliveryState, Map, Modified, SenderSettleMode, Source, Value, condition,
+    Attach, DeliveryState, Map, Modified, ReceiverSettleMode, SenderSettleMode, Source, Value,
+    condition,
 };
 use bellwether_integration_tests::amqp::Endpoint;
 use bellwether_integration_tests::amqp10::{Connection, Event, message, receiver};
@@ -102,6 +103,7 @@ pub async fn a_dynamic_source_ends_with_its_link(client: &mut Connection) -> Res
     for capabilities in [vec![], vec!["rabbitmq:volatile-queue".into()]] {
         let source = Some(Source { dynamic: true, capabilities, ..Source::default() });
         let attach = Attach { source, snd_settle_mode: SenderSettleMode::Settled, ..receiver("") };
+        let attach = Attach { rcv_settle_mode: ReceiverSettleMode::Second, ..attach };
         let Attach { handle, source, .. } = client.attach(attach).await?;
         let address = source.unwrap().address.unwrap();
         client.flow(handle, 1, false);

@@ -19,6 +19,9 @@ pub async fn each_message_of_the_anonymous_terminus_gets_its_own_outcome(
         ("/exchanges/missing", condition::NOT_FOUND),
         ("/nonsense", condition::INVALID_FIELD),
         ("/exchanges/amq.direct/unbound", "Released"),
+        ("/queues/undeclared", "Released"),
+        ("amq.gen-gone", "Released"),
+        ("undeclared", "Accepted"),
         ("/queues/one", "Accepted"),
         ("/queues/one", condition::RESOURCE_LIMIT_EXCEEDED),
     ] {
