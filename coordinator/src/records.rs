@@ -192,6 +192,9 @@ pub const FEATURE_LEVEL_AMQP10: u32 = FEATURE_LEVEL_VERIFIED_LOGS;
 /// Adds recovery from every replica's evidence, and the record of an orderly shutdown.
 pub const FEATURE_LEVEL_RECOVERY_EVIDENCE: u32 = 12;
 
+/// Adds queues that are grouped by `group-id`, which belong to the same release.
+pub const FEATURE_LEVEL_GROUP_ID: u32 = FEATURE_LEVEL_RECOVERY_EVIDENCE;
+
 /// Adds the third version of the topic log's rules, which belongs to the same release.
 pub const FEATURE_LEVEL_TOPIC_RULES_3: u32 = FEATURE_LEVEL_RECOVERY_EVIDENCE;
 

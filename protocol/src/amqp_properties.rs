@@ -97,7 +97,7 @@ impl<'a> Envelope<'a> {
         HeaderValue::Binary(out.freeze())
     }
 
-    fn parse(value: &'a [u8]) -> Option<Envelope<'a>> {
+    pub(crate) fn parse(value: &'a [u8]) -> Option<Envelope<'a>> {
         let (copy_bytes_max, rest) = value.strip_prefix(&[VERSION])?.split_first_chunk()?;
         let (checksum, properties) = rest.split_first_chunk()?;
         Some(Envelope {

@@ -5,6 +5,7 @@ use std::str::FromStr;
 
 use bytes::Bytes;
 
+use crate::amqp_properties::{ENVELOPE, Envelope, Property, PropertyList};
 use crate::error::{ErrorBody, ErrorCode};
 use crate::headers::{HeaderValue, find_header};
 use crate::message::HEADER_NAME_BYTES_MAX;
@@ -17,9 +18,11 @@ pub const GROUP_BY_ARGUMENT: &str = "x-group-by";
 pub const GROUP_KEY_BYTES_MAX: usize = 1024;
 
 const ROUTING_KEY: &str = "routing-key";
+const GROUP_ID: &str = "group-id";
 const HEADER_PREFIX: &str = "header:";
 
-/// The part of a message that names its group. As text it is `routing-key` or `header:NAME`.
+/// The part of a message that names its group. As text it is `routing-key`, `group-id` or
+/// `header:NAME`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum GroupBy {
@@ -27,11 +30,15 @@ pub enum GroupBy {
     RoutingKey,
     /// The header of this name.
     Header(String),
+    /// The AMQP 1.0 property `group-id`, which other protocols know as `app-id`.
+    GroupId,
 }
 
 /// Text that is not a [`GroupBy`].
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("expected {ROUTING_KEY}, or {HEADER_PREFIX}NAME with a name of 1 to 255 bytes; got {0:?}")]
+#[error(
+    "expected {ROUTING_KEY}, {GROUP_ID}, or {HEADER_PREFIX}NAME with a name of 1 to 255 bytes; got {0:?}"
+)]
 pub struct InvalidGroupBy(String);
 
 impl GroupBy {
@@ -41,6 +48,13 @@ impl GroupBy {
     pub fn key(&self, routing_key: &str, headers: Option<&Bytes>) -> Option<Bytes> {
         let key = match self {
             GroupBy::RoutingKey => Bytes::copy_from_slice(routing_key.as_bytes()),
+            GroupBy::GroupId => {
+                let HeaderValue::Binary(envelope) = find_header(headers?, ENVELOPE)? else {
+                    return None;
+                };
+                let properties = PropertyList::parse(Envelope::parse(&envelope)?.properties)?;
+                Bytes::copy_from_slice(properties.get(Property::AppId)?)
+            }
             GroupBy::Header(name) => match find_header(headers?, name)? {
                 HeaderValue::Text(text) => text.into(),
                 HeaderValue::Binary(bytes) => bytes,
@@ -74,6 +88,7 @@ impl FromStr for GroupBy {
     fn from_str(text: &str) -> Result<GroupBy, InvalidGroupBy> {
         match text.strip_prefix(HEADER_PREFIX) {
             None if text == ROUTING_KEY => Ok(GroupBy::RoutingKey),
+            None if text == GROUP_ID => Ok(GroupBy::GroupId),
             Some(name) if (1..=HEADER_NAME_BYTES_MAX).contains(&name.len()) => {
                 Ok(GroupBy::Header(name.to_owned()))
             }
@@ -86,6 +101,7 @@ impl fmt::Display for GroupBy {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             GroupBy::RoutingKey => f.write_str(ROUTING_KEY),
+            GroupBy::GroupId => f.write_str(GROUP_ID),
             GroupBy::Header(name) => write!(f, "{HEADER_PREFIX}{name}"),
         }
     }
@@ -117,8 +133,8 @@ mod tests {
     }
 
     #[test]
-    fn only_the_two_forms_parse() {
-        for text in ["routing-key", "header:a:b"] {
+    fn only_the_three_forms_parse() {
+        for text in ["routing-key", "group-id", "header:a:b"] {
             assert_eq!(text.parse::<GroupBy>().unwrap().to_string(), text);
         }
         for text in ["", "colour", "header:", "Routing-Key", &format!("header:{:256}", "")] {

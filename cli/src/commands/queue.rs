@@ -120,8 +120,8 @@ struct DeclareArgs {
     /// messages in order
     #[arg(long)]
     single_active_consumer: bool,
-    /// Group messages by routing-key or header:NAME, and deliver each group's messages one at a
-    /// time, in order
+    /// Group messages by routing-key, group-id or header:NAME, and deliver each group's messages
+    /// one at a time, in order
     #[arg(long, value_name = "SOURCE")]
     group_by: Option<GroupBy>,
     #[command(flatten)]

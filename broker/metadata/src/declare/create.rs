@@ -6,8 +6,8 @@ use std::sync::Arc;
 use bellwether_coordinator::coordinator::{Conflict, Coordinator};
 use bellwether_coordinator::paths;
 use bellwether_coordinator::records::{
-    AmqpDeclaration, ExchangeRecord, FEATURE_LEVEL_SCHEDULES, FEATURE_LEVEL_STREAMS,
-    FEATURE_LEVEL_TOPIC_LOGS, QueueDefinition, REPLICAS_MAX,
+    AmqpDeclaration, ExchangeRecord, FEATURE_LEVEL_GROUP_ID, FEATURE_LEVEL_SCHEDULES,
+    FEATURE_LEVEL_STREAMS, FEATURE_LEVEL_TOPIC_LOGS, QueueDefinition, REPLICAS_MAX,
 };
 use bellwether_protocol::client::{ExchangeOptions, QueueOptions};
 use bellwether_protocol::error::{ErrorBody, ErrorCode, Outcome};
@@ -224,6 +224,9 @@ pub(super) fn checked_queue(
 pub(super) fn queue_feature_level(amqp: Option<&AmqpDeclaration>) -> Option<(u32, &'static str)> {
     if streams::is_stream(amqp) {
         return Some((FEATURE_LEVEL_STREAMS, "streams"));
+    }
+    if groups::is_by_group_id(amqp) {
+        return Some((FEATURE_LEVEL_GROUP_ID, "message groups by group-id"));
     }
     let grouped = groups::group_by(amqp).map(|_| "message groups");
     let what = grouped.or(is_delayed(amqp).then_some("delayed exchanges"))?;

@@ -4,7 +4,7 @@ use bellwether_amqp::options::Kind;
 use bellwether_coordinator::records::{AmqpDeclaration, QueueDefinition};
 use bellwether_protocol::client::QueueOptions;
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
-use bellwether_protocol::groups::GROUP_BY_ARGUMENT;
+use bellwether_protocol::groups::{GROUP_BY_ARGUMENT, GroupBy};
 use serde_json::Value;
 
 use super::queue_limits;
@@ -12,6 +12,12 @@ use super::queue_limits;
 /// The value of `x-group-by`, if the declaration has one.
 pub(super) fn group_by(amqp: Option<&AmqpDeclaration>) -> Option<&Value> {
     amqp?.arguments.get(GROUP_BY_ARGUMENT)
+}
+
+/// Release 0.1.4 would serve such a queue without its groups (G14).
+pub(super) fn is_by_group_id(amqp: Option<&AmqpDeclaration>) -> bool {
+    let text = group_by(amqp).and_then(Value::as_str);
+    text.is_some_and(|text| text.parse() == Ok(GroupBy::GroupId))
 }
 
 /// Validates the options of a grouped queue, and returns those to store.

@@ -132,6 +132,7 @@ function groupFields(form) {
     ["", "No groups"],
     ["routing-key", "Routing key"],
     ["header", "A header"],
+    ["group-id", "AMQP 1.0 group-id"],
   ];
   const hint = source && "Messages with the same value are delivered one at a time, in order.";
   return fields(

@@ -51,6 +51,7 @@ async fn links_and_management_behave_as_documented() -> Result<()> {
         receiving::a_flood_of_drains_is_slowed_and_misses_nothing,
         topics::every_subscriber_gets_every_message,
         topics::a_jms_topic_is_no_queue,
+        receiving::group_id_groups_messages,
         management::each_request_gets_rabbitmqs_status,
         management::a_binding_with_arguments_is_found_and_removed,
     }

@@ -186,3 +186,16 @@ pub async fn a_flood_of_drains_is_slowed_and_misses_nothing(client: &mut Connect
     assert!(began.elapsed() >= Duration::from_millis(300), "{:?}", began.elapsed());
     Ok(())
 }
+
+pub async fn group_id_groups_messages(client: &mut Connection) -> Result<()> {
+    declare(client, "/queues/grouped", json!({"x-group-by": "group-id"})).await?;
+    let sender = client.sender("grouped").await?;
+    for (body, group) in [("a1", "a"), ("a2", "a"), ("b1", "b")] {
+        let mut step = message(body);
+        step.metadata.properties.group_id = Some(group.to_owned());
+        assert_eq!(client.publish(sender, &step.encode()).await?, DeliveryState::Accepted);
+    }
+    let link = client.receiver("grouped", 0).await?;
+    assert_eq!(bodies(&client.drain(link, 5).await?), ["a1", "b1"]);
+    Ok(())
+}
