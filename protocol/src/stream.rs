@@ -131,7 +131,7 @@ impl Wire for StreamPosition {
 pub struct StreamFilter {
     /// The values to select.
     pub values: Vec<String>,
-    /// Whether messages without a value are selected too.
+    /// Whether messages without a value, or with an empty one, are selected too.
     pub match_unfiltered: bool,
 }
 
@@ -139,11 +139,14 @@ impl StreamFilter {
     /// Whether a message with these headers is selected.
     #[must_use]
     pub fn selects(&self, headers: Option<&Bytes>) -> bool {
-        let is_listed = |value: &[u8]| self.values.iter().any(|one| one.as_bytes() == value);
+        let is_wanted = |value: &[u8]| {
+            let is_listed = self.values.iter().any(|one| one.as_bytes() == value);
+            is_listed || value.is_empty() && self.match_unfiltered
+        };
         match headers.and_then(|headers| find_header(headers, FILTER_VALUE_HEADER)) {
             _ if self.values.is_empty() => true,
-            Some(HeaderValue::Text(text)) => is_listed(text.as_bytes()),
-            Some(HeaderValue::Binary(bytes)) => is_listed(&bytes),
+            Some(HeaderValue::Text(text)) => is_wanted(text.as_bytes()),
+            Some(HeaderValue::Binary(bytes)) => is_wanted(&bytes),
             Some(_) | None => self.match_unfiltered,
         }
     }

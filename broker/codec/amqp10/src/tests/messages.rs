@@ -4,6 +4,7 @@ use bellwether_amqp::message::{add_sections, export_decoded, import_decoded};
 use bellwether_amqp::{BasicProperties, Field};
 use bellwether_protocol::amqp_properties::SECTIONS;
 use bellwether_protocol::headers::{HeaderValue, Headers};
+use bellwether_protocol::stream::StreamFilter;
 use bytes::{Bytes, BytesMut};
 
 use super::{proton, unhex};
@@ -263,4 +264,15 @@ fn a_reduced_original_keeps_what_0_9_1_cannot_express() {
     let received = delivered(&import(&message.encode()));
     assert_eq!(received.properties, message.metadata.properties);
     assert!(received.application_properties == message.metadata.application_properties);
+}
+
+#[test]
+fn an_empty_stream_filter_value_counts_as_none() {
+    let mut message = Message::default();
+    message.metadata.annotations = Map::of_symbols([("x-stream-filter-value", Value::string(""))]);
+    let headers = import(&message.encode()).headers;
+    for match_unfiltered in [false, true] {
+        let filter = StreamFilter { values: vec!["eu".to_owned()], match_unfiltered };
+        assert_eq!(filter.selects(headers.as_ref()), match_unfiltered);
+    }
 }
