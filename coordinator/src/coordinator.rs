@@ -1,6 +1,7 @@
 //! The `Coordinator` interface, modelled on ZooKeeper: a tree of versioned documents (znodes) with
 //! ephemerals, atomic multi-writes, watches and sessions.
 
+use std::cmp::Ordering;
 use std::fmt;
 use std::time::Duration;
 
@@ -24,12 +25,36 @@ impl fmt::Debug for Path {
 }
 
 /// The number of writes to a document since its creation. Starts at zero.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+///
+/// It wraps around, so the nearer direction decides which of two is later. Compare only versions of
+/// one document that are fewer than 2^31 writes apart.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub struct Version(pub i32);
 
 impl Version {
     /// In [`Write::Set`], matches every version.
     pub const ANY: Version = Version(-1);
+
+    /// A conditional write at this version skips [`Version::ANY`].
+    pub(crate) const BEFORE_ANY: Version = Version(-2);
+
+    /// The version after one conditional write. `None` where that depends on the server.
+    #[must_use]
+    pub fn successor(self) -> Option<Version> {
+        (self != Version::BEFORE_ANY).then_some(Version(self.0.wrapping_add(1)))
+    }
+}
+
+impl Ord for Version {
+    fn cmp(&self, other: &Version) -> Ordering {
+        self.0.wrapping_sub(other.0).cmp(&0)
+    }
+}
+
+impl PartialOrd for Version {
+    fn partial_cmp(&self, other: &Version) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
 }
 
 /// A document's contents and version.

@@ -7,6 +7,7 @@ mod in_flight;
 mod link;
 mod reconnect;
 mod subscribers;
+mod version_wrap;
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -23,6 +24,7 @@ use tokio_util::sync::CancellationToken;
 use self::in_flight::InFlight;
 pub(crate) use self::link::{Attached, CHANGES_MAX, DialError, Dialer, Link};
 use self::subscribers::Subscribers;
+use self::version_wrap::AddedSteps;
 use crate::coordinator::{
     Conflict, Coordinator, Document, Path, ReadError, SessionEvent, SessionInfo, Version,
     WRITE_BYTES_MAX, Write, WriteError,
@@ -219,11 +221,6 @@ impl Session {
     }
 }
 
-/// Compares versions that may have wrapped around.
-fn has_reached(version: Version, required: Version) -> bool {
-    version.0.wrapping_sub(required.0) >= 0
-}
-
 impl fmt::Debug for Session {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Session")
@@ -241,7 +238,7 @@ impl Coordinator for Session {
 
     fn require(&self, path: Path, version: Version) {
         let mut required = self.shared.required.lock().unwrap_or_else(PoisonError::into_inner);
-        if required.as_ref().is_none_or(|(known, at)| *known != path || has_reached(version, *at)) {
+        if required.as_ref().is_none_or(|(known, at)| *known != path || version >= *at) {
             *required = Some((path, version));
         }
     }
@@ -279,7 +276,7 @@ impl Coordinator for Session {
         Ok(())
     }
 
-    async fn write(&self, writes: Vec<Write>) -> Result<Vec<Option<Version>>, WriteError> {
+    async fn write(&self, mut writes: Vec<Write>) -> Result<Vec<Option<Version>>, WriteError> {
         let bytes = Write::total_bytes(&writes);
         if bytes > WRITE_BYTES_MAX {
             let reason = format!("a write of {bytes} bytes is over the limit of {WRITE_BYTES_MAX}");
@@ -288,7 +285,8 @@ impl Coordinator for Session {
         if writes.is_empty() {
             return Ok(Vec::new());
         }
-        self.send_writes(writes).await
+        let added = AddedSteps::insert_into(&mut writes);
+        added.hide_in(self.send_writes(writes).await)
     }
 
     async fn make_parents(&self, path: &Path) -> Result<(), WriteError> {

@@ -13,7 +13,7 @@ use tokio_util::sync::CancellationToken;
 use tracing::{debug, info, warn};
 
 use super::link::{Attached, DialError, Dialer, Link};
-use super::{OUTSTANDING_MAX, Session, SessionState, Shared, Subscribers, has_reached};
+use super::{OUTSTANDING_MAX, Session, SessionState, Shared, Subscribers};
 use crate::coordinator::{ConnectError, Path, SessionEvent, SessionInfo};
 
 /// Backoff after the first failed attempt. It doubles up to `BACKOFF_MAX`.
@@ -223,7 +223,7 @@ async fn is_rolled_back(shared: &Shared, attached: &Attached) -> Result<bool, St
     let read = tokio::time::timeout(attached.info.timeout, attached.link.read_many(vec![path]));
     let read = read.await.map_err(|_| "no answer".to_owned())?;
     let found = read.map_err(|error| error.to_string())?.pop().flatten();
-    Ok(found.is_none_or(|document| !has_reached(document.version, version)))
+    Ok(found.is_none_or(|document| document.version < version))
 }
 
 /// Exponential backoff with jitter, capped at a quarter of the session timeout so that the client

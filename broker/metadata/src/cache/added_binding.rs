@@ -58,7 +58,7 @@ fn describe(tree: &Tree, host: &VirtualHost, binding: &Binding) -> Option<AddedB
     let queue = tree.routing.queue(host, binding.destination.queue()?)?;
     let stored = tree.queue_bindings(queue).filter(|_| !QueueKind::of(queue).is_ephemeral())?;
     let page = stored.page_of(&without_destination(binding))?;
-    let version = u32::try_from(stored.page(page)?.version.0).ok()?;
+    let version = stored.page(page)?.version.0.cast_unsigned();
     let source_kind = tree.routing.options(host, &binding.exchange)?.kind;
     Some(AddedBinding { queue, page, version, binding: binding.clone(), source_kind })
 }
@@ -79,7 +79,7 @@ fn apply(tree: &mut Tree, added: &AddedBinding, changes: &mut Changes) -> bool {
     }
     // An older page may hold the binding from before an unbind, which a read would then apply.
     let page = tree.queue_bindings(added.queue).and_then(|stored| stored.page(added.page));
-    page.is_some_and(|page| i64::from(page.version.0) >= i64::from(added.version))
+    page.is_some_and(|page| page.version >= Version(added.version.cast_signed()))
         && tree.has_binding(&host, binding)
 }
 
@@ -87,11 +87,12 @@ fn apply(tree: &mut Tree, added: &AddedBinding, changes: &mut Changes) -> bool {
 fn announced_page(tree: &Tree, added: &AddedBinding) -> Option<Document> {
     let stored = tree.queue_bindings(added.queue)?;
     let binding = without_destination(&added.binding);
-    let (page, version) = (stored.page(added.page)?, Version(added.version.try_into().ok()?));
+    let (page, version) = (stored.page(added.page)?, Version(added.version.cast_signed()));
     // The first binding from an exchange may have raced its redeclaration. One that is cached in
     // another page has an unbind that is still unread.
     let has_source = page.record.bindings.iter().any(|held| held.exchange == binding.exchange);
-    if page.version.0 != version.0 - 1 || !has_source || stored.page_of(&binding).is_some() {
+    let is_next = page.version.successor() == Some(version);
+    if !is_next || !has_source || stored.page_of(&binding).is_some() {
         return None;
     }
     let mut record = page.record.clone();

@@ -229,7 +229,7 @@ impl Declarations {
         let (Write::Set { path, bytes, version }, others) = writes.split_first()? else {
             return None;
         };
-        let (version, own_ephemeral) = (Version(version.0.checked_add(1)?), end.is_ephemeral);
+        let (version, own_ephemeral) = (version.successor()?, end.is_ephemeral);
         let document = Document { bytes: bytes.clone(), version, own_ephemeral };
         let is_alone = others.iter().all(|step| matches!(step, Write::Check { .. }));
         is_alone.then(|| OwnWrite::new(&self.catalog.tree(), vec![(path.clone(), Some(document))]))

@@ -169,7 +169,7 @@ async fn attempt(mut batch: Vec<PendingCas>) -> Vec<PendingCas> {
             for (index, one) in batch.into_iter().enumerate() {
                 // A successful set increments the version, even if the response omits it.
                 let version = versions.get(index).copied().flatten();
-                let version = version.unwrap_or(Version(one.set.version.0 + 1));
+                let version = version.unwrap_or(Version(one.set.version.0.wrapping_add(1)));
                 one.answer(CasOutcome::Done { version });
             }
         }

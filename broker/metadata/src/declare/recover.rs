@@ -36,9 +36,10 @@ impl Declarations {
         let id = self.catalog.resolve_queue(host, &asked.queue)?;
         let gone = || no_such_queue(host, &asked.queue);
         let read = self.catalog.read_state(id, deadline).await?.ok_or_else(gone)?;
-        let shown = Version(i32::try_from(asked.version).unwrap_or(i32::MAX));
+        let shown = Version(asked.version.cast_signed());
         if read.version != shown {
-            let what = format!("the queue's state is now at version {}", read.version.0);
+            let what =
+                format!("the queue's state is now at version {}", read.version.0.cast_unsigned());
             return Err(refusal(&ForceError::Changed { what }));
         }
         let proposal = &self.send_force_order(id, &read, &asked, deadline).await?;

@@ -165,7 +165,7 @@ fn condition(
     let past = &state.history;
     QueueCondition {
         queue: summary(definition, state),
-        version: u32::try_from(version.0).unwrap_or(0),
+        version: version.0.cast_unsigned(),
         fresh: live.is_some(),
         leader: state.leader,
         isr: state.isr.clone(),

@@ -172,3 +172,35 @@ async fn first_binding_from_an_exchange_is_read() {
     cluster.binder.faults().delay_changes();
     assert!(!cluster.peer_applies(&cluster.bind("second").await));
 }
+
+#[tokio::test]
+async fn announcements_and_reads_keep_their_order_when_the_version_wraps() {
+    let cluster = Cluster::new().await;
+    cluster.binder.faults().delay_changes();
+    let page = cluster.stored_page().await;
+    let at = |version| Document { version: Version(version), ..page.clone() };
+    let added = AddedBinding { version: i32::MIN.cast_unsigned(), ..cluster.bind("second").await };
+    cluster.peer_reads(&at(i32::MAX), true);
+    assert!(cluster.peer_applies(&added));
+    cluster.peer_reads(&at(i32::MAX), false);
+    assert!(cluster.peer_routes("second"), "a stale read undid the bind");
+    cluster.peer_reads(&at(i32::MIN + 1), false);
+    assert!(!cluster.peer_routes("second"), "a later unbind was ignored");
+}
+
+#[tokio::test]
+async fn the_cache_follows_a_queue_state_through_all_versions() {
+    let cluster = Cluster::new().await;
+    let path = paths::queue_state(cluster.id);
+    let state = cluster.binder.session.read(&path).await.unwrap().unwrap();
+    let mut tree = cluster.peer.catalog.tree_mut();
+    let mut previous = state.version;
+    for newest in [i32::MAX, i32::MIN, -2, 0].map(Version) {
+        for version in [newest, previous] {
+            let read = Document { version, ..state.clone() };
+            tree.apply(&path, Some(&read), false, &mut Changes::default());
+            assert_eq!(tree.queue(cluster.id).unwrap().2, newest);
+        }
+        previous = newest;
+    }
+}

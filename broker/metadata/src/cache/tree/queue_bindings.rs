@@ -66,7 +66,12 @@ impl QueueBindings {
     pub fn outdated_pages(&self) -> impl Iterator<Item = u8> {
         let listed = self.table().into_iter().flat_map(PageTable::pages);
         listed.filter_map(|(number, version)| {
-            self.page(number).is_none_or(|page| page.version < version).then_some(number)
+            // The open page can be any number of writes beyond its entry, so a comparison could
+            // wrap. Every decision checks that page's version anyway.
+            let is_closed = number != self.open_page();
+            self.page(number)
+                .is_none_or(|page| is_closed && page.version < version)
+                .then_some(number)
         })
     }
 
@@ -143,6 +148,21 @@ mod tests {
         let record = BindingsRecord { bindings, ..BindingsRecord::default() };
         let bytes = record.to_bytes().len();
         Some(Page::new(record, Version(0), bytes))
+    }
+
+    #[test]
+    fn only_a_closed_page_behind_its_entry_is_outdated_across_the_wrap() {
+        let mut first = page(&[]).unwrap();
+        let table = first.record.pages.get_or_insert_default();
+        table.versions = vec![i32::MAX, i32::MIN, 0];
+        table.open = 3;
+        let mut stored = QueueBindings::default();
+        stored.replace(0, Some(first));
+        for (number, version) in [(1, i32::MIN), (2, i32::MAX), (3, -5)] {
+            stored
+                .replace(number, page(&[]).map(|page| Page { version: Version(version), ..page }));
+        }
+        assert_eq!(Vec::from_iter(stored.outdated_pages()), [2]);
     }
 
     #[test]

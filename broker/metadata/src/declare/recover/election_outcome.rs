@@ -31,7 +31,7 @@ impl ForcedElection<'_> {
         if now == self.proposal {
             return ElectionOutcome::Done;
         }
-        if version.0 == self.version.0 + 1 {
+        if self.version.successor() == Some(version) {
             // Exactly one change was applied, and it was a different one. It expected the same
             // version as the order, so the order can no longer apply.
             return ElectionOutcome::NotDone;

@@ -228,7 +228,7 @@ pub fn is_used_flag_update(
     is: &QueueDefinition,
     now: Version,
 ) -> bool {
-    now == Version(version.0 + 1) && is.used && !was.used
+    version.successor() == Some(now) && is.used && !was.used
 }
 
 #[cfg(test)]
