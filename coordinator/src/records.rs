@@ -195,6 +195,9 @@ pub const FEATURE_LEVEL_RECOVERY_EVIDENCE: u32 = 12;
 /// Adds queues that are grouped by `group-id`, which belong to the same release.
 pub const FEATURE_LEVEL_GROUP_ID: u32 = FEATURE_LEVEL_RECOVERY_EVIDENCE;
 
+/// Adds `ForgetSources` records, which belong to the same release.
+pub const FEATURE_LEVEL_FORGET_SOURCES: u32 = FEATURE_LEVEL_RECOVERY_EVIDENCE;
+
 /// Adds the third version of the topic log's rules, which belongs to the same release.
 pub const FEATURE_LEVEL_TOPIC_RULES_3: u32 = FEATURE_LEVEL_RECOVERY_EVIDENCE;
 

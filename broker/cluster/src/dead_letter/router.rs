@@ -4,9 +4,10 @@
 use std::sync::Arc;
 
 use bellwether_protocol::headers::Headers;
-use bellwether_shard::publish::{PeerPort, ShardPort};
+use bellwether_protocol::ids::QueueId;
+use bellwether_shard::publish::{LeaderLookup, Leadership, PeerPort, ShardPort};
 use bellwether_shard::shard::dead_letter_port::{
-    DeadLetterPort, DeadLetterRoute, DeadMessages, SourceQueue, TransferRequest,
+    DeadLetterPort, DeadLetterRoute, DeadMessages, SourceQueue, SourceStatus, TransferRequest,
 };
 use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
@@ -58,6 +59,20 @@ impl DeadLetterPort for DeadLetterRouter {
     fn submit(&self, letters: TransferRequest) -> bool {
         let fits = letters.backlog.is_none() || self.mailbox.capacity() > MAILBOX_TRANSFERS_MAX / 2;
         fits && self.mailbox.try_send(letters).is_ok()
+    }
+
+    fn source_status(&self, source: QueueId) -> SourceStatus {
+        // Read first, because a full read that ends in between may add the queue.
+        let is_up_to_date = self.catalog.is_up_to_date();
+        if self.catalog.leader(source) != Leadership::Deleted {
+            SourceStatus::Exists
+        } else if self.catalog.knows_deleted(source) {
+            SourceStatus::Deleted
+        } else if is_up_to_date {
+            SourceStatus::Missing
+        } else {
+            SourceStatus::Unknown
+        }
     }
 }
 

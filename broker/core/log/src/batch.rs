@@ -180,6 +180,7 @@ impl Batch {
             | RecordKind::Clock
             | RecordKind::Backup
             | RecordKind::ForgetProducers
+            | RecordKind::ForgetSources
             | RecordKind::Annotate
             | RecordKind::Move => {
                 if count != 1 {

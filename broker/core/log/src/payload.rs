@@ -354,6 +354,9 @@ pub(crate) fn decode(kind: RecordKind, count: u32, bytes: Bytes) -> Result<Recor
         }
         RecordKind::Backup => Record::Backup(backup::decode(&mut payload)?),
         RecordKind::ForgetProducers => Record::ForgetProducers(forget::decode(&mut payload)?),
+        RecordKind::ForgetSources => {
+            Record::ForgetProducers(forget::decode_with_sources(&mut payload)?)
+        }
         RecordKind::Annotate => Record::Annotate(annotate::decode(&mut payload)?),
         RecordKind::Cursors => Record::Cursors(cursors::decode(&mut payload, false)?),
         RecordKind::CursorsWithGaps => Record::Cursors(cursors::decode(&mut payload, true)?),

@@ -53,11 +53,13 @@ pub enum RecordKind {
     ForgetProducers = 24,
     /// A consumer has annotated messages. Written only at metadata format 12.
     Annotate = 25,
+    /// A `ForgetProducers` record that names deleted queues. Written only at metadata format 13.
+    ForgetSources = 35,
 }
 
 impl RecordKind {
     /// The highest kind number that this build knows.
-    pub const NEWEST: u8 = RecordKind::Annotate as u8;
+    pub const NEWEST: u8 = RecordKind::ForgetSources as u8;
 
     /// Parses the kind number of a batch header.
     #[must_use]
@@ -88,6 +90,7 @@ impl RecordKind {
             23 => Some(RecordKind::Backup),
             24 => Some(RecordKind::ForgetProducers),
             25 => Some(RecordKind::Annotate),
+            35 => Some(RecordKind::ForgetSources),
             _ => None,
         }
     }
@@ -125,6 +128,7 @@ impl RecordKind {
             | RecordKind::Clock
             | RecordKind::Backup
             | RecordKind::ForgetProducers
+            | RecordKind::ForgetSources
             | RecordKind::Annotate
             | RecordKind::Move => false,
         }
@@ -286,6 +290,9 @@ pub struct ForgetProducers {
     pub evictions: u32,
     /// A producer is idle if its last message is older than this log time.
     pub idle_before_ms: u64,
+    /// Deleted queues that have sent dead letters or moved messages, each by the offset of its last
+    /// enqueue.
+    pub sources: Vec<Offset>,
 }
 
 /// How log time relates to wall-clock time. A log without such a record has an offset of 0.
@@ -514,6 +521,9 @@ impl Record {
             Record::Cursors(_) => RecordKind::Cursors,
             Record::Clock(_) => RecordKind::Clock,
             Record::Backup(_) => RecordKind::Backup,
+            Record::ForgetProducers(which) if !which.sources.is_empty() => {
+                RecordKind::ForgetSources
+            }
             Record::ForgetProducers(_) => RecordKind::ForgetProducers,
             Record::Annotate(_) => RecordKind::Annotate,
         }

@@ -4,9 +4,10 @@
 
 use bellwether_log::ForgetProducers;
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
-use bellwether_protocol::ids::Seq;
+use bellwether_protocol::ids::{Offset, QueueId, Seq};
 use bellwether_protocol::names::ProducerName;
 
+use crate::producers::source_of;
 use crate::{Guard, Queue};
 
 /// The leader's decision about a publish.
@@ -104,6 +105,28 @@ impl Queue {
     #[must_use]
     pub fn own_producers(&self) -> usize {
         self.state.producers.own()
+    }
+
+    /// How many of [`Queue::producers`] are queues that send dead letters or moved messages.
+    #[must_use]
+    pub fn sources(&self) -> usize {
+        self.state.producers.sources()
+    }
+
+    /// Those whose last message is older than `before_ms`, oldest first: the queue, and the offset
+    /// and time of that message.
+    pub fn idle_sources(&self, before_ms: u64) -> impl Iterator<Item = (QueueId, Offset, u64)> {
+        self.state.producers.idle_sources(before_ms)
+    }
+
+    /// The queue behind `producer`, if it could be a deleted one that this queue has forgotten. The
+    /// leader must refuse its publish unless that queue exists (G7).
+    #[must_use]
+    pub fn possibly_forgotten_source(&self, producer: &ProducerName) -> Option<QueueId> {
+        if !self.state.producers.has_forgotten_sources() {
+            return None;
+        }
+        source_of(producer).filter(|_| self.last_sequence(producer).is_none())
     }
 
     /// An estimate of the producer table's memory, in constant time.

@@ -4,6 +4,7 @@
 
 mod eviction;
 mod forget;
+mod sources;
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -11,6 +12,7 @@ use bellwether_protocol::ids::{Offset, Seq};
 use bellwether_protocol::names::ProducerName;
 use eviction::OwnerShares;
 pub(crate) use forget::{Fence, Remains};
+pub(crate) use sources::source_of;
 
 use crate::own_producer::OwnProducer;
 
@@ -48,6 +50,8 @@ pub(crate) struct Producers {
     remains: Remains,
     /// How many of the producers are brokers' own.
     own: usize,
+    /// How many of them are source queues.
+    sources: usize,
     /// The total length of the names.
     name_bytes: u64,
     /// Producers per owner, built at the first eviction for size. It is derived from the other
@@ -70,6 +74,7 @@ impl PartialEq for Producers {
             forgotten,
             remains,
             own: _,
+            sources: _,
             name_bytes: _,
             shares: _,
             displaced_until_ms: _,
@@ -133,6 +138,10 @@ impl Producers {
         self.own
     }
 
+    pub fn sources(&self) -> usize {
+        self.sources
+    }
+
     /// An estimate of the table's memory.
     pub fn memory_bytes(&self) -> u64 {
         self.len() as u64 * PRODUCER_BYTES + self.name_bytes
@@ -150,6 +159,7 @@ impl Producers {
             self.by_use.remove(&before.last_offset);
         } else {
             self.own += usize::from(OwnProducer::of(&name).is_some());
+            self.sources += usize::from(source_of(&name).is_some());
             self.name_bytes += name.as_str().len() as u64;
         }
         if let Some(shares) = &mut self.shares {
@@ -210,6 +220,7 @@ impl Producers {
         }
         self.by_name.remove(&name);
         self.own -= usize::from(OwnProducer::of(&name).is_some());
+        self.sources -= usize::from(source_of(&name).is_some());
         self.name_bytes -= name.as_str().len() as u64;
         if self.by_name.len() < self.by_name.capacity() / 4 {
             self.by_name.shrink_to_fit();

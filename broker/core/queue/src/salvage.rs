@@ -113,6 +113,7 @@ impl Salvage {
                 | RecordKind::Consumers
                 | RecordKind::Clock
                 | RecordKind::ForgetProducers
+                | RecordKind::ForgetSources
                 | RecordKind::Annotate,
             ) => {}
             // It may have set a stream's first offset.

@@ -6,7 +6,8 @@ use std::sync::atomic::Ordering;
 
 use bellwether_coordinator::records::{
     BrokerRecord, FEATURE_LEVEL_AMQP, FEATURE_LEVEL_AMQP10, FEATURE_LEVEL_CLUSTER_TIME,
-    FEATURE_LEVEL_RECOVERY_EVIDENCE, FEATURE_LEVEL_REQUEUE_CAUSES, QueueDefinition, QueueState,
+    FEATURE_LEVEL_FORGET_SOURCES, FEATURE_LEVEL_RECOVERY_EVIDENCE, FEATURE_LEVEL_REQUEUE_CAUSES,
+    QueueDefinition, QueueState,
 };
 use bellwether_protocol::ids::{BrokerId, QueueId};
 use bellwether_replication::Membership;
@@ -164,6 +165,7 @@ fn live_brokers(tree: &Tree, has_all_queues: bool) -> LiveBrokers {
         clock_records: (tree.format.current() > 0)
             .then(|| tree.format.guarantees(FEATURE_LEVEL_CLUSTER_TIME, &brokers)),
         annotate_records: tree.format.guarantees(FEATURE_LEVEL_AMQP10, &brokers),
+        source_records: tree.format.guarantees(FEATURE_LEVEL_FORGET_SOURCES, &brokers),
         brokers,
         membership,
         has_all_queues,

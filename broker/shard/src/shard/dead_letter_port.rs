@@ -175,6 +175,23 @@ pub trait DeadLetterPort: Send + Sync {
     /// Starts a transfer. The result arrives as [`crate::shard::input::ShardInput::TransferFinished`].
     /// Returns `false` if too many transfers are pending.
     fn submit(&self, letters: TransferRequest) -> bool;
+
+    /// What this broker's catalog knows of a queue that has sent transfers.
+    fn source_status(&self, _source: QueueId) -> SourceStatus {
+        SourceStatus::Exists
+    }
+}
+
+/// Whether a source queue still exists.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SourceStatus {
+    Exists,
+    /// The catalog has seen its deletion.
+    Deleted,
+    /// A current catalog lacks it. It was deleted long ago, or has just been declared.
+    Missing,
+    /// The catalog lacks it, but is not current.
+    Unknown,
 }
 
 /// The result of a finished transfer.

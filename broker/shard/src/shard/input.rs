@@ -232,6 +232,8 @@ pub struct LiveBrokers {
     pub clock_records: Option<bool>,
     /// Whether every broker, present or future, reads `Annotate` records.
     pub annotate_records: bool,
+    /// The same for `ForgetSources` records.
+    pub source_records: bool,
     pub membership: Membership,
     /// The shards have received every queue that existed when this process started.
     pub has_all_queues: bool,

@@ -483,6 +483,7 @@ impl FullBroker {
             consumer_records: true,
             clock_records: Some(self.clock_records),
             annotate_records: false,
+            source_records: false,
             membership: crate::hosting::MEMBERSHIP,
             has_all_queues: false,
         })));

@@ -43,7 +43,8 @@ impl Producers {
 
     /// The number of producers that [`Producers::forget`] would remove.
     pub fn count_forgettable(&self, which: &ForgetProducers) -> usize {
-        self.finished(which).len() + self.evictable(which).len()
+        let sources = which.sources.iter().filter(|used| self.is_source(**used)).count();
+        self.finished(which).len() + self.evictable(which).len() + sources
     }
 
     /// Applies a record at record time `now_ms`.
@@ -62,6 +63,7 @@ impl Producers {
             }
             self.remove(used);
         }
+        self.forget_sources(&which.sources, now_ms);
         let oldest_ms = now_ms.saturating_sub(PRODUCER_RETENTION_MS);
         self.remains.fences.retain(|_, fence| fence.time_ms >= oldest_ms);
     }

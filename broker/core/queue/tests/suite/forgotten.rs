@@ -8,6 +8,7 @@ use crate::fixture::{enqueue, epoch_start, producer};
 
 const CHECKPOINT_VERSION_15: &[u8] = include_bytes!("../../fixtures/checkpoint-version-15");
 const BATCH_KIND_24: &[u8] = include_bytes!("../../fixtures/batch-kind-24");
+const BATCH_KIND_35: &[u8] = include_bytes!("../../fixtures/batch-kind-35");
 
 const PROCESS: u64 = 0xab_cdef_0123;
 const HOUR_MS: u64 = 60 * 60 * 1000;
@@ -173,4 +174,39 @@ fn stored_checkpoint_and_batch_are_those_that_a_queue_writes() {
     assert_eq!(restored(&queue).checkpoint(), CHECKPOINT_VERSION_15);
     let stored = Batch::decode(&mut BATCH_KIND_24.into()).unwrap();
     assert_eq!((stored.kind() as u8, stored.record().unwrap()), (24, record));
+}
+
+#[test]
+fn forgotten_sources_leave_one_fence_that_survives_a_restart() {
+    let id = |number: u128| QueueId(uuid::Uuid::from_u128(4 << 76 | number));
+    let names = [
+        format!("@dead/{}", id(1)),
+        format!("@moved/{}", id(1)),
+        format!("@dead/{}", uuid::Uuid::nil()),
+        "client".to_owned(),
+        format!("@dead/{}", id(2)),
+    ];
+    let mut queue = Queue::new();
+    for (name, time_ms) in names.iter().zip([5, 5, 5, 5, 9]) {
+        assert_eq!(queue.possibly_forgotten_source(&producer(name)), None);
+        store(&mut queue, name, time_ms);
+    }
+    let idle = Vec::from_iter(queue.idle_sources(9));
+    assert_eq!(idle, [(id(1), Offset(0), 5), (id(1), Offset(1), 5)]);
+    forget(&mut queue, ForgetProducers { sources: (0..4).map(Offset).collect(), ..below(1) });
+    for queue in [restored(&queue), queue] {
+        assert_eq!((queue.producers(), queue.sources()), (3, 1));
+        let doubted = names.each_ref().map(|name| queue.possibly_forgotten_source(&producer(name)));
+        assert_eq!(doubted, [Some(id(1)), Some(id(1)), None, None, None]);
+        assert!(!queue.may_have_forgotten(None), "the resends of clients are affected");
+    }
+}
+
+#[test]
+fn stored_batch_with_sources_is_the_one_that_a_queue_writes() {
+    let sources = vec![Offset(0), Offset(1)];
+    let record = Record::ForgetProducers(ForgetProducers { sources, ..ForgetProducers::default() });
+    let batch = Batch::encode(QueueId(uuid::Uuid::from_u128(1)), Epoch(1), Offset(2), &record);
+    assert_eq!(batch.bytes(), BATCH_KIND_35);
+    assert_eq!(Batch::decode(&mut BATCH_KIND_35.into()).unwrap().record().unwrap(), record);
 }

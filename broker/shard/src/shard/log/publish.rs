@@ -135,6 +135,9 @@ impl ReplicatedLog {
         mut publish: QueuePublish,
         following: &mut FollowingPublishes,
     ) {
+        if let Err(error) = self.check_source(ctx, publish.producer.as_ref()) {
+            return ctx.outcome(&publish.origin, publish.token, Err(error));
+        }
         let count = publish.messages.count();
         let admission = self.deduplicate(&mut publish);
         if let Admission::Append { skip } = admission

@@ -41,6 +41,8 @@ pub(crate) struct Term {
     pub(super) dead_letters_end: Offset,
     /// The end of the last `ForgetProducers` record.
     pub(super) forget_end: Offset,
+    /// The log time of the next search for deleted source queues.
+    pub(super) source_review_ms: u64,
     pub(super) takeover: Option<Takeover>,
     pub(super) waits: CommitWaits,
     pub(super) held_publishes: HeldPublishes,
@@ -163,6 +165,7 @@ impl ReplicatedLog {
             takeover: None,
             lease: Lease::default(),
             forget_end: Offset(0),
+            source_review_ms: 0,
             dead_letters_end: Offset(0),
             waits: CommitWaits::default(),
             held_publishes: HeldPublishes::default(),

@@ -11,8 +11,8 @@ use bellwether_protocol::names::ExchangeName;
 use super::relayed::{PUSH, Served, prefetch};
 use super::*;
 use crate::shard::dead_letter_port::{
-    DeadLetterRoute, DeadMessages, Obstacle, SourceQueue, TransferRequest, TransferResult,
-    Unfinished,
+    DeadLetterRoute, DeadMessages, Obstacle, SourceQueue, SourceStatus, TransferRequest,
+    TransferResult, Unfinished,
 };
 
 /// A dead-letter router that records the transfers submitted to it. Messages are routable once
@@ -25,9 +25,15 @@ pub struct Kept {
     letters: Mutex<Vec<TransferRequest>>,
     /// The number of submissions still to reject.
     refuses: AtomicU64,
+    /// The status of every source queue, unless they exist.
+    pub sources: Mutex<Option<SourceStatus>>,
 }
 
 impl DeadLetterPort for Kept {
+    fn source_status(&self, _: QueueId) -> SourceStatus {
+        self.sources.lock().unwrap().unwrap_or(SourceStatus::Exists)
+    }
+
     fn routing_version(&self) -> u64 {
         self.bound.load(Ordering::Relaxed)
     }

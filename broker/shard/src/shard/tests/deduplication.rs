@@ -8,6 +8,8 @@ use bytes::Bytes;
 
 use super::super::input::{PublishOrigin, QueuePublish};
 use super::*;
+use crate::names::QueueKind;
+use crate::shard::dead_letter_port::SourceStatus;
 use crate::telemetry::memory::{MemoryCharge, Pool, PoolLimits};
 
 /// A producer that records publish outcomes by token.
@@ -93,6 +95,17 @@ impl World {
         let end = self.shard.context.logs.end(QUEUE);
         self.until(|world| world.shard.queues[&QUEUE].log().machine().applied() >= end).await;
         self.log_mut().machine().producers()
+    }
+
+    /// Like `reviews_producers`, `after_ms` after the last message and with every source in `status`.
+    async fn reviews_sources(&mut self, status: SourceStatus, after_ms: u64) -> usize {
+        *self.mail.sources.lock().unwrap() = Some(status);
+        self.log_mut().skip_time(after_ms);
+        self.reviews_producers(Some(&[])).await
+    }
+
+    fn allow_source_records(&mut self) {
+        Arc::make_mut(&mut self.shard.context.brokers).source_records = true;
     }
 
     fn stored(&self) -> u64 {
@@ -218,4 +231,36 @@ async fn clients_are_evicted_only_from_a_full_pool_and_their_resends_are_not_sto
     };
     let refused = world.outcome_of(1, 1, false, resend).await.unwrap_err();
     assert_eq!((refused.code, world.stored()), (ErrorCode::ProducerForgotten, 20));
+}
+
+fn source(number: u64) -> ProducerName {
+    ProducerName::of_dead_letters(QueueKind::Durable.id(number.into()))
+}
+
+/// A frozen leader of the source queue resends a transfer long after the deletion (guarantee G7).
+#[tokio::test]
+async fn deleted_sources_are_forgotten_and_their_late_resends_are_not_stored() {
+    let mut world = World::with_producers(|_, slot| source(slot)).await;
+    assert_eq!(world.reviews_sources(SourceStatus::Deleted, 60_000).await, 20, "a mixed cluster");
+    world.allow_source_records();
+    assert_eq!(world.reviews_sources(SourceStatus::Deleted, 120_000).await, 0);
+    for status in [SourceStatus::Deleted, SourceStatus::Missing, SourceStatus::Unknown] {
+        *world.mail.sources.lock().unwrap() = Some(status);
+        let late = world.outcome_of(1, 1, false, |it| it.producer = Some(source(0))).await;
+        assert_eq!(late.unwrap_err().code, ErrorCode::ProducerForgotten);
+    }
+    *world.mail.sources.lock().unwrap() = None;
+    world.outcome_of(1, 1, false, |it| it.producer = Some(source(20))).await.unwrap();
+    assert_eq!(world.stored(), 21);
+}
+
+#[tokio::test]
+async fn a_source_is_remembered_while_it_may_exist() {
+    const HOUR_MS: u64 = 3_600_000;
+    let mut world = World::with_producers(|_, slot| source(slot)).await;
+    world.allow_source_records();
+    assert_eq!(world.reviews_sources(SourceStatus::Missing, 60_000).await, 20, "it may be new");
+    assert_eq!(world.reviews_sources(SourceStatus::Exists, HOUR_MS).await, 20);
+    assert_eq!(world.reviews_sources(SourceStatus::Unknown, 2 * HOUR_MS).await, 20);
+    assert_eq!(world.reviews_sources(SourceStatus::Missing, 3 * HOUR_MS).await, 0);
 }
