@@ -19,7 +19,8 @@ impl Link {
     }
 
     /// Names the link's connections, its cursor in a stream, and its queue behind an exchange.
-    pub(crate) fn identity(&self, cluster: &str) -> String {
+    #[must_use]
+    pub fn identity(&self, cluster: &str) -> String {
         let Link { virtual_host: host, name, .. } = self;
         bounded(match &self.kind {
             Kind::Shovel(shovel) => match shovel.copy_id {
@@ -33,6 +34,25 @@ impl Link {
                 format!("federation: {from} -> {cluster}:{host}:{to} ({name})")
             }
         })
+    }
+
+    /// The name and virtual host of each shovel of `cluster` that could have this identity. Names
+    /// may contain the separators, so there can be several. A shortened identity gives none.
+    #[must_use]
+    pub fn shovels_named_by<'a>(identity: &'a str, cluster: &str) -> Vec<(&'a str, &'a str)> {
+        let complete = identity.strip_prefix("link: ").filter(|_| identity.len() <= NAME_BYTES_MAX);
+        let Some(names) = complete else { return Vec::new() };
+        let separator = format!(" -> {cluster}:");
+        let mut shovels = Vec::new();
+        for (at, _) in names.match_indices(separator.as_str()) {
+            let name = &names[..at];
+            let host = &names[at + separator.len()..];
+            shovels.push((name, host));
+            if let Some((host, _copy_id)) = host.rsplit_once(" (") {
+                shovels.push((name, host));
+            }
+        }
+        shovels
     }
 
     pub(crate) fn copy_id(&self) -> Option<u32> {

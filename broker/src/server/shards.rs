@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use bellwether_cluster::config::BrokerConfig;
 use bellwether_cluster::dead_letter::DeadLetterRouter;
+use bellwether_frontends::links::DefinedLinks;
 use bellwether_journal::{Journal, JournalMetrics, JournalThread, RecoveredLog};
 use bellwether_protocol::ids::{Member, StoreId};
 use bellwether_shard::shard::ports::SystemClockAndIds;
@@ -69,6 +70,7 @@ fn environment(process: &Process, cluster: &Cluster, store: StoreId) -> Environm
         peers: cluster.peers.clone(),
         dead_letters,
         relays,
+        links: Some(Arc::new(DefinedLinks(cluster.catalog()))),
         leases: cluster.leases.clone(),
         metrics: process.metrics.clone(),
         traces: cluster.traces.clone(),

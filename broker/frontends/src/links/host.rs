@@ -4,7 +4,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
 use async_trait::async_trait;
-use bellwether_cluster::metadata::{Declarations, ParameterChange};
+use bellwether_cluster::metadata::{Catalog, Declarations, ParameterChange};
 use bellwether_coordinator::records::ShovelProgress;
 use bellwether_protocol::client::Component;
 use bellwether_protocol::error::ErrorCode;
@@ -32,6 +32,11 @@ impl Context {
         let memory = Budget::new(Arc::clone(&metrics));
         Context { declarations, metrics, port, memory }
     }
+}
+
+/// This cluster's name in the identities of its links.
+pub(super) fn cluster_name(catalog: &Catalog) -> String {
+    format!("bellwether-{}", catalog.cluster())
 }
 
 pub(super) struct LinkHost {
@@ -87,7 +92,7 @@ impl Host for LinkHost {
     }
 
     fn cluster_name(&self) -> String {
-        format!("bellwether-{}", self.context.declarations.catalog().cluster())
+        cluster_name(self.context.declarations.catalog())
     }
 
     fn may_dial(&self, host: &str, port: u16) -> Result<(), String> {

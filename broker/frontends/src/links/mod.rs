@@ -13,6 +13,7 @@
 //! - No error quotes a value of a definition, which may be a password in the wrong place.
 
 mod admission;
+mod cursors;
 mod fields;
 mod host;
 mod memory;
@@ -25,5 +26,6 @@ mod tests;
 mod upstream;
 
 pub(crate) use admission::{admit, list_parameters};
+pub use cursors::DefinedLinks;
 pub use host::Context;
 pub use supervisor::Supervisor;

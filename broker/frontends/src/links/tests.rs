@@ -12,7 +12,7 @@ use bellwether_shovel::{Backlog, Kind};
 use serde_json::{Value, json};
 
 use super::plan::{HOST_LINKS_MAX, Inputs, Plan};
-use super::{shovel, upstream};
+use super::{cursors, shovel, upstream};
 
 fn stored(component: &str, name: &str, value: Value) -> Value {
     json!({ "component": component, "name": name, "value": value, "revision": 1 })
@@ -162,4 +162,38 @@ fn an_edited_upstream_keeps_its_backlog_and_a_removed_one_does_not() {
     let edited = Plan::new(&inputs(key::UPSTREAM_SET, "some", queues));
     assert_eq!(edited.clean_up_after(old), Some(Backlog::Keep));
     assert_eq!(Plan::default().clean_up_after(old), Some(Backlog::Delete));
+}
+
+#[test]
+fn only_the_cursors_of_this_clusters_undefined_shovels_count_as_deleted() {
+    let value =
+        json!({ "src-uri": "amqp://", "src-queue": "a", "dest-uri": "amqp://", "dest-queue": "b" });
+    let long = "x".repeat(216);
+    let link = shovel::parse(
+        &VirtualHost::new("production").unwrap(),
+        &long,
+        &value,
+        LinkTerms::default(),
+    );
+    let shortened = link.unwrap().identity("us");
+    let shovels = [stored("shovel", "copy", value), stored("shovel", "unreadable", json!({}))];
+    let parameters = |host: &VirtualHost| match host.as_str() {
+        "/" | "shop (eu)" => {
+            Arc::new(serde_json::from_value(json!({ "parameters": shovels })).unwrap())
+        }
+        _ => Arc::default(),
+    };
+    for (cursor, is_deleted) in [
+        ("link: gone -> us:/", true),
+        ("link: copy -> us:deleted", true),
+        ("link: copy -> us:/ (0000002a)", true),
+        ("link: copy -> us:/", false),
+        ("link: copy -> us:shop (eu)", false),
+        ("link: unreadable -> us:/ (0000002a)", false),
+        ("link: gone -> them:/", false),
+        (shortened.as_str(), false),
+        ("billing", false),
+    ] {
+        assert_eq!(cursors::is_deleted(cursor, "us", parameters), is_deleted, "{cursor}");
+    }
 }

@@ -20,7 +20,7 @@ use super::dead_letter_port::DeadLetterPort;
 use super::guard::Guards;
 use super::input::{LeaseGrants, Leases, LiveBrokers, PublishOrigin};
 use super::log_bursts::LogBursts;
-use super::ports::{ClockAndIds, PeerSender, RelayPort, SendOutcome};
+use super::ports::{ClockAndIds, LinkPort, PeerSender, RelayPort, SendOutcome};
 use super::removal_log::RemovalLog;
 use super::set_aside::SetAside;
 use super::turn::QueueSet;
@@ -43,6 +43,8 @@ pub struct Environment {
     /// Routes and sends dead letters.
     pub dead_letters: Arc<dyn DeadLetterPort>,
     pub relays: Arc<dyn RelayPort>,
+    /// `None` in the simulator, which has no links.
+    pub links: Option<Arc<dyn LinkPort>>,
     pub leases: Arc<Leases>,
     pub metrics: Arc<Metrics>,
     /// The span exporter, if tracing is enabled.

@@ -9,6 +9,7 @@ use async_trait::async_trait;
 use bellwether_coordinator::coordinator::Version;
 use bellwether_coordinator::records::QueueState;
 use bellwether_protocol::ids::{BrokerLife, Epoch, Offset, QueueId, StoreId};
+use bellwether_protocol::names::CursorName;
 use bellwether_protocol::peer::PeerFrame;
 use bellwether_queue::OffsetSet;
 use bellwether_replication::CasOutcome;
@@ -85,6 +86,12 @@ pub trait RelayPort: Send + Sync {
     /// Asks `broker` to answer once its consumers of `queue` have attached to `leader` in `epoch`.
     /// The result arrives as [`crate::shard::input::ShardInput::ConsumersAwaited`].
     fn await_consumers(&self, broker: BrokerLife, queue: QueueId, leader: BrokerLife, epoch: Epoch);
+}
+
+/// The definitions of this cluster's links.
+pub trait LinkPort: Send + Sync {
+    /// Whether `cursor` certainly belongs to a link that is no longer defined.
+    fn is_of_deleted_link(&self, cursor: &CursorName) -> bool;
 }
 
 /// Cancels a snapshot fetch when dropped. Few fetches run at once, so an abandoned one would delay

@@ -331,7 +331,7 @@ impl Attach {
         // A standby that was activated without learning of it is the cursor's reader too.
         let mut is_holder = resumed.is_some();
         if let Some(name) = reader.cursor() {
-            if let Err(error) = cursors.check_capacity(log, name) {
+            if let Err(error) = cursors.make_room(log, ctx, name) {
                 return send_reply(self.request.reply, Err(error));
             }
             is_holder |= cursors

@@ -13,6 +13,7 @@ use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::Offset;
 use bellwether_protocol::names::CursorName;
 use bellwether_protocol::stream::CURSORS_MAX;
+use tracing::info;
 
 use super::service::Readers;
 use crate::shard::context::ShardContext;
@@ -39,6 +40,8 @@ pub(super) struct Cursors {
     /// Cursors that the previous leader's readers held stay theirs until the takeover ends (G13),
     /// and at least until then: the logged number of native readers may lack the latest ones.
     return_deadline: Option<Instant>,
+    /// How many active readers have left.
+    departures: u64,
 }
 
 struct Entry {
@@ -48,11 +51,13 @@ struct Entry {
     active: Option<ConsumerKey>,
     /// Keys ascend with time, so the first has waited longest.
     standbys: BTreeSet<ConsumerKey>,
+    /// The value of `departures` when its last active reader left, if that was in this term.
+    left_at: Option<u64>,
 }
 
 impl Entry {
     fn new(cursor: Cursor, stored: Option<Cursor>) -> Entry {
-        Entry { cursor, stored, active: None, standbys: BTreeSet::new() }
+        Entry { cursor, stored, active: None, standbys: BTreeSet::new(), left_at: None }
     }
 
     /// The cursor to append, if it differs from the last one.
@@ -63,6 +68,10 @@ impl Entry {
             cursor.acked.clear();
         }
         (self.stored.as_ref() != Some(&cursor)).then(|| self.stored.insert(cursor).clone())
+    }
+
+    fn is_in_use(&self) -> bool {
+        self.cursor.is_held || self.readers() > 0
     }
 
     fn readers(&self) -> u32 {
@@ -91,9 +100,24 @@ impl Cursors {
         self.all.get(name)?.active
     }
 
-    /// Refuses a new cursor if the stream has too many.
-    pub fn check_capacity(&self, log: &ReplicatedLog, name: &CursorName) -> Result<(), ErrorBody> {
+    /// At the limit, evicts a deleted link's cursor for a new one, or else refuses it. Until then, a
+    /// link that is defined again continues at its cursor.
+    pub fn make_room(
+        &mut self,
+        log: &mut ReplicatedLog,
+        ctx: &mut ShardContext,
+        name: &CursorName,
+    ) -> Result<(), ErrorBody> {
         if self.all.len() < CURSORS_MAX || self.all.contains_key(name) {
+            return Ok(());
+        }
+        if log.may_append()
+            && let Some(evicted) = self.next_to_evict(ctx)
+        {
+            info!(stream = %log.name(), cursor = %evicted, "evicted the cursor of a deleted link");
+            self.all.remove(&evicted);
+            self.changed.remove(&evicted);
+            self.stored_end = log.append(ctx, &Record::Cursors(vec![(evicted, None)]));
             return Ok(());
         }
         let text = format!(
@@ -138,6 +162,8 @@ impl Cursors {
         if entry.active.take_if(|active| *active == key).is_some() {
             reader.advance(&mut entry.cursor);
             entry.cursor.is_held = false;
+            self.departures += 1;
+            entry.left_at = Some(self.departures);
             self.note_change(name, true);
         }
     }
@@ -236,7 +262,7 @@ impl Cursors {
         readers: &mut Readers,
         (name, offset): (CursorName, Option<Offset>),
     ) -> Result<(bool, Offset), ErrorBody> {
-        if self.all.get(&name).is_some_and(|entry| entry.cursor.is_held || entry.readers() > 0) {
+        if self.all.get(&name).is_some_and(Entry::is_in_use) {
             let text = format!(
                 "cursor {name} of stream {} has a reader; stop its readers first",
                 log.name()
@@ -246,7 +272,7 @@ impl Cursors {
         let before = match offset {
             None => self.all.remove(&name),
             Some(offset) => {
-                self.check_capacity(log, &name)?;
+                self.make_room(log, ctx, &name)?;
                 let cursor = Cursor { offset, ..Cursor::default() };
                 self.all.insert(name.clone(), Entry::new(cursor, None))
             }
@@ -286,6 +312,15 @@ impl Cursors {
             CursorSummary::new(name.clone(), cursor.offset.0, log.machine().lag(cursor), readers)
         };
         log.machine().cursors().iter().map(summary).collect()
+    }
+
+    /// The deleted link's cursor that has been idle longest. The log has no times for cursors, so
+    /// among those that were last read in an earlier term, the lowest offset counts as the oldest.
+    fn next_to_evict(&self, ctx: &ShardContext) -> Option<CursorName> {
+        let links = ctx.environment.links.as_ref()?;
+        let mut idle = Vec::from_iter(self.all.iter().filter(|(_, entry)| !entry.is_in_use()));
+        idle.sort_by_key(|(_, entry)| (entry.left_at, entry.cursor.offset));
+        idle.into_iter().map(|(name, _)| name).find(|name| links.is_of_deleted_link(name)).cloned()
     }
 
     /// Activates the first standby if no reader holds the cursor.

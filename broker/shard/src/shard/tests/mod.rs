@@ -280,6 +280,7 @@ impl World {
             clock_and_ids: clock.clone(),
             cluster_time: Arc::new(time),
             retry_floors: Arc::default(),
+            links: Some(Arc::new(readers::LinksByName)),
             peers: sent.clone(),
             dead_letters: mail.clone(),
             leases: Arc::new(Leases::new(metrics.clone())),

@@ -3,15 +3,26 @@
 use bellwether_log::CURSOR_GAPS_MAX;
 use bellwether_protocol::client::{BacklogRequest, BacklogResponse, Claim, Settlement};
 use bellwether_protocol::ids::{Offset, OffsetRange};
-use bellwether_protocol::stream::{ReadProgress, ReadTerms, StreamPosition};
+use bellwether_protocol::names::CursorName;
+use bellwether_protocol::stream::{CURSORS_MAX, ReadProgress, ReadTerms, StreamPosition};
 use bellwether_protocol::topic_log;
 
 use super::relayed::{CANCELLED, Inbox, PUSH, Served, prefetch};
 use super::takeover::live_at;
 use super::*;
 use crate::shard::log::NATIVE_WAIT_MAX;
+use crate::shard::ports::LinkPort;
 
 pub(super) const STREAM: QueueId = QueueId(uuid::Uuid::from_u128(0xd000_8000_0000_0000_0001));
+
+/// Every cursor belongs to a deleted link, unless its name begins with `kept`.
+pub(super) struct LinksByName;
+
+impl LinkPort for LinksByName {
+    fn is_of_deleted_link(&self, cursor: &CursorName) -> bool {
+        !cursor.as_str().starts_with("kept")
+    }
+}
 
 /// A reader of the cursor `billing`.
 #[derive(Clone, Copy)]
@@ -101,6 +112,25 @@ impl Served {
         }
         self.commit().await;
         self.run_for(100).await;
+    }
+
+    /// Sets a cursor without waiting for the commit. Returns the code of a refusal.
+    fn set_cursor(&mut self, name: &str, offset: u64) -> Option<ErrorCode> {
+        let request = Box::new(BacklogRequest::SetCursor {
+            queue: "events".parse().unwrap(),
+            cursor: name.parse().unwrap(),
+            offset: Some(Offset(offset)),
+        });
+        let (reply, mut answer) = oneshot::channel();
+        self.input(ShardInput::Backlog { queue: STREAM, request, reply });
+        answer.try_recv().ok()?.err().map(|error| error.code)
+    }
+
+    /// The committed cursors of deleted links.
+    async fn link_cursors(&mut self) -> Vec<String> {
+        self.run_for(0).await;
+        let names = self.world.shard.queues[&STREAM].log().machine().cursors().keys();
+        names.filter(|name| LinksByName.is_of_deleted_link(name)).map(ToString::to_string).collect()
     }
 
     async fn all_relays_answer(&mut self) {
@@ -272,4 +302,30 @@ async fn lost_cursor_starts_again_at_the_first_unacked_message_of_its_reader() {
         stream.fail_over().await;
         assert_eq!(stream.read(reader(1, 9).returning(2..4, requeued)).await.take(), expected);
     }
+}
+
+#[tokio::test]
+async fn a_full_stream_evicts_the_idle_cursors_of_deleted_links_oldest_first() {
+    let mut stream = Served::stream(4, true).await;
+    for (name, offset) in [("newer", 3), ("older", 2), ("oldest", 1)] {
+        assert_eq!(stream.set_cursor(name, offset), None);
+    }
+    for number in 3..CURSORS_MAX {
+        assert_eq!(stream.set_cursor(&format!("kept {number}"), 0), None);
+        if number % 100 == 0 {
+            stream.run_for(0).await;
+        }
+    }
+    assert_eq!(stream.link_cursors().await, ["newer", "older", "oldest"]);
+    stream.read(reader(1, 1)).await;
+    assert_eq!(stream.link_cursors().await, ["billing", "newer", "older"]);
+
+    stream.detach(1);
+    assert_eq!(stream.set_cursor("kept a", 0), None);
+    assert_eq!(stream.link_cursors().await, ["billing", "newer"], "it was read most recently");
+
+    stream.read(reader(2, 1)).await;
+    assert_eq!(stream.set_cursor("kept b", 0), None);
+    assert_eq!(stream.set_cursor("kept c", 0), Some(ErrorCode::LimitReached));
+    assert_eq!(stream.link_cursors().await, ["billing"], "it has a reader");
 }
