@@ -11,6 +11,9 @@ use crate::annotations::Annotations;
 use crate::link_origins::LinkOrigins;
 use crate::state::State;
 
+/// An empty tail keeps space for at most this many producers, because no pool counts it.
+const SPARE_PRODUCERS_MAX: usize = 28;
+
 #[derive(Debug)]
 pub(crate) struct LogTail {
     /// The highest appended sequence number of each producer whose last enqueue is uncommitted, for
@@ -99,6 +102,9 @@ impl LogTail {
             && self.appended.get(&mark.name).copied() <= state.producers.last_seq(&mark.name)
         {
             self.appended.remove(&mark.name);
+            if self.appended.is_empty() {
+                self.appended.shrink_to(SPARE_PRODUCERS_MAX);
+            }
         }
     }
 }

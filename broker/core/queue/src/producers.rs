@@ -19,6 +19,9 @@ use crate::own_producer::OwnProducer;
 /// The memory of a producer beside its name: an entry in each map, with their unused capacity.
 const PRODUCER_BYTES: u64 = 200;
 
+/// What the smallest allocations of both maps add to that.
+const TABLE_BYTES: u64 = 300;
+
 /// How long a producer is tracked after its last message, in milliseconds of record time: 7 days.
 /// That outlasts an unattended weekend, and still clears out per-process producer names.
 pub const PRODUCER_RETENTION_MS: u64 = 7 * 24 * 60 * 60 * 1000;
@@ -144,7 +147,10 @@ impl Producers {
 
     /// An estimate of the table's memory.
     pub fn memory_bytes(&self) -> u64 {
-        self.len() as u64 * PRODUCER_BYTES + self.name_bytes
+        match self.len() as u64 {
+            0 => 0,
+            producers => TABLE_BYTES + producers * PRODUCER_BYTES + self.name_bytes,
+        }
     }
 
     /// All producers, least recently used first.
@@ -222,7 +228,8 @@ impl Producers {
         self.own -= usize::from(OwnProducer::of(&name).is_some());
         self.sources -= usize::from(source_of(&name).is_some());
         self.name_bytes -= name.as_str().len() as u64;
-        if self.by_name.len() < self.by_name.capacity() / 4 {
+        // `PRODUCER_BYTES` covers a map that is two fifths full.
+        if self.by_name.len() * 5 < self.by_name.capacity() * 2 {
             self.by_name.shrink_to_fit();
         }
     }

@@ -38,6 +38,10 @@ use rustc_hash::{FxHashMap, FxHashSet};
 /// Approximate memory of a batch in one lane, beyond its messages.
 const LANE_ENTRY_BYTES: u64 = 128;
 
+/// An idle connection keeps space for at most this many lanes. No pool counts that space, and one
+/// message to a wide fanout would leave about 300 bytes for each queue.
+const SPARE_LANES_MAX: usize = 128;
+
 /// How the publishes reach their queues.
 pub(crate) trait Leaders {
     fn leader(&self, queue: QueueId) -> Leadership;
@@ -371,8 +375,17 @@ impl Outbound {
         self.out_of_space.remove(&queue);
         if self.lanes.get(&queue).is_some_and(Lane::is_idle) {
             self.lanes.remove(&queue);
+            self.release_spare_lanes();
         }
         self.count_answers(batch.first.0, 1, refusal);
+    }
+
+    fn release_spare_lanes(&mut self) {
+        if self.lanes.is_empty() && self.lanes.capacity() > SPARE_LANES_MAX {
+            self.lanes.shrink_to_fit();
+            self.unsent.shrink_to_fit();
+            self.attempts.shrink_to_fit();
+        }
     }
 
     fn count_answers(&mut self, first: u64, answers: u64, refusal: Option<ErrorBody>) {

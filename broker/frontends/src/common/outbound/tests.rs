@@ -410,3 +410,17 @@ fn a_full_or_stopped_queue_keeps_only_the_batches_whose_holders_remain() {
         assert_eq!(outbound.bytes(), 0);
     }
 }
+
+#[test]
+fn a_confirmed_message_to_many_queues_leaves_no_memory_in_the_connection() {
+    let mut outbound = Outbound::new(Arc::default());
+    let (cluster, now) = (Cluster::default(), Instant::now());
+    publish(&mut outbound, now, 1, &Vec::from_iter(1..=500));
+    outbound.dispatch(now, &cluster);
+    for attempt in cluster.in_flight.take() {
+        outbound.handle_outcome(now, (attempt.token, Ok(())), &cluster);
+    }
+    assert_eq!(finished(&mut outbound), [(1, true)]);
+    let Outbound { lanes, unsent, attempts, .. } = &outbound;
+    assert_eq!([lanes.capacity(), unsent.capacity(), attempts.capacity()], [0; 3]);
+}

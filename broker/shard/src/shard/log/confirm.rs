@@ -63,6 +63,13 @@ impl CommitWaits {
         self.waiting.len()
     }
 
+    /// Frees the space that a burst of requests has left, which no pool counts.
+    pub fn release_spare_capacity(&mut self) {
+        if self.waiting.is_empty() {
+            self.waiting.shrink_to_fit();
+        }
+    }
+
     /// Whether any client still waits for an answer.
     pub fn has_clients(&self) -> bool {
         self.waiting.iter().any(|(_, waiter)| !waiter.is_abandoned())

@@ -233,6 +233,9 @@ impl ReplicatedLog {
     /// Charges what compaction and snapshots have changed, and updates the metric. Returns whether
     /// the replica overruns its share.
     pub fn review_index_memory(&mut self, ctx: &ShardContext) -> bool {
+        if let Some(term) = &mut self.term {
+            term.waits.release_spare_capacity();
+        }
         self.charge_indexes(ctx);
         let is_overrun = self.overruns_index_memory();
         self.index_memory.set_overrun(is_overrun);
