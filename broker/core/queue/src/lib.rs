@@ -180,7 +180,7 @@ pub const DEADLINES_MAX: usize = 2_000_000;
 #[derive(Debug, Default)]
 pub struct Queue {
     state: State,
-    serving: Option<LeaderState>,
+    serving: Option<Box<LeaderState>>,
     /// The applied offset of the checkpoint that this queue was restored from.
     restored: Offset,
     /// The dead letters that were most recently transferred to other queues.
@@ -303,7 +303,7 @@ impl Queue {
     /// settle from an older epoch (guarantee G3). The messages within the delivery window may have
     /// been delivered before, so they are marked as redelivered.
     pub fn start_leading(&mut self, epoch: Epoch, options: LeaderOptions) {
-        self.serving = Some(LeaderState::new(epoch, options, &self.state));
+        self.serving = Some(Box::new(LeaderState::new(epoch, options, &self.state)));
     }
 
     /// Applies changed options. Those that only a declaration can set keep their original values.
@@ -523,7 +523,7 @@ impl Queue {
     /// the queue.
     #[must_use]
     pub fn remove_expired(&self) -> Option<Record> {
-        self.serving.as_ref().and_then(LeaderState::remove_expired)
+        self.serving.as_deref().and_then(LeaderState::remove_expired)
     }
 
     /// Why the queue refuses more messages, if it does: its ready and uncommitted messages have
@@ -601,7 +601,7 @@ impl Queue {
     /// The time of the next expiry or retry.
     #[must_use]
     pub fn next_deadline(&self) -> Option<u64> {
-        self.serving.as_ref().and_then(LeaderState::next_deadline)
+        self.serving.as_deref().and_then(LeaderState::next_deadline)
     }
 
     /// Whether [`Queue::dispatch`] would deliver anything.
@@ -707,7 +707,7 @@ impl Queue {
         QueueCounts {
             enqueued,
             ready: self.state.unsettled.len() - delivered,
-            delayed: self.serving.as_ref().map_or(0, delayed),
+            delayed: self.serving.as_deref().map_or(0, delayed),
             delivered,
             settled,
             purged,

@@ -134,7 +134,9 @@ fn bindings(json: Vec<BindingJson>) -> Result<(Vec<Binding>, UnknownEntryFields<
         later.insert(binding.clone(), json.unknown);
         Ok(binding)
     };
-    let bindings = json.into_iter().map(binding).collect::<Result<_, String>>()?;
+    let mut bindings = json.into_iter().map(binding).collect::<Result<Vec<_>, String>>()?;
+    // Every broker caches the list, which has inherited the larger allocation of `json`.
+    bindings.shrink_to_fit();
     Ok((bindings, later))
 }
 

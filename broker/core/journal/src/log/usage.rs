@@ -26,7 +26,8 @@ impl Live {
 /// *Invariant:* `bytes` is the sum over the segments.
 #[derive(Debug, Default)]
 pub struct Usage {
-    segments: BTreeMap<SegmentSeq, SegmentUsage>,
+    /// Boxed, because most logs use one segment and a map allocates space for eleven values.
+    segments: BTreeMap<SegmentSeq, Box<SegmentUsage>>,
     bytes: u64,
 }
 
@@ -73,10 +74,12 @@ impl Usage {
     }
 
     pub fn add(&mut self, segment: &Arc<Segment>, live: Live) {
-        let share = self.segments.entry(segment.seq).or_insert_with(|| SegmentUsage {
-            segment: Arc::clone(segment),
-            live: Live::default(),
-            settled_since_plan: None,
+        let share = self.segments.entry(segment.seq).or_insert_with(|| {
+            Box::new(SegmentUsage {
+                segment: Arc::clone(segment),
+                live: Live::default(),
+                settled_since_plan: None,
+            })
         });
         share.live.bytes += live.bytes;
         share.live.framing += live.framing;
