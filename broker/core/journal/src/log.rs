@@ -17,7 +17,7 @@ use crate::index::{Index, IndexEntry, Location};
 use crate::log_metadata::Lineage;
 use crate::read::BatchSizes;
 use crate::segment::Segment;
-use crate::span::{Span, has_sparse_index};
+use crate::span::{FRAMING_BYTES, Span, has_sparse_index};
 use sparse::Sparse;
 use usage::{Live, Usage};
 
@@ -157,7 +157,11 @@ impl Log {
             self.durable = base.plus(u64::from(count));
         }
         match &mut self.sparse {
-            None => self.usage.add(segment, Live::bytes(portion(length, count, u64::from(live)))),
+            None => {
+                // Messages are mostly settled oldest first.
+                let unsettled = u64::from(count - live)..u64::from(count);
+                self.usage.add(segment, Live::share(length, count, unsettled));
+            }
             Some(sparse) => {
                 let batch = IndexEntry { base, location };
                 self.usage.add(segment, sparse.live_in_batch(&batch));
@@ -263,6 +267,11 @@ impl Log {
         self.usage.bytes()
     }
 
+    /// The disk space of the unsettled messages in a segment, with their directory entries.
+    pub fn live_space_in(&self, seq: SegmentSeq) -> u64 {
+        self.usage.live_in(seq).total()
+    }
+
     /// A stream's index entries from the one that holds `offset` on, with their live bytes.
     pub fn live_from(&self, offset: Offset) -> impl Iterator<Item = (Span, u64)> {
         self.sparse.iter().flat_map(move |sparse| {
@@ -292,8 +301,9 @@ impl Log {
             let end = located.end().min(range.end);
             if located.location.has_messages {
                 let Location { segment, length, count, .. } = located.location;
-                let bytes = portion(length, count, end.0 - first.0);
-                self.usage.settle(segment, OffsetRange::new(first, end), bytes);
+                let base = located.base.0;
+                let gone = Live::share(length, count, first.0 - base..end.0 - base);
+                self.usage.settle(segment, OffsetRange::new(first, end), gone);
             }
             next = end;
         }
@@ -318,7 +328,7 @@ impl Log {
             let Location { segment, length, count, .. } = located.location;
             let whole =
                 if located.base >= below { u64::from(count) } else { overlap(&located, unsettled) };
-            (segment, Live::bytes(portion(length, count, whole)))
+            (segment, Live::share(length, count, u64::from(count) - whole..count.into()))
         }));
     }
 
@@ -443,14 +453,11 @@ impl Log {
 fn live_in(sparse: Option<&Sparse>, batch: &IndexEntry) -> Live {
     match sparse {
         Some(sparse) => sparse.live_in_batch(batch),
-        None if batch.location.has_messages => Live::bytes(batch.location.length.into()),
+        None if batch.location.has_messages => {
+            Live { bytes: batch.location.length.into(), framing: FRAMING_BYTES }
+        }
         None => Live::default(),
     }
-}
-
-/// The estimated size in bytes of `some` of a batch's `count` messages.
-fn portion(length: u32, count: u32, some: u64) -> u64 {
-    u64::from(length) * some.min(u64::from(count)) / u64::from(count.max(1))
 }
 
 /// The number of a batch's offsets within the ascending `ranges`.

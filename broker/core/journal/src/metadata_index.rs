@@ -6,6 +6,7 @@ use std::collections::HashMap;
 use bellwether_protocol::ids::QueueId;
 
 use crate::format::{EntryHeader, EntryKind, SegmentSeq, Stamp};
+use crate::span::FRAMING_BYTES;
 
 /// A segment in which this many logs were both created and dropped is compacted early. Such a log
 /// takes about as much memory as disk space, so the limit on dead bytes alone would let short-lived
@@ -21,6 +22,11 @@ pub struct MetadataRef {
 }
 
 impl MetadataRef {
+    /// The record's length with its directory entries.
+    pub fn disk_bytes(&self) -> u64 {
+        u64::from(self.header.length) + FRAMING_BYTES
+    }
+
     /// Whether the record marks its log as dropped.
     pub fn is_tombstone(&self) -> bool {
         self.header.kind == EntryKind::Layout && self.header.generation == Stamp(0)
@@ -34,6 +40,8 @@ pub struct MetadataIndex {
     segments: HashMap<SegmentSeq, Vec<QueueId>>,
     /// The number of dropped logs whose records are all in one segment, by that segment.
     short_lived: HashMap<SegmentSeq, usize>,
+    /// The disk space of the current checkpoints, by segment.
+    checkpoint_bytes: HashMap<SegmentSeq, u64>,
     /// The queue and segment of each corrupt metadata record that recovery found.
     unreadable: Vec<(QueueId, SegmentSeq)>,
 }
@@ -63,6 +71,7 @@ impl MetadataIndex {
             count: 0,
             scattered: false,
         });
+        let previous = held.checkpoint;
         held.count += 1;
         held.scattered |= register.segment != held.newest.segment;
         if register.is_tombstone() && !held.scattered && held.count > 1 {
@@ -81,6 +90,19 @@ impl MetadataIndex {
         if register.header.kind == EntryKind::Checkpoint && newest && !held.newest.is_tombstone() {
             held.checkpoint = Some(register);
         }
+        if let Some(current) = held.checkpoint {
+            *self.checkpoint_bytes.entry(current.segment).or_default() += current.disk_bytes();
+        }
+        if let Some(previous) = previous
+            && let Some(bytes) = self.checkpoint_bytes.get_mut(&previous.segment)
+        {
+            *bytes -= previous.disk_bytes();
+        }
+    }
+
+    /// The disk space of the current checkpoints in a segment.
+    pub fn checkpoint_bytes_in(&self, segment: SegmentSeq) -> u64 {
+        self.checkpoint_bytes.get(&segment).copied().unwrap_or(0)
     }
 
     /// Records a corrupt metadata record, which only shows that the log existed.
@@ -117,6 +139,7 @@ impl MetadataIndex {
 
     /// Removes the records of a freed segment.
     pub fn remove_segment(&mut self, segment: SegmentSeq) {
+        self.checkpoint_bytes.remove(&segment);
         self.short_lived.remove(&segment);
         self.unreadable.retain(|(_, at)| *at != segment);
         for queue in self.segments.remove(&segment).unwrap_or_default() {
@@ -150,6 +173,20 @@ mod tests {
             version,
         };
         MetadataRef { header, segment: SegmentSeq(segment), position: 0 }
+    }
+
+    #[test]
+    fn only_the_current_checkpoint_counts_as_live() {
+        let mut index = MetadataIndex::default();
+        let mut insert = |record| {
+            index.insert(record);
+            [1, 2, 3].map(|segment| index.checkpoint_bytes_in(SegmentSeq(segment)) / FRAMING_BYTES)
+        };
+        assert_eq!(insert(record(EntryKind::Checkpoint, 1, 2, 1)), [1, 0, 0]);
+        assert_eq!(insert(record(EntryKind::Checkpoint, 1, 3, 2)), [0, 1, 0]);
+        assert_eq!(insert(record(EntryKind::Layout, 1, 4, 3)), [0, 1, 0], "a truncation");
+        assert_eq!(insert(record(EntryKind::Checkpoint, 1, 3, 3)), [0, 0, 1], "a copy");
+        assert_eq!(insert(record(EntryKind::Layout, 0, 5, 3)), [0, 0, 0], "a tombstone");
     }
 
     /// G8: without the tombstone, the layout in the other segment would bring the log back.

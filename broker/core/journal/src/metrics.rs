@@ -30,7 +30,7 @@ pub struct JournalMetrics {
     pub cache_bytes: AtomicU64,
     /// Bytes in all segment files, spares included.
     pub disk_bytes: AtomicU64,
-    /// Bytes of unsettled messages on disk.
+    /// Bytes of unsettled messages and current checkpoints on disk.
     pub live_bytes: AtomicU64,
     /// Segment files in use.
     pub segments: AtomicU64,

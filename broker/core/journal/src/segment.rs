@@ -45,6 +45,8 @@ pub struct Segment {
     pub header: Option<SegmentHeader>,
     /// Bytes of unsettled messages in the segment, as reported by the shards.
     live_bytes: AtomicU64,
+    /// Bytes of current checkpoints in the segment, as of the journal thread's last maintenance.
+    checkpoint_bytes: AtomicU64,
     /// The entry list, from the first write until it is in the index file.
     entries: RwLock<Option<Vec<ScannedEntry>>>,
     caches: Arc<SegmentCaches>,
@@ -69,6 +71,7 @@ impl Segment {
             file: SegmentFile::new(segment_name(seq), Arc::clone(&caches.files), file),
             header,
             live_bytes: AtomicU64::new(0),
+            checkpoint_bytes: AtomicU64::new(0),
             entries: RwLock::default(),
             caches: Arc::clone(caches),
         })
@@ -111,7 +114,11 @@ impl Segment {
     }
 
     pub fn live_bytes(&self) -> u64 {
-        self.live_bytes.load(Relaxed)
+        self.live_bytes.load(Relaxed) + self.checkpoint_bytes.load(Relaxed)
+    }
+
+    pub fn set_checkpoint_bytes(&self, bytes: u64) {
+        self.checkpoint_bytes.store(bytes, Relaxed);
     }
 
     pub fn add_live(&self, bytes: u64) {

@@ -424,6 +424,7 @@ impl Writer {
             self.segments.roll()?;
         }
         self.list_progress(None);
+        self.segments.count_checkpoints(&self.metadata);
         self.segments.report(&self.shared.metrics);
         if self.shared.scrub.is_on() {
             self.shared.scrub.set_targets(self.segments.scrub_targets());

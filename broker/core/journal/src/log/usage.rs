@@ -1,25 +1,35 @@
 //! A log's live bytes, in total and by segment. The compactor sees each segment's sum over all logs.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::Arc;
 
 use bellwether_protocol::ids::OffsetRange;
 
 use crate::format::SegmentSeq;
 use crate::segment::Segment;
+use crate::span::FRAMING_BYTES;
 
 /// The disk space of unsettled messages.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Live {
     pub bytes: u64,
-    /// The directory entries of a stream's batches. If they counted as dead, compaction would copy
-    /// a long stream of small batches again and again.
+    /// The directory entries of their batches. If those counted as dead, compaction would copy a
+    /// backlog of small batches again and again.
     pub framing: u64,
 }
 
 impl Live {
-    pub fn bytes(bytes: u64) -> Live {
-        Live { bytes, framing: 0 }
+    /// The estimated share of the messages with the indexes `some`, in a batch of `count` messages
+    /// and `length` bytes. The shares of a batch's parts add up to the whole.
+    pub fn share(length: u32, count: u32, some: Range<u64>) -> Live {
+        let count = u64::from(count.max(1));
+        let of = |total: u64| total * some.end / count - total * some.start / count;
+        Live { bytes: of(length.into()), framing: of(FRAMING_BYTES) }
+    }
+
+    pub fn total(self) -> u64 {
+        self.bytes + self.framing
     }
 }
 
@@ -68,6 +78,10 @@ impl Usage {
         self.segments.get(&seq).map(|share| &share.segment)
     }
 
+    pub fn live_in(&self, seq: SegmentSeq) -> Live {
+        self.segments.get(&seq).map(|share| share.live).unwrap_or_default()
+    }
+
     /// The segments that the log has used.
     pub fn segments(&self) -> impl Iterator<Item = SegmentSeq> {
         self.segments.keys().copied()
@@ -91,12 +105,12 @@ impl Usage {
         self.bytes -= self.segments.get_mut(&seq).map_or(0, |share| share.subtract(gone));
     }
 
-    /// Subtracts the `bytes` of settled messages, and remembers them for a running compaction.
-    pub fn settle(&mut self, seq: SegmentSeq, messages: OffsetRange, bytes: u64) {
+    /// Subtracts the space of settled messages, and remembers them for a running compaction.
+    pub fn settle(&mut self, seq: SegmentSeq, messages: OffsetRange, gone: Live) {
         let Some(share) = self.segments.get_mut(&seq) else {
             return;
         };
-        self.bytes -= share.subtract(Live::bytes(bytes));
+        self.bytes -= share.subtract(gone);
         if let Some(settled) = &mut share.settled_since_plan {
             settled.push(messages);
         }

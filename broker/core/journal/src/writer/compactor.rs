@@ -29,7 +29,7 @@ use crate::read::{ReadError, holds_messages_in, read, read_batch, read_batches};
 use crate::recovery::SealedSegment;
 use crate::segment::Segment;
 use crate::shared::{Completion, Copied, CopyItem, ENTRY_COST, Entry, Keep, Shared};
-use crate::span::Span;
+use crate::span::{FRAMING_BYTES, Span};
 
 /// Bytes copied per group, about one millisecond of work.
 const COPY_BYTES_MAX: u64 = 1024 * 1024;
@@ -369,15 +369,14 @@ impl Copying {
         if !self.copied.is_empty() || self.unwritten().count() > 0 {
             return true;
         }
-        let needed = if is_low {
-            // Count every byte, or a low disk would copy the same data forever without a gain.
-            let records = metadata.needed_in(self.segment).into_iter();
-            let records = records.map(|one| u64::from(one.header.length) + ENTRY_COST);
-            self.bytes_to_copy() + records.sum::<u64>()
-        } else {
-            self.items.iter().map(|(_, item)| item.bytes()).sum()
+        // Count directory entries and metadata too, or the same data could be copied forever.
+        let records: u64 =
+            metadata.needed_in(self.segment).iter().map(MetadataRef::disk_bytes).sum();
+        let batches = match is_low {
+            true => self.bytes_to_copy(),
+            false => self.items.iter().map(|(_, item)| item.occupied_bytes()).sum(),
         };
-        needed <= copied_max(length, is_low)
+        batches + records <= copied_max(length, is_low)
     }
 
     fn read_some(&mut self, segment: &Segment, metadata: &MetadataIndex) -> Result<(), CopyError> {
@@ -409,6 +408,15 @@ impl Copying {
 }
 
 impl CopyItem {
+    /// The space that the kept data takes in its present segment, with its directory entries.
+    pub fn occupied_bytes(&self) -> u64 {
+        let framing = match self.span {
+            Some(_) => self.copies() * FRAMING_BYTES,
+            None => self.kept_share(FRAMING_BYTES),
+        };
+        self.bytes() + framing
+    }
+
     fn copies(&self) -> u64 {
         match (&self.keep, &self.span) {
             (Keep::Whole, None) => 1,

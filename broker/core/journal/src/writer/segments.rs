@@ -29,6 +29,7 @@ use crate::data_dir::mark_sync_failed;
 use crate::disk::{Disk, DiskFile, is_media_error, is_out_of_space, is_starved};
 use crate::format::{BLOCK, FORMAT, Nonce, SegmentHeader, SegmentSeq, frame_group};
 use crate::manifest::Changes;
+use crate::metadata_index::MetadataIndex;
 use crate::metrics::JournalMetrics;
 use crate::recovery::index_file;
 use crate::recovery::scan::ScannedEntry;
@@ -537,6 +538,14 @@ impl Segments {
     pub fn used_bytes(&self) -> u64 {
         let sealed = self.sealed.values().map(|one| one.length);
         sealed.chain(self.open().map(|one| one.position)).sum()
+    }
+
+    /// Counts the current checkpoints as live. As dead bytes, they would be copied without end.
+    pub fn count_checkpoints(&self, metadata: &MetadataIndex) {
+        let sealed = self.sealed.values().map(|one| &one.segment);
+        for segment in sealed.chain(self.open().map(|one| &one.segment)) {
+            segment.set_checkpoint_bytes(metadata.checkpoint_bytes_in(segment.seq));
+        }
     }
 
     pub fn live_bytes(&self) -> u64 {
