@@ -106,9 +106,9 @@ pub struct CorruptionReport {
     pub(crate) corrupt_ranges: Arc<[Range<u64>]>,
 }
 
-/// The offsets that one queue has in a segment. If possible, checkpoint the queue
-/// ([`Logs::checkpoint`](crate::Logs::checkpoint)) before answering: batches that the latest
-/// checkpoint does not cover are copied in full.
+/// The offsets that one queue has in a segment. Batches that the latest checkpoint does not cover
+/// are copied in full, so consider a new one ([`Logs::checkpoint`](crate::Logs::checkpoint)) before
+/// answering.
 #[derive(Clone, Debug)]
 pub struct QueueExtent {
     pub queue: QueueId,
@@ -121,9 +121,12 @@ pub struct QueueExtent {
 #[derive(Clone, Debug)]
 pub struct LiveMessages {
     pub queue: QueueId,
-    /// Unsettled offsets according to the applied records, ascending. A stream's ranges may also
+    /// Unsettled offsets according to the last checkpoint, ascending. A stream's ranges may also
     /// cover records that are not messages.
     pub unsettled: Vec<OffsetRange>,
+    /// Set if records were applied since that checkpoint: the offsets that are still unsettled or
+    /// not applied yet, ascending. Copies of any others do not count as live.
+    pub unsettled_now: Option<Vec<OffsetRange>>,
     /// The messages are expected to stay for long, so their copies go to a cold segment.
     pub is_long_lived: bool,
 }

@@ -102,9 +102,9 @@
 //!
 //! # Compaction
 //!
-//! Data is *live* while a queue needs it, and *dead* afterwards. A message is dead once it is
-//! settled, and any other record once a checkpoint covers it. When there is too much dead data, the
-//! compactor frees the emptiest segment:
+//! Unsettled messages and current checkpoints are *live*, and other data is *dead*. Dead data can
+//! be dropped once the replay from its queue's checkpoint does not need it. When there is too much
+//! dead data, the compactor frees the emptiest segment:
 //!
 //! 1. It asks every shard what it still needs there ([`JournalEvent::Compact`]). The shard answers
 //!    with [`Logs::compact`].

@@ -56,12 +56,23 @@ pub struct Log {
 pub struct SinceCheckpoint {
     pub bytes: u64,
     pub batches: u64,
+    /// The bytes that only a new checkpoint can free, counted again for each compaction that has
+    /// had to keep them.
+    pub waste: u64,
     /// The growth at the time when a checkpoint was last reported as due.
     reported_bytes: u64,
     reported_batches: u64,
 }
 
 impl SinceCheckpoint {
+    fn add_batch(&mut self, bytes: u64, has_messages: bool) {
+        self.bytes += bytes;
+        self.batches += 1;
+        if !has_messages {
+            self.waste += bytes + FRAMING_BYTES;
+        }
+    }
+
     /// Whether a checkpoint is due: the log has grown by more than either limit since this last
     /// returned `true`.
     pub fn crossed_threshold(&mut self, bytes_max: u64, batches_max: u64) -> bool {
@@ -112,8 +123,7 @@ impl Log {
         self.epochs.append(batch.epoch(), batch.base());
         self.end = batch.end();
         self.note_kind(batch.kind(), batch.base());
-        self.since_checkpoint.bytes += batch.bytes().len() as u64;
-        self.since_checkpoint.batches += 1;
+        self.since_checkpoint.add_batch(batch.bytes().len() as u64, batch.kind().holds_messages());
         self.track_pending(batch);
     }
 
@@ -285,11 +295,14 @@ impl Log {
     }
 
     /// Subtracts these settled messages from the live bytes. In a stream, all earlier ones are
-    /// settled too.
-    pub fn mark_settled(&mut self, range: OffsetRange) {
+    /// settled too. Returns the disk space that they take.
+    pub fn mark_settled(&mut self, range: OffsetRange) -> u64 {
         if let Some(sparse) = &mut self.sparse {
-            return sparse.settle_below(range.end, &self.index, &mut self.usage);
+            let before = self.usage.bytes();
+            sparse.settle_below(range.end, &self.index, &mut self.usage);
+            return before - self.usage.bytes();
         }
+        let mut bytes = 0;
         let mut next = range.first;
         // The range may end inside a batch. The index still finds that batch, so check `next` as
         // well.
@@ -304,6 +317,7 @@ impl Log {
                 let base = located.base.0;
                 let gone = Live::share(length, count, first.0 - base..end.0 - base);
                 self.usage.settle(segment, OffsetRange::new(first, end), gone);
+                bytes += gone.total();
             }
             next = end;
         }
@@ -314,7 +328,9 @@ impl Log {
             let end = batch.base.plus(u64::from(batch.count)).min(range.end);
             let settled = end.0 - batch.base.max(range.first).0;
             batch.live = batch.live.saturating_sub(settled as u32);
+            bytes += Live::share(batch.length, batch.count, 0..settled).total();
         }
+        bytes
     }
 
     /// Recomputes the live bytes: below `below`, only the `unsettled` messages are live.
@@ -434,8 +450,8 @@ impl Log {
             match self.index.find(next) {
                 Some(located) => {
                     next = located.end();
-                    self.since_checkpoint.bytes += u64::from(located.location.length);
-                    self.since_checkpoint.batches += 1;
+                    let Location { length, has_messages, .. } = located.location;
+                    self.since_checkpoint.add_batch(length.into(), has_messages);
                 }
                 None => {
                     let (end, behind) = (self.end, next);

@@ -34,6 +34,7 @@ use crate::log::{Log, SinceCheckpoint};
 use crate::log_metadata;
 use crate::log_metadata::{Lineage, LogLayout, MetadataRecord};
 use crate::shared::{Entry, Shared, Work};
+use crate::span::FRAMING_BYTES;
 use crate::{Checkpoint, DiskLevel, JournalConfig, LogCondition};
 use compaction::PendingTrim;
 
@@ -349,10 +350,26 @@ impl Logs {
         std::mem::take(&mut self.checkpoint_due)
     }
 
+    /// The disk space of the batches that were appended since the last checkpoint.
+    #[must_use]
+    pub fn growth_since_checkpoint(&self, queue: QueueId) -> u64 {
+        let since = &self.log(queue).since_checkpoint;
+        since.bytes + since.batches * FRAMING_BYTES
+    }
+
+    /// The dead bytes that only a new checkpoint can free, counted again for each compaction that
+    /// has had to keep them.
+    #[must_use]
+    pub fn waste_since_checkpoint(&self, queue: QueueId) -> u64 {
+        self.log(queue).since_checkpoint.waste
+    }
+
     /// Records that these previously unsettled messages are permanently gone, so their space can be
     /// reclaimed.
     pub fn mark_settled(&mut self, queue: QueueId, range: OffsetRange) {
-        self.log_mut(queue).mark_settled(range);
+        let log = self.log_mut(queue);
+        let bytes = log.mark_settled(range);
+        log.since_checkpoint.waste += bytes;
     }
 
     /// Tells the log which messages below `below` are unsettled, in ascending ranges. Call it after

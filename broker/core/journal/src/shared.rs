@@ -77,6 +77,8 @@ pub struct CopyItem {
     pub keep: Keep,
     /// The copy belongs in a cold segment.
     pub is_cold: bool,
+    /// A new checkpoint may make the copy unnecessary.
+    pub may_be_dead: bool,
 }
 
 /// The part of a batch or a span to copy.

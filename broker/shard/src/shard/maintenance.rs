@@ -7,7 +7,6 @@ use bellwether_journal::{
 };
 use bellwether_protocol::ids::{Offset, QueueId};
 use bellwether_replication::Event;
-use bytes::Bytes;
 
 use super::background_io::{IoCompletion, ReadPurpose};
 use super::guard::Guard;
@@ -72,8 +71,16 @@ impl Shard {
         self.review_producers();
         self.context.log_bursts.log_suppressed(self.context.now);
         self.context.removals.tick(self.context.now);
+        self.checkpoint_long_logs();
+    }
+
+    /// Bounds the replay at a restart. The journal reports a skipped log again as it grows.
+    pub(super) fn checkpoint_long_logs(&mut self) {
         for id in self.context.logs.take_checkpoint_due() {
-            self.checkpoint(id);
+            let Some(queue) = self.queues.get(&id) else { continue };
+            if queue.log().has_outgrown_checkpoint(&self.context.logs) {
+                self.checkpoint(id);
+            }
         }
     }
 
@@ -81,7 +88,9 @@ impl Shard {
     fn review_index_memory(&mut self) {
         let mut streams = Vec::new();
         for (id, queue) in &mut self.queues {
-            if queue.log_mut().review_index_memory(&self.context) && QueueKind::of(*id).is_stream()
+            if queue.log_mut().review_index_memory(&self.context)
+                && QueueKind::of(*id).is_stream()
+                && queue.log().is_worth_folding(&self.context.logs)
             {
                 streams.push(*id);
             }
@@ -178,13 +187,7 @@ impl Shard {
 
     fn write_checkpoint(&mut self, id: QueueId) {
         let Some(queue) = self.queues.get_mut(&id) else { return };
-        if QueueKind::of(id).is_stream() {
-            queue.log_mut().machine_mut().compress_offsets();
-        }
-        let at = queue.log().machine().applied();
-        let high_watermark = queue.log().replica().log().high_watermark.max(at);
-        let state = Bytes::from(queue.log().machine().checkpoint());
-        self.context.logs.checkpoint(id, at, high_watermark, state);
+        queue.log_mut().write_checkpoint(&mut self.context.logs);
     }
 
     pub(super) fn handle_journal_progress(&mut self) {
@@ -238,7 +241,16 @@ impl Shard {
     }
 
     fn compact(&mut self, request: CompactionRequest) {
-        let live = self.live_ranges(&request.queues);
+        let mut live = Vec::new();
+        let mut to_checkpoint = Vec::new();
+        for extent in &request.queues {
+            let log = self.queues.get(&extent.queue).map(|queue| queue.log());
+            match log.and_then(|log| log.live_under_old_checkpoint(&self.context.logs, extent)) {
+                Some(messages) => live.push(messages),
+                None => to_checkpoint.push(extent.clone()),
+            }
+        }
+        live.extend(self.live_ranges(&to_checkpoint));
         for queue in live.iter().filter_map(|live| self.queues.get(&live.queue)) {
             self.context
                 .logs
@@ -305,7 +317,12 @@ impl Shard {
                     true => vec![queue.log().machine().retained_extent()],
                     false => queue.log().machine().unsettled_in(need.offsets),
                 };
-                live.push(LiveMessages { queue: need.queue, unsettled, is_long_lived });
+                live.push(LiveMessages {
+                    queue: need.queue,
+                    unsettled,
+                    unsettled_now: None,
+                    is_long_lived,
+                });
             } else {
                 self.context.guards.held(Guard::UnknownKeptByCleaner);
             }

@@ -241,6 +241,9 @@ impl Shard {
             facts,
             machine,
         );
+        if let Some((queue, checkpoint)) = self.queues.get_mut(&id).zip(log.checkpoint.as_ref()) {
+            queue.log_mut().note_checkpoint(&self.context.logs, checkpoint.state.len());
+        }
         if let Some(what) = corruption {
             let synced_end = log.synced_end;
             self.with_log(id, |log, ctx| log.on_log_unusable(ctx, &what, synced_end));

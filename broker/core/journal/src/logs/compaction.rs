@@ -20,7 +20,8 @@ pub struct PendingTrim {
     queue: QueueId,
     root: Stamp,
     start: Offset,
-    /// Settled messages that are copied for a lagging replica, and must not count as live.
+    /// Settled messages that are copied for a lagging replica or a replay. They must not count as
+    /// live.
     settled: Vec<OffsetRange>,
 }
 
@@ -65,7 +66,14 @@ impl Logs {
             };
             log.plan_compaction(segment);
             let planned = items.len();
-            leaving.extend(plan(*queue, log, segment, unsettled, from, &mut items));
+            let mut trim = plan(*queue, log, segment, unsettled, from, &mut items);
+            if let Some(now) = live.and_then(|live| live.unsettled_now.as_deref()) {
+                let settled = count_dead_copies(log, segment, now, &mut items[planned..]);
+                let start = trim.map_or(log.start, |trim| trim.start);
+                trim =
+                    Some(PendingTrim { queue: *queue, root: log.lineage.root(), start, settled });
+            }
+            leaving.extend(trim);
             let is_cold = live.is_some_and(|live| live.is_long_lived);
             for item in &mut items[planned..] {
                 item.is_cold = is_cold;
@@ -175,6 +183,27 @@ fn retain(log: &mut Log, segment: SegmentSeq, unsettled: &[OffsetRange]) -> Opti
     })
 }
 
+/// Adds the dead bytes among the `copies` to the waste of a log whose checkpoint is old. Returns
+/// their settled messages.
+fn count_dead_copies(
+    log: &mut Log,
+    segment: SegmentSeq,
+    unsettled: &[OffsetRange],
+    copies: &mut [CopyItem],
+) -> Vec<OffsetRange> {
+    let bytes: u64 = copies.iter().map(CopyItem::occupied_bytes).sum();
+    let dead_bytes = bytes.saturating_sub(log.live_space_in(segment));
+    log.since_checkpoint.waste += dead_bytes;
+    let mut settled = Vec::new();
+    for copy in copies {
+        copy.may_be_dead = true;
+        if copy.located.location.has_messages && !has_sparse_index(copy.queue) {
+            settled.extend(settled_runs(&copy.located, unsettled));
+        }
+    }
+    settled
+}
+
 /// The runs of a batch that are not in the ascending `unsettled` ranges.
 fn settled_runs(located: &IndexEntry, unsettled: &[OffsetRange]) -> Vec<OffsetRange> {
     let end = OffsetRange::new(located.end(), located.end());
@@ -251,5 +280,6 @@ fn item(queue: QueueId, log: &Log, located: IndexEntry, keep: Keep) -> CopyItem 
         span,
         keep,
         is_cold: false,
+        may_be_dead: false,
     }
 }

@@ -32,7 +32,12 @@ fn answer_compaction(
         let known = unsettled.iter().find(|(queue, _)| *queue == need.queue);
         let unsettled = known.map(|(_, ranges)| ranges.clone()).unwrap_or_default();
         let is_long_lived = need.queue == stream();
-        live.push(LiveMessages { queue: need.queue, unsettled, is_long_lived });
+        live.push(LiveMessages {
+            queue: need.queue,
+            unsettled,
+            unsettled_now: None,
+            is_long_lived,
+        });
     }
     fixture.logs.compact(compaction, &live);
 }
@@ -207,7 +212,12 @@ fn a_log_without_a_checkpoint_is_copied_unchanged() {
         while let Some(compaction) = fixture.take_compaction_request() {
             let at = fixture.logs.durable(busy);
             fixture.logs.checkpoint(busy, at, at, Bytes::new());
-            let live = [LiveMessages { queue: busy, unsettled: Vec::new(), is_long_lived: false }];
+            let live = [LiveMessages {
+                queue: busy,
+                unsettled: Vec::new(),
+                unsettled_now: None,
+                is_long_lived: false,
+            }];
             fixture.logs.compact(compaction, &live);
         }
     }

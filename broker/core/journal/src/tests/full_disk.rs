@@ -76,6 +76,7 @@ impl Store {
                     live.push(LiveMessages {
                         queue,
                         unsettled: vec![extent.offsets],
+                        unsettled_now: None,
                         is_long_lived: false,
                     });
                 }

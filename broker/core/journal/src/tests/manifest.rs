@@ -78,7 +78,12 @@ impl Store {
             for queue in request.queues.iter().map(|extent| extent.queue) {
                 let at = self.logs.durable(queue);
                 self.logs.checkpoint(queue, at, at, Bytes::new());
-                live.push(LiveMessages { queue, unsettled: Vec::new(), is_long_lived: false });
+                live.push(LiveMessages {
+                    queue,
+                    unsettled: Vec::new(),
+                    unsettled_now: None,
+                    is_long_lived: false,
+                });
             }
             self.logs.compact(request, &live);
         }

@@ -130,7 +130,12 @@ impl ScrubTest {
             let of_queue = self.unsettled.iter().filter(|(queue, _)| *queue == need.queue);
             let unsettled = of_queue.map(|(_, range)| *range).collect();
             let is_long_lived = need.queue == stream();
-            live.push(LiveMessages { queue: need.queue, unsettled, is_long_lived });
+            live.push(LiveMessages {
+                queue: need.queue,
+                unsettled,
+                unsettled_now: None,
+                is_long_lived,
+            });
         }
         live
     }

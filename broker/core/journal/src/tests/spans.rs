@@ -90,7 +90,8 @@ impl Store {
                 if let JournalEvent::Compact(request) = event {
                     self.checkpoint();
                     let (queue, unsettled) = (stream(), vec![self.retained()]);
-                    let live = LiveMessages { queue, unsettled, is_long_lived: true };
+                    let live =
+                        LiveMessages { queue, unsettled, unsettled_now: None, is_long_lived: true };
                     self.logs.compact(request, &[live]);
                 }
             }

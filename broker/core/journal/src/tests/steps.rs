@@ -91,6 +91,7 @@ fn a_directory_is_marked_after_any_failed_sync_and_opens_again() {
                     &[LiveMessages {
                         queue: queue(1),
                         unsettled: Vec::new(),
+                        unsettled_now: None,
                         is_long_lived: false,
                     }],
                 );
@@ -153,7 +154,12 @@ fn a_segment_is_freed_only_when_the_checkpoint_that_allows_it_is_durable() {
     logs.checkpoint(orders, at, at, Bytes::from_static(b"state"));
     logs.compact(
         compaction,
-        &[LiveMessages { queue: orders, unsettled: Vec::new(), is_long_lived: false }],
+        &[LiveMessages {
+            queue: orders,
+            unsettled: Vec::new(),
+            unsettled_now: None,
+            is_long_lived: false,
+        }],
     );
     let mut rounds_before = 0;
     for number in 1.. {

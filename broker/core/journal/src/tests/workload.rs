@@ -329,7 +329,12 @@ impl Workload {
             if self.rng.percent(90) {
                 // Copies move between ordinary and cold segments in both directions.
                 let is_long_lived = self.rng.percent(50);
-                live.push(LiveMessages { queue: need.queue, unsettled, is_long_lived });
+                live.push(LiveMessages {
+                    queue: need.queue,
+                    unsettled,
+                    unsettled_now: None,
+                    is_long_lived,
+                });
             }
         }
         self.fixture.logs.compact(compaction, &live);

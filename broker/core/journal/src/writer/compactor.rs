@@ -7,6 +7,7 @@
 //! than half of it is live, so that short-lived queues do not accumulate in memory.
 
 use std::collections::{BTreeSet, HashMap, VecDeque};
+use std::iter::once;
 use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
@@ -226,17 +227,11 @@ impl Compactor {
         let result = if gain { copying.read_some(&sealed.segment, metadata) } else { Err(None) };
         let Err(failed) = result else { return };
         let segment = copying.segment;
-        if let Some((shard, queue, error)) = failed {
+        if let Some((source, error)) = failed {
             warn!(segment = segment.0, %error, "segment not compacted");
             if let ReadError::Damaged { .. } = error {
                 sealed.corrupt = true;
-                let what = error.to_string();
-                let shards = shard.map_or(0..shared.shards(), |shard| shard..shard + 1);
-                let outcome = |shard: usize, of_register: bool| match of_register {
-                    true => (shard, Completion::MetadataCorrupt { queue, what: what.clone() }),
-                    false => (shard, Completion::Corrupt { queue, what: what.clone() }),
-                };
-                shared.notify_shards(shards.map(|one| outcome(one, shard.is_none())));
+                source.report_corruption(shared, &sealed.segment, error.to_string());
             }
         } else {
             debug!(
@@ -351,7 +346,37 @@ fn fill(group: &mut Group, ready: &mut VecDeque<(Origin, Entry)>) {
     }
 }
 
-type CopyError = Option<(Option<usize>, QueueId, ReadError)>;
+type CopyError = Option<(CopySource, ReadError)>;
+
+/// What a failed copy was reading.
+enum CopySource {
+    Batch(usize, Box<CopyItem>),
+    Metadata(QueueId),
+}
+
+impl CopySource {
+    fn report_corruption(self, shared: &Shared, segment: &Arc<Segment>, what: String) {
+        match self {
+            CopySource::Metadata(queue) => {
+                let corrupt = || Completion::MetadataCorrupt { queue, what: what.clone() };
+                shared.notify_shards((0..shared.shards()).map(|shard| (shard, corrupt())));
+            }
+            // The shard writes a checkpoint, and loses its replica only if that needs the batch.
+            CopySource::Batch(shard, item) if item.may_be_dead => {
+                let first = u64::from(item.located.location.position);
+                let bytes = first..first + u64::from(item.located.location.length);
+                let segment = Arc::clone(segment);
+                let suspect =
+                    Completion::SegmentCorrupt { segment, corrupt_ranges: once(bytes).collect() };
+                shared.notify_shards(once((shard, suspect)));
+            }
+            CopySource::Batch(shard, item) => {
+                shared
+                    .notify_shards(once((shard, Completion::Corrupt { queue: item.queue, what })));
+            }
+        }
+    }
+}
 
 impl Copying {
     fn unwritten(&self) -> impl Iterator<Item = &Entry> {
@@ -384,7 +409,7 @@ impl Copying {
         while bytes < COPY_BYTES_MAX
             && let Some((shard, item)) = self.items.pop_front()
         {
-            let failed = |error| Some((Some(shard), item.queue, error));
+            let failed = |error| Some((CopySource::Batch(shard, Box::new(item.clone())), error));
             let span = item.span.as_ref().map(|span| span.base);
             let copies = item.read(segment).map_err(failed)?;
             for part in copies {
@@ -398,7 +423,7 @@ impl Copying {
         // Copy metadata records last, and only those that are still current by then.
         if self.items.is_empty() && self.ready.is_empty() {
             for register in metadata.needed_in(self.segment) {
-                let failed = |error| Some((None, register.header.queue, error));
+                let failed = |error| Some((CopySource::Metadata(register.header.queue), error));
                 let entry = read_metadata(segment, &register).map_err(failed)?;
                 self.ready.push_back((Origin::Metadata, entry));
             }

@@ -159,6 +159,7 @@ impl ReplicatedLog {
                      leader once there is one"
                 );
                 self.machine = bellwether_queue::Queue::new();
+                self.last_checkpoint = Default::default();
                 self.applying_from_disk = None;
             }
         }

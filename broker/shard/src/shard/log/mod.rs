@@ -9,6 +9,7 @@ mod append;
 mod apply;
 mod backup;
 pub mod browse;
+mod checkpoint;
 mod clock;
 mod coalesce;
 mod confirm;
@@ -88,6 +89,8 @@ pub(crate) struct ReplicatedLog {
     rules: &'static dyn PublishRules,
     replica: Replica,
     machine: Queue,
+    /// Reset whenever `machine` is replaced.
+    last_checkpoint: checkpoint::LastCheckpoint,
     /// The ticket of the disk read that applying is waiting for.
     applying_from_disk: Option<u64>,
     /// The same for the rebuild of the index.
@@ -131,6 +134,7 @@ impl ReplicatedLog {
             rules,
             replica,
             machine,
+            last_checkpoint: Default::default(),
             applying_from_disk: None,
             indexing_from_disk: None,
             term: None,

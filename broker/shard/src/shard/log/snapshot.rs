@@ -466,6 +466,7 @@ impl ReplicatedLog {
             }
         }
         self.machine = target.machine;
+        self.last_checkpoint = Default::default();
         self.corruption.clear();
         self.set_aside = None;
         (self.applying_from_disk, self.indexing_from_disk) = (None, None);
