@@ -180,11 +180,14 @@ pub(super) async fn update_journal_metrics(
         metrics.journal_segments.set(journal.segments.load(Relaxed));
         metrics.journal_segments_damaged.set(journal.segments_damaged.load(Relaxed));
         metrics.journal_live_bytes.set(journal.live_bytes.load(Relaxed));
+        metrics.journal_write_amplification.set(journal.write_amplification());
         update_free_disk(&metrics, journal.disk_free_bytes.load(Relaxed), disk_free_warn);
         for (counter, now) in [
             (&metrics.journal_syncs, &journal.syncs),
             (&metrics.journal_bytes, &journal.bytes_written),
             (&metrics.journal_relocated_bytes, &journal.moved_bytes),
+            (&metrics.journal_checkpoint_bytes, &journal.checkpoint_bytes),
+            (&metrics.journal_appended_bytes, &journal.appended_bytes),
             (&metrics.scrub_bytes, &journal.scrub_bytes),
             (&metrics.scrub_passes, &journal.scrub_passes),
             (&metrics.damage_found, &journal.damage_found),

@@ -47,6 +47,7 @@ impl Page {
                 Metric::Counter(counter) => self.line(named.name, labels, counter.get()),
                 Metric::Gauge(gauge) => self.line(named.name, labels, gauge.get()),
                 Metric::Seconds(time) => self.line(named.name, labels, time.get().as_secs_f64()),
+                Metric::Ratio(ratio) => self.line(named.name, labels, ratio.get()),
                 Metric::Histogram(histogram) => self.histogram(named.name, labels, histogram),
             }
         }

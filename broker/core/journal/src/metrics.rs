@@ -36,6 +36,10 @@ pub struct JournalMetrics {
     pub segments: AtomicU64,
     /// Bytes copied by compaction.
     pub moved_bytes: AtomicU64,
+    /// Bytes of checkpoints, and of their copies.
+    pub checkpoint_bytes: AtomicU64,
+    /// Bytes of the batches that the shards have appended or staged.
+    pub appended_bytes: AtomicU64,
     /// Segments freed by compaction.
     pub segments_freed: AtomicU64,
     /// Corrupt segments that have not been compacted yet.
@@ -78,6 +82,16 @@ impl JournalMetrics {
     pub fn busy_for(&self) -> Option<Duration> {
         let since = self.busy.since.load(Relaxed).checked_sub(1)?;
         Some(self.busy.base.elapsed().saturating_sub(Duration::from_micros(since)))
+    }
+
+    /// The bytes of batches, copies and checkpoints per byte of appended batches, since the start.
+    #[must_use]
+    pub fn write_amplification(&self) -> f64 {
+        let extra = self.moved_bytes.load(Relaxed) + self.checkpoint_bytes.load(Relaxed);
+        match self.appended_bytes.load(Relaxed) {
+            0 => 1.0,
+            appended => 1.0 + extra as f64 / appended as f64,
+        }
     }
 
     /// The number of group commits and probes, and the time that their writes and syncs took.

@@ -334,7 +334,6 @@ impl Writer {
                     let copied =
                         Copied { queue: header.queue, generation, base, location, span: None };
                     self.compactor.record_copy(shard, copied, span, segment);
-                    self.shared.metrics.moved_bytes.fetch_add(u64::from(header.length), Relaxed);
                 }
                 Origin::Metadata => {}
             }
@@ -343,6 +342,7 @@ impl Writer {
                 self.metadata.insert(MetadataRef { header, segment: segment.seq, position });
             }
         }
+        group.count_bytes(&self.shared.metrics);
         self.report_writable_bytes();
         self.shared.metrics.waiting_bytes.fetch_sub(group.cost, Relaxed);
         let told = placed.into_iter().enumerate().filter(|(_, positions)| !positions.is_empty());

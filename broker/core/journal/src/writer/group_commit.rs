@@ -1,12 +1,14 @@
 //! Group commit: collects the entries that share one write and one fdatasync, and writes them.
 
 use std::io::{self, IoSlice};
+use std::sync::atomic::Ordering::Relaxed;
 
 use bellwether_protocol::ids::Offset;
 use bytes::Bytes;
 
 use crate::disk::DiskFile;
-use crate::format::{BLOCK, EntryHeader, Nonce, frame_group, group_length};
+use crate::format::{BLOCK, EntryHeader, EntryKind, Nonce, frame_group, group_length};
+use crate::metrics::JournalMetrics;
 use crate::shared::Entry;
 
 /// Maximum zero fill after a group, in bytes.
@@ -77,6 +79,19 @@ impl Group {
     pub fn submitted(&self) -> impl Iterator<Item = (&EntryHeader, &Bytes)> {
         let entries = self.headers.iter().zip(&self.payloads).zip(&self.origins);
         entries.filter(|(_, origin)| matches!(origin, Origin::Shard(_))).map(|(entry, _)| entry)
+    }
+
+    /// Adds the payloads to the counters of the write amplification.
+    pub fn count_bytes(&self, metrics: &JournalMetrics) {
+        for (header, origin) in self.headers.iter().zip(&self.origins) {
+            let counter = match header.kind {
+                EntryKind::Layout => continue,
+                EntryKind::Checkpoint => &metrics.checkpoint_bytes,
+                EntryKind::Copy if matches!(origin, Origin::Copy { .. }) => &metrics.moved_bytes,
+                EntryKind::Batch | EntryKind::Copy => &metrics.appended_bytes,
+            };
+            counter.fetch_add(header.length.into(), Relaxed);
+        }
     }
 
     /// Size on disk in bytes.

@@ -93,6 +93,23 @@ impl Seconds {
     }
 }
 
+/// A gauge that holds a fraction.
+#[derive(Debug, Default)]
+pub struct Ratio(AtomicU64);
+
+impl Ratio {
+    /// Replaces the value.
+    pub fn set(&self, value: f64) {
+        self.0.store(value.to_bits(), Ordering::Relaxed);
+    }
+
+    /// The current value.
+    #[must_use]
+    pub fn get(&self) -> f64 {
+        f64::from_bits(self.0.load(Ordering::Relaxed))
+    }
+}
+
 /// Upper bounds of the histogram buckets, in microseconds. Each is about twice the previous one,
 /// from a fast sync to a stall that needs investigating.
 pub const BUCKETS_MICROS: [u64; 16] = [
@@ -156,6 +173,8 @@ pub enum Metric<'a> {
     Gauge(&'a Gauge),
     /// A gauge that holds a duration.
     Seconds(&'a Seconds),
+    /// A gauge that holds a fraction.
+    Ratio(&'a Ratio),
     /// A latency histogram, rendered in seconds.
     Histogram(&'a Histogram),
 }
@@ -433,6 +452,12 @@ metrics! {
     Gauge journal_live_bytes "bellwether_journal_live_bytes" "Bytes of journal records that are still needed.";
     Counter journal_relocated_bytes "bellwether_journal_relocated_bytes_total"
         "Bytes relocated by compaction to free segments.";
+    Counter journal_checkpoint_bytes "bellwether_journal_checkpoint_bytes_total"
+        "Bytes of queue checkpoints written or copied.";
+    Counter journal_appended_bytes "bellwether_journal_appended_bytes_total"
+        "Bytes of log records that queues appended or received with snapshots.";
+    Ratio journal_write_amplification "bellwether_journal_write_amplification_ratio"
+        "Appended, relocated and checkpoint bytes per appended byte, since startup.";
     Gauge journal_failed "bellwether_journal_failed"
         "1 once a journal write or sync has failed. The store is unusable until the broker \
          restarts.";

@@ -42,7 +42,7 @@ impl Metric<'_> {
     pub fn kind(&self) -> Kind {
         match self {
             Metric::Counter(_) => Kind::Counter,
-            Metric::Gauge(_) | Metric::Seconds(_) => Kind::Gauge,
+            Metric::Gauge(_) | Metric::Seconds(_) | Metric::Ratio(_) => Kind::Gauge,
             Metric::Histogram(_) => Kind::Histogram,
         }
     }
