@@ -18,6 +18,7 @@ const RESERVE_BYTES_MIN: usize = 4 * 1024;
 #[derive(Debug)]
 pub struct FrameCodec<F> {
     limits: Limits,
+    growth_bytes_min: usize,
     received: PhantomData<fn() -> F>,
 }
 
@@ -25,12 +26,18 @@ impl<F: Frame> FrameCodec<F> {
     /// Accepts frames within `limits`.
     #[must_use]
     pub fn new(limits: Limits) -> FrameCodec<F> {
-        FrameCodec { limits, received: PhantomData }
+        FrameCodec { limits, growth_bytes_min: 0, received: PhantomData }
     }
 
     /// Applies `limits` from the next frame on. Called when the handshake completes.
     pub fn set_limits(&mut self, limits: Limits) {
         self.limits = limits;
+    }
+
+    /// Makes a buffer that must grow gain at least `bytes`. A reader that reserves that much anyway
+    /// then moves an incomplete frame once instead of twice.
+    pub fn set_growth_min(&mut self, bytes: usize) {
+        self.growth_bytes_min = bytes;
     }
 }
 
@@ -57,7 +64,10 @@ impl<F: Frame> Decoder for FrameCodec<F> {
         check_length(length, &self.limits)?;
         let missing = (LENGTH_BYTES + length).saturating_sub(arrived.len());
         if missing > 0 {
-            arrived.reserve(missing.min(arrived.len().max(RESERVE_BYTES_MIN)));
+            let wanted = missing.min(arrived.len().max(RESERVE_BYTES_MIN));
+            if arrived.capacity() - arrived.len() < wanted {
+                arrived.reserve(wanted.max(self.growth_bytes_min));
+            }
             return Ok(None);
         }
         arrived.advance(LENGTH_BYTES);

@@ -4,9 +4,11 @@
 
 mod reads;
 mod wire;
+mod write_buffer;
 
 use bytes::Bytes;
 pub use reads::{ReadGrant, ReaderCounts, ReaderReport, ReaderTraffic};
+pub use write_buffer::WriteBuffer;
 
 use crate::error::ErrorBody;
 use crate::ids::{BrokerLife, ClusterId, Epoch, Member, Offset, QueueId, Seq, StoreId};

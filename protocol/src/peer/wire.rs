@@ -51,7 +51,7 @@ wire_struct!(Forward {
     age_ms,
 });
 
-mod kind {
+pub(super) mod kind {
     pub(super) const HELLO: u8 = 64;
     pub(super) const GOODBYE: u8 = 65;
     pub(super) const HEARTBEAT: u8 = 66;
@@ -60,7 +60,7 @@ mod kind {
     pub(super) const NOT_LEADING: u8 = 69;
     pub(super) const EPOCH_END: u8 = 70;
     pub(super) const SNAPSHOT_NEEDED: u8 = 71;
-    pub(super) const APPEND: u8 = 72;
+    pub(crate) const APPEND: u8 = 72;
     pub(super) const APPEND_PART: u8 = 73;
     pub(super) const COMMITTED: u8 = 74;
     pub(super) const DURABLE: u8 = 75;

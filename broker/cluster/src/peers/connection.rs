@@ -1,12 +1,13 @@
 //! A peer connection after its handshake. Dispatches received frames to the
 //! shards, writes the frames that they queue, and requests and issues lease grants.
 
+use std::io::{self, IoSlice};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::{BrokerLife, StoreId};
-use bellwether_protocol::peer::{PeerFrame, PeerHello};
+use bellwether_protocol::peer::{PeerFrame, PeerHello, WriteBuffer};
 use bellwether_protocol::{CodecError, Frame, FrameCodec};
 use bellwether_shard::shard::input::{
     ConnectionId, LeaseGrants, PeerEvent, PublishOrigin, ShardInput, Side,
@@ -140,7 +141,8 @@ impl PeerConnection {
         let (inbox, read_buffer) = mpsc::channel(INBOX_READS_MAX);
         let hand_on =
             shared.tracker.spawn(dispatch_to_shards(self.clone(), shared.clone(), read_buffer));
-        let Framed { stream, read_buffer, codec } = framed;
+        let Framed { stream, read_buffer, mut codec } = framed;
+        codec.set_growth_min(READ_BYTES);
         let (read_half, mut write_half) = stream.into_split();
         let mut reader = Reader {
             connection: self.clone(),
@@ -187,7 +189,7 @@ impl PeerConnection {
         socket: &mut W,
         is_mid_write: &mut bool,
     ) -> ConnectionEnd {
-        let mut out = BytesMut::new();
+        let mut out = WriteBuffer::default();
         loop {
             let outgoing = match tokio::time::timeout(HEARTBEAT_INTERVAL, self.outbox.next()).await
             {
@@ -201,21 +203,16 @@ impl PeerConnection {
                     has_capacity: false,
                 },
             };
-            out.clear();
             for frame in &outgoing.frames {
-                frame.encode(&mut out);
+                out.push(frame);
             }
             count_sent(shared, &outgoing.frames);
             drop(outgoing.frames);
             *is_mid_write = true;
-            // Flush, because TLS may buffer the end of the write.
-            let written = match socket.write_all(&out).await {
-                Ok(()) => socket.flush().await,
-                error => error,
-            };
-            if let Err(error) = written {
+            if let Err(error) = write_frames(socket, &out).await {
                 return classify_error(&error);
             }
+            out.clear();
             *is_mid_write = false;
             if outgoing.has_capacity {
                 self.notify_capacity(shared);
@@ -274,6 +271,19 @@ impl PeerConnection {
     }
 }
 
+async fn write_frames<W: AsyncWrite + Unpin>(socket: &mut W, out: &WriteBuffer) -> io::Result<()> {
+    let mut slices = out.slices();
+    let mut rest = slices.as_mut_slice();
+    while !rest.is_empty() {
+        match socket.write_vectored(rest).await? {
+            0 => return Err(io::ErrorKind::WriteZero.into()),
+            written => IoSlice::advance_slices(&mut rest, written),
+        }
+    }
+    // Flush, because TLS may buffer the end of the write.
+    socket.flush().await
+}
+
 fn count_sent(shared: &Shared, frames: &[PeerFrame]) {
     let bytes: usize = frames
         .iter()
@@ -304,7 +314,7 @@ async fn send_goodbye<W: AsyncWrite + Unpin>(socket: &mut W, error: &ErrorBody) 
 
 /// Only an error that comes from the other host counts as a reset. A network timeout counts as
 /// silence.
-fn classify_error(error: &std::io::Error) -> ConnectionEnd {
+fn classify_error(error: &io::Error) -> ConnectionEnd {
     use std::io::ErrorKind;
     match error.kind() {
         ErrorKind::ConnectionReset

@@ -229,6 +229,17 @@ macro_rules! hand_on {
                 }
             }
 
+            fn poll_write_vectored(
+                self: Pin<&mut Self>,
+                cx: &mut Context<'_>,
+                slices: &[io::IoSlice<'_>],
+            ) -> Poll<io::Result<usize>> {
+                match self.get_mut() {
+                    $name::Plain(inner) => Pin::new(inner).poll_write_vectored(cx, slices),
+                    $name::Tls(inner) => Pin::new(inner).poll_write_vectored(cx, slices),
+                }
+            }
+
             fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
                 match self.get_mut() {
                     $name::Plain(inner) => Pin::new(inner).poll_flush(cx),

@@ -11,7 +11,10 @@ const OVERHEAD_BYTES: usize = 48;
 /// larger gets a frame of its own.
 pub(super) fn encode(mut deliver: Deliver, bytes_max: usize, out: &mut BytesMut) {
     let room = bytes_max.saturating_sub(OVERHEAD_BYTES);
-    if deliver.runs.iter().map(size).sum::<usize>() > room {
+    let total: usize = deliver.runs.iter().map(size).sum();
+    // A buffer that grew while it was filled would copy the messages again.
+    out.reserve(OVERHEAD_BYTES + total);
+    if total > room {
         let mut pending = std::mem::take(&mut deliver.runs);
         pending.reverse();
         let mut bytes = 0;
