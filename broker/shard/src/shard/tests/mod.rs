@@ -40,6 +40,7 @@ mod takeover;
 mod topic_commands;
 mod unsaved_definition;
 mod waves;
+mod write_amplification;
 
 use std::sync::Mutex;
 use std::sync::atomic::Ordering::Relaxed;
