@@ -21,6 +21,9 @@ use crate::span::{FRAMING_BYTES, Span, has_sparse_index};
 use sparse::Sparse;
 use usage::{Live, Usage};
 
+/// A durable log keeps space for at most this many pending batches, because no pool counts it.
+const SPARE_PENDING_MAX: usize = 64;
+
 /// *Invariant:* `start <= checkpointed <= end` and `durable <= end`. Every segment in the index has
 /// an entry in `usage`.
 #[derive(Debug)]
@@ -159,6 +162,9 @@ impl Log {
         else {
             return false;
         };
+        if self.pending.is_empty() {
+            self.pending.shrink_to(SPARE_PENDING_MAX);
+        }
         let location = Location { segment: segment.seq, position, length, count, has_messages };
         if copy {
             self.index.put_moved(base, location);

@@ -228,10 +228,8 @@ impl Producers {
         self.own -= usize::from(OwnProducer::of(&name).is_some());
         self.sources -= usize::from(source_of(&name).is_some());
         self.name_bytes -= name.as_str().len() as u64;
-        // `PRODUCER_BYTES` covers a map that is two fifths full.
-        if self.by_name.len() * 5 < self.by_name.capacity() * 2 {
-            self.by_name.shrink_to_fit();
-        }
+        // This halves a map that is two fifths full, which `PRODUCER_BYTES` still covers.
+        self.by_name.shrink_to(self.by_name.len() * 5 / 4);
     }
 
     /// The inverse of [`Producers::iter`]. `None` if the input is invalid.

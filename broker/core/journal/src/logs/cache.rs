@@ -62,6 +62,8 @@ impl Cache {
                 self.bytes -= tail.pop_front().map_or(0, |batch| cost(&batch));
                 if tail.is_empty() {
                     self.tails.remove(&queue);
+                } else if tail.len() < tail.capacity() / 4 {
+                    tail.shrink_to(tail.len() * 2);
                 }
             }
             self.order.pop_front();

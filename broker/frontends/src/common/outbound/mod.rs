@@ -40,7 +40,7 @@ const LANE_ENTRY_BYTES: u64 = 128;
 
 /// An idle connection keeps space for at most this many lanes. No pool counts that space, and one
 /// message to a wide fanout would leave about 300 bytes for each queue.
-const SPARE_LANES_MAX: usize = 128;
+const SPARE_LANES_MAX: usize = 56;
 
 /// How the publishes reach their queues.
 pub(crate) trait Leaders {
@@ -381,10 +381,10 @@ impl Outbound {
     }
 
     fn release_spare_lanes(&mut self) {
-        if self.lanes.is_empty() && self.lanes.capacity() > SPARE_LANES_MAX {
-            self.lanes.shrink_to_fit();
-            self.unsent.shrink_to_fit();
-            self.attempts.shrink_to_fit();
+        if self.lanes.is_empty() {
+            self.lanes.shrink_to(SPARE_LANES_MAX);
+            self.unsent.shrink_to(SPARE_LANES_MAX);
+            self.attempts.shrink_to(SPARE_LANES_MAX);
         }
     }
 

@@ -412,7 +412,7 @@ fn a_full_or_stopped_queue_keeps_only_the_batches_whose_holders_remain() {
 }
 
 #[test]
-fn a_confirmed_message_to_many_queues_leaves_no_memory_in_the_connection() {
+fn a_confirmed_message_to_many_queues_leaves_little_memory_in_the_connection() {
     let mut outbound = Outbound::new(Arc::default());
     let (cluster, now) = (Cluster::default(), Instant::now());
     publish(&mut outbound, now, 1, &Vec::from_iter(1..=500));
@@ -422,5 +422,7 @@ fn a_confirmed_message_to_many_queues_leaves_no_memory_in_the_connection() {
     }
     assert_eq!(finished(&mut outbound), [(1, true)]);
     let Outbound { lanes, unsent, attempts, .. } = &outbound;
-    assert_eq!([lanes.capacity(), unsent.capacity(), attempts.capacity()], [0; 3]);
+    for capacity in [lanes.capacity(), unsent.capacity(), attempts.capacity()] {
+        assert!(capacity <= SPARE_LANES_MAX, "{capacity}");
+    }
 }
