@@ -28,6 +28,7 @@ class Amqp10Client:
         self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         self._connection = proton.Connection()
         self._connection.user, self._connection.password = login
+        self._connection.container = "tests"
         self._connection.hostname = f"vhost:{vhost}"
         self._transport = proton.Transport()
         self._transport.sasl().allow_insecure_mechs = True

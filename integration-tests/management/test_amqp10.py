@@ -3,6 +3,7 @@
 import json
 import re
 import subprocess
+import sys
 import tempfile
 import unittest
 from pathlib import Path
@@ -58,6 +59,17 @@ class Development(ClusterTest):
             return bodies;
         """
         self.assertEqual(self.as_guest(script), list(range(5000)))
+
+    def test_a_wrong_virtual_host_fails_in_each_client(self):
+        script = 'return (await next(connection, "connection_error")).error.description;'
+        reason = connected(script, self.port, username="anyone", hostname="vhost:typo")
+        self.assertIn("typo", reason)
+        uri = f"amqp://guest:guest@127.0.0.1:{self.port}/typo"
+        script = "from rabbitmq_amqp_python_client import Environment\n"
+        script += f"Environment(uri={uri!r}).connection().dial()"
+        command = [sys.executable, "-c", script]
+        ended = subprocess.run(command, capture_output=True, timeout=TIMEOUT_SECONDS, check=False)
+        self.assertIn(b"ConnectionException", ended.stderr)
 
     def test_a_browser_of_a_queue_is_refused(self):
         script = """

@@ -3,7 +3,7 @@
 import json
 import re
 from contextlib import closing
-from urllib.parse import urlsplit
+from urllib.parse import quote, urlsplit
 
 import proton
 from amqp10_client import Amqp10Client
@@ -36,6 +36,12 @@ class Operators(BrowserTest, QueueTest):
         sender, receiver = json.loads(self.cluster.cli("connection", "links", name, "--json"))
         self.assertEqual((sender["direction"], sender["address"]), ("incoming", ""))
         self.assertEqual((receiver["credit"], receiver["unsettled"]), (4, 1))
+        path = f"/api/connections/{quote(name)}"
+        self.assertEqual(json.loads(self.http.get(path).body)["container_id"], "tests")
+        [session] = json.loads(self.http.get(f"{path}/sessions").body)
+        self.assertEqual([it["link_name"] for it in session["incoming_links"]], ["anonymous"])
+        self.assertEqual(session["outgoing_links"][0]["source_address"], "/queues/orders")
+        self.expect(404, self.http.get("/api/connections/gone/sessions"))
         self.log_in()
         self.visit("connections", name)
         self.browser.see("dd", "AMQP 1-0")

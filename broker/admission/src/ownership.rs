@@ -53,12 +53,14 @@ impl Admission {
         checked.map_err(|refusal| self.refuse(&AuditEvent::new("use queue", name), refusal))
     }
 
-    /// The refusal for an exclusive queue of another connection, in RabbitMQ's words.
+    /// The refusal for an exclusive queue of another connection, in RabbitMQ's words. Its Java
+    /// client recovers the queue only if it finds both the first and the last clause.
     #[must_use]
     pub fn locked(&self, name: &QueueName) -> Refusal {
         let text = format!(
             "cannot obtain exclusive access to locked queue '{name}' in vhost '{}'. It was \
-             declared on another connection, or with another exclusive flag",
+             declared on another connection, or the exclusive property value does not match that \
+             of the original declaration",
             self.host()
         );
         Rule::Ownership.refusal(ErrorCode::NotAllowed, text)

@@ -262,7 +262,12 @@ impl From<Ending> for Stop {
     fn from(ending: Ending) -> Stop {
         let condition = match ending {
             Ending::Disconnected => return Stop::Disconnected,
-            Ending::Unavailable(_) | Ending::Closed(_) => CONNECTION_FORCED,
+            // RabbitMQ's clients look for these words.
+            Ending::Closed(_) => {
+                return Error::new(CONNECTION_FORCED, format!("Connection forced: {ending}"))
+                    .into();
+            }
+            Ending::Unavailable(_) => CONNECTION_FORCED,
             Ending::NotAuthorized(_) => UNAUTHORIZED_ACCESS,
             Ending::Silent | Ending::Limit(_) => RESOURCE_LIMIT_EXCEEDED,
         };

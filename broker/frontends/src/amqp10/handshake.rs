@@ -35,6 +35,8 @@ const IDLE_TIMEOUT_MS: u32 = 30_000;
 const IDLE_TIMEOUT_MS_MIN: u32 = 100;
 /// RabbitMQ's clients enable SQL filters and direct reply-to from this version on.
 const RABBITMQ_VERSION: &str = "4.2.0";
+/// The `channel-max` that Qpid Proton announces by default.
+const PROTON_CHANNEL_MAX: u16 = 32_767;
 /// A `hostname` with this prefix names a virtual host.
 const VHOST_PREFIX: &str = "vhost:";
 
@@ -64,8 +66,19 @@ impl Protocol for Server {
         };
         let mut output = BytesMut::new();
         let mut answer = broker_open(&arrival);
-        let (admitted, open) = match admit(&mut arrival, authenticated).await {
+        let open = read_open(&mut arrival).await;
+        let ignores_reasons =
+            open.as_deref().is_ok_and(is_proton_python) && !arrival.config.amqp.announces_own_name;
+        let admitted = match open {
+            Ok(open) => admit(&mut arrival, authenticated, &open).await.map(|it| (it, open)),
+            Err(error) => Err(error),
+        };
+        let (admitted, open) = match admitted {
             Ok(accepted) => accepted,
+            Err(error) if ignores_reasons && error.condition.as_str() != CONNECTION_FORCED => {
+                arrival.refuse(&error.to_string(), &[]).await;
+                return None;
+            }
             Err(error) => {
                 let reason = error.to_string();
                 // This tells clients to wait for the reason, instead of reporting success.
@@ -142,10 +155,7 @@ async fn challenge(arrival: &mut Arrival) -> Result<Bytes, Error> {
     Ok(answer.response)
 }
 
-async fn admit(
-    arrival: &mut Arrival,
-    authenticated: Authenticated,
-) -> Result<(Admitted, Box<Open>), Error> {
+async fn read_open(arrival: &mut Arrival) -> Result<Box<Open>, Error> {
     arrival.write(outcome(SaslCode::Ok)).await.map_err(refused)?;
     let has_header = read_header(arrival, AMQP_HEADER).await;
     arrival.write(BytesMut::from(&AMQP_HEADER[..])).await.map_err(refused)?;
@@ -156,7 +166,24 @@ async fn admit(
     else {
         return Err(unexpected("open"));
     };
-    if frame_bytes_max(&open) < FRAME_BYTES_MIN {
+    Ok(open)
+}
+
+/// RabbitMQ's Python client takes any `close` for a lost connection, and reconnects forever without
+/// a log line. It reports only a closed socket. It does not name itself, so this recognizes the
+/// defaults of the library that it is built on.
+fn is_proton_python(open: &Open) -> bool {
+    open.properties.is_empty()
+        && open.channel_max == PROTON_CHANNEL_MAX
+        && uuid::Uuid::try_parse(&open.container_id).is_ok()
+}
+
+async fn admit(
+    arrival: &mut Arrival,
+    authenticated: Authenticated,
+    open: &Open,
+) -> Result<Admitted, Error> {
+    if frame_bytes_max(open) < FRAME_BYTES_MIN {
         let text = format!("max-frame-size must be at least {FRAME_BYTES_MIN}");
         return Err(Error::new(INVALID_FIELD, text));
     }
@@ -170,8 +197,7 @@ async fn admit(
         }
         None => VirtualHost::default(),
     };
-    let admitted = arrival.admit(authenticated, host, None).await.map_err(refused)?;
-    Ok((admitted, open))
+    arrival.admit(authenticated, host, None).await.map_err(refused)
 }
 
 /// Reads a protocol header, and returns whether it is the expected one.
@@ -240,6 +266,8 @@ fn describe(open: &Open, stats: &mut ConnectionStats) {
     if properties.get("connection_name").is_none() {
         properties.0.push(("connection_name".to_owned(), Field::text(&open.container_id)));
     }
+    properties.remove("container_id");
+    properties.0.insert(0, ("container_id".to_owned(), Field::text(&open.container_id)));
     describe_client(&properties, stats);
 }
 

@@ -101,7 +101,8 @@ impl Outside {
 
     pub fn expiry_reason(&self) -> &'static str {
         match self.identity.provider {
-            ProviderKind::OAuth => "the token has expired; renew it in time, or log in again",
+            // RabbitMQ's clients look for the first two words.
+            ProviderKind::OAuth => "credential expired; renew the token in time, or log in again",
             ProviderKind::Ldap => "the directory has been unavailable for too long; log in again",
         }
     }

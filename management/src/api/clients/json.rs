@@ -14,7 +14,8 @@ use crate::api::writer::Object;
 
 pub(super) fn connection(one: &ConnectionStats, out: &mut Object<'_>) {
     let ((peer_host, peer_port), (host, port)) = (split(&one.peer), split(&one.local));
-    let properties = serde_json::from_str(&one.client_properties).unwrap_or_else(|_| json!({}));
+    let properties: Value =
+        serde_json::from_str(&one.client_properties).unwrap_or_else(|_| json!({}));
     out.field("name", &one.name);
     out.field("node", node_name(one.broker));
     out.field("type", "network");
@@ -29,6 +30,9 @@ pub(super) fn connection(one: &ConnectionStats, out: &mut Object<'_>) {
     out.field("ssl", one.tls);
     out.field("auth_mechanism", &one.auth_mechanism);
     out.field("user_provided_name", &one.client_name);
+    if one.is_amqp10() {
+        out.field("container_id", &properties["container_id"]);
+    }
     out.field("client_properties", properties);
     out.field("connected_at", one.connected_at_ms);
     out.field("timeout", one.heartbeat_ms.div_ceil(1000));
@@ -65,6 +69,20 @@ pub(super) fn channel(one: &ChannelStats, out: &mut Object<'_>) {
         out.field("links", links.iter().map(link).collect::<Value>());
     }
     out.field("message_stats", message_stats(one.published, one.delivered));
+}
+
+/// An AMQP 1.0 session, with its links.
+pub(super) fn session(one: &ChannelStats) -> Value {
+    let links = |incoming| -> Value {
+        let all = one.links.iter().flatten();
+        all.filter(|link| link.incoming == incoming).map(session_link).collect()
+    };
+    json!({
+        "channel_number": one.number,
+        "outgoing_unsettled_deliveries": one.unacked,
+        "incoming_links": links(true),
+        "outgoing_links": links(false),
+    })
 }
 
 /// A native consumer has no channel, and is shown on channel 0.
@@ -111,6 +129,22 @@ fn link(one: &SessionLinkStats) -> Value {
         "delivery_count": one.delivery_count,
         "unsettled": one.unsettled,
     })
+}
+
+fn session_link(one: &SessionLinkStats) -> Value {
+    let mut link = json!({
+        "handle": one.handle,
+        "link_name": one.name,
+        "credit": one.credit,
+        "delivery_count": one.delivery_count,
+    });
+    if one.incoming {
+        link["target_address"] = json!((!one.address.is_empty()).then_some(&one.address));
+        link["unconfirmed_messages"] = json!(one.unsettled);
+    } else {
+        link["source_address"] = json!(one.address);
+    }
+    link
 }
 
 fn message_stats(published: Option<Meter>, delivered: Option<Meter>) -> Value {

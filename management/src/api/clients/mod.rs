@@ -10,7 +10,7 @@ use bellwether_client::stats::{
 use bellwether_client::{BrokerId, Client, QueueName, UserName};
 
 pub(super) use self::json::consumer;
-use self::json::{channel, connection};
+use self::json::{channel, connection, session};
 use super::input::Segments;
 use super::listing::{Listing, Window};
 use super::nodes::node_names;
@@ -41,6 +41,12 @@ pub(super) fn routes() -> Vec<Route> {
         channels("/api/channels", "The AMQP channels"),
         channels("/api/vhosts/{vhost}/channels", "The channels in a virtual host"),
         channels("/api/connections/{name}/channels", "The channels of a connection"),
+        Route::get(
+            "/api/connections/{name}/sessions",
+            sessions,
+            "A connection's AMQP 1.0 sessions",
+        )
+        .lists(session(&ChannelStats::new(broker, name(), 0))),
         Route::get("/api/channels/{name}", show_channel, "A channel, with its consumers")
             .shows(a_channel.clone()),
         consumers("/api/consumers", "The consumers of both protocols"),
@@ -143,6 +149,16 @@ async fn show_connection(caller: Caller, path: Segments, listing: Listing) -> Wr
     let page = caller.any_client().await?.connections(&of_connection(path.get("name"))).await?;
     let found = find(page, |_| true)?;
     listing.write_one(|out| connection(&found, out))
+}
+
+async fn sessions(caller: Caller, path: Segments, listing: Listing) -> Written {
+    let client = caller.any_client().await?;
+    let query = of_connection(path.get("name"));
+    let channels = client.channels(&query).await?.items;
+    if channels.is_empty() {
+        find(client.connections(&query).await?, |_| true)?;
+    }
+    listing.all(channels.iter().filter(|one| one.links.is_some()).map(session))
 }
 
 async fn show_channel(caller: Caller, path: Segments, listing: Listing) -> Written {

@@ -120,7 +120,8 @@ impl Publisher {
         self.unconfirmed -= 1;
         self.inflow.credit.answer(*bytes);
         if route.queues.is_empty() && self.target.as_ref().is_some_and(Destination::is_queue) {
-            self.fail(Error::new(
+            // With an outcome, a client would report the send as done and not as failed.
+            return self.fail(Error::new(
                 RESOURCE_DELETED,
                 format!("queue '{}' was deleted", route.routing_key),
             ));

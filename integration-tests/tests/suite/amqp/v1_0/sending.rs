@@ -2,7 +2,7 @@
 
 use anyhow::Result;
 use bellwether_amqp10::{
-    Attach, Coordinator, DeliveryState, End, Performative, TargetKind, Transfer, condition,
+    Attach, Coordinator, DeliveryState, End, Performative, TargetKind, Transfer, Value, condition,
 };
 use bellwether_integration_tests::amqp10::{Connection, message, receiver, sender};
 use serde_json::json;
@@ -91,5 +91,13 @@ pub async fn a_failure_is_reported_to_a_client_that_leaves_at_once(
     }
     client.send(&Performative::End(End { error: None }));
     assert_eq!(refusal(client.receive(handle).await), condition::UNAUTHORIZED_ACCESS);
+    Ok(())
+}
+
+pub async fn a_send_to_a_deleted_queue_fails(client: &mut Connection) -> Result<()> {
+    let handle = client.sender("doomed").await?;
+    assert_eq!(client.manage("DELETE", "/queues/doomed", Value::Null).await?.0, 200);
+    let sent = client.publish(handle, &message("m").encode()).await;
+    assert_eq!(refusal(sent), condition::RESOURCE_DELETED);
     Ok(())
 }
