@@ -272,7 +272,7 @@ impl Default for Limits {
             frame_bytes_max: message_bytes_max + FRAME_OVERHEAD_BYTES,
             handshake_bytes_max: 4 * KIB,
             connections_max: 12_000,
-            producers_per_connection_max: 256,
+            producers_per_connection_max: 1_024,
             consumers_per_connection_max: 1_024,
             requests_in_flight_max: 256,
             prefetch_max: 65_535,
