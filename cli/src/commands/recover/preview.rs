@@ -109,7 +109,9 @@ fn obstacle(facts: &Facts, verdict: &Verdict, prospects: &[Candidate]) -> Option
             member.broker
         ));
     }
-    prospects.is_empty().then(|| "no live broker has an eligible replica".to_owned())
+    let no_replica = "no live broker has an eligible replica: start one that has. If they are all \
+                      permanently lost, retire them, and then delete the queue";
+    prospects.is_empty().then(|| no_replica.to_owned())
 }
 
 /// Whether fewer than `min_isr` ISR members are available. The leader only detects this after the
