@@ -5,6 +5,7 @@
 mod change;
 mod json;
 mod pattern;
+pub mod rabbitmq_pattern;
 mod record;
 
 pub use change::{ApplyError, UserChange, UserError, apply, check_tags};

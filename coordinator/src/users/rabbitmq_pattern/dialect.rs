@@ -1,12 +1,13 @@
 //! The syntax that PCRE and the `regex` crate share. Some text is valid in both and means different
 //! things, such as `a++` or `[a&&b]`. Accepting it could grant access that RabbitMQ refused.
 
-use bellwether_coordinator::users::{PATTERN_BYTES_MAX, Pattern};
 use regex_syntax::ast::{
     self, AssertionKind, Ast, ClassSetBinaryOp, ClassSetItem, Flag, Flags, FlagsItemKind,
     GroupKind, Literal, LiteralKind, Repetition, RepetitionKind, RepetitionRange,
     SpecialLiteralKind, Visitor,
 };
+
+use crate::users::{PATTERN_BYTES_MAX, Pattern};
 
 /// What the conversion needs to know about a pattern in the shared syntax.
 pub struct Traits {

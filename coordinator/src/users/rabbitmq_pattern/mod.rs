@@ -18,10 +18,8 @@ mod dialect;
 #[cfg(test)]
 mod tests;
 
-use bellwether_coordinator::users::Pattern;
-
 use self::dialect::Traits;
-use crate::json::Invalid;
+use super::pattern::Pattern;
 
 const BYTES: &str = "(?-u)";
 const CHARACTERS: &str = "(*UTF)(*UCP)";
@@ -29,8 +27,8 @@ const CHARACTERS: &str = "(*UTF)(*UCP)";
 /// The native pattern that matches the names in which RabbitMQ finds `pattern`.
 ///
 /// # Errors
-/// [`Invalid`] if the pattern is malformed, or uses PCRE syntax that has no exact equivalent.
-pub fn to_native(pattern: &str) -> Result<String, Invalid> {
+/// The pattern is malformed, or uses PCRE syntax that has no exact equivalent.
+pub fn to_native(pattern: &str) -> Result<String, String> {
     let exported = pattern.strip_prefix(CHARACTERS).unwrap_or(pattern);
     let native = match between(exported, "^(?:", ")$") {
         Some(native) if Traits::of(native).is_ok() && from_native(native) == pattern => {
@@ -42,7 +40,7 @@ pub fn to_native(pattern: &str) -> Result<String, Invalid> {
         Ok(_) => Ok(native),
         Err(error) => Err(error.reason().to_owned()),
     });
-    compiled.map_err(|why| Invalid(format!("the pattern {pattern:?} is not supported: {why}")))
+    compiled.map_err(|why| format!("the pattern {pattern:?} is not supported: {why}"))
 }
 
 /// The RabbitMQ pattern with the meaning of `native`. If [`to_native`] produced `native`, this is

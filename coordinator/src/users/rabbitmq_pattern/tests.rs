@@ -36,7 +36,7 @@ fn syntax_with_another_meaning_in_pcre_is_refused() {
         "a++a", "[a&&b]", "[a[b]]", r"\<a", r"(a)\1", "(?>a)", "(?x)a b", "ü+", "[ü]", r"\pL",
         "a{1, 2}", "a)|(b", "*", r"\Qa\E", "[]-a]", r"\xfc",
     ] {
-        let error = to_native(pattern).unwrap_err().0;
+        let error = to_native(pattern).unwrap_err();
         assert!(error.contains("is not supported"), "{pattern}: {error}");
     }
 }
@@ -142,7 +142,7 @@ proptest! {
     fn a_converted_pattern_matches_the_names_that_a_search_finds(model in models(), names in names()) {
         let pattern = model.text();
         let converted = to_native(&pattern);
-        prop_assume!(!converted.as_ref().is_err_and(|error| error.0.contains("levels deep")));
+        prop_assume!(!converted.as_ref().is_err_and(|error| error.contains("levels deep")));
         let native = converted.unwrap();
         prop_assert_eq!(&from_native(&native), &pattern);
         let compiled = Pattern::new(&native).unwrap();
