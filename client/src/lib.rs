@@ -93,7 +93,7 @@ pub use bellwether_protocol::client::{
 };
 pub use bellwether_protocol::client::{
     Account, AccountUpdate, ApplyTo, Component, Grant, Parameter, PolicyDetails, Put, PutOutcome,
-    TopicPermission, VirtualHostOptions, VirtualHostSummary, tag,
+    TopicPermission, VirtualHostOptions, VirtualHostSummary, limit, tag,
 };
 pub use bellwether_protocol::client::{
     BalanceReport, BrokerUsage, MoveDetail, Placement, PlacementChange,

@@ -1,4 +1,4 @@
-//! Parameters, which define shovels and federation upstreams.
+//! Parameters, which define shovels, federation upstreams, limits and operator policies.
 
 use bellwether_protocol::client::{
     AccountRequest, AccountResponse, Component, Parameter, PutOutcome,
@@ -10,24 +10,37 @@ use crate::client::Client;
 use crate::error::ManageError;
 
 impl Client {
-    /// Lists the virtual host's parameters, sorted by component and name. `secrets` asks for the
+    /// Lists the parameters of links, sorted by component and name. `secrets` asks for the
     /// passwords, which only an administrator gets, over TLS or loopback. For anyone else they stay
     /// [masked](Parameter::is_masked).
     ///
     /// # Errors
     /// Returns [`ManageError`].
     pub async fn parameters(&self, secrets: bool) -> Result<Vec<Parameter>, ManageError> {
-        let masked = self.list_parameters(false).await?;
+        let masked =
+            self.list_parameters(AccountRequest::ListParameters { secrets: false }).await?;
         if !secrets || !masked.iter().any(|parameter| parameter.is_masked) {
             return Ok(masked);
         }
-        match self.list_parameters(true).await {
+        match self.list_parameters(AccountRequest::ListParameters { secrets: true }).await {
             Err(ManageError::AccessRefused { .. }) => Ok(masked),
             listed => listed,
         }
     }
 
-    /// Creates or replaces a parameter. Idempotent. Requires a policymaker.
+    /// Lists the parameters with the virtual host's limits and operator policies.
+    ///
+    /// # Errors
+    /// Returns [`ManageError`].
+    pub async fn limit_parameters(&self) -> Result<Vec<Parameter>, ManageError> {
+        let mut all = self.list_parameters(AccountRequest::ListLimits).await?;
+        // An older broker answers with its links.
+        all.retain(|parameter| !parameter.component.is_link());
+        Ok(all)
+    }
+
+    /// Creates or replaces a parameter. Idempotent. A link requires a policymaker, and any other
+    /// parameter an administrator.
     ///
     /// # Errors
     /// [`ManageError::Invalid`] names a mistake in the definition.
@@ -71,8 +84,11 @@ impl Client {
         Ok(self.change_parameter(request).await? != PutOutcome::Unchanged)
     }
 
-    async fn list_parameters(&self, secrets: bool) -> Result<Vec<Parameter>, ManageError> {
-        match self.call_accounts(AccountRequest::ListParameters { secrets }).await {
+    async fn list_parameters(
+        &self,
+        request: AccountRequest,
+    ) -> Result<Vec<Parameter>, ManageError> {
+        match self.call_accounts(request).await {
             Ok(AccountResponse::Parameters(parameters)) => Ok(parameters),
             Ok(other) => Err(unexpected_account(other)),
             // A cluster with an older broker cannot have any.

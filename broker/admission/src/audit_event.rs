@@ -12,7 +12,7 @@ use bellwether_protocol::client::SalvageReport;
 use bellwether_protocol::client::stats::StatsRequest;
 use bellwether_protocol::client::{
     AccountRequest, BacklogRequest, BackupStep, Drain, LeftoversRequest, Put, Request,
-    SessionsRequest, UserTag,
+    SessionsRequest, UserTag, limit,
 };
 use bellwether_protocol::error::{ErrorBody, ErrorCode, Outcome};
 use bellwether_protocol::names::UserName;
@@ -233,6 +233,12 @@ fn account_event(request: &AccountRequest) -> Option<AuditEvent> {
         AccountRequest::ListParameters { secrets: true } => {
             event("read the passwords of links", String::new())
         }
+        // Only the value of a link can hold a password.
+        AccountRequest::PutParameter { parameter, dry_run: false }
+            if !parameter.component.is_link() =>
+        {
+            event("put parameter", format!("{parameter}: {:.255}", parameter.value))
+        }
         AccountRequest::PutParameter { parameter, dry_run: false } => {
             event("put parameter", parameter.to_string())
         }
@@ -250,8 +256,18 @@ fn account_event(request: &AccountRequest) -> Option<AuditEvent> {
         | AccountRequest::ListVirtualHosts { .. }
         | AccountRequest::GetVirtualHost(_)
         | AccountRequest::RenewToken(_)
+        | AccountRequest::ListLimits
         | AccountRequest::ListPolicyDetails => None,
     }
+}
+
+/// A refused request is audited too, so the number and the names of `limits` are unchecked.
+fn limits_text(limits: &[limit::Change]) -> String {
+    let parts = limits.iter().take(limit::OF_USER.len()).map(|(name, max)| match max {
+        Some(max) => format!("{name:.80} {max}"),
+        None => format!("no {name:.80}"),
+    });
+    parts.collect::<Vec<_>>().join(", ")
 }
 
 fn put_event(put: &Put) -> AuditEvent {
@@ -264,6 +280,7 @@ fn put_event(put: &Put) -> AuditEvent {
                 update.loopback_only.map(|only| format!("loopback only {only}")),
                 (update.set_topics.len() + update.clear_topics.len() > 0)
                     .then(|| "topic permissions".to_owned()),
+                (!update.limits.is_empty()).then(|| limits_text(&update.limits)),
             ];
             ("put user", parts.into_iter().flatten().collect::<Vec<_>>().join(", "))
         }

@@ -11,6 +11,7 @@
 
 mod audit;
 mod audit_event;
+mod connect;
 mod consume;
 mod names;
 mod ownership;

@@ -96,6 +96,7 @@ fn start_statistics(
     };
     let statistics = Statistics::new(sources, cluster.relay.clone());
     process.spawn_until_stop(statistics.clone().keep_history());
+    process.spawn_until_stop(statistics.counts().clone().follow_channels());
     statistics
 }
 
@@ -109,6 +110,7 @@ fn start_sessions(
         cluster_time: cluster.time.clone(),
         retry_floors: cluster.retry_floors.clone(),
         registry: statistics.registry().clone(),
+        counts: statistics.counts().clone(),
         declarations: cluster.declarations.clone(),
         shards: Arc::new(cluster.shards.clone()),
         peers: cluster.peers.clone(),

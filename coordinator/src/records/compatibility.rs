@@ -145,6 +145,19 @@ fn format_13_documents_round_trip() {
     assert_eq!(state.history.last_loss_epoch(), Some(Epoch(2)));
 }
 
+/// An operator policy, and the limits of a virtual host and a user.
+const FORMAT_13_LIMITS: &str = include_str!("../../fixtures/tree-format-13-limits.json");
+
+#[test]
+fn limits_and_operator_policies_round_trip() {
+    let documents = documents(FORMAT_13_LIMITS);
+    assert_eq!((documents.len(), format_of(FEATURE_LEVEL_TENANT_LIMITS)), (2, 13));
+    for (kind, document) in documents {
+        let again = round_trip(&kind, document.to_string().as_bytes());
+        assert_eq!(serde_json::from_slice::<Value>(&again).unwrap(), document, "{kind:?}");
+    }
+}
+
 /// Imported users and policies, and added virtual hosts.
 const FORMAT_8_ACCOUNTS: &str = include_str!("../../fixtures/tree-format-8-accounts.json");
 

@@ -1,9 +1,10 @@
-//! Parameters: a virtual host's shovels and federation upstreams, and the masking of their
-//! passwords.
+//! Parameters: a virtual host's shovels, federation upstreams, limits and operator policies, and
+//! the masking of passwords.
 
 use std::fmt;
 
 use bellwether_net::split_login;
+use bellwether_protocol::client::Component;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -91,6 +92,11 @@ impl ParametersRecord {
             what: "list of parameters",
             reason: format!("it is invalid at column {}", error.column()),
         })
+    }
+
+    /// The parameters of one component, by name.
+    pub fn of(&self, component: Component) -> impl Iterator<Item = &StoredParameter> {
+        self.parameters.iter().filter(move |stored| stored.component == component.name())
     }
 
     /// The record without passwords, and without later versions' fields, which may hold some.

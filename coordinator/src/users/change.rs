@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 
 use bellwether_protocol::client::{
-    AccountUpdate, Grant, Permissions, PutOutcome, TopicPermission, UserTag,
+    AccountUpdate, Grant, Permissions, PutOutcome, TopicPermission, UserTag, limit,
 };
 use bellwether_protocol::names::{NAME_BYTES_MAX, UserName, VirtualHost};
 use bellwether_protocol::scram::Credentials;
@@ -104,6 +104,7 @@ impl UserChange {
                     return Err(too_many_topics());
                 }
                 update.set_topics.iter().try_for_each(check_topic)?;
+                update.limits.iter().try_for_each(check_limit)?;
                 check_tags(update.tags.as_deref().unwrap_or_default()).map_err(UserError::Invalid)
             }
             UserChange::Add { .. }
@@ -263,6 +264,20 @@ fn update_account(record: &mut UserRecord, update: &AccountUpdate) {
     record.loopback_only = update.loopback_only.unwrap_or(record.loopback_only);
     record.topics.retain(|key, _| !update.clear_topics.contains(key));
     record.topics.extend(update.set_topics.iter().map(|topic| (topic.key(), topic.clone())));
+    for (name, max) in &update.limits {
+        match max {
+            Some(max) => record.limits.insert(name.clone(), *max),
+            None => record.limits.remove(name),
+        };
+    }
+}
+
+fn check_limit((name, _): &limit::Change) -> Result<(), UserError> {
+    if limit::OF_USER.contains(&name.as_str()) {
+        return Ok(());
+    }
+    let known = limit::OF_USER.join(" or ");
+    Err(UserError::Invalid(format!("a user has no limit '{name:.80}'; use {known}")))
 }
 
 fn too_many_topics() -> UserError {

@@ -44,6 +44,8 @@ pub(super) struct UserJson {
     permissions: BTreeMap<String, GrantJson>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     topics: Vec<TopicJson>,
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    limits: BTreeMap<String, u64>,
     #[serde(flatten)]
     unknown: UnknownFields,
 }
@@ -109,6 +111,7 @@ impl From<&UserRecord> for UserJson {
             tags: record.tags.clone(),
             permissions: permissions.collect(),
             topics: topics.collect(),
+            limits: record.limits.clone(),
             unknown: record.unknown.clone(),
         }
     }
@@ -140,9 +143,17 @@ impl TryFrom<UserJson> for UserRecord {
             let topic = TopicPermission { virtual_host, exchange, write, read, rabbitmq };
             topics.insert(topic.key(), topic);
         }
-        let UserJson { mechanism, loopback_only, tags, unknown, .. } = json;
-        let record =
-            UserRecord { secret, tags, loopback_only, grants, topics, entry_fields, unknown };
+        let UserJson { mechanism, loopback_only, tags, limits, unknown, .. } = json;
+        let record = UserRecord {
+            secret,
+            tags,
+            loopback_only,
+            grants,
+            topics,
+            limits,
+            entry_fields,
+            unknown,
+        };
         check_mechanism(&mechanism, &record)?;
         Ok(record)
     }

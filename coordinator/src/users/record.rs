@@ -23,6 +23,8 @@ pub struct UserRecord {
     /// Permissions per virtual host. The user has none in unlisted hosts.
     pub grants: BTreeMap<VirtualHost, Grant>,
     pub topics: BTreeMap<(VirtualHost, ExchangeName), TopicPermission>,
+    /// The limits on connections and channels, by RabbitMQ's names.
+    pub limits: BTreeMap<String, u64>,
     /// Unknown fields inside individual permissions.
     pub entry_fields: UnknownEntryFields<Grant>,
     pub unknown: UnknownFields,
@@ -90,6 +92,7 @@ impl UserRecord {
         account.loopback_only = self.loopback_only;
         account.grants = self.grants.values().cloned().collect();
         account.topics = self.topics.values().cloned().collect();
+        account.limits = self.limits.clone().into_iter().collect();
         account.has_password = self.secret != Secret::default();
         account.secret = secret.then(|| self.secret.clone());
         account
@@ -105,6 +108,7 @@ impl From<Account> for UserRecord {
             loopback_only: account.loopback_only,
             grants: grants.collect(),
             topics: account.topics.into_iter().map(|topic| (topic.key(), topic)).collect(),
+            limits: account.limits.into_iter().collect(),
             ..UserRecord::default()
         }
     }

@@ -82,7 +82,10 @@ pub enum AccountRequest {
     DeleteVirtualHost(VirtualHost),
     /// Lists the policies of the connection's virtual host, by name.
     ListPolicyDetails,
-    /// Lists the parameters of the connection's virtual host.
+    /// Lists the parameters with the limits and operator policies of the connection's virtual host.
+    /// An older broker reads it as `ListParameters`.
+    ListLimits,
+    /// Lists the parameters that define the links of the connection's virtual host.
     ListParameters {
         /// Include the passwords.
         secrets: bool,
@@ -138,6 +141,10 @@ pub(super) fn put_account_request(out: &mut BytesMut, request: &AccountRequest) 
             put_variant(out, GET_ACCOUNT, &[user, secrets]);
         }
         AccountRequest::Put { put, dry_run } => match &**put {
+            // An older broker would skip the limits, so they need a number that it rejects.
+            Put::Account(update) if !update.limits.is_empty() => {
+                put_variant(out, PUT, &[dry_run, &5u8, update]);
+            }
             Put::Account(update) => put_variant(out, PUT, &[dry_run, &1u8, update]),
             Put::Grant(user, grant) => put_variant(out, PUT, &[dry_run, &2u8, user, grant]),
             Put::VirtualHost(name, options) => {
@@ -152,6 +159,7 @@ pub(super) fn put_account_request(out: &mut BytesMut, request: &AccountRequest) 
         AccountRequest::DeleteVirtualHost(name) => put_variant(out, DELETE_VIRTUAL_HOST, &[name]),
         AccountRequest::RenewToken(token) => put_variant(out, RENEW_TOKEN, &[token]),
         AccountRequest::ListPolicyDetails => put_variant(out, LIST_POLICY_DETAILS, &[]),
+        AccountRequest::ListLimits => put_variant(out, LIST_PARAMETERS, &[&false, &true]),
         AccountRequest::ListParameters { secrets } => put_variant(out, LIST_PARAMETERS, &[secrets]),
         AccountRequest::PutParameter { parameter, dry_run } => {
             put_variant(out, PUT_PARAMETER, &[parameter, dry_run]);
@@ -192,7 +200,11 @@ pub(super) fn take_account_request(
         RENEW_TOKEN => AccountRequest::RenewToken(items.next("RenewToken.token")?),
         LIST_POLICY_DETAILS => AccountRequest::ListPolicyDetails,
         LIST_PARAMETERS => {
-            AccountRequest::ListParameters { secrets: items.next("ListParameters.secrets")? }
+            let secrets = items.next("ListParameters.secrets")?;
+            match items.next_or_default("ListParameters.limits")? {
+                true => AccountRequest::ListLimits,
+                false => AccountRequest::ListParameters { secrets },
+            }
         }
         PUT_PARAMETER => AccountRequest::PutParameter {
             parameter: items.next("PutParameter.parameter")?,
@@ -212,7 +224,7 @@ pub(super) fn take_account_request(
 
 fn take_put(items: &mut Items<'_>) -> Result<Put, FrameError> {
     Ok(match items.next("Put.object")? {
-        1 => Put::Account(items.next("Put.account")?),
+        1 | 5 => Put::Account(items.next("Put.account")?),
         2 => Put::Grant(items.next("Put.user")?, items.next("Put.grant")?),
         3 => Put::VirtualHost(items.next("Put.virtual_host")?, items.next("Put.options")?),
         4 => Put::Policy(items.next("Put.policy")?),

@@ -25,6 +25,27 @@ pub mod tag {
     pub const ALL: [&str; 5] = [ADMINISTRATOR, MONITORING, POLICYMAKER, MANAGEMENT, IMPERSONATOR];
 }
 
+/// The limits of a virtual host or a user, under RabbitMQ's names.
+pub mod limit {
+    /// The open connections of a virtual host or a user, on all brokers.
+    pub const CONNECTIONS: &str = "max-connections";
+    /// A user's open AMQP 0-9-1 channels and AMQP 1.0 sessions, on all brokers.
+    pub const CHANNELS: &str = "max-channels";
+    /// The queues and streams of a virtual host.
+    pub const QUEUES: &str = "max-queues";
+
+    /// The limits that a user can have.
+    pub const OF_USER: &[&str] = &[CHANNELS, CONNECTIONS];
+    /// The limits that a virtual host can have.
+    pub const OF_VIRTUAL_HOST: &[&str] = &[CONNECTIONS, QUEUES];
+
+    /// The name of the one parameter that holds a virtual host's limits.
+    pub const PARAMETER: &str = "limits";
+
+    /// A limit's name and its new value. `None` removes the limit.
+    pub type Change = (String, Option<u64>);
+}
+
 /// A user with all its tags and permissions.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -43,6 +64,8 @@ pub struct Account {
     pub secret: Option<Secret>,
     /// The topic permissions, sorted by virtual host and exchange.
     pub topics: Vec<TopicPermission>,
+    /// The limits, sorted by name. See [`limit`].
+    pub limits: Vec<(String, u64)>,
 }
 
 impl Account {
@@ -58,6 +81,7 @@ impl Account {
             has_password: false,
             secret: None,
             topics,
+            limits: Vec::new(),
         }
     }
 
@@ -95,6 +119,8 @@ pub struct AccountUpdate {
     pub set_topics: Vec<TopicPermission>,
     /// Removes the topic permissions for these exchanges.
     pub clear_topics: Vec<(VirtualHost, ExchangeName)>,
+    /// Sets or removes these limits. The others stay as they are.
+    pub limits: Vec<limit::Change>,
 }
 
 impl AccountUpdate {
@@ -111,6 +137,7 @@ impl AccountUpdate {
             must_exist: false,
             set_topics,
             clear_topics,
+            limits: Vec::new(),
         }
     }
 }
@@ -275,8 +302,10 @@ pub enum PutOutcome {
     Unchanged,
 }
 
-wire_struct!(Account { user, tags, loopback_only, grants, has_password, secret; topics });
-wire_struct!(AccountUpdate { user, secret, tags, loopback_only, force, must_exist; set_topics, clear_topics });
+wire_struct!(Account { user, tags, loopback_only, grants, has_password, secret; topics, limits });
+wire_struct!(AccountUpdate {
+    user, secret, tags, loopback_only, force, must_exist; set_topics, clear_topics, limits
+});
 wire_struct!(TopicPermission { virtual_host, exchange, write, read, rabbitmq });
 wire_struct!(Grant { virtual_host, permissions, rabbitmq });
 wire_struct!(VirtualHostOptions { description, tags, default_queue_type });

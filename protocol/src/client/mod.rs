@@ -35,7 +35,7 @@ mod wire;
 pub use account_requests::{AccountRequest, AccountResponse, Put};
 pub use accounts::{
     Account, AccountUpdate, ApplyTo, Grant, PolicyDetails, PutOutcome, TopicPermission,
-    VirtualHostOptions, VirtualHostSummary, tag,
+    VirtualHostOptions, VirtualHostSummary, limit, tag,
 };
 pub use amqp::{AmqpDeclaration, AmqpRequest};
 pub use backlog::{

@@ -1,4 +1,4 @@
-//! Parameters: the definitions of shovels and federation upstreams, in RabbitMQ's form.
+//! Parameters: shovels, federation upstreams, limits and operator policies, in RabbitMQ's form.
 
 use std::fmt;
 
@@ -15,9 +15,16 @@ pub enum Component {
     Upstream,
     /// A list of upstreams.
     UpstreamSet,
+    /// The [limits](super::limit) of the virtual host. A put changes only those that it names, and
+    /// a negative value removes one.
+    VirtualHostLimits,
+    /// A policy that caps what declarations and other policies may set.
+    OperatorPolicy,
 }
 
-wire_enum!(Component "component" { Shovel = 1, Upstream = 2, UpstreamSet = 3 });
+wire_enum!(Component "component" {
+    Shovel = 1, Upstream = 2, UpstreamSet = 3, VirtualHostLimits = 4, OperatorPolicy = 5,
+});
 
 impl Component {
     /// RabbitMQ's name for it.
@@ -27,13 +34,31 @@ impl Component {
             Component::Shovel => "shovel",
             Component::Upstream => "federation-upstream",
             Component::UpstreamSet => "federation-upstream-set",
+            Component::VirtualHostLimits => "vhost-limits",
+            Component::OperatorPolicy => "operator_policy",
+        }
+    }
+
+    /// Whether it defines links. The others restrict a virtual host, so only an administrator may
+    /// change them.
+    #[must_use]
+    pub fn is_link(self) -> bool {
+        match self {
+            Component::Shovel | Component::Upstream | Component::UpstreamSet => true,
+            Component::VirtualHostLimits | Component::OperatorPolicy => false,
         }
     }
 
     /// The inverse of [`Component::name`].
     #[must_use]
     pub fn from_name(name: &str) -> Option<Component> {
-        let all = [Component::Shovel, Component::Upstream, Component::UpstreamSet];
+        let all = [
+            Component::Shovel,
+            Component::Upstream,
+            Component::UpstreamSet,
+            Component::VirtualHostLimits,
+            Component::OperatorPolicy,
+        ];
         all.into_iter().find(|component| component.name() == name)
     }
 }

@@ -86,6 +86,9 @@ impl Statistics {
             StatsRequest::Report(ReportRequest::Links(ids)) => {
                 StatsResponse::LinkReport(self.sources.links.report(&ids))
             }
+            StatsRequest::Report(ReportRequest::Counts { hosts, users }) => {
+                StatsResponse::CountReport(self.counts.report(hosts, users))
+            }
             StatsRequest::CloseConnection { name, reason } => {
                 StatsResponse::Closed(self.sources.registry.close(&name, reason))
             }

@@ -13,6 +13,7 @@
 mod client_selection;
 mod clients;
 mod consumer_index;
+mod counts;
 mod day_history;
 mod day_recorder;
 mod filter;
@@ -43,6 +44,7 @@ use bellwether_shard::publish::ShardPort;
 use bellwether_shard::telemetry::health::Health;
 use bellwether_shard::telemetry::metrics::Metrics;
 pub use consumer_index::{ConnectionConsumers, IndexedConsumer};
+pub use counts::{ClientCounts, CountedConnection, LimitReached, Tenant};
 use day_history::DayHistory;
 pub use links::LinkDirectory;
 pub use meters::{ClientMeters, ExchangeCounts, RateMeter};
@@ -80,6 +82,7 @@ pub struct Sources {
 pub struct Statistics {
     sources: Sources,
     peers: Peers,
+    counts: Arc<ClientCounts>,
     tracker: Mutex<Tracker>,
     /// The whole cluster's totals.
     day: Mutex<DayHistory<VirtualHost>>,
@@ -91,8 +94,10 @@ pub struct Statistics {
 impl Statistics {
     #[must_use]
     pub fn new(sources: Sources, relay: Relay) -> Arc<Statistics> {
+        let peers = Peers::new(relay, sources.catalog.clone());
         Arc::new(Statistics {
-            peers: Peers::new(relay, sources.catalog.clone()),
+            counts: Arc::new(ClientCounts::new(peers.clone(), sources.catalog.clone())),
+            peers,
             tracker: Mutex::new(Tracker::new(sources.started)),
             day: Mutex::new(DayHistory::new([])),
             snapshots: SnapshotCache::default(),
@@ -105,6 +110,12 @@ impl Statistics {
     #[must_use]
     pub fn registry(&self) -> &Arc<Registry> {
         &self.sources.registry
+    }
+
+    /// What counts against the limits of virtual hosts and users.
+    #[must_use]
+    pub fn counts(&self) -> &Arc<ClientCounts> {
+        &self.counts
     }
 
     /// Answers a client's request for the whole cluster, as far as `rights` allow.

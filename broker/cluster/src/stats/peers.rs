@@ -55,7 +55,7 @@ impl Peers {
         (record.feature_level >= FEATURE_LEVEL_AMQP).then_some(record.incarnation)
     }
 
-    async fn ask(&self, broker: BrokerLife, request: StatsRequest) -> Option<StatsResponse> {
+    pub async fn ask(&self, broker: BrokerLife, request: StatsRequest) -> Option<StatsResponse> {
         if lock(&self.silent).contains(&broker) {
             return None;
         }

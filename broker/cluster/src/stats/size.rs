@@ -36,6 +36,7 @@ pub fn response_size(response: &StatsResponse) -> usize {
         StatsResponse::HistoryReport(hosts) => {
             hosts.iter().map(|host| NAMES + size_of_val(&*host.history)).sum()
         }
+        StatsResponse::CountReport(counts) => size_of_val(counts.as_slice()),
         StatsResponse::PortLoads(page) => size_of_val(page.items.as_slice()),
         StatsResponse::BrokerReport(report) => report.size(),
         StatsResponse::QueueReport(Some(report)) => NAMES + size_of_val(&*report.history),
@@ -96,7 +97,8 @@ impl Size for ExchangeDetails {
 
 impl Size for QueueStats {
     fn size(&self) -> usize {
-        size_of::<Self>() + NAMES + self.amqp.as_ref().map_or(0, |amqp| amqp.arguments.len())
+        let caps = self.operator_policy.as_ref().map_or(0, |(name, json)| name.len() + json.len());
+        size_of::<Self>() + NAMES + caps + self.amqp.as_ref().map_or(0, |amqp| amqp.arguments.len())
     }
 }
 

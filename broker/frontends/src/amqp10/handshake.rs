@@ -11,7 +11,7 @@ use async_trait::async_trait;
 use bellwether_amqp::{Field, Table};
 use bellwether_amqp10::condition::{
     CONNECTION_FORCED, FRAMING_ERROR, ILLEGAL_STATE, INVALID_FIELD, NOT_ALLOWED,
-    UNAUTHORIZED_ACCESS,
+    RESOURCE_LIMIT_EXCEEDED, UNAUTHORIZED_ACCESS,
 };
 use bellwether_amqp10::{
     AMQP_HEADER, Close, Error, FRAME_BYTES_MIN, Frame, Map, Open, Performative, SASL_HEADER, Sasl,
@@ -275,6 +275,7 @@ fn refused(refusal: Refusal) -> Error {
     let condition = match refusal.kind {
         RefusalKind::Credentials | RefusalKind::NotAuthorized => UNAUTHORIZED_ACCESS,
         RefusalKind::Unavailable | RefusalKind::Disconnected => CONNECTION_FORCED,
+        RefusalKind::Limit => RESOURCE_LIMIT_EXCEEDED,
         RefusalKind::TooLarge => FRAMING_ERROR,
     };
     Error::new(condition, refusal.text)

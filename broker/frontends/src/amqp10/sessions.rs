@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use bellwether_amqp10::condition::{FRAMING_ERROR, ILLEGAL_STATE};
+use bellwether_amqp10::condition::{FRAMING_ERROR, ILLEGAL_STATE, RESOURCE_LIMIT_EXCEEDED};
 use bellwether_amqp10::{Begin, Error, Performative};
 use bellwether_protocol::ids::QueueId;
 
@@ -90,9 +90,7 @@ impl Sessions {
             session.advance(slot.handle, cx);
             if session.is_over() {
                 self.by_channel.remove(&slot.channel);
-                if let Some(registration) = cx.connection.registration() {
-                    registration.channel_closed();
-                }
+                cx.connection.close_channel();
             } else {
                 self.ready.insert(slot);
             }
@@ -168,10 +166,12 @@ impl Sessions {
                 format!("channel {channel} already has a session"),
             ));
         }
-        self.by_channel.insert(channel, Box::new(Session::begin(channel, begin, cx)));
-        if let Some(registration) = cx.connection.registration() {
-            registration.channel_opened();
+        if self.by_channel.remove(&channel).is_some() {
+            cx.connection.close_channel();
         }
+        let admitted = cx.connection.open_channel();
+        admitted.map_err(|refusal| Error::new(RESOURCE_LIMIT_EXCEEDED, refusal.error.message))?;
+        self.by_channel.insert(channel, Box::new(Session::begin(channel, begin, cx)));
         Ok(())
     }
 

@@ -10,6 +10,7 @@ use bellwether_admission::{Admission, WayIn};
 use bellwether_amqp::{Exception, ReplyCode};
 use bellwether_cluster::auth::{Access, LoginProof, Origin};
 use bellwether_cluster::config::{BrokerConfig, PortProtocol};
+use bellwether_cluster::stats::CountedConnection;
 use bellwether_protocol::client::stats::ConnectionStats;
 use bellwether_protocol::names::{UserName, VirtualHost};
 use bellwether_shard::telemetry::memory::{MemoryCharge, Pool};
@@ -77,6 +78,7 @@ pub struct Admitted {
     pub login: UserName,
     pub(super) host: VirtualHost,
     pub(super) saved: SavedLogin,
+    pub(super) counted: CountedConnection,
     mechanism: &'static str,
 }
 
@@ -212,7 +214,6 @@ impl Arrival {
         let started = Instant::now();
         self.authenticator().check_vhost(&identity, &host)?;
         self.service.admit(&host).await.map_err(admission_refusal)?;
-        self.deadline += started.elapsed();
         let Identity { name, user, proof } = identity;
         let access = Access::with_client_id(user, host.clone(), client_id.map(Arc::from));
         let saved = SavedLogin::new(gate.login.clone(), proof, self.origin.address, users_version);
@@ -222,7 +223,11 @@ impl Arrival {
             self.origin.address,
             &self.config.limits,
         );
-        Ok(Admitted { admission, login: name, host, saved, mechanism })
+        let counted = admission.connect(&self.service.counts).await;
+        let counted =
+            counted.map_err(|refusal| RefusalKind::Limit.because(refusal.error.message))?;
+        self.deadline += started.elapsed();
+        Ok(Admitted { admission, login: name, host, saved, counted, mechanism })
     }
 
     /// Reports a failed handshake, sends `farewell` and closes the socket.

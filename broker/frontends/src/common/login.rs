@@ -51,6 +51,8 @@ pub enum RefusalKind {
     Unavailable,
     /// The first frame exceeds its limit.
     TooLarge,
+    /// The virtual host or the user has reached its `max-connections`.
+    Limit,
     /// The client has left.
     Disconnected,
 }

@@ -10,7 +10,7 @@ use bellwether_cluster::config::{Limits, PortProtocol};
 use bellwether_cluster::metadata::session::IncarnationSession;
 use bellwether_cluster::metadata::{Catalog, Declarations};
 use bellwether_cluster::relay::Relay;
-use bellwether_cluster::stats::Registry;
+use bellwether_cluster::stats::{ClientCounts, Registry};
 use bellwether_protocol::ids::{BrokerLife, QueueId};
 use bellwether_protocol::names::VirtualHost;
 use bellwether_shard::cluster_time::ClusterTime;
@@ -49,6 +49,7 @@ pub struct Parts {
     pub registry: Arc<Registry>,
     pub metrics: Arc<Metrics>,
     pub cluster_time: Arc<ClusterTime>,
+    pub counts: Arc<ClientCounts>,
     pub retry_floors: Arc<RetryFloors>,
     pub incarnations: watch::Receiver<Option<IncarnationSession>>,
 }
@@ -65,6 +66,7 @@ pub struct Service {
     pub registry: Arc<Registry>,
     pub metrics: Arc<Metrics>,
     pub cluster_time: Arc<ClusterTime>,
+    pub counts: Arc<ClientCounts>,
     pub producers: Arc<ProducerPool>,
     pub(super) publishers: Publishers,
     /// Cancelled once the connections of a stopping broker have closed, or have had their time.
@@ -97,6 +99,7 @@ impl Service {
             registry,
             metrics,
             cluster_time: parts.cluster_time,
+            counts: parts.counts,
             producers: Arc::new(ProducerPool::new(parts.retry_floors)),
             publishers: Publishers::default(),
             closed: CancellationToken::new(),

@@ -43,6 +43,7 @@ pub(super) fn of_refusal(refusal: Refusal) -> Error {
         RefusalKind::Credentials => Reason::BadCredentials,
         RefusalKind::NotAuthorized => Reason::NotAuthorized,
         RefusalKind::Unavailable | RefusalKind::Disconnected => Reason::ServerUnavailable,
+        RefusalKind::Limit => Reason::QuotaExceeded,
         RefusalKind::TooLarge => Reason::PacketTooLarge,
     };
     reason.because(refusal.text)

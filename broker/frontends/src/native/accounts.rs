@@ -78,7 +78,20 @@ pub(super) async fn execute(
             AccountResponse::PolicyDetails(catalog.policy_details(host))
         }
         AccountRequest::ListParameters { secrets } => {
-            AccountResponse::Parameters(links::list_parameters(catalog, host, secrets))
+            // An older client cannot decode the other components.
+            let mut all = links::list_parameters(catalog, host, secrets);
+            all.retain(|parameter| parameter.component.is_link());
+            AccountResponse::Parameters(all)
+        }
+        AccountRequest::ListLimits => {
+            let mut all = links::list_parameters(catalog, host, false);
+            all.retain(|parameter| !parameter.component.is_link());
+            AccountResponse::Parameters(all)
+        }
+        AccountRequest::PutParameter { parameter, dry_run } if !parameter.component.is_link() => {
+            let outcome =
+                service.declarations.put_limit_parameter(host, &parameter, dry_run).await?;
+            propagated(service, outcome, dry_run).await
         }
         AccountRequest::PutParameter { parameter, dry_run } => {
             let change = links::admit(catalog, host, rights, &parameter)?;
@@ -151,10 +164,14 @@ async fn change_parameter(
     dry_run: bool,
 ) -> Result<AccountResponse, ErrorBody> {
     let outcome = service.declarations.change_parameter(host, key, change, dry_run).await?;
+    Ok(propagated(service, outcome, dry_run).await)
+}
+
+async fn propagated(service: &Service, outcome: PutOutcome, dry_run: bool) -> AccountResponse {
     if !dry_run && outcome != PutOutcome::Unchanged {
         service.propagate().await;
     }
-    Ok(AccountResponse::Outcome(outcome))
+    AccountResponse::Outcome(outcome)
 }
 
 async fn delete_virtual_host(

@@ -5,9 +5,11 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bellwether_cluster::auth::{LoginProof, Origin, User};
+use bellwether_admission::WayIn;
+use bellwether_cluster::auth::{Access, LoginProof, Origin, User};
 use bellwether_cluster::listener::admission::ConnectionPermit;
 use bellwether_cluster::listener::drain::drain;
+use bellwether_cluster::stats::CountedConnection;
 use bellwether_protocol::client::{BrokerFrame, ClientFrame, Hello, LoginData, VERSIONS, Welcome};
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::{CodecError, Frame, FrameCodec, Limits, negotiate};
@@ -57,6 +59,7 @@ pub(super) struct Handshake {
     pub secured: bool,
     /// Where a client connects from. `None` for another broker.
     pub origin: Option<Origin>,
+    pub counted: CountedConnection,
 }
 
 impl Handshake {
@@ -166,6 +169,8 @@ async fn perform_handshake<S: AsyncRead + AsyncWrite + Unpin>(
         origin,
     };
     let Authenticated { user, proof, login } = authenticator.authenticate(&hello).await?;
+    let access = Access::new(user.clone(), hello.virtual_host.clone());
+    let counted = count(service, access, origin).await?;
     let welcome = BrokerFrame::Welcome(welcome(service, version, proof));
     send(socket, &welcome).await.map_err(|_| HandshakeError::Disconnected)?;
     codec.set_limits(service.frame_limits());
@@ -181,7 +186,20 @@ async fn perform_handshake<S: AsyncRead + AsyncWrite + Unpin>(
         from,
         secured,
         origin: Some(origin.clone()),
+        counted,
     })
+}
+
+/// Counts the connection against the limits of its virtual host and its user.
+async fn count(
+    service: &Service,
+    access: Access,
+    origin: &Origin,
+) -> Result<CountedConnection, HandshakeError> {
+    let Some(statistics) = &service.statistics else { return Ok(CountedConnection::default()) };
+    let admission = service.admission.open(WayIn::Native, access, origin.address, &service.limits);
+    let counted = admission.connect(statistics.counts()).await;
+    counted.map_err(|refusal| HandshakeError::Rejected(refusal.error))
 }
 
 /// The handshake of a relay connection, which has a login only if it serves an HTTP caller.
@@ -210,6 +228,7 @@ pub(super) async fn perform_relay_handshake<S: AsyncRead + AsyncWrite + Unpin>(
         from,
         secured,
         origin: None,
+        counted: CountedConnection::default(),
     })
 }
 

@@ -229,6 +229,7 @@ fn source(request: &Request) -> Option<Source> {
             | AccountRequest::ListVirtualHosts { .. }
             | AccountRequest::GetVirtualHost(_)
             | AccountRequest::ListParameters { secrets: false }
+            | AccountRequest::ListLimits
             | AccountRequest::ListPolicyDetails,
         )
         | Request::ListPolicies

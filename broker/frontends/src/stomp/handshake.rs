@@ -97,6 +97,7 @@ fn refused(refusal: Refusal) -> Exception {
     let code = match refusal.kind {
         RefusalKind::Credentials | RefusalKind::NotAuthorized => ReplyCode::AccessRefused,
         RefusalKind::Unavailable | RefusalKind::Disconnected => ReplyCode::ConnectionForced,
+        RefusalKind::Limit => ReplyCode::NotAllowed,
         RefusalKind::TooLarge => ReplyCode::ContentTooLarge,
     };
     Exception::new(code, refusal.text)

@@ -2,12 +2,13 @@
 //! resolver, and the result comes back in the form that the shards use.
 
 use bellwether_amqp::options::{
-    PolicySettings, QueueType, Settings, default_delivery_limit, key, resolve,
+    PolicySettings, QueueType, Settings, cap, default_delivery_limit, key, resolve,
 };
 use bellwether_coordinator::records::{QueueBehavior, QueueDefinition};
 use bellwether_protocol::client::{Lifetime, QueueLimits, QueueOptions, RetryDelays};
 use bellwether_protocol::delayed_exchange::DELAY_QUEUE_PREFIX;
 use bellwether_protocol::stream::interval_ms;
+use bellwether_protocol::topic_log::is_topic_log;
 
 /// A queue's options in effect, without defaults.
 pub(crate) struct Effective {
@@ -24,6 +25,7 @@ impl Effective {
         kind: QueueType,
         policy: &PolicySettings,
         policy_retries: Option<RetryDelays>,
+        operator_policy: Option<&PolicySettings>,
     ) -> Effective {
         let options = declared_options(declared);
         let own = match &declared.amqp {
@@ -31,6 +33,9 @@ impl Effective {
             None => Settings::of_options(&options),
         };
         let mut settings = resolve(kind, &own, policy);
+        if let Some(operator_policy) = operator_policy {
+            cap(kind, &own, operator_policy, &mut settings);
+        }
         if declared.limits.retries.is_some() {
             for key in [key::RETRY_TYPE, key::RETRY_MIN, key::RETRY_MAX] {
                 settings.disable(key, "the queue was declared with retry delays");
@@ -85,6 +90,11 @@ impl Effective {
             returned_delay_ms: delay("returned"),
         }
     }
+}
+
+/// Whether the broker keeps the queue for itself, so that policies and `max-queues` leave it alone.
+pub(crate) fn is_internal(declared: &QueueDefinition) -> bool {
+    is_delay_queue(declared) || is_topic_log(declared.name.as_str())
 }
 
 /// Whether the queue holds the messages of a delayed exchange.

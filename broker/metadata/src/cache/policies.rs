@@ -6,19 +6,23 @@ use std::cmp::Reverse;
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use bellwether_amqp::options::{PolicySettings, QueueType, Settings};
+use bellwether_amqp::options::{PolicySettings, Settings};
 use bellwether_coordinator::coordinator::Path;
 use bellwether_coordinator::paths;
-use bellwether_coordinator::records::{PoliciesRecord, QueueDefinition};
+use bellwether_coordinator::records::{
+    ParametersRecord, PoliciesRecord, QueueDefinition, StoredParameter,
+};
 use bellwether_coordinator::users::Pattern;
-use bellwether_protocol::client::{ApplyTo, ExchangeOptions, Policy, PolicyDetails};
+use bellwether_protocol::client::{ApplyTo, Component, ExchangeOptions, Policy, PolicyDetails};
 use bellwether_protocol::names::{ExchangeName, PolicyName, VirtualHost};
-use bellwether_protocol::topic_log::is_topic_log;
 use bellwether_shard::names::QueueKind;
+use serde_json::json;
 use tracing::warn;
 
 use super::Catalog;
 use super::effective::Effective;
+use super::operator_policy::OperatorPolicy;
+use super::policy_target::Target;
 use crate::users::PatternCache;
 
 /// A policy with its compiled pattern.
@@ -29,11 +33,28 @@ struct CompiledPolicy {
     for_queues: PolicySettings,
 }
 
+#[derive(Debug)]
+struct CompiledOperatorPolicy {
+    name: String,
+    pattern: Arc<Pattern>,
+    policy: OperatorPolicy,
+    caps: PolicySettings,
+}
+
+/// A queue's options in effect, and the policies that apply to it.
+struct Resolved<'a> {
+    effective: Effective,
+    policy: Option<&'a Policy>,
+    operator_policy: Option<&'a CompiledOperatorPolicy>,
+}
+
 /// The policies of all virtual hosts.
 #[derive(Debug, Default)]
 pub struct Policies {
     /// In order of precedence: by descending priority, then by name.
     by_host: HashMap<VirtualHost, Vec<CompiledPolicy>>,
+    /// In the same order. Has no empty list.
+    operator_policies: HashMap<VirtualHost, Vec<CompiledOperatorPolicy>>,
     /// The type of the queues that declare none, where it is not `classic`.
     default_queue_types: HashMap<VirtualHost, String>,
     patterns: PatternCache,
@@ -65,6 +86,38 @@ impl Policies {
             (Reverse(one.details.policy.priority), one.details.policy.name.clone())
         });
         self.by_host.insert(host.clone(), all);
+    }
+
+    /// Replaces the operator policies of a virtual host with those among its parameters.
+    pub fn replace_operator_policies(&mut self, host: &VirtualHost, record: &ParametersRecord) {
+        let mut all = Vec::new();
+        for stored in record.of(Component::OperatorPolicy) {
+            match self.compile_operator_policy(stored) {
+                Ok(compiled) => all.push(compiled),
+                Err(error) => warn!(
+                    policy = %stored.name, virtual_host = %host, %error,
+                    "ignoring an invalid operator policy"
+                ),
+            }
+        }
+        // The sort is stable, and the record is sorted by name.
+        all.sort_by_key(|one| Reverse(one.policy.priority));
+        if all.is_empty() {
+            self.operator_policies.remove(host);
+        } else {
+            self.operator_policies.insert(host.clone(), all);
+        }
+    }
+
+    fn compile_operator_policy(
+        &mut self,
+        stored: &StoredParameter,
+    ) -> Result<CompiledOperatorPolicy, String> {
+        let policy = OperatorPolicy::parse(&stored.value)?;
+        let pattern =
+            self.patterns.compile(&policy.native_pattern).map_err(|error| error.to_string())?;
+        let caps = PolicySettings::of_definition(&policy.definition);
+        Ok(CompiledOperatorPolicy { name: stored.name.clone(), pattern, policy, caps })
     }
 
     /// Sets a virtual host's default queue type. Returns whether it changed.
@@ -106,43 +159,29 @@ impl Policies {
             .unwrap_or("classic")
     }
 
-    /// A queue's options in effect, and the policy that applies to it.
-    fn resolve(&self, declared: &QueueDefinition) -> (Effective, Option<&Policy>) {
-        let type_name = self.queue_type(declared);
-        let kind = match (&declared.amqp, type_name) {
-            _ if QueueKind::of(declared.queue).is_stream() => QueueType::Stream,
-            (None, _) => QueueType::Native,
-            (Some(_), "quorum") => QueueType::Quorum,
-            (Some(_), _) => QueueType::Classic,
-        };
-        let applies = |details: &PolicyDetails| match details.apply_to {
-            // A catch-all TTL or length limit would lose the messages of a delayed exchange.
-            _ if super::effective::is_delay_queue(declared) => false,
-            // Retention would remove sessions and retained messages.
-            _ if is_topic_log(declared.name.as_str()) => false,
-            None => details.policy.options.concerns_queues(),
-            Some(ApplyTo::All | ApplyTo::Queues) => true,
-            Some(ApplyTo::ClassicQueues) => type_name == "classic",
-            Some(ApplyTo::QuorumQueues) => type_name == "quorum",
-            Some(ApplyTo::Streams) => kind == QueueType::Stream,
-            Some(_) => false,
-        };
-        let mut skipped = Vec::new();
-        let chosen =
-            self.matching(&declared.virtual_host, declared.name.as_str(), applies).find(|one| {
-                let foreign = one.for_queues.foreign_key(kind);
-                skipped.extend(foreign.map(|key| (&one.details.policy.name, key)));
-                foreign.is_none() && one.for_queues.concerns(kind)
-            });
+    fn resolve(&self, declared: &QueueDefinition) -> Resolved<'_> {
+        let host = &declared.virtual_host;
+        let name = declared.name.as_str();
+        let mut target = Target::new(declared, self.queue_type(declared));
+        let chosen = self.by_host.get(host).into_iter().flatten().find(|one| {
+            let PolicyDetails { policy, apply_to, .. } = &one.details;
+            let implied = policy.options.concerns_queues().then_some(ApplyTo::Queues);
+            apply_to.or(implied).is_some_and(|apply_to| target.is_among(apply_to))
+                && one.pattern.permits(name)
+                && target.accepts("policy", policy.name.as_str(), &one.for_queues)
+        });
+        let operator_policy = self.operator_policies.get(host).into_iter().flatten().find(|one| {
+            target.is_among(one.policy.apply_to)
+                && one.pattern.permits(name)
+                && target.accepts("operator policy", &one.name, &one.caps)
+        });
         let (policy, none) = (chosen.map(|one| &one.details.policy), PolicySettings::default());
         let given = chosen.map_or(&none, |one| &one.for_queues);
         let retries = policy.and_then(|policy| policy.options.limits.retries);
-        let mut effective = Effective::new(declared, kind, given, retries);
-        for (name, key) in skipped {
-            let reason = format!("it sets {key}, which {type_name} queues lack");
-            effective.settings.ignore(format!("policy {name}"), reason);
-        }
-        (effective, policy)
+        let caps = operator_policy.map(|one| &one.caps);
+        let mut effective = Effective::new(declared, target.kind, given, retries, caps);
+        effective.settings.ignored.extend(target.skipped);
+        Resolved { effective, policy, operator_policy }
     }
 
     /// A queue's effective definition, and the policy that applies to it.
@@ -150,7 +189,7 @@ impl Policies {
         &self,
         declared: &Arc<QueueDefinition>,
     ) -> (Arc<QueueDefinition>, Option<PolicyName>) {
-        let (effective, policy) = self.resolve(declared);
+        let Resolved { effective, policy, .. } = self.resolve(declared);
         let definition = match effective.definition(declared) {
             same if same == **declared => Arc::clone(declared),
             changed => Arc::new(changed),
@@ -208,7 +247,18 @@ impl Catalog {
     /// The options in effect for a queue, and what has no effect on it.
     #[must_use]
     pub fn effective_settings(&self, declared: &QueueDefinition) -> Settings {
-        self.shared.tree().policies.resolve(declared).0.settings
+        self.shared.tree().policies.resolve(declared).effective.settings
+    }
+
+    /// The name of the operator policy that applies to a queue, and its definition as JSON.
+    #[must_use]
+    pub fn operator_policy_of(&self, declared: &QueueDefinition) -> Option<(String, String)> {
+        let tree = self.shared.tree();
+        if !tree.policies.operator_policies.contains_key(&declared.virtual_host) {
+            return None;
+        }
+        let chosen = tree.policies.resolve(declared).operator_policy?;
+        Some((chosen.name.clone(), json!(chosen.policy.definition).to_string()))
     }
 
     /// The policies of a virtual host, sorted by name.

@@ -1,9 +1,14 @@
 //! Quota usage: the cached queues, exchanges and bindings, counted against their limits.
 
 use bellwether_config::Quotas;
-use bellwether_protocol::client::{Number, NumberOf};
+use bellwether_protocol::client::{Component, Number, NumberOf, limit};
+use bellwether_protocol::names::VirtualHost;
 
 use super::Catalog;
+use super::effective::is_internal;
+
+/// The names of the broker's own queues begin with this.
+const INTERNAL_PREFIX: &str = "amq.bellwether.";
 
 /// The kind of object being declared.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -24,6 +29,25 @@ impl Catalog {
         all.extend(self.usage_for(ObjectKind::Exchange));
         all.extend(self.usage_for(ObjectKind::Binding));
         all
+    }
+
+    /// One of the limits in [`limit::OF_VIRTUAL_HOST`], if it is set.
+    #[must_use]
+    pub fn virtual_host_limit(&self, host: &VirtualHost, name: &str) -> Option<u64> {
+        let tree = self.shared.tree();
+        let stored = tree.parameters.get(host)?.of(Component::VirtualHostLimits).next()?;
+        stored.value[name].as_u64()
+    }
+
+    /// The usage of a virtual host's `max-queues`, if it is set.
+    pub(crate) fn queues_of(&self, host: &VirtualHost) -> Option<Number> {
+        let most = self.virtual_host_limit(host, limit::QUEUES)?;
+        let tree = self.shared.tree();
+        let counted = tree.names.get(host).into_iter().flatten().filter(|(name, id)| {
+            !name.as_str().starts_with(INTERNAL_PREFIX)
+                || tree.as_declared(**id).is_none_or(|declared| !is_internal(declared))
+        });
+        Some(Number { of: NumberOf::Queues, used: counted.count() as u64, most })
     }
 
     pub(crate) fn quotas(&self) -> Quotas {

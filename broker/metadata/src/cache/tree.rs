@@ -259,10 +259,7 @@ impl Tree {
             }
             PathKind::Parameters(host) => {
                 let record = bytes.map(ParametersRecord::parse).transpose()?;
-                match record.filter(|record| !record.parameters.is_empty()) {
-                    Some(record) => self.parameters.insert(host, Arc::new(record)),
-                    None => self.parameters.remove(&host),
-                };
+                self.apply_parameters(host, record.unwrap_or_default(), changes);
             }
             PathKind::VirtualHost(host) => {
                 let record = bytes.map(VirtualHostRecord::parse).transpose()?;

@@ -25,6 +25,7 @@ use super::queues::{RACES_MAX, check_options, checked_native, create, raced, rej
 use super::virtual_host_deletion::HostAtStart;
 use super::writes::Decision;
 use super::{Declarations, delay_queues, groups, streams};
+use crate::cache::effective::is_internal;
 use crate::cache::exchange_types::is_delayed;
 use crate::cache::quota_usage::ObjectKind;
 use crate::cache::refresh::REQUEST_TIMEOUT;
@@ -153,7 +154,11 @@ impl Declarations {
                 self.features.require_level(level, what, deadline).await?;
             }
             self.features.require_amqp(deadline).await?;
-            let reservation = match self.reserve_quota(kind, deadline).await {
+            let reserved = match is_internal(wanted) {
+                true => self.reserve_quota(kind, deadline).await,
+                false => self.reserve_queue(host, kind, deadline).await,
+            };
+            let reservation = match reserved {
                 // The cache has caught up by now. An existing queue needs no quota.
                 Err(_) if self.catalog.find_queue(host, name).is_some() => continue,
                 reserved => reserved?,

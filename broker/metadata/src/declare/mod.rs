@@ -33,6 +33,7 @@ mod salvage;
 mod scram_keys;
 mod settings;
 pub(super) mod streams;
+mod tenant_limits;
 mod tombstone_ack;
 pub(super) mod tombstones;
 mod unclean_election;

@@ -1,4 +1,4 @@
-//! Storing and deleting parameters. The `links` module validates and runs them.
+//! Storing and deleting parameters. The `links` module validates and runs those of links.
 
 use std::cmp::Ordering;
 

@@ -96,7 +96,7 @@ impl Declarations {
             self.allow_limits(options, deadline).await?;
             self.allow_lifetime(options.lifetime, deadline).await?;
             if reservation.is_none() {
-                match self.reserve_quota(ObjectKind::Queue, deadline).await {
+                match self.reserve_queue(host, ObjectKind::Queue, deadline).await {
                     Ok(found) => reservation = Some(found),
                     // The cache has caught up by now. If another client just created the queue, no
                     // quota is needed.

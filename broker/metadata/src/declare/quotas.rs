@@ -1,15 +1,18 @@
-//! Cluster-wide quotas on the number of queues, exchanges and bindings, enforced at declaration.
+//! Cluster-wide quotas on the number of queues, exchanges and bindings, and each virtual host's
+//! `max-queues`, enforced at declaration.
 //!
 //! There is no central counter: each broker counts in its own cache. Far below the limit,
 //! declarations run concurrently. Near the limit, a broker serializes them and catches up with the
 //! coordinator before each. When N brokers declare at the same moment, the limit can be exceeded by
 //! at most N - 1.
 
-use std::sync::Arc;
+use std::collections::HashMap;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, PoisonError};
 
-use bellwether_protocol::client::{Destination, Number, NumberOf};
+use bellwether_protocol::client::{Destination, Number, NumberOf, limit};
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
+use bellwether_protocol::names::VirtualHost;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::Instant;
 
@@ -46,9 +49,17 @@ pub(crate) struct DeclarationsInFlight {
     queues: Arc<InFlight>,
     exchanges: Arc<InFlight>,
     bindings: Arc<InFlight>,
+    /// The queues of virtual hosts with `max-queues`.
+    by_host: Mutex<HashMap<VirtualHost, Arc<InFlight>>>,
 }
 
 impl DeclarationsInFlight {
+    fn of_host(&self, host: &VirtualHost) -> Arc<InFlight> {
+        let mut by_host = self.by_host.lock().unwrap_or_else(PoisonError::into_inner);
+        by_host.retain(|_, in_flight| Arc::strong_count(in_flight) > 1);
+        Arc::clone(by_host.entry(host.clone()).or_default())
+    }
+
     fn of(&self, what: ObjectKind) -> &Arc<InFlight> {
         match what {
             ObjectKind::Queue | ObjectKind::EphemeralQueue => &self.queues,
@@ -63,12 +74,14 @@ impl DeclarationsInFlight {
 pub(crate) struct QuotaReservation {
     in_flight: Arc<InFlight>,
     _permit: Option<OwnedSemaphorePermit>,
+    /// A queue's reservation within `max-queues`.
+    _of_host: Option<Box<QuotaReservation>>,
 }
 
 impl QuotaReservation {
     fn new(in_flight: &Arc<InFlight>, permit: Option<OwnedSemaphorePermit>) -> QuotaReservation {
         in_flight.count.fetch_add(1, Ordering::AcqRel);
-        QuotaReservation { in_flight: Arc::clone(in_flight), _permit: permit }
+        QuotaReservation { in_flight: Arc::clone(in_flight), _permit: permit, _of_host: None }
     }
 }
 
@@ -95,8 +108,47 @@ impl Declarations {
         deadline: Instant,
     ) -> Result<QuotaReservation, ErrorBody> {
         let in_flight = self.state.declarations_in_flight.of(what);
+        let usage = || self.catalog.usage_for(what);
+        self.reserve(in_flight, usage, |number| self.quota_exceeded(&number), deadline).await
+    }
+
+    /// Like [`Declarations::reserve_quota`], for a queue that also counts against `max-queues`.
+    pub(crate) async fn reserve_queue(
+        &self,
+        host: &VirtualHost,
+        what: ObjectKind,
+        deadline: Instant,
+    ) -> Result<QuotaReservation, ErrorBody> {
+        if self.catalog.virtual_host_limit(host, limit::QUEUES).is_none() {
+            return self.reserve_quota(what, deadline).await;
+        }
+        let in_flight = self.state.declarations_in_flight.of_host(host);
+        let usage = || Vec::from_iter(self.catalog.queues_of(host));
+        let refusal = |number: Number| {
+            self.state.refused_by_quota.increment();
+            let text = format!(
+                "queue limit in vhost '{host}' ({}) is reached; delete unused queues, or have an \
+                 administrator raise max-queues",
+                number.most
+            );
+            ErrorBody::not_done(ErrorCode::LimitReached, text)
+        };
+        // This comes first, so that a virtual host at its limit does not hold up the others.
+        let of_host = self.reserve(&in_flight, usage, refusal, deadline).await?;
+        let mut reservation = self.reserve_quota(what, deadline).await?;
+        reservation._of_host = Some(Box::new(of_host));
+        Ok(reservation)
+    }
+
+    async fn reserve(
+        &self,
+        in_flight: &Arc<InFlight>,
+        usage: impl Fn() -> Vec<Number>,
+        refusal: impl FnOnce(Number) -> ErrorBody,
+        deadline: Instant,
+    ) -> Result<QuotaReservation, ErrorBody> {
         let count = in_flight.count.load(Ordering::Acquire);
-        if self.catalog.usage_for(what).iter().all(|number| is_far_from_limit(number, count)) {
+        if usage().iter().all(|number| is_far_from_limit(number, count)) {
             return Ok(QuotaReservation::new(in_flight, None));
         }
         let queued =
@@ -109,9 +161,9 @@ impl Declarations {
             return Err(unavailable());
         }
         self.catalog.catch_up(deadline).await?;
-        for number in self.catalog.usage_for(what) {
+        for number in usage() {
             if number.used >= number.most {
-                return Err(self.quota_exceeded(&number));
+                return Err(refusal(number));
             }
         }
         Ok(QuotaReservation::new(in_flight, Some(permit)))

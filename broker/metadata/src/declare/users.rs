@@ -116,6 +116,11 @@ impl Declarations {
             let what = "users with RabbitMQ's password hashes, tags or patterns";
             self.features.allow_rabbitmq_metadata(what, dry_run, deadline).await?;
         }
+        if let UserChange::Put(update) = change
+            && update.limits.iter().any(|(_, max)| max.is_some())
+        {
+            self.allow_tenant_limits(dry_run, deadline).await?;
+        }
         let sets_topic_permissions =
             matches!(change, UserChange::Put(update) if !update.set_topics.is_empty());
         if sets_topic_permissions {

@@ -29,6 +29,7 @@ fn changes(before: &Users, now: &Users) -> Vec<(UserName, String)> {
                 (before.tags != now.tags, "tags"),
                 (before.grants != now.grants, "permissions"),
                 (before.topics != now.topics, "topic permissions"),
+                (before.limits != now.limits, "limits"),
             ];
             let parts: Vec<&str> =
                 parts.into_iter().filter(|(other, _)| *other).map(|(_, part)| part).collect();

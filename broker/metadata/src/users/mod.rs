@@ -128,6 +128,12 @@ impl User {
         self.outside.as_deref()
     }
 
+    /// The user's `max-connections` or `max-channels`, if it is set.
+    #[must_use]
+    pub fn limit(&self, name: &str) -> Option<u64> {
+        self.record.limits.get(name).copied()
+    }
+
     pub fn has_password(&self) -> bool {
         self.record.secret != Secret::default()
     }

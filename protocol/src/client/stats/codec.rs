@@ -25,6 +25,7 @@ const DAY_HISTORY: u8 = 188;
 const QUEUE_DAY_HISTORY: u8 = 189;
 const HISTORY_REPORT: u8 = 190;
 const QUEUE_DAY_REPORT: u8 = 191;
+const COUNT_REPORT: u8 = 212;
 
 pub(crate) fn put_stats_request(out: &mut BytesMut, request: &StatsRequest) {
     match request {
@@ -47,6 +48,9 @@ pub(crate) fn put_stats_request(out: &mut BytesMut, request: &StatsRequest) {
         }
         StatsRequest::Report(ReportRequest::QueueDay(id)) => {
             put_variant(out, QUEUE_DAY_REPORT, &[id])
+        }
+        StatsRequest::Report(ReportRequest::Counts { hosts, users }) => {
+            put_variant(out, COUNT_REPORT, &[hosts, users]);
         }
         StatsRequest::PortLoads => put_variant(out, PORT_LOADS, &[]),
         StatsRequest::Shed(request) => put_variant(out, SHED, &[request]),
@@ -94,6 +98,10 @@ pub(crate) fn take_stats_request(
         QUEUE_DAY_REPORT => {
             StatsRequest::Report(ReportRequest::QueueDay(items.next("QueueDayReport.id")?))
         }
+        COUNT_REPORT => StatsRequest::Report(ReportRequest::Counts {
+            hosts: items.next("CountReport.hosts")?,
+            users: items.next("CountReport.users")?,
+        }),
         PORT_LOADS => StatsRequest::PortLoads,
         SHED => StatsRequest::Shed(items.next("ShedConnections.request")?),
         LINKS => StatsRequest::Links {
@@ -132,6 +140,7 @@ pub(crate) fn put_stats_response(out: &mut BytesMut, response: &StatsResponse) {
         StatsResponse::Closed(existed) => put_variant(out, CLOSE_CONNECTION, &[existed]),
         StatsResponse::DayHistory(points) => put_variant(out, DAY_HISTORY, &[points]),
         StatsResponse::HistoryReport(hosts) => put_variant(out, HISTORY_REPORT, &[hosts]),
+        StatsResponse::CountReport(counts) => put_variant(out, COUNT_REPORT, &[counts]),
         StatsResponse::PortLoads(page) => put_variant(out, PORT_LOADS, &[page]),
         StatsResponse::Shed(outcome) => put_variant(out, SHED, &[outcome]),
         StatsResponse::Links(page) => put_variant(out, LINKS, &[page]),
@@ -156,6 +165,7 @@ pub(crate) fn take_stats_response(
         CLOSE_CONNECTION => StatsResponse::Closed(items.next("ConnectionClosed")?),
         DAY_HISTORY => StatsResponse::DayHistory(items.next("DayHistory")?),
         HISTORY_REPORT => StatsResponse::HistoryReport(items.next("HistoryReport")?),
+        COUNT_REPORT => StatsResponse::CountReport(items.next("CountReport")?),
         PORT_LOADS => StatsResponse::PortLoads(items.next("PortLoads")?),
         SHED => StatsResponse::Shed(items.next("ConnectionsShed")?),
         LINKS => StatsResponse::Links(items.next("LinkPage")?),

@@ -1,6 +1,6 @@
 //! Cluster-wide statistics: queues, brokers, connections, channels and consumers. Any broker
 //! answers for the whole cluster. The request and response kinds are 75, 76, 112 to 121, 130,
-//! 131 and 188 to 191.
+//! 131, 188 to 191 and 212.
 //!
 //! A figure that a broker did not supply is `None`, never 0.
 
@@ -74,7 +74,9 @@ pub use overview::{
 };
 pub use query::{ClientQuery, ClientSort, NameFilter, Page, QueueQuery, QueueSort};
 pub use queues::{IgnoredOption, QueueActivity, QueueDetail, QueueState, QueueStats, ReplicaLag};
-pub use reports::{BrokerReport, ClientKind, ClientReport, HostReport, QueueReport, ReportRequest};
+pub use reports::{
+    BrokerReport, ClientCount, ClientKind, ClientReport, HostReport, QueueReport, ReportRequest,
+};
 pub use shedding::{PortLoad, SHED_COUNT_MAX, ShedOutcome, ShedRequest};
 pub use traffic::{HistoryPoint, Rate, Rates, Traffic};
 pub use transfers::BlockedTransfer;
@@ -175,4 +177,6 @@ pub enum StatsResponse {
     Links(Page<LinkStats>),
     /// Those of the requested links that the broker runs.
     LinkReport(Vec<LinkStats>),
+    /// One broker's counts, in the order of the request.
+    CountReport(Vec<ClientCount>),
 }

@@ -34,6 +34,8 @@ record! {
         effective: Option<String>,
         /// The arguments, policy keys and policies that have no effect on the queue.
         ignored: Vec<IgnoredOption>,
+        /// The name of the operator policy that applies, and its definition as a JSON object.
+        operator_policy: Option<(String, String)>,
     }
 }
 

@@ -26,6 +26,13 @@ pub enum ReportRequest {
     QueueDay(QueueId),
     /// Asks for the links with these ids.
     Links(Vec<String>),
+    /// Asks for one [`ClientCount`] for each virtual host, and then for each user.
+    Counts {
+        /// The virtual hosts.
+        hosts: Vec<VirtualHost>,
+        /// The users.
+        users: Vec<UserName>,
+    },
     /// Answered with [`ClientReport`].
     Clients {
         /// What to list.
@@ -47,6 +54,19 @@ pub enum ReportRequest {
         rows: u32,
     },
 }
+
+/// What counts against the limits of a virtual host or a user.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct ClientCount {
+    /// The connections that were admitted.
+    pub connections: u64,
+    /// The connections that wait for their admission.
+    pub pending: u64,
+    /// The open channels.
+    pub channels: u64,
+}
+
+wire_struct!(ClientCount { connections, pending, channels });
 
 /// What a [`ClientReport`] lists.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]

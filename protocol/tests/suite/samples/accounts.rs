@@ -39,7 +39,11 @@ pub fn requests() -> Vec<(&'static str, Request)> {
     let mut update = AccountUpdate::new(name("ann"));
     update.secret = Some(secret());
     update.tags = Some(vec![tag::MANAGEMENT.into()]);
+    let mut limited = AccountUpdate::new(name("ann"));
+    limited.limits = vec![("a".into(), Some(2))];
     let requests = [
+        ("PutAccountWithLimits", put(Put::Account(limited))),
+        ("ListLimits", AccountRequest::ListLimits),
         ("ListAccounts", AccountRequest::ListAccounts { after: Some(name("ann")), secrets: true }),
         ("GetAccount", AccountRequest::GetAccount { user: None, secrets: false }),
         ("PutAccount", put(Put::Account(update))),

@@ -38,6 +38,13 @@ pub fn requests() -> Vec<(&'static str, Request)> {
         ("HistoryReport", StatsRequest::Report(ReportRequest::LastMinute)),
         ("HistoryReportOfDay", StatsRequest::Report(ReportRequest::ClusterDay)),
         ("QueueDayReport", StatsRequest::Report(ReportRequest::QueueDay(queue()))),
+        (
+            "CountReport",
+            StatsRequest::Report(ReportRequest::Counts {
+                hosts: vec![name("/")],
+                users: vec![name("a")],
+            }),
+        ),
         ("PortLoads", StatsRequest::PortLoads),
         ("ShedConnections", StatsRequest::Shed(ShedRequest::new(BROKER, "ws".into(), 2, 9, 5))),
         ("BrokerReport", StatsRequest::Report(ReportRequest::Broker)),
@@ -85,6 +92,14 @@ pub fn responses() -> Vec<(&'static str, Response)> {
         ("ConnectionClosed", StatsResponse::Closed(true)),
         ("DayHistory", StatsResponse::DayHistory(history())),
         ("HistoryReport", StatsResponse::HistoryReport(vec![HostReport::default()])),
+        (
+            "CountReport",
+            StatsResponse::CountReport(vec![ClientCount {
+                connections: 3,
+                pending: 1,
+                channels: 5,
+            }]),
+        ),
         ("PortLoads", StatsResponse::PortLoads(page(PortLoad::new(BROKER, "ws".into(), 7, 9)))),
         ("ConnectionsShed", StatsResponse::Shed(ShedOutcome::default())),
         ("BrokerReport", StatsResponse::BrokerReport(Box::new(broker))),

@@ -1,6 +1,6 @@
 //! Authorization by tags: policies, accounts, virtual hosts and impersonation.
 
-use bellwether_protocol::client::{AccountRequest, Put, UserTag, tag};
+use bellwether_protocol::client::{AccountRequest, Component, Put, UserTag, tag};
 use bellwether_protocol::error::ErrorBody;
 
 use super::Rights;
@@ -36,21 +36,32 @@ impl Rights {
                 Put::Policy(_) => self.may_change_policies(),
             },
             AccountRequest::DeleteVirtualHost(_) => administrator("delete virtual hosts"),
-            AccountRequest::ListPolicyDetails => self.may_view_policies(),
+            AccountRequest::ListPolicyDetails | AccountRequest::ListLimits => {
+                self.may_view_policies()
+            }
             AccountRequest::ListParameters { secrets: true } => {
                 administrator("read the passwords of links")
             }
             AccountRequest::ListParameters { secrets: false } => self.may_view_links(),
-            AccountRequest::PutParameter { .. }
-            | AccountRequest::DeleteParameter(..)
-            | AccountRequest::RestartLinks(..) => match self.has_tag_here(&[tag::POLICYMAKER]) {
-                true => Ok(()),
-                false => administrator("change links where it is no policymaker"),
-            },
+            AccountRequest::PutParameter { parameter, .. } => {
+                self.may_change_parameter(parameter.component)
+            }
+            AccountRequest::DeleteParameter(component, _)
+            | AccountRequest::RestartLinks(component, _) => self.may_change_parameter(*component),
             AccountRequest::RenewToken(_) => Ok(()),
             // These show only the virtual hosts that the user may see.
             AccountRequest::ListVirtualHosts { .. } | AccountRequest::GetVirtualHost(_) => Ok(()),
         }
+    }
+
+    fn may_change_parameter(&self, component: Component) -> Result<(), ErrorBody> {
+        if !component.is_link() {
+            return self.require_administrator("change limits or operator policies");
+        }
+        if self.has_tag_here(&[tag::POLICYMAKER]) {
+            return Ok(());
+        }
+        self.require_administrator("change links where it is no policymaker")
     }
 
     pub(crate) fn may_view_links(&self) -> Result<(), ErrorBody> {

@@ -4,6 +4,7 @@
 //! [`Settings`], and [`resolve`] combines a declaration with a policy.
 
 mod native;
+mod operator;
 mod policy;
 mod resolve;
 mod settings;
@@ -12,8 +13,9 @@ mod spec;
 mod tests;
 
 pub use native::DEFAULT_DELIVERY_LIMIT;
+pub use operator::{read_limits, read_operator_definition};
 pub use policy::{PolicySettings, upstream_choice};
-pub use resolve::{default_delivery_limit, resolve};
+pub use resolve::{cap, default_delivery_limit, resolve};
 pub use settings::{Ignored, Settings};
 pub use spec::{
     ARGUMENT_PREFIX, Kind, QUEUE_TYPES, QueueType, SPECS, Spec, UPSTREAM_KEYS, integer, key,

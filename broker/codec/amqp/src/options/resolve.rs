@@ -33,6 +33,27 @@ pub fn resolve(kind: QueueType, declared: &Settings, policy: &PolicySettings) ->
     effective
 }
 
+/// Applies an operator policy to the result of [`resolve`]. It never raises a limit that the
+/// declaration or the policy has set. Its `overflow` takes the place of the policy's.
+pub fn cap(
+    kind: QueueType,
+    declared: &Settings,
+    operator: &PolicySettings,
+    effective: &mut Settings,
+) {
+    for (&key, given) in &operator.settings.values {
+        let operator_wins = if key == key::OVERFLOW {
+            kind == QueueType::Quorum || !declared.has(key)
+        } else {
+            effective.values.get(key).is_none_or(|own| size(given) < size(own))
+        };
+        if operator_wins {
+            effective.set(key, given.clone());
+        }
+    }
+    effective.ignored.extend_from_slice(&operator.settings.ignored);
+}
+
 /// The delivery limit of a queue that sets none, given its options in effect.
 #[must_use]
 pub fn default_delivery_limit(kind: QueueType, effective: &Settings) -> Option<u32> {

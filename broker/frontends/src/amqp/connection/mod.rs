@@ -13,6 +13,7 @@ mod listing;
 mod publishing;
 mod user;
 
+use std::collections::hash_map::Entry;
 use std::collections::{BTreeSet, HashMap};
 use std::future::poll_fn;
 use std::sync::Arc;
@@ -20,10 +21,12 @@ use std::task::Poll;
 use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
+use bellwether_admission::WayIn;
 use bellwether_amqp::{Exception, Frame, Method, ReplyCode, decode_frame};
-use bellwether_cluster::auth::Access;
+use bellwether_cluster::auth::{Access, Origin};
+use bellwether_cluster::config::BrokerConfig;
 use bellwether_cluster::listener::Duplex;
-use bellwether_cluster::stats::Registration;
+use bellwether_cluster::stats::{CountedConnection, Registration};
 use bellwether_protocol::names::VirtualHost;
 use bellwether_shard::telemetry::memory::{MemoryCharge, Pool};
 use bytes::{Bytes, BytesMut};
@@ -38,6 +41,7 @@ use tokio_util::sync::CancellationToken;
 use super::channel::{Channel, Routes};
 use super::failure::Failure;
 use super::listener::{Opened, Sessions};
+use crate::common::errors::refused;
 use crate::common::socket::{Socket, Transfer};
 use crate::common::topology::Client;
 use crate::common::upkeep::{FloodLimit, Health, OutputMemory, SavedLogin, Unwritten};
@@ -59,6 +63,7 @@ pub(super) struct Connection {
     socket: Socket,
     /// Set while the connection is listed in the statistics.
     registration: Option<Registration>,
+    counted: CountedConnection,
     /// Bounded by `channel_max`.
     channels: FxHashMap<u16, Box<Channel>>,
     channel_max: u16,
@@ -91,6 +96,17 @@ pub(super) struct Connection {
 impl Sessions for Service {
     async fn admit(&self, host: &VirtualHost) -> Result<(), Exception> {
         Service::admit(self, host).await
+    }
+
+    async fn count(
+        &self,
+        way_in: WayIn,
+        access: Access,
+        origin: &Origin,
+        config: &BrokerConfig,
+    ) -> Result<CountedConnection, Exception> {
+        let admission = self.admission.open(way_in, access, origin.address, &config.limits);
+        admission.connect(&self.counts).await.map_err(refused)
     }
 
     async fn serve(self: Arc<Self>, socket: Box<dyn Duplex>, opened: Opened) {
@@ -143,6 +159,7 @@ impl Connection {
         cx.consumer_index = registration.as_ref().map(Registration::consumers);
         Connection {
             registration,
+            counted: opened.counted,
             cx,
             socket: Socket::new(stream, opened.read_buffer, now),
             channels: FxHashMap::default(),
@@ -179,6 +196,7 @@ impl Connection {
             }
         };
         self.registration = None;
+        self.counted.release();
         // Boxed, so that an open connection does not carry the memory of its close.
         Box::pin(self.close(ending)).await;
     }
@@ -349,13 +367,14 @@ impl Connection {
                 format!("number of channels opened has reached the negotiated channel_max ({max})");
             return Err(Exception::new(ReplyCode::NotAllowed, text));
         }
-        self.channels.entry(number).or_insert_with(|| {
+        if let Entry::Vacant(unused) = self.channels.entry(number) {
+            self.cx.client.admission.open_channel(&mut self.counted).map_err(refused)?;
             self.cx.client.service.metrics.amqp_channels.add(1);
             if let Some(registration) = &self.registration {
                 registration.channel_opened();
             }
-            Box::new(Channel::new(self.cx.new_channel_id(number)))
-        });
+            unused.insert(Box::new(Channel::new(self.cx.new_channel_id(number))));
+        }
         self.touched.insert(number);
         Ok(())
     }
@@ -441,6 +460,7 @@ impl Connection {
             };
             if channel.is_closed() {
                 self.channels.remove(&number);
+                self.counted.remove_channel();
                 self.cx.client.service.metrics.amqp_channels.subtract(1);
                 if let Some(registration) = &self.registration {
                     registration.channel_closed();

@@ -2,8 +2,9 @@
 
 use std::sync::Arc;
 
+use bellwether_admission::WayIn;
 use bellwether_amqp::{Method, ReplyCode, Table};
-use bellwether_cluster::auth::Origin;
+use bellwether_cluster::auth::{Access, Origin};
 use bellwether_cluster::config::BrokerConfig;
 use bellwether_protocol::names::VirtualHost;
 use bytes::{Bytes, BytesMut};
@@ -44,7 +45,11 @@ impl Handshake<'_> {
         let began = Instant::now();
         match timeout(LOGIN_TIMEOUT, self.log_in(&start)).await? {
             Ok(identity) => {
-                timeout_at(deadline + began.elapsed(), self.finish(start, identity)).await
+                timeout_at(
+                    deadline + began.elapsed(),
+                    self.finish(start, identity, WayIn::ClientPort),
+                )
+                .await
             }
             Err(failure) => Ok(Err(failure)),
         }
@@ -53,12 +58,20 @@ impl Handshake<'_> {
     /// Ignores the client's credentials. The caller sets the time limit.
     pub async fn run_as(mut self, identity: Identity) -> Result<Opened, Failure> {
         let start = self.start().await?;
-        self.finish(start, identity).await
+        self.finish(start, identity, WayIn::Link).await
     }
 
-    async fn finish(mut self, mut start: StartOk, identity: Identity) -> Result<Opened, Failure> {
+    async fn finish(
+        mut self,
+        mut start: StartOk,
+        identity: Identity,
+        way_in: WayIn,
+    ) -> Result<Opened, Failure> {
         let Tuning { channel_max, frame_max, heartbeat } = self.tune().await?;
         let host = self.open(&identity).await?;
+        let access = Access::new(identity.user.clone(), host.clone());
+        let counted = self.port.sessions.count(way_in, access, &self.origin, &self.config).await?;
+        self.wire.send(&Method::ConnectionOpenOk).await?;
         Ok(Opened {
             user: identity.user,
             proof: identity.proof,
@@ -67,6 +80,7 @@ impl Handshake<'_> {
             mechanism: start.mechanism,
             host,
             origin: self.origin,
+            counted,
             frame_max,
             channel_max,
             heartbeat,
@@ -133,7 +147,6 @@ impl Handshake<'_> {
         let permitted = self.logins().check_vhost(identity, &host);
         permitted.map_err(|refusal| Failure::close(ReplyCode::NotAllowed, refusal.text))?;
         self.port.sessions.admit(&host).await?;
-        self.wire.send(&Method::ConnectionOpenOk).await?;
         Ok(host)
     }
 }

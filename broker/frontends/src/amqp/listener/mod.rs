@@ -20,10 +20,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
+use bellwether_admission::WayIn;
 use bellwether_amqp::{Exception, Table};
-use bellwether_cluster::auth::{Login, LoginProof, Origin, User};
+use bellwether_cluster::auth::{Access, Login, LoginProof, Origin, User};
 use bellwether_cluster::config::BrokerConfig;
 use bellwether_cluster::listener::Duplex;
+use bellwether_cluster::stats::CountedConnection;
 use bellwether_protocol::names::VirtualHost;
 use bytes::BytesMut;
 pub use internal::InternalPort;
@@ -45,6 +47,7 @@ pub struct Opened {
     pub mechanism: String,
     pub host: VirtualHost,
     pub origin: Origin,
+    pub counted: CountedConnection,
     /// The largest frame in either direction, including its overhead. Never zero.
     pub frame_max: usize,
     /// The highest channel number. Never zero.
@@ -66,6 +69,18 @@ pub trait Sessions: Send + Sync + 'static {
     /// # Errors
     /// The exception to close the connection with, instead of `connection.open-ok`.
     async fn admit(&self, host: &VirtualHost) -> Result<(), Exception>;
+
+    /// Counts an admitted connection against the limits of its virtual host and its user.
+    ///
+    /// # Errors
+    /// As for [`Sessions::admit`].
+    async fn count(
+        &self,
+        way_in: WayIn,
+        access: Access,
+        origin: &Origin,
+        config: &BrokerConfig,
+    ) -> Result<CountedConnection, Exception>;
 
     /// Serves a connection after `connection.open-ok`. The connection counts against the limits
     /// and in the connection gauges until this returns. It must return when the broker stops.

@@ -63,9 +63,10 @@ impl From<Refusal> for LoginError {
             }
             RefusalKind::NotAuthorized => not_checked(ReplyCode::AccessRefused, text),
             // Not 403, after which some clients stop reconnecting.
-            RefusalKind::Unavailable | RefusalKind::TooLarge | RefusalKind::Disconnected => {
-                not_checked(ReplyCode::ConnectionForced, text)
-            }
+            RefusalKind::Unavailable
+            | RefusalKind::TooLarge
+            | RefusalKind::Limit
+            | RefusalKind::Disconnected => not_checked(ReplyCode::ConnectionForced, text),
         }
     }
 }

@@ -18,7 +18,7 @@ use std::time::{Duration, Instant};
 
 use bellwether_cluster::config::{BrokerConfig, PortProtocol};
 use bellwether_cluster::stats::{
-    ClientMeters, Command, Inspection, ListedConnection, Registration, ShedOffer,
+    ClientMeters, Command, CountedConnection, Inspection, ListedConnection, Registration, ShedOffer,
 };
 use bellwether_protocol::client::stats::{ClientKind, ConnectionStats};
 use bellwether_protocol::error::ErrorCode;
@@ -104,6 +104,7 @@ struct Signals {
     closing: Pin<Box<WaitForCancellationFutureOwned>>,
     /// Set while the connection is listed in the statistics.
     registration: Option<Registration>,
+    counted: CountedConnection,
     commands: Vec<Command>,
     _open: TaskTrackerToken,
 }
@@ -117,7 +118,7 @@ impl Connection {
         let mut buffers = buffers::Buffers::new(&arrival.service.metrics, &arrival.config);
         buffers.large.waits = !arrival.is_websocket();
         let Arrival { mut socket, config, service, protocol, .. } = arrival;
-        let Admitted { admission, host, saved, .. } = admitted;
+        let Admitted { admission, host, saved, counted, .. } = admitted;
         let client = Client::new(Arc::clone(&service), host, admission);
         let now = Instant::now();
         let inbox = Arc::new(Inbox::new(client.clone()));
@@ -130,6 +131,7 @@ impl Connection {
             timer: Box::pin(tokio::time::sleep_until(now.into())),
             closing: Box::pin(service.closing().cancelled_owned()),
             registration: stats.map(|stats| service.registry.register(stats, inbox.clone())),
+            counted,
             commands: Vec::new(),
             _open: service.track_connection(),
         };
@@ -226,6 +228,22 @@ impl Connection {
         self.signals.registration.as_ref()
     }
 
+    /// Admits and counts an AMQP 1.0 session.
+    pub(crate) fn open_channel(&mut self) -> Result<(), bellwether_admission::Refusal> {
+        self.client.admission.open_channel(&mut self.signals.counted)?;
+        if let Some(registration) = self.registration() {
+            registration.channel_opened();
+        }
+        Ok(())
+    }
+
+    pub(crate) fn close_channel(&mut self) {
+        self.signals.counted.remove_channel();
+        if let Some(registration) = self.registration() {
+            registration.channel_closed();
+        }
+    }
+
     /// Counts and logs why the broker closes the connection, unless the broker is stopping.
     pub fn log_failure(&self, reason: &str) {
         let service = &self.client.service;
@@ -239,6 +257,7 @@ impl Connection {
     /// Writes the output and closes the socket.
     pub async fn hang_up(&mut self) {
         self.signals.registration = None;
+        self.signals.counted.release();
         self.socket.close(&mut self.output, CLOSE_TIMEOUT).await;
         self.socket.release().await;
         self.free_buffers();

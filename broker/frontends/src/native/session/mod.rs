@@ -17,7 +17,7 @@ use std::time::Instant;
 
 use bellwether_admission::{Admission, WayIn};
 use bellwether_cluster::auth::{Access, LoginProof};
-use bellwether_cluster::stats::Registration;
+use bellwether_cluster::stats::{CountedConnection, Registration};
 use bellwether_protocol::client::{
     AccountRequest, BrokerFrame, ClientFrame, Request, RequeueCause,
 };
@@ -111,6 +111,7 @@ pub(super) struct Session<S> {
     pub ephemeral: Arc<EphemeralQueues>,
     /// Set while the connection is listed in the statistics.
     pub registration: Option<Registration>,
+    counted: CountedConnection,
     /// Settles not yet sent, by shard.
     settles: Vec<Vec<ConsumerSettle>>,
     pub requests: JoinSet<Finished>,
@@ -199,6 +200,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
         Session {
             registration: listing::register(&service, &greeted, &inbox, &ephemeral),
             admission,
+            counted: greeted.counted,
             login: greeted.login,
             from: greeted.from,
             secured: greeted.secured,
@@ -237,6 +239,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
     async fn run(mut self, shutdown: CancellationToken) {
         let end = self.event_loop(&shutdown).await;
         self.registration = None;
+        self.counted.release();
         // Dispatch the publishes that were received before the close.
         self.dispatch();
         if matches!(end, CloseReason::LoggedOut(_)) {

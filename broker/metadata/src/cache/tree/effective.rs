@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use bellwether_coordinator::records::QueueDefinition;
-use bellwether_protocol::client::VirtualHostOptions;
+use bellwether_coordinator::records::{ParametersRecord, QueueDefinition};
+use bellwether_protocol::client::{Component, VirtualHostOptions};
 use bellwether_protocol::ids::QueueId;
 use bellwether_protocol::names::{PolicyName, VirtualHost};
 
@@ -57,6 +57,24 @@ impl Tree {
             Some(options) => self.virtual_hosts.insert(host, options),
             None => self.virtual_hosts.remove(&host),
         };
+    }
+
+    /// Applies a virtual host's parameters. Shovels store their progress there, so most changes
+    /// leave the operator policies as they are.
+    pub(super) fn apply_parameters(
+        &mut self,
+        host: VirtualHost,
+        record: ParametersRecord,
+        changes: &mut Changes,
+    ) {
+        let before = self.parameters.remove(&host).unwrap_or_default();
+        if before.of(Component::OperatorPolicy).ne(record.of(Component::OperatorPolicy)) {
+            self.policies.replace_operator_policies(&host, &record);
+            self.apply_policies(&host, changes);
+        }
+        if !record.parameters.is_empty() {
+            self.parameters.insert(host, Arc::new(record));
+        }
     }
 
     /// The policy that applies to a queue.

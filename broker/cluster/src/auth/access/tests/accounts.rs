@@ -57,6 +57,7 @@ fn each_account_request_needs_its_tag() {
         (get(Some(name("u")), false), &everyone),
         (AccountRequest::ListVirtualHosts { after: None }, &everyone),
         (AccountRequest::ListPolicyDetails, &everyone[1..]),
+        (AccountRequest::ListLimits, &everyone[1..]),
         (put(Put::Policy(policy.into())), &[tag::POLICYMAKER, tag::ADMINISTRATOR]),
         (get(None, true), administrator),
         (get(Some(name("other")), false), administrator),

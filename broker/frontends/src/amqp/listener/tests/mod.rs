@@ -39,6 +39,16 @@ impl Sessions for RecordingSessions {
         }
     }
 
+    async fn count(
+        &self,
+        _way_in: WayIn,
+        _access: Access,
+        _origin: &Origin,
+        _config: &BrokerConfig,
+    ) -> Result<CountedConnection, Exception> {
+        Ok(CountedConnection::default())
+    }
+
     async fn serve(self: Arc<Self>, mut socket: Box<dyn Duplex>, opened: Opened) {
         assert!(self.0.try_send(opened).is_ok());
         while socket.read_u8().await.is_ok() {}

@@ -1,0 +1,146 @@
+//! Validating and storing a virtual host's limits and operator policies. They share a document with
+//! its links, but not the limit on its size, so a tenant's shovels cannot keep them out.
+
+use bellwether_amqp::options::read_limits;
+use bellwether_coordinator::coordinator::{Document, Path, Write};
+use bellwether_coordinator::paths;
+use bellwether_coordinator::records::{
+    FEATURE_LEVEL_TENANT_LIMITS, LinkTerms, POLICIES_MAX, ParametersRecord, StoredParameter,
+    UnknownFields,
+};
+use bellwether_protocol::client::{Component, Parameter, PutOutcome, limit};
+use bellwether_protocol::error::{ErrorBody, ErrorCode};
+use bellwether_protocol::names::VirtualHost;
+use serde_json::Value;
+use tokio::time::Instant;
+
+use super::Declarations;
+use super::exchanges::unreadable;
+use super::policies::NextWrite;
+use super::queues::create;
+use crate::cache::operator_policy::OperatorPolicy;
+use crate::cache::refresh::REQUEST_TIMEOUT;
+
+/// The longest value, as JSON. With the links, the document stays below ZooKeeper's limit of 1 MB.
+const VALUE_BYTES_MAX: usize = 3 * 1024;
+
+enum Change {
+    Limits(Vec<limit::Change>),
+    OperatorPolicy(Value),
+}
+
+impl Declarations {
+    /// Sets an operator policy, or changes the limits that the parameter names.
+    ///
+    /// # Errors
+    /// The value is invalid, a live broker is too old, or the coordinator is unreachable.
+    pub async fn put_limit_parameter(
+        &self,
+        host: &VirtualHost,
+        parameter: &Parameter,
+        dry_run: bool,
+    ) -> Result<PutOutcome, ErrorBody> {
+        let change = Change::parse(parameter)
+            .map_err(|why| ErrorBody::not_done(ErrorCode::InvalidOption, why))?;
+        let at_start = self.host_at_start(host);
+        let deadline = Instant::now() + REQUEST_TIMEOUT;
+        let only_removes = change.applied_to(None).is_none();
+        if !only_removes {
+            self.allow_tenant_limits(dry_run, deadline).await?;
+        }
+        let path = &paths::parameters(host);
+        let to_write = |present: Option<&Document>| change.to_write(parameter, path, present);
+        self.change_host_document(at_start, path, &to_write, dry_run, deadline).await
+    }
+
+    /// An older broker would enforce none of them.
+    pub(super) async fn allow_tenant_limits(
+        &self,
+        dry_run: bool,
+        deadline: Instant,
+    ) -> Result<(), ErrorBody> {
+        let what = "limits and operator policies";
+        if dry_run {
+            return self.catalog.check_live_feature_level(FEATURE_LEVEL_TENANT_LIMITS, what);
+        }
+        self.features.require_level(FEATURE_LEVEL_TENANT_LIMITS, what, deadline).await
+    }
+}
+
+impl Change {
+    fn parse(parameter: &Parameter) -> Result<Change, String> {
+        if parameter.value.len() > VALUE_BYTES_MAX {
+            return Err(format!("the value is longer than {VALUE_BYTES_MAX} bytes"));
+        }
+        let value: Value =
+            parameter.value.parse().map_err(|error| format!("invalid JSON: {error}"))?;
+        if parameter.component == Component::OperatorPolicy {
+            return Ok(Change::OperatorPolicy(OperatorPolicy::parse(&value)?.to_json()));
+        }
+        if parameter.name.as_str() != limit::PARAMETER {
+            return Err(format!("the parameter must be named '{}'", limit::PARAMETER));
+        }
+        read_limits(&value, limit::OF_VIRTUAL_HOST).map(Change::Limits)
+    }
+
+    /// The parameter's next value. `None` deletes it.
+    fn applied_to(&self, before: Option<&Value>) -> Option<Value> {
+        let changes = match self {
+            Change::OperatorPolicy(value) => return Some(value.clone()),
+            Change::Limits(changes) => changes,
+        };
+        let mut limits = before.and_then(Value::as_object).cloned().unwrap_or_default();
+        for (name, max) in changes {
+            match max {
+                Some(max) => limits.insert(name.clone(), Value::from(*max)),
+                None => limits.remove(name),
+            };
+        }
+        (!limits.is_empty()).then_some(Value::Object(limits))
+    }
+
+    fn to_write(&self, put: &Parameter, path: &Path, present: Option<&Document>) -> NextWrite {
+        let parsed = present.map(|document| ParametersRecord::parse(&document.bytes)).transpose();
+        let mut record = parsed.map_err(|error| unreadable(&error))?.unwrap_or_default();
+        let is_full = record.of(put.component).count() >= POLICIES_MAX;
+        let all = &mut record.parameters;
+        let key = (put.component.name(), put.name.as_str());
+        let at = all.binary_search_by(|one| (one.component.as_str(), one.name.as_str()).cmp(&key));
+        match (at, self.applied_to(at.ok().map(|index| &all[index].value))) {
+            (Ok(index), Some(value)) if all[index].value == value => return Ok(None),
+            (Ok(index), Some(value)) => all[index].value = value,
+            (Ok(index), None) => drop(all.remove(index)),
+            (Err(_), None) => return Ok(None),
+            (Err(_), Some(_)) if is_full => {
+                let text = format!(
+                    "this virtual host has the maximum of {POLICIES_MAX} operator policies; delete \
+                     some, or use one pattern for several names"
+                );
+                return Err(ErrorBody::not_done(ErrorCode::LimitReached, text));
+            }
+            (Err(index), Some(value)) => all.insert(index, stored(put, value)),
+        }
+        let bytes = record.to_bytes();
+        let write = match present {
+            None => create(path, bytes),
+            Some(document) => Write::Set { path: path.clone(), bytes, version: document.version },
+        };
+        Ok(Some((write, if at.is_ok() { PutOutcome::Updated } else { PutOutcome::Created })))
+    }
+}
+
+fn stored(put: &Parameter, value: Value) -> StoredParameter {
+    StoredParameter {
+        component: put.component.name().to_owned(),
+        name: put.name.to_string(),
+        value,
+        owner: None,
+        revision: rand::random(),
+        progress: None,
+        terms: LinkTerms::default(),
+        unknown: UnknownFields::new(),
+    }
+}
+
+#[cfg(test)]
+mod tests;
