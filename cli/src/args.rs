@@ -17,6 +17,7 @@ use crate::commands::explain_login::ExplainLoginArgs;
 use crate::commands::get::GetArgs;
 use crate::commands::link::LinkArgs;
 use crate::commands::migrate::MigrateArgs;
+use crate::commands::operator_policy::OperatorPolicyArgs;
 use crate::commands::policy::PolicyArgs;
 use crate::commands::publish::PublishArgs;
 use crate::commands::queue::QueueArgs;
@@ -29,6 +30,7 @@ use crate::commands::setup::SetupArgs;
 use crate::commands::stats::connections::ConnectionArgs;
 use crate::commands::stats::consumers::ConsumerArgs;
 use crate::commands::stream::StreamArgs;
+use crate::commands::tenant_limits::TenantLimitArgs;
 use crate::commands::top::TopArgs;
 use crate::commands::user::UserArgs;
 use crate::commands::vhost::VhostArgs;
@@ -81,6 +83,10 @@ pub enum Command {
     Top(TopArgs),
     /// Manage policies, which apply options to queues and exchanges by name pattern
     Policy(PolicyArgs),
+    /// Manage operator policies, which cap what declarations and policies may set
+    OperatorPolicy(OperatorPolicyArgs),
+    /// Limit the connections, channels and queues of a virtual host or a user
+    Limit(TenantLimitArgs),
     /// Manage shovels and federation, which move messages between clusters
     Link(Box<LinkArgs>),
     /// List and delete MQTT sessions

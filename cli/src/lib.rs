@@ -99,6 +99,8 @@ async fn run(understood: ParsedArgs) -> Result<(), Failure> {
         Command::Consumer(args) => commands::stats::consumers::run(args).await,
         Command::Top(args) => commands::top::run(args).await,
         Command::Policy(args) => commands::policy::run(args).await,
+        Command::OperatorPolicy(args) => commands::operator_policy::run(args).await,
+        Command::Limit(args) => commands::tenant_limits::run(args).await,
         Command::Link(args) => commands::link::run(*args).await,
         Command::Session(args) => commands::session::run(args).await,
         Command::Retained(args) => commands::session::retained::run(args).await,

@@ -52,6 +52,7 @@ pub async fn run(client: &Client, name: &QueueName, json: bool) -> Result<(), Fa
         value["pinned"] = placement.as_ref().map(|placement| placement.pinned).into();
         value["replicas_wanted"] = placement.as_ref().map(|placement| placement.replicas).into();
         value["replicas_declared"] = stats.as_ref().ok().map(|it| it.declared.replicas).into();
+        value["operator_policy"] = operator_policy(&stats).into();
         print_json(&value)?;
     } else {
         print_table(&description_table(
@@ -70,6 +71,10 @@ pub async fn run(client: &Client, name: &QueueName, json: bool) -> Result<(), Fa
 fn effective_options(stats: &Stats) -> Value {
     let text = stats.as_ref().ok().and_then(|stats| stats.effective.as_deref());
     text.and_then(|text| text.parse().ok()).unwrap_or_default()
+}
+
+fn operator_policy(stats: &Stats) -> Option<&str> {
+    stats.as_ref().ok()?.operator_policy.as_ref().map(|(name, _)| name.as_str())
 }
 
 /// Rows for the further options, and for whatever is ignored.
@@ -291,6 +296,9 @@ fn add_option_rows(rows: &mut Table, queue: &QueueSummary, stats: &Stats) {
     let effective = effective_options(stats);
     if let Some(policy) = &queue.policy {
         rows.add_row(["policy", &format!("{policy} (included in the values below)")]);
+    }
+    if let Some(policy) = operator_policy(stats) {
+        rows.add_row(["operator policy", &format!("{policy} (included in the values below)")]);
     }
     rows.add_row(["delivery limit", &delivery_limit_text(queue, &effective)]);
     if let Some(ttl) = queue.limits.message_ttl_ms {

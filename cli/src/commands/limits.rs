@@ -110,7 +110,7 @@ impl RetryArgs {
     }
 }
 
-fn parse_unsigned<N: std::str::FromStr>(text: &str) -> Result<N, String> {
+pub(super) fn parse_unsigned<N: std::str::FromStr>(text: &str) -> Result<N, String> {
     let bits = 8 * size_of::<N>();
     text.parse().map_err(|_| format!("expected a non-negative integer below 2^{bits}, such as 20"))
 }

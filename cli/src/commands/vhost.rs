@@ -118,11 +118,7 @@ async fn delete(client: &Client, name: &VirtualHost, yes: bool, json: bool) -> R
     if *name == VirtualHost::default() {
         return Err(Failure::usage("the default virtual host / cannot be deleted"));
     }
-    let missing = || {
-        Failure::NotDone(format!("there is no virtual host {name}; see `bellwether vhost list`"))
-    };
-    let host = client.find_virtual_host(name).await.map_err(Failure::not_done)?;
-    let host = host.ok_or_else(missing)?;
+    let host = existing(client, name).await?;
     if !yes {
         let terminal = std::io::stdin();
         confirm(&host, terminal.is_terminal().then(|| terminal.lock()), &mut std::io::stderr())?;
@@ -134,6 +130,17 @@ async fn delete(client: &Client, name: &VirtualHost, yes: bool, json: bool) -> R
         }
         false => print_line(&format!("virtual host {name} is deleted")),
     }
+}
+
+/// Looks up a virtual host that must exist.
+pub(super) async fn existing(
+    client: &Client,
+    name: &VirtualHost,
+) -> Result<VirtualHostSummary, Failure> {
+    let host = client.find_virtual_host(name).await.map_err(Failure::not_done)?;
+    host.ok_or_else(|| {
+        Failure::NotDone(format!("there is no virtual host {name}; see `bellwether vhost list`"))
+    })
 }
 
 /// Names what will be lost, and requires consent on the terminal.

@@ -137,7 +137,8 @@ async fn read_sections(
     let client = cluster.client(host).await.map_err(Error::Unreadable)?;
     let Snapshot { policies, mut exchanges, mut queues, bindings, .. } =
         Snapshot::read(&client).await?;
-    let parameters = client.parameters(true).await?;
+    let mut parameters = client.parameters(true).await?;
+    parameters.extend(client.limit_parameters().await?);
     if parameters.iter().any(|one| one.is_masked) {
         let why = "the passwords of links are exported only over TLS or loopback";
         return Err(Error::Refused(why.to_owned()));

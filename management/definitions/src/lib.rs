@@ -12,6 +12,7 @@ mod export;
 pub mod grant;
 mod import;
 mod json;
+pub mod limits;
 pub mod parameter;
 pub mod pattern;
 pub mod policy;

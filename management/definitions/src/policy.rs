@@ -120,6 +120,21 @@ pub fn definition(details: &PolicyDetails) -> Map<String, Value> {
     definition
 }
 
+/// A policy's definition merged with `caps`, the JSON definition of an operator policy.
+#[must_use]
+pub fn capped(definition: &Value, caps: &str) -> Value {
+    let mut merged = definition.as_object().cloned().unwrap_or_default();
+    // A negative limit is no limit.
+    let size = |value: &Value| Some(u64::try_from(integer(value)?).unwrap_or(u64::MAX));
+    for (key, cap) in serde_json::from_str::<Map<String, Value>>(caps).unwrap_or_default() {
+        let sizes = merged.get(&key).and_then(size).zip(size(&cap));
+        if sizes.is_none_or(|(own, cap)| cap < own) {
+            merged.insert(key, cap);
+        }
+    }
+    merged.into()
+}
+
 /// Whether RabbitMQ accepts this key in a policy.
 #[must_use]
 pub fn is_known_key(key: &str) -> bool {

@@ -1,9 +1,10 @@
 //! Users in RabbitMQ's JSON form.
 
-use bellwether_client::{Account, AccountUpdate, Client, ManageError, Secret, UserName};
+use bellwether_client::{Account, AccountUpdate, Client, ManageError, Secret, UserName, limit};
 use serde_json::{Value, json};
 
 use crate::json::{Fields, Invalid};
+use crate::limits;
 
 /// RabbitMQ's default user, whose password is public. It logs in from loopback only.
 pub(crate) const GUEST: &str = "guest";
@@ -15,6 +16,7 @@ pub struct User {
     pub password: Option<Password>,
     pub tags: Option<Vec<String>>,
     pub loopback_only: Option<bool>,
+    pub limits: Vec<limit::Change>,
 }
 
 /// A user's password. It has no `Debug`, so that it cannot reach a log.
@@ -26,7 +28,7 @@ pub enum Password {
 }
 
 impl User {
-    /// Reads `password`, `password_hash`, `hashing_algorithm`, `tags` and Bellwether's own
+    /// Reads `password`, `password_hash`, `hashing_algorithm`, `tags`, `limits` and Bellwether's own
     /// `loopback_only`.
     ///
     /// # Errors
@@ -43,7 +45,8 @@ impl User {
             (None, None) => fields.get("password").map(|_| Password::Hashed(Secret::default())),
         };
         let (tags, loopback_only) = (fields.tags()?, fields.flag("loopback_only")?);
-        Ok(User { name: UserName::new(name)?, password, tags, loopback_only })
+        let limits = limits::parse(&body["limits"], limit::OF_USER)?;
+        Ok(User { name: UserName::new(name)?, password, tags, loopback_only, limits })
     }
 
     /// What to put, given the account that exists. If `present` includes its secret, an unchanged
@@ -62,6 +65,7 @@ impl User {
             }
         };
         update.tags.clone_from(&self.tags);
+        update.limits.clone_from(&self.limits);
         let is_new_guest = present.is_none() && self.name.as_str() == GUEST;
         update.loopback_only = self.loopback_only.or(is_new_guest.then_some(true));
         Ok(update)
@@ -77,7 +81,7 @@ pub fn to_json(account: &Account) -> Value {
         "password_hash": hash,
         "hashing_algorithm": algorithm,
         "tags": account.tags,
-        "limits": {},
+        "limits": limits::of_user(account),
     });
     if account.loopback_only || account.user.as_str() == GUEST {
         user["loopback_only"] = account.loopback_only.into();

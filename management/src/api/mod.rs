@@ -12,11 +12,13 @@ mod exchanges;
 mod figures;
 mod health;
 mod input;
+mod limits;
 mod links;
 mod listing;
 mod messages;
 mod nodes;
 mod openapi;
+mod operator_policies;
 mod overview;
 mod parameters;
 mod policies;
@@ -54,6 +56,8 @@ fn all_routes() -> Vec<Route> {
         bindings::routes(),
         messages::routes(),
         policies::routes(),
+        operator_policies::routes(),
+        limits::routes(),
         parameters::routes(),
         links::routes(),
         users::routes(),

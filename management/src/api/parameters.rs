@@ -1,4 +1,5 @@
-//! `/api/parameters`: the definitions of shovels, upstreams and upstream sets.
+//! `/api/parameters`: the definitions of shovels, upstreams and upstream sets, and the stored form
+//! of limits and operator policies.
 
 use axum::http::StatusCode;
 use bellwether_client::{Component, Parameter, ParameterName, PutOutcome, UserName};
@@ -14,8 +15,8 @@ const LIST_PATHS: [&str; 3] =
     ["/api/parameters", "/api/parameters/{component}", "/api/parameters/{component}/{vhost}"];
 const PARAMETER_PATH: &str = "/api/parameters/{component}/{vhost}/{name}";
 
-const UNSUPPORTED_COMPONENT: &str =
-    "the component is not supported; use shovel, federation-upstream or federation-upstream-set";
+const UNSUPPORTED_COMPONENT: &str = "the component is not supported; use shovel, federation-upstream, \
+     federation-upstream-set, vhost-limits or operator_policy";
 
 pub(super) fn routes() -> Vec<Route> {
     let value = json!({ "value": { "uri": "amqps://west.example" } });
@@ -25,7 +26,8 @@ pub(super) fn routes() -> Vec<Route> {
 
     let mut routes = Vec::new();
     for path in LIST_PATHS {
-        let route = Route::get(path, list, "Shovels, upstreams and sets").lists(example.clone());
+        let route =
+            Route::get(path, list, "Links, limits and operator policies").lists(example.clone());
         routes.push(with_masked_flag(route));
     }
     routes.extend([
@@ -99,10 +101,18 @@ async fn matching(
     let wants_masked = query.flag("masked")?;
     let with_passwords = !wants_masked && identity.has(Tag::Administrator);
 
+    let named = path.optional("component").and_then(Component::from_name);
     let mut matches = Vec::new();
     for host in hosts {
         let client = caller.client(&host).await?;
-        for stored in client.parameters(with_passwords).await? {
+        let mut all = Vec::new();
+        if named.is_none_or(Component::is_link) {
+            all.extend(client.parameters(with_passwords).await?);
+        }
+        if !named.is_some_and(Component::is_link) {
+            all.extend(client.limit_parameters().await?);
+        }
+        for stored in all {
             let is_selected = segment_allows(path, "component", stored.component.name())
                 && segment_allows(path, "name", stored.name.as_str());
             if is_selected {

@@ -98,7 +98,6 @@ async fn show(caller: Caller, path: Segments, listing: Listing) -> Answer {
 
 async fn put(caller: Caller, path: Segments, body: Fields) -> Status {
     let client = administrator(&caller).await?;
-    body.refuse_if_set("limits")?;
     let user = User::parse(path.get("name"), body.json())?;
     let present = with_secrets(|secrets| client.account(&user.name, secrets)).await?;
     let update = user.update(present.as_ref()).await?;

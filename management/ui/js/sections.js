@@ -7,6 +7,7 @@ import { connectionsPage } from "./pages/connections.js";
 import { definitionsPage } from "./pages/definitions.js";
 import { exchangePage } from "./pages/exchange.js";
 import { exchangesPage } from "./pages/exchanges.js";
+import { limitsPage } from "./pages/limits.js";
 import { linksPage } from "./pages/links.js";
 import { overviewPage } from "./pages/overview.js";
 import { policiesPage } from "./pages/policies.js";
@@ -61,6 +62,7 @@ const SECTIONS = [
     orTag: "monitoring",
   },
   { path: "policies", label: "Policies", icon: "policy", open: policiesPage, tag: "policymaker" },
+  { path: "limits", label: "Limits", icon: "limit", open: limitsPage, tag: "administrator" },
   { path: "users", label: "Users", icon: "user", open: usersPage, tag: "administrator" },
   { path: "vhosts", label: "Virtual hosts", icon: "vhost", open: vhostsPage, tag: "administrator" },
   {

@@ -63,6 +63,7 @@
  * @property {boolean} auto_delete
  * @property {Arguments} arguments
  * @property {string | null} [policy]
+ * @property {string | null} [operator_policy]
  * @property {Arguments} [effective_policy_definition]
  * @property {Arguments} [effective_options]
  * @property {{ name: string, reason: string }[]} [ignored]
@@ -110,6 +111,7 @@
  * @typedef {{ exchange: string, matched: Destination[], alternate: string | null }} Routing
  * @typedef {{ queues: string[], steps: Routing[] }} RoutingTest
  * @typedef {Named & { pattern: string, "apply-to": string, priority: number, definition: Arguments, remarks?: string[], bellwether_native?: object }} Policy
+ * @typedef {{ kind: "vhost" | "user", owner: string, key: string, value: number }} Limit
  */
 
 /**

@@ -32,7 +32,8 @@ use crate::signals::Signals;
 use amqp::AmqpJson;
 use document::{
     BindingJson, Exchange, FORMAT_WITH_ACCOUNTS, FORMAT_WITH_AMQP, FORMAT_WITH_EXTENSIONS,
-    FORMAT_WITH_PLACEMENTS, FORMAT_WITH_POLICIES, FORMAT_WITH_USERS, Options, format_of,
+    FORMAT_WITH_PLACEMENTS, FORMAT_WITH_POLICIES, FORMAT_WITH_TENANT_LIMITS, FORMAT_WITH_USERS,
+    Options, format_of,
 };
 pub use document::{Definitions, parse};
 pub use parameters::ParameterJson;
@@ -76,6 +77,7 @@ pub async fn save(
         let users = users::read(client).await?;
         let is_extended = users.values().any(|user| user.is_extended());
         let format = match is_extended {
+            _ if users.values().any(|user| !user.limits.is_empty()) => FORMAT_WITH_TENANT_LIMITS,
             true if users.values().any(|user| !user.topics.is_empty()) => FORMAT_WITH_EXTENSIONS,
             true => FORMAT_WITH_ACCOUNTS,
             false => FORMAT_WITH_USERS,
@@ -129,7 +131,7 @@ pub async fn restore(args: RestoreArgs) -> Result<(), Failure> {
     }
     let mut wanted = parse(&text).map_err(in_file)?;
     if args.without_links {
-        wanted.parameters.clear();
+        wanted.parameters.retain(ParameterJson::is_limit);
     }
     if args.replace && !args.users {
         return Err(Failure::usage("--replace overwrites users, so it needs --users"));

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bellwether_client::{AccountUpdate, Client, Credentials, Put, UserName, UserTag};
+use bellwether_client::{AccountUpdate, Client, Credentials, Put, UserName, UserTag, limit};
 use bellwether_coordinator::users::{UserChange, UserRecord};
 use serde_json::Value;
 
@@ -77,7 +77,7 @@ fn check_record(name: &UserName, record: &UserRecord) -> Result<(), String> {
         return Err("its salt length or iteration count is not one that brokers accept".to_owned());
     }
     let grants = record.grants.values().cloned().map(UserChange::Grant);
-    let puts = [update(name, record), topics_update(name, record, record)];
+    let puts = [update(name, record), restrictions_update(name, record, record)];
     let mut changes = grants.chain(puts.map(UserChange::Put));
     changes.try_for_each(|change| change.check()).map_err(|error| error.to_string())
 }
@@ -90,12 +90,18 @@ fn update(name: &UserName, record: &UserRecord) -> AccountUpdate {
     update
 }
 
-/// The update that replaces the topic permissions of `there` with those of `wanted`.
-fn topics_update(name: &UserName, there: &UserRecord, wanted: &UserRecord) -> AccountUpdate {
+/// The update that replaces the topic permissions and limits of `there` with those of `wanted`.
+fn restrictions_update(name: &UserName, there: &UserRecord, wanted: &UserRecord) -> AccountUpdate {
     let mut update = AccountUpdate::new(name.clone());
     update.clear_topics = there.topics.keys().cloned().collect();
     update.set_topics = wanted.topics.values().cloned().collect();
+    update.limits = limit_changes(there, wanted);
     update
+}
+
+fn limit_changes(there: &UserRecord, wanted: &UserRecord) -> Vec<limit::Change> {
+    let names = BTreeSet::from_iter(there.limits.keys().chain(wanted.limits.keys()));
+    names.into_iter().map(|name| (name.clone(), wanted.limits.get(name).copied())).collect()
 }
 
 /// Sorts `actions` so that an administrator loses its tag only after others have gained theirs. The
@@ -135,7 +141,10 @@ pub fn order(
 }
 
 fn is_same(one: &UserRecord, other: &UserRecord) -> bool {
-    only_lacks_permissions(one, other) && one.grants == other.grants && one.topics == other.topics
+    only_lacks_permissions(one, other)
+        && one.grants == other.grants
+        && one.topics == other.topics
+        && one.limits == other.limits
 }
 
 /// Whether `there` equals `wanted` except for permissions that it lacks.
@@ -145,6 +154,7 @@ fn only_lacks_permissions(there: &UserRecord, wanted: &UserRecord) -> bool {
         && there.loopback_only == wanted.loopback_only
         && there.grants.iter().all(|(host, grant)| wanted.grants.get(host) == Some(grant))
         && (there.topics == wanted.topics || there.topics.is_empty() && there.grants.is_empty())
+        && (there.limits == wanted.limits || there.limits.is_empty() && there.grants.is_empty())
 }
 
 fn has_same_tags(one: &UserRecord, other: &UserRecord) -> bool {
@@ -161,6 +171,7 @@ impl UserAction {
             (there.loopback_only != wanted.loopback_only, "a different loopback restriction"),
             (there.grants != wanted.grants, "different permissions"),
             (there.topics != wanted.topics, "different topic permissions"),
+            (there.limits != wanted.limits, "different limits"),
         ];
         let what: Vec<&str> = parts.iter().filter(|part| part.0).map(|part| part.1).collect();
         Some(format!("user {name} has {} here than in the backup", what.join(", ")))
@@ -184,7 +195,9 @@ impl UserAction {
         | UserAction::Replace(name, _, wanted)) = self;
         let mut update = update(name, wanted);
         update.force = true;
-        self.is_extended().then(|| (format!("user {name}"), Put::Account(update)))
+        update.limits = limit_changes(wanted, wanted);
+        let needs_check = self.is_extended() || !update.limits.is_empty();
+        needs_check.then(|| (format!("user {name}"), Put::Account(update)))
     }
 
     /// Applies the action. Every step is idempotent, so an interrupted restore can be rerun.
@@ -207,8 +220,9 @@ impl UserAction {
         };
         // Restrictions come before the permissions that they restrict.
         let there = if let UserAction::Replace(_, there, _) = self { there } else { wanted };
-        if !there.topics.is_empty() || !wanted.topics.is_empty() {
-            client.put(Put::Account(topics_update(name, there, wanted))).await?;
+        let restrictions = restrictions_update(name, there, wanted);
+        if restrictions != AccountUpdate::new(name.clone()) {
+            client.put(Put::Account(restrictions)).await?;
         }
         for (host, grant) in &wanted.grants {
             if grant.rabbitmq.is_some() {

@@ -25,7 +25,6 @@ impl Reader {
                 format!("{why}; without a password it logs in only with a certificate or LDAP");
             self.note(row.object.clone().remark(text));
         }
-        self.note_limits(row.object, row.fields);
         insert_once(&mut self.document.users, user.name.clone(), user)
     }
 

@@ -1,11 +1,11 @@
 //! A definitions file, validated and converted without asking the cluster.
 
 mod accounts;
+mod parameters;
 mod sections;
 #[cfg(test)]
 mod tests;
 mod topology;
-mod unsupported;
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -91,7 +91,9 @@ impl Document {
 
     /// Leaves out the shovels and upstreams, which would start to move messages.
     pub fn remove_links(&mut self) {
-        self.hosts.values_mut().for_each(|host| host.parameters.clear());
+        for host in self.hosts.values_mut() {
+            host.parameters.retain(|(component, _), _| !component.is_link());
+        }
     }
 
     /// Reads a file. With `into`, only that virtual host is imported, without users and
@@ -158,7 +160,7 @@ impl Reader {
             let host = self.target.default_host().clone();
             let about = serde_json::json!({ "metadata": root.get("metadata") });
             self.host(&host).options = vhost::parse(&about)?;
-            self.note_limits(Object::new(Kind::VirtualHost, None, &host), root);
+            self.read_limits(&host, root.get("limits"))?;
         }
         Ok(())
     }

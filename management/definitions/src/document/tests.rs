@@ -44,9 +44,9 @@ fn what_has_no_equivalent_is_named_without_its_passwords() {
         let notes = notes.iter().filter(|note| note.skipped == skipped);
         notes.map(|note| format!("{} {}", note.object.kind.name(), note.object.name)).collect()
     };
-    let skipped = ["operator policy cap", "exchange later"];
+    let skipped = ["exchange later"];
     assert_eq!(named(true), skipped);
-    assert_eq!(named(false), ["user ops", "policy short", "policy mirrored"]);
+    assert_eq!(named(false), ["policy short", "policy mirrored"]);
     assert!(!format!("{notes:?}").contains("iris"));
 }
 

@@ -24,8 +24,7 @@ impl Reader {
             self.note(row.object.clone().remark("it is not protected from deletion"));
         }
         self.host(&row.host).options = options;
-        self.note_limits(row.object, row.fields);
-        Ok(())
+        self.read_limits(&row.host, row.fields.get("limits"))
     }
 
     pub(super) fn read_policy(&mut self, row: Row<'_>) -> Result<(), Invalid> {

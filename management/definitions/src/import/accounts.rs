@@ -204,11 +204,13 @@ fn differences(update: &AccountUpdate, current: &Account) -> Vec<&'static str> {
     let is_hidden = current.has_password && current.secret.is_none();
     let stored = current.secret.clone().unwrap_or_default();
     let sorted = |tags: &[String]| tags.iter().cloned().collect::<BTreeSet<_>>();
+    let limits = BTreeMap::from_iter(current.limits.iter().cloned());
     flagged([
         ("password (compared only over TLS or loopback)", is_hidden && update.secret.is_some()),
         ("password", !is_hidden && update.secret.as_ref().is_some_and(|it| *it != stored)),
         ("tags", update.tags.as_ref().is_some_and(|tags| sorted(tags) != sorted(&current.tags))),
         ("loopback_only", update.loopback_only.is_some_and(|it| it != current.loopback_only)),
+        ("limits", update.limits.iter().any(|(name, max)| limits.get(name) != max.as_ref())),
     ])
 }
 

@@ -80,7 +80,7 @@ impl From<Put> for Operation {
 
 struct HostPlan {
     name: VirtualHost,
-    /// The virtual host itself and its policies.
+    /// The virtual host itself, its policies, and limits that make room for its queues.
     puts: Vec<Step>,
     declarations: Stage,
     bindings: Stage,
@@ -167,6 +167,7 @@ impl Planner {
         let parameters = std::mem::take(&mut host.parameters);
         let mut plan = self.plan_host(name, host, present, &found);
         plan.parameters = self.plan_parameters(&client, parameters).await?;
+        self.plan_queue_limit(&client, &mut plan, &found).await?;
         self.check_host(&client, &plan, &found).await?;
         Ok(plan)
     }

@@ -1,15 +1,17 @@
-//! Planning the shovels and upstreams of one virtual host.
+//! Planning the shovels, upstreams, limits and operator policies of one virtual host.
 
 use std::collections::BTreeMap;
 
-use bellwether_client::{Client, Component, Parameter, ParameterName, PutOutcome, VirtualHost};
+use bellwether_client::{
+    Client, Component, Parameter, ParameterName, PutOutcome, VirtualHost, limit,
+};
 use percent_encoding::percent_decode_str;
 use serde_json::Value;
 
-use super::{Operation, Planner, Step, flagged};
-use crate::cluster::Error;
-use crate::parameter;
+use super::{HostPlan, Operation, Planner, Step, flagged};
+use crate::cluster::{Error, Snapshot};
 use crate::report::{Kind, Object};
+use crate::{limits, parameter};
 
 impl Planner {
     /// Skips a parameter that the cluster would refuse, such as a shovel for AMQP 1.0.
@@ -50,6 +52,47 @@ impl Planner {
         }
         Ok(steps)
     }
+
+    /// Checks the new queues against the present `max-queues`. The file's own limit follows its
+    /// queues, which may exceed it, unless it is needed to make room for them.
+    pub(super) async fn plan_queue_limit(
+        &mut self,
+        client: &Client,
+        plan: &mut HostPlan,
+        found: &Snapshot,
+    ) -> Result<(), Error> {
+        let mut queues = Vec::new();
+        for step in plan.declarations.iter().flatten() {
+            if let Operation::Queue(queue) = &step.operation {
+                queues.push(queue.name.as_str());
+            }
+        }
+        if queues.is_empty() {
+            return Ok(());
+        }
+        queues.extend(found.queues.keys().map(|name| name.as_str()));
+        let present = Value::Object(limits::of_virtual_host(client).await?);
+        let mut refusal = limits::queues_refusal(&present, queues.iter().copied());
+        let mut steps = plan.parameters.iter().enumerate();
+        let changed = steps.find_map(|(index, step)| Some((index, with_queue_limit(step)?)));
+        if refusal.is_some()
+            && let Some((index, wanted)) = changed
+        {
+            refusal = limits::queues_refusal(&wanted, queues.iter().copied());
+            plan.puts.push(plan.parameters.remove(index));
+        }
+        self.problems.extend(refusal.map(|why| format!("vhost {:?}: {why}", plan.name)));
+        Ok(())
+    }
+}
+
+/// The limits that a step sets, if `max-queues` is among them.
+fn with_queue_limit(step: &Step) -> Option<Value> {
+    let Operation::Parameter(put) = &step.operation else { return None };
+    let value = parameter::value(put);
+    let is_named =
+        put.component == Component::VirtualHostLimits && value.get(limit::QUEUES).is_some();
+    is_named.then_some(value)
 }
 
 /// Whether a URI of the form `amqp:///VHOST` leaves `host`, which a confined link may not.

@@ -89,9 +89,14 @@ impl Presenter {
     fn write_settings(&self, queue: &QueueStats, out: &mut Object<'_>) {
         let policy = queue.summary.policy.as_ref();
         out.field("policy", policy.map(PolicyName::as_str));
+        out.field("operator_policy", queue.operator_policy.as_ref().map(|(name, _)| name.as_str()));
         out.object("effective_policy_definition", |out| {
             let key = policy.map(|name| (queue.virtual_host.clone(), name.clone()));
-            out.fields(key.and_then(|key| self.policies.get(&key)).unwrap_or(&Value::Null));
+            let definition = key.and_then(|key| self.policies.get(&key)).unwrap_or(&Value::Null);
+            match &queue.operator_policy {
+                Some((_, caps)) => out.fields(&policy::capped(definition, caps)),
+                None => out.fields(definition),
+            }
         });
         out.object("effective_options", |out| {
             let options = queue.effective.as_deref().and_then(|text| text.parse::<Value>().ok());

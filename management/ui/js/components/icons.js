@@ -13,6 +13,7 @@ const PATHS = {
   cluster: "M3 3.5h14v5H3zM3 11.5h14v5H3zM6 6h.1M6 14h.1",
   link: "M3 6.5h14M14 3.5l3 3l-3 3M17 13.5H3M6 10.5l-3 3l3 3",
   policy: "M3 6h8M15 6h2M3 14h2M9 14h8M11 4h4v4h-4zM5 12h4v4H5z",
+  limit: "M4 16a7.5 7.5 0 1 1 12 0M10 12l3-4.5",
   user: "M10 3a3.2 3.2 0 1 0 0 6.4a3.2 3.2 0 0 0 0-6.4zM4 17c0-6 12-6 12 0",
   vhost: "M10 3l7.5 4L10 11L2.5 7zM2.5 12.5l7.5 4l7.5-4",
   file: "M5 2.5h6.5l3.5 3.5v11.5H5zM8 10h4M8 13.5h4",

@@ -1,4 +1,4 @@
-// Dialogs that create, change and delete a policy.
+// Dialogs that create, change and delete a policy or an operator policy.
 
 import { openDialog } from "../components/dialog.js";
 import {
@@ -18,23 +18,46 @@ import { OPTIONS, optionFields, readOptions } from "./queues.js";
 
 /** @import { Policy } from "../types.js" */
 
+const QUEUE_TARGETS = ["queues", "classic_queues", "quorum_queues", "streams"];
+
+/** What the dialogs need to know about a kind of policy. */
+export const POLICY = {
+  noun: "policy",
+  route: "policies",
+  targets: [...QUEUE_TARGETS, "exchanges", "all"],
+  options: OPTIONS,
+  otherExample: "alternate-exchange = unrouted",
+};
+
+/** @type {typeof POLICY} */
+export const OPERATOR_POLICY = {
+  noun: "operator policy",
+  route: "operator-policies",
+  targets: QUEUE_TARGETS,
+  options: OPTIONS.filter(([key]) => !key.startsWith("dead-letter") && key !== "consumer-timeout"),
+  otherExample: "",
+};
+
 /** The virtual hosts whose policies the user may change. */
 export function policyVhosts() {
   return has("administrator") ? visibleVhosts() : permittedVhosts();
 }
 
-/** @param {Policy} [policy] The policy to change. */
-export function openPolicy(policy) {
+/**
+ * @param {typeof POLICY} kind
+ * @param {Policy} [policy] The policy to change.
+ */
+export function openPolicy(kind, policy) {
   openDialog({
-    title: policy ? ["Edit policy ", name(policy.name)] : "New policy",
+    title: policy ? [`Edit ${kind.noun} `, name(policy.name)] : `New ${kind.noun}`,
     body: () => [
       !policy && fields(textField("Name", "name", { required: true }), vhostField(policyVhosts())),
-      definitionFields(policy),
+      definitionFields(kind, policy),
     ],
-    action: "Save policy",
+    action: `Save ${kind.noun}`,
     submit: async ({ form }) => {
       const title = policy?.name ?? read(form, "name");
-      const path = api("policies", policy?.vhost ?? read(form, "vhost"), title);
+      const path = api(kind.route, policy?.vhost ?? read(form, "vhost"), title);
       if (!policy) await refuseExisting(path, "A policy with this name already exists.");
       await send("PUT", path, {
         pattern: read(form, "pattern"),
@@ -43,19 +66,21 @@ export function openPolicy(policy) {
         definition: { ...readOptions(form, ""), ...readPairs(read(form, "other")) },
         bellwether_native: policy?.bellwether_native,
       });
-      return ["Saved policy ", name(title), "."];
+      return [`Saved ${kind.noun} `, name(title), "."];
     },
   });
 }
 
-/** @param {Policy} [policy] */
-function definitionFields(policy) {
+/**
+ * @param {typeof POLICY} kind
+ * @param {Policy} [policy]
+ */
+function definitionFields(kind, policy) {
   // An empty field means "not set", so an empty value has to be listed with the other keys.
   const others = Object.entries(policy?.definition ?? {}).filter(
     ([key, value]) => value === "" || OPTIONS.every(([known]) => known !== key),
   );
-  const kinds = ["queues", "classic_queues", "quorum_queues", "streams", "exchanges", "all"];
-  const targets = new Set([...kinds, policy?.["apply-to"] ?? "all"]);
+  const targets = new Set([...kind.targets, policy?.["apply-to"] ?? "queues"]);
   return [
     textField(
       "Pattern",
@@ -67,8 +92,9 @@ function definitionFields(policy) {
       selectField("Applies to", "apply-to", [...targets], policy?.["apply-to"]),
       textField("Priority", "priority", { type: "number", current: policy?.priority ?? 0 }),
     ),
-    optionFields(policy?.definition),
-    pairsField("Other keys", "other", "alternate-exchange = unrouted", Object.fromEntries(others)),
+    optionFields(policy?.definition, kind.options),
+    (kind === POLICY || others.length > 0) &&
+      pairsField("Other keys", "other", kind.otherExample, Object.fromEntries(others)),
     h(
       "p.hint",
       null,
@@ -77,10 +103,13 @@ function definitionFields(policy) {
   ];
 }
 
-/** @param {Policy} policy */
-export function confirmDeletePolicy(policy) {
+/**
+ * @param {typeof POLICY} kind
+ * @param {Policy} policy
+ */
+export function confirmDeletePolicy(kind, policy) {
   openDialog({
-    title: ["Delete policy ", name(policy.name), "?"],
+    title: [`Delete ${kind.noun} `, name(policy.name), "?"],
     body: () => [
       h(
         "p",
@@ -91,11 +120,11 @@ export function confirmDeletePolicy(policy) {
       ),
       pairs(policy.definition),
     ],
-    action: "Delete policy",
+    action: `Delete ${kind.noun}`,
     danger: true,
     submit: async () => {
-      await send("DELETE", api("policies", policy.vhost, policy.name));
-      return ["Deleted policy ", name(policy.name), "."];
+      await send("DELETE", api(kind.route, policy.vhost, policy.name));
+      return [`Deleted ${kind.noun} `, name(policy.name), "."];
     },
   });
 }

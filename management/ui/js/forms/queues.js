@@ -48,10 +48,13 @@ function lowest(key) {
   return key === "delivery-limit" ? -1 : 0;
 }
 
-/** @param {Arguments} [values] */
-export function optionFields(values = {}) {
+/**
+ * @param {Arguments} [values]
+ * @param {typeof OPTIONS} [options]
+ */
+export function optionFields(values = {}, options = OPTIONS) {
   return fields(
-    OPTIONS.map(([key, label, type]) => {
+    options.map(([key, label, type]) => {
       const current = String(values[key] ?? "");
       if (key !== "overflow")
         return textField(label, key, { type, min: type === "number" && lowest(key), current });

@@ -8,7 +8,7 @@ import { api, get } from "../core/api.js";
 import { h } from "../core/dom.js";
 import { page } from "../core/page.js";
 import { scope } from "../core/router.js";
-import { confirmDeletePolicy, openPolicy, policyVhosts } from "../forms/policies.js";
+import { confirmDeletePolicy, openPolicy, POLICY, policyVhosts } from "../forms/policies.js";
 
 /** @import { Policy } from "../types.js" */
 
@@ -19,7 +19,7 @@ export function policiesPage() {
 /** @param {Policy[]} policies */
 function view(policies) {
   const below = "Of the policies that match a name, the one with the highest priority applies.";
-  const add = policyVhosts().length > 0 && addButton("New policy", () => openPolicy());
+  const add = policyVhosts().length > 0 && addButton("New policy", () => openPolicy(POLICY));
   const whenEmpty = empty(
     "policy",
     "No policies",
@@ -30,29 +30,36 @@ function view(policies) {
     pagedCard(
       localPage(policies, (one) => one.name),
       { noun: "policies", whenEmpty },
-      (rows) =>
-        table(rows, (one) => [one.vhost, one.name], [
-          { title: "Name", cell: (one) => h("strong", null, name(one.name)) },
-          vhostColumn(),
-          { title: "Pattern", cell: (one) => code(one.pattern) },
-          { title: "Applies to", style: "wide", cell: (one) => one["apply-to"] },
-          { title: "Priority", style: "number roomy", cell: (one) => one.priority },
-          {
-            title: "Definition",
-            style: "roomy",
-            cell: (one) => [
-              pairs(one.definition),
-              one.remarks?.map((remark) => h("p.hint", null, remark)),
-            ],
-          },
-          actionColumn(
-            (one) =>
-              policyVhosts().includes(one.vhost) && [
-                button("Edit", () => openPolicy(one), "small"),
-                button("Delete", () => confirmDeletePolicy(one), "small danger"),
-              ],
-          ),
-        ]),
+      (rows) => policyTable(POLICY, rows),
     ),
   ];
+}
+
+/**
+ * @param {typeof POLICY} kind
+ * @param {Policy[]} rows
+ */
+export function policyTable(kind, rows) {
+  return table(rows, (one) => [one.vhost, one.name], [
+    { title: "Name", cell: (one) => h("strong", null, name(one.name)) },
+    vhostColumn(),
+    { title: "Pattern", cell: (one) => code(one.pattern) },
+    { title: "Applies to", style: "wide", cell: (one) => one["apply-to"] },
+    { title: "Priority", style: "number roomy", cell: (one) => one.priority },
+    {
+      title: "Definition",
+      style: "roomy",
+      cell: (one) => [
+        pairs(one.definition),
+        one.remarks?.map((remark) => h("p.hint", null, remark)),
+      ],
+    },
+    actionColumn(
+      (one) =>
+        policyVhosts().includes(one.vhost) && [
+          button("Edit", () => openPolicy(kind, one), "small"),
+          button("Delete", () => confirmDeletePolicy(kind, one), "small danger"),
+        ],
+    ),
+  ]);
 }

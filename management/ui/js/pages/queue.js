@@ -206,7 +206,13 @@ function settings(queue) {
     ["Arguments", Object.keys(queue.arguments).length > 0 ? pairs(queue.arguments) : muted("None")],
     [
       "Policy",
-      policy ? chips(name(policy), pairs(queue.effective_policy_definition)) : muted("None"),
+      policy || queue.operator_policy
+        ? chips(
+            policy && name(policy),
+            queue.operator_policy && badge(`operator policy ${queue.operator_policy}`),
+            pairs(queue.effective_policy_definition),
+          )
+        : muted("None"),
     ],
     [
       "In effect",

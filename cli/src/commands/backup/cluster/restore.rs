@@ -85,7 +85,7 @@ fn read(args: &RestoreArgs, manifest: &Manifest) -> Result<(Vec<Host>, Definitio
     {
         let mut definitions = definitions::load(&definitions_path(&args.file, index), name)?;
         if args.without_links {
-            definitions.parameters.clear();
+            definitions.parameters.retain(definitions::ParameterJson::is_limit);
         }
         let users = definitions.users.take();
         if index == 0 {
@@ -118,7 +118,9 @@ async fn restore_host(
     let define = async {
         // An empty virtual host exists only if it is added.
         client.put(Put::VirtualHost(client.virtual_host().clone(), None)).await?;
-        let wanted = Definitions { parameters: Vec::new(), ..host.definitions.clone() };
+        // A byte limit counts only the messages that arrive after it, so operator policies come now.
+        let mut wanted = host.definitions.clone();
+        wanted.parameters.retain(definitions::ParameterJson::is_limit);
         let mut planned = Planned::new(args, client, &wanted).await?;
         planned.create().await.map(|()| planned.warnings)
     };
@@ -146,10 +148,11 @@ async fn restore_links_and_users(
 ) -> Result<(), Failure> {
     for host in hosts {
         let Definitions { virtual_host, parameters, .. } = &host.definitions;
+        let parameters = Vec::from_iter(parameters.iter().filter(|one| !one.is_limit()).cloned());
         if parameters.is_empty() {
             continue;
         }
-        let links = Definitions { parameters: parameters.clone(), ..Definitions::default() };
+        let links = Definitions { parameters, ..Definitions::default() };
         let client = connector.connect(virtual_host).await?;
         Planned::new(args, &client, &links).await?.create().await?;
     }

@@ -50,6 +50,8 @@ pub const FORMAT_WITH_LINKS: u32 = 11;
 pub const FORMAT_WITH_LINK_TERMS: u32 = 12;
 /// Adds the replica counts and pins that operators have set.
 pub const FORMAT_WITH_PLACEMENTS: u32 = 13;
+/// The same release adds limits on virtual hosts and users, and operator policies.
+pub const FORMAT_WITH_TENANT_LIMITS: u32 = FORMAT_WITH_PLACEMENTS;
 pub const FORMAT_NEWEST: u32 = FORMAT_WITH_PLACEMENTS;
 
 /// The backup document. Unknown keys are refused, so a new field needs a new `format` and an entry

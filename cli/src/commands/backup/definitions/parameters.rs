@@ -1,4 +1,4 @@
-//! Shovels, upstreams and upstream sets in a definitions backup.
+//! Shovels, upstreams, upstream sets, limits and operator policies in a definitions backup.
 
 use std::fmt;
 
@@ -7,7 +7,7 @@ use bellwether_definitions::parameter;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use super::document::{FORMAT_WITH_LINK_TERMS, FORMAT_WITH_LINKS};
+use super::document::{FORMAT_WITH_LINK_TERMS, FORMAT_WITH_LINKS, FORMAT_WITH_TENANT_LIMITS};
 use crate::commands::table::print_warning;
 use crate::outcome::Failure;
 
@@ -34,20 +34,29 @@ pub struct ParameterJson {
 impl ParameterJson {
     /// Reads the parameters of the client's virtual host.
     pub async fn read(client: &Client) -> Result<Vec<ParameterJson>, Failure> {
-        let all = client.parameters(true).await.map_err(Failure::not_done)?;
+        let mut all = client.parameters(true).await.map_err(Failure::not_done)?;
         if all.iter().any(|one| one.is_masked) {
             print_warning(
                 "the passwords of links are masked, so those links can be neither saved in full nor \
                  compared: only an administrator can read them, over TLS or loopback",
             );
         }
+        all.extend(client.limit_parameters().await.map_err(Failure::not_done)?);
         all.iter().map(ParameterJson::of).collect()
     }
 
     /// The oldest format that can hold these parameters.
     pub fn format_of(all: &[ParameterJson]) -> u32 {
+        if all.iter().any(ParameterJson::is_limit) {
+            return FORMAT_WITH_TENANT_LIMITS;
+        }
         let has_terms = all.iter().any(|one| one.confined || one.uses_own_host);
         if has_terms { FORMAT_WITH_LINK_TERMS } else { FORMAT_WITH_LINKS }
+    }
+
+    /// Whether it holds limits or an operator policy, and so starts no link.
+    pub fn is_limit(&self) -> bool {
+        Component::from_name(&self.component).is_some_and(|component| !component.is_link())
     }
 
     fn of(one: &Parameter) -> Result<ParameterJson, Failure> {

@@ -5,11 +5,12 @@
 use std::collections::BTreeMap;
 
 use bellwether_client::{
-    Binding, Client, Destination, Drain, DryRun, DryRunAnswer, ExchangeName, ManageError, Number,
-    NumberOf, Put, QueueName,
+    Binding, Client, Component, Destination, Drain, DryRun, DryRunAnswer, ExchangeName,
+    ManageError, Number, NumberOf, Put, QueueName,
 };
 use bellwether_cluster::metadata::{POLICIES_MAX, check_binding_arguments};
 use bellwether_coordinator::records::{self, BINDINGS_BYTES_MAX, BindingsRecord, ExchangeRecord};
+use bellwether_definitions::limits::queues_refusal;
 
 use super::amqp::DeclarationJson;
 use super::document::{Definitions, Exchange};
@@ -61,6 +62,7 @@ pub async fn check(
         problems
             .push(format!("there would be {policies} policies, and {POLICIES_MAX} are allowed"));
     }
+    problems.extend(check_queue_limit(plan, found));
     let bindings_max = check_bindings(plan, wanted, found, &mut problems)?;
     if !problems.is_empty() {
         let intro = "nothing was restored because the cluster would refuse these definitions:";
@@ -68,6 +70,17 @@ pub async fn check(
     }
     check_quotas(plan, quotas, bindings_max)?;
     remark_on_too_few_brokers(client, plan).await
+}
+
+/// Why the present `max-queues` would refuse the new queues. The backup's own limit follows them.
+fn check_queue_limit(plan: &Plan, found: &Definitions) -> Option<String> {
+    if plan.queues.is_empty() {
+        return None;
+    }
+    let component = Component::VirtualHostLimits.name();
+    let limits = found.parameters.iter().find(|one| one.component == component)?;
+    let new = plan.queues.iter().map(|(name, _)| name);
+    queues_refusal(&limits.value, found.queues.keys().chain(new).map(String::as_str))
 }
 
 /// Checks the steps that only brokers newer than release 0.1.0 support.

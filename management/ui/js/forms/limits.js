@@ -1,0 +1,59 @@
+// Dialogs that set and remove a limit of a virtual host or a user.
+
+import { openDialog } from "../components/dialog.js";
+import { fields, read, selectField, textField } from "../components/fields.js";
+import { name } from "../components/text.js";
+import { api, send } from "../core/api.js";
+import { h } from "../core/dom.js";
+import { scope } from "../core/router.js";
+import { visibleVhosts } from "../core/session.js";
+
+/** @import { Limit } from "../types.js" */
+
+export const KINDS = {
+  vhost: { noun: "virtual host", route: "vhost-limits", keys: ["max-connections", "max-queues"] },
+  user: { noun: "user", route: "user-limits", keys: ["max-connections", "max-channels"] },
+};
+
+/**
+ * @param {Limit["kind"]} kind
+ * @param {Limit} [limit] The limit to change.
+ */
+export function openLimit(kind, limit) {
+  const { noun, route, keys } = KINDS[kind];
+  const maximum = { type: "number", min: 0, required: true, current: String(limit?.value ?? "") };
+  openDialog({
+    title: limit ? [`Edit ${limit.key} of `, name(limit.owner)] : `Limit a ${noun}`,
+    body: () => [
+      !limit && fields(ownerField(kind), selectField("Limit", "key", keys)),
+      textField("Maximum", "value", maximum, "0 allows none."),
+    ],
+    action: "Save limit",
+    submit: async ({ form }) => {
+      const owner = limit?.owner ?? read(form, "owner");
+      const key = limit?.key ?? read(form, "key");
+      await send("PUT", api(route, owner, key), { value: Number(read(form, "value")) });
+      return [`Saved ${key} of `, name(owner), "."];
+    },
+  });
+}
+
+/** @param {Limit["kind"]} kind */
+function ownerField(kind) {
+  if (kind === "user") return textField("User", "owner", { required: true });
+  return selectField("Virtual host", "owner", visibleVhosts(), scope());
+}
+
+/** @param {Limit} limit */
+export function confirmRemoveLimit({ kind, owner, key }) {
+  openDialog({
+    title: [`Remove ${key} of `, name(owner), "?"],
+    body: () => [h("p", null, "The limits of the brokers and the cluster still apply.")],
+    action: "Remove limit",
+    danger: true,
+    submit: async () => {
+      await send("DELETE", api(KINDS[kind].route, owner, key));
+      return [`Removed ${key} of `, name(owner), "."];
+    },
+  });
+}
