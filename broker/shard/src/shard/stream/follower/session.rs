@@ -16,6 +16,9 @@ use crate::shard::stream::remote_readers::GRANT_DURATION;
 /// The time between two reports while the readers stay the same.
 const REPORT_INTERVAL: Duration = Duration::from_millis(500);
 
+/// The shortest such time, while a stream gets in step with the others.
+const REPORT_INTERVAL_MIN: Duration = Duration::from_millis(100);
+
 /// The part of a grant that the follower uses. A deposed leader can still grant during its own
 /// lease of up to 500 ms, and G3's 3 s count from the election.
 const LEASE_DURATION: Duration = GRANT_DURATION.saturating_sub(Duration::from_millis(500));
@@ -26,6 +29,7 @@ pub(super) struct Session {
     grants: Arc<LeaseGrants>,
     expires_at: Instant,
     reported_at: Instant,
+    next_report_at: Instant,
     /// The number of the report in flight, and its grant once that has arrived.
     in_flight: Option<(u64, Option<ReadGrant>)>,
 }
@@ -35,7 +39,15 @@ impl Session {
         let grants = Arc::new(LeaseGrants::none_at(now));
         let term = DeliveryTerm { epoch, lease: Lease::of_follower(Arc::clone(&grants)) };
         let expires_at = now + LEASE_DURATION;
-        Session { leader, term, grants, expires_at, reported_at: now, in_flight: None }
+        Session {
+            leader,
+            term,
+            grants,
+            expires_at,
+            reported_at: now,
+            next_report_at: now + REPORT_INTERVAL,
+            in_flight: None,
+        }
     }
 
     pub fn term(&self) -> &DeliveryTerm {
@@ -57,11 +69,7 @@ impl Session {
 
     /// When the next report is due or, while one is in flight, when the session expires.
     pub fn next_at(&self) -> Instant {
-        if self.is_reporting() {
-            self.expires_at
-        } else {
-            self.expires_at.min(self.reported_at + REPORT_INTERVAL)
-        }
+        if self.is_reporting() { self.expires_at } else { self.expires_at.min(self.next_report_at) }
     }
 
     pub fn report(
@@ -74,6 +82,7 @@ impl Session {
         let report = ReaderReport { counts, seeks_time, ..self.empty_report(log, ctx) };
         self.in_flight = Some((report.number, None));
         self.reported_at = ctx.now;
+        self.next_report_at = ctx.now + time_to_next_report(ctx.now - ctx.environment.started);
         ctx.send_to_leader(self.leader, PeerFrame::Readers(report));
     }
 
@@ -117,4 +126,11 @@ impl Session {
             are_moving: false,
         }
     }
+}
+
+/// All streams of a broker report at the same moments, so that they share one turn and one write.
+/// Otherwise a few idle topic logs would keep every shard awake.
+fn time_to_next_report(uptime: Duration) -> Duration {
+    let into_interval = (uptime.as_nanos() % REPORT_INTERVAL.as_nanos()) as u64;
+    (REPORT_INTERVAL - Duration::from_nanos(into_interval)).max(REPORT_INTERVAL_MIN)
 }
