@@ -145,6 +145,7 @@ if [ $# -eq 0 ] && [ "$tier" != quick ]; then
         step "MQTT backlogs of gigabytes" "${tests[@]}" --quiet -- --ignored mqtt::backlogs::three
         step "Wills in a long outage" "${tests[@]}" --quiet -- --ignored mqtt::wills::
         step "A day of history" env SLOW_TESTS=1 integration-tests/management/run.sh test_day_history
+        step "Tasks after churn" env SLOW_TESTS=1 integration-tests/management/run.sh test_churn
     else
         skip "Upgrade from the previous release: only with --full"
     fi

@@ -1,0 +1,1 @@
+"""The cluster and the workload of `test_churn.py`."""

@@ -1,0 +1,85 @@
+"""Three brokers on a real ZooKeeper, and the resources that they hold."""
+
+import re
+import subprocess
+import tempfile
+from contextlib import ExitStack
+from pathlib import Path
+from typing import Any
+
+from harness import TIMEOUT_SECONDS, Http, binary, eventually, stop
+
+from churn.zookeeper import ZooKeeper
+
+ADMIN = "admin"
+PASSWORD = "snowdrop"
+ALL_RIGHTS = {"configure": ".*", "write": ".*", "read": ".*"}
+ROOT = "/bellwether"
+LEVELS = (r'memory_pool_bytes\{pool="(\w+)"\}', "(tasks)", "(journal_live_bytes)")
+# The cluster creates these nodes at their first use, and keeps them. Their number is fixed.
+PERMANENT = re.compile(
+    r"/(queues|bindings|deleted)/[0-9a-f]{2}"
+    r"|/(names|exchanges|parameters|policies)/%2F(/[0-9a-f]{2}(/amq\.topic)?)?"
+)
+
+
+class Cluster:
+    def __init__(self, cleanup: ExitStack) -> None:
+        self._path = Path(cleanup.enter_context(tempfile.TemporaryDirectory()))
+        self._zookeeper = ZooKeeper(self._path, cleanup)
+        self.brokers = [self._start(number, cleanup) for number in (1, 2, 3)]
+        eventually("the brokers are connected", self._is_connected)
+        # These precede the HTTP API's pooled clients, whose end would hide a leak.
+        self.initial_levels = self.levels()
+        command = [binary(), "user", "add", ADMIN, "--tag=administrator"]
+        command.append(f"--connect={self.brokers[0]['clients']}")
+        subprocess.check_output(command, input=PASSWORD, text=True, timeout=TIMEOUT_SECONDS)
+        self.http = Http(f"http://{self.brokers[0]['http']}", (ADMIN, PASSWORD))
+        eventually("the administrator exists", lambda: self.http.get("/api/whoami").status == 200)
+        self.api("PUT", f"permissions/%2F/{ADMIN}", ALL_RIGHTS)
+
+    def api(self, method: str, path: str, body: Any = None) -> Any:
+        """An administrator's request, which must succeed."""
+        response = self.http.request(method, f"/api/{path}", body)
+        assert response.status < 300, (method, path, response.body)
+        return response.json if response.body else None
+
+    def nodes(self) -> set[str]:
+        paths = (path.removeprefix(ROOT) for path in self._zookeeper.nodes(ROOT))
+        return {path for path in paths if not PERMANENT.fullmatch(path)}
+
+    def levels(self) -> dict[tuple[int, str], int]:
+        """The memory pools, tasks and live disk bytes, by broker and name."""
+        levels = {}
+        for number, text in enumerate(self._metrics(), 1):
+            for pattern in LEVELS:
+                found = re.findall(rf"^bellwether_{pattern} (\d+)$", text, re.MULTILINE)
+                assert found, f"no metric matches {pattern}"
+                levels |= {(number, name): int(value) for name, value in found}
+        return levels
+
+    def _metrics(self) -> list[str]:
+        return [Http(f"http://{it['admin']}").get("/metrics").body.decode() for it in self.brokers]
+
+    def _is_connected(self) -> bool:
+        """Each broker dials each other one."""
+        line = f"\nbellwether_peer_connections {2 * (len(self.brokers) - 1)}\n"
+        return all(line in text for text in self._metrics())
+
+    def _start(self, number: int, cleanup: ExitStack) -> dict[str, str]:
+        """Returns the broker's addresses by protocol."""
+        command = [binary(), "serve", f"--id={number}", f"--data={self._path}/{number}"]
+        command += [f"--zookeeper=127.0.0.1:{self._zookeeper.port}{ROOT}", "--exit-with-stdin"]
+        for port in ("", "peer-", "amqp-", "http-", "mqtt-", "stomp-", "admin-"):
+            command.append(f"--{port}listen=127.0.0.1:0")
+        command += ["--prepare-bytes=0", "--http-requests-per-second=0"]
+        log = self._path / f"{number}.log"
+        with log.open("w") as errors:
+            process = subprocess.Popen(
+                command, text=True, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=errors
+            )
+        cleanup.callback(stop, process)
+        assert process.stdout
+        ready = process.stdout.readline().strip().partition(" is ready: ")[2]
+        assert ready, log.read_text()
+        return dict(part.split(" ") for part in ready.split(", "))

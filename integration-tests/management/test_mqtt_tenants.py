@@ -1,0 +1,50 @@
+"""The MQTT state of several virtual hosts, which share one broker's memory."""
+
+import json
+import unittest
+from contextlib import ExitStack, closing
+
+from harness import eventually
+from mqtt_client import MqttClient
+from rules.broker import ADMIN, PASSWORD, Broker
+
+MIB = 1024 * 1024
+# With a memory-limit of 96 MiB, one virtual host may take 12 MiB, and all of them 18 MiB.
+BUDGET = 18 * MIB
+# The state holds a retained message's topic in memory.
+TOPIC = "x" * 60_000
+
+
+class Tenants(unittest.TestCase):
+    def setUp(self):
+        self.broker = Broker(self.enterContext(ExitStack()))
+
+    def client(self, vhost):
+        self.broker.api("PUT", f"vhosts/{vhost}", {})
+        url = f"mqtt://{self.broker.ports['mqtt']}"
+        client = MqttClient(url, "device", True, (f"{vhost}:{ADMIN}", PASSWORD))
+        return self.enterContext(closing(client))
+
+    def totals(self):
+        rows = json.loads(self.broker.cli(ADMIN, "session", "totals", "--json").stdout)
+        return {row["vhost"]: row for row in rows}
+
+    def test_the_sum_is_bounded_without_a_loss_and_freed_space_returns(self):
+        clients, retained = {}, {}
+        for vhost in ("a", "b", "c", "d"):
+            clients[vhost], retained[vhost] = self.client(vhost), 0
+            while clients[vhost].publish(f"{retained[vhost]}/{TOPIC}", "on", retain=True):
+                retained[vhost] += 1
+        for client in clients.values():
+            client.subscribe("news")
+            self.assertTrue(client.publish("news", "works"))
+            self.assertEqual(client.receive().payload, b"works")
+        totals = self.totals()
+        self.assertEqual({vhost: row["retained"] for vhost, row in totals.items()}, retained)
+        self.assertLess(sum(row["bytes"] for row in totals.values()), BUDGET + MIB, totals)
+        self.assertLess(totals["d"]["bytes_max"], BUDGET / 2, totals)
+
+        self.broker.api("DELETE", "vhosts/a")
+        for number in range(20):
+            topic = f"more/{number}/{TOPIC}"
+            eventually("d has space", lambda it=topic: clients["d"].publish(it, "on", retain=True))
