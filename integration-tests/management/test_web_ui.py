@@ -238,6 +238,27 @@ class WebUi(BrowserTest, QueueTest):
         self.assertEqual(saved["definition"], {**definition, "max-length": 7, "delivery-limit": -1})
         self.assertEqual(saved["pattern"], "^limited")
 
+    def test_set_and_remove_a_limit_and_an_operator_policy(self):
+        self.log_in()
+        self.visit("limits")
+        self.browser.click("Limit a virtual host")
+        self.browser.fill(value="900")
+        self.browser.submit()
+        self.browser.see("td", "max-connections")
+        [saved] = self.http.get("/api/vhost-limits").json
+        self.assertEqual(saved["value"], {"max-connections": 900})
+        self.browser.click("Remove")
+        self.browser.submit()
+        self.browser.see(".empty", "No limits")
+        self.browser.click("New operator policy")
+        self.browser.fill(name="cap", pattern="^capped", max__length="7")
+        self.browser.submit()
+        [saved] = self.http.get("/api/operator-policies").json
+        self.assertEqual(saved["definition"], {"max-length": 7})
+        self.browser.click("Delete")
+        self.browser.submit()
+        self.browser.see(".empty", "No operator policies")
+
     def test_an_import_is_previewed_and_can_be_exported(self):
         file = self.browser.path / "definitions.json"
         queue = {"name": "imported", "vhost": "/", "durable": True, "auto_delete": False}

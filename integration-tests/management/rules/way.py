@@ -66,6 +66,10 @@ class Way:
     def publish(self, message: Message) -> None:
         self.prepare(message)()
 
+    def stay_connected(self) -> None:
+        """Opens a connection, with one channel if the protocol has any, until the cell ends."""
+        self.prepare(Message())
+
     def prepare(self, message: Message) -> Send:
         raise NotImplementedError
 

@@ -25,8 +25,12 @@ class Amqp091(Way):
         "size": "PRECONDITION_FAILED.*size",
         "quota": "PRECONDITION_FAILED.*-max",
         "count": "consumers",
+        "connections": "NOT_ALLOWED.*connection limit",
+        "channels": "NOT_ALLOWED.*channel limit",
+        "queues": "PRECONDITION_FAILED.*queue limit",
     }
     exempt = {
+        "its connections count": "uncounted_connections",
         "it manages neither users nor MQTT sessions": "session_takeover administration_audit",
         "a publisher attaches nothing": "producers_max",
     }

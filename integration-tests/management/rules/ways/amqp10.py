@@ -21,12 +21,19 @@ class Amqp10(Way):
         "size": "message-size-exceeded",
         "quota": "^4.*-max",
         "count": "resource-limit-exceeded",
+        "connections": "resource-limit-exceeded.*connection limit",
+        "channels": "resource-limit-exceeded.*channel limit",
+        "queues": "^4.*queue limit",
     }
     exempt = {
+        "its connections count": "uncounted_connections",
         "the broker offers it no transactions": "transaction_permission transaction_alarm",
         "the broker offers it no distribution mode copy": "browse_permission exclusive_browse",
         "it manages neither users nor MQTT sessions": "session_takeover administration_audit",
     }
+
+    def stay_connected(self) -> None:
+        self._connect().wait_for_credit()
 
     def prepare(self, message: Message) -> Send:
         sent = proton.Message(message.body, inferred=True, properties=dict(message.headers))

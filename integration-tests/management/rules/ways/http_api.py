@@ -17,8 +17,10 @@ class HttpApi(Way):
         "user-id": "^400.*user.id",
         "size": "^400.*(size|bytes)",
         "quota": "^400.*-max",
+        "queues": "^400.*queue limit",
     }
     exempt = {
+        "its connections do not count": "vhost_connections user_connections user_channels",
         "it has no transactions": "transaction_permission transaction_alarm",
         "a caller holds nothing between requests": "prefetch_max consumers_max producers_max",
     }

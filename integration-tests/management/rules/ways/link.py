@@ -19,6 +19,7 @@ class Link(Way):
         "revoked": "CONNECTION_FORCED|ACCESS_REFUSED",
     }
     exempt = {
+        "its connections do not count": "vhost_connections user_connections user_channels",
         "it binds and deletes only its own queue": """
             bind_permission unbind_permission delete_queue_permission exclusive_bind
             exclusive_delete bindings_max""",

@@ -7,14 +7,16 @@ from rules.way import Message, Refused, Send, Take, Way
 
 class Mqtt(Way):
     errors = (ConnectionError, Refused)
-    causes = {"access": "0x87", "revoked": "DISCONNECT 0x87", "size": "0x97"}
+    causes = {"access": "0x87", "revoked": "DISCONNECT 0x87", "size": "0x97", "connections": "0x97"}
     exempt = {
+        "its connections count": "uncounted_connections",
+        "it has no channels": "user_channels",
         "it cannot name a queue": """
             queue_publish_permission consume_permission browse_permission purge_permission
             declare_queue_permission dead_letter_permission delete_queue_permission
             bind_permission unbind_permission consumer_revocation exclusive_consume
             exclusive_browse exclusive_bind exclusive_purge exclusive_delete reserved_queue_name
-            queues_max bindings_max""",
+            queues_max bindings_max vhost_queues""",
         "it cannot name an exchange": """
             declare_exchange_permission delete_exchange_permission reserved_exchange_name
             built_in_delete built_in_retype internal_exchange exchanges_max""",

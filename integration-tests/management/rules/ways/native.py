@@ -25,8 +25,12 @@ class Native(Way):
         "size": "code 300",
         "quota": "code 211",
         "count": "code 106",
+        "connections": "code 106",
+        "queues": "code 211",
     }
     exempt = {
+        "its connections count": "uncounted_connections",
+        "it has no channels": "user_channels",
         "it has no transactions": "transaction_permission transaction_alarm",
         "native programs keep their amq. names": "reserved_queue_name reserved_exchange_name",
     }

@@ -24,6 +24,8 @@ class Stomp(Way):
     errors = (StompError,)
     causes = Amqp091.causes | {"revoked": "ACCESS_REFUSED", "size": "CONTENT_TOO_LARGE"}
     exempt = {
+        "its connections count": "uncounted_connections",
+        "it has no channels": "user_channels",
         "it has no such frame": """
             browse_permission exclusive_browse purge_permission exclusive_purge
             unbind_permission""",
