@@ -18,8 +18,8 @@
 //! /queues/<hh>/<uuid>              definition
 //! /queues/<hh>/<uuid>/state        epoch, leader, ISR: by CAS only
 //! /exchanges/<vhost>/<hh>/<name>   kind
-//! /bindings/<hh>/<uuid>            the first bindings of one queue, and its page table
-//! /bindings/<hh>/<uuid>.<page>     further bindings of that queue
+//! /bindings/<hh>/<uuid>            the first bindings of one queue or exchange, and its page table
+//! /bindings/<hh>/<uuid>.<page>     further bindings of that queue or exchange
 //! /policies/<vhost>                all policies of a virtual host
 //! /parameters/<vhost>              its shovels and federation upstreams, with their passwords
 //! /vhosts/<vhost>                  description and tags of an added virtual host
@@ -103,7 +103,7 @@ pub enum PathKind {
     Queue(QueueId),
     QueueState(QueueId),
     Exchange(VirtualHost, ExchangeName),
-    /// One page of a queue's bindings, with its number.
+    /// One page of the bindings into a queue or an exchange, with its number.
     Bindings(QueueId, u8),
     Policies(VirtualHost),
     Parameters(VirtualHost),

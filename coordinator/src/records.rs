@@ -204,6 +204,10 @@ pub const FEATURE_LEVEL_TENANT_LIMITS: u32 = FEATURE_LEVEL_RECOVERY_EVIDENCE;
 /// Adds the third version of the topic log's rules, which belongs to the same release.
 pub const FEATURE_LEVEL_TOPIC_RULES_3: u32 = FEATURE_LEVEL_RECOVERY_EVIDENCE;
 
+/// Adds pages of the bindings into an exchange, and [`BindingsRecord::exact_from`], which belong to
+/// the same release.
+pub const FEATURE_LEVEL_EXACT_BINDINGS: u32 = FEATURE_LEVEL_RECOVERY_EVIDENCE;
+
 /// The feature level that this version supports.
 pub const FEATURE_LEVEL: u32 = FEATURE_LEVEL_RECOVERY_EVIDENCE;
 
@@ -361,7 +365,9 @@ pub struct ExchangeRecord {
     /// The exchange has been the source of a binding. An auto-delete exchange is not deleted before
     /// that.
     pub used: bool,
-    /// The bindings whose destination is this exchange. They are deleted with it, like a queue's.
+    /// The id under which the bindings into this exchange are stored, in pages like a queue's.
+    pub pages: Option<QueueId>,
+    /// Its bindings to itself, and those into it from before [`FEATURE_LEVEL_EXACT_BINDINGS`].
     pub bindings: Vec<Binding>,
     /// Unknown fields inside those bindings.
     pub entry_fields: UnknownEntryFields<Binding>,
@@ -375,6 +381,7 @@ impl From<ExchangeOptions> for ExchangeRecord {
             options,
             amqp: None,
             used: false,
+            pages: None,
             bindings: Vec::new(),
             entry_fields: UnknownEntryFields::default(),
             unknown: UnknownFields::new(),
@@ -384,15 +391,45 @@ impl From<ExchangeOptions> for ExchangeRecord {
 
 /// `/bindings/<hh>/<uuid>` (page 0) and `/bindings/<hh>/<uuid>.<page>`: one page of a queue's
 /// bindings. A queue that was never bound may have none. All are deleted in the same multi as the
-/// queue.
+/// queue. The same holds for an exchange with [`ExchangeRecord::pages`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct BindingsRecord {
     pub bindings: Vec<Binding>,
     /// Set in page 0 of a queue that has further pages.
     pub pages: Option<PageTable>,
+    /// The index of the first binding that was added at [`FEATURE_LEVEL_EXACT_BINDINGS`]. Earlier
+    /// ones may have lost the arguments that do not route. `None` if all are earlier.
+    pub exact_from: Option<usize>,
     /// Unknown fields inside individual bindings.
     pub entry_fields: UnknownEntryFields<Binding>,
     pub unknown: UnknownFields,
+}
+
+impl BindingsRecord {
+    /// The bindings before [`BindingsRecord::exact_from`].
+    pub fn legacy_bindings(&self) -> impl Iterator<Item = &Binding> {
+        self.bindings.iter().take(self.exact_from.unwrap_or(usize::MAX))
+    }
+
+    /// Removes the bindings for which `keep` returns `false`.
+    pub fn retain(&mut self, keep: impl Fn(&Binding) -> bool) {
+        if self.exact_from.is_some() {
+            self.exact_from = Some(self.legacy_bindings().filter(|binding| keep(binding)).count());
+        }
+        self.bindings.retain(keep);
+    }
+
+    /// The size of this document without its bindings.
+    #[must_use]
+    pub fn envelope_bytes(&self) -> usize {
+        let envelope = BindingsRecord {
+            pages: self.pages.clone(),
+            exact_from: self.exact_from,
+            unknown: self.unknown.clone(),
+            ..BindingsRecord::default()
+        };
+        envelope.to_bytes().len()
+    }
 }
 
 /// The pages of a queue's bindings after page 0.

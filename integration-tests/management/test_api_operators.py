@@ -19,8 +19,19 @@ class Operators(QueueTest):
         self.assertIn("tracing", refusal["reason"])
         self.expect(404, self.http.get("/api/vhosts/traced"))
         self.declare("bound")
-        binding = {"routing_key": "key", "arguments": {"note": "dropped"}}
+        binding = {"routing_key": "key", "arguments": {"note": ["dropped"]}}
         self.expect(400, self.http.post("/api/bindings/%2F/e/amq.direct/q/bound", binding))
+
+    def test_bindings_that_differ_in_their_arguments_are_deleted_separately(self):
+        self.declare("shared")
+        path = "/api/bindings/%2F/e/amq.direct/q/shared"
+        for feature in ("billing", "export"):
+            binding = {"routing_key": "key", "arguments": {"feature": feature}}
+            self.expect(201, self.http.post(path, binding))
+        billing, export = self.expect(200, self.http.get(path))
+        self.assertEqual(export["arguments"], {"feature": "export"})
+        self.expect(204, self.http.delete(f"{path}/{export['properties_key']}"))
+        self.assertEqual(self.expect(200, self.http.get(path)), [billing])
 
     def test_figures_have_the_types_and_the_meaning_of_rabbitmq(self):
         [node] = self.expect(200, self.http.get("/api/nodes"))

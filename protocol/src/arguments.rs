@@ -1,4 +1,4 @@
-//! Binding arguments for headers exchanges: validation, and matching against message headers.
+//! Binding arguments: validation, and matching against message headers.
 
 use std::collections::BTreeMap;
 
@@ -16,7 +16,7 @@ pub const ARGUMENTS_BYTES_MAX: usize = 4096;
 pub const X_MATCH: &str = "x-match";
 
 /// AMQP-style binding arguments: `x-match` selects the match mode and the other entries are headers
-/// to match. Empty for bindings to other exchange kinds.
+/// to match. On other exchanges than headers exchanges, they only tell bindings apart.
 ///
 /// *Invariant:* the arguments are within the limits, and `x-match` is one of the four valid modes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]

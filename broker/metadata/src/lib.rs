@@ -30,7 +30,7 @@ pub use cache::exchange_types::{declared_type, routing_type};
 pub use cache::topic_logs::TopicSubscribers;
 pub use cache::{Catalog, CatalogConfig};
 pub use declare::Declarations;
-pub use declare::bindings::check_arguments as check_binding_arguments;
+pub use declare::bindings::check_key as check_binding_key;
 pub use declare::exchanges::Unless;
 pub use declare::features::FeatureGates;
 pub use declare::features::message_options::MessageOption;

@@ -11,11 +11,11 @@ use crate::outcome::Failure;
 #[derive(Args, Debug)]
 pub struct MatchArgs {
     /// For headers exchanges: match messages whose header NAME equals TEXT, or without TEXT,
-    /// messages that have the header
-    #[arg(long = "header", value_name = "NAME[=TEXT]")]
+    /// messages that have the header. On other exchanges, arguments only tell bindings apart
+    #[arg(long = "header", visible_alias = "argument", value_name = "NAME[=TEXT]")]
     headers: Vec<String>,
     /// Headers to match as JSON, for non-string values: {"pages": 3, "signed": true}
-    #[arg(long = "headers-json", value_name = "JSON")]
+    #[arg(long = "headers-json", visible_alias = "arguments-json", value_name = "JSON")]
     headers_json: Option<String>,
     /// How many headers must match. Names starting with x- are ignored unless the mode ends in
     /// -with-x [default: all]

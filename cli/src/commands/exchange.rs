@@ -378,7 +378,7 @@ pub fn binding_criteria(binding: &Binding) -> String {
         text.push_str(&format!(" by {}", binding.routing_key));
     }
     if !binding.arguments.is_empty() {
-        text.push_str(&format!(" by headers {}", binding.arguments));
+        text.push_str(&format!(" with arguments {}", binding.arguments));
     }
     escaped(&text)
 }

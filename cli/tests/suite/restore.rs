@@ -92,13 +92,10 @@ async fn definitions_that_the_cluster_would_refuse_fail_a_dry_run_and_change_not
     cluster.run("cluster config set bindings-per-queue-max 5000").await;
     let before = cluster.definitions().await;
     let policy = |at| (format!("p{at}"), json!({"pattern": "x", "max_length": 1}));
-    let with_arguments =
-        json!({"exchange": "e", "queue": "q", "routing_key": "", "arguments": {"a": 1}});
     for (part, value, reason) in [
         ("bindings", bindings(5001, 4), "bindings-per-queue-max allows 5000"),
         ("bindings", bindings(4000, 250), "900000 are allowed"),
         ("bindings", json!([{"exchange": "e", "queue": "gone", "routing_key": ""}]), "neither"),
-        ("bindings", json!([with_arguments]), "only headers exchanges"),
         ("queues", json!({"q": {"replicas": 3, "min_isr": 3}}), "min_isr 3 was requested"),
         ("queues", json!({"q": {"replicas": 1, "min_isr": 1, "max_length": 0}}), "max_length is 0"),
         ("exchanges", json!({"e": "direct", "z": "hash"}), "not supported"),
@@ -122,6 +119,7 @@ async fn lowered_quotas_dependent_settings_and_cycles_of_alternates_are_restored
     let mut definitions = valid();
     definitions["format"] = json!(3);
     definitions["bindings"] = bindings(3, 1);
+    definitions["bindings"][0]["arguments"] = json!({"x-stream-partition-order": 0});
     definitions["settings"] = json!({
         "bindings-per-queue-max": "2", "frame-bytes-max": "2MiB", "message-bytes-max": "1MiB",
     });

@@ -18,8 +18,8 @@ use super::superseded::{self, Superseded};
 use crate::coordinator::Path;
 use crate::paths::{self, PathKind};
 use crate::records::{
-    BindingsRecord, DrainRecord, NameRecord, QueueDefinition, QueueState, RecordError,
-    TombstoneRecord, UnknownFields,
+    BindingsRecord, DrainRecord, ExchangeRecord, NameRecord, QueueDefinition, QueueState,
+    RecordError, TombstoneRecord, UnknownFields,
 };
 use crate::tombstone::{Stores, registered};
 
@@ -122,6 +122,14 @@ impl Plan {
                 (Some(PathKind::Deleted(_)), Value::Plain(bytes)) => {
                     let stores = Some(stores.possible_holders());
                     Some(TombstoneRecord { stores, ..TombstoneRecord::parse(bytes)? }.to_bytes())
+                }
+                (Some(PathKind::Exchange(..)), Value::Plain(bytes)) => {
+                    // Brokers skip an unreadable exchange, so it must not prevent a rebuild.
+                    if let Ok(ExchangeRecord { pages: Some(id), .. }) = ExchangeRecord::parse(bytes)
+                    {
+                        self.add_bindings(id, documents)?;
+                    }
+                    Some(bytes.clone().into())
                 }
                 (_, Value::Plain(bytes)) => Some(bytes.clone().into()),
                 (kind, Value::Secret { redacted, sealed }) => {

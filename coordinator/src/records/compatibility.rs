@@ -174,10 +174,14 @@ fn accounts_virtual_hosts_and_policy_details_are_written_back_as_they_were() {
 /// A queue with three pages of bindings.
 const FORMAT_8_PAGES: &str = include_str!("../../fixtures/tree-format-8-pages.json");
 
+/// An exchange with a page of bindings.
+const FORMAT_13_BINDINGS: &str = include_str!("../../fixtures/tree-format-13-bindings.json");
+
 #[test]
 fn pages_of_bindings_are_written_back_as_they_were() {
-    let documents = documents(FORMAT_8_PAGES);
-    assert_eq!(documents.len(), 3);
+    let documents: Vec<_> =
+        [FORMAT_8_PAGES, FORMAT_13_BINDINGS].into_iter().flat_map(documents).collect();
+    assert_eq!(documents.len(), 5);
     for (kind, document) in documents {
         let again = round_trip(&kind, document.to_string().as_bytes());
         assert_eq!(serde_json::from_slice::<Value>(&again).unwrap(), document, "{kind:?}");

@@ -129,8 +129,8 @@ fn check_arguments_kept(body: &Fields, binding: &Binding) -> Result<(), ApiError
     match names.find(|name| !binding.arguments.iter().any(|(kept, _)| kept == name.as_str())) {
         None => Ok(()),
         Some(name) => Err(ApiError::bad_request(format!(
-            "the argument '{name}' cannot be stored: a binding keeps only the arguments that a \
-             headers exchange can match; leave it out"
+            "the argument '{name}' cannot be stored: a binding keeps up to 64 strings, numbers, \
+             booleans and nulls in 4096 bytes, and only a valid x-match; leave it out"
         ))),
     }
 }

@@ -152,7 +152,7 @@ pub struct Binding {
     pub destination: Destination,
     /// The binding key; a pattern for topic exchanges.
     pub routing_key: RoutingKey,
-    /// The headers to match, for headers exchanges only.
+    /// Part of the binding's identity. A headers exchange also matches headers against them.
     pub arguments: Arguments,
 }
 

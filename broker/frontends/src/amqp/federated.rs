@@ -1,7 +1,7 @@
 //! Describes a federated exchange or queue to its link, which declares the same upstream.
 
 use bellwether_admission::built_in_exchange;
-use bellwether_amqp::{Field, Table, table_of};
+use bellwether_amqp::{Field, Table, routing_arguments, table_of};
 use bellwether_cluster::metadata::{Catalog, declared_type};
 use bellwether_protocol::arguments::Argument;
 use bellwether_protocol::client::Binding;
@@ -22,7 +22,10 @@ pub(crate) fn local_exchange(
     let mut arguments = amqp.as_ref().map(|amqp| table_of(&amqp.arguments)).unwrap_or_default();
     arguments.remove(TYPE_ARGUMENT);
     let described = |binding: &Binding| {
-        let arguments = binding.arguments.iter().map(|(name, value)| (name, field(value)));
+        // An older upstream merges bindings that differ in other arguments, and one unbind would
+        // remove them all.
+        let routing = routing_arguments(options.kind, &binding.arguments);
+        let arguments = routing.iter().map(|(name, value)| (name, field(value)));
         (binding.routing_key.to_string(), arguments.collect::<Table>())
     };
     Some(LocalExchange {

@@ -2,9 +2,9 @@
 //! brokers, so that the bind costs them no sync, and many binds share one read of the page.
 //!
 //! *Invariants:*
-//! - A write that adds a binding changes nothing else in its page. The previous version of the page
-//!   plus that binding is therefore the announced version. No other version is changed, so a late
-//!   announcement restores neither a removed binding nor a deleted queue (G8).
+//! - A write that adds a binding changes no other binding in its page. The previous version of the
+//!   page plus that binding therefore routes as the announced version. No other version is changed,
+//!   so a late announcement restores neither a removed binding nor a deleted queue (G8).
 //! - The cache may then be ahead of this broker's coordinator server. `Tree::apply` ignores the
 //!   older versions that the server returns meanwhile.
 

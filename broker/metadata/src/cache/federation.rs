@@ -22,7 +22,7 @@ impl Catalog {
         self.is_finalized_at(FEATURE_LEVEL_LINK_TERMS)
     }
 
-    fn is_finalized_at(&self, feature_level: u32) -> bool {
+    pub(crate) fn is_finalized_at(&self, feature_level: u32) -> bool {
         let tree = self.shared.tree();
         let live: Vec<_> =
             tree.brokers.values().map(|record| BrokerRecord::clone(record)).collect();

@@ -4,6 +4,7 @@
 
 mod added_binding;
 mod announced;
+mod binding_identity;
 pub(super) mod effective;
 pub(super) mod exchange_types;
 mod features;

@@ -16,12 +16,11 @@ use bellwether_protocol::client::{Destination, Drain, VirtualHostOptions};
 use bellwether_protocol::delayed_exchange::delay_queue_of;
 use bellwether_protocol::ids::{BrokerId, BrokerLife, Epoch, Member, QueueId, StoreId};
 use bellwether_protocol::names::{ExchangeName, PolicyName, QueueName, VirtualHost};
-use bellwether_routing::{RoutingTable, Target};
+use bellwether_routing::RoutingTable;
 use bellwether_shard::names::{QueueKind, reply};
 use bellwether_shard::publish::{LeaderTerm, Leadership};
 use tracing::{error, warn};
 
-use self::bindings::with_destination;
 pub(crate) use self::bindings::without_destination;
 pub(crate) use self::ephemeral::{
     document_paths, existence_path, initial_documents, only_binding, path_cost,
@@ -97,8 +96,8 @@ pub(crate) struct Tree {
     bindings_count: usize,
     /// Auto-delete exchanges that have had a binding.
     auto_delete: BTreeSet<(VirtualHost, ExchangeName)>,
-    /// The queues whose bindings are in `routing`, and the name under which they were added.
-    bound: HashMap<QueueId, (VirtualHost, QueueName)>,
+    /// The pages whose bindings are in `routing`, and the destination with which they were added.
+    bound: HashMap<QueueId, (VirtualHost, Destination)>,
     pub brokers: BTreeMap<BrokerLife, Arc<BrokerRecord>>,
     /// The incarnation of each broker that entered `brokers` last. Incarnation numbers are random,
     /// so only this order tells which of two is newer.
@@ -461,18 +460,7 @@ impl Tree {
             self.routing.set_downstream(host, name, downstream(now));
             self.bump_routing_version(changes);
         }
-        let [bound_before, bound] =
-            [before.as_ref(), now].map(|record| record.map_or(&[][..], |record| &record.bindings));
-        if bound_before != bound {
-            self.bindings_count += bound.len();
-            self.bindings_count -= bound_before.len();
-            let to = |binding| with_destination(Destination::Exchange(name.clone()), binding);
-            let target = Target::Exchange(name.clone());
-            let [bound_before, bound] =
-                [bound_before, bound].map(|all| all.iter().map(to).collect());
-            self.reroute(host, &target, bound_before, &bound);
-            self.bump_routing_version(changes);
-        }
+        self.apply_exchange_bindings(host, name, [before.as_ref(), now], changes);
         match now.is_some_and(|record| record.options.auto_delete && record.used) {
             true => self.auto_delete.insert(key.clone()),
             false => self.auto_delete.remove(&key),

@@ -25,10 +25,10 @@ use crate::cache::lookups::no_such_queue;
 use crate::cache::refresh::unavailable;
 use crate::cache::tree::{QueueBindings, Tree};
 
-/// A document that stores bindings: one of a queue's pages, or an exchange's record.
+/// A document that stores bindings: a page, or an exchange's record.
 #[derive(Clone, Debug)]
 pub(crate) enum BindingsDocument {
-    Queue(BindingsRecord),
+    Page(BindingsRecord),
     Exchange(Box<ExchangeRecord>),
 }
 
@@ -37,7 +37,7 @@ impl BindingsDocument {
     pub fn parse(path: &Path, bytes: &[u8]) -> Option<Result<BindingsDocument, RecordError>> {
         match paths::parse(path)? {
             PathKind::Bindings(..) => {
-                Some(BindingsRecord::parse(bytes).map(BindingsDocument::Queue))
+                Some(BindingsRecord::parse(bytes).map(BindingsDocument::Page))
             }
             PathKind::Exchange(..) => Some(
                 ExchangeRecord::parse(bytes)
@@ -49,29 +49,52 @@ impl BindingsDocument {
 
     pub fn to_bytes(&self) -> Bytes {
         match self {
-            BindingsDocument::Queue(record) => record.to_bytes(),
+            BindingsDocument::Page(record) => record.to_bytes(),
             BindingsDocument::Exchange(record) => record.to_bytes(),
         }
     }
 
     pub(super) fn bindings(&self) -> &Vec<records::Binding> {
         match self {
-            BindingsDocument::Queue(record) => &record.bindings,
+            BindingsDocument::Page(record) => &record.bindings,
             BindingsDocument::Exchange(record) => &record.bindings,
         }
     }
 
-    pub(super) fn bindings_mut(&mut self) -> &mut Vec<records::Binding> {
+    /// Adds a binding. `is_exact` means that the cluster keeps all arguments by now.
+    pub(super) fn push(&mut self, binding: records::Binding, is_exact: bool) {
         match self {
-            BindingsDocument::Queue(record) => &mut record.bindings,
-            BindingsDocument::Exchange(record) => &mut record.bindings,
+            BindingsDocument::Page(record) => {
+                if is_exact && record.exact_from.is_none() {
+                    record.exact_from = Some(record.bindings.len());
+                }
+                record.bindings.push(binding);
+            }
+            BindingsDocument::Exchange(record) => record.bindings.push(binding),
+        }
+    }
+
+    pub(super) fn retain(&mut self, keep: impl Fn(&records::Binding) -> bool) {
+        match self {
+            BindingsDocument::Page(record) => record.retain(keep),
+            BindingsDocument::Exchange(record) => record.bindings.retain(keep),
+        }
+    }
+
+    /// The bytes that do not count toward the size limit, because a restore cannot foresee them.
+    pub(super) fn uncounted_bytes(&self) -> usize {
+        match self {
+            BindingsDocument::Page(record) => {
+                record.envelope_bytes() - BindingsRecord::default().envelope_bytes()
+            }
+            BindingsDocument::Exchange(_) => 0,
         }
     }
 
     /// Removes the bindings whose source is `exchange`. Returns whether there were any.
     pub fn remove_bindings_from(&mut self, exchange: &ExchangeName) -> bool {
         let before = self.bindings().len();
-        self.bindings_mut().retain(|binding| binding.exchange != *exchange);
+        self.retain(|binding| binding.exchange != *exchange);
         self.bindings().len() < before
     }
 }
@@ -94,10 +117,10 @@ pub(super) struct DestinationState {
 }
 
 impl DestinationState {
-    /// Whether this is a queue's page with a binding from `source`. A delete of that exchange
+    /// Whether this is a page with a binding from `source`. A delete of that exchange
     /// rewrites such a page, so it conflicts with any change to it.
     pub fn is_guarded_by(&self, source: &ExchangeName) -> bool {
-        matches!(self.document, BindingsDocument::Queue(_))
+        matches!(self.document, BindingsDocument::Page(_))
             && self.document.bindings().iter().any(|binding| binding.exchange == *source)
     }
 }
@@ -161,16 +184,51 @@ impl Declarations {
         let path = paths::exchange(change.host, name);
         let found = self.read_exchange(&path, change.deadline).await?;
         let (record, version) = found.ok_or_else(|| no_such_exchange(change.host, name))?;
+        let is_bound = record.bindings.contains(&change.stored);
+        let has_pages = record.pages.is_some() || self.catalog.has_exact_bindings();
+        // A binding to itself stays in the document, which the write changes as its source anyway.
+        if has_pages && !is_bound && *name != change.binding.exchange {
+            return self.read_exchange_page(path, (record, version), change).await;
+        }
+        let tree = self.catalog.tree();
+        let paged = record.pages.and_then(|id| tree.queue_bindings(id));
         Ok(DestinationState {
             path,
             version: Some(version),
             steps: Vec::new(),
-            is_bound: record.bindings.contains(&change.stored),
+            is_bound,
             is_ephemeral: false,
-            count: record.bindings.len(),
-            bytes_elsewhere: 0,
+            count: record.bindings.len() + paged.map_or(0, QueueBindings::count),
+            bytes_elsewhere: paged.map_or(0, QueueBindings::bytes),
             document: BindingsDocument::Exchange(Box::new(record)),
         })
+    }
+
+    /// The page to change, of the exchange at `path`. The write that creates page 0 also rewrites
+    /// the exchange, and the two are deleted together. Later writes therefore need not check it.
+    async fn read_exchange_page(
+        &self,
+        path: Path,
+        (mut record, version): (ExchangeRecord, Version),
+        change: &BindingChange<'_>,
+    ) -> Result<DestinationState, ErrorBody> {
+        let id = *record.pages.get_or_insert(change.new_pages);
+        for refreshes in 0..RACES_MAX {
+            let page = self.cached_page(&self.catalog.tree(), id, change);
+            let Some(mut page) = page.filter(|it| refreshes > 0 || it.is_bound != change.wanted)
+            else {
+                self.refresh_pages(id, change).await?;
+                continue;
+            };
+            if page.version.is_none() && page.path == paths::bindings(id) {
+                page.steps.push(Write::Set { path, bytes: record.to_bytes(), version });
+            }
+            let unpaged = BindingsRecord { bindings: record.bindings, ..BindingsRecord::default() };
+            page.count += unpaged.bindings.len();
+            page.bytes_elsewhere += unpaged.to_bytes().len() - unpaged.envelope_bytes();
+            return Ok(page);
+        }
+        Err(raced())
     }
 
     /// Reads the queue's name. Its pages come from the cache, which is refreshed first if it shows

@@ -1,5 +1,6 @@
 //! Pages of a queue's bindings: which page a change rewrites, and the steps that keep the page table
 //! true. Pure. Page 0 takes the first bindings, and holds the table once there are more pages.
+//! An exchange has the same pages, under the id in its document.
 //!
 //! *Invariants:*
 //! - A page is created by a write that lists it in the table, and is deleted only with its queue.
@@ -51,7 +52,7 @@ pub(super) fn choose_page(
     let page = stored.page(number);
     Some(DestinationState {
         path: paths::bindings_page(id, number),
-        document: BindingsDocument::Queue(page.map(|page| page.record.clone()).unwrap_or_default()),
+        document: BindingsDocument::Page(page.map(|page| page.record.clone()).unwrap_or_default()),
         version: page.map(|page| page.version),
         steps,
         is_bound: holder.is_some(),

@@ -1,5 +1,5 @@
-//! Binding and unbinding. A binding is stored with its destination (in one of a queue's pages, or in
-//! the exchange's document), so one write deletes both.
+//! Binding and unbinding. A binding is stored with its destination (in one of its pages, or in an
+//! exchange's own document), so one write deletes both.
 //!
 //! A bind must conflict with a concurrent delete of its source exchange, which would otherwise leave
 //! the binding behind. It does if its page already has a binding from that exchange. Otherwise it
@@ -18,12 +18,13 @@ use bellwether_coordinator::paths;
 use bellwether_coordinator::records::{
     self, BINDINGS_BYTES_MAX, ExchangeRecord, FEATURE_LEVEL_EXCHANGES, FEATURE_LEVEL_REQUEUE_CAUSES,
 };
-use bellwether_protocol::client::{Binding, Destination, ExchangeKind};
+use bellwether_protocol::client::{Binding, Destination};
 use bellwether_protocol::delayed_exchange::DELAY_QUEUE_PREFIX;
 use bellwether_protocol::error::{ErrorBody, ErrorCode, Outcome};
-use bellwether_protocol::federation::BOUND_FROM;
 use bellwether_protocol::hash_exchange::HashExchange;
+use bellwether_protocol::ids::QueueId;
 use bellwether_protocol::names::{ExchangeName, QueueName, VirtualHost};
+use bellwether_shard::names::QueueKind;
 use bytes::Bytes;
 use tokio::time::Instant;
 
@@ -48,6 +49,8 @@ pub(super) struct BindingChange<'a> {
     /// Whether the binding is to exist.
     pub wanted: bool,
     pub deadline: Instant,
+    /// The id for the pages of a destination exchange that has none yet.
+    pub new_pages: QueueId,
     /// It waited for another change to the same destination through this broker.
     is_queued: bool,
     reservation: Option<QuotaReservation>,
@@ -57,13 +60,22 @@ impl BindingChange<'_> {
     fn source_path(&self) -> Path {
         paths::exchange(self.host, &self.binding.exchange)
     }
+
+    /// The exchanges that the cache needs in order to route by the binding.
+    fn exchange_paths(&self) -> Vec<Path> {
+        let mut all = vec![self.source_path()];
+        if let Destination::Exchange(name) = &self.binding.destination {
+            all.push(paths::exchange(self.host, name));
+        }
+        all
+    }
 }
 
 impl Declarations {
     /// Binds a queue or an exchange to an exchange. Idempotent.
     ///
     /// # Errors
-    /// The source or destination does not exist or is the default exchange, the arguments do
+    /// The source or destination does not exist or is the default exchange, the key does
     /// not fit the exchange type, or the coordinator is unreachable.
     pub async fn bind(&self, host: &VirtualHost, binding: &Binding) -> Result<(), ErrorBody> {
         check_ends(binding)?;
@@ -98,8 +110,16 @@ impl Declarations {
         let (deadline, locks) = (Instant::now() + REQUEST_TIMEOUT, &self.state.bind_locks);
         let turn = locks.destinations.lock((host, &binding.destination), deadline).await?;
         let (stored, is_queued) = (without_destination(binding), turn.has_waited);
-        let mut change =
-            BindingChange { host, binding, stored, wanted, deadline, is_queued, reservation: None };
+        let mut change = BindingChange {
+            host,
+            binding,
+            stored,
+            wanted,
+            deadline,
+            new_pages: QueueKind::Durable.id(rand::random()),
+            is_queued,
+            reservation: None,
+        };
         let (mut source_turn, mut last, mut repeats) = (None, None, 0);
         while repeats < RACES_MAX && Instant::now() < deadline {
             let ends = match self.cached_ends(&change) {
@@ -143,7 +163,9 @@ impl Declarations {
             check_source(change.binding, &source)?;
         }
         if end.is_bound == change.wanted {
-            self.catalog.refresh_paths(vec![end.path, source_path], deadline).await;
+            let mut involved = change.exchange_paths();
+            involved.push(end.path);
+            self.catalog.refresh_paths(involved, deadline).await;
             return Ok(true);
         }
         if change.wanted {
@@ -154,6 +176,12 @@ impl Declarations {
             record.used |= is_own_source && record.options.auto_delete;
         }
         let is_guarded = is_own_source || end.is_guarded_by(&change.binding.exchange);
+        if change.wanted {
+            let is_exact = !end.is_ephemeral && self.catalog.has_exact_bindings();
+            end.document.push(change.stored.clone(), is_exact);
+        } else {
+            end.document.retain(|other| *other != change.stored);
+        }
         let mut writes = destination_steps(change, &mut end)?;
         let mut is_deferred = false;
         if change.wanted && !is_guarded {
@@ -199,7 +227,7 @@ impl Declarations {
         // brokers, which need a read between two attempts.
         let own_write = (is_cached && !change.is_queued).then(|| self.own_page_write(&writes, end));
         let mut involved: Vec<Path> = writes.iter().map(|write| write.path().clone()).collect();
-        involved.push(change.source_path());
+        involved.extend(change.exchange_paths());
         let is_done = |session: Arc<dyn Coordinator>| {
             was_undecided.store(true, Ordering::Relaxed);
             async move { Ok(holds(&*session, &end.path, &change.stored).await? == change.wanted) }
@@ -260,15 +288,11 @@ impl Declarations {
     }
 }
 
-/// Changes the destination's document. Returns the step that writes it, followed by its other steps.
+/// The step that writes the destination's document, followed by its other steps.
 fn destination_steps(
     change: &BindingChange<'_>,
     end: &mut DestinationState,
 ) -> Result<Vec<Write>, ErrorBody> {
-    match change.wanted {
-        true => end.document.bindings_mut().push(change.stored.clone()),
-        false => end.document.bindings_mut().retain(|other| *other != change.stored),
-    }
     let (path, bytes) = (end.path.clone(), encode_within_limit(end, change)?);
     let mut steps = vec![match end.version {
         Some(version) => Write::Set { path, bytes, version },
@@ -341,22 +365,17 @@ pub(super) fn check_ends(binding: &Binding) -> Result<(), ErrorBody> {
     Ok(())
 }
 
-/// Checks a binding's key and arguments against its source exchange.
+/// Checks a binding's key against its source exchange.
 pub(super) fn check_source(binding: &Binding, source: &ExchangeRecord) -> Result<(), ErrorBody> {
-    check_arguments(binding, source.options.kind, hash_of(source).as_ref())
+    check_key(binding, hash_of(source).as_ref())
 }
 
-/// Checks the key and arguments of a binding whose source is of this `kind`, or this hash exchange.
+/// Checks the key of a binding whose source may be a `hash` exchange.
 ///
 /// # Errors
-/// The binding has arguments and the source is not a headers exchange, or its key is no valid
-/// weight.
-pub fn check_arguments(
-    binding: &Binding,
-    kind: ExchangeKind,
-    hash: Option<&HashExchange>,
-) -> Result<(), ErrorBody> {
-    let Binding { exchange, routing_key, arguments, .. } = binding;
+/// The key is no valid weight.
+pub fn check_key(binding: &Binding, hash: Option<&HashExchange>) -> Result<(), ErrorBody> {
+    let Binding { exchange, routing_key, .. } = binding;
     if hash.is_some_and(|hash| hash.weight(routing_key.as_str()).is_none()) {
         let text = format!(
             "the binding key is {:?}, but exchange {exchange} is x-consistent-hash, where it is a \
@@ -366,18 +385,7 @@ pub fn check_arguments(
         );
         return Err(ErrorBody::not_done(ErrorCode::InvalidOption, text));
     }
-    match kind {
-        ExchangeKind::Headers => Ok(()),
-        _ if arguments.iter().all(|(name, _)| name == BOUND_FROM) => Ok(()),
-        kind => {
-            let kind = hash.map_or(kind.name(), HashExchange::name);
-            let text = format!(
-                "arguments are {arguments}, but exchange {exchange} is {kind}: only headers exchanges \
-                 accept binding arguments; omit them"
-            );
-            Err(ErrorBody::not_done(ErrorCode::InvalidOption, text))
-        }
-    }
+    Ok(())
 }
 
 /// Encodes the document. Fails if a new binding takes the destination over the size limit.
@@ -386,7 +394,8 @@ fn encode_within_limit(
     change: &BindingChange<'_>,
 ) -> Result<Bytes, ErrorBody> {
     let bytes = end.document.to_bytes();
-    if change.wanted && bytes.len() + end.bytes_elsewhere > BINDINGS_BYTES_MAX {
+    let counted = bytes.len() - end.document.uncounted_bytes() + end.bytes_elsewhere;
+    if change.wanted && counted > BINDINGS_BYTES_MAX {
         let what = destination_kind(&change.binding.destination);
         let text = format!(
             "the {what} has {} bindings, which fill the {BINDINGS_BYTES_MAX} bytes allowed for the \

@@ -23,6 +23,7 @@ use tracing::{debug, info, warn};
 
 use super::Declarations;
 use super::binding_ends::BindingsDocument;
+use super::binding_pages::delete_steps;
 use super::queues::{create, raced};
 use super::writes::Decision;
 use crate::cache::exchange_types::{declared_type, is_delayed};
@@ -181,7 +182,11 @@ impl Declarations {
             // A binding to itself is stored in the document that is deleted.
             bound.remove(&path);
             let unbinds = self.unbind_all(name, &bound, deadline).await?;
-            let delete = [Write::Delete { path: path.clone(), version: Some(version) }];
+            let mut delete = vec![Write::Delete { path: path.clone(), version: Some(version) }];
+            delete.extend(self.page_deletes(&record, deadline).await?);
+            let paged = record.pages.map(|id| self.catalog.tree().binding_sources(id));
+            let mut sources = paged.unwrap_or_default();
+            sources.extend(record.bindings.into_iter().map(|binding| binding.exchange));
             let mut batches = Write::batches(&delete, unbinds.clone());
             if batches.len() > 1 {
                 // Too much for one atomic write: remove the bindings first, then read again.
@@ -189,8 +194,9 @@ impl Declarations {
                 self.write_unbinds(&[], unbinds, deadline).await?;
                 continue;
             }
-            let writes = batches.pop().unwrap_or_else(|| delete.into());
-            let touched = bound.into_iter().chain([path.clone()]).collect();
+            let deleted = delete.iter().map(|step| step.path().clone());
+            let touched: Vec<Path> = bound.into_iter().chain(deleted).collect();
+            let writes = batches.pop().unwrap_or(delete);
             let is_gone = |session: Arc<dyn Coordinator>| {
                 let path = path.clone();
                 async move { Ok(session.read(&path).await?.is_none()) }
@@ -203,10 +209,22 @@ impl Declarations {
                         "could not check a deleted exchange for late bindings"
                     );
                 }
-                return Ok(record.bindings.into_iter().map(|binding| binding.exchange).collect());
+                return Ok(sources);
             }
         }
         Err(raced())
+    }
+
+    /// The steps that delete an exchange's pages. They belong in the write that deletes this
+    /// version of its `record`, so that no page outlives it.
+    pub(super) async fn page_deletes(
+        &self,
+        record: &ExchangeRecord,
+        deadline: Instant,
+    ) -> Result<Vec<Write>, ErrorBody> {
+        let Some(id) = record.pages else { return Ok(Vec::new()) };
+        let first = self.writer.read_document(&paths::bindings(id), deadline).await?;
+        Ok(first.map(|first| delete_steps(id, &first)).unwrap_or_default())
     }
 
     /// Removes the bindings that were added while an exchange was being deleted. They would

@@ -14,6 +14,7 @@ use std::sync::Arc;
 
 use bellwether_coordinator::coordinator::{Coordinator, Path, ReadError, Version, Write};
 use bellwether_coordinator::paths;
+use bellwether_coordinator::records::ExchangeRecord;
 use bellwether_coordinator::users::UserChange;
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::QueueId;
@@ -28,6 +29,10 @@ use super::queues::{RACES_MAX, create, raced};
 use super::writes::Decision;
 use crate::cache::refresh::REQUEST_TIMEOUT;
 use crate::users::being_deleted;
+
+/// The exchanges that a deletion reads at once. A write ends with the exchange that gives it this
+/// many steps, which keeps it within the size limit.
+const EXCHANGE_BATCH: usize = 200;
 
 /// What a deletion has to do next.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -229,8 +234,41 @@ impl Declarations {
             try_join_all(buckets.iter().map(|bucket| children(&*session, bucket))).await
         };
         let exchanges = self.catalog.read_with_retry(deadline, read).await?;
-        self.write_batches(marked, exchanges.into_iter().flatten().map(delete).collect(), deadline)
-            .await
+        let exchanges = exchanges.concat();
+        for batch in exchanges.chunks(EXCHANGE_BATCH) {
+            if !self.delete_exchanges_at(batch, marked).await? {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    /// Deletes each exchange in one write with its pages. Returns `false` if a write was refused.
+    async fn delete_exchanges_at(
+        &self,
+        exchanges: &[Path],
+        marked: &[Write],
+    ) -> Result<bool, ErrorBody> {
+        let deadline = Instant::now() + REQUEST_TIMEOUT;
+        let read =
+            |session: Arc<dyn Coordinator>| async move { session.read_many(exchanges).await };
+        let documents = self.catalog.read_with_retry(deadline, read).await?;
+        let mut writes = marked.to_vec();
+        for (path, document) in exchanges.iter().zip(documents) {
+            let Some(document) = document else { continue };
+            if writes.len() > EXCHANGE_BATCH {
+                let full = std::mem::replace(&mut writes, marked.to_vec());
+                if !self.write_once(full, deadline).await? {
+                    return Ok(false);
+                }
+            }
+            writes.push(Write::Delete { path: path.clone(), version: Some(document.version) });
+            // An unreadable exchange is deleted too. Any pages remain, without effect.
+            if let Ok(record) = ExchangeRecord::parse(&document.bytes) {
+                writes.extend(self.page_deletes(&record, deadline).await?);
+            }
+        }
+        self.write_once(writes, deadline).await
     }
 
     async fn write_batches(

@@ -11,21 +11,21 @@ use super::*;
 use crate::cache::tree::without_destination;
 
 /// Enough bindings for page 0 and several others.
-const MANY: usize = 120;
+pub(super) const MANY: usize = 120;
 
 /// A binding of about 300 bytes, so that page 0 takes 57 and each other page 15.
 fn long(to: &str, number: usize) -> Binding {
     bound("events", to, &format!("{number:0>250}"))
 }
 
-async fn broker() -> TestBroker {
+pub(super) async fn broker() -> TestBroker {
     let world = TestBroker::new().await;
     world.declarations.features().finalize_upgrade().await.unwrap();
     declare_events(&world).await;
     world
 }
 
-async fn declare_events(world: &TestBroker) {
+pub(super) async fn declare_events(world: &TestBroker) {
     let events = exchange("events");
     world.declarations.declare_exchange(&host(), &events, ExchangeKind::Direct).await.unwrap();
 }
@@ -39,7 +39,7 @@ async fn bind_all(world: &TestBroker, to: &str, numbers: std::ops::Range<usize>)
 }
 
 /// The queue's pages in the coordinator.
-async fn pages(world: &TestBroker, id: QueueId) -> Vec<(Path, Document)> {
+pub(super) async fn pages(world: &TestBroker, id: QueueId) -> Vec<(Path, Document)> {
     world.session.sync().await.unwrap();
     let paths: Vec<Path> = (0..=u8::MAX).map(|page| paths::bindings_page(id, page)).collect();
     let documents = world.session.read_many(&paths).await.unwrap();
@@ -47,7 +47,7 @@ async fn pages(world: &TestBroker, id: QueueId) -> Vec<(Path, Document)> {
 }
 
 /// The sorted numbers of the stored bindings, with any duplicates.
-async fn stored(world: &TestBroker, id: QueueId) -> Vec<usize> {
+pub(super) async fn stored(world: &TestBroker, id: QueueId) -> Vec<usize> {
     let pages = pages(world, id).await.into_iter();
     let all = pages.flat_map(|(_, page)| BindingsRecord::parse(&page.bytes).unwrap().bindings);
     let mut numbers: Vec<usize> =

@@ -160,10 +160,6 @@ async fn invalid_bindings_are_refused_with_the_reason() {
     assert_eq!(code, ErrorCode::NoSuchExchange);
     let (code, _) = refused(bound_exchange("events", "", "#")).await;
     assert_eq!(code, ErrorCode::NotAllowed);
-    let arguments = Arguments::try_from(text(&[("format", "pdf")])).unwrap();
-    let (code, reason) = refused(Binding { arguments, ..bound("events", "orders", "#") }).await;
-    assert_eq!(code, ErrorCode::InvalidOption);
-    assert!(reason.contains("arguments are format=pdf") && reason.contains("is topic"), "{reason}");
     assert!(world.catalog.bindings(&host(), None).is_empty());
 }
 

@@ -24,6 +24,7 @@ use super::session::IncarnationSession;
 use super::test_support::*;
 use super::*;
 
+mod binding_identity;
 mod binding_pages;
 mod clock_voters;
 mod conditions;
@@ -33,6 +34,7 @@ mod delayed;
 mod deleting;
 mod drained;
 mod ephemeral;
+mod exchange_pages;
 mod exchanges;
 mod explain;
 mod large_writes;

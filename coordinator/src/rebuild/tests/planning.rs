@@ -223,6 +223,18 @@ fn store_that_missed_a_rebuild_takes_no_part_in_the_next() {
 }
 
 #[test]
+fn exchange_keeps_its_pages_of_bindings() {
+    let mut reports = healthy();
+    let id = bellwether_protocol::ids::QueueId(uuid::Uuid::from_u128(0xe1));
+    let path = paths::exchange(&Default::default(), &"gateway".parse().unwrap());
+    let exchange = format!(r#"{{"kind":"fanout","pages":"{id}"}}"#);
+    let page = r#"{"bindings":[{"exchange":"users","routing_key":"k"}],"exact_from":0}"#;
+    let edits = vec![set(path, exchange.as_str()), set(paths::bindings(id), page)];
+    copy::edit(&mut reports[2].copy.documents, edits);
+    assert_eq!(plan(&reports).documents[&paths::bindings(id)], page);
+}
+
+#[test]
 fn page_table_names_the_versions_of_the_new_pages() {
     let mut reports = healthy();
     let first = r#"{"bindings":[],"pages":{"open":2,"versions":[70,0]}}"#;

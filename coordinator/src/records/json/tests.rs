@@ -226,6 +226,7 @@ fn every_record_round_trips() {
     let bindings = BindingsRecord {
         bindings: vec![binding],
         pages: None,
+        exact_from: Some(1),
         entry_fields: UnknownEntryFields::default(),
         unknown: unknown.clone(),
     };

@@ -1,8 +1,10 @@
 //! The JSON forms of exchanges and bindings.
 
 use bellwether_protocol::client::{ExchangeKind, ExchangeOptions};
+use bellwether_protocol::ids::QueueId;
 use bellwether_protocol::names::{ExchangeName, RoutingKey};
 use serde::{Deserialize, Serialize};
+use uuid::Uuid;
 
 use super::arguments::{arguments_from_json, arguments_to_json};
 use super::document;
@@ -24,6 +26,8 @@ struct ExchangeJson {
     amqp: Option<AmqpDeclaration>,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     used: bool,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pages: Option<Uuid>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     bindings: Vec<BindingJson>,
     #[serde(flatten)]
@@ -35,6 +39,8 @@ struct BindingsJson {
     bindings: Vec<BindingJson>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pages: Option<PageTable>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    exact_from: Option<usize>,
     #[serde(flatten)]
     unknown: UnknownFields,
 }
@@ -62,6 +68,7 @@ impl From<&ExchangeRecord> for ExchangeJson {
             alternate: alternate.as_ref().map(ToString::to_string),
             amqp: record.amqp.clone(),
             used: record.used,
+            pages: record.pages.map(|id| id.0),
             bindings: bindings_json(&record.bindings, &record.entry_fields),
             unknown: record.unknown.clone(),
         }
@@ -85,6 +92,7 @@ impl TryFrom<ExchangeJson> for ExchangeRecord {
             options,
             amqp: json.amqp,
             used: json.used,
+            pages: json.pages.map(QueueId),
             bindings,
             entry_fields,
             unknown: json.unknown,
@@ -95,7 +103,12 @@ impl TryFrom<ExchangeJson> for ExchangeRecord {
 impl From<&BindingsRecord> for BindingsJson {
     fn from(record: &BindingsRecord) -> Self {
         let bindings = bindings_json(&record.bindings, &record.entry_fields);
-        Self { bindings, pages: record.pages.clone(), unknown: record.unknown.clone() }
+        Self {
+            bindings,
+            pages: record.pages.clone(),
+            exact_from: record.exact_from,
+            unknown: record.unknown.clone(),
+        }
     }
 }
 
@@ -109,7 +122,13 @@ impl TryFrom<BindingsJson> for BindingsRecord {
             return Err(format!("the open page is {open} of {pages}; pages are numbered 1 to 255"));
         }
         let (bindings, entry_fields) = bindings(json.bindings)?;
-        Ok(Self { bindings, pages: json.pages, entry_fields, unknown: json.unknown })
+        Ok(Self {
+            bindings,
+            pages: json.pages,
+            exact_from: json.exact_from,
+            entry_fields,
+            unknown: json.unknown,
+        })
     }
 }
 

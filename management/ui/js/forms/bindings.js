@@ -44,7 +44,7 @@ export function openBind(vhost, { source, queue }) {
         "In a topic exchange, * matches one word and # any number.",
       ),
       more(
-        "Arguments, for a headers exchange",
+        "Arguments, which a headers exchange matches",
         pairsField("Arguments", "arguments", "x-match = all\nregion = eu"),
       ),
     ],

@@ -20,7 +20,9 @@ pub use self::federation::{binding_hops, downstream_of};
 pub use self::json::{ARGUMENTS_JSON_BYTES_MAX, arguments_json, field_json, table_of};
 pub use self::queue::queue_options;
 pub use self::reader::{check_not_reading, read_terms};
-pub use self::routing::{STANDARD_EXCHANGES, binding_arguments, exchange_options};
+pub use self::routing::{
+    STANDARD_EXCHANGES, binding_arguments, exchange_options, routing_arguments,
+};
 use crate::{Exception, Field, ReplyCode, Table};
 
 /// The priority of a consumer, from `x-priority`, clamped to the range of `i16`.

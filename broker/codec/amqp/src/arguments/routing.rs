@@ -1,4 +1,4 @@
-//! Routing arguments: the options of an exchange and the conditions of a headers binding.
+//! Routing arguments: the options of an exchange and the arguments of a binding.
 
 use bellwether_protocol::arguments::{Arguments, InvalidArguments, X_MATCH};
 use bellwether_protocol::client::{ExchangeKind, ExchangeOptions};
@@ -9,7 +9,7 @@ use bellwether_protocol::headers::{HeaderValue, Headers};
 use bellwether_protocol::names::ExchangeName;
 
 use super::federation::stored_path;
-use super::{Lookup, decimal, precondition_failed};
+use super::{Lookup, decimal, field_json, precondition_failed};
 use crate::{Exception, Field, Table};
 
 /// The exchanges that every virtual host has: name, kind and whether it is internal. Each is
@@ -22,6 +22,10 @@ pub const STANDARD_EXCHANGES: [(&str, ExchangeKind, bool); 6] = [
     ("amq.match", ExchangeKind::Headers, false),
     ("amq.rabbitmq.trace", ExchangeKind::Topic, true),
 ];
+
+/// The argument that stands for those that a binding cannot hold, such as tables. It is their
+/// checksum, so they still tell bindings apart.
+const CHECKSUM: &str = "x-bellwether-checksum";
 
 /// The options of an `exchange.declare`. A hash exchange has those of a fanout exchange, and a
 /// delayed exchange those of the type that it routes by; see
@@ -58,8 +62,8 @@ pub fn exchange_options(
     Ok(ExchangeOptions { kind, internal, auto_delete, alternate })
 }
 
-/// The arguments of a binding to an exchange of `kind`. Only headers exchanges route by them, and
-/// the others keep only what federation needs.
+/// The arguments of a binding to an exchange of `kind`. Only headers exchanges route by them.
+/// The others accept any arguments, which only tell bindings apart.
 ///
 /// Returns `None` for a legal binding that can match no message: `x-match` is `any`, and there is
 /// no header to match.
@@ -69,10 +73,51 @@ pub fn binding_arguments(
 ) -> Result<Option<Arguments>, Exception> {
     match kind {
         ExchangeKind::Headers => headers_binding(arguments),
-        ExchangeKind::Direct | ExchangeKind::Fanout | ExchangeKind::Topic => {
-            checked(Headers(stored_path(arguments).into_iter().collect()))
+        ExchangeKind::Direct | ExchangeKind::Fanout | ExchangeKind::Topic => identifying(arguments),
+    }
+}
+
+/// The part of a binding's arguments that routing and federation use.
+#[must_use]
+pub fn routing_arguments(kind: ExchangeKind, arguments: &Arguments) -> Arguments {
+    if kind == ExchangeKind::Headers {
+        return arguments.clone();
+    }
+    let mut headers = arguments.to_headers();
+    headers.0.retain(|name, _| name == BOUND_FROM);
+    Arguments::try_from(headers).expect("one of valid arguments is valid, unless it is x-match")
+}
+
+fn identifying(table: &Table) -> Result<Option<Arguments>, Exception> {
+    let path = Headers(stored_path(table).into_iter().collect());
+    let own = || table.0.iter().filter(|(name, _)| name != BOUND_FROM);
+    let mut headers = path.clone();
+    for (name, field) in own() {
+        if let Some(value) = comparable(field) {
+            headers.0.entry(name.clone()).or_insert(value);
         }
     }
+    headers.0.extend(checksum(own().filter(|(_, field)| comparable(field).is_none())));
+    if let Ok(arguments) = Arguments::try_from(headers) {
+        return Ok(Some(arguments));
+    }
+    // They exceed a limit, or have an `x-match` that a headers exchange would refuse.
+    checked(Headers(path.0.into_iter().chain(checksum(own())).collect()))
+}
+
+/// The [`CHECKSUM`] argument, if there are `entries`. It is stored, so it must never change. It
+/// depends neither on their order nor on the widths of integers.
+fn checksum<'a>(
+    entries: impl Iterator<Item = &'a (String, Field)>,
+) -> Option<(String, HeaderValue)> {
+    let table = Table(entries.cloned().collect());
+    if table.0.is_empty() {
+        return None;
+    }
+    let mut json = field_json(&Field::Table(table));
+    json.sort_all_objects();
+    let sum = crc32c::crc32c(json.to_string().as_bytes());
+    Some((CHECKSUM.to_owned(), HeaderValue::Text(format!("{sum:08x}"))))
 }
 
 fn headers_binding(table: &Table) -> Result<Option<Arguments>, Exception> {

@@ -160,9 +160,31 @@ fn alternate_exchange_must_be_a_name() {
 }
 
 #[test]
-fn only_headers_exchanges_use_binding_arguments() {
+fn arguments_of_any_type_and_size_tell_bindings_apart() {
+    let stored = |entries: &[(&str, Field)]| {
+        binding_arguments(ExchangeKind::Direct, &table(entries)).unwrap().unwrap().to_string()
+    };
+    let order = ("x-stream-partition-order", Field::I32(2));
+    let list = |name, field| (name, Field::Array(vec![field]));
+    assert_eq!(stored(&[]), "");
+    assert_eq!(stored(std::slice::from_ref(&order)), "x-stream-partition-order=2");
+    assert_eq!(
+        stored(&[order, list("a", Field::I8(1))]),
+        "x-bellwether-checksum=b79a9f87 x-stream-partition-order=2"
+    );
+    assert_eq!(
+        stored(&[list("a", Field::I8(1)), list("b", Field::Void)]),
+        stored(&[list("b", Field::Void), list("a", Field::I64(1))])
+    );
+    assert_ne!(stored(&[list("a", Field::I8(1))]), stored(&[list("a", Field::I8(2))]));
+    let long = |letter: &str| ("a", Field::text(&letter.repeat(5_000)));
+    assert_ne!(stored(&[long("x")]), stored(&[long("y")]));
+}
+
+#[test]
+fn only_headers_exchanges_check_the_match_mode() {
     let arguments = table(&[("x-match", Field::I32(23))]);
-    assert_eq!(binding_arguments(ExchangeKind::Topic, &arguments), Ok(Some(Arguments::default())));
+    assert!(!binding_arguments(ExchangeKind::Topic, &arguments).unwrap().unwrap().is_empty());
     assert_refused(binding_arguments(ExchangeKind::Headers, &arguments), "x-match");
     assert_refused(binding(&[("x-match", Field::text("most"))]), "x-match");
 }

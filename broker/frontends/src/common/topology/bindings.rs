@@ -57,12 +57,14 @@ impl Client {
         binding: Binding,
         arguments: &Table,
     ) -> Result<(), Exception> {
-        let Some(binding) = self.resolve(binding, arguments).await? else { return Ok(()) };
+        let Some(mut binding) = self.resolve(binding, arguments).await? else { return Ok(()) };
         let catalog = &self.service.catalog;
         let declarations = &self.service.declarations;
         if let Some(queue) = binding.destination.queue().and_then(|name| self.deferred_queue(name))
         {
             self.finish_create(queue, Some(&binding)).await?;
+        } else {
+            binding = catalog.binding_to_store(&self.host, binding);
         }
         if catalog.has_binding(&self.host, &binding) {
             self.ensure_current().await?;
@@ -90,7 +92,16 @@ impl Client {
             Err(error) if error.code != ReplyCode::NotFound => return Err(error),
             Ok(None) | Err(_) => return Ok(()),
         };
-        let unbind = || self.service.declarations.unbind(&self.host, &binding);
+        // Chosen once, so that a retry cannot remove a further binding.
+        let implied = self.service.catalog.implied_by_unbind(&self.host, &binding);
+        let declarations = &self.service.declarations;
+        let unbind = || async {
+            declarations.unbind(&self.host, &binding).await?;
+            match &implied {
+                Some(implied) => declarations.unbind(&self.host, implied).await,
+                None => Ok(()),
+            }
+        };
         match admitted.execute(|_| with_retries(unbind)).await {
             Ok(()) => self.service.relay.propagate().await,
             Err(error)

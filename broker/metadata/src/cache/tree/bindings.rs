@@ -1,13 +1,14 @@
-//! Bindings in the cache: the bindings documents of queues, and their entries in the routing table.
+//! Bindings in the cache: the pages of queues and exchanges, and their entries in the routing
+//! table.
 
 use std::collections::{BTreeSet, HashSet};
 
 use bellwether_coordinator::coordinator::{Document, Path, Version};
 use bellwether_coordinator::paths::{self, PathKind};
-use bellwether_coordinator::records;
+use bellwether_coordinator::records::{self, ExchangeRecord};
 use bellwether_protocol::client::{Binding, Destination};
 use bellwether_protocol::ids::QueueId;
-use bellwether_protocol::names::{ExchangeName, QueueName, VirtualHost};
+use bellwether_protocol::names::{ExchangeName, VirtualHost};
 use bellwether_routing::Target;
 
 use super::{Changes, Page, QueueBindings, Tree};
@@ -41,13 +42,21 @@ impl Tree {
     pub fn binding_documents(&self, host: &VirtualHost, exchange: &ExchangeName) -> BTreeSet<Path> {
         let mut found = BTreeSet::new();
         for target in self.binding_targets(host, exchange) {
-            match target {
-                Target::Queue(id) => {
-                    let stored = self.bindings.get(id).into_iter();
-                    let pages = stored.flat_map(|stored| stored.pages_with_source(exchange));
-                    found.extend(pages.map(|number| paths::bindings_page(*id, number)));
+            let id = match target {
+                Target::Queue(id) => Some(*id),
+                Target::Exchange(name) => {
+                    let Some(record) = self.exchange_record(host, name) else { continue };
+                    if record.bindings.iter().any(|binding| binding.exchange == *exchange) {
+                        found.insert(paths::exchange(host, name));
+                    }
+                    record.pages
                 }
-                Target::Exchange(name) => found.extend([paths::exchange(host, name)]),
+            };
+            if let Some(id) = id
+                && let Some(stored) = self.bindings.get(&id)
+            {
+                let pages = stored.pages_with_source(exchange);
+                found.extend(pages.map(|number| paths::bindings_page(id, number)));
             }
         }
         found
@@ -60,34 +69,58 @@ impl Tree {
 
     /// The bindings to `destination`, unordered.
     pub fn bindings_to(&self, host: &VirtualHost, destination: &Destination) -> Vec<Binding> {
-        let complete = |stored| with_destination(destination.clone(), stored);
-        match destination {
-            Destination::Queue(name) => {
-                let id = self.routing.queue(host, name).filter(|id| self.bound.contains_key(id));
-                let stored = id.and_then(|id| self.bindings.get(&id));
-                stored.into_iter().flat_map(QueueBindings::iter).map(complete).collect()
-            }
-            Destination::Exchange(name) => {
-                let stored = self.exchanges.get(&(host.clone(), name.clone()));
-                stored.into_iter().flat_map(|(record, _)| &record.bindings).map(complete).collect()
-            }
-        }
+        let paged = self.pages_of(host, destination).into_iter().flat_map(QueueBindings::iter);
+        let stored = paged.chain(self.unpaged_bindings(host, destination));
+        stored.map(|binding| with_destination(destination, binding)).collect()
     }
 
     /// Whether the binding exists, together with its source and its destination.
     pub fn has_binding(&self, host: &VirtualHost, binding: &Binding) -> bool {
         let wanted = without_destination(binding);
-        let is_stored = match &binding.destination {
-            Destination::Queue(name) => {
-                let id = self.routing.queue(host, name).filter(|id| self.bound.contains_key(id));
-                id.and_then(|id| self.bindings.get(&id)?.page_of(&wanted)).is_some()
-            }
-            Destination::Exchange(name) => {
-                let record = self.exchanges.get(&(host.clone(), name.clone()));
-                record.is_some_and(|(record, _)| record.bindings.contains(&wanted))
-            }
-        };
+        let is_stored = self.page_with(host, &binding.destination, &wanted).is_some()
+            || self.unpaged_bindings(host, &binding.destination).contains(&wanted);
         is_stored && self.routing.options(host, &binding.exchange).is_some()
+    }
+
+    /// Whether the binding exists, and was added while the cluster kept only arguments that route.
+    pub fn has_legacy_binding(&self, host: &VirtualHost, binding: &Binding) -> bool {
+        let wanted = without_destination(binding);
+        match self.page_with(host, &binding.destination, &wanted) {
+            Some(page) => page.record.legacy_bindings().any(|legacy| *legacy == wanted),
+            None => self.unpaged_bindings(host, &binding.destination).contains(&wanted),
+        }
+    }
+
+    fn page_with(
+        &self,
+        host: &VirtualHost,
+        destination: &Destination,
+        binding: &records::Binding,
+    ) -> Option<&Page> {
+        let stored = self.pages_of(host, destination)?;
+        stored.page(stored.page_of(binding)?)
+    }
+
+    fn pages_of(&self, host: &VirtualHost, destination: &Destination) -> Option<&QueueBindings> {
+        let id = match destination {
+            Destination::Queue(name) => self.routing.queue(host, name)?,
+            Destination::Exchange(name) => self.exchange_record(host, name)?.pages?,
+        };
+        self.queue_bindings(id).filter(|_| self.bound.contains_key(&id))
+    }
+
+    /// The bindings in an exchange's own document.
+    fn unpaged_bindings(
+        &self,
+        host: &VirtualHost,
+        destination: &Destination,
+    ) -> &[records::Binding] {
+        let Destination::Exchange(name) = destination else { return &[] };
+        self.exchange_record(host, name).map_or(&[], |record| &record.bindings)
+    }
+
+    fn exchange_record(&self, host: &VirtualHost, name: &ExchangeName) -> Option<&ExchangeRecord> {
+        self.exchanges.get(&(host.clone(), name.clone())).map(|(record, _)| record)
     }
 
     pub(super) fn apply_bindings(
@@ -103,12 +136,16 @@ impl Tree {
         self.count_page_path(id, number, (existed, exists));
         self.bindings_count += difference.added.len();
         self.bindings_count -= difference.removed.len();
-        if let Some((host, name)) = self.bound.get(&id) {
+        if let Some((host, destination)) = self.bound.get(&id) {
             for binding in &difference.removed {
-                self.routing.unbind(host, &to_queue(name, binding));
+                self.routing.unbind(host, &with_destination(destination, binding));
             }
             for binding in &difference.added {
-                self.routing.bind(host, to_queue(name, binding), Target::Queue(id));
+                self.routing.bind(
+                    host,
+                    with_destination(destination, binding),
+                    target(id, destination),
+                );
             }
         }
         if is_gone {
@@ -137,45 +174,76 @@ impl Tree {
     /// Puts a queue's bindings into the routing table if the queue owns its name, and takes them
     /// out otherwise.
     pub(super) fn bind(&mut self, id: QueueId) {
-        let name = self.owned_name(id).filter(|_| self.bindings.contains_key(&id));
-        if name.as_ref() == self.bound.get(&id) {
+        // An exchange's own document decides about its pages.
+        if !matches!(self.bound.get(&id), Some((_, Destination::Exchange(_)))) {
+            let end = self.owned_name(id).filter(|_| self.bindings.contains_key(&id));
+            self.route_pages(id, end);
+        }
+    }
+
+    fn owned_name(&self, id: QueueId) -> Option<(VirtualHost, Destination)> {
+        let definition = self.queues.get(&id)?.definition.as_ref()?;
+        let (host, name) = (&definition.virtual_host, &definition.name);
+        let owns_name = self.names.get(host)?.get(name)? == &id;
+        owns_name.then(|| (host.clone(), Destination::Queue(name.clone())))
+    }
+
+    /// Makes the bindings in the pages of `id` route to `end`, or nowhere.
+    fn route_pages(&mut self, id: QueueId, end: Option<(VirtualHost, Destination)>) {
+        if end.as_ref() == self.bound.get(&id) {
             return;
         }
         self.unbind(id);
-        let Some((host, name)) = name else { return };
+        let Some((host, destination)) = end else { return };
         for binding in self.bindings.get(&id).into_iter().flat_map(QueueBindings::iter) {
-            self.routing.bind(&host, to_queue(&name, binding), Target::Queue(id));
+            let binding = with_destination(&destination, binding);
+            self.routing.bind(&host, binding, target(id, &destination));
         }
-        self.bound.insert(id, (host, name));
-    }
-
-    fn owned_name(&self, id: QueueId) -> Option<(VirtualHost, QueueName)> {
-        let definition = self.queues.get(&id)?.definition.as_ref()?;
-        let (host, name) = (&definition.virtual_host, &definition.name);
-        (self.names.get(host)?.get(name)? == &id).then(|| (host.clone(), name.clone()))
-    }
-
-    /// Applies only the difference between two binding sets. Usually one of thousands has changed.
-    pub(super) fn reroute(
-        &mut self,
-        host: &VirtualHost,
-        target: &Target,
-        before: HashSet<Binding>,
-        now: &HashSet<Binding>,
-    ) {
-        for gone in before.iter().filter(|binding| !now.contains(binding)) {
-            self.routing.unbind(host, gone);
-        }
-        for new in now.iter().filter(|binding| !before.contains(binding)) {
-            self.routing.bind(host, new.clone(), target.clone());
-        }
+        self.bound.insert(id, (host, destination));
     }
 
     pub(super) fn unbind(&mut self, id: QueueId) {
-        let Some((host, name)) = self.bound.remove(&id) else { return };
+        let Some((host, destination)) = self.bound.remove(&id) else { return };
         for binding in self.bindings.get(&id).into_iter().flat_map(QueueBindings::iter) {
-            self.routing.unbind(&host, &to_queue(&name, binding));
+            self.routing.unbind(&host, &with_destination(&destination, binding));
         }
+    }
+
+    /// Applies the difference between the former and the present document of an exchange.
+    pub(super) fn apply_exchange_bindings(
+        &mut self,
+        host: &VirtualHost,
+        name: &ExchangeName,
+        versions: [Option<&ExchangeRecord>; 2],
+        changes: &mut Changes,
+    ) {
+        let [pages_before, pages] = versions.map(|record| record?.pages);
+        let [before, now] = versions.map(|record| record.map_or(&[][..], |it| &it.bindings));
+        if pages_before == pages && before == now {
+            return;
+        }
+        let destination = Destination::Exchange(name.clone());
+        if let Some(id) = pages_before.filter(|_| pages_before != pages) {
+            self.unbind(id);
+        }
+        if let Some(id) = pages {
+            self.route_pages(id, Some((host.clone(), destination.clone())));
+        }
+        self.bindings_count += now.len();
+        self.bindings_count -= before.len();
+        let [before, now] = [before, now].map(|all| all.iter().collect::<HashSet<_>>());
+        let paged = pages.and_then(|id| self.bindings.get(&id));
+        for gone in before.difference(&now) {
+            // It may have been added again, to a page that was read first.
+            if paged.is_none_or(|stored| stored.page_of(gone).is_none()) {
+                self.routing.unbind(host, &with_destination(&destination, gone));
+            }
+        }
+        for new in now.difference(&before) {
+            let binding = with_destination(&destination, new);
+            self.routing.bind(host, binding, Target::Exchange(name.clone()));
+        }
+        self.bump_routing_version(changes);
     }
 }
 
@@ -188,15 +256,18 @@ pub(crate) fn without_destination(binding: &Binding) -> records::Binding {
     }
 }
 
-pub(super) fn with_destination(destination: Destination, binding: &records::Binding) -> Binding {
+fn with_destination(destination: &Destination, binding: &records::Binding) -> Binding {
     Binding {
         exchange: binding.exchange.clone(),
-        destination,
+        destination: destination.clone(),
         routing_key: binding.routing_key.clone(),
         arguments: binding.arguments.clone(),
     }
 }
 
-fn to_queue(name: &QueueName, binding: &records::Binding) -> Binding {
-    with_destination(Destination::Queue(name.clone()), binding)
+fn target(id: QueueId, destination: &Destination) -> Target {
+    match destination {
+        Destination::Queue(_) => Target::Queue(id),
+        Destination::Exchange(name) => Target::Exchange(name.clone()),
+    }
 }

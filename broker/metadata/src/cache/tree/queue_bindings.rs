@@ -18,10 +18,9 @@ pub struct Page {
 
 impl Page {
     pub fn new(record: BindingsRecord, version: Version, document_bytes: usize) -> Page {
-        let (pages, unknown) = (record.pages.clone(), record.unknown.clone());
-        let envelope = BindingsRecord { pages, unknown, ..BindingsRecord::default() }.to_bytes();
+        let envelope = record.envelope_bytes();
         let separator = usize::from(!record.bindings.is_empty());
-        Page { record, version, bytes: document_bytes.saturating_sub(envelope.len()) + separator }
+        Page { record, version, bytes: document_bytes.saturating_sub(envelope) + separator }
     }
 }
 

@@ -2,8 +2,8 @@
 //! which brokers now refuse.
 
 use bellwether_admission::{built_in_exchange, is_retyped};
+use bellwether_amqp::routing_arguments;
 use bellwether_client::{ExchangeKind, ExchangeName};
-use bellwether_cluster::metadata::check_binding_arguments;
 use bellwether_coordinator::records::AmqpDeclaration;
 
 use super::document::{Definitions, Exchange};
@@ -33,14 +33,17 @@ pub fn reset_retyped(
             saved_type.unwrap_or_else(|| saved.to_string()),
             built_in.kind.name()
         ));
-        remarks.extend(remove_unsuitable_bindings(wanted, &name, built_in.kind)?);
+        if saved.options()?.kind == ExchangeKind::Headers {
+            remarks.extend(remove_unsuitable_bindings(wanted, &name, built_in.kind)?);
+        }
         wanted.amqp.exchanges.remove(&name);
         wanted.exchanges.insert(name, Exchange::from(built_in));
     }
     Ok(remarks)
 }
 
-/// Removes the bindings from `source` that an exchange of this `kind` refuses, with a remark each.
+/// Removes the bindings from `source` whose conditions an exchange of this `kind` would ignore,
+/// with a remark each.
 fn remove_unsuitable_bindings(
     wanted: &mut Definitions,
     source: &str,
@@ -49,8 +52,9 @@ fn remove_unsuitable_bindings(
     let own: Vec<_> = wanted.bindings.iter().filter(|it| it.exchange == source).cloned().collect();
     let mut remarks = Vec::new();
     for bound in own {
-        if let Err(error) = check_binding_arguments(&bound.binding()?, kind, None) {
-            remarks.push(format!("the {bound} is left out: {}", error.message));
+        let arguments = bound.binding()?.arguments;
+        if routing_arguments(kind, &arguments) != arguments {
+            remarks.push(format!("the {bound} is left out: only headers exchanges match headers"));
             wanted.bindings.remove(&bound);
         }
     }

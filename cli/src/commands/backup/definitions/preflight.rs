@@ -8,7 +8,7 @@ use bellwether_client::{
     Binding, Client, Component, Destination, Drain, DryRun, DryRunAnswer, ExchangeName,
     ManageError, Number, NumberOf, Put, QueueName,
 };
-use bellwether_cluster::metadata::{POLICIES_MAX, check_binding_arguments};
+use bellwether_cluster::metadata::{POLICIES_MAX, check_binding_key};
 use bellwether_coordinator::records::{self, BINDINGS_BYTES_MAX, BindingsRecord, ExchangeRecord};
 use bellwether_definitions::limits::queues_refusal;
 
@@ -176,10 +176,9 @@ fn check_bindings(
             }
         };
         match exchanges.get(binding.exchange.as_str()) {
-            Some(source) if exists => {
+            Some(_) if exists => {
                 let hash = [wanted, found].iter().find_map(|of| of.amqp.hash_of(&bound.exchange));
-                let refused =
-                    check_binding_arguments(&binding, source.options()?.kind, hash.as_ref()).err();
+                let refused = check_binding_key(&binding, hash.as_ref()).err();
                 problems.extend(refused.map(|error| format!("{bound}: {}", error.message)));
             }
             _ => problems

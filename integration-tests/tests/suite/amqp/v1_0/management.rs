@@ -55,6 +55,31 @@ pub async fn a_binding_with_arguments_is_found_and_removed(client: &mut Connecti
     Ok(())
 }
 
+pub async fn an_unbind_keeps_the_binding_with_other_arguments(
+    client: &mut Connection,
+) -> Result<()> {
+    declare(client, "/queues/shared", json!({})).await?;
+    for feature in ["billing", "export"] {
+        let binding = json!({
+            "source": "amq.direct", "destination_queue": "shared", "binding_key": "paid",
+            "arguments": {"feature": feature},
+        });
+        assert_eq!(client.manage("POST", "/bindings", map(&binding)).await?.0, 204);
+    }
+    let query = "/bindings?src=amq.direct&dstq=shared&key=paid";
+    let (_, listed) = client.manage("GET", query, Value::Null).await?;
+    let Some([Value::Map(first), _]) = listed.as_slice() else { panic!("{listed:?}") };
+    let sender = client.sender("/exchanges/amq.direct/paid").await?;
+    for (location, outcome) in [
+        (first.get("location").and_then(Value::as_str).unwrap(), DeliveryState::Accepted),
+        ("/bindings/src=amq.direct;dstq=shared;key=paid;args=", DeliveryState::Released),
+    ] {
+        assert_eq!(client.manage("DELETE", location, Value::Null).await?.0, 204);
+        assert_eq!(client.publish(sender, &message("m").encode()).await?, outcome);
+    }
+    Ok(())
+}
+
 pub async fn permissions_apply_to_requests_and_links(cluster: &mut Cluster) -> Result<()> {
     let full = cluster.broker(1).amqp_endpoint();
     declare(&mut Connection::open(&full).await?, "/queues/secret", json!({})).await?;

@@ -55,6 +55,7 @@ async fn links_and_management_behave_as_documented() -> Result<()> {
         sending::a_send_to_a_deleted_queue_fails,
         management::each_request_gets_rabbitmqs_status,
         management::a_binding_with_arguments_is_found_and_removed,
+        management::an_unbind_keeps_the_binding_with_other_arguments,
     }
     receiving::withdrawn_credit_frees_the_parked_messages(&cluster.broker(1).amqp_endpoint())
         .await?;
