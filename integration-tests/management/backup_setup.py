@@ -92,8 +92,8 @@ class BackupTest(ClusterTest):
         eventually(f"{queue} has {counts}", lambda: counts.items() <= self.counts(queue).items())
 
     def browse(self, queue: str) -> list[Any]:
-        """The messages, without the two things that a restored queue does not keep."""
+        """The messages, without their offsets, which a restored queue does not keep."""
         page = self.expect(
             200, self.http.get(f"/api/bellwether/queues/{self.vhost}/{queue}/messages")
         )
-        return [item | {"offset": None, "redelivered": None} for item in page["items"]]
+        return [item | {"offset": None} for item in page["items"]]

@@ -60,6 +60,8 @@ pub struct SavedState {
     pub was_dead_lettered: bool,
     /// Set if they wait to be transferred to other queues.
     pub departure: Option<Departure>,
+    /// Whether they may have been delivered although `returns` is 0.
+    pub redelivered: bool,
 }
 
 /// Why and where messages leave their queue.
@@ -175,7 +177,8 @@ wire_struct!(SavedState {
     due_ms,
     is_sized,
     was_dead_lettered,
-    departure
+    departure;
+    redelivered
 });
 wire_struct!(Departure { reason, targets, time_ms, is_stored });
 wire_enum!(DepartureReason "departure reason" {
@@ -233,6 +236,15 @@ mod tests {
             }
             assert_eq!(next, 33);
         }
+    }
+
+    #[test]
+    fn the_redelivered_flag_is_a_trailing_field() {
+        let mut page = SavedPage(vec![run(0, 1)]);
+        let without = page.encode();
+        page.0[0].state.redelivered = true;
+        assert_eq!(page.encode().len(), without.len() + 1);
+        assert_eq!(SavedPage::decode(page.encode()).unwrap(), page);
     }
 
     #[test]

@@ -34,6 +34,9 @@ pub enum MessageState {
     /// Unsettled messages, with their requeue count and the end of their retry delay, which is
     /// never 0.
     Unsettled { returns: u32, retry_ms: Option<u64> },
+    /// Unsettled messages without a requeue count that may have been delivered, such as released
+    /// ones. Release 0.1.4 cannot read this state.
+    Redelivered,
     /// Dead letters or moved messages. Without `targets`, they have yet to be routed. `is_stored`
     /// means that another target has them.
     Leaving { why: RemovalReason, targets: Vec<QueueId>, time_ms: u64, is_stored: bool },

@@ -125,6 +125,9 @@ impl State {
             MessageState::Unsettled { returns, retry_ms } => {
                 self.restore_requeued(run, returns, retry_ms);
             }
+            MessageState::Redelivered => {
+                self.backup.redelivered.insert(run);
+            }
             MessageState::Leaving { why, targets, time_ms, is_stored } => {
                 let targets = BTreeSet::from_iter(targets);
                 let lacking = targets.len() as u32;

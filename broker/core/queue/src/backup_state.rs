@@ -4,6 +4,8 @@ use std::collections::{BTreeSet, VecDeque};
 
 use bellwether_log::Import;
 
+use crate::offset_set::OffsetSet;
+
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct BackupState {
     /// The holders of the committed pauses.
@@ -15,6 +17,8 @@ pub(crate) struct BackupState {
     pub last_restored: LastRestored,
     /// The states of the enqueues that come next.
     pub import: Option<Box<Import>>,
+    /// The unsettled messages that were restored as redelivered. No delivery window covers them.
+    pub redelivered: OffsetSet,
 }
 
 /// How many messages of one restore the queue has stored.

@@ -30,7 +30,7 @@ use serde::{Deserialize, Serialize};
 use crate::dead_letters::REASONS;
 
 /// The newest checkpoint version that this build reads.
-pub const CHECKPOINT_VERSION: u8 = 16;
+pub const CHECKPOINT_VERSION: u8 = 17;
 /// The version (first byte) for a queue that uses no later feature, so that earlier builds can read
 /// its checkpoint.
 const VERSION_BASIC: u8 = 1;
@@ -70,6 +70,9 @@ const VERSION_LINKS: u8 = 14;
 const VERSION_PRODUCERS: u8 = 15;
 /// Adds the annotations of messages, in front of a checkpoint of an earlier version.
 const VERSION_ANNOTATIONS: u8 = 16;
+/// Adds the messages that were restored as redelivered, as [`OffsetsV1`] in front of a checkpoint
+/// of an earlier version.
+const VERSION_REDELIVERED: u8 = 17;
 
 /// The version of a checkpoint, even if this build cannot read it.
 #[must_use]

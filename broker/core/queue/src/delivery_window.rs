@@ -51,10 +51,11 @@ pub(crate) struct Window {
 impl Window {
     pub fn new(state: &State, is_grouped: bool) -> Window {
         let size = state.window.messages();
-        let (inherited, released) = match is_grouped {
+        let (mut inherited, released) = match is_grouped {
             true => (maybe_delivered_in_groups(state), OffsetSet::default()),
             false => split_by_seal(maybe_delivered(state), state),
         };
+        inherited.extend(state.backup.redelivered.iter());
         Window {
             appended: size,
             limit: size,
@@ -84,6 +85,11 @@ impl Window {
 
     pub fn inherited(&self) -> impl Iterator<Item = OffsetRange> + '_ {
         self.inherited.iter()
+    }
+
+    /// A copy of the marked messages.
+    pub fn marked(&self) -> OffsetSet {
+        self.inherited.clone()
     }
 
     /// Whether an earlier leader may have delivered the first message of `run`, and the end of the

@@ -9,6 +9,7 @@ use bellwether_protocol::saved::{PAGE_MESSAGES_MAX, PAGE_RUNS_MAX, PAGE_TARGETS_
 
 use crate::Queue;
 use crate::dead_letters::REASONS;
+use crate::offset_set::OffsetSet;
 use crate::state::State;
 use crate::transfer_backlog::BacklogRun;
 
@@ -26,7 +27,18 @@ impl Queue {
     /// A page of the messages at the offsets `within` that are not in transfer.
     #[must_use]
     pub fn export(&self, within: OffsetRange) -> Vec<ExportedRun> {
-        let mut runs: Vec<_> = unsettled(&self.state, within).take(PAGE_RUNS_MAX).collect();
+        let Some(serving) = &self.serving else {
+            return self.export_with(within, &self.state.backup.redelivered);
+        };
+        let mut delivered = serving.window.marked();
+        delivered.extend(serving.consumers().in_flight_ranges());
+        self.export_with(within, &delivered)
+    }
+
+    /// `delivered` holds the messages that a restored queue must mark as redelivered (G5).
+    fn export_with(&self, within: OffsetRange, delivered: &OffsetSet) -> Vec<ExportedRun> {
+        let mut runs: Vec<_> =
+            unsettled(&self.state, delivered, within).take(PAGE_RUNS_MAX).collect();
         for (why, set) in REASONS.into_iter().zip(self.state.dead_letters.waiting_by_reason()) {
             let state =
                 MessageState::Leaving { why, targets: Vec::new(), time_ms: 0, is_stored: false };
@@ -42,7 +54,7 @@ impl Queue {
     pub fn export_stream(&self, within: OffsetRange) -> Vec<ExportedRun> {
         let first = self.to_log_offset(within.first);
         let end = self.to_log_offset(within.end);
-        let mut runs = self.export(OffsetRange::new(first, end));
+        let mut runs = self.export_with(OffsetRange::new(first, end), &OffsetSet::default());
         let mut next = within.first.max(self.stream_offsets().first);
         for exported in &mut runs {
             exported.position = next;
@@ -103,20 +115,34 @@ fn leaving(position: Offset, run: OffsetRange, state: MessageState) -> ExportedR
     ExportedRun { position, run, state, is_scheduled: false }
 }
 
-fn unsettled(state: &State, mut within: OffsetRange) -> impl Iterator<Item = ExportedRun> + '_ {
+fn unsettled<'a>(
+    state: &'a State,
+    delivered: &'a OffsetSet,
+    mut within: OffsetRange,
+) -> impl Iterator<Item = ExportedRun> + 'a {
     std::iter::from_fn(move || {
         let mut run = state.unsettled.next_run(within, PAGE_MESSAGES_MAX)?;
         let (returns, same_count) = state.requeue_counts.at(run.first);
         let (retry_ms, same_delay) = state.delays.at(run.first);
         run.end = run.end.min(same_count).min(same_delay);
-        let is_scheduled = state.scheduled.has(run.first);
-        if let Some(scheduled) = state.scheduled.next_run(run, run.count()) {
-            run.end = if is_scheduled { scheduled.end } else { scheduled.first };
-        }
+        let is_scheduled = split_by(&state.scheduled, &mut run);
+        let is_marked = returns == 0 && split_by(delivered, &mut run);
         within.first = run.end;
-        let state = MessageState::Unsettled { returns, retry_ms };
+        let state = match is_marked {
+            true => MessageState::Redelivered,
+            false => MessageState::Unsettled { returns, retry_ms },
+        };
         Some(ExportedRun { position: run.first, run, state, is_scheduled })
     })
+}
+
+/// Whether `set` has the first message of `run`. Ends `run` where that changes.
+fn split_by(set: &OffsetSet, run: &mut OffsetRange) -> bool {
+    let is_member = set.has(run.first);
+    if let Some(members) = set.next_run(*run, run.count()) {
+        run.end = if is_member { members.end } else { members.first };
+    }
+    is_member
 }
 
 /// The first of `runs` that fit into a page and whose offsets ascend, so that one read finds them.

@@ -253,7 +253,7 @@ impl Queue {
             && let Some(run) = self.continue_import(base, record)
             && let Some(serving) = &mut self.serving
         {
-            serving.delay_imported(run, &self.state);
+            serving.on_imported(run, &self.state);
         }
         let new_heads = self.state.is_grouped.then(|| self.state.index.groups.take_new_heads());
         if let Some(serving) = &mut self.serving {

@@ -350,6 +350,9 @@ impl State {
             self.delays.remove(*range);
             self.priorities.remove(*range);
             self.deadlines.remove(*range);
+            if !self.backup.redelivered.is_empty() {
+                self.backup.redelivered.remove(*range);
+            }
             if !self.scheduled.is_empty() || !self.released.is_empty() {
                 self.unschedule(*range);
                 self.released.remove(*range);

@@ -120,16 +120,15 @@ impl Source {
         };
         match &listed.state {
             // A full queue has stored these only to dead-letter them.
-            MessageState::Unsettled { .. } if self.is_refused => {
+            MessageState::Unsettled { .. } | MessageState::Redelivered if self.is_refused => {
                 let reason = DepartureReason::Dropped;
                 saved.departure =
                     Some(Departure { reason, targets: Vec::new(), time_ms: 0, is_stored: false });
             }
             MessageState::Unsettled { returns, retry_ms } => {
                 (saved.returns, saved.retry_ms) = (*returns, retry_ms.map(deadline));
-                saved.expires_ms = mark.expires_ms.map(deadline);
-                saved.due_ms = mark.due_ms.filter(|_| listed.is_scheduled).map(deadline);
             }
+            MessageState::Redelivered => saved.redelivered = true,
             MessageState::Leaving { why, targets, time_ms, is_stored } => {
                 let mut targets: Vec<_> = targets.iter().copied().filter_map(name_of).collect();
                 targets.sort_unstable();
@@ -140,6 +139,10 @@ impl Source {
                     is_stored: *is_stored,
                 });
             }
+        }
+        if saved.departure.is_none() {
+            saved.expires_ms = mark.expires_ms.map(deadline);
+            saved.due_ms = mark.due_ms.filter(|_| listed.is_scheduled).map(deadline);
         }
         saved
     }

@@ -74,6 +74,7 @@ fn page() -> SavedPage {
             is_sized: true,
             was_dead_lettered: false,
             departure,
+            redelivered: false,
         },
     }])
 }

@@ -4,8 +4,9 @@
 //! | step: u8 = 1 pause, 2 resume or 3 skip | holder or offset: u64 |
 //! | step: u8 = 4 import | restore: u64 | first_seq: u64 | states fill the rest |
 //!
-//! unsettled: | 0: u8 | 0: u8 | retry_ms or 0: u64 | returns: u32 |
-//! leaving:   | why: u8 | is_stored: u8 | time_ms: u64 | number: u32 | number × target: u128 |
+//! unsettled:   | 0: u8 | 0: u8 | retry_ms or 0: u64 | returns: u32 |
+//! redelivered: | 0: u8 | 1: u8 | 0: u64 | 0: u32 |
+//! leaving:     | why: u8 | is_stored: u8 | time_ms: u64 | number: u32 | number × target: u128 |
 //! ```
 
 use std::collections::VecDeque;
@@ -57,6 +58,11 @@ fn encode_state(state: &MessageState, out: &mut BytesMut) {
             out.put_u64(retry_ms.unwrap_or(0));
             out.put_u32(*returns);
         }
+        MessageState::Redelivered => {
+            out.put_slice(&[0, 1]);
+            out.put_u64(0);
+            out.put_u32(0);
+        }
         MessageState::Leaving { why, targets, time_ms, is_stored } => {
             out.put_slice(&[*why as u8, (*is_stored).into()]);
             out.put_u64(*time_ms);
@@ -92,6 +98,9 @@ fn decode_state(payload: &mut PayloadReader) -> Result<MessageState, RecordError
     if (why, is_stored) == (0, 0) {
         let retry_ms = (time_ms > 0).then_some(time_ms);
         return Ok(MessageState::Unsettled { returns: number, retry_ms });
+    }
+    if (why, is_stored, time_ms, number) == (0, 1, 0, 0) {
+        return Ok(MessageState::Redelivered);
     }
     let why =
         [Expired, Undeliverable, Dropped, Rejected, Moved].into_iter().find(|it| *it as u8 == why);

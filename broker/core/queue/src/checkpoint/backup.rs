@@ -9,6 +9,7 @@ use bellwether_protocol::ids::POSITION_MAX;
 use serde::{Deserialize, Serialize};
 
 use crate::backup_state::{BackupState, LastRestored, RestoreProgress};
+use crate::offset_set::OffsetSet;
 
 #[derive(Default, Serialize, Deserialize)]
 pub(super) struct BackupV13 {
@@ -27,7 +28,9 @@ pub(super) fn encode(state: &BackupState) -> Option<BackupV13> {
     if *state == BackupState::default() {
         return None;
     }
-    let BackupState { pauses, skipped, restores, last_restored, import } = state.clone();
+    // The redelivered messages have a section of their own.
+    let BackupState { pauses, skipped, restores, last_restored, import, redelivered: _ } =
+        state.clone();
     Some(BackupV13 {
         pauses: pauses.into_iter().collect(),
         skipped,
@@ -38,7 +41,7 @@ pub(super) fn encode(state: &BackupState) -> Option<BackupV13> {
 }
 
 /// The inverse of [`encode`]. `None` if the input is invalid.
-pub(super) fn decode(stored: BackupV13) -> Option<BackupState> {
+pub(super) fn decode(stored: BackupV13, redelivered: OffsetSet) -> Option<BackupState> {
     let BackupV13 { pauses, skipped, restores, last_restored, import } = stored;
     let import = match import.map(BackupRecord::from_bytes) {
         None => None,
@@ -56,5 +59,6 @@ pub(super) fn decode(stored: BackupV13) -> Option<BackupState> {
         restores: restores.collect(),
         last_restored: LastRestored { enqueued, time_ms },
         import,
+        redelivered,
     })
 }

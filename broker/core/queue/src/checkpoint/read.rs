@@ -11,8 +11,8 @@ use super::{
     StateV3, StateV4, TransferV3, VERSION_ANNOTATIONS, VERSION_BACKLOGS, VERSION_BACKUP,
     VERSION_BASIC, VERSION_CLOCK, VERSION_CONSUMERS, VERSION_CURSOR_GAPS, VERSION_CURSORS,
     VERSION_DEAD_LETTERS, VERSION_EXPIRY, VERSION_HIGH_PRIORITIES, VERSION_LINKS, VERSION_MOVES,
-    VERSION_PRIORITIES, VERSION_PRODUCERS, VERSION_SCHEDULES, annotations, backlogs, backup, clock,
-    cursors, decode_reason, links, producers,
+    VERSION_PRIORITIES, VERSION_PRODUCERS, VERSION_REDELIVERED, VERSION_SCHEDULES, annotations,
+    backlogs, backup, clock, cursors, decode_reason, links, producers,
 };
 use crate::Queue;
 use crate::dead_letters::DeadLetters;
@@ -29,6 +29,7 @@ use crate::transfer_backlog::Backlogs;
 
 /// The sections in front of the base state. A section that the checkpoint lacks is empty here.
 struct Sections {
+    redelivered: OffsetsV1,
     annotations: annotations::AnnotationsV16,
     remains: producers::RemainsV15,
     links: links::LinksV14,
@@ -64,6 +65,7 @@ impl Queue {
 
 /// Parses the sections at the front of `bytes`, highest version first, and advances past them.
 fn take_sections(bytes: &mut &[u8]) -> Result<Sections, RestoreError> {
+    let redelivered = take_section(bytes, VERSION_REDELIVERED)?.unwrap_or_default();
     let annotations = take_section(bytes, VERSION_ANNOTATIONS)?.unwrap_or_default();
     let remains = take_section(bytes, VERSION_PRODUCERS)?.unwrap_or_default();
     let links = take_section(bytes, VERSION_LINKS)?.unwrap_or_default();
@@ -81,6 +83,7 @@ fn take_sections(bytes: &mut &[u8]) -> Result<Sections, RestoreError> {
         None => None,
     };
     Ok(Sections {
+        redelivered,
         annotations,
         remains,
         links,
@@ -147,6 +150,7 @@ fn decode_state(
     window: DeliveryWindow,
 ) -> Result<State, RestoreError> {
     let Sections {
+        redelivered,
         annotations,
         remains,
         links,
@@ -196,7 +200,8 @@ fn decode_state(
         window,
         consumers,
         cursors: cursors::decode(cursors, acked).ok_or_else(|| malformed("cursors"))?,
-        backup: backup::decode(backup).ok_or_else(|| malformed("backup state"))?,
+        backup: backup::decode(backup, decode_offsets(redelivered)?)
+            .ok_or_else(|| malformed("backup state"))?,
         links: links::decode(links).ok_or_else(|| malformed("link origins"))?,
     })
 }

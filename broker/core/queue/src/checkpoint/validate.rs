@@ -30,6 +30,9 @@ pub(super) fn validate(state: &State) -> Result<(), RestoreError> {
     if state.requeue_counts.iter().any(|(range, _)| !state.unsettled.contains(range)) {
         return Err(RestoreError::Contradiction("requeue counts for removed messages"));
     }
+    if !state.backup.redelivered.without(&state.unsettled).is_empty() {
+        return Err(RestoreError::Contradiction("redelivered flags for removed messages"));
+    }
     if state.delays.iter().any(|(range, _)| !state.unsettled.contains(range)) {
         return Err(RestoreError::Contradiction("retry delays for removed messages"));
     }

@@ -10,8 +10,8 @@ use super::{
     TransferV3, VERSION_ANNOTATIONS, VERSION_BACKLOGS, VERSION_BACKUP, VERSION_BASIC,
     VERSION_CLOCK, VERSION_CONSUMERS, VERSION_CURSOR_GAPS, VERSION_CURSORS, VERSION_DEAD_LETTERS,
     VERSION_EXPIRY, VERSION_HIGH_PRIORITIES, VERSION_LINKS, VERSION_MOVES, VERSION_PRIORITIES,
-    VERSION_PRODUCERS, VERSION_SCHEDULES, annotations, backlogs, backup, clock, cursors,
-    encode_reason, links, producers,
+    VERSION_PRODUCERS, VERSION_REDELIVERED, VERSION_SCHEDULES, annotations, backlogs, backup,
+    clock, cursors, encode_reason, links, producers,
 };
 use crate::Queue;
 use crate::dead_letters::DeadLetters;
@@ -126,6 +126,9 @@ fn prepend_sections(bytes: &mut Vec<u8>, state: &State) {
     }
     if !annotations.is_empty() {
         prepend(bytes, VERSION_ANNOTATIONS, &annotations::encode(annotations));
+    }
+    if !backup.redelivered.is_empty() {
+        prepend(bytes, VERSION_REDELIVERED, &backup.redelivered.to_parts());
     }
 }
 

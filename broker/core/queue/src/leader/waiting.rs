@@ -25,8 +25,11 @@ impl LeaderState {
         }
     }
 
-    /// Makes restored messages wait for their retry, if they have one.
-    pub fn delay_imported(&mut self, run: OffsetRange, state: &State) {
+    /// Marks restored messages as redelivered, or makes them wait for their retry, as they were.
+    pub fn on_imported(&mut self, run: OffsetRange, state: &State) {
+        if state.backup.redelivered.has(run.first) {
+            self.window.mark(run);
+        }
         if let (Some(until_ms), _) = state.delays.at(run.first) {
             self.advance_cursor(run.end, state);
             self.waiting.remove(run);

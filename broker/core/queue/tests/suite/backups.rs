@@ -1,14 +1,17 @@
 //! Restored messages keep their state through any failover, and an export finds that state again.
 
 use bellwether_log::{
-    BackupRecord, Batch, Import, MessageState, Record, RemovalReason, TargetProgress,
+    BackupRecord, Batch, DeliveryWindow, Import, MessageState, Record, RemovalReason,
+    TargetProgress,
 };
+use bellwether_protocol::client::RequeueCause;
 use bellwether_protocol::ids::{Epoch, Offset, QueueId, Seq};
 use bellwether_queue::{ExportedRun, LeaderOptions, Queue};
 
 use crate::fixture::{Fixture, again, fresh, range};
 
 const CHECKPOINT_VERSION_13: &[u8] = include_bytes!("../../fixtures/checkpoint-version-13");
+const CHECKPOINT_VERSION_17: &[u8] = include_bytes!("../../fixtures/checkpoint-version-17");
 const BATCHES_KIND_23: &[u8] = include_bytes!("../../fixtures/batches-kind-23");
 const RESTORE: u64 = 7;
 /// The first sequence number of restored dead letters.
@@ -71,6 +74,48 @@ fn restored_messages_have_their_states_on_the_leader_and_on_its_successor() {
         assert_eq!(queue.counts().dead_letters_waiting, 4);
         assert_eq!(queue.queue.imported(RESTORE), 8);
     }
+}
+
+#[test]
+fn released_and_held_messages_are_exported_as_redelivered() {
+    let mut queue = Fixture::queue().messages(3);
+    assert_eq!(queue.joins("a", 2).delivers(), [fresh("a", 1, 3)]);
+    let key = queue.key("a");
+    queue.queue.release(key, Epoch(1), RequeueCause::Released, &[range(1, 2)]).unwrap();
+    assert_eq!(
+        listed(queue.queue.export(range(0, END))),
+        [(1, 3, MessageState::Redelivered), (3, 4, unsettled(0, None))]
+    );
+}
+
+/// Guarantee G5.
+#[test]
+fn restored_redelivered_flag_outlasts_a_failover_outside_the_delivery_window() {
+    const AHEAD: u32 = 40;
+    for fails_over in [false, true] {
+        let mut queue = Fixture::queue().messages(AHEAD);
+        let page = import(&[MessageState::Redelivered, unsettled(0, None)]);
+        queue.append(page.clone());
+        queue.publishes(1).publishes(1).queue.apply_header(&page, DeliveryWindow::covering(1));
+        if fails_over {
+            queue.fails_over(&queue.queue.checkpoint());
+        }
+        let (shown, _) = queue.queue.browse(range(AHEAD.into(), END), END);
+        let flags = Vec::from_iter(shown.iter().map(|run| (run.redelivered, run.returns)));
+        assert_eq!(flags, [(false, 0), (true, 0), (false, 0)], "fails over: {fails_over}");
+        assert_eq!(queue.queue.checkpoint()[0], 17);
+        assert_eq!(queue.purges().queue.checkpoint()[0], 13);
+    }
+}
+
+#[test]
+fn stored_redelivered_flags_are_written_back_as_they_were() {
+    assert_eq!(Queue::restore(CHECKPOINT_VERSION_17).unwrap().checkpoint(), CHECKPOINT_VERSION_17);
+    let payload =
+        [&[4][..], &7_u64.to_be_bytes(), &100_u64.to_be_bytes(), &[0, 1], &[0; 12]].concat();
+    let record = BackupRecord::from_bytes(payload.clone()).unwrap();
+    assert_eq!(record.to_bytes(), payload);
+    assert_eq!(Record::Backup(record), import(&[MessageState::Redelivered]));
 }
 
 /// Otherwise the next publish would become a dead letter, and a saved message would be skipped.

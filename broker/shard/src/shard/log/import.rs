@@ -47,7 +47,8 @@ impl ReplicatedLog {
         // This may append a record, which must not come between the import and its enqueues.
         let now_ms = self.enqueue_time(ctx);
         let mut earliest_ms = if is_stream { self.machine.earliest_import_ms() } else { 0 };
-        let states = page.0.iter().map(|run| self.state_of(&run.state, targets, now_ms)).collect();
+        let states =
+            page.0.iter().map(|run| self.state_of(ctx, &run.state, targets, now_ms)).collect();
         let first_seq = match self.transfer_record(ctx, Vec::new(), Vec::new()) {
             Record::Transfer(transfer) => transfer.first,
             _ => Seq(1),
@@ -127,11 +128,16 @@ impl ReplicatedLog {
 
     fn state_of(
         &self,
+        ctx: &ShardContext,
         saved: &SavedState,
         ids: &BTreeMap<QueueName, QueueId>,
         now_ms: u64,
     ) -> MessageState {
         let Some(departure) = &saved.departure else {
+            let is_readable = !ctx.brokers.membership.has_older_brokers;
+            if saved.redelivered && saved.returns == 0 && is_readable {
+                return MessageState::Redelivered;
+            }
             let retry_ms = saved.retry_ms.map(|at| self.deadline_ms(at)).filter(|at| *at > now_ms);
             return MessageState::Unsettled { returns: saved.returns, retry_ms };
         };
