@@ -304,6 +304,8 @@ pub struct QueueBehavior {
     /// Priorities need no `max_priority`, and a single active consumer yields to one of higher
     /// priority.
     pub is_quorum: bool,
+    /// This quorum queue gives new messages no priority.
+    pub ignores_priorities: bool,
     /// The delivery limit is 0, although `limits` shows 1.
     pub forbids_requeue: bool,
     /// Dead letters that no queue matches are dropped instead of kept.

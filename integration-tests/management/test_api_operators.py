@@ -33,6 +33,25 @@ class Operators(QueueTest):
         self.expect(204, self.http.delete(f"{path}/{export['properties_key']}"))
         self.assertEqual(self.expect(200, self.http.get(path)), [billing])
 
+    def test_starving_messages_are_named_and_a_policy_ends_their_wait(self):
+        queue = {"durable": True, "arguments": {"x-queue-type": "quorum"}}
+        self.expect(201, self.http.put("/api/queues/%2F/starved", queue))
+        self.publish("starved", "1", priority=0)
+        self.publish("starved", "2")
+
+        def problems():
+            return str(self.http.get("/api/bellwether/queues/%2F/starved/explain").json["problems"])
+
+        eventually("starvation is named", lambda: "1 message can starve" in problems())
+        policy = {"pattern": "^starved$", "definition": {"ignore-priorities": True}}
+        self.expect(201, self.http.put("/api/policies/%2F/in-order", policy))
+        eventually("the policy applies", lambda: "can starve" not in problems())
+        self.publish("starved", "3", priority=0)
+        self.publish("starved", "4", priority=9)
+        get = {"count": 4, "ackmode": "ack_requeue_false", "encoding": "auto"}
+        messages = self.expect(200, self.http.post("/api/queues/%2F/starved/get", get))
+        self.assertEqual([message["payload"] for message in messages], ["1", "2", "3", "4"])
+
     def test_figures_have_the_types_and_the_meaning_of_rabbitmq(self):
         [node] = self.expect(200, self.http.get("/api/nodes"))
         memory = self.expect(200, self.http.get(f"/api/nodes/{node['name']}/memory"))["memory"]

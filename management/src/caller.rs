@@ -65,6 +65,11 @@ impl Caller {
         Ok(self.pool.client(&self.identity, host, self.peer).await?)
     }
 
+    /// Like [`Caller::client`], for a request that visits each virtual host once.
+    pub(crate) async fn passing_client(&self, host: &VirtualHost) -> Result<Client, ApiError> {
+        Ok(self.pool.passing_client(&self.identity, host, self.peer).await?)
+    }
+
     /// The unused producers of [`Caller::client`].
     pub(crate) fn idle_producers(&self, host: &VirtualHost) -> IdleProducers {
         self.pool.producers(&self.identity, host, self.peer)

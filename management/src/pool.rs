@@ -28,6 +28,17 @@ struct Key {
     peer: Peer,
 }
 
+impl Key {
+    fn new(identity: &Identity, host: &VirtualHost, peer: Peer) -> Key {
+        Key {
+            user: identity.name.clone(),
+            credentials_id: identity.credentials_id,
+            host: host.clone(),
+            peer,
+        }
+    }
+}
+
 #[derive(Clone)]
 struct Entry {
     /// Concurrent requests share one attempt to connect.
@@ -80,17 +91,30 @@ impl Pool {
         cell.get_or_try_init(|| self.gateway.connect(identity, host, peer)).await.cloned()
     }
 
+    /// Like [`Pool::client`], but a full pool stays as it is. A pass over more virtual hosts than
+    /// it holds would otherwise replace every client before its next use.
+    pub async fn passing_client(
+        &self,
+        identity: &Identity,
+        host: &VirtualHost,
+        peer: Peer,
+    ) -> Result<Client, ConnectError> {
+        let fits = {
+            let entries = self.entries();
+            entries.len() < CLIENTS_MAX || entries.contains_key(&Key::new(identity, host, peer))
+        };
+        match fits {
+            true => self.client(identity, host, peer).await,
+            false => self.gateway.connect(identity, host, peer).await,
+        }
+    }
+
     pub fn producers(&self, identity: &Identity, host: &VirtualHost, peer: Peer) -> IdleProducers {
         self.entry(identity, host, peer).producers
     }
 
     fn entry(&self, identity: &Identity, host: &VirtualHost, peer: Peer) -> Entry {
-        let key = Key {
-            user: identity.name.clone(),
-            credentials_id: identity.credentials_id,
-            host: host.clone(),
-            peer,
-        };
+        let key = Key::new(identity, host, peer);
         let mut entries = self.entries();
         if entries.len() >= CLIENTS_MAX && !entries.contains_key(&key) {
             // Failed attempts go first, so that they cannot push out working clients.

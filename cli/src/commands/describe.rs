@@ -21,8 +21,9 @@ use crate::outcome::Failure;
 use crate::values::DurationArg;
 
 /// The options in effect that the native options lack, with the labels of their rows.
-const FURTHER_OPTIONS: [(&str, &str); 6] = [
+const FURTHER_OPTIONS: [(&str, &str); 7] = [
     (key::GROUP_BY, "grouped by"),
+    (key::IGNORE_PRIORITIES, "ignores priorities"),
     (key::DEAD_LETTER_STRATEGY, "dead-letter strategy"),
     (key::CONSUMER_TIMEOUT, "consumer timeout"),
     (key::RETRY_TYPE, "delayed retry"),
@@ -82,7 +83,8 @@ fn further_rows(stats: &Stats) -> Vec<(&'static str, String)> {
     let effective = effective_options(stats);
     let options = FURTHER_OPTIONS.into_iter().filter_map(|(key, label)| {
         let duration = effective[key].as_u64().map(|ms| DurationArg::from_millis(ms).to_string());
-        Some((label, duration.or(effective[key].as_str().map(str::to_owned))?))
+        let flag = effective[key].as_bool().map(|flag| flag.to_string());
+        Some((label, duration.or(flag).or(effective[key].as_str().map(str::to_owned))?))
     });
     let ignored = match stats {
         Ok(stats) => {

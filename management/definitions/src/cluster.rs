@@ -14,6 +14,17 @@ pub trait Cluster: Sync {
     /// # Errors
     /// A description of why there is no client.
     fn client(&self, host: &VirtualHost) -> impl Future<Output = Result<Client, String>> + Send;
+
+    /// Like [`Cluster::client`], for a client that is needed only once.
+    ///
+    /// # Errors
+    /// A description of why there is no client.
+    fn passing_client(
+        &self,
+        host: &VirtualHost,
+    ) -> impl Future<Output = Result<Client, String>> + Send {
+        self.client(host)
+    }
 }
 
 /// Why an import or an export failed.

@@ -1,6 +1,6 @@
 //! Export in a form that both RabbitMQ 4 and [`crate::Import`] accept.
 
-use bellwether_amqp::options::{QueueType, Spec};
+use bellwether_amqp::options::{QueueType, Spec, key};
 use bellwether_client::{
     Account, Binding, Destination, PolicyDetails, VirtualHost, VirtualHostSummary,
 };
@@ -134,7 +134,7 @@ async fn read_sections(
     summary: &VirtualHostSummary,
 ) -> Result<([Vec<Value>; 4], Vec<Binding>), Error> {
     let host = &summary.name;
-    let client = cluster.client(host).await.map_err(Error::Unreadable)?;
+    let client = cluster.passing_client(host).await.map_err(Error::Unreadable)?;
     let Snapshot { policies, mut exchanges, mut queues, bindings, .. } =
         Snapshot::read(&client).await?;
     let mut parameters = client.parameters(true).await?;
@@ -168,6 +168,8 @@ async fn read_sections(
 /// `ha-mode`. It also refuses an empty definition, so that one states a default.
 pub(crate) fn exported_policy(details: &PolicyDetails, host: &VirtualHost) -> Value {
     let mut definition = policy::definition(details);
+    // RabbitMQ does not know this key, so it travels with those that have no effect.
+    definition.remove(key::IGNORE_PRIORITIES);
     if definition.is_empty() {
         definition.insert("queue-leader-locator".to_owned(), "client-local".into());
     }

@@ -135,7 +135,7 @@ pub fn capped(definition: &Value, caps: &str) -> Value {
     merged.into()
 }
 
-/// Whether RabbitMQ accepts this key in a policy.
+/// Whether this is a policy key of RabbitMQ or of Bellwether.
 #[must_use]
 pub fn is_known_key(key: &str) -> bool {
     key == ALTERNATE || Spec::of_policy_key(key).is_some()
@@ -225,7 +225,7 @@ mod tests {
     #[test]
     fn export_and_import_keep_the_queue_types_to_which_a_policy_applies() {
         let export = |details: &_| crate::export::exported_policy(details, &VirtualHost::default());
-        let keys = json!({"ha-mode": "all", "max-length-bytes": 5});
+        let keys = json!({"ha-mode": "all", "ignore-priorities": true, "max-length-bytes": 5});
         let for_classic =
             parse("p", &json!({"pattern": "^a", "definition": keys})).unwrap().details;
         assert_eq!(export(&for_classic)["definition"], json!({"max-length-bytes": 5}));

@@ -121,6 +121,10 @@ impl Cluster for Caller {
     async fn client(&self, host: &VirtualHost) -> Result<Client, String> {
         Caller::client(self, host).await.map_err(|error| error.reason)
     }
+
+    async fn passing_client(&self, host: &VirtualHost) -> Result<Client, String> {
+        Caller::passing_client(self, host).await.map_err(|error| error.reason)
+    }
 }
 
 impl From<Error> for ApiError {

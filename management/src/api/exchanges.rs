@@ -74,19 +74,20 @@ struct Row {
 impl Row {
     /// `traffic` is sorted by name.
     async fn new(
-        client: &Client,
+        caller: &Caller,
+        host: &VirtualHost,
         details: &ExchangeDetails,
         traffic: &[ExchangeStats],
     ) -> Result<Row, ApiError> {
         let exchange = declared(details);
         let found = traffic.binary_search_by(|one| one.name.cmp(&exchange.name));
         Ok(Row {
-            host: client.virtual_host().clone(),
+            host: host.clone(),
             policy: details.summary.policy.clone(),
             traffic: found
                 .map(|at| (traffic[at].published, traffic[at].routed))
                 .unwrap_or_default(),
-            messages_delayed: messages_delayed(client, &exchange).await?,
+            messages_delayed: messages_delayed(caller, host, &exchange).await?,
             exchange,
         })
     }
@@ -109,9 +110,13 @@ fn declared(ExchangeDetails { summary, amqp, .. }: &ExchangeDetails) -> Exchange
 
 /// The messages that wait in a delayed exchange. `None` also if its delay queue has no leader, or
 /// the caller may not see that queue.
-async fn messages_delayed(client: &Client, exchange: &Exchange) -> Result<Option<u64>, ApiError> {
+async fn messages_delayed(
+    caller: &Caller,
+    host: &VirtualHost,
+    exchange: &Exchange,
+) -> Result<Option<u64>, ApiError> {
     let Some(queue) = exchange.delay_queue() else { return Ok(None) };
-    match client.queue_detail(&queue).await {
+    match caller.client(host).await?.queue_detail(&queue).await {
         Ok(detail) => Ok(detail.stats.activity.map(|activity| activity.delayed)),
         Err(
             QueryError::NoSuchQueue { .. }
@@ -125,8 +130,8 @@ fn message_stats((published, routed): (Meter, Meter)) -> Value {
     meters(&[("publish_in", Some(published)), ("publish_out", Some(routed))])
 }
 
-async fn traffic(client: &Client) -> Result<Vec<ExchangeStats>, ApiError> {
-    Ok(client.overview(Some(client.virtual_host())).await?.exchanges)
+async fn traffic(caller: &Caller, host: &VirtualHost) -> Result<Vec<ExchangeStats>, ApiError> {
+    Ok(caller.any_client().await?.overview(Some(host)).await?.exchanges)
 }
 
 async fn list(caller: Caller, path: Segments, listing: Listing) -> Written {
@@ -138,11 +143,10 @@ async fn list(caller: Caller, path: Segments, listing: Listing) -> Written {
     let mut page = Page::default();
     (page.total, page.filtered) = (found.total, found.filtered);
     for of_host in found.items.chunk_by(|one, next| one.0 == next.0) {
-        let client = caller.client(&of_host[0].0).await?;
-        let traffic = traffic(&client).await?;
+        let traffic = traffic(&caller, &of_host[0].0).await?;
         for some in of_host.chunks(CONCURRENT_COUNTS) {
             let rows: Vec<_> =
-                some.iter().map(|(_, one)| Row::new(&client, one, &traffic)).collect();
+                some.iter().map(|(host, one)| Row::new(&caller, host, one, &traffic)).collect();
             page.items.extend(try_join_all(rows).await?);
         }
     }
@@ -179,7 +183,8 @@ async fn select(
 async fn show(caller: Caller, path: Segments, listing: Listing) -> Written {
     let (client, name) = (scope::client(&caller, &path).await?, exchange_name(path.get("name"))?);
     let found = topology::exchange(&client, &name).await?.ok_or_else(ApiError::not_found)?;
-    let row = Row::new(&client, &found, &traffic(&client).await?).await?;
+    let host = client.virtual_host();
+    let row = Row::new(&caller, host, &found, &traffic(&caller, host).await?).await?;
     listing.write_one(|out| row.write(out))
 }
 

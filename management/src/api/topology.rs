@@ -33,7 +33,7 @@ pub(super) async fn gather<Row, Fetch: Future<Output = Result<Page<Row>, ApiErro
 ) -> Result<Page<(VirtualHost, Row)>, ApiError> {
     let mut all = Page::default();
     for host in hosts {
-        let page = fetch(caller.client(&host).await?, query.clone()).await?;
+        let page = fetch(caller.passing_client(&host).await?, query.clone()).await?;
         if span == Span::AllHosts {
             query.offset = u64::from(query.offset).saturating_sub(page.filtered) as u32;
             query.limit = query.limit.map(|limit| limit.saturating_sub(page.items.len() as u32));

@@ -16,5 +16,6 @@ pub mod recovery;
 pub mod replica_moves;
 pub mod scheduled;
 pub mod sessions;
+pub mod starvation;
 pub mod streams;
 pub mod text;

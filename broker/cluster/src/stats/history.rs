@@ -8,6 +8,8 @@ use bellwether_protocol::client::stats::{
 };
 use bellwether_protocol::names::VirtualHost;
 
+use super::by_host::of_host;
+
 /// How far a history reaches back.
 pub(super) const SPAN_MS: u64 = HISTORY_STEP_MS * HISTORY_POINTS_MAX as u64;
 
@@ -78,13 +80,14 @@ impl BrokerHistory<'_> {
 /// sample is left out, because the sum would show a dip that did not happen.
 pub(super) fn sum(
     brokers: &[BrokerHistory<'_>],
+    only: Option<&VirtualHost>,
     selected: impl Fn(&VirtualHost) -> bool,
 ) -> Vec<HistoryPoint> {
     let times = brokers.iter().flat_map(BrokerHistory::samples).map(|point| point.at_ms);
     let complete = times.filter(|at_ms| !brokers.iter().any(|broker| broker.lacks(*at_ms)));
     let mut sums: BTreeMap<u64, HistoryPoint> = complete.map(|at| (at, zero(at))).collect();
-    let hosts = brokers.iter().flat_map(|broker| broker.hosts).filter(|host| selected(&host.name));
-    for point in hosts.flat_map(|host| &host.history) {
+    let hosts = brokers.iter().flat_map(|broker| of_host(broker.hosts, only, |host| &host.name));
+    for point in hosts.filter(|host| selected(&host.name)).flat_map(|host| &host.history) {
         if let Some(sum) = sums.get_mut(&point.at_ms) {
             add(sum, point);
         }
@@ -177,8 +180,8 @@ mod tests {
             BrokerHistory { hosts: &late, replaced_at_ms: None },
             BrokerHistory { hosts: &dead, replaced_at_ms: Some(3 * HISTORY_STEP_MS) },
         ];
-        assert_eq!(sum(&brokers, |_| true), [point(1, 101), point(4, 61)]);
-        let only_b = sum(&brokers, |name| name.as_str() == "b");
+        assert_eq!(sum(&brokers, None, |_| true), [point(1, 101), point(4, 61)]);
+        let only_b = sum(&brokers, None, |name| name.as_str() == "b");
         assert_eq!(only_b, [point(1, 0), point(4, 50)]);
     }
 }

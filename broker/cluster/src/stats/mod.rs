@@ -10,6 +10,7 @@
 //! *Invariants:* only the meters run per message. Every wait for a shard, a connection or a
 //! broker has a time limit, after which that part is unknown.
 
+mod by_host;
 mod client_selection;
 mod clients;
 mod consumer_index;

@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use bellwether_protocol::client::stats::{
     BrokerStats, ExchangeStats, Overview, Totals, VirtualHostStats,
 };
-use bellwether_protocol::ids::BrokerId;
 use bellwether_protocol::names::VirtualHost;
 use bellwether_shard::names::QueueKind;
 
+use super::by_host::of_host;
 use super::meters::EXCHANGES_MAX;
 use super::snapshot::{BrokerPart, Row, Snapshot};
 use super::{Statistics, history};
@@ -17,9 +17,7 @@ use crate::auth::Rights;
 impl Statistics {
     pub(super) async fn overview(&self, rights: &Rights, only: Option<&VirtualHost>) -> Overview {
         let (catalog, snapshot) = (&self.sources.catalog, self.snapshot().await);
-        let is_shown = |host: &VirtualHost| {
-            only.is_none_or(|only| only == host) && rights.in_host(host).is_some()
-        };
+        let is_shown = |host: &VirtualHost| rights.in_host(host).is_some();
         let mut overview = Overview::new(catalog.cluster(), catalog.me());
         env!("CARGO_PKG_VERSION").clone_into(&mut overview.version);
         overview.listeners.clone_from(&self.sources.listeners);
@@ -34,7 +32,7 @@ impl Statistics {
         }
         let parts = snapshot.answered().chain(&snapshot.former);
         overview.history =
-            history::sum(&parts.map(BrokerPart::history).collect::<Vec<_>>(), is_shown);
+            history::sum(&parts.map(BrokerPart::history).collect::<Vec<_>>(), only, is_shown);
         overview.exchanges =
             only.map(|host| exchanges(&snapshot, rights, host)).unwrap_or_default();
         if rights.sees_cluster() {
@@ -44,7 +42,7 @@ impl Statistics {
         overview
     }
 
-    /// The totals of every virtual host that holds something. Only `only` is complete, if given.
+    /// The totals of every virtual host that holds something, or of `only`.
     fn host_totals(
         &self,
         snapshot: &Snapshot,
@@ -55,7 +53,9 @@ impl Statistics {
         for row in snapshot.visible(rights, only) {
             add_queue(hosts.entry(row.host().clone()).or_default(), row);
         }
-        for host in snapshot.answered().flat_map(|part| part.hosts.iter()) {
+        for host in
+            snapshot.answered().flat_map(|part| of_host(&part.hosts, only, |host| &host.name))
+        {
             let totals = hosts.entry(host.name.clone()).or_default();
             for (user, connections, channels) in &host.clients {
                 if rights.sees_connections_of(user.as_ref()) {
@@ -64,7 +64,7 @@ impl Statistics {
                 }
             }
         }
-        for (host, exchanges) in self.sources.catalog.inventory().exchange_counts() {
+        for (host, exchanges) in self.sources.catalog.inventory().exchange_counts(only) {
             hosts.entry(host).or_default().exchanges = exchanges;
         }
         // The default exchange is not declared.
@@ -73,13 +73,9 @@ impl Statistics {
     }
 
     fn brokers(&self, snapshot: &Snapshot) -> Vec<BrokerStats> {
-        let mut leaderships: BTreeMap<BrokerId, u64> = BTreeMap::new();
-        for leader in snapshot.queues.iter().filter_map(|row| row.record.summary.leader) {
-            *leaderships.entry(leader).or_default() += 1;
-        }
         let brokers = snapshot.brokers.iter().map(|(id, part)| {
             let mut broker = self.sources.catalog.inventory().describe_broker(*id);
-            broker.leaderships = leaderships.get(id).copied().unwrap_or_default();
+            broker.leaderships = snapshot.leaderships.get(id).copied().unwrap_or_default();
             broker.facts = part.as_ref().map(|part| part.facts.clone());
             broker
         });
@@ -91,7 +87,7 @@ impl Statistics {
 fn exchanges(snapshot: &Snapshot, rights: &Rights, host: &VirtualHost) -> Vec<ExchangeStats> {
     let Some(rights) = rights.in_host(host) else { return Vec::new() };
     let mut sums = BTreeMap::new();
-    for part in snapshot.exchanges.iter().filter(|part| part.virtual_host == *host) {
+    for part in of_host(&snapshot.exchanges, Some(host), |part| &part.virtual_host) {
         if part.name.is_default() || rights.can_see(part.name.as_str()) {
             let zero = || ExchangeStats::new(host.clone(), part.name.clone());
             let sum = sums.entry(&part.name).or_insert_with(zero);

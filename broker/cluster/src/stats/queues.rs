@@ -13,6 +13,7 @@ use bellwether_protocol::names::{QueueName, VirtualHost};
 use bellwether_protocol::topic_log::is_topic_log;
 
 use super::Statistics;
+use super::by_host::of_host;
 use super::filter::{Key, Matcher, compare};
 use super::size::window;
 use super::snapshot::{Owner, Row, Snapshot};
@@ -114,9 +115,9 @@ impl Snapshot {
         rights: &'a Rights,
         only: Option<&'a VirtualHost>,
     ) -> impl Iterator<Item = &'a Row> {
-        let hosts = self.queues.chunk_by(|one, next| one.host() == next.host());
-        let selected = hosts.filter(move |rows| only.is_none_or(|host| host == rows[0].host()));
-        let permitted = selected.filter_map(|rows| Some((rows, rights.in_host(rows[0].host())?)));
+        let hosts =
+            of_host(&self.queues, only, Row::host).chunk_by(|one, next| one.host() == next.host());
+        let permitted = hosts.filter_map(|rows| Some((rows, rights.in_host(rows[0].host())?)));
         permitted.flat_map(|(rows, rights)| {
             rows.iter().filter(move |row| rights.can_see(row.record.summary.name.as_str()))
         })

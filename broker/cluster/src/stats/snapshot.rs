@@ -29,8 +29,10 @@ pub(super) struct Snapshot {
     pub at_ms: u64,
     /// Sorted by virtual host and name.
     pub queues: Vec<Row>,
+    /// The number of those queues that each broker leads.
+    pub leaderships: BTreeMap<BrokerId, u64>,
     pub owners: FxHashMap<QueueId, Owner>,
-    /// Each broker's part of each exchange.
+    /// Each broker's part of each exchange, sorted by virtual host.
     pub exchanges: Vec<ExchangeStats>,
     /// `None` for a broker that did not answer.
     pub brokers: BTreeMap<BrokerId, Option<BrokerPart>>,
@@ -49,6 +51,7 @@ pub(super) struct Row {
 pub(super) struct BrokerPart {
     pub id: BrokerId,
     pub facts: BrokerFacts,
+    /// Sorted by name.
     pub hosts: Arc<[HostReport]>,
     /// When a snapshot first found this process silent and no longer the leader of any queue.
     replaced_at_ms: Option<u64>,
@@ -156,22 +159,30 @@ impl Snapshot {
     ) -> Snapshot {
         let mut led: HashMap<BrokerId, FxHashMap<QueueId, QueueActivity>> = HashMap::new();
         let (mut brokers, mut owners) = (BTreeMap::new(), FxHashMap::default());
-        let mut exchanges = Vec::new();
+        let mut exchanges: Vec<ExchangeStats> = Vec::new();
         for (id, report) in reports {
-            let part = report.map(|BrokerReport { mut facts, queues, hosts, owners: owned }| {
-                exchanges.extend(std::mem::take(&mut facts.exchanges));
-                led.insert(id, queues.into_iter().collect());
-                owners.extend(owned.into_iter().map(|(queue, name, user)| (queue, (name, user))));
-                BrokerPart { id, facts, hosts: hosts.into(), replaced_at_ms: None }
-            });
+            let part =
+                report.map(|BrokerReport { mut facts, queues, mut hosts, owners: owned }| {
+                    hosts.sort_unstable_by(|one, other| one.name.cmp(&other.name));
+                    exchanges.extend(std::mem::take(&mut facts.exchanges));
+                    led.insert(id, queues.into_iter().collect());
+                    owners
+                        .extend(owned.into_iter().map(|(queue, name, user)| (queue, (name, user))));
+                    BrokerPart { id, facts, hosts: hosts.into(), replaced_at_ms: None }
+                });
             brokers.insert(id, part);
         }
+        exchanges.sort_by(|one, other| one.virtual_host.cmp(&other.virtual_host));
         let row = |record: QueueRecord| {
             let queues = record.summary.leader.and_then(|leader| led.get(&leader));
             Row { activity: queues.and_then(|all| all.get(&record.summary.id)).copied(), record }
         };
+        let mut leaderships: BTreeMap<BrokerId, u64> = BTreeMap::new();
+        for leader in records.iter().filter_map(|record| record.summary.leader) {
+            *leaderships.entry(leader).or_default() += 1;
+        }
         let queues = records.into_iter().map(row).collect();
-        Snapshot { at_ms, queues, owners, exchanges, brokers, former: Vec::new() }
+        Snapshot { at_ms, queues, leaderships, owners, exchanges, brokers, former: Vec::new() }
     }
 
     pub fn answered(&self) -> impl Iterator<Item = &BrokerPart> {

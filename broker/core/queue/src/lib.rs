@@ -310,6 +310,7 @@ impl Queue {
     pub fn set_options(&mut self, options: LeaderOptions) {
         if let Some(serving) = &mut self.serving {
             serving.dispatcher.set_options(options);
+            serving.waiting.set_options(options);
             serving.dead_letters = options.dead_letters;
             serving.retries = Retries::new(options);
             serving.length.set_limit(options.length_limit);
@@ -320,6 +321,12 @@ impl Queue {
     /// uncommitted records.
     pub fn stop_leading(&mut self) {
         self.serving = None;
+    }
+
+    /// The ready messages with a low priority that wait behind messages without a priority.
+    #[must_use]
+    pub fn outranked(&self) -> u64 {
+        self.serving.as_ref().map_or(0, |serving| serving.waiting.outranked())
     }
 
     /// The epoch in which this replica leads, if it does.

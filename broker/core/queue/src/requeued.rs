@@ -45,11 +45,32 @@ impl Requeued {
     pub fn insert(&mut self, run: OffsetRange, priorities: &Priorities) {
         self.unprioritized.insert(run);
         for (stored, part) in priorities.parts(run) {
-            let is_low = self.has_low_priorities && stored >= LOW_PRIORITY_MIN;
-            let priority = if is_low { stored.cast_signed().into() } else { stored.into() };
+            let priority = self.rank(stored);
             self.unprioritized.remove(part);
             self.prioritized.entry(priority).or_default().insert(part);
         }
+    }
+
+    /// Changes what the stored priorities from [`LOW_PRIORITY_MIN`] up stand for.
+    pub fn set_low_priorities(&mut self, has_low_priorities: bool) {
+        self.has_low_priorities = has_low_priorities;
+        for (former, messages) in std::mem::take(&mut self.prioritized) {
+            // A rank's low byte is the stored priority.
+            self.prioritized.insert(self.rank(former as u8), messages);
+        }
+    }
+
+    fn rank(&self, stored: u8) -> i16 {
+        let is_low = self.has_low_priorities && stored >= LOW_PRIORITY_MIN;
+        if is_low { stored.cast_signed().into() } else { stored.into() }
+    }
+
+    /// The messages with a low priority, if messages without a priority are ahead of them.
+    pub fn outranked(&self) -> u64 {
+        if self.unprioritized.is_empty() {
+            return 0;
+        }
+        self.prioritized.range(..0).map(|(_, messages)| messages.len()).sum()
     }
 
     /// Replaces the messages that have no priority.

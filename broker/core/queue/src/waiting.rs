@@ -52,6 +52,16 @@ impl Waiting {
         self.cursor = state.applied;
     }
 
+    pub fn set_options(&mut self, options: LeaderOptions) {
+        self.requeued.set_low_priorities(options.low_priorities);
+        self.returning.set_low_priorities(options.low_priorities);
+    }
+
+    /// See [`Requeued::outranked`].
+    pub fn outranked(&self) -> u64 {
+        self.requeued.outranked()
+    }
+
     pub fn cursor(&self) -> Offset {
         self.cursor
     }

@@ -78,6 +78,7 @@ impl Effective {
             is_delay_queue: is_delay_queue(declared),
             max_age_ms: settings.text(key::MAX_AGE).and_then(interval_ms),
             is_quorum: *kind == QueueType::Quorum,
+            ignores_priorities: settings.flag(key::IGNORE_PRIORITIES),
             forbids_requeue: settings.count(key::DELIVERY_LIMIT) == Some(0),
             drops_unroutable: has_exchange
                 && *kind != QueueType::Native

@@ -81,11 +81,16 @@ impl<'a> Inventory<'a> {
         record(&self.catalog.tree(), id)
     }
 
-    /// The number of declared exchanges in each virtual host that has any.
+    /// The number of declared exchanges in each virtual host that has any, or in `only`.
     #[must_use]
-    pub fn exchange_counts(&self) -> BTreeMap<VirtualHost, u64> {
+    pub fn exchange_counts(&self, only: Option<&VirtualHost>) -> BTreeMap<VirtualHost, u64> {
+        let tree = self.catalog.tree();
+        if let Some(host) = only {
+            let count = tree.routing.exchanges(host).count() as u64;
+            return (count > 0).then(|| (host.clone(), count)).into_iter().collect();
+        }
         let mut counts = BTreeMap::new();
-        for (host, _) in self.catalog.tree().exchanges.keys() {
+        for (host, _) in tree.exchanges.keys() {
             *counts.entry(host.clone()).or_default() += 1;
         }
         counts

@@ -119,6 +119,7 @@ fn leader_sample(queue: &LocalQueue, ctx: &ShardContext) -> Option<LeaderSample>
     let mut activity = QueueActivity::default();
     (activity.ready, activity.unacked) = (counts.ready, counts.delivered);
     activity.delayed = counts.delayed;
+    activity.outranked = log.machine().outranked();
     activity.dead_letters_waiting = counts.dead_letters_waiting;
     activity.consumers = queue.consumer_count();
     // The state machine knows the sizes only if a work queue has a byte limit.

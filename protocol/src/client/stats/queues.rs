@@ -110,6 +110,11 @@ record! {
         /// The current rates.
         rates: Rates,
     }
+    added {
+        /// A quorum queue's ready messages with a priority below the default, while messages with
+        /// the default priority are ahead of them.
+        outranked: u64,
+    }
 }
 
 impl QueueActivity {

@@ -13,7 +13,8 @@ use super::{Settings, key};
 pub const DEFAULT_DELIVERY_LIMIT: u32 = 20;
 
 /// The options that only arguments can state.
-const ARGUMENT_ONLY: [&str; 7] = [
+const ARGUMENT_ONLY: [&str; 8] = [
+    key::IGNORE_PRIORITIES,
     key::MAX_AGE,
     key::GROUP_BY,
     key::DEAD_LETTER_STRATEGY,

@@ -77,6 +77,11 @@ fn disable_incomplete(kind: QueueType, settings: &mut Settings) {
             settings.disable(key, "a stream cannot be federated; use a shovel");
         }
     }
+    if kind != QueueType::Quorum {
+        settings.disable(key::IGNORE_PRIORITIES, "the queue is not a quorum queue");
+    } else if settings.has(key::MAX_PRIORITY) {
+        settings.disable(key::IGNORE_PRIORITIES, "the queue has a highest priority of its own");
+    }
     if !settings.has(key::DEAD_LETTER_EXCHANGE) {
         for key in [key::DEAD_LETTER_KEY, key::DEAD_LETTER_STRATEGY] {
             settings.disable(key, "the queue has no dead-letter exchange");

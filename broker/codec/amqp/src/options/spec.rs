@@ -23,6 +23,7 @@ pub mod key {
     pub const EXPIRES: &str = "expires";
     pub const GROUP_BY: &str = "group-by";
     pub const GROUP_SIZE: &str = "quorum-initial-group-size";
+    pub const IGNORE_PRIORITIES: &str = "ignore-priorities";
     pub const MAX_AGE: &str = "max-age";
     pub const MAX_BYTES: &str = "max-length-bytes";
     pub const MAX_LENGTH: &str = "max-length";
@@ -148,7 +149,7 @@ const REPLICATED: &str = "queues are always replicated";
 const BALANCED: &str = "leaders are placed and balanced automatically";
 const ONE_FORMAT: &str = "all queues are stored on disk in one format";
 
-/// The queue arguments and policy keys of RabbitMQ 3.8 to 4.3, and `x-group-by`.
+/// The queue arguments and policy keys of RabbitMQ 3.8 to 4.3, `x-group-by` and `ignore-priorities`.
 pub const SPECS: &[Spec] = &[
     argument(key::QUEUE_TYPE, Kind::Choice(QUEUE_TYPES), Types::All),
     argument(key::GROUP_SIZE, Kind::Count(1, POSITION_MAX), Types::Quorum),
@@ -169,6 +170,8 @@ pub const SPECS: &[Spec] = &[
     lenient(key::RETRY_MIN, DURATION, Rule::Declared, Types::Quorum),
     lenient(key::RETRY_MAX, DURATION, Rule::Declared, Types::Quorum),
     lenient(key::MAX_AGE, Kind::Interval, Rule::PolicyOnStream, Types::Stream),
+    // For all types, so that adding it to a policy does not change which queues the policy covers.
+    lenient(key::IGNORE_PRIORITIES, Kind::Flag, Rule::Declared, Types::All),
     ignored("ha-mode", REPLICATED, Types::Classic),
     ignored("ha-params", REPLICATED, Types::Classic),
     ignored("ha-promote-on-failure", REPLICATED, Types::Classic),

@@ -33,6 +33,7 @@ fn rules() -> Vec<(&'static str, Value, Winner, Winner)> {
         ("dead-letter-exchange", json!(["", "a", "b"]), Argument, Argument),
         ("dead-letter-routing-key", json!(["", "k"]), Argument, Argument),
         ("dead-letter-strategy", json!(["at-most-once", "at-least-once"]), NoPolicy, Argument),
+        ("ignore-priorities", json!([true, false]), Argument, Argument),
         ("delivery-limit", json!([-1, 0, 1, 20, 50]), NoPolicy, Lower),
         ("delayed-retry-type", json!(["disabled", "all", "failed"]), NoPolicy, Argument),
         ("delayed-retry-min", json!([1, 500]), NoPolicy, Argument),
@@ -55,7 +56,11 @@ fn some_options() -> impl Strategy<Value = Map<String, Value>> {
 
 /// Declares a queue over AMQP, and reads back what is stored.
 fn declare(options: &Map<String, Value>) -> Settings {
-    let field = |value: &Value| value.as_str().map_or_else(|| Field::I64(size(value)), Field::text);
+    let field = |value: &Value| match value {
+        Value::Bool(flag) => Field::Bool(*flag),
+        Value::String(text) => Field::text(text),
+        number => Field::I64(size(number)),
+    };
     let table =
         Table(options.iter().map(|(key, value)| (format!("x-{key}"), field(value))).collect());
     let stored = queue_options("q", &VirtualHost::default(), false, &table).unwrap();
@@ -101,6 +106,7 @@ fn expected(
         (all.contains_key("delayed-retry-min"), all.contains_key("dead-letter-exchange"));
     all.retain(|key, _| match key.as_str() {
         "dead-letter-routing-key" | "dead-letter-strategy" => has_exchange,
+        "ignore-priorities" => kind == Quorum,
         "delayed-retry-type" => has_min || !has_type,
         "delayed-retry-min" | "delayed-retry-max" => has_type && has_min,
         _ => true,

@@ -1,7 +1,7 @@
 //! Message priorities. The order of guarantee G5 holds within one priority.
 
 use crate::fixture::{Fixture, again, fresh, range};
-use bellwether_queue::{LeaderOptions, LengthLimit};
+use bellwether_queue::{LOW_PRIORITY_MIN, LeaderOptions, LengthLimit};
 
 #[test]
 fn higher_priority_is_delivered_first_and_equal_priorities_in_order() {
@@ -85,4 +85,16 @@ fn priorities_above_nine_use_checkpoint_version_6_only_while_they_are_present() 
     assert_eq!(queue.delivers(), [again("b", 2, 3, 0), again("b", 1, 2, 0)]);
     queue.acks("b", &[(1, 3)]).unwrap();
     assert_eq!(queue.queue.checkpoint()[0], 4);
+}
+
+#[test]
+fn outranked_messages_are_counted_and_go_first_once_low_priorities_end() {
+    let mut queue =
+        Fixture::with_options(LeaderOptions { low_priorities: true, ..LeaderOptions::DEFAULT });
+    assert_eq!(queue.publishes_with_priorities(&[LOW_PRIORITY_MIN; 2]).queue.outranked(), 0);
+    assert_eq!(queue.publishes(2).joins("a", 1).delivered_offsets(), [3]);
+    assert_eq!(queue.queue.outranked(), 2);
+    queue.queue.set_options(LeaderOptions::DEFAULT);
+    assert_eq!(queue.queue.outranked(), 0);
+    assert_eq!(queue.joins("b", 10).delivered_offsets(), [1, 2, 4]);
 }

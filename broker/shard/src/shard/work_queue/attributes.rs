@@ -25,6 +25,7 @@ pub(super) fn attributes(
     let has_priorities = behavior.group_by.is_none() && !behavior.is_delay_queue;
     // A larger block states no priorities, and one entry per message would not fit into its record.
     let is_quorum = behavior.is_quorum
+        && !behavior.ignores_priorities
         && has_priorities
         && limits.max_priority.is_none()
         && messages.count() <= ASKING_MESSAGES_MAX;
@@ -219,6 +220,22 @@ mod tests {
         let mark =
             |count, bytes| MessageAttributes { count, bytes, ..MessageAttributes::default() };
         assert_eq!(marks(&block.finish(), limits, 100, NONE), [mark(1, 1), mark(2, 2), mark(1, 3)]);
+    }
+
+    #[test]
+    fn quorum_queue_that_ignores_priorities_records_none() {
+        let mut block = MessageBlock::builder();
+        for priority in [1, 9] {
+            block.push_with_properties(None, b"", Properties { priority, ttl_ms: None });
+        }
+        let block = block.finish();
+        let routing_key = &RoutingKey::new("").unwrap();
+        let arrival = Arrival { time_ms: 1, wall_ms: 1, waited: NONE, routing_key };
+        let mut definition = queue(QueueLimits::default());
+        definition.behavior.is_quorum = true;
+        assert_eq!(attributes(&definition, &block, arrival).len(), 2);
+        definition.behavior.ignores_priorities = true;
+        assert_eq!(attributes(&definition, &block, arrival), []);
     }
 
     #[test]

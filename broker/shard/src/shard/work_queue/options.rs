@@ -29,7 +29,9 @@ pub(super) fn leader_options(definition: &QueueDefinition) -> LeaderOptions {
         },
         is_grouped: behavior.group_by.is_some(),
         is_delay_queue: behavior.is_delay_queue,
-        low_priorities: has_low_priorities(definition.limits),
+        // Once priorities are ignored, every new message would outrank the stored low ones. These
+        // are delivered first instead.
+        low_priorities: has_low_priorities(definition.limits) && !behavior.ignores_priorities,
         single_active_consumer: definition.single_active_consumer,
         delivery_limit: definition.limits.delivery_limit.unwrap_or(0),
         length_limit: length_limit(definition.limits),
