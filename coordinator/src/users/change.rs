@@ -163,17 +163,6 @@ impl UserChange {
             && (*self == UserChange::Delete || !self.applied_to(record.clone()).is_administrator())
     }
 
-    /// What a change that needs a write does to the user, or to its grant.
-    #[must_use]
-    pub fn outcome(&self, present: Option<&Document>) -> PutOutcome {
-        let record = present.and_then(|document| UserRecord::parse(&document.bytes).ok());
-        let exists = record.is_some_and(|record| match self {
-            UserChange::Grant(grant) => record.grants.contains_key(&grant.virtual_host),
-            _ => true,
-        });
-        if exists { PutOutcome::Updated } else { PutOutcome::Created }
-    }
-
     /// The write that applies this change to `present`, or `None` if it is already applied.
     ///
     /// # Errors
@@ -183,6 +172,18 @@ impl UserChange {
         user: &UserName,
         present: Option<&Document>,
     ) -> Result<Option<Write>, UserError> {
+        Ok(self.step_with_outcome(user, present)?.map(|(write, _)| write))
+    }
+
+    /// Like [`UserChange::step`], with what the write does to the user, or to its grant.
+    ///
+    /// # Errors
+    /// [`UserError`] if the change cannot be applied.
+    pub fn step_with_outcome(
+        &self,
+        user: &UserName,
+        present: Option<&Document>,
+    ) -> Result<Option<(Write, PutOutcome)>, UserError> {
         let path = paths::user(user);
         let Some(document) = present else {
             let creates = matches!(
@@ -193,11 +194,15 @@ impl UserChange {
                 return Err(UserError::NoSuchUser(user.clone()));
             }
             let bytes = self.applied_to(UserRecord::default()).to_bytes();
-            return Ok(Some(Write::Create { path, bytes, ephemeral: false }));
+            return Ok(Some((
+                Write::Create { path, bytes, ephemeral: false },
+                PutOutcome::Created,
+            )));
         };
         if *self == UserChange::Delete {
             // Delete before parsing, so that an unreadable user can be deleted.
-            return Ok(Some(Write::Delete { path, version: Some(document.version) }));
+            let write = Write::Delete { path, version: Some(document.version) };
+            return Ok(Some((write, PutOutcome::Updated)));
         }
         let before = UserRecord::parse(&document.bytes)?;
         if let UserChange::Add { credentials, .. } = self {
@@ -217,7 +222,11 @@ impl UserChange {
                  {RECORD_BYTES_MAX} bytes in all"
             )));
         }
-        Ok((record != before).then_some(Write::Set { path, bytes, version: document.version }))
+        let adds_grant =
+            matches!(self, UserChange::Grant(_)) && record.grants.len() > before.grants.len();
+        let outcome = if adds_grant { PutOutcome::Created } else { PutOutcome::Updated };
+        let write = Write::Set { path, bytes, version: document.version };
+        Ok((record != before).then_some((write, outcome)))
     }
 
     fn applied_to(&self, mut record: UserRecord) -> UserRecord {
@@ -291,8 +300,9 @@ fn check_topic(topic: &TopicPermission) -> Result<(), UserError> {
     Ok([&topic.write, &topic.read].into_iter().try_for_each(|text| Pattern::new(text).map(drop))?)
 }
 
-fn patterns(permissions: &Permissions) -> [&String; 3] {
-    [&permissions.configure, &permissions.write, &permissions.read]
+/// The distinct patterns. They are usually equal, and compiling one is costly.
+fn patterns(permissions: &Permissions) -> BTreeSet<&String> {
+    [&permissions.configure, &permissions.write, &permissions.read].into()
 }
 
 fn check_patterns(permissions: &Permissions) -> Result<(), UserError> {

@@ -11,6 +11,7 @@ use bellwether_coordinator::users::{LoginRecord, UserRecord};
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::names::{UserName, VirtualHost};
 use rand::Rng;
+use sha2::{Digest, Sha256};
 
 use super::{Catalog, Shared};
 use crate::users::{Deletions, PatternCache, User, Users, log_user_changes};
@@ -28,6 +29,9 @@ pub(crate) struct UserEntries {
     decoys: [u8; 32],
     pub deletions: Deletions,
     patterns: PatternCache,
+    /// The last user that was applied, with a hash of its document. The writer of a change and the
+    /// watch both read it, and it may hold a thousand grants.
+    last_applied: Option<(UserName, [u8; 32])>,
 }
 
 impl Default for UserEntries {
@@ -40,6 +44,7 @@ impl Default for UserEntries {
             decoys: rand::rng().random(),
             deletions: Deletions::default(),
             patterns: PatternCache::default(),
+            last_applied: None,
         }
     }
 }
@@ -51,7 +56,13 @@ impl UserEntries {
     /// The document cannot be parsed. The user is removed, because the old entry might keep
     /// permissions that were just revoked.
     pub fn apply_user(&mut self, name: UserName, bytes: Option<&[u8]>) -> Result<(), RecordError> {
+        let applied: Option<(_, [u8; 32])> =
+            bytes.map(|bytes| (name.clone(), Sha256::digest(bytes).into()));
+        if applied.is_some() && applied == self.last_applied {
+            return Ok(());
+        }
         let record = bytes.map(UserRecord::parse).transpose();
+        self.last_applied = applied.filter(|_| record.is_ok());
         self.unreadable.remove(&name);
         match record {
             Ok(Some(record)) => {

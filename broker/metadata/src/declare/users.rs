@@ -60,8 +60,8 @@ impl Declarations {
         let mut sent = false;
         let outcome = loop {
             let present = self.catalog.read_with_retry(deadline, read).await?;
-            let write = match change.step(user, present.as_ref()) {
-                Ok(Some(write)) => write,
+            let (write, outcome) = match change.step_with_outcome(user, present.as_ref()) {
+                Ok(Some(step)) => step,
                 Ok(None) => break PutOutcome::Unchanged,
                 // An earlier attempt at this delete was applied.
                 Err(error) if sent && is_gone(&error) => break PutOutcome::Updated,
@@ -86,7 +86,7 @@ impl Declarations {
                 Ok(step.map_or_else(|error| is_gone(&error), |write| write.is_none()))
             };
             if dry_run || self.writer.decide(writes, deadline, done).await? == Decision::Done {
-                break change.outcome(present.as_ref());
+                break outcome;
             }
             for host in &hosts {
                 self.prepare_host_checks(*host, deadline).await?;
