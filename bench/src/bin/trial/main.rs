@@ -2,6 +2,7 @@
 //! sessions and a load. Each trial ends with one line of JSON.
 
 mod amqp;
+mod amqp10;
 mod backlog;
 mod bit_flips;
 mod degraded;
@@ -13,6 +14,7 @@ mod groups;
 mod large_stream;
 mod management;
 mod many_queues;
+mod memory;
 mod mqtt;
 mod outage;
 mod phases;
@@ -100,6 +102,8 @@ enum Trial {
     AmqpFailover(amqp::FailoverOptions),
     /// Memory and znodes during many short-lived AMQP connections and exclusive queues
     AmqpLongChurn(amqp::ChurnOptions),
+    /// AMQP 1.0 fill and drain rates and memory per connection, beside RabbitMQ
+    Amqp10(amqp10::Options),
     /// The time of a queue list page among thousands of queues, and the cost of an open web UI
     Management(management::Options),
     /// MQTT sessions, their failover, fan-out and fan-in, beside RabbitMQ and Mosquitto
@@ -118,7 +122,9 @@ fn main() -> Result<ExitCode> {
     let options = Options::parse();
     // Thousands of small clients cost the least CPU time on one thread.
     let mut builder = match options.trial {
-        Trial::Mqtt(_) | Trial::MqttFleet => tokio::runtime::Builder::new_current_thread(),
+        Trial::Amqp10(_) | Trial::Mqtt(_) | Trial::MqttFleet => {
+            tokio::runtime::Builder::new_current_thread()
+        }
         _ => tokio::runtime::Builder::new_multi_thread(),
     };
     let runtime = builder.enable_all().build()?;
@@ -138,6 +144,7 @@ fn main() -> Result<ExitCode> {
 async fn run(Options { folder: dir, trial }: Options) -> Result<bool> {
     match &trial {
         Trial::Degraded(options) => return degraded::run(options, dir.as_deref()).await,
+        Trial::Amqp10(options) => return amqp10::run(options, dir.as_deref()).await,
         Trial::Mqtt(options) => return mqtt::run(options, dir.as_deref()).await,
         Trial::MqttFleet => return mqtt::fleet::run().await.map(|()| true),
         _ => {}
@@ -175,7 +182,7 @@ async fn run(Options { folder: dir, trial }: Options) -> Result<bool> {
         Trial::FreezeFollower(options) => {
             failover::run(cluster, recorder, failover::Case::FreezeFollower, &options).await
         }
-        Trial::Degraded(_) | Trial::Mqtt(_) | Trial::MqttFleet => {
+        Trial::Amqp10(_) | Trial::Degraded(_) | Trial::Mqtt(_) | Trial::MqttFleet => {
             unreachable!("it starts its own clusters")
         }
         Trial::TopRate(options) => top_rate::run(cluster, &options).await,

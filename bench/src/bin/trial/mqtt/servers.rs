@@ -20,6 +20,7 @@ use tempfile::TempDir;
 
 use super::client::{self, RECEIVE_MAXIMUM};
 use crate::degraded::DEFAULT_SESSION_TIMEOUT;
+use crate::memory::anonymous_kib;
 use crate::scale::zookeeper::Meter;
 
 /// A Bellwether broker keeps up to this many descriptors for its files and peers.
@@ -94,12 +95,7 @@ impl Servers {
 
     /// The anonymous resident memory of all brokers together.
     pub fn memory_kib(&self) -> Result<u64> {
-        let of = |id: &u32| {
-            let status = std::fs::read_to_string(format!("/proc/{id}/status"))?;
-            let line = status.lines().find_map(|line| line.strip_prefix("RssAnon:"));
-            anyhow::Ok(line.context("no RssAnon")?.trim_end_matches("kB").trim().parse::<u64>()?)
-        };
-        self.brokers.iter().map(of).sum()
+        self.brokers.iter().copied().map(anonymous_kib).sum()
     }
 
     pub async fn zookeeper_writes(&mut self) -> Result<Option<u64>> {
