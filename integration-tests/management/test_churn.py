@@ -6,10 +6,12 @@ import unittest
 from contextlib import ExitStack
 
 from churn.cluster import Cluster
-from churn.workload import Round
+from churn.workload import BODY, Round
 
 # Pooled internal connections hold these until they have been idle for up to 105 s.
 HELD_BY_CONNECTIONS = {"tasks", "connections", "client_outboxes"}
+# The connections between brokers stay, and keep write buffers of less than one message in all.
+SLACK = {"client_outboxes": len(BODY) - 1}
 SETTLE_SECONDS = 180
 
 
@@ -33,7 +35,7 @@ class Churn(unittest.TestCase):
         return [
             f"{name} of broker {broker} from {before[broker, name]} to {level}"
             for (broker, name), level in self.cluster.levels().items()
-            if level > before[broker, name] and name not in ignored
+            if level > before[broker, name] + SLACK.get(name, 0) and name not in ignored
         ]
 
     def test_zookeeper_keeps_no_node(self):

@@ -50,7 +50,7 @@ class Cluster:
 
     def levels(self) -> dict[tuple[int, str], int]:
         """The memory pools, tasks and live disk bytes, by broker and name."""
-        levels = {}
+        levels: dict[tuple[int, str], int] = {}
         for number, text in enumerate(self._metrics(), 1):
             for pattern in LEVELS:
                 found = re.findall(rf"^bellwether_{pattern} (\d+)$", text, re.MULTILINE)

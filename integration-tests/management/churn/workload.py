@@ -51,6 +51,7 @@ class Round:
             self._put(f"vhosts/{self._host}", {})
         self._put(f"users/{self._name}", {"password": PASSWORD, "tags": "management"})
         self._permit()
+        self._limit()
         url = f"amqp://{self._name}:{PASSWORD}@{self._ports['amqp']}/{self._host}?heartbeat=0"
         with pika.BlockingConnection(pika.URLParameters(url)) as connection:
             channel = connection.channel()
@@ -73,6 +74,12 @@ class Round:
         self._put(f"permissions/{place}", ALL_RIGHTS)
         listing = f"/api/queues/{self._host}"
         eventually("the user has access", lambda: self._http.get(listing).status == 200)
+
+    def _limit(self) -> None:
+        self._put(f"vhost-limits/{self._host}/max-queues", {"value": 100})
+        self._put(f"user-limits/{self._name}/max-connections", {"value": 100})
+        policy = {"pattern": "quorum$", "apply-to": "queues", "definition": {"max-length": 100}}
+        self._put(f"operator-policies/{self._host}/{self._name}", policy)
 
     def _use_queues(self, channel: Any) -> None:
         policy = {"pattern": "plain$", "definition": {"max-length": 100}}
