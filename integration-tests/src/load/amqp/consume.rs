@@ -6,13 +6,14 @@ mod v1_0;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail};
-use bellwether_amqp::Method;
+use bellwether_amqp::{Method, ReplyCode};
+use bellwether_amqp10::condition;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
 use tokio::time::MissedTickBehavior;
 
 use super::Client;
-use crate::amqp::{Connection, Event};
+use crate::amqp::{Closed, Connection, Event};
 use crate::checker::{MessageId, QueueIndex};
 use crate::load::ConsumerSpec;
 use crate::load::consume::Choice;
@@ -24,9 +25,6 @@ const SETTLE_INTERVAL: Duration = Duration::from_millis(25);
 /// How long a broker tries to detach the subscription of a closed connection.
 const STALE_SUBSCRIPTION_MAX: Duration = Duration::from_secs(30);
 
-/// The reasons for a close after which the broker cannot detach the subscription at once.
-const CUT_OFF_REASONS: [&str; 2] = ["cut off from its cluster", "cannot reach the leader of queue"];
-
 struct Consumer {
     client: Client,
     name: String,
@@ -34,6 +32,8 @@ struct Consumer {
     flow: AmqpFlow,
     spec: ConsumerSpec,
     random: StdRng,
+    /// The address of the current connection's broker, and when the handshake ended.
+    opened: Option<(String, Instant)>,
     /// When a broker last closed the connection because it could not reach the others.
     cut_off_at: Option<Instant>,
 }
@@ -46,13 +46,11 @@ pub(super) async fn run(
     spec: ConsumerSpec,
 ) -> Result<()> {
     let (stop, random) = (client.stop.clone(), StdRng::seed_from_u64(spec.seed));
-    let mut consumer = Consumer { client, name, queue, flow, spec, random, cut_off_at: None };
+    let mut consumer =
+        Consumer { client, name, queue, flow, spec, random, opened: None, cut_off_at: None };
     while let Some(ended) = stop.run_until_cancelled(consumer.consume()).await {
         if let Err(error) = ended {
-            // A refused handshake names its step first, and leaves no subscription.
-            let text = format!("{error:#}");
-            let was_open = text.starts_with("the server closed") || text.starts_with("amqp:");
-            if was_open && CUT_OFF_REASONS.iter().any(|reason| text.contains(reason)) {
+            if consumer.was_cut_off(&error) {
                 consumer.cut_off_at = Some(Instant::now());
             }
             consumer.client.handle_failure(&consumer.name, &error).await;
@@ -61,7 +59,24 @@ pub(super) async fn run(
     Ok(())
 }
 
+/// Whether the broker closed the connection with 320 or `amqp:connection:forced`.
+fn is_forced_close(error: &anyhow::Error) -> bool {
+    if let Some(closed) = error.downcast_ref::<Closed>() {
+        return closed.code == ReplyCode::ConnectionForced as u16;
+    }
+    let error = error.downcast_ref::<bellwether_amqp10::Error>();
+    error.is_some_and(|error| error.condition == condition::CONNECTION_FORCED)
+}
+
 impl Consumer {
+    /// Whether `error` is a close after which the broker cannot detach the subscription at once. A
+    /// broker that shuts down sends the same code, so a fault must also have impaired the broker.
+    fn was_cut_off(&self, error: &anyhow::Error) -> bool {
+        // A refused handshake leaves no subscription.
+        let Some((address, since)) = &self.opened else { return false };
+        is_forced_close(error) && self.client.recorder.impairment(address, *since).is_some()
+    }
+
     fn messages_until_leaving(&mut self) -> u64 {
         match self.spec.leaves_after {
             0 => u64::MAX,
@@ -79,11 +94,13 @@ impl Consumer {
 
     /// Consumes on one connection until it fails or the consumer leaves.
     async fn consume(&mut self) -> Result<()> {
+        self.opened = None;
         let endpoint = self.client.next_endpoint();
         if self.client.is_v1_0 {
             return v1_0::consume(self, &endpoint).await;
         }
         let mut connection = Connection::open(&endpoint).await?;
+        self.opened = Some((endpoint.address.clone(), Instant::now()));
         connection.consume(&self.name, u16::try_from(self.spec.prefetch)?).await?;
         self.client.recorder.note(&format!("{} is consumed at {}", self.name, endpoint.address));
         let mut remaining = self.messages_until_leaving();
@@ -142,5 +159,23 @@ impl Consumer {
         if let Some(delivery_tag) = last_acked {
             connection.ack_up_to(delivery_tag);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::amqp::Scope;
+
+    #[test]
+    fn forced_close_is_recognized_by_its_code_and_not_its_text() {
+        let closed =
+            |code, text: &str| Closed { scope: Scope::Connection, code, text: text.into() };
+        assert!(is_forced_close(&closed(320, "any text").into()));
+        assert!(!is_forced_close(&closed(541, "cut off from its cluster").into()));
+
+        let error = |condition| bellwether_amqp10::Error::new(condition, "any text");
+        assert!(is_forced_close(&error(condition::CONNECTION_FORCED).into()));
+        assert!(!is_forced_close(&error(condition::UNAUTHORIZED_ACCESS).into()));
     }
 }

@@ -27,6 +27,7 @@ struct Receiver<'a> {
 /// Consumes on one connection until it fails or the consumer leaves.
 pub(super) async fn consume(consumer: &mut Consumer, endpoint: &Endpoint) -> Result<()> {
     let mut connection = Connection::open(endpoint).await.context("opening")?;
+    consumer.opened = Some((endpoint.address.clone(), std::time::Instant::now()));
     let link = connection.receiver(&format!("/queues/{}", consumer.name), 0).await?;
     consumer
         .client
