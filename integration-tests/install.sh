@@ -7,29 +7,34 @@ set -euo pipefail
 missing=()
 command -v cc >/dev/null || missing+=(gcc libc6-dev)
 command -v make >/dev/null || missing+=(make)
-command -v python3 >/dev/null || missing+=(python3-minimal)
-python3 -c "import ensurepip" 2>/dev/null || missing+=(python3-venv)
-command -v python3-config >/dev/null || missing+=(python3-dev)
-# Third-party AMQP clients for the failover tests, which run them with Debian's interpreter.
-/usr/bin/python3 -c "import pika" 2>/dev/null || missing+=(python3-pika)
-/usr/bin/python3 -c "import amqp" 2>/dev/null || missing+=(python3-amqp)
-/usr/bin/python3 -c "import yaml" 2>/dev/null || missing+=(python3-yaml)
-command -v mosquitto_pub >/dev/null || missing+=(mosquitto-clients)
-# The web UI's browser tests, and the type check and lint of its scripts.
-command -v chromium >/dev/null || missing+=(chromium)
-command -v chromedriver >/dev/null || missing+=(chromium-driver)
-command -v npm >/dev/null || missing+=(npm)
-command -v git >/dev/null || missing+=(git)
-command -v curl >/dev/null || missing+=(curl)
-command -v ip >/dev/null || missing+=(iproute2)
-command -v openssl >/dev/null || missing+=(openssl)
 command -v setpriv >/dev/null || missing+=(util-linux)
 command -v java >/dev/null || missing+=(default-jre-headless)
 [ -e /usr/share/java/zookeeper.jar ] || missing+=(zookeeper)
 # Without these a ZooKeeper server speaks no TLS.
 [ -e /usr/share/java/netty-codec.jar ] || missing+=(libnetty-java)
-# The LDAP tests start their own servers.
-[ -x /usr/sbin/slapd ] || missing+=(slapd)
+# --chaos installs only what chaos.sh needs.
+if [ "${1:-}" = --chaos ]; then
+    [ ${#missing[@]} -gt 0 ] || exit 0
+else
+    command -v python3 >/dev/null || missing+=(python3-minimal)
+    python3 -c "import ensurepip" 2>/dev/null || missing+=(python3-venv)
+    command -v python3-config >/dev/null || missing+=(python3-dev)
+    # Third-party AMQP clients for the failover tests, which run them with Debian's interpreter.
+    /usr/bin/python3 -c "import pika" 2>/dev/null || missing+=(python3-pika)
+    /usr/bin/python3 -c "import amqp" 2>/dev/null || missing+=(python3-amqp)
+    /usr/bin/python3 -c "import yaml" 2>/dev/null || missing+=(python3-yaml)
+    command -v mosquitto_pub >/dev/null || missing+=(mosquitto-clients)
+    # The web UI's browser tests, and the type check and lint of its scripts.
+    command -v chromium >/dev/null || missing+=(chromium)
+    command -v chromedriver >/dev/null || missing+=(chromium-driver)
+    command -v npm >/dev/null || missing+=(npm)
+    command -v git >/dev/null || missing+=(git)
+    command -v curl >/dev/null || missing+=(curl)
+    command -v ip >/dev/null || missing+=(iproute2)
+    command -v openssl >/dev/null || missing+=(openssl)
+    # The LDAP tests start their own servers.
+    [ -x /usr/sbin/slapd ] || missing+=(slapd)
+fi
 # Of the package prometheus only this one file: installed as a whole it would start a server.
 promtool=no
 command -v promtool >/dev/null && promtool=yes
@@ -45,7 +50,7 @@ if [ "$(id -u)" -ne 0 ]; then
     as_root=(sudo)
 fi
 # Without a configuration, the package starts no server.
-[ -x /usr/sbin/slapd ] || echo "slapd slapd/no_configuration boolean true" | "${as_root[@]}" debconf-set-selections
+[[ " ${missing[*]} " != *" slapd "* ]] || echo "slapd slapd/no_configuration boolean true" | "${as_root[@]}" debconf-set-selections
 install_packages() {
     [ ${#missing[@]} -eq 0 ] && return
     echo "Installing with apt-get: ${missing[*]}"
@@ -54,6 +59,8 @@ install_packages() {
 # The package lists may be missing or old.
 install_packages || { "${as_root[@]}" apt-get update -qq && install_packages; }
 [ -e /usr/share/java/zookeeper.jar ] || { echo "ZooKeeper is still missing: /usr/share/java/zookeeper.jar" >&2; exit 1; }
+
+[ "${1:-}" != --chaos ] || exit 0
 
 folder="$(mktemp -d)"
 trap 'rm -rf "$folder"' EXIT

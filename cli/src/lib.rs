@@ -34,6 +34,9 @@ use clap::CommandFactory as _;
 use commands::table::print_warning;
 use outcome::{Failure, report};
 
+const LIGHT_BUILD: &str = "this light build is not optimized; for production and benchmarks, use \
+    `cargo build --release`";
+
 /// Parses the command line, runs the command and returns its exit code.
 #[must_use]
 pub fn main() -> ExitCode {
@@ -73,7 +76,14 @@ fn exit_with(error: &clap::Error) -> ExitCode {
 }
 
 async fn run(understood: ParsedArgs) -> Result<(), Failure> {
-    let ParsedArgs { command, matches, file, arguments, warnings } = understood;
+    let ParsedArgs { command, matches, file, arguments, mut warnings } = understood;
+    let depends_on_speed = matches!(
+        command,
+        Command::Serve(_) | Command::Demo(_) | Command::Dev(_) | Command::Bench(_)
+    );
+    if cfg!(feature = "light") && depends_on_speed {
+        warnings.push(LIGHT_BUILD.to_owned());
+    }
     suggestions::remember_flags(&matches);
     // A broker writes its warnings to its log, which may be JSON.
     if !matches!(command, Command::Serve(_)) {

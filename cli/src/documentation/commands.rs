@@ -9,7 +9,7 @@ use super::{Page, pages};
 use crate::args::{self, CommandLine};
 
 /// Line prefixes that invoke this binary.
-const CALLS: [&str; 3] = ["bellwether ", "$b ", "cargo run --release -- "];
+const CALLS: [&str; 4] = ["bellwether ", "$b ", "cargo light ", "cargo run --release -- "];
 
 #[test]
 fn every_documented_command_parses() {
