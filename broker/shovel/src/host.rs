@@ -1,16 +1,15 @@
 //! The host: what a link needs from the broker that runs it.
 
-use async_trait::async_trait;
 use bellwether_amqp::Table;
+use futures::future::BoxFuture;
 
 use crate::{Bookmark, QueueEnd, Socket, Uri};
 
 /// The broker that runs one link. Names are those of the link's virtual host.
-#[async_trait]
 pub trait Host: Send + Sync {
     /// Opens an in-process AMQP connection for a URI without a host. The host chooses the user,
     /// whatever credentials the handshake carries.
-    async fn connect(&self, uri: &Uri) -> Result<Box<dyn Socket>, String>;
+    fn connect<'a>(&'a self, uri: &'a Uri) -> BoxFuture<'a, Result<Box<dyn Socket>, String>>;
 
     /// Checks that links may dial this address. Called before every attempt.
     fn may_dial(&self, host: &str, port: u16) -> Result<(), String>;
@@ -34,13 +33,13 @@ pub trait Host: Send + Sync {
     fn queue(&self, name: &str) -> Option<QueueEnd>;
 
     /// Returns the shovel's stored progress, and keeps earlier runners from changing it.
-    async fn claim_progress(&self) -> Result<Progress, StoreError>;
+    fn claim_progress(&self) -> BoxFuture<'_, Result<Progress, StoreError>>;
 
     /// The shovel's stored position, which may be out of date. It needs no claim.
     fn bookmark(&self) -> Option<Bookmark>;
 
     /// Replaces the claimed progress. Does nothing if the shovel was deleted or redefined.
-    async fn store_progress(&self, progress: Progress) -> Result<(), StoreError>;
+    fn store_progress(&self, progress: Progress) -> BoxFuture<'_, Result<(), StoreError>>;
 }
 
 /// What a shovel's next runner must know, and neither end keeps.

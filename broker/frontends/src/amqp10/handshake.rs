@@ -7,7 +7,6 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use bellwether_amqp::{Field, Table};
 use bellwether_amqp10::condition::{
     CONNECTION_FORCED, FRAMING_ERROR, ILLEGAL_STATE, INVALID_FIELD, NOT_ALLOWED,
@@ -43,60 +42,64 @@ const VHOST_PREFIX: &str = "vhost:";
 /// Serves AMQP 1.0 on the connections that the AMQP ports hand over.
 pub struct Server;
 
-#[async_trait]
 impl Protocol for Server {
     /// The protocol has no way to give a reason before the login.
     fn refusal(&self, _reason: &str) -> BytesMut {
         BytesMut::from(&SASL_HEADER[..])
     }
 
-    async fn handshake(self: Arc<Self>, mut arrival: Arrival) -> Option<BoxFuture<'static, ()>> {
-        if !matches!(read_header(&mut arrival, SASL_HEADER).await, Ok(true)) {
-            arrival.refuse("an AMQP 1.0 client must log in with SASL", &SASL_HEADER).await;
-            return None;
-        }
-        let authenticated = match authenticate(&mut arrival).await {
-            Ok(authenticated) => authenticated,
-            Err(error) => {
-                let is_temporary = error.condition.as_str() == CONNECTION_FORCED;
-                let code = if is_temporary { SaslCode::SysTemp } else { SaslCode::Auth };
-                arrival.refuse(&error.to_string(), &outcome(code)).await;
+    fn handshake(
+        self: Arc<Self>,
+        mut arrival: Arrival,
+    ) -> BoxFuture<'static, Option<BoxFuture<'static, ()>>> {
+        Box::pin(async move {
+            if !matches!(read_header(&mut arrival, SASL_HEADER).await, Ok(true)) {
+                arrival.refuse("an AMQP 1.0 client must log in with SASL", &SASL_HEADER).await;
                 return None;
             }
-        };
-        let mut output = BytesMut::new();
-        let mut answer = broker_open(&arrival);
-        let open = read_open(&mut arrival).await;
-        let ignores_reasons =
-            open.as_deref().is_ok_and(is_proton_python) && !arrival.config.amqp.announces_own_name;
-        let admitted = match open {
-            Ok(open) => admit(&mut arrival, authenticated, &open).await.map(|it| (it, open)),
-            Err(error) => Err(error),
-        };
-        let (admitted, open) = match admitted {
-            Ok(accepted) => accepted,
-            Err(error) if ignores_reasons && error.condition.as_str() != CONNECTION_FORCED => {
-                arrival.refuse(&error.to_string(), &[]).await;
-                return None;
-            }
-            Err(error) => {
-                let reason = error.to_string();
-                // This tells clients to wait for the reason, instead of reporting success.
-                let failed = Value::symbol("amqp:connection-establishment-failed");
-                answer.properties.0.push((failed, Value::Bool(true)));
-                answer.encode(0, &mut output);
-                Close { error: Some(error) }.encode(0, &mut output);
-                arrival.refuse(&reason, &output).await;
-                return None;
-            }
-        };
-        let mut connection = arrival.open(admitted, |stats| describe(&open, stats));
-        connection.set_silence_limit(2 * Duration::from_millis(IDLE_TIMEOUT_MS.into()));
-        answer.encode(0, &mut connection.output);
-        let cx = Context::new(connection, frame_bytes_max(&open));
-        let idle_timeout = open.idle_time_out.filter(|ms| *ms > 0);
-        let beat_after = idle_timeout.map(|ms| Duration::from_millis(ms.into()) / 2);
-        Some(Box::new(Connection::new(cx, beat_after)).run().boxed())
+            let authenticated = match authenticate(&mut arrival).await {
+                Ok(authenticated) => authenticated,
+                Err(error) => {
+                    let is_temporary = error.condition.as_str() == CONNECTION_FORCED;
+                    let code = if is_temporary { SaslCode::SysTemp } else { SaslCode::Auth };
+                    arrival.refuse(&error.to_string(), &outcome(code)).await;
+                    return None;
+                }
+            };
+            let mut output = BytesMut::new();
+            let mut answer = broker_open(&arrival);
+            let open = read_open(&mut arrival).await;
+            let ignores_reasons = open.as_deref().is_ok_and(is_proton_python)
+                && !arrival.config.amqp.announces_own_name;
+            let admitted = match open {
+                Ok(open) => admit(&mut arrival, authenticated, &open).await.map(|it| (it, open)),
+                Err(error) => Err(error),
+            };
+            let (admitted, open) = match admitted {
+                Ok(accepted) => accepted,
+                Err(error) if ignores_reasons && error.condition.as_str() != CONNECTION_FORCED => {
+                    arrival.refuse(&error.to_string(), &[]).await;
+                    return None;
+                }
+                Err(error) => {
+                    let reason = error.to_string();
+                    // This tells clients to wait for the reason, instead of reporting success.
+                    let failed = Value::symbol("amqp:connection-establishment-failed");
+                    answer.properties.0.push((failed, Value::Bool(true)));
+                    answer.encode(0, &mut output);
+                    Close { error: Some(error) }.encode(0, &mut output);
+                    arrival.refuse(&reason, &output).await;
+                    return None;
+                }
+            };
+            let mut connection = arrival.open(admitted, |stats| describe(&open, stats));
+            connection.set_silence_limit(2 * Duration::from_millis(IDLE_TIMEOUT_MS.into()));
+            answer.encode(0, &mut connection.output);
+            let cx = Context::new(connection, frame_bytes_max(&open));
+            let idle_timeout = open.idle_time_out.filter(|ms| *ms > 0);
+            let beat_after = idle_timeout.map(|ms| Duration::from_millis(ms.into()) / 2);
+            Some(Box::new(Connection::new(cx, beat_after)).run().boxed())
+        })
     }
 }
 

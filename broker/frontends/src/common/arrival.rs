@@ -5,7 +5,6 @@ use std::future::poll_fn;
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use bellwether_admission::{Admission, WayIn};
 use bellwether_amqp::{Exception, ReplyCode};
 use bellwether_cluster::auth::{Access, LoginProof, Origin};
@@ -31,13 +30,15 @@ pub(crate) const CONNECT_BYTES_MAX: usize = 128 * 1024;
 const REFUSAL_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// A protocol that runs on a `Connection`.
-#[async_trait]
 pub trait Protocol: Send + Sync + 'static {
     /// What a client is sent if it is refused before any of its bytes are read.
     fn refusal(&self, reason: &str) -> BytesMut;
 
     /// Opens or refuses a connection. Returns the loop of one that is open.
-    async fn handshake(self: Arc<Self>, arrival: Arrival) -> Option<BoxFuture<'static, ()>>;
+    fn handshake(
+        self: Arc<Self>,
+        arrival: Arrival,
+    ) -> BoxFuture<'static, Option<BoxFuture<'static, ()>>>;
 
     /// The length of the first frame of `output`, if each needs a WebSocket message of its own.
     fn message_len(&self, output: &[u8]) -> usize {
@@ -82,14 +83,13 @@ pub struct Admitted {
     mechanism: &'static str,
 }
 
-#[async_trait]
 impl Handler for Entrance {
     fn refusal(&self, reason: &Exception) -> BytesMut {
         self.server.refusal(&reason.text)
     }
 
-    async fn open(&self, accepted: Accepted) -> Option<Session> {
-        self.enter(accepted, false).await
+    fn open(&self, accepted: Accepted) -> BoxFuture<'_, Option<Session>> {
+        Box::pin(async move { self.enter(accepted, false).await })
     }
 }
 

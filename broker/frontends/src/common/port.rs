@@ -12,7 +12,6 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use bellwether_amqp::{Exception, ReplyCode};
 use bellwether_cluster::auth::{Login, Origin};
 use bellwether_cluster::config::{BrokerConfig, PortProtocol, ProtocolListener};
@@ -47,13 +46,12 @@ pub struct Gate {
 }
 
 /// The protocol's side of a port.
-#[async_trait]
 pub trait Handler: Send + Sync + 'static {
     /// What a client is sent if it is refused before its handshake.
     fn refusal(&self, reason: &Exception) -> BytesMut;
 
     /// Performs the handshake. Returns `None` after reporting a failure.
-    async fn open(&self, accepted: Accepted) -> Option<Session>;
+    fn open(&self, accepted: Accepted) -> BoxFuture<'_, Option<Session>>;
 }
 
 /// An open connection's protocol, and its loop. The loop must end when the broker stops.

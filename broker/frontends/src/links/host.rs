@@ -3,7 +3,6 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 
-use async_trait::async_trait;
 use bellwether_cluster::metadata::{Catalog, Declarations, ParameterChange};
 use bellwether_coordinator::records::ShovelProgress;
 use bellwether_protocol::client::Component;
@@ -13,6 +12,7 @@ use bellwether_shard::telemetry::metrics::Metrics;
 use bellwether_shovel::{
     Bookmark, Host, LocalExchange, Progress, QueueEnd, Socket, StoreError, Uri,
 };
+use futures::future::BoxFuture;
 
 use super::memory::{Account, Budget};
 use crate::amqp;
@@ -85,10 +85,12 @@ impl LinkHost {
     }
 }
 
-#[async_trait]
 impl Host for LinkHost {
-    async fn connect(&self, uri: &Uri) -> Result<Box<dyn Socket>, String> {
-        Ok(Box::new(self.context.port.connect(self.user_for(uri)?, self.is_confined)?))
+    fn connect<'a>(&'a self, uri: &'a Uri) -> BoxFuture<'a, Result<Box<dyn Socket>, String>> {
+        Box::pin(async move {
+            let socket = self.context.port.connect(self.user_for(uri)?, self.is_confined)?;
+            Ok(Box::new(socket) as Box<dyn Socket>)
+        })
     }
 
     fn cluster_name(&self) -> String {
@@ -107,14 +109,17 @@ impl Host for LinkHost {
         amqp::local_queue(self.context.declarations.catalog(), &self.virtual_host, name)
     }
 
-    async fn claim_progress(&self) -> Result<Progress, StoreError> {
-        // Each claim has a new id, so that an earlier claim in a lagging cache cannot pass for it.
-        let runner = self.runner.fetch_add(1, Ordering::Relaxed).wrapping_add(1);
-        self.change_progress(ParameterChange::Claim { revision: self.revision, runner }).await?;
-        let record = self.context.declarations.catalog().parameters(&self.virtual_host);
-        let mut all = record.parameters.iter().filter_map(|it| it.progress);
-        let own = all.find(|it| it.runner == Some(runner)).ok_or(StoreError::Superseded)?;
-        Ok(Progress { remaining: own.remaining, bookmark: bookmark_of(own) })
+    fn claim_progress(&self) -> BoxFuture<'_, Result<Progress, StoreError>> {
+        Box::pin(async move {
+            // Each claim has a new id, so that an earlier claim in a lagging cache cannot pass for it.
+            let runner = self.runner.fetch_add(1, Ordering::Relaxed).wrapping_add(1);
+            self.change_progress(ParameterChange::Claim { revision: self.revision, runner })
+                .await?;
+            let record = self.context.declarations.catalog().parameters(&self.virtual_host);
+            let mut all = record.parameters.iter().filter_map(|it| it.progress);
+            let own = all.find(|it| it.runner == Some(runner)).ok_or(StoreError::Superseded)?;
+            Ok(Progress { remaining: own.remaining, bookmark: bookmark_of(own) })
+        })
     }
 
     fn bookmark(&self) -> Option<Bookmark> {
@@ -123,12 +128,15 @@ impl Host for LinkHost {
         bookmark_of(own.progress?)
     }
 
-    async fn store_progress(&self, progress: Progress) -> Result<(), StoreError> {
-        let Progress { remaining, bookmark } = progress;
-        let (stream_offset, stream_checksum) = bookmark.map(|it| (it.next, it.checksum)).unzip();
-        let runner = Some(self.runner.load(Ordering::Relaxed));
-        let progress = ShovelProgress { runner, remaining, stream_offset, stream_checksum };
-        self.change_progress(ParameterChange::Advance(progress)).await
+    fn store_progress(&self, progress: Progress) -> BoxFuture<'_, Result<(), StoreError>> {
+        Box::pin(async move {
+            let Progress { remaining, bookmark } = progress;
+            let (stream_offset, stream_checksum) =
+                bookmark.map(|it| (it.next, it.checksum)).unzip();
+            let runner = Some(self.runner.load(Ordering::Relaxed));
+            let progress = ShovelProgress { runner, remaining, stream_offset, stream_checksum };
+            self.change_progress(ParameterChange::Advance(progress)).await
+        })
     }
 
     fn share_bytes(&self) -> usize {

@@ -21,6 +21,7 @@ use bellwether_protocol::names::ExchangeName;
 use bellwether_protocol::topic_log::EXCHANGE;
 use bellwether_topics::Content;
 use bytes::{Bytes, BytesMut};
+use futures::FutureExt;
 use futures::future::BoxFuture;
 
 use crate::common::{Arrival, Protocol, Service};
@@ -40,16 +41,20 @@ impl Server {
     }
 }
 
-#[async_trait::async_trait]
 impl Protocol for Server {
     /// The form of a CONNACK depends on the version, which is not known yet.
     fn refusal(&self, _reason: &str) -> BytesMut {
         BytesMut::new()
     }
 
-    async fn handshake(self: Arc<Self>, arrival: Arrival) -> Option<BoxFuture<'static, ()>> {
-        let connection = handshake::accept(&self, arrival).await?;
-        Some(Box::pin(connection.run()))
+    fn handshake(
+        self: Arc<Self>,
+        arrival: Arrival,
+    ) -> BoxFuture<'static, Option<BoxFuture<'static, ()>>> {
+        Box::pin(async move {
+            let connection = handshake::accept(&self, arrival).await?;
+            Some(connection.run().boxed())
+        })
     }
 }
 

@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use async_trait::async_trait;
 use bellwether_amqp::{Exception, ReplyCode};
 use bellwether_protocol::client::stats::ClientProtocol;
 use bellwether_protocol::names::VirtualHost;
@@ -33,36 +32,41 @@ impl Server {
     }
 }
 
-#[async_trait]
 impl Protocol for Server {
     fn refusal(&self, reason: &str) -> BytesMut {
         error_frame(&Exception::new(ReplyCode::NotAllowed, reason))
     }
 
-    async fn handshake(self: Arc<Self>, mut arrival: Arrival) -> Option<BoxFuture<'static, ()>> {
-        let (admitted, version, beats) = match negotiate(&mut arrival).await {
-            Ok(agreed) => agreed,
-            Err(error) => {
-                arrival.refuse(&error.text, &error_frame(&error)).await;
-                return None;
-            }
-        };
-        let interval = beats.from_client.unwrap_or_default();
-        let mut connection = arrival.open(admitted, |stats| {
-            stats.set_protocol(ClientProtocol::Stomp);
-            stats.protocol_version = Some(version.number().to_owned());
-            stats.heartbeat_ms = u32::try_from(interval.as_millis()).unwrap_or(u32::MAX);
-        });
-        connection.set_silence_limit(interval * SILENT_INTERVALS_MAX);
-        let id: u64 = rand::random();
-        let mut connected = FrameWriter::new(&mut connection.output, Version::V1_0, "CONNECTED");
-        connected.header("version", version.number());
-        connected.header("heart-beat", beats);
-        connected.header("session", format!("{id:016x}"));
-        connected.header("server", concat!("Bellwether/", env!("CARGO_PKG_VERSION")));
-        connected.finish();
-        let session = Session::new(connection, self.topics.clone(), id, (version, beats));
-        Some(Box::new(session).run().boxed())
+    fn handshake(
+        self: Arc<Self>,
+        mut arrival: Arrival,
+    ) -> BoxFuture<'static, Option<BoxFuture<'static, ()>>> {
+        Box::pin(async move {
+            let (admitted, version, beats) = match negotiate(&mut arrival).await {
+                Ok(agreed) => agreed,
+                Err(error) => {
+                    arrival.refuse(&error.text, &error_frame(&error)).await;
+                    return None;
+                }
+            };
+            let interval = beats.from_client.unwrap_or_default();
+            let mut connection = arrival.open(admitted, |stats| {
+                stats.set_protocol(ClientProtocol::Stomp);
+                stats.protocol_version = Some(version.number().to_owned());
+                stats.heartbeat_ms = u32::try_from(interval.as_millis()).unwrap_or(u32::MAX);
+            });
+            connection.set_silence_limit(interval * SILENT_INTERVALS_MAX);
+            let id: u64 = rand::random();
+            let mut connected =
+                FrameWriter::new(&mut connection.output, Version::V1_0, "CONNECTED");
+            connected.header("version", version.number());
+            connected.header("heart-beat", beats);
+            connected.header("session", format!("{id:016x}"));
+            connected.header("server", concat!("Bellwether/", env!("CARGO_PKG_VERSION")));
+            connected.finish();
+            let session = Session::new(connection, self.topics.clone(), id, (version, beats));
+            Some(Box::new(session).run().boxed())
+        })
     }
 
     fn message_len(&self, output: &[u8]) -> usize {

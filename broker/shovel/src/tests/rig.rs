@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use async_trait::async_trait;
 use bellwether_amqp::{BasicProperties, Field, Frame, Method, Table, decode_frame, encode_content};
 use bytes::{Bytes, BytesMut};
+use futures::future::BoxFuture;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream};
 use tokio::sync::{Mutex, mpsc};
 use tokio_util::sync::CancellationToken;
@@ -33,12 +33,13 @@ pub struct Server {
     pub start: Option<Field>,
 }
 
-#[async_trait]
 impl Host for Rig {
-    async fn connect(&self, _: &Uri) -> Result<Box<dyn Socket>, String> {
-        let (near, far) = tokio::io::duplex(1 << 16);
-        self.dialled.send(far).await.unwrap();
-        Ok(Box::new(near))
+    fn connect<'a>(&'a self, _: &'a Uri) -> BoxFuture<'a, Result<Box<dyn Socket>, String>> {
+        Box::pin(async move {
+            let (near, far) = tokio::io::duplex(1 << 16);
+            self.dialled.send(far).await.unwrap();
+            Ok(Box::new(near) as Box<dyn Socket>)
+        })
     }
 
     fn may_dial(&self, _: &str, _: u16) -> Result<(), String> {
@@ -69,18 +70,20 @@ impl Host for Rig {
         None
     }
 
-    async fn claim_progress(&self) -> Result<Progress, StoreError> {
-        Ok(self.stored())
+    fn claim_progress(&self) -> BoxFuture<'_, Result<Progress, StoreError>> {
+        Box::pin(async move { Ok(self.stored()) })
     }
 
     fn bookmark(&self) -> Option<Bookmark> {
         self.stored().bookmark
     }
 
-    async fn store_progress(&self, progress: Progress) -> Result<(), StoreError> {
-        self.store_error.lock().unwrap().clone().map_or(Ok(()), Err)?;
-        *self.stored.lock().unwrap() = progress;
-        Ok(())
+    fn store_progress(&self, progress: Progress) -> BoxFuture<'_, Result<(), StoreError>> {
+        Box::pin(async move {
+            self.store_error.lock().unwrap().clone().map_or(Ok(()), Err)?;
+            *self.stored.lock().unwrap() = progress;
+            Ok(())
+        })
     }
 }
 

@@ -65,7 +65,7 @@ fn is_forced_close(error: &anyhow::Error) -> bool {
         return closed.code == ReplyCode::ConnectionForced as u16;
     }
     let error = error.downcast_ref::<bellwether_amqp10::Error>();
-    error.is_some_and(|error| error.condition == condition::CONNECTION_FORCED)
+    error.is_some_and(|error| error.condition.as_str() == condition::CONNECTION_FORCED)
 }
 
 impl Consumer {

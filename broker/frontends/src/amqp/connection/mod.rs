@@ -20,7 +20,6 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::{Duration, Instant};
 
-use async_trait::async_trait;
 use bellwether_admission::WayIn;
 use bellwether_amqp::{Exception, Frame, Method, ReplyCode, decode_frame};
 use bellwether_cluster::auth::{Access, Origin};
@@ -34,6 +33,7 @@ use close::Ending;
 use context::{Capabilities, Inbox};
 pub(super) use context::{Context, Waker};
 use futures::StreamExt;
+use futures::future::BoxFuture;
 use rustc_hash::FxHashMap;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -92,26 +92,29 @@ pub(super) struct Connection {
     flood: FloodLimit,
 }
 
-#[async_trait]
 impl Sessions for Service {
-    async fn admit(&self, host: &VirtualHost) -> Result<(), Exception> {
-        Service::admit(self, host).await
+    fn admit<'a>(&'a self, host: &'a VirtualHost) -> BoxFuture<'a, Result<(), Exception>> {
+        Box::pin(async move { Service::admit(self, host).await })
     }
 
-    async fn count(
-        &self,
+    fn count<'a>(
+        &'a self,
         way_in: WayIn,
         access: Access,
-        origin: &Origin,
-        config: &BrokerConfig,
-    ) -> Result<CountedConnection, Exception> {
-        let admission = self.admission.open(way_in, access, origin.address, &config.limits);
-        admission.connect(&self.counts).await.map_err(refused)
+        origin: &'a Origin,
+        config: &'a BrokerConfig,
+    ) -> BoxFuture<'a, Result<CountedConnection, Exception>> {
+        Box::pin(async move {
+            let admission = self.admission.open(way_in, access, origin.address, &config.limits);
+            admission.connect(&self.counts).await.map_err(refused)
+        })
     }
 
-    async fn serve(self: Arc<Self>, socket: Box<dyn Duplex>, opened: Opened) {
-        let _open = self.track_connection();
-        Box::new(Connection::new(self, socket, opened)).run().await;
+    fn serve(self: Arc<Self>, socket: Box<dyn Duplex>, opened: Opened) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            let _open = self.track_connection();
+            Box::new(Connection::new(self, socket, opened)).run().await;
+        })
     }
 }
 

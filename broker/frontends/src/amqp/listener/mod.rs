@@ -19,7 +19,6 @@ mod wire;
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use bellwether_admission::WayIn;
 use bellwether_amqp::{Exception, Table};
 use bellwether_cluster::auth::{Access, Login, LoginProof, Origin, User};
@@ -28,6 +27,7 @@ use bellwether_cluster::listener::Duplex;
 use bellwether_cluster::stats::CountedConnection;
 use bellwether_protocol::names::VirtualHost;
 use bytes::BytesMut;
+use futures::future::BoxFuture;
 pub use internal::InternalPort;
 use tokio_util::sync::CancellationToken;
 
@@ -62,29 +62,28 @@ pub struct Opened {
 }
 
 /// Serves connections once they are open.
-#[async_trait]
 pub trait Sessions: Send + Sync + 'static {
     /// Decides whether a client that has logged in may open `host` now.
     ///
     /// # Errors
     /// The exception to close the connection with, instead of `connection.open-ok`.
-    async fn admit(&self, host: &VirtualHost) -> Result<(), Exception>;
+    fn admit<'a>(&'a self, host: &'a VirtualHost) -> BoxFuture<'a, Result<(), Exception>>;
 
     /// Counts an admitted connection against the limits of its virtual host and its user.
     ///
     /// # Errors
     /// As for [`Sessions::admit`].
-    async fn count(
-        &self,
+    fn count<'a>(
+        &'a self,
         way_in: WayIn,
         access: Access,
-        origin: &Origin,
-        config: &BrokerConfig,
-    ) -> Result<CountedConnection, Exception>;
+        origin: &'a Origin,
+        config: &'a BrokerConfig,
+    ) -> BoxFuture<'a, Result<CountedConnection, Exception>>;
 
     /// Serves a connection after `connection.open-ok`. The connection counts against the limits
     /// and in the connection gauges until this returns. It must return when the broker stops.
-    async fn serve(self: Arc<Self>, socket: Box<dyn Duplex>, opened: Opened);
+    fn serve(self: Arc<Self>, socket: Box<dyn Duplex>, opened: Opened) -> BoxFuture<'static, ()>;
 }
 
 /// The state that the handshakes share.

@@ -11,12 +11,12 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use bellwether_amqp::{Exception, ReplyCode};
 use bellwether_cluster::config::PortProtocol;
 use bellwether_cluster::listener::Duplex;
 use bellwether_cluster::listener::drain::drain;
 use bytes::BytesMut;
+use futures::future::BoxFuture;
 use metered::Metered;
 use stream::WebSocket;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -37,7 +37,6 @@ pub struct WebSockets {
     pub stomp: Arc<Entrance>,
 }
 
-#[async_trait]
 impl Handler for WebSockets {
     fn refusal(&self, reason: &Exception) -> BytesMut {
         let is_temporary = reason.code == ReplyCode::ConnectionForced;
@@ -45,29 +44,33 @@ impl Handler for WebSockets {
         Rejection(status, reason.text.clone()).response().as_str().into()
     }
 
-    async fn open(&self, mut accepted: Accepted) -> Option<Session> {
-        let port = Arc::clone(&accepted.port);
-        let from = accepted.origin.address;
-        let upgrade = match port.shutdown.run_until_cancelled(read_request(&mut accepted)).await? {
-            Ok(upgrade) => upgrade,
-            Err(rejection) => {
-                port.record_failure(from, &rejection.1);
-                if respond(&mut accepted.stream, &rejection.response()).await.is_ok() {
-                    drain(&mut accepted.stream).await;
-                }
+    fn open(&self, mut accepted: Accepted) -> BoxFuture<'_, Option<Session>> {
+        Box::pin(async move {
+            let port = Arc::clone(&accepted.port);
+            let from = accepted.origin.address;
+            let upgrade =
+                match port.shutdown.run_until_cancelled(read_request(&mut accepted)).await? {
+                    Ok(upgrade) => upgrade,
+                    Err(rejection) => {
+                        port.record_failure(from, &rejection.1);
+                        if respond(&mut accepted.stream, &rejection.response()).await.is_ok() {
+                            drain(&mut accepted.stream).await;
+                        }
+                        return None;
+                    }
+                };
+            if respond(&mut accepted.stream, &upgrade.response).await.is_err() {
+                port.record_departure(from);
                 return None;
             }
-        };
-        if respond(&mut accepted.stream, &upgrade.response).await.is_err() {
-            port.record_departure(from);
-            return None;
-        }
-        let is_stomp = upgrade.protocol == PortProtocol::Stomp;
-        let entrance = if is_stomp { &self.stomp } else { &self.mqtt };
-        let socket = Metered::new(accepted.stream, &port.gate.metrics, &accepted.config);
-        let max = usize::try_from(accepted.config.limits.frame_bytes_max).unwrap_or(usize::MAX);
-        accepted.stream = Box::new(WebSocket::new(socket, entrance.server.clone(), is_stomp, max));
-        entrance.enter(accepted, upgrade.is_unknown_page).await
+            let is_stomp = upgrade.protocol == PortProtocol::Stomp;
+            let entrance = if is_stomp { &self.stomp } else { &self.mqtt };
+            let socket = Metered::new(accepted.stream, &port.gate.metrics, &accepted.config);
+            let max = usize::try_from(accepted.config.limits.frame_bytes_max).unwrap_or(usize::MAX);
+            accepted.stream =
+                Box::new(WebSocket::new(socket, entrance.server.clone(), is_stomp, max));
+            entrance.enter(accepted, upgrade.is_unknown_page).await
+        })
     }
 }
 

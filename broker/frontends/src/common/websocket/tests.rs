@@ -56,14 +56,16 @@ fn other_requests_get_an_http_error() {
 /// A protocol whose frames have two bytes.
 struct Pairs;
 
-#[async_trait]
 impl Protocol for Pairs {
     fn refusal(&self, reason: &str) -> BytesMut {
         reason.into()
     }
 
-    async fn handshake(self: Arc<Self>, _: Arrival) -> Option<BoxFuture<'static, ()>> {
-        None
+    fn handshake(
+        self: Arc<Self>,
+        _: Arrival,
+    ) -> BoxFuture<'static, Option<BoxFuture<'static, ()>>> {
+        Box::pin(async move { None })
     }
 
     fn message_len(&self, _: &[u8]) -> usize {

@@ -18,6 +18,7 @@ use bellwether_protocol::names::UserName;
 use bellwether_protocol::scram::{Credentials, ITERATIONS_MIN, Password};
 use bellwether_shard::telemetry::metrics::Metrics;
 use bytes::Bytes;
+use futures::future::BoxFuture;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::{mpsc, watch};
@@ -30,28 +31,35 @@ use crate::common::port;
 /// Admits every virtual host but "missing", and serves a connection until the client closes it.
 struct RecordingSessions(mpsc::Sender<Opened>);
 
-#[async_trait]
 impl Sessions for RecordingSessions {
-    async fn admit(&self, host: &VirtualHost) -> Result<(), Exception> {
-        match host.as_str() {
-            "missing" => Err(Exception::new(ReplyCode::NotAllowed, "vhost missing not found")),
-            _ => Ok(()),
-        }
+    fn admit<'a>(&'a self, host: &'a VirtualHost) -> BoxFuture<'a, Result<(), Exception>> {
+        Box::pin(async move {
+            match host.as_str() {
+                "missing" => Err(Exception::new(ReplyCode::NotAllowed, "vhost missing not found")),
+                _ => Ok(()),
+            }
+        })
     }
 
-    async fn count(
-        &self,
+    fn count<'a>(
+        &'a self,
         _way_in: WayIn,
         _access: Access,
-        _origin: &Origin,
-        _config: &BrokerConfig,
-    ) -> Result<CountedConnection, Exception> {
-        Ok(CountedConnection::default())
+        _origin: &'a Origin,
+        _config: &'a BrokerConfig,
+    ) -> BoxFuture<'a, Result<CountedConnection, Exception>> {
+        Box::pin(async move { Ok(CountedConnection::default()) })
     }
 
-    async fn serve(self: Arc<Self>, mut socket: Box<dyn Duplex>, opened: Opened) {
-        assert!(self.0.try_send(opened).is_ok());
-        while socket.read_u8().await.is_ok() {}
+    fn serve(
+        self: Arc<Self>,
+        mut socket: Box<dyn Duplex>,
+        opened: Opened,
+    ) -> BoxFuture<'static, ()> {
+        Box::pin(async move {
+            assert!(self.0.try_send(opened).is_ok());
+            while socket.read_u8().await.is_ok() {}
+        })
     }
 }
 
