@@ -216,3 +216,18 @@ fn link_passwords_are_stored_only_encrypted() {
     secrets.decrypt(&path.0, &mut stored);
     assert!(matches!(stored, Value::Plain(bytes) if bytes == document));
 }
+
+#[test]
+fn limits_survive_in_a_copy_without_the_cluster_secret() {
+    let user = br#"{"mechanism":"extended-1","limits":{"max-channels":9}}"#.as_slice();
+    let host = br#"{"parameters":[{"component":"vhost-limits","name":"limits",
+        "value":{"max-queues":9},"owner":null,"revision":1}]}"#;
+    for (parent, document, kept) in [
+        (paths::users(), user, r#"{"max-channels":9}"#),
+        (paths::all_parameters(), host.as_slice(), r#"{"max-queues":9}"#),
+    ] {
+        let stored = Secrets::new(None, &[]).encrypt(&parent.child("shop"), document);
+        let Value::Secret { redacted: Some(bytes), .. } = stored else { panic!("{parent}") };
+        assert!(String::from_utf8_lossy(&bytes).contains(kept), "{parent}");
+    }
+}

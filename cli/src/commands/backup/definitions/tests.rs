@@ -335,6 +335,17 @@ fn a_backup_with_imported_users_and_policies_is_read_and_written_back() {
 }
 
 #[test]
+fn format_13_keeps_limits_and_operator_policies() {
+    let file = include_bytes!("../../../../fixtures/definitions-format-13-limits.json");
+    let wanted = parse(file).unwrap();
+    assert_eq!(super::ParameterJson::format_of(&wanted.parameters), wanted.format);
+    assert_eq!(wanted.parameters.iter().filter(|one| one.is_limit()).count(), 2);
+    let users = users::plan(wanted.users.as_ref().unwrap(), &BTreeMap::new()).unwrap();
+    let [UserAction::Create(_, ann)] = &users[..] else { panic!("{users:?}") };
+    assert_eq!(ann.limits["max-channels"], 9);
+}
+
+#[test]
 fn format_12_keeps_a_links_terms_and_format_11_keeps_its_meaning() {
     let new = parse(include_bytes!("../../../../fixtures/definitions-format-12.json")).unwrap();
     let old = parse(include_bytes!("../../../../fixtures/definitions-format-11.json")).unwrap();
