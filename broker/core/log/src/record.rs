@@ -54,7 +54,7 @@ pub enum RecordKind {
     /// A consumer has annotated messages. Written only at metadata format 12.
     Annotate = 25,
     /// A `ForgetProducers` record that names deleted queues. Written only at metadata format 13.
-    ForgetSources = 35,
+    ForgetSources = 26,
 }
 
 impl RecordKind {
@@ -90,7 +90,7 @@ impl RecordKind {
             23 => Some(RecordKind::Backup),
             24 => Some(RecordKind::ForgetProducers),
             25 => Some(RecordKind::Annotate),
-            35 => Some(RecordKind::ForgetSources),
+            26 => Some(RecordKind::ForgetSources),
             _ => None,
         }
     }

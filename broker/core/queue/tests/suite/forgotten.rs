@@ -8,7 +8,7 @@ use crate::fixture::{enqueue, epoch_start, producer};
 
 const CHECKPOINT_VERSION_15: &[u8] = include_bytes!("../../fixtures/checkpoint-version-15");
 const BATCH_KIND_24: &[u8] = include_bytes!("../../fixtures/batch-kind-24");
-const BATCH_KIND_35: &[u8] = include_bytes!("../../fixtures/batch-kind-35");
+const BATCH_KIND_26: &[u8] = include_bytes!("../../fixtures/batch-kind-26");
 
 const PROCESS: u64 = 0xab_cdef_0123;
 const HOUR_MS: u64 = 60 * 60 * 1000;
@@ -207,6 +207,6 @@ fn stored_batch_with_sources_is_the_one_that_a_queue_writes() {
     let sources = vec![Offset(0), Offset(1)];
     let record = Record::ForgetProducers(ForgetProducers { sources, ..ForgetProducers::default() });
     let batch = Batch::encode(QueueId(uuid::Uuid::from_u128(1)), Epoch(1), Offset(2), &record);
-    assert_eq!(batch.bytes(), BATCH_KIND_35);
-    assert_eq!(Batch::decode(&mut BATCH_KIND_35.into()).unwrap().record().unwrap(), record);
+    assert_eq!(batch.bytes(), BATCH_KIND_26);
+    assert_eq!(Batch::decode(&mut BATCH_KIND_26.into()).unwrap().record().unwrap(), record);
 }
