@@ -71,6 +71,24 @@ class Development(ClusterTest):
         ended = subprocess.run(command, capture_output=True, timeout=TIMEOUT_SECONDS, check=False)
         self.assertIn(b"ConnectionException", ended.stderr)
 
+    def test_an_idle_sender_is_detached_when_it_loses_its_permission(self):
+        permissions = "/api/permissions/%2F/idle"
+        self.expect(201, self.http.put("/api/users/idle", {"password": "a-password", "tags": ""}))
+        self.expect(201, self.http.put(permissions, {"configure": "", "write": ".*", "read": ""}))
+        script = """
+            const sender = connection.open_sender("/exchanges/amq.fanout");
+            await next(sender, "sendable");
+            const detached = next(sender, "sender_error");
+            const Authorization = "Basic " + btoa("guest:guest");
+            const headers = { Authorization, "Content-Type": "application/json" };
+            const body = JSON.stringify({ configure: "", write: "other", read: "" });
+            await fetch("URL", { method: "PUT", headers, body });
+            await detached;
+            return sender.error.condition;
+        """.replace("URL", self.http.url + permissions)
+        condition = connected(script, self.port, username="idle", password="a-password")
+        self.assertEqual(condition, "amqp:unauthorized-access")
+
     def test_a_browser_of_a_queue_is_refused(self):
         script = """
             const source = { address: "browsed", distribution_mode: "copy" };

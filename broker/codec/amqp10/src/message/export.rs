@@ -149,7 +149,8 @@ fn put_annotations(out: &mut BytesMut, annotations: &mut Map, delivery: &Deliver
         }
         if delivery.redelivered {
             put_variable(out, code::SYMBOL_8, X_DELIVERY_COUNT.as_bytes());
-            Value::Long(delivery.delivery_count.into()).encode(out);
+            // Releases are not counted, but RabbitMQ's clients expect 1 after the first.
+            Value::Long(delivery.delivery_count.max(1).into()).encode(out);
             count += 2;
         }
         if let Some(offset) = delivery.stream_offset {

@@ -225,8 +225,12 @@ impl Link {
         }
     }
 
-    /// A publisher's permission is checked for each message instead.
-    pub fn check_permissions(&self, client: &Client) -> Result<(), Error> {
+    /// A dynamic target needs no permission until it is sent to, and each message is checked too.
+    pub fn check_permissions(&mut self, client: &Client) -> Result<(), Error> {
+        if let (State::Publisher(publisher), None) = (&mut self.state, &self.temporary) {
+            publisher.check_permissions(client);
+            self.waker.wake_by_ref();
+        }
         self.consumer().map_or(Ok(()), |consumer| consumer.source.check_permissions(client))
     }
 

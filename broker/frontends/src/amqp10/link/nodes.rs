@@ -114,16 +114,11 @@ pub(super) async fn open_target(client: Client, wanted: Wanted) -> Result<Opened
         Wanted::Address(address) => address,
     };
     let destination = Destination::of(&address)?;
-    let Destination { exchange, key } = &destination;
-    let admitted = match key {
-        Some(key) => client.admission.address(exchange, key).map(drop),
-        None => client.admission.sender(exchange),
-    };
-    admitted.map_err(refused)?;
+    destination.check_permissions(&client)?;
     if let Address::Queue { name, declare } = &address {
         check_target_queue(&client, &queue_name(name)?, *declare).await?;
     } else {
-        check_target_exchange(&client, exchange).await?;
+        check_target_exchange(&client, &destination.exchange).await?;
     }
     Ok(Opened::existing(Node::Target(Some(destination))))
 }

@@ -25,6 +25,7 @@ use crate::amqp10::context::{Context, LinkId, take_result};
 use crate::amqp10::linger::Unfinished;
 use crate::common::errors::{exception, refused};
 use crate::common::outbound::{Message, Route};
+use crate::common::topology::Client;
 use crate::common::{Answered, Connection, Ticket};
 
 type Found = Result<Arc<Route>, Exception>;
@@ -63,6 +64,13 @@ impl Publisher {
             Unfinished::Answers
         } else {
             Unfinished::Nothing
+        }
+    }
+
+    /// Without the permission for its target, the link detaches after its last outcomes.
+    pub fn check_permissions(&mut self, client: &Client) {
+        if let Some(Err(error)) = self.target.as_ref().map(|it| it.check_permissions(client)) {
+            self.fail(error);
         }
     }
 
@@ -169,7 +177,13 @@ impl Publisher {
             self.fail(error.clone());
         }
         if let Some(delivery) = arrived.delivery {
-            channel.settle(delivery, DeliveryState::rejected(error), cx);
+            // The message is not at fault if its exchange was deleted.
+            let outcome = if has_lost_target {
+                DeliveryState::Released
+            } else {
+                DeliveryState::rejected(error)
+            };
+            channel.settle(delivery, outcome, cx);
         }
     }
 

@@ -48,6 +48,14 @@ impl Destination {
         Ok(Destination { exchange: ExchangeName::default(), key: Some(routing_key(name)?) })
     }
 
+    pub fn check_permissions(&self, client: &Client) -> Result<(), Error> {
+        let admitted = match &self.key {
+            Some(key) => client.admission.address(&self.exchange, key).map(drop),
+            None => client.admission.sender(&self.exchange),
+        };
+        Ok(admitted.map_err(refused)?)
+    }
+
     pub fn is_queue(&self) -> bool {
         self.exchange.is_default() && self.key.is_some()
     }

@@ -52,7 +52,7 @@ async fn links_and_management_behave_as_documented() -> Result<()> {
         topics::every_subscriber_gets_every_message,
         topics::a_jms_topic_is_no_queue,
         receiving::group_id_groups_messages,
-        sending::a_send_to_a_deleted_queue_fails,
+        sending::a_send_to_a_deleted_target_fails,
         management::each_request_gets_rabbitmqs_status,
         management::a_binding_with_arguments_is_found_and_removed,
         management::an_unbind_keeps_the_binding_with_other_arguments,

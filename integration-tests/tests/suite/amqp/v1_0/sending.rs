@@ -94,10 +94,15 @@ pub async fn a_failure_is_reported_to_a_client_that_leaves_at_once(
     Ok(())
 }
 
-pub async fn a_send_to_a_deleted_queue_fails(client: &mut Connection) -> Result<()> {
+pub async fn a_send_to_a_deleted_target_fails(client: &mut Connection) -> Result<()> {
     let handle = client.sender("doomed").await?;
     assert_eq!(client.manage("DELETE", "/queues/doomed", Value::Null).await?.0, 200);
     let sent = client.publish(handle, &message("m").encode()).await;
     assert_eq!(refusal(sent), condition::RESOURCE_DELETED);
+    assert_eq!(client.manage("PUT", "/exchanges/doomed", Value::Null).await?.0, 204);
+    let handle = client.sender("/exchanges/doomed").await?;
+    assert_eq!(client.manage("DELETE", "/exchanges/doomed", Value::Null).await?.0, 204);
+    assert_eq!(client.publish(handle, &message("m").encode()).await?, DeliveryState::Released);
+    assert_eq!(refusal(client.receive(handle).await), condition::NOT_FOUND);
     Ok(())
 }
