@@ -2,10 +2,13 @@
 # Runs the checks that a change must pass. Seeds are fixed, so a failure repeats; ./soak.sh tries
 # new seeds. It needs Rust; integration-tests/install.sh installs the rest with apt-get.
 #
+#   ./test.sh              formatting, script lints, unit tests, tests on real brokers and
+#                          ZooKeeper, chaos and the demo
+#   ./test.sh --clippy     only clippy, which CI runs as well
 #   ./test.sh --quick      formatting, clippy and the changed tests that need no ZooKeeper
-#   ./test.sh              adds script lints, tests on real brokers and ZooKeeper, chaos and the demo
-#   ./test.sh --full       adds the upgrade from the previous release, model searches, benchmarks,
-#                          rustdoc, doc tests, packages and the mutant check
+#   ./test.sh --full       all of these with the release binary, and the upgrade from the previous
+#                          release, model searches, benchmarks, rustdoc, doc tests, packages, the
+#                          light build and the mutant check
 #   ./test.sh PATTERN      only the tests whose names contain PATTERN
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")"
@@ -15,7 +18,7 @@ if ! command -v cargo >/dev/null; then
     exit 1
 fi
 
-# Release 0.1.3.
+# Release 0.1.4.
 previous_release=575a0a27
 
 durations=()
@@ -51,21 +54,31 @@ zookeeper_is_there() {
     ls -l /usr/share/java/zookeeper.jar
 }
 
-# Each build has long stretches with one busy core, so the release build runs beside the others.
-# Its stretches are the longest, so the others run under `nice`.
-start_release_build() {
-    mkdir -p "$target"
-    cargo build --release --locked -p bellwether-cli >"$target/release-build.log" 2>&1 &
-    release_build=$!
-    trap 'kill "$release_build" 2>/dev/null || true' EXIT
+run_lane() {
+    "${tests[@]}" --config "target.'cfg(all())'.runner=['$PWD/verification/test-lane.sh','$1']"
 }
 
-finish_release_build() {
-    local status=0
-    wait "$release_build" || status=$?
+# Process tests spend most of their time waiting, so the other tests run beside them.
+run_lanes() {
+    local status=0 log="$target/process-tests.log"
+    echo "The process tests write to $log, which is printed when they end."
+    run_lane process >"$log" 2>&1 &
+    process_lane=$!
+    trap 'kill_tree "$process_lane"' EXIT
+    RUST_TEST_THREADS="$cores" run_lane other || status=1
+    integration-tests/management/run.sh || status=1
+    wait "$process_lane" || status=1
     trap - EXIT
-    cat "$target/release-build.log"
+    cat "$log"
     return "$status"
+}
+
+# A background job of a script ignores Ctrl-C.
+kill_tree() {
+    local children child
+    children="$(pgrep --parent "$1" || true)"
+    kill "$1" 2>/dev/null || true
+    for child in $children; do kill_tree "$child"; done
 }
 
 lint_workflows() {
@@ -87,26 +100,28 @@ upgrade_from_previous_release() {
 
 tier=default
 case "${1:-}" in
-    --quick | --full) tier="${1#--}"; shift ;;
+    --clippy | --quick | --full) tier="${1#--}"; shift ;;
     --help | -h) sed -n '2,/^set /s/^# \{0,1\}//p' test.sh; exit 0 ;;
-    -*) echo "test.sh: unknown option $1; use --quick, --full or a test name pattern." >&2; exit 2 ;;
+    -*) echo "test.sh: unknown option $1; use --clippy, --quick, --full or a test name pattern." >&2; exit 2 ;;
 esac
 
 target="${CARGO_TARGET_DIR:-$PWD/target}"
-# Process tests start the release build: it is what ships, and debug brokers cost more time in the
-# tests than they save in the build.
-export BELLWETHER_BIN="$target/release/bellwether"
+# Process tests start the binary of the test build, so that the workspace is compiled only once.
+export BELLWETHER_BIN="$target/debug/bellwether"
+[ "$tier" != full ] || BELLWETHER_BIN="$target/release/bellwether"
 # Your own broker settings must not reach the tests.
 for name in $(compgen -e | grep '^BELLWETHER_' || true); do
     [ "$name" = BELLWETHER_BIN ] || unset "$name"
 done
 
 # Process tests spend most of their time waiting, so more tests run at once than there are cores.
-export RUST_TEST_THREADS="${RUST_TEST_THREADS:-$(($(getconf _NPROCESSORS_ONLN) + 2))}"
+cores="$(getconf _NPROCESSORS_ONLN)"
+export RUST_TEST_THREADS="${RUST_TEST_THREADS:-$((cores + 2))}"
 
-# Calls select the workspace, so that cargo builds each library with one set of features. The only
-# default feature is jemalloc, which only the release binary needs.
-workspace=(--workspace --locked --no-default-features)
+# Calls select the workspace, so that cargo builds each library with one set of features.
+workspace=(--workspace --locked)
+clippy=(cargo clippy "${workspace[@]}" --all-targets -- -D warnings)
+[ "$tier" != clippy ] || exec "${clippy[@]}"
 # The model checker and the mutant tool share no code with the broker, and have their own step.
 packages=("${workspace[@]}" --exclude bellwether-model --exclude bellwether-weave)
 tools=(cargo test --locked --no-fail-fast -p bellwether-model -p bellwether-weave)
@@ -116,22 +131,24 @@ if [ "$tier" = quick ]; then
     tests+=(--exclude bellwether-integration-tests)
     [ $# -gt 0 ] || tests+=(--config "target.'cfg(all())'.runner=['$PWD/verification/skip-passed.sh']")
 else
-    # Incremental state and line tables slow a first build, and a later one waits for the release
-    # build anyway. A panic still names its file and line.
+    # Incremental state and line tables slow a first build. A panic still names its file and line.
     export CARGO_INCREMENTAL="${CARGO_INCREMENTAL:-0}"
     export CARGO_PROFILE_DEV_DEBUG="${CARGO_PROFILE_DEV_DEBUG:-false}"
     step "Install what the tests need" integration-tests/install.sh
     step "ZooKeeper is installed" zookeeper_is_there
-    start_release_build
 fi
 if [ $# -eq 0 ]; then
     step "Formatting" cargo fmt --all --check
     [ "$tier" = quick ] || step "Script lints" verification/lint-scripts.sh
-    step "Clippy" nice cargo clippy "${workspace[@]}" --all-targets -- -D warnings
+    [ "$tier" = default ] || step "Clippy" "${clippy[@]}"
 fi
-step "Test build" nice "${tests[@]}" --no-run --quiet
-[ "$tier" = quick ] || step "Rest of the release build" finish_release_build
-step "Tests" "${tests[@]}" -- "$@"
+step "Test build" "${tests[@]}" --no-run --quiet
+[ "$tier" != full ] || step "Release build" cargo build --release --locked -p bellwether-cli
+if [ $# -eq 0 ] && [ "$tier" != quick ]; then
+    step "Rust tests, HTTP API and web UI" run_lanes
+else
+    step "Tests" "${tests[@]}" -- "$@"
+fi
 [ "$tier" != full ] || step "Model searches and the mutant tool" "${tools[@]}" -- "$@"
 if [ $# -eq 0 ] && [ "$tier" != quick ]; then
     if command -v systemd-analyze >/dev/null; then
@@ -149,7 +166,6 @@ if [ $# -eq 0 ] && [ "$tier" != quick ]; then
     else
         skip "Upgrade from the previous release: only with --full"
     fi
-    step "HTTP API and web UI" integration-tests/management/run.sh
     if integration-tests/image/run.sh --supported; then
         step "The image's entry point" integration-tests/image/run.sh
     else
@@ -178,11 +194,13 @@ fi
 if [ $# -eq 0 ] && [ "$tier" = full ]; then
     step "Rustdoc" env RUSTDOCFLAGS="-D warnings" cargo doc "${workspace[@]}" --no-deps --quiet
     step "Doc tests" cargo test "${packages[@]}" --doc
+    step "Light demo" cargo demo --json
     step "Packaged client" verification/packaged-client.sh
     step "Debian package" deploy/package.sh --no-build --fast
     step "Instruction counts" bench/instructions.sh
     step "Mutant headers and guards" verification/mutants/run.sh --check
     step "Every mutant compiles" verification/mutants/run.sh --compile
     step "Clippy on optional features" cargo clippy "${workspace[@]}" --all-features -- -D warnings
+    step "Clippy on the light build" cargo clippy --locked --no-default-features -- -D warnings
 fi
 summary

@@ -27,6 +27,4 @@ jobs:
           # Pull requests read the cache of main. Their own caches would evict it.
           save-if: ${{ github.ref == 'refs/heads/main' }}
       - name: Test
-        run: ./test.sh
-        env:
-          CARGO_INCREMENTAL: "0"
+        run: .ci/run
