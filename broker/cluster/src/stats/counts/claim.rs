@@ -18,6 +18,10 @@ const FIRST_PAUSE_MS: u64 = 10;
 /// The longest pause before the last attempt. All pauses together stay below 2.6 s.
 const LAST_PAUSE_MS: u64 = 1_280;
 
+/// How long a login at the limit waits before it counts once more. MQTT and STOMP clients close
+/// without waiting for an answer, so their next login can overtake the close.
+const CLOSE_GRACE: Duration = Duration::from_millis(100);
+
 /// The limit that refuses a connection.
 #[derive(Debug, PartialEq, Eq)]
 pub struct LimitReached {
@@ -32,6 +36,7 @@ pub(super) async fn claim<F: Future<Output = Vec<ClientCount>>>(
     elsewhere: impl Fn() -> F,
 ) -> Result<CountedConnection, LimitReached> {
     let mut pause_ms = FIRST_PAUSE_MS;
+    let mut has_waited_for_close = false;
     loop {
         let tenants = limits.iter().map(|(tenant, _)| tenant.clone()).collect();
         let (connection, mut counts) = table.add_pending(tenants);
@@ -44,7 +49,12 @@ pub(super) async fn claim<F: Future<Output = Vec<ClientCount>>>(
         };
         drop(connection);
         if let Some(reached) = first_reached(limits, &counts, |count| count.connections) {
-            return Err(reached);
+            if has_waited_for_close || reached.max == 0 {
+                return Err(reached);
+            }
+            has_waited_for_close = true;
+            tokio::time::sleep(CLOSE_GRACE).await;
+            continue;
         }
         if pause_ms > LAST_PAUSE_MS {
             return Err(contended);

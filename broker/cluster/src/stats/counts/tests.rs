@@ -64,3 +64,15 @@ async fn channels_count_across_connections_and_brokers_and_end_with_their_connec
     drop(first);
     assert_eq!([(); 2].map(|()| second.try_add_channel(MAX)), [true, false]);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_login_that_overtakes_the_close_of_its_predecessor_is_admitted() {
+    let brokers = Brokers::default();
+    let first = connect(&brokers, 0, 1).await.unwrap();
+    let close = async move {
+        sleep(10 * ONE_WAY).await;
+        drop(first);
+    };
+    let (second, ()) = tokio::join!(connect(&brokers, 1, 1), close);
+    assert!(second.is_ok());
+}
