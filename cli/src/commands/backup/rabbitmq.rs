@@ -139,7 +139,9 @@ fn summary(report: &Report, dry_run: bool) -> String {
 }
 
 fn count_of(kind: Kind, count: u64) -> String {
-    let many =
-        if kind == Kind::Policy { "policies".to_owned() } else { format!("{}s", kind.name()) };
+    let many = match kind.name().strip_suffix("policy") {
+        Some(prefix) => format!("{prefix}policies"),
+        None => format!("{}s", kind.name()),
+    };
     counted(count, kind.name(), &many)
 }

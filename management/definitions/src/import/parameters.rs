@@ -26,7 +26,7 @@ impl Planner {
         // An import without a login, as by `serve --definitions`, gives its links full access.
         let confines = self.importer.is_some();
         for ((component, name), value) in wanted {
-            let object = Object::new(Kind::Other(component.name()), Some(host), &name);
+            let object = Object::new(kind_of(component), Some(host), &name);
             let current = found.iter().find(|it| it.component == component && it.name == name);
             let mut put = Parameter::new(component, name, value.to_string());
             (put.owner, put.is_imported) = (current.and_then(|it| it.owner.clone()), true);
@@ -84,6 +84,14 @@ impl Planner {
         self.problems.extend(refusal.map(|why| format!("vhost {:?}: {why}", plan.name)));
         Ok(())
     }
+}
+
+fn kind_of(component: Component) -> Kind {
+    Kind::Other(match component {
+        Component::VirtualHostLimits => "vhost limit",
+        Component::OperatorPolicy => "operator policy",
+        link => link.name(),
+    })
 }
 
 /// The limits that a step sets, if `max-queues` is among them.

@@ -65,7 +65,7 @@ const BINDING: Shape =
 const AMQP_DECLARATION: Shape = Fields(&[(&["durable", "arguments"], &Any)]);
 const USER: Shape = Fields(&[
     (&["mechanism", "salt", "iterations", "stored_key", "server_key", "tags"], &Any),
-    (&["hashing_algorithm", "password_hash", "loopback_only"], &Any),
+    (&["hashing_algorithm", "password_hash", "loopback_only", "limits"], &Any),
     (&["permissions"], &Each(&GRANT)),
     (&["topics"], &Each(&TOPIC)),
 ]);
