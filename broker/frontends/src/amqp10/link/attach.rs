@@ -227,6 +227,7 @@ fn open_source(
             "rcv-settle-mode second is not supported; use first",
         ));
     }
+    answer.rcv_settle_mode = attach.rcv_settle_mode;
     let wanted = wanted(&mut in_effect.address, source.dynamic, &source.capabilities)?;
     if matches!(wanted, Wanted::Address(Address::Exchange { .. })) {
         check_subscription(source)?;

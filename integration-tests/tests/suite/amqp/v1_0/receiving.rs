@@ -104,7 +104,8 @@ pub async fn a_dynamic_source_ends_with_its_link(client: &mut Connection) -> Res
         let source = Some(Source { dynamic: true, capabilities, ..Source::default() });
         let attach = Attach { source, snd_settle_mode: SenderSettleMode::Settled, ..receiver("") };
         let attach = Attach { rcv_settle_mode: ReceiverSettleMode::Second, ..attach };
-        let Attach { handle, source, .. } = client.attach(attach).await?;
+        let Attach { handle, source, rcv_settle_mode, .. } = client.attach(attach).await?;
+        assert_eq!(rcv_settle_mode, ReceiverSettleMode::Second);
         let address = source.unwrap().address.unwrap();
         client.flow(handle, 1, false);
         fill(client, &address, &["reply"]).await?;
