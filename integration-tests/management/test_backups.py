@@ -102,6 +102,19 @@ class Queues(BackupTest):
         self.assertEqual(self.bodies("ranked", 3), ["15", "7", "1"])
         self.assertEqual(self.bodies("retried", 2), ["15", "7"])
 
+    def test_a_message_that_was_delivered_is_restored_as_redelivered(self):
+        self.declare("held")
+        for body in ("delivered", "new"):
+            self.publish("", "held", body)
+        tag = self.channel.basic_get("held")[0].delivery_tag
+        self.cli("backup --data FILE --queue held")
+        self.channel.basic_ack(tag)
+        self.wait_for("held", delivered=0)
+        self.cli("queue purge held")
+        self.cli("restore --data FILE")
+        flags = [method.redelivered for method, _, _ in self.receive("held", 2)]
+        self.assertEqual(flags, [True, False])
+
     def test_the_history_of_a_dead_letter_continues(self):
         self.declare("loop", dead_letter_exchange="")
         self.publish("", "loop", "again")
