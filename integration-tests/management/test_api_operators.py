@@ -52,6 +52,15 @@ class Operators(QueueTest):
         messages = self.expect(200, self.http.post("/api/queues/%2F/starved/get", get))
         self.assertEqual([message["payload"] for message in messages], ["1", "2", "3", "4"])
 
+    def test_the_list_of_all_exchanges_equals_those_of_the_virtual_hosts(self):
+        for host in ("bare", "used"):
+            self.expect(201, self.http.put(f"/api/vhosts/{host}", {}))
+        self.expect(201, self.http.put("/api/exchanges/used/own", {"type": "topic"}))
+        listed = self.expect(200, self.http.get("/api/exchanges"))
+        for host in ("bare", "used"):
+            own = self.expect(200, self.http.get(f"/api/exchanges/{host}"))
+            self.assertEqual([one for one in listed if one["vhost"] == host], own)
+
     def test_figures_have_the_types_and_the_meaning_of_rabbitmq(self):
         [node] = self.expect(200, self.http.get("/api/nodes"))
         memory = self.expect(200, self.http.get(f"/api/nodes/{node['name']}/memory"))["memory"]

@@ -168,12 +168,11 @@ async fn select(
     let interleaves_hosts = window.sort == Order::Name && hosts.len() > 1;
     let Some(limit) = window.limit.filter(|_| interleaves_hosts) else {
         (query.offset, query.limit) = (window.offset, window.limit);
-        return topology::gather(caller, hosts, query, Span::AllHosts, topology::exchanges).await;
+        return topology::gather_exchanges(caller, hosts, query, Span::AllHosts).await;
     };
     // Any one virtual host may hold all rows up to the end of the page.
     query.limit = Some(window.offset.saturating_add(limit));
-    let mut page =
-        topology::gather(caller, hosts, query, Span::EachHost, topology::exchanges).await?;
+    let mut page = topology::gather_exchanges(caller, hosts, query, Span::EachHost).await?;
     page.items.sort_by(|(_, one), (_, other)| one.summary.name.cmp(&other.summary.name));
     page.items = page.items.into_iter().skip(window.offset as usize).take(limit as usize).collect();
     page.items.sort_by(|(one, _), (other, _)| one.cmp(other));

@@ -1,18 +1,18 @@
 //! Pages of exchanges and bindings. A broker lists one virtual host at a time, and an older one
 //! neither filters nor pages.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bellwether_client::stats::Page;
 use bellwether_client::{
-    Binding, Client, ExchangeDetails, ExchangeName, ExchangeSummary, RoutingKey, TopologyQuery,
-    VirtualHost,
+    Binding, Client, ExchangeDetails, ExchangeKind, ExchangeName, ExchangeSummary, RoutingKey,
+    TopologyQuery, VirtualHost,
 };
 use bellwether_definitions::Exchange;
 use regex::Regex;
 
 use super::listing::compile;
-use crate::{ApiError, Caller};
+use crate::{ApiError, Caller, Tag};
 
 /// What the offset and the limit of a query apply to.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -34,15 +34,54 @@ pub(super) async fn gather<Row, Fetch: Future<Output = Result<Page<Row>, ApiErro
     let mut all = Page::default();
     for host in hosts {
         let page = fetch(caller.passing_client(&host).await?, query.clone()).await?;
-        if span == Span::AllHosts {
-            query.offset = u64::from(query.offset).saturating_sub(page.filtered) as u32;
-            query.limit = query.limit.map(|limit| limit.saturating_sub(page.items.len() as u32));
-        }
-        all.total += page.total;
-        all.filtered += page.filtered;
-        all.items.extend(page.items.into_iter().map(|row| (host.clone(), row)));
+        append(&mut all, &host, page, &mut query, span);
     }
     Ok(all)
+}
+
+/// Like [`gather`], for exchanges. A virtual host that has stored none costs no connection.
+pub(super) async fn gather_exchanges(
+    caller: &Caller,
+    hosts: Vec<VirtualHost>,
+    mut query: TopologyQuery,
+    span: Span,
+) -> Result<Page<(VirtualHost, ExchangeDetails)>, ApiError> {
+    // Which built-in exchanges other callers see depends on their permissions in each host.
+    if hosts.len() < 2 || !caller.identity().has(Tag::Monitoring) {
+        return gather(caller, hosts, query, span, exchanges).await;
+    }
+    let overview = caller.any_client().await?.overview(None).await?;
+    // The totals include the default exchange.
+    let with_stored = overview.virtual_hosts.into_iter().filter(|host| host.totals.exchanges > 1);
+    let with_stored: BTreeSet<VirtualHost> = with_stored.map(|host| host.name).collect();
+    let filter = compile(&query.name)?;
+    let built_in = built_in_exchanges();
+    let mut all = Page::default();
+    for host in hosts {
+        let page = match with_stored.contains(&host) {
+            true => exchanges(caller.passing_client(&host).await?, query.clone()).await?,
+            false => page_of(built_in.clone(), &query, &filter, matches_name),
+        };
+        append(&mut all, &host, page, &mut query, span);
+    }
+    Ok(all)
+}
+
+/// Adds the page of `host` to `all`, and leaves in `query` what the next host has to supply.
+fn append<Row>(
+    all: &mut Page<(VirtualHost, Row)>,
+    host: &VirtualHost,
+    page: Page<Row>,
+    query: &mut TopologyQuery,
+    span: Span,
+) {
+    if span == Span::AllHosts {
+        query.offset = u64::from(query.offset).saturating_sub(page.filtered) as u32;
+        query.limit = query.limit.map(|limit| limit.saturating_sub(page.items.len() as u32));
+    }
+    all.total += page.total;
+    all.filtered += page.filtered;
+    all.items.extend(page.items.into_iter().map(|row| (host.clone(), row)));
 }
 
 /// A page of bindings, which include those of the default exchange if the query asks for them.
@@ -62,14 +101,14 @@ pub(super) async fn bindings(
         all.retain(|one| query.destination.as_ref().is_none_or(|end| one.destination == *end));
     }
     all.extend(client.bindings_between(query.exchange.clone(), query.destination.clone()).await?);
-    page_of(all, &query, |one, filter| {
+    Ok(page_of(all, &query, &compile(&query.name)?, |one, filter| {
         let names = [one.exchange.as_str(), one.destination.name(), one.routing_key.as_str()];
         names.into_iter().any(|name| filter.is_match(name))
-    })
+    }))
 }
 
 /// A page of exchanges, which include the standard ones that are not stored yet.
-pub(super) async fn exchanges(
+async fn exchanges(
     client: Client,
     mut query: TopologyQuery,
 ) -> Result<Page<ExchangeDetails>, ApiError> {
@@ -82,9 +121,7 @@ pub(super) async fn exchanges(
     let standard = Exchange::all_standard().filter(|one| only.is_none_or(|name| one.name == *name));
     let all = standard.map(unstored).chain(stored);
     let by_name: BTreeMap<_, _> = all.map(|one| (one.summary.name.clone(), one)).collect();
-    page_of(by_name.into_values().collect(), &query, |one, filter| {
-        filter.is_match(one.summary.name.as_str())
-    })
+    Ok(page_of(by_name.into_values().collect(), &query, &compile(&query.name)?, matches_name))
 }
 
 /// One exchange, which may be a standard one that is not stored yet.
@@ -96,6 +133,18 @@ pub(super) async fn exchange(
     Ok(stored.or_else(|| Exchange::standard(name.as_str()).map(unstored)))
 }
 
+/// The exchanges of a virtual host that has stored none, sorted by name.
+fn built_in_exchanges() -> Vec<ExchangeDetails> {
+    let default = Exchange::existing(ExchangeName::default(), ExchangeKind::Direct.into(), None);
+    let mut all: Vec<_> = Exchange::all_standard().chain([default]).map(unstored).collect();
+    all.sort_by(|one, other| one.summary.name.cmp(&other.summary.name));
+    all
+}
+
+fn matches_name(exchange: &ExchangeDetails, filter: &Regex) -> bool {
+    filter.is_match(exchange.summary.name.as_str())
+}
+
 fn unstored(Exchange { name, options, .. }: Exchange) -> ExchangeDetails {
     let summary =
         ExchangeSummary { name, options, bindings: 0, policy: None, given_alternate: None };
@@ -105,14 +154,14 @@ fn unstored(Exchange { name, options, .. }: Exchange) -> ExchangeDetails {
 fn page_of<Row>(
     mut rows: Vec<Row>,
     query: &TopologyQuery,
+    filter: &Regex,
     matches: fn(&Row, &Regex) -> bool,
-) -> Result<Page<Row>, ApiError> {
-    let filter = compile(&query.name)?;
+) -> Page<Row> {
     let mut page = Page::default();
     page.total = rows.len() as u64;
-    rows.retain(|row| matches(row, &filter));
+    rows.retain(|row| matches(row, filter));
     page.filtered = rows.len() as u64;
     let limit = query.limit.unwrap_or(u32::MAX) as usize;
     page.items = rows.into_iter().skip(query.offset as usize).take(limit).collect();
-    Ok(page)
+    page
 }
