@@ -41,6 +41,10 @@ const SILENCE_MAX: Duration = Duration::from_millis(2 * HEARTBEAT_MS as u64);
 const SEND_INTERVAL_MIN: Duration = Duration::from_millis(10);
 const SEND_INTERVAL_MAX: Duration = Duration::from_millis(400);
 
+/// The upper bound within this broker, which never takes itself for frozen. Each idle virtual host
+/// with a topic log keeps such a connection.
+const LOCAL_SEND_INTERVAL_MAX: Duration = Duration::from_secs(5);
+
 /// A connection without requests or consumers closes after this long.
 const IDLE_MAX: Duration = Duration::from_secs(60);
 
@@ -101,7 +105,6 @@ impl Socket {
             return Err(io::Error::other("the broker did not answer Hello with Welcome"));
         };
         let heartbeat = Duration::from_millis(u64::from(welcome.heartbeat_ms) / 2);
-        let heartbeat = heartbeat.clamp(SEND_INTERVAL_MIN, SEND_INTERVAL_MAX);
         Ok(Socket { stream, reader, heartbeat })
     }
 
@@ -113,6 +116,8 @@ impl Socket {
         is_remote: bool,
     ) -> io::Result<()> {
         let Socket { stream, mut reader, heartbeat } = self;
+        let interval_max = if is_remote { SEND_INTERVAL_MAX } else { LOCAL_SEND_INTERVAL_MAX };
+        let heartbeat = heartbeat.clamp(SEND_INTERVAL_MIN, interval_max);
         let (mut input, output) = tokio::io::split(stream);
         let read = async {
             loop {

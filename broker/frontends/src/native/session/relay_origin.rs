@@ -23,6 +23,10 @@ impl RelayOrigin {
     /// Reads the catalog. Call it after each change of the catalog.
     pub fn refresh(&mut self, service: &Service) {
         let Some(origin) = service.relay_origin else { return };
+        // This broker is evidently not frozen, and sends itself few heartbeats.
+        if origin == service.catalog.me() {
+            return;
+        }
         let live = service.catalog.live_brokers();
         let record = live.iter().find(|record| record.incarnation.broker == origin);
         if let Some(record) = record {
