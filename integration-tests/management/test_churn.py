@@ -28,7 +28,7 @@ class Churn(unittest.TestCase):
         deadline = time.monotonic() + SETTLE_SECONDS
         while found := leftovers():
             self.assertLess(time.monotonic(), deadline, f"left behind: {found}")
-            time.sleep(0.3)
+            time.sleep(1)
 
     def grown(self, ignored=()):
         before = self.cluster.initial_levels

@@ -3,6 +3,7 @@
 import re
 import subprocess
 import tempfile
+import time
 from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
@@ -14,6 +15,7 @@ from churn.zookeeper import ZooKeeper
 ADMIN = "admin"
 PASSWORD = "snowdrop"
 ALL_RIGHTS = {"configure": ".*", "write": ".*", "read": ".*"}
+STEADY_SECONDS = 3
 ROOT = "/bellwether"
 LEVELS = (r'memory_pool_bytes\{pool="(\w+)"\}', "(tasks)", "(journal_live_bytes)")
 # The cluster creates these nodes at their first use, and keeps them. Their number is fixed.
@@ -30,7 +32,7 @@ class Cluster:
         self.brokers = [self._start(number, cleanup) for number in (1, 2, 3)]
         eventually("the brokers are connected", self._is_connected)
         # These precede the HTTP API's pooled clients, whose end would hide a leak.
-        self.initial_levels = self.levels()
+        self.initial_levels = eventually("all tasks have started", self._steady_levels)
         command = [binary(), "user", "add", ADMIN, "--tag=administrator"]
         command.append(f"--connect={self.brokers[0]['clients']}")
         subprocess.check_output(command, input=PASSWORD, text=True, timeout=TIMEOUT_SECONDS)
@@ -57,6 +59,14 @@ class Cluster:
                 assert found, f"no metric matches {pattern}"
                 levels |= {(number, name): int(value) for name, value in found}
         return levels
+
+    def _steady_levels(self) -> dict[tuple[int, str], int] | None:
+        """The controller connects to a new broker only at its next poll."""
+        before = self.levels()
+        time.sleep(STEADY_SECONDS)
+        after = self.levels()
+        is_steady = all(after[key] == before[key] for key in after if key[1] == "tasks")
+        return after if is_steady else None
 
     def _metrics(self) -> list[str]:
         return [Http(f"http://{it['admin']}").get("/metrics").body.decode() for it in self.brokers]
