@@ -6,8 +6,10 @@ import tempfile
 import unittest
 from pathlib import Path
 
+import pika
 from harness import TIMEOUT_SECONDS, ClusterTest, Http, binary, eventually, stop
 from mqtt_client import MqttClient
+from rules.broker import large_uploads
 from stomp_client import StompClient, StompError
 
 LOGIN = ("admin", "password")
@@ -27,6 +29,7 @@ class Standalone(unittest.TestCase):
         command += [f"--{p}listen=127.0.0.1:0" for p in ("", "amqp-", "http-", "mqtt-", "stomp-")]
         command += [f"--default-user={LOGIN[0]}", f"--default-password-file={self.password}"]
         command += ["--prepare-bytes=0", "--memory-limit=96MiB", "--exit-with-stdin"]
+        command += ["--frame-timeout=5m"]
         pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "stderr": subprocess.DEVNULL}
         self.process = subprocess.Popen(command, text=True, **pipes)
         self.addCleanup(stop, self.process)
@@ -61,19 +64,12 @@ class Standalone(unittest.TestCase):
         eventually("an alarm", lambda: self.http.get("/api/health/checks/alarms").status == 503)
 
     def fill_memory(self) -> list[str]:
-        """Returns virtual hosts whose subscriptions together exceed the memory limit."""
-        hosts, file = [f"ballast-{number}" for number in range(13)], f"{self.path}/ballast"
-        for host in hosts:
-            self.add_vhost(host)
-        reader = self.mqtt("ballast", hosts[0], persistent=True)
-        for level in "abcdefgh":
-            # The index takes about 1 MB for this many levels.
-            reader.subscribe("/".join(level * 5_100))
-        self.cli("backup", "--sessions", file, "--vhost", hosts[0])
-        for host in hosts[1:]:
-            self.cli("restore", "--sessions", file, "--vhost", host)
+        """Raises the memory alarm. Returns the virtual hosts whose deletion ends it."""
+        self.add_vhost("ballast")
+        url = f"amqp://{':'.join(LOGIN)}@{self.ports['amqp']}/ballast?heartbeat=0"
+        self.enterContext(large_uploads(pika.BlockingConnection(pika.URLParameters(url))))
         self.wait_for_alarm()
-        return hosts
+        return ["ballast"]
 
 
 class Faults(Standalone):

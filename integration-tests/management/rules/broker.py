@@ -35,6 +35,19 @@ LIMITS = {
 }
 
 
+@contextmanager
+def large_uploads(connection: Any) -> Iterator[None]:
+    """Begins uploads for which the broker reserves more than a memory limit of 96 MiB."""
+    channels = [connection.channel().channel_number for _ in range(7)]
+    with connection._impl._transport._sock as wire, closing(connection._impl.ioloop):
+        for channel in channels:
+            method = pika.frame.Method(channel, pika.spec.Basic.Publish(routing_key="none"))
+            header = pika.frame.Header(channel, 16_000_000, pika.BasicProperties())
+            body = pika.frame.Body(channel, bytes(1000))
+            wire.sendall(method.marshal() + header.marshal() + body.marshal())
+        yield
+
+
 class Broker:
     def __init__(self, cleanup: ExitStack) -> None:
         path = Path(cleanup.enter_context(tempfile.TemporaryDirectory()))
@@ -129,15 +142,7 @@ class Broker:
 
     @contextmanager
     def memory_alarm(self) -> Iterator[None]:
-        """Begins large uploads, for which the broker reserves more than its memory limit."""
-        connection = self.amqp(ADMIN, "/")
-        channels = [connection.channel().channel_number for _ in range(7)]
-        with connection._impl._transport._sock as wire, closing(connection._impl.ioloop):
-            for channel in channels:
-                method = pika.frame.Method(channel, pika.spec.Basic.Publish(routing_key="none"))
-                header = pika.frame.Header(channel, 16_000_000, pika.BasicProperties())
-                body = pika.frame.Body(channel, bytes(1000))
-                wire.sendall(method.marshal() + header.marshal() + body.marshal())
+        with large_uploads(self.amqp(ADMIN, "/")):
             eventually("the memory alarm is on", self._has_memory_alarm)
             yield
             assert self._has_memory_alarm(), "the alarm has ended early"
