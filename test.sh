@@ -107,7 +107,7 @@ esac
 
 target="${CARGO_TARGET_DIR:-$PWD/target}"
 # Process tests start the binary of the test build, so that the workspace is compiled only once.
-export BELLWETHER_BIN="$target/debug/bellwether"
+export BELLWETHER_BIN="$target/checked/bellwether"
 [ "$tier" != full ] || BELLWETHER_BIN="$target/release/bellwether"
 # Your own broker settings must not reach the tests.
 for name in $(compgen -e | grep '^BELLWETHER_' || true); do
@@ -120,7 +120,9 @@ export RUST_TEST_THREADS="${RUST_TEST_THREADS:-$((cores + 2))}"
 
 # Calls select the workspace, so that cargo builds each library with one set of features.
 workspace=(--workspace --locked)
-clippy=(cargo clippy "${workspace[@]}" --all-targets -- -D warnings)
+# Clippy need not build jemalloc.
+clippy=(cargo clippy "${workspace[@]}" --no-default-features --features bellwether-cli/zookeeper-tls
+    --all-targets -- -D warnings)
 [ "$tier" != clippy ] || exec "${clippy[@]}"
 # The model checker and the mutant tool share no code with the broker, and have their own step.
 packages=("${workspace[@]}" --exclude bellwether-model --exclude bellwether-weave)
@@ -128,12 +130,11 @@ tools=(cargo test --locked --no-fail-fast -p bellwether-model -p bellwether-weav
 [ "$tier" = full ] || packages+=(--exclude bellwether-bench --exclude bellwether-instructions)
 tests=(cargo test "${packages[@]}" --no-fail-fast --tests)
 if [ "$tier" = quick ]; then
-    tests+=(--exclude bellwether-integration-tests)
+    tests+=(--exclude bellwether-integration-tests --no-default-features)
     [ $# -gt 0 ] || tests+=(--config "target.'cfg(all())'.runner=['$PWD/verification/skip-passed.sh']")
 else
-    # Incremental state and line tables slow a first build. A panic still names its file and line.
-    export CARGO_INCREMENTAL="${CARGO_INCREMENTAL:-0}"
-    export CARGO_PROFILE_DEV_DEBUG="${CARGO_PROFILE_DEV_DEBUG:-false}"
+    wrapper="build.rustc-wrapper='$PWD/verification/compile-test.sh'"
+    tests+=(--profile checked --config "$wrapper")
     step "Install what the tests need" integration-tests/install.sh
     step "ZooKeeper is installed" zookeeper_is_there
 fi
@@ -188,7 +189,7 @@ if [ $# -eq 0 ] && [ "$tier" != quick ]; then
     else
         skip "Workflow lints: they need actionlint or micromamba"
     fi
-    step "Chaos" "$target/debug/chaos" --seed 1 --minutes 0.3 --faults kill,pause,term,zk-kill
+    step "Chaos" "$target/checked/chaos" --seed 1 --minutes 0.3 --faults kill,pause,term,zk-kill
     step "Demo" "$BELLWETHER_BIN" demo --json
 fi
 if [ $# -eq 0 ] && [ "$tier" = full ]; then
