@@ -9,7 +9,7 @@ use clap::Args;
 pub struct QuotaSettings {
     /// Maximum number of queues in the cluster, across all virtual hosts
     ///
-    /// Every broker keeps all queues in memory, about 2 KiB each, and so does ZooKeeper. Raise it
+    /// Every broker keeps all queues in memory, about 4 KiB each, and so does ZooKeeper. Raise it
     /// together with the memory limits of both. Lower it to stop runaway clients sooner.
     #[arg(long, value_name = "N", env = "BELLWETHER_QUEUES_MAX", default_value_t = Quotas::default().queues_max)]
     pub queues_max: usize,
