@@ -26,11 +26,16 @@ impl Log {
     }
 
     /// Notes the kind of the log's last batch, which begins at `base`.
-    pub fn note_kind(&mut self, kind: RecordKind, base: Offset) {
+    pub(super) fn note_kind(&mut self, kind: RecordKind, base: Offset) {
         if kind.is_bookkeeping() {
             let first = if self.bookkeeping.end == base { self.bookkeeping.first } else { base };
             self.bookkeeping = OffsetRange::new(first, self.end);
         }
+    }
+
+    /// Sets the last run of bookkeeping records, as recovery has found it.
+    pub fn restore_bookkeeping(&mut self, run: OffsetRange) {
+        self.bookkeeping = run;
     }
 
     pub(super) fn truncate_bookkeeping(&mut self, to: Offset) {

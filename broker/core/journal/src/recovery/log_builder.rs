@@ -2,6 +2,7 @@
 //! highest version determines which batches make up a log. Then the batches are added. Finally each
 //! log is checked for gaps and corruption.
 
+mod bookkeeping;
 mod losses;
 mod unfold;
 
@@ -9,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
 use bellwether_log::{EpochHistory, RecordKind};
-use bellwether_protocol::ids::{Epoch, Offset, QueueId, StoreId};
+use bellwether_protocol::ids::{Epoch, Offset, OffsetRange, QueueId, StoreId};
 use bytes::Bytes;
 use rustc_hash::FxHashMap;
 
@@ -24,6 +25,7 @@ use crate::read::read;
 use crate::recovery::NewerFormat;
 use crate::segment::Segment;
 use crate::{Checkpoint, LogCondition, RecoveredLog};
+use bookkeeping::BookkeepingRuns;
 
 pub struct LogBuilder {
     store: StoreId,
@@ -61,6 +63,7 @@ struct PartialLog {
     checkpoint: Option<Checkpoint>,
     /// First offsets of the epochs that are newer than those in the metadata record.
     epochs: BTreeMap<Epoch, Offset>,
+    bookkeeping: BookkeepingRuns,
     /// The version of the metadata record that the layout is from. `None` if none is left.
     version: Option<u64>,
     /// The location of the last appended batch.
@@ -265,8 +268,10 @@ impl LogBuilder {
             }
             if !is_copy {
                 partial.log.end = header.end();
-                partial.log.note_kind(kind, header.base);
                 partial.last_append = Some((segment.seq, entry.position.into()));
+            }
+            if kind.is_bookkeeping() {
+                partial.bookkeeping.add(OffsetRange::new(header.base, header.end()));
             }
             partial.log.add_recovered(header.base, segment, location, is_copy);
             partial.add_epoch(Epoch(header.version), header.base);
@@ -329,6 +334,7 @@ impl PartialLog {
             log,
             checkpoint,
             epochs: BTreeMap::new(),
+            bookkeeping: BookkeepingRuns::default(),
             version: None,
             last_append: None,
             unplaced: BTreeSet::new(),
@@ -351,6 +357,9 @@ impl PartialLog {
         let queue = self.queue;
         let listed = listed.filter(|listed| !self.supersedes(listed));
         self.merge_epochs();
+        if let Some(run) = self.bookkeeping.last() {
+            self.log.restore_bookkeeping(run);
+        }
         if listed.is_some_and(|listed| listed.is_suspect) {
             let what = "an earlier start found corrupt data that may have belonged to this log";
             self.damage.get_or_insert_with(|| what.to_owned());

@@ -5,7 +5,8 @@ use std::slice;
 use std::sync::Arc;
 use std::time::Instant;
 
-use bellwether_protocol::ids::{Offset, QueueId};
+use bellwether_log::{Batch, Record};
+use bellwether_protocol::ids::{BrokerLife, Epoch, Incarnation, Offset, QueueId};
 use bytes::Bytes;
 
 use super::corruption::find;
@@ -432,5 +433,46 @@ fn a_snapshot_that_extends_the_log_survives_compaction_and_power_loss() {
         }
         let stored = batches.iter().map(|batch| batch.bytes().len() as u64);
         assert_eq!(logs.live_bytes(orders), stored.sum::<u64>());
+    }
+}
+
+/// G22: if copied bookkeeping records counted as content, their loss would taint the queue.
+#[test]
+fn content_end_survives_compaction_and_a_restart() {
+    let (idle, busy) = (queue(1), queue(2));
+    let leader = BrokerLife { broker: BROKER, incarnation: Incarnation(1) };
+    let record = Record::EpochStart { leader, time_ms: 0 };
+    let epoch_start = |base: u64| Batch::encode(idle, Epoch(base + 1), Offset(base), &record);
+    // The last batch goes to the second segment, ahead of the copies from the first.
+    let cases = [(None, 1), (Some(epoch_start(3)), 1), (Some(message(idle, 3, 3, "b")), 4)];
+    for (mut last, content_end) in cases {
+        let disk = CrashDisk::default();
+        let (mut logs, mut steps) = begin_with(&disk, eager());
+        let mut files = disk.list_files().unwrap().into_iter();
+        let first_segment = files.find(|name| name.starts_with("segment")).unwrap();
+        logs.create(idle);
+        logs.create(busy);
+        for batch in [message(idle, 1, 0, "a"), epoch_start(1), epoch_start(2)] {
+            logs.append(batch);
+        }
+        for base in 0..24 {
+            logs.append(message(busy, 1, base, &"x".repeat(7 * 1024)));
+            logs.mark_settled(busy, range(base, base + 1));
+            let Some(compaction) = round(&mut logs, &mut steps) else { continue };
+            if let Some(batch) = last.take() {
+                logs.append(batch);
+            }
+            logs.remove(busy);
+            logs.compact(compaction, &[]);
+            break;
+        }
+        for _ in 0..10 {
+            round(&mut logs, &mut steps);
+        }
+        assert!(!disk.list_files().unwrap().contains(&first_segment), "nothing was compacted");
+        assert_eq!(logs.content_end(idle), Offset(content_end));
+        let restarted = begin(&disk.image(0)).0;
+        assert_eq!(restarted.end(idle), logs.end(idle));
+        assert_eq!(restarted.content_end(idle), Offset(content_end));
     }
 }
