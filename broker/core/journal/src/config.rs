@@ -22,6 +22,12 @@ pub struct JournalConfig {
     pub prepare_bytes: u64,
     /// Size in bytes of the cache of recent batches, across all shards; default 64 MiB.
     pub cache_bytes: u64,
+    /// What the cache counts per batch besides its bytes; default 160. That covers its slots in two
+    /// lists, their spare capacity and its buffer's reference count.
+    pub cached_batch_overhead: u64,
+    /// An open segment is sealed early once its entry list takes this many bytes of memory, if it
+    /// is a quarter full and the disk is not low; default 32 MiB.
+    pub entry_list_bytes_max: u64,
     /// Limit on appended bytes that are not yet durable, across all shards; default 32 MiB. At the
     /// limit [`Logs::has_capacity`](crate::Logs::has_capacity) returns `false` (backpressure). At
     /// most half a segment, so that the waiting entries still fit when the disk fills.
@@ -50,6 +56,8 @@ impl JournalConfig {
             dead_bytes_max: 384 * MIB,
             prepare_bytes: 0,
             cache_bytes: 64 * MIB,
+            cached_batch_overhead: 160,
+            entry_list_bytes_max: 32 * MIB,
             waiting_bytes_max: 32 * MIB,
             checkpoint_bytes: 16 * MIB,
             checkpoint_batches: 20_000,

@@ -121,7 +121,7 @@ impl Logs {
             deferred: 0,
             in_flight_bytes: 0,
             in_flight: VecDeque::new(),
-            cache: Cache::new(config.cache_bytes / shards),
+            cache: Cache::new(config.cache_bytes / shards, config.cached_batch_overhead),
             reported: memory::ReportedMemory::default(),
             checkpoint_due,
             pending_trims: HashMap::new(),

@@ -159,6 +159,8 @@ pub struct Shared {
     /// Largest payload of one entry.
     pub entry_bytes_max: u64,
     pub segment_bytes: u64,
+    /// See `JournalConfig`.
+    pub entry_list_bytes_max: u64,
     /// The bytes that the disk can still take, less those that the running compaction needs.
     pub writable_bytes: AtomicU64,
     /// A shard waits for space. Cleared when nothing is left to compact.
@@ -199,6 +201,7 @@ impl Shared {
             dead_bytes_max: AtomicU64::new(config.dead_bytes_max),
             entry_bytes_max: entry_bytes_max(config.segment_bytes),
             segment_bytes: config.segment_bytes,
+            entry_list_bytes_max: config.entry_list_bytes_max,
             writable_bytes: AtomicU64::new(0),
             is_space_wanted: AtomicBool::new(false),
             metrics,

@@ -5,6 +5,7 @@ mod cold;
 mod compaction;
 mod corruption;
 mod crashes;
+mod entry_lists;
 mod failed_sync;
 mod fixture;
 mod full_disk;

@@ -205,7 +205,10 @@ impl Writer {
     }
 
     fn maintenance_due(&self) -> bool {
-        self.now.saturating_duration_since(self.last_maintenance) >= TICK || self.segments.changed
+        self.now.saturating_duration_since(self.last_maintenance) >= TICK
+            || self.segments.changed
+            || (self.shared.level() == DiskLevel::Ok
+                && self.segments.has_long_entry_list(self.shared.entry_list_bytes_max))
     }
 
     /// The first half of a round: queues `work` and writes one group, if anything is waiting.
@@ -414,7 +417,9 @@ impl Writer {
             let shards = 0..self.shared.shards();
             self.shared.notify_shards(shards.map(|shard| (shard, Completion::Disk(level))));
         }
-        if level != DiskLevel::Ok {
+        if level == DiskLevel::Ok {
+            self.segments.seal_long_entry_lists(self.shared.entry_list_bytes_max)?;
+        } else {
             self.segments.seal_cold()?;
         }
         if level == DiskLevel::Ok

@@ -35,6 +35,8 @@ fn config() -> JournalConfig {
         segment_bytes: 96 * KIB,
         dead_bytes_max: 32 * KIB,
         cache_bytes: 8 * KIB,
+        // Another value would change the cache misses, and so the history of each pinned seed.
+        cached_batch_overhead: 128,
         waiting_bytes_max: 48 * KIB,
         checkpoint_bytes: 12 * KIB,
         checkpoint_batches: 100,

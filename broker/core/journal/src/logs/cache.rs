@@ -7,14 +7,13 @@ use bellwether_log::Batch;
 use bellwether_protocol::ids::{Offset, QueueId};
 use rustc_hash::FxHashMap;
 
-/// Memory overhead of a cached batch in bytes.
-const BATCH_COST: u64 = 128;
-
 /// Number of batches at the end of a log to check before a binary search.
 const RECENT_BATCHES: usize = 8;
 
 pub struct Cache {
     bytes_max: u64,
+    /// Memory overhead of a cached batch in bytes.
+    overhead: u64,
     bytes: u64,
     /// The tail of each log, up to its end.
     tails: FxHashMap<QueueId, VecDeque<Batch>>,
@@ -25,9 +24,10 @@ pub struct Cache {
 }
 
 impl Cache {
-    pub fn new(bytes_max: u64) -> Cache {
+    pub fn new(bytes_max: u64, overhead: u64) -> Cache {
         Cache {
             bytes_max,
+            overhead,
             bytes: 0,
             tails: FxHashMap::default(),
             order: VecDeque::new(),
@@ -44,7 +44,7 @@ impl Cache {
     pub fn push(&mut self, batch: Batch) {
         let queue = batch.queue();
         self.order.push_back((queue, batch.base()));
-        self.bytes += cost(&batch);
+        self.bytes += cost(&batch, self.overhead);
         self.tails.entry(queue).or_default().push_back(batch);
     }
 
@@ -59,7 +59,7 @@ impl Cache {
                 if !on_disk(queue, base) {
                     return;
                 }
-                self.bytes -= tail.pop_front().map_or(0, |batch| cost(&batch));
+                self.bytes -= tail.pop_front().map_or(0, |batch| cost(&batch, self.overhead));
                 if tail.is_empty() {
                     self.tails.remove(&queue);
                 } else if tail.len() < tail.capacity() / 4 {
@@ -74,7 +74,7 @@ impl Cache {
     pub fn truncate(&mut self, queue: QueueId, end: Offset) {
         let Some(tail) = self.tails.get_mut(&queue) else { return };
         while tail.back().is_some_and(|last| last.base() >= end) {
-            self.bytes -= tail.pop_back().map_or(0, |batch| cost(&batch));
+            self.bytes -= tail.pop_back().map_or(0, |batch| cost(&batch, self.overhead));
             self.truncated += 1;
         }
         if tail.is_empty() {
@@ -118,8 +118,8 @@ fn batches_below(tail: &VecDeque<Batch>, offset: Offset) -> usize {
     }
 }
 
-fn cost(batch: &Batch) -> u64 {
-    BATCH_COST + batch.bytes().len() as u64
+fn cost(batch: &Batch, overhead: u64) -> u64 {
+    overhead + batch.bytes().len() as u64
 }
 
 #[cfg(test)]
@@ -139,8 +139,18 @@ mod tests {
     }
 
     #[test]
+    fn cost_covers_the_lists_at_their_average_capacity() {
+        let mut cache = Cache::new(0, crate::JournalConfig::new("/store").cached_batch_overhead);
+        let batch = first_batch(queue(0));
+        let slots = size_of::<Batch>() + size_of::<(QueueId, Offset)>();
+        let used = batch.bytes().len() + slots * 3 / 2;
+        cache.push(batch);
+        assert!(cache.bytes() >= used as u64, "{} of {used} bytes are counted", cache.bytes());
+    }
+
+    #[test]
     fn removed_logs_leave_no_entries_and_the_others_are_still_evicted() {
-        let mut cache = Cache::new(0);
+        let mut cache = Cache::new(0, 1);
         cache.push(first_batch(queue(0)));
         for number in 1..1_000 {
             cache.push(first_batch(queue(number)));

@@ -23,7 +23,7 @@ fn begin(disk: &CrashDisk) -> (Logs, SteppedJournal) {
     begin_with(disk, config())
 }
 
-fn begin_with(disk: &CrashDisk, config: JournalConfig) -> (Logs, SteppedJournal) {
+pub fn begin_with(disk: &CrashDisk, config: JournalConfig) -> (Logs, SteppedJournal) {
     let (journal, _) = Journal::open_on(Arc::new(disk.clone()), config, BROKER).unwrap();
     let (mut logs, steps) =
         journal.start_stepped(1, |_| 0, |_| {}, Instant::now()).expect("the journal starts");
@@ -108,7 +108,7 @@ fn a_directory_is_marked_after_any_failed_sync_and_opens_again() {
 
 /// Runs one round, which writes and syncs at most one group. Returns the compaction request, if
 /// there is one.
-fn round(logs: &mut Logs, steps: &mut SteppedJournal) -> Option<CompactionRequest> {
+pub fn round(logs: &mut Logs, steps: &mut SteppedJournal) -> Option<CompactionRequest> {
     logs.flush();
     steps.begin_sync(Instant::now());
     steps.finish_sync();

@@ -118,7 +118,7 @@ impl Compactor {
             DiskLevel::Ok => self.dead_bytes_max + live / 2,
             DiskLevel::Low | DiskLevel::Critical | DiskLevel::Full | DiskLevel::Starved => 0,
         };
-        let small = |length: u64| length < segments.segment_bytes() / 4;
+        let small = |length: u64| length < segments.small_bytes();
         let many_small =
             segments.sealed.values().filter(|one| small(one.length)).count() > SMALL_SEGMENTS_MAX;
         let too_much = used.saturating_sub(live) > allowed;
@@ -215,7 +215,7 @@ impl Compactor {
         segments: &mut Segments,
     ) {
         let CompactionState::Copying(copying) = &mut self.state else { return };
-        let small = segments.segment_bytes() / 4;
+        let small = segments.small_bytes();
         let is_low = shared.level() != DiskLevel::Ok || shared.is_space_wanted.load(Relaxed);
         // A compaction that ran out of space would block the entries that can free some.
         let fits =

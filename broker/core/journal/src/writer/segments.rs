@@ -9,6 +9,7 @@
 //!   file system's own journal. Recycled files need no zero fill.
 
 mod cold;
+mod entry_lists;
 mod preparer;
 mod reserve;
 
@@ -555,6 +556,11 @@ impl Segments {
 
     pub fn segment_bytes(&self) -> u64 {
         self.segment_bytes
+    }
+
+    /// A sealed segment below this length may be compacted even if all of it is live.
+    pub fn small_bytes(&self) -> u64 {
+        self.segment_bytes / 4
     }
 
     pub fn report(&self, metrics: &JournalMetrics) {
