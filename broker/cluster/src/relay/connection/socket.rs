@@ -41,9 +41,9 @@ const SILENCE_MAX: Duration = Duration::from_millis(2 * HEARTBEAT_MS as u64);
 const SEND_INTERVAL_MIN: Duration = Duration::from_millis(10);
 const SEND_INTERVAL_MAX: Duration = Duration::from_millis(400);
 
-/// The upper bound within this broker, which never takes itself for frozen. Each idle virtual host
-/// with a topic log keeps such a connection.
-const LOCAL_SEND_INTERVAL_MAX: Duration = Duration::from_secs(5);
+/// The pause after a heartbeat on a connection within this broker, of which each virtual host with a
+/// topic log keeps one. It cannot fail silently, so a heartbeat only frees the other end's buffers.
+const LOCAL_PAUSE: Duration = Duration::from_secs(30);
 
 /// A connection without requests or consumers closes after this long.
 const IDLE_MAX: Duration = Duration::from_secs(60);
@@ -68,6 +68,7 @@ pub(super) struct Socket {
 struct FrameReader {
     codec: FrameCodec<BrokerFrame>,
     buffer: BytesMut,
+    silence_max: Duration,
 }
 
 impl Socket {
@@ -75,10 +76,12 @@ impl Socket {
         dialer: &dyn RelayDialer,
         to: BrokerLife,
         host: &VirtualHost,
+        is_remote: bool,
     ) -> io::Result<Socket> {
         let name =
             dialer.origin().map_or("relay".to_owned(), |me| format!("{CLIENT_NAME_PREFIX}{me}"));
-        let connect = async { Socket::handshake(dialer.dial(to).await?, name, host).await };
+        let connect =
+            async { Socket::handshake(dialer.dial(to).await?, name, host, is_remote).await };
         timeout(CONNECT_TIMEOUT, connect).await?
     }
 
@@ -86,12 +89,13 @@ impl Socket {
         mut stream: Box<dyn Duplex>,
         client_name: String,
         host: &VirtualHost,
+        is_remote: bool,
     ) -> io::Result<Socket> {
         let hello = Hello {
             version_min: *VERSIONS.start(),
             version_max: *VERSIONS.end(),
             client_name,
-            heartbeat_ms: HEARTBEAT_MS,
+            heartbeat_ms: if is_remote { HEARTBEAT_MS } else { 0 },
             virtual_host: host.clone(),
             login: None,
         };
@@ -100,11 +104,13 @@ impl Socket {
         stream.write_all(&bytes).await?;
         stream.flush().await?;
         let codec = FrameCodec::new(PEER_MESSAGE_LIMITS);
-        let mut reader = FrameReader { codec, buffer: BytesMut::new() };
+        let silence_max = if is_remote { SILENCE_MAX } else { Duration::MAX };
+        let mut reader = FrameReader { codec, buffer: BytesMut::new(), silence_max };
         let BrokerFrame::Welcome(welcome) = reader.next(&mut stream).await? else {
             return Err(io::Error::other("the broker did not answer Hello with Welcome"));
         };
         let heartbeat = Duration::from_millis(u64::from(welcome.heartbeat_ms) / 2);
+        let heartbeat = heartbeat.clamp(SEND_INTERVAL_MIN, SEND_INTERVAL_MAX);
         Ok(Socket { stream, reader, heartbeat })
     }
 
@@ -116,8 +122,6 @@ impl Socket {
         is_remote: bool,
     ) -> io::Result<()> {
         let Socket { stream, mut reader, heartbeat } = self;
-        let interval_max = if is_remote { SEND_INTERVAL_MAX } else { LOCAL_SEND_INTERVAL_MAX };
-        let heartbeat = heartbeat.clamp(SEND_INTERVAL_MIN, interval_max);
         let (mut input, output) = tokio::io::split(stream);
         let read = async {
             loop {
@@ -135,7 +139,7 @@ impl Socket {
         };
         tokio::select! {
             failed = read => failed,
-            ended = write(connection, output, heartbeat) => ended,
+            ended = write(connection, output, heartbeat, is_remote) => ended,
         }
     }
 }
@@ -153,7 +157,7 @@ impl FrameReader {
             if self.buffer.capacity() < READ_BYTES / 8 {
                 self.buffer.reserve(READ_BYTES - self.buffer.len());
             }
-            if timeout(SILENCE_MAX, input.read_buf(&mut self.buffer)).await?? == 0 {
+            if timeout(self.silence_max, input.read_buf(&mut self.buffer)).await?? == 0 {
                 return Err(io::ErrorKind::UnexpectedEof.into());
             }
         }
@@ -255,17 +259,22 @@ async fn write(
     connection: &RelayConnection,
     mut output: impl AsyncWrite + Unpin,
     heartbeat: Duration,
+    is_remote: bool,
 ) -> io::Result<()> {
     let mut bytes = BytesMut::new();
     let mut ticks = tokio::time::interval_at(Instant::now() + heartbeat, heartbeat);
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     let (mut used_at, mut last_request) = (Instant::now(), 0);
     let mut has_sent = false;
+    let mut is_paused = false;
     loop {
         tokio::select! {
             () = connection.queued.notified() => {
                 encode_queued(connection, &mut bytes);
                 has_sent |= !bytes.is_empty();
+                if std::mem::take(&mut is_paused) {
+                    ticks.reset();
+                }
             }
             now = ticks.tick() => {
                 let state = connection.state();
@@ -277,6 +286,10 @@ async fn write(
                 }
                 if !std::mem::take(&mut has_sent) {
                     ClientFrame::Heartbeat.encode(&mut bytes);
+                    if !is_remote {
+                        is_paused = true;
+                        ticks.reset_after(LOCAL_PAUSE);
+                    }
                 }
             }
         }

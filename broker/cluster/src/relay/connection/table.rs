@@ -76,7 +76,8 @@ impl RelayConnections {
     /// Connects and serves the connection. Returns why it ended, and the error for its users.
     async fn serve(&self, (to, host): &Key, connection: &RelayConnection) -> (Closure, ErrorBody) {
         let broker = to.broker;
-        let socket = match Socket::open(&*self.dialer, *to, host).await {
+        let is_remote = self.dialer.origin() != Some(broker);
+        let socket = match Socket::open(&*self.dialer, *to, host, is_remote).await {
             Ok(socket) => socket,
             Err(error) => {
                 debug!(broker.id = %broker, %error, "could not open a relay connection");
@@ -88,7 +89,6 @@ impl RelayConnections {
                 return (closure, ErrorBody::not_done(ErrorCode::NotLeader, text));
             }
         };
-        let is_remote = self.dialer.origin() != Some(broker);
         let text = match socket.serve(connection, &self.metrics.memory, is_remote).await {
             Ok(()) => format!("the idle connection to broker {broker} was closed"),
             Err(error) => {

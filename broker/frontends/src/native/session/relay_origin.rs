@@ -11,6 +11,10 @@ use crate::native::Service;
 /// that has only lost the coordinator sends heartbeats more often, and keeps its consumers.
 const EXPIRED_RELAY_SILENCE_MAX: Duration = Duration::from_millis(1500);
 
+/// The same for a connection from this broker, which is evidently not frozen and sends itself few
+/// heartbeats.
+const LOCAL_RELAY_SILENCE_MAX: Duration = Duration::from_secs(3600);
+
 /// What the catalog last showed of that broker. On a client's connection it never expires.
 #[derive(Default)]
 pub(super) struct RelayOrigin {
@@ -23,10 +27,6 @@ impl RelayOrigin {
     /// Reads the catalog. Call it after each change of the catalog.
     pub fn refresh(&mut self, service: &Service) {
         let Some(origin) = service.relay_origin else { return };
-        // This broker is evidently not frozen, and sends itself few heartbeats.
-        if origin == service.catalog.me() {
-            return;
-        }
         let live = service.catalog.live_brokers();
         let record = live.iter().find(|record| record.incarnation.broker == origin);
         if let Some(record) = record {
@@ -41,6 +41,9 @@ impl RelayOrigin {
 
     /// How long the connection may be silent.
     pub fn silence_max(&self, service: &Service) -> Duration {
+        if service.relay_origin == Some(service.catalog.me()) {
+            return LOCAL_RELAY_SILENCE_MAX;
+        }
         if self.is_expired { EXPIRED_RELAY_SILENCE_MAX } else { service.heartbeat * 2 }
     }
 }
