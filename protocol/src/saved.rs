@@ -60,8 +60,20 @@ pub struct SavedState {
     pub was_dead_lettered: bool,
     /// Set if they wait to be transferred to other queues.
     pub departure: Option<Departure>,
-    /// Whether they may have been delivered although `returns` is 0.
-    pub redelivered: bool,
+}
+
+impl SavedState {
+    /// Records that the messages may have been delivered although `returns` is 0. The mark is a
+    /// retry delay that ended at time 0, which has no effect in release 0.1.4.
+    pub fn mark_redelivered(&mut self) {
+        self.retry_ms = Some(0);
+    }
+
+    /// Whether the messages have the mark of [`SavedState::mark_redelivered`].
+    #[must_use]
+    pub fn is_marked_redelivered(&self) -> bool {
+        self.returns == 0 && self.retry_ms == Some(0)
+    }
 }
 
 /// Why and where messages leave their queue.
@@ -177,8 +189,7 @@ wire_struct!(SavedState {
     due_ms,
     is_sized,
     was_dead_lettered,
-    departure;
-    redelivered
+    departure
 });
 wire_struct!(Departure { reason, targets, time_ms, is_stored });
 wire_enum!(DepartureReason "departure reason" {
@@ -239,11 +250,11 @@ mod tests {
     }
 
     #[test]
-    fn the_redelivered_flag_is_a_trailing_field() {
+    fn the_redelivered_mark_survives_encoding() {
         let mut page = SavedPage(vec![run(0, 1)]);
-        let without = page.encode();
-        page.0[0].state.redelivered = true;
-        assert_eq!(page.encode().len(), without.len() + 1);
+        assert!(!page.0[0].state.is_marked_redelivered());
+        page.0[0].state.mark_redelivered();
+        assert!(page.0[0].state.is_marked_redelivered());
         assert_eq!(SavedPage::decode(page.encode()).unwrap(), page);
     }
 

@@ -128,7 +128,7 @@ impl Source {
             MessageState::Unsettled { returns, retry_ms } => {
                 (saved.returns, saved.retry_ms) = (*returns, retry_ms.map(deadline));
             }
-            MessageState::Redelivered => saved.redelivered = true,
+            MessageState::Redelivered => saved.mark_redelivered(),
             MessageState::Leaving { why, targets, time_ms, is_stored } => {
                 let mut targets: Vec<_> = targets.iter().copied().filter_map(name_of).collect();
                 targets.sort_unstable();

@@ -74,7 +74,6 @@ fn page() -> SavedPage {
             is_sized: true,
             was_dead_lettered: false,
             departure,
-            redelivered: false,
         },
     }])
 }

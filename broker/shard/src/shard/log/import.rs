@@ -135,7 +135,7 @@ impl ReplicatedLog {
     ) -> MessageState {
         let Some(departure) = &saved.departure else {
             let is_readable = !ctx.brokers.membership.has_older_brokers;
-            if saved.redelivered && saved.returns == 0 && is_readable {
+            if saved.is_marked_redelivered() && is_readable {
                 return MessageState::Redelivered;
             }
             let retry_ms = saved.retry_ms.map(|at| self.deadline_ms(at)).filter(|at| *at > now_ms);

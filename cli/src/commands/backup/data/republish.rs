@@ -75,7 +75,7 @@ pub fn without_state(page: &SavedPage, queue: &str) -> Vec<BackupMessage> {
             offset,
             time_ms: run.time_ms,
             returns: run.state.returns,
-            redelivered: run.state.redelivered,
+            redelivered: run.state.is_marked_redelivered(),
             exchange: exchange.clone(),
             routing_key: keys.next().as_ref().unwrap_or(&run.routing_key).to_string().into(),
             headers: message.headers,
