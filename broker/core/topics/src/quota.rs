@@ -1,7 +1,8 @@
 //! Quotas: how the topic logs of all virtual hosts share one *budget* of memory and of disk space.
 //!
 //! A state cannot look at the other logs, because each node has read them to different points. Its
-//! steward therefore logs a [`Quota`]: the present use, plus a share of what is free.
+//! steward therefore logs a [`Quota`]: all that the other logs leave. With only a share of that, a
+//! burst would lose messages before the next quota is in the log, although the budget has space.
 //!
 //! *Invariant:* a quota only refuses growth. Unlike a limit, it never causes an eviction, so no
 //! virtual host loses what it has because another one has grown (guarantee G20).
@@ -17,6 +18,9 @@ const RESERVE_SHARES_MIN: u64 = 16;
 /// A ceiling may be off by one part in this many of a log's reserve. Idle logs then write nothing
 /// while a busy one fluctuates.
 const TOLERANCE_DIVISOR: u64 = 8;
+
+/// A ceiling that is too low withholds at most one part in this many of the budget.
+const WITHHELD_DIVISOR: u64 = 64;
 
 const UNLIMITED: u64 = u64::MAX;
 
@@ -40,7 +44,6 @@ pub struct Ceilings {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Load {
     pub logs: u64,
-    pub subscriptions: u64,
     pub memory: u64,
     pub disk: u64,
 }
@@ -60,8 +63,6 @@ pub(crate) struct Claim {
     pub limit: u64,
     pub used: u64,
     pub used_by_others: u64,
-    pub subscriptions: u64,
-    pub all_subscriptions: u64,
     pub all_logs: u64,
 }
 
@@ -94,19 +95,8 @@ impl Claim {
 
     /// The ceiling that keeps the sum of all logs within `sum_max`, but at least `minimum`.
     fn ceiling(&self, sum_max: u64, minimum: u64) -> u64 {
-        let left = sum_max.saturating_sub(self.used_by_others);
-        let free = left.saturating_sub(self.used);
-        let ceiling = (self.used + self.share_of(free)).min(left).max(minimum);
+        let ceiling = sum_max.saturating_sub(self.used_by_others).max(minimum);
         if ceiling >= self.limit { UNLIMITED } else { ceiling }
-    }
-
-    /// Half is split evenly, and half by subscriptions, because they multiply a message's cost. The
-    /// shares of all logs add up to `free`.
-    fn share_of(&self, free: u64) -> u64 {
-        let weight = u128::from(self.subscriptions + 1);
-        let all_weights = u128::from(self.all_subscriptions + self.all_logs);
-        let by_subscriptions = (u128::from(free) * weight / all_weights) as u64;
-        by_subscriptions.midpoint(free / self.all_logs)
     }
 
     /// What the log may take whatever the others hold.
@@ -114,13 +104,15 @@ impl Claim {
         self.budget / RESERVE_DIVISOR / self.all_logs.max(RESERVE_SHARES_MIN)
     }
 
-    /// Whether the space below `logged` differs by more than a quarter from that below `wanted`.
+    /// Whether `logged` withholds too much, or the space below it differs by more than a quarter
+    /// from that below `wanted`.
     fn is_off(&self, logged: u64, wanted: u64) -> bool {
         if wanted == UNLIMITED {
             return logged != UNLIMITED;
         }
         let space_below = |ceiling: u64| ceiling.min(self.limit).saturating_sub(self.used);
         let tolerance = (space_below(wanted) / 4).max(self.own_reserve() / TOLERANCE_DIVISOR);
-        space_below(logged).abs_diff(space_below(wanted)) > tolerance
+        let withholds = wanted.saturating_sub(logged) > self.budget / WITHHELD_DIVISOR;
+        withholds || space_below(logged).abs_diff(space_below(wanted)) > tolerance
     }
 }

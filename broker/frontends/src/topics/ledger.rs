@@ -109,7 +109,6 @@ impl Entry {
         let replaced = |field: fn(Entry) -> u64| field(self) - field(old) + field(new);
         let load = Load {
             logs: replaced(|it| it.load.logs),
-            subscriptions: replaced(|it| it.load.subscriptions),
             memory: replaced(|it| it.load.memory),
             disk: replaced(|it| it.load.disk),
         };
@@ -124,7 +123,7 @@ mod tests {
     #[test]
     fn log_sees_the_latest_figures_of_the_others_until_they_are_deleted() {
         const SHARE: u64 = 100;
-        let load = Load { logs: 1, subscriptions: 2, memory: 3, disk: 4 };
+        let load = Load { logs: 1, memory: 3, disk: 4 };
         let ledger = Ledger::new(SHARE, SHARE);
         let own = ledger.open();
         let other = ledger.open();

@@ -27,7 +27,7 @@ impl Machine {
     #[must_use]
     pub fn load(&self) -> Load {
         let Size { memory, disk } = self.size();
-        Load { logs: 1, subscriptions: self.index.subscriptions, memory, disk }
+        Load { logs: 1, memory, disk }
     }
 
     /// The quota to append, unless the present one is close enough.
@@ -121,8 +121,6 @@ impl Machine {
             limit: self.limit(resource),
             used: self.size()[resource],
             used_by_others,
-            subscriptions: self.index.subscriptions,
-            all_subscriptions: self.index.subscriptions + others.subscriptions,
             all_logs: others.logs + 1,
         };
         let memory = claim(Resource::Memory, memory_budget, others.memory);

@@ -22,12 +22,7 @@ fn beside(others: Load) -> Sharing {
 
 fn sum(nodes: &[Node]) -> Load {
     let of = |part: fn(Load) -> u64| nodes.iter().map(|it| part(it.machine.load())).sum::<u64>();
-    Load {
-        logs: of(|it| it.logs),
-        subscriptions: of(|it| it.subscriptions),
-        memory: of(|it| it.memory),
-        disk: of(|it| it.disk),
-    }
+    Load { logs: of(|it| it.logs), memory: of(|it| it.memory), disk: of(|it| it.disk) }
 }
 
 /// Acts as the steward of each log, and returns the number of quotas that it has appended.
@@ -63,16 +58,17 @@ fn with_memory(memory: Ceilings) -> Command {
 }
 
 #[test]
-fn simultaneous_bursts_stay_near_the_budget_and_leave_space_for_working_clients() {
+fn logs_that_grow_together_stay_near_the_budget_and_leave_space_for_working_clients() {
     for (count, bytes) in [(200, 1), (40, 64 * KIB)] {
         let mut nodes: Vec<_> = (0..8).map(|_| fleet(10)).collect();
-        for _ in 0..3 {
+        for _ in 0..count {
             share(&mut nodes);
-            nodes.iter_mut().for_each(|node| broadcast(node, count, bytes));
+            nodes.iter_mut().for_each(|node| broadcast(node, 1, bytes));
         }
         let all = sum(&nodes);
         let percent = (100 * all.memory / MEMORY_BUDGET).max(100 * all.disk / DISK_BUDGET);
-        assert!((90..=100).contains(&percent), "{all:?}");
+        // The last round can overshoot by one message in each log.
+        assert!((98..=104).contains(&percent), "{all:?}");
         nodes.push(tenant());
         share(&mut nodes);
         assert_eq!(share(&mut nodes), 0, "idle logs append nothing");
@@ -102,6 +98,29 @@ fn quota_follows_a_growing_log_and_returns_when_another_one_shrinks() {
 }
 
 #[test]
+fn burst_takes_all_free_space_without_a_new_quota() {
+    let mut nodes: Vec<_> = (0..8).map(|_| fleet(1)).collect();
+    for (at, count) in [(0, 110), (1, 70)] {
+        share(&mut nodes);
+        broadcast(&mut nodes[at], count, 64 * KIB);
+        assert_eq!(nodes[at].machine.totals().dropped, 0, "log {at}");
+    }
+    broadcast(&mut nodes[1], 40, 64 * KIB);
+    let all = sum(&nodes);
+    assert!((DISK_BUDGET - 128 * KIB..=DISK_BUDGET).contains(&all.disk), "{all:?}");
+}
+
+#[test]
+fn idle_log_gets_the_space_that_another_one_frees() {
+    let beside_disk = |disk: u64| beside(Load { logs: 1, memory: 0, disk });
+    let mut node = tenant();
+    node.run(Command::SetQuota(node.machine.due_quota(&beside_disk(6 * MIB)).unwrap()));
+    assert_eq!(node.machine.due_quota(&beside_disk(6 * MIB - KIB)), None);
+    let raised = node.machine.due_quota(&beside_disk(5 * MIB)).unwrap();
+    assert_eq!(raised.disk.stored, 7 * MIB);
+}
+
+#[test]
 fn single_log_needs_no_quota() {
     let mut node = fleet(3);
     node.run(Command::UseDisk(2 * DISK_BUDGET + 1));
@@ -113,7 +132,7 @@ fn single_log_needs_no_quota() {
 
 #[test]
 fn small_log_works_whatever_the_others_hold() {
-    let crowd = beside(Load { logs: 9, subscriptions: 900, memory: 99 * MIB, disk: 99 * MIB });
+    let crowd = beside(Load { logs: 9, memory: 99 * MIB, disk: 99 * MIB });
     let mut node = tenant();
     node.run(Command::SetQuota(node.machine.due_quota(&crowd).unwrap()));
     node.sleeper(permanent("device"), "news");
