@@ -337,7 +337,15 @@ fn compact_beside_a_lagging_replica(live: u64, dead: u64) -> (Fixture, QueueId, 
         churn(&mut fixture, busy, &[(quiet, vec![range(0, live)])], 200 / dead);
     }
     churn(&mut fixture, busy, &[(quiet, vec![range(0, live)])], 1_000);
-    assert!(fixture.logs.start(busy) > Offset(1_000), "the first segments are compacted");
+    // Compaction runs on another thread, and may lag behind the traffic.
+    while fixture.logs.start(busy) <= Offset(1_000) {
+        match fixture.take_compaction_request() {
+            Some(request) => {
+                answer_compaction(&mut fixture, request, &[(quiet, vec![range(0, live)])])
+            }
+            None => fixture.buffer_more_events(),
+        }
+    }
     (fixture, quiet, live)
 }
 
