@@ -75,40 +75,42 @@ async fn connection_with_a_lost_subscription_closes_although_no_record_arrives()
 /// G24: the only replica cannot know of its loss, so no election is marked as unclean.
 #[tokio::test(flavor = "multi_thread")]
 async fn late_acknowledgement_removes_no_newer_message_when_the_only_disk_reverts() -> Result<()> {
-    const HOLDER: u32 = 1;
-    const BYSTANDER: u32 = 2;
     let mut cluster = start().await?;
+    client(&mut cluster, 1).await?;
+    // The leader keeps the replica, because a handover would wait for `leader-settle`.
+    let holder = cluster.until(QUEUE, "a leader", |it| it.leader.is_some()).await?.leader.unwrap();
+    let bystander = holder % 3 + 1;
     let reading = Connect::persistent("reader");
-    let mut reader = open(&mut cluster, BYSTANDER, &reading).await?;
+    let mut reader = open(&mut cluster, bystander, &reading).await?;
     reader.subscribe("data", 1).await?;
     let mut command = tokio::process::Command::new(binary::bellwether()?);
-    command.args(["queue", "move", QUEUE, "--brokers", &HOLDER.to_string()]);
-    command.args(["--connect", &cluster.broker(HOLDER).address()]);
+    command.args(["queue", "move", QUEUE, "--brokers", &holder.to_string()]);
+    command.args(["--connect", &cluster.broker(holder).address()]);
     let output = command.env_remove("BELLWETHER_BIN").kill_on_drop(true).output().await?;
     ensure!(output.status.success(), "{output:?}");
     cluster
-        .until(QUEUE, "one replica", |it| it.replicas == [HOLDER] && it.in_sync == [HOLDER])
+        .until(QUEUE, "one replica", |it| it.replicas == [holder] && it.in_sync == [holder])
         .await?;
 
     let backup = cluster.folder().join("backup");
-    cluster.broker(HOLDER).pause()?;
-    copy_directory(cluster.broker(HOLDER).data(), &backup)?;
-    cluster.broker(HOLDER).resume()?;
-    client(&mut cluster, HOLDER).await?.publish(Publish::new("data", "lost", 1)).await?;
+    cluster.broker(holder).pause()?;
+    copy_directory(cluster.broker(holder).data(), &backup)?;
+    cluster.broker(holder).resume()?;
+    client(&mut cluster, holder).await?.publish(Publish::new("data", "lost", 1)).await?;
     let lost = reader.message().await?;
-    cluster.broker(HOLDER).kill()?;
+    cluster.broker(holder).kill()?;
     reader.send_ack(Ack::Puback, lost.id);
     reader.ping().await?;
-    cluster.broker(BYSTANDER).pause()?;
-    copy_directory(&backup, cluster.broker(HOLDER).data())?;
-    cluster.broker(HOLDER).start()?;
+    cluster.broker(bystander).pause()?;
+    copy_directory(&backup, cluster.broker(holder).data())?;
+    cluster.broker(holder).start()?;
 
-    let mut writer = reopen(&mut cluster, HOLDER, &Connect::clean("writer")).await?;
+    let mut writer = reopen(&mut cluster, holder, &Connect::clean("writer")).await?;
     writer.publish(Publish::new("data", "same sequence number", 1)).await?;
     writer.publish(Publish::new("data", "last", 1)).await?;
-    cluster.broker(BYSTANDER).resume()?;
+    cluster.broker(bystander).resume()?;
     reader.closed().await?;
-    let mut reader = reopen(&mut cluster, BYSTANDER, &reading).await?;
+    let mut reader = reopen(&mut cluster, bystander, &reading).await?;
     assert_eq!(reader.receive().await?.payload, "same sequence number");
     Ok(())
 }
