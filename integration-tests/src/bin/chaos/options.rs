@@ -11,7 +11,7 @@ use clap::{Args, Parser};
 /// Runs a cluster under load, injects faults, heals them, drains the queues and checks the
 /// guarantees.
 ///
-/// chaos.sh uses the light build of `cargo demo`, or the optimized build with --release.
+/// chaos.sh uses the release build, or with --light the build of `cargo demo`.
 ///
 /// Exit codes: 0 no violation; 2 violation found, evidence kept; 1 the run failed; 130 interrupted.
 #[derive(Debug, Parser)]
