@@ -37,7 +37,7 @@ impl Admission {
     fn is_counted(&self) -> bool {
         match self.connection.way_in {
             WayIn::ClientPort => true,
-            // Whoever may lift a limit must still be able to do so with the CLI.
+            // A user who may lift a limit must still be able to do so with the CLI.
             WayIn::Native => self.user().is_some_and(|user| !user.has_tag(UserTag::Administrator)),
             // The broker opens these itself, within limits of their own.
             WayIn::Http | WayIn::Link | WayIn::ImportedLink => false,
