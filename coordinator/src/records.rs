@@ -35,6 +35,7 @@ use bellwether_protocol::client::{
     DeadLetters, Drain, ExchangeOptions, Lifetime, PolicyDetails, QueueClass, QueueLimits,
     VirtualHostOptions,
 };
+use bellwether_protocol::deduplication::Deduplication;
 use bellwether_protocol::error::BrokerAddress;
 use bellwether_protocol::groups::GroupBy;
 use bellwether_protocol::ids::{BrokerId, BrokerLife, ClusterId, Epoch, Member, QueueId, StoreId};
@@ -208,6 +209,9 @@ pub const FEATURE_LEVEL_TOPIC_RULES_3: u32 = FEATURE_LEVEL_RECOVERY_EVIDENCE;
 /// the same release.
 pub const FEATURE_LEVEL_EXACT_BINDINGS: u32 = FEATURE_LEVEL_RECOVERY_EVIDENCE;
 
+/// Adds deduplication by key, which belongs to the same release.
+pub const FEATURE_LEVEL_DEDUPLICATION: u32 = FEATURE_LEVEL_RECOVERY_EVIDENCE;
+
 /// The feature level that this version supports.
 pub const FEATURE_LEVEL: u32 = FEATURE_LEVEL_RECOVERY_EVIDENCE;
 
@@ -299,6 +303,10 @@ pub struct QueueBehavior {
     pub group_by: Option<GroupBy>,
     /// The queue holds the messages of a delayed exchange, which is its dead-letter exchange.
     pub is_delay_queue: bool,
+    /// That exchange is a deduplicating one, so the queue ignores `x-delay`.
+    pub is_exchange_cache: bool,
+    /// How the queue recognizes duplicates by key, if it does.
+    pub deduplication: Option<Deduplication>,
     /// How long a stream retains a message.
     pub max_age_ms: Option<u64>,
     /// Priorities need no `max_priority`, and a single active consumer yields to one of higher

@@ -55,15 +55,7 @@ impl GroupBy {
                 let properties = PropertyList::parse(Envelope::parse(&envelope)?.properties)?;
                 Bytes::copy_from_slice(properties.get(Property::AppId)?)
             }
-            GroupBy::Header(name) => match find_header(headers?, name)? {
-                HeaderValue::Text(text) => text.into(),
-                HeaderValue::Binary(bytes) => bytes,
-                HeaderValue::UInt(number) => number.to_string().into(),
-                HeaderValue::Int(number) => number.to_string().into(),
-                HeaderValue::Float(number) => number.to_string().into(),
-                HeaderValue::Bool(flag) => flag.to_string().into(),
-                HeaderValue::Nil | HeaderValue::List(_) | HeaderValue::Map(_) => return None,
-            },
+            GroupBy::Header(name) => find_header(headers?, name)?.into_key()?,
         };
         (!key.is_empty()).then_some(key)
     }

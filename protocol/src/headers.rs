@@ -37,6 +37,23 @@ pub enum HeaderValue {
     Map(BTreeMap<String, HeaderValue>),
 }
 
+impl HeaderValue {
+    /// The value as the key of a group or of a message. A number or a boolean equals its text. An
+    /// empty value, a list and a map are no keys.
+    pub(crate) fn into_key(self) -> Option<Bytes> {
+        let key: Bytes = match self {
+            HeaderValue::Text(text) => text.into(),
+            HeaderValue::Binary(bytes) => bytes,
+            HeaderValue::UInt(number) => number.to_string().into(),
+            HeaderValue::Int(number) => number.to_string().into(),
+            HeaderValue::Float(number) => number.to_string().into(),
+            HeaderValue::Bool(flag) => flag.to_string().into(),
+            HeaderValue::Nil | HeaderValue::List(_) | HeaderValue::Map(_) => return None,
+        };
+        (!key.is_empty()).then_some(key)
+    }
+}
+
 /// Headers that a broker would reject.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("invalid headers: {0}")]

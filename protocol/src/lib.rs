@@ -6,6 +6,7 @@ pub mod annotations;
 pub mod arguments;
 pub mod client;
 pub mod codec;
+pub mod deduplication;
 pub mod delayed_exchange;
 pub mod error;
 pub mod federation;

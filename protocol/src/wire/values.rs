@@ -117,6 +117,16 @@ impl<T: Wire> Wire for Box<T> {
     }
 }
 
+/// Encoded as `T`.
+impl<T: Wire> Wire for std::sync::Arc<T> {
+    fn put(&self, out: &mut BytesMut) {
+        T::put(self, out);
+    }
+    fn take(reader: &mut Reader) -> Result<Self, FrameError> {
+        T::take(reader).map(Self::new)
+    }
+}
+
 impl Wire for bool {
     fn put(&self, out: &mut BytesMut) {
         put_bool(out, *self);

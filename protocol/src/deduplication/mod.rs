@@ -1,0 +1,45 @@
+//! Deduplication by key: a queue drops a message whose key it already has, whichever connection or
+//! broker the message comes from.
+//!
+//! An exchange of type [`DEDUPLICATING_TYPE`] is declared and listed as a fanout exchange, like a
+//! [hash exchange](crate::hash_exchange). Its messages pass through a
+//! [delay queue](crate::delayed_exchange) that holds its keys.
+
+mod key;
+mod sender;
+
+pub use sender::{Role, Sender};
+
+/// The name of the exchange type, and of the queue argument that turns deduplication on.
+pub const DEDUPLICATING_TYPE: &str = "x-message-deduplication";
+
+/// The header that holds a message's key, unless the queue names another.
+pub const KEY_HEADER: &str = "x-deduplication-header";
+
+/// How a queue recognizes duplicates. A key always counts while its message is in the queue.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Deduplication {
+    /// What makes a message's key.
+    pub by: DeduplicateBy,
+    /// A key also counts for this many milliseconds after its message was stored.
+    pub ttl_ms: Option<u64>,
+    /// The most keys to remember after their messages have left. Only an exchange may set it
+    /// without `ttl_ms`, and then keeps keys until they are evicted.
+    pub size: Option<u64>,
+}
+
+/// The part of a message that makes its key.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum DeduplicateBy {
+    /// The header of this name. A number or a boolean is the same key as its text.
+    Header(String),
+    /// The message id, together with the user, the address, the body, the headers and every
+    /// property but the timestamp. Only a resend has the same key.
+    MessageId,
+}
+
+impl Default for DeduplicateBy {
+    fn default() -> DeduplicateBy {
+        DeduplicateBy::Header(KEY_HEADER.to_owned())
+    }
+}
