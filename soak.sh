@@ -42,7 +42,7 @@ while [ $SECONDS -lt $until ]; do
     # Ten minutes a run: long enough for every fault to meet every other, short enough to look at.
     run=$((left < 10 ? left : 10))
     echo "==> Chaos with seed $seed, $run minutes"
-    integration-tests/chaos.sh --seed "$seed" --minutes "$run" "$@"
+    integration-tests/chaos.sh --release --seed "$seed" --minutes "$run" "$@"
     runs=$((runs + 1))
 done
 echo "==> $runs runs of chaos: nothing violated"

@@ -2,28 +2,31 @@
 # Chaos: three brokers on a ZooKeeper ensemble of three, under load and under faults drawn from a seed; then everything
 # is healed and drained, and a checker says whether a promise was broken. Try:
 #
-#   integration-tests/chaos.sh --minutes 10
+#   integration-tests/chaos.sh --release --minutes 10
 #   integration-tests/chaos.sh --minutes 2 --faults kill,pause --seed 7
 #   integration-tests/chaos.sh --minutes 5 --faults partition,combo --report chaos.html
 #   integration-tests/chaos.sh --attach broker-1:7400 --faults drain
 #   integration-tests/chaos.sh --help
 #
-# With --light it reuses the build of `cargo demo`, which is too slow for the load on two cores.
+# It shares the light build of `cargo demo`. With --release it uses the optimized build and the full load.
 # Everything runs on loopback, in a folder that is removed when nothing was violated, and ends with this script.
 set -euo pipefail
 here="$(cd "$(dirname "${BASH_SOURCE[0]}")" && pwd)"
 
-build=(--release)
-profile=release
+build=(--profile light --no-default-features --features bellwether-cli/light)
+profile=light
 arguments=()
 for argument in "$@"; do
-    if [ "$argument" = --light ]; then
-        build=(--profile light --no-default-features --features bellwether-cli/light)
-        profile=light
+    if [ "$argument" = --release ]; then
+        build=(--release)
+        profile=release
     else
         arguments+=("$argument")
     fi
 done
+
+# Light brokers cannot carry the full load.
+[ "$profile" = release ] || [ -n "${BELLWETHER_BIN:-}" ] || arguments+=(--small)
 
 "$here/install.sh" --chaos
 command -v cargo >/dev/null || { echo "There is no cargo: install Rust from https://rustup.rs first." >&2; exit 1; }

@@ -58,6 +58,7 @@ pub async fn run(
         amqp10: false,
         mqtt: false,
         only_mqtt: false,
+        small: false,
         held: Vec::new(),
         streams: None,
     };

@@ -6,12 +6,13 @@ use anyhow::{Context, Result, bail};
 use bellwether_client::TlsOptions;
 use bellwether_integration_tests::driver::{Login, Reach};
 use bellwether_integration_tests::faults::FaultKind;
+use clap::builder::ArgPredicate;
 use clap::{Args, Parser};
 
 /// Runs a cluster under load, injects faults, heals them, drains the queues and checks the
 /// guarantees.
 ///
-/// chaos.sh uses the release build, or with --light the build of `cargo demo`.
+/// chaos.sh uses the light build of `cargo demo`, or the optimized build with --release.
 ///
 /// Exit codes: 0 no violation; 2 violation found, evidence kept; 1 the run failed; 130 interrupted.
 #[derive(Debug, Parser)]
@@ -44,8 +45,14 @@ pub struct Options {
     /// Busy processes that compete for the CPUs from the first fault until the queues are drained
     #[arg(long, value_name = "N", default_value_t = 0, conflicts_with = "attach")]
     pub busy: u8,
+    /// Runs a load that unoptimized brokers can carry: native clients at --rate 10, without the
+    /// background workloads. chaos.sh passes this for its light build. --attach ignores it
+    #[arg(long, overrides_with = "small")]
+    pub small: bool,
     /// Messages per second for most producers
     #[arg(long, default_value_t = 200, value_parser = clap::value_parser!(u32).range(1..=5_000))]
+    #[arg(default_value_if("attach", ArgPredicate::IsPresent, "200"))]
+    #[arg(default_value_if("small", "true", "10"))]
     pub rate: u32,
     /// Message size in bytes
     #[arg(long, default_value_t = 512)]
@@ -84,8 +91,12 @@ pub struct Options {
 }
 
 impl Options {
+    pub fn has_amqp(&self) -> bool {
+        self.only_mqtt || !(self.without_amqp || self.small)
+    }
+
     pub fn has_mqtt(&self) -> bool {
-        !self.without_amqp && !self.without_mqtt
+        self.has_amqp() && !self.without_mqtt
     }
 
     /// The kinds to draw from.
@@ -223,6 +234,16 @@ impl Kinds {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn small_load_lowers_only_the_default_rate_of_an_own_cluster() {
+        let parse = |line: &str| Options::parse_from(line.split(' '));
+        assert_eq!(parse("chaos --small").rate, 10);
+        assert_eq!(parse("chaos --rate 70 --small").rate, 70);
+        assert_eq!(parse("chaos --attach host:1 --small").rate, parse("chaos").rate);
+        assert!(!parse("chaos --small").has_mqtt());
+        assert!(parse("chaos --only-mqtt --small").has_mqtt());
+    }
 
     #[test]
     fn help_names_every_fault_and_fault_lists_parse() {

@@ -60,10 +60,11 @@ async fn execute(
         prefix: "chaos".to_owned(),
         seed,
         replicas: REPLICAS,
-        amqp: !options.without_amqp,
-        amqp10: !options.without_amqp && !options.without_amqp10,
+        amqp: options.has_amqp(),
+        amqp10: options.has_amqp() && !options.without_amqp10,
         mqtt: options.has_mqtt(),
         only_mqtt: options.only_mqtt,
+        small: options.small && !options.only_mqtt,
         held: Vec::new(),
         streams: None,
     };
@@ -121,6 +122,10 @@ async fn start_load(
         return Load::start(&reach, recorder, &[], Vec::new()).await?.and_mqtt(&mqtt).await;
     }
     scenario.declare(&cluster.driver().await?).await?;
+    if scenario.small {
+        let producers = scenario.producers(rate, size);
+        return Load::start(&reach, recorder, &scenario.queues(), producers).await;
+    }
     scenario.add_held_messages(&cluster.driver().await?).await?;
     scenario.add_streams(&cluster.driver().await?).await?;
     let producers = scenario.producers(rate, size);
@@ -173,7 +178,7 @@ async fn start_cluster(options: &Options, dir: &Path) -> Result<Cluster> {
         brokers: options.brokers,
         options: BrokerOptions {
             power_loss,
-            amqp: !options.without_amqp,
+            amqp: options.has_amqp(),
             mqtt_and_stomp: options.has_mqtt(),
             slow_disk: kinds.draw(&[
                 FaultKind::DiskSlow,

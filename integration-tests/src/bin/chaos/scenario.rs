@@ -65,6 +65,8 @@ pub struct Scenario {
     pub mqtt: bool,
     /// Whether the topic log is the only queue.
     pub only_mqtt: bool,
+    /// Whether the permanent queues are the only ones, without large messages.
+    pub small: bool,
     /// The workloads of scheduled and grouped messages: see [`Scenario::add_held_messages`].
     pub held: Vec<HeldBy>,
     /// The streams with a size limit and with an age limit: see [`Scenario::add_streams`].
@@ -86,6 +88,9 @@ impl Scenario {
 
     /// The names of all queues.
     pub fn queue_names(&self) -> Vec<String> {
+        if self.small {
+            return self.permanent_queues();
+        }
         let mut amqp = if self.amqp { self.amqp_queues(false).to_vec() } else { Vec::new() };
         if self.amqp10 {
             amqp.extend(self.amqp_queues(true));
@@ -240,6 +245,8 @@ impl Scenario {
         queues[FLEETING].removal_policy = Removal::Removed;
         // A request expires when its requester stops waiting.
         queues[ASKED].removal_policy = Removal::Removed;
+        // Requests are a background workload.
+        queues[ASKED].rests = self.small;
         queues
     }
 
@@ -268,6 +275,9 @@ impl Scenario {
             let most = SLOW_PER_SECOND * 5;
             by_topic.per_second = if per_second == 0 { most } else { per_second.min(most) };
             producers.push((by_topic, targets));
+        }
+        if self.small {
+            return producers;
         }
         let large = ProducerSpec {
             per_second: SLOW_PER_SECOND,
