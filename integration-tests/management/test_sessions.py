@@ -43,10 +43,11 @@ class SessionTest(ClusterTest):
             _, ui = self.log_in(tag, PASSWORD)
             self.assertEqual(self.expect(200, ui.get("/api/session"))["tags"], [tag])
 
-    def test_the_cookie_is_hidden_from_scripts_and_named_after_the_port(self):
+    def test_the_cookie_is_hidden_from_scripts_and_named_after_the_cluster(self):
         response = self.http.post("/api/session", {"username": "guest", "password": "guest"})
         cookie, *attributes = response.headers["Set-Cookie"].split("; ")
-        self.assertTrue(cookie.startswith(f"bellwether-session-{self.http.url.split(':')[-1]}="))
+        cluster = self.http.get("/api/cluster-name").json["name"].removeprefix("bellwether-")
+        self.assertTrue(cookie.startswith(f"bellwether-session-{cluster}="), cookie)
         self.assertEqual(set(attributes), {"Path=/", "HttpOnly", "SameSite=Strict"})
 
     def test_a_change_needs_the_csrf_token_of_its_own_session(self):

@@ -8,6 +8,7 @@ use async_trait::async_trait;
 use bellwether_client::{
     BrokerId, Client, ClusterId, ConnectError, Permissions, UserName, VirtualHost,
 };
+use bytes::Bytes;
 
 /// Logins and clients for HTTP callers.
 #[async_trait]
@@ -37,6 +38,25 @@ pub trait Gateway: Send + Sync {
     fn sign_in(&self) -> Option<&dyn SignIn> {
         None
     }
+
+    /// The way to the other brokers' sessions, if the service runs in a broker.
+    fn roaming(&self) -> Option<&dyn Roaming> {
+        None
+    }
+}
+
+/// The broker's part in using a session of the web UI on every broker.
+#[async_trait]
+pub trait Roaming: Send + Sync {
+    /// Calls [`Management::answer_broker`](crate::Management::answer_broker) on `broker`. `None`
+    /// if that broker has left.
+    async fn ask(&self, broker: BrokerId, question: String) -> Result<Option<Bytes>, String>;
+
+    /// The arguments of [`Gateway::login`] for an outside user, and `None` for any other.
+    ///
+    /// # Errors
+    /// They cannot reach another broker safely.
+    fn outside_login(&self, identity: &Identity) -> Result<Option<(String, String)>, LoginError>;
 }
 
 /// The broker's part of the authorization code flow.
@@ -114,7 +134,7 @@ pub enum Tag {
 }
 
 /// Why a login failed.
-#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error, serde::Serialize, serde::Deserialize)]
 pub enum LoginError {
     /// The credentials are wrong, or no longer valid.
     #[error("{0}")]

@@ -22,6 +22,6 @@ pub use caller::Caller;
 pub use error::ApiError;
 pub use gateway::{
     AuthorizationCode, AuthorizationServer, Gateway, Identity, Listener, LoginError, Node,
-    OutsideLogin, Peer, SignIn, Tag,
+    OutsideLogin, Peer, Roaming, SignIn, Tag,
 };
 pub use server::{Management, Options};

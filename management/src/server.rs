@@ -70,6 +70,11 @@ impl Management {
         }
     }
 
+    /// Answers another broker's question about a session that began here.
+    pub async fn answer_broker(&self, question: &[u8]) -> String {
+        self.front.answer_broker(question).await
+    }
+
     /// Returns whether the last response was sent, and the sending side closed.
     async fn answer_requests<S>(&self, stream: S, peer: Peer, closing: &CancellationToken) -> bool
     where

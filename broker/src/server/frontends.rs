@@ -52,7 +52,7 @@ pub(super) fn start(
     process.spawn_until_stop(operator.clone().keep_sampling(process.metrics.clone()));
 
     let native = native_service(process, cluster, &listeners.tls, disk)
-        .with_statistics(statistics)
+        .with_statistics(statistics.clone())
         .with_topics(operator);
     let relay_service = cluster.dialer.serve(native.clone(), tracker, stop);
     let admission = native.new_admission();
@@ -63,7 +63,15 @@ pub(super) fn start(
     process.spawn_until_stop(links.clone().run(context));
 
     if !listeners.http.is_empty() {
-        start_http_ports(process, cluster, &native, &admission, listeners.http, start_http);
+        start_http_ports(
+            process,
+            cluster,
+            &native,
+            &admission,
+            statistics,
+            listeners.http,
+            start_http,
+        );
     }
     let server = client_ports::serve(
         Ports { native: listeners.client, amqp: listeners.amqp, others: listeners.protocols },
@@ -163,6 +171,7 @@ fn start_http_ports(
     cluster: &Cluster,
     native: &native::Service,
     admission: &Arc<Admission>,
+    statistics: Arc<Statistics>,
     listeners: Vec<HttpListener>,
     start_http: StartHttp,
 ) {
@@ -173,10 +182,13 @@ fn start_http_ports(
         metrics: native.metrics.clone(),
         admission: admission.clone(),
         rules: native.admission.clone(),
+        statistics,
         admits_guest: process.config.amqp.guest,
         config: process.live.config.clone(),
     };
     let routes = start_http(gateway.clone());
+    let sessions: Arc<dyn stats::UiSessions> = routes.clone();
+    gateway.statistics.set_ui_sessions(Arc::downgrade(&sessions));
     let stop = process.stop.clone();
     spawn_server(process, gateway::serve(listeners, native.transport(), gateway, routes, stop));
 }

@@ -9,13 +9,15 @@ use bellwether_client::dialer::{Dialed, Dialer};
 use bellwether_client::{BrokerId, Client, ConnectError, UserName, VirtualHost};
 use bellwether_cluster::auth::User;
 use bellwether_cluster::config::{Listeners, PortProtocol, ProtocolListener};
+use bellwether_cluster::stats::UiSessions;
 use bellwether_frontends::gateway::{
     self as broker, Duplex, HttpPeer, HttpService, OutsideCaller, StartHttp,
 };
 use bellwether_management::{
     AuthorizationCode, AuthorizationServer, Gateway, Identity, Listener, LoginError, Management,
-    Node, Options, OutsideLogin, Peer, SignIn, Tag,
+    Node, Options, OutsideLogin, Peer, Roaming, SignIn, Tag,
 };
+use bytes::Bytes;
 use futures::future::BoxFuture;
 use tokio_util::sync::CancellationToken;
 
@@ -80,6 +82,13 @@ impl HttpService for Service {
     }
 }
 
+#[async_trait]
+impl UiSessions for Service {
+    async fn answer(&self, question: &[u8]) -> String {
+        self.0.answer_broker(question).await
+    }
+}
+
 struct BrokerGateway {
     broker: broker::Gateway,
     listeners: Vec<Listener>,
@@ -136,6 +145,10 @@ impl Gateway for BrokerGateway {
         self.broker.has_sign_in().then_some(self as &dyn SignIn)
     }
 
+    fn roaming(&self) -> Option<&dyn Roaming> {
+        Some(self)
+    }
+
     fn node(&self) -> Node {
         Node {
             cluster: self.broker.cluster(),
@@ -164,6 +177,18 @@ impl SignIn for BrokerGateway {
         let code = (code.code.as_str(), code.verifier.as_str(), code.redirect_uri.as_str());
         let caller = self.broker.redeem(code, http_peer(peer)).await.map_err(login_error)?;
         Ok(self.outside_identity(caller))
+    }
+}
+
+#[async_trait]
+impl Roaming for BrokerGateway {
+    async fn ask(&self, broker: BrokerId, question: String) -> Result<Option<Bytes>, String> {
+        self.broker.statistics.ask_ui_sessions(broker, question).await
+    }
+
+    fn outside_login(&self, identity: &Identity) -> Result<Option<(String, String)>, LoginError> {
+        let Some(caller) = outside_caller(identity) else { return Ok(None) };
+        self.broker.share_outside(&caller, self.plaintext_login).map(Some).map_err(login_error)
     }
 }
 

@@ -56,6 +56,6 @@ pub(super) fn host_cannot_be_rebound(headers: &HeaderMap) -> bool {
         || name.ends_with(".localhost")
 }
 
-pub(super) fn host(headers: &HeaderMap) -> Option<Authority> {
+fn host(headers: &HeaderMap) -> Option<Authority> {
     headers.get(header::HOST)?.to_str().ok()?.parse().ok()
 }

@@ -1,7 +1,7 @@
 //! Finds out who made a request, from Basic credentials, a bearer token or the session cookie.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderValue, header};
@@ -9,10 +9,11 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use subtle::ConstantTimeEq;
 
-use super::sessions::{Session, Sessions};
+use super::roaming::ClusterSessions;
+use super::sessions::Session;
 use super::{browser, session_routes, sign_in};
 use crate::error::ApiError;
-use crate::gateway::{AuthorizationCode, Gateway, Identity, LoginError, Peer, Tag};
+use crate::gateway::{AuthorizationCode, Gateway, Identity, Peer, Tag};
 
 const CSRF_HEADER: &str = "x-csrf-token";
 
@@ -21,10 +22,10 @@ const LOGIN_TIMEOUT: Duration = Duration::from_secs(15);
 
 pub(super) struct Authenticator {
     gateway: Arc<dyn Gateway>,
-    pub sessions: Sessions,
+    pub sessions: ClusterSessions,
 }
 
-/// The session cookie of one origin.
+/// The session cookie of one cluster.
 pub(super) struct Cookie {
     name: String,
     secure: bool,
@@ -32,7 +33,7 @@ pub(super) struct Cookie {
 
 impl Authenticator {
     pub fn new(gateway: Arc<dyn Gateway>) -> Authenticator {
-        Authenticator { gateway, sessions: Sessions::default() }
+        Authenticator { sessions: ClusterSessions::new(Arc::clone(&gateway)), gateway }
     }
 
     /// The UI ignores Basic credentials, which the browser may have cached for another user.
@@ -75,21 +76,25 @@ impl Authenticator {
 
     /// The request's session, with the user's present tags and permissions.
     pub async fn resume(&self, parts: &Parts, peer: Peer) -> Result<Session, ApiError> {
-        let cookie = Cookie::of(&parts.headers, peer).value(&parts.headers);
+        let cookie = self.cookie(&parts.headers, peer).value(&parts.headers);
         let cookie = cookie.ok_or_else(|| ApiError::login_required("log in first"))?;
-        let session = self.sessions.resume(cookie, Instant::now());
-        let mut session = session
-            .ok_or_else(|| ApiError::login_required("the session has ended; log in again"))?;
+        let mut session = self.sessions.resume(cookie, peer).await?;
         let token = parts.headers.get(CSRF_HEADER).map_or(&[][..], HeaderValue::as_bytes);
         if !parts.method.is_safe() && !bool::from(token.ct_eq(session.csrf_token.as_bytes())) {
             return Err(ApiError::forbidden("the X-CSRF-Token header is missing or wrong"));
         }
-        let refreshed = self.gateway.refresh(&session.identity, peer).await;
-        if matches!(refreshed, Err(LoginError::Refused(_))) {
-            self.sessions.end(cookie);
-        }
-        session.identity = self.require_a_tag(refreshed?, peer)?;
+        session.identity = self.require_a_tag(session.identity, peer)?;
         Ok(session)
+    }
+
+    /// Browsers share cookies between the ports of a host, so the name includes the cluster.
+    pub fn cookie(&self, headers: &HeaderMap, peer: Peer) -> Cookie {
+        let cluster = self.gateway.node().cluster;
+        let prefix = if peer.tls { "__Host-" } else { "" };
+        // An https origin on a plain connection means that a proxy terminates TLS.
+        let origin = headers.get(header::ORIGIN).map_or(&[][..], HeaderValue::as_bytes);
+        let secure = peer.tls || origin.starts_with(b"https://");
+        Cookie { name: format!("{prefix}bellwether-session-{cluster}"), secure }
     }
 
     fn require_a_tag(&self, identity: Identity, peer: Peer) -> Result<Identity, ApiError> {
@@ -103,16 +108,6 @@ impl Authenticator {
 }
 
 impl Cookie {
-    /// Browsers share cookies between the ports of a host, so the name includes the port.
-    pub fn of(headers: &HeaderMap, peer: Peer) -> Cookie {
-        let port = browser::host(headers).and_then(|host| host.port_u16()).unwrap_or_default();
-        let prefix = if peer.tls { "__Host-" } else { "" };
-        // An https origin on a plain connection means that a proxy terminates TLS.
-        let origin = headers.get(header::ORIGIN).map_or(&[][..], HeaderValue::as_bytes);
-        let secure = peer.tls || origin.starts_with(b"https://");
-        Cookie { name: format!("{prefix}bellwether-session-{port}"), secure }
-    }
-
     pub fn value<'a>(&self, headers: &'a HeaderMap) -> Option<&'a str> {
         // Bytes, because another application on the host may have set a cookie that is not ASCII.
         let lines = headers.get_all(header::COOKIE).into_iter();

@@ -5,6 +5,7 @@ mod body;
 mod browser;
 mod credentials;
 mod rate;
+mod roaming;
 mod session_routes;
 mod sessions;
 mod sign_in;
@@ -86,6 +87,10 @@ impl Front {
         }
         browser::add_security_headers(response.headers_mut());
         response
+    }
+
+    pub async fn answer_broker(&self, question: &[u8]) -> String {
+        self.authenticator.sessions.answer(question).await
     }
 
     async fn dispatch(&self, parts: Parts, body: Body, peer: Peer) -> Result<Response, ApiError> {

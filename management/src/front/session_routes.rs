@@ -1,7 +1,5 @@
 //! `/api/session`: logging in and out of the web UI.
 
-use std::time::Instant;
-
 use axum::Json;
 use axum::body::Body;
 use axum::http::request::Parts;
@@ -10,7 +8,7 @@ use axum::response::{IntoResponse, Response};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::credentials::{Authenticator, Cookie};
+use super::credentials::Authenticator;
 use super::sessions::Session;
 use crate::error::ApiError;
 use crate::gateway::{AuthorizationCode, Peer};
@@ -30,12 +28,8 @@ pub(super) async fn respond(
     body: Body,
     peer: Peer,
 ) -> Result<Response, ApiError> {
-    let cookie = Cookie::of(&parts.headers, peer);
-    let end_present_session = || {
-        if let Some(value) = cookie.value(&parts.headers) {
-            authenticator.sessions.end(value);
-        }
-    };
+    let cookie = authenticator.cookie(&parts.headers, peer);
+    let present = cookie.value(&parts.headers).unwrap_or_default();
     match parts.method {
         Method::GET => Ok(describe(&authenticator.resume(parts, peer).await?).into_response()),
         Method::POST => {
@@ -45,17 +39,34 @@ pub(super) async fn respond(
                 }
                 Login::Code(code) => authenticator.redeem(&code, peer).await?,
             };
-            end_present_session();
-            let (value, session) = authenticator.sessions.start(identity, Instant::now());
+            // A broker that is down must not prevent a login.
+            if let Err(error) = authenticator.sessions.end(present).await {
+                tracing::debug!(%error, "a replaced session is left to expire");
+            }
+            let (value, session) = authenticator.sessions.start(identity, peer);
             Ok(([(header::SET_COOKIE, cookie.set(&value))], describe(&session)).into_response())
         }
         Method::DELETE => {
-            authenticator.resume(parts, peer).await?;
-            end_present_session();
-            Ok((StatusCode::NO_CONTENT, [(header::SET_COOKIE, cookie.clear())]).into_response())
+            let ended = log_out(authenticator, parts, peer, present).await;
+            match ended {
+                Err(error) if error.status == StatusCode::FORBIDDEN => Err(error),
+                // The browser must lose the cookie even if the session's broker cannot be reached.
+                ended => Ok(([(header::SET_COOKIE, cookie.clear())], ended).into_response()),
+            }
         }
         _ => Err(ApiError::method_not_allowed()),
     }
+}
+
+async fn log_out(
+    authenticator: &Authenticator,
+    parts: &Parts,
+    peer: Peer,
+    cookie: &str,
+) -> Result<StatusCode, ApiError> {
+    authenticator.resume(parts, peer).await?;
+    authenticator.sessions.end(cookie).await?;
+    Ok(StatusCode::NO_CONTENT)
 }
 
 /// The parser's message is left out, because it can quote the password.

@@ -83,6 +83,9 @@ impl Statistics {
             StatsRequest::Report(ReportRequest::QueueDay(queue)) => {
                 StatsResponse::DayHistory(self.tracker().queue_day(queue))
             }
+            StatsRequest::Report(ReportRequest::UiSession(question)) => {
+                StatsResponse::UiSession(self.answer_ui_session(&question.0).await?)
+            }
             StatsRequest::Report(ReportRequest::Links(ids)) => {
                 StatsResponse::LinkReport(self.sources.links.report(&ids))
             }

@@ -34,8 +34,9 @@ mod size;
 mod snapshot;
 mod topology;
 mod tracker;
+mod ui_sessions;
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 use std::time::{Duration, Instant, SystemTime};
 
 use bellwether_protocol::client::stats::{StatsRequest, StatsResponse};
@@ -56,6 +57,7 @@ use snapshot::SnapshotCache;
 use tokio::sync::{Semaphore, watch};
 pub use topology::Scan;
 use tracker::Tracker;
+pub use ui_sessions::UiSessions;
 
 use crate::auth::Rights;
 use crate::config::BrokerConfig;
@@ -90,6 +92,7 @@ pub struct Statistics {
     snapshots: SnapshotCache,
     /// Allows one blocking read at a time, so that a stalled disk holds one thread.
     disk: Arc<Semaphore>,
+    ui_sessions: OnceLock<Weak<dyn UiSessions>>,
 }
 
 impl Statistics {
@@ -103,6 +106,7 @@ impl Statistics {
             day: Mutex::new(DayHistory::new([])),
             snapshots: SnapshotCache::default(),
             disk: Arc::new(Semaphore::new(1)),
+            ui_sessions: OnceLock::new(),
             sources,
         })
     }

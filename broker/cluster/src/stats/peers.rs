@@ -49,6 +49,10 @@ impl Peers {
         Peers { relay, catalog, silent: Arc::default() }
     }
 
+    pub fn relay(&self) -> &Relay {
+        &self.relay
+    }
+
     /// The live incarnation of a broker, unless it is too old to report.
     pub fn reporting(&self, id: BrokerId) -> Option<BrokerLife> {
         let record: Arc<BrokerRecord> = self.catalog.members().remove(&id)??;

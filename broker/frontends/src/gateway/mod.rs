@@ -18,6 +18,7 @@ pub use bellwether_cluster::listener::Duplex;
 use bellwether_cluster::listener::admission::Admission;
 use bellwether_cluster::metadata::Catalog;
 use bellwether_cluster::relay::RelayDialer;
+use bellwether_cluster::stats::{Statistics, UiSessions};
 use bellwether_identity::is_token;
 use bellwether_protocol::client::LoginStart;
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
@@ -34,7 +35,7 @@ const GUEST: &str = "guest";
 
 /// Serves the connections of the management ports.
 #[async_trait]
-pub trait HttpService: Send + Sync {
+pub trait HttpService: UiSessions {
     /// Serves one connection. It must finish its request and return once `closing` is cancelled.
     async fn serve(&self, stream: Box<dyn Duplex>, peer: HttpPeer, closing: CancellationToken);
 }
@@ -91,6 +92,7 @@ pub struct Gateway {
     pub metrics: Arc<Metrics>,
     pub admission: Arc<Admission>,
     pub rules: Arc<AdmissionLayer>,
+    pub statistics: Arc<Statistics>,
     pub admits_guest: bool,
     pub config: tokio::sync::watch::Receiver<Arc<bellwether_cluster::config::BrokerConfig>>,
 }

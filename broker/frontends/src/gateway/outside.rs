@@ -1,5 +1,5 @@
 //! HTTP callers who logged in through an identity provider, and the web UI's sign-in. Tokens stay
-//! in this broker's memory: the browser gets only a session cookie.
+//! in the brokers' memory: the browser gets only a session cookie.
 
 use std::io;
 use std::net::SocketAddr;
@@ -22,6 +22,9 @@ const REFRESH_RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
 /// A request waits for a refresh only if its token expires within this time.
 const REQUEST_TIME: Duration = Duration::from_secs(20);
+
+const NEEDS_PEER_TLS: &str = "tokens and directory passwords need TLS between the brokers: set it \
+                              up, or start the broker with --http-plaintext-login";
 
 /// The login of one request, or of one session of the web UI.
 pub struct OutsideCaller {
@@ -154,13 +157,30 @@ impl Gateway {
         // An older broker would take a delegation without an id for the guest's.
         let (stream, delegation) = self.open(broker, user.principal(), Some([0; 32]), peer).await?;
         if !(delegation.secured || plaintext_login || self.is_on_loopback(broker)) {
-            return Err(io::Error::other(
-                "tokens and directory passwords need TLS between the brokers: set it up, or start \
-                 the broker with --http-plaintext-login",
-            ));
+            return Err(io::Error::other(NEEDS_PEER_TLS));
         }
         let outside = user.outside_login().map(|outside| outside.credentials.clone());
         Ok((stream, Delegation { outside, ..delegation }.to_login()))
+    }
+
+    /// The name and the token or password of `caller`, for a broker that has asked on this one's
+    /// peer port. That port must be as safe as [`Gateway::dial_outside`] demands.
+    ///
+    /// # Errors
+    /// The peer port is not safe from eavesdropping.
+    pub fn share_outside(
+        &self,
+        caller: &OutsideCaller,
+        plaintext_login: bool,
+    ) -> Result<(String, String), LoginError> {
+        let own_record = self.catalog.members().remove(&self.broker()).flatten();
+        let has_tls = own_record.is_some_and(|record| record.peer_tls);
+        if !(has_tls || plaintext_login || self.is_on_loopback(self.broker())) {
+            return Err(LoginError::Unavailable(NEEDS_PEER_TLS.to_owned()));
+        }
+        let user = caller.user();
+        let credentials = &user.outside_login().ok_or(PasswordError::Refused)?.credentials;
+        Ok((credentials.name.clone(), credentials.secret.clone()))
     }
 
     fn is_on_loopback(&self, broker: BrokerId) -> bool {

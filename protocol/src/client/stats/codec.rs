@@ -26,6 +26,7 @@ const QUEUE_DAY_HISTORY: u8 = 189;
 const HISTORY_REPORT: u8 = 190;
 const QUEUE_DAY_REPORT: u8 = 191;
 const COUNT_REPORT: u8 = 212;
+const UI_SESSION: u8 = 218;
 
 pub(crate) fn put_stats_request(out: &mut BytesMut, request: &StatsRequest) {
     match request {
@@ -51,6 +52,9 @@ pub(crate) fn put_stats_request(out: &mut BytesMut, request: &StatsRequest) {
         }
         StatsRequest::Report(ReportRequest::Counts { hosts, users }) => {
             put_variant(out, COUNT_REPORT, &[hosts, users]);
+        }
+        StatsRequest::Report(ReportRequest::UiSession(data)) => {
+            put_variant(out, UI_SESSION, &[data])
         }
         StatsRequest::PortLoads => put_variant(out, PORT_LOADS, &[]),
         StatsRequest::Shed(request) => put_variant(out, SHED, &[request]),
@@ -102,6 +106,7 @@ pub(crate) fn take_stats_request(
             hosts: items.next("CountReport.hosts")?,
             users: items.next("CountReport.users")?,
         }),
+        UI_SESSION => StatsRequest::Report(ReportRequest::UiSession(items.next("UiSession.data")?)),
         PORT_LOADS => StatsRequest::PortLoads,
         SHED => StatsRequest::Shed(items.next("ShedConnections.request")?),
         LINKS => StatsRequest::Links {
@@ -141,6 +146,7 @@ pub(crate) fn put_stats_response(out: &mut BytesMut, response: &StatsResponse) {
         StatsResponse::DayHistory(points) => put_variant(out, DAY_HISTORY, &[points]),
         StatsResponse::HistoryReport(hosts) => put_variant(out, HISTORY_REPORT, &[hosts]),
         StatsResponse::CountReport(counts) => put_variant(out, COUNT_REPORT, &[counts]),
+        StatsResponse::UiSession(data) => put_variant(out, UI_SESSION, &[data]),
         StatsResponse::PortLoads(page) => put_variant(out, PORT_LOADS, &[page]),
         StatsResponse::Shed(outcome) => put_variant(out, SHED, &[outcome]),
         StatsResponse::Links(page) => put_variant(out, LINKS, &[page]),
@@ -166,6 +172,7 @@ pub(crate) fn take_stats_response(
         DAY_HISTORY => StatsResponse::DayHistory(items.next("DayHistory")?),
         HISTORY_REPORT => StatsResponse::HistoryReport(items.next("HistoryReport")?),
         COUNT_REPORT => StatsResponse::CountReport(items.next("CountReport")?),
+        UI_SESSION => StatsResponse::UiSession(items.next("UiSession")?),
         PORT_LOADS => StatsResponse::PortLoads(items.next("PortLoads")?),
         SHED => StatsResponse::Shed(items.next("ConnectionsShed")?),
         LINKS => StatsResponse::Links(items.next("LinkPage")?),

@@ -1,6 +1,6 @@
 //! Cluster-wide statistics: queues, brokers, connections, channels and consumers. Any broker
 //! answers for the whole cluster. The request and response kinds are 75, 76, 112 to 121, 130,
-//! 131, 188 to 191 and 212.
+//! 131, 188 to 191, 212, 218 and 219.
 //!
 //! A figure that a broker did not supply is `None`, never 0.
 
@@ -81,6 +81,7 @@ pub use shedding::{PortLoad, SHED_COUNT_MAX, ShedOutcome, ShedRequest};
 pub use traffic::{HistoryPoint, Rate, Rates, Traffic};
 pub use transfers::BlockedTransfer;
 
+use super::LoginData;
 use crate::names::{QueueName, VirtualHost};
 
 /// The interval between two points of a history, in milliseconds.
@@ -179,4 +180,6 @@ pub enum StatsResponse {
     LinkReport(Vec<LinkStats>),
     /// One broker's counts, in the order of the request.
     CountReport(Vec<ClientCount>),
+    /// What a broker knows of a session of the web UI.
+    UiSession(LoginData),
 }

@@ -4,6 +4,7 @@ use super::{
     BrokerFacts, ChannelStats, ClientQuery, ConnectionStats, ConsumerStats, HistoryPoint,
     QueueActivity, ReplicaLag,
 };
+use crate::client::LoginData;
 use crate::ids::{BrokerId, ConsumerHandle, QueueId};
 use crate::names::{QueueName, UserName, VirtualHost};
 use crate::wire::{wire_enum, wire_struct};
@@ -24,6 +25,9 @@ pub enum ReportRequest {
     ClusterDay,
     /// Asks for the last day of a queue that the broker leads.
     QueueDay(QueueId),
+    /// Resumes or ends a session of the web UI that began on the broker. Only the brokers' HTTP
+    /// services read the data.
+    UiSession(LoginData),
     /// Asks for the links with these ids.
     Links(Vec<String>),
     /// Asks for one [`ClientCount`] for each virtual host, and then for each user.
