@@ -24,7 +24,7 @@ def has_run_for_a_while(broker):
 class DayHistory(QueueTest):
     brokers = 3
 
-    def test_totals_survive_a_rolling_restart_and_stay_within_their_virtual_host(self):
+    def test_history_survives_a_rolling_restart_and_stays_within_its_virtual_host(self):
         self.declare("orders")
         self.cluster.cli("publish", "--queue", "orders", "a", "b", "c")
         self.cluster.add_user("other", "pencil", "management", pattern=None)
@@ -45,6 +45,6 @@ class DayHistory(QueueTest):
         # The last one to restart has seen no other process that sampled that minute.
         self.http = self.cluster.broker(3).http
         self.assertNotIn(minute, recent())
-        for path in ("/api/overview", "/api/vhosts/%2F"):
+        for path in ("/api/overview", "/api/vhosts/%2F", "/api/queues/%2F/orders"):
             self.assertEqual(lengths(self.http, path)[minute], 3)
         self.assertEqual(lengths(self.http.as_user("other", "pencil"))[minute], 0)

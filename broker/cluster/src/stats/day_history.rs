@@ -9,10 +9,10 @@ use super::history::{add, merged, moved, zero};
 pub(super) const MINUTE_MS: u64 = 60_000;
 const QUARTER_MS: u64 = 15 * MINUTE_MS;
 const HOUR_MS: u64 = 60 * MINUTE_MS;
-const DAY_MS: u64 = 24 * HOUR_MS;
+pub(super) const DAY_MS: u64 = 24 * HOUR_MS;
 
 /// The keys that have a history. Each takes up to 10 KiB.
-const KEYS_MAX: usize = 2_000;
+pub(super) const KEYS_MAX: usize = 2_000;
 
 /// The histories of queues or of virtual hosts. One that is all zero takes no memory.
 pub(super) struct DayHistory<K> {
@@ -82,13 +82,13 @@ impl<K: Ord> DayHistory<K> {
     }
 }
 
-fn is_zero(point: &HistoryPoint) -> bool {
+pub(super) fn is_zero(point: &HistoryPoint) -> bool {
     *point == zero(point.at_ms)
 }
 
 /// Adds `newest`, and merges each quarter that ended an hour ago into one point. If the wall clock
 /// has gone back, the points that are now in the future are dropped.
-fn append(points: &mut Vec<HistoryPoint>, newest: HistoryPoint) {
+pub(super) fn append(points: &mut Vec<HistoryPoint>, newest: HistoryPoint) {
     let now_ms = newest.at_ms;
     points.retain(|point| point.at_ms < now_ms && now_ms - point.at_ms <= DAY_MS);
     let slot = |point: &HistoryPoint| {

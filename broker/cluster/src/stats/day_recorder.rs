@@ -16,6 +16,7 @@ use tokio::time::sleep;
 
 use super::day_history::{DayHistory, MINUTE_MS};
 use super::history::add;
+use super::queue_days::joined;
 use super::{Statistics, lock, now_ms};
 use crate::auth::Rights;
 
@@ -49,7 +50,7 @@ impl Statistics {
             .sum(|host| only.is_none_or(|only| only == host) && rights.in_host(host).is_some())
     }
 
-    /// Empty if the queue has no leader that answers.
+    /// The leader's own record of its term, preceded by this broker's record of earlier terms.
     pub(super) async fn queue_day_history(
         &self,
         host: &VirtualHost,
@@ -63,10 +64,11 @@ impl Statistics {
             let text = format!("there is no queue {name} in virtual host {host}");
             return Err(ErrorBody::not_done(ErrorCode::NoSuchQueue, text));
         };
-        let Some(leader) = record.summary.leader else { return Ok(Vec::new()) };
+        let recorded = lock(&self.queue_days).of(record.summary.id);
+        let Some(leader) = record.summary.leader else { return Ok(recorded) };
         match self.ask_if_supported(leader, ReportRequest::QueueDay(record.summary.id)).await {
-            Some(StatsResponse::DayHistory(points)) => Ok(points),
-            _ => Ok(Vec::new()),
+            Some(StatsResponse::DayHistory(points)) => Ok(joined(recorded, &points)),
+            _ => Ok(recorded),
         }
     }
 
@@ -93,6 +95,7 @@ impl Statistics {
             let at_ms = now_ms() / MINUTE_MS * MINUTE_MS;
             self.tracker().end_minute(at_ms);
             let minute = self.gather_minute().await;
+            self.record_queue_minutes(at_ms).await;
             let is_young = lock(&self.day).point_count() < YOUNG_POINTS;
             if is_young {
                 self.copy_longest_day().await;
@@ -112,6 +115,7 @@ impl Statistics {
                 continue;
             };
             has_answer = true;
+            self.copy_queue_days(id).await;
             let theirs = DayHistory::new(hosts.into_iter().map(|host| (host.name, host.history)));
             let mut own = lock(&self.day);
             if theirs.point_count() > own.point_count() {

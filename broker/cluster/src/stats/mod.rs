@@ -26,6 +26,8 @@ mod local_clients;
 mod meters;
 mod overview;
 mod peers;
+mod queue_day_recorder;
+mod queue_days;
 mod queue_page;
 mod queues;
 mod registry;
@@ -51,6 +53,7 @@ use day_history::DayHistory;
 pub use links::LinkDirectory;
 pub use meters::{ClientMeters, ExchangeCounts, RateMeter};
 use peers::Peers;
+use queue_days::QueueDays;
 pub use registry::{Command, Inspection, ListedConnection, Registration, Registry, ShedOffer};
 pub use size::{Size, response_size};
 use snapshot::SnapshotCache;
@@ -89,6 +92,7 @@ pub struct Statistics {
     tracker: Mutex<Tracker>,
     /// The whole cluster's totals.
     day: Mutex<DayHistory<VirtualHost>>,
+    queue_days: Mutex<QueueDays>,
     snapshots: SnapshotCache,
     /// Allows one blocking read at a time, so that a stalled disk holds one thread.
     disk: Arc<Semaphore>,
@@ -104,6 +108,7 @@ impl Statistics {
             peers,
             tracker: Mutex::new(Tracker::new(sources.started)),
             day: Mutex::new(DayHistory::new([])),
+            queue_days: Mutex::default(),
             snapshots: SnapshotCache::default(),
             disk: Arc::new(Semaphore::new(1)),
             ui_sessions: OnceLock::new(),

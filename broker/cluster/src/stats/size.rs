@@ -36,6 +36,9 @@ pub fn response_size(response: &StatsResponse) -> usize {
         StatsResponse::HistoryReport(hosts) => {
             hosts.iter().map(|host| NAMES + size_of_val(&*host.history)).sum()
         }
+        StatsResponse::QueueHistories(queues) => {
+            queues.iter().map(|(_, points)| size_of_val(points.as_slice())).sum()
+        }
         StatsResponse::UiSession(data) => data.0.len(),
         StatsResponse::CountReport(counts) => size_of_val(counts.as_slice()),
         StatsResponse::PortLoads(page) => size_of_val(page.items.as_slice()),

@@ -152,6 +152,17 @@ impl Tracker {
         points
     }
 
+    /// The queues that have recently held or passed on a message.
+    pub fn active_queues(&self) -> Vec<QueueId> {
+        self.queues.iter().filter(|(_, queue)| !queue.series.is_zero()).map(|(id, _)| *id).collect()
+    }
+
+    /// One point for the queue's last minute, if this broker has sampled it as its leader.
+    pub fn queue_minute(&self, id: QueueId) -> Option<HistoryPoint> {
+        let queue = self.queues.get(&id).filter(|queue| queue.ticks.is_some())?;
+        Some(self.last_minute(&queue.series))
+    }
+
     /// One point for the last minute of each virtual host that is not idle.
     pub fn host_minutes(&self) -> impl Iterator<Item = HostReport> + '_ {
         self.hosts.iter().map(|(name, series)| HostReport {

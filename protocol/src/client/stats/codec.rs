@@ -27,6 +27,7 @@ const HISTORY_REPORT: u8 = 190;
 const QUEUE_DAY_REPORT: u8 = 191;
 const COUNT_REPORT: u8 = 212;
 const UI_SESSION: u8 = 218;
+const QUEUE_HISTORIES: u8 = 219;
 
 pub(crate) fn put_stats_request(out: &mut BytesMut, request: &StatsRequest) {
     match request {
@@ -55,6 +56,12 @@ pub(crate) fn put_stats_request(out: &mut BytesMut, request: &StatsRequest) {
         }
         StatsRequest::Report(ReportRequest::UiSession(data)) => {
             put_variant(out, UI_SESSION, &[data])
+        }
+        StatsRequest::Report(ReportRequest::QueueMinutes) => {
+            put_variant(out, QUEUE_HISTORIES, &[&false])
+        }
+        StatsRequest::Report(ReportRequest::QueueDays { after }) => {
+            put_variant(out, QUEUE_HISTORIES, &[&true, after])
         }
         StatsRequest::PortLoads => put_variant(out, PORT_LOADS, &[]),
         StatsRequest::Shed(request) => put_variant(out, SHED, &[request]),
@@ -107,6 +114,10 @@ pub(crate) fn take_stats_request(
             users: items.next("CountReport.users")?,
         }),
         UI_SESSION => StatsRequest::Report(ReportRequest::UiSession(items.next("UiSession.data")?)),
+        QUEUE_HISTORIES => StatsRequest::Report(match items.next("QueueHistories.day")? {
+            true => ReportRequest::QueueDays { after: items.next("QueueHistories.after")? },
+            false => ReportRequest::QueueMinutes,
+        }),
         PORT_LOADS => StatsRequest::PortLoads,
         SHED => StatsRequest::Shed(items.next("ShedConnections.request")?),
         LINKS => StatsRequest::Links {
@@ -147,6 +158,7 @@ pub(crate) fn put_stats_response(out: &mut BytesMut, response: &StatsResponse) {
         StatsResponse::HistoryReport(hosts) => put_variant(out, HISTORY_REPORT, &[hosts]),
         StatsResponse::CountReport(counts) => put_variant(out, COUNT_REPORT, &[counts]),
         StatsResponse::UiSession(data) => put_variant(out, UI_SESSION, &[data]),
+        StatsResponse::QueueHistories(queues) => put_variant(out, QUEUE_HISTORIES, &[queues]),
         StatsResponse::PortLoads(page) => put_variant(out, PORT_LOADS, &[page]),
         StatsResponse::Shed(outcome) => put_variant(out, SHED, &[outcome]),
         StatsResponse::Links(page) => put_variant(out, LINKS, &[page]),
@@ -173,6 +185,7 @@ pub(crate) fn take_stats_response(
         HISTORY_REPORT => StatsResponse::HistoryReport(items.next("HistoryReport")?),
         COUNT_REPORT => StatsResponse::CountReport(items.next("CountReport")?),
         UI_SESSION => StatsResponse::UiSession(items.next("UiSession")?),
+        QUEUE_HISTORIES => StatsResponse::QueueHistories(items.next("QueueHistories")?),
         PORT_LOADS => StatsResponse::PortLoads(items.next("PortLoads")?),
         SHED => StatsResponse::Shed(items.next("ConnectionsShed")?),
         LINKS => StatsResponse::Links(items.next("LinkPage")?),

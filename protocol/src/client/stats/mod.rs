@@ -82,6 +82,7 @@ pub use traffic::{HistoryPoint, Rate, Rates, Traffic};
 pub use transfers::BlockedTransfer;
 
 use super::LoginData;
+use crate::ids::QueueId;
 use crate::names::{QueueName, VirtualHost};
 
 /// The interval between two points of a history, in milliseconds.
@@ -156,6 +157,8 @@ pub enum StatsResponse {
     DayHistory(Vec<HistoryPoint>),
     /// Histories by virtual host, without `clients`.
     HistoryReport(Vec<HostReport>),
+    /// Histories by queue.
+    QueueHistories(Vec<(QueueId, Vec<HistoryPoint>)>),
     /// A page of connections.
     Connections(Page<ConnectionStats>),
     /// A page of channels.

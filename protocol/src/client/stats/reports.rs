@@ -25,6 +25,13 @@ pub enum ReportRequest {
     ClusterDay,
     /// Asks for the last day of a queue that the broker leads.
     QueueDay(QueueId),
+    /// Asks for one point per queue that the broker leads and that has a history: its last minute.
+    QueueMinutes,
+    /// Asks for a page of the broker's record of all queues' last day, in the order of their ids.
+    QueueDays {
+        /// The last queue of the previous page.
+        after: Option<QueueId>,
+    },
     /// Resumes or ends a session of the web UI that began on the broker. Only the brokers' HTTP
     /// services read the data.
     UiSession(LoginData),
