@@ -13,6 +13,7 @@ use serde_json::{Map, Value, json};
 use super::ClientArgs;
 use super::binding_args::{MatchArgs, arguments_json};
 use super::scheduled::{self, Change, Holder, SelectionArgs};
+use super::stats::exchanges::ExchangeRates;
 use super::table::{Table, grouped, print_json, print_line, print_table, table};
 use super::unbind;
 use crate::escape::escaped;
@@ -39,7 +40,7 @@ enum ExchangeCommand {
         #[arg(long)]
         if_unused: bool,
     },
-    /// List the exchanges that the user has any permission on
+    /// List the exchanges that the user has any permission on, with their message rates
     List,
     /// Show an exchange's options and its bindings in both directions
     Describe {
@@ -175,7 +176,7 @@ pub async fn run(args: ExchangeArgs) -> Result<(), Failure> {
                 false => print_line(&format!("exchange {name} is deleted")),
             }
         }
-        ExchangeCommand::List => list(&load(&client, None).await?, json),
+        ExchangeCommand::List => list(&client, json).await,
         ExchangeCommand::Describe { name } => describe(&client, &name, json).await,
         ExchangeCommand::Bind(bind) => {
             let binding = bind.binding()?;
@@ -323,21 +324,27 @@ fn display_name(name: &ExchangeName) -> &str {
     if name.is_default() { "(default)" } else { name.as_str() }
 }
 
-fn list(exchanges: &[Listed], json: bool) -> Result<(), Failure> {
+async fn list(client: &Client, json: bool) -> Result<(), Failure> {
+    let exchanges = load(client, None).await?;
+    let rates = ExchangeRates::load(client).await?;
     if json {
         let row = |one: &Listed| {
             let mut row = options_json(&one.exchange);
             row["bindings"] = one.bindings.into();
             row["policy"] = one.policy.as_deref().into();
+            rates.add_to_json(&one.exchange.name, &mut row);
             row
         };
         return print_json(&exchanges.iter().map(row).collect());
     }
-    let mut rows = table(&["exchange", "kind", "bindings", "options"]);
-    for Listed { exchange, bindings, .. } in exchanges {
+    let mut rows =
+        table(&["exchange", "kind", "bindings", "in/s", "out/s", "dropped/s", "options"]);
+    for Listed { exchange, bindings, .. } in &exchanges {
         let (name, options) = (display_name(&exchange.name), options_text(exchange));
         let special = options.split_once(", ").map_or("", |(_, special)| special);
-        rows.add_row([name, exchange.type_name(), &grouped(*bindings), special]);
+        let [published, routed, dropped, _] = rates.cells(&exchange.name);
+        let kind = exchange.type_name();
+        rows.add_row([name, kind, &grouped(*bindings), &published, &routed, &dropped, special]);
     }
     print_table(&rows)
 }
@@ -350,8 +357,10 @@ async fn describe(client: &Client, name: &ExchangeName, json: bool) -> Result<()
     };
     let from = client.bindings_between(Some(name.clone()), None).await?;
     let to = client.bindings_to(Some(Destination::Exchange(name.clone()))).await?;
+    let rates = ExchangeRates::load(client).await?;
     if json {
         let mut value = options_json(&found.exchange);
+        rates.add_to_json(name, &mut value);
         value["bindings"] = from.iter().map(binding_json).collect();
         value["bound_to"] = to.iter().map(binding_json).collect();
         return print_json(&value);
@@ -361,6 +370,9 @@ async fn describe(client: &Client, name: &ExchangeName, json: bool) -> Result<()
     rows.add_row(["options", &options_text(&found.exchange)]);
     if let Some(policy) = &found.policy {
         rows.add_row(["policy", policy.as_str()]);
+    }
+    for (label, text) in rates.lines(name) {
+        rows.add_row([label, text.as_str()]);
     }
     for one in &from {
         rows.add_row(["routes to", &format!("{}{}", one.destination, binding_criteria(one))]);

@@ -1,7 +1,7 @@
 //! `/api/exchanges`: listing, declaring and deleting exchanges.
 
 use axum::http::StatusCode;
-use bellwether_client::stats::{ExchangeStats, Meter, Page};
+use bellwether_client::stats::{ExchangeStats, Page};
 use bellwether_client::{
     Client, DeclareError, ErrorCode, ExchangeDetails, ExchangeName, PolicyName, QueryError,
     TopologyQuery, VirtualHost,
@@ -10,7 +10,7 @@ use bellwether_definitions::Exchange;
 use futures::future::try_join_all;
 use serde_json::{Value, json};
 
-use super::figures::meters;
+use super::figures::{meters, unroutable};
 use super::input::{Fields, Parameters, Segments};
 use super::listing::{Listing, Window};
 use super::topology::{self, Span};
@@ -29,7 +29,7 @@ pub(super) fn routes() -> Vec<Route> {
     });
     let shown = json!({ "name": "events", "vhost": "/", "policy": "ae", "messages_delayed": 0 });
     let mut example = merge(body.clone(), shown);
-    example["message_stats"] = message_stats(Default::default());
+    example["message_stats"] = message_stats(None);
     vec![
         Route::get("/api/exchanges", list, "The exchanges of all virtual hosts")
             .lists(example.clone()),
@@ -67,7 +67,7 @@ struct Row {
     host: VirtualHost,
     exchange: Exchange,
     policy: Option<PolicyName>,
-    traffic: (Meter, Meter),
+    traffic: Option<ExchangeStats>,
     messages_delayed: Option<u64>,
 }
 
@@ -84,9 +84,7 @@ impl Row {
         Ok(Row {
             host: host.clone(),
             policy: details.summary.policy.clone(),
-            traffic: found
-                .map(|at| (traffic[at].published, traffic[at].routed))
-                .unwrap_or_default(),
+            traffic: found.ok().map(|at| traffic[at].clone()),
             messages_delayed: messages_delayed(caller, host, &exchange).await?,
             exchange,
         })
@@ -94,7 +92,7 @@ impl Row {
 
     fn write(&self, out: &mut Object<'_>) {
         out.fields(&self.exchange.to_json(&self.host));
-        out.object("message_stats", |out| out.fields(&message_stats(self.traffic)));
+        out.object("message_stats", |out| out.fields(&message_stats(self.traffic.as_ref())));
         if let Some(policy) = &self.policy {
             out.field("policy", policy.as_str());
         }
@@ -126,8 +124,11 @@ async fn messages_delayed(
     }
 }
 
-fn message_stats((published, routed): (Meter, Meter)) -> Value {
-    meters(&[("publish_in", Some(published)), ("publish_out", Some(routed))])
+fn message_stats(traffic: Option<&ExchangeStats>) -> Value {
+    let [published, routed, dropped, returned] =
+        traffic.map(|it| [it.published, it.routed, it.dropped, it.returned]).unwrap_or_default();
+    let flow = meters(&[("publish_in", Some(published)), ("publish_out", Some(routed))]);
+    merge(flow, unroutable(dropped, returned))
 }
 
 async fn traffic(caller: &Caller, host: &VirtualHost) -> Result<Vec<ExchangeStats>, ApiError> {

@@ -75,6 +75,12 @@ impl<'a> History<'a> {
         stats
     }
 
+    /// The `message_stats` of the cluster or a virtual host.
+    pub fn total_message_stats(self, totals: &Totals) -> Value {
+        let unroutable = unroutable(totals.unroutable_dropped, totals.unroutable_returned);
+        merge(self.message_stats(totals.traffic, totals.rates), unroutable)
+    }
+
     /// The sums over the queues whose figures are known. If some are unknown and the others are
     /// empty, the lengths are left out, so that they cannot be read as zero.
     pub fn totals(self, totals: &Totals) -> Value {
@@ -165,6 +171,10 @@ pub(super) fn meters(all: &[(&str, Option<Meter>)]) -> Value {
         stats[format!("{name}_details")] = json!({ "rate": meter.rate.per_second() });
     }
     stats
+}
+
+pub(super) fn unroutable(dropped: Meter, returned: Meter) -> Value {
+    meters(&[("drop_unroutable", Some(dropped)), ("return_unroutable", Some(returned))])
 }
 
 impl Route {

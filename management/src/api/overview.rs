@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 
 use axum::http::StatusCode;
-use bellwether_client::stats::{Overview, Totals};
+use bellwether_client::stats::{ExchangeStats, Overview, Totals};
 use bellwether_client::{BrokerId, ClusterId, ExchangeKind};
 use bellwether_definitions::CLUSTER_NAME_SETTING;
 use bellwether_protocol::delayed_exchange::DELAYED_TYPE;
@@ -113,10 +113,22 @@ fn to_json(overview: &Overview, history: History<'_>) -> Value {
         "default_queue_type": "classic",
         "exchange_types": types.map(exchange_type).collect::<Value>(),
         "queue_totals": history.totals(&overview.totals),
-        "message_stats": history.message_stats(overview.totals.traffic, overview.totals.rates),
+        "message_stats": history.total_message_stats(&overview.totals),
+        "dropping_exchanges": dropping_exchanges(overview),
         "object_totals": object_totals(&overview.totals),
         "unanswered_nodes": node_names(&overview.unanswered),
     })
+}
+
+pub(super) fn dropping_exchanges(overview: &Overview) -> Value {
+    let row = |exchange: &ExchangeStats| {
+        json!({
+            "vhost": exchange.virtual_host.as_str(),
+            "name": exchange.name.as_str(),
+            "rate": exchange.dropped.rate.per_second(),
+        })
+    };
+    overview.dropping.iter().map(row).collect()
 }
 
 pub(super) fn object_totals(totals: &Totals) -> Value {

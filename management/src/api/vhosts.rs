@@ -10,7 +10,7 @@ use super::figures::{self, History};
 use super::input::{Fields, Parameters, Segments};
 use super::listing::Listing;
 use super::nodes::node_names;
-use super::overview::object_totals;
+use super::overview::{dropping_exchanges, object_totals};
 use super::{Answer, Route, Status, Written, merge, put_status, scope};
 use crate::{ApiError, Caller, Tag};
 
@@ -50,6 +50,7 @@ async fn show(caller: Caller, path: Segments, parameters: Parameters, listing: L
         figures::points(&parameters, &overview.history, client.day_history(Some(&name))).await?;
     let mut shown = to_json(&host, &overview.totals, History::new(&points, &parameters)?);
     shown["unanswered_nodes"] = node_names(&overview.unanswered).into();
+    shown["dropping_exchanges"] = dropping_exchanges(&overview);
     listing.one(shown)
 }
 
@@ -85,7 +86,7 @@ fn to_json(host: &VirtualHostSummary, totals: &Totals, history: History<'_>) -> 
     let figures = json!({
         "tracing": false,
         "deleting": host.deleting,
-        "message_stats": history.message_stats(totals.traffic, totals.rates),
+        "message_stats": history.total_message_stats(totals),
         "object_totals": object_totals(totals),
     });
     merge(merge(vhost::to_json(&host.name, &host.options), figures), history.totals(totals))

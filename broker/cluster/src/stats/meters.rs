@@ -73,22 +73,44 @@ impl ClientMeters {
 
 /// A connection's publishes by exchange, until `ExchangeMeters::add` takes them after each read.
 #[derive(Debug, Default)]
-pub struct ExchangeCounts(Vec<(ExchangeName, u64, u64)>);
+pub struct ExchangeCounts(Vec<(ExchangeName, Outcomes<u64>)>);
+
+/// The figures of [`ExchangeStats`].
+#[derive(Debug, Default)]
+struct Outcomes<T> {
+    published: T,
+    routed: T,
+    dropped: T,
+    returned: T,
+}
 
 impl ExchangeCounts {
-    /// Counts `messages` that were each routed to `queues` queues.
-    pub fn add(&mut self, exchange: &ExchangeName, messages: u32, queues: usize) {
-        let (published, routed) = (u64::from(messages), u64::from(messages) * queues as u64);
-        match self.0.iter_mut().rev().take(RECENT_EXCHANGES).find(|one| one.0 == *exchange) {
-            Some(one) => (one.1, one.2) = (one.1 + published, one.2 + routed),
-            None => self.0.push((exchange.clone(), published, routed)),
+    /// Counts `messages` that were each routed to `queues` queues. Without a queue, they were
+    /// returned if they are `mandatory`, and dropped otherwise.
+    pub fn add(&mut self, exchange: &ExchangeName, messages: u32, queues: usize, mandatory: bool) {
+        let messages = u64::from(messages);
+        let counts = self.of(exchange);
+        counts.published += messages;
+        match queues {
+            0 if mandatory => counts.returned += messages,
+            0 => counts.dropped += messages,
+            _ => counts.routed += messages * queues as u64,
         }
+    }
+
+    fn of(&mut self, exchange: &ExchangeName) -> &mut Outcomes<u64> {
+        let age = self.0.iter().rev().take(RECENT_EXCHANGES).position(|one| one.0 == *exchange);
+        if age.is_none() {
+            self.0.push((exchange.clone(), Outcomes::default()));
+        }
+        let index = self.0.len() - 1 - age.unwrap_or(0);
+        &mut self.0[index].1
     }
 }
 
-/// The published and the routed messages of each exchange, for all connections of this broker.
+/// The messages of each exchange, for all connections of this broker.
 #[derive(Debug, Default)]
-pub struct ExchangeMeters(Mutex<HashMap<(VirtualHost, ExchangeName), [RateMeter; 2]>>);
+pub struct ExchangeMeters(Mutex<HashMap<(VirtualHost, ExchangeName), Outcomes<RateMeter>>>);
 
 impl ExchangeMeters {
     /// Takes a connection's counts.
@@ -97,12 +119,14 @@ impl ExchangeMeters {
             return;
         }
         let (now, mut table) = (Instant::now(), lock(&self.0));
-        for (exchange, published, routed) in counts.0.drain(..) {
+        for (exchange, new) in counts.0.drain(..) {
             let key = (host.clone(), exchange);
             if table.len() < EXCHANGES_MAX || table.contains_key(&key) {
                 let meters = table.entry(key).or_default();
-                meters[0].add(now, published);
-                meters[1].add(now, routed);
+                meters.published.add(now, new.published);
+                meters.routed.add(now, new.routed);
+                meters.dropped.add(now, new.dropped);
+                meters.returned.add(now, new.returned);
             }
         }
         counts.0.shrink_to(RECENT_EXCHANGES);
@@ -112,7 +136,10 @@ impl ExchangeMeters {
         let table = lock(&self.0);
         let rows = table.iter().map(|((host, name), meters)| {
             let mut row = ExchangeStats::new(host.clone(), name.clone());
-            [row.published, row.routed] = meters.map(|meter| meter.read(now));
+            row.published = meters.published.read(now);
+            row.routed = meters.routed.read(now);
+            row.dropped = meters.dropped.read(now);
+            row.returned = meters.returned.read(now);
             row
         });
         rows.collect()
@@ -156,7 +183,7 @@ mod tests {
     fn publish(meters: &ExchangeMeters, names: impl IntoIterator<Item = usize>) {
         let mut counts = ExchangeCounts::default();
         for name in names {
-            counts.add(&ExchangeName::new(name.to_string()).unwrap(), 2, 3);
+            counts.add(&ExchangeName::new(name.to_string()).unwrap(), 2, 3, false);
         }
         meters.add(&VirtualHost::default(), &mut counts);
     }
@@ -168,6 +195,19 @@ mod tests {
         meters.prune(Instant::now(), |_, name| name.as_str() == "0");
         let [row] = &meters.read(Instant::now())[..] else { panic!("not one exchange") };
         assert_eq!((row.published.total, row.routed.total), (6, 18));
+    }
+
+    #[test]
+    fn an_unroutable_message_is_either_dropped_or_returned() {
+        let meters = ExchangeMeters::default();
+        let mut counts = ExchangeCounts::default();
+        for (messages, queues, mandatory) in [(1, 2, true), (10, 0, false), (100, 0, true)] {
+            counts.add(&ExchangeName::default(), messages, queues, mandatory);
+        }
+        meters.add(&VirtualHost::default(), &mut counts);
+        let row = meters.read(Instant::now()).remove(0);
+        let totals = [row.published, row.routed, row.dropped, row.returned].map(|it| it.total);
+        assert_eq!(totals, [111, 2, 10, 100]);
     }
 
     #[test]

@@ -1,9 +1,10 @@
 //! The overview: totals over what the user may see, their history, and the brokers.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use bellwether_protocol::client::stats::{
-    BrokerStats, ExchangeStats, Overview, Totals, VirtualHostStats,
+    BrokerStats, ExchangeStats, Overview, Rate, Totals, VirtualHostStats,
 };
 use bellwether_protocol::names::VirtualHost;
 use bellwether_shard::names::QueueKind;
@@ -14,6 +15,9 @@ use super::snapshot::{BrokerPart, Row, Snapshot};
 use super::{Statistics, history};
 use crate::auth::Rights;
 
+/// The length of [`Overview::dropping`].
+const DROPPING_MAX: usize = 10;
+
 impl Statistics {
     pub(super) async fn overview(&self, rights: &Rights, only: Option<&VirtualHost>) -> Overview {
         let (catalog, snapshot) = (&self.sources.catalog, self.snapshot().await);
@@ -22,7 +26,16 @@ impl Statistics {
         env!("CARGO_PKG_VERSION").clone_into(&mut overview.version);
         overview.listeners.clone_from(&self.sources.listeners);
         (overview.at_ms, overview.unanswered) = (snapshot.at_ms, snapshot.unanswered());
-        for (name, totals) in self.host_totals(&snapshot, rights, only) {
+        let exchanges = exchanges(&snapshot, rights, only);
+        let mut hosts = self.host_totals(&snapshot, rights, only);
+        for exchange in exchanges.iter().filter(|one| one.dropped.total + one.returned.total > 0) {
+            let totals = hosts.entry(exchange.virtual_host.clone()).or_default();
+            totals.unroutable_dropped += exchange.dropped;
+            totals.unroutable_returned += exchange.returned;
+        }
+        for (name, mut totals) in hosts {
+            // The default exchange is not declared.
+            totals.exchanges += 1;
             if is_shown(&name) {
                 let mut host = VirtualHostStats::new(name);
                 host.totals = totals;
@@ -33,8 +46,10 @@ impl Statistics {
         let parts = snapshot.answered().chain(&snapshot.former);
         overview.history =
             history::sum(&parts.map(BrokerPart::history).collect::<Vec<_>>(), only, is_shown);
-        overview.exchanges =
-            only.map(|host| exchanges(&snapshot, rights, host)).unwrap_or_default();
+        overview.dropping = dropping(&exchanges);
+        if only.is_some() {
+            overview.exchanges = exchanges.into_iter().take(EXCHANGES_MAX).collect();
+        }
         if rights.sees_cluster() {
             snapshot.answered().for_each(|part| overview.churn += part.facts.churn);
             overview.brokers = self.brokers(&snapshot);
@@ -67,8 +82,6 @@ impl Statistics {
         for (host, exchanges) in self.sources.catalog.inventory().exchange_counts(only) {
             hosts.entry(host).or_default().exchanges = exchanges;
         }
-        // The default exchange is not declared.
-        hosts.values_mut().for_each(|totals| totals.exchanges += 1);
         hosts
     }
 
@@ -83,19 +96,32 @@ impl Statistics {
     }
 }
 
-/// The sums over the brokers, for the exchanges of `host` that the user may see.
-fn exchanges(snapshot: &Snapshot, rights: &Rights, host: &VirtualHost) -> Vec<ExchangeStats> {
-    let Some(rights) = rights.in_host(host) else { return Vec::new() };
+/// The sums over the brokers for the exchanges that the user may see, sorted by name.
+fn exchanges(
+    snapshot: &Snapshot,
+    rights: &Rights,
+    only: Option<&VirtualHost>,
+) -> Vec<ExchangeStats> {
     let mut sums = BTreeMap::new();
-    for part in of_host(&snapshot.exchanges, Some(host), |part| &part.virtual_host) {
+    for part in of_host(&snapshot.exchanges, only, |part| &part.virtual_host) {
+        let Some(rights) = rights.in_host(&part.virtual_host) else { continue };
         if part.name.is_default() || rights.can_see(part.name.as_str()) {
-            let zero = || ExchangeStats::new(host.clone(), part.name.clone());
-            let sum = sums.entry(&part.name).or_insert_with(zero);
+            let zero = || ExchangeStats::new(part.virtual_host.clone(), part.name.clone());
+            let sum = sums.entry((&part.name, &part.virtual_host)).or_insert_with(zero);
             sum.published += part.published;
             sum.routed += part.routed;
+            sum.dropped += part.dropped;
+            sum.returned += part.returned;
         }
     }
-    sums.into_values().take(EXCHANGES_MAX).collect()
+    sums.into_values().collect()
+}
+
+fn dropping(exchanges: &[ExchangeStats]) -> Vec<ExchangeStats> {
+    let mut dropping: Vec<_> =
+        exchanges.iter().filter(|one| one.dropped.rate > Rate::default()).collect();
+    dropping.sort_by_key(|one| Reverse(one.dropped.rate));
+    dropping.into_iter().take(DROPPING_MAX).cloned().collect()
 }
 
 fn add_queue(totals: &mut Totals, row: &Row) {

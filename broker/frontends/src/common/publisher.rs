@@ -59,6 +59,8 @@ pub(super) enum Sender {
 pub(super) struct Extras<'a> {
     pub address: Option<&'a Address>,
     pub holder: Option<&'a Arc<Holder>>,
+    /// Whether the client is told if the message is unroutable.
+    pub mandatory: bool,
 }
 
 struct State {
@@ -184,7 +186,7 @@ impl Publisher {
         // A topic log's commands are not messages of users.
         if matches!(sender, Sender::Connection(..)) {
             state.published.count(message.body);
-            state.exchange_counts.add(&route.exchange, 1, route.queues.len());
+            state.exchange_counts.add(&route.exchange, 1, route.queues.len(), extras.mandatory);
         }
         if !route.queues.is_empty() {
             let is_command = matches!(sender, Sender::Broker(_)) && route.exchange.is_default();

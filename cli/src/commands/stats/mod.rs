@@ -3,6 +3,7 @@
 
 pub mod connections;
 pub mod consumers;
+pub mod exchanges;
 pub mod figures;
 pub mod grid;
 pub mod queues;

@@ -106,6 +106,15 @@ pub fn attention(state: &State, lines_max: usize) -> Vec<Line<'static>> {
         .collect()
 }
 
+/// A line on the unroutable messages, while any are being dropped.
+pub fn unroutable(overview: &Overview) -> Option<Line<'static>> {
+    let worst = &overview.dropping.first()?.name;
+    let name = if worst.is_default() { "(default)" } else { worst.as_str() };
+    let dropped = rate(overview.totals.unroutable_dropped.rate);
+    let text = format!("Unroutable: {dropped}/s dropped, most by exchange {}", escaped(name));
+    Some(text.yellow().into())
+}
+
 /// A sum over the queues. It is only a lower bound while the figures of some are unknown.
 fn total(totals: Option<&Totals>, cell: fn(&Totals) -> String) -> String {
     match totals {

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use bellwether_client::stats::{
-    BrokerFacts, BrokerStats, ConnectionStats, HistoryPoint, Overview, Page, QueueActivity,
-    QueueSort, QueueState, Rate,
+    BrokerFacts, BrokerStats, ConnectionStats, ExchangeStats, HistoryPoint, Overview, Page,
+    QueueActivity, QueueSort, QueueState, Rate,
 };
 use bellwether_client::{BrokerId, ClusterId};
 use ratatui::Terminal;
@@ -96,6 +96,16 @@ fn a_standard_terminal_shows_rates_history_brokers_queues_and_help() {
             "/ filter",
         ],
     );
+}
+
+#[test]
+fn an_exchange_that_drops_messages_is_named() {
+    let mut state = busy();
+    let mut overview = overview();
+    overview.totals.unroutable_dropped.rate = Rate::of(35, Duration::from_secs(1));
+    overview.dropping.push(ExchangeStats::new(Default::default(), "events".parse().unwrap()));
+    state.apply(Update::Overview(Ok(overview)));
+    assert_shows(&mut state, &["Unroutable: 35/s dropped, most by exchange events"]);
 }
 
 #[test]

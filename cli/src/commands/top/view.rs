@@ -27,6 +27,7 @@ pub fn draw(frame: &mut Frame<'_>, state: &mut State) {
     if let Some(overview) = overview.filter(|overview| is_full && !overview.brokers.is_empty()) {
         status.insert(0, brokers::summary(&overview.brokers));
     }
+    status.extend(overview.filter(|_| is_full).and_then(header::unroutable));
     let [title, charts, attention, _gap, tabs, body, help] = Layout::vertical([
         Constraint::Length(u16::from(has_header)),
         Constraint::Length(if is_full { header::CHART_LINES } else { 0 }),

@@ -39,6 +39,8 @@ record! {
         /// The exchanges that have been published to, sorted by name. Only an overview of one
         /// virtual host has them.
         exchanges: Vec<ExchangeStats>,
+        /// Up to ten exchanges that are dropping unroutable messages, the highest rate first.
+        dropping: Vec<ExchangeStats>,
     }
 }
 
@@ -55,6 +57,12 @@ record! {
         published: Meter,
         /// Those messages, counted once for each queue that they were routed to.
         routed: Meter,
+    }
+    added {
+        /// Unroutable messages that were confirmed and dropped.
+        dropped: Meter,
+        /// Unroutable messages whose publisher was told so.
+        returned: Meter,
     }
 }
 
@@ -102,6 +110,10 @@ record! {
         delayed: u64,
         /// Messages that streams retain. They are not in `ready`.
         retained: u64,
+        /// The sum of [`ExchangeStats::dropped`].
+        unroutable_dropped: Meter,
+        /// The sum of [`ExchangeStats::returned`].
+        unroutable_returned: Meter,
     }
 }
 
@@ -116,6 +128,8 @@ impl AddAssign for Totals {
         self.ready += other.ready;
         self.delayed += other.delayed;
         self.retained += other.retained;
+        self.unroutable_dropped += other.unroutable_dropped;
+        self.unroutable_returned += other.unroutable_returned;
         self.unacked += other.unacked;
         self.bytes += other.bytes;
         self.traffic += other.traffic;

@@ -316,7 +316,6 @@ impl Channel {
         }
         let stamp = self.link.as_mut().and_then(|link| link.next_stamp());
         cx.published.count(body);
-        cx.exchange_counts.add(&publish.route.exchange, 1, publish.route.queues.len());
         self.meters.published.add(cx.now, 1);
         let catalog = &cx.client.service.catalog;
         let route = &publish.route;
@@ -327,8 +326,10 @@ impl Channel {
                 && reaches_nobody(&route.routing_key)
                 && (address.is_none() || extra_keys.iter().all(reaches_nobody)))
         {
+            cx.exchange_counts.add(&route.exchange, 1, 0, needs_queue);
             return self.drop_unroutable(publish, body, tag, cx);
         }
+        cx.exchange_counts.add(&route.exchange, 1, route.queues.len(), needs_queue);
         let message = Message {
             headers: headers.as_deref(),
             properties: *properties,

@@ -54,7 +54,7 @@ impl Connection {
             };
             let sender = Sender::Part(Arc::clone(&self.inbox), part.number);
             let holder = self.publishing.holder.as_ref().filter(|_| part.has_tag);
-            let extras = Extras { address: None, holder };
+            let extras = Extras { holder, ..Extras::default() };
             let publisher = Publisher::of(&self.client.service, &self.client.host);
             publisher.publish(Instant::now(), sender, &route, &message, extras);
         }

@@ -147,7 +147,7 @@ impl Connection {
         let number = self.publishing.window.push(tag, route, bytes + tracking);
         let undeferred = self.defer_parts(number, route, message, tag.is_some());
         let holder = self.publishing.holder.clone().filter(|_| tag.is_some());
-        let extras = Extras { address, holder: holder.as_ref() };
+        let extras = Extras { address, holder: holder.as_ref(), mandatory: false };
         self.pass_to_publisher(number, undeferred.as_ref().unwrap_or(route), message, extras);
         self.count_publish(route);
     }
@@ -163,8 +163,9 @@ impl Connection {
     ) -> u64 {
         let size = message.bytes() + address.map_or(0, Address::bytes) as u64;
         let bytes = size + TRACKING_BYTES * route.queues.len().max(1) as u64;
+        let extras = Extras { address, holder: None, mandatory: ticket.delivery.is_some() };
         let number = self.publishing.unordered.push(ticket, route, bytes);
-        self.pass_to_publisher(number, route, message, Extras { address, holder: None });
+        self.pass_to_publisher(number, route, message, extras);
         self.count_publish(route);
         bytes
     }

@@ -179,7 +179,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
         let now = Instant::now();
         let (counts, messages) = (&mut self.publishing.exchange_counts, publish.messages.count());
         if let Ok(CachedRoute::To(targets) | CachedRoute::InRuns(targets, _)) = &route {
-            counts.add(self.publisher.address_of(&publish).0, messages, targets.queues.len());
+            let (exchange, _) = self.publisher.address_of(&publish);
+            counts.add(exchange, messages, targets.queues.len(), publish.mandatory);
         }
         self.publishing.meter.add(now, messages.into());
         let (catalog, host) = (&self.service.catalog, &self.host);
@@ -219,8 +220,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
                             *to = Targets::none();
                         }
                     }
-                    runs.iter()
-                        .for_each(|(count, to)| counts.add(exchange, *count, to.queues.len()));
+                    for (count, to) in &runs {
+                        counts.add(exchange, *count, to.queues.len(), publish.mandatory);
+                    }
                     let cut = |(count, targets)| match catalog.run_limit(&targets) {
                         Some(most) => most.split(publish, count, &targets),
                         None => vec![(count, targets)],
