@@ -40,6 +40,8 @@ pub struct BrokerOptions {
     pub amqp: bool,
     /// Whether it listens for MQTT, STOMP and WebSocket clients. Releases before 0.1.3 cannot.
     pub mqtt_and_stomp: bool,
+    /// Whether it serves the stream protocol. Releases before 0.1.5 cannot.
+    pub stream: bool,
     /// Whether it serves the management API. Release 0.1.0 does not know the flag.
     pub http: bool,
     /// Whether it prepares journal segments, as `serve` does by default. That writes 640 MiB.
@@ -67,6 +69,7 @@ impl Default for BrokerOptions {
             detours: false,
             amqp: false,
             mqtt_and_stomp: false,
+            stream: false,
             http: false,
             prepare_segments: false,
             binary: None,
@@ -106,6 +109,7 @@ pub struct Broker {
     amqp: Port,
     mqtt: Port,
     stomp: Port,
+    stream: Port,
     websocket: Port,
     http: Port,
     zookeeper: String,
@@ -128,6 +132,7 @@ impl Broker {
             amqp: Port::take()?,
             mqtt: Port::take()?,
             stomp: Port::take()?,
+            stream: Port::take()?,
             websocket: Port::take()?,
             http: Port::take()?,
             zookeeper: zookeeper.to_owned(),
@@ -164,6 +169,12 @@ impl Broker {
     #[must_use]
     pub fn stomp_endpoint(&self) -> Endpoint {
         Endpoint { address: self.stomp.address(), ..self.amqp_endpoint() }
+    }
+
+    /// Its port for the stream protocol, with the same login.
+    #[must_use]
+    pub fn stream_endpoint(&self) -> Endpoint {
+        Endpoint { address: self.stream.address(), ..self.amqp_endpoint() }
     }
 
     /// The address of its WebSocket port.
@@ -286,6 +297,9 @@ impl Broker {
         }
         if self.options.amqp {
             command.args(["--amqp-listen", &self.amqp.address()]);
+        }
+        if self.options.stream {
+            command.args(["--stream-listen", &self.stream.address()]);
         }
         if self.options.mqtt_and_stomp {
             command.args(["--mqtt-listen", &self.mqtt.address()]);

@@ -76,6 +76,13 @@ impl Setup {
         self
     }
 
+    /// Like [`Setup::with_amqp`], and adds ports for the stream protocol.
+    #[must_use]
+    pub fn with_stream_protocol(mut self) -> Setup {
+        self.options.stream = true;
+        self.with_amqp()
+    }
+
     /// Like [`Setup::with_amqp`], and adds MQTT, STOMP and WebSocket ports.
     #[must_use]
     pub fn with_mqtt_and_stomp(mut self) -> Setup {

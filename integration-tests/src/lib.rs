@@ -29,6 +29,7 @@ pub mod recorder;
 pub mod runbook;
 pub mod stamp;
 pub mod stomp;
+pub mod stream;
 pub mod throttle;
 pub mod timeline;
 pub mod unclean_stream;

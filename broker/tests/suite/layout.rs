@@ -18,6 +18,7 @@ const LAYERS: &[&[&str]] = &[
         "codec/amqp10",
         "codec/mqtt",
         "codec/stomp",
+        "codec/stream",
         "shovel",
     ],
     &["shard"],
@@ -33,7 +34,8 @@ const LAYERS: &[&[&str]] = &[
 const SHARED: &[&str] = &["protocol", "tls", "net", "coordinator"];
 
 /// The crates that speak to clients or other clusters, of which the queues know nothing.
-const PROTOCOL_CRATES: &[&str] = &["amqp", "amqp10", "mqtt", "stomp", "shovel", "identity"];
+const PROTOCOL_CRATES: &[&str] =
+    &["amqp", "amqp10", "mqtt", "stomp", "stream", "shovel", "identity"];
 
 #[test]
 fn a_crate_depends_only_on_lower_layers() {
