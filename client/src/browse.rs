@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use bellwether_protocol::client::{
-    BROWSE_BYTES_MAX, BROWSE_MESSAGES_MAX, Browse, Browsed, DeliveredRun, Request, Response,
+    BROWSE_BYTES_MAX, BROWSE_MESSAGES_MAX, Basis, Browse, Browsed, DeliveredRun, Request, Response,
 };
 use bellwether_protocol::error::{BrokerAddress, ErrorBody, ErrorCode};
 use bellwether_protocol::headers::{Headers, InvalidHeaders};
-use bellwether_protocol::ids::{Offset, QueueId};
+use bellwether_protocol::ids::{Epoch, Offset, QueueId};
 use bellwether_protocol::message::{Message, Properties, Schedule};
 use bellwether_protocol::names::{ExchangeName, QueueName, RoutingKey};
 use bytes::Bytes;
@@ -157,20 +157,23 @@ impl BrowsedMessage {
 #[derive(Debug)]
 pub struct Browser {
     client: Client,
-    queue: QueueName,
-    next: Offset,
-    page_messages: u32,
+    pub(crate) queue: QueueName,
+    pub(crate) next: Offset,
+    pub(crate) page_messages: u32,
     page_bytes: u32,
     /// Set by the first page.
     bound: Option<BrowseBound>,
     /// The broker that served the last page.
     leader: Option<BrokerAddress>,
+    /// That broker's epoch.
+    pub(crate) last_epoch: Epoch,
 }
 
-/// The queue id and end offset, fixed by the first page.
+/// The queue id, epoch and end offset, fixed by the first page.
 #[derive(Clone, Copy, Debug)]
 struct BrowseBound {
     queue: QueueId,
+    epoch: Epoch,
     until: Offset,
 }
 
@@ -193,6 +196,7 @@ impl Client {
             page_bytes: BROWSE_BYTES_MAX,
             bound: None,
             leader: None,
+            last_epoch: Epoch(0),
         }
     }
 
@@ -241,6 +245,12 @@ impl Browser {
         self.bound.map(|bound| bound.queue)
     }
 
+    /// The log that the offsets refer to, or `None` before the first page.
+    #[must_use]
+    pub fn basis(&self) -> Option<Basis> {
+        self.bound.map(|bound| Basis { queue: bound.queue, epoch: bound.epoch })
+    }
+
     /// The exclusive end offset: the high watermark of the first page. `None` before the first
     /// page.
     #[must_use]
@@ -265,10 +275,12 @@ impl Browser {
 
     pub(crate) async fn read_page(&mut self) -> Result<Option<Vec<BrowsedMessage>>, CallError> {
         while self.bound.is_none_or(|bound| self.next < bound.until) {
-            let Browsed { queue, epoch: _, runs, next, high_watermark } = self.fetch_page().await?;
-            let bound = *self.bound.get_or_insert(BrowseBound { queue, until: high_watermark });
+            let Browsed { queue, epoch, runs, next, high_watermark } = self.fetch_page().await?;
+            let bound =
+                *self.bound.get_or_insert(BrowseBound { queue, epoch, until: high_watermark });
             self.check(bound, queue, high_watermark, next)?;
             self.next = next;
+            self.last_epoch = epoch;
             if !runs.is_empty() {
                 return Ok(Some(runs.into_iter().flat_map(messages_of).collect()));
             }

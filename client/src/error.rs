@@ -30,6 +30,17 @@ pub(crate) fn unexpected(response: &Response) -> CallError {
     CallError::Unknown(format!("unexpected response from the broker: {response:?}"))
 }
 
+/// Explains the error with which a leader before 0.1.5 answers a request that it does not know.
+pub(crate) fn explain_old_leader(error: CallError, action: &str) -> CallError {
+    match error {
+        CallError::Refused(ErrorBody { code: ErrorCode::MalformedFrame, .. }) => {
+            let text = format!("a broker is too old to {action}; upgrade all brokers first");
+            CallError::Refused(ErrorBody::not_done(ErrorCode::NotAllowed, text))
+        }
+        other => other,
+    }
+}
+
 macro_rules! operation_error {
     (
         $(#[$doc:meta])* $name:ident {
@@ -166,6 +177,16 @@ operation_error! {
         NoSuchQueue = NoSuchQueue;
         /// The queue has stopped; the message gives the reason. Not done.
         QueueStopped = QueueStopped;
+    }
+}
+
+operation_error! {
+    /// Why [`Client::pause`](crate::Client::pause) or [`Client::resume`](crate::Client::resume) failed.
+    PauseError {
+        /// The queue does not exist. Not done.
+        NoSuchQueue = NoSuchQueue;
+        /// This kind of queue cannot be paused, or a broker is older than 0.1.5. Not done.
+        NotAllowed = NotAllowed;
     }
 }
 

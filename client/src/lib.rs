@@ -62,11 +62,14 @@ mod login;
 mod message;
 pub(crate) mod owned_queue;
 mod parameters;
+mod pause;
 mod policies;
 mod producer;
 mod properties;
+mod removal;
 mod rpc;
 mod scheduled;
+mod search;
 mod sessions;
 pub mod stats;
 mod stream;
@@ -98,6 +101,7 @@ pub use bellwether_protocol::client::{
 pub use bellwether_protocol::client::{
     BalanceReport, BrokerUsage, MoveDetail, Placement, PlacementChange,
 };
+pub use bellwether_protocol::client::{Basis, InvalidBasis};
 pub use bellwether_protocol::client::{
     CursorSummary, RetainedMessage, ScheduledMessage, ScheduledPage, SessionSummary, StreamReport,
     TopicPage, TopicQuery, TopicTotals,
@@ -125,9 +129,9 @@ pub use consumer::{
 pub use dry_run::DryRunAnswer;
 pub use error::{
     BindError, ConnectError, ConsumeError, DeclareError, DeleteError, DrainError, ErrorCode,
-    FlushError, InvalidName, ManageError, MoveError, MoveFailure, Outcome, PlaceError, PolicyError,
-    ProducerError, PublishError, PurgeError, QueryError, RecoverError, SettingError, SettleError,
-    UpgradeError, UserError,
+    FlushError, InvalidName, ManageError, MoveError, MoveFailure, Outcome, PauseError, PlaceError,
+    PolicyError, ProducerError, PublishError, PurgeError, QueryError, RecoverError, SettingError,
+    SettleError, UpgradeError, UserError,
 };
 pub use groups::{Group, Groups};
 pub use message::{InvalidMessage, Message};
@@ -135,6 +139,7 @@ pub use producer::{Producer, ProducerBuilder, Receipt};
 pub use properties::MessageProperties;
 pub use rpc::{CORRELATION_ID, REPLY_TO, Reply, ReplyError, RequestError};
 pub use scheduled::Selection;
+pub use search::{MessageFilter, Search, SearchPage};
 pub use stream::{ReadError, Reader, ReaderBuilder, StreamMessage, StreamOptions};
 pub use tls::TlsOptions;
 pub use typed::{DecodeError, EncodeError, JSON, MSGPACK};

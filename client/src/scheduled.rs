@@ -4,7 +4,6 @@ use bellwether_protocol::client::{
     BacklogRequest, BacklogResponse, CHANGED_MESSAGES_MAX, Request, Response, ScheduledMessage,
     ScheduledPage,
 };
-use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::{Offset, OffsetRange, QueueId};
 use bellwether_protocol::names::QueueName;
 
@@ -139,11 +138,23 @@ impl Client {
 }
 
 /// After `changed` messages, a failure is no longer "not done" (guarantee G11).
-fn partly_done(error: CallError, changed: u64) -> CallError {
+pub(crate) fn partly_done(error: CallError, changed: u64) -> CallError {
     if changed == 0 {
         return error;
     }
     let cause = PurgeError::from(error);
     let text = format!("{changed} messages were changed before this error: {cause}");
-    CallError::Refused(ErrorBody::unknown(ErrorCode::Unconfirmed, text))
+    CallError::Unknown(text)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::error::Outcome;
+
+    #[test]
+    fn failure_after_a_part_is_not_reported_as_not_done() {
+        let outcome = |changed| PurgeError::from(partly_done(CallError::Closed, changed)).outcome();
+        assert_eq!([outcome(0), outcome(1)], [Outcome::NotDone, Outcome::Unknown]);
+    }
 }

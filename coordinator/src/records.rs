@@ -193,6 +193,9 @@ pub const FEATURE_LEVEL_AMQP10: u32 = FEATURE_LEVEL_VERIFIED_LOGS;
 /// Adds recovery from every replica's evidence, and the record of an orderly shutdown.
 pub const FEATURE_LEVEL_RECOVERY_EVIDENCE: u32 = 12;
 
+/// Adds paused queues, which belong to the same release.
+pub const FEATURE_LEVEL_PAUSED_QUEUES: u32 = FEATURE_LEVEL_RECOVERY_EVIDENCE;
+
 /// Adds queues that are grouped by `group-id`, which belong to the same release.
 pub const FEATURE_LEVEL_GROUP_ID: u32 = FEATURE_LEVEL_RECOVERY_EVIDENCE;
 
@@ -289,6 +292,8 @@ pub struct QueueDefinition {
     /// For an AMQP queue without `x-queue-type`, the virtual host's default type at its declaration.
     /// Without it the current default applies.
     pub inherited_type: Option<String>,
+    /// An operator has paused the queue's deliveries.
+    pub paused: bool,
     /// An operator's pin or number of replicas. See [`QueueDefinition::replication`].
     pub placement: Option<Box<OperatorPlacement>>,
     /// Never stored. Each broker derives it from the declaration and the policy.

@@ -6,9 +6,10 @@ use std::fmt::Display;
 use std::time::{Duration, Instant};
 
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
-use bellwether_protocol::names::UserName;
+use bellwether_protocol::ids::OffsetRange;
+use bellwether_protocol::names::{QueueName, UserName};
 
-use crate::audit_event::AuditEvent;
+use crate::audit_event::{AuditEvent, move_event};
 use crate::{Admission, Refusal, Rule, lock, no_permission};
 
 const WINDOW: Duration = Duration::from_secs(10);
@@ -85,6 +86,11 @@ impl Admission {
             tracing::info!(target: "audit", audit = true, user, what, "omitting further refusals for up to 10 s");
         }
         refusal
+    }
+
+    /// Logs an operator's move of chosen messages, which travels as a settle.
+    pub fn log_move(&self, from: &QueueName, to: &QueueName, ranges: &[OffsetRange]) {
+        self.log_outcome(&move_event(from, to, ranges), None);
     }
 
     /// Logs the outcome of an admitted request.

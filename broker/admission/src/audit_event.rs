@@ -15,7 +15,8 @@ use bellwether_protocol::client::{
     SessionsRequest, UserTag, limit,
 };
 use bellwether_protocol::error::{ErrorBody, ErrorCode, Outcome};
-use bellwether_protocol::names::UserName;
+use bellwether_protocol::ids::OffsetRange;
+use bellwether_protocol::names::{QueueName, UserName};
 use bellwether_shard::telemetry::log_rate_limit::LogRateLimiter;
 
 /// The characters of an object's description that are logged. A refused one was never validated.
@@ -107,6 +108,11 @@ pub fn audit_event_for(request: &Request) -> Option<AuditEvent> {
         }
         Request::DeleteQueue { queue, .. } => event("delete queue", queue.to_string()),
         Request::PurgeQueue { queue } => event("purge queue", queue.to_string()),
+        Request::PauseQueue { queue, paused: true } => event("pause queue", queue.to_string()),
+        Request::PauseQueue { queue, paused: false } => event("resume queue", queue.to_string()),
+        Request::Backlog(BacklogRequest::RemoveMessages {
+            queue, ranges, dry_run: false, ..
+        }) => event("remove messages of", format!("{queue}: {}", chosen_offsets(ranges))),
         Request::Backlog(BacklogRequest::ChangeScheduled { queue, cancel, .. }) => match cancel {
             true => event("cancel scheduled messages of", queue.to_string()),
             false => event("release scheduled messages of", queue.to_string()),
@@ -193,6 +199,22 @@ pub fn audit_event_for(request: &Request) -> Option<AuditEvent> {
         | Request::BrokerConditions { .. }
         | Request::Stuck { .. } => None,
     }
+}
+
+/// The event for chosen messages that are handed to their queue's leader for a move.
+pub(crate) fn move_event(from: &QueueName, to: &QueueName, ranges: &[OffsetRange]) -> AuditEvent {
+    let with = format!("{from} to {to}: {}", chosen_offsets(ranges));
+    AuditEvent { what: "start moving messages of", with }
+}
+
+/// The count comes first, because a long line is cut short.
+fn chosen_offsets(ranges: &[OffsetRange]) -> String {
+    let count = ranges.iter().fold(0_u64, |sum, range| sum.saturating_add(range.count()));
+    let each = ranges.iter().map(|range| match range.count() {
+        0 | 1 => range.first.0.to_string(),
+        _ => format!("{}-{}", range.first.0, range.end.0 - 1),
+    });
+    format!("{count} chosen, at offsets {}", Vec::from_iter(each).join(","))
 }
 
 fn sessions_event(request: &SessionsRequest) -> Option<AuditEvent> {

@@ -210,6 +210,7 @@ fn effect(request: &Request) -> Effect<'_> {
         Request::AttachReader(attach) => Effect::UseQueue("consume from", &attach.stream),
         Request::Browse(Browse { queue, .. }) => Effect::UseQueue("browse", queue),
         Request::PurgeQueue { queue } => Effect::UseQueue("purge queue", queue),
+        Request::PauseQueue { queue, .. } => Effect::UseQueue("pause queue", queue),
         Request::DeleteQueue { queue, .. } => Effect::UseQueue("delete queue", queue),
         Request::Backup(request) => Effect::UseQueue("back up", &request.queue),
         Request::Backlog(request) => match request {
@@ -219,6 +220,7 @@ fn effect(request: &Request) -> Effect<'_> {
             }
             BacklogRequest::ListScheduled { .. }
             | BacklogRequest::ChangeScheduled { .. }
+            | BacklogRequest::RemoveMessages { .. }
             | BacklogRequest::SetCursor { .. } => Effect::UseQueue("browse", request.queue()),
         },
         Request::Amqp(

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use bellwether_protocol::client::{CLAIM_MESSAGES_MAX, SETTLE_RANGES_MAX, Settlement};
+use bellwether_protocol::client::{Basis, CLAIM_MESSAGES_MAX, SETTLE_RANGES_MAX, Settlement};
 use bellwether_protocol::ids::{Offset, OffsetRange};
 use bellwether_protocol::names::QueueName;
 use futures::future::join_all;
@@ -36,11 +36,18 @@ use crate::error::{MoveError, MoveFailure, SettleError};
 #[derive(Debug)]
 pub struct Mover {
     consumer: Consumer,
+    basis: Option<Basis>,
 }
 
 impl Mover {
     pub(super) fn new(consumer: Consumer) -> Mover {
-        Mover { consumer }
+        Mover { consumer, basis: None }
+    }
+
+    /// States the log in which the offsets of the following moves were browsed. A move then fails
+    /// if its offsets may hold other messages by now. Brokers before 0.1.5 do not check this.
+    pub fn set_basis(&mut self, basis: Basis) {
+        self.basis = Some(basis);
     }
 
     /// Moves the messages at `offsets` to the queue `to` and returns how many were moved. Skips
@@ -81,7 +88,8 @@ impl Mover {
             // The broker reserves a limited number at a time, so repeat until none are left.
             while left > 0 {
                 let mut taken = RequeueGuard { inbox: &self.consumer.inbox, armed: true };
-                let moving = taken.inbox.move_selected(ranges.clone(), &disposition).await?;
+                let moving =
+                    taken.inbox.move_selected(ranges.clone(), self.basis, &disposition).await?;
                 if moving.is_empty() {
                     taken.armed = false;
                     break;

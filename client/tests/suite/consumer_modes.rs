@@ -223,7 +223,10 @@ async fn a_mover_moves_the_chosen_offsets_and_returns_their_count() {
     let (mut mover, mut session, consumer) = mover(&broker).await;
     let moving = tokio::spawn(async move { (mover.move_to([5, 6, 9], "jobs").await, mover) });
     let (id, request) = session.request().await;
-    assert_eq!(request, Request::Take { consumer, ranges: vec![range(5, 7), range(9, 10)] });
+    assert_eq!(
+        request,
+        Request::Take { consumer, ranges: vec![range(5, 7), range(9, 10)], basis: None }
+    );
     let held = vec![range(5, 6), range(9, 10)];
     session.respond(id, Response::Taken { epoch: Epoch(1), held: held.clone() }).await;
     let settle = session.settle().await;
@@ -232,7 +235,10 @@ async fn a_mover_moves_the_chosen_offsets_and_returns_their_count() {
     session.settled(consumer, 1).await;
     // A leader limits how many messages one `Take` holds, so the mover asks for more.
     let (id, request) = session.request().await;
-    assert_eq!(request, Request::Take { consumer, ranges: vec![range(5, 7), range(9, 10)] });
+    assert_eq!(
+        request,
+        Request::Take { consumer, ranges: vec![range(5, 7), range(9, 10)], basis: None }
+    );
     session.respond(id, Response::Taken { epoch: Epoch(1), held: Vec::new() }).await;
     assert_eq!(soon("the answer", moving).await.unwrap().0.unwrap(), 2);
 }

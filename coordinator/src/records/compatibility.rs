@@ -158,6 +158,17 @@ fn limits_and_operator_policies_round_trip() {
     }
 }
 
+#[test]
+fn paused_queue_round_trips() {
+    let documents = documents(include_str!("../../fixtures/tree-format-13-paused.json"));
+    assert_eq!((documents.len(), format_of(FEATURE_LEVEL_PAUSED_QUEUES)), (1, 13));
+    for (_, document) in documents {
+        let definition = QueueDefinition::parse(document.to_string().as_bytes()).unwrap();
+        assert!(definition.paused);
+        assert_eq!(serde_json::from_slice::<Value>(&definition.to_bytes()).unwrap(), document);
+    }
+}
+
 /// Imported users and policies, and added virtual hosts.
 const FORMAT_8_ACCOUNTS: &str = include_str!("../../fixtures/tree-format-8-accounts.json");
 

@@ -1,10 +1,11 @@
 //! Requests about what a queue keeps beside its ready messages: scheduled messages, message groups
 //! and a stream's cursors. Only the queue's leader answers them. They use the request and response
-//! kinds 60 to 64.
+//! kinds 60 to 64. The removal of chosen messages has the kind 213.
 
 use bytes::BytesMut;
 
-use super::wire::unknown;
+use super::Basis;
+use super::wire::{check_ranges, unknown};
 use crate::frame::FrameError;
 use crate::ids::{Offset, OffsetRange, QueueId};
 use crate::names::{CursorName, QueueName};
@@ -15,12 +16,16 @@ const CHANGE: u8 = 61;
 const GROUPS: u8 = 62;
 const STREAM: u8 = 63;
 const SET_CURSOR: u8 = 64;
+pub(super) const REMOVE_MESSAGES: u8 = 213;
 
 /// Maximum entries in each list of a response.
 pub const BACKLOG_ENTRIES_MAX: u32 = 1_000;
 
 /// Maximum messages that one request releases or cancels, and maximum ranges in it.
 pub const CHANGED_MESSAGES_MAX: u32 = 65_536;
+
+/// Maximum offsets that one request to remove messages names.
+pub const REMOVED_MESSAGES_MAX: u32 = 10_000;
 
 /// A request about scheduled messages, groups or cursors. Older brokers reject these.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -44,6 +49,17 @@ pub enum BacklogRequest {
         cancel: bool,
         /// Ascending offsets. Those that are not scheduled messages are skipped.
         ranges: Vec<OffsetRange>,
+    },
+    /// Removes chosen messages that no consumer holds. Answered with `Changed`.
+    RemoveMessages {
+        /// The queue's name.
+        queue: QueueName,
+        /// The log in which the offsets were browsed.
+        basis: Basis,
+        /// At most [`REMOVED_MESSAGES_MAX`] ascending offsets.
+        ranges: Vec<OffsetRange>,
+        /// Only count the messages that would be removed.
+        dry_run: bool,
     },
     /// Describes the groups of a grouped queue.
     DescribeGroups {
@@ -76,6 +92,7 @@ impl BacklogRequest {
         match self {
             BacklogRequest::ListScheduled { queue, .. }
             | BacklogRequest::ChangeScheduled { queue, .. }
+            | BacklogRequest::RemoveMessages { queue, .. }
             | BacklogRequest::DescribeGroups { queue, .. }
             | BacklogRequest::DescribeStream { queue }
             | BacklogRequest::SetCursor { queue, .. } => queue,
@@ -85,7 +102,12 @@ impl BacklogRequest {
     /// Whether the request changes the queue.
     #[must_use]
     pub fn is_change(&self) -> bool {
-        matches!(self, BacklogRequest::ChangeScheduled { .. } | BacklogRequest::SetCursor { .. })
+        matches!(
+            self,
+            BacklogRequest::ChangeScheduled { .. }
+                | BacklogRequest::RemoveMessages { dry_run: false, .. }
+                | BacklogRequest::SetCursor { .. }
+        )
     }
 }
 
@@ -96,7 +118,7 @@ pub enum BacklogResponse {
     Scheduled(ScheduledPage),
     /// The change is committed.
     Changed {
-        /// The number of messages that were released or cancelled.
+        /// The number of messages that were released, cancelled or removed.
         messages: u64,
     },
     /// A queue's groups.
@@ -208,6 +230,9 @@ pub(super) fn put_backlog_request(out: &mut BytesMut, request: &BacklogRequest) 
         BacklogRequest::ChangeScheduled { queue, id, cancel, ranges } => {
             put_variant(out, CHANGE, &[queue, id, cancel, ranges]);
         }
+        BacklogRequest::RemoveMessages { queue, basis, ranges, dry_run } => {
+            put_variant(out, REMOVE_MESSAGES, &[queue, basis, ranges, dry_run]);
+        }
         BacklogRequest::DescribeGroups { queue, limit } => {
             put_variant(out, GROUPS, &[queue, limit]);
         }
@@ -234,6 +259,14 @@ pub(super) fn take_backlog_request(
             cancel: items.next("ChangeScheduled.cancel")?,
             ranges: items.next("ChangeScheduled.ranges")?,
         },
+        REMOVE_MESSAGES => {
+            let queue = items.next("RemoveMessages.queue")?;
+            let basis = items.next("RemoveMessages.basis")?;
+            let ranges: Vec<OffsetRange> = items.next("RemoveMessages.ranges")?;
+            check_ranges(&ranges).map_err(|error| error.at("RemoveMessages.ranges"))?;
+            let dry_run = items.next("RemoveMessages.dry_run")?;
+            BacklogRequest::RemoveMessages { queue, basis, ranges, dry_run }
+        }
         GROUPS => BacklogRequest::DescribeGroups {
             queue: items.next("DescribeGroups.queue")?,
             limit: items.next("DescribeGroups.limit")?,

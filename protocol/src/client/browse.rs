@@ -1,5 +1,8 @@
 //! Browsing: reading a queue's messages without consuming them.
 
+use std::fmt;
+use std::str::FromStr;
+
 use crate::ids::{Epoch, Offset, QueueId};
 use crate::names::QueueName;
 use crate::wire::wire_struct;
@@ -46,5 +49,39 @@ pub struct Browsed {
     pub high_watermark: Offset,
 }
 
+/// The log that browsed offsets refer to. A queue that was declared again, or that lost the end of
+/// its log, has other messages at the same offsets. Its leader refuses a choice with an older basis.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Basis {
+    /// The queue's id.
+    pub queue: QueueId,
+    /// The epoch of the leader that served the first page.
+    pub epoch: Epoch,
+}
+
+/// The text is not a [`Basis`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("a basis has the form QUEUE-ID.EPOCH; copy it from the result of a search")]
+pub struct InvalidBasis;
+
+impl fmt::Display for Basis {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}.{}", self.queue.0, self.epoch.0)
+    }
+}
+
+impl FromStr for Basis {
+    type Err = InvalidBasis;
+
+    fn from_str(text: &str) -> Result<Basis, InvalidBasis> {
+        let (queue, epoch) = text.split_once('.').ok_or(InvalidBasis)?;
+        Ok(Basis {
+            queue: QueueId(queue.parse().map_err(|_| InvalidBasis)?),
+            epoch: Epoch(epoch.parse().map_err(|_| InvalidBasis)?),
+        })
+    }
+}
+
+wire_struct!(Basis { queue, epoch });
 wire_struct!(Browse { queue, from, until, messages_max, bytes_max });
 wire_struct!(Browsed { queue, epoch, runs, next, high_watermark });

@@ -40,7 +40,8 @@ pub use accounts::{
 pub use amqp::{AmqpDeclaration, AmqpRequest};
 pub use backlog::{
     BACKLOG_ENTRIES_MAX, BacklogRequest, BacklogResponse, CHANGED_MESSAGES_MAX, CursorSummary,
-    GroupSummary, GroupsReport, ScheduledMessage, ScheduledPage, StreamReport,
+    GroupSummary, GroupsReport, REMOVED_MESSAGES_MAX, ScheduledMessage, ScheduledPage,
+    StreamReport,
 };
 pub use backup::{
     BACKUP_LEASE, BackupRequest, BackupResponse, BackupStep, QueueOutline, RESTORE_HOLDER,
@@ -49,7 +50,7 @@ pub use backup::{
 pub use balance::{
     BalanceReport, BrokerUsage, LoadReport, MoveDetail, Placement, PlacementChange, ReplicaLoad,
 };
-pub use browse::{BROWSE_BYTES_MAX, BROWSE_MESSAGES_MAX, Browse, Browsed};
+pub use browse::{BROWSE_BYTES_MAX, BROWSE_MESSAGES_MAX, Basis, Browse, Browsed, InvalidBasis};
 pub use consuming::{
     ACK_TIMEOUT_MS, AttachConsumerWith, AttachReader, ConsumerHistory, ConsumerTerms, Extend,
     MOVE_MESSAGES_MAX,

@@ -53,6 +53,13 @@ pub enum Request {
         /// The queue's name.
         queue: QueueName,
     },
+    /// Pauses or resumes a queue's deliveries. Also succeeds if nothing changes. Leader only.
+    PauseQueue {
+        /// The queue's name.
+        queue: QueueName,
+        /// `false` resumes the deliveries.
+        paused: bool,
+    },
     /// Reads messages without consuming them. Leader only.
     Browse(Browse),
     /// Returns the cluster's queue, exchange and binding counts and their quotas.
@@ -296,6 +303,8 @@ pub enum Request {
         consumer: ConsumerHandle,
         /// The offsets, ascending and non-overlapping.
         ranges: Vec<OffsetRange>,
+        /// The log in which the offsets were browsed. Brokers before 0.1.5 ignore it.
+        basis: Option<super::Basis>,
     },
     /// Returns the controller's currently planned moves. Any broker can respond.
     Plan,

@@ -4,7 +4,7 @@ use bytes::BytesMut;
 
 use super::account_requests::{put_account_request, take_account_request};
 use super::amqp::{put_amqp_request, take_amqp_request};
-use super::backlog::{put_backlog_request, take_backlog_request};
+use super::backlog::{REMOVE_MESSAGES, put_backlog_request, take_backlog_request};
 use super::backup::BACKUP;
 use super::balance::{BALANCE, PLACE_QUEUE, REPORT_LOAD};
 use super::dry_run::{DRY_RUN, put_dry_run, take_dry_run};
@@ -39,6 +39,7 @@ mod request_kind {
     pub(super) const DECLARE_QUEUE: u8 = 4;
     pub(super) const DELETE_QUEUE: u8 = 5;
     pub(super) const PURGE_QUEUE: u8 = 6;
+    pub(super) const PAUSE_QUEUE: u8 = 214;
     pub(super) const LIST_QUEUES: u8 = 7;
     pub(super) const DESCRIBE_QUEUE: u8 = 8;
     pub(super) const BIND: u8 = 9;
@@ -185,8 +186,13 @@ impl Wire for Request {
                 put_variant(out, kind::PULL, &[consumer, messages, waits]);
             }
             Request::Extend(extend) => put_struct_variant(out, kind::EXTEND, extend),
-            Request::Take { consumer, ranges } => {
-                put_variant(out, kind::TAKE, &[consumer, ranges]);
+            Request::Take { consumer, ranges, basis } => {
+                let fields: [&dyn Wire; 3] = [consumer, ranges, basis];
+                let known = if basis.is_some() { 3 } else { 2 };
+                put_variant(out, kind::TAKE, &fields[..known]);
+            }
+            Request::PauseQueue { queue, paused } => {
+                put_variant(out, kind::PAUSE_QUEUE, &[queue, paused]);
             }
             Request::QueueCondition { queue } => put_variant(out, kind::QUEUE_CONDITION, &[queue]),
             Request::ReplicaStatus { queue, count, below } => {
@@ -280,6 +286,7 @@ impl Wire for Request {
                 query: items.next("ScanExchanges.query")?,
                 after: items.next("ScanExchanges.after")?,
             },
+            REMOVE_MESSAGES => Request::Backlog(take_backlog_request(&mut items, REMOVE_MESSAGES)?),
             SESSIONS => Request::Sessions(items.next("Sessions.operation")?),
             BACKUP => Request::Backup(Box::new(items.fields()?)),
             SALVAGE => Request::Salvage(Box::new(items.fields()?)),
@@ -420,6 +427,10 @@ fn take_other_request(items: &mut Items<'_>, kind: u8) -> Result<Request, FrameE
             broker: items.next("Drain.broker")?,
             drain: items.next("Drain.drain")?,
         },
+        kind::PAUSE_QUEUE => Request::PauseQueue {
+            queue: items.next("PauseQueue.queue")?,
+            paused: items.next("PauseQueue.paused")?,
+        },
         kind::PLAN => Request::Plan,
         BALANCE => Request::Balance { preview: items.next("Balance.preview")? },
         PLACE_QUEUE => Request::PlaceQueue {
@@ -533,7 +544,7 @@ fn take_consumer_request(items: &mut Items<'_>, kind: u8) -> Result<Request, Fra
             let consumer = items.next("Take.consumer")?;
             let ranges: Vec<OffsetRange> = items.next("Take.ranges")?;
             check_ranges(&ranges).map_err(|error| error.at("Take.ranges"))?;
-            Request::Take { consumer, ranges }
+            Request::Take { consumer, ranges, basis: items.next_or_default("Take.basis")? }
         }
         kind => return Err(unknown("request", kind)),
     })

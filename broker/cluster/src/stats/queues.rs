@@ -187,6 +187,7 @@ impl Row {
         let ignored = effective.ignored.into_iter();
         stats.ignored = ignored.map(|one| IgnoredOption::new(one.name, one.reason)).collect();
         stats.operator_policy = catalog.operator_policy_of(declared);
+        stats.paused = declared.paused;
         stats.exclusive = declared.owner.is_some();
         let owner = owner.filter(|(_, user)| rights.sees_connections_of(user.as_ref()));
         stats.owner = owner.map(|(connection, _)| connection.clone());

@@ -13,6 +13,7 @@ mod expiry;
 mod groups;
 mod length_limit;
 mod regulation;
+mod removal;
 mod schedule;
 mod waiting;
 

@@ -32,6 +32,8 @@ pub struct LeaderOptions {
     pub is_grouped: bool,
     /// Scheduled messages become dead letters when they are due, instead of ready.
     pub is_delay_queue: bool,
+    /// No consumer gets a further message.
+    pub is_paused: bool,
 }
 
 impl LeaderOptions {
@@ -48,5 +50,6 @@ impl LeaderOptions {
         low_priorities: false,
         is_grouped: false,
         is_delay_queue: false,
+        is_paused: false,
     };
 }

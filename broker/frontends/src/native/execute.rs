@@ -66,6 +66,9 @@ async fn dispatch(
             delete_queue(service, host, &queue, if_unused, if_empty).await
         }
         Request::PurgeQueue { queue } => purge_queue(service, host, &queue).await,
+        Request::PauseQueue { queue, paused } => {
+            Box::pin(pause_queue(service, host, &queue, paused)).await
+        }
         Request::Backlog(request) => ask_about_backlog(service, host, request).await,
         Request::Sessions(request) => {
             let answer =
@@ -265,6 +268,19 @@ async fn purge_queue(
     let purge = |queue, reply| ShardInput::Purge { queue, reply };
     let (_, messages) = ask_shard(service, host, name, Outcome::Unknown, purge).await?;
     Ok(Response::Purged { messages })
+}
+
+/// The leader answers, so that it has the change by then. Its possible successors load it too.
+async fn pause_queue(
+    service: &Service,
+    host: &VirtualHost,
+    name: &QueueName,
+    paused: bool,
+) -> Result<Response, ErrorBody> {
+    let queue = find_led_queue(service, host, name).await?;
+    service.declarations.set_paused(queue, paused).await?;
+    service.propagate().await;
+    Ok(Response::Done)
 }
 
 async fn ask_about_backlog(

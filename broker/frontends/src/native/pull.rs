@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use bellwether_protocol::client::{
-    ACK_TIMEOUT_MS, AttachConsumerWith, ConsumerTerms, Extend, Response, Settle, Settlement,
+    ACK_TIMEOUT_MS, AttachConsumerWith, Basis, ConsumerTerms, Extend, Response, Settle, Settlement,
 };
 use bellwether_protocol::error::{ErrorBody, ErrorCode, Outcome};
 use bellwether_protocol::ids::{ConsumerHandle, OffsetRange, QueueId, RequestId};
@@ -60,9 +60,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
         id: RequestId,
         handle: ConsumerHandle,
         ranges: Vec<OffsetRange>,
+        basis: Option<Basis>,
     ) {
         let ask = |queue, consumer, reply| {
-            ShardInput::Take(ConsumerTake { queue, consumer, ranges, reply })
+            ShardInput::Take(ConsumerTake { queue, consumer, ranges, basis, reply })
         };
         self.ask_consumer_shard(id, handle, ask, |(epoch, held)| Response::Taken { epoch, held });
     }

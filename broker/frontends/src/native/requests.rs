@@ -119,7 +119,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
                 self.pull(id, consumer, messages, waits).await;
             }
             Request::Extend(extend) => self.extend(id, extend),
-            Request::Take { consumer, ranges } => self.take_by_offset(id, consumer, ranges),
+            Request::Take { consumer, ranges, basis } => {
+                self.take_by_offset(id, consumer, ranges, basis);
+            }
             Request::DeleteQueue { queue, .. } if reply::is_reserved(queue.as_str()) => {
                 let own = match self.find_owned_reply_queue(&queue) {
                     Ok(Some(own)) => own,

@@ -21,6 +21,7 @@ pub(super) mod exchanges;
 pub(super) mod features;
 pub(super) mod groups;
 pub(super) mod parameters;
+mod pause;
 mod placement;
 pub(super) mod policies;
 mod queue_limits;

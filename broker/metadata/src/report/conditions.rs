@@ -7,7 +7,7 @@ use bellwether_coordinator::records::{BrokerRecord, QueueDefinition, QueueState}
 use bellwether_protocol::client::Troubled;
 use bellwether_protocol::client::stats::{BrokerCondition, BrokerConditions, OpenPort};
 use bellwether_protocol::error::ErrorBody;
-use bellwether_protocol::ids::BrokerId;
+use bellwether_protocol::ids::{BrokerId, QueueId};
 use bellwether_protocol::names::{QueueName, VirtualHost};
 use bellwether_shard::names::QueueKind;
 
@@ -39,6 +39,7 @@ impl Catalog {
             Some(id) => racks.group(tree.queue(id).map(|(one, state, _)| (&**one, state)), limit),
             None => racks.group(redundant_queues(&tree), limit),
         };
+        conditions.paused = paused_queues(&tree, only, limit);
         if only.is_none() {
             conditions.open_ports = records.values().copied().flat_map(open_ports).collect();
             conditions.lowered_min_isr = lowered_min_isr(&tree, limit);
@@ -120,6 +121,19 @@ fn lowered_min_isr(tree: &Tree, limit: usize) -> Troubled {
         }
     }
     lowered
+}
+
+/// Counts the paused ones among all queues or `only` that one, and names the first `limit`.
+fn paused_queues(tree: &Tree, only: Option<QueueId>, limit: usize) -> Troubled {
+    let examined: Vec<&QueueDefinition> = match only {
+        Some(id) => Vec::from_iter(tree.queue(id).map(|(definition, ..)| &**definition)),
+        None => queues_by_name(tree).map(|(definition, _)| definition).collect(),
+    };
+    let mut paused = Troubled::default();
+    for definition in examined.into_iter().filter(|definition| definition.paused) {
+        add_queue(&mut paused, definition, limit);
+    }
+    paused
 }
 
 fn add_queue(queues: &mut Troubled, definition: &QueueDefinition, limit: usize) {

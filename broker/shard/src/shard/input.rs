@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use bellwether_coordinator::coordinator::Version;
 use bellwether_coordinator::records::{BrokerRecord, QueueDefinition, QueueState};
 use bellwether_protocol::client::{
-    BacklogRequest, BacklogResponse, BackupResponse, BackupStep, Claim, ConsumerAttached,
+    BacklogRequest, BacklogResponse, BackupResponse, BackupStep, Basis, Claim, ConsumerAttached,
     ConsumerHistory, ConsumerTerms, CopyStatus, DeliveredRun, Extend, Flow, Leftovers, QueueCounts,
     RelayCounts, RequeueCause, Settlement, StoppedCopy,
 };
@@ -451,6 +451,8 @@ pub struct ConsumerTake {
     pub queue: QueueId,
     pub consumer: ConsumerKey,
     pub ranges: Vec<OffsetRange>,
+    /// The log in which the offsets were browsed.
+    pub basis: Option<Basis>,
     pub reply: oneshot::Sender<Result<(Epoch, Vec<OffsetRange>), ErrorBody>>,
 }
 

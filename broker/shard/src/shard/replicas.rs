@@ -312,6 +312,7 @@ pub fn placeholder_definition(id: QueueId) -> QueueDefinition {
         owner: None,
         default_delivery_limit: false,
         inherited_type: None,
+        paused: false,
         placement: None,
         behavior: Default::default(),
         unknown: bellwether_coordinator::records::UnknownFields::new(),

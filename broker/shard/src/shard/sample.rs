@@ -78,6 +78,7 @@ fn row(queue: &LocalQueue, stream_bytes: Option<u64>) -> QueueSample {
         counters: *log.counters(),
         replicas: state.map_or(0, |state| state.replicas.len() as u64),
         in_sync: state.map_or(0, |state| state.isr.len() as u64),
+        is_paused: log.definition().paused,
         stream_bytes,
     }
 }

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use bellwether_protocol::client::{Extend, Request, Response};
+use bellwether_protocol::client::{Basis, Extend, Request, Response};
 use bellwether_protocol::error::{ErrorCode, Outcome};
 use bellwether_protocol::ids::{ConsumerHandle, Epoch, Offset, OffsetRange};
 use bellwether_protocol::message::Message;
@@ -116,12 +116,13 @@ impl Inbox {
     pub(in crate::consumer) async fn move_selected(
         self: &Arc<Self>,
         ranges: Vec<OffsetRange>,
+        basis: Option<Basis>,
         disposition: &Disposition,
     ) -> Result<Vec<(u64, Settled)>, MoveFailure> {
         let asking = async {
             loop {
                 let (link, consumer) = self.attachment().await?;
-                let take = Request::Take { consumer, ranges: ranges.clone() };
+                let take = Request::Take { consumer, ranges: ranges.clone(), basis };
                 match link.call(take).await {
                     Answer::Response(Response::Taken { held, .. }) => {
                         // If the attachment ended, the messages were requeued; retry.

@@ -52,6 +52,8 @@ struct DefinitionJson {
     default_delivery_limit: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     inherited_type: Option<String>,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    paused: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     placement: Option<PlacementJson>,
     #[serde(flatten)]
@@ -143,6 +145,7 @@ impl From<&QueueDefinition> for DefinitionJson {
             owner: record.owner.map(|owner| owner.to_string()),
             default_delivery_limit: record.default_delivery_limit,
             inherited_type: record.inherited_type.clone(),
+            paused: record.paused,
             placement: record.placement.as_ref().map(|placement| PlacementJson {
                 replicas: placement.replicas,
                 pinned: placement.pinned.iter().map(|broker| broker.0).collect(),
@@ -188,6 +191,7 @@ impl TryFrom<DefinitionJson> for QueueDefinition {
             owner: json.owner.map(owner).transpose()?,
             default_delivery_limit: json.default_delivery_limit,
             inherited_type: json.inherited_type,
+            paused: json.paused,
             placement: json.placement.map(|PlacementJson { replicas, pinned, unknown }| {
                 let pinned = pinned.into_iter().map(BrokerId).collect();
                 Box::new(OperatorPlacement { replicas, pinned, unknown })

@@ -196,6 +196,7 @@ fn every_record_round_trips() {
         owner: None,
         default_delivery_limit: false,
         inherited_type: None,
+        paused: false,
         placement: None,
         behavior: Default::default(),
         unknown: unknown.clone(),

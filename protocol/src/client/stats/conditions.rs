@@ -25,6 +25,8 @@ record! {
         /// The first built-in exchanges that an older release has stored with another type. Empty
         /// in an answer about one queue.
         retyped_exchanges: Vec<(VirtualHost, ExchangeName)>,
+        /// The queues whose deliveries are paused. An answer about one queue has only that queue.
+        paused: Troubled,
     }
 }
 

@@ -36,6 +36,8 @@ record! {
         ignored: Vec<IgnoredOption>,
         /// The name of the operator policy that applies, and its definition as a JSON object.
         operator_policy: Option<(String, String)>,
+        /// An operator has paused the queue's deliveries.
+        paused: bool,
     }
 }
 

@@ -439,8 +439,27 @@ fn requests() -> Vec<(&'static str, Request)> {
             Request::Take {
                 consumer: ConsumerHandle(3),
                 ranges: vec![OffsetRange::new(Offset(10), Offset(20))],
+                basis: None,
             },
         ),
+        (
+            "TakeWithBasis",
+            Request::Take {
+                consumer: ConsumerHandle(3),
+                ranges: vec![OffsetRange::new(Offset(10), Offset(20))],
+                basis: Some(basis()),
+            },
+        ),
+        (
+            "RemoveMessages",
+            Request::Backlog(BacklogRequest::RemoveMessages {
+                queue: name("q"),
+                basis: basis(),
+                ranges: vec![OffsetRange::new(Offset(4), Offset(6))],
+                dry_run: true,
+            }),
+        ),
+        ("PauseQueue", Request::PauseQueue { queue: name("q"), paused: true }),
         (
             "Extend",
             Request::Extend(Extend {
@@ -694,4 +713,8 @@ fn set_tags(force: bool) -> Request {
 
 fn replica_status(below: Option<Offset>) -> Request {
     Request::ReplicaStatus { queue: name("orders"), count: true, below }
+}
+
+fn basis() -> bellwether_protocol::client::Basis {
+    "00000000-0000-0000-0000-000000000001.2".parse().unwrap()
 }

@@ -517,6 +517,7 @@ fn definition_of(state: &QueueState, workload: &Workload) -> QueueDefinition {
         owner: None,
         default_delivery_limit: false,
         inherited_type: None,
+        paused: false,
         placement: None,
         behavior: QueueBehavior {
             group_by: workload.group_by.clone(),

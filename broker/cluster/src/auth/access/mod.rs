@@ -158,7 +158,7 @@ impl Rights {
             | Request::DeclareEphemeral { queue: Some(queue), options } => {
                 self.may_declare_queue(queue, &options.dead_letters)
             }
-            Request::DeleteQueue { queue, .. } => {
+            Request::DeleteQueue { queue, .. } | Request::PauseQueue { queue, .. } => {
                 self.check_permission(Configure, Resource::Queue(queue.as_str()))
             }
             Request::PurgeQueue { queue } | Request::Browse(Browse { queue, .. }) => {

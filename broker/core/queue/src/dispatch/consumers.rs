@@ -23,6 +23,8 @@ pub(crate) struct Consumers {
     held: u64,
     /// Messages whose settle or requeue is not committed yet.
     pending: OffsetSet,
+    /// While the queue is paused, no consumer has capacity. Each keeps its turn.
+    is_queue_paused: bool,
 }
 
 #[derive(Debug, Default)]
@@ -81,18 +83,22 @@ impl Consumers {
         self.attached.len()
     }
 
+    pub fn set_queue_paused(&mut self, is_paused: bool) {
+        self.is_queue_paused = is_paused;
+    }
+
     /// How many messages the served consumers can take.
     pub fn capacity(&self) -> u64 {
-        self.capacity
+        if self.is_queue_paused { 0 } else { self.capacity }
     }
 
     pub fn has_capacity(&self) -> bool {
-        !self.round_robin.is_empty()
+        !self.is_queue_paused && !self.round_robin.is_empty()
     }
 
     /// The next consumer to serve with its key, and the number of consumers with its priority.
     pub fn next(&self) -> Option<(u64, &Consumer, u64)> {
-        let (key, equals) = self.round_robin.first()?;
+        let (key, equals) = self.round_robin.first().filter(|_| !self.is_queue_paused)?;
         Some((key, &self.attached[&key], equals as u64))
     }
 

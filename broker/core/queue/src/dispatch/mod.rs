@@ -33,13 +33,13 @@ pub(crate) enum Abandoned {
 impl Dispatcher {
     pub fn new(options: LeaderOptions) -> Dispatcher {
         let single = || Box::new(SingleActive::new(options.yields_to_priority));
-        Dispatcher {
-            consumers: Consumers::default(),
-            single: options.single_active_consumer.then(single),
-        }
+        let mut consumers = Consumers::default();
+        consumers.set_queue_paused(options.is_paused);
+        Dispatcher { consumers, single: options.single_active_consumer.then(single) }
     }
 
     pub fn set_options(&mut self, options: LeaderOptions) {
+        self.consumers.set_queue_paused(options.is_paused);
         if let Some(single) = &mut self.single {
             single.set_yields_to_priority(&mut self.consumers, options.yields_to_priority);
         }

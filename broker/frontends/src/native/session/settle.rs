@@ -24,7 +24,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
             epoch,
             settlement,
             ranges,
-            to: _,
+            to: destination,
             take_backs: revocations_seen,
         } = settle;
         let outlet = self.consumers.get(&consumer).filter(|outlet| !outlet.is_closed());
@@ -34,6 +34,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
                 ErrorBody::not_done(ErrorCode::InvalidOption, text)
             }
             Some((outlet, queue)) if to.is_ok() => {
+                if let (Ok(Some(_)), Some(destination)) = (&to, &destination)
+                    && outlet.terms.chooses()
+                {
+                    self.admission.log_move(&outlet.queue_name, destination, &ranges);
+                }
                 let settle = ConsumerSettle {
                     queue,
                     consumer: outlet.key,

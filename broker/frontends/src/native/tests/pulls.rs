@@ -47,7 +47,9 @@ async fn extend_and_take_are_refused_on_a_reply_queue() {
     let ranges = vec![OffsetRange::new(Offset(0), Offset(1))];
     let extend =
         Extend { consumer: CONSUMER, epoch: Epoch(1), for_ms: 1_000, ranges: ranges.clone() };
-    for request in [Request::Extend(extend), Request::Take { consumer: CONSUMER, ranges }] {
+    for request in
+        [Request::Extend(extend), Request::Take { consumer: CONSUMER, ranges, basis: None }]
+    {
         let error = world.refused(request).await;
         assert_eq!((error.code, error.outcome), (ErrorCode::InvalidOption, Outcome::NotDone));
     }

@@ -391,6 +391,9 @@ impl Stream {
                     Err(error) => send_reply(reply, Err(error)),
                 }
             }
+            BacklogRequest::RemoveMessages { .. } => {
+                send_reply(reply, Err(unsupported(log, "only retention removes its messages")));
+            }
             BacklogRequest::ListScheduled { .. }
             | BacklogRequest::ChangeScheduled { .. }
             | BacklogRequest::DescribeGroups { .. } => {

@@ -4,6 +4,7 @@
 mod auto_delete;
 mod backpressure;
 mod backups;
+mod chosen;
 mod clocks;
 mod coalescing;
 mod compaction;
@@ -348,6 +349,7 @@ impl World {
             owner: None,
             default_delivery_limit: !self.has_argument("x-delivery-limit"),
             inherited_type: None,
+            paused: false,
             placement: None,
             behavior: bellwether_coordinator::records::QueueBehavior {
                 group_by: self

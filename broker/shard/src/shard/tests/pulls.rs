@@ -502,7 +502,8 @@ impl World {
     fn takes_chosen(&mut self, (first, end): (u64, u64)) -> Vec<OffsetRange> {
         let (reply, mut answered) = oneshot::channel();
         let ranges = vec![OffsetRange::new(Offset(first), Offset(end))];
-        let take = ConsumerTake { queue: QUEUE, consumer: ConsumerKey(1), ranges, reply };
+        let take =
+            ConsumerTake { queue: QUEUE, consumer: ConsumerKey(1), ranges, basis: None, reply };
         // Skip the time in which the previous leader's consumers may claim their messages.
         self.at(1_000);
         self.shard.handle_input(ShardInput::Take(take));

@@ -11,7 +11,10 @@ use super::*;
 const HOUR_MS: u64 = 3_600_000;
 
 /// Publishes one message of 1 KiB per delay, and returns the error code, if any.
-async fn publish(world: &mut World, delays: impl Iterator<Item = u64>) -> Option<ErrorCode> {
+pub(super) async fn publish(
+    world: &mut World,
+    delays: impl Iterator<Item = u64>,
+) -> Option<ErrorCode> {
     let (producer, mut messages) = (Arc::new(OutcomeRecorder::default()), MessageBlock::builder());
     for delay in delays {
         messages.push_scheduled(
@@ -26,7 +29,10 @@ async fn publish(world: &mut World, delays: impl Iterator<Item = u64>) -> Option
     producer.sent()[0].1.map(|(code, _)| code)
 }
 
-async fn ask(world: &mut World, request: BacklogRequest) -> Result<BacklogResponse, ErrorCode> {
+pub(super) async fn ask(
+    world: &mut World,
+    request: BacklogRequest,
+) -> Result<BacklogResponse, ErrorCode> {
     let (reply, answer) = tokio::sync::oneshot::channel();
     world.shard.handle_input(ShardInput::Backlog {
         queue: QUEUE,
@@ -44,7 +50,7 @@ pub(super) async fn list(world: &mut World) -> ScheduledPage {
     page
 }
 
-async fn leading() -> World {
+pub(super) async fn leading() -> World {
     let mut world = World::with(|config| config.cache_bytes = 0);
     world.reads(state(Some(1), &[1]), 0);
     world.serves().await;

@@ -7,6 +7,7 @@ mod attach;
 mod attributes;
 mod auto_delete;
 mod barrier;
+mod chosen;
 mod consumers;
 mod dead_letter;
 mod expiry;

@@ -29,6 +29,7 @@ pub(super) fn leader_options(definition: &QueueDefinition) -> LeaderOptions {
         },
         is_grouped: behavior.group_by.is_some(),
         is_delay_queue: behavior.is_delay_queue,
+        is_paused: definition.paused,
         // Once priorities are ignored, every new message would outrank the stored low ones. These
         // are delivered first instead.
         low_priorities: has_low_priorities(definition.limits) && !behavior.ignores_priorities,

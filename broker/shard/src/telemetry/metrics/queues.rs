@@ -55,6 +55,7 @@ pub struct QueueSample {
     pub counters: QueueCounters,
     pub replicas: u64,
     pub in_sync: u64,
+    pub is_paused: bool,
     /// The bytes that a stream retains. `None` for any other queue.
     pub stream_bytes: Option<u64>,
 }
@@ -215,6 +216,14 @@ pub const QUEUE_METRICS: &[Column<QueueSample, u64>] = &[
     (
         queue_family("bellwether_queue_consumers", Kind::Gauge, "Consumers attached to the queue."),
         |queue| u64::from(queue.counts.consumers),
+    ),
+    (
+        queue_family(
+            "bellwether_queue_paused",
+            Kind::Gauge,
+            "1 while an operator has paused the queue's deliveries.",
+        ),
+        |queue| u64::from(queue.is_paused),
     ),
     (
         queue_family(
@@ -446,6 +455,7 @@ mod tests {
             counters: QueueCounters::default(),
             replicas: 3,
             in_sync: 3,
+            is_paused: false,
             stream_bytes: None,
         }
     }

@@ -8,6 +8,7 @@ use crate::shard::context::ShardContext;
 use crate::shard::input::{ConsumerKey, ConsumerTake};
 use crate::shard::log::ReplicatedLog;
 use crate::shard::request::send_reply;
+use crate::shard::work_queue::chosen::check_basis;
 use crate::shard::work_queue::message_move::MOVE_BYTES_MAX;
 
 /// The state of a pull consumer.
@@ -109,11 +110,16 @@ impl Consumers {
         ctx: &ShardContext,
         request: ConsumerTake,
     ) {
-        let ConsumerTake { consumer: key, ranges, reply, .. } = request;
+        let ConsumerTake { consumer: key, ranges, basis, reply, .. } = request;
         // Wait for the takeover, so that messages held by the previous leader's consumers are
         // not taken from them.
         if !log.may_append() || !log.may_dispatch(ctx.now) || !self.contains(key) {
             return send_reply(reply, Err(log.not_leader(ctx)));
+        }
+        if let Some(basis) = basis
+            && let Err(error) = check_basis(log, ctx, basis, &ranges)
+        {
+            return send_reply(reply, Err(error));
         }
         let taken =
             ready_prefix_within_limit(log, ctx, &ranges).and_then(|ready| match ready.is_empty() {

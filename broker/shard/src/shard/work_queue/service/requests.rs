@@ -17,7 +17,7 @@ use crate::shard::request::{Reply, Request, send_reply};
 use crate::shard::work_queue::consumers::Departure;
 use crate::shard::work_queue::held_settles::handover_error;
 use crate::shard::work_queue::requeue::{append_outcomes, requeue_time_ms};
-use crate::shard::work_queue::{groups, schedule};
+use crate::shard::work_queue::{chosen, groups, schedule};
 
 impl WorkQueue {
     pub(super) fn route(
@@ -231,6 +231,9 @@ fn answer_backlog(
     let answer = match request {
         BacklogRequest::ChangeScheduled { id, cancel, ranges, .. } => {
             return schedule::change(log, ctx, (id, cancel, &ranges), reply);
+        }
+        BacklogRequest::RemoveMessages { basis, ranges, dry_run, .. } => {
+            return chosen::remove(log, ctx, (basis, &ranges), dry_run, reply);
         }
         BacklogRequest::ListScheduled { limit: 1.., .. }
         | BacklogRequest::DescribeGroups { .. }
