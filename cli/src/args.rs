@@ -15,6 +15,7 @@ use crate::commands::elections::ElectionsArgs;
 use crate::commands::exchange::ExchangeArgs;
 use crate::commands::explain_login::ExplainLoginArgs;
 use crate::commands::get::GetArgs;
+use crate::commands::kubernetes::KubernetesArgs;
 use crate::commands::link::LinkArgs;
 use crate::commands::migrate::MigrateArgs;
 use crate::commands::operator_policy::OperatorPolicyArgs;
@@ -124,6 +125,9 @@ pub enum Command {
     Completions(CompletionsArgs),
     /// Print a man page, or write all man pages to a directory
     Man(ManArgs),
+    /// Run a step of the Helm chart in one of its pods
+    #[command(hide = true)]
+    Kubernetes(KubernetesArgs),
 }
 
 /// A parsed command line.

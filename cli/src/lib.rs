@@ -125,6 +125,7 @@ async fn run(understood: ParsedArgs) -> Result<(), Failure> {
         Command::SetAside(args) => commands::set_aside::run(args).await,
         Command::Elections(args) => commands::elections::run(args).await,
         Command::Recover(args) => commands::recover::run(args).await,
+        Command::Kubernetes(args) => Box::pin(commands::kubernetes::run(args)).await,
         Command::Setup(args) => commands::setup::run(&args),
         Command::Certs(args) => commands::certs::run(&args),
         Command::Bench(args) => commands::bench::run(args).await,

@@ -385,6 +385,14 @@ fn advice_after_drain(status: &ClusterStatus, broker: u32, wanted: DrainGoal) ->
     }
 }
 
+/// Waits until a retired broker holds no replica.
+pub(super) async fn wait_until_empty(client: &Client, broker: u32) -> Result<(), Failure> {
+    match Remaining::of(&client.cluster_status().await?, broker, Drain::Copies) {
+        Some(before) => wait_until_moved(client, broker, Drain::Copies, before).await,
+        None => Ok(()),
+    }
+}
+
 async fn wait_until_moved(
     client: &Client,
     broker: u32,

@@ -27,6 +27,7 @@ mod finalize_upgrade;
 pub mod get;
 mod groups;
 pub mod health;
+pub mod kubernetes;
 mod limits;
 pub mod link;
 pub mod login;
