@@ -155,13 +155,16 @@ async fn lines_and_files_are_published_with_the_expected_bodies() {
 }
 
 #[tokio::test]
-async fn the_virtual_host_can_come_from_the_environment_and_a_dash_is_a_file() {
+async fn the_virtual_host_can_come_from_the_environment_and_a_dash_is_a_pipe() {
     let (shell, dev) = Shell::with_cluster().await;
     let mut purge =
         bellwether(&["queue", "purge", "orders.eu", "--connect", &dev.addresses], shell.path());
     let purged = purge.env("BELLWETHER_VHOST", "eu west").output().await.unwrap();
     assert!(purged.status.success(), "{purged:?}");
-    assert!(shell.done("backup -").await.error.contains("a file named -"));
+    let saved = shell.done("backup -").await;
+    assert!(saved.error.contains("to standard output"), "{saved:?}");
+    let restored = shell.run("restore -", &saved.out.replace("orders.eu", "orders.us")).await;
+    assert!(restored.out.contains("1 queue,"), "{restored:?}");
     dev.stop().await;
 }
 

@@ -92,14 +92,14 @@ pub async fn save(
 }
 
 /// Runs `backup` for definitions.
-pub async fn backup(args: BackupArgs) -> Result<(), Failure> {
-    let found = save(&args.client.client().await?, &args.file, args.users, None).await?;
+pub async fn backup(args: &BackupArgs, file: &Path) -> Result<(), Failure> {
+    let found = save(&args.client.client().await?, file, args.users, None).await?;
     let Definitions {
         exchanges, queues, bindings, policies, settings, virtual_host, users, ..
     } = found;
     let users = users.map(|users| users.len());
     if args.client.json {
-        return print_json(&json!({
+        return args.report_json(&json!({
             "file": args.file, "virtual_host": virtual_host, "exchanges": exchanges.len(), "queues": queues.len(),
             "bindings": bindings.len(), "policies": policies.len(), "settings": settings.len(), "users": users,
             "parameters": found.parameters.len(),
@@ -111,14 +111,14 @@ pub async fn backup(args: BackupArgs) -> Result<(), Failure> {
         }
         None => format!("{} of the cluster", of(settings.len(), "setting")),
     };
-    print_line(&format!(
+    args.report(&format!(
         "Wrote {}, {}, {} and {} of virtual host {virtual_host}, and {of_cluster}, to {}. \
          Messages are not included: back them up with --data.",
         of(exchanges.len(), "exchange"),
         of(queues.len(), "queue"),
         of(bindings.len(), "binding"),
         count_policies(policies.len()),
-        args.file.display()
+        args.destination()
     ))
 }
 

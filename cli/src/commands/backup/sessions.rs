@@ -27,17 +27,16 @@ const FORMAT: u8 = 1;
 const HEADER_BYTES: usize = 20;
 
 /// Runs `backup --sessions`.
-pub async fn backup(args: &BackupArgs) -> Result<(), Failure> {
+pub async fn backup(args: &BackupArgs, file: &Path) -> Result<(), Failure> {
     let client = args.client.client().await?;
-    let (part, length) =
-        download(&client, &args.file).await.map_err(|it| it.failure(&args.file))?;
-    persist(part, &args.file)?;
+    let (part, length) = download(&client, file).await.map_err(|it| it.failure(file))?;
+    persist(part, file)?;
     if args.client.json {
-        return print_json(&json!({ "file": args.file, "bytes": length }));
+        return args.report_json(&json!({ "file": args.file, "bytes": length }));
     }
     let bytes = size(length);
-    let file = args.file.display();
-    print_line(&format!("Wrote {bytes} of MQTT sessions and retained messages to {file}."))
+    let file = args.destination();
+    args.report(&format!("Wrote {bytes} of MQTT sessions and retained messages to {file}."))
 }
 
 /// Runs `restore --sessions`.

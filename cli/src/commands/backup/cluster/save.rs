@@ -17,7 +17,7 @@ use super::{
 use crate::commands::backup::data::{self, already_exists, sync_parent_dir};
 use crate::commands::backup::definitions::ParameterJson;
 use crate::commands::backup::{BackupArgs, definitions, sessions, stopped, users};
-use crate::commands::table::{counted, print_json, print_line, print_notice};
+use crate::commands::table::{counted, print_notice};
 use crate::outcome::Failure;
 use crate::signals::Signals;
 
@@ -28,7 +28,7 @@ struct Totals {
     warnings: Vec<String>,
 }
 
-pub async fn backup(args: &BackupArgs) -> Result<(), Failure> {
+pub async fn backup(args: &BackupArgs, file: &Path) -> Result<(), Failure> {
     let connector = Connector(&args.client, args.client.builder()?);
     let client = connector.connect(args.client.vhost.as_str()).await?;
     // Fail before the messages are read if this user may not read the users.
@@ -37,7 +37,7 @@ pub async fn backup(args: &BackupArgs) -> Result<(), Failure> {
     hosts.retain(|host| !host.deleting);
 
     let mut signals = Signals::catch()?;
-    let part = begin(&args.file)?;
+    let part = begin(file)?;
     // A shovel's saved position must pass no message that its saved target lacks (G19).
     let mut parameters = Vec::new();
     for host in &hosts {
@@ -60,7 +60,7 @@ pub async fn backup(args: &BackupArgs) -> Result<(), Failure> {
         virtual_hosts.push(saved);
     }
     let manifest = Manifest { format: FORMAT, virtual_hosts };
-    finish(part, &manifest, &args.file)?;
+    finish(part, &manifest, file)?;
 
     print_report(args, &manifest, &totals)?;
     stopped::check(stopped::INCOMPLETE, &manifest.stopped_queues())
@@ -104,7 +104,7 @@ fn print_report(args: &BackupArgs, manifest: &Manifest, totals: &Totals) -> Resu
         for (host, queue) in manifest.stopped_queues() {
             stopped_queues.push(json!({ "virtual_host": host, "queue": queue }));
         }
-        return print_json(&json!({
+        return args.report_json(&json!({
             "file": args.file,
             "virtual_hosts": host_count,
             "users": totals.users,
@@ -113,12 +113,12 @@ fn print_report(args: &BackupArgs, manifest: &Manifest, totals: &Totals) -> Resu
             "warnings": totals.warnings,
         }));
     }
-    print_line(&format!(
+    args.report(&format!(
         "Wrote {}, {} and {} to {}.",
         counted(host_count as u64, "virtual host", "virtual hosts"),
         counted(totals.users, "user", "users"),
         counted(totals.messages, "message", "messages"),
-        args.file.display()
+        args.destination()
     ))
 }
 

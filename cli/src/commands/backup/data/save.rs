@@ -18,7 +18,7 @@ use super::unreadable::{Unreadable, is_silence};
 use super::write::{BackupWriter, Turn};
 use super::{browse, export, now_ms};
 use crate::commands::backup::{BackupArgs, is_selected, stopped};
-use crate::commands::table::{counted, grouped, print_json, print_line, print_warning};
+use crate::commands::table::{counted, grouped, print_warning};
 use crate::outcome::Failure;
 use crate::progress::Meter;
 use crate::signals::Signals;
@@ -49,10 +49,10 @@ impl Saved {
 }
 
 /// Runs `backup --data`.
-pub async fn backup(args: &BackupArgs) -> Result<(), Failure> {
+pub async fn backup(args: &BackupArgs, file: &Path) -> Result<(), Failure> {
     let mut signals = Signals::catch()?;
     let client = signals.interruptible(args.client.client()).await?;
-    let saved = save(&client, &args.file, &args.queues, &mut signals).await?;
+    let saved = save(&client, file, &args.queues, &mut signals).await?;
     let host = &args.client.vhost;
     let stopped = Vec::from_iter(saved.stopped.iter().map(|name| (host.as_str(), name.as_str())));
     match saved.left_out.join(", ") {
@@ -225,14 +225,14 @@ fn print_report(args: &BackupArgs, saved: &Saved) -> Result<(), Failure> {
     let Saved { kept, left_out, stopped, warnings } = saved;
     if args.client.json {
         let queues: Vec<Value> = kept.iter().map(|(name, end)| as_json(name, end)).collect();
-        return print_json(&json!({
+        return args.report_json(&json!({
             "file": args.file, "virtual_host": args.client.vhost.as_str(),
             "messages": saved.messages(), "queues": queues, "left_out": left_out,
             "stopped": stopped, "warnings": warnings,
         }));
     }
     for (name, end) in kept {
-        print_line(&format!(
+        args.report(&format!(
             "queue {name}: {}, {} bytes, sha256 {}",
             counted(end.messages, "message", "messages"),
             grouped(end.bytes),
@@ -240,13 +240,13 @@ fn print_report(args: &BackupArgs, saved: &Saved) -> Result<(), Failure> {
         ))?;
     }
     if !left_out.is_empty() {
-        print_line(&format!("skipped, deleted during the backup: {}", left_out.join(", ")))?;
+        args.report(&format!("skipped, deleted during the backup: {}", left_out.join(", ")))?;
     }
-    print_line(&format!(
+    args.report(&format!(
         "{} from {} written to {}. Definitions are not included: back them up separately.",
         counted(saved.messages(), "message", "messages"),
         counted(kept.len() as u64, "queue", "queues"),
-        args.file.display()
+        args.destination()
     ))
 }
 
