@@ -102,6 +102,8 @@ pub struct BrokerRecord {
     /// The setting and address of each port that other machines can use without a login. Older
     /// versions omit this.
     pub open_ports: Vec<(String, String)>,
+    /// What it could not import from its definitions file at its start. Older versions omit this.
+    pub import_problems: Vec<String>,
     /// The leaderless queues whose ISR names this broker although its replica cannot lead. Older
     /// versions omit this.
     pub unusable_replicas: UnusableReplicas,

@@ -25,6 +25,7 @@ pub(crate) struct Condition {
     pub clock_skew_ms: Option<i64>,
     pub clock_disputed: bool,
     pub unusable_replicas: UnusableReplicas,
+    pub import_problems: Vec<String>,
 }
 
 /// Writes every change of the condition to the current incarnation's record, until `stop`.
@@ -77,6 +78,7 @@ async fn write(incarnation: &IncarnationSession, condition: Condition) -> Result
         clock_skew_ms: condition.clock_skew_ms,
         clock_disputed: condition.clock_disputed,
         unusable_replicas: condition.unusable_replicas,
+        import_problems: condition.import_problems,
         ..record
     };
     let set = Write::Set { path, bytes: record.to_bytes(), version: document.version };
@@ -104,6 +106,7 @@ mod tests {
                     clock_skew_ms: one.clock_skew_ms,
                     clock_disputed: one.clock_disputed,
                     unusable_replicas: one.unusable_replicas.clone(),
+                    import_problems: one.import_problems.clone(),
                 };
                 (announced == condition).then_some(())
             }

@@ -18,6 +18,7 @@ use tracing::warn;
 
 use super::BrokerError;
 use super::background_tasks::until_registered;
+use super::process::Process;
 
 const PIPE_BYTES: usize = 64 * 1024;
 
@@ -27,8 +28,10 @@ pub struct Hooks {
     pub initialize: Option<Initialize>,
 }
 
-/// Runs once the broker has registered. An error stops the broker.
-pub type Initialize = Box<dyn FnOnce(LocalAccess) -> LocalBoxFuture<'static, Result<(), String>>>;
+/// Runs once the broker has registered. Returns the problems that the cluster's status should
+/// show. An error stops the broker.
+pub type Initialize =
+    Box<dyn FnOnce(LocalAccess) -> LocalBoxFuture<'static, Result<Vec<String>, String>>>;
 
 /// Opens sessions with full access. They use pipes within this process, which no port leads to.
 pub struct LocalAccess {
@@ -66,24 +69,27 @@ impl fmt::Debug for LocalAccess {
 pub(super) async fn run(
     initialize: Option<Initialize>,
     service: Service,
-    is_standalone: bool,
-    health: &Health,
+    process: &Process,
 ) -> Result<(), BrokerError> {
     let catalog = service.catalog.clone();
     until_registered(&catalog).await;
     if let Some(initialize) = initialize {
         let (service, done) = (Arc::new(service.with_guest(true)), CancellationToken::new());
         let _ends_sessions = done.clone().drop_guard();
-        initialize(LocalAccess { service, done }).await.map_err(BrokerError::Initialize)?;
+        let problems =
+            initialize(LocalAccess { service, done }).await.map_err(BrokerError::Initialize)?;
+        process.condition.send_modify(|condition| condition.import_problems = problems);
     }
-    if is_standalone && catalog.users().is_ok_and(|users| users.names().next().is_none()) {
+    if process.config.standalone
+        && catalog.users().is_ok_and(|users| users.names().next().is_none())
+    {
         warn!(
             "this broker has no user, so no client can log in. To create the first, start it again \
              with --default-user NAME, and the password in BELLWETHER_DEFAULT_PASSWORD or \
              --default-password-file FILE"
         );
     }
-    health.clear(&HealthIssue::Importing);
+    process.health.clear(&HealthIssue::Importing);
     Ok(())
 }
 

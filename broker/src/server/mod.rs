@@ -125,9 +125,8 @@ async fn serve(
     let mut session_task = membership::start(&process, &cluster, joined, senders);
     let frontends = frontends::start(&process, &cluster, listeners, hooks.start_http, disk);
 
-    let is_standalone = process.config.standalone;
     let service = frontends.native.clone();
-    let initializing = initialize::run(hooks.initialize, service, is_standalone, &process.health);
+    let initializing = initialize::run(hooks.initialize, service, &process);
     let (session_end, outcome) = tokio::select! {
         () = shutdown.cancelled() => (None, Ok(())),
         ended = &mut session_task => (Some(ended), Ok(())),

@@ -9,10 +9,12 @@ use bellwether_cluster::listener::fd_limit;
 use bellwether_cluster::monitoring::{Health, Scraper};
 use bellwether_shard::telemetry::memory::{self, PoolLimits};
 use bellwether_shard::telemetry::metrics::Metrics;
+use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tracing::info;
 
+use super::announce::Condition;
 use super::background_tasks::admin;
 use super::statistics;
 
@@ -26,6 +28,8 @@ pub(super) struct Process {
     pub metrics: Arc<Metrics>,
     pub scraper: Arc<Scraper>,
     pub health: Arc<Health>,
+    /// What this broker announces about itself in its registration.
+    pub condition: watch::Sender<Condition>,
     pub tracker: TaskTracker,
     /// Cancelled once the queues have been handed over.
     pub stop: CancellationToken,
@@ -47,7 +51,8 @@ impl Process {
         for listener in listeners.admin.drain(..) {
             tracker.spawn(admin(listener, scraper.clone(), health.clone(), stop.clone()));
         }
-        Process { started, config, live, bound, metrics, scraper, health, tracker, stop }
+        let condition = watch::Sender::new(Condition::default());
+        Process { started, config, live, bound, metrics, scraper, health, condition, tracker, stop }
     }
 
     /// Runs a task that does not watch [`Process::stop`] itself, and drops it at the stop.

@@ -10,15 +10,14 @@ use bellwether_protocol::ids::{Member, StoreId};
 use bellwether_shard::shard::ports::SystemClockAndIds;
 use bellwether_shard::shard::{Environment, IoHandles, ShardMailboxes, Shards};
 use tokio::runtime::Handle;
-use tokio::sync::{Notify, watch};
+use tokio::sync::Notify;
 
-use super::announce::{self, Condition};
 use super::background_tasks::{become_ready, broadcast_session_state, update_avoidance};
 use super::cluster::Cluster;
 use super::process::Process;
 use super::relay::ShardRelay;
 use super::reload::{self, ReloadTargets};
-use super::{BrokerError, degraded, disk_stall, liveness, unusable_replicas};
+use super::{BrokerError, announce, degraded, disk_stall, liveness, unusable_replicas};
 
 pub(super) fn start(
     process: &Process,
@@ -96,7 +95,8 @@ fn watch_condition(
     io: Arc<IoHandles>,
 ) {
     let Process { config, metrics, tracker, stop, .. } = process;
-    let (condition, changes) = watch::channel(Condition::default());
+    let condition = process.condition.clone();
+    let changes = condition.subscribe();
     tracker.spawn(announce::announce(changes, cluster.incarnations.clone(), stop.clone()));
 
     let monitor = degraded::Monitor {

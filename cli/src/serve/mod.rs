@@ -138,7 +138,7 @@ fn check(args: &ServeArgs) -> Result<(), Failure> {
             settings.data.display()
         )));
     }
-    drop(settings.startup.definitions.as_deref().map(at_start::prepare).transpose()?);
+    drop(prepare_import(settings)?);
     match &settings.zookeeper {
         Some(ensemble) => {
             drop(coordination::connector(args)?);
@@ -208,7 +208,7 @@ async fn start(
         true => Coordination::Standalone(standalone::first_user(settings)?),
         false => Coordination::Cluster(coordination::connector(args)?),
     };
-    let initialize = settings.startup.definitions.as_deref().map(at_start::prepare).transpose()?;
+    let initialize = prepare_import(settings)?;
     // Validate as much as possible before binding any port.
     check_values(settings)?;
     let providers = identity.open()?;
@@ -252,6 +252,13 @@ async fn start(
     );
     let notify = Notify::new(beats);
     Ok(Started { broker, health, shutdown, ready, reconfigurer, reloads, notify })
+}
+
+fn prepare_import(settings: &Settings) -> Result<Option<bellwether_broker::Initialize>, Failure> {
+    let startup = &settings.startup;
+    let Some(path) = &startup.definitions else { return Ok(None) };
+    at_start::prepare(path, startup.definitions_strict, startup.definitions_keep_user.clone())
+        .map(Some)
 }
 
 /// The configuration and the certificates, which SIGHUP reloads in this order.

@@ -356,8 +356,19 @@ async fn definitions_exist_when_a_cluster_or_a_standalone_broker_is_ready() -> R
         broker.kill()?;
     }
     definitions["queues"][7]["arguments"] = json!({"x-max-length": 5});
+    definitions["queues"][8] = queue(20);
+    definitions["users"][0] = json!({"name": "admin", "password": "another", "tags": []});
     fs::write(&file, definitions.to_string())?;
-    single.refuses("--definitions definitions.json", 1, "q7").await?;
+    single.refuses("--definitions definitions.json --definitions-strict", 1, "q7").await?;
+    let flags = "--definitions definitions.json --definitions-keep-user admin";
+    let mut broker = single.serve(flags, vec![]).await?;
+    assert_eq!(single.messages("q20").await?, 0);
+    let shown = async {
+        while !single.admin("cluster status").await?.contains(r#"queue "q7""#) {}
+        anyhow::Ok(())
+    };
+    tokio::time::timeout(TIMEOUT, shown).await??;
+    broker.kill()?;
     single.refuses("--definitions password", 2, "error: --definitions password").await
 }
 

@@ -12,6 +12,8 @@ pub struct Report {
     /// The number of objects that already are as the file describes them.
     pub unchanged: usize,
     pub notes: Vec<Note>,
+    /// The queues and exchanges that differ from the file, and were skipped.
+    pub conflicts: Vec<String>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]

@@ -80,6 +80,17 @@ impl Conditions {
         })
     }
 
+    /// A warning for each part of a definitions file that was not imported.
+    pub fn import_problem_lines(&self) -> impl Iterator<Item = String> {
+        self.registered.import_problems.iter().map(|(problem, reporters)| {
+            format!(
+                "The definitions file of {} was not fully imported at the start: {problem}. The \
+                 next start tries again.",
+                brokers(reporters)
+            )
+        })
+    }
+
     /// Adds the fields of [`with_condition`] to the JSON object of a broker or its replica.
     pub fn annotate(&self, broker: BrokerId, object: Value) -> Value {
         let condition = self.registered.of(broker).cloned().unwrap_or_default();

@@ -250,6 +250,7 @@ impl<'a> HealthView<'a> {
         all.extend(heard.iter().filter_map(|one| certificate_issue(one)).map(warning));
         all.extend(self.transfers.lines(has_answered).into_iter().map(warning));
         all.extend(self.critical_racks());
+        all.extend(self.conditions.import_problem_lines().map(warning));
         all
     }
 

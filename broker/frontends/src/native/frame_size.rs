@@ -44,6 +44,7 @@ fn conditions_size(conditions: &BrokerConditions) -> usize {
     let retyped = retyped.map(|(host, name)| entry_size([host.as_str(), name.as_str()]));
     brokers
         .chain(retyped)
+        .chain(conditions.import_problems.iter().map(|(text, _)| entry_size([text.as_str()])))
         .chain(queues)
         .chain(ports)
         .chain(racks.map(|(rack, _)| entry_size([rack.as_str()])))

@@ -43,6 +43,7 @@ impl Catalog {
         if only.is_none() {
             conditions.open_ports = records.values().copied().flat_map(open_ports).collect();
             conditions.lowered_min_isr = lowered_min_isr(&tree, limit);
+            conditions.import_problems = import_problems(&records);
         }
         Ok(conditions)
     }
@@ -102,6 +103,17 @@ pub(super) fn condition_of(record: &BrokerRecord) -> BrokerCondition {
 fn open_ports(record: &BrokerRecord) -> impl Iterator<Item = OpenPort> {
     let ports = record.open_ports.iter().cloned();
     ports.map(|(setting, address)| OpenPort::new(record.incarnation.broker, setting, address))
+}
+
+/// Each problem with the brokers that report it, because they usually share one file.
+fn import_problems(records: &BTreeMap<BrokerId, &BrokerRecord>) -> Vec<(String, Vec<BrokerId>)> {
+    let mut problems: BTreeMap<String, Vec<BrokerId>> = BTreeMap::new();
+    for (broker, record) in records {
+        for problem in &record.import_problems {
+            problems.entry(problem.clone()).or_default().push(*broker);
+        }
+    }
+    problems.into_iter().collect()
 }
 
 /// One record per broker, although two of its incarnations may briefly be registered together.

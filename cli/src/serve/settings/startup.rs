@@ -48,8 +48,18 @@ pub struct StartupSettings {
     /// Definitions to import at every start, before the broker reports ready
     ///
     /// The file is an export from RabbitMQ or the HTTP API, or comes from `bellwether backup`. Its
-    /// users replace existing ones of the same name. The broker exits if the import fails. This also
-    /// works in a cluster.
+    /// users replace existing ones of the same name. This also works in a cluster.
     #[arg(long, value_name = "FILE", env = "BELLWETHER_DEFINITIONS")]
     pub definitions: Option<PathBuf>,
+    /// Exit if --definitions conflicts with the cluster or cannot be imported
+    ///
+    /// Otherwise the broker starts, and `bellwether cluster status` shows what it has left out.
+    #[arg(long, env = "BELLWETHER_DEFINITIONS_STRICT", value_name = "BOOL", default_value = "false",
+          default_missing_value = "true", num_args = 0..=1, require_equals = true, hide_possible_values = true)]
+    pub definitions_strict: bool,
+    /// Existing user whose password and tags --definitions does not replace
+    ///
+    /// Name the administrator that your automation logs in as.
+    #[arg(long, value_name = "NAME", env = "BELLWETHER_DEFINITIONS_KEEP_USER")]
+    pub definitions_keep_user: Option<UserName>,
 }

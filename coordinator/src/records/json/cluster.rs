@@ -49,6 +49,8 @@ struct BrokerJson {
     clock_disputed: bool,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     open_ports: Vec<(String, String)>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    import_problems: Vec<String>,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     unusable_replicas: BTreeMap<Uuid, i32>,
     #[serde(default, skip_serializing_if = "says_nothing")]
@@ -121,6 +123,7 @@ impl From<&BrokerRecord> for BrokerJson {
             clock_skew_ms: record.clock_skew_ms,
             clock_disputed: record.clock_disputed,
             open_ports: record.open_ports.clone(),
+            import_problems: record.import_problems.clone(),
             unusable_replicas: BTreeMap::from_iter(
                 record.unusable_replicas.iter().map(|(queue, version)| (queue.0, version.0)),
             ),
@@ -154,6 +157,7 @@ impl TryFrom<BrokerJson> for BrokerRecord {
             clock_skew_ms: json.clock_skew_ms,
             clock_disputed: json.clock_disputed,
             open_ports: json.open_ports,
+            import_problems: json.import_problems,
             unusable_replicas: Arc::new(BTreeMap::from_iter(
                 json.unusable_replicas
                     .iter()

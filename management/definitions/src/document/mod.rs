@@ -96,6 +96,12 @@ impl Document {
         }
     }
 
+    /// Leaves out a user's password, tags and limits, but not its permissions. Returns whether the
+    /// file had the user.
+    pub fn remove_user(&mut self, user: &UserName) -> bool {
+        self.users.remove(user).is_some()
+    }
+
     /// Reads a file. With `into`, only that virtual host is imported, without users and
     /// permissions: from a file that describes one virtual host, whatever its name, and otherwise
     /// the part that has this name.

@@ -7,7 +7,7 @@ use bellwether_client::{
     VirtualHostSummary,
 };
 
-use super::{HostPlan, Operation, Planner, Step, flagged};
+use super::{Existing, HostPlan, Operation, Planner, Step, flagged};
 use crate::cluster::Snapshot;
 use crate::document::{BindingRow, Host, RESERVED_PREFIX};
 use crate::export::exported_policy;
@@ -126,12 +126,17 @@ impl Planner {
     }
 
     fn compare(&mut self, object: &Object, difference: Option<Difference>) {
-        match difference {
-            None => self.report.unchanged += 1,
-            Some(Difference { argument, received, current }) => self.problems.push(format!(
-                "{object} exists with {argument} {current}, and the file has {received}; delete it \
-                 or change the file"
-            )),
+        let Some(Difference { argument, received, current }) = difference else {
+            self.report.unchanged += 1;
+            return;
+        };
+        let conflict = format!(
+            "{object} exists with {argument} {current}, and the file has {received}; delete it or \
+             change the file"
+        );
+        match self.existing {
+            Existing::Refuse | Existing::Replace => self.problems.push(conflict),
+            Existing::ReplaceOrSkip => self.report.conflicts.push(conflict),
         }
     }
 
@@ -166,7 +171,7 @@ impl Planner {
     /// Finds both ends of a binding. `None` if it is left out or is a problem.
     fn resolve(&mut self, row: &BindingRow, host: &Host, found: &Snapshot) -> Option<Binding> {
         let kind_of = |name: &ExchangeName| {
-            let known = host.exchanges.get(name).or(found.exchanges.get(name));
+            let known = found.exchanges.get(name).or(host.exchanges.get(name));
             known
                 .map(|it| it.options.kind)
                 .or_else(|| Some(Exchange::standard(name.as_str())?.options.kind))
@@ -188,7 +193,7 @@ impl Planner {
             return None;
         }
         let kind = kind_of(&row.source)?;
-        let source = host.exchanges.get(&row.source).or(found.exchanges.get(&row.source));
+        let source = found.exchanges.get(&row.source).or(host.exchanges.get(&row.source));
         let lacks_weight = |binding: &Binding| {
             let hash = source.and_then(Exchange::hash);
             hash.is_some_and(|hash| hash.weight(binding.routing_key.as_str()).is_none())

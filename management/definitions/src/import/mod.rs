@@ -27,11 +27,13 @@ use crate::{Document, Exchange, Queue};
 const CONCURRENCY: usize = 32;
 
 /// What to do about a user, permission, policy or virtual host that exists and differs. A queue or
-/// exchange that differs always refuses the import.
+/// exchange that differs is never replaced, and refuses the import unless it is skipped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Existing {
     Refuse,
     Replace,
+    /// Like `Replace`, and skips a queue or exchange that differs.
+    ReplaceOrSkip,
 }
 
 /// How the importing user has logged in.
@@ -195,7 +197,9 @@ impl Planner {
         let detail = differences.join(", ");
         match self.existing {
             _ if differences.is_empty() => self.report.unchanged += 1,
-            Existing::Replace => return Some(self.update(object, detail, put)),
+            Existing::Replace | Existing::ReplaceOrSkip => {
+                return Some(self.update(object, detail, put));
+            }
             Existing::Refuse => {
                 let advice = "pass --replace to overwrite it";
                 self.problems.push(format!("{object} exists and differs in {detail}; {advice}"));

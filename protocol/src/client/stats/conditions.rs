@@ -25,6 +25,9 @@ record! {
         /// The first built-in exchanges that an older release has stored with another type. Empty
         /// in an answer about one queue.
         retyped_exchanges: Vec<(VirtualHost, ExchangeName)>,
+        /// What brokers could not import from their definitions files when they started. Empty in
+        /// an answer about one queue.
+        import_problems: Vec<(String, Vec<BrokerId>)>,
         /// The queues whose deliveries are paused. An answer about one queue has only that queue.
         paused: Troubled,
     }

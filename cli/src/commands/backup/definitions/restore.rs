@@ -12,7 +12,7 @@ use crate::commands::backup::users::{self, UserAction};
 use crate::commands::table::{print_notice, print_warning};
 use crate::outcome::Failure;
 
-/// A restore without conflicts.
+/// A planned restore. It leaves out the objects that conflict.
 pub struct Planned<'a> {
     client: &'a Client,
     wanted: Definitions,
@@ -30,10 +30,13 @@ impl<'a> Planned<'a> {
         wanted: &'a Definitions,
     ) -> Result<Planned<'a>, Failure> {
         let user = args.client.login.user.as_ref();
-        Planned::compare(&args.file, user, args.replace, client, wanted).await
+        let planned = Planned::compare(&args.file, user, args.replace, client, wanted).await?;
+        planned.refuse_conflicts()?;
+        Ok(planned)
     }
 
-    /// Like [`Planned::new`]. `user` is the client's login, and `replace` overwrites users that differ.
+    /// Like [`Planned::new`], but accepts conflicts. `user` is the client's login, and `replace`
+    /// overwrites users that differ.
     pub async fn compare(
         file: &Path,
         user: Option<&UserName>,
@@ -51,15 +54,15 @@ impl<'a> Planned<'a> {
             let found = users::read(client).await?;
             plan.users = users::plan(wanted, &found).map_err(in_file)?;
             let ordered = users::order(&mut plan.users, &found, user);
-            plan.differences.extend(ordered.err());
             if !replace {
                 let differences = plan.users.iter().filter_map(UserAction::difference);
                 let advised = |reason| format!("{reason} (pass --replace to overwrite the user)");
                 plan.differences.extend(differences.map(advised));
             }
-        }
-        if !plan.differences.is_empty() {
-            return Err(Failure::NotDone(conflict_message(&plan.differences)));
+            if let Err(lockout) = ordered {
+                plan.differences.insert(0, lockout);
+                plan.users.clear();
+            }
         }
         let placed = wanted.placements.keys().filter(|name| found.queues.contains_key(*name));
         let placed = placed.cloned().collect();
@@ -71,6 +74,17 @@ impl<'a> Planned<'a> {
             }
         }
         Ok(Planned { client, wanted, found, plan, warnings })
+    }
+
+    pub fn conflicts(&self) -> &[String] {
+        &self.plan.differences
+    }
+
+    pub fn refuse_conflicts(&self) -> Result<(), Failure> {
+        match self.conflicts() {
+            [] => Ok(()),
+            conflicts => Err(Failure::NotDone(conflict_message(conflicts))),
+        }
     }
 
     /// Fails if the cluster would refuse a part. Declarations are checked only if `may_declare`.
