@@ -91,6 +91,9 @@ pub struct BrokerConfig {
     /// Whether clients must log in. Otherwise unauthenticated clients have full access. Default:
     /// no.
     pub login_required: bool,
+    /// Whether an administrator may read password hashes on the client port without TLS or
+    /// loopback. Default: no.
+    pub plaintext_backups: bool,
     /// The identity providers of users that the cluster does not store. Default: none.
     pub providers: Providers,
     /// Whether the operator has accepted that anyone who reaches ZooKeeper can change the users.
@@ -321,6 +324,7 @@ impl BrokerConfig {
             telemetry: TelemetryConfig::default(),
             shards: default_shards(),
             login_required: false,
+            plaintext_backups: false,
             providers: Providers::default(),
             coordinator_open: false,
             ensemble: None,

@@ -162,6 +162,7 @@ fn native_service(
     .with_relay(cluster.relay.clone())
     .with_tls(tls.client(), tls.accepts_plain_clients())
     .with_guest(config.amqp.guest)
+    .with_plaintext_backups(config.plaintext_backups)
     .with_login(config.login_required)
     .with_providers(config.providers.clone())
 }

@@ -124,6 +124,8 @@ pub struct Service {
     pub tls: Option<Arc<ClientTls>>,
     /// Whether the TLS port also accepts plaintext clients.
     allow_plaintext: bool,
+    /// Whether an administrator may read password hashes without TLS or loopback.
+    plaintext_backups: bool,
     pub login: Arc<Login>,
     frame_budget: FrameBudget,
     lookups: Arc<LookupLimiter>,
@@ -169,6 +171,7 @@ impl Service {
             traces: None,
             tls: None,
             allow_plaintext: false,
+            plaintext_backups: false,
             login: Arc::new(Login::new(false)),
             frame_budget,
             lookups: Arc::default(),
@@ -212,6 +215,17 @@ impl Service {
     #[must_use]
     pub fn with_tls(self, tls: Option<Arc<ClientTls>>, allow_plaintext: bool) -> Service {
         Service { tls, allow_plaintext, ..self }
+    }
+
+    /// Lets an administrator read password hashes without TLS or loopback.
+    #[must_use]
+    pub fn with_plaintext_backups(self, plaintext_backups: bool) -> Service {
+        Service { plaintext_backups, ..self }
+    }
+
+    /// The HTTP API, whose requests arrive on relay connections, has a setting of its own.
+    fn sends_secrets_in_plaintext(&self) -> bool {
+        self.plaintext_backups && !self.serves_relay
     }
 
     /// Sets whether login is required. If it is not, anonymous clients have full access.

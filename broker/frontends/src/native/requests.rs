@@ -59,7 +59,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
                 AccountRequest::ListAccounts { secrets: true, .. }
                 | AccountRequest::ListParameters { secrets: true }
                 | AccountRequest::GetAccount { secrets: true, .. },
-            ) if !self.secured => {
+            ) if !self.secured && !self.service.sends_secrets_in_plaintext() => {
                 let refused =
                     self.admission.permit("read credentials", &"", Err(credentials_need_tls()));
                 self.answer(id, refused.map(|()| Response::Done).map_err(ErrorBody::from));
@@ -255,6 +255,7 @@ fn is_for_relays(request: &Request) -> bool {
 /// broker.
 fn credentials_need_tls() -> ErrorBody {
     let text = "password credentials are not sent to another machine without TLS; connect with \
-                TLS, or over loopback from the broker's own machine";
+                TLS, or over loopback from the broker's own machine, or set plaintext-backups on a \
+                trusted network";
     ErrorBody::not_done(ErrorCode::AccessRefused, text)
 }

@@ -17,6 +17,13 @@ pub struct LoginSettings {
     /// access; on a non-loopback address it needs mandatory client certificates or `insecure`.
     #[arg(long, value_name = "MODE", env = "BELLWETHER_LOGIN")]
     pub login: Option<LoginMode>,
+    /// Let administrators on other machines back up and restore users and links without TLS
+    ///
+    /// Password hashes and the passwords of links then cross the network in cleartext. Use it only
+    /// on a trusted network.
+    #[arg(long, env = "BELLWETHER_PLAINTEXT_BACKUPS", value_name = "BOOL", default_value = "false",
+          default_missing_value = "true", num_args = 0..=1, require_equals = true, hide_possible_values = true)]
+    pub plaintext_backups: bool,
 }
 
 /// Whether clients must log in.
@@ -70,7 +77,8 @@ mod tests {
     }
 
     fn required(login: Option<LoginMode>, listen: &str, insecure: bool) -> bool {
-        LoginSettings { login }.is_required(&network(listen, insecure), false)
+        LoginSettings { login, plaintext_backups: false }
+            .is_required(&network(listen, insecure), false)
     }
 
     #[test]
@@ -87,7 +95,7 @@ mod tests {
 
     #[test]
     fn the_insecure_flag_alone_does_not_disable_login_on_a_tls_port() {
-        let login = LoginSettings { login: None };
+        let login = LoginSettings { login: None, plaintext_backups: false };
         assert!(login.is_required(&network("0.0.0.0:7400", true), true));
         assert!(!login.is_required(&network("127.0.0.1:7400", true), true));
     }

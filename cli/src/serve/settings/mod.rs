@@ -449,6 +449,7 @@ impl Settings {
         config.protocols = self.protocols.to_config();
         config.telemetry = self.watch.to_watch();
         config.login_required = self.is_login_required();
+        config.plaintext_backups = self.login.plaintext_backups;
         config.coordinator_open = self.is_coordinator_open();
         config.limits.bounds = self.bounds.to_bounds();
         config.limits.quotas = self.numbers.to_quotas();
