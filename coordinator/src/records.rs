@@ -282,7 +282,8 @@ pub struct QueueDefinition {
     pub dead_letters: DeadLetters,
     /// When the queue is deleted automatically.
     pub lifetime: Lifetime,
-    /// The queue has had a consumer. Recorded only for auto-delete queues.
+    /// The queue has had a consumer. Recorded only for auto-delete queues. For a delay queue, it has
+    /// held the keys of an exchange.
     pub used: bool,
     /// Set if an AMQP client declared the queue.
     pub amqp: Option<AmqpDeclaration>,
@@ -296,6 +297,9 @@ pub struct QueueDefinition {
     pub inherited_type: Option<String>,
     /// An operator has paused the queue's deliveries.
     pub paused: bool,
+    /// Its deduplication arguments have an effect. Releases up to 0.1.4 stored and ignored them, and
+    /// an upgrade must not start to drop messages.
+    pub reads_deduplication: bool,
     /// An operator's pin or number of replicas. See [`QueueDefinition::replication`].
     pub placement: Option<Box<OperatorPlacement>>,
     /// Never stored. Each broker derives it from the declaration and the policy.

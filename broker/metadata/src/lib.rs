@@ -31,6 +31,7 @@ pub use cache::topic_logs::TopicSubscribers;
 pub use cache::{Catalog, CatalogConfig};
 pub use declare::Declarations;
 pub use declare::bindings::check_key as check_binding_key;
+pub use declare::deduplication::is_same_deduplication;
 pub use declare::exchanges::Unless;
 pub use declare::features::FeatureGates;
 pub use declare::features::message_options::MessageOption;

@@ -2,12 +2,13 @@
 
 use bellwether_amqp::{
     STANDARD_EXCHANGES, downstream_of, exchange_arguments, exchange_options, hash_exchange,
-    is_delayed,
+    is_deduplicating, is_delayed,
 };
 use bellwether_client::{
     AmqpDeclaration, Client, DeclareError, DryRun, ExchangeName, ExchangeOptions, QueueName,
     VirtualHost,
 };
+use bellwether_protocol::deduplication::DEDUPLICATING_TYPE;
 use bellwether_protocol::delayed_exchange::{DELAYED_TYPE, DELAYED_TYPE_ARGUMENT, delay_queue_of};
 use bellwether_protocol::federation::UPSTREAM_TYPE;
 use bellwether_protocol::hash_exchange::{HashExchange, TYPE_ARGUMENT};
@@ -88,6 +89,9 @@ impl Exchange {
         if downstream_of(&self.arguments).is_some() {
             return UPSTREAM_TYPE;
         }
+        if is_deduplicating(&self.arguments) {
+            return DEDUPLICATING_TYPE;
+        }
         if is_delayed(&self.arguments) { DELAYED_TYPE } else { self.routing_type() }
     }
 
@@ -101,6 +105,12 @@ impl Exchange {
     #[must_use]
     pub fn delay_queue(&self) -> Option<QueueName> {
         self.delayed_type().and_then(|_| delay_queue_of(&self.name))
+    }
+
+    /// The queue that holds its keys, if it is a deduplicating exchange.
+    #[must_use]
+    pub fn cache_queue(&self) -> Option<QueueName> {
+        delay_queue_of(&self.name).filter(|_| is_deduplicating(&self.arguments))
     }
 
     fn routing_type(&self) -> &'static str {

@@ -1,6 +1,6 @@
 //! Export in a form that both RabbitMQ 4 and [`crate::Import`] accept.
 
-use bellwether_amqp::options::{QueueType, Spec, key};
+use bellwether_amqp::options::{DEDUPLICATION_KEYS, QueueType, Spec, key};
 use bellwether_client::{
     Account, Binding, Destination, PolicyDetails, VirtualHost, VirtualHostSummary,
 };
@@ -168,14 +168,18 @@ async fn read_sections(
 /// `ha-mode`. It also refuses an empty definition, so that one states a default.
 pub(crate) fn exported_policy(details: &PolicyDetails, host: &VirtualHost) -> Value {
     let mut definition = policy::definition(details);
-    // RabbitMQ does not know this key, so it travels with those that have no effect.
+    // RabbitMQ does not know these keys, so they travel with those that have no effect.
     definition.remove(key::IGNORE_PRIORITIES);
+    // An import would turn on the deduplication that an earlier release has ignored.
+    let unset: Vec<_> =
+        DEDUPLICATION_KEYS.into_iter().filter(|key| definition.remove(*key).is_none()).collect();
     if definition.is_empty() {
         definition.insert("queue-leader-locator".to_owned(), "client-local".into());
     }
     let mut row = policy::to_json(details, host);
     let mut others = row["definition"].as_object().cloned().unwrap_or_default();
     others.retain(|key, _| policy::is_known_key(key) && !definition.contains_key(key));
+    others.retain(|key, _| !unset.contains(&key.as_str()));
     if !others.is_empty() {
         row[policy::OTHER_KEYS] = others.into();
     }

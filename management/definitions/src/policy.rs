@@ -1,7 +1,8 @@
 //! Policies in RabbitMQ's JSON form.
 
 use bellwether_amqp::options::{
-    Kind, PolicySettings, Spec, UPSTREAM_KEYS, integer, key, upstream_choice,
+    DEDUPLICATION_KEYS, Kind, PolicySettings, READS_DEDUPLICATION, Spec, UPSTREAM_KEYS, integer,
+    key, upstream_choice,
 };
 use bellwether_client::{
     ApplyTo, ExchangeName, Policy, PolicyDetails, PolicyName, PolicyOptions, QueueLimits,
@@ -55,8 +56,11 @@ pub fn parse(name: &str, body: &Value) -> Result<ParsedPolicy, Invalid> {
     let policy = Policy { name: PolicyName::new(name)?, pattern, priority, options };
     let mut details = PolicyDetails::from(policy);
     details.apply_to = Some(apply_to);
-    let source =
+    let mut source =
         json!({ "pattern": fields.get("pattern"), "definition": definition, "priority": asked });
+    if DEDUPLICATION_KEYS.iter().any(|key| definition.contains_key(*key)) {
+        source[READS_DEDUPLICATION] = true.into();
+    }
     details.source = Some(source.to_string());
     let native = fields.get(NATIVE).map(|limits| as_native(&details, limits)).transpose()?;
     Ok(ParsedPolicy { details: native.flatten().unwrap_or(details), remarks })
@@ -101,6 +105,7 @@ pub fn to_json(details: &PolicyDetails, host: &VirtualHost) -> Value {
             ("priority", policy.priority.into()),
         ])
     });
+    shown.remove(READS_DEDUPLICATION);
     shown.extend(present([
         ("vhost", host.as_str().into()),
         ("name", policy.name.as_str().into()),
@@ -237,6 +242,23 @@ mod tests {
         let mut edited = export(&native);
         edited["apply-to"] = "streams".into();
         assert_eq!(parse("p", &edited).unwrap().details.apply_to, Some(ApplyTo::Streams));
+    }
+
+    #[test]
+    fn export_and_import_keep_whether_a_policy_deduplicates() {
+        let keys = json!({"message-deduplication": true, "max-length": 5});
+        let body = json!({"pattern": "^a", "definition": keys, "priority": 0});
+        let current = parse("p", &body).unwrap().details;
+        let mut of_earlier_release = current.clone();
+        of_earlier_release.source = Some(body.to_string());
+        for (details, in_effect) in
+            [(current, keys), (of_earlier_release, json!({"max-length": 5}))]
+        {
+            let exported = crate::export::exported_policy(&details, &VirtualHost::default());
+            assert_eq!(exported["definition"], json!({"max-length": 5}));
+            assert_eq!(json!(definition(&details)), in_effect);
+            assert_eq!(json!(definition(&parse("p", &exported).unwrap().details)), in_effect);
+        }
     }
 
     #[test]

@@ -6,6 +6,7 @@ use axum::http::StatusCode;
 use bellwether_client::stats::{ExchangeStats, Overview, Totals};
 use bellwether_client::{BrokerId, ClusterId, ExchangeKind};
 use bellwether_definitions::CLUSTER_NAME_SETTING;
+use bellwether_protocol::deduplication::DEDUPLICATING_TYPE;
 use bellwether_protocol::delayed_exchange::DELAYED_TYPE;
 use bellwether_protocol::hash_exchange::HashExchange;
 use serde_json::{Value, json};
@@ -94,8 +95,11 @@ fn to_json(overview: &Overview, history: History<'_>) -> Value {
         json!({ "name": kind, "description": description, "enabled": true })
     };
     let hashes = HashExchange::TYPES.map(|hash| hash.name());
-    let types =
-        ExchangeKind::EVERY.map(ExchangeKind::name).into_iter().chain(hashes).chain([DELAYED_TYPE]);
+    let types = ExchangeKind::EVERY
+        .map(ExchangeKind::name)
+        .into_iter()
+        .chain(hashes)
+        .chain([DELAYED_TYPE, DEDUPLICATING_TYPE]);
     json!({
         "product_name": "Bellwether",
         "product_version": overview.version,

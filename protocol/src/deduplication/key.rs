@@ -1,9 +1,16 @@
-//! A message's key: the first 128 bits of a SHA-256. Logs and backups hold keys, so what goes into
-//! the digest is a stored format.
+//! A message's key: a digest of 128 bits. Logs and backups hold keys, so what goes into the digest
+//! is a stored format.
+//!
+//! The leader computes a key for every message, so it uses SipHash. A publisher that crafts a
+//! collision with a header could as well send that header. A key by message id must not collide with
+//! another user's, so SHA-256 adds the user.
+
+use std::hash::Hasher;
 
 use sha2::{Digest, Sha256};
+use siphasher::sip128::{Hasher128, SipHasher24};
 
-use super::{DeduplicateBy, Role, Sender};
+use super::{DeduplicateBy, Deduplication, Role, Sender};
 use crate::amqp_properties::{ENVELOPE, Envelope, Property, PropertyList, split_map};
 use crate::headers::{HeaderValue, Headers, find_header};
 use crate::message::Message;
@@ -12,11 +19,7 @@ use crate::names::{ExchangeName, RoutingKey};
 /// Stands for the property where that cannot hold the id, as for a binary id of AMQP 1.0.
 const MESSAGE_ID_HEADER: &str = "x-message-id";
 
-/// The first byte of the digest's input, so that keys of the two kinds never match.
-const OF_HEADER: u8 = 1;
-const OF_MESSAGE_ID: u8 = 2;
-
-impl DeduplicateBy {
+impl Deduplication {
     /// The key of a message, or `None` if it matches no other message.
     #[must_use]
     pub fn key(
@@ -26,33 +29,33 @@ impl DeduplicateBy {
         routing_key: &RoutingKey,
         message: &Message,
     ) -> Option<[u8; 16]> {
-        let mut digest = Sha256::new();
-        match self {
+        let mut digest = SipHasher24::new_with_keys(self.generation, 0);
+        match &self.by {
             DeduplicateBy::Header(name) => {
                 let value = find_header(message.headers.as_ref()?, name)?.into_key()?;
-                digest.update([OF_HEADER]);
                 add(&mut digest, name.as_bytes());
-                digest.update(value);
+                digest.write(&value);
+                Some(digest.finish128().as_bytes())
             }
             DeduplicateBy::MessageId => {
                 // Without its client, a resend cannot be told from a job that is published again.
                 let client =
                     sender.filter(|it| matches!(it.role, Role::Client | Role::NativeClient));
                 let user = client?.user.as_ref().map_or("", |user| user.as_str());
-                digest.update([OF_MESSAGE_ID]);
-                for text in [user, exchange.as_str(), routing_key.as_str()] {
-                    add(&mut digest, text.as_bytes());
-                }
+                add(&mut digest, exchange.as_str().as_bytes());
+                add(&mut digest, routing_key.as_str().as_bytes());
                 add_identified_headers(&mut digest, message)?;
-                digest.update(&message.body);
+                digest.write(&message.body);
+                let of_user =
+                    Sha256::new_with_prefix(digest.finish128().as_bytes()).chain_update(user);
+                of_user.finalize().first_chunk().copied()
             }
         }
-        digest.finalize().first_chunk().copied()
     }
 }
 
 /// Adds the properties and the headers. Returns `None` if the message has no id.
-fn add_identified_headers(digest: &mut Sha256, message: &Message) -> Option<()> {
+fn add_identified_headers(digest: &mut SipHasher24, message: &Message) -> Option<()> {
     let encoded = message.headers.as_ref()?;
     let has_id = if let Some((envelope, copies)) = Envelope::split(encoded) {
         add(digest, copies);
@@ -75,7 +78,7 @@ fn add_identified_headers(digest: &mut Sha256, message: &Message) -> Option<()> 
 }
 
 /// Returns whether the properties include a message id, or `None` if they are malformed.
-fn add_properties(digest: &mut Sha256, envelope: Envelope<'_>) -> Option<bool> {
+fn add_properties(digest: &mut SipHasher24, envelope: Envelope<'_>) -> Option<bool> {
     let mut properties = PropertyList::parse(envelope.properties)?;
     // Libraries set the time at each send.
     properties.set(Property::Timestamp, None);
@@ -87,9 +90,9 @@ fn add_properties(digest: &mut Sha256, envelope: Envelope<'_>) -> Option<bool> {
     Some(properties.get(Property::MessageId).is_some_and(|id| !id.is_empty()))
 }
 
-fn add(digest: &mut Sha256, part: &[u8]) {
-    digest.update((part.len() as u32).to_be_bytes());
-    digest.update(part);
+fn add(digest: &mut SipHasher24, part: &[u8]) {
+    digest.write(&(part.len() as u32).to_be_bytes());
+    digest.write(part);
 }
 
 #[cfg(test)]
@@ -104,7 +107,8 @@ mod tests {
     }
 
     fn key(by: &DeduplicateBy, sender: Option<&Sender>, message: &Message) -> Option<[u8; 16]> {
-        by.key(sender, &ExchangeName::default(), &RoutingKey::new("jobs").unwrap(), message)
+        let settings = Deduplication { by: by.clone(), ..Deduplication::default() };
+        settings.key(sender, &ExchangeName::default(), &RoutingKey::new("jobs").unwrap(), message)
     }
 
     fn header_key(value: HeaderValue) -> Option<[u8; 16]> {
@@ -132,7 +136,7 @@ mod tests {
 
     #[test]
     fn header_key_is_stable_and_the_same_for_a_number_and_its_text() {
-        let stored = Some(0x1213_5979_8f56_a32a_93ed_c75b_3ef6_a820_u128.to_be_bytes());
+        let stored = Some(0x17d0_015e_ee93_a129_6628_aa35_0035_24d0_u128.to_be_bytes());
         assert_eq!(header_key(HeaderValue::UInt(17)), stored);
         assert_eq!(header_key(HeaderValue::Text("17".to_owned())), stored);
         assert_eq!(header_key(HeaderValue::Text(String::new())), None);

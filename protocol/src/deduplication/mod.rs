@@ -16,6 +16,9 @@ pub const DEDUPLICATING_TYPE: &str = "x-message-deduplication";
 /// The header that holds a message's key, unless the queue names another.
 pub const KEY_HEADER: &str = "x-deduplication-header";
 
+/// A native producer has [`Role::Restore`] if its name begins with this and ends with the queue's id.
+pub const RESTORE_PRODUCER_PREFIX: &str = "restore-";
+
 /// How a queue recognizes duplicates. A key always counts while its message is in the queue.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Deduplication {
@@ -26,6 +29,9 @@ pub struct Deduplication {
     /// The most keys to remember after their messages have left. Only an exchange may set it
     /// without `ttl_ms`, and then keeps keys until they are evicted.
     pub size: Option<u64>,
+    /// Keys of different generations never match, so an exchange that is declared again starts
+    /// without those of its predecessor.
+    pub generation: u64,
 }
 
 /// The part of a message that makes its key.

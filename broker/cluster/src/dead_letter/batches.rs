@@ -59,7 +59,7 @@ fn build_part(
                 restore_addresses(&dead, queue.as_ref())
             }
             _ if source.is_delay_queue => {
-                let messages = with_ended_delays(&dead);
+                let messages = with_ended_delays(source, &dead);
                 vec![(dead.exchange.clone(), dead.routing_key.clone(), messages)]
             }
             _ => {

@@ -5,7 +5,7 @@ use bellwether_protocol::delayed_exchange::{DELAY_HEADER, delay_ms};
 use bellwether_protocol::headers::{HeaderValue, Headers};
 use bellwether_protocol::hidden_headers::mark_as_copy;
 use bellwether_protocol::message::MessageBlock;
-use bellwether_shard::shard::dead_letter_port::DeadMessages;
+use bellwether_shard::shard::dead_letter_port::{DeadMessages, SourceQueue};
 use bytes::Bytes;
 
 use super::x_death::mark_from_client;
@@ -19,11 +19,13 @@ pub(super) fn end_delay(headers: &mut Headers) {
 }
 
 /// The messages as they are sent on.
-pub(super) fn with_ended_delays(dead: &DeadMessages) -> MessageBlock {
+pub(super) fn with_ended_delays(source: &SourceQueue, dead: &DeadMessages) -> MessageBlock {
     let messages = &dead.messages;
     let ended = |encoded: &Bytes| {
         let mut headers = Headers::decode(encoded).ok()?;
-        end_delay(&mut headers);
+        if !source.is_exchange_cache {
+            end_delay(&mut headers);
+        }
         mark_as_copy(&mut headers);
         if !dead.from_dead_lettering {
             mark_from_client(&mut headers);

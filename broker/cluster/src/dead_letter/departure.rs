@@ -31,6 +31,7 @@ impl<'a> Departure<'a> {
         let Departure { source, dead } = self;
         let own_keys = self.prepare(&mut headers);
         match source.is_delay_queue {
+            true if source.is_exchange_cache => {}
             true => end_delay(&mut headers),
             false => {
                 summarize(&mut headers, source.name.as_str(), dead.reason, dead.exchange.as_str())
@@ -122,6 +123,7 @@ mod tests {
             drops_unroutable: true,
             restarts_history: true,
             is_delay_queue: false,
+            is_exchange_cache: false,
         }
     }
 

@@ -123,6 +123,7 @@ fn transfer_request(batches: &[&[&str]], queues: &[QueueId]) -> TransferRequest 
             drops_unroutable: false,
             restarts_history: false,
             is_delay_queue: false,
+            is_exchange_cache: false,
         },
         epoch: Epoch(3),
         backlog: None,

@@ -1,7 +1,7 @@
 //! The headers that describe a queue or a consumer. All headers are text, so each argument gets the
 //! type that AMQP expects.
 
-use bellwether_amqp::options::{Kind, Spec};
+use bellwether_amqp::options::{Kind, Spec, is_deduplication_argument};
 use bellwether_amqp::{Exception, Field, Table};
 
 use crate::frame::{flag, number};
@@ -76,7 +76,7 @@ impl QueueOptions {
         let mut arguments = Table::default();
         // `x-consumer-timeout` belongs to the consumer.
         for (name, value) in frame.headers.iter().filter(|(name, _)| name != "x-consumer-timeout") {
-            if let Some(spec) = Spec::of_argument(name) {
+            if let Some(spec) = Spec::of_argument(name).filter(|_| !is_of_message(frame, name)) {
                 arguments.set(name, argument(spec.kind, name, value)?);
             }
         }
@@ -102,6 +102,13 @@ impl QueueOptions {
     }
 }
 
+/// In a `SEND`, `x-deduplication-header` holds the message's key and does not name a header.
+fn is_of_message(frame: &Frame, name: &str) -> bool {
+    frame.command == Command::Send
+        && is_deduplication_argument(name)
+        && (name == "x-deduplication-header" || frame.header("x-message-deduplication").is_none())
+}
+
 fn argument(kind: Kind, name: &str, value: &str) -> Result<Field, Exception> {
     Ok(match kind {
         Kind::Count(..) | Kind::Limit => Field::I64(number(name, value)?),
@@ -113,6 +120,7 @@ fn argument(kind: Kind, name: &str, value: &str) -> Result<Field, Exception> {
         | Kind::Exchange
         | Kind::RoutingKey
         | Kind::GroupBy
+        | Kind::HeaderName
         | Kind::Interval
         | Kind::Upstreams => Field::text(value),
     })

@@ -25,6 +25,8 @@ pub(crate) struct Exchange {
     index: Index,
     /// Set for a delayed exchange.
     delay_queue: Option<QueueName>,
+    /// Set for a deduplicating exchange: the queue that holds its keys.
+    cache_queue: Option<QueueName>,
     /// Set for an `x-federation-upstream` exchange.
     downstream: Option<Box<Downstream>>,
     stamp: u64,
@@ -93,6 +95,12 @@ impl Exchange {
         self.delay_queue = queue;
     }
 
+    pub fn set_cache_queue(&mut self, queue: Option<QueueName>) {
+        let names = [&self.cache_queue, &queue].into_iter().flatten();
+        self.stamp ^= names.fold(0, |all, name| all ^ stamp::of_cache_queue(name));
+        self.cache_queue = queue;
+    }
+
     pub fn set_downstream(&mut self, downstream: Option<Downstream>) {
         let both = [self.downstream.as_deref(), downstream.as_ref()].into_iter().flatten();
         self.stamp ^= both.fold(0, |all, one| all ^ stamp::of_downstream(one));
@@ -103,6 +111,11 @@ impl Exchange {
     pub fn delay_queue_for(&self, message: Message<'_>) -> Option<&QueueName> {
         let queue = self.delay_queue.as_ref()?;
         delay_ms(message.headers.0.get(DELAY_HEADER)?).map(|_| queue)
+    }
+
+    /// The queue that must check this message before the exchange's bindings apply.
+    pub fn cache_queue_for(&self, message: Message<'_>) -> Option<&QueueName> {
+        self.cache_queue.as_ref().filter(|_| !message.skips_caches && !self.bindings.is_empty())
     }
 
     pub fn bind(&mut self, binding: Binding, target: Target) {
@@ -123,6 +136,7 @@ impl Exchange {
     pub fn needs_message(&self) -> bool {
         match &self.index {
             _ if self.delay_queue.is_some() || self.downstream.is_some() => true,
+            _ if self.cache_queue.is_some() => true,
             Index::Headers(_) => true,
             Index::Hash(index) => index.needs_message(),
             Index::None | Index::Direct(_) | Index::Fanout(_) | Index::Topic(_) => false,

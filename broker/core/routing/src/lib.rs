@@ -38,11 +38,13 @@ pub struct Message<'a> {
     pub headers: &'a Headers,
     /// Decides at random exchanges. If the message may be routed again, it must come from [`seed`].
     pub seed: u64,
+    /// Deduplicating exchanges route it like fanout exchanges, without a check.
+    pub skips_caches: bool,
 }
 
 impl<'a> From<&'a Headers> for Message<'a> {
     fn from(headers: &'a Headers) -> Message<'a> {
-        Message { headers, seed: 0 }
+        Message { headers, seed: 0, skips_caches: false }
     }
 }
 

@@ -82,6 +82,11 @@ pub(crate) fn of_delay_queue(name: &QueueName) -> u64 {
     Hash::new().text(b"delay queue").text(name.as_str().as_bytes()).finalize()
 }
 
+/// The stamp that makes an exchange a deduplicating one.
+pub(crate) fn of_cache_queue(name: &QueueName) -> u64 {
+    Hash::new().text(b"cache queue").text(name.as_str().as_bytes()).finalize()
+}
+
 /// The stamp that makes an exchange a federation upstream.
 pub(crate) fn of_downstream(Downstream { max_hops, cluster, virtual_host }: &Downstream) -> u64 {
     let hash = Hash::new().text(b"downstream").text(&max_hops.to_be_bytes());

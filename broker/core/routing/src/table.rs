@@ -251,6 +251,7 @@ impl RoutingTable {
         self.change_exchange(host, name, |exchange| {
             exchange.set_options(name, None, None);
             exchange.set_delay_queue(None);
+            exchange.set_cache_queue(None);
             exchange.set_downstream(None);
         });
     }
@@ -263,6 +264,16 @@ impl RoutingTable {
         queue: Option<QueueName>,
     ) {
         self.change_exchange(host, name, |exchange| exchange.set_delay_queue(queue));
+    }
+
+    /// Makes an existing exchange a deduplicating one whose keys are in `queue`, or an ordinary one.
+    pub fn set_cache_queue(
+        &mut self,
+        host: &VirtualHost,
+        name: &ExchangeName,
+        queue: Option<QueueName>,
+    ) {
+        self.change_exchange(host, name, |exchange| exchange.set_cache_queue(queue));
     }
 
     /// Makes an existing fanout exchange route only what `downstream` wants, or everything.

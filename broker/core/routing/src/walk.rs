@@ -5,7 +5,7 @@ use std::collections::HashSet;
 
 use bellwether_protocol::headers::Headers;
 use bellwether_protocol::ids::QueueId;
-use bellwether_protocol::names::{ExchangeName, RoutingKey};
+use bellwether_protocol::names::{ExchangeName, QueueName, RoutingKey};
 use bellwether_protocol::topic_log::is_topic_log_id;
 
 use crate::exchange::Exchange;
@@ -17,9 +17,10 @@ use crate::{Message, RouteError, Target, Targets, stamp};
 ///
 /// Every exchange on the route matches all of `keys`. If no binding of an exchange matches any of
 /// them, the message continues to that exchange's alternate exchange. At a delayed exchange, a
-/// message with a delay goes to the delay queue and no further.
+/// message with a delay goes to the delay queue and no further. At a deduplicating exchange, so
+/// does every message that would reach a queue from there.
 pub(crate) fn walk<'a>(
-    Host { exchanges, queues, .. }: &'a Host,
+    host: &'a Host,
     start: (&ExchangeName, &'a Exchange),
     keys: &[RoutingKey],
     message: Option<Message<'_>>,
@@ -29,7 +30,8 @@ pub(crate) fn walk<'a>(
     let mut visited: HashSet<&'a ExchangeName> = HashSet::new();
     let mut to_visit: Vec<&'a ExchangeName> = Vec::new();
     let (mut by_headers, mut route_stamp) = (false, 0);
-    let (mut at, no_headers) = (start.1, Headers::default());
+    let (mut at_name, mut at) = start;
+    let no_headers = Headers::default();
     loop {
         if at.needs_message() && message.is_none() {
             return Ok(None);
@@ -38,8 +40,16 @@ pub(crate) fn walk<'a>(
         route_stamp ^= at.stamp();
         let (message, mut matched) = (message.unwrap_or((&no_headers).into()), false);
         if let Some(name) = at.delay_queue_for(message) {
-            let unknown = || RouteError::DelayQueueUnknown { queue: name.clone() };
-            found.queues.push(*queues.get(name).ok_or_else(unknown)?);
+            found.queues.push(delay_queue(host, name)?);
+            matched = true;
+        } else if let Some(name) = at.cache_queue_for(message) {
+            let checked = Message { skips_caches: true, ..message };
+            let beyond = walk(host, (at_name, at), keys, Some(checked))?.unwrap_or_default();
+            route_stamp ^= beyond.stamp.rotate_left(1);
+            // An unroutable message must leave no key.
+            if !beyond.queues.is_empty() {
+                found.queues.push(delay_queue(host, name)?);
+            }
             matched = true;
         } else {
             at.matches_any(keys, message, |target| {
@@ -65,12 +75,18 @@ pub(crate) fn walk<'a>(
                 continue;
             }
             // A bound or alternate exchange may not exist yet, or may have just been deleted.
-            if let Some(known) = exchanges.get(name).filter(|known| known.options().is_some()) {
-                break known;
+            if let Some(known) = host.exchanges.get(name).filter(|known| known.options().is_some())
+            {
+                break (name, known);
             }
         };
-        at = next;
+        (at_name, at) = next;
     }
+}
+
+fn delay_queue(host: &Host, name: &QueueName) -> Result<QueueId, RouteError> {
+    let unknown = || RouteError::DelayQueueUnknown { queue: name.clone() };
+    host.queues.get(name).copied().ok_or_else(unknown)
 }
 
 pub(crate) fn sort_and_dedup(queues: &mut Vec<QueueId>) {

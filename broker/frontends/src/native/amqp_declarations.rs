@@ -2,7 +2,9 @@
 
 use bellwether_amqp::ARGUMENTS_JSON_BYTES_MAX;
 use bellwether_cluster::auth::Rights;
-use bellwether_cluster::metadata::{Catalog, Declarations, is_same_grouped_queue, is_same_stream};
+use bellwether_cluster::metadata::{
+    Catalog, Declarations, is_same_deduplication, is_same_grouped_queue, is_same_stream,
+};
 use bellwether_coordinator::records;
 use bellwether_protocol::client::{
     AmqpDeclaration, AmqpRequest, Destination, Response, TopologyQuery,
@@ -42,8 +44,9 @@ pub(super) async fn execute(
                 false,
             );
             let (found, created) = create.await?;
-            let is_same = is_same_grouped_queue(&found, &options, &wanted)
-                .or_else(|| is_same_stream(&found, &options, &wanted));
+            let is_same = is_same_stream(&found, &options, &wanted)
+                .or_else(|| is_same_grouped_queue(&found, &options, &wanted))
+                .map(|is_same| is_same && is_same_deduplication(&found, &wanted));
             let is_same = created || is_same.unwrap_or(found.amqp == Some(wanted));
             (format!("queue {queue}"), is_same && found.owner.is_none())
         }

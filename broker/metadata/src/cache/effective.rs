@@ -6,9 +6,16 @@ use bellwether_amqp::options::{
 };
 use bellwether_coordinator::records::{QueueBehavior, QueueDefinition};
 use bellwether_protocol::client::{Lifetime, QueueLimits, QueueOptions, RetryDelays};
+use bellwether_protocol::deduplication::Deduplication;
 use bellwether_protocol::delayed_exchange::DELAY_QUEUE_PREFIX;
 use bellwether_protocol::stream::interval_ms;
 use bellwether_protocol::topic_log::is_topic_log;
+
+/// The argument of a delay queue that holds [`Deduplication::generation`].
+pub(crate) const GENERATION_ARGUMENT: &str = "x-bellwether-generation";
+
+const OF_EARLIER_RELEASE: &str = "an earlier release declared the queue; to deduplicate, set a \
+    policy, or delete the queue and declare it again";
 
 /// A queue's options in effect, without defaults.
 pub(crate) struct Effective {
@@ -28,11 +35,17 @@ impl Effective {
         operator_policy: Option<&PolicySettings>,
     ) -> Effective {
         let options = declared_options(declared);
-        let own = match &declared.amqp {
+        let mut own = match &declared.amqp {
             Some(amqp) => Settings::of_declaration(&options, &amqp.arguments),
             None => Settings::of_options(&options),
         };
+        if !declared.reads_deduplication {
+            own.disable_deduplication(OF_EARLIER_RELEASE);
+        }
         let mut settings = resolve(kind, &own, policy);
+        if !is_delay_queue(declared) {
+            settings.disable_incomplete_deduplication(kind);
+        }
         if let Some(operator_policy) = operator_policy {
             cap(kind, &own, operator_policy, &mut settings);
         }
@@ -76,6 +89,10 @@ impl Effective {
         QueueBehavior {
             group_by: settings.text(key::GROUP_BY).and_then(|text| text.parse().ok()),
             is_delay_queue: is_delay_queue(declared),
+            is_exchange_cache: is_delay_queue(declared) && settings.flag(key::DEDUPLICATION),
+            deduplication: settings
+                .deduplication()
+                .map(|it| Deduplication { generation: generation(declared), ..it }),
             max_age_ms: settings.text(key::MAX_AGE).and_then(interval_ms),
             is_quorum: *kind == QueueType::Quorum,
             ignores_priorities: settings.flag(key::IGNORE_PRIORITIES),
@@ -102,6 +119,12 @@ pub(crate) fn is_internal(declared: &QueueDefinition) -> bool {
 pub(crate) fn is_delay_queue(declared: &QueueDefinition) -> bool {
     declared.name.as_str().starts_with(DELAY_QUEUE_PREFIX)
         && super::exchange_types::is_delayed(declared.amqp.as_ref())
+}
+
+/// How many exchanges have used this delay queue for their keys before the current one.
+pub(crate) fn generation(declared: &QueueDefinition) -> u64 {
+    let stored = declared.amqp.as_ref().and_then(|amqp| amqp.arguments.get(GENERATION_ARGUMENT));
+    stored.and_then(serde_json::Value::as_u64).unwrap_or(0)
 }
 
 /// The options that would declare this queue again.

@@ -1,7 +1,8 @@
-//! Reads the type of a hash or delayed exchange from its stored declaration.
+//! Reads the type of a special exchange from its stored declaration.
 
 use bellwether_coordinator::records::{AmqpDeclaration, ExchangeRecord};
 use bellwether_protocol::client::ExchangeOptions;
+use bellwether_protocol::deduplication::DEDUPLICATING_TYPE;
 use bellwether_protocol::delayed_exchange::DELAYED_TYPE;
 use bellwether_protocol::federation::{Downstream, UPSTREAM_TYPE};
 use bellwether_protocol::hash_exchange::HashExchange;
@@ -24,6 +25,14 @@ pub(crate) fn is_delayed(amqp: Option<&AmqpDeclaration>) -> bool {
     amqp.is_some_and(|amqp| bellwether_amqp::is_delayed(&amqp.arguments))
 }
 
+pub(crate) fn is_deduplicating(amqp: Option<&AmqpDeclaration>) -> bool {
+    amqp.is_some_and(|amqp| bellwether_amqp::is_deduplicating(&amqp.arguments))
+}
+
+pub(crate) fn has_delay_queue(amqp: Option<&AmqpDeclaration>) -> bool {
+    is_delayed(amqp) || is_deduplicating(amqp)
+}
+
 pub(crate) fn downstream_of(amqp: Option<&AmqpDeclaration>) -> Option<Downstream> {
     bellwether_amqp::downstream_of(&amqp?.arguments)
 }
@@ -37,6 +46,9 @@ pub fn routing_type(options: &ExchangeOptions, amqp: Option<&AmqpDeclaration>) -
 pub fn declared_type(options: &ExchangeOptions, amqp: Option<&AmqpDeclaration>) -> &'static str {
     if downstream_of(amqp).is_some() {
         return UPSTREAM_TYPE;
+    }
+    if is_deduplicating(amqp) {
+        return DEDUPLICATING_TYPE;
     }
     if is_delayed(amqp) { DELAYED_TYPE } else { routing_type(options, amqp) }
 }

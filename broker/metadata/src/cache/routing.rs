@@ -1,6 +1,7 @@
 //! Routing: finds the queues that a publish or a dead letter goes to, from the cached bindings.
 
 use bellwether_protocol::client::Overflow;
+use bellwether_protocol::deduplication::DeduplicateBy;
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::groups::check_group_key;
 use bellwether_protocol::headers::Headers;
@@ -70,6 +71,17 @@ impl Catalog {
             })
     }
 
+    /// Those of `queues` that deduplicate by key, each with whether it does so by message id.
+    #[must_use]
+    pub fn deduplicating(&self, queues: &[QueueId]) -> Vec<(QueueId, bool)> {
+        let tree = self.shared.tree();
+        let with_kind = |id: &QueueId| {
+            let settings = tree.queue(*id)?.0.behavior.deduplication.as_ref()?;
+            Some((*id, settings.by == DeduplicateBy::MessageId))
+        };
+        queues.iter().filter_map(with_kind).collect()
+    }
+
     /// Checks a message's group key for each of these queues. An AMQP connection does so itself,
     /// because a leader's refusal would take other messages with it.
     ///
@@ -114,8 +126,10 @@ impl Catalog {
         let tree = self.shared.tree();
         let route = |(keys, headers): &(Vec<RoutingKey>, Headers)| {
             let (host, exchange) = (&sender.virtual_host, &sender.exchange);
-            let targets =
-                tree.routing.route_dead_letter(host, exchange, keys, routed_once(headers));
+            // Only a delayed message has yet to be checked for duplicates.
+            let skips_caches = !sender.is_delay_queue || sender.is_exchange_cache;
+            let message = routing::Message { skips_caches, ..routed_once(headers) };
+            let targets = tree.routing.route_dead_letter(host, exchange, keys, message);
             if let Err(RouteError::DelayQueueUnknown { .. }) = targets {
                 return DeadLetterRoute::Unroutable;
             }
@@ -233,7 +247,7 @@ impl Catalog {
             }
             self.look_up(exchange, |table| {
                 for (headers, seed) in headers.iter().zip(&mut seeds) {
-                    let message = routing::Message { headers, seed };
+                    let message = routing::Message { headers, seed, skips_caches: false };
                     let targets = table.route_by_headers(host, exchange, key, message)?;
                     match runs.last_mut() {
                         Some((count, same)) if *same == targets => *count += 1,
@@ -270,7 +284,7 @@ impl Catalog {
 
 /// A message whose retries keep its first route, as AMQP publishes and dead letters do.
 fn routed_once(headers: &Headers) -> routing::Message<'_> {
-    routing::Message { headers, seed: rand::random() }
+    routing::Message { headers, seed: rand::random(), skips_caches: false }
 }
 
 /// Decodes the headers of the next batch of messages. Empty when no messages are left.

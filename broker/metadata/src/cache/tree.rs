@@ -28,7 +28,7 @@ pub(crate) use self::ephemeral::{
 use self::load::Load;
 pub(crate) use self::load::PlacementCandidates;
 pub(crate) use self::queue_bindings::{Page, QueueBindings};
-use super::exchange_types::{downstream_of, hash_of, is_delayed};
+use super::exchange_types::{downstream_of, hash_of, is_deduplicating, is_delayed};
 use super::format::ClusterFormat;
 use super::policies::Policies;
 use super::recent_deletes::RecentDeletes;
@@ -446,9 +446,13 @@ impl Tree {
         let (options, hash) = (now.map(|record| &record.options), now.and_then(hash_of));
         let delays =
             |record: Option<&ExchangeRecord>| is_delayed(record.and_then(|it| it.amqp.as_ref()));
+        let caches = |record: Option<&ExchangeRecord>| {
+            is_deduplicating(record.and_then(|it| it.amqp.as_ref()))
+        };
         let downstream = |record: Option<&ExchangeRecord>| downstream_of(record?.amqp.as_ref());
         if options != before.as_ref().map(|record| &record.options)
             || delays(now) != delays(before.as_ref())
+            || caches(now) != caches(before.as_ref())
             || downstream(now) != downstream(before.as_ref())
             || hash != before.as_ref().and_then(hash_of)
         {
@@ -457,6 +461,7 @@ impl Tree {
                 None => self.routing.remove_exchange(host, name),
             }
             self.routing.set_delay_queue(host, name, delay_queue_of(name).filter(|_| delays(now)));
+            self.routing.set_cache_queue(host, name, delay_queue_of(name).filter(|_| caches(now)));
             self.routing.set_downstream(host, name, downstream(now));
             self.bump_routing_version(changes);
         }

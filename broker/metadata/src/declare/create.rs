@@ -24,9 +24,9 @@ use super::placement::definition;
 use super::queues::{RACES_MAX, check_options, checked_native, create, raced, reject_reserved};
 use super::virtual_host_deletion::HostAtStart;
 use super::writes::Decision;
-use super::{Declarations, delay_queues, groups, streams};
+use super::{Declarations, deduplication, delay_queues, groups, queue_limits, streams};
 use crate::cache::effective::is_internal;
-use crate::cache::exchange_types::is_delayed;
+use crate::cache::exchange_types::{has_delay_queue, is_delayed};
 use crate::cache::quota_usage::ObjectKind;
 use crate::cache::refresh::REQUEST_TIMEOUT;
 
@@ -60,6 +60,7 @@ impl Declarations {
             let inherited = || self.catalog.tree().policies.queue_type(&wanted).to_owned();
             wanted.inherited_type = inherits.then(inherited);
         }
+        wanted.reads_deduplication = deduplication::has_arguments(wanted.amqp.as_ref());
         let mut in_doubt = false;
         match self.find_or_create_queue(&wanted, &options, is_ephemeral, &mut in_doubt).await {
             Err(error) if in_doubt => Err(ErrorBody { outcome: Outcome::Unknown, ..error }),
@@ -101,16 +102,17 @@ impl Declarations {
                 Ok(session.read(path).await?.is_some())
             };
             let mut writes = vec![create(path, record.to_bytes())];
-            if is_delayed(record.amqp.as_ref()) {
-                let Some(check) = self.create_delay_queue(host, name, deadline).await? else {
+            if let Some(amqp) = record.amqp.as_ref().filter(|amqp| has_delay_queue(Some(amqp))) {
+                let Some(check) = self.create_delay_queue(host, name, amqp, deadline).await? else {
                     self.catalog.catch_up(deadline).await?;
                     continue;
                 };
                 writes.push(check);
             }
+            let written = writes.iter().rev().map(|write| write.path().clone()).collect();
             match self.writer.decide(writes, deadline, is_there).await? {
                 Decision::Done => {
-                    self.catalog.refresh_paths(vec![path.clone()], deadline).await;
+                    self.catalog.refresh_paths(written, deadline).await;
                     // If the response was lost, another client's write may be the one that applied.
                     let found = self.catalog.find_exchange(host, name);
                     let written = (record.options, record.amqp);
@@ -146,6 +148,7 @@ impl Declarations {
             if let Some(existing) = self.catalog.find_queue(host, name) {
                 return Ok((existing, false));
             }
+            deduplication::check_new_queue(wanted.amqp.as_ref())?;
             if topic_log::is_topic_log(name.as_str()) {
                 let what = "MQTT sessions and STOMP topics";
                 self.features.require_level(FEATURE_LEVEL_TOPIC_LOGS, what, deadline).await?;
@@ -220,6 +223,9 @@ pub(super) fn checked_queue(
         (Some(amqp), _) if streams::is_stream(Some(amqp)) => {
             streams::check(&options, amqp).and_then(|()| checked_amqp(options))
         }
+        (Some(_), None) if deduplication::declared(amqp).is_some() && !is_delayed(amqp) => {
+            queue_limits::with_native_options(checked_amqp(options)?)
+        }
         (Some(_), None) => checked_amqp(options),
         (Some(_), Some(group_by)) => groups::checked(checked_amqp(options)?, group_by),
     }
@@ -227,6 +233,9 @@ pub(super) fn checked_queue(
 
 /// The feature level that a queue's AMQP declaration needs beyond AMQP itself, with its name.
 pub(super) fn queue_feature_level(amqp: Option<&AmqpDeclaration>) -> Option<(u32, &'static str)> {
+    if deduplication::declared(amqp).is_some() {
+        return Some(deduplication::FEATURE);
+    }
     if streams::is_stream(amqp) {
         return Some((FEATURE_LEVEL_STREAMS, "streams"));
     }

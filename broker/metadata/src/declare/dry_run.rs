@@ -11,7 +11,9 @@ use bellwether_protocol::ids::QueueId;
 use bellwether_protocol::names::{ExchangeName, QueueName, VirtualHost};
 use uuid::Uuid;
 
-use super::{Declarations, bindings, create, ephemeral, exchanges, policies, queue_limits};
+use super::{
+    Declarations, bindings, create, deduplication, ephemeral, exchanges, policies, queue_limits,
+};
 
 impl Declarations {
     /// Checks the declaration of a new queue.
@@ -23,6 +25,7 @@ impl Declarations {
         amqp: Option<&AmqpDeclaration>,
     ) -> Result<(), ErrorBody> {
         let options = create::checked_queue(name, options, amqp)?;
+        deduplication::check_new_queue(amqp)?;
         if let Some(holder) =
             self.catalog.find_queue(host, name).filter(|queue| queue.owner.is_some())
         {

@@ -408,7 +408,7 @@ impl Declarations {
 /// The feature level that an AMQP declaration needs beyond AMQP itself, with the feature's name.
 ///
 /// # Errors
-/// It describes an invalid hash or delayed exchange.
+/// It describes an invalid hash, delayed or deduplicating exchange.
 pub(super) fn exchange_feature_level(
     name: &ExchangeName,
     options: &ExchangeOptions,
@@ -416,6 +416,10 @@ pub(super) fn exchange_feature_level(
 ) -> Result<Option<(u32, &'static str)>, ErrorBody> {
     let hash = bellwether_amqp::hash_exchange(options.kind, &amqp.arguments)
         .map_err(|error| ErrorBody::not_done(ErrorCode::InvalidOption, error.to_string()))?;
+    if !super::delay_queues::cache_arguments(amqp)?.is_empty() {
+        super::delay_queues::checked_name(name)?;
+        return Ok(Some(super::deduplication::FEATURE));
+    }
     if is_delayed(Some(amqp)) {
         super::delay_queues::checked_name(name)?;
         return Ok(Some((FEATURE_LEVEL_SCHEDULES, "delayed exchanges")));

@@ -5,9 +5,11 @@ use bellwether_coordinator::records::{AmqpDeclaration, QueueDefinition};
 use bellwether_protocol::client::QueueOptions;
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::groups::{GROUP_BY_ARGUMENT, GroupBy};
+use bellwether_shard::names::QueueKind;
 use serde_json::Value;
 
-use super::queue_limits;
+use super::{deduplication, queue_limits};
+use crate::cache::exchange_types::is_delayed;
 
 /// The value of `x-group-by`, if the declaration has one.
 pub(super) fn group_by(amqp: Option<&AmqpDeclaration>) -> Option<&Value> {
@@ -33,20 +35,24 @@ pub(super) fn checked(options: QueueOptions, group_by: &Value) -> Result<QueueOp
     if let Some((_, what)) = conflicts.into_iter().find(|(is_set, _)| *is_set) {
         return Err(invalid(format!("cannot be combined with {what}; omit one of the two")));
     }
-    options.limits.retries.map_or(Ok(()), queue_limits::check_retries)?;
-    Ok(QueueOptions { limits: queue_limits::stored(&options), ..options })
+    queue_limits::with_native_options(options)
 }
 
-/// For the declaration of a grouped queue, whether `found` is that queue, whichever protocol
-/// created it. `None` for another declaration.
+/// For the declaration of a grouped or deduplicating queue, whether `found` has its groups and
+/// options, whichever protocol created it. `None` for another declaration.
 pub fn is_same_grouped_queue(
     found: &QueueDefinition,
     options: &QueueOptions,
     amqp: &AmqpDeclaration,
 ) -> Option<bool> {
-    let wanted = group_by(Some(amqp))?;
+    let wanted = group_by(Some(amqp));
+    if wanted.is_none() && (deduplication::declared(Some(amqp)).is_none() || is_delayed(Some(amqp)))
+    {
+        return None;
+    }
     Some(
-        group_by(found.amqp.as_ref()) == Some(wanted)
+        group_by(found.amqp.as_ref()) == wanted
+            && !QueueKind::of(found.queue).is_stream()
             && (found.limits, &found.dead_letters, found.lifetime)
                 == (queue_limits::stored(options), &options.dead_letters, options.lifetime),
     )

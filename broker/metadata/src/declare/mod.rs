@@ -9,6 +9,7 @@ mod binding_pages;
 pub(super) mod bindings;
 mod cas_batch;
 mod create;
+pub(crate) mod deduplication;
 mod deferred_create;
 mod deferred_delete;
 mod delay_queues;

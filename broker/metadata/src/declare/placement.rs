@@ -110,6 +110,7 @@ pub fn definition(
         owner: None,
         default_delivery_limit: queue_limits::has_default_delivery_limit(options),
         inherited_type: None,
+        reads_deduplication: false,
         paused: false,
         placement: None,
         behavior: QueueBehavior::default(),

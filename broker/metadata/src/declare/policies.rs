@@ -21,7 +21,7 @@ use tracing::info;
 use super::queues::{RACES_MAX, create, raced};
 use super::virtual_host_deletion::HostAtStart;
 use super::writes::Decision;
-use super::{Declarations, auto_delete, exchanges, queue_limits};
+use super::{Declarations, auto_delete, deduplication, exchanges, queue_limits};
 use crate::cache::refresh::REQUEST_TIMEOUT;
 
 /// Longest source of a policy, in bytes. All policies of a virtual host share one document.
@@ -156,6 +156,13 @@ impl Declarations {
             self.catalog.check_live_feature_level(FEATURE_LEVEL_POLICIES, "policies")?;
         } else {
             self.features.require_level(FEATURE_LEVEL_POLICIES, "policies", deadline).await?;
+        }
+        if deduplication::is_enabled_by(&details) {
+            let (level, what) = deduplication::FEATURE;
+            match dry_run {
+                true => self.catalog.check_live_feature_level(level, what)?,
+                false => self.features.require_level(level, what, deadline).await?,
+            }
         }
         if !dry_run {
             let policy = &details.policy;

@@ -32,6 +32,12 @@ pub(super) fn has_default_delivery_limit(options: &QueueOptions) -> bool {
     options.limits.delivery_limit.is_none() && options.dead_letters.exchange.is_some()
 }
 
+/// Validates and completes the options that a native client has sent with AMQP arguments.
+pub(super) fn with_native_options(options: QueueOptions) -> Result<QueueOptions, ErrorBody> {
+    options.limits.retries.map_or(Ok(()), check_retries)?;
+    Ok(QueueOptions { limits: stored(&options), ..options })
+}
+
 /// The limits that a declaration stores. They include the default delivery limit, which older
 /// brokers expect there.
 pub(super) fn stored(options: &QueueOptions) -> QueueLimits {

@@ -29,6 +29,7 @@ mod binding_pages;
 mod clock_voters;
 mod conditions;
 mod create;
+mod deduplication;
 mod deferred;
 mod delayed;
 mod deleting;

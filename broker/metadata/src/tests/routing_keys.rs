@@ -23,6 +23,7 @@ fn route_dead_letter(world: &TestBroker, to: &str, drops_unroutable: bool) -> De
         drops_unroutable,
         restarts_history: false,
         is_delay_queue: false,
+        is_exchange_cache: false,
     };
     let letter = (vec![key("nobody"), key("orders")], Headers::default());
     world.catalog.route_dead_letters(&source, &[letter], |_, _| false).remove(0)

@@ -28,6 +28,8 @@ pub struct SourceQueue {
     pub restarts_history: bool,
     /// The messages have waited for a delayed exchange, and did not die.
     pub is_delay_queue: bool,
+    /// That exchange is a deduplicating one, which leaves `x-delay` to the next exchange.
+    pub is_exchange_cache: bool,
 }
 
 impl SourceQueue {
@@ -43,6 +45,7 @@ impl SourceQueue {
             drops_unroutable: definition.behavior.drops_unroutable,
             restarts_history: definition.amqp.is_some(),
             is_delay_queue: definition.behavior.is_delay_queue,
+            is_exchange_cache: definition.behavior.is_exchange_cache,
         }
     }
 }

@@ -312,6 +312,7 @@ pub fn placeholder_definition(id: QueueId) -> QueueDefinition {
         owner: None,
         default_delivery_limit: false,
         inherited_type: None,
+        reads_deduplication: false,
         paused: false,
         placement: None,
         behavior: Default::default(),

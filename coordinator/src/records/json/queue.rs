@@ -53,6 +53,8 @@ struct DefinitionJson {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     inherited_type: Option<String>,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    reads_deduplication: bool,
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     paused: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     placement: Option<PlacementJson>,
@@ -145,6 +147,7 @@ impl From<&QueueDefinition> for DefinitionJson {
             owner: record.owner.map(|owner| owner.to_string()),
             default_delivery_limit: record.default_delivery_limit,
             inherited_type: record.inherited_type.clone(),
+            reads_deduplication: record.reads_deduplication,
             paused: record.paused,
             placement: record.placement.as_ref().map(|placement| PlacementJson {
                 replicas: placement.replicas,
@@ -191,6 +194,7 @@ impl TryFrom<DefinitionJson> for QueueDefinition {
             owner: json.owner.map(owner).transpose()?,
             default_delivery_limit: json.default_delivery_limit,
             inherited_type: json.inherited_type,
+            reads_deduplication: json.reads_deduplication,
             paused: json.paused,
             placement: json.placement.map(|PlacementJson { replicas, pinned, unknown }| {
                 let pinned = pinned.into_iter().map(BrokerId).collect();

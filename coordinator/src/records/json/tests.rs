@@ -197,6 +197,7 @@ fn every_record_round_trips() {
         owner: None,
         default_delivery_limit: false,
         inherited_type: None,
+        reads_deduplication: false,
         paused: false,
         placement: None,
         behavior: Default::default(),

@@ -1,6 +1,7 @@
 //! The sections with virtual hosts, policies, exchanges, queues and bindings.
 
 use bellwether_client::{Destination, ExchangeName, QueueName};
+use bellwether_protocol::deduplication::DEDUPLICATING_TYPE;
 use bellwether_protocol::delayed_exchange::DELAYED_TYPE;
 use bellwether_protocol::federation::UPSTREAM_TYPE;
 use bellwether_protocol::hash_exchange::HashExchange;
@@ -106,6 +107,7 @@ impl Reader {
 fn is_unsupported_plugin(exchange_type: &str) -> bool {
     exchange_type.starts_with("x-")
         && exchange_type != DELAYED_TYPE
+        && exchange_type != DEDUPLICATING_TYPE
         && exchange_type != UPSTREAM_TYPE
         && HashExchange::named(exchange_type).is_none()
 }

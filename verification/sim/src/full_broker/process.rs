@@ -517,6 +517,7 @@ fn definition_of(state: &QueueState, workload: &Workload) -> QueueDefinition {
         owner: None,
         default_delivery_limit: false,
         inherited_type: None,
+        reads_deduplication: false,
         paused: false,
         placement: None,
         behavior: QueueBehavior {

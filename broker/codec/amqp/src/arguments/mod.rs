@@ -15,7 +15,9 @@ use std::ops::RangeInclusive;
 
 use bellwether_protocol::message::TTL_MS_MAX;
 
-pub use self::exchange_type::{exchange_arguments, hash_exchange, is_delayed};
+pub use self::exchange_type::{
+    exchange_arguments, exchange_cache, hash_exchange, is_deduplicating, is_delayed,
+};
 pub use self::federation::{binding_hops, downstream_of};
 pub use self::json::{ARGUMENTS_JSON_BYTES_MAX, arguments_json, field_json, table_of};
 pub use self::queue::queue_options;

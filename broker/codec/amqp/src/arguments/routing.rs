@@ -2,6 +2,7 @@
 
 use bellwether_protocol::arguments::{Arguments, InvalidArguments, X_MATCH};
 use bellwether_protocol::client::{ExchangeKind, ExchangeOptions};
+use bellwether_protocol::deduplication::DEDUPLICATING_TYPE;
 use bellwether_protocol::delayed_exchange::{DELAYED_TYPE, DELAYED_TYPE_ARGUMENT};
 use bellwether_protocol::federation::{BOUND_FROM, UPSTREAM_TYPE};
 use bellwether_protocol::hash_exchange::HashExchange;
@@ -45,7 +46,7 @@ pub fn exchange_options(
                 let reason = "it must name the exchange type to route by, such as direct";
                 arguments.invalid(DELAYED_TYPE_ARGUMENT, reason)
             })?,
-        UPSTREAM_TYPE => ExchangeKind::Fanout.name(),
+        UPSTREAM_TYPE | DEDUPLICATING_TYPE => ExchangeKind::Fanout.name(),
         other => other,
     };
     let as_fanout = HashExchange::named(kind).map(|_| ExchangeKind::Fanout);
@@ -53,7 +54,8 @@ pub fn exchange_options(
         let problem = if kind.starts_with("x-") { "unsupported plug-in" } else { "unknown" };
         return Err(precondition_failed(format!(
             "{problem} exchange type '{kind}'; use direct, fanout, topic, headers, \
-             x-consistent-hash, x-modulus-hash, x-random or x-delayed-message"
+             x-consistent-hash, x-modulus-hash, x-random, x-delayed-message or \
+             x-message-deduplication"
         )));
     };
     // The default exchange has no bindings, so as an alternate it routes nothing.

@@ -3,6 +3,7 @@
 //! [`SPECS`] describes each option once. Arguments, policies and native options are all read into
 //! [`Settings`], and [`resolve`] combines a declaration with a policy.
 
+mod deduplication;
 mod native;
 mod operator;
 mod policy;
@@ -12,11 +13,13 @@ mod spec;
 #[cfg(test)]
 mod tests;
 
+pub use deduplication::{deduplication_arguments, is_deduplication_argument};
 pub use native::DEFAULT_DELIVERY_LIMIT;
 pub use operator::{read_limits, read_operator_definition};
-pub use policy::{PolicySettings, upstream_choice};
+pub use policy::{PolicySettings, READS_DEDUPLICATION, upstream_choice};
 pub use resolve::{cap, default_delivery_limit, resolve};
 pub use settings::{Ignored, Settings};
 pub use spec::{
-    ARGUMENT_PREFIX, Kind, QUEUE_TYPES, QueueType, SPECS, Spec, UPSTREAM_KEYS, integer, key,
+    ARGUMENT_PREFIX, BY_MESSAGE_ID, DEDUPLICATION_KEYS, Kind, QUEUE_TYPES, QueueType, SPECS, Spec,
+    UPSTREAM_KEYS, integer, key,
 };

@@ -6,7 +6,7 @@ use bellwether_protocol::client::{DeadLetters, Overflow, QueueLimits, QueueOptio
 use bellwether_protocol::names::{ExchangeName, RoutingKey};
 use serde_json::{Map, Value};
 
-use super::{Settings, key};
+use super::{DEDUPLICATION_KEYS, Settings, key};
 
 /// The delivery limit of a quorum or native queue that has a dead-letter exchange and sets none. A
 /// poison message is then kept as a dead letter instead of crashing consumers forever.
@@ -67,7 +67,7 @@ impl Settings {
             (key::DELIVERY_LIMIT, stored.delivery_limit == options.limits.delivery_limit),
         ];
         let exact = agrees.into_iter().filter_map(|(key, agrees)| agrees.then_some(key));
-        for key in exact.chain(ARGUMENT_ONLY) {
+        for key in exact.chain(ARGUMENT_ONLY).chain(DEDUPLICATION_KEYS) {
             settings.set(key, sent.values.get(key).cloned());
         }
         Settings { ignored: sent.ignored, ..settings }

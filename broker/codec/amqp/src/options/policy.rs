@@ -5,6 +5,10 @@ use serde_json::{Map, Value};
 
 use super::{QueueType, Settings, Spec, UPSTREAM_KEYS, key};
 
+/// The field of a policy's source that gives its deduplication keys their effect. Releases up to
+/// 0.1.4 imported such keys and ignored them, and an upgrade must not start to drop messages.
+pub const READS_DEDUPLICATION: &str = "reads_deduplication";
+
 /// What a policy gives to queues. The default is no policy.
 #[derive(Clone, Debug, Default)]
 pub struct PolicySettings {
@@ -23,12 +27,20 @@ impl PolicySettings {
         let stored = PolicyOptions { alternate: None, ..details.policy.options.clone() };
         let source = details.source.as_deref().and_then(|text| text.parse::<Value>().ok());
         let definition = source.as_ref().and_then(|source| source.get("definition")?.as_object());
+        let read = |definition: &Map<String, Value>| {
+            let mut policy = PolicySettings::of_definition(definition);
+            if source.as_ref().is_none_or(|source| source[READS_DEDUPLICATION] != true) {
+                let reason = "an earlier release set the policy; set it again to deduplicate";
+                policy.settings.disable_deduplication(reason);
+            }
+            policy
+        };
         // Nothing but the definition is stored for streams.
         if let (Some(ApplyTo::Streams), Some(definition)) = (details.apply_to, definition) {
-            return PolicySettings::of_definition(definition);
+            return read(definition);
         }
         let for_queues = details.apply_to != Some(ApplyTo::Exchanges);
-        let original = definition.filter(|_| for_queues).map(PolicySettings::of_definition);
+        let original = definition.filter(|_| for_queues).map(read);
         original.filter(|original| original.stored_options() == stored).unwrap_or_else(|| {
             let settings =
                 Settings::of_native(stored.limits, &stored.dead_letters, stored.expires_ms);

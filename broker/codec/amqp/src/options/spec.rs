@@ -2,7 +2,7 @@
 
 use bellwether_protocol::groups::GroupBy;
 use bellwether_protocol::ids::POSITION_MAX;
-use bellwether_protocol::message::TTL_MS_MAX;
+use bellwether_protocol::message::{HEADER_NAME_BYTES_MAX, TTL_MS_MAX};
 use bellwether_protocol::names::{ExchangeName, RoutingKey};
 use bellwether_protocol::stream::{STREAM_TYPE, interval_ms};
 use serde_json::Value;
@@ -15,10 +15,15 @@ pub const QUEUE_TYPES: &[&str] = &["classic", "quorum", STREAM_TYPE];
 
 /// The keys of the options that have an effect.
 pub mod key {
+    pub const CACHE_SIZE: &str = "cache-size";
+    pub const CACHE_TTL: &str = "cache-ttl";
     pub const CONSUMER_TIMEOUT: &str = "consumer-timeout";
     pub const DEAD_LETTER_EXCHANGE: &str = "dead-letter-exchange";
     pub const DEAD_LETTER_KEY: &str = "dead-letter-routing-key";
     pub const DEAD_LETTER_STRATEGY: &str = "dead-letter-strategy";
+    pub const DEDUPLICATE_BY: &str = "deduplicate-by";
+    pub const DEDUPLICATION: &str = "message-deduplication";
+    pub const DEDUPLICATION_HEADER: &str = "deduplication-header";
     pub const DELIVERY_LIMIT: &str = "delivery-limit";
     pub const EXPIRES: &str = "expires";
     pub const GROUP_BY: &str = "group-by";
@@ -42,6 +47,18 @@ pub mod key {
 
 /// The policy keys that choose upstreams. They apply to exchanges too.
 pub const UPSTREAM_KEYS: [&str; 3] = [key::UPSTREAM, key::UPSTREAM_PATTERN, key::UPSTREAM_SET];
+
+/// The options of deduplication by key.
+pub const DEDUPLICATION_KEYS: [&str; 5] = [
+    key::DEDUPLICATION,
+    key::DEDUPLICATE_BY,
+    key::DEDUPLICATION_HEADER,
+    key::CACHE_TTL,
+    key::CACHE_SIZE,
+];
+
+/// The value of [`key::DEDUPLICATE_BY`] that recognizes resends.
+pub const BY_MESSAGE_ID: &str = "message-id";
 
 /// Decides which rules a queue follows. All types are stored and replicated alike.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -90,6 +107,7 @@ pub enum Kind {
     Exchange,
     RoutingKey,
     GroupBy,
+    HeaderName,
     /// A number and a unit, such as `7D`.
     Interval,
     /// Text that chooses federation upstreams. Only a policy can set it.
@@ -149,7 +167,7 @@ const REPLICATED: &str = "queues are always replicated";
 const BALANCED: &str = "leaders are placed and balanced automatically";
 const ONE_FORMAT: &str = "all queues are stored on disk in one format";
 
-/// The queue arguments and policy keys of RabbitMQ 3.8 to 4.3, `x-group-by` and `ignore-priorities`.
+/// The queue arguments and policy keys of RabbitMQ 3.8 to 4.3, and Bellwether's own.
 pub const SPECS: &[Spec] = &[
     argument(key::QUEUE_TYPE, Kind::Choice(QUEUE_TYPES), Types::All),
     argument(key::GROUP_SIZE, Kind::Count(1, POSITION_MAX), Types::Quorum),
@@ -172,6 +190,17 @@ pub const SPECS: &[Spec] = &[
     lenient(key::MAX_AGE, Kind::Interval, Rule::PolicyOnStream, Types::Stream),
     // For all types, so that adding it to a policy does not change which queues the policy covers.
     lenient(key::IGNORE_PRIORITIES, Kind::Flag, Rule::Declared, Types::All),
+    // Only the creation of a queue checks these, so that an older queue can be declared again.
+    lenient(key::DEDUPLICATION, Kind::Flag, Rule::Declared, Types::All),
+    lenient(
+        key::DEDUPLICATE_BY,
+        Kind::Choice(&["header", BY_MESSAGE_ID]),
+        Rule::Declared,
+        Types::All,
+    ),
+    lenient(key::DEDUPLICATION_HEADER, Kind::HeaderName, Rule::Declared, Types::All),
+    lenient(key::CACHE_TTL, DURATION, Rule::Declared, Types::All),
+    lenient(key::CACHE_SIZE, Kind::Count(1, POSITION_MAX), Rule::Declared, Types::All),
     ignored("ha-mode", REPLICATED, Types::Classic),
     ignored("ha-params", REPLICATED, Types::Classic),
     ignored("ha-promote-on-failure", REPLICATED, Types::Classic),
@@ -259,6 +288,10 @@ impl Kind {
                 let group_by = text()?.parse::<GroupBy>();
                 group_by.map_err(|error| format!("is invalid: {error}"))?.to_string().into()
             }
+            Kind::HeaderName => match text()? {
+                name if (1..=HEADER_NAME_BYTES_MAX).contains(&name.len()) => name.into(),
+                _ => return Err(format!("must be a name of 1 to {HEADER_NAME_BYTES_MAX} bytes")),
+            },
             Kind::Interval => match text()? {
                 interval if interval_ms(interval).is_some() => interval.into(),
                 other => {

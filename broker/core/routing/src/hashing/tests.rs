@@ -114,7 +114,11 @@ fn random_exchange_spreads_a_producers_messages_and_repeats_its_choice_for_a_ret
     let table = table(HashExchange::Random, &[(0, ""), (1, ""), (2, "")]);
     let headers = Headers::default();
     let places = |producer| -> Vec<u128> {
-        let message = |seq| Message { headers: &headers, seed: crate::seed(producer, Seq(seq)) };
+        let message = |seq| Message {
+            headers: &headers,
+            seed: crate::seed(producer, Seq(seq)),
+            skips_caches: false,
+        };
         (0..KEYS as u64).map(|seq| queue_of(&table, "same", message(seq))).collect()
     };
     assert_shares(&places("one"), &[0.333; 3]);
@@ -144,7 +148,8 @@ fn chained_random_exchanges_reach_every_queue() {
         }
     }
     let headers = Headers::default();
-    let place = |seed| queue_of(&table, "", Message { headers: &headers, seed });
+    let place =
+        |seed| queue_of(&table, "", Message { headers: &headers, seed, skips_caches: false });
     assert_shares(&(0..KEYS as u64).map(place).collect::<Vec<_>>(), &[0.25; 4]);
 }
 

@@ -349,6 +349,7 @@ impl World {
             owner: None,
             default_delivery_limit: !self.has_argument("x-delivery-limit"),
             inherited_type: None,
+            reads_deduplication: false,
             paused: false,
             placement: None,
             behavior: bellwether_coordinator::records::QueueBehavior {

@@ -46,7 +46,8 @@ pub(super) fn attributes(
         let (asked, schedule): (Properties, _) =
             options.as_mut().and_then(Iterator::next).unwrap_or_default();
         let headers = message.as_ref().and_then(|message: &Message| message.headers.as_ref());
-        let due_ms = due_time(behavior.is_delay_queue, schedule, headers, arrival);
+        let with_delay = headers.filter(|_| !behavior.is_exchange_cache);
+        let due_ms = due_time(behavior.is_delay_queue, schedule, with_delay, arrival);
         let size = message.as_ref().filter(|_| sized).map(size_of);
         let next = MessageAttributes {
             count: 1,

@@ -1,0 +1,49 @@
+//! Declaring deduplicating queues and policies. Releases up to 0.1.4 accepted any value for the
+//! arguments, so only the creation of a queue checks them.
+
+use bellwether_amqp::options::{
+    PolicySettings, Settings, deduplication_arguments, is_deduplication_argument, key,
+};
+use bellwether_coordinator::records::{
+    AmqpDeclaration, FEATURE_LEVEL_DEDUPLICATION, QueueDefinition,
+};
+use bellwether_protocol::client::PolicyDetails;
+use bellwether_protocol::deduplication::Deduplication;
+use bellwether_protocol::error::{ErrorBody, ErrorCode};
+
+use super::streams::is_stream;
+
+/// The feature level that deduplication needs, with its name.
+pub(super) const FEATURE: (u32, &str) = (FEATURE_LEVEL_DEDUPLICATION, "deduplication by key");
+
+/// Whether `found` was declared to deduplicate as `wanted` asks. For a queue of an earlier release
+/// that is always so, because its declaration must keep succeeding.
+#[must_use]
+pub fn is_same_deduplication(found: &QueueDefinition, wanted: &AmqpDeclaration) -> bool {
+    let is_of_earlier_release = has_arguments(found.amqp.as_ref()) && !found.reads_deduplication;
+    is_of_earlier_release || declared(found.amqp.as_ref()) == declared(Some(wanted))
+}
+
+pub(super) fn has_arguments(amqp: Option<&AmqpDeclaration>) -> bool {
+    amqp.is_some_and(|amqp| amqp.arguments.keys().any(|name| is_deduplication_argument(name)))
+}
+
+pub(super) fn declared(amqp: Option<&AmqpDeclaration>) -> Option<Deduplication> {
+    Settings::of_arguments(&amqp?.arguments).deduplication()
+}
+
+pub(super) fn is_enabled_by(policy: &PolicyDetails) -> bool {
+    PolicySettings::of(policy).settings.flag(key::DEDUPLICATION)
+}
+
+/// Validates the arguments of a queue that does not exist yet.
+pub(super) fn check_new_queue(amqp: Option<&AmqpDeclaration>) -> Result<(), ErrorBody> {
+    let Some(declaration) = amqp else { return Ok(()) };
+    let invalid = |text: String| ErrorBody::not_done(ErrorCode::InvalidOption, text);
+    let settings = deduplication_arguments(&declaration.arguments).map_err(invalid)?;
+    if is_stream(amqp) && settings.flag(key::DEDUPLICATION) && !settings.has(key::CACHE_TTL) {
+        let text = "a stream needs x-cache-ttl to deduplicate, because reading removes no message";
+        return Err(invalid(text.to_owned()));
+    }
+    Ok(())
+}
