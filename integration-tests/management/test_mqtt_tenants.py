@@ -2,6 +2,7 @@
 
 import json
 import unittest
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
 
 from harness import eventually
@@ -28,6 +29,31 @@ class Tenants(unittest.TestCase):
     def totals(self):
         rows = json.loads(self.broker.cli(ADMIN, "session", "totals", "--json").stdout)
         return {row["vhost"]: row for row in rows}
+
+    def test_bursts_from_amqp_lose_nothing_below_the_budget_and_stop_at_it(self):
+        devices, channels = 100, []
+        for vhost in ("a", "b", "c", "d"):
+            client = self.client(vhost)
+            # Each group has its own entry in the backlog, as a device would.
+            for number in range(devices):
+                client.subscribe(f"$share/{number}{'x' * 900}/news")
+            client.close()
+            channels.append(self.enterContext(self.broker.amqp(ADMIN, vhost)).channel())
+            channels[-1].tx_select()
+
+        def burst(count):
+            for channel in channels * count:
+                channel.basic_publish("amq.topic", "news", b"")
+            with ThreadPoolExecutor() as threads:
+                list(threads.map(lambda it: it.tx_commit(), channels))
+            for vhost in ("a", "b", "c", "d"):
+                self.broker.api("GET", f"bellwether/sessions/{vhost}")
+            return list(self.totals().values())
+
+        totals = burst(25)
+        self.assertEqual([row["pending"] for row in totals], [25 * devices] * 4, totals)
+        totals = burst(100)
+        self.assertTrue(0.9 < sum(row["bytes"] for row in totals) / BUDGET < 1.01, totals)
 
     def test_the_sum_is_bounded_without_a_loss_and_freed_space_returns(self):
         clients, retained = {}, {}

@@ -19,7 +19,7 @@ const LENGTH_BYTES: usize = 8;
 /// The first bytes of an export.
 #[must_use]
 pub fn begin(machine: &Machine) -> BytesMut {
-    let snapshot = Bytes::from(machine.snapshot_without_quota());
+    let snapshot = Bytes::from(machine.snapshot_without_tail());
     if snapshot.first() == Some(&UNFRAMED) {
         return snapshot.into();
     }

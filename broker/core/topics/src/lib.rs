@@ -110,7 +110,7 @@
 //! | `inbox/`, `machine/refill.rs` | One connection's unsent messages, packet ids and handshakes |
 //! | `machine/scans.rs` | Retained messages for a new subscription |
 //! | `machine/eviction/`, `machine/space.rs` | What is refused or removed at a limit |
-//! | `quota.rs`, `machine/quota.rs` | The bound on all virtual hosts together |
+//! | `quota.rs`, `machine/quota.rs`, `machine/share.rs` | The bound on all virtual hosts together |
 //! | `machine/disk.rs` | Trimming and compacting the log |
 //! | `export.rs`, `machine/imports.rs` | Backups and restores |
 //! | `machine/nodes.rs` | Joins, probes and evictions |
@@ -150,7 +150,7 @@ pub use command::{
 pub use inbox::{Delivery, End, Event, ITEM_BYTES, Inbox, Item, Outgoing};
 pub use limits::Limits;
 pub use machine::{
-    Count, Effect, ForeignSession, Machine, OfflineSessions, PIN_MS, SessionInfo, Totals,
+    Count, Effect, ForeignSession, Machine, OfflineSessions, PIN_MS, SessionInfo, Shortage, Totals,
 };
 pub use message::{Content, Message};
 pub use quota::{Ceilings, Load, Quota, Sharing};

@@ -247,8 +247,12 @@ impl Entry {
 
     /// Its memory without the message.
     pub fn bytes(&self) -> u64 {
-        let group = self.group.as_ref().map_or(0, |filter| GROUP_BYTES + filter.as_str().len());
-        let ids = size_of_val(self.terms.ids.as_slice());
+        Entry::bytes_with(self.group.as_deref(), self.terms.ids.as_slice())
+    }
+
+    pub fn bytes_with(group: Option<&Filter>, ids: &[u32]) -> u64 {
+        let group = group.map_or(0, |filter| GROUP_BYTES + filter.as_str().len());
+        let ids = size_of_val(ids);
         ENTRY_BYTES + (group + ids) as u64
     }
 }

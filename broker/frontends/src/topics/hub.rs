@@ -24,6 +24,7 @@ use super::declare::Feed;
 use super::ledger::Account;
 use super::mailboxes::Mailboxes;
 use super::pacer::Activity;
+use super::quota::Offer;
 use super::steward::{self, Snapshots};
 use super::{Slot, TopicLog, limits, lock, reader, refill, unavailable};
 use crate::common::Service;
@@ -52,6 +53,7 @@ pub(super) struct Hub {
     /// Limits the connections that read their messages from the log.
     pub readers: Semaphore,
     pub account: Arc<Account>,
+    pub offer: Offer,
     pub activity: Activity,
     /// Whether the hub has found that it is not the steward since the monitor last woke it for that.
     pub has_missed_duties: AtomicBool,
@@ -60,6 +62,8 @@ pub(super) struct Hub {
     machine: RwLock<Machine>,
     /// The subscription that feeds the machine, from its load until the hub closes.
     subscription: Mutex<Option<Subscription>>,
+    /// Replaces the subscription's progress while the state depends on a later record.
+    pinned_basis: Mutex<Option<Basis>>,
     /// The epoch of the last unclean election before this hub. If the catalog lacked it, the
     /// stream's leader refuses this hub's `Join`, and the broker starts another hub.
     forced_epoch: Epoch,
@@ -91,11 +95,13 @@ impl Hub {
             importing: Arc::default(),
             readers: Semaphore::new(refill::READERS_MAX),
             account,
+            offer: Offer::default(),
             activity: Activity::new(),
             has_missed_duties: AtomicBool::new(false),
             applying: tokio::sync::Mutex::default(),
             machine: RwLock::new(Machine::new(node)),
             subscription: Mutex::default(),
+            pinned_basis: Mutex::default(),
             forced_epoch,
             started_at: Instant::now(),
             started_ms: AtomicI64::new(0),
@@ -144,7 +150,7 @@ impl Hub {
     pub fn close(&self) {
         self.commands.close();
         self.mailboxes.close();
-        *lock(&self.subscription) = None;
+        self.set_subscription(None);
         self.behind.send_replace(false);
         *self.machine_mut() = Machine::new(self.node);
     }
@@ -212,8 +218,17 @@ impl Hub {
         self.service.catalog.last_forced_epoch(self.queue) > Some(self.forced_epoch)
     }
 
-    pub fn set_subscription(&self, subscription: Subscription) {
-        *lock(&self.subscription) = Some(subscription);
+    pub fn set_subscription(&self, subscription: Option<Subscription>) {
+        *lock(&self.subscription) = subscription;
+    }
+
+    /// Keeps the subscription's present progress as the basis of all commands.
+    pub fn pin_basis(&self) {
+        *lock(&self.pinned_basis) = self.read_basis();
+    }
+
+    pub fn unpin_basis(&self) {
+        *lock(&self.pinned_basis) = None;
     }
 
     /// Whether the log of `epoch` may lack records that this hub has applied, for all that it knows.
@@ -223,6 +238,11 @@ impl Hub {
     }
 
     fn basis(&self) -> Option<Basis> {
+        let pinned = *lock(&self.pinned_basis);
+        pinned.or_else(|| self.read_basis())
+    }
+
+    fn read_basis(&self) -> Option<Basis> {
         let progress = lock(&self.subscription).as_ref()?.read_progress()?;
         Some(Basis { epoch: progress.epoch, end: progress.next })
     }

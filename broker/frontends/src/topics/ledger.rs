@@ -16,6 +16,8 @@ pub(super) struct Ledger {
     /// The default limits of one log.
     pub memory_share: u64,
     pub disk_share: u64,
+    /// Held from the choice of a share until it is recorded, so that no two get the same space.
+    pub granting: Mutex<()>,
     started_at: Instant,
     sum: Mutex<Entry>,
 }
@@ -39,7 +41,13 @@ pub(super) struct Account {
 impl Ledger {
     pub fn new(memory_share: u64, disk_share: u64) -> Arc<Ledger> {
         let started_at = Instant::now();
-        Arc::new(Ledger { memory_share, disk_share, started_at, sum: Mutex::default() })
+        Arc::new(Ledger {
+            memory_share,
+            disk_share,
+            granting: Mutex::default(),
+            started_at,
+            sum: Mutex::default(),
+        })
     }
 
     /// An account that counts as a log of unknown size.
@@ -73,6 +81,12 @@ impl Ledger {
 impl Account {
     pub fn record(&self, load: Load, is_delivering: bool) {
         self.replace(Entry { load, unread: 0, delivering: is_delivering.into() });
+    }
+
+    /// Records a load whose share has changed.
+    pub fn reserve(&self, load: Load) {
+        let entry = *lock(&self.entry);
+        self.replace(Entry { load, ..entry });
     }
 
     /// The budgets are one and a half default limits. With its reserves, that of the memory then
@@ -111,6 +125,8 @@ impl Entry {
             logs: replaced(|it| it.load.logs),
             memory: replaced(|it| it.load.memory),
             disk: replaced(|it| it.load.disk),
+            spare_memory: replaced(|it| it.load.spare_memory),
+            spare_disk: replaced(|it| it.load.spare_disk),
         };
         Entry { load, unread: replaced(|it| it.unread), delivering: replaced(|it| it.delivering) }
     }
@@ -123,7 +139,7 @@ mod tests {
     #[test]
     fn log_sees_the_latest_figures_of_the_others_until_they_are_deleted() {
         const SHARE: u64 = 100;
-        let load = Load { logs: 1, memory: 3, disk: 4 };
+        let load = Load { logs: 1, memory: 3, disk: 4, spare_memory: 5, spare_disk: 6 };
         let ledger = Ledger::new(SHARE, SHARE);
         let own = ledger.open();
         let other = ledger.open();

@@ -1,4 +1,4 @@
-//! The state's limits and its quota, as this broker's settings, memory and disk give them.
+//! The state's limits, as this broker's settings, memory and disk give them.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -6,11 +6,12 @@ use std::time::{Duration, Instant};
 use bellwether_cluster::config::{SessionLimits, file_system_bytes};
 use bellwether_protocol::error::ErrorBody;
 use bellwether_shard::telemetry::memory::Pool;
-use bellwether_topics::{Command, Limits, Quota, Rules};
+use bellwether_topics::{Command, Limits, Rules};
 use futures::future::try_join_all;
 
 use super::hub::Hub;
 use super::ledger::Ledger;
+use super::quota;
 use crate::common::Service;
 
 /// By default, messages take one part in this many of the disk. The log can be twice their size.
@@ -35,29 +36,13 @@ pub(super) async fn apply(hub: &Hub) -> Result<(), ErrorBody> {
     try_join_all(commits).await.map(drop)
 }
 
-pub(super) async fn apply_quota(hub: &Hub) -> Result<(), ErrorBody> {
-    match due_quota(hub) {
-        Some(quota) => hub.commands.ask(&Command::SetQuota(quota)).await,
-        None => Ok(()),
-    }
-}
-
-pub(super) fn due_quota(hub: &Hub) -> Option<Quota> {
-    let machine = hub.machine();
-    // The space of the logs that are still loading would look free.
-    if machine.quota() != Quota::default() && hub.account.ledger.is_starting() {
-        return None;
-    }
-    machine.due_quota(&hub.account.sharing())
-}
-
 /// Switches to the newest rules that all brokers know. Unlike [`apply`], it leaves the steward's
 /// limits in a log that already uses the disk.
 pub(super) async fn upgrade(hub: &Hub) -> Result<(), ErrorBody> {
     let uses_disk = hub.machine().uses_disk();
     if !uses_disk && hub.service.catalog.allows_topic_log_v2() {
         apply(hub).await?;
-        apply_quota(hub).await?;
+        quota::apply(hub).await?;
     } else if uses_disk && are_third_rules_due(hub) {
         hub.commands.ask(&Command::UseRules3).await?;
     }

@@ -26,6 +26,8 @@ mod monitor;
 mod offline;
 pub mod operator;
 mod pacer;
+mod quota;
+mod read_ahead;
 mod reader;
 mod refill;
 mod session;

@@ -15,6 +15,7 @@ use tokio::time::sleep;
 use super::hub::Hub;
 use super::load::{self, Until};
 use super::mailboxes::Table;
+use super::read_ahead::{ReadAhead, Waiting};
 use super::source::Source;
 use super::{limits, lock, steward};
 
@@ -55,7 +56,7 @@ pub(super) async fn run(hub: &Hub, end: u64) -> Result<Infallible, ErrorBody> {
     let start = StreamPosition::Offset(machine.offset());
     *hub.machine_mut() = machine;
     let mut source = Source::open(hub, start, StreamFilter::default()).await?;
-    hub.set_subscription(source.subscription());
+    hub.set_subscription(Some(source.subscription()));
     let mut reader = Reader {
         hub,
         charge: MemoryCharge::new(&hub.service.metrics, Pool::Topics, 0),
@@ -65,11 +66,18 @@ pub(super) async fn run(hub: &Hub, end: u64) -> Result<Infallible, ErrorBody> {
         events: 0,
         wakes: Vec::new(),
         failure: None,
+        waiting: None,
+        read_ahead: ReadAhead::default(),
     };
     let mut pacer = hub.activity.pacer(RECOUNT_INTERVAL);
     loop {
         let busy_since = Instant::now();
         while reader.turn(&mut source).await? {
+            if let Some(waiting) = reader.waiting.take() {
+                set_behind(hub, true);
+                source =
+                    Box::pin(reader.read_ahead.end_shortage(hub, source, waiting, end)).await?;
+            }
             set_behind(hub, busy_since.elapsed() > BUSY_MAX);
             pause(hub).await;
         }
@@ -129,6 +137,8 @@ struct Reader<'a> {
     events: u64,
     wakes: Vec<Arc<Notify>>,
     failure: Option<&'static str>,
+    waiting: Option<Waiting>,
+    read_ahead: ReadAhead,
 }
 
 impl Reader<'_> {
@@ -156,6 +166,11 @@ impl Reader<'_> {
         let table = hub.mailboxes.table();
         let has_more = loop {
             let Some(record) = source.next() else { break false };
+            if let Some(shortage) = machine.shortage(&record).map_err(failure)? {
+                self.waiting = Some(Waiting { record, shortage });
+                break true;
+            }
+            self.read_ahead.pass(hub, &record)?;
             let limits = limits::in_memory(machine.limits());
             bytes += record.content.bytes();
             hub.set_time(record.time_ms);
@@ -172,7 +187,7 @@ impl Reader<'_> {
         self.is_delivering = used() > 0;
         // Before the join, the state is one of the past.
         if self.has_joined {
-            hub.account.record(machine.load(), self.is_delivering);
+            hub.account.record(machine.load(hub.offer.quota()), self.is_delivering);
         }
         if bytes > 0 {
             hub.activity.wake();
@@ -197,6 +212,7 @@ impl Reader<'_> {
             }
             Effect::Answer(number, answer) => {
                 self.has_joined = true;
+                hub.offer.note_answer(number);
                 if !hub.commands.answer(number, answer) {
                     self.failure = Some("the log has lost commands of this broker");
                 }

@@ -27,13 +27,13 @@ use tracing::debug;
 
 use super::hub::Hub;
 use super::wills::Forwarder;
-use super::{compaction, delayed_wills, limits, lock, no_space, offline, unavailable};
+use super::{compaction, delayed_wills, limits, lock, no_space, offline, quota, unavailable};
 use crate::common::Service;
 
 /// How often an active hub checks each duty. Wills and expiries can be this much late.
 const INTERVAL: Duration = Duration::from_millis(200);
 
-/// The same for the quota, which must fall quickly while several logs grow.
+/// The same for the quota, which should stay ahead of a growing state.
 const QUOTA_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A round of timekeeping that takes longer than this shows that the log was unavailable.
@@ -121,7 +121,7 @@ pub(super) async fn run(hub: &Arc<Hub>) -> Result<Infallible, ErrorBody> {
         never = repeat(hub, INTERVAL, no_deadline, || write_snapshot(hub)) => Ok(never),
         never = repeat(hub, INTERVAL, next_trim, || compaction::run(hub)) => Ok(never),
         never = repeat(hub, INTERVAL, no_deadline, || limits::apply(hub)) => Ok(never),
-        never = repeat(hub, QUOTA_INTERVAL, no_deadline, || limits::apply_quota(hub)) => Ok(never),
+        never = repeat(hub, QUOTA_INTERVAL, no_deadline, || quota::apply(hub)) => Ok(never),
         never = repeat(hub, INTERVAL, no_deadline, || restore_feed(hub)) => Ok(never),
         never = expiring => Ok(never),
     }

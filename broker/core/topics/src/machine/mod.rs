@@ -13,6 +13,7 @@ mod salvaged;
 mod saved;
 mod scans;
 mod sessions;
+mod share;
 mod space;
 mod steps;
 mod subscriptions;
@@ -39,6 +40,7 @@ use nodes::Node;
 pub use offline::OfflineSessions;
 pub use reports::{SessionInfo, Totals};
 use salvaged::Rereading;
+pub use share::Shortage;
 use subscriptions::Group;
 pub use takeover::ForeignSession;
 use will_progress::WillProgress;
@@ -116,6 +118,9 @@ struct State {
     disk: Disk,
     #[serde(skip)]
     quota: Quota,
+    /// The end of the last record whose quota was taken early.
+    #[serde(skip)]
+    quotas_taken_below: u64,
 }
 
 /// What follows from the state.
@@ -262,7 +267,7 @@ impl Machine {
             // A salvage has lost the `UseDisk` that the other commands need.
             _ if !self.uses_disk() => return Answer::Invalid,
             Command::UseRules3 => self.rules = self.rules.max(Rules::V3),
-            Command::SetQuota(quota) if self.has_quotas() => self.state.quota = quota,
+            Command::SetQuota(quota) if self.has_quotas() => self.set_quota(quota, place.offset),
             Command::SetQuota(_) => return Answer::Invalid,
             Command::Move(id, content) => self.move_message(id, &content, place),
             Command::Lose(id, at) => self.lose_message(id, at),

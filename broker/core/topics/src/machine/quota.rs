@@ -9,7 +9,7 @@ use super::eviction::{is_lagging, is_update};
 use crate::limits::{Resource, Size};
 use crate::quota::Claim;
 use crate::session::{ENTRY_BYTES, SessionId};
-use crate::{Load, Message, NameHash, Published, Quota, Sharing, Totals};
+use crate::{Load, Message, NameHash, Published, Quota, Sharing, Shortage, Totals};
 
 /// Which of the [`crate::Ceilings`] applies.
 #[derive(Clone, Copy)]
@@ -24,10 +24,23 @@ impl Machine {
         self.state.quota
     }
 
+    /// `offered` is a quota on its way into the log, whose share is reserved already.
     #[must_use]
-    pub fn load(&self) -> Load {
+    pub fn load(&self, offered: Option<Quota>) -> Load {
         let Size { memory, disk } = self.size();
-        Load { logs: 1, memory, disk }
+        let [spare_memory, spare_disk] = Resource::ALL.map(|resource| {
+            let of_offer = offered.map_or(0, |quota| self.unused_share(quota, resource));
+            self.unused_share(self.quota(), resource).max(of_offer)
+        });
+        Load { logs: 1, memory, disk, spare_memory, spare_disk }
+    }
+
+    /// A quota whose share ends the `shortage`, if the rules have quotas.
+    #[must_use]
+    pub fn quota_for(&self, shortage: Shortage, sharing: &Sharing) -> Option<Quota> {
+        let [memory, disk] = self.claims(sharing)?;
+        let needed = shortage.growth;
+        Some(Quota { memory: memory.ceilings(needed.memory), disk: disk.ceilings(needed.disk) })
     }
 
     /// The quota to append, unless the present one is close enough.
@@ -35,7 +48,7 @@ impl Machine {
     pub fn due_quota(&self, sharing: &Sharing) -> Option<Quota> {
         let [memory, disk] = self.claims(sharing)?;
         let is_due = memory.outdates(self.quota().memory) || disk.outdates(self.quota().disk);
-        is_due.then(|| Quota { memory: memory.ceilings(), disk: disk.ceilings() })
+        is_due.then(|| Quota { memory: memory.ceilings(0), disk: disk.ceilings(0) })
     }
 
     /// The totals, with each limit lowered to what the other logs leave.
@@ -115,16 +128,18 @@ impl Machine {
     /// The claims on memory and on disk space, if the rules have quotas.
     fn claims(&self, sharing: &Sharing) -> Option<[Claim; 2]> {
         let Sharing { others, memory_budget, disk_budget } = *sharing;
-        let claim = |resource: Resource, budget: u64, used_by_others: u64| Claim {
-            // A log alone can always reach its own limit.
-            budget: budget.max(self.limit(resource)),
-            limit: self.limit(resource),
-            used: self.size()[resource],
-            used_by_others,
-            all_logs: others.logs + 1,
-        };
-        let memory = claim(Resource::Memory, memory_budget, others.memory);
-        let disk = claim(Resource::Disk, disk_budget, others.disk);
+        let claim =
+            |resource: Resource, budget: u64, used_by_others: u64, spare_of_others: u64| Claim {
+                // A log alone can always reach its own limit.
+                budget: budget.max(self.limit(resource)),
+                limit: self.limit(resource),
+                used: self.size()[resource],
+                used_by_others,
+                spare_of_others,
+                all_logs: others.logs + 1,
+            };
+        let memory = claim(Resource::Memory, memory_budget, others.memory, others.spare_memory);
+        let disk = claim(Resource::Disk, disk_budget, others.disk, others.spare_disk);
         self.has_quotas().then_some([memory, disk])
     }
 }

@@ -3,7 +3,7 @@
 //! ```text
 //! | version: u8 = 1 | `State` | the ids of the retained messages |
 //! | version: u8 = 2 | `State` | `Extension` |
-//! | version: u8 = 3 | `State` | `Extension` | `Quota`, unless it is unlimited |
+//! | version: u8 = 3 | `State` | `Extension` | `Tail`, unless it is the default |
 //! ```
 
 use std::collections::BTreeMap;
@@ -37,18 +37,27 @@ pub(super) struct Extension<'a> {
     will_progress: WillProgress,
 }
 
+/// The parts of the state that the second version lacks. A backup needs none of them.
+#[derive(Default, PartialEq, Serialize, Deserialize)]
+struct Tail {
+    quota: Quota,
+    /// The number of records after the state's offset whose quotas it has taken.
+    quotas_ahead: u64,
+}
+
 impl Machine {
     /// Encodes the state.
     #[must_use]
     pub fn snapshot(&self) -> Bytes {
-        let mut out = self.snapshot_without_quota();
-        if self.state.quota != Quota::default() {
-            out = put(&self.state.quota, out);
+        let mut out = self.snapshot_without_tail();
+        let tail = self.tail();
+        if tail != Tail::default() {
+            out = put(&tail, out);
         }
         out.into()
     }
 
-    pub(crate) fn snapshot_without_quota(&self) -> Vec<u8> {
+    pub(crate) fn snapshot_without_tail(&self) -> Vec<u8> {
         let out = put(&self.state, vec![self.rules.snapshot_version()]);
         self.put_extension(out)
     }
@@ -65,7 +74,7 @@ impl Machine {
         let mut machine = Machine { rules, state, ..Machine::new(node) };
         machine.take_extension(&mut rest)?;
         if machine.has_quotas() && !rest.is_empty() {
-            machine.state.quota = take(&mut rest)?;
+            machine.restore_tail(take(&mut rest)?).ok_or(LogError::Malformed)?;
         }
         if !rest.is_empty() {
             return Err(LogError::Malformed);
@@ -90,7 +99,13 @@ impl Machine {
         }
     }
 
-    /// This and the next function return `None` if the state is inconsistent.
+    fn tail(&self) -> Tail {
+        let state = &self.state;
+        let quotas_ahead = state.quotas_taken_below.saturating_sub(state.offset);
+        Tail { quota: state.quota, quotas_ahead }
+    }
+
+    /// This and the next functions return `None` if the state is inconsistent.
     pub(super) fn restore_extension(&mut self, extension: Extension<'_>) -> Option<()> {
         let State { store, sessions, nodes, disk, will_progress, .. } = &mut self.state;
         *disk = extension.disk;
@@ -113,6 +128,12 @@ impl Machine {
             }
             node.staged = staged;
         }
+        Some(())
+    }
+
+    fn restore_tail(&mut self, tail: Tail) -> Option<()> {
+        self.state.quota = tail.quota;
+        self.state.quotas_taken_below = self.state.offset.checked_add(tail.quotas_ahead)?;
         Some(())
     }
 

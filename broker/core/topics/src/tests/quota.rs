@@ -7,7 +7,7 @@ const MEMORY_LIMIT: u64 = 512 * KIB;
 const MEMORY_BUDGET: u64 = 768 * KIB;
 const DISK_LIMIT: u64 = 8 * MIB;
 const DISK_BUDGET: u64 = 12 * MIB;
-const NOTHING: Ceilings = Ceilings { stored: 0, working: 0 };
+const NOTHING: Ceilings = Ceilings { stored: 0, working: 0, share: 0 };
 
 fn tenant() -> Node {
     let mut node = Node::new();
@@ -21,12 +21,24 @@ fn beside(others: Load) -> Sharing {
 }
 
 fn sum(nodes: &[Node]) -> Load {
-    let of = |part: fn(Load) -> u64| nodes.iter().map(|it| part(it.machine.load())).sum::<u64>();
-    Load { logs: of(|it| it.logs), memory: of(|it| it.memory), disk: of(|it| it.disk) }
+    let of =
+        |part: fn(Load) -> u64| nodes.iter().map(|it| part(it.machine.load(None))).sum::<u64>();
+    Load {
+        logs: of(|it| it.logs),
+        memory: of(|it| it.memory),
+        disk: of(|it| it.disk),
+        spare_memory: of(|it| it.spare_memory),
+        spare_disk: of(|it| it.spare_disk),
+    }
+}
+
+/// Acts as the stewards until all are idle.
+fn share(nodes: &mut [Node]) {
+    assert!((0..8).any(|_| share_once(nodes) == 0), "idle logs keep appending quotas");
 }
 
 /// Acts as the steward of each log, and returns the number of quotas that it has appended.
-fn share(nodes: &mut [Node]) -> usize {
+fn share_once(nodes: &mut [Node]) -> usize {
     let mut appended = 0;
     for _ in 0..nodes.len() {
         if let Some(quota) = nodes[0].machine.due_quota(&beside(sum(&nodes[1..]))) {
@@ -53,25 +65,59 @@ fn broadcast(node: &mut Node, count: usize, bytes: u64) {
     }
 }
 
+fn quota_record(offset: u64, time_ms: u64, quota: Quota) -> Record {
+    let mut writer = CommandWriter::new(THIS_NODE, NO_UNCLEAN_ELECTION);
+    writer.push(&Command::SetQuota(quota));
+    Record { offset, time_ms, content: writer.take().remove(0) }
+}
+
+/// Applies `count` records in each of the first `busy` logs, in turns. The records are all in the
+/// logs from the start, so every new quota follows them, and the other stewards do nothing.
+fn burst(nodes: &mut [Node], busy: usize, count: u64, bytes: u64) {
+    let content = sized(message("news", QOS_1), bytes);
+    let mut quotas = vec![Vec::new(); busy];
+    for left in (1..=count).rev() {
+        for (at, quotas) in quotas.iter_mut().enumerate() {
+            nodes.swap(0, at);
+            let sharing = beside(sum(&nodes[1..]));
+            let node = &mut nodes[0];
+            let offset = node.machine.offset();
+            let record = Record { offset, time_ms: node.now_ms, content: content.clone() };
+            if let Some(shortage) = node.machine.shortage(&record).unwrap() {
+                let quota = node.machine.quota_for(shortage, &sharing).unwrap();
+                let ahead = quota_record(offset + left + quotas.len() as u64, node.now_ms, quota);
+                assert_eq!(node.machine.take_quota_early(&ahead), Ok(true));
+                assert!(!node.machine.still_has(shortage));
+                quotas.push(ahead.content);
+            }
+            node.append(record.content);
+            nodes.swap(0, at);
+        }
+    }
+    for (node, quotas) in nodes.iter_mut().zip(quotas) {
+        for quota in quotas {
+            node.append(quota);
+        }
+    }
+}
+
 fn with_memory(memory: Ceilings) -> Command {
     Command::SetQuota(Quota { memory, ..Quota::default() })
 }
 
 #[test]
-fn logs_that_grow_together_stay_near_the_budget_and_leave_space_for_working_clients() {
+fn simultaneous_bursts_stay_within_the_budget_and_leave_space_for_working_clients() {
     for (count, bytes) in [(200, 1), (40, 64 * KIB)] {
         let mut nodes: Vec<_> = (0..8).map(|_| fleet(10)).collect();
-        for _ in 0..count {
+        for _ in 0..3 {
             share(&mut nodes);
-            nodes.iter_mut().for_each(|node| broadcast(node, 1, bytes));
+            burst(&mut nodes, 8, count, bytes);
         }
         let all = sum(&nodes);
         let percent = (100 * all.memory / MEMORY_BUDGET).max(100 * all.disk / DISK_BUDGET);
-        // The last round can overshoot by one message in each log.
-        assert!((98..=104).contains(&percent), "{all:?}");
+        assert!((90..=100).contains(&percent), "{all:?}");
         nodes.push(tenant());
         share(&mut nodes);
-        assert_eq!(share(&mut nodes), 0, "idle logs append nothing");
         for node in &mut nodes {
             let id = node.subscriber(permanent("online"), mqtt("news"));
             broadcast(node, 1, 1);
@@ -98,21 +144,56 @@ fn quota_follows_a_growing_log_and_returns_when_another_one_shrinks() {
 }
 
 #[test]
-fn burst_takes_all_free_space_without_a_new_quota() {
-    let mut nodes: Vec<_> = (0..8).map(|_| fleet(1)).collect();
-    for (at, count) in [(0, 110), (1, 70)] {
+fn bursts_that_fit_the_budget_lose_nothing_although_they_exceed_their_shares() {
+    for (busy, count) in [(1, 110), (2, 80), (8, 20)] {
+        let mut nodes: Vec<_> = (0..8).map(|_| fleet(1)).collect();
         share(&mut nodes);
-        broadcast(&mut nodes[at], count, 64 * KIB);
-        assert_eq!(nodes[at].machine.totals().dropped, 0, "log {at}");
+        assert!(nodes[0].machine.quota().disk.share < MIB);
+        burst(&mut nodes, busy, count, 64 * KIB);
+        for node in &mut nodes[..busy] {
+            assert_eq!(node.resume(permanent("device-0")).len() as u64, count, "{busy} logs");
+        }
     }
-    broadcast(&mut nodes[1], 40, 64 * KIB);
-    let all = sum(&nodes);
-    assert!((DISK_BUDGET - 128 * KIB..=DISK_BUDGET).contains(&all.disk), "{all:?}");
+}
+
+#[test]
+fn quota_that_was_taken_early_counts_once_even_after_a_snapshot() {
+    let with_share =
+        |share| Quota { memory: Ceilings { share, ..Ceilings::default() }, ..Quota::default() };
+    let mut node = fleet(1);
+    let offset = node.machine.offset();
+    let records = [0, 1, 2].map(|at| quota_record(offset + at, node.now_ms, with_share(at)));
+    for is_new in [true, false] {
+        for record in &records[..2] {
+            assert_eq!(node.machine.take_quota_early(record), Ok(is_new));
+        }
+        node.reload();
+    }
+    for (record, share) in records.into_iter().zip([1, 1, 2]) {
+        node.append(record.content);
+        assert_eq!(node.machine.quota(), with_share(share));
+    }
+}
+
+#[test]
+fn batch_of_qos_2_messages_waits_for_a_share_that_takes_all_of_them() {
+    let mut node = fleet(10);
+    let share = node.machine.totals().bytes + 2 * KIB;
+    node.run(with_memory(Ceilings { share, ..Ceilings::default() }));
+    for (topic, count, waits) in [("news", 2, false), ("news", 3, true), ("other", 9, false)] {
+        for packet_id in 1..=count {
+            let publish = Step::PublishOnce(packet_id, Box::new(message(topic, QOS_2)));
+            node.writer.push(&Command::Session(ConnectionId(0), publish));
+        }
+        let content = node.writer.take().remove(0);
+        let record = Record { offset: node.machine.offset(), time_ms: node.now_ms, content };
+        assert_eq!(node.machine.shortage(&record).unwrap().is_some(), waits, "{count} {topic}");
+    }
 }
 
 #[test]
 fn idle_log_gets_the_space_that_another_one_frees() {
-    let beside_disk = |disk: u64| beside(Load { logs: 1, memory: 0, disk });
+    let beside_disk = |disk: u64| beside(Load { logs: 1, disk, ..Load::default() });
     let mut node = tenant();
     node.run(Command::SetQuota(node.machine.due_quota(&beside_disk(6 * MIB)).unwrap()));
     assert_eq!(node.machine.due_quota(&beside_disk(6 * MIB - KIB)), None);
@@ -132,7 +213,7 @@ fn single_log_needs_no_quota() {
 
 #[test]
 fn small_log_works_whatever_the_others_hold() {
-    let crowd = beside(Load { logs: 9, memory: 99 * MIB, disk: 99 * MIB });
+    let crowd = beside(Load { logs: 9, memory: 99 * MIB, disk: 99 * MIB, ..Load::default() });
     let mut node = tenant();
     node.run(Command::SetQuota(node.machine.due_quota(&crowd).unwrap()));
     node.sleeper(permanent("device"), "news");
@@ -186,12 +267,13 @@ fn shared_message_and_will_outlast_their_session_under_an_exhausted_quota() {
 
 #[test]
 fn quota_keeps_its_bytes_and_stays_out_of_exports_and_older_rules() {
-    let memory = Ceilings { stored: 1, working: 2 };
-    let set = Command::SetQuota(Quota { memory, disk: Ceilings { stored: 3, working: 4 } });
-    assert_eq!(command::put(&set, Vec::new()), [26, 1, 2, 3, 4]);
+    let memory = Ceilings { stored: 1, working: 2, share: 3 };
+    let set =
+        Command::SetQuota(Quota { memory, disk: Ceilings { stored: 4, working: 5, share: 6 } });
+    assert_eq!(command::put(&set, Vec::new()), [26, 1, 2, 3, 4, 5, 6]);
     let mut node = fleet(1);
     node.run(set.clone());
-    assert!(node.machine.snapshot().ends_with(&[1, 2, 3, 4]));
+    assert!(node.machine.snapshot().ends_with(&[1, 2, 3, 4, 5, 6, 0]));
     let mut older = Node::with_second_rules();
     assert_eq!(older.run(set), Answer::Invalid);
     assert_eq!(older.machine.due_quota(&beside(Load { logs: 9, ..Load::default() })), None);

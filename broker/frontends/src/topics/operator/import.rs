@@ -15,7 +15,7 @@ use tokio::task::spawn_blocking;
 
 use super::transfers::stale;
 use crate::topics::steward::PART_BYTES;
-use crate::topics::{TopicLog, barriers, compaction, limits, no_space, unavailable};
+use crate::topics::{TopicLog, barriers, compaction, limits, no_space, quota, unavailable};
 
 /// No frame with a message is this large.
 const MESSAGE_FRAME_BYTES_MAX: u64 = 2 * MESSAGE_BYTES_MAX as u64;
@@ -71,7 +71,7 @@ impl Import {
         }
         let hub = &self.log.hub;
         // The state may now exceed its quota, which would refuse the returning clients.
-        limits::apply_quota(hub).await?;
+        quota::apply(hub).await?;
         if self.log.totals().subscriptions > 0 {
             hub.feed.ensure(&hub.service, &hub.host).await?;
             barriers::propagate(hub).await?;
