@@ -81,6 +81,8 @@ pub enum Packet {
 pub struct Publish {
     /// The packet id, which is zero at QoS 0.
     pub id: u16,
+    /// The client may have sent it before.
+    pub is_dup: bool,
     pub alias: Option<u16>,
     pub message: Message,
 }

@@ -138,7 +138,7 @@ mod tests {
     fn an_alias_stands_for_its_latest_topic() {
         let mut aliases = Aliases::default();
         let mut resolve = |topic: &str, alias| {
-            let mut publish = Publish { id: 0, alias, message: message(topic) };
+            let mut publish = Publish { id: 0, is_dup: false, alias, message: message(topic) };
             let resolved = aliases.resolve(&mut publish).map_err(|error| error.reason);
             resolved.map(|()| publish.message.topic.to_string())
         };

@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 use crate::snapshot::loader_headers;
 use crate::{
     Content, Filter, Limits, MessageId, NameHash, OfflineSessions, Part, Place, Quota,
-    RetainHandling, Subscription,
+    RetainHandling, Subscription, Unreleased,
 };
 
 const VERSION: u8 = 1;
@@ -96,6 +96,9 @@ pub enum Command {
     UseRules3,
     /// Replaces the quota, after a `UseRules3`.
     SetQuota(Quota),
+    /// The sender has read records that the log lacks, although no election has recorded a loss.
+    /// It follows a `UseRules3`.
+    ReportLoss,
 }
 
 /// What a connection does with its session.
@@ -158,8 +161,7 @@ pub struct DelayedWill {
 pub struct Resumed {
     pub is_present: bool,
     pub subscriptions: Vec<Subscription>,
-    /// The packet ids of QoS 2 publishes that the client has not released.
-    pub received: Vec<u16>,
+    pub received: Vec<Unreleased>,
 }
 
 /// The result of a command.

@@ -108,6 +108,7 @@
 //! | `address.rs` | Long topics, and the keys of `CC` and `BCC` |
 //! | `machine/will_progress.rs`, `machine/offline.rs` | The queues that have a will; removal by age |
 //! | `inbox/`, `machine/refill.rs` | One connection's unsent messages, packet ids and handshakes |
+//! | `unreleased.rs` | Telling a resent QoS 2 publish from a new one |
 //! | `machine/scans.rs` | Retained messages for a new subscription |
 //! | `machine/eviction/`, `machine/space.rs` | What is refused or removed at a limit |
 //! | `quota.rs`, `machine/quota.rs`, `machine/share.rs` | The bound on all virtual hosts together |
@@ -139,6 +140,7 @@ mod store;
 mod subscription;
 #[cfg(test)]
 mod tests;
+mod unreleased;
 mod usage;
 
 pub use address::Address;
@@ -159,3 +161,4 @@ pub use rules::Rules;
 pub use snapshot::{Loader, Part};
 pub use store::{MessageId, Place, Published};
 pub use subscription::{Filter, Ids, RetainHandling, Subscription};
+pub use unreleased::Unreleased;

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use crate::inbox::{PACKET_IDS, packet_id, shrink_if_empty};
 use crate::limits::Size;
 use crate::store::{MessageId, Published, Store};
-use crate::{ConnectionId, DelayedWill, Filter, Ids, NodeId, Scan, Subscription, Will};
+use crate::{ConnectionId, DelayedWill, Filter, Ids, NodeId, Scan, Subscription, Unreleased, Will};
 
 /// Approximate memory of an empty session, of an entry, and of an unreleased packet id.
 const SESSION_BYTES: usize = 600;
@@ -42,6 +42,9 @@ pub(crate) struct Session {
     pub subscriptions: Vec<Subscription>,
     /// The packet ids of QoS 2 publishes that the client has not released.
     pub received: BTreeSet<u16>,
+    /// The hashes of their contents, by packet id.
+    #[serde(skip)]
+    pub resend_hashes: BTreeMap<u16, u32>,
     pub backlog: Backlog,
     pub dropped: u64,
 }
@@ -151,6 +154,22 @@ impl Session {
         }
         let check_ms = self.backlog.expiry_check_ms;
         [self.expires_ms(), self.will_due_ms(), check_ms].into_iter().flatten().min()
+    }
+
+    pub fn unreleased(&self) -> Vec<Unreleased> {
+        let with_hash =
+            |id: &u16| Unreleased { packet_id: *id, hash: self.resend_hashes.get(id).copied() };
+        self.received.iter().map(with_hash).collect()
+    }
+
+    pub fn release(&mut self, packet_id: u16) {
+        self.received.remove(&packet_id);
+        self.resend_hashes.remove(&packet_id);
+    }
+
+    pub fn release_all(&mut self) {
+        self.received.clear();
+        self.resend_hashes.clear();
     }
 
     /// Notes that the client may hold any packet id for a QoS 2 delivery that the state has lost.

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::task::{Context, Poll};
 
 use bellwether_mqtt::{Ack, Encoder, Error, Reason};
-use bellwether_topics::Content;
+use bellwether_topics::{Content, Unreleased};
 use bytes::BytesMut;
 use futures::FutureExt;
 
@@ -32,6 +32,8 @@ pub(super) struct Answers {
     first_tag: u64,
     /// The QoS 2 packet ids that await PUBREL, and whether their PUBREC has been sent.
     received: BTreeMap<u16, bool>,
+    /// Those of earlier connections that the client has not used on this one.
+    inherited: BTreeMap<u16, Unreleased>,
     staged_bytes: u64,
 }
 
@@ -53,10 +55,21 @@ pub(super) enum State {
 }
 
 impl Answers {
-    /// `received` are the unreleased packet ids of a resumed session.
-    pub fn new(received: &[u16]) -> Answers {
-        let received = received.iter().map(|id| (*id, true)).collect();
-        Answers { owed: VecDeque::new(), first_tag: 0, received, staged_bytes: 0 }
+    pub fn new(unreleased: &[Unreleased]) -> Answers {
+        let received = unreleased.iter().map(|it| (it.packet_id, true)).collect();
+        let inherited = unreleased.iter().map(|it| (it.packet_id, *it)).collect();
+        Answers { owed: VecDeque::new(), first_tag: 0, received, inherited, staged_bytes: 0 }
+    }
+
+    /// An earlier connection's publish with this id, at the id's first use on this one.
+    pub fn take_inherited(&mut self, id: u16) -> Option<Unreleased> {
+        self.inherited.remove(&id)
+    }
+
+    /// Frees an id whose PUBREL the log has lost.
+    pub fn forget(&mut self, id: u16, session: &Session) {
+        self.received.remove(&id);
+        session.forget_packet_id(id);
     }
 
     pub fn is_full(&self) -> bool {
@@ -97,6 +110,7 @@ impl Answers {
 
     /// Handles PUBREL. The client may reuse the id after PUBCOMP, so no broker may remember it then.
     pub fn release(&mut self, id: u16, session: &Session) {
+        self.inherited.remove(&id);
         let state = match self.received.remove(&id) {
             None => State::Done(Err(Reason::PacketIdNotFound.because("unknown packet id"))),
             Some(_) if session.is_persistent() => State::Committing(session.release(id)),

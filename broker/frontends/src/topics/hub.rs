@@ -14,7 +14,7 @@ use bellwether_cluster::relay::Subscription;
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::{Epoch, QueueId};
 use bellwether_protocol::names::VirtualHost;
-use bellwether_topics::{Basis, Command, Content, Machine, NodeId};
+use bellwether_topics::{Basis, Command, Content, Machine, NodeId, Rules};
 use futures::future::BoxFuture;
 use tokio::sync::{Semaphore, watch};
 
@@ -57,6 +57,8 @@ pub(super) struct Hub {
     pub activity: Activity,
     /// Whether the hub has found that it is not the steward since the monitor last woke it for that.
     pub has_missed_duties: AtomicBool,
+    /// Whether this broker has found that the log lost records, and has yet to report that.
+    has_seen_loss: AtomicBool,
     /// Lets the reader wait for a snapshot without blocking its thread.
     pub applying: tokio::sync::Mutex<()>,
     machine: RwLock<Machine>,
@@ -98,6 +100,7 @@ impl Hub {
             offer: Offer::default(),
             activity: Activity::new(),
             has_missed_duties: AtomicBool::new(false),
+            has_seen_loss: AtomicBool::new(false),
             applying: tokio::sync::Mutex::default(),
             machine: RwLock::new(Machine::new(node)),
             subscription: Mutex::default(),
@@ -123,6 +126,7 @@ impl Hub {
             }
             // The first clients of a new log do not wait for its steward.
             limits::upgrade(self).await?;
+            self.report_loss().await?;
             slot.send_replace(Some(TopicLog { hub: Arc::clone(self) }));
             tokio::select! {
                 failed = steward::run(self) => failed,
@@ -143,7 +147,20 @@ impl Hub {
             failed = serving => failed,
             failed = self.watch_elections(slot) => failed,
         };
+        // Both the reader and the commands from before a loss fail with this code.
+        if error.code == ErrorCode::NotAllowed {
+            self.note_loss();
+        }
         error
+    }
+
+    pub fn note_loss(&self) {
+        self.has_seen_loss.store(true, Ordering::Relaxed);
+    }
+
+    /// Whether the next hub must report a loss, because no election has recorded it.
+    pub fn has_unreported_loss(&self) -> bool {
+        self.has_seen_loss.load(Ordering::Relaxed) && !self.is_outdated()
     }
 
     /// Fails every command, and ends every connection.
@@ -249,6 +266,16 @@ impl Hub {
 
     pub fn reaches_leader(&self) -> bool {
         self.service.check_leaders_reachable(std::iter::once(self.queue)).is_ok()
+    }
+
+    /// Subscribers may hold the packet ids of lost deliveries, and would discard new ones (G20).
+    async fn report_loss(&self) -> Result<(), ErrorBody> {
+        let rules = self.machine().rules();
+        if self.has_unreported_loss() && rules >= Rules::V3 {
+            self.commands.ask(&Command::ReportLoss).await?;
+        }
+        self.has_seen_loss.store(false, Ordering::Relaxed);
+        Ok(())
     }
 
     /// The reader would notice only at the next record, which a lost subscription never gets.

@@ -194,9 +194,13 @@ impl Hubs {
     ) {
         let mut last_reason = String::new();
         let mut discards = Discards::default();
+        let mut has_unreported_loss = false;
         loop {
             let hub =
                 Hub::new(Arc::clone(&self.service), host.clone(), queue, Arc::clone(&account));
+            if has_unreported_loss {
+                hub.note_loss();
+            }
             discards.send_before(&hub);
             let reason = hub.run(&slot).await.message;
             let was_ready = slot.send_replace(None).is_some();
@@ -206,6 +210,7 @@ impl Hubs {
                 lock(&self.slots).remove(&queue);
                 return;
             }
+            has_unreported_loss = hub.has_unreported_loss();
             if was_ready {
                 discards = Discards::of(&hub);
             }

@@ -66,11 +66,7 @@ impl ReadAhead {
                 offer_if_leading(hub, shortage);
                 next_offer = record.offset + RECORDS_PER_CHECK;
             }
-            let last = record.offset;
             record = receive(hub, &mut source, shortage).await?;
-            if record.offset <= last {
-                return Err(failure("the log has lost records that this broker had read"));
-            }
         }
     }
 

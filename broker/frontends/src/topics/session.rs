@@ -153,6 +153,11 @@ impl Session {
         self.ask(Step::Release(packet_id))
     }
 
+    /// Like [`Session::release`], but is never refused, so it precedes the next publish.
+    pub fn forget_packet_id(&self, packet_id: u16) {
+        self.hub.commands.tell(&Command::Session(self.id, Step::Release(packet_id)));
+    }
+
     pub fn discard_will(&self) {
         self.hub.commands.tell(&Command::Session(self.id, Step::DiscardWill));
     }

@@ -74,7 +74,7 @@ async fn connection_with_a_lost_subscription_closes_although_no_record_arrives()
 
 /// G24: the only replica cannot know of its loss, so no election is marked as unclean.
 #[tokio::test(flavor = "multi_thread")]
-async fn late_acknowledgement_removes_no_newer_message_when_the_only_disk_reverts() -> Result<()> {
+async fn lost_handshakes_remove_no_newer_message_when_the_only_disk_reverts() -> Result<()> {
     let mut cluster = start().await?;
     client(&mut cluster, 1).await?;
     // The leader keeps the replica, because a handover would wait for `leader-settle`.
@@ -92,10 +92,25 @@ async fn late_acknowledgement_removes_no_newer_message_when_the_only_disk_revert
         .until(QUEUE, "one replica", |it| it.replicas == [holder] && it.in_sync == [holder])
         .await?;
 
+    let exact = Connect::persistent("exact");
+    let mut meter = open(&mut cluster, holder, &exact).await?;
+    meter.subscribe("orders", 2).await?;
+    let reading_with = |id, body: &'static str| Publish { id, ..Publish::new("readings", body, 2) };
+    for id in [1, 2] {
+        meter.send(&reading_with(id, "same"));
+        meter.expect_ack(Ack::Pubrec, id).await?;
+    }
+
     let backup = cluster.folder().join("backup");
     cluster.broker(holder).pause()?;
     copy_directory(cluster.broker(holder).data(), &backup)?;
     cluster.broker(holder).resume()?;
+    for id in [1, 2] {
+        meter.send_ack(Ack::Pubrel, id);
+        meter.expect_ack(Ack::Pubcomp, id).await?;
+    }
+    meter.publish(Publish::new("orders", "lost", 2)).await?;
+    let held_id = meter.message().await?.id;
     client(&mut cluster, holder).await?.publish(Publish::new("data", "lost", 1)).await?;
     let lost = reader.message().await?;
     cluster.broker(holder).kill()?;
@@ -112,6 +127,16 @@ async fn late_acknowledgement_removes_no_newer_message_when_the_only_disk_revert
     reader.closed().await?;
     let mut reader = reopen(&mut cluster, bystander, &reading).await?;
     assert_eq!(reader.receive().await?.payload, "same sequence number");
+
+    let mut watcher = subscriber(&mut cluster, holder, "readings").await?;
+    let mut meter = reopen(&mut cluster, holder, &exact).await?;
+    for new in [reading_with(1, "same"), Publish { dup: true, ..reading_with(2, "other") }] {
+        meter.send(&new);
+        meter.expect_ack(Ack::Pubrec, new.id).await?;
+        assert_eq!(watcher.receive().await?.payload, new.payload);
+    }
+    writer.publish(Publish::new("orders", "new", 2)).await?;
+    meter.expect_ack(Ack::Pubrel, held_id).await?;
     Ok(())
 }
 

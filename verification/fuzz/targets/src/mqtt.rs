@@ -47,8 +47,12 @@ fn read(data: &[u8], step: usize, packets: &mut Vec<Packet>) -> Result<(), Error
             && let Some(connect) = decode_connect(&mut input)?
         {
             version = Some(connect.version);
-            let will =
-                connect.will.map(|will| Publish { id: 0, alias: None, message: will.message });
+            let will = connect.will.map(|will| Publish {
+                id: 0,
+                is_dup: false,
+                alias: None,
+                message: will.message,
+            });
             packets.extend(will.map(Packet::Publish));
         }
         while let Some(version) = version

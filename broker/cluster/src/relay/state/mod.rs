@@ -597,7 +597,7 @@ impl SubscriptionState {
         // The records that a topic log's reader has applied cannot be undone (G24).
         if is_topic_log_id(progress.queue) && terms.progress.is_some() && !has_resumed {
             let text = "the topic log may have lost records that this broker has applied";
-            return self.end(ErrorBody::unknown(ErrorCode::Stale, text));
+            return self.end(ErrorBody::unknown(ErrorCode::NotAllowed, text));
         }
         // The answer lacks what was requeued during the attach.
         let requeued = terms.progress.and_then(|before| before.requeued).filter(|_| has_resumed);

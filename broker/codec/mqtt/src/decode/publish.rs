@@ -34,7 +34,7 @@ pub(super) fn decode(first: u8, mut body: Bytes, version: Version) -> Result<Pub
     let properties = forwarded(properties)?;
     let qos = qos_pid.qos() as u8;
     let message = Message { topic, qos, retain, expiry_s, properties, payload: body };
-    Ok(Publish { id: qos_pid.pid().map_or(0, Pid::value), alias, message })
+    Ok(Publish { id: qos_pid.pid().map_or(0, Pid::value), is_dup, alias, message })
 }
 
 fn payload_offset(first: u8, body: &[u8], version: Version) -> Result<usize, Error> {

@@ -163,7 +163,7 @@ impl Machine {
     fn adopt(&mut self, mut session: Box<Session>, copies: &Copies) {
         session.will = None;
         // The client may have released these packet ids since, and use them for new messages (G20).
-        session.received.clear();
+        session.release_all();
         if session.connection.take().is_some() {
             session.disconnected_ms = self.state.now_ms;
             session.backlog.sent_below = session.backlog.next_seq;

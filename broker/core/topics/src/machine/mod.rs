@@ -269,6 +269,7 @@ impl Machine {
             Command::UseRules3 => self.rules = self.rules.max(Rules::V3),
             Command::SetQuota(quota) if self.has_quotas() => self.set_quota(quota, place.offset),
             Command::SetQuota(_) => return Answer::Invalid,
+            Command::ReportLoss => self.note_reported_loss(),
             Command::Move(id, content) => self.move_message(id, &content, place),
             Command::Lose(id, at) => self.lose_message(id, at),
             Command::Pin(from) => self.pin(from),

@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use super::{Disk, Machine, State, WillProgress};
 use crate::command::{put, take};
 use crate::retained::RetainedRecord;
-use crate::session::{BacklogExtension, Session};
+use crate::session::{BacklogExtension, Session, SessionId};
 use crate::store::{MessageId, Sections, Summary};
 use crate::{LogError, NodeId, Quota, Rules, Subscription};
 
@@ -43,6 +43,8 @@ struct Tail {
     quota: Quota,
     /// The number of records after the state's offset whose quotas it has taken.
     quotas_ahead: u64,
+    /// Of the sessions that have any.
+    resend_hashes: Vec<(SessionId, BTreeMap<u16, u32>)>,
 }
 
 impl Machine {
@@ -102,7 +104,9 @@ impl Machine {
     fn tail(&self) -> Tail {
         let state = &self.state;
         let quotas_ahead = state.quotas_taken_below.saturating_sub(state.offset);
-        Tail { quota: state.quota, quotas_ahead }
+        let publishing = state.sessions.iter().filter(|(_, it)| !it.resend_hashes.is_empty());
+        let resend_hashes = publishing.map(|(id, it)| (*id, it.resend_hashes.clone())).collect();
+        Tail { quota: state.quota, quotas_ahead, resend_hashes }
     }
 
     /// This and the next functions return `None` if the state is inconsistent.
@@ -134,6 +138,9 @@ impl Machine {
     fn restore_tail(&mut self, tail: Tail) -> Option<()> {
         self.state.quota = tail.quota;
         self.state.quotas_taken_below = self.state.offset.checked_add(tail.quotas_ahead)?;
+        for (id, hashes) in tail.resend_hashes {
+            self.state.sessions.get_mut(&id)?.resend_hashes = hashes;
+        }
         Some(())
     }
 

@@ -103,7 +103,7 @@ impl Machine {
         Answer::Connected(Resumed {
             is_present,
             subscriptions: session.subscriptions.clone(),
-            received: session.received.iter().copied().collect(),
+            received: session.unreleased(),
         })
     }
 
@@ -212,9 +212,18 @@ impl Machine {
         if epoch > self.state.forced_epoch {
             self.state.forced_epoch = epoch;
             for id in self.state.sessions.keys().copied().collect::<Vec<_>>() {
-                self.update(id, |session| session.received.clear());
+                self.update(id, Session::release_all);
                 self.mark_ids_stale(id, self.state.sessions[&id].backlog.floor());
             }
+        }
+    }
+
+    /// Marks the packet ids of deliveries as stale, also for the clients that are back already.
+    pub(super) fn note_reported_loss(&mut self) {
+        for id in self.state.sessions.keys().copied().collect::<Vec<_>>() {
+            self.mark_ids_stale(id, self.state.sessions[&id].backlog.floor());
+            let stale = self.state.sessions[&id].backlog.extension.stale_ids.clone();
+            self.notify(id, Event::StaleIds(stale));
         }
     }
 

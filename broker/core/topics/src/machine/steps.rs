@@ -17,11 +17,12 @@ impl Machine {
             Step::PublishOnce(packet_id, content) => {
                 let is_new = self.update(id, |session| session.received.insert(packet_id));
                 if is_new {
+                    self.track_publish(id, packet_id, &content);
                     self.publish(*content, Some(place));
                 }
             }
             Step::Release(packet_id) => {
-                self.update(id, |session| session.received.remove(&packet_id));
+                self.update(id, |session| session.release(packet_id));
             }
             Step::DiscardWill => self.update(id, |session| session.will = None),
             Step::Disconnect { with_will, expiry_s, sent_below } => {

@@ -73,3 +73,26 @@ fn messages_expire_after_a_takeover_and_a_qos_2_id_is_still_released() {
     node.commit(id);
     assert_eq!(released(&node.packets(id)), [QOS_2_ID]);
 }
+
+#[test]
+fn unreleased_publish_matches_only_its_own_topic_and_body() {
+    let mut node = Node::new();
+    let sent = message("a", QOS_2);
+    let (id, _) = node.connect(persistent("meter"));
+    node.run(Command::Session(id, Step::PublishOnce(1, Box::new(sent.clone()))));
+    node.reload();
+    let answer = node.run(Command::Connect(Box::new(persistent("meter"))));
+    let Answer::Connected(resumed) = answer else { panic!("{answer:?}") };
+    let later = [expiring(sent.clone(), 1), sized(sent, 4), message("b", QOS_2)];
+    assert_eq!(later.map(|it| resumed.received[0].matches(&it)), [true, false, false]);
+}
+
+#[test]
+fn reported_loss_releases_the_ids_of_a_client_that_is_back_already() {
+    assert_eq!(command::put(&Command::ReportLoss, Vec::new()), [27]);
+    let mut node = Node::new();
+    let id = node.subscriber(persistent("meter"), mqtt("#"));
+    node.run(Command::ReportLoss);
+    node.append(message("new", QOS_2));
+    assert!(released(&node.packets(id)).contains(&1));
+}

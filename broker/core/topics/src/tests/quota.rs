@@ -273,7 +273,7 @@ fn quota_keeps_its_bytes_and_stays_out_of_exports_and_older_rules() {
     assert_eq!(command::put(&set, Vec::new()), [26, 1, 2, 3, 4, 5, 6]);
     let mut node = fleet(1);
     node.run(set.clone());
-    assert!(node.machine.snapshot().ends_with(&[1, 2, 3, 4, 5, 6, 0]));
+    assert!(node.machine.snapshot().ends_with(&[1, 2, 3, 4, 5, 6, 0, 0]));
     let mut older = Node::with_second_rules();
     assert_eq!(older.run(set), Answer::Invalid);
     assert_eq!(older.machine.due_quota(&beside(Load { logs: 9, ..Load::default() })), None);

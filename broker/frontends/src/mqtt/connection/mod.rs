@@ -17,7 +17,7 @@ use bellwether_cluster::stats::ShedOffer;
 use bellwether_mqtt::message::Importer;
 use bellwether_mqtt::{Connect, Encoder, Error, Reason, Version};
 use bellwether_protocol::ids::QueueId;
-use bellwether_topics::End;
+use bellwether_topics::{End, Unreleased};
 use futures::FutureExt;
 use futures::future::BoxFuture;
 use tokio::sync::Notify;
@@ -42,7 +42,7 @@ pub(super) struct Joined {
     pub wake: Arc<Notify>,
     pub permissions: Permissions,
     pub is_present: bool,
-    pub received: Vec<u16>,
+    pub received: Vec<Unreleased>,
     /// The id of the last will of this client that each queue may lack.
     pub earlier_wills: BTreeMap<QueueId, u64>,
     pub sys: SysTopics,

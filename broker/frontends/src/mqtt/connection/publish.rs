@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bellwether_amqp::Exception;
 use bellwether_mqtt::{Ack, Error, Message, Publish, Reason};
-use bellwether_topics::Content;
+use bellwether_topics::{Content, Unreleased};
 use bytes::Bytes;
 
 use super::Connection;
@@ -47,8 +47,17 @@ impl Connection {
         !is_behind
     }
 
-    pub(super) fn publish(&mut self, Publish { id, message, .. }: Publish) -> Result<(), Error> {
+    pub(super) fn publish(&mut self, publish: Publish) -> Result<(), Error> {
+        let Publish { id, is_dup, message, .. } = publish;
         let flags = Flags { id, qos: message.qos, retain: message.retain };
+        if flags.qos == 2
+            && let Some(earlier) = self.answers.take_inherited(id)
+        {
+            let is_resend = is_dup && self.has_content_of(&message, earlier);
+            if !is_resend {
+                self.answers.forget(id, &self.session);
+            }
+        }
         if flags.qos == 2 && self.answers.is_unreleased(id) {
             return self.answer(flags, Ok(State::Repeat));
         }
@@ -64,6 +73,14 @@ impl Connection {
         let route = self.transport.route_caught_up(exchange.clone(), key, headers.clone());
         self.start(route, move |connection, route| connection.routed(flags, content, route));
         Ok(())
+    }
+
+    /// An invalid message differs from the accepted one, and is then refused like any new one.
+    fn has_content_of(&mut self, message: &Message, earlier: Unreleased) -> bool {
+        let Ok(imported) = self.importer.import(message) else { return false };
+        let service = &self.transport.client.service;
+        content(service, self.permissions.exchange(), imported, message.payload.clone())
+            .is_ok_and(|content| earlier.matches(&content))
     }
 
     fn import(&mut self, message: Message) -> Result<Content, Error> {

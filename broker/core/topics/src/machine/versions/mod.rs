@@ -15,8 +15,10 @@ use super::{Machine, takeover};
 use crate::command::{put, take};
 use crate::filter_tree::Dots;
 use crate::session::{Backlog, Session, SessionId};
+use crate::unreleased::resend_hash;
 use crate::{
-    Connect, LogError, Message, MessageId, NameHash, Place, RetainHandling, Rules, Subscription,
+    Connect, Content, LogError, Message, MessageId, NameHash, Place, RetainHandling, Rules,
+    Subscription,
 };
 
 /// A backlog's search for expired messages waits a further millisecond for this many entries.
@@ -146,6 +148,16 @@ impl Machine {
         match self.rules {
             Rules::V1 => {}
             Rules::V2 | Rules::V3 => self.state.session(id).mark_ids_stale(from_seq),
+        }
+    }
+
+    /// Records what a resend of this QoS 2 publish must contain.
+    pub(super) fn track_publish(&mut self, id: SessionId, packet_id: u16, content: &Content) {
+        match self.rules {
+            Rules::V1 | Rules::V2 => {}
+            Rules::V3 => {
+                self.state.session(id).resend_hashes.insert(packet_id, resend_hash(content));
+            }
         }
     }
 
