@@ -25,6 +25,8 @@ use crate::{Effect, Guard, Replica, Role};
 const ASK_INTERVAL: Duration = Duration::from_millis(500);
 /// How long a reply counts, because its sender may have died since.
 const REPLY_LIFETIME: Duration = Duration::from_secs(3);
+/// How long a short member waits before its clients are told. Other brokers may just be starting.
+const SHORT_WAIT_QUIET: Duration = Duration::from_secs(5);
 
 /// What a member that waits for a comparison knows about the cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -47,6 +49,8 @@ pub(crate) struct Comparison {
     asked_at: Instant,
     /// Since when no member has reported a log, while most brokers were live.
     alone_since: Option<Instant>,
+    /// Since when this member has waited because its log is short.
+    short_since: Option<Instant>,
     /// The latest reply of each broker in the replica set or the ISR.
     replies: Vec<Reply>,
 }
@@ -60,7 +64,13 @@ struct Reply {
 
 impl Comparison {
     fn new(now: Instant, version: Version) -> Comparison {
-        Comparison { version, asked_at: now, alone_since: None, replies: Vec::new() }
+        Comparison {
+            version,
+            asked_at: now,
+            alone_since: None,
+            short_since: None,
+            replies: Vec::new(),
+        }
     }
 
     fn must_ask_again(&self, now: Instant, version: Version) -> bool {
@@ -109,6 +119,14 @@ impl Replica {
     /// [`crate::Event::Tick`] acts on them.
     pub fn set_membership(&mut self, membership: &Membership) {
         self.membership.clone_from(membership);
+    }
+
+    /// Whether this member lacks confirmed messages that may exist elsewhere. No timeout ends that
+    /// wait (G21), so clients must get an error unless another member can lead (G12).
+    #[must_use]
+    pub fn awaits_consent_to_loss(&self) -> bool {
+        let Some(comparison) = &self.comparison else { return false };
+        comparison.short_since.is_some_and(|since| comparison.asked_at >= since + SHORT_WAIT_QUIET)
     }
 
     /// Why this unverified member does not campaign or serve yet, for operators.
@@ -175,6 +193,8 @@ impl Replica {
         let is_alone = matches!(judged.clearance, Err(Wait::Comparison { .. }));
         let comparison = self.comparison.as_mut()?;
         comparison.update_alone_since(now, is_alone && self.membership.is_majority_live);
+        let is_short = matches!(judged.clearance, Err(Wait::Short { .. }));
+        comparison.short_since = is_short.then_some(comparison.short_since.unwrap_or(now));
         let has_waited = match (comparison.alone_since, self.timing.replace_after) {
             (Some(since), Some(replace_after)) => now >= since + replace_after,
             _ => false,

@@ -220,6 +220,8 @@ fn survivor_that_knows_of_damage_waits_and_taints_when_nobody_is_left() {
     state.history.committed =
         Some(Committed { end, enqueued: 0, settled: 0, at_ms: 0, term: None, content: None });
     let mut three = restarted(SHORT, state);
+    three.advance(MOMENT);
+    assert!(!three.machine().awaits_consent_to_loss(), "the other brokers may be starting");
     waits_with_majority(&mut three, 2 * REPLACE_AFTER);
     assert_eq!(three.cas(), None);
     three.set_membership(&Membership {
@@ -229,7 +231,9 @@ fn survivor_that_knows_of_damage_waits_and_taints_when_nobody_is_left() {
     });
     three.advance(MOMENT);
     assert_eq!(three.cas(), None, "broker 2 is out of sync, but may hold more (G21)");
+    assert!(three.machine().awaits_consent_to_loss());
     three.position_of(2, 1, SHORT);
+    assert!(!three.machine().awaits_consent_to_loss());
     three.advance(MOMENT);
     assert!(wins(&mut three).history.taint().is_some());
 }

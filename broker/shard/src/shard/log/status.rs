@@ -98,14 +98,15 @@ impl ReplicatedLog {
         }
     }
 
-    /// Whether the ISR names this broker, but its replica has stopped or no longer has that
-    /// member's log. Only another member or an operator can change that.
+    /// Whether the ISR names this broker, but its replica has stopped or no longer has all of
+    /// that member's log. Only another replica or an operator can change that.
     pub fn is_unusable_isr_member(&self) -> bool {
         let replica = &self.replica;
         let me = self.replica.member();
         let Some((state, _)) = replica.state() else { return false };
         let is_usable = state.isr.contains(&me)
             && !replica.awaits_snapshot()
+            && !replica.awaits_consent_to_loss()
             && replica.stop_reason().is_none();
         !is_usable && state.isr.iter().any(|member| member.broker == me.broker)
     }
