@@ -111,14 +111,10 @@ impl Salvager {
             space::check(&local, &reading).await?;
         }
         local.discard().await?;
-        if was_in_use {
-            // Only now does the log stand still.
-            drop(reading);
-            reading = self.read(id, &state, &brokers).await.map_err(still_stopped)?;
-            reading.check_losses(&accepted).map_err(still_stopped)?;
-            self.preserve(id, &mut reading).await.map_err(still_stopped)?;
-        }
-        let report = self.install(local, reading).await.map_err(still_stopped)?;
+        // A log that was in use stands still only now.
+        let mut reading = (!was_in_use).then_some(reading);
+        let attempt = || self.complete(&local, &state, &brokers, &accepted, reading.take());
+        let report = space::outlast_full_disk(id, attempt).await.map_err(still_stopped)?;
         let SalvageReport { messages, lost, unreadable, may_lack_tail, may_repeat, .. } = report;
         tracing::warn!(
             queue = %name,
@@ -133,6 +129,27 @@ impl Salvager {
             "an operator salvaged the queue"
         );
         Ok(report)
+    }
+
+    /// Replaces a log that is out of use. Without a current `reading`, it reads the logs again.
+    async fn complete(
+        &self,
+        local: &LocalReplica,
+        state: &QueueState,
+        brokers: &[BrokerLife],
+        accepted: &SalvageReport,
+        reading: Option<Reading>,
+    ) -> Result<SalvageReport, ErrorBody> {
+        let reading = match reading {
+            Some(reading) => reading,
+            None => {
+                let mut reading = self.read(local.queue, state, brokers).await?;
+                reading.check_losses(accepted)?;
+                self.preserve(local.queue, &mut reading).await?;
+                reading
+            }
+        };
+        self.install(local.clone(), reading).await
     }
 
     /// Merges and replays what the `brokers` can read of the queue's log.

@@ -6,6 +6,7 @@ use std::time::Duration;
 use bellwether_journal::ENTRY_COST;
 use bellwether_log::Batch;
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
+use bellwether_protocol::ids::QueueId;
 use bellwether_shard::shard::salvage::SalvageStep;
 use tokio::time::{Instant, sleep};
 
@@ -18,8 +19,9 @@ const PLACEHOLDER_BYTES: u64 = 5;
 
 /// How long compaction gets to free dead data, such as what an interrupted salvage has staged.
 const COMPACTION_WAIT: Duration = Duration::from_secs(3);
-/// The same once the salvage has stopped its queue, so that failing costs more than waiting.
+/// The same during staging. The salvage then frees what it has staged, and starts again.
 const STAGING_WAIT: Duration = Duration::from_secs(60);
+const RESTART_PAUSE: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The space that a batch takes in the journal.
@@ -64,8 +66,37 @@ pub(super) async fn stage(
     ticket: u64,
     batches: Vec<Batch>,
 ) -> Result<(), ErrorBody> {
+    // A journal that cannot write has no capacity either.
+    local.wait_for("the disk", |status| status.has_capacity).await.map_err(timeout_as_full)?;
     let attempt = || local.step(SalvageStep::Stage { ticket, batches: batches.clone() });
     retry_while_full(STAGING_WAIT, attempt).await
+}
+
+/// Repeats `attempt` for as long as the disk is full, because giving up would leave the queue stopped.
+pub(super) async fn outlast_full_disk<T, F>(
+    queue: QueueId,
+    mut attempt: impl FnMut() -> F,
+) -> Result<T, ErrorBody>
+where
+    F: Future<Output = Result<T, ErrorBody>>,
+{
+    loop {
+        match attempt().await {
+            Err(error) if error.code == ErrorCode::DiskFull => {
+                tracing::warn!(queue.id = %queue, "a salvage waits for disk space; free some");
+            }
+            result => return result,
+        }
+        sleep(RESTART_PAUSE).await;
+    }
+}
+
+fn timeout_as_full(error: ErrorBody) -> ErrorBody {
+    if error.code == ErrorCode::TimedOut {
+        ErrorBody::not_done(ErrorCode::DiskFull, error.message)
+    } else {
+        error
+    }
 }
 
 async fn retry_while_full<T, F>(wait: Duration, attempt: impl Fn() -> F) -> Result<(), ErrorBody>
@@ -89,16 +120,17 @@ mod tests {
     use super::*;
 
     #[tokio::test(start_paused = true)]
-    async fn step_outlasts_a_short_lack_of_space_and_no_other_error() {
+    async fn salvage_outlasts_any_lack_of_space_and_no_other_error() {
         for (code, lasts, succeeds) in [
             (ErrorCode::DiskFull, STAGING_WAIT / 2, true),
-            (ErrorCode::DiskFull, STAGING_WAIT * 2, false),
+            (ErrorCode::DiskFull, STAGING_WAIT * 10, true),
             (ErrorCode::Changed, POLL_INTERVAL, false),
         ] {
             let until = Instant::now() + lasts;
             let refusal = || Err(ErrorBody::not_done(code, "refused"));
             let attempt = || ready(if Instant::now() < until { refusal() } else { Ok(()) });
-            let result = retry_while_full(STAGING_WAIT, attempt).await;
+            let staging = || retry_while_full(STAGING_WAIT, attempt);
+            let result = outlast_full_disk(QueueId(uuid::Uuid::nil()), staging).await;
             assert_eq!(result.is_ok(), succeeds, "{code:?} for {lasts:?}");
         }
     }

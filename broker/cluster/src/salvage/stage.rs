@@ -140,7 +140,6 @@ impl Output<'_> {
         let Staging { local, ticket } = self.staging;
         let batches = std::mem::take(&mut self.batches);
         self.bytes = 0;
-        local.wait_for("the disk", |status| status.has_capacity).await?;
         space::stage(local, *ticket, batches).await
     }
 }
