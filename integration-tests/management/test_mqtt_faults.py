@@ -17,6 +17,8 @@ KEEP_ALIVE_SECONDS = 4
 
 
 class Standalone(unittest.TestCase):
+    frame_timeout = "5m"
+
     def setUp(self) -> None:
         self.path = Path(self.enterContext(tempfile.TemporaryDirectory()))
         self.password = self.path / "password"
@@ -29,7 +31,7 @@ class Standalone(unittest.TestCase):
         command += [f"--{p}listen=127.0.0.1:0" for p in ("", "amqp-", "http-", "mqtt-", "stomp-")]
         command += [f"--default-user={LOGIN[0]}", f"--default-password-file={self.password}"]
         command += ["--prepare-bytes=0", "--memory-limit=96MiB", "--exit-with-stdin"]
-        command += ["--frame-timeout=5m"]
+        command += [f"--frame-timeout={self.frame_timeout}"]
         pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "stderr": subprocess.DEVNULL}
         self.process = subprocess.Popen(command, text=True, **pipes)
         self.addCleanup(stop, self.process)

@@ -58,6 +58,7 @@ class Broker:
             command.append(f"--{port}listen=127.0.0.1:0")
         command += [f"--{name}={value}" for name, value in LIMITS.items()]
         command += ["--prepare-bytes=0", "--memory-limit=96MiB", "--http-requests-per-second=0"]
+        command += ["--frame-timeout=10m"]
         command += [f"--default-user={ADMIN}", "--log=info", "--log-format=json"]
         command += [f"--otlp-endpoint={self._collect_spans(cleanup)}"]
         with self._log.open("w") as log:

@@ -26,6 +26,8 @@ const MEMORY_CHECK_INTERVAL: Duration = Duration::from_millis(20);
 /// How far the pool for large frames may be exceeded by connections that interleave bodies on
 /// several channels. They cannot wait, because the bodies that they have begun would wait too.
 const INTERLEAVE_FACTOR: u64 = 4;
+/// How often a body beyond that pool checks whether it may go on.
+const OVERDRAFT_CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// Minimum transfer rate of a body, on top of the frame timeout.
 const BODY_BYTES_PER_SECOND: u64 = 256 * 1024;
 
@@ -52,6 +54,8 @@ struct PartialBody {
     size: usize,
     received: Vec<u8>,
     deadline: Instant,
+    /// Set if the pool was full when it began.
+    overdraft_check_at: Option<Instant>,
     _reserved: MemoryCharge,
     _counted: Arc<()>,
 }
@@ -85,7 +89,7 @@ impl Publish {
 impl Incoming {
     pub fn deadline(&self) -> Option<Instant> {
         match &self.expected {
-            Expected::More(partial) => Some(partial.deadline),
+            Expected::More(partial) => Some(partial.overdraft_check_at.unwrap_or(partial.deadline)),
             Expected::Method | Expected::Header(_) | Expected::Body(..) => None,
         }
     }
@@ -241,11 +245,12 @@ impl Channel {
         let metrics = &cx.client.service.metrics;
         let held = metrics.memory.held(Pool::Frames).get();
         let limit = metrics.memory.limit_of(Pool::Frames);
-        if cx.has_partial_body() && limit.is_some_and(|limit| held > limit * INTERLEAVE_FACTOR) {
-            let text = "too many large messages are being sent at once (memory-limit)";
-            return Err(Exception::new(ReplyCode::ResourceError, text));
+        let is_full = metrics.memory.is_full(Pool::Frames);
+        let is_far_beyond = limit.is_some_and(|limit| held > limit * INTERLEAVE_FACTOR);
+        if is_full && cx.has_partial_body() && (is_far_beyond || !may_overdraw(cx)) {
+            return Err(too_many_bodies());
         }
-        if metrics.memory.is_full(Pool::Frames) && !cx.has_partial_body() {
+        if is_full && !cx.has_partial_body() {
             self.incoming.expected = Expected::Body(publish, size);
             self.retry_after(Frame::Body { channel: 0, payload }, cx, check_memory_later());
             return Ok(());
@@ -256,6 +261,7 @@ impl Channel {
             size,
             received: Vec::new(),
             deadline: cx.now + cx.limits().bounds.frame_timeout + transfer,
+            overdraft_check_at: is_full.then_some(cx.now + OVERDRAFT_CHECK_INTERVAL),
             _reserved: MemoryCharge::new(metrics, Pool::Frames, size as u64),
             _counted: Arc::clone(&cx.partial_bodies),
         };
@@ -284,9 +290,16 @@ impl Channel {
     }
 
     /// Fails if a body has been incomplete for too long. Time in which the broker did not read does
-    /// not count.
+    /// not count, unless the body blocks other publishers.
     pub(super) fn check_content_deadline(&mut self, cx: &Context) -> Result<(), Exception> {
         let Expected::More(partial) = &mut self.incoming.expected else { return Ok(()) };
+        if let Some(check_at) = &mut partial.overdraft_check_at {
+            *check_at = cx.now + OVERDRAFT_CHECK_INTERVAL;
+            if !may_overdraw(cx) {
+                self.incoming.expected = Expected::Method;
+                return Err(too_many_bodies());
+            }
+        }
         let deadline_after_pause = cx.health.paused_at() + cx.limits().bounds.frame_timeout;
         partial.deadline = partial.deadline.max(deadline_after_pause);
         if cx.now < partial.deadline {
@@ -383,6 +396,15 @@ impl Channel {
         let tags = tag.map(|tag| tag..tag + 1).into_iter().collect();
         self.finish(&Receipt { channel: self.id, messages: 1, tags }, stored);
     }
+}
+
+fn may_overdraw(cx: &Context) -> bool {
+    cx.client.service.metrics.memory.overdraft.is_within(cx.limits().bounds.frame_timeout)
+}
+
+fn too_many_bodies() -> Exception {
+    let text = "too many large messages are being sent at once (memory-limit)";
+    Exception::new(ReplyCode::ResourceError, text)
 }
 
 async fn check_memory_later() -> Result<(), Exception> {

@@ -5,6 +5,7 @@
 #[cfg(all(feature = "jemalloc", target_os = "linux"))]
 mod allocator;
 mod monitor;
+mod overdraft;
 mod permits;
 mod stalled;
 mod system;
@@ -159,6 +160,7 @@ pub struct Memory {
     /// waiter at a time.
     pub answers_read: Notify,
     pub permits: permits::Permits,
+    pub overdraft: overdraft::Overdraft,
     pub clients: stalled::StalledClients,
     /// The replicas that share [`Pool::Queues`].
     pub replicas: Gauge,
@@ -228,6 +230,11 @@ impl Memory {
         };
         self.above.store(is, Ordering::Relaxed);
         (is != was).then_some(is)
+    }
+
+    /// Whether the alarm is on while large frames exceed their pool.
+    fn has_alarm_with_overdraft(&self) -> bool {
+        self.is_above_limit() && self.is_full(Pool::Frames)
     }
 
     /// The peer pool has no other backpressure, and only fewer publishes can shrink it.

@@ -83,6 +83,7 @@ impl Sources {
         memory.held(Pool::Cache).set(journal.cache_bytes.load(Relaxed));
         memory.held(Pool::Journal).set(journal.waiting_bytes.load(Relaxed));
         memory.held(Pool::Publishes).set(metrics.publish_bytes_in_flight.get());
+        memory.overdraft.record(POLL_INTERVAL, memory.has_alarm_with_overdraft());
         let Some(above) = memory.update_alarm() else { return };
         let limit = memory.total_limit().unwrap_or(u64::MAX);
         metrics.memory_above_limit.set(u64::from(above));
