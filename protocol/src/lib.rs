@@ -20,6 +20,7 @@ pub mod message;
 pub mod names;
 mod owned_producer;
 pub mod peer;
+pub mod publishing_ids;
 pub mod saved;
 pub mod scram;
 pub mod secret;

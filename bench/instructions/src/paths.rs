@@ -163,6 +163,7 @@ fn enqueue(time: u32, messages: MessageBlock) -> Record {
         routing_key: key(),
         messages,
         attributes: Vec::new(),
+        screening: None,
     })
 }
 

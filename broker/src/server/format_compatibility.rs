@@ -130,6 +130,7 @@ fn messages(first: u64, count: u64) -> Record {
         routing_key: RoutingKey::new("orders").unwrap(),
         messages: MessageBlock::from_messages(bodies),
         attributes: Vec::new(),
+        screening: None,
     })
 }
 

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use bytes::BytesMut;
+use bytes::{Bytes, BytesMut};
 
 use super::wire::unknown;
 use crate::frame::FrameError;
@@ -71,6 +71,26 @@ pub enum BackupStep {
         /// The messages.
         page: SavedPage,
     },
+    /// Reads deduplication keys and publishing ids. Answered with `Keys`. A backup reads them
+    /// before its `Outline`, because a key without its message would drop that message's resend.
+    ExportKeys {
+        /// The default, or the `next` of the previous page.
+        from: KeyPosition,
+    },
+    /// Stores a page of `ExportKeys`, after the messages. It needs the pause of [`RESTORE_HOLDER`].
+    ImportKeys {
+        /// The page.
+        page: Bytes,
+    },
+}
+
+/// Where an export of keys continues.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct KeyPosition {
+    /// The first and end offsets of the keys that remain. `None` at the start.
+    pub keys: Option<(Offset, Offset)>,
+    /// The upper 64 bits of the next publisher's name. The publishers follow the keys.
+    pub names_from: u64,
 }
 
 /// The response to a [`BackupRequest`].
@@ -89,6 +109,13 @@ pub enum BackupResponse {
     Page(SavedPage),
     /// The number of the restore's messages that are committed.
     Imported(u64),
+    /// A page of keys or publishing ids.
+    Keys {
+        /// Opaque, and possibly empty.
+        page: Bytes,
+        /// `None` after the last page.
+        next: Option<KeyPosition>,
+    },
 }
 
 /// What a backup and a restore need to know about a queue, apart from its messages.
@@ -126,11 +153,15 @@ impl BackupStep {
     #[must_use]
     pub fn is_of_restore(&self) -> bool {
         match self {
-            BackupStep::Outline | BackupStep::Export { .. } => false,
+            BackupStep::Outline | BackupStep::Export { .. } | BackupStep::ExportKeys { .. } => {
+                false
+            }
             BackupStep::Pause(holder) | BackupStep::Renew(holder) | BackupStep::Resume(holder) => {
                 *holder == RESTORE_HOLDER
             }
-            BackupStep::PrepareStream { .. } | BackupStep::Import { .. } => true,
+            BackupStep::PrepareStream { .. }
+            | BackupStep::Import { .. }
+            | BackupStep::ImportKeys { .. } => true,
         }
     }
 }
@@ -145,6 +176,7 @@ wire_struct!(QueueOutline {
     max_age_ms,
     page_bytes_max
 });
+wire_struct!(KeyPosition { keys, names_from });
 wire_struct!(SavedCursor { name, offset, acked });
 
 impl Wire for BackupStep {
@@ -161,6 +193,8 @@ impl Wire for BackupStep {
             BackupStep::Import { restore, stored, keeps_offsets, page } => {
                 put_variant(out, 7, &[restore, stored, keeps_offsets, page]);
             }
+            BackupStep::ExportKeys { from } => put_variant(out, 8, &[from]),
+            BackupStep::ImportKeys { page } => put_variant(out, 9, &[page]),
         }
     }
 
@@ -185,6 +219,8 @@ impl Wire for BackupStep {
                 keeps_offsets: items.next("Import.keeps_offsets")?,
                 page: items.next("Import.page")?,
             },
+            8 => BackupStep::ExportKeys { from: items.next("ExportKeys.from")? },
+            9 => BackupStep::ImportKeys { page: items.next("ImportKeys.page")? },
             step => return Err(unknown("backup step", step)),
         };
         items.end()?;
@@ -200,6 +236,7 @@ impl Wire for BackupResponse {
             BackupResponse::Paused { is_quiet } => put_variant(out, 3, &[is_quiet]),
             BackupResponse::Page(page) => put_variant(out, 4, &[page]),
             BackupResponse::Imported(stored) => put_variant(out, 5, &[stored]),
+            BackupResponse::Keys { page, next } => put_variant(out, 6, &[page, next]),
         }
     }
 
@@ -211,6 +248,10 @@ impl Wire for BackupResponse {
             3 => BackupResponse::Paused { is_quiet: items.next("Paused.is_quiet")? },
             4 => BackupResponse::Page(items.next("Page.page")?),
             5 => BackupResponse::Imported(items.next("Imported.stored")?),
+            6 => BackupResponse::Keys {
+                page: items.next("Keys.page")?,
+                next: items.next("Keys.next")?,
+            },
             result => return Err(unknown("backup result", result)),
         };
         items.end()?;

@@ -44,8 +44,8 @@ pub use backlog::{
     StreamReport,
 };
 pub use backup::{
-    BACKUP_LEASE, BackupRequest, BackupResponse, BackupStep, QueueOutline, RESTORE_HOLDER,
-    RESTORE_LEASE, SavedCursor,
+    BACKUP_LEASE, BackupRequest, BackupResponse, BackupStep, KeyPosition, QueueOutline,
+    RESTORE_HOLDER, RESTORE_LEASE, SavedCursor,
 };
 pub use balance::{
     BalanceReport, BrokerUsage, LoadReport, MoveDetail, Placement, PlacementChange, ReplicaLoad,

@@ -5,6 +5,7 @@ use bytes::Bytes;
 
 use super::{Binding, Claim, ConsumerHistory, ExchangeKind};
 use crate::ids::{BrokerLife, ConsumerHandle, Epoch, OffsetRange, QueueId};
+use crate::publishing_ids::PublisherName;
 use crate::stream::ReadTerms;
 
 /// A request of a relay connection. Queues are named by id, so that a retry never reaches a newer
@@ -36,6 +37,13 @@ pub enum RelayRequest {
         queue: QueueId,
         /// The offsets.
         range: OffsetRange,
+    },
+    /// Reads a publisher's last id. Answered with `LastPublishingId` once that id is committed.
+    LastPublishingId {
+        /// The stream.
+        queue: QueueId,
+        /// The publisher.
+        name: PublisherName,
     },
     /// Removes the ready messages. Answered with `Purged`.
     Purge {

@@ -22,6 +22,9 @@ wire_struct!(RelayCounts { ready, consumers; has_demand, stream_end });
 wire_struct!(RelayRequeue { consumer, number, epoch, cause, ranges });
 wire_enum!(RequeueCause "requeue cause" { Failed = 1, Returned = 2, Unsent = 3, Released = 4 });
 
+/// The kind of the request and of its response.
+pub(super) const LAST_PUBLISHING_ID: u8 = 220;
+
 mod kind {
     pub(super) const READ: u8 = 66;
     pub(super) const ATTACH: u8 = 90;
@@ -50,6 +53,9 @@ pub(super) fn put_relay_request(out: &mut BytesMut, request: &RelayRequest) {
             put_variant(out, kind::COUNTS, &[queue, touch, committed]);
         }
         RelayRequest::Browse { queue, range } => put_variant(out, kind::BROWSE, &[queue, range]),
+        RelayRequest::LastPublishingId { queue, name } => {
+            put_variant(out, LAST_PUBLISHING_ID, &[queue, name]);
+        }
         RelayRequest::Purge { queue } => put_variant(out, kind::PURGE, &[queue]),
         RelayRequest::Delete { queue, if_unused, if_empty } => {
             put_variant(out, kind::DELETE, &[queue, if_unused, if_empty]);
@@ -125,6 +131,10 @@ pub(super) fn take_relay_request(
         kind::BROWSE => RelayRequest::Browse {
             queue: items.next("RelayBrowse.queue")?,
             range: items.next("RelayBrowse.range")?,
+        },
+        LAST_PUBLISHING_ID => RelayRequest::LastPublishingId {
+            queue: items.next("LastPublishingId.queue")?,
+            name: items.next("LastPublishingId.name")?,
         },
         kind::PURGE => RelayRequest::Purge { queue: items.next("RelayPurge.queue")? },
         kind::DELETE => RelayRequest::Delete {

@@ -9,7 +9,7 @@ use super::backup::BACKUP;
 use super::balance::{BALANCE, PLACE_QUEUE, REPORT_LOAD};
 use super::dry_run::{DRY_RUN, put_dry_run, take_dry_run};
 use super::leftovers::LEFTOVERS;
-use super::relay_codec::{put_relay_request, take_relay_request};
+use super::relay_codec::{LAST_PUBLISHING_ID, put_relay_request, take_relay_request};
 use super::salvage::{READ_REMNANT, SALVAGE};
 use super::sessions::SESSIONS;
 use super::stats::{put_stats_request, take_stats_request};
@@ -275,7 +275,8 @@ impl Wire for Request {
             kind @ (75 | 76 | 112..=121 | 130 | 131 | 188..=191 | 212 | 218 | 219) => {
                 Request::Stats(take_stats_request(&mut items, kind)?)
             }
-            kind @ (66 | 90..=95 | 107 | 109 | 111 | 122..=124 | 198 | 206) => {
+            kind
+            @ (66 | 90..=95 | 107 | 109 | 111 | 122..=124 | 198 | 206 | LAST_PUBLISHING_ID) => {
                 Request::Relay(take_relay_request(&mut items, kind)?)
             }
             SCAN_BINDINGS => Request::ScanBindings {

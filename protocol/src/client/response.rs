@@ -139,6 +139,8 @@ pub enum Response {
     Accounts(AccountResponse),
     /// A queue's counts, for a relay connection.
     RelayCounts(RelayCounts),
+    /// A publisher's last id, if the stream knows the publisher, for a relay connection.
+    LastPublishingId(Option<u64>),
     /// A page of the exchanges and queues that were declared over AMQP.
     AmqpDeclarations(Vec<(Destination, AmqpDeclaration)>),
     /// The response to a request about scheduled messages or groups.

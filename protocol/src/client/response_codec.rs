@@ -7,6 +7,7 @@ use super::backlog::{put_backlog_response, take_backlog_response};
 use super::backup::BACKUP;
 use super::balance::{BALANCE, PLACE_QUEUE, REPORT_LOAD};
 use super::leftovers::LEFTOVERS;
+use super::relay_codec::LAST_PUBLISHING_ID;
 use super::salvage::{READ_REMNANT, SALVAGE};
 use super::sessions::SESSIONS;
 use super::stats::{put_stats_response, take_stats_response};
@@ -170,6 +171,7 @@ impl Wire for Response {
             Response::AmqpDeclarations(page) => put_variant(out, kind::AMQP_DECLARATIONS, &[page]),
             Response::Stats(response) => put_stats_response(out, response),
             Response::RelayCounts(counts) => put_struct_variant(out, kind::RELAY_COUNTS, counts),
+            Response::LastPublishingId(id) => put_variant(out, LAST_PUBLISHING_ID, &[id]),
             Response::Pulled { total } => put_variant(out, kind::PULLED, &[total]),
             Response::Taken { epoch, held } => put_variant(out, kind::TAKEN, &[epoch, held]),
             Response::ConsumerAttached(attached) => {
@@ -257,6 +259,7 @@ impl Wire for Response {
                 Response::Stats(take_stats_response(&mut items, kind)?)
             }
             kind::RELAY_COUNTS => Response::RelayCounts(items.fields()?),
+            LAST_PUBLISHING_ID => Response::LastPublishingId(items.next("LastPublishingId.id")?),
             kind::PULLED => Response::Pulled { total: items.next("Pulled.total")? },
             kind::CONSUMER_ATTACHED => Response::ConsumerAttached(items.fields()?),
             kind => return Err(unknown("response", kind)),

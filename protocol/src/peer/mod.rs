@@ -6,14 +6,18 @@ mod reads;
 mod wire;
 mod write_buffer;
 
+use std::sync::Arc;
+
 use bytes::Bytes;
 pub use reads::{ReadGrant, ReaderCounts, ReaderReport, ReaderTraffic};
 pub use write_buffer::WriteBuffer;
 
+use crate::deduplication::Sender;
 use crate::error::ErrorBody;
 use crate::ids::{BrokerLife, ClusterId, Epoch, Member, Offset, QueueId, Seq, StoreId};
 use crate::message::MessageBlock;
 use crate::names::{ExchangeName, ProducerName, RoutingKey};
+use crate::publishing_ids::PublishingIds;
 
 /// The peer protocol versions that this build supports.
 pub const VERSIONS: std::ops::RangeInclusive<u16> = 1..=1;
@@ -382,6 +386,10 @@ pub struct Forward {
     pub waited_ms: u64,
     /// If `resent`, the maximum time since the first send, in milliseconds; `None` if unknown.
     pub age_ms: Option<u64>,
+    /// The publisher, if the queue deduplicates by key.
+    pub sender: Option<Arc<Sender>>,
+    /// The ids that a named publisher of the stream protocol gave the messages.
+    pub ids: Option<Arc<PublishingIds>>,
 }
 
 /// The result of a forward.

@@ -49,6 +49,8 @@ wire_struct!(Forward {
     unsure,
     waited_ms,
     age_ms,
+    sender,
+    ids,
 });
 
 pub(super) mod kind {

@@ -280,6 +280,8 @@ fn peer_frame() -> impl Strategy<Value = PeerFrame> {
                     unsure: chained,
                     waited_ms: 0,
                     age_ms: None,
+                    sender: None,
+                    ids: None,
                 })
             }),
         (offset(), offset(), any::<u64>(), vec((epoch(), offset()), 0..20)).prop_map(

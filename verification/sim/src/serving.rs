@@ -258,6 +258,7 @@ impl Process {
                     routing_key: RoutingKey::new("q").expect("the key is valid"),
                     messages: block_of(ids),
                     attributes: attributes_of(ids, time_ms),
+                    screening: None,
                 });
                 self.append_own(disk, &record);
             }

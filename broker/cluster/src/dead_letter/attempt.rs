@@ -71,6 +71,8 @@ impl Attempt {
                 routing_key: batch.routing_key.clone(),
                 messages,
                 created_at: now,
+                sender: None,
+                ids: None,
             });
             self.lasts.push(last);
             first = Seq(last.0 + 1);

@@ -102,6 +102,7 @@ fn transfer_request(batches: &[&[&str]], queues: &[QueueId]) -> TransferRequest 
             routing_key: RoutingKey::new("order.new").unwrap(),
             messages: messages.finish(),
             attributes: Vec::new(),
+            screening: None,
         };
         let batch = Batch::encode(JOBS, Epoch(1), base, &Record::Enqueue(enqueue));
         base = batch.end();
@@ -364,6 +365,7 @@ fn moved_message_is_unchanged_and_regains_its_original_address_in_its_source_que
             routing_key: RoutingKey::new("dead").unwrap(),
             messages: died.messages.clone(),
             attributes: Vec::new(),
+            screening: None,
         };
         request.batches = vec![Batch::encode(JOBS, Epoch(1), Offset(1), &Record::Enqueue(enqueue))];
         let run = OffsetRange::new(Offset(1), Offset(2));

@@ -131,6 +131,8 @@ fn forward(token: u64, publish: &QueuePublish) -> Forward {
         unsure: publish.unsure,
         waited_ms,
         age_ms: publish.age_ms,
+        sender: publish.sender.clone(),
+        ids: publish.ids.clone(),
     }
 }
 
@@ -151,6 +153,8 @@ pub(super) fn publish(forward: Forward, origin: Arc<dyn PublishOrigin>) -> Queue
         age_ms: forward.age_ms,
         unsure: forward.unsure,
         created_at: instant_before(Instant::now(), forward.waited_ms),
+        sender: forward.sender,
+        ids: forward.ids,
     }
 }
 

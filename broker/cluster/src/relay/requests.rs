@@ -8,6 +8,7 @@ use bellwether_protocol::client::{Browsed, RelayCounts, RelayRequest, Request, R
 use bellwether_protocol::error::{ErrorBody, ErrorCode, Outcome};
 use bellwether_protocol::ids::{BrokerLife, OffsetRange, QueueId};
 use bellwether_protocol::names::VirtualHost;
+use bellwether_protocol::publishing_ids::PublisherName;
 use bellwether_shard::names::QueueKind;
 use bellwether_shard::publish::Leadership;
 use tokio::time::timeout;
@@ -57,6 +58,22 @@ impl Relay {
     ) -> Result<Browsed, ErrorBody> {
         match self.ask_leader(host, queue, RelayRequest::Browse { queue, range }).await? {
             Response::Browsed(browsed) => Ok(browsed),
+            other => Err(retry::unexpected_response(&other)),
+        }
+    }
+
+    /// The last id that a stream has committed for a publisher, if it knows the publisher.
+    ///
+    /// # Errors
+    /// As for [`Relay::counts`].
+    pub async fn last_publishing_id(
+        &self,
+        host: &VirtualHost,
+        queue: QueueId,
+        name: PublisherName,
+    ) -> Result<Option<u64>, ErrorBody> {
+        match self.ask_leader(host, queue, RelayRequest::LastPublishingId { queue, name }).await? {
+            Response::LastPublishingId(id) => Ok(id),
             other => Err(retry::unexpected_response(&other)),
         }
     }

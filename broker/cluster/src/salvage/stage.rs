@@ -152,5 +152,6 @@ fn placeholder(count: u64, time_ms: u64, epoch: Epoch) -> Enqueue {
         routing_key: RoutingKey::new(epoch.0.to_string()).expect("a number is a valid key"),
         messages: MessageBlock::from_messages((0..count).map(|_| (None, Bytes::new()))),
         attributes: Vec::new(),
+        screening: None,
     }
 }

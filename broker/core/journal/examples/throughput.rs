@@ -84,6 +84,7 @@ impl Running {
             routing_key: RoutingKey::new("orders")?,
             messages: block,
             attributes: Vec::new(),
+            screening: None,
         });
         let began = Instant::now();
         for _ in 0..messages / batch.max(1) {

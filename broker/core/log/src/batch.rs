@@ -157,6 +157,7 @@ impl Batch {
             | RecordKind::EnqueueWithAttributes
             | RecordKind::EnqueueWithSizes
             | RecordKind::EnqueueExtended
+            | RecordKind::EnqueueScreened
             | RecordKind::EnqueueKeyed => {
                 if count == 0 {
                     return Err(BatchError::Count { kind: number, allowed: "one or more", count });
@@ -182,6 +183,7 @@ impl Batch {
             | RecordKind::ForgetProducers
             | RecordKind::ForgetSources
             | RecordKind::Annotate
+            | RecordKind::Keys
             | RecordKind::Move => {
                 if count != 1 {
                     return Err(BatchError::Count { kind: number, allowed: "one", count });
@@ -306,6 +308,7 @@ impl Batch {
             | Record::Backup(_)
             | Record::ForgetProducers(_)
             | Record::Annotate(_)
+            | Record::Keys(_)
             | Record::Clock(_)
             | Record::DelayedRequeue { .. } => Err(self.error("only an enqueue can be sliced")),
         }

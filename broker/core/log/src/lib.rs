@@ -9,6 +9,7 @@ mod cursor;
 mod delivery_window;
 mod epochs;
 mod guards;
+mod keys;
 mod payload;
 mod record;
 mod validation;
@@ -18,6 +19,7 @@ pub use batch::{BATCH_BYTES_MAX, Batch, BatchError, HEADER_BYTES};
 pub use cursor::{CURSOR_GAPS_MAX, Cursor};
 pub use delivery_window::DeliveryWindow;
 pub use epochs::{EpochHistory, EpochOrderError, LogRank};
+pub use keys::{KeyRecord, KeyWindow, MessageKey, Screening};
 pub use record::{
     Attached, ClockOffset, Consumers, DelayedRun, Enqueue, ForgetProducers, GroupId,
     MessageAttributes, ProducerSequence, Record, RecordError, RecordKind, RemovalReason,

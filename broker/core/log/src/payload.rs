@@ -5,6 +5,7 @@ mod backup;
 mod cursors;
 mod extended;
 mod forget;
+mod keys;
 mod progress;
 
 use std::str::FromStr;
@@ -122,17 +123,8 @@ pub(crate) fn length(record: &Record) -> usize {
         Record::ForgetProducers(which) => forget::length(which),
         Record::Annotate(entries) => annotate::length(entries),
         Record::Cursors(changes) => cursors::length(changes),
-        Record::Enqueue(enqueue) => {
-            let producer = enqueue.producer.as_ref().map_or(0, |mark| mark.name.as_str().len());
-            let keys = enqueue.messages.encoded_keys();
-            keys.map_or(0, |keys| KEYS_FIXED_BYTES + keys.len())
-                + ENQUEUE_FIXED_BYTES
-                + producer
-                + enqueue.exchange.as_str().len()
-                + enqueue.routing_key.as_str().len()
-                + attributes_length(enqueue)
-                + enqueue.messages.bytes().len()
-        }
+        Record::Enqueue(enqueue) => enqueue_length(enqueue),
+        Record::Keys(record) => keys::length(record),
         Record::Settle { ranges, .. } => SETTLE_FIXED_BYTES + ranges_length(ranges),
         Record::Requeue { ranges } | Record::Release { ranges } => ranges_length(ranges),
         Record::Purge { held, .. } => PURGE_FIXED_BYTES + ranges_length(held),
@@ -153,6 +145,19 @@ pub(crate) fn length(record: &Record) -> usize {
             DELAYED_REQUEUE_FIXED_BYTES + runs.len() * DELAYED_RUN_BYTES
         }
     }
+}
+
+fn enqueue_length(enqueue: &Enqueue) -> usize {
+    let producer = enqueue.producer.as_ref().map_or(0, |mark| mark.name.as_str().len());
+    let keys = enqueue.messages.encoded_keys();
+    keys.map_or(0, |keys| KEYS_FIXED_BYTES + keys.len())
+        + ENQUEUE_FIXED_BYTES
+        + producer
+        + enqueue.exchange.as_str().len()
+        + enqueue.routing_key.as_str().len()
+        + attributes_length(enqueue)
+        + enqueue.messages.bytes().len()
+        + enqueue.screening.as_deref().map_or(0, keys::screening_length)
 }
 
 fn attributes_length(enqueue: &Enqueue) -> usize {
@@ -190,6 +195,7 @@ pub(crate) fn encode(record: &Record, out: &mut BytesMut) {
         }
         Record::Backup(step) => out.put_slice(&step.to_bytes()),
         Record::ForgetProducers(which) => forget::encode(which, out),
+        Record::Keys(record) => keys::encode(record, out),
         Record::Annotate(entries) => annotate::encode(entries, out),
         Record::Cursors(changes) => cursors::encode(changes, out),
         Record::Settle { kind, ranges } => {
@@ -250,7 +256,11 @@ fn encode_transfer(post: &Transfer, out: &mut BytesMut) {
 }
 
 fn encode_enqueue(enqueue: &Enqueue, out: &mut BytesMut) {
-    let Enqueue { producer, time_ms, exchange, routing_key, messages, attributes } = enqueue;
+    let Enqueue { producer, time_ms, exchange, routing_key, messages, attributes, screening } =
+        enqueue;
+    if let Some(screening) = screening {
+        keys::encode_screening(screening, enqueue.kind_without_screening(), out);
+    }
     let (name, first) = match producer {
         Some(mark) => (mark.name.as_str(), mark.first),
         None => ("", Seq(0)),
@@ -309,6 +319,8 @@ pub(crate) fn decode(kind: RecordKind, count: u32, bytes: Bytes) -> Result<Recor
         | RecordKind::EnqueueWithSizes
         | RecordKind::EnqueueExtended => Record::Enqueue(payload.enqueue(kind, count)?),
         RecordKind::EnqueueKeyed => Record::Enqueue(payload.keyed_enqueue(count)?),
+        RecordKind::EnqueueScreened => Record::Enqueue(keys::decode_screened(&mut payload, count)?),
+        RecordKind::Keys => Record::Keys(keys::decode(&mut payload)?),
         RecordKind::Settle => {
             payload.require(SETTLE_FIXED_BYTES)?;
             let kind = match payload.rest.get_u8() {
@@ -377,7 +389,7 @@ impl PayloadReader {
     fn keyed_enqueue(&mut self, count: u32) -> Result<Enqueue, RecordError> {
         self.require(KEYS_FIXED_BYTES)?;
         let kind = RecordKind::from_number(self.rest.get_u8())
-            .filter(|kind| kind.holds_messages() && *kind != RecordKind::EnqueueKeyed)
+            .filter(|kind| kind.is_unwrapped_enqueue())
             .ok_or(self.error("unknown enqueue layout"))?;
         let length = self.rest.get_u32() as usize;
         self.require(length)?;
@@ -419,7 +431,15 @@ impl PayloadReader {
         // (`Batch::validate_received`), and the checksum shows that they are unchanged. Validating
         // each message on every read would dominate the cost of decoding.
         let messages = MessageBlock::from_trusted(count, std::mem::take(&mut self.rest));
-        Ok(Enqueue { producer, time_ms, exchange, routing_key, messages, attributes })
+        Ok(Enqueue {
+            producer,
+            time_ms,
+            exchange,
+            routing_key,
+            messages,
+            attributes,
+            screening: None,
+        })
     }
 
     /// Reads the attributes of `count` messages. Checks the entry count against the remaining bytes

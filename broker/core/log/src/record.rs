@@ -7,6 +7,7 @@ use bytes::Bytes;
 
 use crate::backup::BackupRecord;
 use crate::cursor::{Cursor, have_gaps};
+use crate::keys::{KeyRecord, Screening};
 
 /// The record kind stored in a batch header. An enqueue occupies one offset per message; any other
 /// record occupies one.
@@ -55,11 +56,15 @@ pub enum RecordKind {
     Annotate = 25,
     /// A `ForgetProducers` record that names deleted queues. Written only at metadata format 13.
     ForgetSources = 26,
+    /// An enqueue with a [`Screening`]. Written only at metadata format 13.
+    EnqueueScreened = 27,
+    /// A [`KeyRecord`]. Written only at metadata format 13.
+    Keys = 28,
 }
 
 impl RecordKind {
     /// The highest kind number that this build knows.
-    pub const NEWEST: u8 = RecordKind::ForgetSources as u8;
+    pub const NEWEST: u8 = RecordKind::Keys as u8;
 
     /// Parses the kind number of a batch header.
     #[must_use]
@@ -91,6 +96,8 @@ impl RecordKind {
             24 => Some(RecordKind::ForgetProducers),
             25 => Some(RecordKind::Annotate),
             26 => Some(RecordKind::ForgetSources),
+            27 => Some(RecordKind::EnqueueScreened),
+            28 => Some(RecordKind::Keys),
             _ => None,
         }
     }
@@ -101,6 +108,12 @@ impl RecordKind {
         matches!(self, RecordKind::EpochStart | RecordKind::Consumers | RecordKind::Clock)
     }
 
+    /// Whether this is an enqueue kind whose payload holds no other.
+    pub(crate) fn is_unwrapped_enqueue(self) -> bool {
+        self.holds_messages()
+            && !matches!(self, RecordKind::EnqueueKeyed | RecordKind::EnqueueScreened)
+    }
+
     /// Whether this is one of the enqueue kinds.
     #[must_use]
     pub fn holds_messages(self) -> bool {
@@ -109,6 +122,7 @@ impl RecordKind {
             | RecordKind::EnqueueWithAttributes
             | RecordKind::EnqueueWithSizes
             | RecordKind::EnqueueExtended
+            | RecordKind::EnqueueScreened
             | RecordKind::EnqueueKeyed => true,
             RecordKind::EpochStart
             | RecordKind::Settle
@@ -130,6 +144,7 @@ impl RecordKind {
             | RecordKind::ForgetProducers
             | RecordKind::ForgetSources
             | RecordKind::Annotate
+            | RecordKind::Keys
             | RecordKind::Move => false,
         }
     }
@@ -317,6 +332,8 @@ pub struct Enqueue {
     pub messages: MessageBlock,
     /// Covers all messages in order, or is empty if no message has attributes.
     pub attributes: Vec<MessageAttributes>,
+    /// Set if the publish had deduplication keys or publishing ids.
+    pub screening: Option<Box<Screening>>,
 }
 
 impl Enqueue {
@@ -344,6 +361,13 @@ impl Enqueue {
         !self.attributes.is_empty()
             && self.attributes.iter().all(is_marked)
             && self.time_ms > Enqueue::REFUSED_EXPIRY_MS
+    }
+
+    /// How many of its producer's sequence numbers the record takes, dropped duplicates included.
+    #[must_use]
+    pub fn sequence_count(&self) -> u64 {
+        let dropped = self.screening.as_ref().map_or(0, |screening| screening.dropped);
+        u64::from(self.messages.count()) + u64::from(dropped)
     }
 
     /// Whether any message is scheduled.
@@ -386,11 +410,17 @@ impl Enqueue {
             routing_key: self.routing_key.clone(),
             messages: self.messages.split_to(count),
             attributes,
+            screening: self.screening.as_mut().map(|rest| Box::new(rest.split_to(count))),
         };
         if let Some(rest) = &mut self.producer {
             rest.first.0 += u64::from(count);
         }
         front
+    }
+
+    /// The kind whose layout holds everything but the screening.
+    pub(crate) fn kind_without_screening(&self) -> RecordKind {
+        if self.messages.is_keyed() { RecordKind::EnqueueKeyed } else { self.kind_without_keys() }
     }
 
     /// The kind whose layout holds everything but the messages' own routing keys.
@@ -495,6 +525,7 @@ pub enum Record {
     ForgetProducers(ForgetProducers),
     /// Replaces the annotations of these messages with these encoded headers.
     Annotate(Vec<(Offset, Bytes)>),
+    Keys(KeyRecord),
 }
 
 impl Record {
@@ -502,8 +533,9 @@ impl Record {
     pub fn kind(&self) -> RecordKind {
         match self {
             Record::EpochStart { .. } => RecordKind::EpochStart,
-            Record::Enqueue(enqueue) if enqueue.messages.is_keyed() => RecordKind::EnqueueKeyed,
-            Record::Enqueue(enqueue) => enqueue.kind_without_keys(),
+            Record::Enqueue(enqueue) if enqueue.screening.is_some() => RecordKind::EnqueueScreened,
+            Record::Enqueue(enqueue) => enqueue.kind_without_screening(),
+            Record::Keys(_) => RecordKind::Keys,
             Record::Settle { .. } => RecordKind::Settle,
             Record::Requeue { .. } => RecordKind::Requeue,
             Record::Purge { .. } => RecordKind::Purge,
@@ -550,6 +582,7 @@ impl Record {
             | Record::Backup(_)
             | Record::ForgetProducers(_)
             | Record::Annotate(_)
+            | Record::Keys(_)
             | Record::Clock(_)
             | Record::DelayedRequeue { .. } => 1,
         }

@@ -18,6 +18,7 @@ mod backlogs;
 mod backup;
 mod clock;
 mod cursors;
+mod keys;
 mod links;
 mod producers;
 mod read;
@@ -30,7 +31,7 @@ use serde::{Deserialize, Serialize};
 use crate::dead_letters::REASONS;
 
 /// The newest checkpoint version that this build reads.
-pub const CHECKPOINT_VERSION: u8 = 17;
+pub const CHECKPOINT_VERSION: u8 = 18;
 /// The version (first byte) for a queue that uses no later feature, so that earlier builds can read
 /// its checkpoint.
 const VERSION_BASIC: u8 = 1;
@@ -73,6 +74,8 @@ const VERSION_ANNOTATIONS: u8 = 16;
 /// Adds the messages that were restored as redelivered, as [`OffsetsV1`] in front of a checkpoint
 /// of an earlier version.
 const VERSION_REDELIVERED: u8 = 17;
+/// Adds deduplication keys and publishing ids, in front of a checkpoint of an earlier version.
+const VERSION_KEYS: u8 = 18;
 
 /// The version of a checkpoint, even if this build cannot read it.
 #[must_use]

@@ -85,6 +85,14 @@ impl ExpiryIndex {
         self.chunks.contains_key(&chunk)
     }
 
+    /// The deadline of one message.
+    pub fn at(&self, offset: Offset) -> Option<u64> {
+        let (chunk, position) = Chunk::of(offset);
+        let runs = self.chunks.get(&chunk)?;
+        let run = runs.get(runs.partition_point(|run| run.end <= position))?;
+        (run.first <= position).then_some(run.expires_ms)
+    }
+
     /// The earliest deadline in a chunk after `now_ms`.
     pub fn next_in(&self, chunk: Chunk, now_ms: u64) -> Option<u64> {
         let runs = self.chunks.get(&chunk)?;

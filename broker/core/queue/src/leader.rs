@@ -30,6 +30,7 @@ use crate::dispatch::{Abandoned, Consumers, Dispatcher};
 use crate::expiry::Expiry;
 use crate::first_deliveries::FirstDeliveries;
 use crate::guard::{Guard, Guards};
+use crate::key_tail::KeyTail;
 use crate::length_limit::LengthTracker;
 use crate::log_tail::LogTail;
 use crate::options::LeaderOptions;
@@ -66,6 +67,8 @@ const DEAL_SINGLY_MAX: u64 = 100;
 pub(crate) struct LeaderState {
     pub epoch: Epoch,
     pub tail: LogTail,
+    /// Set once the queue has keys or publishing ids.
+    pub keys: Option<Box<KeyTail>>,
     pub dispatcher: Dispatcher,
     pub waiting: Waiting,
     pub retries: Retries,
@@ -88,6 +91,7 @@ impl LeaderState {
         let mut serving = LeaderState {
             epoch,
             tail: LogTail::new(state),
+            keys: KeyTail::of(state),
             dispatcher: Dispatcher::new(options),
             waiting: Waiting::new(options, state),
             retries: Retries::new(options),

@@ -1,11 +1,12 @@
 //! Updates the leader's state for each log record: once when the record is appended, and again when
 //! it is committed.
 
-use bellwether_log::{DelayedRun, Enqueue, Record, RemovalReason};
+use bellwether_log::{DelayedRun, Enqueue, KeyRecord, Record, RemovalReason};
 use bellwether_protocol::error::BrokenInvariant;
 use bellwether_protocol::ids::{Offset, OffsetRange};
 
 use crate::guard::Guards;
+use crate::key_tail::KeyTail;
 use crate::leader::LeaderState;
 use crate::offset_set::OffsetSet;
 use crate::state::State;
@@ -13,6 +14,9 @@ use crate::state::State;
 impl LeaderState {
     /// Handles a record that is appended but not yet committed.
     pub fn appended(&mut self, base: Offset, record: &Record, state: &State) {
+        if self.keys.is_some() || KeyTail::is_needed_for(record) {
+            self.keys.get_or_insert_default().on_appended(base, record, state);
+        }
         self.tail.extend_to(base.plus(u64::from(record.count())));
         match record {
             Record::Enqueue(enqueue) => {
@@ -55,7 +59,8 @@ impl LeaderState {
             Record::Settle { .. } | Record::DelayedRequeue { .. } => {}
             // The leader's state holds nothing about a stream's messages.
             Record::Trim { .. } | Record::Cursors(_) => {}
-            Record::Backup(_) | Record::ForgetProducers(_) => {}
+            Record::Keys(KeyRecord::Dropped(enqueue)) => self.tail.on_appended(enqueue),
+            Record::Backup(_) | Record::ForgetProducers(_) | Record::Keys(_) => {}
         }
     }
 
@@ -79,12 +84,17 @@ impl LeaderState {
     ) -> Result<(), BrokenInvariant> {
         self.cancel_expiry(gone, state);
         self.window.on_removed(gone);
+        if let Some(keys) = &mut self.keys {
+            keys.on_committed(record, gone, state.applied);
+        }
         match record {
+            Record::Keys(KeyRecord::Dropped(enqueue)) => self.tail.on_committed(enqueue, state),
             Record::EpochStart { .. }
             | Record::Trim { .. }
             | Record::Cursors(_)
             | Record::Backup(_)
             | Record::ForgetProducers(_)
+            | Record::Keys(_)
             | Record::Clock(_) => {}
             Record::Release { ranges } => self.commit_release(ranges, state),
             Record::Consumers(consumers) => self.consumer_log.on_committed(consumers),

@@ -42,6 +42,8 @@
 //!
 //! - **Publish.** [`Queue::admit`] compares the producer's sequence numbers with its last one in
 //!   the log, committed or not, so that a retry is stored once (G7, `deduplication.rs`).
+//!   [`Queue::screen`] then drops the messages whose key or publishing id the log already has
+//!   (G26, `screening.rs`).
 //! - **Deliver.** [`Queue::dispatch`] takes the ready messages by priority and then by offset
 //!   (`waiting.rs`), and shares them among the consumers that have prefetch left (`dispatch/`). In
 //!   a plain queue, a cursor separates the messages that this leader has dispatched from those that
@@ -107,6 +109,9 @@ mod index;
 mod index_memory;
 mod index_rebuild;
 mod inspect;
+mod key_backup;
+mod key_tail;
+mod keys;
 mod leader;
 mod leader_records;
 mod length_limit;
@@ -125,6 +130,7 @@ mod retries;
 mod retry_delays;
 mod salvage;
 mod schedule;
+mod screening;
 mod sizes;
 mod state;
 mod stream;
@@ -151,6 +157,7 @@ pub use export::ExportedRun;
 pub use groups::{GROUPED_MESSAGES_MAX, GROUPS_MAX};
 pub use guard::{Guard, Guards};
 pub use inspect::ConsumerState;
+pub use keys::{KeyReport, PUBLISHERS_MAX};
 pub use leader::{
     CLAIM_RUNS_MAX, Claimed, DISPATCH_MESSAGES_MAX, IN_FLIGHT_MAX, QUEUE_ANNOTATIONS_BYTES_MAX,
 };
@@ -165,6 +172,7 @@ pub use requeued::LOW_PRIORITY_MIN;
 pub use retry_delays::{DELAYS_MAX, LinearDelays};
 pub use salvage::{LogUse, OFFSET_JUMP, Salvage, Salvaged};
 pub use schedule::SCHEDULED_MAX;
+pub use screening::Submission;
 
 use leader::LeaderState;
 use offset_set::ALL_OFFSETS;
@@ -321,6 +329,9 @@ impl Queue {
     /// uncommitted records.
     pub fn stop_leading(&mut self) {
         self.serving = None;
+        if let Some(keys) = &mut self.state.keys {
+            keys.drop_index();
+        }
     }
 
     /// The ready messages with a low priority that wait behind messages without a priority.

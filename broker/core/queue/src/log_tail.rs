@@ -92,7 +92,7 @@ impl LogTail {
         if let Some(mark) = &enqueue.producer
             && !self.links.record(enqueue)
         {
-            let last = Seq(mark.first.0 + u64::from(enqueue.messages.count()) - 1);
+            let last = Seq(mark.first.0 + enqueue.sequence_count() - 1);
             self.appended.insert(mark.name.clone(), last);
         }
     }

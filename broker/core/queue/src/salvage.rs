@@ -114,6 +114,7 @@ impl Salvage {
                 | RecordKind::Clock
                 | RecordKind::ForgetProducers
                 | RecordKind::ForgetSources
+                | RecordKind::Keys
                 | RecordKind::Annotate,
             ) => {}
             // It may have set a stream's first offset.
@@ -149,6 +150,8 @@ impl Salvage {
         // Anything may have been delivered.
         self.queue.state.window = DeliveryWindow::UNBOUNDED;
         self.queue.state.consumers = None;
+        // A key must not drop the resend of a lost message.
+        self.queue.state.keys = None;
         let recalled = transfers::recall_if_lost(&mut self.queue.state, &lost);
         let unsure = messages.count_in(OffsetRange::new(Offset(0), self.unsure_below));
         self.report.messages = messages.len();

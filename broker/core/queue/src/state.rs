@@ -4,7 +4,8 @@
 use std::collections::BTreeMap;
 
 use bellwether_log::{
-    Consumers, Cursor, DelayedRun, DeliveryWindow, Enqueue, Record, RemovalReason, Transfer,
+    Consumers, Cursor, DelayedRun, DeliveryWindow, Enqueue, KeyRecord, Record, RemovalReason,
+    Transfer,
 };
 use bellwether_protocol::error::BrokenInvariant;
 use bellwether_protocol::ids::{Offset, OffsetRange, Seq};
@@ -17,6 +18,7 @@ use crate::clock_offsets::ClockOffsets;
 use crate::dead_letters::{DeadLetters, TransferOutcome};
 use crate::expiry_index::ExpiryIndex;
 use crate::index::Index;
+use crate::keys::{Entry, KeyTable, Publishers};
 use crate::link_origins::LinkOrigins;
 use crate::offset_set::OffsetSet;
 use crate::priorities::Priorities;
@@ -59,6 +61,9 @@ pub(crate) struct State {
     pub sizes: Sizes,
     pub producers: Producers,
     pub links: LinkOrigins,
+    /// Set while the queue deduplicates by key.
+    pub keys: Option<Box<KeyTable>>,
+    pub publishers: Publishers,
     pub enqueued: u64,
     pub settled: u64,
     pub purged: u64,
@@ -105,6 +110,15 @@ impl State {
             self.index.groups.remove(gone);
         }
         self.applied = base.plus(u64::from(record.count()));
+        if let Some(keys) = &mut self.keys {
+            // A moved message keeps its key too.
+            if !matches!(record, Record::Transfer(_)) {
+                for run in gone.iter() {
+                    keys.on_removed(*run);
+                }
+            }
+            keys.evict(self.time_ms);
+        }
         Ok(())
     }
 
@@ -129,10 +143,12 @@ impl State {
                 let trimmed = [OffsetRange::new(Offset(0), *below)];
                 expect_below(base, &trimmed)?;
                 self.expired += self.remove_messages(&trimmed, gone);
+                self.publishers.on_trimmed(*below);
             }
             Record::Backup(step) => self.apply_backup(base, step)?,
             Record::ForgetProducers(which) => self.producers.forget(which, self.time_ms),
             Record::Annotate(entries) => self.annotate(entries),
+            Record::Keys(record) => self.apply_key_record(base, record)?,
             Record::Clock(offset) => {
                 self.clock_offsets.apply(*offset);
                 self.advance_time(offset.from_ms);
@@ -172,7 +188,7 @@ impl State {
         if let Some(mark) = &enqueue.producer
             && !self.links.record(enqueue)
         {
-            let last_seq = Seq(mark.first.0 + count - 1);
+            let last_seq = Seq(mark.first.0 + enqueue.sequence_count() - 1);
             // After evicting a producer, a leader accepts its sequence numbers from 1 again. This
             // replica may still track it if it ran an earlier version, which evicts different
             // producers. That is not a fault of the leader.
@@ -211,6 +227,43 @@ impl State {
         if self.is_grouped || !scheduled.is_empty() {
             self.scheduled.extend(scheduled);
             self.index.on_enqueued(base, enqueue);
+        }
+        self.remember_keys(base, enqueue);
+        Ok(())
+    }
+
+    fn remember_keys(&mut self, base: Offset, enqueue: &Enqueue) {
+        let Some(screening) = &enqueue.screening else { return };
+        if let Some(keys) = &mut self.keys {
+            keys.on_enqueued(base, enqueue.time_ms, screening);
+        }
+        if let Some((name, id)) = screening.last_id {
+            self.publishers.record(name, id, base.plus(enqueue.messages.count().into()));
+        }
+    }
+
+    fn apply_key_record(
+        &mut self,
+        base: Offset,
+        record: &KeyRecord,
+    ) -> Result<(), BrokenInvariant> {
+        match record {
+            KeyRecord::Dropped(enqueue) => self.enqueue(base, enqueue)?,
+            KeyRecord::Window { window, .. } if window.keys_max == 0 => self.keys = None,
+            KeyRecord::Window { window, time_ms } => {
+                self.keys.get_or_insert_default().set_window(*window, *time_ms);
+            }
+            KeyRecord::RestoredKeys(restored) => {
+                let Some(keys) = &mut self.keys else { return Ok(()) };
+                for (key, time_ms) in restored {
+                    keys.push(Entry::new(*key, base, *time_ms, false), true);
+                }
+            }
+            KeyRecord::RestoredIds(ids) => {
+                for (name, id) in ids {
+                    self.publishers.record(*name, *id, base);
+                }
+            }
         }
         Ok(())
     }
@@ -400,7 +453,7 @@ fn expect_below(base: Offset, ranges: &[OffsetRange]) -> Result<(), BrokenInvari
 }
 
 /// The ranges below `below` that the ascending `ranges` do not cover.
-fn gaps(ranges: &[OffsetRange], below: Offset) -> Vec<OffsetRange> {
+pub(crate) fn gaps(ranges: &[OffsetRange], below: Offset) -> Vec<OffsetRange> {
     let mut gaps = Vec::with_capacity(ranges.len() + 1);
     let mut from = Offset(0);
     for range in ranges {

@@ -110,6 +110,7 @@ fn backup_size(response: &BackupResponse) -> usize {
             let cursors = outline.cursors.iter();
             cursors.map(|it| entry_size([it.name.as_str()]) + size_of_val(&it.acked[..])).sum()
         }
+        BackupResponse::Keys { page, .. } => page.len(),
         BackupResponse::Done | BackupResponse::Paused { .. } | BackupResponse::Imported(_) => 0,
     }
 }
@@ -273,6 +274,7 @@ fn response_size(response: &Response) -> usize {
         | Response::MoveProgress(_)
         | Response::Pulled { .. }
         | Response::RelayCounts(_)
+        | Response::LastPublishingId(_)
         | Response::ProducerAttached { .. } => 0,
     }
 }

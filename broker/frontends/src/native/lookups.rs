@@ -247,7 +247,11 @@ fn source(request: &Request) -> Option<Source> {
         // An import is no read, but its pages need the same limits.
         Request::Backup(request) => matches!(
             request.step,
-            BackupStep::Outline | BackupStep::Export { .. } | BackupStep::Import { .. }
+            BackupStep::Outline
+                | BackupStep::Export { .. }
+                | BackupStep::Import { .. }
+                | BackupStep::ExportKeys { .. }
+                | BackupStep::ImportKeys { .. }
         )
         .then_some(Source::Shards),
         Request::Sessions(request) => match **request {

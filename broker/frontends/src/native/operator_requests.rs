@@ -246,6 +246,7 @@ mod tests {
                 routing_key: "q".parse().unwrap(),
                 messages: MessageBlock::validate(messages, count).unwrap(),
                 attributes: Vec::new(),
+                screening: None,
             });
             Batch::encode(queue, Epoch(1), Offset(base), &record)
         };

@@ -102,6 +102,8 @@ impl Dispatch {
             routing_key: self.routing_key,
             messages: self.messages,
             created_at: self.created_at,
+            sender: self.sender,
+            ids: self.ids,
         }
     }
 }

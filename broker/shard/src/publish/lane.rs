@@ -13,13 +13,16 @@
 //! more of it and does not retry any of it.
 
 use std::collections::VecDeque;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bellwether_protocol::client::Publish;
+use bellwether_protocol::deduplication::Sender;
 use bellwether_protocol::error::{BrokerAddress, ErrorBody, ErrorCode, Outcome};
 use bellwether_protocol::ids::{QueueId, Seq};
 use bellwether_protocol::message::MessageBlock;
 use bellwether_protocol::names::{ExchangeName, ProducerName, RoutingKey};
+use bellwether_protocol::publishing_ids::PublishingIds;
 
 use super::ports::{LeaderLookup, LeaderTerm, Leadership};
 use super::sequence_gap::SequenceGap;
@@ -48,6 +51,10 @@ pub struct Dispatch {
     pub routing_key: RoutingKey,
     pub messages: MessageBlock,
     pub created_at: Instant,
+    /// See [`bellwether_protocol::peer::Forward::sender`].
+    pub sender: Option<Arc<Sender>>,
+    /// See [`bellwether_protocol::peer::Forward::ids`].
+    pub ids: Option<Arc<PublishingIds>>,
 }
 
 /// A frame's messages, as routed to one queue.
@@ -430,6 +437,8 @@ impl Lane {
             routing_key: part.routing_key.clone(),
             messages: part.messages.clone(),
             created_at: part.created_at,
+            sender: None,
+            ids: None,
         }
     }
 

@@ -56,6 +56,7 @@ impl<'a> BatchSlicer<'a> {
                 producer: None,
                 attributes: Vec::new(),
                 time_ms: rest.time_ms,
+                screening: None,
             };
             self.rest = Some(rest);
             part

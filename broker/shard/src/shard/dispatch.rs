@@ -93,6 +93,12 @@ impl Shard {
             ShardInput::DurablyGone { queues, reply } => {
                 send_reply(reply, self.durably_gone(&queues))
             }
+            ShardInput::LastPublishingId { queue, name, reply } => {
+                match self.queues.get_mut(&queue) {
+                    Some(queue) => queue.log_mut().answer_last_id(&mut self.context, name, reply),
+                    None => send_reply(reply, Err(no_replica_error())),
+                }
+            }
             ShardInput::Describe { queue, reply } => {
                 let described = match self.queues.get(&queue) {
                     Some(queue) => queue.log().describe(&self.context, queue.consumer_count()),

@@ -12,6 +12,7 @@ use bellwether_protocol::client::{
     ConsumerHistory, ConsumerTerms, CopyStatus, DeliveredRun, Extend, Flow, Leftovers, QueueCounts,
     RelayCounts, RequeueCause, Settlement, StoppedCopy,
 };
+use bellwether_protocol::deduplication::Sender;
 use bellwether_protocol::error::ErrorBody;
 use bellwether_protocol::ids::{
     BrokerId, BrokerLife, ConsumerHandle, Epoch, Offset, OffsetRange, QueueId, Seq, StoreId,
@@ -19,6 +20,7 @@ use bellwether_protocol::ids::{
 use bellwether_protocol::message::{Message, MessageBlock, Properties};
 use bellwether_protocol::names::{ExchangeName, ProducerName, QueueName, RoutingKey};
 use bellwether_protocol::peer::PeerFrame;
+use bellwether_protocol::publishing_ids::{PublisherName, PublishingIds};
 use bellwether_protocol::stream::{ReadTerms, ReaderAttached};
 use bellwether_protocol::topic_log::is_topic_log_id;
 use bellwether_queue::ClockOffsets;
@@ -120,6 +122,12 @@ pub enum ShardInput {
     Export { queue: QueueId, in_transfer: bool, within: OffsetRange, reply: BrowseReply },
     /// Any other step of a backup or a restore.
     Backup { queue: QueueId, input: Box<BackupInput> },
+    /// Replies with a publisher's last id, once that is committed.
+    LastPublishingId {
+        queue: QueueId,
+        name: PublisherName,
+        reply: oneshot::Sender<Result<Option<u64>, ErrorBody>>,
+    },
     /// Replies with the counts of a queue led here.
     Describe { queue: QueueId, reply: oneshot::Sender<Result<QueueCounts, ErrorBody>> },
 
@@ -232,7 +240,7 @@ pub struct LiveBrokers {
     pub clock_records: Option<bool>,
     /// Whether every broker, present or future, reads `Annotate` records.
     pub annotate_records: bool,
-    /// The same for `ForgetSources` records.
+    /// The same for `ForgetSources` records, and those with keys or publishing ids.
     pub source_records: bool,
     pub membership: Membership,
     /// The shards have received every queue that existed when this process started.
@@ -315,6 +323,10 @@ pub struct QueuePublish {
     pub messages: MessageBlock,
     /// When the client library accepted the messages. Per-message TTLs count from here.
     pub created_at: Instant,
+    /// See [`bellwether_protocol::peer::Forward::sender`].
+    pub sender: Option<Arc<Sender>>,
+    /// See [`bellwether_protocol::peer::Forward::ids`].
+    pub ids: Option<Arc<PublishingIds>>,
 }
 
 impl QueuePublish {

@@ -245,6 +245,7 @@ impl LossyReplay {
             routing_key: RoutingKey::new("").expect("a routing key may be empty"),
             messages: MessageBlock::from_messages(empty),
             attributes: Vec::new(),
+            screening: None,
         }))
     }
 }

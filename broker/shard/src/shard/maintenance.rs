@@ -67,6 +67,7 @@ impl Shard {
             self.poll_disk_space();
             self.poll_set_asides();
             self.plan_producer_reviews();
+            self.for_each_queue(|queue, ctx| queue.log_mut().review_keys(ctx));
         }
         self.review_producers();
         self.context.log_bursts.log_suppressed(self.context.now);

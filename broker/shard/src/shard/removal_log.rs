@@ -55,6 +55,7 @@ impl Removal {
             | Record::Backup(_)
             | Record::ForgetProducers(_)
             | Record::Annotate(_)
+            | Record::Keys(_)
             | Record::Clock(_)
             | Record::TransferProgress { .. }
             | Record::CompleteTransfer { .. } => None,

@@ -142,6 +142,7 @@ impl ReplyQueue {
             routing_key: publish.routing_key.clone(),
             messages: publish.messages.slice(skip, count - skip),
             attributes: Vec::new(),
+            screening: None,
         };
         let record = Record::Enqueue(enqueue);
         let batch = Batch::encode(self.id, EPOCH, self.machine.applied(), &record);

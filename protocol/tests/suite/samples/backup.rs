@@ -7,7 +7,7 @@ use bellwether_protocol::saved::{Departure, DepartureReason, SavedPage, SavedRun
 
 use super::*;
 
-pub fn requests() -> [(&'static str, Request); 7] {
+pub fn requests() -> [(&'static str, Request); 9] {
     let within = OffsetRange::new(Offset(1), Offset(9));
     let steps = [
         ("BackupOutline", BackupStep::Outline),
@@ -20,12 +20,14 @@ pub fn requests() -> [(&'static str, Request); 7] {
             "BackupImport",
             BackupStep::Import { restore: 7, stored: 2, keeps_offsets: false, page: page() },
         ),
+        ("BackupExportKeys", BackupStep::ExportKeys { from: Default::default() }),
+        ("BackupImportKeys", BackupStep::ImportKeys { page: "k".into() }),
     ];
     let request = |step| Box::new(BackupRequest { queue: name("q"), id: queue(), step });
     steps.map(|(label, step)| (label, Request::Backup(request(step))))
 }
 
-pub fn responses() -> [(&'static str, Response); 5] {
+pub fn responses() -> [(&'static str, Response); 6] {
     let outline = QueueOutline {
         first: Offset(3),
         end: Offset(9),
@@ -41,6 +43,7 @@ pub fn responses() -> [(&'static str, Response); 5] {
         ("BackupPaused", BackupResponse::Paused { is_quiet: true }),
         ("BackupPage", BackupResponse::Page(page())),
         ("BackupImported", BackupResponse::Imported(3)),
+        ("BackupKeys", BackupResponse::Keys { page: "k".into(), next: None }),
     ];
     results.map(|(label, result)| (label, Response::Backup(Box::new(result))))
 }

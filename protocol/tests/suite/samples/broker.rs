@@ -252,6 +252,7 @@ fn responses() -> Vec<(&'static str, Response)> {
                 warning: Some("2 replicas instead of 3".into()),
             },
         ),
+        ("LastPublishingId", Response::LastPublishingId(Some(9))),
         ("Purged", Response::Purged { messages: 300 }),
         (
             "RelayCounts",

@@ -3,6 +3,7 @@
 use bellwether_protocol::client::*;
 use bellwether_protocol::ids::*;
 use bellwether_protocol::names::*;
+use bellwether_protocol::publishing_ids::PublisherName;
 use bellwether_protocol::scram::MECHANISM;
 use bellwether_protocol::stream::{ReadTerms, StreamFilter, StreamPosition};
 
@@ -681,6 +682,7 @@ fn relay_requests() -> Vec<(&'static str, RelayRequest)> {
             "RelayBrowse",
             RelayRequest::Browse { queue, range: OffsetRange::new(Offset(1), Offset(3)) },
         ),
+        ("LastPublishingId", RelayRequest::LastPublishingId { queue, name: PublisherName(5) }),
         ("RelayPurge", RelayRequest::Purge { queue }),
         ("RelayDelete", RelayRequest::Delete { queue, if_unused: true, if_empty: false }),
         ("RelayCatchUp", RelayRequest::CatchUp),

@@ -4,6 +4,7 @@ use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::*;
 use bellwether_protocol::names::*;
 use bellwether_protocol::peer::*;
+use bellwether_protocol::publishing_ids::{PublisherName, PublishingIds};
 use bytes::Bytes;
 
 use super::{cluster, expiring, life, member, messages, name, queue, store, unconfirmed};
@@ -226,6 +227,8 @@ fn forwards(queue: QueueId) -> Vec<(&'static str, PeerFrame)> {
                 unsure: false,
                 waited_ms: 0,
                 age_ms: None,
+                sender: None,
+                ids: None,
             }),
         ),
         (
@@ -244,6 +247,8 @@ fn forwards(queue: QueueId) -> Vec<(&'static str, PeerFrame)> {
                 unsure: true,
                 waited_ms: 0,
                 age_ms: None,
+                sender: None,
+                ids: None,
             }),
         ),
         (
@@ -262,6 +267,8 @@ fn forwards(queue: QueueId) -> Vec<(&'static str, PeerFrame)> {
                 unsure: false,
                 waited_ms: 0,
                 age_ms: Some(1_500),
+                sender: None,
+                ids: None,
             }),
         ),
         (
@@ -280,6 +287,31 @@ fn forwards(queue: QueueId) -> Vec<(&'static str, PeerFrame)> {
                 unsure: false,
                 waited_ms: 1_500,
                 age_ms: None,
+                sender: None,
+                ids: None,
+            }),
+        ),
+        (
+            "ForwardWithIds",
+            PeerFrame::Forward(Forward {
+                token: 14,
+                queue,
+                producer: None,
+                previous: Seq(0),
+                chained: false,
+                first: Seq(1),
+                resent: false,
+                exchange: ExchangeName::default(),
+                routing_key: name("q"),
+                messages: bellwether_protocol::message::MessageBlock::from_messages([(
+                    None,
+                    "m".into(),
+                )]),
+                unsure: false,
+                waited_ms: 0,
+                age_ms: None,
+                sender: Some(Default::default()),
+                ids: Some(PublishingIds { name: PublisherName(5), entries: vec![(9, 1)] }.into()),
             }),
         ),
         (

@@ -258,6 +258,8 @@ impl FullBroker {
             exchange: ExchangeName::default(),
             routing_key,
             messages,
+            sender: None,
+            ids: None,
         }
     }
 

@@ -97,6 +97,8 @@ fn publish_of(origin: &Arc<Origin>, token: u64, bytes: usize) -> QueuePublish {
         exchange: ExchangeName::default(),
         routing_key: RoutingKey::new("orders").unwrap(),
         messages: MessageBlock::from_messages([(None, Bytes::from(vec![1; bytes]))]),
+        sender: None,
+        ids: None,
     }
 }
 

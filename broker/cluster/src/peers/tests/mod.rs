@@ -336,6 +336,7 @@ fn batch_of(queue: QueueId, base: u64, bytes: usize) -> Batch {
         routing_key: RoutingKey::new("orders").unwrap(),
         messages: MessageBlock::from_messages([(None, Bytes::from(vec![base as u8; bytes]))]),
         attributes: Vec::new(),
+        screening: None,
     });
     Batch::encode(queue, Epoch(1), Offset(base), &record)
 }

@@ -57,6 +57,7 @@ pub fn enqueue(queue: QueueId, epoch: u64, base: u64, bodies: &[Bytes]) -> Batch
         routing_key: RoutingKey::new("orders").unwrap(),
         messages: MessageBlock::from_messages(messages),
         attributes: Vec::new(),
+        screening: None,
     });
     Batch::encode(queue, Epoch(epoch), Offset(base), &record)
 }

@@ -35,6 +35,7 @@ fn enqueue(producer: Option<(&str, u64)>, bodies: &[Vec<u8>]) -> Record {
         routing_key: RoutingKey::new("eu").unwrap(),
         messages: block(bodies),
         attributes: Vec::new(),
+        screening: None,
     })
 }
 

@@ -12,12 +12,13 @@ use super::{
     VERSION_BASIC, VERSION_CLOCK, VERSION_CONSUMERS, VERSION_CURSOR_GAPS, VERSION_CURSORS,
     VERSION_DEAD_LETTERS, VERSION_EXPIRY, VERSION_HIGH_PRIORITIES, VERSION_LINKS, VERSION_MOVES,
     VERSION_PRIORITIES, VERSION_PRODUCERS, VERSION_REDELIVERED, VERSION_SCHEDULES, annotations,
-    backlogs, backup, clock, cursors, decode_reason, links, producers,
+    backlogs, backup, clock, cursors, decode_reason, keys, links, producers,
 };
 use crate::Queue;
 use crate::dead_letters::DeadLetters;
 use crate::expiry_index::{CHUNK_OFFSETS, ExpiryIndex};
 use crate::index::Index;
+use crate::keys::{KeyTable, Publishers};
 use crate::offset_set::OffsetSet;
 use crate::priorities::Priorities;
 use crate::producers::{ProducerState, Producers};
@@ -29,6 +30,8 @@ use crate::transfer_backlog::Backlogs;
 
 /// The sections in front of the base state. A section that the checkpoint lacks is empty here.
 struct Sections {
+    keys: Option<Box<KeyTable>>,
+    publishers: Publishers,
     redelivered: OffsetsV1,
     annotations: annotations::AnnotationsV16,
     remains: producers::RemainsV15,
@@ -65,6 +68,7 @@ impl Queue {
 
 /// Parses the sections at the front of `bytes`, highest version first, and advances past them.
 fn take_sections(bytes: &mut &[u8]) -> Result<Sections, RestoreError> {
+    let (keys, publishers) = keys::take(bytes).ok_or_else(|| malformed("keys"))?;
     let redelivered = take_section(bytes, VERSION_REDELIVERED)?.unwrap_or_default();
     let annotations = take_section(bytes, VERSION_ANNOTATIONS)?.unwrap_or_default();
     let remains = take_section(bytes, VERSION_PRODUCERS)?.unwrap_or_default();
@@ -83,6 +87,8 @@ fn take_sections(bytes: &mut &[u8]) -> Result<Sections, RestoreError> {
         None => None,
     };
     Ok(Sections {
+        keys,
+        publishers,
         redelivered,
         annotations,
         remains,
@@ -150,6 +156,8 @@ fn decode_state(
     window: DeliveryWindow,
 ) -> Result<State, RestoreError> {
     let Sections {
+        keys,
+        publishers,
         redelivered,
         annotations,
         remains,
@@ -167,6 +175,8 @@ fn decode_state(
     let StateV2 { plain, expired, undeliverable, deadlines } = limits;
     let unsettled = decode_offsets(plain.unsettled)?;
     Ok(State {
+        keys,
+        publishers,
         annotations: annotations::decode(annotations),
         scheduled: decode_offsets(schedules.scheduled)?,
         released: decode_offsets(schedules.released)?,

@@ -48,6 +48,9 @@ pub(super) fn validate(state: &State) -> Result<(), RestoreError> {
     if state.producers.iter().any(|(_, known)| known.last_offset >= state.applied) {
         return Err(RestoreError::Contradiction("producers beyond the applied offset"));
     }
+    if state.keys.iter().flat_map(|table| table.iter()).any(|entry| entry.offset >= state.applied) {
+        return Err(RestoreError::Contradiction("keys beyond the applied offset"));
+    }
     Ok(())
 }
 

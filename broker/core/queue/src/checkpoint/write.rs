@@ -11,7 +11,7 @@ use super::{
     VERSION_CLOCK, VERSION_CONSUMERS, VERSION_CURSOR_GAPS, VERSION_CURSORS, VERSION_DEAD_LETTERS,
     VERSION_EXPIRY, VERSION_HIGH_PRIORITIES, VERSION_LINKS, VERSION_MOVES, VERSION_PRIORITIES,
     VERSION_PRODUCERS, VERSION_REDELIVERED, VERSION_SCHEDULES, annotations, backlogs, backup,
-    clock, cursors, encode_reason, links, producers,
+    clock, cursors, encode_reason, keys, links, producers,
 };
 use crate::Queue;
 use crate::dead_letters::DeadLetters;
@@ -72,6 +72,8 @@ fn prepend_sections(bytes: &mut Vec<u8>, state: &State) {
         links,
         producers,
         annotations,
+        keys,
+        publishers,
         // A restored queue rebuilds the index from the log.
         index: _,
         // The caller has already encoded the remaining fields.
@@ -129,6 +131,9 @@ fn prepend_sections(bytes: &mut Vec<u8>, state: &State) {
     }
     if !backup.redelivered.is_empty() {
         prepend(bytes, VERSION_REDELIVERED, &backup.redelivered.to_parts());
+    }
+    if keys.is_some() || !publishers.is_empty() {
+        *bytes = keys::encode(keys.as_deref(), publishers, bytes);
     }
 }
 

@@ -1,7 +1,7 @@
 //! The attached consumers: what each holds, how much more it may get, and whose turn it is.
 
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
-use bellwether_protocol::ids::OffsetRange;
+use bellwether_protocol::ids::{Offset, OffsetRange};
 use rustc_hash::FxHashMap;
 
 use super::round_robin::{RoundRobin, Ticket};
@@ -109,6 +109,10 @@ impl Consumers {
     /// The number of messages that are held or pending.
     pub fn in_flight(&self) -> u64 {
         self.held + self.pending.len()
+    }
+
+    pub fn is_in_flight(&self, offset: Offset) -> bool {
+        self.pending.has(offset) || self.attached.values().any(|consumer| consumer.held.has(offset))
     }
 
     /// All in-flight messages, which a purge record lists in order to spare them.

@@ -34,6 +34,7 @@ fn enqueue_with(count: u32, attributes: Vec<MessageAttributes>) -> Record {
         routing_key: "k".parse().unwrap(),
         messages: MessageBlock::validate(bytes.into(), count).unwrap(),
         attributes,
+        screening: None,
     })
 }
 

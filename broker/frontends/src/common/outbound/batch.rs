@@ -11,6 +11,7 @@ use bellwether_protocol::message::{
     HEADERS_BYTES_MAX, KEYED_BYTES_MAX, MessageBlock, MessageBlockBuilder,
 };
 use bellwether_protocol::names::{ExchangeName, RoutingKey};
+use bellwether_protocol::publishing_ids::PublishingIds;
 use bellwether_protocol::topic_log::is_topic_log_id;
 use bellwether_shard::publish::RunLimit;
 
@@ -69,6 +70,7 @@ pub(super) struct Open {
     pub stamp: Option<Stamp>,
     pub holders: Vec<Weak<Holder>>,
     pub wrapped: Option<(ExchangeName, MessageBlock)>,
+    pub ids: Option<PublishingIds>,
 }
 
 impl Open {
@@ -81,6 +83,7 @@ impl Open {
             stamp: None,
             holders: Vec::new(),
             wrapped: None,
+            ids: None,
         }
     }
 
@@ -122,6 +125,7 @@ pub(super) struct Sealed {
     pub holders: Vec<Weak<Holder>>,
     /// The exchange and the message that a topic log gets instead.
     pub wrapped: Option<(ExchangeName, MessageBlock)>,
+    pub ids: Option<Arc<PublishingIds>>,
 }
 
 impl Sealed {

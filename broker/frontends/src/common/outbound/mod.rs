@@ -8,6 +8,7 @@ mod held;
 mod lane;
 mod link;
 mod producers;
+mod publishing_ids;
 mod stopped;
 #[cfg(test)]
 mod tests;
@@ -33,6 +34,7 @@ pub(crate) use link::Stamp;
 use link::is_final_for_link;
 use producers::Producer;
 pub(crate) use producers::ProducerPool;
+pub(crate) use publishing_ids::PublishingId;
 use rustc_hash::{FxHashMap, FxHashSet};
 
 /// Approximate memory of a batch in one lane, beyond its messages.
@@ -162,12 +164,19 @@ impl Outbound {
         let open = self.lanes.get(&route.queues[0]).and_then(|lane| lane.open);
         let accepts = |at: &usize| {
             self.open[*at].as_ref().is_some_and(|b| {
-                b.accepts(channel, route, message.body.len()) && b.is_followed_by(stamp)
+                b.accepts(channel, route, message.body.len())
+                    && b.is_followed_by(stamp)
+                    && b.ids.is_none()
             })
         };
         let at = open.filter(accepts).unwrap_or_else(|| self.open_batch(now, channel, route));
         let batch = self.open[at].as_mut().expect("lanes name only unsealed batches");
         batch.stamp = batch.stamp.or(stamp);
+        self.add_to_batch(at, tag, route, message);
+    }
+
+    fn add_to_batch(&mut self, at: usize, tag: Option<u64>, route: &Route, message: &Message<'_>) {
+        let batch = self.open[at].as_mut().expect("lanes name only unsealed batches");
         let before = batch.messages.len();
         // Brokers that cannot read keyed blocks cannot be in a cluster that serves AMQP.
         batch.messages.push_key(&batch.route.routing_key, &route.routing_key);
@@ -197,7 +206,7 @@ impl Outbound {
     }
 
     fn seal(&mut self, now: Instant, at: usize) {
-        let Some(Open { route, receipt, mut messages, stamp, holders, wrapped }) =
+        let Some(Open { route, receipt, mut messages, stamp, holders, wrapped, ids }) =
             self.open[at].take()
         else {
             return;
@@ -211,16 +220,26 @@ impl Outbound {
         let messages = messages.finish();
         let keys = messages.encoded_keys().map_or(0, |keys| keys.len() as u64);
         let wrapped_bytes = wrapped.as_ref().map_or(0, |(_, block)| block.len() as u64);
-        self.bytes += keys;
-        let bytes = messages.len() as u64 + keys + wrapped_bytes + LANE_ENTRY_BYTES * unanswered;
+        let id_bytes = ids.as_ref().map_or(0, |ids| size_of_val(&ids.entries[..]) as u64);
+        self.bytes += keys + id_bytes;
+        let bytes =
+            messages.len() as u64 + keys + id_bytes + wrapped_bytes + LANE_ENTRY_BYTES * unanswered;
         let sampled =
             self.traces.as_ref().map(|traces| traces.sampled_messages(Offset(0), &messages));
         let traced = sampled.into_iter().flatten().map(|(_, parent)| parent).collect();
         let finished =
             Finished { receipt, created_at: now, refusal: None, may_repeat: false, traced };
         self.pending.insert(first.0, Pending { finished, unanswered, bytes });
-        let batch =
-            Arc::new(Sealed { route, first, messages, created_at: now, stamp, holders, wrapped });
+        let batch = Arc::new(Sealed {
+            route,
+            first,
+            messages,
+            created_at: now,
+            stamp,
+            holders,
+            wrapped,
+            ids: ids.map(Arc::new),
+        });
         for queue in &batch.route.queues {
             let lane = self.lanes.entry(*queue).or_default();
             lane.open = None;
@@ -292,6 +311,8 @@ impl Outbound {
                 routing_key: batch.route.routing_key.clone(),
                 messages: messages.clone(),
                 created_at: batch.created_at,
+                sender: None,
+                ids: batch.ids.clone(),
             };
             if !leaders.send(attempt) {
                 return lane.back_off(now);

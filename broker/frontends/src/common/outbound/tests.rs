@@ -83,6 +83,7 @@ impl Cluster {
             routing_key: attempt.routing_key.clone(),
             messages: attempt.messages.clone(),
             attributes: Vec::new(),
+            screening: None,
         });
         queue.apply(queue.applied(), &record, &mut Vec::new()).unwrap();
         bodies.extend(attempt.messages.iter().map(|message| message.body[0]));

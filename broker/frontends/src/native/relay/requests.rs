@@ -74,6 +74,14 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
             RelayRequest::Browse { queue, range } => {
                 self.answer_later(id, async move { browse_relayed(&service, queue, range).await });
             }
+            RelayRequest::LastPublishingId { queue, name } => {
+                let (reply, answered) = oneshot::channel();
+                service.send_to(queue, ShardInput::LastPublishingId { queue, name, reply }).await;
+                self.answer_later(id, async move {
+                    let last = await_shard(&service, queue, Outcome::NotDone, answered).await;
+                    last.map(Response::LastPublishingId)
+                });
+            }
             RelayRequest::Purge { queue } => {
                 let (reply, answered) = oneshot::channel();
                 service.send_to(queue, ShardInput::Purge { queue, reply }).await;

@@ -21,6 +21,7 @@ fn batch(world: &World, base: u64, messages: MessageBlock) -> Batch {
         routing_key: RoutingKey::new("orders").unwrap(),
         messages,
         attributes: Vec::new(),
+        screening: None,
     });
     Batch::encode(world.orders, Epoch(1), Offset(base), &record)
 }

@@ -90,6 +90,14 @@ impl ReplicatedLog {
             BackupStep::Import { restore, stored, keeps_offsets, page } => self
                 .import(ctx, restore, stored, keeps_offsets, page, &targets)
                 .map(BackupResponse::Imported),
+            BackupStep::ExportKeys { from } => {
+                let (page, next) =
+                    self.machine.export_keys(from, self.clock_offsets().current().offset_ms);
+                Ok(BackupResponse::Keys { page, next })
+            }
+            BackupStep::ImportKeys { page } => {
+                self.import_keys(ctx, page).map(|()| BackupResponse::Done)
+            }
             BackupStep::Export { .. } | BackupStep::PrepareStream { .. } => {
                 let text = format!("this backup step does not apply to queue {}", self.name());
                 Err(ErrorBody::not_done(ErrorCode::InvalidOption, text))

@@ -69,6 +69,8 @@ impl ReplicatedLog {
     /// Whether the log has grown enough to pay for writing the old state again.
     pub fn has_outgrown_checkpoint(&self, logs: &Logs) -> bool {
         let cost = self.checkpoint_cost().min(self.last_checkpoint.stored_bytes);
+        // A full window is as large in every checkpoint, so a longer replay is the smaller cost.
+        let cost = cost + self.machine.key_bytes().min(cost * PAYBACK_FACTOR);
         logs.contains(self.id) && is_paid(cost, logs.growth_since_checkpoint(self.id))
     }
 
@@ -127,7 +129,7 @@ impl ReplicatedLog {
 }
 
 fn memory_bytes(machine: &Queue) -> u64 {
-    machine.index_bytes() + machine.producer_bytes()
+    machine.index_bytes() + machine.producer_bytes() + machine.key_bytes()
 }
 
 fn is_paid(cost: u64, saved: u64) -> bool {

@@ -94,6 +94,9 @@ fn is_compatible(head: &QueuePublish, next: &QueuePublish) -> bool {
         && head.messages.is_plain()
         && next.messages.is_plain()
         && !next.may_hold_topic_commands()
+        && head.sender == next.sender
+        && head.ids.is_none()
+        && next.ids.is_none()
 }
 
 /// Whether `next` is entirely new to a queue that has sequence numbers up to `last`, and skips no

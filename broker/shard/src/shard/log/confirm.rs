@@ -37,6 +37,10 @@ pub enum Waiter {
         messages: u64,
         reply: Reply<BacklogResponse>,
     },
+    LastPublishingId {
+        id: Option<u64>,
+        reply: Reply<Option<u64>>,
+    },
     Backup {
         response: Box<BackupResponse>,
         reply: Reply<BackupResponse>,
@@ -112,6 +116,10 @@ impl CommitWaits {
                     let text = format!("queue {name}: {why}; send the request again");
                     send_reply(reply, Err(ErrorBody::unknown(ErrorCode::NotLeader, text)));
                 }
+                Waiter::LastPublishingId { reply, .. } => {
+                    let text = format!("queue {name}: {why}; send the request again");
+                    send_reply(reply, Err(ErrorBody::not_done(ErrorCode::NotLeader, text)));
+                }
                 Waiter::Change { reply, .. } => {
                     let text =
                         format!("queue {name}: {why}; the change may or may not have been applied");
@@ -162,6 +170,7 @@ impl ReplicatedLog {
                 Waiter::Publish { origin, token } => ctx.outcome(&origin, token, Ok(())),
                 Waiter::Settle(settle) => settles.push(settle),
                 Waiter::Backup { response, reply } => send_reply(reply, Ok(*response)),
+                Waiter::LastPublishingId { id, reply } => send_reply(reply, Ok(id)),
                 Waiter::Change { messages, reply } => {
                     send_reply(reply, Ok(BacklogResponse::Changed { messages }));
                 }

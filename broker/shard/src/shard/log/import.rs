@@ -13,7 +13,9 @@ use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::{QueueId, Seq};
 use bellwether_protocol::names::{ProducerName, QueueName};
 use bellwether_protocol::saved::{DepartureReason, SavedPage, SavedRun, SavedState};
+use bytes::Bytes;
 
+use super::screening::check_key_records;
 use super::{Arrival, ReplicatedLog};
 use crate::names::QueueKind;
 use crate::shard::context::ShardContext;
@@ -44,8 +46,9 @@ impl ReplicatedLog {
         if is_stream {
             self.check_stream_page(&page, keeps_offsets)?;
         }
-        // This may append a record, which must not come between the import and its enqueues.
+        // These may append records, which must not come between the import and its enqueues.
         let now_ms = self.enqueue_time(ctx);
+        self.update_key_window(ctx);
         let mut earliest_ms = if is_stream { self.machine.earliest_import_ms() } else { 0 };
         let states =
             page.0.iter().map(|run| self.state_of(ctx, &run.state, targets, now_ms)).collect();
@@ -64,10 +67,35 @@ impl ReplicatedLog {
             if is_stream {
                 earliest_ms = time_ms;
             }
-            let enqueue = self.enqueue_of(ctx, run, time_ms);
+            let stays = run.state.departure.is_none();
+            let mut enqueue = self.enqueue_of(ctx, run, time_ms);
+            if stays && self.key_settings(ctx).is_some() {
+                self.add_restored_keys(&mut enqueue);
+            }
             self.append_restored(ctx, &Record::Enqueue(enqueue));
         }
         Ok(stored + count)
+    }
+
+    /// Appends the keys or publishing ids of `page` that the queue lacks.
+    pub(super) fn import_keys(
+        &mut self,
+        ctx: &mut ShardContext,
+        page: Bytes,
+    ) -> Result<(), ErrorBody> {
+        if page.is_empty() {
+            return Ok(());
+        }
+        self.check_import_is_committed()?;
+        self.renew_pause(ctx, RESTORE_HOLDER)?;
+        self.check_accepts_import(ctx)?;
+        check_key_records(ctx)?;
+        let time_ms = self.enqueue_time(ctx);
+        self.update_key_window(ctx);
+        let offset_ms = self.clock_offsets().current().offset_ms;
+        let record = self.machine.import_keys(page, time_ms, offset_ms)?;
+        self.append_restored(ctx, &Record::Keys(record));
+        Ok(())
     }
 
     /// Appends a record that must be committed before a restore takes its next step.
@@ -189,7 +217,7 @@ impl ReplicatedLog {
             name: ProducerName::of_dead_letters(QueueId(uuid::Uuid::nil())),
             first: Seq(ctx.logs.end(self.id).0),
         });
-        Enqueue { producer, time_ms, exchange, routing_key, messages, attributes }
+        Enqueue { producer, time_ms, exchange, routing_key, messages, attributes, screening: None }
     }
 
     /// The log time that is as far from now as `unix_ms` is. The log stores 0 for "never".

@@ -29,7 +29,7 @@ const RESERVED_MESSAGES: u64 = 100;
 /// What one replica has charged to the pool.
 pub(super) struct IndexMemory {
     charge: MemoryCharge,
-    /// The producer table has its own pool, because consumers cannot free it.
+    /// Producers and keys have their own pool, because consumers cannot free them.
     producers: MemoryCharge,
     /// The end and the estimate of each admitted record that is not applied yet. Publish credit
     /// bounds their number.
@@ -110,7 +110,7 @@ impl IndexMemory {
         }
         let indexed = journal_bytes + machine.index_bytes();
         self.charge.set(indexed + self.admitted_bytes);
-        self.producers.set(machine.producer_bytes());
+        self.producers.set(machine.producer_bytes() + machine.key_bytes());
     }
 }
 

@@ -26,7 +26,7 @@ const HELD_PUBLISHES_MAX: usize = 4096;
 /// The size of a record whose messages have different due times. They are read one by one, and each
 /// read costs a whole record. Such a publish is never coalesced, so its sequence numbers are exact
 /// and a leader that has only its first records can tell where a retry continues (G7).
-const SCHEDULED_RECORD_BYTES: usize = 8 * 1024;
+pub(super) const SCHEDULED_RECORD_BYTES: usize = 8 * 1024;
 
 /// What a kind of queue decides about a publish.
 pub(crate) trait PublishRules: Sync {
@@ -123,6 +123,11 @@ impl ReplicatedLog {
             let error = retried_for_amqp(error, publish.producer.as_ref());
             return ctx.outcome(&publish.origin, publish.token, Err(error));
         }
+        if let Some(ids) = &publish.ids
+            && let Err(error) = self.check_ids(ctx, ids, &publish.messages)
+        {
+            return ctx.outcome(&publish.origin, publish.token, Err(error));
+        }
         match publish.producer.as_ref().and_then(LinkProducer::of) {
             Some(producer) => self.publish_from_link(ctx, producer, publish),
             None => self.deduplicate_and_append(ctx, publish, following),
@@ -151,6 +156,12 @@ impl ReplicatedLog {
             Admission::Append { skip: 0 } => self.rules.check_capacity(self, &publish),
             _ => Ok(()),
         };
+        // A duplicate needs no space.
+        if capacity.is_err() && self.has_only_duplicates(ctx, &publish) {
+            let end = self.enqueue(ctx, &publish, 0);
+            let waiter = Waiter::Publish { origin: publish.origin, token: publish.token };
+            return self.confirm_at_commit(ctx, end, waiter, Vec::new());
+        }
         // Messages that the previous leader's consumers hold still count toward the limit (G13).
         if capacity.is_err() && self.is_taking_over() {
             return self.hold_or_reject_publish(ctx, publish);
@@ -267,6 +278,9 @@ impl ReplicatedLog {
         publish: &QueuePublish,
         skip: u32,
     ) -> Offset {
+        if self.needs_screening(ctx, publish) {
+            return self.enqueue_screened(ctx, publish, skip);
+        }
         let mut enqueue = self.enqueue_record(ctx, publish, skip);
         if enqueue.attributes.len() > 1 && enqueue.has_due_times() {
             let count = enqueue.messages.count();
@@ -289,6 +303,17 @@ impl ReplicatedLog {
             0 => publish.messages.clone(),
             _ => publish.messages.slice(skip, publish.messages.count() - skip),
         };
+        self.record_of(ctx, publish, skip, messages)
+    }
+
+    /// The record for `messages`, which follow the first `skip` of `publish`.
+    pub(super) fn record_of(
+        &mut self,
+        ctx: &mut ShardContext,
+        publish: &QueuePublish,
+        skip: u32,
+        messages: MessageBlock,
+    ) -> Enqueue {
         self.counters.published_messages += u64::from(messages.count());
         self.counters.published_bytes += messages.len() as u64;
         let time_ms = self.enqueue_time(ctx);
@@ -306,10 +331,11 @@ impl ReplicatedLog {
             routing_key: publish.routing_key.clone(),
             messages,
             attributes,
+            screening: None,
         }
     }
 
-    fn append_enqueue(&mut self, ctx: &mut ShardContext, enqueue: Enqueue) -> Offset {
+    pub(super) fn append_enqueue(&mut self, ctx: &mut ShardContext, enqueue: Enqueue) -> Offset {
         let base = ctx.logs.end(self.id);
         let record = Record::Enqueue(enqueue);
         let end = self.append(ctx, &record);

@@ -41,6 +41,10 @@ pub(crate) struct Term {
     pub(super) dead_letters_end: Offset,
     /// The end of the last `ForgetProducers` record.
     pub(super) forget_end: Offset,
+    /// The end of the last record that sets the window of keys.
+    pub(super) key_window_end: Offset,
+    /// Whether this leader has warned that the window has shrunk.
+    pub(super) has_warned_of_keys: bool,
     /// The log time of the next search for deleted source queues.
     pub(super) source_review_ms: u64,
     pub(super) takeover: Option<Takeover>,
@@ -165,6 +169,8 @@ impl ReplicatedLog {
             takeover: None,
             lease: Lease::default(),
             forget_end: Offset(0),
+            key_window_end: Offset(0),
+            has_warned_of_keys: false,
             source_review_ms: 0,
             dead_letters_end: Offset(0),
             waits: CommitWaits::default(),

@@ -41,6 +41,7 @@ fn messages(first: u64, count: u64) -> Record {
         routing_key: RoutingKey::new("orders").unwrap(),
         messages: MessageBlock::from_messages((0..count).map(|_| (None, Bytes::from("body")))),
         attributes: Vec::new(),
+        screening: None,
     })
 }
 

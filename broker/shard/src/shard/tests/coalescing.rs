@@ -29,6 +29,8 @@ pub(super) fn message(number: u8) -> QueuePublish {
         exchange: ExchangeName::default(),
         routing_key: RoutingKey::new("orders").unwrap(),
         messages: MessageBlock::from_messages([(None, vec![number].into())]),
+        sender: None,
+        ids: None,
     }
 }
 

@@ -34,6 +34,8 @@ impl World {
             messages: MessageBlock::from_messages(
                 (0..messages).map(|_| (None, Bytes::from(vec![7; bytes]))),
             ),
+            sender: None,
+            ids: None,
         };
         self.shard.handle_input(ShardInput::Publish(vec![publish]));
         self.shard.end_turn();

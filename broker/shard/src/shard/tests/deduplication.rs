@@ -58,6 +58,8 @@ impl World {
             messages: MessageBlock::from_messages(
                 (0..count).map(|_| (None, Bytes::from_static(b"body"))),
             ),
+            sender: None,
+            ids: None,
         };
         adjust(&mut publish);
         self.shard.handle_input(ShardInput::Publish(vec![publish]));

@@ -56,6 +56,8 @@ impl World {
             exchange: ExchangeName::default(),
             routing_key: RoutingKey::new("").unwrap(),
             messages: messages.finish(),
+            sender: None,
+            ids: None,
         };
         self.shard.handle_input(ShardInput::Publish(vec![publish]));
         self.shard.end_turn();

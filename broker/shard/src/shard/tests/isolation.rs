@@ -93,6 +93,8 @@ impl World {
             exchange: ExchangeName::default(),
             routing_key: RoutingKey::new("").unwrap(),
             messages,
+            sender: None,
+            ids: None,
         };
         self.shard.handle_input(ShardInput::Publish(vec![publish]));
         self.shard.end_turn();
@@ -237,6 +239,8 @@ async fn a_retry_is_not_confirmed_before_its_original_is_committed() {
             exchange: ExchangeName::default(),
             routing_key: RoutingKey::new("").unwrap(),
             messages: MessageBlock::from_messages([(None, Bytes::from_static(b"body"))]),
+            sender: None,
+            ids: None,
         };
         world.shard.handle_input(ShardInput::Publish(vec![publish]));
         world.shard.end_turn();

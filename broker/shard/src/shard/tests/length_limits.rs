@@ -36,6 +36,8 @@ impl World {
             exchange: ExchangeName::default(),
             routing_key: RoutingKey::new("").unwrap(),
             messages: MessageBlock::from_messages(vec![(None, b"body"[..].into()); count]),
+            sender: None,
+            ids: None,
         };
         self.shard.handle_input(ShardInput::Publish(vec![publish]));
         self.shard.end_turn();

@@ -146,6 +146,8 @@ impl Served {
             exchange: ExchangeName::default(),
             routing_key: RoutingKey::new("k").unwrap(),
             messages: messages.finish(),
+            sender: None,
+            ids: None,
         }]));
     }
 

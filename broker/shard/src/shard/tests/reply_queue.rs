@@ -78,6 +78,8 @@ impl ExclusiveFixture {
             exchange: ExchangeName::default(),
             routing_key: RoutingKey::new("q").unwrap(),
             messages: MessageBlock::from_messages((0..count).map(|_| (None, body.clone()))),
+            sender: None,
+            ids: None,
         };
         self.world.shard.handle_input(ShardInput::Publish(vec![publish]));
         self.world.shard.end_turn();

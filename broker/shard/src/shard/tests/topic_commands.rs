@@ -55,6 +55,8 @@ async fn refusal(
         routing_key: "".parse().unwrap(),
         messages: MessageBlock::from_messages([(None, Bytes::from(vec![0; MIB - 1024]))]),
         created_at: Instant::now(),
+        sender: None,
+        ids: None,
     }]));
     world.shard.end_turn();
     world.until(|_| origin.has_heard()).await;

@@ -83,6 +83,9 @@ impl Settles {
             Ok(ranges) if is_uncounted => ranges.iter().map(|range| range.count()).sum(),
             Ok(ranges) => {
                 let messages = log.count_settled(ctx, settle.settlement, &ranges);
+                if settle.settlement != Settlement::Return {
+                    log.machine_mut().release_keys(&ranges);
+                }
                 self.batch.add(settle, ranges);
                 messages
             }

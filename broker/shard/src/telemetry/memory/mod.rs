@@ -93,7 +93,7 @@ pools! {
     Handshakes "handshakes";
     /// The indexes of each queue's messages: their locations on disk, times, groups and counts.
     Queues "queue_indexes";
-    /// The producers that each queue remembers for deduplication.
+    /// The producers and keys that each queue remembers for deduplication.
     Producers "producer_tables";
     /// MQTT sessions, retained messages, and the messages that wait for topic subscribers.
     Topics "topics";

@@ -102,6 +102,7 @@ fn records() -> Vec<(&'static str, Record)> {
             routing_key: RoutingKey::new("orders").expect("the key is valid"),
             messages: MessageBlock::from_messages(messages),
             attributes: Vec::new(),
+            screening: None,
         })
     };
     let name = ProducerName::new("billing").expect("the name is valid");
@@ -130,6 +131,7 @@ fn keyed_enqueue() -> Record {
         routing_key: RoutingKey::new("a").expect("the key is valid"),
         messages: messages.with_keys(keys).expect("there is one key per message"),
         attributes: Vec::new(),
+        screening: None,
     })
 }
 

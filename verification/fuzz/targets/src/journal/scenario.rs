@@ -191,6 +191,7 @@ fn enqueue(queue: QueueId, epoch: u64, base: Offset, bodies: Vec<Bytes>) -> Batc
         routing_key: RoutingKey::new("orders").expect("the key is valid"),
         messages: MessageBlock::from_messages(bodies.into_iter().map(|body| (None, body))),
         attributes: Vec::new(),
+        screening: None,
     });
     Batch::encode(queue, Epoch(epoch), base, &record)
 }

@@ -141,6 +141,7 @@ fn enqueue(count: u64, body: &[u8]) -> Enqueue {
         routing_key: RoutingKey::new("").unwrap(),
         messages: MessageBlock::from_messages(messages),
         attributes: Vec::new(),
+        screening: None,
     }
 }
 

@@ -83,7 +83,12 @@ impl Service for WorkQueue {
     }
 
     fn resume(&mut self, log: &mut ReplicatedLog, ctx: &mut ShardContext) {
-        log.process_held_publishes(ctx);
+        // A settle frees its key for the publishes that follow it (G26).
+        let settles_go_first =
+            log.may_append() && log.definition().behavior.deduplication.is_some();
+        if !settles_go_first {
+            log.process_held_publishes(ctx);
+        }
         if !log.may_append() {
             return;
         }
@@ -92,6 +97,9 @@ impl Service for WorkQueue {
                 HeldSettle::Settle(settle) => self.settle(log, ctx, settle),
                 HeldSettle::Detach(consumer) => self.detach(log, ctx, consumer),
             }
+        }
+        if settles_go_first {
+            log.process_held_publishes(ctx);
         }
     }
 

@@ -1,0 +1,177 @@
+//! The payloads that hold keys. A screened enqueue wraps the payload of another enqueue kind:
+//!
+//! ```text
+//! | kind: u8 | dropped: u32 | has_keys: u8 | has_id: u8 | if has_id: (name: u128 | id: u64)
+//! | if has_keys: count × key: u128 | payload |
+//! ```
+//!
+//! A `Keys` record has one of these layouts:
+//!
+//! ```text
+//! | 1 | a screened enqueue without messages |
+//! | 2 | time_ms: u64 | ttl_ms: u64 | departed_max: u64 | keys_max: u64 | follows_messages: u8 |
+//! | 3 | for each key: (key: u128 | time_ms: u64) |
+//! | 4 | for each publisher: (name: u128 | id: u64) |
+//! ```
+
+use bellwether_protocol::publishing_ids::PublisherName;
+use bytes::{Buf, BufMut, Bytes, BytesMut};
+
+use super::{PayloadReader, encode_enqueue, enqueue_length};
+use crate::keys::{KeyRecord, KeyWindow, MessageKey, Screening};
+use crate::record::{Enqueue, RecordError, RecordKind};
+
+const SCREENING_FIXED_BYTES: usize = 7;
+const WINDOW_BYTES: usize = 33;
+const PAIR_BYTES: usize = 24;
+
+const DROPPED: u8 = 1;
+const WINDOW: u8 = 2;
+const RESTORED_KEYS: u8 = 3;
+const RESTORED_IDS: u8 = 4;
+
+pub(super) fn screening_length(screening: &Screening) -> usize {
+    SCREENING_FIXED_BYTES + screening.last_id.map_or(0, |_| PAIR_BYTES) + screening.keys.len()
+}
+
+pub(super) fn encode_screening(screening: &Screening, inner: RecordKind, out: &mut BytesMut) {
+    out.put_u8(inner as u8);
+    out.put_u32(screening.dropped);
+    out.put_u8(u8::from(!screening.keys.is_empty()));
+    out.put_u8(u8::from(screening.last_id.is_some()));
+    if let Some((name, id)) = screening.last_id {
+        put_pair(name.0, id, out);
+    }
+    out.put_slice(&screening.keys);
+}
+
+pub(super) fn decode_screened(
+    payload: &mut PayloadReader,
+    count: u32,
+) -> Result<Enqueue, RecordError> {
+    payload.require(SCREENING_FIXED_BYTES)?;
+    let inner = RecordKind::from_number(payload.rest.get_u8());
+    let dropped = payload.rest.get_u32();
+    let length = if take_flag(payload)? { count as usize * MessageKey::BYTES } else { 0 };
+    let last_id = if take_flag(payload)? { Some(take_pair(payload, PublisherName)?) } else { None };
+    payload.require(length)?;
+    let keys = payload.rest.split_to(length);
+    let mut enqueue = match inner {
+        Some(RecordKind::EnqueueKeyed) => payload.keyed_enqueue(count)?,
+        Some(kind) if kind.is_unwrapped_enqueue() => payload.enqueue(kind, count)?,
+        Some(_) | None => return Err(payload.error("unknown enqueue layout")),
+    };
+    enqueue.screening = Some(Box::new(Screening { dropped, keys, last_id }));
+    let first = enqueue.producer.as_ref().map_or(0, |mark| mark.first.0);
+    let numbers = enqueue.sequence_count();
+    if numbers == 0 || first.checked_add(numbers).is_none() {
+        return Err(payload.error("sequence numbers are missing or overflow"));
+    }
+    Ok(enqueue)
+}
+
+pub(super) fn length(record: &KeyRecord) -> usize {
+    1 + match record {
+        KeyRecord::Dropped(enqueue) => enqueue_length(enqueue),
+        KeyRecord::Window { .. } => WINDOW_BYTES,
+        KeyRecord::RestoredKeys(keys) => keys.len() * PAIR_BYTES,
+        KeyRecord::RestoredIds(ids) => ids.len() * PAIR_BYTES,
+    }
+}
+
+pub(super) fn encode(record: &KeyRecord, out: &mut BytesMut) {
+    match record {
+        KeyRecord::Dropped(enqueue) => {
+            out.put_u8(DROPPED);
+            encode_enqueue(enqueue, out);
+        }
+        KeyRecord::Window { window, time_ms } => {
+            out.put_u8(WINDOW);
+            out.put_u64(*time_ms);
+            out.put_u64(window.ttl_ms);
+            out.put_u64(window.departed_max);
+            out.put_u64(window.keys_max);
+            out.put_u8(window.follows_messages.into());
+        }
+        KeyRecord::RestoredKeys(keys) => {
+            out.put_u8(RESTORED_KEYS);
+            for (key, time_ms) in keys {
+                put_pair(key.0, *time_ms, out);
+            }
+        }
+        KeyRecord::RestoredIds(ids) => {
+            out.put_u8(RESTORED_IDS);
+            for (name, id) in ids {
+                put_pair(name.0, *id, out);
+            }
+        }
+    }
+}
+
+pub(super) fn decode(payload: &mut PayloadReader) -> Result<KeyRecord, RecordError> {
+    payload.require(1)?;
+    match payload.rest.get_u8() {
+        DROPPED => Ok(KeyRecord::Dropped(Box::new(decode_screened(payload, 0)?))),
+        WINDOW => {
+            payload.require(WINDOW_BYTES)?;
+            let time_ms = payload.rest.get_u64();
+            let window = KeyWindow {
+                ttl_ms: payload.rest.get_u64(),
+                departed_max: payload.rest.get_u64(),
+                keys_max: payload.rest.get_u64(),
+                follows_messages: take_flag(payload)?,
+            };
+            Ok(KeyRecord::Window { window, time_ms })
+        }
+        RESTORED_KEYS => take_pairs(payload, MessageKey).map(KeyRecord::RestoredKeys),
+        RESTORED_IDS => take_pairs(payload, PublisherName).map(KeyRecord::RestoredIds),
+        _ => Err(payload.error("unknown key record")),
+    }
+}
+
+impl KeyRecord {
+    /// The record's payload, which is also a page of a backup.
+    #[must_use]
+    pub fn to_bytes(&self) -> Bytes {
+        let mut out = BytesMut::with_capacity(length(self));
+        encode(self, &mut out);
+        out.freeze()
+    }
+
+    /// The inverse of [`KeyRecord::to_bytes`].
+    ///
+    /// # Errors
+    /// [`RecordError`] if the bytes are malformed.
+    pub fn from_bytes(bytes: Bytes) -> Result<KeyRecord, RecordError> {
+        decode(&mut PayloadReader { kind: RecordKind::Keys, rest: bytes })
+    }
+}
+
+fn put_pair(digest: u128, number: u64, out: &mut BytesMut) {
+    out.put_u128(digest);
+    out.put_u64(number);
+}
+
+fn take_pair<T>(payload: &mut PayloadReader, wrap: fn(u128) -> T) -> Result<(T, u64), RecordError> {
+    payload.require(PAIR_BYTES)?;
+    Ok((wrap(payload.rest.get_u128()), payload.rest.get_u64()))
+}
+
+fn take_pairs<T>(
+    payload: &mut PayloadReader,
+    wrap: fn(u128) -> T,
+) -> Result<Vec<(T, u64)>, RecordError> {
+    let mut pairs = Vec::with_capacity(payload.rest.len() / PAIR_BYTES);
+    while payload.rest.has_remaining() {
+        pairs.push(take_pair(payload, wrap)?);
+    }
+    Ok(pairs)
+}
+
+fn take_flag(payload: &mut PayloadReader) -> Result<bool, RecordError> {
+    match payload.rest.get_u8() {
+        0 => Ok(false),
+        1 => Ok(true),
+        _ => Err(payload.error("a flag is neither 0 nor 1")),
+    }
+}

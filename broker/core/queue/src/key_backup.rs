@@ -1,0 +1,91 @@
+//! Keys and publishing ids in backups. A page is the payload of the record that restores it, with
+//! Unix times in place of log times.
+
+use bellwether_log::{KeyRecord, MessageKey};
+use bellwether_protocol::client::KeyPosition;
+use bellwether_protocol::error::{ErrorBody, ErrorCode};
+use bellwether_protocol::ids::OffsetRange;
+use bellwether_protocol::publishing_ids::PublisherName;
+use bytes::Bytes;
+
+use crate::Queue;
+use crate::keys::{Entry, PUBLISHERS_MAX};
+
+/// Maximum entries of a page. They take 48 KiB, which fits into a frame at any message size limit.
+const PAGE_ENTRIES_MAX: usize = 2048;
+
+impl Queue {
+    /// A page of the committed keys in the window or of the publishing ids, and where the next one
+    /// starts. `offset_ms` is Unix time minus log time.
+    #[must_use]
+    pub fn export_keys(&self, from: KeyPosition, offset_ms: i64) -> (Bytes, Option<KeyPosition>) {
+        let (first, end) = from.keys.unwrap_or((Default::default(), self.state.applied));
+        let within = OffsetRange::new(first.min(end), end);
+        let mut entries = self.state.keys.iter().flat_map(|table| table.window_at(within));
+        let page: Vec<Entry> = entries.by_ref().take(PAGE_ENTRIES_MAX).collect();
+        if page.is_empty() {
+            return self.export_ids(KeyPosition { keys: Some((end, end)), ..from });
+        }
+        // The keys of one restored page share an offset, so they go into one page again.
+        let next = entries.next().map_or(end, |entry| entry.offset).max(page[0].offset.plus(1));
+        let saved = page.iter().take_while(|entry| entry.offset < next);
+        let saved =
+            saved.map(|entry| (entry.key, entry.time_ms().saturating_add_signed(offset_ms)));
+        let record = KeyRecord::RestoredKeys(saved.collect());
+        (record.to_bytes(), Some(KeyPosition { keys: Some((next, end)), ..from }))
+    }
+
+    /// The record that restores what the queue lacks of a page, at the log time `time_ms`.
+    ///
+    /// # Errors
+    /// The page is malformed, or the stream has too many publishers.
+    pub fn import_keys(
+        &mut self,
+        page: Bytes,
+        time_ms: u64,
+        offset_ms: i64,
+    ) -> Result<KeyRecord, ErrorBody> {
+        match KeyRecord::from_bytes(page) {
+            Ok(KeyRecord::RestoredKeys(mut keys)) if keys.len() <= PAGE_ENTRIES_MAX => {
+                for (_, stored_ms) in &mut keys {
+                    *stored_ms = stored_ms.saturating_sub_signed(offset_ms).min(time_ms);
+                }
+                keys.retain(|(key, stored_ms)| self.lacks_key(*key, *stored_ms, time_ms));
+                Ok(KeyRecord::RestoredKeys(keys))
+            }
+            Ok(KeyRecord::RestoredIds(mut ids)) if ids.len() <= PAGE_ENTRIES_MAX => {
+                ids.retain(|(name, id)| Some(*id) > self.last_publishing_id(*name));
+                if ids.len() > self.publisher_capacity() {
+                    let text = format!(
+                        "a stream remembers at most {PUBLISHERS_MAX} publishers; restore into a new stream"
+                    );
+                    return Err(ErrorBody::not_done(ErrorCode::LimitReached, text));
+                }
+                Ok(KeyRecord::RestoredIds(ids))
+            }
+            Ok(_) | Err(_) => {
+                let text = "a page of keys is malformed, or was saved by a newer version";
+                Err(ErrorBody::not_done(ErrorCode::InvalidOption, text))
+            }
+        }
+    }
+
+    fn export_ids(&self, from: KeyPosition) -> (Bytes, Option<KeyPosition>) {
+        let first = PublisherName(u128::from(from.names_from) << u64::BITS);
+        let mut ids = self.state.publishers.iter_from(first).map(|(name, id, _)| (name, id));
+        let page: Vec<_> = ids.by_ref().take(PAGE_ENTRIES_MAX).collect();
+        if page.is_empty() {
+            return (Bytes::new(), None);
+        }
+        let next = ids.next().map(|(name, _)| (name.0 >> u64::BITS) as u64);
+        let next = next.filter(|next| *next > from.names_from);
+        let next = next.map(|names_from| KeyPosition { names_from, ..from });
+        (KeyRecord::RestoredIds(page).to_bytes(), next)
+    }
+
+    fn lacks_key(&mut self, key: MessageKey, stored_ms: u64, time_ms: u64) -> bool {
+        let counts = |(entry, is_in_window): (Entry, bool)| is_in_window || entry.is_queued();
+        self.key_window().covers(stored_ms, time_ms)
+            && !self.original(key, time_ms).is_some_and(counts)
+    }
+}

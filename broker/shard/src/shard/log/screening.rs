@@ -1,0 +1,184 @@
+//! Publishes with deduplication keys or publishing ids: appends them without their duplicates
+//! (guarantee G26). Every such publish gets a record, and is confirmed when that is committed.
+
+use bellwether_coordinator::records::QueueDefinition;
+use bellwether_log::{Enqueue, KeyRecord, Record};
+use bellwether_protocol::deduplication::{Role, Sender};
+use bellwether_protocol::error::{ErrorBody, ErrorCode};
+use bellwether_protocol::ids::Offset;
+use bellwether_protocol::message::MessageBlock;
+use bellwether_protocol::publishing_ids::{PublisherName, PublishingIds};
+use bellwether_queue::{PUBLISHERS_MAX, Submission};
+
+use super::publish::SCHEDULED_RECORD_BYTES;
+use super::{ReplicatedLog, Waiter};
+use crate::shard::context::ShardContext;
+use crate::shard::input::QueuePublish;
+use crate::shard::request::{Reply, send_reply};
+use crate::telemetry::memory::Pool;
+
+/// Maximum messages of a screened record, whose keys then take 2 MiB. No coalesced publish has as
+/// many, so a publish that is split has exact sequence numbers (G7).
+const RECORD_MESSAGES_MAX: u32 = 1 << 17;
+
+/// A stream accepts this many publishers even while their memory pool is full.
+const RESERVED_PUBLISHERS: usize = 4096;
+
+impl ReplicatedLog {
+    /// Answers once the id is committed. The lease shows that no other leader has a later one.
+    pub fn answer_last_id(
+        &mut self,
+        ctx: &mut ShardContext,
+        name: PublisherName,
+        reply: Reply<Option<u64>>,
+    ) {
+        if let Err(error) = self.check_leads(ctx) {
+            return send_reply(reply, Err(error));
+        }
+        if !self.term().lease().is_valid(ctx.now) {
+            return send_reply(reply, Err(self.not_leader(ctx)));
+        }
+        let id = self.machine.last_publishing_id(name);
+        let end = ctx.logs.end(self.id);
+        self.wait_for_commit(ctx, end, Waiter::LastPublishingId { id, reply });
+    }
+
+    /// Refuses ids that one record cannot hold, or whose publisher the stream cannot remember.
+    pub(super) fn check_ids(
+        &self,
+        ctx: &ShardContext,
+        ids: &PublishingIds,
+        messages: &MessageBlock,
+    ) -> Result<(), ErrorBody> {
+        check_key_records(ctx)?;
+        if ids.messages() != u64::from(messages.count()) || messages.count() > RECORD_MESSAGES_MAX {
+            let text = format!(
+                "publishing ids must cover all messages of a publish, at most {RECORD_MESSAGES_MAX}"
+            );
+            return Err(ErrorBody::not_done(ErrorCode::InvalidOption, text));
+        }
+        let known = PUBLISHERS_MAX - self.machine.publisher_capacity();
+        let is_pool_full = ctx.environment.metrics.memory.is_full(Pool::Producers);
+        let max = if is_pool_full { RESERVED_PUBLISHERS } else { PUBLISHERS_MAX };
+        if known < max || self.machine.last_publishing_id(ids.name).is_some() {
+            return Ok(());
+        }
+        let text = format!(
+            "stream {} retains messages of {known} named publishers, and can remember no more; \
+             reuse a name, publish without one, or shorten the retention",
+            self.name()
+        );
+        Err(ErrorBody::not_done(ErrorCode::NotAllowed, text))
+    }
+
+    pub(super) fn needs_screening(&self, ctx: &ShardContext, publish: &QueuePublish) -> bool {
+        self.key_settings(ctx).is_some() || publish.ids.is_some()
+    }
+
+    pub(super) fn has_only_duplicates(
+        &mut self,
+        ctx: &mut ShardContext,
+        publish: &QueuePublish,
+    ) -> bool {
+        if !self.needs_screening(ctx, publish) || publish.messages.count() > RECORD_MESSAGES_MAX {
+            return false;
+        }
+        let time_ms = self.enqueue_time(ctx);
+        self.update_key_window(ctx);
+        let submission = submission(&self.definition, publish, time_ms);
+        let (stored, _) = self.machine.screen(&submission, &publish.messages);
+        stored.is_empty()
+    }
+
+    /// Appends the messages after the first `skip`, and returns the new log end.
+    pub(super) fn enqueue_screened(
+        &mut self,
+        ctx: &mut ShardContext,
+        publish: &QueuePublish,
+        mut skip: u32,
+    ) -> Offset {
+        let time_ms = self.enqueue_time(ctx);
+        self.update_key_window(ctx);
+        let per_record = messages_per_record(publish);
+        let mut rest = publish.messages.slice(skip, publish.messages.count() - skip);
+        while rest.count() > per_record {
+            self.append_screened(ctx, publish, skip, &rest.split_to(per_record), time_ms);
+            skip += per_record;
+        }
+        self.append_screened(ctx, publish, skip, &rest, time_ms)
+    }
+
+    /// Gives restored messages the keys of their headers. None of them is dropped.
+    pub(super) fn add_restored_keys(&mut self, enqueue: &mut Enqueue) {
+        let sender = Sender { role: Role::Restore, ..Sender::default() };
+        let submission = Submission {
+            settings: self.definition.behavior.deduplication.as_ref(),
+            ids: None,
+            producer: None,
+            sender: Some(&sender),
+            exchange: &enqueue.exchange,
+            routing_key: &enqueue.routing_key,
+            time_ms: enqueue.time_ms,
+        };
+        let (_, screening) = self.machine.screen(&submission, &enqueue.messages);
+        enqueue.screening = screening;
+    }
+
+    /// Appends one record for `messages`, which follow the first `skip` of `publish`.
+    fn append_screened(
+        &mut self,
+        ctx: &mut ShardContext,
+        publish: &QueuePublish,
+        skip: u32,
+        messages: &MessageBlock,
+        time_ms: u64,
+    ) -> Offset {
+        let submission = submission(&self.definition, publish, time_ms);
+        let (stored, screening) = self.machine.screen(&submission, messages);
+        ctx.environment
+            .metrics
+            .duplicate_messages
+            .add(u64::from(messages.count() - stored.count()));
+        let mut enqueue = Enqueue { screening, ..self.record_of(ctx, publish, skip, stored) };
+        if enqueue.messages.is_empty() {
+            enqueue.attributes.clear();
+            return self.append(ctx, &Record::Keys(KeyRecord::Dropped(Box::new(enqueue))));
+        }
+        self.append_enqueue(ctx, enqueue)
+    }
+}
+
+/// Refuses records that a broker of an earlier release could not read.
+pub(super) fn check_key_records(ctx: &ShardContext) -> Result<(), ErrorBody> {
+    if ctx.brokers.source_records {
+        return Ok(());
+    }
+    let text = "deduplication keys and publishing ids need a finalized upgrade; upgrade all \
+                brokers, then run `bellwether cluster finalize-upgrade`";
+    Err(ErrorBody::not_done(ErrorCode::UnsupportedVersion, text))
+}
+
+fn submission<'a>(
+    definition: &'a QueueDefinition,
+    publish: &'a QueuePublish,
+    time_ms: u64,
+) -> Submission<'a> {
+    Submission {
+        settings: definition.behavior.deduplication.as_ref(),
+        ids: publish.ids.as_deref(),
+        producer: publish.producer.as_ref(),
+        sender: publish.sender.as_deref(),
+        exchange: &publish.exchange,
+        routing_key: &publish.routing_key,
+        time_ms,
+    }
+}
+
+/// A publish with ids takes one record, so that the messages of an id are all stored or none is.
+fn messages_per_record(publish: &QueuePublish) -> u32 {
+    let messages = &publish.messages;
+    if publish.ids.is_some() || !messages.has_schedules() {
+        return RECORD_MESSAGES_MAX;
+    }
+    (messages.count() as usize * SCHEDULED_RECORD_BYTES / messages.len()).max(1) as u32
+}
