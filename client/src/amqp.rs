@@ -82,6 +82,23 @@ impl Client {
         expect_done(&self.call(request).await?).map_err(DeclareError::from)
     }
 
+    /// Creates a queue with options that only `arguments` can state.
+    pub(crate) async fn declare_with_arguments(
+        &self,
+        queue: &str,
+        mut arguments: serde_json::Value,
+        options: QueueOptions,
+    ) -> Result<(), DeclareError> {
+        // With these arguments the queue behaves like a native one: it has a default delivery
+        // limit, and keeps unroutable dead letters.
+        arguments["x-queue-type"] = "quorum".into();
+        if options.dead_letters.exchange.is_some() {
+            arguments["x-dead-letter-strategy"] = "at-least-once".into();
+        }
+        let declaration = AmqpDeclaration { durable: true, arguments: arguments.to_string() };
+        self.declare_amqp_queue(queue, options, declaration).await
+    }
+
     /// Creates an exchange as an AMQP client would, so its alternate need not exist. Succeeds if
     /// the exchange exists with the same `options` and `declaration`.
     ///

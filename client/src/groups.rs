@@ -1,7 +1,7 @@
 //! Message groups: declaring a grouped queue, and inspecting its groups.
 
 use bellwether_protocol::client::{
-    AmqpDeclaration, BacklogRequest, BacklogResponse, GroupSummary, QueueOptions, Request, Response,
+    BacklogRequest, BacklogResponse, GroupSummary, QueueOptions, Request, Response,
 };
 use bellwether_protocol::groups::{GROUP_BY_ARGUMENT, GroupBy};
 use bellwether_protocol::names::QueueName;
@@ -63,17 +63,8 @@ impl Client {
         group_by: &GroupBy,
         options: QueueOptions,
     ) -> Result<(), DeclareError> {
-        // With these arguments the queue behaves like a native one: it has a default delivery
-        // limit, and keeps unroutable dead letters.
-        let mut arguments = serde_json::json!({
-            GROUP_BY_ARGUMENT: group_by.to_string(),
-            "x-queue-type": "quorum",
-        });
-        if options.dead_letters.exchange.is_some() {
-            arguments["x-dead-letter-strategy"] = "at-least-once".into();
-        }
-        let declaration = AmqpDeclaration { durable: true, arguments: arguments.to_string() };
-        self.declare_amqp_queue(queue, options, declaration).await
+        let arguments = serde_json::json!({ GROUP_BY_ARGUMENT: group_by.to_string() });
+        self.declare_with_arguments(queue.as_ref(), arguments, options).await
     }
 
     /// Counts the groups of a grouped queue, and lists up to `limit` of the longest ones and of

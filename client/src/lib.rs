@@ -49,6 +49,7 @@ mod client;
 mod cluster;
 mod config;
 mod consumer;
+mod deduplication;
 #[doc(hidden)]
 pub mod dialer;
 mod dry_run;
@@ -126,6 +127,7 @@ pub use client::{Client, ClientBuilder, Declared, Described, EphemeralQueue};
 pub use consumer::{
     Consumer, ConsumerBuilder, Delivery, Mover, Puller, Settled, Verdict, Worker, WorkerSummary,
 };
+pub use deduplication::Deduplication;
 pub use dry_run::DryRunAnswer;
 pub use error::{
     BindError, ConnectError, ConsumeError, DeclareError, DeleteError, DrainError, ErrorCode,

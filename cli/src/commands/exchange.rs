@@ -5,6 +5,7 @@ use bellwether_client::{
     RoutingKey,
 };
 use bellwether_definitions::Exchange;
+use bellwether_protocol::deduplication::DEDUPLICATING_TYPE;
 use bellwether_protocol::delayed_exchange::{DELAYED_TYPE, DELAYED_TYPE_ARGUMENT};
 use bellwether_protocol::hash_exchange::{HashExchange, HashInput};
 use clap::{Args, Subcommand, ValueEnum};
@@ -12,6 +13,7 @@ use serde_json::{Map, Value, json};
 
 use super::ClientArgs;
 use super::binding_args::{MatchArgs, arguments_json};
+use super::deduplication::DeduplicationArgs;
 use super::scheduled::{self, Change, Holder, SelectionArgs};
 use super::stats::exchanges::ExchangeRates;
 use super::table::{Table, grouped, print_json, print_line, print_table, table};
@@ -99,6 +101,8 @@ struct DeclareArgs {
     /// With x-consistent-hash, hash this property instead of the routing key
     #[arg(long, value_name = "NAME", value_parser = ["message_id", "correlation_id", "timestamp"])]
     hash_property: Option<String>,
+    #[command(flatten)]
+    deduplication: DeduplicationArgs,
 }
 
 #[derive(Args, Debug)]
@@ -138,6 +142,9 @@ enum Kind {
     /// Hold each message for the milliseconds in its x-delay header, then route by --delayed-type
     #[value(name = "x-delayed-message")]
     Delayed,
+    /// Route like fanout, and drop duplicates within --cache-ttl or --cache-size
+    #[value(name = "x-message-deduplication")]
+    Deduplicating,
 }
 
 impl Kind {
@@ -152,6 +159,7 @@ impl Kind {
             Kind::ModulusHash => HashExchange::Modulus.name(),
             Kind::Random => HashExchange::Random.name(),
             Kind::Delayed => DELAYED_TYPE,
+            Kind::Deduplicating => DEDUPLICATING_TYPE,
         }
     }
 }
@@ -214,7 +222,10 @@ impl DeclareArgs {
     fn check(&self) -> Result<(), Failure> {
         let hashes = self.hash_header.is_some() || self.hash_property.is_some();
         let problem = match (self.kind, self.delayed_type) {
-            (Kind::Delayed, None | Some(Kind::Delayed)) => {
+            (kind, _) if self.deduplication.are_given() && !matches!(kind, Kind::Deduplicating) => {
+                "--deduplicate-by, --cache-ttl and --cache-size need --kind x-message-deduplication"
+            }
+            (Kind::Delayed, None | Some(Kind::Delayed | Kind::Deduplicating)) => {
                 "--kind x-delayed-message needs --delayed-type with another type, such as direct"
             }
             (Kind::Delayed, Some(Kind::ConsistentHash)) | (Kind::ConsistentHash, None) => {
@@ -247,7 +258,8 @@ async fn declare(client: &Client, args: DeclareArgs, json: bool) -> Result<(), F
                 (DELAYED_TYPE_ARGUMENT, args.delayed_type.map(|kind| kind.name().to_owned())),
             ];
             let set = |(key, value): (&str, Option<String>)| Some((key.to_owned(), value?.into()));
-            let arguments: Map<String, Value> = arguments.into_iter().filter_map(set).collect();
+            let mut arguments: Map<String, Value> = arguments.into_iter().filter_map(set).collect();
+            arguments.extend(args.deduplication.entries("x-"));
             let body = json!({
                 "type": kind.name(), "internal": internal, "auto_delete": auto_delete,
                 "arguments": arguments,

@@ -16,6 +16,7 @@ pub mod cluster;
 mod cluster_status;
 pub mod confirms;
 pub mod consume;
+mod deduplication;
 mod describe;
 pub mod elections;
 mod ensemble;

@@ -11,9 +11,10 @@ use bellwether_definitions::policy::{definition, parse};
 use bellwether_protocol::stream::interval_text;
 use bellwether_shard::names::QueueKind;
 use clap::{Args, Subcommand};
-use serde_json::{Value, json};
+use serde_json::{Map, Value, json};
 
 use super::ClientArgs;
+use super::deduplication::DeduplicationArgs;
 use super::limits::{LimitArgs, retries_json, retries_text};
 use super::patterns::warn_if_misread;
 use super::table::{counted, grouped, print_json, print_line, print_table, print_warning, table};
@@ -68,6 +69,8 @@ struct SetArgs {
     /// For streams: remove messages that are older than this, such as 7d
     #[arg(long, value_name = "TIME")]
     max_age: Option<DurationArg>,
+    #[command(flatten)]
+    deduplication: DeduplicationArgs,
 }
 
 impl SetArgs {
@@ -76,8 +79,9 @@ impl SetArgs {
     fn stream_policy(&self, streams: &[&str]) -> Result<Option<PolicyDetails>, Failure> {
         let mut others = self.policy().options;
         let max_bytes = others.limits.max_bytes.take();
-        let is_retention =
-            others == PolicyOptions::default() && (max_bytes.is_some() || self.max_age.is_some());
+        let mut keys = self.deduplication.policy_keys()?;
+        let is_retention = others == PolicyOptions::default()
+            && (max_bytes.is_some() || self.max_age.is_some() || !keys.is_empty());
         let is_named = is_retention && streams.contains(&self.pattern.as_str());
         if !self.streams && self.max_age.is_none() && !is_named {
             return Ok(None);
@@ -85,18 +89,51 @@ impl SetArgs {
         if !is_retention || max_bytes == Some(0) || self.max_age.is_some_and(|age| age.0.is_zero())
         {
             return Err(Failure::usage(
-                "a policy for streams takes a positive --max-age, --max-bytes or both, and no other option",
+                "a policy for streams takes a positive --max-age, --max-bytes or both, and no other limit",
             ));
         }
         let max_age = self.max_age.map(|age| interval_text(age.as_millis().div_ceil(1_000)));
-        let keys = [("max-age", json!(max_age)), ("max-length-bytes", json!(max_bytes))];
+        let limits = [("max-age", json!(max_age)), ("max-length-bytes", json!(max_bytes))];
+        let given = limits.into_iter().filter(|(_, value)| !value.is_null());
+        keys.extend(given.map(|(key, value)| (key.to_owned(), value)));
+        self.with_definition("streams", &keys).map(Some)
+    }
+
+    /// The policy for queues, if it deduplicates. Only a definition in RabbitMQ's form can say so.
+    fn deduplicating_policy(&self) -> Result<Option<PolicyDetails>, Failure> {
+        let mut keys = self.deduplication.policy_keys()?;
+        if keys.is_empty() {
+            return Ok(None);
+        }
+        // That form lacks the first two, and the others would change which queues are affected.
+        let limits = self.limits.limits();
+        if limits.max_priority.is_some()
+            || limits.retries.is_some()
+            || limits.max_bytes.is_some()
+            || limits.delivery_limit.is_some()
+        {
+            return Err(Failure::usage(
+                "--deduplicate-by cannot be combined with --max-priority, --retry-delay, \
+                 --max-bytes or --delivery-limit; declare the queues with those, or use the HTTP API",
+            ));
+        }
+        keys.extend(definition(&self.policy().into()));
+        let apply_to = if self.alternate.is_some() { "all" } else { "queues" };
+        self.with_definition(apply_to, &keys).map(Some)
+    }
+
+    fn with_definition(
+        &self,
+        apply_to: &str,
+        keys: &Map<String, Value>,
+    ) -> Result<PolicyDetails, Failure> {
         let body = json!({
             "pattern": pattern::from_native(&self.pattern),
-            "apply-to": "streams",
+            "apply-to": apply_to,
             "priority": self.priority,
-            "definition": keys.into_iter().filter(|(_, value)| !value.is_null()).collect::<Value>(),
+            "definition": keys,
         });
-        Ok(Some(parse(self.name.as_str(), &body).map_err(Failure::usage)?.details))
+        Ok(parse(self.name.as_str(), &body).map_err(Failure::usage)?.details)
     }
 
     fn policy(&self) -> Policy {
@@ -137,7 +174,11 @@ async fn set(client: &Client, args: &SetArgs, json: bool) -> Result<(), Failure>
     };
     let stream_policy = args.stream_policy(&names(true))?;
     let for_streams = stream_policy.is_some();
-    let queues = names(for_streams);
+    let details = if for_streams { stream_policy } else { args.deduplicating_policy()? };
+    let mut queues = names(for_streams);
+    if details.is_some() && !for_streams {
+        queues.extend(names(true));
+    }
     if !for_streams
         && policy.options.limits.max_bytes.is_some()
         && names(true).iter().any(|name| pattern.permits(name))
@@ -152,7 +193,7 @@ async fn set(client: &Client, args: &SetArgs, json: bool) -> Result<(), Failure>
     if let Some(warning) = warn_if_misread(&policy.pattern, &[&queues[..], &exchanges].concat()) {
         print_warning(&warning);
     }
-    match stream_policy {
+    match details {
         Some(details) => client.put(Put::Policy(details)).await.map(drop)?,
         None => client.set_policy(policy.clone()).await?,
     }

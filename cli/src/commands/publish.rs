@@ -97,6 +97,9 @@ pub struct PublishArgs {
     /// Message id of each message, by which a scheduled one can be cancelled or released
     #[arg(long, value_name = "ID")]
     message_id: Option<String>,
+    /// Key of each message, by which a deduplicating queue or exchange recognizes duplicates
+    #[arg(long, value_name = "KEY")]
+    deduplication_key: Option<String>,
     /// Message priority, 0 to 9, for queues declared with --max-priority
     #[arg(long, value_name = "N", default_value_t = 0, value_parser = clap::value_parser!(u8).range(0..=i64::from(PRIORITY_MAX)))]
     priority: u8,
@@ -195,6 +198,9 @@ fn template(args: &PublishArgs) -> Result<Message, Failure> {
     }
     if !headers.0.is_empty() {
         message = message.with_headers(headers).map_err(Failure::usage)?;
+    }
+    if let Some(key) = &args.deduplication_key {
+        message = message.with_deduplication_key(key).map_err(Failure::usage)?;
     }
     if let Some(DurationArg(delay)) = args.delay {
         message = message.with_delay(delay).map_err(Failure::usage)?;

@@ -2,16 +2,18 @@
 //! the other queue subcommands.
 
 use bellwether_client::{
-    Binding, Client, Declared, ExchangeName, GroupBy, Lifetime, QueryError, QueueClass, QueueName,
-    QueueOptions, QueueSummary, RoutingKey,
+    Binding, Client, DeclareError, Declared, ExchangeName, GroupBy, Lifetime, QueryError,
+    QueueClass, QueueName, QueueOptions, QueueSummary, RoutingKey,
 };
 use clap::{Args, Subcommand, ValueEnum};
+use futures::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::ClientArgs;
 use super::binding_args::MatchArgs;
 use super::browse::{self, BrowseArgs};
+use super::deduplication::DeduplicationArgs;
 use super::exchange;
 use super::explain;
 use super::groups::{self, GroupsArgs};
@@ -124,6 +126,8 @@ struct DeclareArgs {
     /// one at a time, in order
     #[arg(long, value_name = "SOURCE")]
     group_by: Option<GroupBy>,
+    #[command(flatten)]
+    deduplication: DeduplicationArgs,
     #[command(flatten)]
     limits: LimitArgs,
     /// Delete the queue and its messages when its last consumer leaves
@@ -250,9 +254,20 @@ async fn declare(client: &Client, args: DeclareArgs, json: bool) -> Result<(), F
         lifetime: Lifetime { expires_ms: args.limits.expires_ms(), auto_delete: args.auto_delete },
         dead_letters: args.limits.dead_letters(),
     };
-    let declared = match &args.group_by {
-        Some(group_by) => declare_grouped(client, &args.name, group_by, options).await?,
-        None => client.declare_with(&args.name, options).await?,
+    let name = &args.name;
+    let declared = match (&args.deduplication.for_queues()?, &args.group_by) {
+        (None, None) => client.declare_with(name, options).await?,
+        (None, Some(groups)) => {
+            described(client, name, Box::pin(client.declare_grouped(name, groups, options))).await?
+        }
+        (Some(keys), None) => {
+            described(client, name, Box::pin(client.declare_deduplicated(name, keys, options)))
+                .await?
+        }
+        (Some(keys), Some(groups)) => {
+            let declaration = client.declare_deduplicated_grouped(name, keys, groups, options);
+            described(client, name, Box::pin(declaration)).await?
+        }
     };
     if let Some(warning) = &declared.warning {
         print_warning(warning);
@@ -275,17 +290,16 @@ async fn declare(client: &Client, args: DeclareArgs, json: bool) -> Result<(), F
 }
 
 /// The broker answers this declaration without the queue, so that is read before and after.
-async fn declare_grouped(
+async fn described(
     client: &Client,
     name: &QueueName,
-    group_by: &GroupBy,
-    options: QueueOptions,
+    declaration: BoxFuture<'_, Result<(), DeclareError>>,
 ) -> Result<Declared, Failure> {
     let created = match client.queue_condition(name).await {
         Err(QueryError::NoSuchQueue { .. }) => true,
         found => found.map(|_| false)?,
     };
-    client.declare_grouped(name, group_by, options).await?;
+    declaration.await?;
     Ok(Declared { created, queue: client.queue_condition(name).await?.queue, warning: None })
 }
 

@@ -58,8 +58,17 @@ impl Client {
         stream: impl AsRef<str>,
         options: StreamOptions,
     ) -> Result<(), DeclareError> {
+        self.declare_stream_with(stream.as_ref(), serde_json::json!({}), options).await
+    }
+
+    pub(crate) async fn declare_stream_with(
+        &self,
+        stream: &str,
+        mut arguments: serde_json::Value,
+        options: StreamOptions,
+    ) -> Result<(), DeclareError> {
         let StreamOptions { max_age, max_bytes, replicas } = options;
-        let mut arguments = serde_json::json!({ QUEUE_TYPE_ARGUMENT: STREAM_TYPE });
+        arguments[QUEUE_TYPE_ARGUMENT] = STREAM_TYPE.into();
         if let Some(age) = max_age {
             let seconds = age.as_secs().saturating_add((age.subsec_nanos() > 0).into());
             arguments["x-max-age"] = interval_text(seconds).into();

@@ -8,6 +8,7 @@ use bellwether_management::operations::streams::{position_at, to_json};
 use clap::{Args, Subcommand};
 use serde_json::json;
 
+use super::deduplication::DeduplicationArgs;
 use super::table::{counted, grouped, print_json, print_line, print_table, table};
 use super::{ClientArgs, waiting};
 use crate::outcome::Failure;
@@ -66,6 +67,8 @@ struct DeclareArgs {
     /// Replication factor, 1 to 7; each replica is on a different broker
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..=7))]
     replicas: u8,
+    #[command(flatten)]
+    deduplication: DeduplicationArgs,
 }
 
 pub async fn run(args: StreamArgs) -> Result<(), Failure> {
@@ -73,11 +76,20 @@ pub async fn run(args: StreamArgs) -> Result<(), Failure> {
     let (value, text) = match args.command {
         StreamCommand::Read(args) => return read::run(&client, &args, json).await,
         StreamCommand::Describe { name } => return describe(&client, &name, json).await,
-        StreamCommand::Declare(DeclareArgs { name, max_age, max_bytes, replicas }) => {
+        StreamCommand::Declare(DeclareArgs {
+            name,
+            max_age,
+            max_bytes,
+            replicas,
+            deduplication,
+        }) => {
             let options = StreamOptions::default().replicas(replicas);
             let options = max_age.map_or(options, |age| options.max_age(age.0));
             let options = max_bytes.map_or(options, |bytes| options.max_bytes(bytes.0));
-            client.declare_stream(&name, options).await?;
+            match deduplication.for_queues()? {
+                Some(keys) => client.declare_deduplicated_stream(&name, &keys, options).await?,
+                None => client.declare_stream(&name, options).await?,
+            }
             (json!({ "stream": name.as_str() }), format!("stream {name} is declared"))
         }
         StreamCommand::ResetCursor { name, cursor, to } => {
