@@ -74,6 +74,7 @@ impl Future for PendingConfirm {
 
 struct Publish {
     route: Route,
+    properties: Option<Box<BasicProperties>>,
     body: Bytes,
     confirm: oneshot::Sender<Confirm>,
 }
@@ -96,8 +97,19 @@ impl Publisher {
 
     /// Queues a message, and waits while the queue is full. Fails if the connection has ended.
     pub async fn send(&self, route: &Route, body: Bytes) -> Result<PendingConfirm> {
+        self.send_with(route, None, body).await
+    }
+
+    /// Like [`Publisher::send`]. With `properties`, the message has those instead of the usual ones.
+    pub async fn send_with(
+        &self,
+        route: &Route,
+        properties: Option<Box<BasicProperties>>,
+        body: Bytes,
+    ) -> Result<PendingConfirm> {
         let (confirm, pending) = oneshot::channel();
-        let queued = self.publishes.send(Publish { route: route.clone(), body, confirm }).await;
+        let queued =
+            self.publishes.send(Publish { route: route.clone(), properties, body, confirm }).await;
         queued.map_err(|_| anyhow!("the publisher's connection has ended"))?;
         Ok(PendingConfirm(pending))
     }
@@ -114,7 +126,7 @@ async fn run(
     mut queued: mpsc::Receiver<Publish>,
     window: usize,
 ) -> Result<()> {
-    let properties = BasicProperties { delivery_mode: Some(PERSISTENT), ..Default::default() };
+    let usual = BasicProperties { delivery_mode: Some(PERSISTENT), ..Default::default() };
     let mut unconfirmed = Unconfirmed::default();
     let (mut batch, mut is_open) = (Vec::new(), true);
     while is_open || !unconfirmed.waiting.is_empty() {
@@ -124,8 +136,8 @@ async fn run(
             event = connection.event() => unconfirmed.handle_event(event?)?,
             received = queued.recv_many(&mut batch, room), if is_open && room > 0 => {
                 is_open = received > 0;
-                for Publish { route, body, confirm } in batch.drain(..) {
-                    connection.publish(&route, &properties, &body);
+                for Publish { route, properties, body, confirm } in batch.drain(..) {
+                    connection.publish(&route, properties.as_deref().unwrap_or(&usual), &body);
                     unconfirmed.waiting.push_back(Some(confirm));
                 }
             }

@@ -58,6 +58,8 @@ pub async fn run(
         amqp10: false,
         mqtt: false,
         only_mqtt: false,
+        only: None,
+        resends: false,
         small: false,
         held: Vec::new(),
         streams: None,

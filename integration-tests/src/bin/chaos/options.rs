@@ -7,7 +7,7 @@ use bellwether_client::TlsOptions;
 use bellwether_integration_tests::driver::{Login, Reach};
 use bellwether_integration_tests::faults::FaultKind;
 use clap::builder::ArgPredicate;
-use clap::{Args, Parser};
+use clap::{Args, Parser, ValueEnum};
 
 /// Runs a cluster under load, injects faults, heals them, drains the queues and checks the
 /// guarantees.
@@ -80,6 +80,12 @@ pub struct Options {
     /// Runs MQTT clients only. The table of gaps then stays at zero
     #[arg(long, conflicts_with_all = ["without_amqp", "without_mqtt", "attach"])]
     pub only_mqtt: bool,
+    /// Runs no deduplicating queues, as releases before 0.1.5 require
+    #[arg(long)]
+    pub without_resends: bool,
+    /// Runs one workload only
+    #[arg(long, value_enum, conflicts_with_all = ["without_amqp", "without_resends", "only_mqtt", "attach"])]
+    pub only: Option<Only>,
     /// Write an HTML report to this file
     #[arg(long, value_name = "FILE.html")]
     pub report: Option<PathBuf>,
@@ -90,13 +96,20 @@ pub struct Options {
     pub attach: AttachArgs,
 }
 
+/// The workloads that can run alone.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub enum Only {
+    /// AMQP publishers that resend to deduplicating queues
+    Resends,
+}
+
 impl Options {
     pub fn has_amqp(&self) -> bool {
-        self.only_mqtt || !(self.without_amqp || self.small)
+        self.only_mqtt || self.only.is_some() || !(self.without_amqp || self.small)
     }
 
     pub fn has_mqtt(&self) -> bool {
-        self.has_amqp() && !self.without_mqtt
+        self.has_amqp() && !self.without_mqtt && self.only.is_none()
     }
 
     /// The kinds to draw from.

@@ -17,7 +17,7 @@ use bellwether_integration_tests::recorder::Recorder;
 use crate::command::Commands;
 use crate::inject::{Injector, busy_processes};
 use crate::leaders::Leaders;
-use crate::options::Options;
+use crate::options::{Only, Options};
 use crate::progress::{Faults, report_misses};
 use crate::scenario::Scenario;
 use crate::summary::{Summary, report_aborted};
@@ -64,6 +64,8 @@ async fn execute(
         amqp10: options.has_amqp() && !options.without_amqp10,
         mqtt: options.has_mqtt(),
         only_mqtt: options.only_mqtt,
+        only: options.only,
+        resends: options.has_amqp() && !options.without_resends,
         small: options.small && !options.only_mqtt,
         held: Vec::new(),
         streams: None,
@@ -121,6 +123,13 @@ async fn start_load(
     if scenario.only_mqtt {
         return Load::start(&reach, recorder, &[], Vec::new()).await?.and_mqtt(&mqtt).await;
     }
+    let resent = scenario.resent_queues();
+    if let Some(only) = scenario.only {
+        let load = Load::start(&reach, recorder, &[], Vec::new()).await?;
+        return match only {
+            Only::Resends => load.and_resends(cluster.amqp_endpoints(), &resent, rate, size).await,
+        };
+    }
     scenario.declare(&cluster.driver().await?).await?;
     if scenario.small {
         let producers = scenario.producers(rate, size);
@@ -137,6 +146,9 @@ async fn start_load(
     if scenario.amqp {
         load =
             load.and_amqp(cluster.amqp_endpoints(), scenario.amqp_load(rate, size, false)).await?;
+    }
+    if scenario.resends {
+        load = load.and_resends(cluster.amqp_endpoints(), &resent, rate.div_ceil(4), size).await?;
     }
     if scenario.amqp10 {
         let spec = scenario.amqp_load(rate.div_ceil(2), size, true);

@@ -23,6 +23,8 @@ use bellwether_integration_tests::driver::Driver;
 use bellwether_integration_tests::load::{ConsumerSpec, HeldBy, ProducerSpec, QueueSpec, Removal};
 use bellwether_protocol::topic_log;
 
+use crate::options::Only;
+
 /// The index into [`Scenario::permanent_queues`] of the queue that has no consumer until the end.
 const RESTING: usize = 4;
 /// Indexes into [`Scenario::permanent_queues`] of the queues with priorities and retry delays, with
@@ -65,6 +67,10 @@ pub struct Scenario {
     pub mqtt: bool,
     /// Whether the topic log is the only queue.
     pub only_mqtt: bool,
+    /// The workload that runs alone, if one does.
+    pub only: Option<Only>,
+    /// Whether the deduplicating queues and their AMQP clients take part.
+    pub resends: bool,
     /// Whether the permanent queues are the only ones, without large messages.
     pub small: bool,
     /// The workloads of scheduled and grouped messages: see [`Scenario::add_held_messages`].
@@ -86,14 +92,27 @@ impl Scenario {
         format!("{}-reborn", self.prefix)
     }
 
+    /// The queue that deduplicates by message id, and the one behind a deduplicating exchange.
+    pub fn resent_queues(&self) -> [String; 2] {
+        ["resent", "resent-routed"].map(|name| format!("{}-{name}", self.prefix))
+    }
+
     /// The names of all queues.
     pub fn queue_names(&self) -> Vec<String> {
+        if let Some(only) = self.only {
+            return match only {
+                Only::Resends => self.resent_queues().to_vec(),
+            };
+        }
         if self.small {
             return self.permanent_queues();
         }
         let mut amqp = if self.amqp { self.amqp_queues(false).to_vec() } else { Vec::new() };
         if self.amqp10 {
             amqp.extend(self.amqp_queues(true));
+        }
+        if self.resends {
+            amqp.extend(self.resent_queues());
         }
         let held = self.held.iter().flat_map(HeldBy::queues).collect();
         let streams = self.streams.iter().flatten().cloned().collect();
@@ -107,7 +126,11 @@ impl Scenario {
     /// The queues whose data the corruption faults may choose. They are never deleted.
     pub fn corruptible_queues(&self) -> Vec<String> {
         let (mut names, permanent) = (self.queue_names(), self.permanent_queues());
-        names.retain(|name| permanent.contains(name) || name == topic_log::QUEUE);
+        names.retain(|name| {
+            permanent.contains(name)
+                || self.resent_queues().contains(name)
+                || name == topic_log::QUEUE
+        });
         names
     }
 

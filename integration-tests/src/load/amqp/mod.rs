@@ -4,6 +4,7 @@
 mod consume;
 mod exclusive;
 mod produce;
+mod resend;
 mod takeover;
 
 use std::sync::Arc;
