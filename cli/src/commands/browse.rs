@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 
 use super::consume::header_json;
 use super::output::Output;
-use super::table::{grouped, print_line, print_table, table};
+use super::table::{Table, grouped, print_line, print_table, table};
 use super::waiting;
 use crate::outcome::Failure;
 
@@ -31,7 +31,7 @@ pub async fn run(client: &Client, args: &BrowseArgs, json: bool) -> Result<(), F
     let browser = client.browse(args.name.as_str())?.starting_at(args.from);
     let mut browser = browser.page_messages(args.limit);
     let mut left = args.limit as usize;
-    let mut rows = table(&["offset", "bytes", "returns", "exchange", "key", "body"]);
+    let mut rows = message_table();
     while left > 0 {
         let next = waiting::for_the_queue(&args.name, browser.next_page()).await?;
         let Some(mut page) = next else { break };
@@ -42,17 +42,7 @@ pub async fn run(client: &Client, args: &BrowseArgs, json: bool) -> Result<(), F
             continue;
         }
         for message in &page {
-            rows.add_row([
-                message.offset().to_string(),
-                message.body().len().to_string(),
-                message.requeue_count().to_string(),
-                message.exchange().to_owned(),
-                message.routing_key().to_owned(),
-                match super::body::decoded(message.body(), || message.decode()) {
-                    Some(value) => body_preview(value.to_string().as_bytes()),
-                    None => body_preview(message.body()),
-                },
-            ]);
+            add_row(&mut rows, message);
         }
     }
     if json {
@@ -68,6 +58,24 @@ pub async fn run(client: &Client, args: &BrowseArgs, json: bool) -> Result<(), F
         ));
     }
     print_table(&rows)
+}
+
+pub(super) fn message_table() -> Table {
+    table(&["offset", "bytes", "returns", "exchange", "key", "body"])
+}
+
+pub(super) fn add_row(rows: &mut Table, message: &BrowsedMessage) {
+    rows.add_row([
+        message.offset().to_string(),
+        message.body().len().to_string(),
+        message.requeue_count().to_string(),
+        message.exchange().to_owned(),
+        message.routing_key().to_owned(),
+        match super::body::decoded(message.body(), || message.decode()) {
+            Some(value) => body_preview(value.to_string().as_bytes()),
+            None => body_preview(message.body()),
+        },
+    ]);
 }
 
 /// Explains why there are no messages at or after `from`.

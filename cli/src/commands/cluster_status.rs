@@ -100,6 +100,9 @@ fn as_json(
     let retyped = view.conditions.registered.retyped_exchanges.iter();
     let retyped =
         retyped.map(|(host, name)| json!({ "vhost": host.as_str(), "name": name.as_str() }));
+    let paused = view.conditions.registered.paused.first.iter();
+    let paused =
+        paused.map(|(host, name)| json!({ "vhost": host.as_str(), "name": name.as_str() }));
     json!({
         "cluster": status.cluster.to_string(),
         "attention": health::lines(view),
@@ -107,6 +110,8 @@ fn as_json(
         "absent": absent.collect::<Vec<_>>(),
         "critical_racks": racks.collect::<Vec<_>>(),
         "queues_with_lowered_min_isr": view.conditions.registered.lowered_min_isr.count,
+        "queues_paused": view.conditions.registered.paused.count,
+        "paused": paused.collect::<Vec<_>>(),
         "open_ports": ports.collect::<Vec<_>>(),
         "retyped_exchanges": retyped.collect::<Vec<_>>(),
         "blocked_transfers": view.transfers.as_json(),
@@ -176,6 +181,9 @@ fn print(
     }
     if !troubles.is_empty() {
         print_line("")?;
+    }
+    if let Some(line) = view.conditions.paused_line() {
+        print_line(&format!("{line}\n"))?;
     }
     if let Some(note) = view.leftovers.note() {
         print_line(&format!("{note}\n"))?;

@@ -53,6 +53,7 @@ pub async fn run(client: &Client, name: &QueueName, json: bool) -> Result<(), Fa
         value["pinned"] = placement.as_ref().map(|placement| placement.pinned).into();
         value["replicas_wanted"] = placement.as_ref().map(|placement| placement.replicas).into();
         value["replicas_declared"] = stats.as_ref().ok().map(|it| it.declared.replicas).into();
+        value["paused"] = stats.as_ref().ok().map(|it| it.paused).into();
         value["operator_policy"] = operator_policy(&stats).into();
         print_json(&value)?;
     } else {
@@ -92,7 +93,9 @@ fn further_rows(stats: &Stats) -> Vec<(&'static str, String)> {
         }
         Err(error) => vec![format!("unknown: {error}")],
     };
-    options.chain(ignored.into_iter().map(|text| ("ignored", text))).collect()
+    let is_paused = stats.as_ref().is_ok_and(|stats| stats.paused);
+    let pause = is_paused.then(|| ("deliveries", "paused".to_owned()));
+    options.chain(pause).chain(ignored.into_iter().map(|text| ("ignored", text))).collect()
 }
 
 fn consumer_mode(single_active_consumer: bool) -> &'static str {

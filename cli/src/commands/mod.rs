@@ -50,6 +50,7 @@ mod rebuild;
 pub mod recover;
 pub mod request;
 mod scheduled;
+mod search;
 pub mod session;
 pub mod set_aside;
 pub mod setup;
@@ -67,7 +68,7 @@ mod waiting;
 
 use bellwether_client::{
     BindError, Client, ConnectError, ConsumeError, DeclareError, DeleteError, DrainError,
-    ErrorCode, FlushError, ManageError, MoveFailure, Outcome, PlaceError, PolicyError,
+    ErrorCode, FlushError, ManageError, MoveFailure, Outcome, PauseError, PlaceError, PolicyError,
     ProducerError, PublishError, PurgeError, QueryError, RecoverError, SettingError, SettleError,
     UpgradeError, UserError,
 };
@@ -211,6 +212,7 @@ failures!(
     DrainError,
     FlushError,
     MoveFailure,
+    PauseError,
     ProducerError,
     PublishError,
     PurgeError,

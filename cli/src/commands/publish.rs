@@ -9,6 +9,7 @@ use bellwether_client::{
     Client, ExchangeName, HeaderValue, Headers, Message, MessageProperties, Producer, QueueName,
     Receipt, RoutingKey,
 };
+use bellwether_management::operations::export::{ADDRESS_WARNING, Keeps, producer_into};
 use bellwether_protocol::message::PRIORITY_MAX;
 use bytes::Bytes;
 use clap::Args;
@@ -20,7 +21,8 @@ use super::ClientArgs;
 use super::binding_args::headers_of_json;
 use super::bodies::{self, Lines};
 use super::confirms::{Confirms, Outcomes, percentiles_json, percentiles_text, rate, rounded};
-use super::table::{counted, grouped, print_json, print_line};
+use super::search::export_file::ExportReader;
+use super::table::{counted, grouped, print_json, print_line, print_warning};
 use super::waiting::{self, PublishCounters};
 use crate::outcome::Failure;
 use crate::progress;
@@ -31,7 +33,8 @@ use crate::values::{ByteSize, DurationArg, body_size, timestamp};
 #[derive(Args, Debug)]
 #[command(
     group = clap::ArgGroup::new("where to").args(["queue", "exchange"]).required(true),
-    after_help = "Without MESSAGE, --file or --count, each line of standard input is one message.\n\
+    after_help = "Without MESSAGE, --file, --from-export or --count, each line of standard input \
+         is one message.\n\
          Without --mandatory, a message that matches no binding is dropped but still confirmed.\n\
          With --producer, sequence numbers must increase: a message whose number is not above the \
          last one used is treated as a retry, and is confirmed without being stored again.\n\
@@ -45,6 +48,13 @@ pub struct PublishArgs {
     /// Publish a whole file, unchanged, as one message; - is standard input. Repeatable
     #[arg(long = "file", value_name = "PATH", conflicts_with_all = ["messages", "count"])]
     files: Vec<PathBuf>,
+    /// Publish the messages that `queue export` saved, with their headers and properties. With
+    /// --exchange, each is routed by its saved key unless --key is given
+    #[arg(long, value_name = "PATH", conflicts_with_all = [
+        "messages", "files", "count", "raw", "headers", "headers_json", "trace", "ttl", "delay",
+        "at", "message_id", "priority",
+    ])]
+    from_export: Option<PathBuf>,
     /// Keep the CR of a CRLF line ending, and byte-order marks, in lines from standard input
     #[arg(long)]
     raw: bool,
@@ -134,7 +144,7 @@ pub async fn run(args: PublishArgs) -> Result<(), Failure> {
     let mut source = Source::of(&args)?;
     let mut signals = Signals::catch()?;
     let client = signals.interruptible(args.client.client()).await?;
-    let producer = signals.interruptible(producer(&client, &args)).await?;
+    let producer = signals.interruptible(producer(&client, &args, &mut source)).await?;
     let template = template(&args)?;
     let bar = progress::bar(&progress::multi_bar(), "confirmed", source.length());
     let started = Instant::now();
@@ -156,8 +166,12 @@ pub async fn run(args: PublishArgs) -> Result<(), Failure> {
     ended
 }
 
-async fn producer(client: &Client, args: &PublishArgs) -> Result<Producer, Failure> {
-    let mut builder = client.producer().window(args.window);
+async fn producer(
+    client: &Client,
+    args: &PublishArgs,
+    source: &mut Source,
+) -> Result<Producer, Failure> {
+    let mut builder = client.producer();
     builder = match (&args.queue, &args.exchange) {
         (Some(queue), _) => builder.to_queue(queue.as_str()),
         (None, exchange) => {
@@ -165,13 +179,23 @@ async fn producer(client: &Client, args: &PublishArgs) -> Result<Producer, Failu
             builder.exchange(exchange).routing_key(args.key.as_str())
         }
     };
+    if let Source::Export(export) = source {
+        (builder, export.keeps) = match &args.queue {
+            Some(queue) => producer_into(client, queue.as_str()).await?,
+            None if args.key.as_str().is_empty() => (builder.allow_added_headers(), Keeps::Key),
+            None => (builder.allow_added_headers(), Keeps::Nothing),
+        };
+        if args.queue.is_some() && export.keeps == Keeps::Nothing {
+            print_warning(ADDRESS_WARNING);
+        }
+    }
     if let (Some(name), Some(next)) = (&args.producer, args.next) {
         builder = builder.named(name, next);
     }
     if args.mandatory {
         builder = builder.mandatory();
     }
-    Ok(builder.start().await?)
+    Ok(builder.window(args.window).start().await?)
 }
 
 /// Builds the headers and properties shared by all messages.
@@ -266,8 +290,7 @@ impl Publisher<'_> {
         source: &mut Source,
         pace: &mut Option<RateLimiter>,
     ) -> Result<Option<(Receipt, Instant)>, Failure> {
-        let Some(body) = source.next(pace).await? else { return Ok(None) };
-        let message = self.template.clone().with_body(body);
+        let Some(message) = source.next(&self.template, pace).await? else { return Ok(None) };
         let sent = Instant::now();
         let receipt = self.producer.send(message).await?;
         self.seen.sent();
@@ -280,11 +303,15 @@ enum Source {
     Arguments(std::vec::IntoIter<String>),
     Files(std::vec::IntoIter<PathBuf>),
     Lines(Lines<BufReader<Stdin>>),
+    Export(ExportReader),
     Generated { left: u64, body: Bytes },
 }
 
 impl Source {
     fn of(args: &PublishArgs) -> Result<Source, Failure> {
+        if let Some(path) = &args.from_export {
+            return ExportReader::open(path).map(Source::Export);
+        }
         Ok(match args.count {
             Some(left) => {
                 let bytes = usize::try_from(args.size.0).unwrap_or(usize::MAX);
@@ -313,17 +340,23 @@ impl Source {
             Source::Arguments(messages) => Some(messages.len() as u64),
             Source::Files(paths) => Some(paths.len() as u64),
             Source::Lines(_) => None,
+            Source::Export(export) => Some(export.messages),
             Source::Generated { left, .. } => Some(*left),
         }
     }
 
-    /// Returns the next body, subject to the rate limit. Cancelling the future can lose a partly
-    /// read line or file, but nothing else.
-    async fn next(&mut self, pace: &mut Option<RateLimiter>) -> Result<Option<Bytes>, Failure> {
+    /// Returns the next message, subject to the rate limit. Cancelling the future can lose a
+    /// partly read line or file, but nothing else.
+    async fn next(
+        &mut self,
+        template: &Message,
+        pace: &mut Option<RateLimiter>,
+    ) -> Result<Option<Message>, Failure> {
         if let Some(pace) = pace {
             pace.wait().await;
         }
-        match self {
+        let body = match self {
+            Source::Export(export) => return Ok(export.next_message()?),
             Source::Arguments(messages) => Ok(messages.next().map(Bytes::from)),
             Source::Generated { left: 0, .. } => Ok(None),
             Source::Generated { left, body } => {
@@ -335,7 +368,8 @@ impl Source {
                 None => Ok(None),
             },
             Source::Lines(lines) => lines.next().await,
-        }
+        };
+        Ok(body?.map(|body| template.clone().with_body(body)))
     }
 }
 

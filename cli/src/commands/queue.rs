@@ -20,6 +20,7 @@ use super::groups::{self, GroupsArgs};
 use super::limits::{LimitArgs, retries_json};
 use super::moving::{self, MoveArgs, RedriveArgs};
 use super::scheduled::{self, Change, Holder, SelectionArgs};
+use super::search::{self, SearchArgs, export, remove};
 use super::stats::queues;
 use super::table::{grouped, listed, print_json, print_line, print_warning};
 use super::{describe, outage, unbind};
@@ -56,6 +57,22 @@ enum QueueCommand {
     },
     /// Show a queue's messages without consuming them
     Browse(BrowseArgs),
+    /// Find messages by id, header, routing key or body text, without consuming them
+    Search(SearchArgs),
+    /// Save matching messages to a file that `publish --from-export` can send again
+    Export(export::ExportArgs),
+    /// Preview or remove matching messages; unacknowledged messages stay
+    Remove(remove::RemoveArgs),
+    /// Stop a queue's deliveries until it is resumed; publishes go on
+    Pause {
+        /// Queue name
+        name: QueueName,
+    },
+    /// Let a paused queue deliver again
+    Resume {
+        /// Queue name
+        name: QueueName,
+    },
     /// Count a queue's scheduled messages, and list them by due time
     Scheduled {
         /// Queue name
@@ -194,6 +211,9 @@ pub async fn run(args: QueueArgs) -> Result<(), Failure> {
     if let QueueCommand::Move(flags) = &args.command {
         flags.check()?;
     }
+    if let QueueCommand::Remove(flags) = &args.command {
+        flags.check()?;
+    }
     let client = args.client.client().await?;
     let json = args.client.json;
     match args.command {
@@ -215,6 +235,20 @@ pub async fn run(args: QueueArgs) -> Result<(), Failure> {
             print_result(json, &json!({ "queue": name.as_str(), "purged": purged }), &text)
         }
         QueueCommand::Browse(args) => browse::run(&client, &args, json).await,
+        QueueCommand::Search(args) => Box::pin(search::run(&client, &args, json)).await,
+        QueueCommand::Export(args) => Box::pin(export::run(&client, &args, json)).await,
+        QueueCommand::Remove(args) => Box::pin(remove::run(&client, &args, json)).await,
+        QueueCommand::Pause { name } => {
+            client.pause(&name).await?;
+            let text =
+                format!("queue {name} is paused; consumers keep the messages that they hold");
+            print_result(json, &json!({ "queue": name.as_str(), "paused": true }), &text)
+        }
+        QueueCommand::Resume { name } => {
+            client.resume(&name).await?;
+            let text = format!("queue {name} is resumed");
+            print_result(json, &json!({ "queue": name.as_str(), "paused": false }), &text)
+        }
         QueueCommand::Scheduled { name, list } => {
             scheduled::list(&client, &Holder::Queue(name), &list, json).await
         }

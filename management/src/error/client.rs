@@ -3,9 +3,9 @@
 
 use bellwether_client::{
     BindError, ConnectError, ConsumeError, DeclareError, DeleteError, DrainError, ErrorCode,
-    FlushError, InvalidArguments, InvalidMessage, InvalidName, InvalidPassword, ManageError,
-    MoveError, MoveFailure, Outcome, PolicyError, ProducerError, PublishError, PurgeError,
-    QueryError, RecoverError, SettingError, SettleError, UserError,
+    FlushError, InvalidArguments, InvalidBasis, InvalidMessage, InvalidName, InvalidPassword,
+    ManageError, MoveError, MoveFailure, Outcome, PauseError, PolicyError, ProducerError,
+    PublishError, PurgeError, QueryError, RecoverError, SettingError, SettleError, UserError,
 };
 use bellwether_definitions::Invalid;
 
@@ -63,6 +63,7 @@ from_operation_errors! {
         InvalidName | Invalid | NotAllowed | LimitReached => bad_request
     }
     MoveFailure { NoSuchQueue => not_found_because, InvalidName | NotAllowed => bad_request }
+    PauseError { NoSuchQueue => not_found_because, InvalidName | NotAllowed => bad_request }
     PolicyError { InvalidName | InvalidOption | NotAllowed | LimitReached => bad_request }
     ProducerError { InvalidName => bad_request }
     PublishError {
@@ -94,7 +95,14 @@ macro_rules! from_invalid_input {
     )*};
 }
 
-from_invalid_input!(Invalid, InvalidArguments, InvalidMessage, InvalidName, InvalidPassword);
+from_invalid_input!(
+    Invalid,
+    InvalidArguments,
+    InvalidBasis,
+    InvalidMessage,
+    InvalidName,
+    InvalidPassword
+);
 
 impl From<FlushError> for ApiError {
     fn from(error: FlushError) -> ApiError {

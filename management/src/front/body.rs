@@ -57,7 +57,9 @@ impl BodyReader {
         path: &str,
         body: Body,
     ) -> Result<(Bytes, Option<Reservation>), ApiError> {
-        let is_large = path.starts_with("/api/definitions") || path.ends_with("/publish");
+        let is_large = path.starts_with("/api/definitions")
+            || path.ends_with("/publish")
+            || path.ends_with("/import");
         let limit = if is_large { LARGE } else { ORDINARY };
         let expected = limit.expected_bytes(&body)?;
         let permit = match expected > ORDINARY.bytes {

@@ -68,6 +68,24 @@ impl Conditions {
         self.registered.of(broker).map(|one| Degradation::all(one, free)).unwrap_or_default()
     }
 
+    /// Names the paused queues. A pause is intended, so it does not make the cluster unhealthy.
+    pub fn paused_line(&self) -> Option<String> {
+        let paused = &self.registered.paused;
+        let names = paused.first.iter().map(|(host, name)| match host.as_str() {
+            "/" => name.to_string(),
+            host => format!("{name} in {host}"),
+        });
+        let more = if paused.count > paused.first.len() as u64 { ", and others" } else { "" };
+        (paused.count > 0).then(|| {
+            let names = Vec::from_iter(names).join(", ");
+            format!(
+                "Paused queues: {} ({names}{more}). They deliver nothing until \
+                 `bellwether queue resume`.",
+                paused.count
+            )
+        })
+    }
+
     /// A warning for each built-in exchange that is stored with another type.
     pub fn retyped_exchange_lines(&self) -> impl Iterator<Item = String> {
         self.registered.retyped_exchanges.iter().map(|(host, name)| {

@@ -91,6 +91,13 @@ pub fn explain(facts: &Facts) -> Explanation {
             quote_for_shell(facts.condition.queue.name.as_str())
         ));
     }
+    if facts.brokers.registered.paused.count > 0 {
+        explanation.missing.push("An operator has paused the queue's deliveries.".to_owned());
+        explanation.advice.push(format!(
+            "To deliver again, run `bellwether queue resume {}`.",
+            quote_for_shell(facts.condition.queue.name.as_str())
+        ));
+    }
     add_degraded_brokers(facts, &mut explanation);
     add_critical_racks(facts, &mut explanation);
     explanation

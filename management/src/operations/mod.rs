@@ -4,6 +4,7 @@ pub mod balance;
 pub mod blocked_transfers;
 pub mod conditions;
 pub mod diagnosis;
+pub mod export;
 pub mod facts;
 pub mod groups;
 pub mod health;

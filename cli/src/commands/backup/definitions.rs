@@ -6,6 +6,7 @@ mod apply;
 mod built_in;
 mod document;
 mod parameters;
+mod pauses;
 mod placements;
 mod plan;
 mod policies;
@@ -32,8 +33,8 @@ use crate::signals::Signals;
 use amqp::AmqpJson;
 use document::{
     BindingJson, Exchange, FORMAT_WITH_ACCOUNTS, FORMAT_WITH_AMQP, FORMAT_WITH_EXTENSIONS,
-    FORMAT_WITH_PLACEMENTS, FORMAT_WITH_POLICIES, FORMAT_WITH_TENANT_LIMITS, FORMAT_WITH_USERS,
-    Options, format_of,
+    FORMAT_WITH_PAUSES, FORMAT_WITH_PLACEMENTS, FORMAT_WITH_POLICIES, FORMAT_WITH_TENANT_LIMITS,
+    FORMAT_WITH_USERS, Options, format_of,
 };
 pub use document::{Definitions, parse};
 pub use parameters::ParameterJson;
@@ -72,6 +73,11 @@ pub async fn save(
     found.placements.retain(|name, it| *it != PlacementJson::unpinned(found.queues[name].replicas));
     if !found.placements.is_empty() {
         found.format = found.format.max(FORMAT_WITH_PLACEMENTS);
+    }
+    found.paused = pauses::read(client).await?;
+    found.paused.retain(|name| found.queues.contains_key(name));
+    if !found.paused.is_empty() {
+        found.format = found.format.max(FORMAT_WITH_PAUSES);
     }
     if with_users {
         let users = users::read(client).await?;
@@ -260,6 +266,7 @@ async fn read_cluster(client: &Client, host: &str) -> Result<Definitions, Failur
         exchanges,
         queues,
         placements: Placements::new(),
+        paused: BTreeSet::new(),
         bindings,
         policies,
         parameters,

@@ -14,6 +14,7 @@ use tokio::time::Instant;
 
 use super::outage;
 use super::placement::{self, PlacementArgs};
+use super::search::{FilterArgs, remove};
 use super::table::{counted, grouped, print_json, print_line, print_notice};
 use crate::outcome::Failure;
 use crate::progress;
@@ -29,9 +30,8 @@ struct MoveOptions {
     /// Maximum number of messages to move per second
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     rate: Option<u32>,
-    /// Move only messages whose header NAME equals TEXT. Repeatable; all must match
-    #[arg(long = "header", value_name = "NAME=TEXT", value_parser = header)]
-    headers: Vec<(String, String)>,
+    #[command(flatten)]
+    filter: FilterArgs,
 }
 
 /// Flags of `queue move`.
@@ -53,11 +53,11 @@ impl MoveArgs {
     /// Checks that the arguments belong to exactly one of the command's two forms.
     pub fn check(&self) -> Result<(), Failure> {
         let moves_messages = self.to.is_some() || self.pace != MoveOptions::default();
-        if moves_messages && self.placement != PlacementArgs::default() {
+        if moves_messages && self.placement.concerns_brokers() {
             return Err(Failure::usage(
-                "a destination queue, --max, --rate and --header move messages, and cannot be used \
-                 with --leader, --brokers, --replicas, --pin, --unpin, --dry-run or --no-wait, \
-                 which move the queue between brokers",
+                "a destination queue, --max, --rate and filters move messages, and cannot be used \
+                 with --leader, --brokers, --replicas, --pin, --unpin or --no-wait, which move \
+                 the queue between brokers",
             ));
         }
         if self.to.is_none() && self.placement.change().is_empty() {
@@ -99,13 +99,6 @@ const PLACEMENT_AFTER_HELP: &str = "Without TO: Moves the queue's replicas or le
     keeps serving, and waits until they have arrived. If interrupted, the move continues. Needs \
     the administrator tag.";
 
-fn header(text: &str) -> Result<(String, String), String> {
-    match text.split_once('=') {
-        Some((name, value)) if !name.is_empty() => Ok((name.to_owned(), value.to_owned())),
-        _ => Err(format!("{text:?} is not a valid header; expected NAME=TEXT")),
-    }
-}
-
 /// Runs `queue move`.
 pub async fn run_move(client: &Client, args: &MoveArgs, json: bool) -> Result<(), Failure> {
     let Some(destination) = &args.to else {
@@ -120,6 +113,11 @@ pub async fn run_move(client: &Client, args: &MoveArgs, json: bool) -> Result<()
     let to = |_: &Headers| Some(destination.clone());
     // Fail early if the destination is missing, before browsing a possibly large queue.
     client.describe(destination).await?;
+    if args.placement.change().dry_run {
+        let MoveOptions { filter, max, .. } = &args.pace;
+        let action = format!("moved to {destination}, unless still scheduled");
+        return Box::pin(remove::preview(client, &args.from, filter, *max, &action, json)).await;
+    }
     move_messages(client, &args.from, &args.pace, json, to).await
 }
 

@@ -5,8 +5,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bellwether_client::{
-    BrowsedMessage, Client, Described, HeaderValue, Headers, MoveError, Mover, Outcome, QueryError,
-    QueueName,
+    BrowsedMessage, Client, Described, Headers, MoveError, Mover, Outcome, QueryError, QueueName,
 };
 use bellwether_management::operations::moving::{
     BATCH_MAX, free_capacity, move_with_retry, wait_for_enqueued,
@@ -48,11 +47,12 @@ impl MoveRunner<'_> {
         to: impl Fn(&Headers) -> Option<QueueName>,
     ) -> Result<(), Failure> {
         let (began, mut left) = (Instant::now(), self.pace.max.unwrap_or(u64::MAX));
-        let mut browser = self.client.browse(from)?;
+        let mut search = self.pace.filter.search_to_change(self.client, from)?;
         while left > 0 {
-            let page = async { Ok(browser.next_page().await?) };
+            let page = async { Ok(search.next_page(u64::MAX).await?) };
             let Some(page) = self.signals.interruptible(page).await? else { return Ok(()) };
-            let mut next = self.select_messages(&page, &to);
+            self.mover.set_basis(page.basis);
+            let mut next = with_destinations(&page.matches, &to);
             while left > 0 && !next.is_empty() {
                 let now = usize::try_from(left).unwrap_or(usize::MAX).min(next.len());
                 let later = next.split_off(now);
@@ -63,23 +63,6 @@ impl MoveRunner<'_> {
             }
         }
         Ok(())
-    }
-
-    /// The offset and destination of each selected message in `page`, oldest first.
-    fn select_messages(
-        &self,
-        page: &[BrowsedMessage],
-        to: impl Fn(&Headers) -> Option<QueueName>,
-    ) -> Vec<(u64, QueueName)> {
-        let choose = |message: &BrowsedMessage| {
-            let headers = message.headers().unwrap_or_default();
-            let has = |(name, text): &(String, String)| {
-                headers.0.get(name) == Some(&HeaderValue::Text(text.clone()))
-            };
-            let queue = to(&headers).filter(|_| self.pace.headers.iter().all(has))?;
-            Some((message.offset(), queue))
-        };
-        page.iter().filter_map(choose).collect()
     }
 
     /// Moves messages to `to` at the requested rate, if that queue exists. Returns the number
@@ -180,6 +163,17 @@ impl MoveRunner<'_> {
         }
         failed.map_or(Ok(moved + self.stats.unknown - unknown_before), Err)
     }
+}
+
+/// The offset and destination of each message that has a destination, oldest first.
+fn with_destinations(
+    messages: &[BrowsedMessage],
+    to: impl Fn(&Headers) -> Option<QueueName>,
+) -> Vec<(u64, QueueName)> {
+    let choose = |message: &BrowsedMessage| {
+        Some((message.offset(), to(&message.headers().unwrap_or_default())?))
+    };
+    messages.iter().filter_map(choose).collect()
 }
 
 fn by_queue(chosen: Vec<(u64, QueueName)>) -> BTreeMap<QueueName, Vec<u64>> {

@@ -30,7 +30,7 @@ pub struct PlacementArgs {
     /// Let the balancer move the queue again
     #[arg(long, conflicts_with = "pin")]
     unpin: bool,
-    /// Check and show the new placement, without changing anything
+    /// Show the new placement, or with TO the messages to move, without changing anything
     #[arg(long)]
     dry_run: bool,
     /// Return without waiting for the replicas and the leader to move
@@ -39,6 +39,11 @@ pub struct PlacementArgs {
 }
 
 impl PlacementArgs {
+    /// Whether a flag is set that a move of messages does not take.
+    pub fn concerns_brokers(&self) -> bool {
+        *self != PlacementArgs { dry_run: self.dry_run, ..PlacementArgs::default() }
+    }
+
     pub fn change(&self) -> PlacementChange {
         let mut change = PlacementChange::default();
         change.leader = self.leader.map(BrokerId);

@@ -156,7 +156,12 @@ fn oldest(now: &QueueActivity) -> String {
 }
 
 fn state(queue: &QueueStats) -> String {
-    format!("{}{}", queue.state.name(), if queue.summary.tainted { " (tainted)" } else { "" })
+    let tainted = if queue.summary.tainted { " (tainted)" } else { "" };
+    match queue.state {
+        QueueState::Running if queue.paused => format!("paused{tainted}"),
+        state if queue.paused => format!("{} (paused){tainted}", state.name()),
+        state => format!("{}{tainted}", state.name()),
+    }
 }
 
 fn to_json(queue: &QueueStats) -> Value {
@@ -164,6 +169,7 @@ fn to_json(queue: &QueueStats) -> Value {
     let now = queue.activity.as_ref();
     for (key, field) in [
         ("tainted", json!(queue.summary.tainted)),
+        ("paused", json!(queue.paused)),
         ("vhost", json!(queue.virtual_host.as_str())),
         ("state", json!(queue.state.name())),
         ("ready", json!(now.map(|now| now.ready))),

@@ -9,6 +9,7 @@ use clap::{Args, Subcommand};
 use serde_json::json;
 
 use super::deduplication::DeduplicationArgs;
+use super::search::{self, SearchArgs, export};
 use super::table::{counted, grouped, print_json, print_line, print_table, table};
 use super::{ClientArgs, waiting};
 use crate::outcome::Failure;
@@ -34,6 +35,10 @@ enum StreamCommand {
     },
     /// Write a stream's messages to standard output, from a position or a cursor
     Read(read::ReadArgs),
+    /// Find messages by id, header, routing key or body text
+    Search(SearchArgs),
+    /// Save matching messages to a file that `publish --from-export` can send again
+    Export(export::ExportArgs),
     /// Create or move a cursor that has no reader
     ResetCursor {
         /// Stream name
@@ -75,6 +80,8 @@ pub async fn run(args: StreamArgs) -> Result<(), Failure> {
     let (client, json) = (args.client.client().await?, args.client.json);
     let (value, text) = match args.command {
         StreamCommand::Read(args) => return read::run(&client, &args, json).await,
+        StreamCommand::Search(args) => return Box::pin(search::run(&client, &args, json)).await,
+        StreamCommand::Export(args) => return Box::pin(export::run(&client, &args, json)).await,
         StreamCommand::Describe { name } => return describe(&client, &name, json).await,
         StreamCommand::Declare(DeclareArgs {
             name,

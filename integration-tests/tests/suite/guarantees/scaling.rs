@@ -142,7 +142,7 @@ async fn bad_input_and_a_dry_run_change_nothing() {
     for (arguments, code, text) in [
         ("orders", 2, "name a destination queue"),
         ("orders --dry-run", 2, "name a destination queue"),
-        ("orders other --dry-run", 2, "cannot be used with"),
+        ("orders other --no-wait", 2, "cannot be used with"),
         ("orders --max 1 --leader 1", 2, "cannot be used with"),
         ("orders --pin --unpin", 2, "cannot be used with"),
         ("orders --replicas 0", 2, "--replicas"),

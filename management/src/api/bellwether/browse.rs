@@ -4,7 +4,7 @@ use axum::Json;
 use bellwether_client::{BrowsedMessage, CORRELATION_ID, HeaderValue, REPLY_TO};
 use serde_json::{Map, Value, json};
 
-use super::{from_leader, limit};
+use super::{BASIS_EXAMPLE, from_leader, limit};
 use crate::api::input::{Parameters, Segments};
 use crate::api::messages::properties_json;
 use crate::api::{Answer, Route, scope};
@@ -12,26 +12,29 @@ use crate::operations::moving::Death;
 use crate::operations::text::{header_json, hex};
 use crate::{ApiError, Caller};
 
-const LIMIT_DEFAULT: u32 = 25;
-const LIMIT_MAX: u32 = 100;
+pub(super) const LIMIT_DEFAULT: u32 = 25;
+pub(super) const LIMIT_MAX: u32 = 100;
 /// Longer bodies are truncated.
 const SHOWN_BYTES_MAX: usize = 32 * 1024;
 
-pub(super) fn routes() -> Vec<Route> {
-    let message = json!({
+pub(super) fn example() -> Value {
+    json!({
         "offset": 7, "time_ms": 1_700_000_000_000_u64, "exchange": "", "routing_key": "orders",
         "redelivered": false, "requeues": 0, "bytes": 2, "truncated": false,
         "due_ms": 1_700_000_060_000_u64,
         "properties": { "content_type": "application/msgpack" }, "headers": { "attempt": "2" },
         "death": { "queue": "jobs", "reason": "rejected" },
         "body_text": "for UTF-8", "body_hex": "9107", "body_decoded": "[7]",
-    });
+    })
+}
+
+pub(super) fn routes() -> Vec<Route> {
     let summary = "Read messages without consuming them";
     vec![
         Route::get("/api/bellwether/queues/{vhost}/{name}/messages", list, summary)
             .query("from", json!(0), "The first offset; `next` of the previous page")
             .query("limit", json!(LIMIT_DEFAULT), "The number of messages, at most 100")
-            .returns(json!({ "items": [message], "next": 8 })),
+            .returns(json!({ "items": [example()], "next": 8, "basis": BASIS_EXAMPLE })),
     ]
 }
 
@@ -42,18 +45,21 @@ async fn list(caller: Caller, path: Segments, parameters: Parameters) -> Answer 
     // One more than the limit tells whether there is a next page.
     let mut browser = client.browse(name)?.starting_at(from).page_messages(limit + 1);
     let mut items = Vec::new();
-    while let Some(page) = from_leader(name, browser.next_page()).await? {
+    let mut next = None;
+    'pages: while let Some(page) = from_leader(name, browser.next_page()).await? {
         for message in page {
             if items.len() == limit as usize {
-                return Ok(Json(json!({ "items": items, "next": message.offset() })));
+                next = Some(message.offset());
+                break 'pages;
             }
             items.push(as_json(&message)?);
         }
     }
-    Ok(Json(json!({ "items": items, "next": null })))
+    let basis = browser.basis().map(|basis| basis.to_string());
+    Ok(Json(json!({ "items": items, "next": next, "basis": basis })))
 }
 
-fn as_json(message: &BrowsedMessage) -> Result<Value, ApiError> {
+pub(super) fn as_json(message: &BrowsedMessage) -> Result<Value, ApiError> {
     let invalid = |error| ApiError::internal(format!("message {}: {error}", message.offset()));
     let headers = message.headers().map_err(invalid)?;
     let mut properties =

@@ -67,6 +67,7 @@ async fn list(caller: Caller) -> Answer {
     let ports = open_ports::lines(ports.filter(|port| port.setting != open_ports::METRICS_SETTING));
     let set_aside = leftovers.note();
     let retyped: Vec<String> = conditions.retyped_exchange_lines().collect();
+    let paused = conditions.registered.paused.clone();
     let mut issues = HealthView::new(&status, &reports, obstacles)
         .with_conditions(conditions)
         .with_transfers(transfers)
@@ -84,6 +85,13 @@ async fn list(caller: Caller) -> Answer {
         text,
         subject: Subject::Cluster,
     }));
+    if paused.count > 0 {
+        issues.push(Issue {
+            severity: Severity::Warning,
+            text: format!("Queues whose deliveries are paused: {}", grouped(paused.count)),
+            subject: Subject::Queues(paused),
+        });
+    }
     issues.sort_by_key(|issue| issue.severity != Severity::Critical);
     let issues = issues.into_iter().flat_map(split_off_topic_logs);
     Ok(Json(issues.map(|issue| as_json(&issue)).collect()))

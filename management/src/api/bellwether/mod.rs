@@ -3,19 +3,23 @@
 mod access;
 mod balance;
 mod browse;
+mod chosen;
 mod cluster;
 mod elections;
 mod explain;
 mod groups;
 mod health;
 mod moves;
+mod pause;
 mod routing;
 mod scheduled;
+mod search;
 mod sessions;
 mod streams;
 
 use std::time::Duration;
 
+use bellwether_protocol::ids::POSITION_MAX;
 use serde::de::DeserializeOwned;
 
 use super::Route;
@@ -25,19 +29,27 @@ use crate::ApiError;
 /// How long a read waits for a queue's leader. A page that polls must not hang on it.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(8);
 
+/// The most messages that one request may choose or import.
+const CHOSEN_MAX: usize = 1_000;
+
+const BASIS_EXAMPLE: &str = "6f0c1a52-5f0e-4c9c-9a0d-0e4d1c1b7a07.3";
+
 pub(super) fn routes() -> Vec<Route> {
     let modules = [
         access::routes(),
         balance::routes(),
         browse::routes(),
+        chosen::routes(),
         cluster::routes(),
         elections::routes(),
         explain::routes(),
         groups::routes(),
         health::routes(),
         moves::routes(),
+        pause::routes(),
         routing::routes(),
         scheduled::routes(),
+        search::routes(),
         sessions::routes(),
         streams::routes(),
     ];
@@ -61,6 +73,20 @@ async fn from_leader<T, E: Into<ApiError>>(
 /// Reads a request body strictly: a misspelt limit must not turn into no limit.
 fn parse<T: DeserializeOwned>(body: &Fields) -> Result<T, ApiError> {
     T::deserialize(body.json()).map_err(|error| ApiError::bad_request(error.to_string()))
+}
+
+/// The distinct `offsets` of a request for chosen messages, in order.
+fn chosen_offsets(offsets: &[u64]) -> Result<Vec<u64>, ApiError> {
+    let is_valid = (1..=CHOSEN_MAX).contains(&offsets.len())
+        && offsets.iter().all(|offset| *offset < POSITION_MAX);
+    if !is_valid {
+        let reason = format!("'offsets' must list 1 to {CHOSEN_MAX} offsets from a search");
+        return Err(ApiError::bad_request(reason));
+    }
+    let mut offsets = offsets.to_vec();
+    offsets.sort_unstable();
+    offsets.dedup();
+    Ok(offsets)
 }
 
 /// The `limit` parameter.

@@ -7,12 +7,14 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use axum::Json;
-use bellwether_client::{BrowsedMessage, Client, MoveError, Mover, Outcome, QueryError, QueueName};
+use bellwether_client::{
+    Basis, BrowsedMessage, Client, MoveError, Mover, Outcome, QueryError, QueueName,
+};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tokio::time::Instant;
 
-use super::{from_leader, parse};
+use super::{BASIS_EXAMPLE, chosen_offsets, from_leader, parse};
 use crate::api::input::{Fields, Segments};
 use crate::api::{Route, scope};
 use crate::operations::moving::{
@@ -34,6 +36,32 @@ struct Order {
     #[serde(default)]
     from: u64,
     until: Option<u64>,
+    /// For a move of chosen messages.
+    basis: Option<String>,
+    offsets: Option<Vec<u64>>,
+}
+
+impl Order {
+    /// The chosen messages with their destination, if the order names any.
+    fn choice(&self) -> Result<Option<Choice>, ApiError> {
+        let has_range = self.from > 0 || self.until.is_some();
+        match (&self.basis, &self.offsets, &self.destination) {
+            (None, None, _) => Ok(None),
+            (Some(basis), Some(offsets), Some(to)) if !has_range => {
+                let to = QueueName::new(to)?;
+                let messages = chosen_offsets(offsets)?.into_iter().map(|at| (at, to.clone()));
+                Ok(Some(Choice { basis: basis.parse()?, messages: messages.collect() }))
+            }
+            _ => Err(ApiError::bad_request(
+                "chosen messages need 'basis', 'offsets' and 'destination', and take no range",
+            )),
+        }
+    }
+}
+
+struct Choice {
+    basis: Basis,
+    messages: Vec<(u64, QueueName)>,
 }
 
 #[derive(Default, Serialize)]
@@ -57,13 +85,16 @@ pub(super) fn routes() -> Vec<Route> {
         "moved": { "orders": 1000 }, "missing": {}, "unknown": 0, "error": "queue orders is full",
         "next": 1001, "until": 5000,
     });
-    let moves =
-        "Move ready messages to another queue; repeat with `from` = `next` until it is null";
+    let moves = "Move ready messages to another queue: either the chosen `offsets`, or a range. \
+                 Repeat a range with `from` = `next` until that is null";
     let redrives = "Return dead letters to the queues that they came from; repeat like a move";
     vec![
         Route::post("/api/bellwether/queues/{vhost}/{name}/move", move_to, moves)
             .body(
-                json!({ "destination": "orders", "max": 10, "from": 0, "until": 5000 }),
+                json!({
+                    "destination": "orders", "max": 10, "from": 0, "until": 5000,
+                    "basis": BASIS_EXAMPLE, "offsets": [7],
+                }),
                 &["destination"],
             )
             .returns(report.clone()),
@@ -109,10 +140,17 @@ async fn run(
     order: &Order,
     destination: impl Fn(&BrowsedMessage) -> Option<QueueName>,
 ) -> Result<Json<Report>, ApiError> {
+    let choice = order.choice()?;
     let mover = from_leader(source, client.consumer(source).mover()).await?;
     let left = order.max.unwrap_or(u64::MAX);
     let mut transfer = Transfer { client, mover, left, report: Report::default() };
-    let outcome = transfer.scan(source, order, destination).await;
+    let outcome = match choice {
+        Some(Choice { basis, messages }) => {
+            transfer.mover.set_basis(basis);
+            transfer.move_chosen(messages).await.map(|()| None)
+        }
+        None => transfer.scan(source, order, destination).await,
+    };
     let Transfer { mover, mut report, .. } = transfer;
     mover.close().await;
     match outcome {
@@ -146,6 +184,9 @@ impl Transfer<'_> {
         while let Some(page) = from_leader(source, browser.next_page()).await? {
             let until = order.until.or(browser.until()).unwrap_or(u64::MAX);
             self.report.until = Some(until);
+            if let Some(basis) = browser.basis() {
+                self.mover.set_basis(basis);
+            }
             let wanted = page.iter().filter(|message| message.offset() < until);
             let chosen = wanted.filter_map(|one| Some((one.offset(), destination(one)?)));
             self.move_chosen(chosen.collect()).await?;

@@ -149,6 +149,7 @@ fn write_declaration(queue: &QueueStats, out: &mut Object<'_>) {
 fn write_replication(queue: &QueueStats, out: &mut Object<'_>) {
     let summary = &queue.summary;
     out.field("state", state(queue.state));
+    out.field("paused", queue.paused);
     out.field("health", queue.state.name());
     out.field("members", node_names(&summary.replicas));
     out.field("online", node_names(&summary.in_sync));

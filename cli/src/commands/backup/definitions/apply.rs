@@ -6,6 +6,7 @@ use bellwether_client::{Client, ExchangeKind, Put, QueueName};
 
 use super::amqp::AmqpJson;
 use super::document::{Definitions, Exchange, Options};
+use super::pauses;
 use super::plan::Plan;
 use super::settings::{Setting, lowers_quota};
 use crate::commands::table::print_notice;
@@ -54,6 +55,9 @@ pub async fn apply(
     }
     for (name, options) in &plan.queues {
         restore.step(async || restore.declare_queue(name, options).await).await?;
+        if wanted.paused.contains(name) {
+            warnings.extend(pauses::restore(client, name).await?);
+        }
         if let Some(placement) = wanted.placements.get(name) {
             warnings.extend(placement.restore(client, name, options.replicas).await?);
         }

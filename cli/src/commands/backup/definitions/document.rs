@@ -52,6 +52,8 @@ pub const FORMAT_WITH_LINK_TERMS: u32 = 12;
 pub const FORMAT_WITH_PLACEMENTS: u32 = 13;
 /// The same release adds limits on virtual hosts and users, and operator policies.
 pub const FORMAT_WITH_TENANT_LIMITS: u32 = FORMAT_WITH_PLACEMENTS;
+/// The same release adds paused queues.
+pub const FORMAT_WITH_PAUSES: u32 = FORMAT_WITH_PLACEMENTS;
 pub const FORMAT_NEWEST: u32 = FORMAT_WITH_PLACEMENTS;
 
 /// The backup document. Unknown keys are refused, so a new field needs a new `format` and an entry
@@ -67,6 +69,9 @@ pub struct Definitions {
     /// Only those that differ from the queue's declaration.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub placements: Placements,
+    /// The queues whose deliveries are paused.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub paused: BTreeSet<String>,
     pub bindings: BTreeSet<BindingJson>,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub policies: BTreeMap<String, PolicyJson>,
@@ -407,6 +412,9 @@ pub fn parse(text: &[u8]) -> Result<Definitions, String> {
         // Without a dead-letter exchange, 0 and unset both mean unlimited. With one, unset means
         // 20.
         options.limits.delivery_limit = options.limits.delivery_limit.filter(|limit| *limit > 0);
+    }
+    if let Some(queue) = wanted.paused.iter().find(|name| !wanted.queues.contains_key(*name)) {
+        return Err(format!("paused lists {queue:?}, which is no queue of this file; remove it"));
     }
     for (queue, placement) in &wanted.placements {
         if !wanted.queues.contains_key(queue) {

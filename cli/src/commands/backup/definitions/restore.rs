@@ -6,7 +6,7 @@ use bellwether_client::{Client, UserName};
 
 use super::document::Definitions;
 use super::plan::{Plan, conflict_message, plan};
-use super::{apply, built_in, placements, preflight, read_cluster};
+use super::{apply, built_in, pauses, placements, preflight, read_cluster};
 use crate::commands::backup::RestoreArgs;
 use crate::commands::backup::users::{self, UserAction};
 use crate::commands::table::{print_notice, print_warning};
@@ -18,7 +18,7 @@ pub struct Planned<'a> {
     wanted: Definitions,
     found: Definitions,
     pub(super) plan: Plan,
-    /// One for each queue whose placement differs from the backup's.
+    /// One for each queue whose placement or pause differs from the backup's.
     pub warnings: Vec<String>,
 }
 
@@ -71,6 +71,13 @@ impl<'a> Planned<'a> {
             let saved = &wanted.placements[&name];
             if here != *saved {
                 warnings.push(saved.difference(&name, &here, "a restore moves no existing queue"));
+            }
+        }
+        if !wanted.paused.is_empty() {
+            for name in wanted.paused.difference(&pauses::read(client).await?) {
+                if found.queues.contains_key(name) {
+                    warnings.push(pauses::difference(name, "a restore pauses no existing queue"));
+                }
             }
         }
         Ok(Planned { client, wanted, found, plan, warnings })

@@ -19,7 +19,7 @@ enum Shape {
 use Shape::{Any, Each, Fields};
 
 const DOCUMENT: Shape = Fields(&[
-    (&["format", "virtual_host", "settings"], &Any),
+    (&["format", "virtual_host", "paused", "settings"], &Any),
     (&["virtual_host_options"], &Fields(&[(&["description", "tags", "default_queue_type"], &Any)])),
     (&["exchanges"], &Each(&EXCHANGE)),
     (&["queues"], &Each(&QUEUE)),

@@ -40,6 +40,7 @@ fn definitions() -> Definitions {
         )]
         .into(),
         placements: Placements::new(),
+        paused: std::collections::BTreeSet::new(),
         bindings: [bound].into(),
         virtual_host_options: None,
         policies: Default::default(),
@@ -385,4 +386,12 @@ fn format_13_keeps_placements_and_refuses_invalid_ones() {
         let error = parse(text.as_bytes()).unwrap_err();
         assert!(error.contains(expected), "{error}");
     }
+}
+
+#[test]
+fn format_13_keeps_the_pauses_of_its_own_queues() {
+    let text = include_str!("../../../../fixtures/definitions-format-13-paused.json");
+    assert_eq!(Vec::from_iter(parse(text.as_bytes()).unwrap().paused), ["orders"]);
+    let error = parse(text.replace(r#"["orders"]"#, r#"["order"]"#).as_bytes()).unwrap_err();
+    assert!(error.contains("no queue of this file"), "{error}");
 }
