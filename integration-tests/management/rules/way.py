@@ -13,6 +13,13 @@ from rules.vhost import Vhost
 Send = Callable[[], object]
 # Waits for a consumer's next message, acks it and returns its body.
 Take = Callable[[], bytes]
+# A queue's id and epoch.
+Basis = tuple[str, int]
+
+NO_OPERATIONS = {
+    "it can neither pause a queue nor choose messages": """
+        remove_permission pause_permission exclusive_operations"""
+}
 
 
 class Refused(Exception):
@@ -98,6 +105,13 @@ class Way:
         raise NotImplementedError
 
     def purge(self, queue: str) -> None:
+        raise NotImplementedError
+
+    def remove(self, queue: str, basis: Basis) -> None:
+        """Removes the messages below offset 100."""
+        raise NotImplementedError
+
+    def pause(self, queue: str) -> None:
         raise NotImplementedError
 
     def declare_queue(self, name: str, dead_letter_exchange: str = "") -> None:

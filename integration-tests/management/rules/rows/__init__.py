@@ -6,11 +6,11 @@ similar request that the broker must admit.
 
 import inspect
 
-from rules.rows import limits, ownership, permissions, telemetry, tenants
+from rules.rows import limits, operations, ownership, permissions, telemetry, tenants
 
 RULES = {
     name: function
-    for module in (permissions, ownership, limits, tenants, telemetry)
+    for module in (permissions, ownership, operations, limits, tenants, telemetry)
     for name, function in inspect.getmembers(module, inspect.isfunction)
     if function.__module__ == module.__name__ and not name.startswith("_")
 }

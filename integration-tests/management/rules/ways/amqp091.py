@@ -4,7 +4,7 @@ from typing import Any
 
 import pika  # type: ignore[import-untyped, import-not-found, unused-ignore]
 from harness import eventually
-from rules.way import Message, Send, Take, Way, queue_arguments
+from rules.way import NO_OPERATIONS, Message, Send, Take, Way, queue_arguments
 
 
 def publish_on(channel: Any, message: Message) -> None:
@@ -30,6 +30,7 @@ class Amqp091(Way):
         "queues": "PRECONDITION_FAILED.*queue limit",
     }
     exempt = {
+        **NO_OPERATIONS,
         "its connections count": "uncounted_connections",
         "it manages neither users nor MQTT sessions": "session_takeover administration_audit",
         "a publisher attaches nothing": "producers_max",

@@ -5,7 +5,7 @@ from typing import Any
 import proton  # type: ignore[import-not-found, unused-ignore]
 from amqp10_client import Amqp10Client, Amqp10Error
 from rules.broker import PASSWORD
-from rules.way import Message, Refused, Send, Take, Way, queue_arguments
+from rules.way import NO_OPERATIONS, Message, Refused, Send, Take, Way, queue_arguments
 
 
 class Amqp10(Way):
@@ -26,6 +26,7 @@ class Amqp10(Way):
         "queues": "^4.*queue limit",
     }
     exempt = {
+        **NO_OPERATIONS,
         "its connections count": "uncounted_connections",
         "the broker offers it no transactions": "transaction_permission transaction_alarm",
         "the broker offers it no distribution mode copy": "browse_permission exclusive_browse",

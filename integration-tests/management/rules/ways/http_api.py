@@ -3,7 +3,7 @@
 from typing import Any
 
 from harness import eventually
-from rules.way import Message, Refused, Send, Take, Way, queue_arguments
+from rules.way import Basis, Message, Refused, Send, Take, Way, queue_arguments
 
 
 class HttpApi(Way):
@@ -41,6 +41,13 @@ class HttpApi(Way):
 
     def purge(self, queue: str) -> None:
         self._call("DELETE", "queues", f"{queue}/contents")
+
+    def remove(self, queue: str, basis: Basis) -> None:
+        choice = {"basis": f"{basis[0]}.{basis[1]}", "offsets": list(range(100))}
+        self._call("POST", "bellwether/queues", f"{queue}/remove", choice)
+
+    def pause(self, queue: str) -> None:
+        self._call("POST", "bellwether/queues", f"{queue}/pause")
 
     def declare_queue(self, name: str, dead_letter_exchange: str = "") -> None:
         arguments = queue_arguments(dead_letter_exchange)

@@ -7,7 +7,7 @@ from typing import Any
 
 from harness import eventually
 from rules.broker import IMPERSONATOR
-from rules.way import Message, Refused, Send, Take, Way, queue_arguments
+from rules.way import NO_OPERATIONS, Message, Refused, Send, Take, Way, queue_arguments
 from rules.ways.amqp091 import Amqp091, publish_on
 
 NAMES = (f"shovel-{number}" for number in itertools.count())
@@ -19,6 +19,7 @@ class Link(Way):
         "revoked": "CONNECTION_FORCED|ACCESS_REFUSED",
     }
     exempt = {
+        **NO_OPERATIONS,
         "its connections do not count": "vhost_connections user_connections user_channels",
         "it binds and deletes only its own queue": """
             bind_permission unbind_permission delete_queue_permission exclusive_bind

@@ -2,13 +2,14 @@
 
 from mqtt_client import MqttClient
 from rules.broker import PASSWORD
-from rules.way import Message, Refused, Send, Take, Way
+from rules.way import NO_OPERATIONS, Message, Refused, Send, Take, Way
 
 
 class Mqtt(Way):
     errors = (ConnectionError, Refused)
     causes = {"access": "0x87", "revoked": "DISCONNECT 0x87", "size": "0x97", "connections": "0x97"}
     exempt = {
+        **NO_OPERATIONS,
         "its connections count": "uncounted_connections",
         "it has no channels": "user_channels",
         "it cannot name a queue": """

@@ -3,12 +3,16 @@
 import itertools
 from functools import cache
 from typing import Any
+from uuid import UUID
 
 from rules.broker import native
-from rules.way import Message, Refused, Send, Take, Way
+from rules.way import Basis, Message, Refused, Send, Take, Way
 
 KINDS = {"fanout": 2, "topic": 3}
 BROWSE = 50
+CHANGED = 61
+REMOVE_MESSAGES = 213
+PAUSE_QUEUE = 214
 # An envelope of version 1 without a checksum, and AMQP property flags for only a user-id.
 ONLY_USER_ID = b"\x01\xff\xff\0\0\0\0" + b"\x00\x10"
 
@@ -84,6 +88,13 @@ class Native(Way):
 
     def purge(self, queue: str) -> None:
         self._connect().purge_queue(queue)
+
+    def remove(self, queue: str, basis: Basis) -> None:
+        encoded = [UUID(basis[0]).bytes, basis[1]]
+        self._connect().ask(CHANGED, REMOVE_MESSAGES, queue, encoded, [[0, 100]], False)
+
+    def pause(self, queue: str) -> None:
+        self._connect().ask(native.DONE, PAUSE_QUEUE, queue, True)
 
     def declare_queue(self, name: str, dead_letter_exchange: str = "") -> None:
         if dead_letter_exchange:

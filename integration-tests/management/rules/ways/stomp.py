@@ -3,7 +3,7 @@
 from collections.abc import Mapping
 
 from rules.broker import PASSWORD
-from rules.way import Message, Send, Take, Way, queue_arguments
+from rules.way import NO_OPERATIONS, Message, Send, Take, Way, queue_arguments
 from rules.ways.amqp091 import Amqp091
 from stomp_client import StompClient, StompError
 
@@ -24,6 +24,7 @@ class Stomp(Way):
     errors = (StompError,)
     causes = Amqp091.causes | {"revoked": "ACCESS_REFUSED", "size": "CONTENT_TOO_LARGE"}
     exempt = {
+        **NO_OPERATIONS,
         "its connections count": "uncounted_connections",
         "it has no channels": "user_channels",
         "it has no such frame": """
