@@ -59,7 +59,7 @@ spec:
     # Any broker serves an AMQP client, for any queue.
     - { name: amqp, port: 5672, targetPort: amqp }
 ---
-# The web UI and the HTTP API. Sessions are sticky, because only one broker knows a login session.
+# The web UI and the HTTP API.
 apiVersion: v1
 kind: Service
 metadata:
@@ -68,7 +68,6 @@ metadata:
 spec:
   selector:
     app.kubernetes.io/name: bellwether
-  sessionAffinity: ClientIP
   ports:
     - { name: http, port: 15672, targetPort: http }
 ---

@@ -1,7 +1,10 @@
 # See docs/operate/kubernetes.md.
 
-# The number of brokers. Change it with `helm upgrade`, which retires the departing ones first.
+# The number of brokers. When it shrinks, a job retires the departing ones first.
 replicas: 3
+# A cluster-wide admission policy that keeps a manifest from removing brokers before that job has
+# retired them: `always`, `never`, or `auto` for only `helm template` and Argo CD.
+scaleGuard: auto
 # Run one broker without ZooKeeper, whatever `replicas` says.
 standalone: false
 
@@ -32,14 +35,19 @@ tls:
   # default name is NAME.NAMESPACE.svc.
   caKey: ca.crt
   serverName: ""
+  # Keeps the plaintext ports open too, while clients move to TLS.
+  allowPlaintext: false
 
 # The native, AMQP and HTTP ports are always open.
 protocols:
   mqtt: false
   stomp: false
+  # RabbitMQ's stream protocol.
+  stream: false
   websocket: false
 
-# Definitions to import at every start. Set one of the two.
+# Definitions to import at every start. Set one of the two. They never change the password or the
+# tags of auth.username.
 definitions:
   # The file's text: --set-file definitions.json=FILE.
   json: ""
@@ -67,6 +75,8 @@ zookeeper:
   # An existing ensemble with a chroot, such as zk1:2181,zk2:2181,zk3:2181/bellwether. The chart
   # then installs none.
   external: ""
+  # The former value of `external`, to allow another chroot or all new servers.
+  movedFrom: ""
   # 1, 3 or 5. It cannot change after the installation.
   replicas: 3
   image: docker.io/library/zookeeper:3.9
@@ -77,10 +87,43 @@ zookeeper:
   resources:
     requests: { cpu: 100m, memory: 512Mi }
     limits: { memory: 1Gi }
+  # They override those at the top level.
+  podLabels: {}
+  podAnnotations: {}
+
+# Scheduled backups of the whole cluster, on a volume of their own.
+backup:
+  enabled: false
+  schedule: "0 3 * * *"
+  timeZone: Etc/UTC
+  # Stops the schedule, as a restore needs.
+  suspend: false
+  # The number of backups to keep. The volume needs space for two more.
+  keep: 7
+  # With monitoring.alerts, an alert fires when no backup has succeeded for this long. It is also
+  # the time limit of one backup.
+  staleAfterHours: 26
+  # A claim to use instead of `persistence`.
+  existingClaim: ""
+  persistence:
+    size: 50Gi
+    storageClass: ""
+  resources:
+    requests: { cpu: 10m, memory: 64Mi }
+    limits: { memory: 1Gi }
 
 # The Service for clients. The web UI has its own, which is always of type ClusterIP.
 service:
   type: ClusterIP
+  annotations: {}
+
+# An Ingress for the web UI and the HTTP API.
+ingress:
+  enabled: false
+  host: ""
+  className: ""
+  # A Secret with the certificate for `host`.
+  tlsSecretName: ""
   annotations: {}
 
 networkPolicy:
@@ -103,7 +146,8 @@ antiAffinity: preferred
 nodeSelector: {}
 tolerations: []
 priorityClassName: ""
-# For the brokers and the scaling jobs.
+# For every pod.
+podLabels: {}
 podAnnotations: {}
 # Set to false where the platform assigns user ids, as OpenShift does.
 fixedUserIds: true

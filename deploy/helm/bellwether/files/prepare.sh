@@ -1,5 +1,17 @@
 # shellcheck shell=bash
 # A broker's init container. Only it sees the CA's key and the Kubernetes API.
+set -euo pipefail
+
+# Runs a command, and accepts a failure whose message contains the first argument.
+tolerating() {
+    local output
+    if output=$("${@:2}" 2>&1); then
+        echo "$output"
+    elif [[ $output != *"$1"* ]]; then
+        echo "$output" >&2
+        return 1
+    fi
+}
 
 # The certificate names the broker's id in a URI, which Helm's functions cannot do.
 issue_peer_certificate() {
@@ -11,16 +23,6 @@ issue_peer_certificate() {
     mv "$directory/broker-$id.key" /run/bellwether/peer.key
     cat "$directory/ca.crt" >/run/bellwether/ca.crt
     rm --recursive "$directory"
-}
-
-find_rack() {
-    local node
-    node=$(kubernetes GET "api/v1/nodes/$NODE_NAME?pretty=true")
-    if [[ ! $node =~ \""$RACK_LABEL"\":\ \"([^\"]+)\" ]]; then
-        echo "Node $NODE_NAME has no label $RACK_LABEL: add it, or change racks.nodeLabel." >&2
-        exit 1
-    fi
-    echo "${BASH_REMATCH[1]}" >/run/bellwether/rack
 }
 
 # No broker founds the cluster until one pod has finished all of these steps. Afterwards they are
@@ -37,6 +39,8 @@ create_first_user() {
 }
 
 issue_peer_certificate
-[ -z "${RACK_LABEL:-}" ] || find_rack
+if [ -n "${RACK_LABEL:-}" ]; then
+    bellwether kubernetes node-label "$NODE_NAME" "$RACK_LABEL" >/run/bellwether/rack
+fi
 # A broker with data must start even if ZooKeeper is empty, because it is needed for the rebuild.
 [ -e "$BELLWETHER_DATA/store.json" ] || create_first_user

@@ -36,17 +36,35 @@ labels:
 {{ if .Values.tls.issuerRef }}{{ include "bellwether.name" . }}-tls{{ else }}{{ .Values.tls.secretName }}{{ end }}
 {{- end }}
 
-{{/* The open client ports. Each name but `native` is the prefix of that port's settings. */}}
-{{- define "bellwether.ports" -}}
-{{- $ports := dict "amqp" 5672 "http" 15672 "mqtt" 1883 "stomp" 61613 "websocket" 15674 -}}
-{{- if include "bellwether.tlsSecret" . -}}
-{{- $ports = dict "amqp" 5671 "http" 15671 "mqtt" 8883 "stomp" 61614 "websocket" 15673 -}}
-{{- end -}}
-native: 7400
-amqp: {{ $ports.amqp }}
-http: {{ $ports.http }}
+{{/* Not empty under `helm template` and Argo CD, where `lookup` cannot even return a list. */}}
+{{- define "bellwether.isOffline" -}}
+{{ if not (lookup "apps/v1" "StatefulSet" .Release.Namespace "") }}true{{ end }}
+{{- end }}
+
+{{/* The enabled protocols by the prefix of their settings, with their ports without and with TLS. */}}
+{{- define "bellwether.protocols" -}}
+{{- $optional := dict "mqtt" (list 1883 8883) "stomp" (list 61613 61614) "stream" (list 5552 5551) "websocket" (list 15674 15673) -}}
+amqp: [5672, 5671]
+http: [15672, 15671]
 {{- range $protocol, $enabled := .Values.protocols }}
-{{ if $enabled }}{{ $protocol }}: {{ get $ports $protocol }}{{ end }}
+{{ if $enabled }}{{ $protocol }}: {{ get $optional $protocol | toJson }}{{ end }}
+{{- end }}
+{{- end }}
+
+{{/* The open client ports by name, including the plaintext ports that `config` adds to TLS. */}}
+{{- define "bellwether.ports" -}}
+native: 7400
+{{- range $protocol, $ports := include "bellwether.protocols" . | fromYaml }}
+{{- if include "bellwether.tlsSecret" $ }}
+{{ $protocol }}: {{ last $ports }}
+{{- $setting := printf `(?m)^\s*%s-plaintext-listen\s*=\s*["'][^"']*:\d+` $protocol }}
+{{- $configured := default "" $.Values.config | regexFind $setting | regexFind `\d+$` }}
+{{- with ternary (first $ports) $configured (default false $.Values.tls.allowPlaintext) }}
+{{ $protocol }}-plain: {{ . }}
+{{- end }}
+{{- else }}
+{{ $protocol }}: {{ first $ports }}
+{{- end }}
 {{- end }}
 {{- end }}
 

@@ -36,16 +36,18 @@ image: "{{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.App
 {{ include "bellwether.container" . }}
 {{- end }}
 
-{{/* Takes the root and the name of a script in files/. */}}
-{{- define "bellwether.script" -}}
-{{- $root := first . -}}
-{{ include "bellwether.brokerImage" $root }}
-command:
-  - bash
-  - -c
-  - |
-    {{- $root.Files.Get "files/kubernetes.sh" | nindent 4 }}
-    {{- $root.Files.Get (print "files/" (last .)) | trim | nindent 4 }}
+{{/* Takes the root, further `podLabels` and `podAnnotations`, and a component. */}}
+{{- define "bellwether.podMetadata" -}}
+{{- $labels := include "bellwether.selector" . | fromYaml }}
+{{- $annotations := dict }}
+{{- range list (index . 1) (first .).Values }}
+{{- $_ := merge $labels (.podLabels | default dict) }}
+{{- $_ := merge $annotations (.podAnnotations | default dict) }}
+{{- end -}}
+labels: {{ toJson $labels }}
+{{- with $annotations }}
+annotations: {{ toJson . }}
+{{- end }}
 {{- end }}
 
 {{/* Spreads a component over nodes and zones. */}}
@@ -92,12 +94,36 @@ topologySpreadConstraints:
 - name: BELLWETHER_ZOOKEEPER_AUTH
   valueFrom: { secretKeyRef: { name: {{ include "bellwether.secret" . | quote }}, key: zookeeper-auth } }
 {{- end }}
+{{- include "bellwether.clientEnv" . }}
+{{- end }}
+
+{{/* The next three continue the lists of a pod whose commands connect to the brokers. */}}
+{{- define "bellwether.clientEnv" -}}
 {{- if include "bellwether.tlsSecret" . }}
 - { name: BELLWETHER_CONNECT_TLS_CA, value: /etc/bellwether/tls/{{ .Values.tls.caKey }} }
 - name: BELLWETHER_CONNECT_TLS_SERVER_NAME
   value: {{ .Values.tls.serverName | default (include "bellwether.host" .) | quote }}
 {{- end }}
 {{- include "bellwether.items" .Values.extraEnv }}
+{{- end }}
+
+{{- define "bellwether.clientMounts" -}}
+{{- if include "bellwether.tlsSecret" . }}
+- { name: tls, mountPath: /etc/bellwether/tls }
+{{- end }}
+{{- include "bellwether.items" .Values.extraVolumeMounts }}
+{{- end }}
+
+{{- define "bellwether.clientVolumes" -}}
+{{- with include "bellwether.tlsSecret" . }}
+- name: tls
+  secret:
+    secretName: {{ quote . }}
+    items: [{ key: {{ $.Values.tls.caKey }}, path: {{ $.Values.tls.caKey }} }]
+    # cert-manager writes it only after the upgrade that turns TLS on.
+    optional: true
+{{- end }}
+{{- include "bellwether.items" .Values.extraVolumes }}
 {{- end }}
 
 {{/* Continues a YAML list. */}}

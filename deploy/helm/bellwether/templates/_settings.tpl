@@ -2,20 +2,32 @@
 {{- define "bellwether.settings" -}}
 {{- $address := .Values.listenAddress -}}
 {{- $tls := include "bellwether.tlsSecret" . -}}
+{{- $plaintext := or (not $tls) .Values.tls.allowPlaintext -}}
 standalone: {{ .Values.standalone }}
 login: required
 listen: "{{ $address }}:7400"
 advertise: $(POD_NAME).{{ include "bellwether.brokersDomain" . }}
 admin-listen: "{{ $address }}:7420"
 admin-insecure: true
-{{- range $protocol, $port := omit (include "bellwether.ports" . | fromYaml) "native" }}
-{{ $protocol }}-listen: "{{ $address }}:{{ $port }}"
-{{ $protocol }}-plaintext-login: {{ not $tls }}
+{{- range $protocol, $ports := include "bellwether.protocols" . | fromYaml }}
+{{ $protocol }}-listen: "{{ $address }}:{{ if $tls }}{{ last $ports }}{{ else }}{{ first $ports }}{{ end }}"
+{{- if and $tls $plaintext }}
+{{ $protocol }}-plaintext-listen: "{{ $address }}:{{ first $ports }}"
+{{- end }}
+{{- if $plaintext }}
+{{ $protocol }}-plaintext-login: true
+{{- end }}
 {{- end }}
 {{- if $tls }}
 tls-cert: /etc/bellwether/tls/tls.crt
 tls-key: /etc/bellwether/tls/tls.key
-{{- else }}
+{{- if $plaintext }}
+tls: accept
+{{- end }}
+{{- else if (.Values.backup).enabled }}
+plaintext-backups: true
+{{- end }}
+{{- if $plaintext }}
 # With `login` and the peer certificates, this only allows clients without TLS.
 insecure: true
 {{- end }}
@@ -31,6 +43,7 @@ peer-tls-ca: /run/bellwether/ca.crt
 {{- end }}
 {{- if or .Values.definitions.json .Values.definitions.secretName }}
 definitions: /etc/bellwether/config/definitions.json
+definitions-keep-user: {{ quote .Values.auth.username }}
 {{- end }}
 # For commands in `kubectl exec`.
 connect: localhost:7400

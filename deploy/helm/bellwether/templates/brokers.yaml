@@ -17,14 +17,9 @@ spec:
       {{- include "bellwether.selector" (list . "broker") | nindent 6 }}
   template:
     metadata:
-      labels:
-        {{- include "bellwether.selector" (list . "broker") | nindent 8 }}
-      annotations:
-        kubectl.kubernetes.io/default-container: broker
-        checksum/config: {{ print .Values.config .Values.definitions.json | sha256sum | quote }}
-        {{- with .Values.podAnnotations }}
-        {{- toYaml . | nindent 8 }}
-        {{- end }}
+      {{- $checksum := print .Values.config .Values.definitions.json | sha256sum }}
+      {{- $annotations := dict "kubectl.kubernetes.io/default-container" "broker" "checksum/config" $checksum }}
+      {{- include "bellwether.podMetadata" (list . (dict "podAnnotations" $annotations) "broker") | nindent 6 }}
     spec:
       {{- include "bellwether.pod" (list . 10001) | nindent 6 }}
       {{- include "bellwether.placement" (list . "broker") | nindent 6 }}
@@ -34,7 +29,12 @@ spec:
       {{- if not .Values.standalone }}
       initContainers:
         - name: prepare
-          {{- include "bellwether.script" (list . "prepare.sh") | nindent 10 }}
+          {{- include "bellwether.brokerImage" . | nindent 10 }}
+          command:
+            - bash
+            - -c
+            - |
+              {{- .Files.Get "files/prepare.sh" | trim | nindent 14 }}
           env:
             {{- include "bellwether.env" . | nindent 12 }}
             - { name: FIRST_USER, value: {{ quote .Values.auth.username }} }
@@ -61,6 +61,7 @@ spec:
               --id "$((${POD_NAME##*-} + 1))"
               {{- if .Values.racks.enabled }} --rack "$(cat /run/bellwether/rack)"{{ end }}
           env:
+            - { name: TMPDIR, value: /var/spool/bellwether }
             {{- include "bellwether.env" . | nindent 12 }}
             {{- range $key, $value := include "bellwether.settings" . | fromYaml }}
             - { name: BELLWETHER_{{ upper $key | replace "-" "_" }}, value: {{ quote $value }} }
@@ -89,11 +90,11 @@ spec:
             - { name: data, mountPath: /var/lib/bellwether }
             - { name: prepared, mountPath: /run/bellwether, readOnly: true }
             - { name: config, mountPath: /etc/bellwether/config }
-            {{- if $tls }}
-            - { name: tls, mountPath: /etc/bellwether/tls }
-            {{- end }}
-            {{- include "bellwether.items" .Values.extraVolumeMounts | indent 12 }}
+            - { name: spool, mountPath: /var/spool/bellwether }
+            {{- include "bellwether.clientMounts" . | indent 12 }}
       volumes:
+        # For backups that pass through `kubectl exec`.
+        - { name: spool, emptyDir: {} }
         - { name: prepared, emptyDir: { medium: Memory } }
         - name: config
           projected:
@@ -117,7 +118,7 @@ spec:
         - { name: tls, secret: { secretName: {{ quote $tls }}, defaultMode: 0440 } }
         {{- end }}
         {{- include "bellwether.items" .Values.extraVolumes | indent 8 }}
-  # Only the scaling hook deletes claims. With `whenScaled: Delete`, a `kubectl scale` to zero
+  # Only the scaling job deletes claims. With `whenScaled: Delete`, a `kubectl scale` to zero
   # would delete every message.
   volumeClaimTemplates:
     {{- include "bellwether.claim" .Values.persistence | nindent 4 }}

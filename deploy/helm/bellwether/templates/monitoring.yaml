@@ -4,6 +4,23 @@
 {{- toYaml . | nindent 2 }}
 {{- end }}
 {{- end }}
+{{- /* The alert also fires if kube-state-metrics does not report the CronJob. */}}
+{{- define "bellwether.backupAlerts" -}}
+{{- $cronJob := printf `{namespace=%q, cronjob="%s-backup"}` .Release.Namespace (include "bellwether.name" .) -}}
+name: bellwether-backup
+rules:
+  - alert: BellwetherBackupStale
+    expr: >-
+      time() - (max(kube_cronjob_status_last_successful_time{{ $cronJob }})
+      or max(kube_cronjob_created{{ $cronJob }}) or vector(0)) > {{ mul .Values.backup.staleAfterHours 3600 }}
+    for: 15m
+    labels:
+      severity: warning
+    annotations:
+      summary: The scheduled backup is stale
+      description: kube-state-metrics reports no complete backup in the last {{ .Values.backup.staleAfterHours }} hours.
+      runbook_url: docs/operate/kubernetes-backups.md#bellwetherbackupstale
+{{- end }}
 {{- /* Each release is its own job, because the rules aggregate over a job's brokers. */}}
 {{- $job := printf "%s/%s" .Release.Namespace (include "bellwether.name" .) }}
 {{- if .Values.monitoring.serviceMonitor }}
@@ -14,7 +31,7 @@ metadata:
 spec:
   selector:
     matchLabels:
-      {{- include "bellwether.selector" (list . "broker") | nindent 6 }}
+      bellwether/metrics: {{ include "bellwether.name" . | quote }}
   endpoints:
     - port: admin
       relabelings:
@@ -23,6 +40,9 @@ spec:
 {{- end }}
 {{- if .Values.monitoring.alerts }}
 {{- $alerts := .Files.Get "files/alerts.yml" | replace `job="bellwether"` (printf "job=%q" $job) | fromYaml }}
+{{- if (.Values.backup).enabled }}
+{{- $_ := set $alerts "groups" (append $alerts.groups (include "bellwether.backupAlerts" . | fromYaml)) }}
+{{- end }}
 {{- range $alerts.groups }}
 {{- range .rules }}
 {{- $_ := merge .labels (dict "job" $job "namespace" $.Release.Namespace) }}

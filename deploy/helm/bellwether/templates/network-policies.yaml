@@ -13,6 +13,12 @@ spec:
       from:
         - {{ include "bellwether.podsOf" (list . "broker") }}
         - {{ include "bellwether.podsOf" (list . "scale") }}
+    {{- if (.Values.backup).enabled }}
+    - ports: [{ port: 7400 }]
+      from:
+        - {{ include "bellwether.podsOf" (list . "backup") }}
+        - {{ include "bellwether.podsOf" (list . "backup-job") }}
+    {{- end }}
     - ports:
         {{- range include "bellwether.ports" . | fromYaml }}
         - port: {{ . }}

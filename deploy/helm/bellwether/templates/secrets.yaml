@@ -4,6 +4,7 @@
 {{- if and $kept $password (ne (b64enc $password) (get (default dict $kept) "password")) }}
 {{- fail "auth.password applies only to a new cluster, and differs from the existing Secret: remove it, or run `bellwether user passwd` and edit the Secret first" }}
 {{- end }}
+{{- if not $kept }}
 apiVersion: v1
 kind: Secret
 metadata:
@@ -12,10 +13,12 @@ metadata:
     # The volumes outlive `helm uninstall`, and are unusable without this Secret.
     helm.sh/resource-policy: keep
     bellwether/coordinator: {{ include "bellwether.coordinator" . }}
+    {{- if not (include "bellwether.isOffline" .) }}
+    # As a hook it is part of no revision, so a rollback leaves a changed password alone.
+    helm.sh/hook: pre-install,pre-upgrade
+    helm.sh/hook-weight: "-2"
+    {{- end }}
 data:
-  {{- if $kept }}
-  {{- toYaml $kept | nindent 2 }}
-  {{- else }}
   {{- /* `bellwether certs` reads PKCS #8, which Helm writes only for Ed25519. */}}
   {{- $ca := genCAWithKey "Bellwether brokers" 36500 (genPrivateKey "ed25519") }}
   password: {{ $password | default (randAlphaNum 32) | b64enc | quote }}
@@ -23,7 +26,7 @@ data:
   cluster-id: {{ uuidv4 | b64enc }}
   ca.crt: {{ b64enc $ca.Cert }}
   ca.key: {{ b64enc $ca.Key }}
-  {{- end }}
+{{- end }}
 {{- end }}
 ---
 # A Secret, because both files can hold passwords.

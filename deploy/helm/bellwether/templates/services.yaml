@@ -5,6 +5,8 @@ apiVersion: v1
 kind: Service
 metadata:
   {{- include "bellwether.metadata" (list . "-brokers" "broker") | nindent 2 }}
+    # For the ServiceMonitor. Argo CD may overwrite app.kubernetes.io/instance.
+    bellwether/metrics: {{ include "bellwether.name" . | quote }}
 spec:
   clusterIP: None
   publishNotReadyAddresses: true
@@ -23,17 +25,19 @@ spec:
   type: {{ .Values.service.type }}
   selector: {{ $selector }}
   ports:
-    {{- range $protocol, $port := omit $ports "http" }}
+    {{- range $protocol, $port := omit $ports "http" "http-plain" }}
     - { name: {{ $protocol }}, port: {{ $port }} }
     {{- end }}
 ---
-# Sticky, because only one broker knows a login session of the web UI.
 apiVersion: v1
 kind: Service
 metadata:
   {{- include "bellwether.metadata" (list . "-management" "management") | nindent 2 }}
 spec:
-  sessionAffinity: ClientIP
+  sessionAffinity: None
   selector: {{ $selector }}
   ports:
     - { name: {{ if include "bellwether.tlsSecret" . }}https{{ else }}http{{ end }}, port: {{ $ports.http }} }
+    {{- with get $ports "http-plain" }}
+    - { name: http, port: {{ . }} }
+    {{- end }}

@@ -21,7 +21,7 @@ spec:
   selector: { matchLabels: {{ $selector }} }
   template:
     metadata:
-      labels: {{ $selector }}
+      {{- include "bellwether.podMetadata" (list . .Values.zookeeper "zookeeper") | nindent 6 }}
     spec:
       {{- include "bellwether.pod" (list . 1000) | nindent 6 }}
       {{- include "bellwether.placement" (list . "zookeeper") | nindent 6 }}
