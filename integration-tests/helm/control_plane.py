@@ -16,7 +16,7 @@ from container import REMOTE
 PORT = 6443
 TIMEOUT_SECONDS = 600
 CONTROLLERS = (
-    "statefulset,job,garbagecollector,pvc-protection,serviceaccount,root-ca-cert-publisher"
+    "statefulset,job,cronjob,garbagecollector,pvc-protection,serviceaccount,root-ca-cert-publisher"
 )
 NODES = {"node-a": "zone-a", "node-b": "zone-b", "node-c": "zone-c"}
 

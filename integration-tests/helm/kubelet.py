@@ -63,6 +63,8 @@ class Pod:
         started = time.monotonic()
         due = {name: started + each.get("initialDelaySeconds", 0) for name, each in probes.items()}
         failures = dict.fromkeys(probes, 0)
+        if container is self._container and "readinessProbe" not in probes:
+            self._report("Running", is_ready=True)
         while process.poll() is None:
             if self.deleted.wait(POLL_SECONDS):
                 self._stop(container, process)

@@ -4,6 +4,7 @@ import base64
 import json
 import ssl
 import subprocess
+from pathlib import Path
 from typing import Any
 
 import pika  # type: ignore[import-untyped, import-not-found, unused-ignore]
@@ -31,18 +32,38 @@ class Release:
         self.kubelet = Kubelet(api, image, namespace)
 
     def helm(self, *arguments: str) -> str:
-        """Returns the output, or raises it as a RuntimeError."""
-        target = [f"--kubeconfig={self.api.kubeconfig}", f"--namespace={self.namespace}"]
-        done = subprocess.run(["helm", *target, *arguments], capture_output=True, text=True)
-        if done.returncode != 0:
-            raise RuntimeError(done.stderr)
-        return done.stdout
+        return self._run("helm", *arguments)
 
-    def apply(self, *flags: str) -> str:
+    def kubectl(self, *arguments: str, stdin: str = "") -> str:
+        return self._run("kubectl", f"--cache-dir={self.api.directory}", *arguments, stdin=stdin)
+
+    def apply(self, *flags: str, chart: Path = CHART) -> str:
         """Installs or upgrades the release, waits for its pods and returns its notes."""
-        notes = self.helm("upgrade", "--install", "--reuse-values", NAME, str(CHART), *flags)
+        notes = self.helm("upgrade", "--install", "--reuse-values", NAME, str(chart), *flags)
         self.wait_for_rollout()
         return notes
+
+    def apply_manifests(self, *flags: str, chart: Path = CHART) -> None:
+        """Like `helm template | kubectl apply`."""
+        self.kubectl("apply", "--filename=-", stdin=self.helm("template", NAME, str(chart), *flags))
+
+    def wait_for_job(self, selector: str) -> str:
+        """Returns the result of the only such job: `Complete` or `Failed`."""
+        path = f"/apis/batch/v1/namespaces/{self.namespace}/jobs?labelSelector={selector}"
+
+        def results() -> set[str]:
+            self.kubelet.pods()
+            (job,) = self.api.get(path)["items"]
+            conditions = {each["type"] for each in job["status"].get("conditions", [])}
+            return conditions & {"Complete", "Failed"}
+
+        wait_until(f"the job with {selector} has ended", results)
+        return results().pop()
+
+    def change_password(self, password: str) -> None:
+        self.shell(f"echo {password} | bellwether user passwd admin")
+        changes = {"stringData": {"password": password}}
+        self.api.call("PATCH", f"{self.path}/secrets/{self.secret_name}", changes)
 
     def restart(self, name: str = NAME) -> None:
         """Like `kubectl rollout restart`."""
@@ -70,14 +91,19 @@ class Release:
         secret = {"metadata": {"name": name}, "stringData": data}
         self.api.call("POST", f"{self.path}/secrets", secret)
 
-    def pod(self, ordinal: int = 0) -> Pod:
-        return next(pod for pod in self.kubelet.pods() if pod.name == f"{NAME}-{ordinal}")
+    def pod(self, suffix: int | str = 0) -> Pod:
+        return next(pod for pod in self.kubelet.pods() if pod.name == f"{NAME}-{suffix}")
 
     def command(self, line: str) -> Any:
         """Runs a `bellwether` command in the first pod."""
         done = self.pod().execute("bellwether", *line.split(), "--json")
         assert done.returncode == 0, f"{line}: {done.stdout}{done.stderr}"
         return json.loads(done.stdout)
+
+    def shell(self, line: str, pod: int | str = 0) -> str:
+        done = self.pod(pod).execute("bash", "-o", "pipefail", "-ec", line)
+        assert done.returncode == 0, f"{line}: {done.stdout}{done.stderr}"
+        return done.stdout
 
     def connect(self, pod: Pod | None = None) -> Any:
         """An AMQP connection, by default to the next endpoint of the clients' Service."""
@@ -94,6 +120,15 @@ class Release:
             heartbeat=0 if pod else None,
         )
         return pika.BlockingConnection(parameters)
+
+    def _run(self, program: str, *arguments: str, stdin: str = "") -> str:
+        """Returns the output, or raises the errors as a RuntimeError."""
+        target = [f"--kubeconfig={self.api.kubeconfig}", f"--namespace={self.namespace}"]
+        command = [program, *target, *arguments]
+        done = subprocess.run(command, input=stdin, capture_output=True, text=True)
+        if done.returncode != 0:
+            raise RuntimeError(done.stderr)
+        return done.stdout
 
     def _is_rolled_out(self) -> bool:
         self.kubelet.pods()

@@ -6,7 +6,7 @@
 #                                 of $BELLWETHER_BIN (default: the release build); needs root or sudo
 #
 # Missing tools come from conda-forge if micromamba is installed. `--supported` only tests whether
-# the tools can be had. Other options go to unittest.
+# the tools can be had. Other options go to unittest, such as `-k PATTERN` to select tests.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 
@@ -15,8 +15,8 @@ isolated=()
 case $suite in
     render) programs=(helm) packages=(kubernetes-helm=3.19) ;;
     cluster)
-        programs=(helm kube-apiserver kube-controller-manager etcd)
-        packages=(kubernetes-helm=4.2 kubernetes-server=1.34 etcd)
+        programs=(helm kubectl kube-apiserver kube-controller-manager etcd)
+        packages=(kubernetes-helm=4.2 kubernetes-server=1.34 kubernetes-client=1.34 etcd)
         isolated=(unshare --mount --net --pid --fork --kill-child --mount-proc)
         [ "$(id -u)" -eq 0 ] || isolated=(sudo --non-interactive "${isolated[@]}")
         ;;

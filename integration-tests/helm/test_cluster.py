@@ -10,15 +10,17 @@ import unittest
 import urllib.error
 from pathlib import Path
 
-import yaml
-from container import set_up_network
+import pika
+from container import REPOSITORY, set_up_network
 from control_plane import NODES, ControlPlane, wait_until
 from release import NAME, Release
 from sandbox import build_image, set_up_bridge
 from steady_publisher import SteadyPublisher
-from test_render import VARIANTS, render, run
+from test_render import VARIANTS, pod_templates, render, run
 
 CLAIMS = "persistentvolumeclaims"
+# The release 0.1.4, whose selectors are immutable.
+FIRST_CHART_COMMIT = "575a0a27"
 CUSTOM_KINDS = ["Certificate", "ServiceMonitor", "PrometheusRule"]
 
 
@@ -73,14 +75,23 @@ class Installation(unittest.TestCase):
 
         wait_until("every broker holds a replica", lambda: all(counts()))
 
-    def run_late_post_upgrade_job(self, release):
-        """Runs that hook of the latest revision outside any upgrade, and returns its log."""
-        for hook in yaml.safe_load_all(release.helm("get", "hooks", NAME)):
-            if "post-upgrade" in hook["metadata"]["annotations"]["helm.sh/hook"]:
-                self.api.create(hook)
-        job = f"/apis/batch/v1/namespaces/{release.namespace}/jobs/{NAME}-post-scale"
-        wait_until("the job has ended", lambda: self.api.get(job)["status"].get("conditions"))
-        return next(self.api.directory.glob(f"{release.namespace}.*-post-scale-*")).read_text()
+    def create_tls_secret(self, release):
+        files = self.certs("ca", f"server {release.host}")
+        pair = {f"tls.{end}": files[f"{release.host}.{end}"] for end in ["crt", "key"]}
+        release.create_secret("tls", pair | {"ca.crt": files["ca.crt"]})
+        release.tls = ssl.create_default_context(cadata=files["ca.crt"])
+
+    def create_own_secret(self, release):
+        release.secret_name = "own"
+        logins = {"password": "a: $(b) c", "zookeeper-auth": "bellwether:secret"}
+        release.create_secret("own", self.certs("ca") | logins)
+
+    def first_chart(self):
+        directory = Path(self.enterContext(tempfile.TemporaryDirectory()))
+        archive = directory / "deploy.tar"
+        run("git", "-C", REPOSITORY, "archive", f"--output={archive}", FIRST_CHART_COMMIT, "deploy")
+        run("tar", "-C", directory, "-xf", archive)
+        return directory / "deploy/helm/bellwether"
 
     def test_the_api_server_accepts_every_variant_as_restricted(self):
         def validate(manifest):
@@ -90,11 +101,11 @@ class Installation(unittest.TestCase):
         for manifest in [each for flags in VARIANTS for each in render(*flags)]:
             if manifest["kind"] not in CUSTOM_KINDS:
                 validate(manifest)
-            if manifest["kind"] in ["StatefulSet", "Job"]:
-                spec = manifest["spec"]["template"]["spec"] | {"serviceAccountName": "default"}
-                spec["volumes"].append(
-                    {"name": "data", "persistentVolumeClaim": {"claimName": "a"}}
-                )
+            for template in pod_templates([manifest]):
+                spec = template["spec"] | {"serviceAccountName": "default"}
+                if "volumeClaimTemplates" in manifest["spec"]:
+                    claim = {"name": "data", "persistentVolumeClaim": {"claimName": "a"}}
+                    spec["volumes"].append(claim)
                 pod = {
                     "apiVersion": "v1",
                     "kind": "Pod",
@@ -143,17 +154,16 @@ class Installation(unittest.TestCase):
 
     def test_a_cluster_with_tls_and_racks_loses_nothing_in_restarts(self):
         release = self.release("tls")
-        files = self.certs("ca", f"server {release.host}")
-        pair = {f"tls.{end}": files[f"{release.host}.{end}"] for end in ["crt", "key"]}
-        release.create_secret("tls", pair | {"ca.crt": files["ca.crt"]})
-        release.tls = ssl.create_default_context(cadata=files["ca.crt"])
-        release.secret_name = "own"
-        logins = {"password": "a: $(b) c", "zookeeper-auth": "bellwether:secret"}
-        release.create_secret("own", self.certs("ca") | logins)
-        definitions = {"queues": [{"name": "imported", "vhost": "/", "durable": True}]}
+        self.create_tls_secret(release)
+        self.create_own_secret(release)
+        definitions = {
+            "queues": [{"name": "imported", "vhost": "/", "durable": True}],
+            "users": [{"name": "admin", "password": "from RabbitMQ", "tags": []}],
+        }
         release.apply(
             "--set=tls.secretName=tls,auth.existingSecret=own,racks.enabled=true",
             "--set=protocols.mqtt=true,protocols.stomp=true,protocols.websocket=true",
+            "--set=protocols.stream=true",
             f"--set-literal=definitions.json={json.dumps(definitions)}",
         )
         brokers = release.command("cluster status")["brokers"]
@@ -161,7 +171,7 @@ class Installation(unittest.TestCase):
         # A queue that was imported before the other brokers joined has to grow first.
         describe = "queue describe imported"
         wait_until("the queue is replicated", lambda: release.command(describe)["min_isr"] == 2)
-        for port in [7400, 5671, 8883, 61614, 15673, 15671]:
+        for port in [7400, 5671, 5551, 8883, 61614, 15673, 15671]:
             with socket.create_connection((release.pod().sandbox.address, port)) as connection:
                 release.tls.wrap_socket(connection, server_hostname=release.host).close()
         publisher = self.publisher(release)
@@ -189,10 +199,10 @@ class Installation(unittest.TestCase):
         self.assertIn("cannot move to 2 brokers", next(logs).read_text())
         self.assert_brokers(release, 4)
 
-        # The hook has retired broker 4 when Kubernetes refuses the new size of the volumes.
+        # The hook has removed broker 4 when Kubernetes refuses the new size of the volumes.
         with self.assertRaisesRegex(RuntimeError, "Forbidden"):
             release.apply("--set=replicas=3,persistence.size=30Gi")
-        self.assertIn("its claims are kept", self.run_late_post_upgrade_job(release))
+        self.assert_brokers(release, 3)
         release.command("cluster drain 2")
         release.apply("--set=replicas=4")
         brokers = release.command("cluster status")["brokers"]
@@ -209,7 +219,6 @@ class Installation(unittest.TestCase):
         unknown = self.api.get(f"{release.path}/{CLAIMS}/data-{NAME}-0")
         unknown["metadata"] = {"name": f"data-{NAME}-8"}
         created = self.api.call("POST", f"{release.path}/{CLAIMS}", unknown)["metadata"]
-        release.patch(NAME, {"replicas": 4})
         release.apply("--set=replicas=4")
         self.assertEqual(claims | {created["name"]: created["uid"]}, release.uids(CLAIMS))
 
@@ -227,6 +236,88 @@ class Installation(unittest.TestCase):
         self.assertEqual(release.secret()["password"], "pencil")
         publisher = self.publisher(release)
         publisher.stop()
-        release.apply("--set=config=shards = 1")
+        self.create_tls_secret(release)
+        release.apply("--set=tls.secretName=tls,tls.allowPlaintext=true,backup.enabled=true")
+        plaintext = pika.URLParameters(f"amqp://admin:pencil@{release.pod().sandbox.address}")
+        pika.BlockingConnection(plaintext).close()
+        for pod in [0, "backup-0"]:
+            self.assertIn("manifest.json", release.shell("bellwether backup --all - | tar -t", pod))
         self.assert_brokers(release, 1)
         publisher.check_nothing_is_lost()
+
+    def test_kubectl_apply_retires_first_or_changes_nothing(self):
+        release = self.release("apply")
+        self.create_own_secret(release)
+        values = "--set=auth.existingSecret=own,zookeeper.replicas=1,replicas="
+
+        def job_result(replicas):
+            return release.wait_for_job(f"bellwether/replicas={replicas}")
+
+        release.apply_manifests(f"{values}5")
+        self.assertEqual(job_result(5), "Complete")
+        release.wait_for_rollout()
+        publisher = self.publisher(release)
+        release.command("queue move orders-0 --brokers 3,4,5 --pin")
+        release.command("queue move orders-1 --brokers 5 --pin")
+        for replicas, result, brokers in [(2, "Failed", 5), (3, "Complete", 3)]:
+            with self.assertRaisesRegex(RuntimeError, "must be retired"):
+                release.apply_manifests(f"{values}{replicas}")
+            self.assertEqual(job_result(replicas), result)
+            self.assert_brokers(release, brokers)
+            publisher.wait_for_confirms()
+        release.apply_manifests(f"{values}3")
+
+        # This job has the name of the first one, and the pods start before it.
+        release.apply_manifests(f"{values}5")
+        self.assertEqual(job_result(5), "Complete")
+        release.wait_for_rollout()
+        self.assert_brokers(release, 5)
+        self.wait_until_all_hold_replicas(release)
+
+        # The order of the manual, and of Argo CD, causes no error.
+        release.apply_manifests(f"{values}4", "--show-only=templates/scale.yaml")
+        self.assertEqual(job_result(4), "Complete")
+        release.apply_manifests(f"{values}4")
+        self.assert_brokers(release, 4)
+        publisher.check_nothing_is_lost()
+
+    def test_a_release_of_the_first_chart_upgrades_and_keeps_a_changed_password(self):
+        release = self.release("upgrade")
+        release.apply("--set=zookeeper.replicas=1,replicas=4", chart=self.first_chart())
+        secret = release.secret()
+        publisher = self.publisher(release)
+        release.apply()
+        publisher.wait_for_confirms()
+        release.apply("--set=replicas=3")
+        self.assert_brokers(release, 3)
+        publisher.stop()
+        release.change_password("changed")
+        release.helm("rollback", NAME)
+        release.wait_for_rollout()
+        self.assertEqual(release.secret(), secret | {"password": "changed"})
+        release.shell("bellwether cluster status", pod=3)
+        publisher.check_nothing_is_lost()
+
+    def test_a_scheduled_backup_restores_a_lost_cluster(self):
+        release = self.release("backups")
+        values = "--set=zookeeper.replicas=1,backup.enabled=true,backup.keep=1,backup.suspend=true"
+        release.apply(values)
+        release.shell("bellwether backup --all /backups --keep 1", "backup-0")
+        publisher = self.publisher(release)
+        publisher.stop()
+        release.apply("--set=backup.suspend=false,backup.schedule=* * * * *")
+        path = f"/apis/batch/v1/namespaces/{release.namespace}/cronjobs/{NAME}-backup"
+        wait_until("a job succeeds", lambda: "lastSuccessfulTime" in self.api.get(path)["status"])
+
+        release.helm("uninstall", NAME)
+        wait_until("all pods are gone", lambda: not release.uids("pods"))
+        release.kubectl("delete", CLAIMS, "--selector=app.kubernetes.io/component!=backup")
+        release.apply(values)
+        self.assertEqual(release.command("queue list"), [])
+        self.assertEqual(len(release.shell("ls -d /backups/*Z", "backup-0").split()), 1)
+        for restore in [
+            "bellwether restore --all /backups/latest --replace",
+            "tar -C /backups/latest -c . | bellwether restore --all - --replace",
+        ]:
+            release.shell(restore, "backup-0")
+            publisher.check_nothing_is_lost()

@@ -12,7 +12,12 @@ from container import REPOSITORY
 from release import CHART
 
 ALL_OPTIONS = "--values=all-options.yaml"
-VARIANTS = [[], [ALL_OPTIONS], ["--set=standalone=true"], ["--set=zookeeper.external=zk:2181/mq"]]
+VARIANTS = [
+    [],
+    [ALL_OPTIONS],
+    ["--set=standalone=true"],
+    ["--set=zookeeper.external=zk:2181/mq,backup.enabled=true"],
+]
 
 
 def run(*command):
@@ -31,6 +36,12 @@ def of_kind(kind, objects):
     return [each for each in objects if each["kind"] == kind]
 
 
+def pod_templates(objects):
+    owners = [each["spec"]["jobTemplate"] for each in of_kind("CronJob", objects)]
+    owners += of_kind("StatefulSet", objects) + of_kind("Job", objects)
+    return [each["spec"]["template"] for each in owners]
+
+
 class Rendering(unittest.TestCase):
     def test_every_variant_passes_the_linter(self):
         for flags in VARIANTS:
@@ -42,7 +53,7 @@ class Rendering(unittest.TestCase):
         self.assertIn(f'\nversion = "{chart["version"]}"', (REPOSITORY / "Cargo.toml").read_text())
 
     def test_values_select_the_brokers_and_the_ensemble(self):
-        for flags, sizes in zip(VARIANTS, [[3, 3], [5, 5], [1], [3]], strict=True):
+        for flags, sizes in zip(VARIANTS, [[3, 3], [5, 1, 5], [1], [3, 1]], strict=True):
             sets = [each["spec"] for each in of_kind("StatefulSet", render(*flags))]
             self.assertEqual([each["replicas"] for each in sets], sizes)
             self.assertEqual({each["podManagementPolicy"] for each in sets}, {"Parallel"})
@@ -71,7 +82,7 @@ class Rendering(unittest.TestCase):
         directory = Path(self.enterContext(tempfile.TemporaryDirectory()))
         run("helm", "package", CHART, "--destination", directory)
         objects = render(ALL_OPTIONS, chart=next(directory.glob("*.tgz")))
-        (dashboard,) = of_kind("ConfigMap", objects)
+        dashboard = of_kind("ConfigMap", objects)[0]
         self.assertEqual(
             json.loads(dashboard["data"]["bellwether.json"]),
             json.loads((REPOSITORY / "deploy/grafana.json").read_text()),
@@ -79,12 +90,59 @@ class Rendering(unittest.TestCase):
         (monitor,) = of_kind("ServiceMonitor", objects)
         job = monitor["spec"]["endpoints"][0]["relabelings"][0]["replacement"]
         (rules,) = of_kind("PrometheusRule", objects)
-        self.assertEqual(set(re.findall('job="(.*?)"', str(rules))), {job})
+        self.assertEqual(set(re.findall(r'\bjob="(.*?)"', str(rules))), {job})
         (directory / "rules").write_text(json.dumps(rules["spec"]))
-        count = (REPOSITORY / "deploy/alerts.yml").read_text().count("- alert:")
+        # The chart adds the alert on backups.
+        count = 1 + (REPOSITORY / "deploy/alerts.yml").read_text().count("- alert:")
         self.assertIn(
             f"{count} rules found", run("promtool", "check", "rules", directory / "rules")
         )
+
+    def test_the_chart_has_no_links_for_a_copy_to_lose(self):
+        self.assertEqual([path for path in CHART.rglob("*") if path.is_symlink()], [])
+
+    def test_every_pod_gets_the_labels_and_annotations_but_keeps_its_selector(self):
+        pods = [each["metadata"] for each in pod_templates(render(ALL_OPTIONS))]
+        tiers = sorted(pod["labels"]["tier"] for pod in pods)
+        self.assertEqual(tiers, ["messages"] * 4 + ["metadata"])
+        for pod in pods:
+            self.assertEqual(pod["annotations"]["team"], "messaging")
+            self.assertEqual(pod["labels"]["app.kubernetes.io/name"], "bellwether")
+
+    def test_tls_closes_the_plaintext_port_unless_it_is_asked_for(self):
+        for values, ports in [
+            ("tls.allowPlaintext=false", {7400, 5671}),
+            ("tls.allowPlaintext=true", {7400, 5671, 5672}),
+            ('config=amqp-plaintext-listen = "0.0.0.0:5673"', {7400, 5671, 5673}),
+        ]:
+            objects = render(f"--set=tls.secretName=tls,{values}")
+            service = of_kind("Service", objects)[1]["spec"]
+            self.assertEqual({each["port"] for each in service["ports"]}, ports)
+            rule = of_kind("NetworkPolicy", objects)[0]["spec"]["ingress"][1]
+            self.assertLessEqual(ports, {each["port"] for each in rule["ports"]})
+
+    def test_the_backup_alert_fires_without_a_recent_success(self):
+        (rules,) = of_kind("PrometheusRule", render(ALL_OPTIONS))
+        (rule,) = rules["spec"]["groups"][-1]["rules"]
+        labels = f'{{namespace="shop", cronjob="{rules["metadata"]["name"]}-backup"}}'
+        tests = []
+        for hours, fires in [
+            ({"created": 0, "status_last_successful_time": 5}, False),
+            ({"created": 0, "status_last_successful_time": 3}, True),
+            ({"created": 5}, False),
+            ({"created": 3}, True),
+            ({}, True),
+        ]:
+            series = [
+                {"series": f"kube_cronjob_{name}{labels}", "values": f"{hour * 3600}+0x30"}
+                for name, hour in hours.items()
+            ]
+            samples = [{"labels": "{}", "value": 1}] if fires else []
+            query = {"expr": f"count({rule['expr']})", "eval_time": "30h", "exp_samples": samples}
+            tests.append({"interval": "1h", "input_series": series, "promql_expr_test": [query]})
+        file = Path(self.enterContext(tempfile.TemporaryDirectory())) / "tests"
+        file.write_text(json.dumps({"tests": tests}))
+        self.assertIn("SUCCESS", run("promtool", "test", "rules", file))
 
     def test_wrong_values_are_refused_by_name(self):
         for values, message in [
@@ -96,6 +154,8 @@ class Rendering(unittest.TestCase):
             ("persistence.size=20GB", "persistence.size"),
             ("standalone=true,zookeeper.external=zk/mq", "has no ZooKeeper"),
             ("tls.secretName=a,tls.issuerRef.name=b", "either tls.secretName"),
+            ("ingress.enabled=true", "needs ingress.host"),
+            ("backup.keep=0", "backup.keep"),
             ("monitoring.alerts=true", "needs monitoring.serviceMonitor"),
             (f"fullnameOverride={'a' * 43}", "at most 42"),
         ]:
