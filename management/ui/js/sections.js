@@ -10,6 +10,7 @@ import { exchangesPage } from "./pages/exchanges.js";
 import { limitsPage } from "./pages/limits.js";
 import { linksPage } from "./pages/links.js";
 import { overviewPage } from "./pages/overview.js";
+import { partitionedPage } from "./pages/partitioned.js";
 import { policiesPage } from "./pages/policies.js";
 import { queuePage } from "./pages/queue.js";
 import { queuesPage } from "./pages/queues.js";
@@ -25,7 +26,7 @@ import { vhostsPage } from "./pages/vhosts.js";
  * @property {string} path
  * @property {string} label
  * @property {IconName} icon
- * @property {(first?: string, second?: string) => Page} open Takes the rest of the path.
+ * @property {(...rest: (string | undefined)[]) => Page} open Takes the rest of the path.
  * @property {Parameters<typeof has>[0]} [tag] The tag that the section needs.
  * @property {Parameters<typeof has>[0]} [orTag] Another tag that is enough.
  */
@@ -37,7 +38,10 @@ const SECTIONS = [
     path: "queues",
     label: "Queues",
     icon: "queue",
-    open: (vhost, name) => (vhost && name ? queuePage(vhost, name) : queuesPage()),
+    open: (vhost, name, part) => {
+      if (!vhost || !name) return queuesPage();
+      return part === "partitions" ? partitionedPage(vhost, name) : queuePage(vhost, name);
+    },
   },
   {
     path: "exchanges",

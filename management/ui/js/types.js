@@ -30,6 +30,12 @@
  * @property {Details} [publish_details]
  * @property {Details} [publish_in_details] Of an exchange.
  * @property {Details} [publish_out_details] Of an exchange.
+ * @property {number} [publish_in]
+ * @property {number} [publish_out]
+ * @property {number} [drop_unroutable] Of an exchange or a total.
+ * @property {Details} [drop_unroutable_details]
+ * @property {number} [return_unroutable] Of an exchange or a total.
+ * @property {Details} [return_unroutable_details]
  * @property {Details} [deliver_get_details]
  * @property {Details} [ack_details]
  *
@@ -43,7 +49,10 @@
  * @property {Details} [messages_ready_details]
  * @property {Details} [messages_unacknowledged_details]
  *
+ * @typedef {Named & { rate: number }} Dropping
+ *
  * @typedef {object} Totals
+ * @property {Dropping[]} [dropping_exchanges]
  * @property {MessageStats} [message_stats]
  * @property {{ queues: number, consumers: Figure, connections: Figure }} [object_totals]
  * @property {string[]} [unanswered_nodes]
@@ -58,6 +67,8 @@
  * @property {string} [type]
  * @property {string | null} [node]
  * @property {boolean} exclusive
+ * @property {boolean} [paused]
+ * @property {Deduplication} [deduplication]
  * @property {boolean} tainted An unclean leader election may have lost messages.
  * @property {Figure} [messages_dlx] Dead letters and moved messages that have not arrived yet.
  * @property {boolean} auto_delete
@@ -74,6 +85,13 @@
  * @property {Consumer[]} [consumer_details]
  *
  * @typedef {Named & Lengths & QueueFields} Queue
+ *
+ * @typedef {object} Deduplication
+ * @property {number} keys
+ * @property {number} bytes
+ * @property {number} duplicates
+ * @property {number} forgotten_early
+ * @property {number | null} shrunk_window_ms
  *
  * @typedef {object} Consumer
  * @property {string} consumer_tag
@@ -93,6 +111,7 @@
  * @property {string} type
  * @property {Figure} [messages_delayed] Of a delayed exchange.
  * @property {MessageStats} [message_stats]
+ * @property {Deduplication} [deduplication]
  * @property {boolean} internal
  * @property {boolean} auto_delete
  * @property {Arguments} arguments
@@ -375,3 +394,32 @@
  */
 
 export {};
+
+/**
+ * @typedef {{ basis: string, messages: Message[] }} Chosen
+ * @typedef {{ items: Message[], scanned: number, next: string | null, basis: string }} SearchStep
+ * @typedef {{ lines: string, exported: number, next: number | null }} ExportStep
+ * @typedef {{ removed: number, skipped: number }} Removal
+ * @typedef {Named & { outcome: "done" | "not-done" | "unknown", reason: string | null }} ActionResult
+ *
+ * @typedef {object} ImportReport
+ * @property {number} published
+ * @property {number} unknown
+ * @property {string | null} error
+ * @property {string | null} warning
+ */
+
+/**
+ * @typedef {object} Partition Only the answer for one stream has the optional fields.
+ * @property {string} stream
+ * @property {string} routing_key
+ * @property {string | null} [error] Why the figures are missing.
+ * @property {number} [messages]
+ * @property {number} [bytes]
+ * @property {number} [readers]
+ * @property {Cursor[]} [cursors]
+ *
+ * @typedef {Named & { missing_partitions: number, partitions: Partition[] }} Partitioned
+ * @typedef {{ name: string, lag: number, members: number }} ReaderGroup
+ * @typedef {Partitioned & { messages: number, bytes: number, groups: ReaderGroup[] }} PartitionedDetail
+ */

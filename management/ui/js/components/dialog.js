@@ -148,6 +148,6 @@ class Dialog {
  * @param {Child} title
  * @param {unknown} error
  */
-function showFailure(title, error) {
+export function showFailure(title, error) {
   openDialog({ title, body: () => errorNotice(error), action: "OK", submit: async () => null });
 }

@@ -26,13 +26,26 @@ const HEALTH = {
 
 /**
  * @param {string} title
- * @param {keyof MessageStats} field
+ * @param {keyof MessageStats & `${string}_details`} field
  * @param {string} [width]
  */
 export function rateColumn(title, field, width = "") {
   /** @param {{ message_stats?: MessageStats }} row */
   const cell = (row) => figure(row.message_stats?.[field]?.rate, rate);
   return { title, sort: `message_stats.${field}.rate`, style: `number ${width}`.trim(), cell };
+}
+
+/**
+ * A tile's rate, with the total beside it.
+ * @param {MessageStats | undefined} stats
+ * @param {"publish_in" | "publish_out" | "drop_unroutable" | "return_unroutable"} field
+ */
+export function rateAndTotal(stats, field) {
+  const total = stats?.[field];
+  return [
+    rate(stats?.[`${field}_details`]?.rate),
+    total ? h("span.hint", null, ` ${count(total)} in all`) : null,
+  ];
 }
 
 /** @param {Queue} queue */

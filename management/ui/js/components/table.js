@@ -18,6 +18,7 @@ import { icon } from "./icons.js";
  * @template T
  * @typedef {object} Column
  * @property {string} title
+ * @property {Child} [head] Shown in place of the title.
  * @property {(row: T) => Child} cell
  * @property {string} [style] `number`, and `roomy` or `wide` to hide it on narrower screens.
  * @property {string} [sort] The field that the server sorts by.
@@ -56,9 +57,10 @@ export function actionColumn(buttons) {
   return { title: "", style: "row-actions", cell: (row) => h("div.row", null, buttons(row)) };
 }
 
-/** @param {{ title: string, style?: string, sort?: string }} column */
-function header({ title, style, sort }) {
+/** @param {{ title: string, head?: Child, style?: string, sort?: string }} column */
+function header({ title, head, style, sort }) {
   const attributes = { scope: "col", class: style };
+  if (head) return h("th", attributes, head);
   if (!sort) return h("th", attributes, title || h("span.for-readers", null, "Actions"));
   const isSorted = order().sort === sort;
   // Figures start with the largest, and names with the first.

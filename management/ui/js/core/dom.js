@@ -20,7 +20,7 @@ const rendered = new WeakMap();
 
 /**
  * Describes an element. `key` identifies it among its siblings, `on…` attributes are event
- * handlers, and `current` sets the value of a control that is not being edited.
+ * handlers, and `current` sets the value of a control that is not being edited, or ticks a checkbox.
  * @param {string} selector A tag name and classes, such as `td.number`.
  * @param {Attributes | null} [attributes]
  * @param {Child[]} children
@@ -135,7 +135,9 @@ function update(node, view) {
   }
   updateChildren(element, view.children);
   const { current } = view.attributes;
-  if (current !== old.current && "value" in element && element !== document.activeElement) {
+  if (typeof current === "boolean" && element instanceof HTMLInputElement) {
+    element.checked = current;
+  } else if (current !== old.current && "value" in element && element !== document.activeElement) {
     element.value = current;
   }
 }

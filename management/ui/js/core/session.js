@@ -36,7 +36,10 @@ export async function startSession(credentials) {
 }
 
 export async function logOut() {
-  await send("DELETE", SESSION);
+  await send("DELETE", SESSION).catch((/** @type {ApiError} */ error) => {
+    // The session has already ended.
+    if (error.status !== 401) throw error;
+  });
   location.reload();
 }
 

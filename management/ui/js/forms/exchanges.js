@@ -7,13 +7,19 @@ import { api, send } from "../core/api.js";
 import { h } from "../core/dom.js";
 import { navigate } from "../core/router.js";
 import { permittedVhosts } from "../core/session.js";
+import { cacheFields, DEDUPLICATION_TYPE, readDeduplication } from "./deduplication.js";
 import { amount } from "./queues.js";
 
 /** @import { Exchange } from "../types.js" */
 
 export const DELAYED_TYPE = "x-delayed-message";
-const DELAYED_HINT =
-  "Holds each message for the milliseconds in its x-delay header, then routes it.";
+
+/** @type {Record<string, string>} The types that a delayed exchange cannot route by. */
+const STATEFUL_TYPES = {
+  [DELAYED_TYPE]: "Holds each message for the milliseconds in its x-delay header, then routes it.",
+  [DEDUPLICATION_TYPE]:
+    "Routes the first message with a key to every binding. Needs a window or a cache size.",
+};
 
 /** @type {Record<string, string>} */
 const TYPES = {
@@ -58,6 +64,7 @@ export function openNewExchange() {
         internal: form.has("internal"),
         auto_delete: form.has("auto_delete"),
         arguments: {
+          ...readDeduplication(form, "x-"),
           ...(alternate && { "alternate-exchange": alternate }),
           ...(form.has("delayed_type") && { "x-delayed-type": read(form, "delayed_type") }),
         },
@@ -77,10 +84,11 @@ function typeFields(form) {
     selectField(
       "Type",
       "type",
-      [...names, DELAYED_TYPE],
+      [...names, ...Object.keys(STATEFUL_TYPES)],
       null,
-      isDelayed ? DELAYED_HINT : TYPES[type],
+      TYPES[type] ?? STATEFUL_TYPES[type],
     ),
+    type === DEDUPLICATION_TYPE && cacheFields(true),
     isDelayed && selectField("Type when due", "delayed_type", names, null, routing),
   ];
 }

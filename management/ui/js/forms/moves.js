@@ -3,16 +3,18 @@
 import { notice } from "../components/blocks.js";
 import { openDialog } from "../components/dialog.js";
 import { fields, read, selectField, textField } from "../components/fields.js";
+import { previewList } from "../components/message.js";
 import { name } from "../components/text.js";
 import { api, send } from "../core/api.js";
 import { h } from "../core/dom.js";
 import { count, counted } from "../core/format.js";
+import { addressOf } from "./messages.js";
 import { amount } from "./queues.js";
 import { nameField } from "./suggestions.js";
 
 /**
  * @import { Submission } from "../components/dialog.js"
- * @import { Message, MoveReport, Queue } from "../types.js"
+ * @import { Chosen, Message, MoveReport, Queue } from "../types.js"
  */
 
 /** @type {[string, string][]} */
@@ -26,25 +28,24 @@ const REASONS = [
 
 /**
  * @param {Queue} queue
- * @param {Message} [message] Move only this one.
+ * @param {Chosen} [chosen] Move only these.
  */
-export function openMove(queue, message) {
-  const move = new Move(queue, "move", message);
+export function openMove(queue, chosen) {
+  const move = new Move(queue, "move", chosen ? addressOf(chosen) : {});
+  const what = chosen ? counted(chosen.messages.length, "message") : "messages";
   openDialog({
-    title: [
-      message ? `Move message #${message.offset} from ` : "Move messages from ",
-      name(queue.name),
-    ],
+    title: [`Move ${what} from `, name(queue.name)],
     body: () => [
-      !message &&
-        h(
-          "p",
-          null,
-          "This takes up to ",
-          amount(queue.messages_ready, "ready message"),
-          " out of this queue, oldest first. Each arrives exactly once.",
-        ),
-      fields(nameField("To queue", "destination", "queues", queue.vhost), !message && maxField()),
+      chosen
+        ? previewList(chosen.messages)
+        : h(
+            "p",
+            null,
+            "This takes up to ",
+            amount(queue.messages_ready, "ready message"),
+            " out of this queue, oldest first. Each arrives exactly once.",
+          ),
+      fields(nameField("To queue", "destination", "queues", queue.vhost), !chosen && maxField()),
       move.progress(),
     ],
     action: "Move",
@@ -58,7 +59,8 @@ export function openMove(queue, message) {
  * @param {Message} [message] Redrive only this one.
  */
 export function openRedrive(queue, message) {
-  const move = new Move(queue, "redrive", message);
+  const range = message ? { from: message.offset, until: message.offset + 1 } : {};
+  const move = new Move(queue, "redrive", range);
   const explanation = message?.death
     ? [
         "The message leaves this queue and returns to ",
@@ -100,11 +102,11 @@ class Move {
   /**
    * @param {Queue} queue
    * @param {"move" | "redrive"} operation
-   * @param {Message} [message]
+   * @param {object} range The fields of the request that restrict it to some messages.
    */
-  constructor(queue, operation, message) {
+  constructor(queue, operation, range) {
     this.#path = api("bellwether", "queues", queue.vhost, queue.name, operation);
-    this.#range = message ? { from: message.offset, until: message.offset + 1 } : {};
+    this.#range = range;
   }
 
   progress() {
@@ -119,13 +121,13 @@ class Move {
    * @param {Submission} submission
    */
   async run(order, { form, redraw, closed }) {
-    const max = Number(read(form, "max")) || Number.MAX_SAFE_INTEGER;
+    const max = Number(read(form, "max"));
     /** @type {MoveReport[]} */
     const reports = [];
     let range = this.#range;
     try {
       while (!closed.aborted) {
-        const left = max - total(reports, "moved") - unknown(reports);
+        const left = max > 0 ? max - total(reports, "moved") - unknown(reports) : null;
         /** @type {MoveReport} */
         const report = await send("POST", this.#path, { ...order, ...range, max: left });
         reports.push(report);

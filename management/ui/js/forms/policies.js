@@ -14,6 +14,7 @@ import { name, pairs } from "../components/text.js";
 import { api, refuseExisting, send } from "../core/api.js";
 import { h } from "../core/dom.js";
 import { has, permittedVhosts, visibleVhosts } from "../core/session.js";
+import { deduplicationFields, editedKeys, readDeduplication } from "./deduplication.js";
 import { OPTIONS, optionFields, readOptions } from "./queues.js";
 
 /** @import { Policy } from "../types.js" */
@@ -50,9 +51,9 @@ export function policyVhosts() {
 export function openPolicy(kind, policy) {
   openDialog({
     title: policy ? [`Edit ${kind.noun} `, name(policy.name)] : `New ${kind.noun}`,
-    body: () => [
+    body: (form) => [
       !policy && fields(textField("Name", "name", { required: true }), vhostField(policyVhosts())),
-      definitionFields(kind, policy),
+      definitionFields(kind, form, policy),
     ],
     action: `Save ${kind.noun}`,
     submit: async ({ form }) => {
@@ -63,7 +64,11 @@ export function openPolicy(kind, policy) {
         pattern: read(form, "pattern"),
         "apply-to": read(form, "apply-to"),
         priority: Number(read(form, "priority")),
-        definition: { ...readOptions(form, ""), ...readPairs(read(form, "other")) },
+        definition: {
+          ...readOptions(form, ""),
+          ...readDeduplication(form, ""),
+          ...readPairs(read(form, "other")),
+        },
         bellwether_native: policy?.bellwether_native,
       });
       return [`Saved ${kind.noun} `, name(title), "."];
@@ -73,12 +78,14 @@ export function openPolicy(kind, policy) {
 
 /**
  * @param {typeof POLICY} kind
+ * @param {FormData} form
  * @param {Policy} [policy]
  */
-function definitionFields(kind, policy) {
+function definitionFields(kind, form, policy) {
+  const edited = [...OPTIONS.map(([key]) => key), ...editedKeys(policy?.definition ?? {})];
   // An empty field means "not set", so an empty value has to be listed with the other keys.
   const others = Object.entries(policy?.definition ?? {}).filter(
-    ([key, value]) => value === "" || OPTIONS.every(([known]) => known !== key),
+    ([key, value]) => value === "" || !edited.includes(key),
   );
   const targets = new Set([...kind.targets, policy?.["apply-to"] ?? "queues"]);
   return [
@@ -93,6 +100,7 @@ function definitionFields(kind, policy) {
       textField("Priority", "priority", { type: "number", current: policy?.priority ?? 0 }),
     ),
     optionFields(policy?.definition, kind.options),
+    kind === POLICY && deduplicationFields(form, policy?.definition),
     (kind === POLICY || others.length > 0) &&
       pairsField("Other keys", "other", kind.otherExample, Object.fromEntries(others)),
     h(

@@ -18,6 +18,7 @@ import { h } from "../core/dom.js";
 import { counted } from "../core/format.js";
 import { navigate } from "../core/router.js";
 import { permittedVhosts } from "../core/session.js";
+import { deduplicationFields, readDeduplication } from "./deduplication.js";
 
 /**
  * @import { Figure } from "../core/format.js"
@@ -96,6 +97,7 @@ export function openNewQueue() {
       textField("Name", "name", { required: true }),
       vhostField(permittedVhosts("configure")),
       groupFields(form),
+      deduplicationFields(form),
       more(
         "Limits, dead letters and other options",
         selectField("Type", "type", [["", "Default"], "classic", "quorum", "stream"]),
@@ -118,6 +120,7 @@ export function openNewQueue() {
         ...type,
         ...age,
         ...readGrouping(form),
+        ...readDeduplication(form, "x-"),
         ...others,
       };
       await send("PUT", api("queues", vhost, queue), { durable: true, arguments: all });

@@ -7,6 +7,7 @@ import { table } from "../components/table.js";
 import { badge, muted, name, prose } from "../components/text.js";
 import { api, getText, send } from "../core/api.js";
 import { h } from "../core/dom.js";
+import { saveFile } from "../core/download.js";
 import { count, counted } from "../core/format.js";
 import { page } from "../core/page.js";
 import { scope } from "../core/router.js";
@@ -84,11 +85,8 @@ class Exporter {
 /** @param {string | null} vhost */
 async function download(vhost) {
   const text = await getText(api("definitions", vhost));
-  const link = document.createElement("a");
-  link.href = URL.createObjectURL(new Blob([text], { type: "application/json" }));
-  link.download = `bellwether-definitions-${new Date().toISOString().slice(0, 10)}.json`;
-  link.click();
-  setTimeout(() => URL.revokeObjectURL(link.href), 60_000);
+  const day = new Date().toISOString().slice(0, 10);
+  saveFile(`bellwether-definitions-${day}.json`, new Blob([text], { type: "application/json" }));
   toast("Exported the definitions.");
 }
 

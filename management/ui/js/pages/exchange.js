@@ -2,11 +2,13 @@
 // messages that wait in it if it is a delayed exchange.
 
 import { bindingTable } from "../components/bindings.js";
-import { button, card, cardBody, empty, heading, notice } from "../components/blocks.js";
+import { button, card, cardBody, empty, heading, notice, tiles } from "../components/blocks.js";
+import { deduplicationCard } from "../components/deduplication.js";
 import { diagram } from "../components/diagram.js";
 import { errorNotice } from "../components/dialog.js";
 import { fields, pairsField, read, readPairs, textField } from "../components/fields.js";
 import { loadScheduled, scheduledCard } from "../components/scheduled.js";
+import { rateAndTotal } from "../components/shared.js";
 import { loadPage, localPage, pagedCard } from "../components/table.js";
 import {
   badge,
@@ -95,13 +97,15 @@ function view({ exchange, access, outgoing, incoming, scheduled }, tester) {
     exchange.type === DELAYED_TYPE && badge(String(exchange.arguments["x-delayed-type"]), "accent"),
     exchangeFlags(exchange),
   );
-  const hint = muted("Nothing is published");
+  const hint = muted("This test publishes nothing");
   return [
     heading(title, {
       above,
       below: policy && ["Policy ", name(policy)],
       actions: actions(exchange, access, outgoing.total_count),
     }),
+    figures(exchange),
+    deduplicationCard(exchange.deduplication, exchange.arguments, "x-"),
     scheduled && scheduledCard({ kind: "exchanges", vhost, name: exchange.name }, scheduled),
     card("Where would a message go?", hint, cardBody(tester.view(outgoing.items))),
     card("Bindings", null, picture(exchange, outgoing, tester)),
@@ -111,6 +115,23 @@ function view({ exchange, access, outgoing, incoming, scheduled }, tester) {
       ),
     incoming.length > 0 &&
       card("Receives from", null, bindingTable(incoming, "source", access.write)),
+  ];
+}
+
+/** @param {Exchange} exchange */
+function figures({ message_stats: stats }) {
+  return [
+    Boolean(stats?.drop_unroutable_details?.rate) &&
+      notice(
+        "warning",
+        "This exchange is dropping messages that reach no queue. Check the publishers' routing keys against the bindings.",
+      ),
+    tiles([
+      ["Published", rateAndTotal(stats, "publish_in")],
+      ["To queues", rateAndTotal(stats, "publish_out")],
+      ["Unroutable, dropped", rateAndTotal(stats, "drop_unroutable")],
+      ["Unroutable, returned", rateAndTotal(stats, "return_unroutable")],
+    ]),
   ];
 }
 

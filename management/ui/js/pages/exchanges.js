@@ -39,6 +39,8 @@ function view(exchanges) {
         { title: "Policy", style: "roomy", cell: (one) => one.policy && name(one.policy) },
         rateColumn("Publish", "publish_in_details"),
         rateColumn("To queues", "publish_out_details", "roomy"),
+        rateColumn("Dropped", "drop_unroutable_details"),
+        rateColumn("Returned", "return_unroutable_details", "wide"),
       ]),
     ),
   ];

@@ -3,9 +3,9 @@
 import { card, empty, heading, loaded, notice, tiles } from "../components/blocks.js";
 import { historyCharts, historyQuery, rangeSelector } from "../components/history.js";
 import { icon } from "../components/icons.js";
-import { figure, oldest, vhostColumn } from "../components/shared.js";
+import { figure, oldest, rateAndTotal, vhostColumn } from "../components/shared.js";
 import { table } from "../components/table.js";
-import { muted, name, prose, queueLink } from "../components/text.js";
+import { exchangeLink, muted, name, prose, queueLink } from "../components/text.js";
 import { ApiError, api, attempt, get } from "../core/api.js";
 import { h } from "../core/dom.js";
 import { count, counted, rate, UNKNOWN } from "../core/format.js";
@@ -14,8 +14,9 @@ import { href, scope } from "../core/router.js";
 import { has } from "../core/session.js";
 
 /**
+ * @import { Child } from "../core/dom.js"
  * @import { Figure } from "../core/format.js"
- * @import { Issue, Overview, Paged, Queue, VirtualHost } from "../types.js"
+ * @import { Dropping, Issue, Overview, Paged, Queue, VirtualHost } from "../types.js"
  */
 
 /** The queues that are examined for a backlog. */
@@ -82,7 +83,7 @@ function view({ totals, queues, issues }) {
       below: vhost ? ["Virtual host ", name(vhost)] : ["Cluster ", name(totals.cluster_name ?? "")],
       actions: rangeSelector(),
     }),
-    attention(issues, queues),
+    attention(issues, queues, totals.dropping_exchanges ?? []),
     figures(totals),
     historyCharts(totals.queue_totals, totals.message_stats),
     card("Longest queues", all, loaded(queues, longestQueues)),
@@ -92,8 +93,9 @@ function view({ totals, queues, issues }) {
 /**
  * @param {Issue[] | ApiError} issues
  * @param {Paged<Queue> | ApiError} queues
+ * @param {Dropping[]} dropping
  */
-function attention(issues, queues) {
+function attention(issues, queues, dropping) {
   const failures = [issues, queues].filter((part) => part instanceof ApiError);
   const unknown = failures
     .slice(0, 1)
@@ -103,8 +105,9 @@ function attention(issues, queues) {
     ...(issues instanceof ApiError ? [] : issues),
     ...(queues instanceof ApiError ? [] : backlogIssues(queues.items)),
   ];
-  if (all.length === 0) return notice("good", h("strong", null, "Nothing needs attention."));
-  return card("Needs attention", null, h("ul", null, all.map(issueRow)));
+  const rows = [...all.map(issueRow), ...dropping.slice(0, NAMED).map(droppingRow)];
+  if (rows.length === 0) return notice("good", h("strong", null, "Nothing needs attention."));
+  return card("Needs attention", null, h("ul", null, rows));
 }
 
 /** @param {Queue[]} queues */
@@ -147,14 +150,35 @@ function issueRow({ severity, text, count: total, queues }) {
   );
 }
 
+/** @param {Dropping} exchange */
+function droppingRow(exchange) {
+  return h(
+    "li.issue.warning",
+    null,
+    icon("warning"),
+    h(
+      "p",
+      null,
+      `Unroutable messages are being dropped, at ${rate(exchange.rate)}`,
+      muted(" — "),
+      exchangeLink(exchange.vhost, exchange.name),
+      exchange.vhost !== scope() && muted(" in ", name(exchange.vhost)),
+    ),
+  );
+}
+
 /** @param {Overview} totals */
-function figures({ queue_totals, object_totals, unanswered_nodes }) {
+function figures({ queue_totals, object_totals, message_stats, unanswered_nodes }) {
   const queues_unknown = queue_totals?.queues_unknown;
   // A sum that lacks some queues or brokers is a lower bound.
   const sum = (/** @type {Figure} */ value, /** @type {unknown} */ isPartial) => {
     if (!isPartial) return count(value);
     return value ? `≥ ${count(value)}` : UNKNOWN;
   };
+  /** @type {[string, Child][]} */
+  const returned = message_stats?.return_unroutable
+    ? [["Unroutable, returned", rateAndTotal(message_stats, "return_unroutable")]]
+    : [];
   return [
     tiles([
       ["Ready", sum(queue_totals?.messages_ready, queues_unknown)],
@@ -162,6 +186,8 @@ function figures({ queue_totals, object_totals, unanswered_nodes }) {
       ["Queues", count(object_totals?.queues)],
       ["Consumers", sum(object_totals?.consumers, queues_unknown)],
       ["Connections", sum(object_totals?.connections, unanswered_nodes?.length)],
+      ["Unroutable, dropped", rateAndTotal(message_stats, "drop_unroutable")],
+      ...returned,
     ]),
     queues_unknown
       ? h(

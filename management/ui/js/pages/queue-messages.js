@@ -1,25 +1,28 @@
-// Browsing a queue's messages. The list is a snapshot: it changes only when the user asks or acts,
-// so that a message does not vanish while it is being read.
+// Browsing and searching a queue's messages. The list is a snapshot: it changes only when the user
+// asks or acts, so that a message does not vanish while it is being read.
 
-import { button, card, empty, facts, loaded, segments } from "../components/blocks.js";
-import { icon } from "../components/icons.js";
-import { badge, chips, code, exchangeLink, muted, name, queueLink } from "../components/text.js";
-import { ApiError, api, get } from "../core/api.js";
+import { button, card, empty, loaded } from "../components/blocks.js";
+import { about, body, summary } from "../components/message.js";
+import { RowSelection } from "../components/selection.js";
+import { muted } from "../components/text.js";
+import { api, get } from "../core/api.js";
 import { h } from "../core/dom.js";
-import { age, bytes, clock, dateTime, hexDump, indentJson, plain } from "../core/format.js";
+import { clock, count } from "../core/format.js";
 import { parameter, setQuery } from "../core/router.js";
 import { changeCount, emit } from "../core/signals.js";
+import { confirmRemove, openPublishFile, saveMessages } from "../forms/messages.js";
 import { openMove, openRedrive } from "../forms/moves.js";
+import { MessageSearch, searchForm } from "./queue-search.js";
 
 /**
- * @import { Child } from "../core/dom.js"
- * @import { Message, Queue } from "../types.js"
- * @typedef {{ items: Message[], next: number | null }} Snapshot
+ * @import { ApiError } from "../core/api.js"
+ * @import { Access, Chosen, Message, Queue } from "../types.js"
+ * @typedef {{ items: Message[], basis: string }} Listed
+ * @typedef {Listed & { next: number | null }} Snapshot
  */
 
-const PREVIEW_LETTERS = 200;
-
 export class MessageBrowser {
+  #queue;
   #path;
   /** What the snapshot was requested for. */
   #request = "";
@@ -36,34 +39,72 @@ export class MessageBrowser {
    * @type {Map<number, string>}
    */
   #open = new Map();
+  /** @type {RowSelection<Message>} */
+  #selection = new RowSelection(({ offset, time_ms }) => [offset, time_ms]);
+  /** @type {object | null} */
+  #filter = null;
+  /** @type {MessageSearch | null} */
+  #search = null;
 
   /**
    * @param {string} vhost
    * @param {string} queue
    */
   constructor(vhost, queue) {
+    this.#queue = { vhost, name: queue };
     this.#path = api("bellwether", "queues", vhost, queue, "messages");
   }
 
-  /** @param {Queue} queue */
-  view(queue) {
+  /**
+   * @param {Queue} queue
+   * @param {Access} may
+   */
+  view(queue, may) {
     if (this.#request !== currentRequest()) this.#read();
     const snapshot = this.#snapshot;
+    const search = this.#search;
     const tools = h(
       "div.row",
       null,
-      snapshot && muted(`Read at ${clock(this.#readAt)}, without consuming`),
+      this.#readAt > 0 && muted(`Read at ${clock(this.#readAt)}, without consuming`),
       button("Refresh", () => this.#read(), "small"),
+      may.write && button("Publish a saved file", () => openPublishFile(queue), "small"),
     );
+    const form = searchForm((filter) => this.#setFilter(filter), search !== null);
+    if (search)
+      return card("Messages", tools, form, search.status(queue), this.#rows(queue, search));
     const list = snapshot
       ? loaded(snapshot, (page) => this.#list(queue, page))
       : empty("queue", "Reading messages…");
-    return card("Messages", tools, list);
+    return card("Messages", tools, form, list);
   }
+
+  /** @param {object | null} filter */
+  #setFilter(filter) {
+    this.#forgetSearch();
+    this.#filter = filter;
+    // The search ends with its form, when the user leaves the tab.
+    if (filter) addEventListener("hashchange", this.#forgetSearch, { once: true });
+    emit("redraw");
+  }
+
+  #forgetSearch = () => {
+    this.#search?.stop();
+    this.#filter = null;
+    this.#snapshot = null;
+    this.#request = "";
+    this.#open.clear();
+  };
 
   async #read() {
     const request = currentRequest();
     this.#request = request;
+    this.#search?.stop();
+    this.#search = this.#filter && new MessageSearch(this.#queue, this.#filter);
+    if (this.#search) {
+      this.#readAt = Date.now();
+      return this.#search.run();
+    }
     /** @type {Snapshot | ApiError} */
     const snapshot = await get(this.#path, null, { from: parameter("from") }).catch(
       (error) => error,
@@ -77,7 +118,7 @@ export class MessageBrowser {
    * @param {Queue} queue
    * @param {Snapshot} snapshot
    */
-  #list(queue, { items, next }) {
+  #list(queue, { items, basis, next }) {
     const from = parameter("from");
     const goNext = () => {
       this.#previous.set(String(next), from);
@@ -85,7 +126,7 @@ export class MessageBrowser {
     };
     return [
       items.length === 0 && empty("queue", from ? "No later messages" : "This queue is empty"),
-      items.map((message) => this.#message(queue, message)),
+      this.#rows(queue, { items, basis }),
       (from || next !== null) &&
         h(
           "nav.card-foot.row",
@@ -101,9 +142,35 @@ export class MessageBrowser {
 
   /**
    * @param {Queue} queue
-   * @param {Message} message
+   * @param {Listed} listed
    */
-  #message(queue, message) {
+  #rows(queue, { items, basis }) {
+    const messages = this.#selection.narrowTo(items);
+    const label = messages.length > 0 ? `${count(messages.length)} selected` : "Select all";
+    return (
+      items.length > 0 && [
+        h(
+          "div.selection.row",
+          null,
+          h("label.check", null, this.#selection.box(items, "Select all"), label),
+          messages.length > 0 && actions(queue, { basis, messages }, "selected"),
+        ),
+        items.map((message) => this.#message(queue, message, basis)),
+      ]
+    );
+  }
+
+  /**
+   * @param {Queue} queue
+   * @param {Message} message
+   * @param {string} basis
+   */
+  #message(queue, message, basis) {
+    const chosen = { basis, messages: [message] };
+    const buttons = [
+      message.death && button("Redrive this message", () => openRedrive(queue, message), "small"),
+      actions(queue, chosen, "this message"),
+    ];
     const { offset } = message;
     const choose = (/** @type {string | null} */ format) => {
       if (format === null) this.#open.delete(offset);
@@ -116,106 +183,33 @@ export class MessageBrowser {
     return h(
       "details.message",
       { key: offset, ontoggle },
-      summary(message),
+      summary(message, this.#selection.box([message], `Select message ${offset}`)),
       format !== undefined &&
-        h("div.message-detail.columns", null, body(message, format, choose), about(queue, message)),
+        h(
+          "div.message-detail.columns",
+          null,
+          body(message, format, choose),
+          about(queue, message, buttons),
+        ),
     );
   }
 }
 
-function currentRequest() {
-  return `${parameter("from")} ${changeCount()}`;
-}
-
-/** @param {Message} message */
-function summary(message) {
-  const text = message.body_decoded ?? message.body_text ?? message.body_hex ?? "";
-  return h(
-    "summary",
-    null,
-    icon("chevron"),
-    muted(`#${message.offset}`),
-    h("span.preview", null, text.slice(0, PREVIEW_LETTERS) || muted("empty")),
-    chips(
-      message.death && badge(message.death.reason, "warning"),
-      message.redelivered && badge("redelivered"),
-    ),
-    h("span.muted.number.roomy", null, bytes(message.bytes)),
-    h("span.muted.number.roomy", null, `${age(message.time_ms)} ago`),
-  );
-}
-
-/**
- * @param {Message} message
- * @param {string} chosen
- * @param {(format: string) => void} choose
- */
-function body({ body_text, body_hex, body_decoded, truncated, bytes: size }, chosen, choose) {
-  const encoded = () =>
-    Array.from(new TextEncoder().encode(body_text), (byte) => byte.toString(16).padStart(2, "0"));
-  const json = body_text === undefined ? null : indentJson(body_text);
-  /** @type {Record<string, () => string>} */
-  const formats = {};
-  if (body_decoded) formats.MessagePack = () => indentJson(body_decoded) ?? body_decoded;
-  if (json) formats.JSON = () => json;
-  if (body_text !== undefined) formats.Text = () => body_text;
-  formats.Hex = () => hexDump(body_hex ?? encoded().join(""));
-  const format = chosen || (Object.keys(formats)[0] ?? "");
-  return h(
-    "div.stack",
-    null,
-    h(
-      "div.row",
-      null,
-      segments("Body format", Object.keys(formats), format, choose),
-      truncated && muted(`The first 32 KiB of ${bytes(size)}`),
-    ),
-    h("pre.body", { tabindex: 0, class: format === "Hex" && "hex" }, formats[format]?.()),
-  );
-}
-
 /**
  * @param {Queue} queue
- * @param {Message} message
+ * @param {Chosen} chosen
+ * @param {string} what
  */
-function about(queue, message) {
-  const { death, headers, properties } = message;
-  /** @type {(values: Record<string, unknown>) => [string, Child][]} */
-  const rows = (values) =>
-    Object.entries(values).map(([key, value]) => [
-      key,
-      code(indentJson(plain(value)) ?? plain(value)),
-    ]);
-  return h(
-    "div.stack",
-    null,
-    facts([
-      ["Arrived", dateTime(message.time_ms)],
-      ["Due", message.due_ms !== null && dateTime(message.due_ms)],
-      ["Exchange", exchangeLink(queue.vhost, message.exchange)],
-      ["Routing key", name(message.routing_key)],
-      ["Requeues", message.requeues || null],
-      ["Dead letter from", death && [queueLink(queue.vhost, death.queue), ` (${death.reason})`]],
-      ...rows(properties),
-    ]),
-    Object.keys(headers).length > 0 && [h("h3", null, "Headers"), facts(rows(withDates(headers)))],
-    h(
-      "div.row",
-      null,
-      death && button("Redrive this message", () => openRedrive(queue, message), "small"),
-      button("Move this message", () => openMove(queue, message), "small"),
-    ),
-  );
+function actions(queue, chosen, what) {
+  return [
+    button(`Save ${what}`, () => saveMessages(queue, chosen), "small"),
+    queue.type !== "stream" && [
+      button(`Move ${what}`, () => openMove(queue, chosen), "small"),
+      button(`Remove ${what}`, () => confirmRemove(queue, chosen), "small danger"),
+    ],
+  ];
 }
 
-/**
- * The headers, with the Unix milliseconds in `x-death` as dates. Each value is JSON text.
- * @param {Record<string, string>} headers
- */
-function withDates(headers) {
-  const dated = headers["x-death"]?.replace(
-    /([{,]"(?:last-)?time":)(\d{1,15})(?=[,}])/g,
-    (_, key, ms) => key + JSON.stringify(dateTime(Number(ms))),
-  );
-  return dated === undefined ? headers : { ...headers, "x-death": dated };
+function currentRequest() {
+  return `${parameter("from")} ${changeCount()}`;
 }

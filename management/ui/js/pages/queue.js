@@ -8,9 +8,11 @@ import {
   empty,
   facts,
   heading,
+  notice,
   tabs,
   tiles,
 } from "../components/blocks.js";
+import { deduplicationCard } from "../components/deduplication.js";
 import { historyCharts, historyQuery, rangeSelector } from "../components/history.js";
 import { loadScheduled, scheduledCard } from "../components/scheduled.js";
 import { CONSUMERS_MAX, consumerTable, healthBadge, oldest } from "../components/shared.js";
@@ -25,7 +27,9 @@ import { loadAccess } from "../core/session.js";
 import { openBind } from "../forms/bindings.js";
 import { openMove, openRedrive } from "../forms/moves.js";
 import { openPublish } from "../forms/publish.js";
+import { canPause, confirmAction } from "../forms/queue-actions.js";
 import { confirmDeleteQueue, confirmPurge } from "../forms/queues.js";
+import { loadPartitionedOf, partitionedLink } from "./partitioned.js";
 import { cursorsTab, loadCursors } from "./queue-cursors.js";
 import { groupsTab, loadGroups } from "./queue-groups.js";
 import { MessageBrowser } from "./queue-messages.js";
@@ -80,7 +84,19 @@ async function load(vhost, name, signal) {
     tab === "scheduled" && (await loadScheduled({ kind: "queues", vhost, name }, signal));
   const groups = tab === "groups" && (await loadGroups(vhost, name, signal));
   const cursors = tab === "cursors" && (await loadCursors(vhost, name, signal));
-  return { tab, queue, access, bindings, elections, explanation, scheduled, groups, cursors };
+  const [whole] = await loadPartitionedOf([queue], signal);
+  return {
+    whole,
+    tab,
+    queue,
+    access,
+    bindings,
+    elections,
+    explanation,
+    scheduled,
+    groups,
+    cursors,
+  };
 }
 
 /**
@@ -94,9 +110,12 @@ function view(data, browser) {
     " in virtual host ",
     name(queue.vhost),
   ];
-  const title = h("span.row", null, name(queue.name), healthBadge(queue));
+  const title = h("span.row", null, name(queue.name), states(queue));
+  const below = data.whole && ["A partition of ", partitionedLink(data.whole)];
   return [
-    heading(title, { above, actions: actions(queue, access) }),
+    heading(title, { above, below, actions: actions(queue, access) }),
+    queue.paused &&
+      notice("warning", "Deliveries are paused. Consumers get nothing, and publishing goes on."),
     explanation && diagnosis(explanation),
     queue.messages_dlx
       ? h(
@@ -108,13 +127,19 @@ function view(data, browser) {
     figures(queue),
     tabs(offeredTabs(queue, access), tab),
     tab === "overview" && overviewTab(queue),
-    tab === "messages" && browser.view(queue),
+    tab === "messages" && browser.view(queue, access),
     scheduled && scheduledCard({ kind: "queues", vhost: queue.vhost, name: queue.name }, scheduled),
     groups && groupsTab(groups),
     cursors && cursorsTab(queue, cursors),
     bindings && bindingsTab(queue, bindings, access),
     tab === "replicas" && explanation && replicasTab(explanation, elections),
   ];
+}
+
+/** @param {Queue} queue */
+function states(queue) {
+  if (!queue.paused) return healthBadge(queue);
+  return [queue.health !== "running" && healthBadge(queue), badge("Paused", "warning")];
 }
 
 /** @param {Queue} queue */
@@ -161,6 +186,8 @@ function actions(queue, may) {
   return [
     may.write &&
       button("Publish", () => openPublish(queue.vhost, "", { queue: queue.name }), "primary"),
+    may.configure && canPause(queue) && button("Pause", () => confirmAction("pause", [queue])),
+    may.configure && queue.paused && button("Resume", () => confirmAction("resume", [queue])),
     mayRemove && button("Move", () => openMove(queue)),
     mayRemove && button("Redrive", () => openRedrive(queue)),
     mayRemove && button("Purge", () => confirmPurge(queue), "danger"),
@@ -188,6 +215,7 @@ function overviewTab(queue) {
     h("div.row.spread", null, h("h2", null, "Activity"), rangeSelector()),
     historyCharts(queue, queue.message_stats),
     card("Consumers", null, consumers.length > 0 ? listed : none),
+    deduplicationCard(queue.deduplication, queue.effective_options ?? {}, ""),
     card("Settings", null, cardBody(settings(queue))),
   ];
 }
@@ -196,6 +224,7 @@ function overviewTab(queue) {
 function settings(queue) {
   const { exclusive, auto_delete, policy, effective_options = {}, ignored = [] } = queue;
   return facts([
+    ["Type", queue.type],
     ["Leader", brokerName(queue.node)],
     [
       "Lifetime",

@@ -1,42 +1,61 @@
 // The list of queues.
 
 import { addButton, button, empty, heading, segments } from "../components/blocks.js";
+import { RowSelection } from "../components/selection.js";
 import { figure, healthBadge, oldest, rateColumn, vhostColumn } from "../components/shared.js";
 import { loadPage, pagedCard, table } from "../components/table.js";
 import { badge, brokerName, chips, name, queueLink } from "../components/text.js";
 import { api } from "../core/api.js";
 import { h } from "../core/dom.js";
-import { bytes } from "../core/format.js";
+import { bytes, count, sentence } from "../core/format.js";
 import { page } from "../core/page.js";
 import { parameter, scope, setQuery } from "../core/router.js";
 import { permittedVhosts } from "../core/session.js";
+import { openNewPartitioned } from "../forms/partitioned.js";
+import { canPause, confirmAction } from "../forms/queue-actions.js";
 import { openNewQueue } from "../forms/queues.js";
+import { loadPartitionedOf, partitionedCard } from "./partitioned.js";
 
 /**
  * @import { Column } from "../components/table.js"
+ * @import { Child } from "../core/dom.js"
  * @import { Paged, Queue } from "../types.js"
  */
 
 export function queuesPage() {
-  return page("Queues", load, view);
+  /** @type {RowSelection<Queue>} */
+  const selection = new RowSelection(identify);
+  return page("Queues", load, (data) => view(data, selection));
+}
+
+/** @param {Queue} queue */
+function identify({ vhost, name }) {
+  return [vhost, name];
+}
+
+/** @param {AbortSignal} signal */
+async function load(signal) {
+  const filters = { leader: parameter("leader"), unhealthy: parameter("unhealthy") };
+  /** @type {Paged<Queue>} */
+  const queues = await loadPage(api("queues", scope()), signal, filters);
+  return { queues, partitioned: await loadPartitionedOf(queues.items, signal) };
 }
 
 /**
- * @param {AbortSignal} signal
- * @returns {Promise<Paged<Queue>>}
+ * @param {Awaited<ReturnType<typeof load>>} data
+ * @param {RowSelection<Queue>} selection
  */
-function load(signal) {
-  const filters = { leader: parameter("leader"), unhealthy: parameter("unhealthy") };
-  return loadPage(api("queues", scope()), signal, filters);
-}
-
-/** @param {Paged<Queue>} queues */
-function view(queues) {
-  const add = permittedVhosts("configure").length > 0 && addButton("New queue", openNewQueue);
+function view({ queues, partitioned }, selection) {
+  const add = permittedVhosts("configure").length > 0 && [
+    button("New partitioned stream", openNewPartitioned),
+    addButton("New queue", openNewQueue),
+  ];
+  const selected = selection.narrowTo(queues.items);
   const [leader, unhealthy] = [parameter("leader"), parameter("unhealthy")];
   const filters = h(
     "div.row",
     null,
+    selected.length > 0 && actions(selected),
     leader &&
       button(`Led by broker ${leader} ✕`, () => setQuery({ leader: null, page: null }), "small"),
     segments("Health", ["All", "Unhealthy"], unhealthy ? "Unhealthy" : "All", (choice) =>
@@ -53,10 +72,51 @@ function view(queues) {
         );
   return [
     heading("Queues", { actions: add }),
+    partitionedCard(partitioned),
     pagedCard(queues, { noun: "queues", whenEmpty, filters }, (rows) =>
-      table(rows, (one) => [one.vhost, one.name], columns()),
+      table(rows, identify, [selectColumn(rows, selection), ...columns()]),
     ),
   ];
+}
+
+/**
+ * Each action takes those of the selected queues that it applies to.
+ * @param {Queue[]} selected
+ */
+function actions(selected) {
+  const permitted = (/** @type {"configure" | "read"} */ kind) =>
+    selected.filter(({ vhost }) => permittedVhosts(kind).includes(vhost));
+  /** @type {(action: Parameters<typeof confirmAction>[0], queues: Queue[], style?: string) => Child} */
+  const offer = (action, queues, style = "small") =>
+    queues.length > 0 && button(sentence(action), () => confirmAction(action, queues), style);
+  return [
+    h("strong", null, `${count(selected.length)} selected`),
+    offer("pause", permitted("configure").filter(canPause)),
+    offer(
+      "resume",
+      permitted("configure").filter(({ paused }) => paused),
+    ),
+    offer(
+      "purge",
+      permitted("read").filter(({ type }) => type !== "stream"),
+      "small danger",
+    ),
+    offer("delete", permitted("configure"), "small danger"),
+  ];
+}
+
+/**
+ * @param {Queue[]} rows
+ * @param {RowSelection<Queue>} selection
+ * @returns {Column<Queue>}
+ */
+function selectColumn(rows, selection) {
+  return {
+    title: "Select",
+    style: "select",
+    head: selection.box(rows, "Select all on this page"),
+    cell: (one) => selection.box([one], `Select ${one.name}`),
+  };
 }
 
 /** @returns {Column<Queue>[]} */
@@ -64,6 +124,8 @@ function columns() {
   return [
     { title: "Name", sort: "name", cell: nameCell },
     vhostColumn(),
+    { title: "Type", style: "roomy", cell: (one) => one.type },
+    { title: "Policy", sort: "policy", style: "roomy clipped", cell: policyCell },
     {
       title: "Ready",
       sort: "messages_ready",
@@ -107,8 +169,18 @@ function nameCell(queue) {
     queueLink(queue.vhost, queue.name),
     queue.health !== "running" && healthBadge(queue),
     queue.tainted && badge("Tainted", "critical"),
-    queue.type === "stream" && badge("stream"),
+    queue.paused && badge("Paused", "warning"),
+    queue.type === "stream" && h("span.phone", null, badge("stream")),
+    queue.deduplication && badge("deduplicates"),
     queue.exclusive && badge("exclusive"),
     !vhostColumn().hidden && queue.vhost !== "/" && h("span.hint.phone", null, name(queue.vhost)),
+  );
+}
+
+/** @param {Queue} queue */
+function policyCell({ policy, operator_policy }) {
+  return chips(
+    policy && name(policy),
+    operator_policy && badge(["operator: ", name(operator_policy)]),
   );
 }

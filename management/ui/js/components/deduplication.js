@@ -1,0 +1,45 @@
+// What a deduplicating queue or exchange counts as a duplicate, and how many it has dropped.
+
+import { bytes, count, counted, duration } from "../core/format.js";
+import { card, cardBody, facts, notice } from "./blocks.js";
+import { code, muted } from "./text.js";
+
+/** @import { Arguments, Deduplication } from "../types.js" */
+
+export const KEY_HEADER = "x-deduplication-header";
+
+/**
+ * @param {Deduplication | undefined} figures
+ * @param {Arguments} options
+ * @param {string} prefix What precedes a policy key in `options`.
+ */
+export function deduplicationCard(figures, options, prefix) {
+  if (!figures) return null;
+  const option = (/** @type {string} */ key) => options[prefix + key];
+  const key =
+    option("deduplicate-by") === "message-id"
+      ? "The message id, with the user, the body and the headers"
+      : ["The header ", code(String(option("deduplication-header") ?? KEY_HEADER))];
+  const ttl = Number(option("cache-ttl"));
+  const size = Number(option("cache-size"));
+  const shrunk = figures.shrunk_window_ms;
+  return card(
+    "Deduplication",
+    null,
+    cardBody(
+      shrunk !== null &&
+        notice(
+          "warning",
+          `A limit has shrunk the window to ${duration(shrunk)}. A later duplicate is stored again.`,
+        ),
+      facts([
+        ["Key", key],
+        ["Window", ttl > 0 && `${duration(ttl)} after the first message`],
+        ["Cache size", size > 0 && counted(size, "key")],
+        ["Keys held", [count(figures.keys), muted(` (${bytes(figures.bytes)})`)]],
+        ["Duplicates dropped", count(figures.duplicates)],
+        ["Keys forgotten early", figures.forgotten_early > 0 && count(figures.forgotten_early)],
+      ]),
+    ),
+  );
+}

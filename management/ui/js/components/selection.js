@@ -1,0 +1,48 @@
+// Checkboxes that select rows of a list, for an action on several of them.
+
+import { h } from "../core/dom.js";
+import { emit } from "../core/signals.js";
+
+/** @template T */
+export class RowSelection {
+  #identify;
+  /** @type {Set<string>} */
+  #chosen = new Set();
+
+  /** @param {(row: T) => unknown[]} identify Values that tell a row from the others. */
+  constructor(identify) {
+    this.#identify = (/** @type {T} */ row) => JSON.stringify(identify(row));
+  }
+
+  /**
+   * The selected rows. Others are deselected, so that no action reaches a row that is not shown.
+   * @param {T[]} shown
+   */
+  narrowTo(shown) {
+    const rows = shown.filter((row) => this.#has(row));
+    this.#chosen = new Set(rows.map(this.#identify));
+    return rows;
+  }
+
+  /**
+   * A checkbox that selects or deselects all of `rows`.
+   * @param {T[]} rows
+   * @param {string} label
+   */
+  box(rows, label) {
+    const current = rows.every((row) => this.#has(row));
+    const onchange = () => {
+      for (const key of rows.map(this.#identify)) {
+        if (current) this.#chosen.delete(key);
+        else this.#chosen.add(key);
+      }
+      emit("redraw");
+    };
+    return h("input", { type: "checkbox", "aria-label": label, current, onchange });
+  }
+
+  /** @param {T} row */
+  #has(row) {
+    return this.#chosen.has(this.#identify(row));
+  }
+}

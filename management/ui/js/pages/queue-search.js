@@ -1,0 +1,141 @@
+// Searching a queue's messages. Each request scans a part of the queue, so the search shows its
+// progress, and the broker does no more work once the page stops asking.
+
+import { button } from "../components/blocks.js";
+import { errorNotice } from "../components/dialog.js";
+import { read, textField } from "../components/fields.js";
+import { api, send } from "../core/api.js";
+import { h } from "../core/dom.js";
+import { count, counted } from "../core/format.js";
+import { emit } from "../core/signals.js";
+import { storedMessages } from "../forms/queues.js";
+
+/** @import { Message, Named, Queue, SearchStep } from "../types.js" */
+
+/** The search waits for the user after each batch of this many matches. */
+const BATCH = 100;
+/** The most messages that one action can take. */
+const MATCHES_MAX = 1000;
+
+/**
+ * @param {(filter: object | null) => void} search Gets `null` if every field is empty.
+ * @param {boolean} isSearching
+ */
+export function searchForm(search, isSearching) {
+  const onsubmit = (/** @type {Event & { currentTarget: HTMLFormElement }} */ event) => {
+    event.preventDefault();
+    search(readFilter(new FormData(event.currentTarget)));
+  };
+  const pair = { pattern: "[^=]+=.*", placeholder: "name=value", title: "name=value" };
+  return h(
+    "form.card-body.filter",
+    { role: "search", onsubmit, onreset: () => search(null) },
+    textField("Body contains", "body"),
+    textField("Message id", "message_id"),
+    textField("Routing key", "routing_key"),
+    textField("Header", "header", pair),
+    h(
+      "div.row",
+      null,
+      h("button.button.primary", { type: "submit" }, "Search"),
+      h("button.button", { type: "reset", "aria-disabled": !isSearching && "true" }, "Clear"),
+    ),
+  );
+}
+
+/** @param {FormData} form */
+function readFilter(form) {
+  /** @type {Record<string, unknown>} */
+  const filter = {};
+  for (const key of ["body", "message_id", "routing_key"]) {
+    if (read(form, key) !== "") filter[key] = read(form, key);
+  }
+  const [header, ...value] = read(form, "header").split("=");
+  if (header) filter.headers = { [header.trim()]: value.join("=").trim() };
+  return Object.keys(filter).length > 0 ? filter : null;
+}
+
+export class MessageSearch {
+  /** @type {Message[]} */
+  items = [];
+  /** Identifies the log that the offsets of `items` refer to. */
+  basis = "";
+  #path;
+  #filter;
+  #scanned = 0;
+  /** @type {SearchStep["next"] | undefined} `undefined` at the start, and `null` at the end. */
+  #cursor;
+  /** @type {AbortController | null} */
+  #running = null;
+  /** @type {unknown} */
+  #error = null;
+
+  /**
+   * @param {Named} queue
+   * @param {object} filter
+   */
+  constructor({ vhost, name }, filter) {
+    this.#path = api("bellwether", "queues", vhost, name, "search");
+    this.#filter = filter;
+  }
+
+  /** Goes on until the next batch is complete, the queue ends, or the search is stopped. */
+  async run() {
+    this.#running = new AbortController();
+    this.#error = null;
+    const { signal } = this.#running;
+    const wanted = Math.min(this.items.length + BATCH, MATCHES_MAX);
+    try {
+      while (this.#cursor !== null && this.items.length < wanted) {
+        const order = { ...this.#filter, cursor: this.#cursor, limit: wanted - this.items.length };
+        /** @type {SearchStep} */
+        const step = await send("POST", this.#path, order);
+        if (signal.aborted) return;
+        this.items.push(...step.items);
+        this.basis ||= step.basis;
+        this.#scanned += step.scanned;
+        this.#cursor = step.next;
+        emit("redraw");
+      }
+    } catch (error) {
+      if (signal.aborted) return;
+      this.#error = error;
+    }
+    this.#running = null;
+    emit("redraw");
+  }
+
+  stop() {
+    this.#running?.abort();
+    this.#running = null;
+  }
+
+  /** @param {Queue} queue */
+  status(queue) {
+    const isOver = this.#cursor === null;
+    const isFull = this.items.length >= MATCHES_MAX;
+    const total = Math.max(storedMessages(queue) ?? 0, this.#scanned);
+    const scope = isOver
+      ? count(this.#scanned)
+      : `the first ${count(this.#scanned)} of ${count(total)}`;
+    const toggle = () => {
+      if (this.#running) this.stop();
+      else this.run();
+      emit("redraw");
+    };
+    return h(
+      "div.card-body.stack",
+      null,
+      h(
+        "div.row",
+        { role: "status" },
+        this.#running &&
+          h("progress", { value: this.#scanned, max: total || 1, "aria-label": "Searched" }),
+        h("span", null, `Found ${counted(this.items.length, "message")} among ${scope}.`),
+        !isOver && !isFull && button(this.#running ? "Stop" : "Continue", toggle, "small"),
+        !isOver && isFull && "The page holds no more. Narrow the search, or use the command line.",
+      ),
+      this.#error !== null && errorNotice(this.#error),
+    );
+  }
+}
