@@ -43,6 +43,7 @@ mod placement;
 pub mod policy;
 pub mod publish;
 pub mod queue;
+mod queue_actions;
 mod quotas;
 mod rebalance;
 mod rebalance_connections;

@@ -1,5 +1,4 @@
-//! `bellwether queue`: declares, deletes, purges and binds queues, and dispatches
-//! the other queue subcommands.
+//! `bellwether queue`: declares and binds queues, and dispatches the other queue subcommands.
 
 use bellwether_client::{
     Binding, Client, DeclareError, Declared, ExchangeName, GroupBy, Lifetime, QueryError,
@@ -19,11 +18,12 @@ use super::explain;
 use super::groups::{self, GroupsArgs};
 use super::limits::{LimitArgs, retries_json};
 use super::moving::{self, MoveArgs, RedriveArgs};
+use super::queue_actions::{self, Action, QueueNames};
 use super::scheduled::{self, Change, Holder, SelectionArgs};
 use super::search::{self, SearchArgs, export, remove};
 use super::stats::queues;
-use super::table::{grouped, listed, print_json, print_line, print_warning};
-use super::{describe, outage, unbind};
+use super::table::{listed, print_json, print_line, print_warning};
+use super::{describe, unbind};
 use crate::outcome::Failure;
 
 /// Flags of `queue`.
@@ -41,8 +41,8 @@ enum QueueCommand {
     Declare(DeclareArgs),
     /// Delete a queue, its messages and its bindings
     Delete {
-        /// Queue name
-        name: QueueName,
+        #[command(flatten)]
+        queues: QueueNames,
         /// Delete only if the queue has no consumers
         #[arg(long)]
         if_unused: bool,
@@ -51,10 +51,7 @@ enum QueueCommand {
         if_empty: bool,
     },
     /// Remove all ready and scheduled messages from a queue; unacknowledged messages stay
-    Purge {
-        /// Queue name
-        name: QueueName,
-    },
+    Purge(QueueNames),
     /// Show a queue's messages without consuming them
     Browse(BrowseArgs),
     /// Find messages by id, header, routing key or body text, without consuming them
@@ -64,15 +61,9 @@ enum QueueCommand {
     /// Preview or remove matching messages; unacknowledged messages stay
     Remove(remove::RemoveArgs),
     /// Stop a queue's deliveries until it is resumed; publishes go on
-    Pause {
-        /// Queue name
-        name: QueueName,
-    },
+    Pause(QueueNames),
     /// Let a paused queue deliver again
-    Resume {
-        /// Queue name
-        name: QueueName,
-    },
+    Resume(QueueNames),
     /// Count a queue's scheduled messages, and list them by due time
     Scheduled {
         /// Queue name
@@ -218,36 +209,21 @@ pub async fn run(args: QueueArgs) -> Result<(), Failure> {
     let json = args.client.json;
     match args.command {
         QueueCommand::Declare(declare) => self::declare(&client, declare, json).await,
-        QueueCommand::Delete { name, if_unused, if_empty } => {
-            client.delete_with(&name, if_unused, if_empty).await?;
-            print_result(
-                json,
-                &json!({ "queue": name.as_str(), "deleted": true }),
-                &format!("queue {name} is deleted"),
-            )
+        QueueCommand::Delete { queues, if_unused, if_empty } => {
+            queue_actions::run(&client, Action::Delete { if_unused, if_empty }, queues, json).await
         }
-        QueueCommand::Purge { name } => {
-            let purged = outage::purge(&client, &name).await?;
-            let text = match purged {
-                1 => format!("1 message was removed from queue {name}"),
-                many => format!("{} messages were removed from queue {name}", grouped(many)),
-            };
-            print_result(json, &json!({ "queue": name.as_str(), "purged": purged }), &text)
+        QueueCommand::Purge(queues) => {
+            queue_actions::run(&client, Action::Purge, queues, json).await
         }
         QueueCommand::Browse(args) => browse::run(&client, &args, json).await,
         QueueCommand::Search(args) => Box::pin(search::run(&client, &args, json)).await,
         QueueCommand::Export(args) => Box::pin(export::run(&client, &args, json)).await,
         QueueCommand::Remove(args) => Box::pin(remove::run(&client, &args, json)).await,
-        QueueCommand::Pause { name } => {
-            client.pause(&name).await?;
-            let text =
-                format!("queue {name} is paused; consumers keep the messages that they hold");
-            print_result(json, &json!({ "queue": name.as_str(), "paused": true }), &text)
+        QueueCommand::Pause(queues) => {
+            queue_actions::run(&client, Action::Pause, queues, json).await
         }
-        QueueCommand::Resume { name } => {
-            client.resume(&name).await?;
-            let text = format!("queue {name} is resumed");
-            print_result(json, &json!({ "queue": name.as_str(), "paused": false }), &text)
+        QueueCommand::Resume(queues) => {
+            queue_actions::run(&client, Action::Resume, queues, json).await
         }
         QueueCommand::Scheduled { name, list } => {
             scheduled::list(&client, &Holder::Queue(name), &list, json).await
@@ -271,10 +247,6 @@ pub async fn run(args: QueueArgs) -> Result<(), Failure> {
         }
         QueueCommand::Unbind(bind) => unbind::run(&client, bind.binding()?, json).await,
     }
-}
-
-fn print_result(as_json: bool, value: &Value, text: &str) -> Result<(), Failure> {
-    if as_json { print_json(value) } else { print_line(text) }
 }
 
 async fn declare(client: &Client, args: DeclareArgs, json: bool) -> Result<(), Failure> {

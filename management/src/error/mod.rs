@@ -70,6 +70,10 @@ impl ApiError {
         ApiError::new(StatusCode::INTERNAL_SERVER_ERROR, "internal_error", reason)
     }
 
+    pub(crate) fn may_have_taken_effect(&self) -> bool {
+        matches!(self.status, StatusCode::GATEWAY_TIMEOUT | StatusCode::INTERNAL_SERVER_ERROR)
+    }
+
     pub(crate) fn missing_tag(tag: Tag) -> ApiError {
         ApiError::not_authorised(match tag {
             Tag::Administrator => "Not administrator user",

@@ -4,6 +4,7 @@ use bellwether_client::stats::{
     Page, QueueActivity, QueueQuery, QueueSort, QueueState, QueueStats,
 };
 use bellwether_client::{BrokerId, Client, ErrorCode, QueryError, QueueSummary, VirtualHost};
+use bellwether_definitions::Queue;
 use clap::Args;
 use serde_json::{Value, json};
 
@@ -15,7 +16,7 @@ use crate::commands::queue::summary_json;
 use crate::commands::table::{grouped, listed, print_warning};
 use crate::outcome::Failure;
 
-pub const ORDERS: [Order<QueueSort>; 11] = [
+pub const ORDERS: [Order<QueueSort>; 12] = [
     Order::ascending("name", "QUEUE", QueueSort::Name),
     Order::descending("ready", "READY", QueueSort::Ready),
     Order::descending("unacked", "UNACKED", QueueSort::Unacked),
@@ -27,11 +28,12 @@ pub const ORDERS: [Order<QueueSort>; 11] = [
     Order::descending("ack", "ACK/S", QueueSort::AckRate),
     Order::ascending("leader", "LEADER", QueueSort::Leader),
     Order::descending("state", "STATE", QueueSort::State),
+    Order::ascending("policy", "POLICY", QueueSort::Policy),
 ];
 
 type QueueColumn = Column<QueueStats>;
 
-pub const COLUMNS: [QueueColumn; 17] = [
+pub const COLUMNS: [QueueColumn; 18] = [
     QueueColumn::text("QUEUE", 0, |queue| queue.summary.name.to_string()),
     QueueColumn::figure("READY", 1, |queue| figure(queue, |now| grouped(now.due()))),
     QueueColumn::figure("UNACKED", 3, |queue| figure(queue, |now| grouped(now.unacked))),
@@ -48,7 +50,8 @@ pub const COLUMNS: [QueueColumn; 17] = [
     QueueColumn::text("REPLICAS", WIDE, |queue| listed(&queue.summary.replicas)),
     QueueColumn::figure("MIN-ISR", WIDE, |queue| queue.summary.min_isr.to_string()),
     QueueColumn::figure("EPOCH", WIDE, |queue| queue.summary.epoch.to_string()),
-    QueueColumn::text("POLICY", WIDE, |queue| or_none(queue.summary.policy.as_ref())),
+    QueueColumn::text("POLICY", 9, |queue| or_none(queue.summary.policy.as_ref())).unless_all(NONE),
+    QueueColumn::text("TYPE", 7, kind).unless_all("classic"),
 ];
 
 /// Flags of `queue list`.
@@ -57,7 +60,7 @@ pub const COLUMNS: [QueueColumn; 17] = [
     after_help = "CONS is the number of consumers, and OLDEST the age of the oldest message.\n\
     IN/S, OUT/S and ACK/S are messages published, delivered and acknowledged per second.\n\
     A figure is ? (null in JSON) if the queue's leader did not report it.\n\
-    --wide adds the in-sync replicas, replicas, min-isr, epoch and policy."
+    --wide adds the in-sync replicas, replicas, min-isr and epoch."
 )]
 pub struct ListArgs {
     /// Column to sort by; figures start with the highest
@@ -155,6 +158,11 @@ fn oldest(now: &QueueActivity) -> String {
     }
 }
 
+fn kind(queue: &QueueStats) -> String {
+    let name = queue.summary.name.clone();
+    Queue::existing(name, queue.declared.clone(), queue.amqp.as_ref()).kind().to_owned()
+}
+
 fn state(queue: &QueueStats) -> String {
     let tainted = if queue.summary.tainted { " (tainted)" } else { "" };
     match queue.state {
@@ -171,6 +179,7 @@ fn to_json(queue: &QueueStats) -> Value {
         ("tainted", json!(queue.summary.tainted)),
         ("paused", json!(queue.paused)),
         ("vhost", json!(queue.virtual_host.as_str())),
+        ("type", json!(kind(queue))),
         ("state", json!(queue.state.name())),
         ("ready", json!(now.map(|now| now.ready))),
         ("delayed", json!(now.map(|now| now.delayed))),

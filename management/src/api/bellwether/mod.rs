@@ -11,6 +11,7 @@ mod groups;
 mod health;
 mod moves;
 mod pause;
+mod queue_actions;
 mod routing;
 mod scheduled;
 mod search;
@@ -47,6 +48,7 @@ pub(super) fn routes() -> Vec<Route> {
         health::routes(),
         moves::routes(),
         pause::routes(),
+        queue_actions::routes(),
         routing::routes(),
         scheduled::routes(),
         search::routes(),
