@@ -52,7 +52,7 @@ pub struct PublishArgs {
     /// --exchange, each is routed by its saved key unless --key is given
     #[arg(long, value_name = "PATH", conflicts_with_all = [
         "messages", "files", "count", "raw", "headers", "headers_json", "trace", "ttl", "delay",
-        "at", "message_id", "priority",
+        "at", "message_id", "deduplication_key", "priority",
     ])]
     from_export: Option<PathBuf>,
     /// Keep the CR of a CRLF line ending, and byte-order marks, in lines from standard input
