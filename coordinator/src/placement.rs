@@ -1,6 +1,7 @@
 //! Replica placement for a new queue: picks the brokers with disk space and the fewest replicas, in
 //! distinct racks if racks are configured. Pure and deterministic.
 
+use std::cmp::Reverse;
 use std::collections::HashSet;
 
 use bellwether_protocol::ids::{BrokerId, QueueId};
@@ -34,6 +35,20 @@ pub enum DiskSpace {
 /// if there is no other.
 #[must_use]
 pub fn place(queue: QueueId, live: &[BrokerLoad], replicas: u8) -> Vec<BrokerId> {
+    place_among(queue, live, replicas, &[])
+}
+
+/// Like [`place`], for a partition whose `siblings` have these replica sets. Partitions carry about
+/// the same load, so spreading them comes before evening out the brokers' other queues.
+#[must_use]
+pub fn place_among(
+    queue: QueueId,
+    live: &[BrokerLoad],
+    replicas: u8,
+    siblings: &[&[BrokerId]],
+) -> Vec<BrokerId> {
+    let leads = |broker| siblings.iter().filter(|set| set.first() == Some(&broker)).count();
+    let holds = |broker| siblings.iter().filter(|set| set.contains(&broker)).count();
     let mut left: Vec<&BrokerLoad> = live.iter().collect();
     let mut racks: HashSet<&str> = HashSet::new();
     let mut chosen: Vec<&BrokerLoad> = Vec::with_capacity(usize::from(replicas));
@@ -45,11 +60,19 @@ pub fn place(queue: QueueId, live: &[BrokerLoad], replicas: u8) -> Vec<BrokerId>
             // At least one chosen broker must be able to lead.
             let leads_not = chosen.is_empty() && !load.may_lead;
             let is_full = load.space == DiskSpace::Full;
+            let led = leads(load.broker);
+            let followed = holds(load.broker) - led;
+            // A leader cannot follow, so it should be the broker that needs a follower least.
+            let siblings_here = match chosen.is_empty() {
+                true => (led, Reverse(followed)),
+                false => (followed, Reverse(0)),
+            };
             (
                 leads_not,
                 is_full,
                 taken,
                 load.space,
+                siblings_here,
                 load.replicas,
                 load.leaders,
                 tie_breaker(queue, load.broker),
@@ -60,9 +83,18 @@ pub fn place(queue: QueueId, live: &[BrokerLoad], replicas: u8) -> Vec<BrokerId>
         racks.extend(best.rack.as_deref());
         chosen.push(best);
     }
+    let leader = chosen.first().map(|load| load.broker).filter(|_| !siblings.is_empty());
     chosen.sort_by_key(|load| {
         let is_full = load.space == DiskSpace::Full;
-        (!load.may_lead, is_full, load.leaders, load.replicas, tie_breaker(queue, load.broker))
+        let follows = Some(load.broker) != leader;
+        (
+            !load.may_lead,
+            is_full,
+            follows,
+            load.leaders,
+            load.replicas,
+            tie_breaker(queue, load.broker),
+        )
     });
     chosen.into_iter().map(|load| load.broker).collect()
 }
@@ -130,6 +162,24 @@ mod tests {
             };
             assert!(spread(|load| load.replicas) <= 1, "{live:?}");
             assert!(spread(|load| load.leaders) <= 2, "{live:?}");
+        }
+    }
+
+    #[test]
+    fn twelve_partitions_are_spread_over_six_brokers_whatever_else_they_hold() {
+        for seed in 0..50 {
+            let busy = |broker| BrokerLoad { replicas: seed * broker % 5 * 20, ..idle(broker) };
+            let live: Vec<BrokerLoad> = (1..=6).map(busy).collect();
+            let mut sets: Vec<Vec<BrokerId>> = Vec::new();
+            for partition in 0..12 {
+                let siblings = Vec::from_iter(sets.iter().map(Vec::as_slice));
+                let set = place_among(id(u128::from(seed * 12 + partition)), &live, 3, &siblings);
+                sets.push(set);
+            }
+            for BrokerLoad { broker, .. } in &live {
+                assert_eq!(sets.iter().filter(|set| set[0] == *broker).count(), 2, "{sets:?}");
+                assert!(sets.iter().filter(|set| set.contains(broker)).count() <= 7, "{sets:?}");
+            }
         }
     }
 

@@ -207,6 +207,9 @@ pub const FEATURE_LEVEL_FORGET_SOURCES: u32 = FEATURE_LEVEL_RECOVERY_EVIDENCE;
 /// Adds limits on virtual hosts and users, and operator policies, which belong to the same release.
 pub const FEATURE_LEVEL_TENANT_LIMITS: u32 = FEATURE_LEVEL_RECOVERY_EVIDENCE;
 
+/// Partitioned streams, group members and stored offsets.
+pub const FEATURE_LEVEL_PARTITIONS: u32 = FEATURE_LEVEL_RECOVERY_EVIDENCE;
+
 /// Adds the third version of the topic log's rules, which belongs to the same release.
 pub const FEATURE_LEVEL_TOPIC_RULES_3: u32 = FEATURE_LEVEL_RECOVERY_EVIDENCE;
 

@@ -19,6 +19,7 @@ pub mod ids;
 pub mod message;
 pub mod names;
 mod owned_producer;
+pub mod partitions;
 pub mod peer;
 pub mod publishing_ids;
 pub mod saved;

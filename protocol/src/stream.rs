@@ -12,6 +12,7 @@ use crate::frame::{FrameError, Problem};
 use crate::headers::{HeaderValue, find_header};
 use crate::ids::{Epoch, Offset, POSITION_MAX, QueueId};
 use crate::names::{CursorName, NAME_BYTES_MAX};
+use crate::partitions::GroupMember;
 use crate::wire::{Items, Reader, Wire, put_variant, wire_struct};
 
 /// The queue argument that holds a queue's type.
@@ -182,6 +183,8 @@ pub struct ReadTerms {
     pub progress: Option<ReadProgress>,
     /// Encoded AMQP 1.0 property and SQL filters. Only a relay connection applies them.
     pub selector: Option<Bytes>,
+    /// Set if the cursor's reader hands a partition over when it is told to.
+    pub member: Option<GroupMember>,
 }
 
 /// How far a reader has come.
@@ -255,6 +258,12 @@ pub struct ReaderAttached {
 }
 
 impl ReadTerms {
+    /// Whether the reader is a group member that gets no messages on this attachment.
+    #[must_use]
+    pub fn chooses_offset(&self) -> bool {
+        self.member.is_some_and(|member| member.chooses_offset)
+    }
+
     /// Records that the messages below `end` have arrived.
     pub fn on_delivered(&mut self, end: Offset) {
         if let Some(progress) = &mut self.progress {
@@ -271,7 +280,7 @@ impl ReadTerms {
 }
 
 wire_struct!(StreamFilter { values, match_unfiltered });
-wire_struct!(ReadTerms { reader, start, filter, cursor, progress; selector });
+wire_struct!(ReadTerms { reader, start, filter, cursor, progress; selector, member });
 wire_struct!(ReadProgress { queue, epoch, next, is_active, requeued; lineage });
 wire_struct!(ReaderAttached { progress, has_resumed });
 

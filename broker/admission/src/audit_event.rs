@@ -156,6 +156,7 @@ pub fn audit_event_for(request: &Request) -> Option<AuditEvent> {
         | Request::DeclareQueue { .. }
         | Request::Bind(_)
         | Request::Unbind(_)
+        | Request::Partitions(_)
         | Request::ListExchanges
         | Request::DescribeExchanges
         | Request::ListAllBindings { .. }

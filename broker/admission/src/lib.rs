@@ -15,6 +15,7 @@ mod connect;
 mod consume;
 mod names;
 mod ownership;
+mod partitions;
 mod publish;
 mod request;
 mod user_id;
@@ -32,6 +33,7 @@ use bellwether_shard::telemetry::metrics::Metrics;
 pub use consume::Reads;
 pub use names::{built_in_exchange, is_reserved, is_retyped, retyped_built_ins, store_built_in};
 pub use ownership::OwnedQueue;
+pub use partitions::PartitionedDeclaration;
 pub use publish::{AddressPermit, MessageOutline, MessagePermit, record_publish_spans};
 pub use request::{AdmittedRequest, RequestPermit};
 

@@ -221,6 +221,7 @@ fn effect(request: &Request) -> Effect<'_> {
             BacklogRequest::ListScheduled { .. }
             | BacklogRequest::ChangeScheduled { .. }
             | BacklogRequest::RemoveMessages { .. }
+            | BacklogRequest::StoreOffsets { .. }
             | BacklogRequest::SetCursor { .. } => Effect::UseQueue("browse", request.queue()),
         },
         Request::Amqp(
@@ -240,6 +241,7 @@ fn effect(request: &Request) -> Effect<'_> {
         | Request::Extend(_)
         | Request::DeclareExclusive
         | Request::ListPolicies
+        | Request::Partitions(_)
         | Request::ListExchanges
         | Request::DescribeExchanges
         | Request::ClusterStatus

@@ -94,6 +94,7 @@ pub(super) fn start(
 
     let declarations = start_metadata(process, joined, &local, &incarnations, &peers);
     let catalog = declarations.catalog().clone();
+    process.scraper.attach_catalog(catalog.clone());
     process.spawn_until_stop(clock_watch::watch(time.clone(), catalog.clone(), metrics.clone()));
     process.spawn_until_stop(advance_retry_floors(retry_floors.clone(), catalog.clone()));
     let dialer = Dialer::new(config.id, peers.clone());

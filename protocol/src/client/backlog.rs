@@ -16,6 +16,7 @@ const CHANGE: u8 = 61;
 const GROUPS: u8 = 62;
 const STREAM: u8 = 63;
 const SET_CURSOR: u8 = 64;
+pub(super) const STORE_OFFSETS: u8 = 225;
 pub(super) const REMOVE_MESSAGES: u8 = 213;
 
 /// Maximum entries in each list of a response.
@@ -68,6 +69,16 @@ pub enum BacklogRequest {
         /// Maximum entries in each list.
         limit: u32,
     },
+    /// Creates or moves cursors, except those that an acking reader holds. Answered with `Changed`,
+    /// which counts the cursors for which the stream had no room.
+    StoreOffsets {
+        /// The stream's name.
+        queue: QueueName,
+        /// The stream that the offsets belong to. Another one of that name refuses the request.
+        id: QueueId,
+        /// Each cursor, with the offset of its first unprocessed message.
+        offsets: Vec<(CursorName, Offset)>,
+    },
     /// Describes a stream and its cursors.
     DescribeStream {
         /// The stream's name.
@@ -94,6 +105,7 @@ impl BacklogRequest {
             | BacklogRequest::ChangeScheduled { queue, .. }
             | BacklogRequest::RemoveMessages { queue, .. }
             | BacklogRequest::DescribeGroups { queue, .. }
+            | BacklogRequest::StoreOffsets { queue, .. }
             | BacklogRequest::DescribeStream { queue }
             | BacklogRequest::SetCursor { queue, .. } => queue,
         }
@@ -106,6 +118,7 @@ impl BacklogRequest {
             self,
             BacklogRequest::ChangeScheduled { .. }
                 | BacklogRequest::RemoveMessages { dry_run: false, .. }
+                | BacklogRequest::StoreOffsets { .. }
                 | BacklogRequest::SetCursor { .. }
         )
     }
@@ -236,6 +249,9 @@ pub(super) fn put_backlog_request(out: &mut BytesMut, request: &BacklogRequest) 
         BacklogRequest::DescribeGroups { queue, limit } => {
             put_variant(out, GROUPS, &[queue, limit]);
         }
+        BacklogRequest::StoreOffsets { queue, id, offsets } => {
+            put_variant(out, STORE_OFFSETS, &[queue, id, offsets]);
+        }
         BacklogRequest::DescribeStream { queue } => put_variant(out, STREAM, &[queue]),
         BacklogRequest::SetCursor { queue, cursor, offset } => {
             put_variant(out, SET_CURSOR, &[queue, cursor, offset]);
@@ -270,6 +286,11 @@ pub(super) fn take_backlog_request(
         GROUPS => BacklogRequest::DescribeGroups {
             queue: items.next("DescribeGroups.queue")?,
             limit: items.next("DescribeGroups.limit")?,
+        },
+        STORE_OFFSETS => BacklogRequest::StoreOffsets {
+            queue: items.next("StoreOffsets.queue")?,
+            id: items.next("StoreOffsets.id")?,
+            offsets: items.next("StoreOffsets.offsets")?,
         },
         STREAM => BacklogRequest::DescribeStream { queue: items.next("DescribeStream.queue")? },
         SET_CURSOR => BacklogRequest::SetCursor {

@@ -136,6 +136,13 @@ pub enum BrokerFrame {
         /// Each epoch with its first offset, as deliveries count offsets. Ascending.
         starts: Vec<(Epoch, Offset)>,
     },
+    /// A group member's role has changed. The frame may overtake deliveries.
+    ReaderRole {
+        /// The reader's handle.
+        consumer: ConsumerHandle,
+        /// Its new role.
+        role: crate::partitions::ReaderRole,
+    },
     /// The broker closed the consumer because its queue was deleted, stopped or changed leader.
     ConsumerClosed {
         /// The consumer's handle.

@@ -18,6 +18,7 @@ mod lifetime;
 mod login;
 mod move_progress;
 mod parameters;
+mod partitions;
 mod policies;
 mod quotas;
 mod relay;
@@ -76,6 +77,7 @@ pub use lifetime::Lifetime;
 pub use login::{EXTERNAL, LoginData, LoginStart, PLAIN, Permissions, UserSummary, UserTag};
 pub use move_progress::MoveProgress;
 pub use parameters::{Component, Parameter};
+pub use partitions::PartitionsRequest;
 pub use policies::{Policy, PolicyOptions};
 pub use quotas::{Number, NumberOf};
 pub use relay::{

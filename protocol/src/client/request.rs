@@ -377,6 +377,8 @@ pub enum Request {
     Sessions(Box<super::SessionsRequest>),
     /// Starts a reader of a stream. Leader only. Older brokers reject this request.
     AttachReader(Box<super::AttachReader>),
+    /// Declares, deletes or lists partitioned streams.
+    Partitions(Box<super::PartitionsRequest>),
     /// Previews or performs the salvage of a queue that has no whole replica.
     Salvage(Box<super::SalvageRequest>),
     /// Lists, reads or discards a broker's set-aside messages and orphaned logs.

@@ -4,11 +4,12 @@ use bytes::BytesMut;
 
 use super::account_requests::{put_account_request, take_account_request};
 use super::amqp::{put_amqp_request, take_amqp_request};
-use super::backlog::{REMOVE_MESSAGES, put_backlog_request, take_backlog_request};
+use super::backlog::{REMOVE_MESSAGES, STORE_OFFSETS, put_backlog_request, take_backlog_request};
 use super::backup::BACKUP;
 use super::balance::{BALANCE, PLACE_QUEUE, REPORT_LOAD};
 use super::dry_run::{DRY_RUN, put_dry_run, take_dry_run};
 use super::leftovers::LEFTOVERS;
+use super::partitions::PARTITIONS;
 use super::relay_codec::{LAST_PUBLISHING_ID, put_relay_request, take_relay_request};
 use super::salvage::{READ_REMNANT, SALVAGE};
 use super::sessions::SESSIONS;
@@ -221,6 +222,7 @@ impl Wire for Request {
             Request::Amqp(request) => put_amqp_request(out, request),
             Request::Sessions(request) => put_variant(out, SESSIONS, &[request]),
             Request::Backup(request) => put_struct_variant(out, BACKUP, &**request),
+            Request::Partitions(step) => put_variant(out, PARTITIONS, &[step]),
             Request::Salvage(request) => put_struct_variant(out, SALVAGE, &**request),
             Request::Leftovers(step) => put_variant(out, LEFTOVERS, &[step]),
             Request::ReadRemnant(request) => put_struct_variant(out, READ_REMNANT, request),
@@ -290,6 +292,8 @@ impl Wire for Request {
             REMOVE_MESSAGES => Request::Backlog(take_backlog_request(&mut items, REMOVE_MESSAGES)?),
             SESSIONS => Request::Sessions(items.next("Sessions.operation")?),
             BACKUP => Request::Backup(Box::new(items.fields()?)),
+            PARTITIONS => Request::Partitions(items.next("Partitions.step")?),
+            STORE_OFFSETS => Request::Backlog(take_backlog_request(&mut items, STORE_OFFSETS)?),
             SALVAGE => Request::Salvage(Box::new(items.fields()?)),
             LEFTOVERS => Request::Leftovers(items.next("Leftovers.step")?),
             READ_REMNANT => Request::ReadRemnant(items.fields()?),

@@ -153,6 +153,8 @@ pub enum Response {
     ReaderAttached(crate::stream::ReaderAttached),
     /// What a salvage keeps and loses.
     Salvaged(Box<super::SalvageReport>),
+    /// Partitioned streams, by name.
+    PartitionedStreams(Vec<crate::partitions::PartitionedStream>),
     /// The answer about a broker's set-aside messages and orphaned logs.
     Leftovers(Box<super::LeftoversResponse>),
     /// A piece of what is left of a queue's log.

@@ -7,6 +7,7 @@ use super::backlog::{put_backlog_response, take_backlog_response};
 use super::backup::BACKUP;
 use super::balance::{BALANCE, PLACE_QUEUE, REPORT_LOAD};
 use super::leftovers::LEFTOVERS;
+use super::partitions::PARTITIONS;
 use super::relay_codec::LAST_PUBLISHING_ID;
 use super::salvage::{READ_REMNANT, SALVAGE};
 use super::sessions::SESSIONS;
@@ -161,6 +162,7 @@ impl Wire for Response {
             Response::Policies(policies) => put_variant(out, kind::POLICIES, &[policies]),
             Response::Sessions(response) => put_variant(out, SESSIONS, &[response]),
             Response::Backup(response) => put_variant(out, BACKUP, &[response]),
+            Response::PartitionedStreams(streams) => put_variant(out, PARTITIONS, &[streams]),
             Response::Salvaged(report) => put_variant(out, SALVAGE, &[report]),
             Response::Leftovers(result) => put_variant(out, LEFTOVERS, &[result]),
             Response::Remnant(chunk) => put_variant(out, READ_REMNANT, &[chunk]),
@@ -209,6 +211,7 @@ impl Wire for Response {
             READER_ATTACHED => Response::ReaderAttached(items.fields()?),
             SESSIONS => Response::Sessions(items.next("Sessions.result")?),
             BACKUP => Response::Backup(items.next("Backup.result")?),
+            PARTITIONS => Response::PartitionedStreams(items.next("PartitionedStreams.streams")?),
             SALVAGE => Response::Salvaged(items.next("Salvaged.report")?),
             LEFTOVERS => Response::Leftovers(items.next("Leftovers.result")?),
             READ_REMNANT => Response::Remnant(items.next("Remnant.chunk")?),

@@ -61,6 +61,7 @@ mod broker_kind {
     pub(super) const ROUTED: u8 = 45;
     pub(super) const TAKEN_BACK: u8 = 50;
     pub(super) const LINK_EPOCHS: u8 = 57;
+    pub(super) const READER_ROLE: u8 = 56;
 }
 
 impl Frame for ClientFrame {
@@ -197,6 +198,9 @@ fn put_broker_frame(frame: &BrokerFrame, out: &mut BytesMut) {
         BrokerFrame::TakenBack { consumer, ranges } => {
             put_variant(out, kind::TAKEN_BACK, &[consumer, ranges]);
         }
+        BrokerFrame::ReaderRole { consumer, role } => {
+            put_variant(out, kind::READER_ROLE, &[consumer, role]);
+        }
         BrokerFrame::LinkEpochs { consumer, starts } => {
             put_variant(out, kind::LINK_EPOCHS, &[consumer, starts]);
         }
@@ -255,6 +259,10 @@ fn take_broker_frame(items: &mut Items<'_>) -> Result<BrokerFrame, FrameError> {
         kind::TAKEN_BACK => BrokerFrame::TakenBack {
             consumer: items.next("TakenBack.consumer")?,
             ranges: items.next("TakenBack.ranges")?,
+        },
+        kind::READER_ROLE => BrokerFrame::ReaderRole {
+            consumer: items.next("ReaderRole.consumer")?,
+            role: items.next("ReaderRole.role")?,
         },
         kind::LINK_EPOCHS => BrokerFrame::LinkEpochs {
             consumer: items.next("LinkEpochs.consumer")?,

@@ -5,6 +5,7 @@ use std::fmt::{Display, Write as _};
 use bellwether_shard::telemetry::memory::{Memory, Pool};
 use bellwether_shard::telemetry::metrics::links::{self, LINK_METRICS};
 use bellwether_shard::telemetry::metrics::memory::{LIMIT, POOL_METRICS};
+use bellwether_shard::telemetry::metrics::partitions::{GROUP_SUMS, PartitionSums, STREAM_SUMS};
 use bellwether_shard::telemetry::metrics::process;
 use bellwether_shard::telemetry::metrics::queues::{
     CURSOR_METRICS, Column, FOLLOWER_METRICS, QUEUE_METRICS, QueueSample, STREAM_METRICS,
@@ -67,6 +68,17 @@ impl Page {
         self.table(CURSOR_METRICS, &sample.cursors, |row| {
             let (host, queue) = (row.virtual_host.to_string(), row.queue.to_string());
             [("virtual_host", host), ("queue", queue), ("cursor", row.cursor.to_string())]
+        });
+        let sums = PartitionSums::of(sample);
+        self.table(STREAM_SUMS, &sums.streams, |((host, stream), _)| {
+            [("virtual_host", host.to_string()), ("stream", stream.to_string())]
+        });
+        self.table(GROUP_SUMS, &sums.groups, |((host, stream, group), _)| {
+            [
+                ("virtual_host", host.to_string()),
+                ("stream", stream.to_string()),
+                ("group", group.to_string()),
+            ]
         });
         let followers: Vec<_> = sample.followers.iter().collect();
         for (family, value) in FOLLOWER_METRICS {

@@ -12,6 +12,7 @@ use tokio::sync::{Mutex, oneshot};
 
 use super::prometheus::render;
 use crate::config::TelemetryConfig;
+use crate::metadata::Catalog;
 
 /// How long a sample is reused, so that concurrent scrapers cost the shards no more than one.
 const SAMPLE_CACHE_TTL: Duration = Duration::from_secs(1);
@@ -23,6 +24,7 @@ pub struct Scraper {
     metrics: Arc<Metrics>,
     selection: Arc<QueueSelection>,
     shards: OnceLock<Shards>,
+    catalog: OnceLock<Catalog>,
     last: Mutex<Option<(Instant, Arc<ShardSample>)>>,
 }
 
@@ -33,6 +35,7 @@ impl Scraper {
             metrics,
             selection: Arc::new(QueueSelection::new(&watch.queues, watch.queues_max)),
             shards: OnceLock::new(),
+            catalog: OnceLock::new(),
             last: Mutex::new(None),
         }
     }
@@ -48,6 +51,11 @@ impl Scraper {
     /// Starts sampling `shards`. Only the first call has an effect.
     pub fn attach(&self, shards: Shards) {
         self.shards.get_or_init(|| shards);
+    }
+
+    /// Starts reporting partitioned streams. Only the first call has an effect.
+    pub fn attach_catalog(&self, catalog: Catalog) {
+        self.catalog.get_or_init(|| catalog);
     }
 
     /// Renders the response to a scrape.
@@ -89,6 +97,13 @@ impl Scraper {
             all.merge(answer.await.ok()?);
         }
         all.keep_first(self.selection.max);
+        for row in all.queues.iter().filter(|row| row.stream_bytes.is_some()) {
+            if let Some(catalog) = self.catalog.get()
+                && let Some(parent) = catalog.partitioned_stream_of(&row.virtual_host, &row.queue)
+            {
+                all.parents.insert((row.virtual_host.clone(), row.queue.clone()), parent);
+            }
+        }
         Some(all)
     }
 }

@@ -6,6 +6,7 @@
 //! - `leaders` wakes those who wait for a queue's leader to change.
 //! - `requests`, `propagate`, `flush` and `direct` send single requests.
 //! - `subscription` keeps a consumer attached, and `state` is its pure state machine.
+//! - `membership` and `offsets` serve clients that choose and store their own stream offsets.
 //! - `takeover` tells a new leader when this broker's consumers have returned.
 //!
 //! *Invariant:* no lock of this module is held while another is taken or a callback runs.
@@ -14,6 +15,8 @@ mod connection;
 mod direct;
 mod flush;
 mod leaders;
+mod membership;
+mod offsets;
 mod propagate;
 mod requests;
 mod retry;
@@ -34,6 +37,8 @@ use bellwether_shard::telemetry::metrics::Metrics;
 use connection::RelayConnections;
 pub use direct::dialing_broker;
 use leaders::{ClusterView, Leaders};
+pub use membership::{MemberUpdate, Membership};
+pub use offsets::OnStoreFailure;
 pub use subscription::{InboxBudget, Subscription};
 use tokio_util::sync::CancellationToken;
 
@@ -63,6 +68,7 @@ struct Inner {
     leaders: Arc<Leaders>,
     connections: Arc<RelayConnections>,
     subscriptions: takeover::Subscriptions,
+    offsets: offsets::PendingOffsets,
     metrics: Arc<Metrics>,
     shutdown: CancellationToken,
     missed_declarations: SharedLogRateLimiter,
@@ -118,6 +124,7 @@ impl Relay {
             leaders: Leaders::start(cluster, shutdown.clone()),
             connections: RelayConnections::new(dialer, Arc::clone(&metrics), shutdown.clone()),
             subscriptions: takeover::Subscriptions::default(),
+            offsets: offsets::PendingOffsets::default(),
             metrics,
             shutdown,
             missed_declarations: SharedLogRateLimiter::default(),

@@ -132,13 +132,22 @@ impl Relay {
         }
     }
 
-    /// Sends `request` to the queue's leader. An error's outcome is unknown if that of any attempt
-    /// was (G11).
     async fn ask_leader(
         &self,
         host: &VirtualHost,
         queue: QueueId,
         request: RelayRequest,
+    ) -> Result<Response, ErrorBody> {
+        self.call_leader(host, queue, Box::new(Request::Relay(request))).await
+    }
+
+    /// Sends `request` to the queue's leader. An error's outcome is unknown if that of any attempt
+    /// was (G11).
+    pub(super) async fn call_leader(
+        &self,
+        host: &VirtualHost,
+        queue: QueueId,
+        request: Box<Request>,
     ) -> Result<Response, ErrorBody> {
         let mut failures = Failures::default();
         // Boxed, to keep the futures of idle client connections small.
@@ -158,7 +167,7 @@ impl Relay {
         &self,
         host: &VirtualHost,
         queue: QueueId,
-        request: &RelayRequest,
+        request: &Request,
         failures: &mut Failures,
     ) -> Result<Response, ErrorBody> {
         let (leaders, mut backoff) = (&self.inner.leaders, Backoff::new());
@@ -186,14 +195,14 @@ impl Relay {
         &self,
         host: &VirtualHost,
         queue: QueueId,
-        request: &RelayRequest,
+        request: &Request,
     ) -> Result<Response, ErrorBody> {
         let cluster = &self.inner.leaders.cluster;
-        if !matches!(request, RelayRequest::Delete { .. }) {
+        if !matches!(request, Request::Relay(RelayRequest::Delete { .. })) {
             return Err(cluster.stopped_error(queue));
         }
         let me = cluster.own_incarnation().ok_or_else(retry::no_leader)?;
-        self.inner.connections.to(me, host).call(Request::Relay(request.clone())).await
+        self.inner.connections.to(me, host).call(request.clone()).await
     }
 
     /// Asks one leader. Gives up when the catalog names another, because a frozen broker's socket
@@ -203,10 +212,10 @@ impl Relay {
         leader: BrokerLife,
         host: &VirtualHost,
         queue: QueueId,
-        request: &RelayRequest,
+        request: &Request,
     ) -> Result<Response, ErrorBody> {
         let connection = self.inner.connections.to(leader, host);
-        let mut answer = pin!(connection.call(Request::Relay(request.clone())));
+        let mut answer = pin!(connection.call(request.clone()));
         tokio::select! {
             biased;
             answer = &mut answer => return answer,

@@ -8,6 +8,7 @@ use bellwether_cluster::relay::{SubscribeOptions, Subscription};
 use bellwether_protocol::error::ErrorCode;
 use bellwether_protocol::ids::QueueId;
 use bellwether_protocol::names::QueueName;
+use bellwether_protocol::partitions::{GroupMember, next_rank};
 use bellwether_protocol::stream::ReadTerms;
 use bellwether_shard::names::QueueKind;
 use bellwether_shard::shard::input::ShardInput;
@@ -38,7 +39,7 @@ impl Client {
         Ok(queue)
     }
 
-    /// Admits a consumer and attaches it. No other function gives a client a subscription.
+    /// Admits a consumer and attaches it. No other function lets a client receive messages.
     pub async fn attach(
         &self,
         (queue, name): (QueueId, &QueueName),
@@ -50,11 +51,19 @@ impl Client {
             self.admission.use_queue(queue, name).map_err(refused)?;
         }
         options.prefetch = options.prefetch.min(uses.prefetch_max(self));
-        let read = match QueueKind::of(queue) {
+        let mut read = match QueueKind::of(queue) {
             QueueKind::Stream => Some(uses.stream?),
             QueueKind::Durable | QueueKind::Ephemeral => uses.queue.map(|()| None)?,
             QueueKind::Reply => None,
         };
+        // A link ends when it is refused, so it keeps its partition.
+        if let Some(terms) = &mut read
+            && terms.cursor.is_some()
+            && options.link.is_none()
+        {
+            let rank = (self.rank, next_rank());
+            terms.member.get_or_insert(GroupMember { rank, chooses_offset: false });
+        }
         let relay = &self.service.relay;
         let budget = Arc::clone(&self.inbox_budget);
         match relay.subscribe_or_read(&self.host, queue, (options, read), budget, waker).await {

@@ -14,6 +14,7 @@ use bellwether_protocol::ids::{
     BrokerId, ConsumerHandle, Epoch, Offset, OffsetRange, QueueId, RequestId,
 };
 use bellwether_protocol::names::QueueName;
+use bellwether_protocol::partitions::ReaderRole;
 use bellwether_protocol::stream::ReaderAttached;
 use bellwether_shard::shard::input::{
     ConsumerKey, ConsumerSink, Lease, MessageSelector, ReadPermit,
@@ -217,6 +218,16 @@ impl ConsumerSink for ClientConsumer {
         if let Some(id) = self.take_attach_request() {
             let response = Response::ReaderAttached(attached);
             self.outbox.push(BrokerFrame::Response { id, response });
+        }
+    }
+
+    fn partition(&self) -> Option<usize> {
+        self.service.catalog.partition_index(self.queue()?)
+    }
+
+    fn role_changed(&self, role: ReaderRole) {
+        if !self.is_closed() {
+            self.outbox.push(BrokerFrame::ReaderRole { consumer: self.handle, role });
         }
     }
 

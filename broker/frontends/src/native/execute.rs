@@ -1,7 +1,7 @@
 //! Executes the requests that concern the cluster rather than one connection: declarations,
 //! listings and administration.
 
-use bellwether_admission::AdmittedRequest;
+use bellwether_admission::{Admission, AdmittedRequest};
 use bellwether_cluster::auth::Rights;
 use bellwether_cluster::metadata::{Catalog, Unless};
 use bellwether_cluster::stats::Scan;
@@ -26,16 +26,17 @@ pub(super) async fn execute(
     for exchange in admitted.needed_exchanges() {
         service.store_built_in(host, exchange).await?;
     }
-    let rights = admitted.admission().rights().clone();
-    admitted.execute(|request| dispatch(service, host, &rights, request)).await
+    let admission = admitted.admission().clone();
+    admitted.execute(|request| dispatch(service, host, &admission, request)).await
 }
 
 async fn dispatch(
     service: &Service,
     host: &VirtualHost,
-    rights: &Rights,
+    admission: &Admission,
     request: Request,
 ) -> Result<Response, ErrorBody> {
+    let rights: &Rights = admission.rights();
     let catalog = &service.catalog;
     let declarations = &service.declarations;
     if needs_loaded_catalog(&request) && !catalog.is_complete() {
@@ -78,6 +79,9 @@ async fn dispatch(
         Request::Backup(request) => {
             let response = Box::pin(super::backup::execute(service, host, *request)).await?;
             Ok(Response::Backup(Box::new(response)))
+        }
+        Request::Partitions(request) => {
+            Box::pin(super::partitions::execute(service, admission, *request)).await
         }
         Request::Salvage(request) => {
             let report = Box::pin(service.salvager()?.execute(host, *request)).await?;
@@ -220,6 +224,7 @@ fn needs_loaded_catalog(request: &Request) -> bool {
     matches!(
         request,
         Request::ListExchanges
+            | Request::Partitions(_)
             | Request::DescribeExchanges
             | Request::ListAllBindings { .. }
             | Request::ScanBindings { .. }

@@ -129,6 +129,12 @@ fn response_size(response: &Response) -> usize {
         }
         Response::Sessions(response) => crate::topics::operator::response_size(response),
         Response::Backup(response) => backup_size(response),
+        Response::PartitionedStreams(list) => {
+            let partitions = list.iter().flat_map(|stream| &stream.partitions);
+            let partitions =
+                partitions.map(|one| entry_size([one.stream.as_str(), one.key.as_str()]));
+            partitions.chain(list.iter().map(|stream| entry_size([stream.name.as_str()]))).sum()
+        }
         Response::Exchanges(list) => list.iter().map(|(name, _)| entry_size([name.as_str()])).sum(),
         Response::Queues(list) => list.iter().map(queue).sum(),
         Response::ExchangeSummaries(list) => list

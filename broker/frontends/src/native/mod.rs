@@ -30,6 +30,7 @@ mod listing;
 mod lookups;
 mod operator_requests;
 mod outbox;
+mod partitions;
 mod pull;
 mod read_limiter;
 mod reader;

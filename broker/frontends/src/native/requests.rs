@@ -5,7 +5,8 @@ use std::sync::Arc;
 
 use bellwether_admission::AdmittedRequest;
 use bellwether_protocol::client::{
-    AccountRequest, AmqpRequest, AttachConsumerWith, BrokerFrame, ConsumerTerms, Request, Response,
+    AccountRequest, AmqpRequest, AttachConsumerWith, BacklogRequest, BrokerFrame, ConsumerTerms,
+    Request, Response,
 };
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::RequestId;
@@ -243,6 +244,9 @@ fn is_for_relays(request: &Request) -> bool {
         request,
         Request::Relay(_)
             | Request::Stats(_)
+            | Request::Backlog(
+                BacklogRequest::DescribeStream { .. } | BacklogRequest::StoreOffsets { .. }
+            )
             | Request::ReadRemnant(_)
             | Request::Balance { .. }
             | Request::ReportLoad { .. }

@@ -16,6 +16,7 @@ pub(super) mod lookups;
 pub(super) mod operator_policy;
 pub(super) mod own_deletes;
 pub(super) mod own_write;
+mod partitions;
 mod pending;
 pub(super) mod policies;
 mod policy_target;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use bellwether_coordinator::placement::place;
+use bellwether_coordinator::placement::place_among;
 use bellwether_coordinator::records::{
     BrokerRecord, Election, LeaderHistory, QueueBehavior, QueueDefinition, QueueState, Trigger,
     UnknownFields,
@@ -39,7 +39,8 @@ impl Declarations {
     ) -> Result<Plan, ErrorBody> {
         let tree = self.catalog.tree();
         let candidates = tree.placement_candidates(&self.state.short_of_space.load());
-        let chosen = place(id, &candidates.brokers, options.replicas);
+        let siblings = tree.sibling_replicas(id, host, name);
+        let chosen = place_among(id, &candidates.brokers, options.replicas, &siblings);
         let records: Vec<&Arc<BrokerRecord>> =
             chosen.iter().filter_map(|broker| tree.broker_by_id(*broker)).collect();
         let found = u8::try_from(records.len()).expect("at most REPLICAS_MAX were requested");

@@ -19,6 +19,7 @@ use bellwether_protocol::ids::{
 };
 use bellwether_protocol::message::{Message, MessageBlock, Properties};
 use bellwether_protocol::names::{ExchangeName, ProducerName, QueueName, RoutingKey};
+use bellwether_protocol::partitions::ReaderRole;
 use bellwether_protocol::peer::PeerFrame;
 use bellwether_protocol::publishing_ids::{PublisherName, PublishingIds};
 use bellwether_protocol::stream::{ReadTerms, ReaderAttached};
@@ -385,6 +386,12 @@ pub trait ConsumerSink: Send + Sync {
     fn attached(&self, attached: ConsumerAttached);
     /// Replaces [`ConsumerSink::attached`] for a reader of a stream.
     fn reader_attached(&self, _attached: ReaderAttached) {}
+    /// For a reader of a partition, that partition's position among its siblings.
+    fn partition(&self) -> Option<usize> {
+        None
+    }
+    /// For a group member, reports its new role.
+    fn role_changed(&self, _role: ReaderRole) {}
 
     /// Queues runs for the client. They are written in order while `lease` is valid, held while it
     /// is not, and dropped once it has ended. Returns `false` to pause delivery until

@@ -23,6 +23,7 @@ fn read_terms() -> ReadTerms {
         cursor: Some(name("c")),
         progress,
         selector: None,
+        member: None,
     }
 }
 
@@ -192,6 +193,7 @@ pub fn client_frames() -> Vec<(&'static str, ClientFrame)> {
     frames.extend(super::backup::requests().map(|(name, asked)| (name, request(asked))));
     frames.extend(super::balance::requests().map(|(name, asked)| (name, request(asked))));
     frames.extend(super::topology::requests().map(|(name, asked)| (name, request(asked))));
+    frames.extend(super::partitions::requests().map(|(name, asked)| (name, request(asked))));
     frames.extend(super::leftovers::requests().map(|(name, asked)| (name, request(asked))));
     frames.extend(super::salvage::requests().map(|(name, asked)| (name, request(asked))));
     frames.extend(super::sessions::requests().map(|(name, asked)| (name, request(asked))));

@@ -6,6 +6,7 @@ mod balance;
 mod broker;
 mod client;
 mod leftovers;
+mod partitions;
 mod peer;
 mod salvage;
 mod sessions;

@@ -167,6 +167,8 @@ impl Rights {
             Request::AttachConsumer { queue, .. }
             | Request::AttachConsumerWithHistory(AttachConsumerWith { queue, .. }, _)
             | Request::AttachConsumerWith(AttachConsumerWith { queue, .. }) => self.may_read(queue),
+            // Each exchange, stream and binding is admitted as a request of its own.
+            Request::Partitions(_) => Ok(()),
             Request::AttachReader(attach) => self.may_read(&attach.stream),
             Request::Backlog(request) => self.may_read(request.queue()),
             Request::DescribeQueue { queue } if self.can_see(queue.as_str()) => Ok(()),

@@ -151,6 +151,7 @@ fn needs(request: &Request) -> Needs {
         | Request::DeleteEphemeral { .. }
         | Request::Relay(_)
         | Request::Stats(_)
+        | Request::Partitions(_)
         | Request::ListExchanges
         | Request::DescribeExchanges
         | Request::ListQueues { .. }
@@ -188,6 +189,7 @@ fn requests() -> Vec<Request> {
     vec![
         Request::DeclareExchange { exchange: e(), options: ExchangeKind::Direct.into() },
         Request::DeleteExchange { exchange: e(), if_unused: false },
+        Request::Partitions(Box::new(bellwether_protocol::client::PartitionsRequest::Find(e()))),
         Request::ListExchanges,
         Request::DeclareQueue { queue: q(), options: QueueOptions::default() },
         Request::DeleteQueue { queue: q(), if_unused: false, if_empty: false },
@@ -361,7 +363,7 @@ fn requests() -> Vec<Request> {
 fn each_request_is_denied_by_default_and_allowed_by_exactly_its_permissions() {
     let requests = requests();
     let kinds: HashSet<_> = requests.iter().map(std::mem::discriminant).collect();
-    assert_eq!(kinds.len(), 72, "add new request kinds to `requests()` and update this count");
+    assert_eq!(kinds.len(), 73, "add new request kinds to `requests()` and update this count");
     for request in requests {
         let by = |tags: &[UserTag], patterns| {
             access(user(tags, patterns)).rights().check(&request).is_ok()

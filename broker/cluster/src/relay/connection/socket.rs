@@ -182,6 +182,9 @@ fn handle_frame(connection: &RelayConnection, frame: BrokerFrame) -> io::Result<
         BrokerFrame::LinkEpochs { consumer, starts } => {
             notify(connection, consumer, Event::LinkEpochs(starts));
         }
+        BrokerFrame::ReaderRole { consumer, role } => {
+            notify(connection, consumer, Event::Role(role))
+        }
         BrokerFrame::Settled { consumer, up_to } => {
             notify(connection, consumer, Event::Settled(up_to))
         }

@@ -16,6 +16,7 @@ mod ranges;
 mod settles;
 #[cfg(test)]
 pub(super) mod tests;
+mod turn;
 
 use std::ops::{Range, RangeInclusive};
 
@@ -25,6 +26,7 @@ use bellwether_protocol::client::{
 };
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::{BrokerLife, ConsumerHandle, Epoch, Offset, OffsetRange, QueueId};
+use bellwether_protocol::partitions::ReaderRole;
 use bellwether_protocol::stream::{ReadProgress, ReadTerms, ReaderAttached};
 use bellwether_protocol::topic_log::is_topic_log_id;
 use bellwether_queue::{LINK_MESSAGES_REMEMBERED, merged};
@@ -35,6 +37,7 @@ use inbox::Inbox;
 use link_ids::LinkIds;
 pub(super) use settles::SettleMark;
 use settles::Settles;
+pub(super) use turn::{Stage, Turn};
 
 use super::{SubscribeOptions, Taken};
 
@@ -53,6 +56,7 @@ pub(super) enum Event {
     LinkEpochs(Vec<(Epoch, Offset)>),
     Attached(ConsumerAttached),
     ReaderAttached(ReaderAttached),
+    Role(ReaderRole),
     Delivered(Epoch, Vec<DeliveredRun>),
     /// Settles up to this number are committed.
     Settled(u64),
@@ -101,6 +105,7 @@ pub(super) struct SubscriptionState {
     read: Option<Box<ReadTerms>>,
     /// What the reader claimed when the current attachment began.
     claimed: Vec<OffsetRange>,
+    turn: Turn,
     phase: Phase,
     attachment: AttachmentId,
     /// The epoch of the latest successful attachment.
@@ -160,6 +165,7 @@ impl SubscriptionState {
             options,
             read: None,
             claimed: Vec::new(),
+            turn: Turn::default(),
             phase: Phase::Detached,
             attachment: AttachmentId::default(),
             epoch: None,
@@ -195,6 +201,15 @@ impl SubscriptionState {
         let terms = self.read.as_mut()?;
         unclaimed.into_iter().for_each(|range| terms.on_requeued(range.first));
         let mut terms = terms.clone();
+        let chooses_offset = terms.chooses_offset();
+        if let Some(progress) = &mut terms.progress {
+            match self.turn.stage {
+                Stage::Released => progress.is_active = false,
+                // No delivery tells such a member that it is active.
+                Stage::Active | Stage::SteppingDown => progress.is_active |= chooses_offset,
+                Stage::Standby => {}
+            }
+        }
         // The inbox loses what the claim has no room for, so that is read again (G16).
         let claimed_end = self.claimed.last().map_or(Offset(0), |range| range.end);
         if terms.cursor.is_none()
@@ -285,6 +300,11 @@ impl SubscriptionState {
                     self.inbox.push(run);
                 }
             }
+            Event::Role(ReaderRole::Revoked) => {
+                let text = "the consumer did not hand over its partition in time";
+                self.end(ErrorBody::not_done(ErrorCode::TimedOut, text));
+            }
+            Event::Role(role) => self.turn.on_role(role),
             Event::Settled(up_to) if attached => self.settles.confirm(up_to),
             Event::Regulated => self.unconfirmed_flows = self.unconfirmed_flows.saturating_sub(1),
             Event::Cancelled if attached => self.cancellation = Cancellation::Applied,
@@ -306,12 +326,33 @@ impl SubscriptionState {
             }
         }
         self.release_beyond_credit();
+        self.step_down_if_done();
+    }
+
+    pub fn turn(&self) -> Turn {
+        self.turn
+    }
+
+    /// Whether it is a group member that receives only its role.
+    pub fn chooses_offset(&self) -> bool {
+        self.read.as_ref().is_some_and(|terms| terms.chooses_offset())
+    }
+
+    /// Records that the member has finished the turn with this number. Returns the attachment that
+    /// must end for the handover.
+    pub fn release_turn(&mut self, number: u64) -> Option<AttachmentId> {
+        if self.turn != (Turn { number, stage: Stage::SteppingDown }) {
+            return None;
+        }
+        self.turn.stage = Stage::Released;
+        Some(self.attachment)
     }
 
     /// Takes messages from the inbox. While a claim is undecided they stay there, because another
     /// consumer may get them (G6). A cancelled subscription is exempt: its owner drains it once.
     pub fn take(&mut self, max_messages: u32) -> Option<Taken> {
-        if self.phase != Phase::Attached && self.cancellation != Cancellation::Applied {
+        let is_reading = self.phase == Phase::Attached && self.turn.stage != Stage::SteppingDown;
+        if !is_reading && self.cancellation != Cancellation::Applied {
             return None;
         }
         let run = self.inbox.pop(max_messages.min(self.credit().unwrap_or(u32::MAX)))?;
@@ -593,6 +634,9 @@ impl SubscriptionState {
     fn handle_reader_attached(&mut self, ReaderAttached { progress, has_resumed }: ReaderAttached) {
         let mut held = std::mem::take(&mut self.claimed);
         held.retain(|_| has_resumed);
+        if !has_resumed {
+            self.turn.stage = Stage::Standby;
+        }
         let Some(terms) = &mut self.read else { return };
         // The records that a topic log's reader has applied cannot be undone (G24).
         if is_topic_log_id(progress.queue) && terms.progress.is_some() && !has_resumed {
@@ -614,6 +658,21 @@ impl SubscriptionState {
         self.handle_attached(&ConsumerAttached { epoch, queue, held, settled: Vec::new() });
         if rewind_to.is_some() {
             self.lose(ErrorBody::not_done(ErrorCode::Stale, "the reader goes back to its inbox"));
+        }
+    }
+
+    /// Hands a partition over once all that reached the client is settled and committed. The
+    /// successor gets the messages in the inbox.
+    fn step_down_if_done(&mut self) {
+        let is_done = self.turn.stage == Stage::SteppingDown
+            && self.phase == Phase::Attached
+            && self.cancellation == Cancellation::None
+            && !self.chooses_offset()
+            && self.ids.count() == 0
+            && self.settles.is_empty();
+        if is_done {
+            self.turn.stage = Stage::Released;
+            self.lose(stepped_down());
         }
     }
 
@@ -684,4 +743,9 @@ impl SubscriptionState {
         let bytes_total = wanted.bytes_total.max(if revokes { 0 } else { sent.bytes_total });
         (is_due && !sent.cancelled).then_some(Flow { bytes_total, ..wanted })
     }
+}
+
+/// Why a member's attachment ends at a handover.
+pub(super) fn stepped_down() -> ErrorBody {
+    ErrorBody::not_done(ErrorCode::Stale, "the reader hands its partition over")
 }

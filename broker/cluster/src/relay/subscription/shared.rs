@@ -198,20 +198,21 @@ impl Shared {
             Event::Drained
             | Event::DrainTimedOut
             | Event::LinkEpochs(_)
+            | Event::Role(_)
             | Event::Settled(_)
             | Event::Cancelled
             | Event::Lost(_) => false,
         };
         let ends_drain = matches!(event, Event::Drained);
-        let (has_messages, is_current) = self.update(|state| {
+        let (has_messages, is_current, watches_role) = self.update(|state| {
             state.handle_event(attachment, event);
-            (state.has_messages(), state.is_current(attachment))
+            (state.has_messages(), state.is_current(attachment), state.chooses_offset())
         });
         self.progress.notify_waiters();
         if !is_current {
             self.losses.notify_waiters();
         }
-        if offers_messages && has_messages || ends_drain {
+        if offers_messages && has_messages || ends_drain || watches_role {
             (self.wake)();
         }
     }

@@ -27,6 +27,7 @@ pub fn read_terms(arguments: &Table, reader: u64) -> Result<ReadTerms, Exception
         cursor: arguments.parsed(CURSOR)?,
         progress: None,
         selector: None,
+        member: None,
     })
 }
 

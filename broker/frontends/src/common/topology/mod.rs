@@ -4,6 +4,7 @@
 mod bindings;
 mod equivalence;
 mod exchanges;
+mod partitions;
 mod queues;
 
 use std::sync::Arc;
@@ -16,6 +17,7 @@ use bellwether_protocol::client::{Binding, Request};
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::QueueId;
 use bellwether_protocol::names::{QueueName, RoutingKey, VirtualHost};
+use bellwether_protocol::partitions::next_rank;
 use bellwether_shard::names::QueueKind;
 use bellwether_shard::names::ephemeral;
 use bellwether_shard::publish::{LeaderLookup, RETRY_BACKOFF_MAX, RETRY_TIMEOUT};
@@ -40,11 +42,20 @@ pub struct Client {
     pub inbox_budget: Arc<InboxBudget>,
     /// Held while an exclusive queue is declared, so that another channel finds it owned.
     declaring: Arc<tokio::sync::Mutex<()>>,
+    /// Sorts this connection's readers alike in the groups of all partitions.
+    pub(super) rank: u64,
 }
 
 impl Client {
     pub fn new(service: Arc<Service>, host: VirtualHost, admission: Admission) -> Client {
-        Client { service, host, admission, inbox_budget: Arc::default(), declaring: Arc::default() }
+        Client {
+            service,
+            host,
+            admission,
+            inbox_budget: Arc::default(),
+            declaring: Arc::default(),
+            rank: next_rank(),
+        }
     }
 
     /// The exclusive queues that this connection owns.

@@ -12,9 +12,11 @@ use bellwether_protocol::client::CursorSummary;
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::Offset;
 use bellwether_protocol::names::CursorName;
+use bellwether_protocol::partitions::ReaderRole;
 use bellwether_protocol::stream::CURSORS_MAX;
-use tracing::info;
+use tracing::{info, warn};
 
+use super::group::{Group, HANDOVER_TIMEOUT, Verdict};
 use super::service::Readers;
 use crate::shard::context::ShardContext;
 use crate::shard::feature_level::tracks_readers;
@@ -42,22 +44,24 @@ pub(super) struct Cursors {
     return_deadline: Option<Instant>,
     /// How many active readers have left.
     departures: u64,
+    /// The groups on a partition that need a review, and when. `None` means at once.
+    reviews: BTreeMap<CursorName, Option<Instant>>,
 }
 
 struct Entry {
     cursor: Cursor,
     /// As of the last appended record.
     stored: Option<Cursor>,
-    active: Option<ConsumerKey>,
-    /// Keys ascend with time, so the first has waited longest.
-    standbys: BTreeSet<ConsumerKey>,
+    group: Group,
+    /// It exists only for members that have stored no offset, so it ends with the last of them.
+    is_placeholder: bool,
     /// The value of `departures` when its last active reader left, if that was in this term.
     left_at: Option<u64>,
 }
 
 impl Entry {
     fn new(cursor: Cursor, stored: Option<Cursor>) -> Entry {
-        Entry { cursor, stored, active: None, standbys: BTreeSet::new(), left_at: None }
+        Entry { cursor, stored, group: Group::default(), is_placeholder: false, left_at: None }
     }
 
     /// The cursor to append, if it differs from the last one.
@@ -75,7 +79,7 @@ impl Entry {
     }
 
     fn readers(&self) -> u32 {
-        self.standbys.len() as u32 + u32::from(self.active.is_some())
+        self.group.count()
     }
 }
 
@@ -97,7 +101,7 @@ impl Cursors {
 
     /// The key of the cursor's active reader.
     pub fn active(&self, name: &CursorName) -> Option<ConsumerKey> {
-        self.all.get(name)?.active
+        self.all.get(name)?.group.active()
     }
 
     /// At the limit, evicts a deleted link's cursor for a new one, or else refuses it. Until then, a
@@ -142,14 +146,24 @@ impl Cursors {
         if reader.is_done() && !(resumes && self.get(&name).is_some_and(|cursor| cursor.is_held)) {
             return;
         }
-        let cursor = Cursor { offset: reader.next(), ..Cursor::default() };
-        let entry = self.all.entry(name.clone()).or_insert_with(|| Entry::new(cursor, None));
+        // A stored offset is its cursor minus one, so 0 stands for none.
+        let offset = if reader.chooses_offset() { Offset(0) } else { reader.next() };
+        let cursor = Cursor { offset, ..Cursor::default() };
+        let entry = self
+            .all
+            .entry(name.clone())
+            .or_insert_with(|| Entry { is_placeholder: true, ..Entry::new(cursor, None) });
+        entry.is_placeholder &= reader.chooses_offset();
+        entry.group.join(key, reader.candidate(), reader.sink().partition());
+        if entry.group.is_on_partition() {
+            self.reviews.insert(name.clone(), None);
+        }
         if resumes {
+            entry.group.resume(key);
             let next = reader.next();
             self.activate(log, ctx, readers, (&name, key), next);
             return self.leave_if_done(readers, key);
         }
-        entry.standbys.insert(key);
         self.fill_vacancy(log, ctx, readers, &name);
     }
 
@@ -158,12 +172,18 @@ impl Cursors {
         let Some(reader) = readers.get(&key) else { return };
         let Some(name) = reader.cursor() else { return };
         let Some(entry) = self.all.get_mut(name) else { return };
-        entry.standbys.remove(&key);
-        if entry.active.take_if(|active| *active == key).is_some() {
+        if entry.group.is_on_partition() {
+            self.reviews.insert(name.clone(), None);
+        }
+        if entry.group.leave(key) {
             reader.advance(&mut entry.cursor);
             entry.cursor.is_held = false;
             self.departures += 1;
             entry.left_at = Some(self.departures);
+            self.note_change(name, true);
+        }
+        if self.all.get(name).is_some_and(|entry| entry.is_placeholder && !entry.is_in_use()) {
+            self.all.remove(name);
             self.note_change(name, true);
         }
     }
@@ -173,6 +193,13 @@ impl Cursors {
         let Some(reader) = readers.get_mut(&key).filter(|reader| reader.is_done()) else { return };
         self.unconfirmed.extend(reader.take_unconfirmed().map(|number| (key, number)));
         self.leave(readers, key);
+    }
+
+    /// Records that a reader has settled messages.
+    pub fn on_settle(&mut self, name: &CursorName, key: ConsumerKey, now: Instant) {
+        if let Some(entry) = self.all.get_mut(name) {
+            entry.group.on_settle(key, now);
+        }
     }
 
     /// Schedules a record for a cursor whose reader has settled or skipped messages.
@@ -194,12 +221,15 @@ impl Cursors {
             return;
         }
         if log.knows_consumers() && self.return_deadline.take_if(|at| ctx.now >= *at).is_some() {
-            for (name, entry) in self.all.iter_mut().filter(|(_, entry)| entry.active.is_none()) {
+            for (name, entry) in
+                self.all.iter_mut().filter(|(_, entry)| entry.group.active().is_none())
+            {
                 entry.cursor.is_held = false;
                 self.changed.insert(name.clone());
             }
             self.is_urgent = true;
         }
+        self.review_groups(log, ctx.now, readers);
         if self.is_urgent {
             for name in self.changed.clone() {
                 self.fill_vacancy(log, ctx, readers, &name);
@@ -227,7 +257,7 @@ impl Cursors {
                 continue;
             };
             if let Some((key, reader)) =
-                entry.active.and_then(|key| Some((key, readers.get_mut(&key)?)))
+                entry.group.active().and_then(|key| Some((key, readers.get_mut(&key)?)))
             {
                 reader.advance(&mut entry.cursor);
                 settles.extend(reader.take_unconfirmed().map(|number| (key, number)));
@@ -250,7 +280,9 @@ impl Cursors {
         let is_waiting = !self.changed.is_empty() && log.machine().applied() >= self.stored_end;
         let store_at = is_waiting.then(|| self.store_at.unwrap_or(log.term().since()));
         let return_at = self.return_deadline.filter(|_| log.knows_consumers());
-        store_at.into_iter().chain(return_at).min().filter(|_| log.may_append())
+        let reviews = self.reviews.values().map(|at| at.unwrap_or_else(|| log.term().since()));
+        let review_at = reviews.min().filter(|_| self.knows_members(log));
+        store_at.into_iter().chain(return_at).chain(review_at).min().filter(|_| log.may_append())
     }
 
     /// Moves, creates or deletes a cursor for an operator. Returns whether it existed, and the log
@@ -282,6 +314,50 @@ impl Cursors {
         self.is_urgent = true;
         self.maintain(log, ctx, readers);
         Ok((before.is_some(), self.stored_end))
+    }
+
+    /// Stores offsets that clients track themselves. Returns for how many the stream has no room,
+    /// and the log offset up to which the others must be committed.
+    pub fn store_offsets(
+        &mut self,
+        log: &mut ReplicatedLog,
+        ctx: &mut ShardContext,
+        readers: &mut Readers,
+        offsets: Vec<(CursorName, Offset)>,
+    ) -> Result<(u64, Offset), ErrorBody> {
+        if offsets.len() > CURSORS_MAX {
+            let text = format!("one request stores at most {CURSORS_MAX} offsets");
+            return Err(ErrorBody::not_done(ErrorCode::InvalidOption, text));
+        }
+        // The previous leader's reader may be one that acks (G13).
+        let mut entries = offsets.iter().filter_map(|(name, _)| self.all.get(name));
+        if entries.any(|entry| entry.cursor.is_held && entry.group.active().is_none()) {
+            let text = format!("stream {} is waiting for its readers; try again", log.name());
+            return Err(ErrorBody::not_done(ErrorCode::NotLeader, text));
+        }
+        let mut refused = 0;
+        for (name, offset) in offsets {
+            let active = self.active(&name).and_then(|key| readers.get(&key));
+            if active.is_some_and(|reader| !reader.chooses_offset()) {
+                ctx.environment.metrics.stream_offsets_ignored.increment();
+                continue;
+            }
+            // One search for a cursor to evict that fails is enough.
+            let is_full = refused > 0 && !self.all.contains_key(&name);
+            if is_full || self.make_room(log, ctx, &name).is_err() {
+                refused += 1;
+                continue;
+            }
+            self.note_change(&name, true);
+            let entry = self.all.entry(name).or_insert_with(|| Entry::new(Cursor::default(), None));
+            let Cursor { reader, is_held, .. } = entry.cursor;
+            // A reader that has left must not resume where it was.
+            let reader = reader.filter(|_| is_held);
+            entry.cursor = Cursor { offset, acked: Vec::new(), reader, is_held };
+            entry.is_placeholder = false;
+        }
+        self.maintain(log, ctx, readers);
+        Ok((refused, self.stored_end))
     }
 
     /// Sets restored cursors for the next record. The stream must have no readers.
@@ -323,7 +399,48 @@ impl Cursors {
         idle.into_iter().map(|(name, _)| name).find(|name| links.is_of_deleted_link(name)).cloned()
     }
 
-    /// Activates the first standby if no reader holds the cursor.
+    /// Members return one by one after a failover, which must not move a partition (G13).
+    fn knows_members(&self, log: &ReplicatedLog) -> bool {
+        log.knows_consumers() && self.return_deadline.is_none()
+    }
+
+    /// Starts the handovers that changes of membership call for, and ends those that are overdue.
+    fn review_groups(&mut self, log: &mut ReplicatedLog, now: Instant, readers: &mut Readers) {
+        if !self.knows_members(log) {
+            return;
+        }
+        let due = self.reviews.iter().filter(|(_, at)| at.is_none_or(|at| now >= at));
+        let due: Vec<CursorName> = due.map(|(name, _)| name.clone()).collect();
+        for name in due {
+            self.reviews.remove(&name);
+            let Some(entry) = self.all.get_mut(&name) else { continue };
+            match entry.group.review(now) {
+                Verdict::Stay => {}
+                Verdict::Wait(until) => _ = self.reviews.insert(name, Some(until)),
+                Verdict::StepDown(key) => {
+                    if let Some(reader) = readers.get_mut(&key) {
+                        reader.step_down();
+                    }
+                    self.reviews.insert(name, Some(now + HANDOVER_TIMEOUT));
+                }
+                Verdict::Revoke(key) => {
+                    warn!(stream = %log.name(), cursor = %name, "a reader did not hand over its partition in time");
+                    self.revoke(log, readers, key);
+                }
+            }
+        }
+    }
+
+    fn revoke(&mut self, log: &mut ReplicatedLog, readers: &mut Readers, key: ConsumerKey) {
+        self.leave(readers, key);
+        log.uncount_return(key);
+        let Some(reader) = readers.remove(&key) else { return };
+        reader.sink().role_changed(ReaderRole::Revoked);
+        let text = "the reader did not hand over its partition in time";
+        reader.sink().closed(ErrorBody::not_done(ErrorCode::TimedOut, text));
+    }
+
+    /// Activates a standby if no reader holds the cursor.
     fn fill_vacancy(
         &mut self,
         log: &mut ReplicatedLog,
@@ -334,7 +451,10 @@ impl Cursors {
         let Some(entry) = self.all.get_mut(name).filter(|entry| !entry.cursor.is_held) else {
             return;
         };
-        if let Some(key) = entry.standbys.pop_first() {
+        if let Some(key) = entry.group.elect(ctx.now) {
+            if entry.group.is_on_partition() {
+                self.reviews.insert(name.clone(), None);
+            }
             let next = entry.cursor.offset;
             self.activate(log, ctx, readers, (name, key), next);
         }
@@ -351,7 +471,6 @@ impl Cursors {
         let (Some(entry), Some(reader)) = (self.all.get_mut(name), readers.get_mut(&key)) else {
             return;
         };
-        entry.active = Some(key);
         (entry.cursor.reader, entry.cursor.is_held) = (Some(reader.id()), true);
         if let Some(cursor) = entry.take_change(ctx) {
             let record = Record::Cursors(vec![(name.clone(), Some(cursor))]);

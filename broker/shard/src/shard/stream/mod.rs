@@ -11,6 +11,7 @@ mod divergence;
 mod fence;
 mod follower;
 mod gaps;
+mod group;
 mod reader;
 mod remote_readers;
 mod restore;

@@ -8,11 +8,13 @@ use bellwether_protocol::client::{DeliveredRun, Flow, PLACEHOLDER_EXCHANGE, Sett
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::{Epoch, Offset, OffsetRange};
 use bellwether_protocol::names::CursorName;
+use bellwether_protocol::partitions::{GroupMember, ReaderRole};
 use bellwether_protocol::stream::{ReadProgress, ReadTerms};
 use bellwether_protocol::topic_log::is_topic_log_id;
 use bellwether_queue::{ClockOffsets, ConsumerState, OffsetSet};
 
 use super::gaps::Gaps;
+use super::group::Candidate;
 use super::selection::Selection;
 use crate::shard::background_io::ReadPurpose;
 use crate::shard::batch_slicer::{BatchSlicer, message_bytes, split_by_key};
@@ -53,6 +55,9 @@ pub(super) struct Reader {
     prefetch_bytes: u64,
     selection: Selection,
     cursor: Option<CursorName>,
+    member: Option<GroupMember>,
+    /// The last role that a member was told.
+    role: Option<ReaderRole>,
     /// Nothing is sent until the log is applied up to here. `None` for a standby.
     active_from: Option<Offset>,
     /// The stream offset of the next message to send or skip.
@@ -96,6 +101,8 @@ impl Reader {
             prefetch: attach.prefetch,
             prefetch_bytes: attach.prefetch_bytes,
             selection: Selection::new(terms.filter, attach.sink.selector()),
+            member: terms.member.filter(|_| terms.cursor.is_some()),
+            role: None,
             cursor: terms.cursor,
             active_from: None,
             next,
@@ -127,6 +134,41 @@ impl Reader {
     pub fn activate(&mut self, next: Offset, from: Offset, cursor: &Cursor) {
         self.gaps.inherit(cursor);
         (self.next, self.active_from) = (next, Some(from));
+    }
+
+    /// Tells a member that it is active, once the record that says so is committed.
+    pub fn announce_activation(&mut self, log: &ReplicatedLog) {
+        let is_untold = self.member.is_some() && self.role.is_none();
+        if is_untold && self.active_from.is_some_and(|from| from <= log.machine().applied()) {
+            self.role = Some(ReaderRole::Active);
+            self.sink.role_changed(ReaderRole::Active);
+        }
+    }
+
+    /// Stops sending, and asks the member to leave.
+    pub fn step_down(&mut self) {
+        self.role = Some(ReaderRole::SteppingDown);
+        self.reading = None;
+        self.sink.role_changed(ReaderRole::SteppingDown);
+    }
+
+    pub fn is_stepping_down(&self) -> bool {
+        self.role == Some(ReaderRole::SteppingDown)
+    }
+
+    /// Whether it only holds its cursor, for a client that reads and stores offsets by itself.
+    pub fn chooses_offset(&self) -> bool {
+        self.member.is_some_and(|member| member.chooses_offset)
+    }
+
+    /// An active member that chooses its offset is counted through its other attachment.
+    pub fn counts_as_consumer(&self) -> bool {
+        let reads_elsewhere = self.chooses_offset() && self.is_active();
+        !self.is_cancelled() && !reads_elsewhere
+    }
+
+    pub fn candidate(&self) -> Candidate {
+        Candidate { id: self.id, rank: self.member.map(|member| member.rank) }
     }
 
     pub fn id(&self) -> u64 {
@@ -173,7 +215,9 @@ impl Reader {
 
     /// Adds the messages that it has finished with to its cursor (guarantee G17).
     pub fn advance(&self, cursor: &mut Cursor) {
-        self.gaps.advance(cursor, &self.unsettled, self.next);
+        if !self.chooses_offset() {
+            self.gaps.advance(cursor, &self.unsettled, self.next);
+        }
     }
 
     pub fn take_unconfirmed(&mut self) -> Option<u64> {
@@ -459,6 +503,9 @@ impl Reader {
     }
 
     fn prefetch_left(&self) -> u64 {
+        if self.chooses_offset() || self.is_stepping_down() {
+            return 0;
+        }
         let prefetch = self.relayed.map_or(self.prefetch, |relayed| relayed.prefetch());
         let credit = self.relayed.as_ref().and_then(Relayed::credit).unwrap_or(u64::MAX);
         u64::from(prefetch).saturating_sub(self.unsettled.len()).min(credit)

@@ -119,6 +119,7 @@ impl Service for Stream {
                 // A cancelled reader is closing, and waits for its confirm.
                 if let Some(name) = reader.cursor() {
                     self.cursors.note_change(name, reader.is_cancelled());
+                    self.cursors.on_settle(name, settle.consumer, ctx.now);
                     self.cursors.leave_if_done(&mut self.readers, settle.consumer);
                 }
             }
@@ -217,6 +218,7 @@ impl Service for Stream {
         self.remote.expedite_commits(ctx);
         self.has_unplaced_drains = false;
         for reader in self.readers.values_mut() {
+            reader.announce_activation(log);
             advance(reader, &mut self.cursors, |reader| reader.deliver(log, ctx))?;
             if reader.has_unplaced_drain() && knows_all_confirmed(log, ctx.now) {
                 reader.place_drain(log);
@@ -313,7 +315,8 @@ impl Service for Stream {
     }
 
     fn consumer_count(&self) -> u32 {
-        let local = self.readers.values().filter(|reader| !reader.is_cancelled()).count() as u32;
+        let local =
+            self.readers.values().filter(|reader| reader.counts_as_consumer()).count() as u32;
         local.saturating_add(self.remote.count())
     }
 
@@ -333,8 +336,9 @@ impl Stream {
         ctx: &mut ShardContext,
         request: DeleteRequest,
     ) {
-        let has_readers =
-            self.consumer_count() > 0 || !self.attaches.is_empty() || self.remote.has_readers();
+        let has_readers = self.readers.values().any(|reader| !reader.is_cancelled())
+            || !self.attaches.is_empty()
+            || self.remote.has_readers();
         log.prepare_delete(ctx, request, |log, request| {
             let has_messages =
                 log.machine().has_messages() || log.machine().has_uncommitted_messages();
@@ -378,6 +382,18 @@ impl Stream {
                     (ctx.logs.live_bytes(log.id()), self.consumer_count());
                 report.cursors = self.cursors.summaries(log);
                 send_reply(reply, Ok(BacklogResponse::Stream(report)));
+            }
+            BacklogRequest::StoreOffsets { id, .. } if id != log.id() => {
+                let text = format!("stream {} was deleted and redeclared", log.name());
+                send_reply(reply, Err(ErrorBody::not_done(ErrorCode::NoSuchQueue, text)));
+            }
+            BacklogRequest::StoreOffsets { offsets, .. } => {
+                match self.cursors.store_offsets(log, ctx, &mut self.readers, offsets) {
+                    Ok((refused, end)) => {
+                        log.wait_for_commit(ctx, end, Waiter::Change { messages: refused, reply });
+                    }
+                    Err(error) => send_reply(reply, Err(error)),
+                }
             }
             BacklogRequest::SetCursor { cursor, offset, .. } => {
                 match self.cursors.set(log, ctx, &mut self.readers, (cursor, offset)) {

@@ -4,6 +4,7 @@
 
 pub mod links;
 pub mod memory;
+pub mod partitions;
 pub mod process;
 pub mod queues;
 mod reference;
@@ -251,6 +252,8 @@ metrics! {
         "Messages removed from queues led by this broker because of a length limit.";
     Counter dead_lettered_messages "bellwether_dead_lettered_messages_total"
         "Dead letters from queues led by this broker that their destination queues have stored.";
+    Counter stream_offsets_ignored "bellwether_stream_ignored_offsets_total"
+        "Stored offsets that were ignored, because a reader that acks held the cursor.";
     Counter stream_messages_missed "bellwether_stream_missed_messages_total"
         "Messages that retention removed before they were sent to a reader, summed over the \
          readers that this broker serves.";

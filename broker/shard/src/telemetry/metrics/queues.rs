@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use bellwether_protocol::client::QueueCounts;
 use bellwether_protocol::ids::BrokerId;
-use bellwether_protocol::names::{CursorName, QueueName, VirtualHost};
+use bellwether_protocol::names::{CursorName, ExchangeName, QueueName, VirtualHost};
 use wildmatch::WildMatch;
 
 use super::{Family, Kind};
@@ -108,6 +108,8 @@ pub struct ShardSample {
     pub queues: Vec<QueueSample>,
     /// Their cursors, limited likewise.
     pub cursors: Vec<CursorSample>,
+    /// The partitioned stream of each partition among them. Filled in after the merge.
+    pub parents: BTreeMap<(VirtualHost, QueueName), ExchangeName>,
     /// The number of queues that match the patterns, including omitted ones.
     pub selected: u64,
     pub ready: u64,

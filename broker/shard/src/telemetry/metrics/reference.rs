@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 use super::queues::{
     CURSOR_METRICS, FOLLOWER_METRICS, QUEUE_METRICS, STREAM_METRICS, TOTAL_METRICS,
 };
-use super::{Metric, Metrics, links, memory, process, topics};
+use super::{Metric, Metrics, links, memory, partitions, process, topics};
 
 /// The Prometheus type of a metric.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -125,6 +125,13 @@ fn sections() -> Vec<(&'static str, &'static str, Vec<Family>)> {
             "Cursors",
             "Reported for the streams among those queues, limited to the first `metrics-queues-max` cursors.",
             column_families(CURSOR_METRICS),
+        ),
+        (
+            "Partitioned streams",
+            "Sums over the partitions among those streams and cursors. `sum without (instance) (…)` gives the\n\
+             figure of a whole [partitioned stream](../use/partitioned-streams.md).",
+            [column_families(partitions::STREAM_SUMS), column_families(partitions::GROUP_SUMS)]
+                .concat(),
         ),
         (
             "Followers",

@@ -61,3 +61,32 @@ fn reader_of_a_topic_log_ends_instead_of_going_back() {
         assert_eq!(fixture.state.ended().is_none(), has_resumed);
     }
 }
+
+#[test]
+fn member_steps_down_once_what_its_client_has_is_committed() {
+    let mut fixture = reader();
+    fixture.deliver(run(0..9));
+    let first_id = fixture.state.take(2).unwrap().first_id;
+    fixture.event(Event::Role(ReaderRole::SteppingDown));
+    assert_eq!(fixture.state.take(9), None);
+    fixture.settle(Settlement::Ack, first_id..first_id + 2);
+    fixture.output();
+    fixture.event(Event::Regulated);
+    assert!(fixture.state.attached().is_some(), "the acks are not committed");
+    fixture.event(Event::Settled(1));
+    assert_eq!(fixture.state.attached(), None);
+    assert!(!reattach(&mut fixture).is_active);
+}
+
+#[test]
+fn turn_survives_a_failover_only_if_the_member_resumes() {
+    for (has_resumed, number) in [(true, 1), (false, 2)] {
+        let mut fixture = reader();
+        fixture.event(Event::Role(ReaderRole::Active));
+        reattach(&mut fixture);
+        let progress = progress(2, 0);
+        fixture.event(Event::ReaderAttached(ReaderAttached { progress, has_resumed }));
+        fixture.event(Event::Role(ReaderRole::Active));
+        assert_eq!(fixture.state.turn(), Turn { number, stage: Stage::Active });
+    }
+}

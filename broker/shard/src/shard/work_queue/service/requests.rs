@@ -247,9 +247,9 @@ fn answer_backlog(
         }
         BacklogRequest::ListScheduled { after, limit, .. } => Ok(schedule::list(log, after, limit)),
         BacklogRequest::DescribeGroups { limit, .. } => groups::describe(log, limit),
-        BacklogRequest::DescribeStream { .. } | BacklogRequest::SetCursor { .. } => {
-            Err(not_a_stream(log))
-        }
+        BacklogRequest::StoreOffsets { .. }
+        | BacklogRequest::DescribeStream { .. }
+        | BacklogRequest::SetCursor { .. } => Err(not_a_stream(log)),
     };
     send_reply(reply, answer);
 }

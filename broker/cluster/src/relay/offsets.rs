@@ -1,0 +1,159 @@
+//! Stored offsets: cursors that clients set without waiting for an answer. The broker merges the
+//! stores of all its clients, and has one request in flight for each stream.
+
+use std::collections::{BTreeMap, HashMap};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use bellwether_protocol::client::{
+    BacklogRequest, BacklogResponse, Request, Response, StreamReport,
+};
+use bellwether_protocol::error::{ErrorBody, ErrorCode};
+use bellwether_protocol::ids::{Offset, QueueId};
+use bellwether_protocol::names::{CursorName, QueueName, VirtualHost};
+use bellwether_protocol::stream::CURSORS_MAX;
+use tokio::sync::{Notify, watch};
+use tracing::warn;
+
+use super::{Relay, retry};
+
+/// The pause between two requests for one stream, unless somebody waits for them.
+const STORE_INTERVAL: Duration = Duration::from_millis(50);
+
+/// Tells a client that an offset of its own may not be stored. It must not block.
+pub type OnStoreFailure = Arc<dyn Fn(ErrorBody) + Send + Sync>;
+
+type Stores = BTreeMap<CursorName, (Offset, OnStoreFailure)>;
+
+/// The streams that have a writer task.
+#[derive(Default)]
+pub(super) struct PendingOffsets(Mutex<HashMap<QueueId, Pending>>);
+
+#[derive(Default)]
+struct Pending {
+    unsent: Stores,
+    /// The number of stores so far, and of those that are answered.
+    accepted: u64,
+    answered: watch::Sender<u64>,
+    /// Ends the writer's pause.
+    hurry: Arc<Notify>,
+}
+
+impl Relay {
+    /// Sets a cursor in the background.
+    ///
+    /// # Errors
+    /// More cursors are waiting than the stream can have.
+    pub fn store_offset(
+        &self,
+        host: &VirtualHost,
+        (id, name): (QueueId, &QueueName),
+        (cursor, offset): (CursorName, Offset),
+        on_failure: &OnStoreFailure,
+    ) -> Result<(), ErrorBody> {
+        let mut streams = self.pending_offsets();
+        let pending = streams.entry(id).or_default();
+        if pending.unsent.len() >= CURSORS_MAX && !pending.unsent.contains_key(&cursor) {
+            return Err(no_room(name));
+        }
+        pending.unsent.insert(cursor, (offset, Arc::clone(on_failure)));
+        pending.accepted += 1;
+        if pending.accepted == 1 {
+            tokio::spawn(self.clone().write_offsets(host.clone(), id, name.clone()));
+        }
+        Ok(())
+    }
+
+    /// Waits until this broker's earlier stores to a stream are committed or have failed.
+    pub async fn flush_offsets(&self, stream: QueueId) {
+        let awaited = self.pending_offsets().get(&stream).map(|pending| {
+            if !pending.unsent.is_empty() {
+                pending.hurry.notify_one();
+            }
+            (pending.accepted, pending.answered.subscribe())
+        });
+        if let Some((accepted, mut answered)) = awaited {
+            // The sender is dropped only when nothing is pending.
+            _ = answered.wait_for(|answered| *answered >= accepted).await;
+        }
+    }
+
+    /// A stream's committed offsets and cursors.
+    ///
+    /// # Errors
+    /// As for [`Relay::counts`].
+    pub async fn describe_stream(
+        &self,
+        host: &VirtualHost,
+        (id, name): (QueueId, &QueueName),
+    ) -> Result<StreamReport, ErrorBody> {
+        let request = BacklogRequest::DescribeStream { queue: name.clone() };
+        match self.call_leader(host, id, Box::new(Request::Backlog(request))).await? {
+            Response::Backlog(BacklogResponse::Stream(report)) => Ok(report),
+            other => Err(retry::unexpected_response(&other)),
+        }
+    }
+
+    async fn write_offsets(self, host: VirtualHost, id: QueueId, name: QueueName) {
+        while let Some((mut stores, accepted, hurry)) = self.take_stores(id) {
+            let sent = self.send_stores(&host, (id, &name), &mut stores).await;
+            // A deleted stream has no use for offsets.
+            if let Some(error) = sent.err().filter(|error| error.code != ErrorCode::NoSuchQueue) {
+                warn!(stream = %name, offsets = stores.len(), reason = %error.message, "offsets were not stored");
+                for (_, on_failure) in stores.values() {
+                    on_failure(error.clone());
+                }
+            }
+            if let Some(pending) = self.pending_offsets().get(&id) {
+                pending.answered.send_replace(accepted);
+            }
+            tokio::select! {
+                () = tokio::time::sleep(STORE_INTERVAL) => {}
+                () = hurry.notified() => {}
+            }
+        }
+    }
+
+    /// The next request's stores. Without any, the stream is forgotten and its writer must end.
+    fn take_stores(&self, id: QueueId) -> Option<(Stores, u64, Arc<Notify>)> {
+        let mut streams = self.pending_offsets();
+        let pending = streams.get_mut(&id)?;
+        if pending.unsent.is_empty() {
+            streams.remove(&id);
+            return None;
+        }
+        Some((std::mem::take(&mut pending.unsent), pending.accepted, Arc::clone(&pending.hurry)))
+    }
+
+    /// After an error, `stores` holds those that it concerns.
+    async fn send_stores(
+        &self,
+        host: &VirtualHost,
+        (id, name): (QueueId, &QueueName),
+        stores: &mut Stores,
+    ) -> Result<(), ErrorBody> {
+        let offsets =
+            stores.iter().map(|(cursor, (offset, _))| (cursor.clone(), *offset)).collect();
+        let request = BacklogRequest::StoreOffsets { queue: name.clone(), id, offsets };
+        match self.call_leader(host, id, Box::new(Request::Backlog(request))).await? {
+            Response::Backlog(BacklogResponse::Changed { messages: 0 }) => return Ok(()),
+            Response::Backlog(BacklogResponse::Changed { .. }) => {}
+            other => return Err(retry::unexpected_response(&other)),
+        }
+        for cursor in self.describe_stream(host, (id, name)).await?.cursors {
+            stores.remove(&cursor.name);
+        }
+        Err(no_room(name))
+    }
+
+    fn pending_offsets(&self) -> MutexGuard<'_, HashMap<QueueId, Pending>> {
+        self.inner.offsets.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+fn no_room(stream: &QueueName) -> ErrorBody {
+    let text = format!(
+        "stream {stream} stores offsets under at most {CURSORS_MAX} names; delete unused cursors"
+    );
+    ErrorBody::not_done(ErrorCode::LimitReached, text)
+}
