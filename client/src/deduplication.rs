@@ -126,6 +126,20 @@ impl Client {
         self.declare_stream_with(stream.as_ref(), deduplication.arguments(), options).await
     }
 
+    /// Like [`Client::declare_partitioned_stream`]. Each partition drops its own duplicates.
+    ///
+    /// # Errors
+    /// As for [`Client::declare_deduplicated_stream`].
+    pub async fn declare_deduplicated_partitions(
+        &self,
+        name: impl AsRef<str>,
+        partitions: u16,
+        deduplication: &Deduplication,
+        options: StreamOptions,
+    ) -> Result<(), DeclareError> {
+        self.declare_partitions(name.as_ref(), partitions, deduplication.arguments(), options).await
+    }
+
     /// Creates a fanout exchange that drops duplicates for all its queues.
     ///
     /// # Errors

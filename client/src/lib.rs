@@ -119,6 +119,7 @@ pub use bellwether_protocol::names::{
     CursorName, ExchangeName, ParameterName, PolicyName, QueueName, RoutingKey, UserName,
     VirtualHost,
 };
+pub use bellwether_protocol::partitions::{Partition, PartitionedStream};
 pub use bellwether_protocol::scram::{Credentials, InvalidPassword, Password};
 pub use bellwether_protocol::secret::{HashAlgorithm, InvalidSecret, PasswordHash, Secret};
 pub use bellwether_protocol::stream::{InvalidPosition, StreamPosition};
@@ -142,7 +143,10 @@ pub use properties::MessageProperties;
 pub use rpc::{CORRELATION_ID, REPLY_TO, Reply, ReplyError, RequestError};
 pub use scheduled::Selection;
 pub use search::{MessageFilter, Search, SearchPage};
-pub use stream::{ReadError, Reader, ReaderBuilder, StreamMessage, StreamOptions};
+pub use stream::{
+    PartitionMessage, PartitionedProducer, PartitionedReader, ReadError, Reader, ReaderBuilder,
+    StreamMessage, StreamOptions,
+};
 pub use tls::TlsOptions;
 pub use typed::{DecodeError, EncodeError, JSON, MSGPACK};
 pub use upgrade::FinalizedUpgrade;

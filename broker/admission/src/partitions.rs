@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use bellwether_cluster::metadata::{Unless, is_same_stream};
+use bellwether_cluster::metadata::{Unless, is_same_deduplication, is_same_stream};
 use bellwether_cluster::relay::Relay;
 use bellwether_coordinator::records::{AmqpDeclaration, FEATURE_LEVEL_PARTITIONS, QueueDefinition};
 use bellwether_protocol::client::{Binding, ExchangeKind, QueueOptions, Request};
@@ -292,7 +292,9 @@ impl PartitionedDeclaration {
     }
 
     fn check_same(&self, found: &QueueDefinition) -> Result<(), ErrorBody> {
-        if is_same_stream(found, &self.options, &self.declaration) == Some(true) {
+        if is_same_stream(found, &self.options, &self.declaration) == Some(true)
+            && is_same_deduplication(found, &self.declaration)
+        {
             return Ok(());
         }
         let text =

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use bellwether_protocol::client::{Deliver, Withheld};
 use bellwether_protocol::error::ErrorBody;
 use bellwether_protocol::ids::{ConsumerHandle, OffsetRange, ProducerHandle, SeqRange};
+use bellwether_protocol::partitions::ReaderRole;
 
 use super::LinkId;
 
@@ -55,6 +56,9 @@ pub(crate) trait ConsumerHandler: Send + Sync + Debug {
 
     /// The broker revoked the deliveries in `ranges` after their ack timeout.
     fn on_revoked(&self, link: LinkId, handle: ConsumerHandle, ranges: &[OffsetRange]);
+
+    /// The role of a stream's reader in its group changed. Other consumers have none.
+    fn on_role(&self, _link: LinkId, _handle: ConsumerHandle, _role: ReaderRole) {}
 
     /// The broker closed the consumer.
     fn on_closed_by_broker(&self, link: LinkId, handle: ConsumerHandle, error: ErrorBody);

@@ -218,6 +218,11 @@ impl Link {
                     inbox.on_revoked(self.id, consumer, &ranges);
                 }
             }
+            BrokerFrame::ReaderRole { consumer, role } => {
+                if let Some(inbox) = self.inbox(consumer) {
+                    inbox.on_role(self.id, consumer, role);
+                }
+            }
             BrokerFrame::ConsumerClosed { consumer, error } => {
                 if let Some(inbox) = self.inbox(consumer) {
                     inbox.on_closed_by_broker(self.id, consumer, error);

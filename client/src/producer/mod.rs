@@ -37,7 +37,7 @@ const WINDOW_BYTES: usize = 32 * 1024 * 1024;
 #[derive(Clone, Debug)]
 #[must_use = "a builder does nothing until `start` is called"]
 pub struct ProducerBuilder {
-    cluster: Arc<Cluster>,
+    pub(crate) cluster: Arc<Cluster>,
     exchange: String,
     routing_key: String,
     name: Option<(String, u64)>,

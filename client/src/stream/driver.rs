@@ -13,9 +13,6 @@ use crate::cluster::{Cluster, PrepareRequest, Target};
 use crate::error::{CallError, ConsumeError, unexpected};
 use crate::link::Link;
 
-/// The most unsettled bytes, which bounds the reader's memory.
-const PREFETCH_BYTES: u64 = 32 * 1024 * 1024;
-
 /// A broker that has just restarted may not know the stream yet, so it is asked twice.
 const MISSING_STREAM_RETRY_DELAY: Duration = Duration::from_millis(300);
 
@@ -28,6 +25,7 @@ pub(super) struct Driver {
     pub shared: Arc<Shared>,
     pub stream: QueueName,
     pub prefetch: u32,
+    pub prefetch_bytes: u64,
 }
 
 impl Driver {
@@ -92,7 +90,7 @@ impl PrepareRequest for Attempts<'_> {
             consumer,
             stream: stream.clone(),
             prefetch: *prefetch,
-            prefetch_bytes: PREFETCH_BYTES,
+            prefetch_bytes: self.driver.prefetch_bytes,
             claim,
             terms,
             any_replica,

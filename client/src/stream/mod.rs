@@ -1,6 +1,7 @@
 //! Streams: declaring them, and managing their cursors. `reader` reads them.
 
 mod driver;
+mod partitioned;
 mod reader;
 mod state;
 
@@ -16,6 +17,7 @@ use bellwether_protocol::stream::{
     QUEUE_TYPE_ARGUMENT, STREAM_TYPE, StreamPosition, interval_text,
 };
 
+pub use partitioned::{PartitionMessage, PartitionedProducer, PartitionedReader};
 pub use reader::{ReadError, Reader, ReaderBuilder, StreamMessage};
 
 use crate::client::Client;
@@ -45,6 +47,29 @@ impl StreamOptions {
     pub fn replicas(self, replicas: u8) -> Self {
         StreamOptions { replicas: Some(replicas), ..self }
     }
+
+    fn to_declaration(self, mut arguments: serde_json::Value) -> (QueueOptions, AmqpDeclaration) {
+        let StreamOptions { max_age, max_bytes, replicas } = self;
+        arguments[QUEUE_TYPE_ARGUMENT] = STREAM_TYPE.into();
+        if let Some(age) = max_age {
+            let seconds = age.as_secs().saturating_add((age.subsec_nanos() > 0).into());
+            arguments["x-max-age"] = interval_text(seconds).into();
+        }
+        if let Some(bytes) = max_bytes {
+            arguments["x-max-length-bytes"] = bytes.min(POSITION_MAX).into();
+        }
+        let defaults = QueueOptions::default();
+        let options = QueueOptions {
+            replicas: replicas.unwrap_or(defaults.replicas),
+            limits: QueueLimits {
+                max_bytes: max_bytes.map(|bytes| bytes.min(POSITION_MAX)),
+                ..QueueLimits::default()
+            },
+            ..defaults
+        };
+        let declaration = AmqpDeclaration { durable: true, arguments: arguments.to_string() };
+        (options, declaration)
+    }
 }
 
 impl Client {
@@ -64,28 +89,10 @@ impl Client {
     pub(crate) async fn declare_stream_with(
         &self,
         stream: &str,
-        mut arguments: serde_json::Value,
+        arguments: serde_json::Value,
         options: StreamOptions,
     ) -> Result<(), DeclareError> {
-        let StreamOptions { max_age, max_bytes, replicas } = options;
-        arguments[QUEUE_TYPE_ARGUMENT] = STREAM_TYPE.into();
-        if let Some(age) = max_age {
-            let seconds = age.as_secs().saturating_add((age.subsec_nanos() > 0).into());
-            arguments["x-max-age"] = interval_text(seconds).into();
-        }
-        if let Some(bytes) = max_bytes {
-            arguments["x-max-length-bytes"] = bytes.min(POSITION_MAX).into();
-        }
-        let defaults = QueueOptions::default();
-        let options = QueueOptions {
-            replicas: replicas.unwrap_or(defaults.replicas),
-            limits: QueueLimits {
-                max_bytes: max_bytes.map(|bytes| bytes.min(POSITION_MAX)),
-                ..QueueLimits::default()
-            },
-            ..defaults
-        };
-        let declaration = AmqpDeclaration { durable: true, arguments: arguments.to_string() };
+        let (options, declaration) = options.to_declaration(arguments);
         self.declare_amqp_queue(stream, options, declaration).await
     }
 

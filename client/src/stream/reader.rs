@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use bellwether_protocol::ids::{Offset, OffsetRange};
 use bellwether_protocol::names::{CursorName, QueueName};
+use bellwether_protocol::partitions::{GroupMember, next_rank};
 use bellwether_protocol::stream::{ReadTerms, StreamFilter, StreamPosition};
 
 use super::driver::Driver;
@@ -14,6 +15,9 @@ use crate::error::{CallError, ConsumeError};
 
 /// Default of [`ReaderBuilder::prefetch`], in messages.
 const PREFETCH: u32 = 8_192;
+
+/// The most unsettled bytes, which bounds the reader's memory. Partitions share them.
+const PREFETCH_BYTES: u64 = 32 * 1024 * 1024;
 
 /// A message of a stream. Its `offset` counts the stream's messages from 0.
 pub type StreamMessage = BrowsedMessage;
@@ -42,8 +46,8 @@ pub enum ReadError {
 #[derive(Clone, Debug)]
 #[must_use = "a builder does nothing until `start` is called"]
 pub struct ReaderBuilder {
-    cluster: Arc<Cluster>,
-    stream: String,
+    pub(super) cluster: Arc<Cluster>,
+    pub(super) stream: String,
     start: StreamPosition,
     filter: StreamFilter,
     cursor: Option<String>,
@@ -95,17 +99,39 @@ impl ReaderBuilder {
     /// # Errors
     /// Returns [`ConsumeError`] if the reader could not be started.
     pub async fn start(self) -> Result<Reader, ConsumeError> {
+        self.start_among(1, next_rank()).await
+    }
+
+    /// Starts one of `readers` that share the memory and the `rank` in their group.
+    pub(super) async fn start_among(
+        self,
+        readers: usize,
+        rank: u64,
+    ) -> Result<Reader, ConsumeError> {
         let ReaderBuilder { cluster, stream, start, filter, cursor, prefetch } = self;
         let (stream, cursor) = (QueueName::new(stream)?, cursor.map(CursorName::new).transpose()?);
         let has_cursor = cursor.is_some();
-        let terms =
-            ReadTerms { reader: rand::random(), start, filter, cursor, ..ReadTerms::default() };
+        let member = has_cursor.then_some(GroupMember { rank: (rank, 0), chooses_offset: false });
+        let terms = ReadTerms {
+            reader: rand::random(),
+            start,
+            filter,
+            cursor,
+            member,
+            ..ReadTerms::default()
+        };
         let shared = Arc::new(Shared::new(terms, cluster.config.deadline));
         // From here on, dropping this future closes the reader.
-        let mut reader =
-            Reader { shared: Arc::clone(&shared), has_cursor, start_offset: 0, run: None };
+        let mut reader = Reader {
+            shared: Arc::clone(&shared),
+            stream: stream.clone(),
+            has_cursor,
+            start_offset: 0,
+            run: None,
+        };
         cluster.track_consumer(&shared);
-        let driver = Driver { cluster, shared, stream, prefetch };
+        let prefetch_bytes = PREFETCH_BYTES / readers as u64;
+        let driver = Driver { cluster, shared, stream, prefetch, prefetch_bytes };
         reader.start_offset = driver.attach(Target::Anywhere).await?.0;
         tokio::spawn(driver.run());
         Ok(reader)
@@ -129,6 +155,7 @@ impl ReaderBuilder {
 /// ```
 pub struct Reader {
     shared: Arc<Shared>,
+    stream: QueueName,
     has_cursor: bool,
     start_offset: u64,
     /// The rest of the current run, and the generation that it belongs to.
@@ -136,6 +163,12 @@ pub struct Reader {
 }
 
 impl Reader {
+    /// The stream that it reads.
+    #[must_use]
+    pub fn stream(&self) -> &QueueName {
+        &self.stream
+    }
+
     /// The offset at which the reader started. For a standby it is where its cursor was then.
     #[must_use]
     pub fn start_offset(&self) -> u64 {
@@ -155,15 +188,14 @@ impl Reader {
     pub async fn next(&mut self) -> Result<StreamMessage, ReadError> {
         loop {
             // A reader that has lost its cursor to a standby must not go on with what it has.
-            let run = self.run.as_mut().filter(|(generation, _)| {
-                !self.has_cursor || *generation == self.shared.generation()
-            });
-            if let Some((generation, messages)) = run
+            if let Some((generation, messages)) = &mut self.run
                 && let Some(mut message) = messages.next()
+                && (!self.has_cursor || self.shared.hand_out(*generation, Offset(message.offset())))
             {
                 message.generation = *generation;
                 return Ok(message);
             }
+            self.run = None;
             match self.shared.next_item().await? {
                 (_, Item::Missed(OffsetRange { first, end })) => {
                     return Err(ReadError::Overtaken { first: first.0, end: end.0 });

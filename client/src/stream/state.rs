@@ -13,6 +13,7 @@ use bellwether_protocol::client::{
 };
 use bellwether_protocol::error::{BrokerAddress, ErrorBody};
 use bellwether_protocol::ids::{ConsumerHandle, Offset, OffsetRange};
+use bellwether_protocol::partitions::ReaderRole;
 use bellwether_protocol::stream::{ReadTerms, ReaderAttached};
 use bytes::BytesMut;
 use futures::future::BoxFuture;
@@ -59,6 +60,12 @@ struct State {
     /// The unconfirmed settles of this attachment, by number.
     sent_acks: VecDeque<(u64, Vec<OffsetRange>)>,
     ended: Option<ConsumeError>,
+    /// With a cursor, the application has been given the messages below this offset.
+    taken_to: Offset,
+    /// The reader is handing its partition over, so the application gets nothing more.
+    is_stepping_down: bool,
+    /// How often acknowledgements were dropped, because an attachment did not resume.
+    ack_losses: u64,
 }
 
 #[derive(Debug)]
@@ -68,6 +75,7 @@ struct Attachment {
     /// What arrives before the driver has seen the response. `None` after that.
     early: Option<Vec<Item>>,
     last_settle: u64,
+    role: Option<ReaderRole>,
     /// The link is going to pull the acknowledgements.
     is_scheduled: bool,
 }
@@ -90,7 +98,20 @@ impl Shared {
     }
 
     pub fn is_standby(&self) -> bool {
-        self.state.lock().terms.progress.is_some_and(|progress| !progress.is_active)
+        let state = self.state.lock();
+        let is_untold = state.attachment.as_ref().is_none_or(|one| one.role.is_none());
+        let was_inactive = state.terms.progress.is_some_and(|progress| !progress.is_active);
+        state.is_stepping_down || is_untold && was_inactive
+    }
+
+    /// Whether a cursor's reader may give the application this message. A handover waits for it.
+    pub fn hand_out(&self, generation: u64, offset: Offset) -> bool {
+        let mut state = self.state.lock();
+        let is_own = generation == self.generation() && !state.is_stepping_down;
+        if is_own {
+            state.taken_to = offset.plus(1);
+        }
+        is_own
     }
 
     /// Returns the terms and the claim of a new attachment.
@@ -106,6 +127,7 @@ impl Shared {
             consumer,
             early: Some(Vec::new()),
             last_settle: 0,
+            role: None,
             is_scheduled: false,
         });
         let resent =
@@ -115,6 +137,9 @@ impl Shared {
         let mut ranges = merged(held().chain(state.unsent_acks.iter().copied()).collect());
         let messages: u64 = ranges.iter().map(|range| range.count()).sum();
         let mut terms = state.terms.clone();
+        if let Some(progress) = terms.progress.as_mut().filter(|_| state.has_stepped_down()) {
+            progress.is_active = false;
+        }
         // Too much to claim. A cursor's reader reads again, and any other just continues.
         if ranges.len() > SETTLE_RANGES_MAX || messages > CLAIM_MESSAGES_MAX {
             if let Some(progress) = &mut terms.progress {
@@ -138,6 +163,10 @@ impl Shared {
             let has_cursor = state.terms.cursor.is_some();
             state.runs.retain(|run| !has_cursor && run.first < progress.next);
             state.held.clear();
+            state.taken_to = Offset(0);
+            state.is_stepping_down = false;
+            let has_lost_acks = !state.unsent_acks.is_empty();
+            state.ack_losses += u64::from(has_lost_acks);
             state.unsent_acks.clear();
             state.missed.retain(|gap| gap.first < progress.next);
             state.missed_to = state.missed_to.min(progress.next);
@@ -146,6 +175,7 @@ impl Shared {
         state.receive(early.unwrap_or_default());
         self.schedule_acks(state);
         self.progress.notify_waiters();
+        self.step_down_if_told();
     }
 
     /// Ends the attachment, if there is one, and tells its leader.
@@ -209,9 +239,9 @@ impl Shared {
     }
 
     pub async fn flush(&self) -> Result<(), ConsumeError> {
-        let generation = self.generation();
+        let ack_losses = self.state.lock().ack_losses;
         let flushed = self.wait(&self.progress, |state| match &state.ended {
-            _ if self.generation() != generation => {
+            _ if state.ack_losses != ack_losses => {
                 let text = "the cursor was reset or passed to another reader; acknowledgements may be lost";
                 Some(Err(CallError::Unknown(text.to_owned()).into()))
             }
@@ -222,6 +252,19 @@ impl Shared {
             Err(CallError::Unknown("no leader confirmed the acknowledgements in time".to_owned())
                 .into())
         })
+    }
+
+    /// Detaches once the application's messages are acknowledged and committed. The driver then
+    /// attaches again as a standby, and the successor gets the buffered messages.
+    fn step_down_if_told(&self) {
+        let mut state = self.state.lock();
+        let attachment = state.attachment.as_ref().filter(|one| one.early.is_none());
+        let Some(role) = attachment.map(|one| one.role) else { return };
+        state.is_stepping_down |= role == Some(ReaderRole::SteppingDown);
+        if state.has_stepped_down() {
+            drop(state);
+            self.detach();
+        }
     }
 
     fn schedule_acks(self: &Arc<Self>, mut state: impl std::ops::DerefMut<Target = State>) {
@@ -262,6 +305,13 @@ impl Shared {
 }
 
 impl State {
+    fn has_stepped_down(&self) -> bool {
+        self.is_stepping_down
+            && self.held.values().next().is_none_or(|first| *first >= self.taken_to)
+            && self.unsent_acks.is_empty()
+            && self.sent_acks.is_empty()
+    }
+
     fn receive(&mut self, items: impl IntoIterator<Item = Item>) {
         if let Some(early) = self.attachment.as_mut().and_then(|one| one.early.as_mut()) {
             return early.extend(items);
@@ -316,6 +366,16 @@ impl ConsumerHandler for Shared {
                 .sent_acks
                 .drain(..state.sent_acks.partition_point(|(number, _)| *number <= up_to));
         });
+        self.step_down_if_told();
+    }
+
+    fn on_role(&self, link: LinkId, consumer: ConsumerHandle, role: ReaderRole) {
+        self.on_frame(link, consumer, |state| {
+            if let Some(attachment) = &mut state.attachment {
+                attachment.role = Some(role);
+            }
+        });
+        self.step_down_if_told();
     }
 
     /// Only a new claim can establish what the reader holds.

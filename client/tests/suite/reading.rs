@@ -75,3 +75,20 @@ async fn gap_at_reused_offsets_is_reported_again() {
     let consumer = rewind(&mut session, consumer).await;
     miss_five(&mut session, &mut reader, consumer).await;
 }
+
+#[tokio::test]
+async fn member_steps_down_after_the_message_in_hand_and_leaves_the_buffered_ones() {
+    let [broker] = brokers().await;
+    let (_client, mut session, mut reader, consumer) = start(&broker).await;
+    session.deliver(consumer, 1, 0, &["in hand", "buffered"]).await;
+    let in_hand = soon("a message", reader.next()).await.unwrap();
+    let role = bellwether_protocol::partitions::ReaderRole::SteppingDown;
+    session.send(BrokerFrame::ReaderRole { consumer, role }).await;
+    reader.ack(&in_hand);
+    let up_to = session.settle().await.number;
+    session.send(BrokerFrame::Settled { consumer, up_to }).await;
+    assert_eq!(session.request().await.1, Request::DetachConsumer { consumer });
+    let (_, Request::AttachReader(again)) = session.request().await else { panic!("no attach") };
+    assert!(!again.terms.progress.unwrap().is_active);
+    assert!(futures::FutureExt::now_or_never(reader.next()).is_none());
+}
