@@ -32,7 +32,7 @@ use crate::values::{ByteSize, DurationArg, body_size, timestamp};
 /// Flags of `publish`.
 #[derive(Args, Debug)]
 #[command(
-    group = clap::ArgGroup::new("where to").args(["queue", "exchange"]).required(true),
+    group = clap::ArgGroup::new("where to").args(["queue", "exchange", "stream"]).required(true),
     after_help = "Without MESSAGE, --file, --from-export or --count, each line of standard input \
          is one message.\n\
          Without --mandatory, a message that matches no binding is dropped but still confirmed.\n\
@@ -64,6 +64,9 @@ pub struct PublishArgs {
     /// Publish to this exchange. Without --mandatory, unroutable messages are dropped and confirmed
     #[arg(long, value_name = "NAME")]
     exchange: Option<ExchangeName>,
+    /// Publish to the partition of this partitioned stream that --key hashes to
+    #[arg(long, value_name = "NAME", requires = "key")]
+    stream: Option<ExchangeName>,
     /// Fail on unroutable messages instead of dropping them
     #[arg(long, conflicts_with = "queue")]
     mandatory: bool,
@@ -188,6 +191,13 @@ async fn producer(
         if args.queue.is_some() && export.keeps == Keeps::Nothing {
             print_warning(ADDRESS_WARNING);
         }
+    }
+    if let Some(name) = &args.stream {
+        let missing =
+            format!("there is no partitioned stream {name}; use --queue for an ordinary one");
+        let stream = client.partitioned_stream(name).await?.ok_or(Failure::NotDone(missing))?;
+        stream.check_complete().map_err(|error| Failure::NotDone(error.message))?;
+        builder = builder.to_queue(stream.partition_for(args.key.as_str()).stream.as_str());
     }
     if let (Some(name), Some(next)) = (&args.producer, args.next) {
         builder = builder.named(name, next);

@@ -13,6 +13,7 @@ pub mod leftovers;
 pub mod links;
 pub mod moving;
 pub mod open_ports;
+pub mod partitions;
 pub mod recovery;
 pub mod replica_moves;
 pub mod scheduled;

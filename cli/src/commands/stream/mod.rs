@@ -1,10 +1,11 @@
-//! `bellwether stream`: declares and describes streams, and manages their cursors. `queue` lists,
-//! binds and deletes them.
+//! `bellwether stream`: declares, describes and deletes streams, and manages their cursors.
 
+mod partitioned;
 mod read;
 
 use bellwether_client::{Client, CursorName, QueueName, StreamOptions, StreamPosition};
 use bellwether_management::operations::streams::{position_at, to_json};
+use bellwether_protocol::partitions::PARTITIONS_MAX;
 use clap::{Args, Subcommand};
 use serde_json::json;
 
@@ -30,6 +31,13 @@ enum StreamCommand {
     Declare(DeclareArgs),
     /// Show the offsets that a stream retains, and each cursor with its lag
     Describe {
+        /// Stream name
+        name: QueueName,
+    },
+    /// List the partitioned streams. `queue list` shows their partitions and all other streams
+    List,
+    /// Delete a stream and its messages, or a partitioned stream with all partitions
+    Delete {
         /// Stream name
         name: QueueName,
     },
@@ -63,6 +71,9 @@ enum StreamCommand {
 struct DeclareArgs {
     /// Stream name
     name: QueueName,
+    /// Divide the stream into NAME-0, NAME-1 and so on, 1 to 256; the other flags apply to each
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u16).range(1..=i64::from(PARTITIONS_MAX)))]
+    partitions: Option<u16>,
     /// Remove messages that are older than this, such as 7d [default: never]
     #[arg(long, value_name = "TIME")]
     max_age: Option<DurationArg>,
@@ -85,6 +96,7 @@ pub async fn run(args: StreamArgs) -> Result<(), Failure> {
         StreamCommand::Describe { name } => return describe(&client, &name, json).await,
         StreamCommand::Declare(DeclareArgs {
             name,
+            partitions,
             max_age,
             max_bytes,
             replicas,
@@ -93,20 +105,43 @@ pub async fn run(args: StreamArgs) -> Result<(), Failure> {
             let options = StreamOptions::default().replicas(replicas);
             let options = max_age.map_or(options, |age| options.max_age(age.0));
             let options = max_bytes.map_or(options, |bytes| options.max_bytes(bytes.0));
-            match deduplication.for_queues()? {
-                Some(keys) => client.declare_deduplicated_stream(&name, &keys, options).await?,
-                None => client.declare_stream(&name, options).await?,
+            match (partitions, deduplication.for_queues()?) {
+                (Some(count), Some(keys)) => {
+                    client.declare_deduplicated_partitions(&name, count, &keys, options).await?;
+                }
+                (Some(count), None) => {
+                    client.declare_partitioned_stream(&name, count, options).await?;
+                }
+                (None, Some(keys)) => {
+                    client.declare_deduplicated_stream(&name, &keys, options).await?
+                }
+                (None, None) => client.declare_stream(&name, options).await?,
             }
             (json!({ "stream": name.as_str() }), format!("stream {name} is declared"))
         }
+        StreamCommand::List => return partitioned::list(&client, json).await,
+        StreamCommand::Delete { name } => {
+            delete(&client, &name).await?;
+            (
+                json!({ "stream": name.as_str(), "deleted": true }),
+                format!("stream {name} is deleted"),
+            )
+        }
         StreamCommand::ResetCursor { name, cursor, to } => {
+            if let Some(stream) = partitioned::find(&client, &name).await? {
+                return partitioned::reset_cursor(&client, stream, (&cursor, to), json).await;
+            }
             let offset = client.reset_cursor(&name, &cursor, to).await?;
             let value =
                 json!({ "stream": name.as_str(), "cursor": cursor.as_str(), "offset": offset });
             (value, format!("cursor {cursor} of stream {name} is at offset {offset}"))
         }
         StreamCommand::DeleteCursor { name, cursor } => {
-            if !client.delete_cursor(&name, &cursor).await? {
+            let existed = match partitioned::find(&client, &name).await? {
+                Some(stream) => partitioned::delete_cursor(&client, stream, &cursor).await?,
+                None => client.delete_cursor(&name, &cursor).await?,
+            };
+            if !existed {
                 return Err(Failure::not_done(format!("stream {name} has no cursor {cursor}")));
             }
             let value = json!({ "stream": name.as_str(), "cursor": cursor.as_str() });
@@ -116,7 +151,19 @@ pub async fn run(args: StreamArgs) -> Result<(), Failure> {
     if json { print_json(&value) } else { print_line(&text) }
 }
 
+async fn delete(client: &Client, name: &QueueName) -> Result<(), Failure> {
+    if partitioned::find(client, name).await?.is_some() {
+        return Ok(client.delete_partitioned_stream(name).await?);
+    }
+    // This fails for a queue that is not a stream.
+    waiting::for_the_queue(name, client.describe_stream(name)).await?;
+    Ok(client.delete_with(name, false, false).await?)
+}
+
 async fn describe(client: &Client, name: &QueueName, json: bool) -> Result<(), Failure> {
+    if let Some(stream) = partitioned::find(client, name).await? {
+        return partitioned::describe(client, stream, json).await;
+    }
     let report = waiting::for_the_queue(name, client.describe_stream(name)).await?;
     if json {
         let mut value = to_json(&report);

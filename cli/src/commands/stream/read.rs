@@ -1,8 +1,12 @@
 //! `bellwether stream read`: writes a stream's messages to standard output. With a cursor, each is
 //! acknowledged after it is written.
 
+use std::collections::BTreeMap;
+use std::time::Duration;
+
 use bellwether_client::{
-    Client, CursorName, QueueName, ReadError, Reader, StreamMessage, StreamPosition,
+    Client, CursorName, PartitionMessage, PartitionedReader, QueueName, ReadError, Reader,
+    StreamPosition,
 };
 use bellwether_protocol::stream::StreamFilter;
 use clap::Args;
@@ -18,6 +22,9 @@ use crate::signals::Signals;
 /// Maximum number of messages written together.
 const BATCH_MAX: usize = 500;
 
+/// How often a member that is to exit asks how far the other members have come.
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
+
 /// Flags of `stream read`.
 #[derive(Args, Debug)]
 #[command(
@@ -30,7 +37,8 @@ pub struct ReadArgs {
     /// from now (30m, 7D), or a time (2027-01-31T09:00:00Z)
     #[arg(long, value_name = "POSITION", default_value = "first", value_parser = super::position)]
     from: StreamPosition,
-    /// Resume from this cursor, and move it past each message that is written
+    /// Resume from this cursor, and move it past each message that is written. The readers of one
+    /// cursor share the partitions of a partitioned stream
     #[arg(long, value_name = "NAME")]
     cursor: Option<CursorName>,
     /// Write only messages whose x-stream-filter-value header has this value; may be repeated
@@ -48,46 +56,89 @@ pub async fn run(client: &Client, args: &ReadArgs, json: bool) -> Result<(), Fai
     let mut signals = Signals::catch()?;
     let builder = client.reader(args.name.as_str()).from(args.from);
     let builder = args.cursor.iter().fold(builder, |builder, name| builder.cursor(name.as_str()));
-    let mut reader = waiting::for_the_queue(&args.name, builder.start()).await?;
-    if reader.is_standby() {
+    let mut reader = match super::partitioned::find(client, &args.name).await? {
+        Some(_) => builder.start_partitioned().await?,
+        None => waiting::for_the_queue(&args.name, builder.start()).await?.into(),
+    };
+    if matches!(reader.partitions(), [only] if only.is_standby()) {
         print_notice("the cursor has an active reader; waiting as its standby");
     }
-    let end = match args.follow || args.count.is_some() {
-        true => u64::MAX,
-        false => client.describe_stream(&args.name).await?.end,
-    };
+    let mut unread = Unread::of(client, &reader, args).await?;
     let read = tokio::select! {
-        read = write_until(&mut reader, end, args, json) => read,
+        read = write_all(client, &mut reader, &mut unread, args, json) => read,
         () = signals.next() => if args.follow { Ok(()) } else { Err(Failure::Interrupted) },
     };
     reader.close().await?;
     read
 }
 
-/// Filters here and not in the broker, so that it sees when the reader has passed `end`.
-async fn write_until(
-    reader: &mut Reader,
-    end: u64,
+/// The partitions that the command has yet to finish, each with the offset at which it does.
+struct Unread(BTreeMap<usize, u64>);
+
+impl Unread {
+    async fn of(
+        client: &Client,
+        reader: &PartitionedReader,
+        args: &ReadArgs,
+    ) -> Result<Unread, Failure> {
+        let mut unread = Unread(BTreeMap::new());
+        for (index, partition) in reader.partitions().iter().enumerate() {
+            let end = match args.follow || args.count.is_some() {
+                true => u64::MAX,
+                false => client.describe_stream(partition.stream()).await?.end,
+            };
+            unread.0.insert(index, end);
+            unread.advance(index, partition.start_offset());
+        }
+        Ok(unread)
+    }
+
+    fn advance(&mut self, partition: usize, next: u64) {
+        if self.0.get(&partition).is_some_and(|end| next >= *end) {
+            self.0.remove(&partition);
+        }
+    }
+
+    /// Accounts for what other readers of the cursor have finished.
+    async fn catch_up(
+        &mut self,
+        client: &Client,
+        partitions: &[Reader],
+        cursor: &CursorName,
+    ) -> Result<(), Failure> {
+        for index in Vec::from_iter(self.0.keys().copied()) {
+            let report = client.describe_stream(partitions[index].stream()).await?;
+            if let Some(found) = report.cursors.iter().find(|one| one.name == *cursor) {
+                self.advance(index, found.offset);
+            }
+        }
+        Ok(())
+    }
+}
+
+/// Filters here and not in the broker, so that it sees when the reader has passed an end.
+async fn write_all(
+    client: &Client,
+    reader: &mut PartitionedReader,
+    unread: &mut Unread,
     args: &ReadArgs,
     json: bool,
 ) -> Result<(), Failure> {
     let filter = StreamFilter { values: args.filters.clone(), match_unfiltered: false };
-    let (mut next, mut left) = (reader.start_offset(), args.count.unwrap_or(u64::MAX));
+    let mut left = args.count.unwrap_or(u64::MAX);
+    let shared_cursor = args.cursor.as_ref().filter(|_| !args.follow && args.count.is_none());
     let mut batch = Vec::new();
-    while next < end && left > 0 {
-        let read = match reader.next().now_or_never() {
-            Some(read) if batch.len() < BATCH_MAX => read,
-            ready => {
-                write(reader, &mut batch, &args.name, json)?;
-                match ready {
-                    Some(read) => read,
-                    None => reader.next().await,
-                }
-            }
-        };
+    while !unread.0.is_empty() && left > 0 {
+        let mut read = reader.next().now_or_never();
+        if read.is_none() || batch.len() >= BATCH_MAX {
+            write(reader, &mut batch, json)?;
+        }
+        if read.is_none() {
+            read = tokio::time::timeout(PROGRESS_INTERVAL, reader.next()).await.ok();
+        }
         match read {
-            Ok(message) => {
-                next = message.offset() + 1;
+            Some(Ok(message)) => {
+                unread.advance(message.partition(), message.offset() + 1);
                 if filter.selects(message.encoded_headers()) {
                     left -= 1;
                     batch.push(message);
@@ -95,29 +146,35 @@ async fn write_until(
                     reader.ack(&message);
                 }
             }
-            Err(missed @ ReadError::Overtaken { end, .. }) => {
+            Some(Err(missed @ ReadError::Overtaken { end, .. })) => {
                 print_warning(&missed.to_string());
-                next = next.max(end);
+                unread.advance(reader.last_partition(), end);
             }
-            Err(error) => {
-                write(reader, &mut batch, &args.name, json)?;
+            Some(Err(error)) => {
+                write(reader, &mut batch, json)?;
                 return Err(Failure::not_done(error));
+            }
+            None => {
+                if let Some(cursor) = shared_cursor {
+                    unread.catch_up(client, reader.partitions(), cursor).await?;
+                }
             }
         }
     }
-    write(reader, &mut batch, &args.name, json)
+    write(reader, &mut batch, json)
 }
 
 fn write(
-    reader: &Reader,
-    batch: &mut Vec<StreamMessage>,
-    stream: &QueueName,
+    reader: &PartitionedReader,
+    batch: &mut Vec<PartitionMessage>,
     json: bool,
 ) -> Result<(), Failure> {
     let mut out = Output::lock();
     for message in batch.iter() {
         match json {
-            true => out.json(&as_json(stream, message))?,
+            true => {
+                out.json(&as_json(reader.partitions()[message.partition()].stream(), message))?
+            }
             false => out.body(message.body())?,
         }
     }

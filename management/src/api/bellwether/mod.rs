@@ -10,6 +10,7 @@ mod explain;
 mod groups;
 mod health;
 mod moves;
+mod partitions;
 mod pause;
 mod queue_actions;
 mod routing;
@@ -49,6 +50,7 @@ pub(super) fn routes() -> Vec<Route> {
         moves::routes(),
         pause::routes(),
         queue_actions::routes(),
+        partitions::routes(),
         routing::routes(),
         scheduled::routes(),
         search::routes(),
