@@ -27,6 +27,8 @@ pub struct OutgoingBatch {
     pub routing_key: RoutingKey,
     pub messages: MessageBlock,
     pub queues: Vec<QueueId>,
+    /// The messages come from clients through a delay queue, so their targets check their keys.
+    pub is_first_arrival: bool,
 }
 
 /// Builds all batches of the transfer, in order. `name_of` resolves the names of target queues.
@@ -78,6 +80,9 @@ fn build_part(
                 exchange,
                 routing_key,
                 queues: transfer.route_of(letter).to_vec(),
+                is_first_arrival: source.is_delay_queue
+                    && dead.reason != RemovalReason::Moved
+                    && !dead.from_dead_lettering,
             });
         }
     }

@@ -24,6 +24,7 @@ pub(crate) mod partial_frame;
 pub mod port;
 mod published;
 mod publisher;
+pub(crate) mod senders;
 mod service;
 pub mod socket;
 pub(crate) mod topology;

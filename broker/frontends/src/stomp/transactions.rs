@@ -12,6 +12,7 @@ use super::checked_id;
 use super::session::{Session, Stop};
 use crate::common::Connection;
 use crate::common::errors::{precondition, refused};
+use crate::common::senders::Settling;
 
 /// The open transactions of one connection. Clients use one per message in progress.
 const OPEN_MAX: usize = 1_024;
@@ -72,9 +73,13 @@ impl Session {
                 settles.push(frame);
             }
         }
+        if !settles.is_empty() {
+            self.connection.set_settling(Settling::AnyHeld);
+        }
         for publish in publishes {
             self.publish(&publish);
         }
+        self.connection.set_settling(Settling::Nothing);
         // The acks wait for the publishes. A crash in between then redelivers a message that was
         // being forwarded, instead of losing it.
         self.until(|this| this.receipts.all_confirmed() != Ok(false)).await?;

@@ -179,6 +179,14 @@ impl Publisher {
         self.producers.get(&handle).is_some_and(|producer| producer.import_address.is_some())
     }
 
+    /// Whether the producer of this name is an importer.
+    #[must_use]
+    pub fn has_importer(&self, name: &ProducerName) -> bool {
+        self.producers
+            .values()
+            .any(|it| it.import_address.is_some() && it.name.as_ref() == Some(name))
+    }
+
     /// The name under which a producer's messages are deduplicated.
     #[must_use]
     pub fn name_of(&self, handle: ProducerHandle) -> Option<&ProducerName> {

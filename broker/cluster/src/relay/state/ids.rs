@@ -23,6 +23,15 @@ impl Ids {
         self.runs.values().copied()
     }
 
+    /// The offsets of the known ones among `ids`.
+    pub fn offsets_of(&self, ids: Range<u64>) -> impl Iterator<Item = OffsetRange> {
+        self.runs.range(ids.start + 1..).map_while(move |(&end_id, run)| {
+            let first_id = end_id - run.count();
+            let offset = |id: u64| run.first.plus(id.clamp(first_id, end_id) - first_id);
+            (first_id < ids.end).then(|| OffsetRange::new(offset(ids.start), offset(ids.end)))
+        })
+    }
+
     pub fn count(&self) -> u64 {
         self.count
     }

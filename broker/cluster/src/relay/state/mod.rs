@@ -574,6 +574,16 @@ impl SubscriptionState {
         self.ids.count()
     }
 
+    /// The offsets of the taken, unsettled messages among `ids`.
+    pub fn offsets_of(&self, ids: Range<u64>) -> impl Iterator<Item = OffsetRange> {
+        self.ids.offsets_of(ids)
+    }
+
+    /// The offsets of the acks and rejects that are not known to be committed.
+    pub fn settling(&self) -> impl Iterator<Item = OffsetRange> {
+        self.settles.final_offsets()
+    }
+
     /// The memory used by the messages that were not taken.
     pub fn inbox_bytes(&self) -> u64 {
         self.inbox.bytes()

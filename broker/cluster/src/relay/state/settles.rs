@@ -74,6 +74,12 @@ impl Settles {
         sent.chain(&self.unsent).flat_map(|group| group.ranges.iter().copied())
     }
 
+    /// The offsets of the acks and rejects.
+    pub fn final_offsets(&self) -> impl Iterator<Item = OffsetRange> {
+        let all = self.sent.iter().map(|(_, group)| group).chain(&self.unsent);
+        all.filter(|group| !group.requeues()).flat_map(|group| group.ranges.iter().copied())
+    }
+
     pub fn check_annotation_capacity(&self) -> Result<(), ErrorBody> {
         if self.annotation_bytes < ANNOTATION_BYTES_MAX {
             return Ok(());
@@ -133,9 +139,8 @@ impl Settles {
 
     /// Whether an ack or a reject names a message that is not in `kept`.
     pub fn has_final_outside(&self, kept: &[OffsetRange]) -> bool {
-        let all = self.sent.iter().map(|(_, group)| group).chain(&self.unsent);
-        all.filter(|group| !group.requeues()).flat_map(|group| &group.ranges).any(|range| {
-            intersect(kept, *range).map(|part| part.count()).sum::<u64>() < range.count()
+        self.final_offsets().any(|range| {
+            intersect(kept, range).map(|part| part.count()).sum::<u64>() < range.count()
         })
     }
 

@@ -6,6 +6,8 @@ use std::collections::VecDeque;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 
+use bellwether_protocol::ids::{OffsetRange, QueueId};
+
 use super::Shared;
 
 /// The waiting bytes at which a connection's windows close. They open again at half of it.
@@ -57,6 +59,22 @@ impl InboxBudget {
     #[must_use]
     pub fn is_revoked(&self) -> bool {
         self.is_revoked.load(Ordering::Acquire)
+    }
+
+    /// The messages of `queue` that the connection holds, and those whose ack or reject is not known
+    /// to be committed.
+    #[must_use]
+    pub fn held_and_settling(&self, queue: QueueId) -> (Vec<OffsetRange>, Vec<OffsetRange>) {
+        let members: Vec<Arc<Shared>> =
+            self.lock().members.iter().filter_map(Weak::upgrade).collect();
+        let (mut held, mut settling) = (Vec::new(), Vec::new());
+        for member in members.iter().filter(|member| member.queue == queue) {
+            member.read(|state| {
+                held.extend(state.offsets_of(0..u64::MAX));
+                settling.extend(state.settling());
+            });
+        }
+        (held, settling)
     }
 
     pub(super) fn is_exhausted(&self) -> bool {

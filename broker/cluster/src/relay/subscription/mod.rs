@@ -13,7 +13,7 @@ use std::sync::Arc;
 
 use bellwether_protocol::client::{RequeueCause, Settlement};
 use bellwether_protocol::error::ErrorBody;
-use bellwether_protocol::ids::{ConsumerHandle, Epoch, Offset, QueueId};
+use bellwether_protocol::ids::{ConsumerHandle, Epoch, Offset, OffsetRange, QueueId};
 use bellwether_protocol::names::VirtualHost;
 use bellwether_protocol::stream::{ReadProgress, ReadTerms};
 pub use budget::InboxBudget;
@@ -183,6 +183,12 @@ impl Subscription {
     #[must_use]
     pub fn held(&self) -> u64 {
         self.shared().read(SubscriptionState::held)
+    }
+
+    /// The offsets of the taken, unsettled messages among `ids`.
+    #[must_use]
+    pub fn offsets_of(&self, ids: Range<u64>) -> Vec<OffsetRange> {
+        self.shared().read(|state| state.offsets_of(ids).collect())
     }
 
     /// Whether messages have arrived that were not taken.

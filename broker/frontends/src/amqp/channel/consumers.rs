@@ -5,10 +5,11 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
+use bellwether_cluster::metadata::Catalog;
 use bellwether_cluster::relay::Subscription;
 use bellwether_cluster::stats::IndexedConsumer;
 use bellwether_protocol::client::{RequeueCause, Settlement};
-use bellwether_protocol::ids::QueueId;
+use bellwether_protocol::ids::{OffsetRange, QueueId};
 use bellwether_protocol::names::QueueName;
 use futures::future::join_all;
 
@@ -76,11 +77,14 @@ pub(super) struct Consumers {
     /// Settles that have not been passed to their subscriptions yet.
     settles: Vec<(Slot, Outcome, Range<u64>)>,
     has_requeued: bool,
+    /// Whether a consumer's queue deduplicates by key, and the routing version that this holds for.
+    deduplicates: Option<(bool, u64)>,
 }
 
 impl Consumers {
     pub fn add(&mut self, consumer: Consumer) -> Slot {
         self.last_slot += 1;
+        self.deduplicates = None;
         self.by_slot.insert(self.last_slot, consumer);
         self.last_slot
     }
@@ -161,6 +165,38 @@ impl Consumers {
         self.by_slot.retain(|_, one| {
             one.role != Role::Cancelled || one.held > 0 || one.subscription.has_pending_settles()
         });
+    }
+
+    /// Like [`Consumers::send_settles`], but only if one of the queues deduplicates by key.
+    pub fn send_deduplicated_settles(&mut self, catalog: &Catalog) {
+        if self.settles.is_empty() {
+            return;
+        }
+        let version = catalog.routing_version();
+        self.deduplicates.take_if(|(_, known)| *known != version);
+        let (deduplicates, _) = *self.deduplicates.get_or_insert_with(|| {
+            let queues: Vec<_> = self.by_slot.values().map(|one| one.queue).collect();
+            (!catalog.deduplicating(&queues).is_empty(), version)
+        });
+        if deduplicates {
+            self.send_settles();
+        }
+    }
+
+    /// The messages that the acks and rejects among `settles` remove.
+    pub fn final_offsets(&self, settles: &[(Run, Outcome)]) -> Vec<(QueueId, OffsetRange)> {
+        let mut by_queue: BTreeMap<QueueId, Vec<OffsetRange>> = BTreeMap::new();
+        for (run, _) in settles.iter().filter(|(_, outcome)| outcome.0 != Settlement::Return) {
+            if let Some(consumer) = self.by_slot.get(&run.slot) {
+                let offsets = consumer.subscription.offsets_of(run.ids.clone());
+                by_queue.entry(consumer.queue).or_default().extend(offsets);
+            }
+        }
+        let mut all = Vec::new();
+        for (queue, offsets) in by_queue {
+            all.extend(bellwether_queue::merged(offsets).into_iter().map(|range| (queue, range)));
+        }
+        all
     }
 
     /// Completes when all settles made so far are committed.

@@ -16,6 +16,7 @@ use super::routes::{Address, Flushed, Lookup};
 use crate::amqp::connection::Context;
 use crate::common::errors::{precondition, refused};
 use crate::common::outbound::{Message, Receipt, Route};
+use crate::common::senders::Settling;
 
 /// The class and method of `basic.publish`.
 const PUBLISH: (u16, u16) = (60, 40);
@@ -79,6 +80,10 @@ impl Publish {
         &self.route.queues
     }
 
+    pub fn is_deduplicated(&self) -> bool {
+        !self.route.deduplicating.is_empty()
+    }
+
     /// Approximate memory, for a transaction that holds it.
     pub fn bytes(&self) -> usize {
         let headers = self.properties.imported.headers.as_ref().map_or(0, Bytes::len);
@@ -132,6 +137,11 @@ impl Channel {
                 unexpected("expected content body, got non content body frame instead")
             }
         }
+    }
+
+    /// Passes on the collected settles, if a publish on another channel may be judged by them.
+    pub(in crate::amqp) fn share_settles(&mut self, cx: &Context) {
+        self.consumers.send_deduplicated_settles(&cx.client.service.catalog);
     }
 
     fn begin_publish(&mut self, payload: Bytes, cx: &mut Context) -> Result<(), Exception> {
@@ -313,12 +323,18 @@ impl Channel {
     fn accept(&mut self, publish: Publish, body: &[u8], cx: &mut Context) -> Result<(), Exception> {
         match &mut self.transaction {
             Some(transaction) => transaction.add_publish(publish, body, cx)?,
-            None => self.publish(&publish, body, cx),
+            None => self.publish(&publish, body, Settling::Nothing, cx),
         }
         Ok(())
     }
 
-    pub(super) fn publish(&mut self, publish: &Publish, body: &[u8], cx: &mut Context) {
+    pub(super) fn publish(
+        &mut self,
+        publish: &Publish,
+        body: &[u8],
+        settling: Settling<'_>,
+        cx: &mut Context,
+    ) {
         let Imported { headers, properties, extra_keys, .. } = &publish.properties.imported;
         let tag = self.confirms.add();
         let needs_queue = publish.address.mandatory || publish.address.is_uncertain;
@@ -349,10 +365,14 @@ impl Channel {
             body,
             permit: publish.permit,
         };
+        if publish.is_deduplicated() {
+            self.consumers.send_settles();
+        }
+        let current = cx.client.with_deliveries(route, settling);
         cx.outbound.publish_addressed(
             cx.now,
             (self.id, tag),
-            route,
+            current.as_ref().unwrap_or(route),
             &message,
             stamp,
             address.as_ref(),

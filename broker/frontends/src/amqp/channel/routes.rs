@@ -146,7 +146,15 @@ fn route(
     targets: Targets,
 ) -> Arc<Route> {
     let run_limit = client.service.catalog.run_limit(&targets);
-    Arc::new(Route { exchange, routing_key, queues: targets.queues, run_limit, permit })
+    let deduplicating = client.deduplicating(&targets.queues);
+    Arc::new(Route {
+        exchange,
+        routing_key,
+        queues: targets.queues,
+        run_limit,
+        permit,
+        deduplicating,
+    })
 }
 
 impl Address {

@@ -17,6 +17,7 @@ use super::unacked::{Run, Slot};
 use super::{Channel, Completion, Wait};
 use crate::amqp::connection::Context;
 use crate::common::errors::{precondition, refused};
+use crate::common::senders::Settling;
 
 /// The open transaction of a channel.
 pub(super) struct Transaction {
@@ -81,8 +82,12 @@ impl Channel {
         if publishes.iter().any(|(publish, _)| has_lost_its_queues(publish.queues(), cx)) {
             return Err(precondition("tx not committed: a message's queue has been deleted"));
         }
+        let settling = match publishes.iter().any(|(publish, _)| publish.is_deduplicated()) {
+            true => self.consumers.final_offsets(&settles),
+            false => Vec::new(),
+        };
         for (publish, body) in publishes {
-            self.publish(&publish, &body, cx);
+            self.publish(&publish, &body, Settling::These(&settling), cx);
         }
         // The acks wait for the publishes. A crash in between then redelivers a message that was
         // being forwarded, instead of losing it.

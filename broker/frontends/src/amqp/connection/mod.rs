@@ -340,6 +340,7 @@ impl Connection {
             };
             // Channel 0 goes to `touch` too, which refuses it.
             if number != last_number || number == 0 {
+                self.share_settles(last_number);
                 self.touch(number)?;
                 last_number = number;
             }
@@ -352,10 +353,17 @@ impl Connection {
                 }
             }
         }
+        self.share_settles(last_number);
         if self.flood.count_answered_requests(self.cx.now, answered) {
             self.socket.shrink();
         }
         Ok(())
+    }
+
+    fn share_settles(&mut self, number: u16) {
+        if let Some(channel) = self.channels.get_mut(&number) {
+            channel.share_settles(&self.cx);
+        }
     }
 
     /// Schedules a channel to advance, and creates it if its number is unused.

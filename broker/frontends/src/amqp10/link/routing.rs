@@ -157,6 +157,7 @@ async fn route_keys(
     Ok(Arc::new(Route {
         exchange,
         routing_key: keys[0].clone(),
+        deduplicating: client.deduplicating(&targets.queues),
         queues: targets.queues,
         run_limit,
         permit,

@@ -20,6 +20,7 @@ use super::window::Window;
 use crate::common::errors::{exception, not_found, refused};
 use crate::common::outbound::{Holder, Message, Route};
 use crate::common::publisher::{Extras, Publisher, Sender, TRACKING_BYTES};
+use crate::common::senders::Settling;
 use crate::common::topology::Client;
 
 /// The answer to a publish. Without a refusal, all its queues have committed the message (G1).
@@ -42,6 +43,7 @@ pub(super) struct Publishing {
     pub last_route: Option<(u64, Arc<Route>)>,
     /// A publish is waiting for the budget or for memory.
     pub is_blocked: bool,
+    settling: Settling<'static>,
 }
 
 impl Connection {
@@ -129,6 +131,11 @@ impl Connection {
         self.publish_addressed(route, message, tag, None);
     }
 
+    /// Says what the transaction of the next publishes is going to settle.
+    pub(crate) fn set_settling(&mut self, settling: Settling<'static>) {
+        self.publishing.settling = settling;
+    }
+
     /// Makes the publishes with a tag wait while a queue is full or has stopped, or ends that wait.
     pub fn hold_refused_publishes(&mut self, holds: bool) {
         self.publishing.holder = holds.then(|| Arc::new(Holder));
@@ -183,6 +190,8 @@ impl Connection {
         message: &Message<'_>,
         extras: Extras<'_>,
     ) {
+        let current = self.client.with_deliveries(route, self.publishing.settling);
+        let route = current.as_ref().unwrap_or(route);
         let Client { service, host, .. } = &self.client;
         let publisher =
             self.publishing.publisher.get_or_insert_with(|| Publisher::of(service, host));
@@ -269,6 +278,7 @@ fn look_up(
         } else {
             key.clone()
         },
+        deduplicating: client.deduplicating(&targets.queues),
         queues: targets.queues,
         run_limit,
         permit,

@@ -6,6 +6,7 @@ use std::sync::{Arc, Weak};
 use std::time::Instant;
 
 use bellwether_admission::AddressPermit;
+use bellwether_protocol::deduplication::Sender;
 use bellwether_protocol::ids::{QueueId, Seq};
 use bellwether_protocol::message::{
     HEADERS_BYTES_MAX, KEYED_BYTES_MAX, MessageBlock, MessageBlockBuilder,
@@ -38,6 +39,16 @@ pub struct Route {
     pub queues: Vec<QueueId>,
     pub run_limit: Option<RunLimit>,
     pub permit: AddressPermit,
+    /// Those of `queues` that deduplicate by key.
+    pub deduplicating: Vec<Deduplicating>,
+}
+
+/// A queue that deduplicates by key, and what it is told about the publisher.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Deduplicating {
+    pub queue: QueueId,
+    pub is_by_message_id: bool,
+    pub sender: Arc<Sender>,
 }
 
 impl Route {
@@ -48,7 +59,18 @@ impl Route {
         routing_key: RoutingKey,
         queues: Vec<QueueId>,
     ) -> Route {
-        Route { exchange, routing_key, queues, run_limit: None, permit }
+        Route { exchange, routing_key, queues, run_limit: None, permit, deduplicating: Vec::new() }
+    }
+
+    pub(super) fn sender_for(&self, queue: QueueId) -> Option<Arc<Sender>> {
+        let target = self.deduplicating.iter().find(|target| target.queue == queue)?;
+        Some(Arc::clone(&target.sender))
+    }
+
+    /// The memory of the senders' offsets.
+    pub(super) fn sender_bytes(&self) -> u64 {
+        let senders = self.deduplicating.iter().map(|target| &target.sender);
+        senders.map(|it| (size_of_val(&it.held[..]) + size_of_val(&it.settled[..])) as u64).sum()
     }
 }
 
@@ -98,6 +120,7 @@ impl Open {
         self.receipt.channel == channel
             && self.wrapped.is_none()
             && (&self.route.exchange, &self.route.queues) == (&route.exchange, &route.queues)
+            && self.route.deduplicating == route.deduplicating
             && self.messages.has_room_for_key(&self.route.routing_key, &route.routing_key)
             && self.receipt.messages < limit.messages
             && ((self.messages.len() + bytes) as u64) < limit.bytes.min(BATCH_BYTES_MAX)

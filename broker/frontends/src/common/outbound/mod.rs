@@ -16,7 +16,7 @@ mod tests;
 use std::sync::Arc;
 use std::time::Instant;
 
-pub(crate) use batch::{ChannelId, Receipt, Route};
+pub(crate) use batch::{ChannelId, Deduplicating, Receipt, Route};
 use batch::{Open, Sealed};
 use bellwether_admission::MessagePermit;
 use bellwether_cluster::dead_letter::Refused;
@@ -221,9 +221,9 @@ impl Outbound {
         let keys = messages.encoded_keys().map_or(0, |keys| keys.len() as u64);
         let wrapped_bytes = wrapped.as_ref().map_or(0, |(_, block)| block.len() as u64);
         let id_bytes = ids.as_ref().map_or(0, |ids| size_of_val(&ids.entries[..]) as u64);
-        self.bytes += keys + id_bytes;
-        let bytes =
-            messages.len() as u64 + keys + id_bytes + wrapped_bytes + LANE_ENTRY_BYTES * unanswered;
+        let added = keys + id_bytes + route.sender_bytes();
+        self.bytes += added;
+        let bytes = messages.len() as u64 + added + wrapped_bytes + LANE_ENTRY_BYTES * unanswered;
         let sampled =
             self.traces.as_ref().map(|traces| traces.sampled_messages(Offset(0), &messages));
         let traced = sampled.into_iter().flatten().map(|(_, parent)| parent).collect();
@@ -311,7 +311,7 @@ impl Outbound {
                 routing_key: batch.route.routing_key.clone(),
                 messages: messages.clone(),
                 created_at: batch.created_at,
-                sender: None,
+                sender: batch.route.sender_for(queue),
                 ids: batch.ids.clone(),
             };
             if !leaders.send(attempt) {

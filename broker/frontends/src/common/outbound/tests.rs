@@ -102,6 +102,7 @@ fn publish(outbound: &mut Outbound, now: Instant, body: u8, queues: &[u128]) {
         routing_key: RoutingKey::new("key").unwrap(),
         queues: queues.iter().copied().map(queue).collect(),
         run_limit: None,
+        deduplicating: Vec::new(),
     });
     let message = Message {
         permit: MessagePermit::OF_BROKER,
@@ -236,6 +237,7 @@ fn publish_with_key(outbound: &mut Outbound, address: (&str, &str), to: u128, me
         routing_key: RoutingKey::new(address.1).unwrap(),
         queues: vec![queue(to)],
         run_limit: None,
+        deduplicating: Vec::new(),
     });
     outbound.publish(Instant::now(), (CHANNEL, None), &route, message);
 }
@@ -376,6 +378,7 @@ fn a_full_or_stopped_queue_keeps_only_the_batches_whose_holders_remain() {
             routing_key: RoutingKey::new("key").unwrap(),
             queues: vec![queue(BLOCKED), queue(OTHER)],
             run_limit: None,
+            deduplicating: Vec::new(),
         };
         let [staying, leaving] = [Holder, Holder].map(Arc::new);
         for (body, holder) in (1..).zip([Some(&staying), None, Some(&leaving), Some(&staying)]) {

@@ -5,6 +5,7 @@ mod keyed;
 mod linger;
 mod publish;
 mod relay_origin;
+mod sender;
 mod settle;
 mod subscribers;
 
@@ -488,9 +489,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
             ClientFrame::Settle(settle) => self.settle(settle, RequeueCause::Failed, None),
             ClientFrame::Request { id, request } => {
                 // Preserve order: a detach must not overtake earlier settles, nor a purge earlier
-                // publishes.
-                self.dispatch();
+                // publishes. Settles go first, because they may free a publish's key.
                 self.send_settles().await;
+                self.dispatch();
                 if let Request::Accounts(AccountRequest::RenewToken(token)) = &request {
                     return Box::pin(self.renew_token(id, token))
                         .await

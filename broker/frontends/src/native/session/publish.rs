@@ -22,6 +22,7 @@ use bellwether_shard::telemetry::metrics::Metrics;
 use bellwether_shard::telemetry::traces::Parent;
 use tokio::io::{AsyncRead, AsyncWrite};
 
+use super::sender::sender_of;
 use super::{CATALOG_REFRESH_TIMEOUT, Finished, Session, subscribers};
 use crate::native::Service;
 
@@ -364,6 +365,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
     pub(super) fn dispatch(&mut self) {
         let now = Instant::now();
         self.publisher.dispatch(now, &self.service.catalog, &mut self.publishing.dispatches);
+        for attempt in &mut self.publishing.dispatches {
+            attempt.sender =
+                sender_of(attempt, &self.publisher, &self.admission, &self.service.catalog);
+        }
         if !self.publishing.dispatches.is_empty() || !self.publishing.stalled.shards.is_empty() {
             self.publishing.dispatcher.send(
                 now,

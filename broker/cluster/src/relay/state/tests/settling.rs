@@ -101,3 +101,15 @@ fn an_ended_subscription_forgets_everything_and_keeps_the_first_error() {
     assert_eq!(fixture.state.ended(), Some(&deleted));
     assert_eq!((fixture.state.inbox_bytes(), fixture.state.has_pending_settles()), (0, false));
 }
+
+#[test]
+fn acked_message_is_settling_until_its_commit_and_no_longer_held() {
+    let mut fixture = Fixture::holding(8);
+    fixture.settle(Ack, 2..4);
+    fixture.settle(Return, 4..5);
+    assert_eq!(fixture.output().len(), 2);
+    assert_eq!(Vec::from_iter(fixture.state.offsets_of(1..7)), ranges(&[(1, 2), (5, 7)]));
+    assert_eq!(Vec::from_iter(fixture.state.settling()), ranges(&[(2, 4)]));
+    fixture.event(Event::Settled(2));
+    assert_eq!(fixture.state.settling().count(), 0);
+}
