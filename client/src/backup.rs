@@ -1,13 +1,14 @@
 //! The requests with which `bellwether backup` and `restore` save and restore a queue's state.
 
 use bellwether_protocol::client::{
-    BackupRequest, BackupResponse, BackupStep, QueueOutline, QueueSummary, Request, Response,
-    SavedCursor,
+    BackupRequest, BackupResponse, BackupStep, KeyPosition, QueueOutline, QueueSummary, Request,
+    Response, SavedCursor,
 };
-use bellwether_protocol::error::BrokerAddress;
+use bellwether_protocol::error::{BrokerAddress, ErrorCode};
 use bellwether_protocol::ids::{Offset, OffsetRange, QueueId};
 use bellwether_protocol::names::QueueName;
 use bellwether_protocol::saved::SavedPage;
+use bytes::Bytes;
 
 use crate::backoff::Backoff;
 use crate::client::Client;
@@ -107,6 +108,33 @@ impl QueueBackup {
     ) -> Result<u64, QueryError> {
         match self.call(BackupStep::Import { restore, stored, keeps_offsets, page }).await? {
             BackupResponse::Imported(stored) => Ok(stored),
+            other => Err(mismatch(other)),
+        }
+    }
+
+    /// All pages of [`BackupStep::ExportKeys`] that are not empty.
+    pub async fn export_keys(&mut self) -> Result<Vec<Bytes>, QueryError> {
+        let mut pages = Vec::new();
+        let mut position = Some(KeyPosition::default());
+        while let Some(from) = position {
+            match self.call(BackupStep::ExportKeys { from }).await {
+                Ok(BackupResponse::Keys { page, next }) => {
+                    pages.extend((!page.is_empty()).then_some(page));
+                    position = next;
+                }
+                Ok(other) => return Err(mismatch(other)),
+                // A cluster with an older broker has no keys.
+                Err(QueryError::Refused { code: ErrorCode::MalformedFrame, .. }) => break,
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(pages)
+    }
+
+    /// See [`BackupStep::ImportKeys`].
+    pub async fn import_keys(&mut self, page: Bytes) -> Result<(), QueryError> {
+        match self.call(BackupStep::ImportKeys { page }).await? {
+            BackupResponse::Done => Ok(()),
             other => Err(mismatch(other)),
         }
     }

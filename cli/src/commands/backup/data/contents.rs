@@ -85,7 +85,7 @@ impl Contents {
                     SavedQueue { end: end.clone(), ..std::mem::take(&mut queue) },
                 );
             }
-            Part::QueueEnd(_) => {}
+            Part::Keys(_) | Part::QueueEnd(_) => {}
         });
         checked.map_err(|why| in_file(format!("{why}. Nothing was published.")))?;
         Ok(Contents { file: file.to_owned(), begin, queues })

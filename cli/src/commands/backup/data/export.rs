@@ -20,6 +20,11 @@ pub async fn save(
 ) -> Result<Turn, Failure> {
     let QueueSummary { name, id, .. } = summary;
     let mut queue = QueueBackup::new(client, summary);
+    // A key that is newer than the last saved message would drop the resend of a lost one.
+    let keys = match queue.export_keys().await {
+        Ok(pages) => pages,
+        Err(error) => return part.leave_out(name, &error),
+    };
     let outline = match queue.outline().await {
         Ok(outline) => outline,
         Err(error) => return part.leave_out(name, &error),
@@ -43,6 +48,9 @@ pub async fn save(
             written?;
             answer = next;
         }
+    }
+    for page in keys {
+        tokio::task::block_in_place(|| part.keys(page))?;
     }
     part.end_queue().map(Turn::Saved)
 }

@@ -4,7 +4,7 @@
 //! ```text
 //! file:    | magic: 8 bytes | format: u32 | frame … |
 //! frame:   | length: u32 | crc32c of what follows: u32 | kind: u8 | payload: length - 1 bytes |
-//! kinds:   1 begin (JSON)   2 queue (JSON)   3 messages   4 end of queue (JSON)   5 end (JSON)   6 saved page
+//! kinds:   1 begin (JSON)   2 queue (JSON)   3 messages   4 end of queue (JSON)   5 end (JSON)   6 saved page   7 keys
 //! message: | offset: u64 | time in ms: u64 | returns: u32 | flags: u8 | exchange: u16 | key: u16 | headers: u32 | body: u32 | due time in ms: u64? | TTL in ms: u64? | these four |
 //! ```
 //!
@@ -13,7 +13,8 @@
 //! and flag 8 for a TTL, each of which is present only with its flag.
 //!
 //! In format 3, a queue's header has an outline, and its messages are saved pages in the encoding
-//! of the client protocol. Those in transfer come first.
+//! of the client protocol. Those in transfer come first. In format 4, pages of deduplication keys and
+//! publishing ids follow them, which only brokers decode.
 
 use bellwether_protocol::saved::SavedPage;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
@@ -31,8 +32,10 @@ pub const FORMAT_BASIC: u32 = 1;
 pub const FORMAT_WITH_SCHEDULES: u32 = 2;
 /// Adds the state of messages, pending transfers, and the offsets and cursors of streams.
 pub const FORMAT_WITH_STATE: u32 = 3;
+/// Adds deduplication keys and publishing ids.
+pub const FORMAT_WITH_KEYS: u32 = 4;
 /// The newest format that this build reads.
-pub const FORMAT: u32 = FORMAT_WITH_STATE;
+pub const FORMAT: u32 = FORMAT_WITH_KEYS;
 
 /// Size of the magic and the format version.
 pub const PREFIX_BYTES: usize = 12;
@@ -85,7 +88,7 @@ pub struct QueueEnd {
     pub messages: u64,
     /// Total size of headers and bodies.
     pub bytes: u64,
-    /// Hex SHA-256 of the payloads of the queue's message frames.
+    /// Hex SHA-256 of the payloads of the queue's frames of messages and keys.
     pub sha256: String,
 }
 
@@ -111,6 +114,7 @@ pub enum Entry {
     Queue(QueueBegin),
     Messages(Vec<BackupMessage>, Bytes),
     Saved(SavedPage, Bytes),
+    Keys(Bytes),
     QueueEnd(QueueEnd),
     End(End),
 }
@@ -215,6 +219,7 @@ impl Entry {
             Entry::QueueEnd(_) => 4,
             Entry::End(_) => 5,
             Entry::Saved(..) => 6,
+            Entry::Keys(_) => 7,
         }
     }
 
@@ -223,7 +228,9 @@ impl Entry {
         let payload = match self {
             Entry::Begin(begin) => serde_json::to_vec(begin)?.into(),
             Entry::Queue(queue) => serde_json::to_vec(queue)?.into(),
-            Entry::Messages(_, payload) | Entry::Saved(_, payload) => payload.clone(),
+            Entry::Messages(_, payload) | Entry::Saved(_, payload) | Entry::Keys(payload) => {
+                payload.clone()
+            }
             Entry::QueueEnd(end) => serde_json::to_vec(end)?.into(),
             Entry::End(end) => serde_json::to_vec(end)?.into(),
         };
@@ -256,6 +263,7 @@ impl Entry {
                 SavedPage::decode(body.clone()).map_err(|error| error.to_string())?,
                 body,
             ),
+            7 => Entry::Keys(body),
             kind => return Err(format!("unknown frame kind {kind}")),
         })
     }

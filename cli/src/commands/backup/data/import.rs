@@ -39,7 +39,10 @@ pub async fn import(
                 meter.add(page.count());
                 importer.send(page).await?;
             }
-            (Part::Saved(_) | Part::Messages(_) | Part::QueueEnd(_), _) => {}
+            (Part::Keys(page), Some(Importer { queue, .. })) => {
+                queue.import_keys(page).await.map_err(|error| failed(queue, &error))?;
+            }
+            (Part::Saved(_) | Part::Keys(_) | Part::Messages(_) | Part::QueueEnd(_), _) => {}
         }
     }
     Ok(())

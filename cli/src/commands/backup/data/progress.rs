@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use bellwether_protocol::deduplication::RESTORE_PRODUCER_PREFIX;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
@@ -151,7 +152,7 @@ impl Progress {
 
     /// The name of the idempotent producer that restores `queue`.
     pub fn producer(&self, queue: &QueueProgress) -> String {
-        format!("restore-{}-{}", self.restore, queue.id)
+        format!("{RESTORE_PRODUCER_PREFIX}{}-{}", self.restore, queue.id)
     }
 
     /// Checks that the file can be created, without creating it.

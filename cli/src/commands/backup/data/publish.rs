@@ -66,7 +66,7 @@ pub async fn publish(
             }
             (Part::Messages(messages), Some(queue)) => (messages, queue),
             (Part::Saved(page), Some(queue)) => (without_state(&page, &queue.name), queue),
-            (Part::Messages(_) | Part::Saved(_), None) => continue,
+            (Part::Messages(_) | Part::Saved(_), None) | (Part::Keys(_), _) => continue,
         };
         for message in messages {
             meter.add(u64::from(queue.send(message).await?));

@@ -22,6 +22,7 @@ pub enum Part {
     Queue(QueueBegin),
     Messages(Vec<BackupMessage>),
     Saved(SavedPage),
+    Keys(Bytes),
     QueueEnd(QueueEnd),
 }
 
@@ -147,6 +148,13 @@ impl<R: Read> Reader<R> {
                 queue.sha256.update(&payload);
                 queue.read.add(&page);
                 Ok(Some(Part::Saved(page)))
+            }
+            Entry::Keys(page) => {
+                let Some(queue) = &mut self.queue else {
+                    return Err(self.corruption_message(at, "keys outside a queue section"));
+                };
+                queue.sha256.update(&page);
+                Ok(Some(Part::Keys(page)))
             }
             Entry::QueueEnd(end) => {
                 self.end_queue(&end, at)?;

@@ -86,6 +86,7 @@ pub async fn verify(
                     comparing.find(&message).await?;
                 }
             }
+            Part::Keys(_) => {}
             Part::QueueEnd(end) => {
                 if let Some((name, known, comparing)) = comparing.take() {
                     let verdict = match comparing.missing {

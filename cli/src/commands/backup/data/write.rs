@@ -12,8 +12,8 @@ use bytes::{Bytes, BytesMut};
 use sha2::{Digest as _, Sha256};
 
 use super::format::{
-    BackupMessage, Begin, End, Entry, FORMAT_BASIC, FORMAT_WITH_STATE, FRAME_TARGET_BYTES, MAGIC,
-    QueueBegin, QueueEnd,
+    BackupMessage, Begin, End, Entry, FORMAT_BASIC, FORMAT_WITH_KEYS, FORMAT_WITH_STATE,
+    FRAME_TARGET_BYTES, MAGIC, QueueBegin, QueueEnd,
 };
 use super::hex;
 use super::unreadable::is_silence;
@@ -78,7 +78,7 @@ impl BackupWriter {
 
     pub fn queue(&mut self, queue: QueueBegin) -> Result<(), Failure> {
         if queue.outline.is_some() {
-            self.format = FORMAT_WITH_STATE;
+            self.format = self.format.max(FORMAT_WITH_STATE);
         }
         let position = self.file.stream_position().map_err(|error| failed(&self.part, &error))?;
         self.queue_start = Some(position);
@@ -90,6 +90,12 @@ impl BackupWriter {
         self.queue.add(page);
         self.sha256.update(&payload);
         self.entry(&Entry::Saved(SavedPage::default(), payload))
+    }
+
+    pub fn keys(&mut self, page: Bytes) -> Result<(), Failure> {
+        self.format = self.format.max(FORMAT_WITH_KEYS);
+        self.sha256.update(&page);
+        self.entry(&Entry::Keys(page))
     }
 
     pub fn message(&mut self, message: &BackupMessage) -> Result<(), Failure> {

@@ -2,8 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use bellwether_amqp::{hash_exchange, is_delayed};
+use bellwether_amqp::options::Settings;
+use bellwether_amqp::{hash_exchange, is_deduplicating, is_delayed};
 use bellwether_client::{AmqpDeclaration, Client, Destination, ExchangeKind};
+use bellwether_protocol::deduplication::DEDUPLICATING_TYPE;
 use bellwether_protocol::delayed_exchange::{DELAYED_TYPE, DELAYED_TYPE_ARGUMENT};
 use bellwether_protocol::groups::GROUP_BY_ARGUMENT;
 use bellwether_protocol::hash_exchange::HashExchange;
@@ -48,9 +50,12 @@ impl AmqpJson {
         hash_exchange(ExchangeKind::Fanout, &self.exchanges.get(exchange)?.arguments).ok()?
     }
 
-    /// Describes the exchange's type, if it is a hash or delayed exchange.
+    /// Describes the exchange's type, if it is a hash, delayed or deduplicating exchange.
     pub fn type_of(&self, exchange: &str) -> Option<String> {
         let arguments = &self.exchanges.get(exchange)?.arguments;
+        if is_deduplicating(arguments) {
+            return Some(DEDUPLICATING_TYPE.to_owned());
+        }
         let hash = self.hash_of(exchange).map(|hash| hash.to_string());
         if !is_delayed(arguments) {
             return hash;
@@ -62,6 +67,12 @@ impl AmqpJson {
     /// How the queue groups its messages, if it does.
     pub fn group_by(&self, queue: &str) -> Option<&str> {
         self.queues.get(queue)?.arguments.get(GROUP_BY_ARGUMENT)?.as_str()
+    }
+
+    /// Whether the queue's arguments ask for deduplication by key.
+    pub fn deduplicates(&self, queue: &str) -> bool {
+        let arguments = self.queues.get(queue).map(|it| Settings::of_arguments(&it.arguments));
+        arguments.is_some_and(|settings| settings.deduplication().is_some())
     }
 
     /// Whether there is a hash exchange, a delayed exchange, a delay queue, a grouped queue or a

@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use bellwether_client::{Client, ExchangeKind, Put, QueueName};
+use bellwether_protocol::delayed_exchange::exchange_of_delay_queue;
 
 use super::amqp::AmqpJson;
 use super::document::{Definitions, Exchange, Options};
@@ -34,6 +35,12 @@ pub async fn apply(
     }
     if let Some(options) = &plan.virtual_host_options {
         client.put(options.put(client)).await?;
+    }
+    // An exchange adopts its delay queue, whose arguments say which saved keys are that exchange's.
+    for (name, options) in &plan.queues {
+        if exchange_of_delay_queue(name).is_some() {
+            restore.step(async || restore.declare_queue(name, options).await).await?;
+        }
     }
     for name in &plan.placeholders {
         restore

@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bellwether_client::{ExchangeKind, ExchangeOptions};
+use bellwether_protocol::delayed_exchange::exchange_of_delay_queue;
 
 use super::amqp::AmqpJson;
 use super::document::{BindingJson, Definitions, Exchange, Options};
@@ -96,6 +97,7 @@ pub fn plan(wanted: &Definitions, found: &Definitions) -> Plan {
     recreate_deleted_alternates(&mut plan, wanted, found);
     alternates_first(&mut plan, &wanted.amqp);
     compare_queues(&mut plan, wanted, found);
+    announce_deduplication(&mut plan, wanted);
     compare_policies(&mut plan, wanted, found);
     compare_parameters(&mut plan, wanted, found);
     compare_virtual_host_options(&mut plan, wanted, found);
@@ -103,6 +105,18 @@ pub fn plan(wanted: &Definitions, found: &Definitions) -> Plan {
     plan.bindings = wanted.bindings.difference(&found.bindings).cloned().collect();
     compare_settings(&mut plan, wanted, found);
     plan
+}
+
+/// A backup does not say whether its cluster ignored these arguments, as releases up to 0.1.4 did.
+fn announce_deduplication(plan: &mut Plan, wanted: &Definitions) {
+    for (name, _) in &plan.queues {
+        if wanted.amqp.deduplicates(name) && exchange_of_delay_queue(name).is_none() {
+            plan.remarks.push(format!(
+                "queue {name} has x-message-deduplication and will drop duplicates, even if a \
+                 release before 0.1.5 declared it and ignored that"
+            ));
+        }
+    }
 }
 
 fn compare_exchanges(plan: &mut Plan, wanted: &Definitions, found: &Definitions) {
