@@ -3,11 +3,12 @@
 use std::time::Duration;
 
 use bellwether_amqp::options::key;
-use bellwether_client::stats::QueueStats;
+use bellwether_client::stats::{DeduplicationStats, QueueStats};
 use bellwether_client::{
     Binding, Client, Described, Overflow, Placement, PlacementChange, QueueCounts, QueueLimits,
     QueueName, QueueSummary, TaintNote,
 };
+use bellwether_management::operations::deduplication;
 use bellwether_shard::names::shell_quote::quote_for_shell;
 use serde_json::{Value, json};
 
@@ -21,7 +22,7 @@ use crate::outcome::Failure;
 use crate::values::DurationArg;
 
 /// The options in effect that the native options lack, with the labels of their rows.
-const FURTHER_OPTIONS: [(&str, &str); 7] = [
+const FURTHER_OPTIONS: [(&str, &str); 10] = [
     (key::GROUP_BY, "grouped by"),
     (key::IGNORE_PRIORITIES, "ignores priorities"),
     (key::DEAD_LETTER_STRATEGY, "dead-letter strategy"),
@@ -29,6 +30,9 @@ const FURTHER_OPTIONS: [(&str, &str); 7] = [
     (key::RETRY_TYPE, "delayed retry"),
     (key::RETRY_MIN, "delayed retry min"),
     (key::RETRY_MAX, "delayed retry max"),
+    (key::DEDUPLICATE_BY, "deduplicated by"),
+    (key::DEDUPLICATION_HEADER, "deduplication header"),
+    (key::CACHE_TTL, "cache TTL"),
 ];
 
 /// A queue's statistics, or why they are unknown. Brokers of the first release have none.
@@ -79,6 +83,10 @@ fn operator_policy(stats: &Stats) -> Option<&str> {
     stats.as_ref().ok()?.operator_policy.as_ref().map(|(name, _)| name.as_str())
 }
 
+fn deduplication_stats(stats: &Stats) -> Option<DeduplicationStats> {
+    stats.as_ref().ok()?.activity?.deduplication
+}
+
 /// Rows for the further options, and for whatever is ignored.
 fn further_rows(stats: &Stats) -> Vec<(&'static str, String)> {
     let effective = effective_options(stats);
@@ -87,6 +95,11 @@ fn further_rows(stats: &Stats) -> Vec<(&'static str, String)> {
         let flag = effective[key].as_bool().map(|flag| flag.to_string());
         Some((label, duration.or(flag).or(effective[key].as_str().map(str::to_owned))?))
     });
+    let size = effective[key::CACHE_SIZE].as_u64().map(|keys| ("cache size", grouped(keys)));
+    let figures = deduplication_stats(stats).into_iter().flat_map(|it| {
+        [("deduplication keys", grouped(it.keys)), ("duplicates dropped", grouped(it.duplicates))]
+    });
+    let options = options.chain(size).chain(figures);
     let ignored = match stats {
         Ok(stats) => {
             stats.ignored.iter().map(|one| format!("{}: {}", one.name, one.reason)).collect()
@@ -194,6 +207,7 @@ fn description_json(
     let mut value = summary_json(queue);
     value["ignored"] = stats.as_ref().ok().map(ignored_json).into();
     value["effective_options"] = effective_options(stats);
+    value["deduplication"] = deduplication_stats(stats).map(deduplication::to_json).into();
     value["counts"] = counts.map(counts_json).into();
     value["bindings"] = bindings.iter().map(binding_json_without_queue).collect();
     value["tainted"] = taint.map(taint_json).into();

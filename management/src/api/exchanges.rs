@@ -1,7 +1,7 @@
 //! `/api/exchanges`: listing, declaring and deleting exchanges.
 
 use axum::http::StatusCode;
-use bellwether_client::stats::{ExchangeStats, Page};
+use bellwether_client::stats::{ExchangeStats, Page, QueueActivity};
 use bellwether_client::{
     Client, DeclareError, ErrorCode, ExchangeDetails, ExchangeName, PolicyName, QueryError,
     TopologyQuery, VirtualHost,
@@ -16,6 +16,7 @@ use super::listing::{Listing, Window};
 use super::topology::{self, Span};
 use super::writer::Object;
 use super::{Route, Status, Written, merge, put_status, scope};
+use crate::operations::deduplication;
 use crate::{ApiError, Caller};
 
 const ONE: &str = "/api/exchanges/{vhost}/{name}";
@@ -68,7 +69,8 @@ struct Row {
     exchange: Exchange,
     policy: Option<PolicyName>,
     traffic: Option<ExchangeStats>,
-    messages_delayed: Option<u64>,
+    /// The figures of its delay queue.
+    queue: Option<QueueActivity>,
 }
 
 impl Row {
@@ -85,7 +87,7 @@ impl Row {
             host: host.clone(),
             policy: details.summary.policy.clone(),
             traffic: found.ok().map(|at| traffic[at].clone()),
-            messages_delayed: messages_delayed(caller, host, &exchange).await?,
+            queue: queue_activity(caller, host, &exchange).await?,
             exchange,
         })
     }
@@ -96,8 +98,10 @@ impl Row {
         if let Some(policy) = &self.policy {
             out.field("policy", policy.as_str());
         }
-        if let Some(count) = self.messages_delayed {
-            out.field("messages_delayed", count);
+        let Some(queue) = &self.queue else { return };
+        match queue.deduplication {
+            Some(stats) => out.field("deduplication", deduplication::to_json(stats)),
+            None => out.field("messages_delayed", queue.delayed),
         }
     }
 }
@@ -106,16 +110,18 @@ fn declared(ExchangeDetails { summary, amqp, .. }: &ExchangeDetails) -> Exchange
     Exchange::existing(summary.name.clone(), summary.options.clone(), amqp.as_ref())
 }
 
-/// The messages that wait in a delayed exchange. `None` also if its delay queue has no leader, or
-/// the caller may not see that queue.
-async fn messages_delayed(
+/// The figures of a delayed or deduplicating exchange's queue. `None` also if that has no leader, or
+/// the caller may not see it.
+async fn queue_activity(
     caller: &Caller,
     host: &VirtualHost,
     exchange: &Exchange,
-) -> Result<Option<u64>, ApiError> {
-    let Some(queue) = exchange.delay_queue() else { return Ok(None) };
+) -> Result<Option<QueueActivity>, ApiError> {
+    let Some(queue) = exchange.delay_queue().or_else(|| exchange.cache_queue()) else {
+        return Ok(None);
+    };
     match caller.client(host).await?.queue_detail(&queue).await {
-        Ok(detail) => Ok(detail.stats.activity.map(|activity| activity.delayed)),
+        Ok(detail) => Ok(detail.stats.activity),
         Err(
             QueryError::NoSuchQueue { .. }
             | QueryError::Refused { code: ErrorCode::AccessRefused, .. },

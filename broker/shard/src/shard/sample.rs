@@ -4,6 +4,7 @@ use std::time::Instant;
 
 use super::log::ReplicatedLog;
 use super::queue::LocalQueue;
+use super::statistics::deduplication_stats;
 use super::turn::Shard;
 use crate::names::QueueKind;
 use crate::telemetry::metrics::queues::{CursorSample, QueueSample, QueueSelection, ShardSample};
@@ -80,5 +81,6 @@ fn row(queue: &LocalQueue, stream_bytes: Option<u64>) -> QueueSample {
         in_sync: state.map_or(0, |state| state.isr.len() as u64),
         is_paused: log.definition().paused,
         stream_bytes,
+        deduplication: deduplication_stats(log),
     }
 }

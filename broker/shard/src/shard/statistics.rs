@@ -3,7 +3,7 @@
 use std::time::Instant;
 
 use bellwether_journal::ReadResult;
-use bellwether_protocol::client::stats::{QueueActivity, ReplicaLag, Traffic};
+use bellwether_protocol::client::stats::{DeduplicationStats, QueueActivity, ReplicaLag, Traffic};
 use bellwether_protocol::ids::{Offset, OffsetRange, QueueId};
 use bellwether_protocol::names::{QueueName, VirtualHost};
 use tokio::sync::oneshot;
@@ -120,6 +120,7 @@ fn leader_sample(queue: &LocalQueue, ctx: &ShardContext) -> Option<LeaderSample>
     (activity.ready, activity.unacked) = (counts.ready, counts.delivered);
     activity.delayed = counts.delayed;
     activity.outranked = log.machine().outranked();
+    activity.deduplication = deduplication_stats(log);
     activity.dead_letters_waiting = counts.dead_letters_waiting;
     activity.consumers = queue.consumer_count();
     // The state machine knows the sizes only if a work queue has a byte limit.
@@ -138,6 +139,18 @@ fn leader_sample(queue: &LocalQueue, ctx: &ShardContext) -> Option<LeaderSample>
         lacks_sizes,
         clock_offset_ms: log.clock_offsets().current().offset_ms,
     })
+}
+
+pub(super) fn deduplication_stats(log: &ReplicatedLog) -> Option<DeduplicationStats> {
+    log.definition().behavior.deduplication.as_ref()?;
+    let report = log.machine().key_report();
+    let mut stats = DeduplicationStats::default();
+    stats.keys = report.keys;
+    stats.bytes = report.bytes;
+    stats.duplicates = report.duplicates;
+    stats.forgotten_early = report.forgotten_early;
+    stats.shrunk_window_ms = report.shrunk_window_ms;
+    Some(stats)
 }
 
 fn lags(log: &ReplicatedLog, ctx: &ShardContext) -> Vec<ReplicaLag> {

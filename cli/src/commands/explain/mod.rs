@@ -9,7 +9,7 @@ mod tests;
 use std::time::Duration;
 
 use bellwether_client::{Client, CopyRole, CopyStatus, TaintNote};
-use bellwether_management::operations::starvation;
+use bellwether_management::operations::leader_findings;
 use serde_json::{Value, json};
 
 pub use bellwether_management::operations::{diagnosis, facts};
@@ -31,7 +31,7 @@ pub async fn run(client: &Client, queue: &str, as_json: bool) -> Result<(), Fail
         explanation.missing.extend(blocked_moves::of_queue(client, name).await?);
     }
     explanation.missing.extend(dead_letters(client, &facts).await);
-    starvation::add_to(&mut explanation, client, &facts).await;
+    leader_findings::add_to(&mut explanation, client, &facts).await;
     if as_json {
         return print_json(&json(&facts, &explanation));
     }

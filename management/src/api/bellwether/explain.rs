@@ -9,7 +9,7 @@ use crate::api::input::Segments;
 use crate::api::{Answer, Route, scope};
 use crate::operations::diagnosis::explain;
 use crate::operations::facts::{Facts, ReplicaHost, ReplicaReport, gather};
-use crate::operations::starvation;
+use crate::operations::leader_findings;
 use crate::operations::text::vhost_flag;
 
 pub(super) fn routes() -> Vec<Route> {
@@ -35,7 +35,7 @@ async fn show(caller: Caller, path: Segments) -> Answer {
     let client = scope::client(&caller, &path).await?;
     let facts = gather(&client, path.get("name"), false).await?;
     let mut explanation = explain(&facts);
-    starvation::add_to(&mut explanation, &client, &facts).await;
+    leader_findings::add_to(&mut explanation, &client, &facts).await;
     // Without the flag, a pasted command would recover a namesake in the default virtual host.
     let recover = format!("`bellwether recover{} ", vhost_flag(client.virtual_host()));
     let advice =

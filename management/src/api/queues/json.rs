@@ -12,6 +12,7 @@ use crate::api::figures::{History, counts, write_message_stats};
 use crate::api::input::Parameters;
 use crate::api::nodes::{node_name, node_names};
 use crate::api::writer::{self, Object};
+use crate::operations::deduplication;
 use crate::{ApiError, Caller};
 
 /// Converts the queues of one response.
@@ -123,6 +124,9 @@ impl Presenter {
         out.field("message_bytes_ready", ready_bytes);
         out.field("message_bytes_unacknowledged", activity.bytes - ready_bytes);
         out.field("messages_dlx", activity.dead_letters_waiting);
+        if let Some(stats) = activity.deduplication {
+            out.field("deduplication", deduplication::to_json(stats));
+        }
         out.field("head_message_timestamp", oldest_at_ms.map(|ms| ms / 1000));
         out.field("head_message_age", oldest_at_ms.map(|ms| self.now_ms.saturating_sub(ms) / 1000));
         out.object("message_stats", |out| match history {

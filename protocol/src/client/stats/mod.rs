@@ -73,7 +73,10 @@ pub use overview::{
     VirtualHostStats,
 };
 pub use query::{ClientQuery, ClientSort, NameFilter, Page, QueueQuery, QueueSort};
-pub use queues::{IgnoredOption, QueueActivity, QueueDetail, QueueState, QueueStats, ReplicaLag};
+pub use queues::{
+    DeduplicationStats, IgnoredOption, QueueActivity, QueueDetail, QueueState, QueueStats,
+    ReplicaLag,
+};
 pub use reports::{
     BrokerReport, ClientCount, ClientKind, ClientReport, HostReport, QueueReport, ReportRequest,
 };

@@ -116,6 +116,25 @@ record! {
         /// A quorum queue's ready messages with a priority below the default, while messages with
         /// the default priority are ahead of them.
         outranked: u64,
+        /// Set if the queue deduplicates by key.
+        deduplication: Option<DeduplicationStats>,
+    }
+}
+
+record! {
+    /// A queue's deduplication by key, since it was turned on. The figures survive failovers.
+    #[derive(Copy, Default)]
+    DeduplicationStats {
+        /// The keys that the queue remembers.
+        keys: u64,
+        /// Their memory on the leader.
+        bytes: u64,
+        /// The messages that were dropped.
+        duplicates: u64,
+        /// The keys that a limit evicted while they still counted.
+        forgotten_early: u64,
+        /// While a limit shortens the window, the age at which it last evicted a key.
+        shrunk_window_ms: Option<u64>,
     }
 }
 

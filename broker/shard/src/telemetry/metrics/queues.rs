@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bellwether_protocol::client::QueueCounts;
+use bellwether_protocol::client::stats::DeduplicationStats;
 use bellwether_protocol::ids::BrokerId;
 use bellwether_protocol::names::{CursorName, ExchangeName, QueueName, VirtualHost};
 use wildmatch::WildMatch;
@@ -58,6 +59,7 @@ pub struct QueueSample {
     pub is_paused: bool,
     /// The bytes that a stream retains. `None` for any other queue.
     pub stream_bytes: Option<u64>,
+    pub deduplication: Option<DeduplicationStats>,
 }
 
 /// A sample of one cursor of a stream led by this broker.
@@ -321,6 +323,42 @@ pub const STREAM_METRICS: &[Column<QueueSample, u64>] = &[
     ),
 ];
 
+/// One series per selected queue that deduplicates by key.
+pub const DEDUPLICATION_METRICS: &[Column<QueueSample, u64>] = &[
+    (
+        queue_family(
+            "bellwether_queue_deduplication_keys",
+            Kind::Gauge,
+            "Deduplication keys that the queue remembers.",
+        ),
+        |queue| queue.deduplication.map_or(0, |it| it.keys),
+    ),
+    (
+        queue_family(
+            "bellwether_queue_duplicate_messages_total",
+            Kind::Counter,
+            "Messages dropped because the queue had their key.",
+        ),
+        |queue| queue.deduplication.map_or(0, |it| it.duplicates),
+    ),
+    (
+        queue_family(
+            "bellwether_queue_forgotten_keys_total",
+            Kind::Counter,
+            "Deduplication keys that a limit evicted while they still counted.",
+        ),
+        |queue| queue.deduplication.map_or(0, |it| it.forgotten_early),
+    ),
+    (
+        queue_family(
+            "bellwether_queue_deduplication_window_shrunk",
+            Kind::Gauge,
+            "1 while a limit shortens the deduplication window, so that duplicates can pass.",
+        ),
+        |queue| queue.deduplication.map_or(0, |it| it.shrunk_window_ms.is_some().into()),
+    ),
+];
+
 /// One series per cursor of a selected stream.
 pub const CURSOR_METRICS: &[Column<CursorSample, u64>] = &[(
     Family {
@@ -459,6 +497,7 @@ mod tests {
             in_sync: 3,
             is_paused: false,
             stream_bytes: None,
+            deduplication: None,
         }
     }
 

@@ -3,7 +3,8 @@
 use std::fmt::Write as _;
 
 use super::queues::{
-    CURSOR_METRICS, FOLLOWER_METRICS, QUEUE_METRICS, STREAM_METRICS, TOTAL_METRICS,
+    CURSOR_METRICS, DEDUPLICATION_METRICS, FOLLOWER_METRICS, QUEUE_METRICS, STREAM_METRICS,
+    TOTAL_METRICS,
 };
 use super::{Metric, Metrics, links, memory, partitions, process, topics};
 
@@ -115,6 +116,11 @@ fn sections() -> Vec<(&'static str, &'static str, Vec<Family>)> {
              counter pauses while another broker leads and resumes when the leadership returns, so `sum without\n\
              (instance) (rate(…))` gives the queue's rate.",
             column_families(QUEUE_METRICS),
+        ),
+        (
+            "Deduplication",
+            "Reported for those queues that deduplicate by key. A new leader continues the counters.",
+            column_families(DEDUPLICATION_METRICS),
         ),
         (
             "Streams",

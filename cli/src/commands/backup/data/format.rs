@@ -13,8 +13,8 @@
 //! and flag 8 for a TTL, each of which is present only with its flag.
 //!
 //! In format 3, a queue's header has an outline, and its messages are saved pages in the encoding
-//! of the client protocol. Those in transfer come first. In format 4, pages of deduplication keys and
-//! publishing ids follow them, which only brokers decode.
+//! of the client protocol. Those in transfer come first. In format 4, pages of deduplication keys
+//! and publishing ids follow them, which only brokers decode.
 
 use bellwether_protocol::saved::SavedPage;
 use bytes::{Buf, BufMut, Bytes, BytesMut};

@@ -161,7 +161,7 @@ fn a_newer_format_is_refused_with_both_format_numbers() {
     let (mut bytes, _) = written();
     bytes[11] = 9;
     let error = read(&bytes).unwrap_err();
-    assert!(error.contains("format 9") && error.contains("up to 3"), "{error}");
+    assert!(error.contains("format 9") && error.contains("up to 4"), "{error}");
 }
 
 /// The reader must not allocate for a declared length that exceeds the data.

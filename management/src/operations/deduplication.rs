@@ -1,0 +1,42 @@
+//! Deduplication by key, as the HTTP API and the CLI show it.
+
+use std::time::Duration;
+
+use bellwether_amqp::options::key;
+use bellwether_client::stats::{DeduplicationStats, QueueStats};
+use serde_json::{Value, json};
+
+use super::diagnosis::Explanation;
+use super::text::counted;
+
+const ADVICE: &str = "Raise cache-size if the queue has that many keys, and otherwise \
+    memory-limit or segment-bytes. A shorter cache-ttl needs fewer keys.";
+
+#[must_use]
+pub fn to_json(stats: DeduplicationStats) -> Value {
+    json!({
+        "keys": stats.keys,
+        "bytes": stats.bytes,
+        "duplicates": stats.duplicates,
+        "forgotten_early": stats.forgotten_early,
+        "shrunk_window_ms": stats.shrunk_window_ms,
+    })
+}
+
+/// Adds to a queue's diagnosis why it may store duplicates.
+pub(super) fn add_to(explanation: &mut Explanation, queue: &QueueStats) {
+    let Some(stats) = queue.activity.and_then(|activity| activity.deduplication) else {
+        let ignored = queue.ignored.iter().filter(|one| one.name == key::DEDUPLICATION);
+        let lines = ignored.map(|one| format!("{} has no effect: {}.", one.name, one.reason));
+        return explanation.missing.extend(lines);
+    };
+    if let Some(window_ms) = stats.shrunk_window_ms {
+        explanation.missing.push(format!(
+            "The deduplication window has shrunk to {}: the queue has {}, and has forgotten {} early.",
+            humantime::format_duration(Duration::from_millis(window_ms)),
+            counted(stats.keys, "key", "keys"),
+            counted(stats.forgotten_early, "key", "keys"),
+        ));
+        explanation.advice.push(ADVICE.to_owned());
+    }
+}
