@@ -36,6 +36,8 @@ pub struct InvariantChecker {
     discarded: BTreeMap<(Offset, Epoch), Batch>,
     /// Whether a disk has lost synced data in this history.
     pub has_reverted_disk: bool,
+    /// See [`crate::resends`].
+    pub has_resends: bool,
     /// A queue with all committed records applied in order.
     reference: Queue,
     /// The offset of each committed message.
@@ -111,6 +113,7 @@ impl InvariantChecker {
             .copied()
             .chain(more.into_iter().flatten())
             .chain(self.has_set_aside.then_some(Feature::SetAside))
+            .chain((self.reference.key_report().duplicates > 0).then_some(Feature::ResendDropped))
     }
 
     /// Messages confirmed to their producers.
@@ -197,7 +200,8 @@ impl InvariantChecker {
         self.reference.apply_header(&record, batch.window());
         for (offset, id) in messages_of(batch) {
             if let Some(before) = self.messages.insert(id, offset) {
-                self.violated("G7", format!("message {} is at {before} and {offset}", id.0));
+                let guarantee = if self.has_resends { "G26" } else { "G7" };
+                self.violated(guarantee, format!("message {} is at {before} and {offset}", id.0));
             }
             self.unsettled.insert(offset, id);
             self.groups.enqueued(offset, id);

@@ -6,6 +6,7 @@ use bellwether_protocol::ids::BrokerId;
 use crate::client_protocol::{ClientId, Reply, Request};
 use crate::events::SimEvent;
 use crate::ports::Input;
+use crate::resends;
 use crate::world::World;
 
 /// The queue length above which producers pause, so that consumers can drain the queue in time.
@@ -25,7 +26,14 @@ impl World {
             return self.client_lost(client);
         }
         let full = self.checker.waiting() > WAITING_MAX && self.clients[client].is_producer();
-        let quiet = self.quiet || full;
+        let resends = self.numbers.workload.has_resends && self.clients[client].is_producer();
+        let is_waiting = resends && !self.clients[client].is_done(&self.checker.stream);
+        if is_waiting && !self.quiet && self.random.one_in(resends::TURNS_PER_LOSS) {
+            return self.client_lost(client);
+        }
+        let is_ahead =
+            resends && self.numbers.messages() >= resends::messages_allowed(self.schedule.now_us());
+        let quiet = self.quiet || full || is_ahead;
         let (numbers, stream) = (&mut self.numbers, &mut self.checker.stream);
         let requests = self.clients[client].take_turn(&mut self.random, numbers, stream, quiet);
         let (Some(node), id) = (self.clients[client].broker, self.clients[client].id) else {

@@ -74,7 +74,11 @@ impl MessageId {
 
 /// The routing key of a publish and its messages, for a queue that is grouped by `group_by`.
 #[must_use]
-pub fn encode(ids: &[MessageId], group_by: Option<&GroupBy>) -> (RoutingKey, MessageBlock) {
+pub fn encode(
+    ids: &[MessageId],
+    group_by: Option<&GroupBy>,
+    with_ids: bool,
+) -> (RoutingKey, MessageBlock) {
     let key_of = |id: Option<&MessageId>| {
         let key = match group_by {
             Some(GroupBy::RoutingKey) => id.and_then(|id| id.group()).map(|at| at.to_string()),
@@ -84,10 +88,14 @@ pub fn encode(ids: &[MessageId], group_by: Option<&GroupBy>) -> (RoutingKey, Mes
     };
     let (common, mut block) = (key_of(ids.first()), MessageBlock::builder());
     for id in ids {
-        let headers = id.group().filter(|_| group_by != Some(&GroupBy::RoutingKey)).map(|group| {
-            let entry = (GROUP_HEADER.to_owned(), HeaderValue::UInt(group.into()));
-            Headers([entry].into()).encode().expect("the header is valid")
-        });
+        let mut headers = Headers::default();
+        if let Some(group) = id.group().filter(|_| group_by != Some(&GroupBy::RoutingKey)) {
+            headers.0.insert(GROUP_HEADER.to_owned(), HeaderValue::UInt(group.into()));
+        }
+        if with_ids {
+            headers.0.insert(crate::resends::ID_HEADER.to_owned(), HeaderValue::UInt(id.0));
+        }
+        let headers = (!headers.0.is_empty()).then(|| headers.encode().expect("they are valid"));
         let mut body = id.0.to_be_bytes().to_vec();
         if id.is_large() {
             body.resize(LARGE_BYTES, 0);
@@ -103,7 +111,7 @@ pub fn encode(ids: &[MessageId], group_by: Option<&GroupBy>) -> (RoutingKey, Mes
 /// The messages of a publish to a queue without groups.
 #[must_use]
 pub fn block_of(ids: &[MessageId]) -> MessageBlock {
-    encode(ids, None).1
+    encode(ids, None, false).1
 }
 
 /// The messages of an enqueue with their offsets; nothing for another record.

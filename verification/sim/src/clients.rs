@@ -36,6 +36,9 @@ pub enum Kind {
 #[derive(Default)]
 pub struct Producer {
     pub name: Option<ProducerName>,
+    /// Set if it changes its name; see [`crate::resends`].
+    pub first_name: Option<ProducerName>,
+    losses: u64,
     next_seq: u64,
     next_token: u64,
     open: VecDeque<Open>,
@@ -97,6 +100,12 @@ impl Numbers {
     #[must_use]
     pub fn new(some_expire: bool) -> Numbers {
         Numbers { some_expire, ..Numbers::default() }
+    }
+
+    /// The number of messages so far.
+    #[must_use]
+    pub fn messages(&self) -> u64 {
+        self.next_message
     }
 
     pub fn new_consumer(&mut self) -> u64 {
@@ -307,6 +316,16 @@ impl Producer {
     fn lost(&mut self) {
         if self.name.is_none() {
             self.open.clear();
+        }
+        // The other losses stand for a failover that the client's broker hides.
+        self.losses += 1;
+        if let Some(first) = self.first_name.as_ref().filter(|_| self.losses.is_multiple_of(2)) {
+            self.name = Some(
+                ProducerName::new(format!("{first}.{}", self.losses)).expect("the name is valid"),
+            );
+            for open in &mut self.open {
+                open.sent_before = false;
+            }
         }
         for open in &mut self.open {
             open.token = None;

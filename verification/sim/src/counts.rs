@@ -95,6 +95,7 @@ counted! {
         Split: "a scheduled publish split into several records",
         SplitInterrupted: "a failover between the records of one publish",
         SetAside: "messages that a replica has set aside",
+        ResendDropped: "a resend that its message id has identified",
         ReleasedEarly: "a release by an operator",
         Cancelled: "a cancellation by an operator",
         TrimmedByAge: "a stream's retention by age",

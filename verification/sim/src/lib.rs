@@ -44,6 +44,7 @@ pub mod process;
 pub mod random;
 pub mod reader;
 pub mod recovery_rule;
+pub mod resends;
 pub mod running;
 pub mod schedule;
 pub mod schedule_rule;

@@ -61,7 +61,8 @@ pub(crate) fn run_and_trace(mut world: World, mode: Mode, lines_max: usize) -> V
         "Replay: sim-soak{flag} --seed {seed} --mode {mode} --histories 1; with every step: --tell \
          --story-lines 1000000"
     ));
-    if !world.numbers.workload.is_basic() || world.numbers.workload.is_stream {
+    let workload = &world.numbers.workload;
+    if !workload.is_basic() || workload.is_stream || workload.has_resends {
         trace.push(format!("Workload: {}.", world.numbers.workload));
     }
     trace.push(String::new());

@@ -53,6 +53,8 @@ pub struct Workload {
     pub max_age_ms: Option<u64>,
     /// See [`crate::large_logs`].
     pub has_large_logs: bool,
+    /// See [`crate::resends`].
+    pub has_resends: bool,
 }
 
 impl Workload {
@@ -61,6 +63,7 @@ impl Workload {
     pub fn of(seed: u64) -> Workload {
         let mut workload = Workload::features_of(seed);
         workload.has_large_logs = crate::large_logs::is_used(seed);
+        workload.has_resends = crate::resends::is_used(seed);
         workload.has_follower_reads = workload.is_stream && seed >= FIRST_FOLLOWER_READS_SEED;
         if workload.has_large_logs && workload.is_stream {
             // The stream outlasts a broker's absence, and with an age limit it outgrows a small disk.
@@ -154,6 +157,7 @@ impl fmt::Display for Workload {
         let parts = [
             self.is_stream.then(|| "a stream".to_owned()),
             self.has_large_logs.then(|| "large logs".to_owned()),
+            self.has_resends.then(|| "resends by message id".to_owned()),
             self.max_age_ms.map(|limit| format!("max_age {limit} ms")),
             self.has_schedules()
                 .then(|| format!("{scheduled_percent}% scheduled for up to {delay_ms_max} ms")),

@@ -204,6 +204,15 @@ impl World {
         }
     }
 
+    pub(crate) fn use_resends(&mut self) {
+        self.checker.has_resends = true;
+        for client in &mut self.clients {
+            if let Kind::Producer(producer) = &mut client.kind {
+                producer.first_name = producer.name.clone();
+            }
+        }
+    }
+
     fn add_client(&mut self, kind: Kind) {
         let index = self.clients.len();
         self.clients.push(Client { id: ClientId(index as u32), broker: None, kind });

@@ -238,7 +238,8 @@ impl FullBroker {
 
     fn publish_of(&mut self, client: ClientId, publish: Publish) -> QueuePublish {
         let Publish { token, producer, previous, chained, first, resent, ids } = publish;
-        let (routing_key, messages) = encode(&ids, self.workload.group_by.as_ref());
+        let (routing_key, messages) =
+            encode(&ids, self.workload.group_by.as_ref(), self.workload.has_resends);
         let asked = &self.asked;
         let origin = self.origins.entry(client);
         let origin =
@@ -258,7 +259,7 @@ impl FullBroker {
             exchange: ExchangeName::default(),
             routing_key,
             messages,
-            sender: None,
+            sender: self.workload.has_resends.then(Arc::default),
             ids: None,
         }
     }

@@ -15,6 +15,7 @@
 //!   unless its disk is full for good: see [`crate::large_logs`].
 //! - Some histories use scheduled messages and groups, or a stream: see [`crate::workload`].
 //! - Some histories have wrong wall clocks: see [`crate::wall_clocks`].
+//! - Some histories deduplicate by message id: see [`crate::resends`].
 //! - A bit flip makes a read report corruption, so the first read finds it, not the startup.
 //!
 //! After a restart, the broker must still hold every batch that its journal reported durable. The
@@ -76,6 +77,9 @@ fn world_of(seed: u64, keep_trace: bool) -> World {
     world.checker.groups.is_grouped = world.numbers.workload.has_groups();
     if world.numbers.workload.is_stream {
         world.use_stream();
+    }
+    if world.numbers.workload.has_resends {
+        world.use_resends();
     }
     if crate::wall_clocks::is_used(seed) {
         world.use_wall_clocks();

@@ -484,7 +484,7 @@ impl FullBroker {
             consumer_records: true,
             clock_records: Some(self.clock_records),
             annotate_records: false,
-            source_records: false,
+            source_records: self.workload.has_resends,
             membership: crate::hosting::MEMBERSHIP,
             has_all_queues: false,
         })));
@@ -522,6 +522,7 @@ fn definition_of(state: &QueueState, workload: &Workload) -> QueueDefinition {
         placement: None,
         behavior: QueueBehavior {
             group_by: workload.group_by.clone(),
+            deduplication: workload.has_resends.then(crate::resends::settings),
             max_age_ms,
             ..Default::default()
         },

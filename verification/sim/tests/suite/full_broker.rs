@@ -5,7 +5,7 @@ use bellwether_queue::Guard;
 use bellwether_sim::counts::{Counts, Feature};
 use bellwether_sim::full_broker::{run_and_check, run_history, trace};
 use bellwether_sim::mode::Mode::{self, Liveness, Safety};
-use bellwether_sim::{Outcome, guards};
+use bellwether_sim::{Outcome, guards, resends};
 
 /// Four tests share the seeds, so that they run in parallel.
 const HISTORIES: u64 = 16;
@@ -121,6 +121,16 @@ fn streams_keep_their_offsets_retention_and_cursors() {
     ] {
         assert!(counts.features.contains_key(&feature), "no history has {feature:?}");
     }
+}
+
+#[test]
+fn resends_under_a_new_name_are_stored_once_and_never_lost() {
+    const SEEDS: usize = 8;
+    let mut counts = Counts::default();
+    for seed in (resends::FIRST_SEED..).filter(|seed| resends::is_used(*seed)).take(SEEDS) {
+        counts.add(&run_and_check(seed, Mode::of(seed)).counts);
+    }
+    assert!(counts.features.contains_key(&Feature::ResendDropped));
 }
 
 /// Seeds whose streams may be read from followers.
