@@ -1,6 +1,6 @@
 //! The queue state machine: turns a queue's replicated log into deliveries. The crate uses no
 //! clock, file or socket. Records and the time go in, and effects and new records come out. The
-//! shard stores and replicates the records. G1 to G25 are the guarantees in `ARCHITECTURE.md`.
+//! shard stores and replicates the records. G1 to G26 are the guarantees in `ARCHITECTURE.md`.
 //!
 //! # Messages are offsets
 //!

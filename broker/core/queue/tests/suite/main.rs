@@ -13,6 +13,8 @@ mod forgotten;
 mod groups;
 mod groups_model;
 mod guarantees;
+mod key_limits;
+mod keys;
 mod lengths;
 mod limits;
 mod links;

@@ -430,3 +430,26 @@ fn a_confirmed_message_to_many_queues_leaves_little_memory_in_the_connection() {
         assert!(capacity <= SPARE_LANES_MAX, "{capacity}");
     }
 }
+
+#[test]
+fn messages_of_one_publishing_id_share_a_batch_whatever_its_size() {
+    let (mut outbound, cluster) = (Outbound::new(Arc::default()), Cluster::default());
+    let key = RoutingKey::new("key").unwrap();
+    let route = Arc::new(Route::new(
+        AddressPermit::OF_BROKER,
+        ExchangeName::default(),
+        key,
+        vec![queue(1)],
+    ));
+    let name = bellwether_protocol::publishing_ids::PublisherName::of("billing");
+    let now = Instant::now();
+    for (id, continues) in [(5, false), (9, false), (9, true), (9, true), (12, false)] {
+        let id = PublishingId { name, id, continues };
+        outbound.publish_with_id(now, (CHANNEL, None), &route, &with_body(&[0; 50_000]), id);
+    }
+    publish(&mut outbound, now, 1, &[1]);
+    outbound.dispatch(now, &cluster);
+    let attempts = cluster.in_flight.take();
+    let entries = attempts.iter().map(|it| it.ids.as_ref().map(|ids| ids.entries.clone()));
+    assert_eq!(Vec::from_iter(entries), [Some(vec![(5, 1), (9, 3)]), Some(vec![(12, 1)]), None]);
+}

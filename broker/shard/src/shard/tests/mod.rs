@@ -34,6 +34,7 @@ mod remote_readers;
 mod removals;
 mod reply_queue;
 mod schedules;
+mod screening;
 mod set_aside;
 mod snapshots;
 mod streaming;

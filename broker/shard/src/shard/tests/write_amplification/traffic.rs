@@ -2,7 +2,8 @@
 
 use bellwether_journal::disk::crash::SplitMix64;
 use bellwether_log::{
-    Cursor, DelayedRun, Enqueue, GroupId, MessageAttributes, ProducerSequence, Record, SettleKind,
+    Cursor, DelayedRun, Enqueue, GroupId, KeyRecord, KeyWindow, MessageAttributes,
+    ProducerSequence, Record, Screening, SettleKind,
 };
 use bellwether_protocol::headers::{HeaderValue, Headers};
 use bellwether_protocol::ids::{Offset, OffsetRange, QueueId, Seq};
@@ -24,9 +25,10 @@ pub enum Feature {
     Annotations,
     Cursors,
     Producers,
+    Keys,
 }
 
-pub const FEATURES: [Feature; 9] = [
+pub const FEATURES: [Feature; 10] = [
     Feature::Plain,
     Feature::Ttls,
     Feature::ByteLimit,
@@ -36,12 +38,17 @@ pub const FEATURES: [Feature; 9] = [
     Feature::Annotations,
     Feature::Cursors,
     Feature::Producers,
+    Feature::Keys,
 ];
 
 /// The queue of the unrelated traffic.
 pub const BUSY: QueueId = QueueId(uuid::Uuid::from_u128(100));
 
 const DAY_MS: u64 = 86_400_000;
+
+/// As many keys as a leader allows with segments of this size.
+const WINDOW: KeyWindow =
+    KeyWindow { follows_messages: true, ttl_ms: DAY_MS, departed_max: u64::MAX, keys_max: 4_096 };
 
 impl Feature {
     pub fn queue(self) -> QueueId {
@@ -60,6 +67,7 @@ impl Feature {
             | Feature::Retries
             | Feature::Annotations
             | Feature::Cursors
+            | Feature::Keys
             | Feature::Producers => return None,
         }
         Some(one)
@@ -87,6 +95,7 @@ impl Feature {
             | Feature::ByteLimit
             | Feature::Priorities
             | Feature::Groups
+            | Feature::Keys
             | Feature::Producers => None,
         }
     }
@@ -100,6 +109,16 @@ impl Follower {
         if feature == Feature::Producers {
             let name = ProducerName::new(format!("producer-{}", rng.next_u64()).as_str()).unwrap();
             enqueue.producer = Some(ProducerSequence { name, first: Seq(1) });
+        }
+        if feature == Feature::Keys {
+            if self.log(feature.queue()).machine().key_report().keys == 0 {
+                self.commit(
+                    feature.queue(),
+                    &Record::Keys(KeyRecord::Window { window: WINDOW, time_ms: 1 }),
+                );
+            }
+            let keys = (0..count).flat_map(|_| u128::from(rng.next_u64()).to_be_bytes()).collect();
+            enqueue.screening = Some(Box::new(Screening { keys, ..Screening::default() }));
         }
         let base = self.commit(feature.queue(), &Record::Enqueue(enqueue));
         if let Some(record) = feature.follow_up(rng, base, count) {

@@ -1,0 +1,219 @@
+//! Deduplication by keys and by publishing ids (guarantee G26).
+
+use bellwether_log::{Batch, Enqueue, KeyRecord, KeyWindow, Record};
+use bellwether_protocol::deduplication::{DeduplicateBy, Deduplication, KEY_HEADER, Role, Sender};
+use bellwether_protocol::headers::{HeaderValue, Headers};
+use bellwether_protocol::ids::{Offset, QueueId, Seq};
+use bellwether_protocol::message::MessageBlock;
+use bellwether_protocol::names::ProducerName;
+use bellwether_protocol::publishing_ids::{PublisherName, PublishingIds};
+use bellwether_queue::{Queue, Submission};
+use bytes::Bytes;
+
+use crate::fixture::{Fixture, enqueue, producer, range};
+
+const CHECKPOINT_VERSION_18: &[u8] = include_bytes!("../../fixtures/checkpoint-version-18");
+const BATCHES_KIND_27_AND_28: &[u8] = include_bytes!("../../fixtures/batches-kind-27-and-28");
+
+pub const WHILE_QUEUED: KeyWindow =
+    KeyWindow { follows_messages: true, ttl_ms: 0, departed_max: u64::MAX, keys_max: u64::MAX };
+pub const FOR_100_MS: KeyWindow = KeyWindow { ttl_ms: 100, ..WHILE_QUEUED };
+
+/// The circumstances of a publish.
+#[derive(Default)]
+pub struct Via {
+    pub settings: Deduplication,
+    pub producer: Option<ProducerName>,
+    pub sender: Option<Sender>,
+    pub ids: Option<PublishingIds>,
+}
+
+impl Fixture {
+    /// The first message gets offset 2.
+    pub fn with_window(window: KeyWindow) -> Fixture {
+        let mut queue = Fixture::queue();
+        queue.sets_window(window);
+        queue
+    }
+
+    pub fn sets_window(&mut self, window: KeyWindow) {
+        self.append(Record::Keys(KeyRecord::Window { window, time_ms: self.time_ms }));
+    }
+
+    /// Publishes one message per letter, which is its key. `-` has none. Returns the stored ones.
+    pub fn offers(&mut self, letters: &str) -> String {
+        self.offers_via(&Via::default(), letters)
+    }
+
+    pub fn offers_via(&mut self, via: &Via, letters: &str) -> String {
+        let Record::Enqueue(plain) = enqueue(None, 0, self.time_ms) else { unreachable!() };
+        let submission = Submission {
+            settings: Some(&via.settings),
+            ids: via.ids.as_ref(),
+            producer: via.producer.as_ref(),
+            sender: via.sender.as_ref(),
+            exchange: &plain.exchange,
+            routing_key: &plain.routing_key,
+            time_ms: self.time_ms,
+        };
+        let offered = MessageBlock::from_messages(letters.chars().map(message));
+        let (messages, screening) = self.queue.screen(&submission, &offered);
+        let stored: Vec<u8> = messages.iter().flat_map(|message| message.body).collect();
+        let record = Enqueue { messages, screening, ..plain };
+        if stored.is_empty() {
+            self.append(Record::Keys(KeyRecord::Dropped(Box::new(record))));
+        } else {
+            self.append(Record::Enqueue(record));
+        }
+        String::from_utf8(stored).unwrap()
+    }
+
+    pub fn restarts(&mut self) {
+        let checkpoint = self.queue.checkpoint();
+        self.fails_over(&checkpoint);
+    }
+}
+
+fn message(letter: char) -> (Option<Bytes>, Bytes) {
+    let entries = [KEY_HEADER, "x-message-id"]
+        .map(|name| (name.to_owned(), HeaderValue::Text(letter.into())));
+    let headers = (letter != '-').then(|| Headers(entries.into()).encode().unwrap());
+    (headers, letter.to_string().into())
+}
+
+pub fn with_ids(name: u128, entries: &[(u64, u32)]) -> Via {
+    let ids = PublishingIds { name: PublisherName(name), entries: entries.to_vec() };
+    Via { ids: Some(ids), ..Via::default() }
+}
+
+/// A queue whose consumer holds `a` at offset 2.
+fn holding(window: KeyWindow) -> Fixture {
+    let mut queue = Fixture::with_window(window).consumer("worker", 1);
+    queue.offers("a");
+    assert_eq!(queue.delivered_offsets(), [2]);
+    queue.holding_commits_back()
+}
+
+#[test]
+fn key_counts_in_its_own_publish_before_its_commit_and_after_a_restart() {
+    let mut queue = Fixture::with_window(WHILE_QUEUED).holding_commits_back();
+    assert_eq!(queue.offers("a-ab-"), "a-b-");
+    assert_eq!(queue.offers("bca"), "c");
+    assert_eq!(queue.commits().offers("cd"), "d");
+    queue.restarts();
+    assert_eq!(queue.offers("abcde"), "e");
+    assert_eq!(queue.commits().queue.key_report().duplicates, 8);
+}
+
+#[test]
+fn key_is_lost_with_its_uncommitted_message() {
+    let mut queue = Fixture::with_window(FOR_100_MS).holding_commits_back();
+    queue.offers("a");
+    queue.queue.stop_leading();
+    queue.queue.start_leading(queue.epoch.next(), Default::default());
+    assert_eq!(queue.offers("a"), "a");
+}
+
+#[test]
+fn removal_frees_a_key_before_its_commit_and_a_requeue_does_not() {
+    let mut queue = holding(WHILE_QUEUED);
+    queue.acks("worker", &[(2, 3)]).unwrap();
+    assert_eq!(queue.offers("aa"), "a");
+    assert_eq!(queue.commits().offers("a"), "", "the key has moved to the new message");
+    assert_eq!(queue.purges().offers("a"), "a");
+
+    let mut queue = holding(WHILE_QUEUED);
+    queue.returns("worker", &[(2, 3)]);
+    assert_eq!(queue.offers("a"), "");
+}
+
+#[test]
+fn publish_that_overtakes_its_connections_ack_is_judged_after_it() {
+    let sender = Sender { settled: vec![range(2, 3)], ..Sender::default() };
+    let via = Via { sender: Some(sender), ..Via::default() };
+    assert_eq!(holding(WHILE_QUEUED).offers_via(&via, "a"), "a");
+    assert_eq!(holding(FOR_100_MS).offers_via(&via, "a"), "");
+}
+
+#[test]
+fn worker_that_holds_a_job_may_publish_it_again_under_its_message_id() {
+    let via = |sender| Via {
+        settings: Deduplication { by: DeduplicateBy::MessageId, ..Deduplication::default() },
+        sender: Some(sender),
+        ..Via::default()
+    };
+    let holder = Sender { held: vec![range(2, 3)], ..Sender::default() };
+    for worker in [holder, Sender { role: Role::NativeClient, ..Sender::default() }] {
+        let mut queue = Fixture::with_window(FOR_100_MS).consumer("worker", 1);
+        queue.offers_via(&via(Sender::default()), "a");
+        queue.delivers();
+        assert_eq!(queue.offers_via(&via(Sender::default()), "a"), "");
+        assert_eq!(queue.offers_via(&via(worker), "a"), "a");
+    }
+}
+
+#[test]
+fn messages_from_other_queues_arrive_unless_they_were_only_delayed() {
+    let source = QueueId(uuid::Uuid::from_u128(9));
+    for name in [ProducerName::of_dead_letters(source), ProducerName::of_moved(source)] {
+        let mut queue = holding(FOR_100_MS);
+        let mut via = Via { producer: Some(name), ..Via::default() };
+        assert_eq!(queue.offers_via(&via, "aab"), "aab");
+        assert_eq!(queue.offers("b"), "");
+        via.sender = Some(Sender { role: Role::Delayed, ..Sender::default() });
+        assert_eq!(queue.offers_via(&via, "ac"), "c");
+    }
+}
+
+#[test]
+fn publishing_ids_may_start_at_zero_have_gaps_and_cover_several_messages() {
+    let mut stream = Fixture::queue().holding_commits_back();
+    let first = with_ids(1, &[(0, 1), (1_500, 2), (1_200, 1), (1_500, 1)]);
+    assert_eq!(stream.offers_via(&first, "abcde"), "abc");
+    assert_eq!(stream.offers_via(&with_ids(1, &[(1_500, 1), (u64::MAX, 1)]), "fg"), "g");
+    assert_eq!(stream.offers_via(&with_ids(2, &[(0, 1)]), "h"), "h");
+    stream.commits().restarts();
+    assert_eq!(stream.offers_via(&first, "ijklm"), "");
+    let last = [1, 2, 3].map(|name| stream.queue.last_publishing_id(PublisherName(name)));
+    assert_eq!(last, [Some(u64::MAX), Some(0), None]);
+}
+
+#[test]
+fn stored_records_and_checkpoint_keep_their_meaning() {
+    let mut queue = Queue::new();
+    let mut bytes = Bytes::from_static(BATCHES_KIND_27_AND_28);
+    while !bytes.is_empty() {
+        let batch = Batch::decode(&mut bytes).unwrap();
+        let record = batch.record().unwrap();
+        let again = Batch::encode_with_window(
+            batch.queue(),
+            batch.epoch(),
+            batch.base(),
+            &record,
+            batch.window(),
+        );
+        assert_eq!(again.bytes(), batch.bytes());
+        queue.apply(batch.base(), &record, &mut Vec::new()).unwrap();
+    }
+    let purge = Record::Purge { below: Offset(5), held: Vec::new() };
+    queue.apply(Offset(5), &purge, &mut Vec::new()).unwrap();
+    for queue in [queue, Queue::restore(CHECKPOINT_VERSION_18).unwrap()] {
+        assert_eq!(queue.checkpoint(), CHECKPOINT_VERSION_18);
+        assert_eq!(queue.last_sequence(&producer("p")), Some(Seq(4)));
+        assert_eq!(queue.last_publishing_id(PublisherName(5)), Some(9));
+        assert_eq!((queue.key_report().keys, queue.key_report().duplicates), (2, 3));
+    }
+}
+
+#[test]
+fn damaged_checkpoint_is_refused_or_stays_usable() {
+    let window = KeyWindow { keys_max: 1, ..WHILE_QUEUED };
+    for bit in 0..CHECKPOINT_VERSION_18.len() * 8 {
+        let mut bytes = CHECKPOINT_VERSION_18.to_vec();
+        bytes[bit / 8] ^= 1 << (bit % 8);
+        let Ok(mut queue) = Queue::restore(&bytes) else { continue };
+        let record = Record::Keys(KeyRecord::Window { window, time_ms: 0 });
+        queue.apply(queue.applied(), &record, &mut Vec::new()).unwrap();
+        assert!(queue.key_report().keys <= 1, "bit {bit}");
+    }
+}
