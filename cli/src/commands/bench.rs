@@ -4,7 +4,9 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use bellwether_client::{Client, Consumer, DeclareError, ErrorCode, Producer, QueueOptions};
+use bellwether_client::{
+    Client, Consumer, DeclareError, Deduplication, ErrorCode, Message, Producer, QueueOptions,
+};
 use bytes::{BufMut as _, Bytes, BytesMut};
 use clap::Args;
 use futures::FutureExt as _;
@@ -28,6 +30,9 @@ const STAMP_BYTES: usize = 8;
 /// Maximum number of deliveries per ack batch.
 const ACKS_MAX: usize = 500;
 
+/// With `--keys`, a key stays this long unless newer ones evict it.
+const KEY_TTL: Duration = Duration::from_secs(3600);
+
 /// Flags of `bench`.
 #[derive(Args, Debug)]
 pub struct BenchArgs {
@@ -46,6 +51,9 @@ pub struct BenchArgs {
     /// Replication factor of the temporary benchmark queue
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..=7))]
     replicas: u8,
+    /// Give each message a deduplication key, and let the queue remember this many
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(1..))]
+    keys: Option<u64>,
     #[command(flatten)]
     client: ClientArgs,
 }
@@ -62,8 +70,7 @@ pub async fn run(args: BenchArgs) -> Result<(), Failure> {
     let mut signals = Signals::catch()?;
     let client = signals.interruptible(args.client.client()).await?;
     let queue = format!("bench-{:08x}", rand::random::<u32>());
-    let options = QueueOptions { replicas: args.replicas, ..QueueOptions::default() };
-    let declared = match client.declare_with(&queue, options).await {
+    let warning = match declare(&client, &queue, &args).await {
         Err(DeclareError::Refused { code: ErrorCode::AccessRefused, message }) => {
             return Err(Failure::NotDone(format!(
                 "{message}. The benchmark needs configure, write and read permission on queues \
@@ -73,7 +80,7 @@ pub async fn run(args: BenchArgs) -> Result<(), Failure> {
         }
         declared => declared?,
     };
-    if let Some(warning) = declared.warning {
+    if let Some(warning) = warning {
         print_warning(&warning);
     }
     // A signal interrupts the measurement, but the queue is still deleted.
@@ -88,6 +95,20 @@ pub async fn run(args: BenchArgs) -> Result<(), Failure> {
     Ok(deleted?)
 }
 
+/// Declares the queue, and returns the broker's warning.
+async fn declare(
+    client: &Client,
+    queue: &str,
+    args: &BenchArgs,
+) -> Result<Option<String>, DeclareError> {
+    let options = QueueOptions { replicas: args.replicas, ..QueueOptions::default() };
+    let Some(keys) = args.keys else {
+        return Ok(client.declare_with(queue, options).await?.warning);
+    };
+    let deduplication = Deduplication::default().cache_ttl(KEY_TTL).cache_size(keys);
+    client.declare_deduplicated(queue, &deduplication, options).await.map(|()| None)
+}
+
 async fn measure(client: &Client, queue: &str, args: &BenchArgs) -> Result<Measurement, Failure> {
     // Use separate clients, as two applications would, so that they share no connection.
     let consuming = args.client.client().await?;
@@ -96,7 +117,8 @@ async fn measure(client: &Client, queue: &str, args: &BenchArgs) -> Result<Measu
     let bar = progress::bar(&progress::multi_bar(), "received", Some(args.count));
     let size = usize::try_from(args.size.0).unwrap_or(usize::MAX);
     let began = Instant::now();
-    let producing = tokio::spawn(produce(producer, args.count, args.window, size, began));
+    let producing =
+        tokio::spawn(produce(producer, args.count, args.window, size, args.keys.is_some(), began));
     let consumed = tokio::spawn(consume(consumer, args.count, began, bar.clone()));
     let outcomes = joined(producing.await)?;
     let end_to_end = match outcomes.first_failure {
@@ -120,6 +142,7 @@ async fn produce(
     count: u64,
     window: usize,
     size: usize,
+    has_keys: bool,
     began: Instant,
 ) -> Result<Outcomes, Failure> {
     // Take the timestamp only once the window has space, so that latency excludes the wait for it.
@@ -127,7 +150,7 @@ async fn produce(
     let confirmed = Arc::clone(&room);
     let confirms = Confirms::collect(move |_, _| confirmed.add_permits(1));
     let filler = Bytes::from(vec![b'x'; size.saturating_sub(STAMP_BYTES)]);
-    for _ in 0..count {
+    for number in 0..count {
         if let Ok(taken) = room.acquire().await {
             taken.forget();
         }
@@ -135,7 +158,12 @@ async fn produce(
         let mut body = BytesMut::with_capacity(STAMP_BYTES + filler.len());
         body.put_u64(micros(sent - began));
         body.put_slice(&filler);
-        confirms.track(producer.send(body.freeze()).await?, sent).await?;
+        let mut message = Message::new(body.freeze());
+        if has_keys {
+            message =
+                message.with_deduplication_key(number.to_string()).expect("a number fits a header");
+        }
+        confirms.track(producer.send(message).await?, sent).await?;
     }
     confirms.finish().await
 }
