@@ -102,6 +102,8 @@ pub struct BrokerRecord {
     /// The setting and address of each port that other machines can use without a login. Older
     /// versions omit this.
     pub open_ports: Vec<(String, String)>,
+    /// Older versions omit this.
+    pub stream_addresses: StreamAddresses,
     /// What it could not import from its definitions file at its start. Older versions omit this.
     pub import_problems: Vec<String>,
     /// The leaderless queues whose ISR names this broker although its replica cannot lead. Older
@@ -111,6 +113,20 @@ pub struct BrokerRecord {
     /// fanout exchanges, bindings by routing key, and delivery to all consumers.
     pub feature_level: u32,
     pub unknown: UnknownFields,
+}
+
+/// The host and port that a broker advertises for each kind of stream protocol port that it has.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct StreamAddresses {
+    pub plaintext: Option<(String, u16)>,
+    pub tls: Option<(String, u16)>,
+}
+
+impl StreamAddresses {
+    #[must_use]
+    pub fn get(&self, tls: bool) -> Option<&(String, u16)> {
+        if tls { self.tls.as_ref() } else { self.plaintext.as_ref() }
+    }
 }
 
 /// Queues, each with the version of the state for which its replica was found unusable. Shared,
@@ -200,6 +216,9 @@ pub const FEATURE_LEVEL_PAUSED_QUEUES: u32 = FEATURE_LEVEL_RECOVERY_EVIDENCE;
 
 /// Adds queues that are grouped by `group-id`, which belong to the same release.
 pub const FEATURE_LEVEL_GROUP_ID: u32 = FEATURE_LEVEL_RECOVERY_EVIDENCE;
+
+/// Adds the stream protocol, which belongs to the same release.
+pub const FEATURE_LEVEL_STREAM_PROTOCOL: u32 = FEATURE_LEVEL_RECOVERY_EVIDENCE;
 
 /// Adds `ForgetSources` records, which belong to the same release.
 pub const FEATURE_LEVEL_FORGET_SOURCES: u32 = FEATURE_LEVEL_RECOVERY_EVIDENCE;

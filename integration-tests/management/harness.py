@@ -22,6 +22,7 @@ T = TypeVar("T")
 TIMEOUT_SECONDS = 60
 FREE_PORTS = ["--base-port", "0", "--amqp-base-port", "0", "--http-base-port", "0"]
 FREE_PORTS += ["--mqtt-base-port", "0", "--stomp-base-port", "0", "--websocket-base-port", "0"]
+FREE_PORTS += ["--stream-base-port", "0"]
 
 
 def binary() -> str:
@@ -136,6 +137,7 @@ class Broker:
     mqtt_url: str
     stomp_url: str
     websocket_url: str
+    stream_url: str
     http_url: str
     metrics_url: str
     log: str

@@ -43,7 +43,7 @@ pub enum WayIn {
     Native,
     /// A native session that the HTTP API has opened for its caller.
     Http,
-    /// AMQP 0-9-1, AMQP 1.0, MQTT or STOMP.
+    /// AMQP 0-9-1, AMQP 1.0, MQTT, STOMP or the stream protocol.
     ClientPort,
     /// A shovel or federation link of this broker, which acts as its owner.
     Link,
@@ -109,6 +109,7 @@ impl AdmissionLayer {
             message_bytes_max: limits.message_bytes_max,
             transaction_bytes_max: limits.publish_bytes_in_flight_max,
             consumers_max: limits.consumers_per_connection_max,
+            producers_max: limits.producers_per_connection_max,
             prefetch_max: limits.prefetch_max,
             owned: Mutex::default(),
             audit_limiter: AuditLimiter::default(),
@@ -131,6 +132,7 @@ struct Connection {
     message_bytes_max: u64,
     transaction_bytes_max: u64,
     consumers_max: usize,
+    producers_max: usize,
     prefetch_max: u32,
     owned: Mutex<ownership::OwnedQueues>,
     audit_limiter: AuditLimiter,

@@ -9,7 +9,7 @@ use bellwether_protocol::ids::QueueId;
 use bellwether_protocol::message::{
     HEADERS_ALLOWANCE_BYTES, HEADERS_BYTES_MAX, MESSAGE_BYTES_MAX, MessageBlock,
 };
-use bellwether_protocol::names::{ExchangeName, NAME_BYTES_MAX, RoutingKey};
+use bellwether_protocol::names::{ExchangeName, NAME_BYTES_MAX, QueueName, RoutingKey};
 use bellwether_shard::telemetry::memory::Pool;
 use bellwether_shard::telemetry::traces::{Parent, Step, Traces};
 use bytes::Bytes;
@@ -88,6 +88,28 @@ impl Admission {
         }
         let checked = self.rights().may_write(ResourceKind::Exchange, exchange.as_str());
         self.permit("publish to", exchange, checked)
+    }
+
+    /// Admits a publisher of the stream protocol. As in RabbitMQ, it needs the write permission on
+    /// the stream itself, and none on the default exchange.
+    pub fn stream(&self, stream: &QueueName) -> Result<AddressPermit, Refusal> {
+        let checked = self.rights().may_write(ResourceKind::Queue, stream.as_str());
+        self.permit("publish to", stream, checked).map(AddressPermit)
+    }
+
+    /// Admits a query for a publisher's last id, from a reader or a publisher of the stream.
+    pub fn last_publishing_id(&self, stream: &QueueName) -> Result<(), Refusal> {
+        self.rights().may_read(stream).or_else(|_| self.stream(stream).map(drop))
+    }
+
+    /// Admits one more producer on a connection that has `count`.
+    pub fn one_more_producer(&self, count: usize) -> Result<(), Refusal> {
+        let max = self.connection.producers_max;
+        if count < max {
+            return Ok(());
+        }
+        let text = format!("a connection may have {max} producers (producers-per-connection-max)");
+        Err(self.over_limit(ErrorCode::ConnectionLimit, text))
     }
 
     /// Admits a message for `queues`. Their leaders would refuse a whole batch for one invalid

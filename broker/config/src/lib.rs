@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 pub use bellwether_coordinator::balance::Scope as BalanceScope;
+use bellwether_coordinator::records::StreamAddresses;
 use bellwether_identity::Providers;
 use bellwether_journal::SEGMENT_BYTES_MIN;
 use bellwether_protocol::ids::{BrokerId, ClusterId};
@@ -103,6 +104,8 @@ pub struct BrokerConfig {
     pub ensemble: Option<String>,
     /// The setting and address of each port that other machines can use without a login.
     pub open_ports: Vec<(String, String)>,
+    /// Where clients of the stream protocol are told to connect.
+    pub stream_addresses: StreamAddresses,
 }
 
 /// Advertised addresses as `host:port`, with the ports that were actually bound.
@@ -329,6 +332,7 @@ impl BrokerConfig {
             coordinator_open: false,
             ensemble: None,
             open_ports: Vec::new(),
+            stream_addresses: Default::default(),
         }
     }
 

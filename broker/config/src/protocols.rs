@@ -1,4 +1,4 @@
-//! The configuration of the MQTT, STOMP and WebSocket ports.
+//! The configuration of the MQTT, STOMP, WebSocket and stream protocol ports.
 
 use std::str::FromStr;
 use std::time::Duration;
@@ -18,6 +18,8 @@ pub enum PortProtocol {
     Amqp,
     Mqtt,
     Stomp,
+    /// RabbitMQ's stream protocol.
+    Stream,
     /// MQTT or STOMP inside a WebSocket.
     WebSocket,
 }
@@ -30,6 +32,7 @@ impl PortProtocol {
             PortProtocol::Amqp => "amqp",
             PortProtocol::Mqtt => "mqtt",
             PortProtocol::Stomp => "stomp",
+            PortProtocol::Stream => "stream",
             PortProtocol::WebSocket => "websocket",
         }
     }
@@ -41,6 +44,7 @@ impl PortProtocol {
             PortProtocol::Amqp => ["amqp", "amqps"],
             PortProtocol::Mqtt => ["mqtt", "mqtts"],
             PortProtocol::Stomp => ["stomp", "stomp+ssl"],
+            PortProtocol::Stream => ["rabbitmq-stream", "rabbitmq-stream+tls"],
             PortProtocol::WebSocket => ["ws", "wss"],
         };
         schemes[usize::from(tls)]
@@ -49,7 +53,12 @@ impl PortProtocol {
     /// The port's name in a broker's list of listeners.
     #[must_use]
     pub fn listener_name(self, tls: bool) -> &'static str {
-        if self == PortProtocol::Amqp && tls { "amqp/tls" } else { self.scheme(tls) }
+        match (self, tls) {
+            (PortProtocol::Amqp, true) => "amqp/tls",
+            (PortProtocol::Stream, false) => "stream",
+            (PortProtocol::Stream, true) => "stream/tls",
+            _ => self.scheme(tls),
+        }
     }
 
     pub fn options(self, config: &BrokerConfig) -> PortOptions {
@@ -62,17 +71,19 @@ impl PortProtocol {
             },
             PortProtocol::Mqtt => protocols.mqtt.port,
             PortProtocol::Stomp => protocols.stomp.port,
+            PortProtocol::Stream => protocols.stream,
             PortProtocol::WebSocket => protocols.websocket,
         }
     }
 }
 
-/// The settings of MQTT, STOMP and WebSockets.
+/// The settings of MQTT, STOMP, WebSockets and the stream protocol.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ProtocolsConfig {
     pub mqtt: ProtocolConfig,
     pub stomp: ProtocolConfig,
     pub websocket: PortOptions,
+    pub stream: PortOptions,
     /// The web pages that may connect. Default: all, but only with a password or a token.
     pub allowed_origins: Option<AllowedOrigins>,
     /// The names of `/queue` destinations that are served without a queue. Default: none.

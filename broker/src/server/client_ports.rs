@@ -37,6 +37,7 @@ pub(super) async fn serve(
     };
     let mqtt = entrance(PortProtocol::Mqtt, mqtt::Server::new(topics.clone()));
     let stomp = entrance(PortProtocol::Stomp, stomp::Server::new(topics));
+    let stream = entrance(PortProtocol::Stream, Arc::new(bellwether_stream_frontend::Server));
     let amqp10 = entrance(PortProtocol::Amqp, Arc::new(amqp10::Server));
     let amqp = amqp::listener::handler(gate.clone(), sessions, Some(amqp10), shutdown.clone());
     let amqp_ports = ports.amqp.into_iter().map(|AmqpListener { socket, tls }| ProtocolListener {
@@ -49,6 +50,7 @@ pub(super) async fn serve(
             PortProtocol::Amqp => amqp.clone(),
             PortProtocol::Mqtt => mqtt.clone(),
             PortProtocol::Stomp => stomp.clone(),
+            PortProtocol::Stream => stream.clone(),
             PortProtocol::WebSocket => {
                 Arc::new(WebSockets { mqtt: mqtt.clone(), stomp: stomp.clone() })
             }

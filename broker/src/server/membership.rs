@@ -65,6 +65,7 @@ fn record(config: &BrokerConfig, store: StoreId, peer_tls: bool) -> BrokerRecord
         clock_skew_ms: None,
         clock_disputed: false,
         open_ports: config.open_ports.clone(),
+        stream_addresses: config.stream_addresses.clone(),
         import_problems: Vec::new(),
         unusable_replicas: Default::default(),
         feature_level: FEATURE_LEVEL,

@@ -27,6 +27,7 @@ const LAYERS: &[&[&str]] = &[
     &["cluster"],
     &["admission"],
     &["frontends"],
+    &["stream-frontend"],
     &["."],
 ];
 

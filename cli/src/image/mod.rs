@@ -35,12 +35,13 @@ type Variables = BTreeMap<String, String>;
 
 /// The settings that let other containers log in without TLS, as they do with RabbitMQ's image. A
 /// standalone broker still requires a login on each of those ports.
-const PLAINTEXT_SETTINGS: [&str; 6] = [
+const PLAINTEXT_SETTINGS: [&str; 7] = [
     "insecure",
     "amqp-plaintext-login",
     "http-plaintext-login",
     "mqtt-plaintext-login",
     "stomp-plaintext-login",
+    "stream-plaintext-login",
     "websocket-plaintext-login",
 ];
 

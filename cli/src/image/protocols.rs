@@ -1,5 +1,5 @@
-//! Translation of the settings of RabbitMQ's MQTT and STOMP plugins. An enabled plugin, or a
-//! listener key, opens the port.
+//! Translation of the settings of RabbitMQ's MQTT, STOMP and stream plugins. An enabled plugin, or
+//! a listener key, opens the port.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, SocketAddr};
@@ -8,8 +8,14 @@ use super::conf::Entry;
 use super::translate::{keyword, listener};
 
 /// The plugins that open a port, each with the one that it enables too.
-const PLUGINS: [(&str, &str); 4] =
-    [("mqtt", "mqtt"), ("stomp", "stomp"), ("web_mqtt", "mqtt"), ("web_stomp", "stomp")];
+const PLUGINS: [(&str, &str); 6] = [
+    ("mqtt", "mqtt"),
+    ("stomp", "stomp"),
+    ("web_mqtt", "mqtt"),
+    ("web_stomp", "stomp"),
+    ("stream", "stream"),
+    ("stream_management", "stream"),
+];
 
 /// The plugins' settings so far. Their keys depend on each other, so they are applied at the end.
 #[derive(Default)]
@@ -18,6 +24,7 @@ pub struct Protocols {
     stomp: Plugin,
     web_mqtt: Plugin,
     web_stomp: Plugin,
+    stream: Plugin,
     anonymous_login_user: Option<String>,
 }
 
@@ -32,6 +39,8 @@ struct Plugin {
     vhost: Option<String>,
     default_user: Option<String>,
     refuses_anonymous: bool,
+    advertised_host: Option<String>,
+    advertised_port: Option<u16>,
 }
 
 /// The entries for the plugins that the file `name` enables.
@@ -58,6 +67,7 @@ impl Protocols {
             "stomp" => &mut self.stomp,
             "web_mqtt" => &mut self.web_mqtt,
             "web_stomp" => &mut self.web_stomp,
+            "stream" => &mut self.stream,
             "anonymous_login_user" if keyword(entry) != Some("none") => {
                 self.anonymous_login_user = Some(entry.value.clone());
                 return Ok(true);
@@ -81,6 +91,11 @@ impl Protocols {
             }
             (["proxy_protocol"], on @ ("true" | "false")) => plugin.proxy_protocol = on == "true",
             (["vhost" | "default_vhost"], _) => plugin.vhost = Some(entry.value.clone()),
+            (["advertised_host"], _) => plugin.advertised_host = Some(entry.value.clone()),
+            (["advertised_port"], port) => {
+                plugin.advertised_port =
+                    Some(port.parse().map_err(|_| "must be a port, up to 65535")?)
+            }
             (["default_user"], _) => plugin.default_user = Some(entry.value.clone()),
             // Without a user it has no effect, so it is named as ignored.
             (["allow_anonymous"], "true") => return Ok(false),
@@ -96,7 +111,7 @@ impl Protocols {
 
     /// Bellwether's settings, by key.
     pub fn settings(&self, any: IpAddr) -> Result<BTreeMap<&'static str, String>, &'static str> {
-        let Protocols { mqtt, stomp, web_mqtt, web_stomp, anonymous_login_user } = self;
+        let Protocols { mqtt, stomp, web_mqtt, web_stomp, stream, anonymous_login_user } = self;
         let web = [web_mqtt.addresses(any, 15675), web_stomp.addresses(any, 15674)];
         if web.iter().all(|open| !open.is_empty())
             && web_mqtt.proxy_protocol != web_stomp.proxy_protocol
@@ -117,6 +132,9 @@ impl Protocols {
             ("stomp-proxy-protocol", flag(stomp.proxy_protocol)),
             ("stomp-vhost", stomp.vhost.clone()),
             ("stomp-anonymous-user", stomp.default_user.clone()),
+            ("stream-listen", list(stream.addresses(any, 5552))),
+            ("stream-advertise", stream.advertised()),
+            ("stream-proxy-protocol", flag(stream.proxy_protocol)),
             ("websocket-listen", list(&web[0] | &web[1])),
             ("websocket-proxy-protocol", flag(web_mqtt.proxy_protocol || web_stomp.proxy_protocol)),
         ];
@@ -125,6 +143,12 @@ impl Protocols {
 }
 
 impl Plugin {
+    fn advertised(&self) -> Option<String> {
+        let Some(port) = self.advertised_port else { return self.advertised_host.clone() };
+        let own_name = || rustix::system::uname().nodename().to_string_lossy().into_owned();
+        Some(format!("{}:{port}", self.advertised_host.clone().unwrap_or_else(own_name)))
+    }
+
     fn addresses(&self, any: IpAddr, standard_port: u16) -> BTreeSet<SocketAddr> {
         let port = self.port.or(self.is_enabled.then_some(standard_port));
         let address = port.map(|port| SocketAddr::new(self.ip.unwrap_or(any), port));

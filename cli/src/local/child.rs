@@ -36,7 +36,7 @@ pub struct BrokerSpec {
     pub amqp_listen: Option<String>,
     /// The management address, which accepts guest/guest. `None` disables it.
     pub http_listen: Option<String>,
-    /// The MQTT, STOMP and WebSocket addresses, which accept guest/guest.
+    /// The MQTT, STOMP, WebSocket and stream protocol addresses, which accept guest/guest.
     pub protocols: Vec<(PortProtocol, String)>,
     pub data: PathBuf,
     pub log: PathBuf,

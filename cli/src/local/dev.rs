@@ -42,6 +42,10 @@ pub struct DevArgs {
     /// disabled]
     #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(0..=65_500))]
     pub websocket_base_port: Option<u16>,
+    /// First port of a range with one stream protocol port per broker; 0 picks free ports
+    /// [default: disabled]
+    #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(0..=65_500))]
+    pub stream_base_port: Option<u16>,
     /// Print the brokers as one line of JSON, and again after each restart
     #[arg(long)]
     pub json: bool,
@@ -70,6 +74,7 @@ pub async fn run(args: DevArgs) -> Result<(), Failure> {
         mqtt: Ports::if_given(args.mqtt_base_port),
         stomp: Ports::if_given(args.stomp_base_port),
         websocket: Ports::if_given(args.websocket_base_port),
+        stream: Ports::if_given(args.stream_base_port),
     };
     match args.brokers {
         1 => eprintln!("Starting 1 broker …"),
@@ -130,6 +135,7 @@ fn print_json(cluster: &LocalCluster) -> Result<(), Failure> {
             "mqtt_url": spec.url(PortProtocol::Mqtt),
             "stomp_url": spec.url(PortProtocol::Stomp),
             "websocket_url": spec.url(PortProtocol::WebSocket),
+            "stream_url": spec.url(PortProtocol::Stream),
             "metrics_url": format!("http://{}/metrics", spec.admin_listen),
             "log": spec.log.to_string_lossy(),
         })
@@ -153,6 +159,7 @@ fn print_banner(cluster: &LocalCluster, kept: Option<&Path>) -> Result<(), Failu
         (PortProtocol::Mqtt, "MQTT"),
         (PortProtocol::Stomp, "STOMP"),
         (PortProtocol::WebSocket, "WebSocket"),
+        (PortProtocol::Stream, "Stream protocol"),
     ] {
         let urls: Vec<_> = cluster.brokers().filter_map(|(spec, _)| spec.url(protocol)).collect();
         if !urls.is_empty() {

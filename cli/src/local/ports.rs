@@ -10,6 +10,7 @@ pub struct OptionalPorts {
     pub mqtt: Ports,
     pub stomp: Ports,
     pub websocket: Ports,
+    pub stream: Ports,
 }
 
 /// Where the brokers listen for one protocol, with one port each.
@@ -32,14 +33,16 @@ impl OptionalPorts {
         mqtt: Ports::Disabled,
         stomp: Ports::Disabled,
         websocket: Ports::Disabled,
+        stream: Ports::Disabled,
     };
 
-    /// The MQTT, STOMP and WebSocket addresses of broker `index`.
+    /// The MQTT, STOMP, WebSocket and stream protocol addresses of broker `index`.
     pub fn protocol_addresses(self, index: u16) -> Vec<(PortProtocol, String)> {
         let all = [
             (PortProtocol::Mqtt, self.mqtt),
             (PortProtocol::Stomp, self.stomp),
             (PortProtocol::WebSocket, self.websocket),
+            (PortProtocol::Stream, self.stream),
         ];
         all.iter()
             .filter_map(|(protocol, ports)| Some((*protocol, ports.address(index)?)))

@@ -196,7 +196,7 @@ impl ListenerSpec<'_> {
 }
 
 /// Splits `given` into host and port, defaulting to `port`.
-fn split_port(given: &str, port: u16) -> Result<(&str, u16), &'static str> {
+pub(super) fn split_port(given: &str, port: u16) -> Result<(&str, u16), &'static str> {
     let bracketed = given.starts_with('[');
     match given.rsplit_once(':') {
         Some((host, _)) if !bracketed && host.contains(':') => {
@@ -245,7 +245,7 @@ fn check_http(settings: &Settings, tls: bool) -> Result<Vec<Resolved<'_>>, Addre
     check_password_ports(ports, open)
 }
 
-/// Validates the MQTT, STOMP and WebSocket addresses.
+/// Validates the MQTT, STOMP, WebSocket and stream protocol addresses.
 fn check_protocols(
     settings: &Settings,
     tls: bool,
@@ -263,16 +263,22 @@ fn check_protocols(
         ("--websocket-listen", &given.websocket_listen, tls),
         ("--websocket-plaintext-listen", &given.websocket_plaintext_listen, false),
     ];
+    let stream = [
+        ("--stream-listen", &settings.stream.stream_listen, tls),
+        ("--stream-plaintext-listen", &settings.stream.stream_plaintext_listen, false),
+    ];
     let mut checked = Vec::new();
     let is_anonymous = |protocol| match protocol {
         PortProtocol::Mqtt => given.mqtt_anonymous_user.is_some(),
         PortProtocol::Stomp => given.stomp_anonymous_user.is_some(),
+        PortProtocol::Stream => false,
         _ => given.mqtt_anonymous_user.is_some() || given.stomp_anonymous_user.is_some(),
     };
     for (protocol, name, ports, plaintext) in [
         (PortProtocol::Mqtt, "MQTT", mqtt, given.mqtt_plaintext_login),
         (PortProtocol::Stomp, "STOMP", stomp, given.stomp_plaintext_login),
         (PortProtocol::WebSocket, "WebSocket", websocket, given.websocket_plaintext_login),
+        (PortProtocol::Stream, "stream", stream, settings.stream.stream_plaintext_login),
     ] {
         let open = PortKind::Passwords { name, plaintext: plaintext || settings.network.insecure };
         for (address, mut spec) in check_password_ports(ports, open)? {

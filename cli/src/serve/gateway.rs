@@ -67,6 +67,8 @@ fn rabbitmq_names(listener: &ProtocolListener) -> &'static [&'static str] {
         (PortProtocol::Mqtt, true) => &["mqtt/ssl"],
         (PortProtocol::Stomp, false) => &["stomp"],
         (PortProtocol::Stomp, true) => &["stomp/ssl"],
+        (PortProtocol::Stream, false) => &["stream"],
+        (PortProtocol::Stream, true) => &["stream/ssl"],
         (PortProtocol::WebSocket, false) => &["http/web-mqtt", "http/web-stomp"],
         (PortProtocol::WebSocket, true) => &["https/web-mqtt", "https/web-stomp"],
     }

@@ -17,6 +17,7 @@ pub mod reconfigure;
 mod reload;
 pub mod settings;
 pub mod standalone;
+mod stream_addresses;
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
@@ -224,8 +225,10 @@ async fn start(
             addresses::AddressError::CannotBind { .. } => Failure::not_done(error),
             wrong => Failure::usage(wrong),
         })?;
+    let stream_addresses = stream_addresses::advertised(settings, &listeners, &addresses.client);
     let mut config: BrokerConfig = settings.broker(BrokerId(id), addresses);
     config.open_ports = open_ports;
+    config.stream_addresses = stream_addresses;
     config.ensemble.clone_from(&settings.zookeeper);
     config.cluster = cluster;
     config.providers = providers;

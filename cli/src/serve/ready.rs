@@ -85,10 +85,15 @@ impl FromStr for Ready {
         let find = |name: &str| {
             addresses.split(", ").find_map(|part| part.strip_prefix(name)).map(str::to_owned)
         };
-        let protocols = [PortProtocol::Mqtt, PortProtocol::Stomp, PortProtocol::WebSocket]
-            .into_iter()
-            .flat_map(|protocol| [protocol.scheme(true), protocol.scheme(false)])
-            .filter_map(|scheme| Some((scheme, find(&format!("{scheme} "))?)));
+        let protocols = [
+            PortProtocol::Mqtt,
+            PortProtocol::Stomp,
+            PortProtocol::WebSocket,
+            PortProtocol::Stream,
+        ]
+        .into_iter()
+        .flat_map(|protocol| [protocol.scheme(true), protocol.scheme(false)])
+        .filter_map(|scheme| Some((scheme, find(&format!("{scheme} "))?)));
         Ok(Ready {
             id: id.parse().map_err(drop)?,
             clients: find("clients ").ok_or(())?,

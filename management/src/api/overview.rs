@@ -168,6 +168,7 @@ fn protocol_name(protocol: &str) -> &str {
         "amqp/tls" => "amqp/ssl",
         "mqtts" => "mqtt/ssl",
         "stomp+ssl" => "stomp/ssl",
+        "stream/tls" => "stream/ssl",
         "native" => "bellwether",
         "native/tls" => "bellwether/ssl",
         "peer" => "clustering",

@@ -306,7 +306,7 @@ impl Registration {
         row.client_name.clone_from(&of.client_name);
         (row.protocol, row.tag, row.active, row.ack_required) = (of.protocol, tag, true, true);
         row.newer_protocol = of.newer_protocol;
-        row.protocol_version = of.protocol_version.clone().filter(|_| of.is_amqp10());
+        row.protocol_version = of.protocol_version.clone().filter(|_| of.newer_protocol.is_none());
         row
     }
 }

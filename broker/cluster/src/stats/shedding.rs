@@ -21,8 +21,13 @@ use crate::config::PortProtocol;
 /// below the time for which another broker waits.
 const OFFER_TIMEOUT: Duration = Duration::from_millis(500);
 
-const PROTOCOLS: [PortProtocol; 4] =
-    [PortProtocol::Amqp, PortProtocol::Mqtt, PortProtocol::Stomp, PortProtocol::WebSocket];
+const PROTOCOLS: [PortProtocol; 5] = [
+    PortProtocol::Amqp,
+    PortProtocol::Mqtt,
+    PortProtocol::Stomp,
+    PortProtocol::Stream,
+    PortProtocol::WebSocket,
+];
 
 impl Statistics {
     /// The ports of all live brokers.
@@ -59,8 +64,8 @@ impl Statistics {
     pub(super) async fn shed(&self, request: ShedRequest) -> Result<ShedOutcome, ErrorBody> {
         if request.count > SHED_COUNT_MAX || !is_sheddable(&request.port) {
             let text = format!(
-                "a request may close up to {SHED_COUNT_MAX} connections of an AMQP, MQTT, STOMP \
-                 or WebSocket port"
+                "a request may close up to {SHED_COUNT_MAX} connections of an AMQP, MQTT, STOMP, \
+                 stream or WebSocket port"
             );
             return Err(ErrorBody::not_done(ErrorCode::InvalidOption, text));
         }
@@ -121,6 +126,7 @@ fn port_of(connection: &ConnectionStats) -> Option<&'static str> {
         ClientProtocol::Amqp => PortProtocol::Amqp,
         ClientProtocol::Mqtt => PortProtocol::Mqtt,
         ClientProtocol::Stomp => PortProtocol::Stomp,
+        ClientProtocol::Stream => PortProtocol::Stream,
         _ => return None,
     };
     Some(protocol.listener_name(connection.tls))

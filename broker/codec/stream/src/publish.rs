@@ -7,7 +7,7 @@
 use bytes::{Bytes, BytesMut};
 
 use crate::batch::BATCH_FLAG;
-use crate::wire::{RawFrame, Wire, put, read};
+use crate::wire::{RawFrame, SIZE_BYTES, Wire, put, read};
 use crate::{Batch, Error, key};
 
 /// What has one publishing id. The highest bit of its first byte marks a batch.
@@ -55,6 +55,12 @@ impl Publish {
             one.entry.put(&mut entries);
         }
         Publish { publisher, has_filter_values, count: all.len() as u32, entries: entries.freeze() }
+    }
+
+    /// Whether `input` starts with such a frame, which may be incomplete.
+    #[must_use]
+    pub fn is_next_in(input: &[u8]) -> bool {
+        input.get(SIZE_BYTES..).is_some_and(|frame| frame.starts_with(&key::PUBLISH.to_be_bytes()))
     }
 
     /// The size of the remaining entries.

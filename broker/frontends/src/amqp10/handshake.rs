@@ -24,7 +24,7 @@ use futures::future::{BoxFuture, FutureExt};
 use super::connection::Connection;
 use super::context::Context;
 use super::{CHANNEL_MAX, FRAME_BYTES_MAX};
-use crate::common::client_properties::describe_client;
+use crate::common::client_properties::{RABBITMQ_VERSION, describe_client};
 use crate::common::login::{GUEST, parse_plain};
 use crate::common::{Admitted, Arrival, Authenticated, Protocol, Refusal, RefusalKind};
 
@@ -32,8 +32,6 @@ use crate::common::{Admitted, Arrival, Authenticated, Protocol, Refusal, Refusal
 const IDLE_TIMEOUT_MS: u32 = 30_000;
 /// The shortest idle timeout that a client may ask for, which bounds the rate of heartbeats.
 const IDLE_TIMEOUT_MS_MIN: u32 = 100;
-/// RabbitMQ's clients enable SQL filters and direct reply-to from this version on.
-const RABBITMQ_VERSION: &str = "4.2.0";
 /// The `channel-max` that Qpid Proton announces by default.
 const PROTON_CHANNEL_MAX: u16 = 32_767;
 /// A `hostname` with this prefix names a virtual host.

@@ -25,7 +25,7 @@ use super::socket::{Socket, Transfer};
 use super::upkeep::SavedLogin;
 
 /// The largest first frame. It has room for a token and a will of 64 KiB.
-pub(crate) const CONNECT_BYTES_MAX: usize = 128 * 1024;
+pub const CONNECT_BYTES_MAX: usize = 128 * 1024;
 /// How long a refused client has to read the reason.
 const REFUSAL_TIMEOUT: Duration = Duration::from_millis(500);
 
@@ -67,7 +67,7 @@ pub struct Arrival {
 }
 
 /// A client that has logged in, and has yet to name its virtual host.
-pub(crate) struct Authenticated {
+pub struct Authenticated {
     identity: Identity,
     mechanism: &'static str,
     users_version: u64,
@@ -149,7 +149,7 @@ impl Arrival {
     }
 
     /// Writes and flushes a step of the handshake.
-    pub(crate) async fn write(&mut self, mut output: BytesMut) -> Result<(), Refusal> {
+    pub async fn write(&mut self, mut output: BytesMut) -> Result<(), Refusal> {
         match timeout_at(self.deadline, self.socket.write_all(&mut output)).await {
             Ok(Ok(())) => Ok(()),
             Ok(Err(_)) => Err(RefusalKind::Disconnected.because("the client left")),
@@ -157,7 +157,7 @@ impl Arrival {
         }
     }
 
-    pub(crate) fn authenticator(&self) -> Authenticator<'_> {
+    pub fn authenticator(&self) -> Authenticator<'_> {
         Authenticator { gate: &self.port.gate, origin: &self.origin, config: &self.config }
     }
 
@@ -177,7 +177,7 @@ impl Arrival {
     }
 
     /// The first half of [`Arrival::log_in`].
-    pub(crate) async fn authenticate(
+    pub async fn authenticate(
         &mut self,
         credentials: Option<(&str, &str)>,
     ) -> Result<Authenticated, Refusal> {
@@ -204,7 +204,7 @@ impl Arrival {
     }
 
     /// The second half of [`Arrival::log_in`].
-    pub(crate) async fn admit(
+    pub async fn admit(
         &mut self,
         Authenticated { identity, mechanism, users_version }: Authenticated,
         host: VirtualHost,
@@ -276,7 +276,7 @@ impl Arrival {
         let options = match self.protocol {
             PortProtocol::Mqtt => &protocols.mqtt,
             PortProtocol::Stomp => &protocols.stomp,
-            PortProtocol::Amqp | PortProtocol::WebSocket => {
+            PortProtocol::Amqp | PortProtocol::Stream | PortProtocol::WebSocket => {
                 return refusal("send a user name and a password".into());
             }
         };

@@ -4,13 +4,16 @@ use bellwether_amqp::{Field, Table, arguments_json};
 use bellwether_protocol::client::stats::ConnectionStats;
 use serde_json::Value;
 
+/// RabbitMQ's clients enable SQL filters and direct reply-to from this version on.
+pub const RABBITMQ_VERSION: &str = "4.2.0";
+
 /// The client properties that are kept, as JSON. Client libraries send 300 to 600 bytes.
 const PROPERTIES_BYTES_MAX: usize = 2_048;
 
 /// The characters of a connection's name that are kept.
 const CLIENT_NAME_CHARS_MAX: usize = 255;
 
-pub(crate) fn describe_client(properties: &Table, stats: &mut ConnectionStats) {
+pub fn describe_client(properties: &Table, stats: &mut ConnectionStats) {
     let name = properties.get("connection_name").and_then(Field::as_str);
     stats.client_name = name.map(|name| name.chars().take(CLIENT_NAME_CHARS_MAX).collect());
     stats.client_properties = properties_json(properties);

@@ -6,7 +6,7 @@ use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::names::{ExchangeName, InvalidName, QueueName, RoutingKey, VirtualHost};
 
 /// The exception for an error of the broker's core.
-pub(crate) fn exception(error: ErrorBody) -> Exception {
+pub fn exception(error: ErrorBody) -> Exception {
     let code = match error.code {
         ErrorCode::NoSuchQueue | ErrorCode::NoSuchExchange => ReplyCode::NotFound,
         ErrorCode::AccessRefused | ErrorCode::NotAllowed => ReplyCode::AccessRefused,
@@ -27,7 +27,7 @@ pub(crate) fn exception(error: ErrorBody) -> Exception {
 }
 
 /// The exception for a refusal of the admission layer.
-pub(crate) fn refused(Refusal { rule, error }: Refusal) -> Exception {
+pub fn refused(Refusal { rule, error }: Refusal) -> Exception {
     match rule {
         Rule::Ownership => Exception::new(ReplyCode::ResourceLocked, error.message),
         Rule::Permission | Rule::ReservedName | Rule::UserId | Rule::Limit => exception(error),
@@ -44,11 +44,11 @@ pub(crate) fn not_for_streams(what: &str, stream: &QueueName) -> Exception {
 }
 
 /// `kind` is "queue" or "exchange".
-pub(crate) fn not_found(kind: &str, name: &str, host: &VirtualHost) -> Exception {
+pub fn not_found(kind: &str, name: &str, host: &VirtualHost) -> Exception {
     Exception::new(ReplyCode::NotFound, format!("no {kind} '{name}' in vhost '{host}'"))
 }
 
-pub(crate) fn queue_name(name: &str) -> Result<QueueName, Exception> {
+pub fn queue_name(name: &str) -> Result<QueueName, Exception> {
     QueueName::new(without_line_breaks(name)).map_err(invalid)
 }
 

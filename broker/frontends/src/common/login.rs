@@ -21,7 +21,7 @@ pub(crate) const LOGIN_TIMEOUT: Duration = Duration::from_secs(30);
 pub(crate) const GUEST: &str = "guest";
 
 /// Who has logged in.
-pub(crate) struct Identity {
+pub struct Identity {
     pub name: UserName,
     /// `None` for the guest of a development cluster, who has full access.
     pub user: Option<Arc<User>>,
@@ -65,7 +65,7 @@ impl RefusalKind {
 
 /// Parses SASL PLAIN's `authorization id NUL user NUL password`. The id must be empty or the
 /// user.
-pub(crate) fn parse_plain(response: &[u8]) -> Option<(String, String)> {
+pub fn parse_plain(response: &[u8]) -> Option<(String, String)> {
     let (authorization, rest) = std::str::from_utf8(response).ok()?.split_once('\0')?;
     let (user, password) = rest.split_once('\0')?;
     if !authorization.is_empty() && authorization != user {
@@ -75,7 +75,7 @@ pub(crate) fn parse_plain(response: &[u8]) -> Option<(String, String)> {
 }
 
 /// Checks one connection's login.
-pub(crate) struct Authenticator<'a> {
+pub struct Authenticator<'a> {
     pub gate: &'a Gate,
     pub origin: &'a Origin,
     pub config: &'a BrokerConfig,

@@ -1,4 +1,4 @@
-//! The layer below AMQP, MQTT and STOMP. A protocol adds a codec and a session.
+//! The layer below AMQP, MQTT, STOMP and the stream protocol. A protocol adds a codec and a session.
 //!
 //! ```text
 //! port ──> (websocket) ──> arrival ──> connection ──> publisher ──> outbound ──> leaders
@@ -11,15 +11,16 @@
 //! `Exception`, whose codes they translate.
 
 mod arrival;
-pub(crate) mod client_properties;
+pub mod client_properties;
 mod command_order;
 mod connection;
-pub(crate) mod consuming;
-pub(crate) mod errors;
+pub mod consuming;
+pub mod errors;
 mod inbox;
 pub(crate) mod leaders;
 pub mod login;
 pub(crate) mod outbound;
+mod own_publisher;
 pub(crate) mod partial_frame;
 pub mod port;
 mod published;
@@ -27,17 +28,19 @@ mod publisher;
 pub(crate) mod senders;
 mod service;
 pub mod socket;
-pub(crate) mod topology;
+pub mod topology;
 pub(crate) mod upkeep;
 mod websocket;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-pub(crate) use arrival::{Admitted, Authenticated};
-pub use arrival::{Arrival, Entrance, Protocol};
-pub(crate) use connection::{Answered, Confirm, Connection, Ending, Event, Ticket};
+pub use arrival::{Admitted, Arrival, Authenticated, CONNECT_BYTES_MAX, Entrance, Protocol};
+pub(crate) use connection::{Answered, Confirm, Ticket};
+pub use connection::{Connection, Ending, Event};
 pub(crate) use login::{Refusal, RefusalKind};
+pub use outbound::{Message, PublishingId, Route};
+pub use own_publisher::{AnsweredRange, OwnPublisher};
 pub(crate) use published::Published;
 pub use service::{Parts, Service};
 pub use websocket::WebSockets;

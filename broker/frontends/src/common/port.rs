@@ -168,6 +168,7 @@ impl Port {
             PortProtocol::Amqp => &metrics.amqp_connections,
             PortProtocol::Mqtt => &metrics.mqtt_connections,
             PortProtocol::Stomp => &metrics.stomp_connections,
+            PortProtocol::Stream => &metrics.stream_connections,
             PortProtocol::WebSocket => &metrics.websocket_connections,
         };
         let carrier = (protocol != self.protocol).then(|| gauge(self.protocol));

@@ -79,14 +79,14 @@ struct State {
 }
 
 #[derive(Default)]
-struct Outcomes {
+pub(super) struct Outcomes {
     waiting: Mutex<Vec<(u64, Result<(), ErrorBody>)>>,
     /// Also notified when there are new messages.
-    arrived: Notify,
+    pub arrived: Notify,
 }
 
 impl Outcomes {
-    fn pass_to(&self, outbound: &mut Outbound, now: Instant, ports: &Ports<'_>) {
+    pub fn pass_to(&self, outbound: &mut Outbound, now: Instant, ports: &Ports<'_>) {
         let outcomes = std::mem::take(&mut *lock(&self.waiting));
         for outcome in outcomes {
             outbound.handle_outcome(now, outcome, ports);

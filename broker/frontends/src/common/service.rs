@@ -154,7 +154,7 @@ impl Service {
     /// Fails if a partition separates this broker from the leader of one of these queues, so that
     /// the client tries another broker. Unreplicated queues do not count: they are down whenever
     /// their broker is cut off, which must not disconnect the clients of healthy brokers.
-    pub(crate) fn check_leaders_reachable(
+    pub fn check_leaders_reachable(
         &self,
         queues: impl Iterator<Item = QueueId>,
     ) -> Result<(), Exception> {
@@ -270,6 +270,7 @@ impl Service {
         let errors = match protocol {
             PortProtocol::Amqp => &self.metrics.amqp_connection_errors,
             PortProtocol::Mqtt => &self.metrics.mqtt_connection_errors,
+            PortProtocol::Stream => &self.metrics.stream_connection_errors,
             PortProtocol::Stomp | PortProtocol::WebSocket => &self.metrics.stomp_connection_errors,
         };
         errors.increment();
@@ -280,6 +281,13 @@ impl Service {
         if let Some(times) = self.refusal_log.record() {
             let user = client.admission.rights().user_name().map(|user| user.as_str());
             warn!(?reason, user, times, "refused publishes without telling the client why");
+        }
+    }
+
+    pub(super) fn request_refused(&self, reason: &str, client: &Client) {
+        if let Some(times) = self.refusal_log.record() {
+            let user = client.admission.rights().user_name().map(|user| user.as_str());
+            warn!(?reason, user, times, "refused a request without telling the client why");
         }
     }
 

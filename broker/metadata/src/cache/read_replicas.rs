@@ -9,6 +9,14 @@ use bellwether_shard::names::QueueKind;
 use super::Catalog;
 
 impl Catalog {
+    /// The live brokers in a queue's ISR.
+    #[must_use]
+    pub fn in_sync_brokers(&self, queue: QueueId) -> Vec<Arc<BrokerRecord>> {
+        let tree = self.shared.tree();
+        let Some((_, state, _)) = tree.queue(queue) else { return Vec::new() };
+        state.isr.iter().filter_map(|member| tree.broker_by_id(member.broker).cloned()).collect()
+    }
+
     /// This broker if it is an in-sync follower of the stream, and otherwise another in-sync
     /// follower. `None` means that readers go to the leader.
     #[must_use]

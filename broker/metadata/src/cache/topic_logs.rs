@@ -73,7 +73,7 @@ impl Catalog {
     }
 
     /// Whether every present and future broker has this feature level.
-    fn guarantees(&self, feature_level: u32) -> bool {
+    pub(crate) fn guarantees(&self, feature_level: u32) -> bool {
         let tree = self.shared.tree();
         let live = Vec::from_iter(tree.brokers.values().map(|record| BrokerRecord::clone(record)));
         tree.format.guarantees(feature_level, &live)

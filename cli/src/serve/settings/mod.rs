@@ -12,6 +12,7 @@ mod protocols;
 mod quotas;
 mod ranges;
 mod startup;
+mod stream;
 mod tls;
 
 use std::path::PathBuf;
@@ -124,6 +125,8 @@ pub struct Settings {
     pub amqp: amqp::AmqpSettings,
     #[command(flatten)]
     pub protocols: protocols::ProtocolSettings,
+    #[command(flatten)]
+    pub stream: stream::StreamSettings,
     #[command(flatten)]
     pub http: http::HttpSettings,
     #[command(flatten)]
@@ -446,7 +449,7 @@ impl Settings {
         config.storage = self.storage.to_storage();
         config.limits = self.limits.to_limits();
         config.amqp = self.amqp.to_config();
-        config.protocols = self.protocols.to_config();
+        config.protocols = self.protocols.to_config(self.stream.to_config());
         config.telemetry = self.watch.to_watch();
         config.login_required = self.is_login_required();
         config.plaintext_backups = self.login.plaintext_backups;

@@ -157,7 +157,7 @@ pub struct ProtocolSettings {
 }
 
 impl ProtocolSettings {
-    pub(super) fn to_config(&self) -> ProtocolsConfig {
+    pub(super) fn to_config(&self, stream: PortOptions) -> ProtocolsConfig {
         ProtocolsConfig {
             mqtt: ProtocolConfig {
                 port: PortOptions {
@@ -179,6 +179,7 @@ impl ProtocolSettings {
                 proxy_protocol: self.websocket_proxy_protocol,
                 plaintext_login: self.websocket_plaintext_login,
             },
+            stream,
             allowed_origins: self.websocket_allowed_origins.clone(),
             stomp_session_queues: self.stomp_session_queues.clone(),
             session_expiry_max: self.mqtt_session_expiry_max.0,

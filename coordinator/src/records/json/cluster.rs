@@ -12,7 +12,8 @@ use super::document;
 use crate::coordinator::Version;
 use crate::paths;
 use crate::records::{
-    BrokerRecord, ClusterRecord, ControllerRecord, DrainRecord, SettingsRecord, UnknownFields,
+    BrokerRecord, ClusterRecord, ControllerRecord, DrainRecord, SettingsRecord, StreamAddresses,
+    UnknownFields,
 };
 
 #[derive(Serialize, Deserialize)]
@@ -49,6 +50,10 @@ struct BrokerJson {
     clock_disputed: bool,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     open_ports: Vec<(String, String)>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    stream: Option<(String, u16)>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    stream_tls: Option<(String, u16)>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     import_problems: Vec<String>,
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
@@ -123,6 +128,8 @@ impl From<&BrokerRecord> for BrokerJson {
             clock_skew_ms: record.clock_skew_ms,
             clock_disputed: record.clock_disputed,
             open_ports: record.open_ports.clone(),
+            stream: record.stream_addresses.plaintext.clone(),
+            stream_tls: record.stream_addresses.tls.clone(),
             import_problems: record.import_problems.clone(),
             unusable_replicas: BTreeMap::from_iter(
                 record.unusable_replicas.iter().map(|(queue, version)| (queue.0, version.0)),
@@ -157,6 +164,7 @@ impl TryFrom<BrokerJson> for BrokerRecord {
             clock_skew_ms: json.clock_skew_ms,
             clock_disputed: json.clock_disputed,
             open_ports: json.open_ports,
+            stream_addresses: StreamAddresses { plaintext: json.stream, tls: json.stream_tls },
             import_problems: json.import_problems,
             unusable_replicas: Arc::new(BTreeMap::from_iter(
                 json.unusable_replicas

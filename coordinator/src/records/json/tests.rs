@@ -136,6 +136,10 @@ fn every_record_round_trips() {
         clock_skew_ms: Some(-90_000),
         clock_disputed: true,
         open_ports: vec![("listen".into(), "h:1".into())],
+        stream_addresses: crate::records::StreamAddresses {
+            plaintext: Some(("h".into(), 5552)),
+            tls: Some(("h".into(), 5551)),
+        },
         import_problems: vec!["a queue differs".into()],
         unusable_replicas: std::sync::Arc::new(
             [(QueueId(uuid(7)), crate::coordinator::Version(3))].into(),

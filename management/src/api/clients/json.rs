@@ -165,7 +165,7 @@ fn split(address: &str) -> (String, u16) {
 
 /// The protocol as RabbitMQ names it, such as `Web MQTT 3-1-1` or `STOMP 1.2`.
 fn protocol(one: &ConnectionStats) -> String {
-    if one.is_amqp10() {
+    if one.is_amqp10() || one.protocol() == ClientProtocol::Stream {
         return one.protocol_name().to_owned();
     }
     let dot = if one.protocol() == ClientProtocol::Stomp { "." } else { "-" };

@@ -7,6 +7,9 @@ use crate::wire::wire_enum;
 
 const AMQP10_NAME: &str = "AMQP 1-0";
 
+/// Marks the rows of the stream protocol, whose variant release 0.1.4 could not decode.
+const STREAM_VERSION: &str = "stream";
+
 /// The protocol of a client connection.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[non_exhaustive]
@@ -20,6 +23,8 @@ pub enum ClientProtocol {
     Mqtt,
     /// STOMP.
     Stomp,
+    /// RabbitMQ's stream protocol.
+    Stream,
 }
 
 impl ClientProtocol {
@@ -31,7 +36,12 @@ impl ClientProtocol {
             ClientProtocol::Amqp => "AMQP 0-9-1",
             ClientProtocol::Mqtt => "MQTT",
             ClientProtocol::Stomp => "STOMP",
+            ClientProtocol::Stream => "stream",
         }
+    }
+
+    fn in_version(self, version: Option<&str>) -> ClientProtocol {
+        if version == Some(STREAM_VERSION) { ClientProtocol::Stream } else { self }
     }
 
     /// AMQP 1.0 has no variant, because release 0.1.3 could not decode one.
@@ -40,7 +50,7 @@ impl ClientProtocol {
     }
 }
 
-wire_enum!(ClientProtocol "protocol" { Native = 1, Amqp = 2, Mqtt = 3, Stomp = 4 });
+wire_enum!(ClientProtocol "protocol" { Native = 1, Amqp = 2, Mqtt = 3, Stomp = 4, Stream = 5 });
 
 record! {
     /// A client connection that has logged in.
@@ -95,7 +105,7 @@ record! {
         delivered: Option<Meter>,
         /// The protocol if it is one that release 0.1.2 cannot decode.
         newer_protocol: Option<ClientProtocol>,
-        /// The version of MQTT or STOMP, such as `3.1.1`, or `1.0` for that version of AMQP.
+        /// The version of MQTT or STOMP, such as `3.1.1`; `1.0` for that version of AMQP; or `stream`.
         protocol_version: Option<String>,
         /// Whether it runs over a WebSocket.
         websocket: bool,
@@ -118,7 +128,7 @@ impl ConnectionStats {
     /// The connection's protocol.
     #[must_use]
     pub fn protocol(&self) -> ClientProtocol {
-        self.newer_protocol.unwrap_or(self.protocol)
+        self.newer_protocol.unwrap_or(self.protocol).in_version(self.protocol_version.as_deref())
     }
 
     /// Sets the protocol so that older clients and brokers can still decode the row.
@@ -126,6 +136,10 @@ impl ConnectionStats {
         (self.protocol, self.newer_protocol) = match protocol {
             ClientProtocol::Native | ClientProtocol::Amqp => (protocol, None),
             ClientProtocol::Mqtt | ClientProtocol::Stomp => (ClientProtocol::Amqp, Some(protocol)),
+            ClientProtocol::Stream => {
+                self.protocol_version = Some(STREAM_VERSION.to_owned());
+                (ClientProtocol::Amqp, None)
+            }
         };
     }
 }
@@ -245,7 +259,7 @@ record! {
         client_name: Option<String>,
         /// The protocol if it is one that release 0.1.2 cannot decode.
         newer_protocol: Option<ClientProtocol>,
-        /// `1.0` for that version of AMQP.
+        /// `1.0` for that version of AMQP, or `stream`.
         protocol_version: Option<String>,
     }
 }
@@ -260,6 +274,6 @@ impl ConsumerStats {
     /// The connection's protocol.
     #[must_use]
     pub fn protocol(&self) -> ClientProtocol {
-        self.newer_protocol.unwrap_or(self.protocol)
+        self.newer_protocol.unwrap_or(self.protocol).in_version(self.protocol_version.as_deref())
     }
 }

@@ -547,6 +547,7 @@ fn record_of(incarnation: BrokerLife, disk_stalls: bool) -> BrokerRecord {
         clock_skew_ms: None,
         clock_disputed: false,
         open_ports: Vec::new(),
+        stream_addresses: Default::default(),
         import_problems: Vec::new(),
         unusable_replicas: Default::default(),
         feature_level: FEATURE_LEVEL,

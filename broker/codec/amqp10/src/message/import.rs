@@ -19,7 +19,7 @@ pub const METADATA_BYTES_MAX: usize = 2 * HEADERS_BYTES_MAX;
 
 /// The most metadata that keeps its bytes. Native headers hold it twice, and need space for a dead
 /// letter's history.
-const EXACT_BYTES_MAX: usize = 30 * 1024;
+pub(super) const EXACT_BYTES_MAX: usize = 30 * 1024;
 
 /// The annotation with the type of a JMS destination, and its values for both kinds of topic.
 const JMS_DESTINATION: &str = "x-opt-jms-dest";
@@ -150,7 +150,10 @@ fn store_reduced(
     attempt(metadata, Reduction::ApplicationProperties)
 }
 
-fn store(mut basic: BasicProperties, original: Option<Bytes>) -> Result<Native, Exception> {
+pub(super) fn store(
+    mut basic: BasicProperties,
+    original: Option<Bytes>,
+) -> Result<Native, Exception> {
     if let Some(original) = original {
         basic.headers.get_or_insert_default().set(SECTIONS, Field::Bytes(original));
     }

@@ -15,6 +15,7 @@ mod reduce;
 mod sections;
 mod to_basic;
 mod values;
+pub mod verbatim;
 
 use bellwether_amqp::message::ENCODED_TYPE;
 use bellwether_protocol::amqp_properties::{ENVELOPE, SECTIONS};

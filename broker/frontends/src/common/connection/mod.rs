@@ -254,6 +254,11 @@ impl Connection {
         }
     }
 
+    /// Logs the reason for a refusal that the protocol reports only as a code.
+    pub fn log_refusal(&self, reason: &str) {
+        self.client.service.request_refused(reason, &self.client);
+    }
+
     /// Writes the output and closes the socket.
     pub async fn hang_up(&mut self) {
         self.signals.registration = None;
@@ -265,18 +270,22 @@ impl Connection {
 
     /// Waits, for a limited time, until all publishes are answered.
     pub async fn finish_publishes(&mut self) {
-        let closing = self.client.service.closing();
-        let give_up = async {
-            closing.run_until_cancelled(tokio::time::sleep(RETRY_TIMEOUT)).await;
-            tokio::time::sleep(SHUTDOWN_TIMEOUT).await;
-        };
-        let mut give_up = std::pin::pin!(give_up);
+        let mut give_up = std::pin::pin!(self.give_up_on_publishes());
         self.collect_answers();
         while self.publishing.window.messages() > 0 || !self.publishing.unordered.is_empty() {
             tokio::select! {
                 () = poll_fn(|task| self.inbox.poll_woken(task)) => self.collect_answers(),
                 () = &mut give_up => return,
             }
+        }
+    }
+
+    /// Completes when a closed connection has waited long enough for its publishes.
+    pub(super) fn give_up_on_publishes(&self) -> impl Future<Output = ()> + use<> {
+        let closing = self.client.service.closing();
+        async move {
+            closing.run_until_cancelled(tokio::time::sleep(RETRY_TIMEOUT)).await;
+            tokio::time::sleep(SHUTDOWN_TIMEOUT).await;
         }
     }
 

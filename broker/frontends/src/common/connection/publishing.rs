@@ -36,6 +36,8 @@ pub(super) struct Publishing {
     pub window: Window,
     /// A protocol uses either this or the window.
     pub unordered: Unordered,
+    /// The unanswered bytes of a protocol that uses an `OwnPublisher` instead.
+    own_publisher_bytes: u64,
     confirms: Vec<Confirm>,
     pub deferred: Deferred,
     pub holder: Option<Arc<Holder>>,
@@ -54,7 +56,9 @@ impl Connection {
         let metrics = &service.metrics;
         let waits_for_memory =
             self.client.admission.must_wait_for_memory(|| self.buffers.large.bytes() > 0);
-        let own_bytes = self.publishing.window.bytes() + self.publishing.unordered.budget_bytes();
+        let own_bytes = self.publishing.window.bytes()
+            + self.publishing.unordered.budget_bytes()
+            + self.publishing.own_publisher_bytes;
         let is_blocked =
             waits_for_memory || service.has_too_many_publishes(own_bytes, &self.config.limits);
         let was_blocked = std::mem::replace(&mut self.publishing.is_blocked, is_blocked);
@@ -64,6 +68,10 @@ impl Connection {
             (false, false) | (true, true) => {}
         }
         !is_blocked
+    }
+
+    pub(crate) fn set_own_publisher_bytes(&mut self, bytes: u64) {
+        self.publishing.own_publisher_bytes = bytes;
     }
 
     /// Whether [`Connection::may_publish`] has held back a publish.

@@ -34,7 +34,7 @@ pub(crate) use link::Stamp;
 use link::is_final_for_link;
 use producers::Producer;
 pub(crate) use producers::ProducerPool;
-pub(crate) use publishing_ids::PublishingId;
+pub use publishing_ids::PublishingId;
 use rustc_hash::{FxHashMap, FxHashSet};
 
 /// Approximate memory of a batch in one lane, beyond its messages.

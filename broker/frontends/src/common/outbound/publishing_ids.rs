@@ -14,7 +14,7 @@ const BATCH_IDS_MAX: usize = 2048;
 
 /// What a named publisher says about one message.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct PublishingId {
+pub struct PublishingId {
     pub name: PublisherName,
     pub id: u64,
     /// The message shares the id with the previous one, as in a sub-entry batch.

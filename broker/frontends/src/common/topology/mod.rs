@@ -21,6 +21,7 @@ use bellwether_protocol::partitions::next_rank;
 use bellwether_shard::names::QueueKind;
 use bellwether_shard::names::ephemeral;
 use bellwether_shard::publish::{LeaderLookup, RETRY_BACKOFF_MAX, RETRY_TIMEOUT};
+use futures::future::BoxFuture;
 use tokio::time::Instant;
 
 use super::Service;
@@ -114,6 +115,12 @@ impl Client {
             }
             other => self.change_binding(other).await,
         }
+    }
+
+    /// [`Client::execute`] for other crates, which would otherwise compile it again.
+    #[inline(never)]
+    pub fn execute_boxed(&self, method: Method) -> BoxFuture<'_, Result<Method, Exception>> {
+        Box::pin(self.execute(method))
     }
 
     /// Loads what other brokers have declared, in case a name is missing only from the cache.

@@ -1,9 +1,9 @@
-//! The feature gate of AMQP, ephemeral queues and metadata that is imported from RabbitMQ.
+//! The feature gates of AMQP, the stream protocol, ephemeral queues and RabbitMQ's metadata.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use bellwether_coordinator::records::FEATURE_LEVEL_AMQP;
+use bellwether_coordinator::records::{FEATURE_LEVEL_AMQP, FEATURE_LEVEL_STREAM_PROTOCOL};
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use tokio::time::Instant;
 use tracing::debug;
@@ -35,6 +35,16 @@ impl FeatureGates {
         }
         debug!(error = %error.message, "the cluster format could not be raised for AMQP yet");
         self.catalog.check_live_feature_level(FEATURE_LEVEL_AMQP, FEATURE)
+    }
+
+    /// Ensures that all current and future brokers support the stream protocol. Only the first
+    /// call in a cluster needs the coordinator.
+    pub async fn allow_stream_protocol(&self) -> Result<(), ErrorBody> {
+        if self.catalog.guarantees(FEATURE_LEVEL_STREAM_PROTOCOL) {
+            return Ok(());
+        }
+        let deadline = Instant::now() + ADMIT_TIMEOUT;
+        self.require_level(FEATURE_LEVEL_STREAM_PROTOCOL, "the stream protocol", deadline).await
     }
 
     /// Ensures that all brokers understand imported users, policy details and added virtual hosts.

@@ -284,6 +284,8 @@ metrics! {
         "Open MQTT connections. They also count in bellwether_client_connections.";
     Gauge stomp_connections "bellwether_stomp_connections"
         "Open STOMP connections. They also count in bellwether_client_connections.";
+    Gauge stream_connections "bellwether_stream_connections"
+        "Open stream protocol connections. They also count in bellwether_client_connections.";
     Gauge websocket_connections "bellwether_websocket_connections"
         "Open WebSocket connections. They also count as MQTT or STOMP connections.";
     Gauge amqp_connections "bellwether_amqp_connections"
@@ -306,6 +308,8 @@ metrics! {
     Counter mqtt_wills_published "bellwether_mqtt_wills_published_total" "Wills published for MQTT clients.";
     Counter stomp_connection_errors "bellwether_stomp_connection_errors_total"
         "STOMP connections that this broker closed because of an error.";
+    Counter stream_connection_errors "bellwether_stream_connection_errors_total"
+        "Stream protocol connections that this broker closed because of an error.";
     Counter topic_delivered "bellwether_topic_delivered_messages_total"
         "Messages sent to MQTT and STOMP topic subscribers connected to this broker.";
     Counter topic_dropped_slow "bellwether_topic_dropped_messages_total" {reason: "slow"}

@@ -1,0 +1,236 @@
+//! Messages of the stream protocol. They may be any bytes, and its readers get the bytes that were
+//! sent. The header [`SECTIONS`] says how to restore them, so this is a stored format.
+//!
+//! | Message | Header | Native body |
+//! |---|---|---|
+//! | One data section, without a filter value | None | Its contents |
+//! | Other AMQP 1.0 | [`VERBATIM`], then the message without the native body | As for AMQP 1.0 |
+//! | Anything else | [`OPAQUE`] | All of it |
+//!
+//! The second form is also a valid original. A message that does not fit it, because of its large
+//! metadata or a body of several parts, is stored and delivered like one from an AMQP 1.0 client.
+
+use bellwether_amqp::message::export_decoded;
+use bellwether_amqp::{BasicProperties, Field};
+use bellwether_protocol::amqp_properties::SECTIONS;
+use bellwether_protocol::headers::{HeaderValue, Headers, find_header};
+use bellwether_protocol::stream::FILTER_VALUE_HEADER;
+use bytes::{Buf, BufMut, Bytes, BytesMut};
+
+use super::import::{EXACT_BYTES_MAX, store};
+use super::sections::{Kind, Sections, put_data_section};
+use super::to_basic::to_basic;
+use super::{Delivery, Imported, Importer, Stored, original};
+
+const OPAQUE: &[u8] = &[0];
+/// The encoded native headers of an opaque message without a filter value.
+const OPAQUE_HEADERS: &[u8] = b"\x81\xafx-amqp-sections\xc4\x01\x00";
+/// The version of an original, and null delivery annotations.
+const VERBATIM: &[u8] = &[0x01, 0x00, 0x53, 0x71, 0x40];
+
+/// Converts a published message. `filter_value` is empty for none, and has at most 32 KiB.
+#[inline]
+pub fn import(mut payload: Bytes, filter_value: &str) -> Imported {
+    if let Some(start) = plain_data_start(&payload).filter(|_| filter_value.is_empty()) {
+        payload.advance(start);
+        return Imported { body: payload, ..Imported::default() };
+    }
+    convert(&payload, filter_value).unwrap_or_else(|| {
+        let headers = with_filter_value(Bytes::from_static(OPAQUE_HEADERS), filter_value);
+        let headers = Some(headers.expect("a filter value fits in the headers"));
+        Imported { headers, body: payload, ..Imported::default() }
+    })
+}
+
+/// Appends a stored message, whichever protocol published it.
+#[inline]
+pub fn export(stored: &Stored<'_>, delivery: &Delivery<'_>, out: &mut BytesMut) {
+    let original = match stored.headers {
+        None if delivery.exchange.is_empty() && stored.properties.is_plain() => {
+            return put_data_section(out, stored.body);
+        }
+        Some(headers) if headers == OPAQUE_HEADERS => return out.put_slice(stored.body),
+        headers => headers.and_then(|headers| find_header(headers, SECTIONS)),
+    };
+    if let Some(HeaderValue::Binary(original)) = original {
+        if original == OPAQUE {
+            return out.put_slice(stored.body);
+        }
+        if restore(stored, &original, out).is_some() {
+            return;
+        }
+    }
+    super::export(stored, delivery, out);
+}
+
+/// Where the contents start, if `payload` is one data section in its shortest encoding.
+#[inline]
+fn plain_data_start(payload: &[u8]) -> Option<usize> {
+    let (size, contents) = match payload {
+        [0x00, 0x53, 0x75, 0xa0, size, contents @ ..] => (u32::from(*size), contents),
+        [0x00, 0x53, 0x75, 0xb0, a, b, c, d, contents @ ..] if contents.len() > 255 => {
+            (u32::from_be_bytes([*a, *b, *c, *d]), contents)
+        }
+        _ => return None,
+    };
+    (size as usize == contents.len()).then_some(payload.len() - contents.len())
+}
+
+/// `None` unless `payload` is an AMQP 1.0 message that can be stored as one.
+fn convert(payload: &Bytes, filter_value: &str) -> Option<Imported> {
+    // Every section starts with a descriptor.
+    if !payload.starts_with(&[0x00]) {
+        return None;
+    }
+    convert_verbatim(payload, filter_value).or_else(|| {
+        let imported = Importer::default().import(payload).ok()?;
+        let headers = Some(with_filter_value(imported.headers.clone()?, filter_value)?);
+        Some(Imported { headers, ..imported })
+    })
+}
+
+fn convert_verbatim(payload: &Bytes, filter_value: &str) -> Option<Imported> {
+    let sections = Sections::split(payload).ok()?;
+    let (before, after) = around_body(payload, &sections);
+    let is_encoded = sections.data.is_none() && !sections.body.is_empty();
+    let is_scattered = is_encoded && (sections.body_kind == Some(Kind::Data) || !after.is_empty());
+    if is_scattered || before.len() + after.len() > EXACT_BYTES_MAX {
+        return None;
+    }
+    let mut original = BytesMut::from(VERBATIM);
+    original.put_slice(before);
+    if sections.data.is_some() {
+        original::put_data_like(&mut original, sections.body, &[]);
+    }
+    original.put_slice(after);
+    let metadata = sections.metadata().ok()?;
+    let mut basic = to_basic(&metadata, is_encoded);
+    if !filter_value.is_empty() {
+        basic.headers.get_or_insert_default().set(FILTER_VALUE_HEADER, Field::text(filter_value));
+    }
+    let native = store(basic, Some(original.freeze())).ok()?;
+    Some(Imported {
+        headers: native.headers,
+        properties: native.properties,
+        body: payload.slice_ref(sections.data.unwrap_or(sections.body)),
+        user_id: metadata.properties.user_id.filter(|user| !user.is_empty()),
+        ..Imported::default()
+    })
+}
+
+/// Writes nothing unless `original` is verbatim and still converts to the stored properties.
+fn restore(stored: &Stored<'_>, original: &[u8], out: &mut BytesMut) -> Option<()> {
+    let message = original.strip_prefix(VERBATIM)?;
+    let sections = Sections::split(message).ok()?;
+    let is_encoded = sections.data.is_none() && !stored.body.is_empty();
+    let published = to_basic(&sections.metadata().ok()?, is_encoded);
+    let current = export_decoded(stored.headers, stored.properties);
+    if without_filter_value(published) != without_filter_value(current) {
+        return None;
+    }
+    let (before, after) = around_body(message, &sections);
+    out.put_slice(before);
+    match sections.data {
+        Some(_) => original::put_data_like(out, sections.body, stored.body),
+        None => out.put_slice(stored.body),
+    }
+    out.put_slice(after);
+    Some(())
+}
+
+/// The parts of `message` before and after the body among its `sections`.
+fn around_body<'a>(message: &'a [u8], sections: &Sections<'a>) -> (&'a [u8], &'a [u8]) {
+    if sections.body.is_empty() {
+        return (message, &[]);
+    }
+    let start = sections.body.as_ptr().addr() - message.as_ptr().addr();
+    (&message[..start], &message[start + sections.body.len()..])
+}
+
+/// `None` if the value does not fit.
+fn with_filter_value(headers: Bytes, value: &str) -> Option<Bytes> {
+    if value.is_empty() {
+        return Some(headers);
+    }
+    let mut headers = Headers::decode(&headers).ok()?;
+    headers.0.insert(FILTER_VALUE_HEADER.to_owned(), HeaderValue::Text(value.to_owned()));
+    headers.encode().ok()
+}
+
+fn without_filter_value(mut properties: BasicProperties) -> BasicProperties {
+    properties.headers.get_or_insert_default().remove(FILTER_VALUE_HEADER);
+    properties
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Value;
+    use crate::message::{Body, Message};
+
+    const HEADER: &[u8] = b"\0\x53\x70\xc0\x02\x01\x41";
+    const PROPERTIES: &[u8] = b"\0\x53\x73\xc0\x05\x01\xa1\x02id";
+    const DATA: &[u8] = b"\0\x53\x75\xa0\x04body";
+    const VALUE: &[u8] = b"\0\x53\x77\xa1\x04text";
+    const FOOTER: &[u8] = b"\0\x53\x78\xc1\x01\x00";
+
+    fn written(write: fn(&Stored<'_>, &Delivery<'_>, &mut BytesMut), one: &Imported) -> Bytes {
+        let stored =
+            Stored { headers: one.headers.as_ref(), properties: one.properties, body: &one.body };
+        let mut out = BytesMut::new();
+        write(&stored, &Delivery::default(), &mut out);
+        out.freeze()
+    }
+
+    #[test]
+    fn readers_get_the_bytes_that_were_sent_and_other_protocols_get_the_body() {
+        let cases: [(&[&[u8]], &[u8]); 8] = [
+            (&[], b""),
+            (&[b"plain text"], b"plain text"),
+            (&[&DATA[..7]], &DATA[..7]),
+            (&[DATA], b"body"),
+            (&[b"\0\x53\x75\xb0\0\0\0\x04body"], b"body"),
+            (&[HEADER, PROPERTIES, DATA, FOOTER], b"body"),
+            (&[PROPERTIES, VALUE], VALUE),
+            (&[PROPERTIES], b""),
+        ];
+        for (parts, body) in cases {
+            for filter_value in ["", "red"] {
+                let payload = Bytes::from(parts.concat());
+                let imported = import(payload.clone(), filter_value);
+                assert_eq!(imported.body, body);
+                assert_eq!(written(export, &imported), payload);
+                let stored = imported.headers.and_then(|it| find_header(&it, FILTER_VALUE_HEADER));
+                let is_red = stored == Some(HeaderValue::Text("red".into()));
+                assert_eq!(is_red, filter_value == "red", "{payload:?}");
+            }
+        }
+    }
+
+    #[test]
+    fn the_stored_forms_do_not_change() {
+        let form = |payload: &[u8]| {
+            find_header(&import(payload.to_vec().into(), "").headers?, "x-amqp-sections")
+        };
+        let binary = |bytes: &'static [u8]| Some(HeaderValue::Binary(bytes.into()));
+        assert_eq!(form(DATA), None);
+        assert_eq!(form(b"text"), binary(b"\0"));
+        let verbatim = b"\x01\0\x53\x71\x40\0\x53\x70\xc0\x02\x01\x41\0\x53\x75\xa0\0";
+        assert_eq!(form(&[HEADER, DATA].concat()), binary(verbatim));
+    }
+
+    #[test]
+    fn an_amqp_receiver_gets_the_sections_and_a_later_edit_wins_over_them() {
+        let mut imported = import([HEADER, PROPERTIES, DATA].concat().into(), "");
+        let received = Message::decode(&written(crate::message::export, &imported)).unwrap();
+        assert!(received.metadata.header.durable);
+        assert_eq!(received.metadata.properties.message_id, Some(Value::string("id")));
+        assert_eq!(received.body, Body::Data("body".into()));
+
+        let mut headers = Headers::decode(&imported.headers.unwrap()).unwrap();
+        headers.0.insert("hop".into(), HeaderValue::Text("one".into()));
+        imported.headers = Some(headers.encode().unwrap());
+        let read = Message::decode(&written(export, &imported)).unwrap();
+        assert_eq!(read.metadata.application_properties.get("hop"), Some(&Value::string("one")));
+    }
+}

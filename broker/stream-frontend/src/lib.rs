@@ -1,0 +1,24 @@
+//! Client connections over RabbitMQ's stream protocol. Any broker serves any stream.
+//!
+//! ```text
+//! handshake ──> session ──> requests ───────> streams, metadata         declarations and queries
+//!                      ├──> publishers ─────> unconfirmed               publishes and confirms
+//!                      └──> subscriptions ──> subscription ──> reader   groups and chunks
+//! ```
+//!
+//! The frames are in `bellwether-stream`, and the rules for clients in `bellwether-admission`.
+
+mod committed;
+mod failure;
+mod handshake;
+mod metadata;
+mod publishers;
+mod reader;
+mod requests;
+mod session;
+mod streams;
+mod subscription;
+mod subscriptions;
+mod unconfirmed;
+
+pub use handshake::Server;

@@ -1,0 +1,284 @@
+//! The publishers of a connection: converts and admits their messages, and writes the confirms.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use bellwether_admission::{AddressPermit, MessageOutline, Refusal};
+use bellwether_amqp10::message::{Imported, verbatim};
+use bellwether_frontends::common::{Connection, Message, OwnPublisher, PublishingId, Route};
+use bellwether_protocol::ids::QueueId;
+use bellwether_protocol::message::MESSAGE_BYTES_MAX;
+use bellwether_protocol::names::{ExchangeName, RoutingKey};
+use bellwether_protocol::publishing_ids::PublisherName;
+use bellwether_shard::publish::{LeaderLookup, Leadership};
+use bellwether_stream::{Batch, Code, Entry, Error, Publish, Published, ServerFrame};
+use bytes::{Bytes, BytesMut};
+
+use crate::failure::{Failure, code_of, translate};
+use crate::streams::Stream;
+use crate::unconfirmed::Unconfirmed;
+
+/// The work after which the session checks its budget and lets other tasks run. Work is measured in
+/// stored bytes, to which each message and each decompression adds a fixed amount.
+const WORK_MAX: usize = 1024 * 1024;
+const MESSAGE_WORK: usize = 64;
+const BATCH_WORK: usize = 16 * 1024;
+
+/// The most bytes that surround a message's headers and body when it is stored.
+const MESSAGE_OVERHEAD_BYTES: usize = 20;
+
+/// The size of a `PublishError` without ids, and of each id in it. A `Confirm` is smaller.
+const ANSWER_FRAME_BYTES: usize = 13;
+const ANSWER_BYTES: usize = 10;
+
+pub struct Publishers {
+    by_id: BTreeMap<u8, Publisher>,
+    /// `None` until a publisher is declared.
+    outbound: Option<Box<OwnPublisher>>,
+    declared: u64,
+    ids_per_frame: usize,
+    /// The work since the last [`Publishers::advance`].
+    work: usize,
+}
+
+struct Publisher {
+    /// Unlike its id, this is never reused, so a late confirm cannot reach a successor.
+    sender: u64,
+    stream: Stream,
+    name: Option<PublisherName>,
+    route: Arc<Route>,
+    unconfirmed: Unconfirmed,
+}
+
+/// The answers to one publisher that have not been written.
+#[derive(Default)]
+struct Answers {
+    confirmed: Vec<u64>,
+    refused: Vec<(u64, Code)>,
+}
+
+impl Publishers {
+    pub fn new(frame_max: usize) -> Publishers {
+        let ids_per_frame = (frame_max.saturating_sub(ANSWER_FRAME_BYTES) / ANSWER_BYTES).max(1);
+        Publishers { by_id: BTreeMap::new(), outbound: None, declared: 0, ids_per_frame, work: 0 }
+    }
+
+    pub fn declare(
+        &mut self,
+        (id, name): (u8, &str),
+        stream: Stream,
+        permit: AddressPermit,
+        connection: &Connection,
+    ) -> Result<(), Failure> {
+        let name = (!name.is_empty()).then(|| PublisherName::of(name));
+        let is_namesake = |other: &Publisher| {
+            name.is_some() && other.name == name && other.stream.id == stream.id
+        };
+        if self.by_id.contains_key(&id) || self.by_id.values().any(is_namesake) {
+            let text = "the connection already has a publisher with this id or name";
+            return Err(Failure::refused(Code::PRECONDITION_FAILED, text));
+        }
+        let client = &connection.client;
+        client.admission.one_more_producer(self.by_id.len())?;
+        let key = RoutingKey::new(stream.name.as_str())?;
+        let route = Arc::new(Route::new(permit, ExchangeName::default(), key, vec![stream.id]));
+        self.outbound.get_or_insert_with(|| Box::new(OwnPublisher::new(&client.service)));
+        self.declared += 1;
+        let unconfirmed = Unconfirmed::default();
+        self.by_id
+            .insert(id, Publisher { sender: self.declared, stream, name, route, unconfirmed });
+        Ok(())
+    }
+
+    /// Its messages are still stored, but no longer confirmed.
+    pub fn delete(&mut self, id: u8) -> Result<(), Failure> {
+        let unknown = || Failure::refused(Code::NO_PUBLISHER, format!("no publisher has id {id}"));
+        self.by_id.remove(&id).map(drop).ok_or_else(unknown)
+    }
+
+    /// Whether [`Publishers::advance`] must be called before more is published.
+    pub fn needs_pause(&self) -> bool {
+        self.work >= WORK_MAX
+    }
+
+    /// Publishes the entries of `frame` until it is empty or a pause is needed.
+    pub fn publish(
+        &mut self,
+        frame: &mut Publish,
+        connection: &mut Connection,
+    ) -> Result<(), Error> {
+        let mut answers = Answers::default();
+        let mut target = self.by_id.get_mut(&frame.publisher).zip(self.outbound.as_deref_mut());
+        while self.work < WORK_MAX
+            && let Some(Published { id, filter_value, entry }) = frame.next()
+        {
+            let Some((publisher, outbound)) = &mut target else {
+                self.work += MESSAGE_WORK;
+                answers.add(id, Code::NO_PUBLISHER);
+                continue;
+            };
+            let messages: &[Imported] = match entry {
+                Entry::Message(payload) => &[verbatim::import(payload, &filter_value)],
+                Entry::Batch(batch) => {
+                    self.work += BATCH_WORK;
+                    &import_batch(&batch, &filter_value)?
+                }
+            };
+            self.work += messages.iter().map(|one| MESSAGE_WORK + stored_bytes(one)).sum::<usize>();
+            if messages.is_empty() {
+                answers.add(id, Code::OK);
+            } else if let Err(Refusal { error, .. }) =
+                publisher.publish(id, messages, outbound, connection)
+            {
+                connection.client.service.metrics.refused_messages.add(messages.len() as u64);
+                connection.log_refusal(&error.message);
+                answers.add(id, code_of(&error));
+            }
+        }
+        answers.write(frame.publisher, self.ids_per_frame, &mut connection.output);
+        Ok(())
+    }
+
+    /// Sends what is due and writes the answers. Returns the streams that have been deleted.
+    pub fn advance(&mut self, connection: &mut Connection) -> Result<Vec<Stream>, Error> {
+        self.work = 0;
+        let mut deleted = Vec::new();
+        let Some(outbound) = &mut self.outbound else { return Ok(deleted) };
+        let answered = outbound.pump(connection);
+        for (id, publisher) in &mut self.by_id {
+            // This follows the pump, which refuses nothing for a deleted stream.
+            if connection.client.service.catalog.leader(publisher.stream.id) == Leadership::Deleted
+            {
+                deleted.push(publisher.stream.clone());
+                continue;
+            }
+            let mut answers = Answers::default();
+            for range in answered.iter().filter(|range| range.sender == publisher.sender) {
+                let code = range.refusal.as_ref().map_or(Code::OK, code_of);
+                let numbers = range.numbers.clone();
+                publisher.unconfirmed.answer(numbers, code, |id, code| answers.add(id, code));
+            }
+            answers.write(*id, self.ids_per_frame, &mut connection.output);
+        }
+        outbound.check_leaders_reachable().map_err(translate)?;
+        Ok(deleted)
+    }
+
+    /// Removes the publishers of a stream, and returns whether there were any. Their unconfirmed
+    /// messages may have been stored and read (G11).
+    pub fn end(&mut self, stream: QueueId, output: &mut BytesMut) -> bool {
+        let before = self.by_id.len();
+        for (id, publisher) in std::mem::take(&mut self.by_id) {
+            if publisher.stream.id != stream {
+                self.by_id.insert(id, publisher);
+                continue;
+            }
+            let refused = publisher.unconfirmed.into_ids().map(|id| (id, Code::INTERNAL_ERROR));
+            let answers = Answers { confirmed: Vec::new(), refused: refused.collect() };
+            answers.write(id, self.ids_per_frame, output);
+        }
+        self.by_id.len() < before
+    }
+
+    pub fn streams(&self) -> impl Iterator<Item = &Stream> {
+        self.by_id.values().map(|publisher| &publisher.stream)
+    }
+
+    /// Waits until [`Publishers::advance`] has work. Cancel-safe.
+    pub async fn progress(&mut self) {
+        match &mut self.outbound {
+            Some(outbound) => outbound.progress().await,
+            None => std::future::pending().await,
+        }
+    }
+
+    /// Sends the last messages of a closing connection, ahead of those of the client's next one.
+    pub fn flush(&mut self, connection: &mut Connection) {
+        if let Some(outbound) = &mut self.outbound {
+            outbound.pump(connection);
+        }
+    }
+
+    /// Stores what a closed connection has published.
+    pub async fn finish(&mut self, connection: &mut Connection) {
+        if let Some(outbound) = &mut self.outbound {
+            outbound.finish(connection).await;
+        }
+    }
+}
+
+impl Publisher {
+    /// Publishes all messages of an entry, or none.
+    fn publish(
+        &mut self,
+        id: u64,
+        messages: &[Imported],
+        outbound: &mut OwnPublisher,
+        connection: &Connection,
+    ) -> Result<(), Refusal> {
+        let admission = &connection.client.admission;
+        let admit = |one: &Imported| {
+            let outline = MessageOutline {
+                headers: one.headers.as_ref(),
+                user_id: one.user_id.as_ref(),
+                body_bytes: one.body.len() as u64,
+            };
+            admission.message(outline, &self.route.queues)
+        };
+        let permit = admit(&messages[0])?;
+        for message in &messages[1..] {
+            admit(message)?;
+        }
+        if messages.len() > 1 {
+            // A batch is stored in one record, so the size limit of a message applies to it.
+            let body_bytes = messages.iter().map(stored_bytes).sum::<usize>() as u64;
+            admission.message(MessageOutline { headers: None, user_id: None, body_bytes }, &[])?;
+        }
+        let numbers = self.unconfirmed.push(id, messages.len());
+        for (number, one) in numbers.clone().zip(messages) {
+            let headers = one.headers.as_deref();
+            let message = Message { headers, properties: one.properties, body: &one.body, permit };
+            let continues = number > numbers.start;
+            let id = self.name.map(|name| PublishingId { name, id, continues });
+            outbound.publish(connection.now, (self.sender, number), &self.route, &message, id);
+        }
+        Ok(())
+    }
+}
+
+impl Answers {
+    fn add(&mut self, id: u64, code: Code) {
+        if code == Code::OK { self.confirmed.push(id) } else { self.refused.push((id, code)) }
+    }
+
+    fn write(self, publisher: u8, ids_per_frame: usize, output: &mut BytesMut) {
+        for ids in self.confirmed.chunks(ids_per_frame) {
+            ServerFrame::Confirm { publisher, ids: ids.to_vec() }.encode(output);
+        }
+        for errors in self.refused.chunks(ids_per_frame) {
+            ServerFrame::PublishError { publisher, errors: errors.to_vec() }.encode(output);
+        }
+    }
+}
+
+/// Each message gets a copy of the filter value, so the result needs a limit of its own.
+fn import_batch(batch: &Batch, filter_value: &str) -> Result<Vec<Imported>, Error> {
+    let mut messages = Vec::new();
+    let mut bytes = 0;
+    for payload in batch.unpack()? {
+        let message = verbatim::import(payload, filter_value);
+        bytes += stored_bytes(&message);
+        if bytes > MESSAGE_BYTES_MAX {
+            let text = format!(
+                "a batch would take more than {MESSAGE_BYTES_MAX} bytes; lower the sub-entry size"
+            );
+            return Err(Error::new(Code::FRAME_TOO_LARGE, text));
+        }
+        messages.push(message);
+    }
+    Ok(messages)
+}
+
+fn stored_bytes(message: &Imported) -> usize {
+    MESSAGE_OVERHEAD_BYTES + message.headers.as_ref().map_or(0, Bytes::len) + message.body.len()
+}

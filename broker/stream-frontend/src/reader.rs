@@ -1,0 +1,120 @@
+//! A subscription's reader: turns the runs that the relay delivers into chunks. The relay keeps it
+//! attached across failovers.
+
+use std::sync::Arc;
+
+use bellwether_amqp10::message::{Delivery, Stored, verbatim};
+use bellwether_cluster::relay::{self, SubscribeOptions, Taken};
+use bellwether_frontends::common::Connection;
+use bellwether_frontends::common::consuming::Uses;
+use bellwether_frontends::common::topology::Client;
+use bellwether_protocol::client::{DeliveredRun, Settlement};
+use bellwether_protocol::error::ErrorBody;
+use bellwether_protocol::ids::ConsumerHandle;
+use bellwether_protocol::stream::ReadTerms;
+use bellwether_shard::telemetry::memory::{MemoryCharge, Pool};
+use bellwether_stream::{ChunkHeader, ChunkWriter};
+
+use crate::failure::Failure;
+use crate::streams::Stream;
+
+/// The most messages in a chunk. Clients buffer one chunk for each credit.
+const CHUNK_MESSAGES_MAX: u32 = 8_192;
+
+/// Only the relay's byte window limits what is read ahead.
+const OPTIONS: SubscribeOptions = SubscribeOptions {
+    prefetch: u32::MAX,
+    priority: 0,
+    exclusive: false,
+    pulls: false,
+    uses_credit: false,
+    link: None,
+};
+
+/// Makes the session look at its subscriptions.
+pub type Waker = Arc<dyn Fn() + Send + Sync>;
+
+pub struct Reader {
+    relayed: relay::Subscription,
+    /// The end of a run that did not fit in the last chunk.
+    rest: Option<(DeliveredRun, MemoryCharge)>,
+}
+
+impl Reader {
+    pub async fn attach(
+        client: Client,
+        stream: Stream,
+        terms: ReadTerms,
+        waker: Waker,
+    ) -> Result<Reader, Failure> {
+        let uses = Uses { stream: Ok(Box::new(terms)), queue: Ok(()), holds_messages: false };
+        let relayed = client.attach(stream.key(), (OPTIONS, uses), waker).await?;
+        Ok(Reader { relayed, rest: None })
+    }
+
+    /// Writes the next chunk, and returns whether there was one.
+    pub fn deliver(
+        &mut self,
+        subscription: u8,
+        committed: Option<u64>,
+        frame_max: usize,
+        connection: &mut Connection,
+    ) -> bool {
+        let Some(mut run) = self.next_run() else { return false };
+        let last = run.first.0 + u64::from(run.messages.count()) - 1;
+        let header = ChunkHeader {
+            subscription,
+            committed: committed.map(|known| known.max(last)),
+            time_ms: run.time_ms,
+            first_offset: run.first.0,
+        };
+        let written =
+            write_chunk(&run, ChunkWriter::new(&mut connection.output, header, frame_max));
+        connection.meters.delivered.add(connection.now, written.into());
+        if written < run.messages.count() {
+            drop(run.messages.split_to(written));
+            run.first = run.first.plus(written.into());
+            let metrics = &connection.client.service.metrics;
+            let charge = MemoryCharge::new(metrics, Pool::Outboxes, run.messages.len() as u64);
+            self.rest = Some((run, charge));
+        }
+        true
+    }
+
+    pub fn ended(&self) -> Option<ErrorBody> {
+        self.relayed.ended()
+    }
+
+    pub fn handle(&self) -> Option<ConsumerHandle> {
+        self.relayed.handle()
+    }
+
+    fn next_run(&mut self) -> Option<DeliveredRun> {
+        if let Some((run, _charge)) = self.rest.take() {
+            return Some(run);
+        }
+        let Taken { first_id, run } = self.relayed.take(CHUNK_MESSAGES_MAX)?;
+        // The reader has no cursor, so this only makes the relay forget the messages.
+        let ids = first_id..first_id + u64::from(run.messages.count());
+        self.relayed.settle(Settlement::Ack, &[ids]);
+        Some(run)
+    }
+}
+
+/// Returns how many messages of `run` have fitted.
+fn write_chunk(run: &DeliveredRun, mut chunk: ChunkWriter<'_>) -> u32 {
+    let delivery = Delivery {
+        exchange: run.exchange.as_str(),
+        routing_key: run.routing_key.as_str(),
+        ..Delivery::default()
+    };
+    let mut all_properties = (!run.messages.is_plain()).then(|| run.messages.properties());
+    for message in run.messages.iter() {
+        let properties = all_properties.as_mut().and_then(Iterator::next).unwrap_or_default();
+        let stored = Stored { headers: message.headers.as_ref(), properties, body: &message.body };
+        if !chunk.push(|out| verbatim::export(&stored, &delivery, out)) {
+            break;
+        }
+    }
+    chunk.finish().into()
+}
