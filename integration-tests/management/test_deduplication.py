@@ -1,0 +1,189 @@
+"""Deduplication by key: protocols, workers, transfers, the exchange, backups and failovers."""
+
+import re
+from contextlib import closing
+from pathlib import Path
+
+import pika
+import proton
+from amqp10_client import Amqp10Client
+from backup_setup import BackupTest
+from harness import eventually
+from mqtt_client import MqttClient
+from stomp_client import StompClient
+
+KEY = "x-deduplication-header"
+FOR_AN_HOUR = {"message_deduplication": True, "cache_ttl": 3_600_000}
+MANUAL = Path(__file__).parents[2] / "docs/use/deduplication.md"
+
+
+class Deduplication(BackupTest):
+    brokers = 3
+
+    def send(self, queue, key, *bodies, exchange=""):
+        self.publish(exchange, queue, *bodies, headers={KEY: key})
+
+    def take(self, queue):
+        """The bodies of the ready messages."""
+        bodies = []
+        while (body := self.channel.basic_get(queue, auto_ack=True)[2]) is not None:
+            bodies.append(body.decode().strip())
+        return bodies
+
+    def declare_exchange(self, *queues):
+        self.cli(
+            "exchange declare once --kind x-message-deduplication --cache-size 100"
+        )
+        for queue in queues:
+            self.declare(queue, "once")
+
+    def test_the_manuals_example(self):
+        [example] = re.findall(r"```python\n(.*?)```", MANUAL.read_text(), re.DOTALL)
+        exec(example, {"pika": pika, "channel": self.channel.connection.channel()})
+        figures = self.http.get(f"/api/queues/{self.vhost}/invoices").json[
+            "deduplication"
+        ]
+        self.assertEqual((figures["keys"], figures["duplicates"]), (1, 1))
+
+    def test_all_protocols_share_the_keys(self):
+        self.cli("queue declare jobs --deduplicate-by header --max-priority 5")
+        self.channel.queue_bind("jobs", "amq.topic", "jobs")
+        second, third = self.cluster.brokers[1:]
+        amqp10 = self.enterContext(closing(Amqp10Client(second.amqp_url, self.vhost)))
+        stomp = self.enterContext(
+            closing(StompClient(third.stomp_url, vhost=self.vhost))
+        )
+        login = (f"{self.vhost}:guest", "guest")
+        mqtt = self.enterContext(
+            closing(MqttClient(third.mqtt_url, "device", login=login))
+        )
+
+        def over_amqp10(key):
+            fields = {
+                "address": "/queues/jobs",
+                "inferred": True,
+                "properties": {KEY: key},
+            }
+            amqp10.send(proton.Message(key.encode(), **fields))
+
+        ways = {
+            "amqp": lambda key: self.send("jobs", key, key),
+            "amqp10": over_amqp10,
+            "stomp": lambda key: stomp.call(
+                "SEND", {"destination": "/queue/jobs", KEY: key}, key.encode()
+            ),
+            "mqtt": lambda key: mqtt.publish("jobs", key, headers={KEY: key}),
+            "native": lambda key: self.cli(
+                f"publish --queue jobs --deduplication-key {key} {key}"
+            ),
+        }
+        for name, send in ways.items():
+            send(name)
+            send("amqp")
+        self.assertEqual(self.take("jobs"), list(ways))
+
+    def test_an_ack_frees_the_key_for_another_channel_and_in_a_transaction(self):
+        self.declare("jobs", message_deduplication=True)
+        self.send("jobs", "a", 0)
+        worker = self.channel.connection.channel()
+        for attempt in range(10):
+            method, _, body = worker.basic_get("jobs")
+            self.assertEqual(body, str(attempt).encode())
+            worker.basic_ack(method.delivery_tag)
+            self.send("jobs", "a", attempt + 1)
+        self.send("jobs", "b", "held")
+        worker.tx_select()
+        worker.basic_ack(worker.basic_get("jobs")[0].delivery_tag)
+        worker.basic_get("jobs")
+        for key in "aab":
+            worker.basic_publish(
+                "", "jobs", key, pika.BasicProperties(headers={KEY: key})
+            )
+        worker.tx_commit()
+        self.assertEqual(self.take("jobs"), ["a"])
+
+    def test_a_policy_drops_a_resend_but_not_the_job_that_its_worker_publishes_again(
+        self,
+    ):
+        self.cli("policy set resends jobs --deduplicate-by message-id --cache-ttl 1h")
+        self.declare("jobs")
+        self.publish(
+            "", "jobs", "job", message_id="1", headers={"a": 1, "b": 2}, timestamp=1
+        )
+        self.publish(
+            "", "jobs", "job", message_id="1", headers={"b": 2, "a": 1}, timestamp=2
+        )
+        worker = self.channel.connection.channel()
+        method, properties, body = worker.basic_get("jobs")
+        worker.basic_publish("", "jobs", body, properties)
+        worker.basic_ack(method.delivery_tag)
+        self.publish("", "jobs", "last")
+        self.assertEqual(self.take("jobs"), ["job", "last"])
+
+    def test_dead_letters_redrives_and_moves_arrive(self):
+        self.declare_exchange("dead")
+        self.declare("jobs", dead_letter_exchange="once", **FOR_AN_HOUR)
+        self.send("jobs", "a", "job")
+        for command in ("queue redrive dead", "queue move dead jobs"):
+            [(method, _, _)] = self.receive("jobs", 1, ack=False)
+            self.channel.basic_reject(method.delivery_tag, requeue=False)
+            self.wait_for("dead", ready=1)
+            self.cli(command)
+        self.assertEqual(self.bodies("jobs", 1), ["job"])
+
+    def test_a_delayed_message_is_checked_once_by_a_queue_and_by_an_exchange(self):
+        self.cli(
+            "exchange declare later --kind x-delayed-message --delayed-type fanout"
+        )
+        self.declare("jobs", "later", **FOR_AN_HOUR)
+        self.declare_exchange("plain")
+        self.channel.exchange_bind("once", "later")
+        for key in "aab":
+            self.publish("later", "", key, headers={KEY: key, "x-delay": 10})
+        self.assertEqual(
+            [self.bodies(queue, 2) for queue in ("jobs", "plain")], [["a", "b"]] * 2
+        )
+
+    def test_an_exchange_has_no_key_of_an_unroutable_message_or_of_its_predecessor(
+        self,
+    ):
+        for _ in range(2):
+            self.declare_exchange()
+            self.send("", "a", "unroutable", exchange="once")
+            self.declare("plain", "once")
+            self.send("", "a", "first", "again", exchange="once")
+            self.publish("once", "", "last", headers={"x-delay": 3_600_000})
+            self.assertEqual(self.bodies("plain", 2), ["first", "last"])
+            self.channel.exchange_delete("once")
+
+    def test_keys_survive_a_restore_and_a_failover(self):
+        self.declare("jobs", **FOR_AN_HOUR)
+        self.declare_exchange()
+        self.channel.exchange_delete("once")
+        self.declare_exchange("plain")
+        routes = (("", "jobs"), ("once", "plain"))
+        for exchange, queue in routes:
+            self.send(queue, "left", "first", exchange=exchange)
+            self.assertEqual(self.bodies(queue, 1), ["first"])
+            self.wait_for(queue, settled=1)
+            self.send(queue, "stays", "second", exchange=exchange)
+        self.round_trip()
+        self.disconnect()
+        self.cluster.wait_for_restart(
+            self.cluster.kill(self.cli("queue describe jobs")["leader"])
+        )
+        self.connect()
+        for exchange, queue in routes:
+            for key in ("left", "stays", "new"):
+                self.send(queue, key, key, exchange=exchange)
+            self.assertEqual(self.bodies(queue, 2), ["second", "new"])
+
+    def test_explain_names_a_window_that_has_shrunk(self):
+        self.cli(
+            "stream declare log --deduplicate-by header --cache-ttl 1h --cache-size 1"
+        )
+        for key in "abc":
+            self.send("log", key, key)
+        eventually(
+            "it is named", lambda: "has shrunk" in str(self.cli("queue explain log"))
+        )
