@@ -4,7 +4,8 @@ use serde_json::Value;
 
 use super::spec::Rule;
 use super::{
-    DEFAULT_DELIVERY_LIMIT, PolicySettings, QueueType, Settings, Spec, UPSTREAM_KEYS, key,
+    BY_MESSAGE_ID, DEDUPLICATION_KEYS, DEFAULT_DELIVERY_LIMIT, PolicySettings, QueueType, Settings,
+    Spec, UPSTREAM_KEYS, key,
 };
 
 /// The options in effect, key by key, without defaults. The caller has chosen a policy that applies
@@ -14,8 +15,16 @@ pub fn resolve(kind: QueueType, declared: &Settings, policy: &PolicySettings) ->
     // Natively, the dead-letter exchange and its routing key are one option.
     let keeps_own_key =
         (kind == QueueType::Native || policy.is_native) && declared.has(key::DEAD_LETTER_EXCHANGE);
+    // A window that is meant for resends would drop new messages that reuse a header's key.
+    let is_by_id = |settings: &Settings| settings.text(key::DEDUPLICATE_BY) == Some(BY_MESSAGE_ID);
+    let keeps_header_keys =
+        declared.flag(key::DEDUPLICATION) && !is_by_id(declared) && is_by_id(&policy.settings);
     let mut effective = declared.clone();
     for (&key, given) in &policy.settings.values {
+        if keeps_header_keys && DEDUPLICATION_KEYS.contains(&key) && !declared.has(key) {
+            effective.ignore(key, "the queue was declared to deduplicate by a header");
+            continue;
+        }
         let policy_wins = match (declared.values.get(key), Spec::of_key(key).map(|spec| spec.rule))
         {
             (None, _) => !(key == key::DEAD_LETTER_KEY && keeps_own_key),

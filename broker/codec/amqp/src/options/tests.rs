@@ -205,3 +205,14 @@ fn every_argument_without_effect_is_listed_with_a_reason() {
         ]
     );
 }
+
+#[test]
+fn policy_for_resends_leaves_a_queue_with_header_keys_alone() {
+    let own = object(&json!({"message-deduplication": true}));
+    let given = object(
+        &json!({"message-deduplication": true, "deduplicate-by": "message-id", "cache-ttl": 5}),
+    );
+    let policy = PolicySettings::of_definition(&given);
+    assert_eq!(resolve(Classic, &declare(&own), &policy).to_json(), own);
+    assert_eq!(resolve(Classic, &Settings::default(), &policy).to_json(), given);
+}
