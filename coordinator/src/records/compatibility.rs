@@ -89,6 +89,15 @@ fn format_9_documents_round_trip() {
     }
 }
 
+#[test]
+fn deduplicating_queue_of_format_13_keeps_its_mark() {
+    let documents = documents(include_str!("../../fixtures/tree-format-13-deduplication.json"));
+    let (_, document) = &documents[0];
+    let queue = QueueDefinition::parse(document.to_string().as_bytes()).unwrap();
+    assert!(queue.reads_deduplication);
+    assert_eq!(&serde_json::from_slice::<Value>(&queue.to_bytes()).unwrap(), document);
+}
+
 /// A consistent-hash exchange.
 const FORMAT_10: &str = include_str!("../../fixtures/tree-format-10.json");
 
