@@ -64,7 +64,7 @@ impl Client {
                 true => self.call(request).await,
                 false => self.call_once(request).await.map_err(|error| partly_done(error, removed)),
             };
-            match answer.map_err(|error| explain_old_leader(error, "remove messages"))? {
+            match answer.map_err(|error| explain_old_leader(error, "act on chosen messages"))? {
                 Response::Backlog(BacklogResponse::Changed { messages }) => removed += messages,
                 other => return Err(unexpected(&other)),
             }

@@ -50,7 +50,7 @@ pub struct Browsed {
 }
 
 /// The log that browsed offsets refer to. A queue that was declared again, or that lost the end of
-/// its log, has other messages at the same offsets. Its leader refuses a choice with an older basis.
+/// its log, has other messages at the same offsets. Its leader then refuses an older basis.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Basis {
     /// The queue's id.

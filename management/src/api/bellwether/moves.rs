@@ -141,6 +141,11 @@ async fn run(
     destination: impl Fn(&BrowsedMessage) -> Option<QueueName>,
 ) -> Result<Json<Report>, ApiError> {
     let choice = order.choice()?;
+    if let Some(Choice { basis, .. }) = &choice {
+        // A leader before 0.1.5 would ignore the basis of the move, but refuses this request.
+        let offsets = order.offsets.as_deref().unwrap_or_default();
+        from_leader(source, client.count_removable(source, *basis, offsets)).await?;
+    }
     let mover = from_leader(source, client.consumer(source).mover()).await?;
     let left = order.max.unwrap_or(u64::MAX);
     let mut transfer = Transfer { client, mover, left, report: Report::default() };

@@ -496,6 +496,14 @@ async fn repeated_take_skips_messages_that_are_being_moved() {
         }
     }
     assert_eq!(world.takes_chosen((1, 4)), []);
+
+    // Offsets from another log are refused, instead of yielding nothing.
+    let (reply, mut answered) = oneshot::channel();
+    let basis = Some(bellwether_protocol::client::Basis { queue: QUEUE, epoch: Epoch(0) });
+    let ranges = vec![OffsetRange::new(Offset(1), Offset(4))];
+    let take = ConsumerTake { queue: QUEUE, consumer: ConsumerKey(1), ranges, basis, reply };
+    world.shard.handle_input(ShardInput::Take(take));
+    assert_eq!(answered.try_recv().unwrap().unwrap_err().code, ErrorCode::Changed);
 }
 
 impl World {

@@ -71,10 +71,12 @@ fn removable(
     log.machine_mut().removable(ranges)
 }
 
-/// Whether no leader after `epoch` has written an offset below `end`.
+/// Whether the log below `end` is that of the leader of `epoch`. A log without that epoch may have
+/// an earlier leader's unconfirmed messages there.
 fn was_written_by(epochs: &EpochHistory, epoch: Epoch, end: Offset) -> bool {
     let next = epochs.starts().iter().find(|(later, _)| *later > epoch);
-    next.is_none_or(|(_, start)| end <= *start)
+    let has_epoch = epochs.starts().iter().any(|(known, _)| *known == epoch);
+    has_epoch && next.is_none_or(|(_, start)| end <= *start)
 }
 
 #[cfg(test)]
@@ -89,5 +91,6 @@ mod tests {
         assert!(was_written_by(&epochs, Epoch(5), Offset(25)));
         assert!(!was_written_by(&epochs, Epoch(5), Offset(26)));
         assert!(was_written_by(&epochs, Epoch(6), Offset(30)));
+        assert!(!was_written_by(&epochs, Epoch(4), Offset(10)), "this log has missed epoch 4");
     }
 }
