@@ -203,6 +203,10 @@ pub enum Reply {
         consumer: u64,
         attached: ReaderAttached,
     },
+    /// A member of a group must hand its partition over.
+    StepDown {
+        consumer: u64,
+    },
     /// Retention removed these messages of a stream before they were sent.
     Missed {
         consumer: u64,

@@ -105,6 +105,7 @@ counted! {
         FollowerRead: "a reader that a follower served",
         FollowerRewound: "a reader that a follower took back after an unclean election",
         CursorPassedOn: "a cursor that passed to another reader",
+        PartitionHandedOver: "a member of a group that stepped down for another",
         SoughtByTime: "a reader that started at a time",
         SeveralDisksReverted: "an outage in which several disks lost synced data",
         ProvableLoss: "the election of a log that ends below the recorded offset",

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use bellwether_protocol::client::Settlement;
 use bellwether_protocol::ids::{Epoch, Offset, OffsetRange};
 use bellwether_protocol::names::CursorName;
+use bellwether_protocol::partitions::GroupMember;
 use bellwether_protocol::stream::{ReadProgress, ReadTerms, ReaderAttached, StreamPosition};
 use bellwether_queue::merged;
 
@@ -34,6 +35,7 @@ pub struct Reader {
     asked_at: (usize, Offset),
     any_replica: bool,
     next_number: u64,
+    is_stepping_down: bool,
 }
 
 impl Reader {
@@ -42,6 +44,8 @@ impl Reader {
         let cursor = random.pick(&[None, None, Some("a"), Some("a"), Some("a"), Some("b")]);
         let cursor =
             cursor.copied().flatten().filter(|_| !workload.has_follower_reads || random.chance(60));
+        // A handover needs two members.
+        let cursor = workload.partition.map_or(cursor, |_| Some("a"));
         let any_replica = workload.has_follower_reads && cursor.is_none();
         let cursor = cursor.map(|name| CursorName::new(name).expect("the name is valid"));
         let terms = ReadTerms { cursor, ..ReadTerms::default() };
@@ -64,6 +68,13 @@ impl Reader {
             return (self.key == 0).then(|| self.attach(random, numbers, stream));
         };
         let consumer = self.key;
+        if self.is_stepping_down && self.held.is_empty() && self.settling.is_empty() {
+            stream.used.insert(Feature::PartitionHandedOver);
+            self.terms.progress =
+                self.terms.progress.map(|was| ReadProgress { is_active: false, ..was });
+            self.lost();
+            return Some(Request::Detach { consumer });
+        }
         // Only a new reader gets a requeued message again.
         let has_requeued = self.terms.progress.is_some_and(|progress| progress.requeued.is_some());
         let leaves = if quiet { has_requeued } else { random.one_in(150) };
@@ -109,6 +120,12 @@ impl Reader {
         self.asked_at = stream.mark();
         if self.terms.progress.is_none() {
             let offset = Offset(random.between(stream.first.0.saturating_sub(20), stream.end().0));
+            if stream.partition.is_some() {
+                stream.members.remove(&self.terms.reader);
+                stream.members.insert(self.key);
+                self.terms.member =
+                    Some(GroupMember { rank: (self.key, 0), chooses_offset: false });
+            }
             self.terms.reader = self.key;
             self.terms.start = match (random.between(0, 3), stream.message(offset)) {
                 (0, _) => StreamPosition::First,
@@ -144,6 +161,10 @@ impl Reader {
                 (self.attached, self.terms.progress) =
                     (Some(attached.progress.epoch), Some(attached.progress));
                 self.held.retain(|_, _| attached.has_resumed);
+                self.is_stepping_down &= attached.has_resumed;
+            }
+            Reply::StepDown { consumer } if consumer == self.key => {
+                self.is_stepping_down = true;
             }
             Reply::Deliver { consumer, messages, .. } if consumer == self.key => {
                 for (offset, id) in messages {
@@ -280,7 +301,10 @@ impl Reader {
             Some(name) => stream.cursor(name),
             None => self.terms.progress.map(|progress| progress.next),
         };
-        self.attached.is_some() && self.held.is_empty() && next >= Some(stream.end())
+        self.attached.is_some()
+            && self.held.is_empty()
+            && next >= Some(stream.end())
+            && stream.has_rightful_reader()
     }
 
     /// Handles a lost connection. The reader claims what it holds at the next leader, and its

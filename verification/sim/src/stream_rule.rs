@@ -42,6 +42,9 @@ pub struct StreamRule {
     /// Whether the history's queue is a stream.
     pub is_used: bool,
     pub has_follower_reads: bool,
+    pub partition: Option<usize>,
+    /// The ids of a partition's readers, which are also their ranks. They share one cursor.
+    pub members: BTreeSet<u64>,
     pub used: BTreeSet<Feature>,
     max_bytes: Option<u64>,
     max_age_ms: Option<u64>,
@@ -84,6 +87,7 @@ impl StreamRule {
         let Workload { max_bytes, max_age_ms, has_follower_reads, .. } = *workload;
         StreamRule {
             is_used: true,
+            partition: workload.partition,
             has_follower_reads,
             max_bytes,
             max_age_ms,
@@ -136,6 +140,15 @@ impl StreamRule {
     #[must_use]
     pub fn cursor(&self, name: &CursorName) -> Option<Offset> {
         self.cursors.get(name).map(|cursor| cursor.offset)
+    }
+
+    /// Whether a partition is with the member that the group's rule names. Every takeover and every
+    /// handover must end there (G13).
+    #[must_use]
+    pub fn has_rightful_reader(&self) -> bool {
+        let Some(partition) = self.partition else { return true };
+        let rightful = self.members.iter().cycle().nth(partition).copied();
+        self.cursors.values().all(|cursor| cursor.is_held && cursor.reader == rightful)
     }
 
     /// Whether no unclean election has followed the leader of `epoch`.

@@ -296,6 +296,7 @@ impl World {
             Reply::ReaderAttached { attached, .. } => {
                 self.log_data(|| format!("c{client} is attached: {attached:?}"));
             }
+            Reply::StepDown { .. } => self.log_data(|| format!("c{client} must step down")),
             Reply::Missed { range, .. } => self.log_data(|| format!("c{client} missed {range:?}")),
             Reply::Deliver { .. } | Reply::Closed { .. } | Reply::Lost => {}
         }

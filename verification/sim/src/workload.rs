@@ -23,6 +23,9 @@ pub const FIRST_STREAM_SEED: u64 = 200_000_000;
 /// From this seed on, a stream's readers without a cursor also read from followers.
 pub const FIRST_FOLLOWER_READS_SEED: u64 = 1_750_000_000;
 
+/// From this seed on, half of the streams are partitions, whose cursors' readers take turns.
+pub const FIRST_PARTITION_SEED: u64 = 3_500_000_000;
+
 /// Separates the workload's random stream from the world's.
 const STREAM: u64 = 0x5c4e_d01e_6a09_e667;
 
@@ -50,6 +53,8 @@ pub struct Workload {
     /// The queue is a stream. Its retention is `max_bytes`, `max_age_ms` or both.
     pub is_stream: bool,
     pub has_follower_reads: bool,
+    /// The stream's index, if it is a partition.
+    pub partition: Option<usize>,
     pub max_age_ms: Option<u64>,
     /// See [`crate::large_logs`].
     pub has_large_logs: bool,
@@ -65,6 +70,10 @@ impl Workload {
         workload.has_large_logs = crate::large_logs::is_used(seed);
         workload.has_resends = crate::resends::is_used(seed);
         workload.has_follower_reads = workload.is_stream && seed >= FIRST_FOLLOWER_READS_SEED;
+        if workload.is_stream && seed >= FIRST_PARTITION_SEED {
+            let mut random = Random::new(!seed ^ STREAM);
+            workload.partition = random.chance(50).then(|| random.between(1, 5) as usize);
+        }
         if workload.has_large_logs && workload.is_stream {
             // The stream outlasts a broker's absence, and with an age limit it outgrows a small disk.
             workload.max_age_ms = workload.max_age_ms.map(|_| 6_000);
@@ -156,6 +165,7 @@ impl fmt::Display for Workload {
         let Workload { scheduled_percent, delay_ms_max, groups, .. } = self;
         let parts = [
             self.is_stream.then(|| "a stream".to_owned()),
+            self.partition.map(|index| format!("partition {index}")),
             self.has_large_logs.then(|| "large logs".to_owned()),
             self.has_resends.then(|| "resends by message id".to_owned()),
             self.max_age_ms.map(|limit| format!("max_age {limit} ms")),

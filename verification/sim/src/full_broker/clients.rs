@@ -11,6 +11,7 @@ use bellwether_protocol::client::{
 use bellwether_protocol::error::ErrorBody;
 use bellwether_protocol::ids::{Epoch, Offset, OffsetRange};
 use bellwether_protocol::names::{ExchangeName, QueueName};
+use bellwether_protocol::partitions::ReaderRole;
 use bellwether_protocol::stream::ReaderAttached;
 use bellwether_shard::shard::input::{
     AttachConsumer, ConsumerKey, ConsumerSettle, ConsumerSink, Lease, PublishOrigin, QueuePublish,
@@ -47,6 +48,7 @@ pub(super) struct Sink {
     client: ClientId,
     consumer: u64,
     asked: Arc<Requests>,
+    partition: Option<usize>,
     waiting: Mutex<Waiting>,
 }
 
@@ -118,6 +120,17 @@ impl ConsumerSink for Sink {
 
     fn reader_attached(&self, attached: ReaderAttached) {
         self.reply(Reply::ReaderAttached { consumer: self.consumer, attached });
+    }
+
+    fn partition(&self) -> Option<usize> {
+        self.partition
+    }
+
+    /// The notice overtakes the deliveries that wait for the lease.
+    fn role_changed(&self, role: ReaderRole) {
+        if role == ReaderRole::SteppingDown {
+            self.reply(Reply::StepDown { consumer: self.consumer });
+        }
     }
 
     /// The notice keeps its place among the deliveries, as in a connection's outbox.
@@ -273,7 +286,8 @@ impl FullBroker {
         claim: Vec<OffsetRange>,
     ) -> AttachConsumer {
         let asked = Arc::clone(&self.asked);
-        let sink = Arc::new(Sink { client, consumer, asked, waiting: Mutex::default() });
+        let partition = self.workload.partition;
+        let sink = Arc::new(Sink { client, consumer, asked, partition, waiting: Mutex::default() });
         let (reply, attaching) = oneshot::channel();
         let place = Consumer { client, sink: Arc::clone(&sink), attaching: Some(attaching) };
         self.consumers.insert(consumer, place);

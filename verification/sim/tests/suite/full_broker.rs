@@ -133,6 +133,21 @@ fn resends_under_a_new_name_are_stored_once_and_never_lost() {
     assert!(counts.features.contains_key(&Feature::ResendDropped));
 }
 
+#[test]
+fn members_hand_a_partition_over_during_failovers_without_skipping_a_message() {
+    use bellwether_sim::workload::{FIRST_PARTITION_SEED, Workload};
+
+    let is_small_partition = |of: Workload| of.partition.is_some() && !of.has_large_logs;
+    let seeds = (FIRST_PARTITION_SEED..).filter(|seed| is_small_partition(Workload::of(*seed)));
+    let mut counts = Counts::default();
+    for seed in seeds.take(4) {
+        counts.add(&run_and_check(seed, Mode::of(seed)).counts);
+    }
+    for feature in [Feature::PartitionHandedOver, Feature::ReaderResumed] {
+        assert!(counts.features.contains_key(&feature), "no history has {feature:?}");
+    }
+}
+
 /// Seeds whose streams may be read from followers.
 const FOLLOWER_READS: [u64; 6] =
     [1750000004, 1750000029, 1750000032, 1750000039, 1750000042, 1750000044];

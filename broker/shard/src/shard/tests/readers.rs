@@ -4,6 +4,7 @@ use bellwether_log::CURSOR_GAPS_MAX;
 use bellwether_protocol::client::{BacklogRequest, BacklogResponse, Claim, Settlement};
 use bellwether_protocol::ids::{Offset, OffsetRange};
 use bellwether_protocol::names::CursorName;
+use bellwether_protocol::partitions::{GroupMember, ReaderRole};
 use bellwether_protocol::stream::{CURSORS_MAX, ReadProgress, ReadTerms, StreamPosition};
 use bellwether_protocol::topic_log;
 
@@ -32,10 +33,16 @@ struct Read {
     prefetch: u32,
     progress: Option<ReadProgress>,
     claim: Option<OffsetRange>,
+    member: Option<GroupMember>,
 }
 
 fn reader(id: u64, prefetch: u32) -> Read {
-    Read { id, is_relayed: true, prefetch, progress: None, claim: None }
+    Read { id, is_relayed: true, prefetch, progress: None, claim: None, member: None }
+}
+
+/// A member of the group on partition 1, which belongs to the second of several members.
+fn member(id: u64, chooses_offset: bool) -> Read {
+    Read { member: Some(GroupMember { rank: (id, 0), chooses_offset }), ..reader(id, 2) }
 }
 
 impl Read {
@@ -85,6 +92,7 @@ impl Served {
             start: StreamPosition::First,
             cursor: "billing".parse().ok(),
             progress: read.progress,
+            member: read.member,
             ..ReadTerms::default()
         });
         let flow = read.is_relayed.then_some(prefetch(read.prefetch));
@@ -124,6 +132,28 @@ impl Served {
         let (reply, mut answer) = oneshot::channel();
         self.input(ShardInput::Backlog { queue: STREAM, request, reply });
         answer.try_recv().ok()?.err().map(|error| error.code)
+    }
+
+    /// Stores an offset for `billing`, and returns that cursor once the answer is due.
+    async fn store(&mut self, offset: u64) -> Result<Option<u64>, ErrorCode> {
+        let request = Box::new(BacklogRequest::StoreOffsets {
+            queue: "events".parse().unwrap(),
+            id: STREAM,
+            offsets: vec![("billing".parse().unwrap(), Offset(offset))],
+        });
+        let (reply, mut answer) = oneshot::channel();
+        self.input(ShardInput::Backlog { queue: STREAM, request, reply });
+        self.run_for(0).await;
+        answer.try_recv().unwrap().map(|_| self.only_cursor()).map_err(|error| error.code)
+    }
+
+    fn only_cursor(&self) -> Option<u64> {
+        self.log().machine().cursors().values().next().map(|cursor| cursor.offset.0)
+    }
+
+    async fn leave_group(&mut self, key: u64) {
+        self.input(ShardInput::Detach { queue: STREAM, consumer: ConsumerKey(key) });
+        self.run_for(0).await;
     }
 
     /// The committed cursors of deleted links.
@@ -328,4 +358,60 @@ async fn a_full_stream_evicts_the_idle_cursors_of_deleted_links_oldest_first() {
     assert_eq!(stream.set_cursor("kept b", 0), None);
     assert_eq!(stream.set_cursor("kept c", 0), Some(ErrorCode::LimitReached));
     assert_eq!(stream.link_cursors().await, ["billing"], "it has a reader");
+}
+
+#[tokio::test]
+async fn partition_passes_on_only_after_its_member_has_left_or_timed_out() {
+    for times_out in [false, true] {
+        let mut stream = Served::stream(4, true).await;
+        let first = stream.read(member(1, false)).await;
+        let second = stream.read(member(2, false)).await;
+        assert_eq!(first.role(), Some(ReaderRole::SteppingDown));
+        stream.process(1, vec![0], &[]).await;
+        stream.run_for(59_000).await;
+        assert_eq!((first.take(), second.take()), (vec![0, 1], vec![]));
+        match times_out {
+            true => stream.run_for(2_000).await,
+            false => stream.leave_group(1).await,
+        }
+        assert_eq!((second.role(), second.take()), (Some(ReaderRole::Active), vec![1, 2]));
+        assert_eq!(first.role() == Some(ReaderRole::Revoked), times_out);
+    }
+}
+
+#[tokio::test]
+async fn members_that_return_one_by_one_after_a_failover_move_no_partition() {
+    let mut stream = Served::stream(2, true).await;
+    stream.read(member(2, false)).await;
+    stream.fail_over().await;
+    let active = stream.read(member(2, false).returning(0..2, None)).await;
+    stream.read(member(3, false)).await;
+    stream.read(member(1, false)).await;
+    stream.all_relays_answer().await;
+    stream.run_for(NATIVE_WAIT_MAX.as_millis() as u64).await;
+    assert_eq!(active.role(), Some(ReaderRole::Active));
+    stream.leave_group(1).await;
+    assert_eq!(active.role(), Some(ReaderRole::SteppingDown));
+}
+
+#[tokio::test]
+async fn stored_offset_moves_a_cursor_either_way_unless_its_reader_acks() {
+    let mut stream = Served::stream(4, true).await;
+    let chooser = stream.read(member(1, true)).await;
+    assert_eq!((stream.store(9).await, stream.store(1).await), (Ok(Some(9)), Ok(Some(1))));
+    assert_eq!((chooser.role(), chooser.take()), (Some(ReaderRole::Active), vec![]));
+    stream.leave_group(1).await;
+    assert_eq!(stream.read(member(2, false)).await.take(), [1, 2]);
+    assert_eq!(stream.store(3).await, Ok(Some(1)));
+    stream.fail_over().await;
+    assert_eq!(stream.store(3).await, Err(ErrorCode::NotLeader), "that reader may return");
+}
+
+#[tokio::test]
+async fn group_that_stores_no_offset_leaves_no_cursor() {
+    let mut stream = Served::stream(4, true).await;
+    stream.read(member(1, true)).await;
+    assert_eq!(stream.only_cursor(), Some(0));
+    stream.leave_group(1).await;
+    assert_eq!(stream.only_cursor(), None);
 }

@@ -4,6 +4,7 @@ use bellwether_protocol::client::{ConsumerTerms, Flow, RelayCounts, Settlement};
 use bellwether_protocol::ids::{Offset, OffsetRange, Seq};
 use bellwether_protocol::message::{MessageBlock, Properties};
 use bellwether_protocol::names::{ExchangeName, RoutingKey};
+use bellwether_protocol::partitions::ReaderRole;
 
 use super::super::input::{ConsumerSettle, MessageSelector, QueuePublish};
 use super::expiring::Outcomes;
@@ -17,12 +18,17 @@ pub(super) struct Inbox {
     completed_pulls: AtomicU64,
     pub confirms: AtomicU64,
     pub is_closed: AtomicBool,
+    role: Mutex<Option<ReaderRole>>,
     selector: Option<Arc<dyn MessageSelector>>,
 }
 
 impl Inbox {
     pub fn selecting(selector: Option<Arc<dyn MessageSelector>>) -> Inbox {
         Inbox { selector, ..Inbox::default() }
+    }
+
+    pub fn role(&self) -> Option<ReaderRole> {
+        *self.role.lock().unwrap()
     }
 
     /// The offsets received since the last call, each with its redelivered flag.
@@ -37,6 +43,12 @@ impl Inbox {
 }
 
 impl ConsumerSink for Inbox {
+    fn partition(&self) -> Option<usize> {
+        Some(1)
+    }
+    fn role_changed(&self, role: ReaderRole) {
+        *self.role.lock().unwrap() = Some(role);
+    }
     fn selector(&self) -> Option<Arc<dyn MessageSelector>> {
         self.selector.clone()
     }
