@@ -106,6 +106,7 @@ pub struct Cluster {
     last_id: u32,
     amqp_endpoints: watch::Sender<Vec<Endpoint>>,
     mqtt_endpoints: watch::Sender<Vec<Endpoint>>,
+    stream_endpoints: watch::Sender<Vec<Endpoint>>,
     _temporary: Option<TempDir>,
 }
 
@@ -151,6 +152,7 @@ impl Cluster {
             tls: setup.tls,
             amqp_endpoints: watch::Sender::default(),
             mqtt_endpoints: watch::Sender::default(),
+            stream_endpoints: watch::Sender::default(),
             _temporary: temporary,
         };
         for id in 1..=setup.brokers {
@@ -202,6 +204,8 @@ impl Cluster {
     fn update_endpoints(&self) {
         self.amqp_endpoints.send_replace(self.brokers.iter().map(Broker::amqp_endpoint).collect());
         self.mqtt_endpoints.send_replace(self.brokers.iter().map(Broker::mqtt_endpoint).collect());
+        self.stream_endpoints
+            .send_replace(self.brokers.iter().map(Broker::stream_endpoint).collect());
     }
 
     /// Starts every broker that is not running, and waits until all are ready.
@@ -258,6 +262,12 @@ impl Cluster {
     #[must_use]
     pub fn mqtt_endpoints(&self) -> watch::Receiver<Vec<Endpoint>> {
         self.mqtt_endpoints.subscribe()
+    }
+
+    /// Like [`Cluster::amqp_endpoints`], for the stream protocol.
+    #[must_use]
+    pub fn stream_endpoints(&self) -> watch::Receiver<Vec<Endpoint>> {
+        self.stream_endpoints.subscribe()
     }
 
     /// Connects a new client.

@@ -5,6 +5,7 @@ mod background;
 mod consume;
 mod mqtt;
 mod pace;
+mod partitions;
 mod produce;
 mod raw_consumer;
 mod redeclared;
@@ -21,6 +22,7 @@ pub use amqp::AmqpSpec;
 pub use background::{GROUP_HEADER, HeldBy, STREAM_AGE, STREAM_BYTES, Workload};
 pub use consume::ConsumerSpec;
 pub use mqtt::MqttSpec;
+pub use partitions::{PARTITIONS, PartitionsSpec};
 pub use produce::ProducerSpec;
 pub use redeclared::RedeclareSpec;
 

@@ -60,6 +60,7 @@ pub async fn run(
         only_mqtt: false,
         only: None,
         resends: false,
+        partitions: false,
         small: false,
         held: Vec::new(),
         streams: None,

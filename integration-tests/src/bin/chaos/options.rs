@@ -83,6 +83,9 @@ pub struct Options {
     /// Runs no deduplicating queues, as releases before 0.1.5 require
     #[arg(long)]
     pub without_resends: bool,
+    /// Runs no partitioned stream and no stream protocol, as releases before 0.1.5 require
+    #[arg(long, conflicts_with = "only")]
+    pub without_partitions: bool,
     /// Runs one workload only
     #[arg(long, value_enum, conflicts_with_all = ["without_amqp", "without_resends", "only_mqtt", "attach"])]
     pub only: Option<Only>,
@@ -101,11 +104,17 @@ pub struct Options {
 pub enum Only {
     /// AMQP publishers that resend to deduplicating queues
     Resends,
+    /// Groups whose members join and die on a partitioned stream
+    Partitions,
 }
 
 impl Options {
     pub fn has_amqp(&self) -> bool {
         self.only_mqtt || self.only.is_some() || !(self.without_amqp || self.small)
+    }
+
+    pub fn has_partitions(&self) -> bool {
+        self.has_amqp() && !self.without_partitions && !self.only_mqtt
     }
 
     pub fn has_mqtt(&self) -> bool {

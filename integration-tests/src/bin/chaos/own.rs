@@ -9,7 +9,7 @@ use bellwether_integration_tests::binary;
 use bellwether_integration_tests::broker::BrokerOptions;
 use bellwether_integration_tests::cluster::{Cluster, Setup};
 use bellwether_integration_tests::faults::{FaultKind, Plan};
-use bellwether_integration_tests::load::{Load, MqttSpec};
+use bellwether_integration_tests::load::{Load, MqttSpec, PartitionsSpec};
 use bellwether_integration_tests::preload::Syncs;
 use bellwether_integration_tests::rebuild;
 use bellwether_integration_tests::recorder::Recorder;
@@ -66,6 +66,7 @@ async fn execute(
         only_mqtt: options.only_mqtt,
         only: options.only,
         resends: options.has_amqp() && !options.without_resends,
+        partitions: options.has_partitions(),
         small: options.small && !options.only_mqtt,
         held: Vec::new(),
         streams: None,
@@ -124,9 +125,16 @@ async fn start_load(
         return Load::start(&reach, recorder, &[], Vec::new()).await?.and_mqtt(&mqtt).await;
     }
     let resent = scenario.resent_queues();
+    let partitions = PartitionsSpec {
+        name: scenario.partitioned_stream(),
+        amqp: cluster.amqp_endpoints(),
+        stream_protocol: cluster.stream_endpoints(),
+        seed: scenario.seed,
+    };
     if let Some(only) = scenario.only {
         let load = Load::start(&reach, recorder, &[], Vec::new()).await?;
         return match only {
+            Only::Partitions => load.and_partitions(partitions).await,
             Only::Resends => load.and_resends(cluster.amqp_endpoints(), &resent, rate, size).await,
         };
     }
@@ -149,6 +157,9 @@ async fn start_load(
     }
     if scenario.resends {
         load = load.and_resends(cluster.amqp_endpoints(), &resent, rate.div_ceil(4), size).await?;
+    }
+    if scenario.partitions {
+        load = load.and_partitions(partitions).await?;
     }
     if scenario.amqp10 {
         let spec = scenario.amqp_load(rate.div_ceil(2), size, true);
@@ -191,6 +202,7 @@ async fn start_cluster(options: &Options, dir: &Path) -> Result<Cluster> {
         options: BrokerOptions {
             power_loss,
             amqp: options.has_amqp(),
+            stream: options.has_partitions(),
             mqtt_and_stomp: options.has_mqtt(),
             slow_disk: kinds.draw(&[
                 FaultKind::DiskSlow,

@@ -20,7 +20,9 @@ use bellwether_client::{
     RetryDelays, RoutingKey,
 };
 use bellwether_integration_tests::driver::Driver;
-use bellwether_integration_tests::load::{ConsumerSpec, HeldBy, ProducerSpec, QueueSpec, Removal};
+use bellwether_integration_tests::load::{
+    ConsumerSpec, HeldBy, PARTITIONS, ProducerSpec, QueueSpec, Removal,
+};
 use bellwether_protocol::topic_log;
 
 use crate::options::Only;
@@ -71,6 +73,8 @@ pub struct Scenario {
     pub only: Option<Only>,
     /// Whether the deduplicating queues and their AMQP clients take part.
     pub resends: bool,
+    /// Whether the partitioned stream and its groups take part.
+    pub partitions: bool,
     /// Whether the permanent queues are the only ones, without large messages.
     pub small: bool,
     /// The workloads of scheduled and grouped messages: see [`Scenario::add_held_messages`].
@@ -97,10 +101,19 @@ impl Scenario {
         ["resent", "resent-routed"].map(|name| format!("{}-{name}", self.prefix))
     }
 
+    pub fn partitioned_stream(&self) -> String {
+        format!("{}-parts", self.prefix)
+    }
+
+    fn partition_names(&self) -> Vec<String> {
+        (0..PARTITIONS).map(|index| format!("{}-{index}", self.partitioned_stream())).collect()
+    }
+
     /// The names of all queues.
     pub fn queue_names(&self) -> Vec<String> {
         if let Some(only) = self.only {
             return match only {
+                Only::Partitions => self.partition_names(),
                 Only::Resends => self.resent_queues().to_vec(),
             };
         }
@@ -110,6 +123,9 @@ impl Scenario {
         let mut amqp = if self.amqp { self.amqp_queues(false).to_vec() } else { Vec::new() };
         if self.amqp10 {
             amqp.extend(self.amqp_queues(true));
+        }
+        if self.partitions {
+            amqp.extend(self.partition_names());
         }
         if self.resends {
             amqp.extend(self.resent_queues());
@@ -129,6 +145,7 @@ impl Scenario {
         names.retain(|name| {
             permanent.contains(name)
                 || self.resent_queues().contains(name)
+                || self.partition_names().contains(name)
                 || name == topic_log::QUEUE
         });
         names
