@@ -36,7 +36,8 @@ struct Node {
     name: String,
     client: Port,
     peers: Port,
-    mqtt: Port,
+    /// The port of MQTT or the stream protocol.
+    plugin: Port,
 }
 
 /// The locations of the package's programs and of this cluster's files.
@@ -107,14 +108,20 @@ impl RabbitMq {
     /// Starts the nodes with MQTT ports. `prefetch` limits a subscriber's unacknowledged messages.
     pub async fn start_with_mqtt(launch: Launch<'_>, prefetch: u16) -> Result<RabbitMq> {
         let settings = format!(
-            "mqtt.listeners.tcp.1 = $(MQTT_ADDRESS)\nmqtt.prefetch = {prefetch}\n\
+            "mqtt.listeners.tcp.1 = $(PLUGIN_ADDRESS)\nmqtt.prefetch = {prefetch}\n\
              mqtt.tcp_listen_options.backlog = 4096\nmqtt.tcp_listen_options.nodelay = true\n"
         );
         RabbitMq::start_nodes(launch, "rabbitmq_mqtt", &settings).await
     }
 
-    pub fn mqtt_endpoints(&self) -> Vec<Endpoint> {
-        let of = |node: &Node| Endpoint { address: node.mqtt.address(), ..node.endpoint() };
+    /// Starts the nodes with ports for the stream protocol.
+    pub async fn start_with_streams(launch: Launch<'_>) -> Result<RabbitMq> {
+        let settings = "stream.listeners.tcp.1 = $(PLUGIN_ADDRESS)\n";
+        RabbitMq::start_nodes(launch, "rabbitmq_stream", settings).await
+    }
+
+    pub fn plugin_endpoints(&self) -> Vec<Endpoint> {
+        let of = |node: &Node| Endpoint { address: node.plugin.address(), ..node.endpoint() };
         self.nodes.iter().map(of).collect()
     }
 
@@ -137,7 +144,7 @@ impl RabbitMq {
                 name,
                 client: Port::take()?,
                 peers: Port::take()?,
-                mqtt: Port::take()?,
+                plugin: Port::take()?,
             })
         };
         let nodes = (1..=3).map(node).collect::<Result<Vec<_>>>()?;
@@ -227,7 +234,7 @@ impl Installation {
             .env("RABBITMQ_NODE_IP_ADDRESS", "127.0.0.1")
             .env("RABBITMQ_NODE_PORT", node.client.number().to_string())
             .env("RABBITMQ_DIST_PORT", node.peers.number().to_string())
-            .env("MQTT_ADDRESS", node.mqtt.address())
+            .env("PLUGIN_ADDRESS", node.plugin.address())
             .env("RABBITMQ_MNESIA_BASE", &data)
             .env("RABBITMQ_LOG_BASE", &data)
             .env("RABBITMQ_GENERATED_CONFIG_DIR", data.join("config"))

@@ -22,6 +22,7 @@ mod recovery;
 mod rolling;
 mod scale;
 mod scheduled;
+mod stream_protocol;
 mod streams;
 mod throughput;
 mod top_rate;
@@ -94,6 +95,8 @@ enum Trial {
     Groups(groups::Options),
     /// Streams: publish and read rates, and memory, restart and seek time at ten times the size
     Streams(streams::Options),
+    /// Publish and replay rates over the stream protocol, beside RabbitMQ
+    StreamProtocol(stream_protocol::Options),
     /// Memory, the longest turn and the failover pause with 1 and 10 million batches in a stream
     LargeStream(large_stream::Options),
     /// Disk use while one queue holds idle messages and another is busy
@@ -145,6 +148,9 @@ async fn run(Options { folder: dir, trial }: Options) -> Result<bool> {
     match &trial {
         Trial::Degraded(options) => return degraded::run(options, dir.as_deref()).await,
         Trial::Amqp10(options) => return amqp10::run(options, dir.as_deref()).await,
+        Trial::StreamProtocol(options) => {
+            return stream_protocol::run(options, dir.as_deref()).await;
+        }
         Trial::Mqtt(options) => return mqtt::run(options, dir.as_deref()).await,
         Trial::MqttFleet => return mqtt::fleet::run().await.map(|()| true),
         _ => {}
@@ -182,7 +188,11 @@ async fn run(Options { folder: dir, trial }: Options) -> Result<bool> {
         Trial::FreezeFollower(options) => {
             failover::run(cluster, recorder, failover::Case::FreezeFollower, &options).await
         }
-        Trial::Amqp10(_) | Trial::Degraded(_) | Trial::Mqtt(_) | Trial::MqttFleet => {
+        Trial::Amqp10(_)
+        | Trial::Degraded(_)
+        | Trial::StreamProtocol(_)
+        | Trial::Mqtt(_)
+        | Trial::MqttFleet => {
             unreachable!("it starts its own clusters")
         }
         Trial::TopRate(options) => top_rate::run(cluster, &options).await,

@@ -143,7 +143,7 @@ async fn start_rabbitmq(programs: &Path) -> Result<Servers> {
     Ok(Servers {
         system: System::Rabbitmq,
         version: format!("RabbitMQ {}", cluster.version),
-        endpoints: cluster.mqtt_endpoints(),
+        endpoints: cluster.plugin_endpoints(),
         amqp: Some(cluster.servers.endpoints[0].clone()),
         brokers: cluster.servers.processes.clone(),
         spare: None,
