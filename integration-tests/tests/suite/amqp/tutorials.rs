@@ -15,6 +15,9 @@ use super::{TIMEOUT, connect, get, start};
 #[path = "../../../../client/examples/groups.rs"]
 mod groups_example;
 #[allow(dead_code, reason = "the test calls `run`, not `main`")]
+#[path = "../../../../client/examples/partitions.rs"]
+mod partitions_example;
+#[allow(dead_code, reason = "the test calls `run`, not `main`")]
 #[path = "../../../../client/examples/scheduled.rs"]
 mod scheduled_example;
 #[allow(dead_code, reason = "the test calls `run`, not `main`")]
@@ -90,15 +93,18 @@ async fn rust_tutorials_print_what_their_python_versions_do() -> Result<()> {
     let cluster = start().await?;
     let client = bellwether_client::Client::connect(cluster.addresses()).await?;
     let (mut scheduled, mut groups, mut stream) = (Vec::new(), Vec::new(), Vec::new());
+    let mut partitions = Vec::new();
     let all = async {
         tokio::try_join!(
             scheduled_example::run(&client, &mut scheduled),
             groups_example::run(&client, &mut groups),
+            partitions_example::run(&client, &mut partitions),
             stream_example::run(&client, &mut stream)
         )
     };
     tokio::time::timeout(TIMEOUT, all).await?.map_err(|error| anyhow::anyhow!("{error}"))?;
     assert_eq!(String::from_utf8(scheduled)?, "cancelled 1\ntea\ndentist\n");
+    assert_eq!(String::from_utf8(partitions)?, "billing: created\nbilling: paid\n");
     assert_eq!(String::from_utf8(stream)?, "billing: created\nbilling: paid\nreplay: created\n");
     assert!(blocks(TUTORIALS, "text").contains(&std::str::from_utf8(&groups)?), "{groups:?}");
     Ok(())
