@@ -18,6 +18,9 @@ use crate::key_tail::KeyTail;
 use crate::keys::{Entry, KeyHasher, KeyReport, PUBLISHERS_MAX};
 use crate::link_origins::LinkProducer;
 
+/// One publish is compared with the keys of at most this many held messages.
+const HELD_KEYS_MAX: usize = 16_384;
+
 /// How messages arrive at a queue.
 #[derive(Clone, Copy)]
 pub struct Submission<'a> {
@@ -45,6 +48,21 @@ impl Submission<'_> {
                 !self.producer.is_some_and(is_of_queue)
             }
         }
+    }
+}
+
+/// The messages that a publisher holds.
+#[derive(Default)]
+struct Held {
+    ranges: Vec<OffsetRange>,
+    /// Their keys, which may have moved on to newer copies.
+    keys: HashSet<MessageKey, KeyHasher>,
+}
+
+impl Held {
+    fn includes(&self, offset: Offset, key: MessageKey) -> bool {
+        let at = self.ranges.partition_point(|range| range.end <= offset);
+        self.ranges.get(at).is_some_and(|range| range.first <= offset) || self.keys.contains(&key)
     }
 }
 
@@ -147,10 +165,16 @@ impl Queue {
     ) -> Vec<u8> {
         let may_repeat = submission.may_repeat();
         let mut stored = HashSet::with_capacity_and_hasher(is_new.len(), KeyHasher::default());
+        let mut held: Option<Held> = None;
         let mut encoded = Vec::with_capacity(is_new.len() * MessageKey::BYTES);
         for (key, is_new) in keys_of(settings, submission, messages).into_iter().zip(is_new) {
             if *is_new && may_repeat && key != MessageKey::NONE {
-                *is_new = !self.is_duplicate(key, submission) && stored.insert(key);
+                *is_new = match self.duplicate_of(key, submission) {
+                    Some(original) => held
+                        .get_or_insert_with(|| self.held_by_publisher(settings, submission.sender))
+                        .includes(original, key),
+                    None => stored.insert(key),
+                };
             }
             if *is_new {
                 encoded.extend_from_slice(&key.0.to_be_bytes());
@@ -159,23 +183,28 @@ impl Queue {
         if encoded.iter().all(|byte| *byte == 0) { Vec::new() } else { encoded }
     }
 
-    fn is_duplicate(&mut self, key: MessageKey, submission: &Submission<'_>) -> bool {
-        let Some((original, is_in_window)) = self.original(key, submission.time_ms) else {
-            return false;
-        };
-        // A worker that publishes its job again will ack the original, which would lose the job.
-        if submission.settings.is_some_and(|settings| settings.by == DeduplicateBy::MessageId)
-            && submission.sender.is_some_and(|sender| self.is_held_by(sender, original.offset))
-        {
-            return false;
-        }
-        is_in_window || original.is_queued() && !self.has_left(original.offset, submission)
+    /// The offset of the newest message with this key, if the key still counts.
+    fn duplicate_of(&mut self, key: MessageKey, submission: &Submission<'_>) -> Option<Offset> {
+        let (original, is_in_window) = self.original(key, submission.time_ms)?;
+        let counts =
+            is_in_window || original.is_queued() && !self.has_left(original.offset, submission);
+        counts.then_some(original.offset)
     }
 
-    fn is_held_by(&self, sender: &Sender, offset: Offset) -> bool {
-        let is_in_flight =
-            || self.serving.as_ref().is_some_and(|it| it.consumers().is_in_flight(offset));
-        sender.holds(offset) || sender.role == Role::NativeClient && is_in_flight()
+    /// What a publisher may publish again under its message id. A worker that does so goes on to
+    /// ack the original, so dropping the copy would lose the job.
+    fn held_by_publisher(&self, settings: &Deduplication, sender: Option<&Sender>) -> Held {
+        let Some(sender) = sender.filter(|_| settings.by == DeduplicateBy::MessageId) else {
+            return Held::default();
+        };
+        let ranges = match self.serving.as_ref().filter(|_| sender.role == Role::NativeClient) {
+            Some(serving) => serving.consumers().in_flight_ranges(),
+            None => sender.held.clone(),
+        };
+        let Some(table) = &self.state.keys else { return Held::default() };
+        let entries = ranges.iter().flat_map(|range| table.at(*range)).take(HELD_KEYS_MAX);
+        let keys = entries.map(|entry| entry.key).collect();
+        Held { ranges, keys }
     }
 
     /// Whether a message is settled, expired or being removed, although its key is still queued.

@@ -7,7 +7,7 @@ use bellwether_protocol::ids::{Offset, QueueId, Seq};
 use bellwether_protocol::message::MessageBlock;
 use bellwether_protocol::names::ProducerName;
 use bellwether_protocol::publishing_ids::{PublisherName, PublishingIds};
-use bellwether_queue::{Queue, Submission};
+use bellwether_queue::{LogUse, Queue, Salvage, Submission};
 use bytes::Bytes;
 
 use crate::fixture::{Fixture, enqueue, producer, range};
@@ -148,7 +148,10 @@ fn worker_that_holds_a_job_may_publish_it_again_under_its_message_id() {
         queue.offers_via(&via(Sender::default()), "a");
         queue.delivers();
         assert_eq!(queue.offers_via(&via(Sender::default()), "a"), "");
-        assert_eq!(queue.offers_via(&via(worker), "a"), "a");
+        let worker = via(worker);
+        for _attempt in 0..2 {
+            assert_eq!(queue.offers_via(&worker, "a"), "a");
+        }
     }
 }
 
@@ -203,6 +206,16 @@ fn stored_records_and_checkpoint_keep_their_meaning() {
         assert_eq!(queue.last_publishing_id(PublisherName(5)), Some(9));
         assert_eq!((queue.key_report().keys, queue.key_report().duplicates), (2, 3));
     }
+}
+
+#[test]
+fn salvage_that_loses_a_message_accepts_its_resend() {
+    let mut stream = Fixture::with_window(FOR_100_MS);
+    stream.offers_via(&with_ids(1, &[(7, 1)]), "a");
+    let damaged = Queue::restore(&stream.queue.checkpoint()).unwrap();
+    let salvaged = Salvage::new(damaged, LogUse::Stream).finish(false).queue;
+    assert_eq!(salvaged.last_publishing_id(PublisherName(1)), None);
+    assert_eq!(salvaged.key_report().keys, 0);
 }
 
 #[test]
