@@ -6,7 +6,6 @@ import urllib.request
 from pathlib import Path
 
 import pika
-
 from harness import eventually
 from queue_setup import QueueTest
 

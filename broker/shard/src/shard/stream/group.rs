@@ -135,12 +135,17 @@ impl Group {
             {
                 return Verdict::Wait(deadline);
             }
-            Handover::Requested { .. } => return Verdict::Revoke(active),
-            Handover::None | Handover::Vacated { .. } | Handover::Rejoining { .. } => {}
+            Handover::None
+            | Handover::Requested { .. }
+            | Handover::Vacated { .. }
+            | Handover::Rejoining { .. } => {}
         }
         let can_step_down = self.readers[&active].rank.is_some();
         if !can_step_down || self.rightful().is_none_or(|rightful| rightful == active) {
             return Verdict::Stay;
+        }
+        if self.is_handing_over() {
+            return Verdict::Revoke(active);
         }
         self.handover = Handover::Requested { deadline: now + HANDOVER_TIMEOUT };
         Verdict::StepDown(active)
@@ -217,6 +222,8 @@ mod tests {
         let deadline = now + REJOIN_WAIT + HANDOVER_TIMEOUT;
         assert_eq!(group.review(now + HANDOVER_TIMEOUT), Verdict::Wait(deadline));
         assert_eq!(group.review(deadline), Verdict::Revoke(ConsumerKey(1)));
+        group.leave(ConsumerKey(2));
+        assert_eq!(group.review(deadline), Verdict::Stay, "nobody waits for the partition");
     }
 
     #[test]
