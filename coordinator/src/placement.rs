@@ -61,12 +61,9 @@ pub fn place_among(
             let leads_not = chosen.is_empty() && !load.may_lead;
             let is_full = load.space == DiskSpace::Full;
             let led = leads(load.broker);
-            let followed = holds(load.broker) - led;
-            // A leader cannot follow, so it should be the broker that needs a follower least.
-            let siblings_here = match chosen.is_empty() {
-                true => (led, Reverse(followed)),
-                false => (followed, Reverse(0)),
-            };
+            // The first one leads. Those that lead little follow last, because they lead next.
+            let led_if_first = if chosen.is_empty() { led } else { 0 };
+            let siblings_here = (led_if_first, holds(load.broker), Reverse(led));
             (
                 leads_not,
                 is_full,
@@ -178,7 +175,7 @@ mod tests {
             }
             for BrokerLoad { broker, .. } in &live {
                 assert_eq!(sets.iter().filter(|set| set[0] == *broker).count(), 2, "{sets:?}");
-                assert!(sets.iter().filter(|set| set.contains(broker)).count() <= 7, "{sets:?}");
+                assert_eq!(sets.iter().filter(|set| set.contains(broker)).count(), 6, "{sets:?}");
             }
         }
     }
