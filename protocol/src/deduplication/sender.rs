@@ -33,22 +33,12 @@ pub enum Role {
 }
 
 impl Sender {
-    /// Whether the connection held the message at `offset`.
-    #[must_use]
-    pub fn holds(&self, offset: Offset) -> bool {
-        contains(&self.held, offset)
-    }
-
     /// Whether the connection had acked or rejected the message at `offset`.
     #[must_use]
     pub fn has_settled(&self, offset: Offset) -> bool {
-        contains(&self.settled, offset)
+        let at = self.settled.partition_point(|range| range.end <= offset);
+        self.settled.get(at).is_some_and(|range| range.first <= offset)
     }
-}
-
-fn contains(ranges: &[OffsetRange], offset: Offset) -> bool {
-    let at = ranges.partition_point(|range| range.end <= offset);
-    ranges.get(at).is_some_and(|range| range.first <= offset)
 }
 
 wire_struct!(Sender { role, user, held, settled });

@@ -102,10 +102,10 @@ mod tests {
     #[test]
     fn bounded_ranges_keep_every_offset() {
         let even = (0..1_000).rev().map(|at| Offset(2 * at));
-        let held = bounded(even.clone().map(|at| OffsetRange::new(at, at.plus(1))).collect());
-        let sender = Sender { held, ..Sender::default() };
-        assert_eq!(sender.held.len(), RANGES_MAX);
-        assert_eq!(even.filter(|at| sender.holds(*at)).count(), 1_000);
-        assert!(!sender.holds(Offset(1)) && !sender.holds(Offset(1_999)));
+        let settled = bounded(even.clone().map(|at| OffsetRange::new(at, at.plus(1))).collect());
+        let sender = Sender { settled, ..Sender::default() };
+        assert_eq!(sender.settled.len(), RANGES_MAX);
+        assert_eq!(even.filter(|at| sender.has_settled(*at)).count(), 1_000);
+        assert!(!sender.has_settled(Offset(1)) && !sender.has_settled(Offset(1_999)));
     }
 }
