@@ -49,7 +49,8 @@ equivalent() {
 
 [ "$tool" != rabbitmq-plugins ] ||
     fail $usage "Bellwether has no plugins. The management API and the web UI are built in.
-For MQTT and STOMP, set BELLWETHER_MQTT_LISTEN, _STOMP_LISTEN or _WEBSOCKET_LISTEN."
+For MQTT and STOMP, set BELLWETHER_MQTT_LISTEN, _STOMP_LISTEN or _WEBSOCKET_LISTEN.
+For the stream protocol, set BELLWETHER_STREAM_LISTEN."
 
 command='' quiet=no timeout='' unknown=''
 while [ $# -gt 0 ]; do

@@ -46,7 +46,7 @@ def add_cell(rule, way):
     name = f"{rule}_{way.__name__}"
 
     def test(self):
-        vhost = Vhost(self.broker, name, self.enterContext(ExitStack()))
+        vhost = Vhost(self.broker, name, self.enterContext(ExitStack()), way.uses_streams)
         RULES[rule](way(vhost), vhost)
 
     setattr(Table, f"test_{name}", test)

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use bellwether_admission::{AddressPermit, MessageOutline, Refusal};
 use bellwether_amqp10::message::{Imported, verbatim};
+use bellwether_frontends::common::topology::Client;
 use bellwether_frontends::common::{Connection, Message, OwnPublisher, PublishingId, Route};
 use bellwether_protocol::ids::QueueId;
 use bellwether_protocol::message::MESSAGE_BYTES_MAX;
@@ -109,6 +110,9 @@ impl Publishers {
     ) -> Result<(), Error> {
         let mut answers = Answers::default();
         let mut target = self.by_id.get_mut(&frame.publisher).zip(self.outbound.as_deref_mut());
+        if let Some((publisher, _)) = &mut target {
+            publisher.follow_policy(&connection.client);
+        }
         while self.work < WORK_MAX
             && let Some(Published { id, filter_value, entry }) = frame.next()
         {
@@ -208,6 +212,14 @@ impl Publishers {
 }
 
 impl Publisher {
+    /// A policy can turn the stream's deduplication by key on or off at any time.
+    fn follow_policy(&mut self, client: &Client) {
+        let deduplicating = client.deduplicating(&self.route.queues);
+        if deduplicating != self.route.deduplicating {
+            Arc::make_mut(&mut self.route).deduplicating = deduplicating;
+        }
+    }
+
     /// Publishes all messages of an entry, or none.
     fn publish(
         &mut self,

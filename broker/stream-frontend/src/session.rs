@@ -204,7 +204,8 @@ impl Session {
             Event::Progress => {}
             Event::RightsChanged => self.check_permissions()?,
             Event::Shed(offer) => {
-                if offer.answer(false) {
+                // The session stops reading while a frame waits.
+                if offer.answer(!reads) {
                     return Err(Ending::Closed(ShedOffer::REASON.to_owned()).into());
                 }
             }

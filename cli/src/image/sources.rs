@@ -9,6 +9,7 @@ use super::{Variables, protocols};
 use crate::text_file;
 
 const DIRECTORY: &str = "/etc/rabbitmq";
+const ADVERTISED_HOST_ARGUMENT: &str = "-rabbitmq_stream advertised_host";
 
 /// Files in other formats, which are searched for plugins and for settings that must not be ignored.
 const OTHER_FILES: [&str; 4] =
@@ -100,6 +101,13 @@ fn from_variable(
             let text = read_file(Path::new(value))?;
             let line = text.trim_start_matches('\u{feff}').trim_end_matches(['\r', '\n']);
             (key.trim_end_matches("_FILE"), line.to_owned())
+        }
+        // RabbitMQ's tutorials for streams set this, and nothing else.
+        "SERVER_ADDITIONAL_ERL_ARGS"
+            if value.rsplit_once(' ').is_some_and(|(key, _)| key == ADVERTISED_HOST_ARGUMENT) =>
+        {
+            let host = value[ADVERTISED_HOST_ARGUMENT.len()..].trim_matches([' ', '"', '\'']);
+            ("stream.advertised_host", host.to_owned())
         }
         "NODE_PORT" | "NODE_IP_ADDRESS" => {
             let port = variables.get("RABBITMQ_NODE_PORT").map_or("5672", String::as_str);

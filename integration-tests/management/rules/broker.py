@@ -54,7 +54,7 @@ class Broker:
         self._log = path / "log"
         self._spans = bytearray()
         command = [binary(), "serve", "--standalone", f"--data={path}/data", "--exit-with-stdin"]
-        for port in ("", "amqp-", "http-", "mqtt-", "stomp-", "admin-"):
+        for port in ("", "amqp-", "http-", "mqtt-", "stomp-", "stream-", "admin-"):
             command.append(f"--{port}listen=127.0.0.1:0")
         command += [f"--{name}={value}" for name, value in LIMITS.items()]
         command += ["--prepare-bytes=0", "--memory-limit=96MiB", "--http-requests-per-second=0"]

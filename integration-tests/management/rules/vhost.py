@@ -7,7 +7,9 @@ from rules.broker import ADMIN, USER, Broker
 
 
 class Vhost:
-    def __init__(self, broker: Broker, name: str, cleanup: ExitStack) -> None:
+    def __init__(self, broker: Broker, name: str, cleanup: ExitStack, streams: bool = False) -> None:
+        """With `streams`, the queues without an owner are streams."""
+        self._streams = streams
         self.broker = broker
         self.name = name
         self.cleanup = cleanup
@@ -32,7 +34,8 @@ class Vhost:
 
     def add_queue(self, name: str, messages: int = 0, key: str = "", owned: bool = False) -> None:
         """`key` binds it to amq.topic, and `owned` makes it the administrator's exclusive queue."""
-        self.channel.queue_declare(name, durable=not owned, exclusive=owned)
+        arguments = {"x-queue-type": "stream"} if self._streams and not owned else {}
+        self.channel.queue_declare(name, durable=not owned, exclusive=owned, arguments=arguments)
         if key:
             self.channel.queue_bind(name, "amq.topic", key)
         for _ in range(messages):
@@ -40,6 +43,13 @@ class Vhost:
 
     def ready(self, queue: str) -> int:
         return int(self.channel.queue_declare(queue, passive=True).method.message_count)
+
+    def next_user_id(self, queue: str) -> object:
+        """The `user-id` of the first message, which a queue then no longer counts as ready."""
+        if not self._streams:
+            return self.channel.basic_get(queue)[1].user_id
+        self.channel.basic_qos(prefetch_count=1)
+        return next(self.channel.consume(queue, arguments={"x-stream-offset": "first"}))[1].user_id
 
     def has(self, kind: str, name: str) -> bool:
         """`kind` is `queues` or `exchanges`."""

@@ -48,6 +48,9 @@ class Way:
     # Each reason why rules do not apply, with the names of those rules.
     exempt: ClassVar[Mapping[str, str]]
     removes_foreign_user_id: ClassVar[bool] = False
+    uses_streams: ClassVar[bool] = False
+    # What a publisher of the default message needs the write permission on.
+    written_object: ClassVar[str] = "amq.topic"
     # What the audit line of a refused publish or subscription names.
     audited_object: ClassVar[str] = "amq.topic"
     publishes_per_message: ClassVar[int] = 1

@@ -10,3 +10,4 @@ mod preload;
 mod python_client;
 mod standalone;
 mod statistics;
+mod stream_protocol;

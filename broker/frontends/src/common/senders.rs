@@ -27,7 +27,7 @@ pub(crate) enum Settling<'a> {
 
 impl Client {
     /// The value of [`Route::deduplicating`] for these queues.
-    pub(crate) fn deduplicating(&self, queues: &[QueueId]) -> Vec<Deduplicating> {
+    pub fn deduplicating(&self, queues: &[QueueId]) -> Vec<Deduplicating> {
         let target = |(queue, is_by_message_id): (QueueId, bool)| {
             // Without a user, the messages of different users can share a batch.
             let user = self.admission.user().filter(|_| is_by_message_id);

@@ -114,19 +114,19 @@ def user_id(way: Way, vhost: Vhost) -> None:
     vhost.add_queue("jobs", key="#")
     if way.removes_foreign_user_id:
         way.publish(Message(user_id=ADMIN))
-        assert vhost.channel.basic_get("jobs")[1].user_id is None
+        assert vhost.next_user_id("jobs") is None
     else:
         with way.refused("user-id"):
             way.publish(Message(user_id=ADMIN))
     way.publish(Message(user_id=USER))
     assert vhost.ready("jobs") == 1
-    assert vhost.channel.basic_get("jobs")[1].user_id == USER
+    assert vhost.next_user_id("jobs") == USER
 
 
 def impersonator(way: Way, vhost: Vhost) -> None:
     vhost.add_queue("jobs", key="#")
     way.as_user(IMPERSONATOR).publish(Message(user_id=ADMIN))
-    assert vhost.channel.basic_get("jobs")[1].user_id == ADMIN
+    assert vhost.next_user_id("jobs") == ADMIN
 
 
 def _add_owned_and_shared(vhost: Vhost) -> None:

@@ -7,7 +7,7 @@ from rules.way import Message, Way
 def publish_permission(way: Way, vhost: Vhost) -> None:
     vhost.add_queue("jobs", key="#")
     way.publish(Message())
-    vhost.deny(write="amq.topic")
+    vhost.deny(write=way.written_object)
     with way.refused("access"):
         way.publish(Message())
     assert vhost.ready("jobs") == 1
@@ -25,7 +25,7 @@ def queue_publish_permission(way: Way, vhost: Vhost) -> None:
 def transaction_permission(way: Way, vhost: Vhost) -> None:
     vhost.add_queue("jobs", key="#")
     way.prepare_transaction(Message())()
-    vhost.deny(write="amq.topic")
+    vhost.deny(write=way.written_object)
     with way.refused("access"):
         way.prepare_transaction(Message())()
     assert vhost.ready("jobs") == 1
@@ -163,7 +163,7 @@ def publisher_revocation(way: Way, vhost: Vhost) -> None:
     vhost.add_queue("jobs", key="#")
     send = way.prepare(Message())
     send()
-    vhost.deny(write="amq.topic")
+    vhost.deny(write=way.written_object)
     with way.refused("access"):
         send()
     assert vhost.ready("jobs") == 1

@@ -16,7 +16,7 @@ def publish_audit(way: Way, vhost: Vhost) -> None:
     before = vhost.broker.audited_refusals(AUDITED)
     way.publish(Message())
     assert vhost.broker.audited_refusals(AUDITED) == before
-    vhost.deny(AUDITED, write="amq.topic")
+    vhost.deny(AUDITED, write=way.written_object)
     with _audited_refusal(way, way.audited_object):
         way.publish(Message())
 

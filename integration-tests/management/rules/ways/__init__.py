@@ -7,5 +7,6 @@ from rules.ways.link import Link
 from rules.ways.mqtt import Mqtt
 from rules.ways.native import Native
 from rules.ways.stomp import Stomp
+from rules.ways.stream import Stream
 
-WAYS = (Native, Amqp091, Amqp10, Mqtt, Stomp, HttpApi, Link)
+WAYS = (Native, Amqp091, Amqp10, Mqtt, Stomp, Stream, HttpApi, Link)

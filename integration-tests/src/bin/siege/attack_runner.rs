@@ -33,7 +33,10 @@ pub async fn run(
     // Only the client port of a running broker is known.
     let applies = |attack: &Attack| {
         target.gateways().is_some()
-            || !matches!(attack, Attack::Gateway(_) | Attack::Amqp10(_) | Attack::Device(_))
+            || !matches!(
+                attack,
+                Attack::Gateway(_) | Attack::Amqp10(_) | Attack::Device(_) | Attack::Stream(_)
+            )
     };
     let is_selected = |attack: &Attack| only.split('|').any(|words| attack.name().contains(words));
     let attacks = Vec::from_iter(ALL.into_iter().filter(is_selected).filter(applies));

@@ -20,6 +20,7 @@ use tokio_util::sync::CancellationToken;
 use super::amqp10::Amqp10Attack;
 use super::devices::DeviceAttack;
 use super::gateways::{GatewayAttack, Gateways};
+use super::streams::StreamAttack;
 use super::target::Target;
 
 /// The delay before a disconnected attacker reconnects.
@@ -58,10 +59,11 @@ pub enum Attack {
     Gateway(GatewayAttack),
     Amqp10(Amqp10Attack),
     Device(DeviceAttack),
+    Stream(StreamAttack),
 }
 
 /// All attacks.
-pub const ALL: [Attack; 35] = [
+pub const ALL: [Attack; 40] = [
     Attack::Silent,
     Attack::SlowLoris,
     Attack::Bomb,
@@ -95,6 +97,11 @@ pub const ALL: [Attack; 35] = [
     Attack::Device(DeviceAttack::WebSocketHalfUpgrade),
     Attack::Device(DeviceAttack::WebSocketHalfFrames),
     Attack::Device(DeviceAttack::WebSocketNeverReads),
+    Attack::Stream(StreamAttack::Bomb),
+    Attack::Stream(StreamAttack::PackedBomb),
+    Attack::Stream(StreamAttack::HalfFrames),
+    Attack::Stream(StreamAttack::NeverReads),
+    Attack::Stream(StreamAttack::NeverConsumes),
     // These come last, because what they store stays.
     Attack::Device(DeviceAttack::MqttSessions),
     Attack::Device(DeviceAttack::MqttRetained),
@@ -144,6 +151,7 @@ impl Attack {
             Attack::Gateway(attack) => attack.name(),
             Attack::Amqp10(attack) => attack.name(),
             Attack::Device(attack) => attack.name(),
+            Attack::Stream(attack) => attack.name(),
         }
     }
 
@@ -203,6 +211,9 @@ impl Attack {
             Attack::Gateway(attack) => attack.once(gateways.context("no such port")?).await?,
             Attack::Amqp10(attack) => attack.once(&gateways.context("no such port")?.amqp).await?,
             Attack::Device(attack) => attack.once(gateways.context("no such port")?).await?,
+            Attack::Stream(attack) => {
+                attack.once(&gateways.context("no such port")?.stream).await?
+            }
             Attack::Silent => connect.await?.readable().await?,
             Attack::SlowLoris => {
                 let mut socket = connect.await?;

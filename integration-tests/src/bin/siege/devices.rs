@@ -10,7 +10,7 @@ use super::attacks::{FEED, SLOW};
 use super::gateways::{BODY_BYTES, Gateways, send_and_wait};
 
 /// The size of the messages that attackers publish, each two a second.
-const MESSAGE_BYTES: usize = 64 * 1024;
+pub const MESSAGE_BYTES: usize = 64 * 1024;
 
 #[derive(Clone, Copy, Debug)]
 pub enum DeviceAttack {
@@ -120,12 +120,12 @@ fn message(topic: &str) -> Publish {
     Publish::new(topic, vec![0; MESSAGE_BYTES], 1)
 }
 
-async fn send_half(transport: &mut Transport) -> Result<()> {
+pub async fn send_half(transport: &mut Transport) -> Result<()> {
     transport.output().truncate(BODY_BYTES / 2);
     transport.receive().await
 }
 
-async fn flood(transport: &mut Transport, bytes: &[u8]) -> Result<()> {
+pub async fn flood(transport: &mut Transport, bytes: &[u8]) -> Result<()> {
     let many = bytes.repeat(500);
     loop {
         transport.output().put_slice(&many);

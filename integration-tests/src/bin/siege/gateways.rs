@@ -20,6 +20,7 @@ pub struct Gateways {
     pub http: String,
     pub mqtt: Endpoint,
     pub stomp: Endpoint,
+    pub stream: Endpoint,
     pub websocket: String,
 }
 

@@ -11,6 +11,7 @@ mod gateways;
 mod idle;
 mod latency;
 mod reconnect;
+mod streams;
 mod target;
 
 use std::process::ExitCode;

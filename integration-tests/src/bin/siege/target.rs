@@ -53,6 +53,7 @@ impl Target {
             amqp: !tls,
             http: !tls,
             mqtt_and_stomp: !tls,
+            stream: !tls,
             ..BrokerOptions::default()
         };
         // Leave headroom for the well-behaved client and for attackers.
@@ -84,6 +85,7 @@ impl Target {
             http: broker.http_address(),
             mqtt: broker.mqtt_endpoint(),
             stomp: broker.stomp_endpoint(),
+            stream: broker.stream_endpoint(),
             websocket: broker.websocket_address(),
         });
         Ok(Target { address, gateways, pid, own: Some(cluster), group, certificates })

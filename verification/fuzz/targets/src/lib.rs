@@ -19,6 +19,7 @@ mod records;
 mod segments;
 mod settings;
 mod stomp;
+mod stream;
 
 pub use amqp::amqp;
 pub use amqp10::amqp10;
@@ -35,6 +36,7 @@ pub use records::records;
 pub use segments::segments;
 pub use settings::settings;
 pub use stomp::stomp;
+pub use stream::stream;
 
 /// A fuzz target.
 pub struct Target {
@@ -45,7 +47,7 @@ pub struct Target {
 }
 
 /// All targets.
-pub const TARGETS: [Target; 17] = [
+pub const TARGETS: [Target; 18] = [
     Target { name: "amqp", run: amqp },
     Target { name: "amqp10", run: amqp10 },
     Target { name: "backups", run: backups },
@@ -63,4 +65,5 @@ pub const TARGETS: [Target; 17] = [
     Target { name: "segments", run: segments },
     Target { name: "settings", run: settings },
     Target { name: "stomp", run: stomp },
+    Target { name: "stream", run: stream },
 ];

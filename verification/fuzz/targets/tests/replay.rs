@@ -79,6 +79,19 @@ fn amqp10_seeds_with_any_one_byte_changed_violate_no_invariant() {
     }
 }
 
+/// Libraries unpack the batches, and none of them may panic.
+#[test]
+fn stream_seeds_with_any_one_bit_changed_violate_no_invariant() {
+    for file in files(&fuzz().join("corpus/stream")) {
+        let seed = fs::read(file).unwrap();
+        for bit in 0..8 * seed.len() {
+            let mut input = seed.clone();
+            input[bit / 8] ^= 1 << (bit % 8);
+            bellwether_fuzz_targets::stream(&input);
+        }
+    }
+}
+
 /// Runs one input. A failure names the file, which can be passed to `cargo fuzz run`.
 fn replay(run: fn(&[u8]), file: &Path) {
     let bytes = fs::read(file).unwrap();

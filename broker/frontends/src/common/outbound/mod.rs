@@ -16,7 +16,8 @@ mod tests;
 use std::sync::Arc;
 use std::time::Instant;
 
-pub(crate) use batch::{ChannelId, Deduplicating, Receipt, Route};
+pub use batch::Route;
+pub(crate) use batch::{ChannelId, Deduplicating, Receipt};
 use batch::{Open, Sealed};
 use bellwether_admission::MessagePermit;
 use bellwether_cluster::dead_letter::Refused;

@@ -7,6 +7,7 @@ mod amqp;
 mod mqtt;
 mod proxy_header;
 mod stomp;
+mod stream;
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -35,6 +36,7 @@ fn main() -> std::io::Result<()> {
     mqtt::seeds(&corpus)?;
     proxy_header::seeds(&corpus)?;
     stomp::seeds(&corpus)?;
+    stream::seeds(&corpus)?;
     backups(&corpus)?;
     settings(&corpus, &read("deploy/bellwether.toml")?)?;
     scenarios(&corpus)
