@@ -20,7 +20,7 @@ import { icon } from "./icons.js";
  * @property {string} title
  * @property {Child} [head] Shown in place of the title.
  * @property {(row: T) => Child} cell
- * @property {string} [style] `number`, and `roomy` or `wide` to hide it on narrower screens.
+ * @property {string} [style] `number`, and `roomy`, `wide` or `widest` to hide it when narrow.
  * @property {string} [sort] The field that the server sorts by.
  * @property {boolean} [hidden]
  */

@@ -51,11 +51,11 @@ function view({ queues, partitioned }, selection) {
     addButton("New queue", openNewQueue),
   ];
   const selected = selection.narrowTo(queues.items);
+  const bar = selected.length > 0 && h("div.row.grow", null, actions(selected));
   const [leader, unhealthy] = [parameter("leader"), parameter("unhealthy")];
   const filters = h(
     "div.row",
     null,
-    selected.length > 0 && actions(selected),
     leader &&
       button(`Led by broker ${leader} ✕`, () => setQuery({ leader: null, page: null }), "small"),
     segments("Health", ["All", "Unhealthy"], unhealthy ? "Unhealthy" : "All", (choice) =>
@@ -73,7 +73,7 @@ function view({ queues, partitioned }, selection) {
   return [
     heading("Queues", { actions: add }),
     partitionedCard(partitioned),
-    pagedCard(queues, { noun: "queues", whenEmpty, filters }, (rows) =>
+    pagedCard(queues, { noun: "queues", whenEmpty, filters: [bar, filters] }, (rows) =>
       table(rows, identify, [selectColumn(rows, selection), ...columns()]),
     ),
   ];
@@ -146,7 +146,7 @@ function columns() {
     },
     rateColumn("Publish", "publish_details", "roomy"),
     rateColumn("Deliver", "deliver_get_details", "roomy"),
-    rateColumn("Ack", "ack_details", "wide"),
+    rateColumn("Ack", "ack_details", "widest"),
     {
       title: "Size",
       sort: "message_bytes",
@@ -159,7 +159,7 @@ function columns() {
       style: "number wide",
       cell: oldest,
     },
-    { title: "Leader", sort: "node", style: "nowrap wide", cell: (one) => brokerName(one.node) },
+    { title: "Leader", sort: "node", style: "nowrap widest", cell: (one) => brokerName(one.node) },
   ];
 }
 
