@@ -18,7 +18,7 @@ use bellwether_protocol::partitions::{
     PARTITION_COUNT_ARGUMENT, PARTITIONS_MAX, Partition, PartitionedStream, SUPER_STREAM_ARGUMENT,
 };
 use bellwether_protocol::stream::{QUEUE_TYPE_ARGUMENT, STREAM_TYPE};
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, join_all};
 use tokio::time::Instant;
 
 use crate::Admission;
@@ -92,8 +92,11 @@ impl Admission {
                 let request = Request::DeleteQueue { queue, if_unused: false, if_empty: false };
                 streams.push((id, self.request(request)?));
             }
+            let mut deletes = Vec::new();
             for (id, admitted) in streams {
-                let deleted = admitted.execute(|_| relay.delete(host, id, false, false)).await;
+                deletes.push(admitted.execute(move |_| relay.delete(host, id, false, false)));
+            }
+            for deleted in join_all(deletes).await {
                 unless_gone(deleted.map(drop))?;
             }
             let delete = self.declarations().delete_exchange(host, name, Unless::Nothing);
