@@ -89,13 +89,7 @@ impl Tree {
         let Some(names) = self.names.get(host).filter(|_| QueueKind::of(id).is_stream()) else {
             return Vec::new();
         };
-        let name = name.as_str();
-        let prefix = name.rmatch_indices('-').find_map(|(at, _)| {
-            let exchange = ExchangeName::new(&name[..at]).ok()?;
-            let (record, _) = self.exchanges.get(&(host.clone(), exchange))?;
-            QueueName::new(&name[..=at]).ok().filter(|_| is_marked(record))
-        });
-        let Some(prefix) = prefix else { return Vec::new() };
+        let Some(prefix) = self.sibling_prefix(host, name) else { return Vec::new() };
         names
             .range(prefix.clone()..)
             .take_while(|(other, _)| other.as_str().starts_with(prefix.as_str()))
@@ -103,6 +97,16 @@ impl Tree {
             .filter(|(_, id)| QueueKind::of(**id).is_stream())
             .filter_map(|(_, id)| Some(self.queue(*id)?.1.replicas.as_slice()))
             .collect()
+    }
+
+    /// `NAME-`, if a stream of this name is placed as a partition of `NAME`.
+    pub fn sibling_prefix(&self, host: &VirtualHost, name: &QueueName) -> Option<QueueName> {
+        let name = name.as_str();
+        name.rmatch_indices('-').find_map(|(at, _)| {
+            let exchange = ExchangeName::new(&name[..at]).ok()?;
+            let (record, _) = self.exchanges.get(&(host.clone(), exchange))?;
+            QueueName::new(&name[..=at]).ok().filter(|_| is_marked(record))
+        })
     }
 
     fn parent_of(&self, id: QueueId) -> Option<&ExchangeName> {
@@ -137,4 +141,43 @@ impl Tree {
 fn is_marked(record: &ExchangeRecord) -> bool {
     let mark = record.amqp.as_ref().and_then(|amqp| amqp.arguments.get(SUPER_STREAM_ARGUMENT));
     mark.is_some_and(|mark| mark.as_bool() != Some(false))
+}
+
+#[cfg(test)]
+mod tests {
+    use bellwether_coordinator::records::AmqpDeclaration;
+    use bellwether_protocol::client::ExchangeKind;
+
+    use super::*;
+    use crate::test_support::{TestBroker, host, options, queue};
+
+    fn declaration(argument: &str, value: serde_json::Value) -> AmqpDeclaration {
+        let mut amqp = AmqpDeclaration { durable: true, ..AmqpDeclaration::default() };
+        amqp.arguments.insert(argument.to_owned(), value);
+        amqp
+    }
+
+    #[tokio::test]
+    async fn partitions_that_are_created_at_once_avoid_each_other() {
+        let broker = TestBroker::new().await;
+        broker.declare("earlier").await;
+        let _other = TestBroker::join(broker.embedded.clone(), 2, Vec::new()).await;
+        broker.until("both are live", |catalog| catalog.live_brokers().len() == 2).await;
+        let name = ExchangeName::new("s").unwrap();
+        let mark = declaration(SUPER_STREAM_ARGUMENT, true.into());
+        let declarations = &broker.declarations;
+        declarations
+            .create_exchange(&host(), &name, ExchangeKind::Direct.into(), mark)
+            .await
+            .unwrap();
+        let create = async |name: &str| {
+            let amqp = Some(declaration("x-queue-type", "stream".into()));
+            let created =
+                declarations.create_queue(&host(), &queue(name), options(1), amqp, false).await;
+            created.unwrap().0.queue
+        };
+        let (first, second) = tokio::join!(create("s-0"), create("s-1"));
+        let tree = broker.catalog.tree();
+        assert_ne!(tree.queue(first).unwrap().1.replicas, tree.queue(second).unwrap().1.replicas);
+    }
 }

@@ -15,6 +15,8 @@ const LOCKS: usize = 32;
 pub(crate) struct BindLocks {
     pub(super) destinations: NamedLocks,
     pub(super) sources: NamedLocks,
+    /// Held while an exchange's partition is created, so that the next placement sees it.
+    pub(super) partitions: NamedLocks,
 }
 
 /// The locks of all queues or exchanges at one end.
@@ -38,8 +40,8 @@ impl NamedLocks {
             return Ok(Turn { _guard, has_waited: false });
         }
         let _guard = tokio::time::timeout_at(deadline, lock.lock()).await.map_err(|_elapsed| {
-            let text = "too many concurrent binds to this queue or exchange; nothing was changed: \
-                        try again";
+            let text = "too many concurrent changes to this queue or exchange; nothing was \
+                        changed: try again";
             ErrorBody::not_done(ErrorCode::TimedOut, text)
         })?;
         Ok(Turn { _guard, has_waited: true })

@@ -19,6 +19,7 @@ use bellwether_shard::names::QueueKind;
 use tokio::time::Instant;
 use uuid::Uuid;
 
+use super::bind_locks::Turn;
 use super::exchanges::{exchange_feature_level, reject_default};
 use super::placement::definition;
 use super::queues::{RACES_MAX, check_options, checked_native, create, raced, reject_reserved};
@@ -61,6 +62,7 @@ impl Declarations {
             wanted.inherited_type = inherits.then(inherited);
         }
         wanted.reads_deduplication = deduplication::has_arguments(wanted.amqp.as_ref());
+        let _turn = self.wait_for_siblings(&wanted).await?;
         let mut in_doubt = false;
         match self.find_or_create_queue(&wanted, &options, is_ephemeral, &mut in_doubt).await {
             Err(error) if in_doubt => Err(ErrorBody { outcome: Outcome::Unknown, ..error }),
@@ -127,6 +129,21 @@ impl Declarations {
             }
         }
         Err(raced())
+    }
+
+    /// Partitions that are created at once, as by an import, would all get the same brokers.
+    async fn wait_for_siblings(
+        &self,
+        wanted: &QueueDefinition,
+    ) -> Result<Option<Turn<'_>>, ErrorBody> {
+        let QueueDefinition { virtual_host: host, name, amqp, .. } = wanted;
+        if !streams::is_stream(amqp.as_ref()) || self.catalog.queue_named(host, name).is_some() {
+            return Ok(None);
+        }
+        let prefix = self.catalog.tree().sibling_prefix(host, name);
+        let Some(prefix) = prefix else { return Ok(None) };
+        let deadline = Instant::now() + REQUEST_TIMEOUT;
+        self.state.bind_locks.partitions.lock((host, prefix), deadline).await.map(Some)
     }
 
     /// Sets `in_doubt` if an attempt may have created a durable queue (G11).

@@ -116,7 +116,17 @@ impl Run<'_> {
         host: &HostPlan,
         retry_until: Option<Instant>,
     ) -> Result<(), Failed> {
-        self.stage(client, &host.declarations, retry_until).await?;
+        // A stream is placed as a partition only if its exchange exists.
+        let leading = host
+            .declarations
+            .iter()
+            .take_while(|chain| {
+                chain.iter().all(|step| matches!(step.operation, Operation::Exchange(_)))
+            })
+            .count();
+        let (exchanges, rest) = host.declarations.split_at(leading);
+        self.stage(client, exchanges, retry_until).await?;
+        self.stage(client, rest, retry_until).await?;
         self.stage(client, &host.bindings, retry_until).await
     }
 
