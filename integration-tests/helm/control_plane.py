@@ -38,7 +38,7 @@ class ControlPlane:
         self._token = secrets.token_hex()
         self._processes: list[subprocess.Popen[bytes]] = []
         self._write_credentials()
-        self._tls = ssl.create_default_context(cafile=directory / "api.crt")
+        self._tls = ssl.create_default_context(cafile=directory / "ca.crt")
         self._start("etcd --data-dir=etcd")
         self._start(
             f"kube-apiserver --bind-address={REMOTE} --advertise-address={REMOTE} "
@@ -50,7 +50,7 @@ class ControlPlane:
         )
         wait_until("the API server is ready", self._is_ready)
         self._start(
-            "kube-controller-manager --kubeconfig=kubeconfig --root-ca-file=api.crt "
+            "kube-controller-manager --kubeconfig=kubeconfig --root-ca-file=ca.crt "
             f"--leader-elect=false --secure-port=0 --controllers={CONTROLLERS}"
         )
         for node, zone in NODES.items():
@@ -98,13 +98,15 @@ class ControlPlane:
         self._processes.append(process)
 
     def _write_credentials(self) -> None:
-        command = (
-            "openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=api -keyout api.key -out api.crt "
-            f"-addext subjectAltName=IP:{REMOTE}"
-        )
-        subprocess.run(command.split(), cwd=self.directory, check=True, capture_output=True)
+        for options in [
+            "-subj /CN=ca -keyout ca.key -out ca.crt -addext keyUsage=keyCertSign",
+            "-subj /CN=api -keyout api.key -out api.crt -CA ca.crt -CAkey ca.key "
+            f"-addext basicConstraints=CA:FALSE -addext subjectAltName=IP:{REMOTE}",
+        ]:
+            command = f"openssl req -x509 -newkey rsa:2048 -nodes {options}"
+            subprocess.run(command.split(), cwd=self.directory, check=True, capture_output=True)
         (self.directory / "tokens").write_text(f"{self._token},test,test,system:masters\n")
-        cluster = {"server": f"https://{REMOTE}:{PORT}", "certificate-authority": "api.crt"}
+        cluster = {"server": f"https://{REMOTE}:{PORT}", "certificate-authority": "ca.crt"}
         config = {
             "clusters": [{"name": "test", "cluster": cluster}],
             "users": [{"name": "test", "user": {"token": self._token}}],
