@@ -13,7 +13,7 @@ use ruzstd::decoding::StreamingDecoder;
 use ruzstd::encoding::{CompressionLevel, compress_to_vec};
 
 use crate::wire::{Wire, read, wire_struct};
-use crate::{Code, Error};
+use crate::{Code, Error, lz4};
 
 /// The largest unpacked batch. It is also the largest window of Zstandard's levels 1 to 19.
 pub const UNPACKED_BYTES_MAX: u32 = 8 * 1024 * 1024;
@@ -115,7 +115,7 @@ impl Compression {
         }
     }
 
-    /// Stops one byte beyond the limit.
+    /// Stops as soon as the limit is exceeded.
     fn decompress(self, data: &Bytes) -> io::Result<Bytes> {
         let limit = u64::from(UNPACKED_BYTES_MAX);
         let source = &data[..];
@@ -123,7 +123,7 @@ impl Compression {
             Compression::None => return Ok(data.clone()),
             Compression::Gzip => Box::new(flate2::bufread::GzDecoder::new(source)),
             Compression::Snappy => Box::new(snap::read::FrameDecoder::new(source)),
-            Compression::Lz4 => Box::new(lz4_flex::frame::FrameDecoder::new(source)),
+            Compression::Lz4 => return lz4::decompress(source, limit as usize).map(Bytes::from),
             Compression::Zstd => {
                 let decoder = StreamingDecoder::new_with_max_window_size(source, limit);
                 Box::new(decoder.map_err(io::Error::other)?)

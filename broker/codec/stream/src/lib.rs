@@ -12,6 +12,7 @@ mod chunk;
 mod client;
 mod code;
 pub mod key;
+mod lz4;
 mod publish;
 mod request;
 mod server;

@@ -1,0 +1,91 @@
+//! The LZ4 frame format. The library's decoder clears a buffer of the announced block size, which
+//! the Go client sets to 4 MiB for every batch, so this one sizes its output by its input.
+//!
+//! ```text
+//! | magic: u32 | flags: u8 | block size: u8 | content size: u64 | checksum: u8 | blocks | 0: u32 |
+//! block: | is stored: 1 bit | size: 31 bits | data | checksum: u32 |
+//! ```
+//!
+//! Numbers are little-endian. The checksums are skipped, as a plain publish has none either.
+
+use std::io;
+
+const MAGIC: [u8; 4] = [0x04, 0x22, 0x4d, 0x18];
+/// The flags for the version and for a dictionary, and their only supported value.
+const FORMAT_FLAGS: u8 = 0xc1;
+const FORMAT: u8 = 0x40;
+const HAS_BLOCK_CHECKSUMS: u8 = 0x10;
+const HAS_CONTENT_SIZE: u8 = 0x08;
+const IS_STORED: u32 = 1 << 31;
+
+const BLOCK_BYTES_MAX: usize = 4 * 1024 * 1024;
+/// The most bytes that one compressed byte stands for.
+const EXPANSION_MAX: usize = 255;
+/// How far a block may refer back into earlier ones.
+const WINDOW_BYTES: usize = 64 * 1024;
+
+/// Stops after the block that exceeds `limit`.
+pub(crate) fn decompress(mut input: &[u8], limit: usize) -> io::Result<Vec<u8>> {
+    let [magic @ .., flags, _block_size] = fixed::<6>(&mut input)?;
+    if magic != MAGIC || flags & FORMAT_FLAGS != FORMAT {
+        return Err(io::Error::other("it is not a frame of version 1 without a dictionary"));
+    }
+    if flags & HAS_CONTENT_SIZE != 0 {
+        fixed::<8>(&mut input)?;
+    }
+    let [_checksum] = fixed::<1>(&mut input)?;
+    let mut plain = Vec::new();
+    while plain.len() <= limit {
+        let head = u32::from_le_bytes(fixed(&mut input)?);
+        if head == 0 {
+            break;
+        }
+        let size = (head & !IS_STORED) as usize;
+        let (block, rest) = input.split_at_checked(size).ok_or(io::ErrorKind::UnexpectedEof)?;
+        input = rest;
+        if head & IS_STORED != 0 {
+            plain.extend_from_slice(block);
+        } else {
+            append_block(block, &mut plain)?;
+        }
+        if flags & HAS_BLOCK_CHECKSUMS != 0 {
+            fixed::<4>(&mut input)?;
+        }
+    }
+    Ok(plain)
+}
+
+fn append_block(block: &[u8], plain: &mut Vec<u8>) -> io::Result<()> {
+    let mut output = vec![0; BLOCK_BYTES_MAX.min(block.len() * EXPANSION_MAX)];
+    let window = &plain[plain.len().saturating_sub(WINDOW_BYTES)..];
+    let written = lz4_flex::block::decompress_into_with_dict(block, &mut output, window);
+    plain.extend_from_slice(&output[..written.map_err(io::Error::other)?]);
+    Ok(())
+}
+
+fn fixed<const N: usize>(input: &mut &[u8]) -> io::Result<[u8; N]> {
+    let mut bytes = [0; N];
+    io::Read::read_exact(input, &mut bytes)?;
+    Ok(bytes)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::Write;
+
+    use lz4_flex::frame::{BlockMode, BlockSize, FrameEncoder, FrameInfo};
+
+    #[test]
+    fn linked_blocks_with_every_optional_field_are_read() {
+        let plain = b"one block refers to the last".repeat(6_000);
+        let info = FrameInfo::new()
+            .block_size(BlockSize::Max64KB)
+            .block_mode(BlockMode::Linked)
+            .block_checksums(true)
+            .content_checksum(true)
+            .content_size(Some(plain.len() as u64));
+        let mut encoder = FrameEncoder::with_frame_info(info, Vec::new());
+        encoder.write_all(&plain).unwrap();
+        assert!(super::decompress(&encoder.finish().unwrap(), usize::MAX).unwrap() == plain);
+    }
+}
