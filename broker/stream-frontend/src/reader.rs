@@ -20,6 +20,9 @@ use crate::streams::Stream;
 
 /// The most messages in a chunk. Clients buffer one chunk for each credit.
 const CHUNK_MESSAGES_MAX: u32 = 8_192;
+/// The limit of a reader's first chunk. It doubles with each chunk, so that a consumer that gives
+/// single credits to look at a few messages does not get thousands.
+const FIRST_CHUNK_MESSAGES_MAX: u32 = 128;
 
 /// Only the relay's byte window limits what is read ahead.
 const OPTIONS: SubscribeOptions = SubscribeOptions {
@@ -36,6 +39,7 @@ pub type Waker = Arc<dyn Fn() + Send + Sync>;
 
 pub struct Reader {
     relayed: relay::Subscription,
+    messages_max: u32,
     /// The end of a run that did not fit in the last chunk.
     rest: Option<(DeliveredRun, MemoryCharge)>,
 }
@@ -49,7 +53,7 @@ impl Reader {
     ) -> Result<Reader, Failure> {
         let uses = Uses { stream: Ok(Box::new(terms)), queue: Ok(()), holds_messages: false };
         let relayed = client.attach(stream.key(), (OPTIONS, uses), waker).await?;
-        Ok(Reader { relayed, rest: None })
+        Ok(Reader { relayed, messages_max: FIRST_CHUNK_MESSAGES_MAX, rest: None })
     }
 
     /// Writes the next chunk, and returns whether there was one.
@@ -93,7 +97,8 @@ impl Reader {
         if let Some((run, _charge)) = self.rest.take() {
             return Some(run);
         }
-        let Taken { first_id, run } = self.relayed.take(CHUNK_MESSAGES_MAX)?;
+        let Taken { first_id, run } = self.relayed.take(self.messages_max)?;
+        self.messages_max = CHUNK_MESSAGES_MAX.min(2 * self.messages_max);
         // The reader has no cursor, so this only makes the relay forget the messages.
         let ids = first_id..first_id + u64::from(run.messages.count());
         self.relayed.settle(Settlement::Ack, &[ids]);
