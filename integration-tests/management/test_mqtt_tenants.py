@@ -31,12 +31,12 @@ class Tenants(unittest.TestCase):
         return {row["vhost"]: row for row in rows}
 
     def test_bursts_from_amqp_lose_nothing_below_the_budget_and_stop_at_it(self):
-        devices, channels = 100, []
+        devices, channels = 10, []
         for vhost in ("a", "b", "c", "d"):
             client = self.client(vhost)
             # Each group has its own entry in the backlog, as a device would.
             for number in range(devices):
-                client.subscribe(f"$share/{number}{'x' * 900}/news")
+                client.subscribe(f"$share/{number}{'x' * 10_000}/news")
             client.close()
             channels.append(self.enterContext(self.broker.amqp(ADMIN, vhost)).channel())
             channels[-1].tx_select()
