@@ -90,10 +90,15 @@ impl Planner {
         let Some(current) = found.policies.get(&wanted.policy.name) else {
             return Some(self.create(object, Operation::Put(put)));
         };
+        // An export's definition lacks the keys that RabbitMQ does not know.
+        let effect_differs =
+            crate::policy::definition(wanted) != crate::policy::definition(current);
         // Compare exports, so that importing the cluster's own export changes nothing.
         let (wanted, current) = (exported_policy(wanted, host), exported_policy(current, host));
         let keys = ["pattern", "apply-to", "definition", "priority"];
-        self.replace(object, &flagged(keys.map(|key| (key, wanted[key] != current[key]))), put)
+        let differs =
+            |key: &str| wanted[key] != current[key] || (key == "definition" && effect_differs);
+        self.replace(object, &flagged(keys.map(|key| (key, differs(key)))), put)
     }
 
     fn plan_exchange(

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use bellwether_amqp::options::Settings;
+use bellwether_amqp::options::{Settings, deduplication_arguments, is_deduplication_argument, key};
 use bellwether_amqp::{hash_exchange, is_deduplicating, is_delayed};
 use bellwether_client::{AmqpDeclaration, Client, Destination, ExchangeKind};
 use bellwether_protocol::deduplication::DEDUPLICATING_TYPE;
@@ -10,7 +10,7 @@ use bellwether_protocol::delayed_exchange::{DELAYED_TYPE, DELAYED_TYPE_ARGUMENT}
 use bellwether_protocol::groups::GROUP_BY_ARGUMENT;
 use bellwether_protocol::hash_exchange::HashExchange;
 use bellwether_protocol::stream::{QUEUE_TYPE_ARGUMENT, STREAM_TYPE};
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::{Map, Value};
 
 use crate::outcome::Failure;
@@ -20,7 +20,7 @@ use crate::outcome::Failure;
 pub struct AmqpJson {
     #[serde(default)]
     pub exchanges: BTreeMap<String, DeclarationJson>,
-    #[serde(default)]
+    #[serde(default, deserialize_with = "restorable_queues")]
     pub queues: BTreeMap<String, DeclarationJson>,
 }
 
@@ -42,6 +42,7 @@ impl AmqpJson {
             };
             declarations.insert(object.name().to_owned(), DeclarationJson { durable, arguments });
         }
+        found.queues.values_mut().for_each(DeclarationJson::drop_invalid_deduplication);
         Ok(found)
     }
 
@@ -108,7 +109,25 @@ impl AmqpJson {
     }
 }
 
+fn restorable_queues<'de, D: Deserializer<'de>>(
+    from: D,
+) -> Result<BTreeMap<String, DeclarationJson>, D::Error> {
+    let mut queues = BTreeMap::<String, DeclarationJson>::deserialize(from)?;
+    queues.values_mut().for_each(DeclarationJson::drop_invalid_deduplication);
+    Ok(queues)
+}
+
 impl DeclarationJson {
+    /// Releases up to 0.1.4 stored and ignored any values. No queue could be created with them now.
+    fn drop_invalid_deduplication(&mut self) {
+        let is_stream = self.arguments.get(QUEUE_TYPE_ARGUMENT).is_some_and(|it| it == STREAM_TYPE);
+        let lacks_ttl =
+            |it: Settings| is_stream && it.flag(key::DEDUPLICATION) && !it.has(key::CACHE_TTL);
+        if deduplication_arguments(&self.arguments).ok().is_none_or(lacks_ttl) {
+            self.arguments.retain(|name, _| !is_deduplication_argument(name));
+        }
+    }
+
     pub fn declaration(&self) -> AmqpDeclaration {
         let arguments = Value::Object(self.arguments.clone()).to_string();
         AmqpDeclaration { durable: self.durable, arguments }
