@@ -23,9 +23,7 @@ class Formats(ScheduleTest):
         self.fixtures = Path(shutil.copytree(FIXTURES, self.cluster.path / "fixtures"))
 
     def restore(self, name, *flags):
-        return json.loads(
-            self.cluster.cli("restore", str(self.fixtures / name), "--json", *flags)
-        )
+        return json.loads(self.cluster.cli("restore", str(self.fixtures / name), "--json", *flags))
 
     def restore_release(self, release):
         self.restore(f"release-{release}.json", "--users")
@@ -34,9 +32,7 @@ class Formats(ScheduleTest):
         self.assertEqual(self.bodies("orders")[:2], ["first", "second"])
         self.assertIn("app", self.cluster.cli("user", "list"))
 
-    def test_a_retyped_built_in_exchange_gets_its_own_type_and_keeps_suitable_bindings(
-        self,
-    ):
+    def test_a_retyped_built_in_exchange_gets_its_own_type_and_keeps_suitable_bindings(self):
         path = self.fixtures / "retyped.json"
         self.cluster.cli("queue", "declare", "jobs")
         self.cluster.cli("backup", str(path))
@@ -44,20 +40,11 @@ class Formats(ScheduleTest):
         saved["exchanges"] = {"amq.topic": "fanout", "amq.direct": "headers"}
         saved["bindings"] = [
             {"exchange": "amq.topic", "queue": "jobs", "routing_key": "news"},
-            {
-                "exchange": "amq.direct",
-                "queue": "jobs",
-                "routing_key": "",
-                "arguments": {"a": 1},
-            },
+            {"exchange": "amq.direct", "queue": "jobs", "routing_key": "", "arguments": {"a": 1}},
         ]
         path.write_text(json.dumps(saved))
-        self.assertEqual(
-            [self.restore(path.name)["bindings"] for _ in range(2)], [1, 0]
-        )
-        self.assertEqual(
-            self.http.get("/api/exchanges/%2F/amq.topic").json["type"], "topic"
-        )
+        self.assertEqual([self.restore(path.name)["bindings"] for _ in range(2)], [1, 0])
+        self.assertEqual(self.http.get("/api/exchanges/%2F/amq.topic").json["type"], "topic")
 
     def test_release_0_1_0(self):
         self.restore_release("0.1.0")
@@ -74,9 +61,7 @@ class Formats(ScheduleTest):
         self.assertEqual(self.restore("cluster-format-1", "--all")["warnings"], [])
         keys = [message["routing_key"] for message in self.browse("orders")["items"]]
         self.assertEqual(keys, ["order.new", "order.new", "orders"])
-        self.assertEqual(
-            self.cluster.cli("stream", "read", "events", "--cursor=c"), "second\n"
-        )
+        self.assertEqual(self.cluster.cli("stream", "read", "events", "--cursor=c"), "second\n")
         self.declare("dead")
         self.wait_for("dead", ["rejected"])
 
@@ -87,22 +72,16 @@ class Formats(ScheduleTest):
         )
         self.cluster.cli("backup", str(path))
         self.cluster.cli("queue", "delete", "invoices")
-        path.write_text(
-            path.read_text().replace('"x-cache-ttl": 1000', '"x-cache-ttl": -1')
-        )
+        path.write_text(path.read_text().replace('"x-cache-ttl": 1000', '"x-cache-ttl": -1'))
         self.restore(path.name)
         policy = {"vhost": "/", "name": "p", "pattern": "invoices"}
         # The second import changes only a key that RabbitMQ lacks.
         for ttl in (1, 3650 * 86_400_000):
             policy["definition"] = {"message-deduplication": True, "cache-ttl": ttl}
-            self.assertLess(
-                self.http.post("/api/definitions", {"policies": [policy]}).status, 300
-            )
+            self.assertLess(self.http.post("/api/definitions", {"policies": [policy]}).status, 300)
         self.restore("data-format-4.backup", "--data")
         for key in ("left", "stays", "new"):
-            self.cluster.cli(
-                "publish", "--queue=invoices", f"--deduplication-key={key}", key
-            )
+            self.cluster.cli("publish", "--queue=invoices", f"--deduplication-key={key}", key)
         self.assertEqual(self.bodies("invoices"), ["second", "new"])
 
     def test_a_damaged_or_newer_backup_of_a_cluster_restores_nothing(self):

@@ -31,18 +31,14 @@ class Deduplication(BackupTest):
         return bodies
 
     def declare_exchange(self, *queues):
-        self.cli(
-            "exchange declare once --kind x-message-deduplication --cache-size 100"
-        )
+        self.cli("exchange declare once --kind x-message-deduplication --cache-size 100")
         for queue in queues:
             self.declare(queue, "once")
 
     def test_the_manuals_example(self):
         [example] = re.findall(r"```python\n(.*?)```", MANUAL.read_text(), re.DOTALL)
         exec(example, {"pika": pika, "channel": self.channel.connection.channel()})
-        figures = self.http.get(f"/api/queues/{self.vhost}/invoices").json[
-            "deduplication"
-        ]
+        figures = self.http.get(f"/api/queues/{self.vhost}/invoices").json["deduplication"]
         self.assertEqual((figures["keys"], figures["duplicates"]), (1, 1))
 
     def test_all_protocols_share_the_keys(self):
@@ -50,20 +46,12 @@ class Deduplication(BackupTest):
         self.channel.queue_bind("jobs", "amq.topic", "jobs")
         second, third = self.cluster.brokers[1:]
         amqp10 = self.enterContext(closing(Amqp10Client(second.amqp_url, self.vhost)))
-        stomp = self.enterContext(
-            closing(StompClient(third.stomp_url, vhost=self.vhost))
-        )
+        stomp = self.enterContext(closing(StompClient(third.stomp_url, vhost=self.vhost)))
         login = (f"{self.vhost}:guest", "guest")
-        mqtt = self.enterContext(
-            closing(MqttClient(third.mqtt_url, "device", login=login))
-        )
+        mqtt = self.enterContext(closing(MqttClient(third.mqtt_url, "device", login=login)))
 
         def over_amqp10(key):
-            fields = {
-                "address": "/queues/jobs",
-                "inferred": True,
-                "properties": {KEY: key},
-            }
+            fields = {"address": "/queues/jobs", "inferred": True, "properties": {KEY: key}}
             amqp10.send(proton.Message(key.encode(), **fields))
 
         ways = {
@@ -73,9 +61,7 @@ class Deduplication(BackupTest):
                 "SEND", {"destination": "/queue/jobs", KEY: key}, key.encode()
             ),
             "mqtt": lambda key: mqtt.publish("jobs", key, headers={KEY: key}),
-            "native": lambda key: self.cli(
-                f"publish --queue jobs --deduplication-key {key} {key}"
-            ),
+            "native": lambda key: self.cli(f"publish --queue jobs --deduplication-key {key} {key}"),
         }
         for name, send in ways.items():
             send(name)
@@ -96,23 +82,15 @@ class Deduplication(BackupTest):
         worker.basic_ack(worker.basic_get("jobs")[0].delivery_tag)
         worker.basic_get("jobs")
         for key in "aab":
-            worker.basic_publish(
-                "", "jobs", key, pika.BasicProperties(headers={KEY: key})
-            )
+            worker.basic_publish("", "jobs", key, pika.BasicProperties(headers={KEY: key}))
         worker.tx_commit()
         self.assertEqual(self.take("jobs"), ["a"])
 
-    def test_a_policy_drops_a_resend_but_not_the_job_that_its_worker_publishes_again(
-        self,
-    ):
+    def test_a_policy_drops_a_resend_but_not_the_job_that_its_worker_publishes_again(self):
         self.cli("policy set resends jobs --deduplicate-by message-id --cache-ttl 1h")
         self.declare("jobs")
-        self.publish(
-            "", "jobs", "job", message_id="1", headers={"a": 1, "b": 2}, timestamp=1
-        )
-        self.publish(
-            "", "jobs", "job", message_id="1", headers={"b": 2, "a": 1}, timestamp=2
-        )
+        self.publish("", "jobs", "job", message_id="1", headers={"a": 1, "b": 2}, timestamp=1)
+        self.publish("", "jobs", "job", message_id="1", headers={"b": 2, "a": 1}, timestamp=2)
         worker = self.channel.connection.channel()
         method, properties, body = worker.basic_get("jobs")
         worker.basic_publish("", "jobs", body, properties)
@@ -132,21 +110,15 @@ class Deduplication(BackupTest):
         self.assertEqual(self.bodies("jobs", 1), ["job"])
 
     def test_a_delayed_message_is_checked_once_by_a_queue_and_by_an_exchange(self):
-        self.cli(
-            "exchange declare later --kind x-delayed-message --delayed-type fanout"
-        )
+        self.cli("exchange declare later --kind x-delayed-message --delayed-type fanout")
         self.declare("jobs", "later", **FOR_AN_HOUR)
         self.declare_exchange("plain")
         self.channel.exchange_bind("once", "later")
         for key in "aab":
             self.publish("later", "", key, headers={KEY: key, "x-delay": 10})
-        self.assertEqual(
-            [self.bodies(queue, 2) for queue in ("jobs", "plain")], [["a", "b"]] * 2
-        )
+        self.assertEqual([self.bodies(queue, 2) for queue in ("jobs", "plain")], [["a", "b"]] * 2)
 
-    def test_an_exchange_has_no_key_of_an_unroutable_message_or_of_its_predecessor(
-        self,
-    ):
+    def test_an_exchange_has_no_key_of_an_unroutable_message_or_of_its_predecessor(self):
         for _ in range(2):
             self.declare_exchange()
             self.send("", "a", "unroutable", exchange="once")
@@ -169,9 +141,7 @@ class Deduplication(BackupTest):
             self.send(queue, "stays", "second", exchange=exchange)
         self.round_trip()
         self.disconnect()
-        self.cluster.wait_for_restart(
-            self.cluster.kill(self.cli("queue describe jobs")["leader"])
-        )
+        self.cluster.wait_for_restart(self.cluster.kill(self.cli("queue describe jobs")["leader"]))
         self.connect()
         for exchange, queue in routes:
             for key in ("left", "stays", "new"):
@@ -179,11 +149,7 @@ class Deduplication(BackupTest):
             self.assertEqual(self.bodies(queue, 2), ["second", "new"])
 
     def test_explain_names_a_window_that_has_shrunk(self):
-        self.cli(
-            "stream declare log --deduplicate-by header --cache-ttl 1h --cache-size 1"
-        )
+        self.cli("stream declare log --deduplicate-by header --cache-ttl 1h --cache-size 1")
         for key in "abc":
             self.send("log", key, key)
-        eventually(
-            "it is named", lambda: "has shrunk" in str(self.cli("queue explain log"))
-        )
+        eventually("it is named", lambda: "has shrunk" in str(self.cli("queue explain log")))
