@@ -11,7 +11,7 @@ shift
 keys="${KEYS:-1000000}"
 port="${PORT:-7600}"
 work="$(mktemp -d)"
-trap 'jobs -p | xargs -r kill; wait; rm -rf "$work"' EXIT
+trap 'jobs -p | xargs -r kill || true; wait; rm -rf "$work"' EXIT
 
 "$binary" dev --base-port "$port" --amqp-base-port 0 --http-base-port 0 --data "$work/data" \
     --json </dev/null >"$work/ready" 2>"$work/log" &

@@ -240,8 +240,12 @@ fn fields_of_a_later_version_are_skipped() {
         let later = with_another_field(&body(&frame));
         assert_eq!(BrokerFrame::decode(later, &Limits::CLIENT), Ok(frame), "{name}");
     }
-    let has_all_fields =
-        |name: &str| !matches!(name, "Positions" | "Forward" | "ForwardUnsure" | "ForwardWaited");
+    let has_all_fields = |name: &str| {
+        !matches!(
+            name,
+            "Positions" | "Forward" | "ForwardUnsure" | "ForwardResent" | "ForwardWaited"
+        )
+    };
     for (name, frame) in samples::peer_frames().into_iter().filter(|(name, _)| has_all_fields(name))
     {
         let later = with_another_field(&body(&frame));
@@ -252,8 +256,12 @@ fn fields_of_a_later_version_are_skipped() {
 /// Adds `{"new": [1, 2.0, ext]}` at the end of the frame's array.
 fn with_another_field(frame: &Bytes) -> Bytes {
     let mut later = BytesMut::from(&frame[..]);
-    assert!((0x90..0x9f).contains(&later[0]), "a short array");
-    later[0] += 1;
+    let count_at = match later[0] {
+        0x90..0x9f => 0,
+        0xdc => 2,
+        marker => panic!("{marker:#x} does not start an array that can grow"),
+    };
+    later[count_at] += 1;
     later.put_slice(&[0x81, 0xa3, b'n', b'e', b'w', 0x93, 0x01, 0xca, 0x40, 0, 0, 0, 0xd4, 1, 1]);
     later.freeze()
 }

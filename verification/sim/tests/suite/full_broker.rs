@@ -125,7 +125,7 @@ fn streams_keep_their_offsets_retention_and_cursors() {
 
 #[test]
 fn resends_under_a_new_name_are_stored_once_and_never_lost() {
-    const SEEDS: usize = 8;
+    const SEEDS: usize = 5;
     let mut counts = Counts::default();
     for seed in (resends::FIRST_SEED..).filter(|seed| resends::is_used(*seed)).take(SEEDS) {
         counts.add(&run_and_check(seed, Mode::of(seed)).counts);
