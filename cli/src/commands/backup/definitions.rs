@@ -132,6 +132,11 @@ pub async fn backup(args: &BackupArgs, file: &Path) -> Result<(), Failure> {
 pub async fn restore(args: RestoreArgs) -> Result<(), Failure> {
     let in_file = |why: String| Failure::Usage(format!("{}: {why}", args.file.display()));
     let text = read_file(&args.file).map_err(|error| in_file(error.to_string()))?;
+    if super::piped::is_archive(&text) {
+        return Err(Failure::usage(
+            "the backup is a tar archive: pipe it into `bellwether restore --all -`",
+        ));
+    }
     if bellwether_definitions::Document::is_rabbitmq(&text) {
         return super::rabbitmq::restore(&args, &text).await;
     }

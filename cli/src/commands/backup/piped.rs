@@ -27,6 +27,13 @@ pub fn is_piped(file: &Path) -> bool {
     file.as_os_str() == "-"
 }
 
+/// Whether `bytes` start with a tar header.
+pub fn is_archive(bytes: &[u8]) -> bool {
+    const MAGIC_AT: usize = 257;
+    let magic = bytes.get(MAGIC_AT..).unwrap_or_default();
+    magic.starts_with(b"ustar\0") || magic.starts_with(b"ustar  \0")
+}
+
 /// A backup on its way to standard output.
 pub struct Outgoing(TempDir);
 
@@ -232,6 +239,7 @@ mod tests {
     #[test]
     fn empty_truncated_and_other_input_is_refused() {
         let whole = archive();
+        assert!(is_archive(&whole) && !is_archive(b"{}"));
         for (input, why) in [
             (&whole[..0], "it is empty"),
             (&whole[..100], "not a complete tar archive"),
