@@ -47,4 +47,6 @@ class DayHistory(QueueTest):
         self.assertNotIn(minute, recent())
         for path in ("/api/overview", "/api/vhosts/%2F", "/api/queues/%2F/orders"):
             self.assertEqual(lengths(self.http, path)[minute], 3)
-        self.assertEqual(lengths(self.http.as_user("other", "pencil"))[minute], 0)
+        other = self.http.as_user("other", "pencil")
+        self.expect(200, other.get("/api/overview" + DAY))
+        self.assertEqual(lengths(other)[minute], 0)

@@ -87,6 +87,7 @@ class DailyWork(BrowserTest, QueueTest):
         for action in ("Resume", "Purge"):
             self.browser.click(action)
             self.browser.submit()
+            self.browser.see("button", "Pause")
         self.assertEqual([self.bodies(name) for name in names], [[], ["kept"], []])
         self.browser.click("Delete")
         self.browser.submit()

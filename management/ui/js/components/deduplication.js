@@ -35,7 +35,7 @@ export function deduplicationCard(figures, options, prefix) {
       facts([
         ["Key", key],
         ["Window", ttl > 0 && `${duration(ttl)} after the first message`],
-        ["Cache size", size > 0 && counted(size, "key")],
+        ["Cache size", size > 0 && `${counted(size, "key")} of messages that have left`],
         ["Keys held", [count(figures.keys), muted(` (${bytes(figures.bytes)})`)]],
         ["Duplicates dropped", count(figures.duplicates)],
         ["Keys forgotten early", figures.forgotten_early > 0 && count(figures.forgotten_early)],

@@ -33,7 +33,7 @@ function view(exchanges) {
         { title: "Type", sort: "type", cell: (one) => badge(one.type, "accent") },
         {
           title: "Settings",
-          style: "roomy",
+          style: "roomy narrow",
           cell: (one) => chips(exchangeFlags(one), pairs(one.arguments)),
         },
         { title: "Policy", style: "roomy", cell: (one) => one.policy && name(one.policy) },

@@ -115,6 +115,7 @@ function view(data, browser) {
   return [
     heading(title, { above, below, actions: actions(queue, access) }),
     queue.paused &&
+      !explanation &&
       notice("warning", "Deliveries are paused. Consumers get nothing, and publishing goes on."),
     explanation && diagnosis(explanation),
     queue.messages_dlx
