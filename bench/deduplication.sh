@@ -22,8 +22,10 @@ done
 
 sample_memory() {
     while sleep 1; do
-        curl --silent --noproxy '*' "http://127.0.0.1:[$((port + 6))-$((port + 8))]/metrics" |
-            awk '/^bellwether_memory_pool_bytes.*producer_tables/ { print $2 }'
+        curl --silent --show-error --noproxy '*' \
+            "http://127.0.0.1:[$((port + 6))-$((port + 8))]/metrics" |
+            awk '/^bellwether_memory_pool_bytes.*producer_tables/ { print $2 }' ||
+            echo "a memory sample failed" >&2
     done
 }
 
@@ -43,9 +45,11 @@ for _ in $(seq "${ROUNDS:-3}"); do
     rate --keys "$keys" "$@" >>"$work/keyed"
 done
 
+[[ -s "$work/memory" ]] || echo "the run ended without a memory sample; raise KEYS" >&2
+peak="$(sort -n "$work/memory" | tail -n 1)"
 plain="$(median "$work/plain")"
 keyed="$(median "$work/keyed")"
 percent=$((100 * keyed / plain))
-bytes=$(($(sort -n "$work/memory" | tail -n 1) / keys))
+bytes=$((${peak:-0} / keys))
 echo "plain: $plain messages/s; with $keys keys: $keyed messages/s ($percent%), $bytes bytes a key"
 ((percent >= 70 && bytes > 0 && bytes <= 64))
