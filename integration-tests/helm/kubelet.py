@@ -40,10 +40,16 @@ class Pod:
         api.call("POST", f"{self._path}/binding", binding)
         self.sandbox = Sandbox(api, image, manifest, next(ADDRESS_NUMBERS))
 
-    def execute(self, *command: str) -> subprocess.CompletedProcess[str]:
-        """Like `kubectl exec`."""
+    def execute(
+        self, *command: str, timeout: float = TIMEOUT_SECONDS
+    ) -> subprocess.CompletedProcess[str]:
+        """Like `kubectl exec`. A command that takes longer than `timeout` seconds is killed."""
         process = self.sandbox.start(self._container, command, subprocess.PIPE)
-        output, errors = process.communicate(timeout=TIMEOUT_SECONDS)
+        try:
+            output, errors = process.communicate(timeout=timeout)
+        except subprocess.TimeoutExpired:
+            os.killpg(process.pid, signal.SIGKILL)
+            output, errors = process.communicate()
         return subprocess.CompletedProcess(command, process.returncode, output, errors)
 
     def run(self) -> None:
@@ -85,7 +91,8 @@ class Pod:
 
     def _passes(self, probe: Any) -> bool:
         if "exec" in probe:
-            return self.execute(*probe["exec"]["command"]).returncode == 0
+            done = self.execute(*probe["exec"]["command"], timeout=probe["timeoutSeconds"])
+            return done.returncode == 0
         ports = {port["name"]: port["containerPort"] for port in self._container["ports"]}
         request = probe["httpGet"]
         url = f"http://{self.sandbox.address}:{ports[request['port']]}{request['path']}"
