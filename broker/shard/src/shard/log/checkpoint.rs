@@ -14,6 +14,10 @@ use crate::names::QueueKind;
 /// A checkpoint must save this many bytes, of replay or of dead data, for each byte that it takes.
 const PAYBACK_FACTOR: u64 = 2;
 
+/// Deduplication keys count this many more times. A full window is as large in every checkpoint,
+/// and confirms wait while it is written, so a longer replay is the smaller cost.
+const KEYS_SURCHARGE: u64 = 8;
+
 /// A state up to this size costs about as much as the one record that has changed it.
 const FREE_BYTES_MAX: u64 = 256;
 
@@ -69,8 +73,7 @@ impl ReplicatedLog {
     /// Whether the log has grown enough to pay for writing the old state again.
     pub fn has_outgrown_checkpoint(&self, logs: &Logs) -> bool {
         let cost = self.checkpoint_cost().min(self.last_checkpoint.stored_bytes);
-        // A full window is as large in every checkpoint, so a longer replay is the smaller cost.
-        let cost = cost + self.machine.key_bytes().min(cost * PAYBACK_FACTOR);
+        let cost = cost + self.machine.key_bytes().min(cost) * KEYS_SURCHARGE;
         logs.contains(self.id) && is_paid(cost, logs.growth_since_checkpoint(self.id))
     }
 
