@@ -21,8 +21,8 @@ use crate::{ApiError, Caller};
 
 const ONE: &str = "/api/exchanges/{vhost}/{name}";
 
-/// How many delay queues a listing asks for their counts at once.
-const CONCURRENT_COUNTS: usize = 16;
+/// How many virtual hosts or delay queues a listing asks for their figures at once.
+const CONCURRENT_QUERIES: usize = 16;
 
 pub(super) fn routes() -> Vec<Route> {
     let body = json!({
@@ -149,9 +149,14 @@ async fn list(caller: Caller, path: Segments, listing: Listing) -> Written {
     let found = select(&caller, scope::hosts(&caller, &path).await?, &listing, &window).await?;
     let mut page = Page::default();
     (page.total, page.filtered) = (found.total, found.filtered);
-    for of_host in found.items.chunk_by(|one, next| one.0 == next.0) {
-        let traffic = traffic(&caller, &of_host[0].0).await?;
-        for some in of_host.chunks(CONCURRENT_COUNTS) {
+    let by_host: Vec<_> = found.items.chunk_by(|one, next| one.0 == next.0).collect();
+    let mut traffic_by_host = Vec::new();
+    for some in by_host.chunks(CONCURRENT_QUERIES) {
+        let queries: Vec<_> = some.iter().map(|of_host| traffic(&caller, &of_host[0].0)).collect();
+        traffic_by_host.extend(try_join_all(queries).await?);
+    }
+    for (of_host, traffic) in by_host.into_iter().zip(traffic_by_host) {
+        for some in of_host.chunks(CONCURRENT_QUERIES) {
             let rows: Vec<_> =
                 some.iter().map(|(host, one)| Row::new(&caller, host, one, &traffic)).collect();
             page.items.extend(try_join_all(rows).await?);
