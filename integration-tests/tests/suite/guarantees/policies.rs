@@ -60,7 +60,7 @@ async fn only_a_policy_for_streams_changes_their_retention() {
     run("policy delete keep").await.expect_success();
     limit_becomes(2 << 10).await;
     let refused = run("policy set keep events --max-age 1d --max-length 5").await.expect_failure(2);
-    assert!(refused.contains("no other option"), "{refused}");
+    assert!(refused.contains("no other limit"), "{refused}");
 }
 
 impl Scenario {

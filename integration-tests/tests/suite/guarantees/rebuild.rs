@@ -33,8 +33,16 @@ impl Scenario {
     }
 
     async fn listings(&self) -> Vec<String> {
-        let mut listings = Vec::new();
-        for what in ["exchange", "binding", "policy", "user", "cluster config"] {
+        let exchanges = self.administer("exchange list --json").await;
+        let mut exchanges: Vec<serde_json::Map<String, serde_json::Value>> =
+            serde_json::from_str(&exchanges).unwrap();
+        // The traffic counters start again with the brokers.
+        let counters = ["published", "routed", "dropped", "returned"];
+        for exchange in &mut exchanges {
+            exchange.retain(|key, _| !counters.contains(&key.trim_end_matches("_rate")));
+        }
+        let mut listings = vec![format!("{exchanges:?}")];
+        for what in ["binding", "policy", "user", "cluster config"] {
             listings.push(self.administer(&format!("{what} list --json")).await);
         }
         listings
