@@ -133,8 +133,8 @@ class Statistics(ClusterTest):
         checks, port = "/api/health/checks", urlsplit(self.http.url).port
         for check in ("alarms", "is-in-service", f"port-listener/{port}", "protocol-listener/amqp"):
             self.assertEqual(self.expect(200, self.http.get(f"{checks}/{check}")), {"status": "ok"})
-        failed = self.expect(503, self.http.get(f"{checks}/protocol-listener/mqtt,stream"))
-        self.assertEqual((failed["status"], failed["missing"]), ("failed", ["stream"]))
+        failed = self.expect(503, self.http.get(f"{checks}/protocol-listener/mqtt,stream,xmpp"))
+        self.assertEqual((failed["status"], failed["missing"]), ("failed", ["xmpp"]))
         self.expect(503, self.http.get(f"{checks}/port-listener/1"))
         self.expect(400, self.http.get(f"{checks}/certificate-expiration/1/ages"))
 
