@@ -1,5 +1,7 @@
 //! `/api/exchanges`: listing, declaring and deleting exchanges.
 
+use std::collections::BTreeSet;
+
 use axum::http::StatusCode;
 use bellwether_client::stats::{ExchangeStats, Page, QueueActivity};
 use bellwether_client::{
@@ -21,8 +23,8 @@ use crate::{ApiError, Caller};
 
 const ONE: &str = "/api/exchanges/{vhost}/{name}";
 
-/// How many virtual hosts or delay queues a listing asks for their figures at once.
-const CONCURRENT_QUERIES: usize = 16;
+/// How many delay queues a listing asks for their counts at once.
+const CONCURRENT_COUNTS: usize = 16;
 
 pub(super) fn routes() -> Vec<Route> {
     let body = json!({
@@ -141,6 +143,13 @@ async fn traffic(caller: &Caller, host: &VirtualHost) -> Result<Vec<ExchangeStat
     Ok(caller.any_client().await?.overview(Some(host)).await?.exchanges)
 }
 
+/// The virtual hosts with a queue, a stored exchange, a client or an unroutable message. A listing
+/// saves the traffic query for the others.
+async fn used_hosts(caller: &Caller) -> Result<BTreeSet<VirtualHost>, ApiError> {
+    let overview = caller.any_client().await?.overview(None).await?;
+    Ok(overview.virtual_hosts.into_iter().map(|host| host.name).collect())
+}
+
 async fn list(caller: Caller, path: Segments, listing: Listing) -> Written {
     let window = match listing.reverse {
         false => listing.window(|field| (field == "name").then_some(Order::Name)),
@@ -150,13 +159,12 @@ async fn list(caller: Caller, path: Segments, listing: Listing) -> Written {
     let mut page = Page::default();
     (page.total, page.filtered) = (found.total, found.filtered);
     let by_host: Vec<_> = found.items.chunk_by(|one, next| one.0 == next.0).collect();
-    let mut traffic_by_host = Vec::new();
-    for some in by_host.chunks(CONCURRENT_QUERIES) {
-        let queries: Vec<_> = some.iter().map(|of_host| traffic(&caller, &of_host[0].0)).collect();
-        traffic_by_host.extend(try_join_all(queries).await?);
-    }
-    for (of_host, traffic) in by_host.into_iter().zip(traffic_by_host) {
-        for some in of_host.chunks(CONCURRENT_QUERIES) {
+    let used = if by_host.len() > 1 { Some(used_hosts(&caller).await?) } else { None };
+    for of_host in by_host {
+        let host = &of_host[0].0;
+        let is_used = used.as_ref().is_none_or(|used| used.contains(host));
+        let traffic = if is_used { traffic(&caller, host).await? } else { Vec::new() };
+        for some in of_host.chunks(CONCURRENT_COUNTS) {
             let rows: Vec<_> =
                 some.iter().map(|(host, one)| Row::new(&caller, host, one, &traffic)).collect();
             page.items.extend(try_join_all(rows).await?);
