@@ -7,7 +7,7 @@ use bellwether_protocol::message::Properties;
 use bytes::{BufMut, Bytes, BytesMut};
 
 use super::annotations::{failures_in_history, restore_types};
-use super::sections::{Kind, Sections, put_data_section};
+use super::sections::{Kind, Sections, is_body, put_data_section};
 use super::to_basic::to_basic;
 use super::{ENCODED_TYPE, Header, Metadata, framing, from_basic, original};
 use crate::composite::Wire;
@@ -114,10 +114,8 @@ impl<'a> Converted<'a> {
             }
             return;
         }
-        let is_sections =
-            || Sections::split(body).is_ok_and(|found| found.body.len() == body.len());
         match &self.original {
-            _ if self.is_encoded && is_sections() => out.put_slice(body),
+            _ if self.is_encoded && is_body(body) => out.put_slice(body),
             Some(original) if !self.is_encoded => original::put_data_like(out, original.body, body),
             Some(_) | None => put_data_section(out, body),
         }

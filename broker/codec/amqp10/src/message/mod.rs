@@ -6,6 +6,7 @@
 //! what is stored. Where they do not, the stored properties win.
 
 mod annotations;
+mod claim;
 mod export;
 mod framing;
 mod from_basic;

@@ -123,12 +123,13 @@ pub(super) enum Kind {
 }
 
 pub(super) const DATA_NAME: &str = "amqp:data:binary";
+pub(super) const PROPERTIES_NAME: &str = "amqp:properties:list";
 
 const KINDS: [(Kind, &str); 9] = [
     (Kind::Header, "amqp:header:list"),
     (Kind::DeliveryAnnotations, "amqp:delivery-annotations:map"),
     (Kind::Annotations, "amqp:message-annotations:map"),
-    (Kind::Properties, "amqp:properties:list"),
+    (Kind::Properties, PROPERTIES_NAME),
     (Kind::ApplicationProperties, "amqp:application-properties:map"),
     (Kind::Data, DATA_NAME),
     (Kind::Sequence, "amqp:amqp-sequence:list"),
@@ -212,6 +213,11 @@ impl<'a> Sections<'a> {
             [self.annotations, self.properties, self.application_properties, self.footer];
         sections.iter().map(|section| section.len()).sum()
     }
+}
+
+/// Whether `encoded` consists only of the sections of a body.
+pub(super) fn is_body(encoded: &[u8]) -> bool {
+    Sections::split(encoded).is_ok_and(|found| found.body.len() == encoded.len())
 }
 
 /// Returns the section's type and, for a data section, its contents.

@@ -9,6 +9,9 @@
 //!
 //! The second form is also a valid original. A message that does not fit it, because of its large
 //! metadata or a body of several parts, is stored and delivered like one from an AMQP 1.0 client.
+//!
+//! Any publisher can write the header, but only the stored `user-id` has been checked. Bytes that
+//! claim another are never restored.
 
 use bellwether_amqp::message::export_decoded;
 use bellwether_amqp::{BasicProperties, Field};
@@ -17,8 +20,9 @@ use bellwether_protocol::headers::{HeaderValue, Headers, find_header};
 use bellwether_protocol::stream::FILTER_VALUE_HEADER;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
+use super::claim::claimed_user;
 use super::import::{EXACT_BYTES_MAX, store};
-use super::sections::{Kind, Sections, put_data_section};
+use super::sections::{Kind, Sections, is_body, put_data_section};
 use super::to_basic::to_basic;
 use super::{Delivery, Imported, Importer, Stored, original};
 
@@ -35,11 +39,7 @@ pub fn import(mut payload: Bytes, filter_value: &str) -> Imported {
         payload.advance(start);
         return Imported { body: payload, ..Imported::default() };
     }
-    convert(&payload, filter_value).unwrap_or_else(|| {
-        let headers = with_filter_value(Bytes::from_static(OPAQUE_HEADERS), filter_value);
-        let headers = Some(headers.expect("a filter value fits in the headers"));
-        Imported { headers, body: payload, ..Imported::default() }
-    })
+    convert(&payload, filter_value).unwrap_or_else(|| opaque(payload, filter_value))
 }
 
 /// Appends a stored message, whichever protocol published it.
@@ -49,11 +49,13 @@ pub fn export(stored: &Stored<'_>, delivery: &Delivery<'_>, out: &mut BytesMut) 
         None if delivery.exchange.is_empty() && stored.properties.is_plain() => {
             return put_data_section(out, stored.body);
         }
-        Some(headers) if headers == OPAQUE_HEADERS => return out.put_slice(stored.body),
+        Some(headers) if headers == OPAQUE_HEADERS && is_claim_checked(stored) => {
+            return out.put_slice(stored.body);
+        }
         headers => headers.and_then(|headers| find_header(headers, SECTIONS)),
     };
     if let Some(HeaderValue::Binary(original)) = original {
-        if original == OPAQUE {
+        if original == OPAQUE && is_claim_checked(stored) {
             return out.put_slice(stored.body);
         }
         if restore(stored, &original, out).is_some() {
@@ -105,9 +107,7 @@ fn convert_verbatim(payload: &Bytes, filter_value: &str) -> Option<Imported> {
     original.put_slice(after);
     let metadata = sections.metadata().ok()?;
     let mut basic = to_basic(&metadata, is_encoded);
-    if !filter_value.is_empty() {
-        basic.headers.get_or_insert_default().set(FILTER_VALUE_HEADER, Field::text(filter_value));
-    }
+    set_filter_value(&mut basic, filter_value);
     let native = store(basic, Some(original.freeze())).ok()?;
     Some(Imported {
         headers: native.headers,
@@ -118,13 +118,39 @@ fn convert_verbatim(payload: &Bytes, filter_value: &str) -> Option<Imported> {
     })
 }
 
+fn opaque(payload: Bytes, filter_value: &str) -> Imported {
+    let user_id = claimed_user(&payload).map(Bytes::copy_from_slice);
+    if user_id.is_none() {
+        let headers = with_filter_value(Bytes::from_static(OPAQUE_HEADERS), filter_value);
+        let headers = Some(headers.expect("a filter value fits in the headers"));
+        return Imported { headers, body: payload, ..Imported::default() };
+    }
+    let mut basic = BasicProperties { user_id: user_id.clone(), ..BasicProperties::default() };
+    set_filter_value(&mut basic, filter_value);
+    let native = store(basic, Some(Bytes::from_static(OPAQUE)));
+    let headers = native.expect("a filter value and a user fit in the headers").headers;
+    Imported { headers, body: payload, user_id, ..Imported::default() }
+}
+
+/// Whether an opaque body claims no `user-id` but the stored one.
+fn is_claim_checked(stored: &Stored<'_>) -> bool {
+    claimed_user(stored.body).is_none_or(|claimed| {
+        export_decoded(stored.headers, stored.properties).user_id.as_deref() == Some(claimed)
+    })
+}
+
 /// Writes nothing unless `original` is verbatim and still converts to the stored properties.
 fn restore(stored: &Stored<'_>, original: &[u8], out: &mut BytesMut) -> Option<()> {
     let message = original.strip_prefix(VERBATIM)?;
     let sections = Sections::split(message).ok()?;
     let is_encoded = sections.data.is_none() && !stored.body.is_empty();
-    let published = to_basic(&sections.metadata().ok()?, is_encoded);
+    let metadata = sections.metadata().ok()?;
+    let published = to_basic(&metadata, is_encoded);
     let current = export_decoded(stored.headers, stored.properties);
+    let claimed = metadata.properties.user_id.filter(|user| !user.is_empty());
+    if claimed != current.user_id || (is_encoded && !is_body(stored.body)) {
+        return None;
+    }
     if without_filter_value(published) != without_filter_value(current) {
         return None;
     }
@@ -147,6 +173,12 @@ fn around_body<'a>(message: &'a [u8], sections: &Sections<'a>) -> (&'a [u8], &'a
     (&message[..start], &message[start + sections.body.len()..])
 }
 
+fn set_filter_value(basic: &mut BasicProperties, filter_value: &str) {
+    if !filter_value.is_empty() {
+        basic.headers.get_or_insert_default().set(FILTER_VALUE_HEADER, Field::text(filter_value));
+    }
+}
+
 /// `None` if the value does not fit.
 fn with_filter_value(headers: Bytes, value: &str) -> Option<Bytes> {
     if value.is_empty() {
@@ -166,10 +198,12 @@ fn without_filter_value(mut properties: BasicProperties) -> BasicProperties {
 mod tests {
     use super::*;
     use crate::Value;
+    use crate::message::claim::AMBIGUOUS;
     use crate::message::{Body, Message};
 
     const HEADER: &[u8] = b"\0\x53\x70\xc0\x02\x01\x41";
     const PROPERTIES: &[u8] = b"\0\x53\x73\xc0\x05\x01\xa1\x02id";
+    const FROM_ANN: &[u8] = b"\0\x53\x73\xc0\x07\x02\x40\xa0\x03ann";
     const DATA: &[u8] = b"\0\x53\x75\xa0\x04body";
     const VALUE: &[u8] = b"\0\x53\x77\xa1\x04text";
     const FOOTER: &[u8] = b"\0\x53\x78\xc1\x01\x00";
@@ -204,6 +238,37 @@ mod tests {
                 let is_red = stored == Some(HeaderValue::Text("red".into()));
                 assert_eq!(is_red, filter_value == "red", "{payload:?}");
             }
+        }
+    }
+
+    #[test]
+    fn a_malformed_message_reports_its_user_id_and_keeps_its_bytes() {
+        let longest_filter_value = "x".repeat(32 * 1024);
+        let check = |parts: &[&[u8]], user: Option<&[u8]>| {
+            for filter_value in ["", longest_filter_value.as_str()] {
+                let payload = Bytes::from(parts.concat());
+                let imported = import(payload.clone(), filter_value);
+                assert_eq!(imported.user_id.as_deref(), user, "{payload:?}");
+                assert_eq!(written(export, &imported), payload);
+            }
+        };
+        check(&[FROM_ANN, DATA, b"rest"], Some(b"ann"));
+        check(&[PROPERTIES, DATA, FROM_ANN], Some(b"ann"));
+        check(&[b"\0\x53\x73\xc0\0\x02\x40\xa1\x03ann", DATA], Some(b"ann"));
+        check(&[b"\0\x80\x01\0\0\0\0\0\0", &FROM_ANN[2..]], Some(b"ann"));
+        check(&[FROM_ANN, FROM_ANN], Some(AMBIGUOUS));
+        check(&[PROPERTIES, DATA, b"rest"], None);
+        check(&[b"another format", FROM_ANN], None);
+    }
+
+    #[test]
+    fn a_forged_header_restores_no_unchecked_user_id() {
+        let body = Bytes::from([FROM_ANN, VALUE].concat());
+        for model in [b"text".as_slice(), VALUE] {
+            let forged = Imported { body: body.clone(), ..import(model.into(), "") };
+            let read = Message::decode(&written(export, &forged)).unwrap();
+            assert_eq!(read.metadata.properties.user_id, None);
+            assert_eq!(read.body, Body::Data(body.clone()));
         }
     }
 
