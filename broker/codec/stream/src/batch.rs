@@ -11,6 +11,7 @@ use std::io::{self, Read, Write};
 use bytes::{Bytes, BytesMut};
 use ruzstd::decoding::StreamingDecoder;
 use ruzstd::encoding::{CompressionLevel, compress_to_vec};
+use xxhash_rust::xxh64::xxh64;
 
 use crate::wire::{Wire, read, wire_struct};
 use crate::{Code, Error, lz4};
@@ -117,22 +118,35 @@ impl Compression {
 
     /// Stops as soon as the limit is exceeded.
     fn decompress(self, data: &Bytes) -> io::Result<Bytes> {
-        let limit = u64::from(UNPACKED_BYTES_MAX);
         let source = &data[..];
-        let decoder: Box<dyn Read + '_> = match self {
+        let plain = match self {
             Compression::None => return Ok(data.clone()),
-            Compression::Gzip => Box::new(flate2::bufread::GzDecoder::new(source)),
-            Compression::Snappy => Box::new(snap::read::FrameDecoder::new(source)),
-            Compression::Lz4 => return lz4::decompress(source, limit as usize).map(Bytes::from),
-            Compression::Zstd => {
-                let decoder = StreamingDecoder::new_with_max_window_size(source, limit);
-                Box::new(decoder.map_err(io::Error::other)?)
-            }
+            Compression::Gzip => read_limited(&mut flate2::bufread::GzDecoder::new(source)),
+            Compression::Snappy => read_limited(&mut snap::read::FrameDecoder::new(source)),
+            Compression::Lz4 => lz4::decompress(source, UNPACKED_BYTES_MAX as usize),
+            Compression::Zstd => decompress_zstd(source),
         };
-        let mut plain = Vec::new();
-        decoder.take(limit + 1).read_to_end(&mut plain)?;
-        Ok(plain.into())
+        plain.map(Bytes::from)
     }
+}
+
+fn read_limited(decoder: &mut dyn Read) -> io::Result<Vec<u8>> {
+    let mut plain = Vec::new();
+    Read::take(decoder, u64::from(UNPACKED_BYTES_MAX) + 1).read_to_end(&mut plain)?;
+    Ok(plain)
+}
+
+/// The library reads a frame's optional checksum, but does not verify it.
+fn decompress_zstd(source: &[u8]) -> io::Result<Vec<u8>> {
+    let mut frame = StreamingDecoder::new_with_max_window_size(source, UNPACKED_BYTES_MAX.into())
+        .map_err(io::Error::other)?;
+    let plain = read_limited(&mut frame)?;
+    let is_complete = plain.len() <= UNPACKED_BYTES_MAX as usize;
+    let checksum = frame.decoder.get_checksum_from_data();
+    if is_complete && checksum.is_some_and(|sent| sent != xxh64(&plain, 0) as u32) {
+        return Err(io::Error::other("its checksum is wrong"));
+    }
+    Ok(plain)
 }
 
 impl Wire for Compression {

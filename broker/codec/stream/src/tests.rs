@@ -68,6 +68,19 @@ fn a_batch_unpacks_only_with_its_true_count_and_all_its_data() {
 }
 
 #[test]
+fn a_zstandard_batch_must_match_its_checksum() {
+    let unpack = |message: &[u8]| {
+        // What `zstd --check` writes around the message "text".
+        let head = b"\x28\xb5\x2f\xfd\x04\x58\x41\0\0\0\0\0\x04".as_slice();
+        let data = [head, message, b"\xa0\x61\xcb\xc0"].concat().into();
+        Batch { compression: Compression::Zstd, messages: 1, unpacked_bytes: 8, data }.unpack()
+    };
+    assert_eq!(unpack(b"text").unwrap(), [Bytes::from("text")]);
+    let error = unpack(b"next").unwrap_err();
+    assert!(error.text.contains("checksum"), "{error:?}");
+}
+
+#[test]
 fn a_batch_beyond_the_limit_is_refused_whatever_it_announces() {
     let batch = Batch::pack(Compression::Lz4, &[vec![0; UNPACKED_BYTES_MAX as usize].into()]);
     let refusal = Batch { unpacked_bytes: 1, ..batch }.unpack().err().map(|error| error.code);
