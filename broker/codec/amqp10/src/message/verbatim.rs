@@ -4,8 +4,8 @@
 //! | Message | Header | Native body |
 //! |---|---|---|
 //! | One data section, without a filter value | None | Its contents |
-//! | Other AMQP 1.0 | [`VERBATIM`], then the message without the native body | As for AMQP 1.0 |
-//! | Anything else | [`OPAQUE`] | All of it |
+//! | Other AMQP 1.0 | `VERBATIM`, then the message without the native body | As for AMQP 1.0 |
+//! | Anything else | `OPAQUE` | All of it |
 //!
 //! The second form is also a valid original. A message that does not fit it, because of its large
 //! metadata or a body of several parts, is stored and delivered like one from an AMQP 1.0 client.
