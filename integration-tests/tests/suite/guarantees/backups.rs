@@ -4,13 +4,11 @@
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
-use bellwether_client::backup::QueueBackup;
 use bellwether_client::{HeaderValue, Headers, Message};
 use bellwether_integration_tests::binary::bellwether;
 use bellwether_integration_tests::broker::BrokerOptions;
 use bellwether_integration_tests::eventually::eventually;
 use bellwether_integration_tests::process::wait_until_stopped;
-use bellwether_protocol::client::RESTORE_HOLDER;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 use tokio::process::{Child, Command};
@@ -83,42 +81,44 @@ async fn enqueued(scenario: &Scenario, queue: &str) -> u64 {
     scenario.driver.describe(queue).await.unwrap().counts.enqueued
 }
 
-/// Starts a restore and suspends it with only some messages stored. While the followers' disks
-/// stall, nothing is confirmed and the restore sends only one page, so it cannot finish
-/// however slow the test is.
+/// Starts a restore and suspends it with only some messages stored. The restore runs only while the
+/// followers' disks stall. It then stops at the first uncommitted record, so it cannot finish
+/// however slow the test is. That record may also be its pause or one of the leader's own, such as
+/// a clock correction, so the steps repeat until messages are stored.
 async fn suspended_restore(scenario: &mut Scenario, queue: &str, arguments: &[&str]) -> Child {
-    // The restore's own pause could not be committed during the stall.
-    let client = scenario.driver.client();
-    let mut paused = QueueBackup::new(client, &client.describe(queue).await.unwrap().queue);
-    paused.pause(RESTORE_HOLDER).await.unwrap();
-    let seen = scenario.driver.describe(queue).await.unwrap();
-    let appended = async |scenario: &Scenario| -> anyhow::Result<u64> {
-        Ok(scenario.driver.client().describe(queue).await?.counts.log_end.0)
-    };
-    let (end, before) = (appended(scenario).await.unwrap(), seen.counts.enqueued);
-    let leader = scenario.cluster.leader_of(queue).await.unwrap();
-    let followers: Vec<u32> = seen.replicas.into_iter().filter(|id| *id != leader).collect();
-    for follower in &followers {
-        scenario.cluster.broker(*follower).disk_stalls().unwrap();
+    let before = enqueued(scenario, queue).await;
+    let mut suspended = None;
+    loop {
+        let replicas = scenario.driver.describe(queue).await.unwrap().replicas;
+        let leader = scenario.cluster.leader_of(queue).await.unwrap();
+        let followers: Vec<u32> = replicas.into_iter().filter(|id| *id != leader).collect();
+        for follower in &followers {
+            scenario.cluster.broker(*follower).disk_stalls().unwrap();
+        }
+        let restore = suspended.unwrap_or_else(|| command(scenario, arguments).spawn().unwrap());
+        signal(&restore, Signal::CONT);
+        let appended = eventually("an uncommitted record", TIMEOUT, async || {
+            let counts = scenario.driver.client().describe(queue).await?.counts;
+            anyhow::ensure!(counts.high_watermark < counts.log_end, "{counts:?}");
+            Ok(())
+        });
+        appended.await.unwrap();
+        suspend(&restore);
+        for follower in &followers {
+            scenario.cluster.broker(*follower).disk_is_well().unwrap();
+        }
+        let committed = eventually("the log to be committed", TIMEOUT, async || {
+            let counts = scenario.driver.client().describe(queue).await?.counts;
+            anyhow::ensure!(counts.high_watermark == counts.log_end, "{counts:?}");
+            Ok(counts.enqueued - before)
+        });
+        let stored = committed.await.unwrap();
+        assert!(stored < MESSAGES, "the restore has finished");
+        if stored > 0 {
+            return restore;
+        }
+        suspended = Some(restore);
     }
-    let restore = command(scenario, arguments).spawn().unwrap();
-    let begun = eventually("the restore to be under way", TIMEOUT, async || {
-        let now = appended(scenario).await?;
-        anyhow::ensure!(now > end + 1, "from {end} to {now}");
-        Ok(())
-    });
-    begun.await.unwrap();
-    suspend(&restore);
-    for follower in &followers {
-        scenario.cluster.broker(*follower).disk_is_well().unwrap();
-    }
-    let some = eventually("the sent messages to be stored", TIMEOUT, async || {
-        let enqueued = enqueued(scenario, queue).await;
-        anyhow::ensure!(enqueued > before, "{enqueued}");
-        Ok(enqueued)
-    });
-    assert!(some.await.unwrap() < before + MESSAGES);
-    restore
 }
 
 /// Starts a backup and suspends it with only some messages written. If the backup finishes first,
