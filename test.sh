@@ -22,6 +22,9 @@ fi
 previous_release=575a0a27
 
 durations=()
+failures=0
+# --full takes hours, so it continues after a failed step once everything is built.
+keeps_going=no
 step() {
     local what="$1" began=$SECONDS
     shift
@@ -29,7 +32,9 @@ step() {
     echo "==> $what"
     if ! "$@"; then
         echo "==> FAILED: $what (after $((SECONDS - began)) s)" >&2
-        exit 1
+        [ "$keeps_going" = yes ] || exit 1
+        failures=$((failures + 1))
+        what="FAILED: $what"
     fi
     durations+=("$(printf '%6d s  %s' "$((SECONDS - began))" "$what")")
 }
@@ -70,6 +75,8 @@ run_lanes() {
     wait "$process_lane" || status=1
     trap - EXIT
     cat "$log"
+    # Broker logs bury the reasons, so they are repeated last.
+    [ "$status" -eq 0 ] || grep --after-context=6 'panicked at' "$log" >&2
     return "$status"
 }
 
@@ -145,6 +152,7 @@ if [ $# -eq 0 ]; then
 fi
 step "Test build" "${tests[@]}" --no-run --quiet
 [ "$tier" != full ] || step "Release build" cargo build --release --locked -p bellwether-cli
+[ "$tier" != full ] || keeps_going=yes
 if [ $# -eq 0 ] && [ "$tier" != quick ]; then
     step "Rust tests, HTTP API and web UI" run_lanes
 else
@@ -159,9 +167,9 @@ if [ $# -eq 0 ] && [ "$tier" != quick ]; then
     fi
     if [ "$tier" = full ]; then
         step "Upgrade from the previous release" upgrade_from_previous_release
-        step "Trimming a topic log" "${tests[@]}" --quiet -- --ignored mqtt::topic_log::
+        step "Trimming a topic log, and wills in a long outage" "${tests[@]}" --quiet -- --ignored \
+            mqtt::topic_log:: mqtt::wills::
         step "MQTT backlogs of gigabytes" "${tests[@]}" --quiet -- --ignored mqtt::backlogs::three
-        step "Wills in a long outage" "${tests[@]}" --quiet -- --ignored mqtt::wills::
         step "A day of history" env SLOW_TESTS=1 integration-tests/management/run.sh test_day_history
         step "Tasks after churn" env SLOW_TESTS=1 integration-tests/management/run.sh test_churn
     else
@@ -194,7 +202,7 @@ if [ $# -eq 0 ] && [ "$tier" != quick ]; then
 fi
 if [ $# -eq 0 ] && [ "$tier" = full ]; then
     step "Rustdoc" env RUSTDOCFLAGS="-D warnings" cargo doc "${workspace[@]}" --no-deps --quiet
-    step "Doc tests" cargo test "${packages[@]}" --doc
+    step "Doc tests" cargo test "${packages[@]}" --doc --profile checked --config "$wrapper"
     step "Light demo" cargo demo --json
     step "Packaged client" verification/packaged-client.sh
     step "Debian package" deploy/package.sh --no-build --fast
@@ -205,3 +213,4 @@ if [ $# -eq 0 ] && [ "$tier" = full ]; then
     step "Clippy on the light build" cargo clippy --locked --no-default-features -- -D warnings
 fi
 summary
+[ "$failures" -eq 0 ]
