@@ -37,7 +37,8 @@ pub(super) async fn serve(
     };
     let mqtt = entrance(PortProtocol::Mqtt, mqtt::Server::new(topics.clone()));
     let stomp = entrance(PortProtocol::Stomp, stomp::Server::new(topics));
-    let stream = entrance(PortProtocol::Stream, Arc::new(bellwether_stream_frontend::Server));
+    let stream =
+        entrance(PortProtocol::Stream, Arc::new(bellwether_stream_frontend::Server::default()));
     let amqp10 = entrance(PortProtocol::Amqp, Arc::new(amqp10::Server));
     let amqp = amqp::listener::handler(gate.clone(), sessions, Some(amqp10), shutdown.clone());
     let amqp_ports = ports.amqp.into_iter().map(|AmqpListener { socket, tls }| ProtocolListener {

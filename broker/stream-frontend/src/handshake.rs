@@ -12,6 +12,7 @@ use bellwether_protocol::names::VirtualHost;
 use bellwether_stream::{Answer, ClientFrame, Code, Error, Properties, Request, ServerFrame};
 use bytes::BytesMut;
 use futures::future::{BoxFuture, FutureExt};
+use tokio::sync::Semaphore;
 
 use crate::metadata::Directory;
 use crate::session::{Session, Tuning, close_frame};
@@ -20,9 +21,14 @@ use crate::session::{Session, Tuning, close_frame};
 const HEARTBEAT_SECONDS: u32 = 60;
 /// A handshake needs five frames, and may include heartbeats.
 const FRAMES_MAX: usize = 64;
+/// A few bytes can stand for megabytes, so decompression gets only a share of the CPUs.
+const CPUS_PER_DECOMPRESSOR: usize = 4;
 
 /// Serves the stream protocol.
-pub struct Server;
+pub struct Server {
+    /// A permit for each large batch that may be decompressed at one time.
+    decompressors: Arc<Semaphore>,
+}
 
 struct Handshake {
     arrival: Arrival,
@@ -32,6 +38,13 @@ struct Handshake {
     authenticated: Option<Authenticated>,
     admitted: Option<Admitted>,
     output: BytesMut,
+}
+
+impl Default for Server {
+    fn default() -> Server {
+        let cpus = std::thread::available_parallelism().map_or(1, usize::from);
+        Server { decompressors: Arc::new(Semaphore::new(cpus.div_ceil(CPUS_PER_DECOMPRESSOR))) }
+    }
 }
 
 impl Protocol for Server {
@@ -60,7 +73,7 @@ impl Protocol for Server {
         };
         Box::pin(async move {
             match handshake.run().await {
-                Ok(admitted) => Some(Box::new(handshake.open(admitted)).run().boxed()),
+                Ok(admitted) => Some(Box::new(handshake.open(admitted, &self)).run().boxed()),
                 Err(error) => {
                     // Clients report a refused request best if nothing follows its response.
                     if handshake.output.is_empty() {
@@ -164,7 +177,7 @@ impl Handshake {
         Ok(Answer::Properties(self.directory.own_properties()))
     }
 
-    fn open(self, admitted: Admitted) -> Session {
+    fn open(self, admitted: Admitted, server: &Server) -> Session {
         let Handshake { arrival, directory, properties, tuning, output, .. } = self;
         let fields = properties.into_iter().map(|(name, value)| (name, Field::text(&value)));
         let mut connection = arrival.open(admitted, |stats| {
@@ -174,7 +187,7 @@ impl Handshake {
             describe_client(&Table(fields.collect()), stats);
         });
         connection.output = output;
-        Session::new(connection, directory, tuning)
+        Session::new(connection, directory, tuning, Arc::clone(&server.decompressors))
     }
 }
 

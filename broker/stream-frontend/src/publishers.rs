@@ -12,7 +12,7 @@ use bellwether_protocol::message::MESSAGE_BYTES_MAX;
 use bellwether_protocol::names::{ExchangeName, RoutingKey};
 use bellwether_protocol::publishing_ids::PublisherName;
 use bellwether_shard::publish::{LeaderLookup, Leadership};
-use bellwether_stream::{Batch, Code, Entry, Error, Publish, Published, ServerFrame};
+use bellwether_stream::{Batch, Code, Entry, Error, Published, ServerFrame};
 use bytes::{Bytes, BytesMut};
 
 use crate::failure::{Failure, code_of, translate};
@@ -24,6 +24,9 @@ use crate::unconfirmed::Unconfirmed;
 const WORK_MAX: usize = 1024 * 1024;
 const MESSAGE_WORK: usize = 64;
 const BATCH_WORK: usize = 16 * 1024;
+
+/// The most bytes that a batch is decompressed to on a thread that serves other connections.
+const INLINE_BATCH_BYTES_MAX: usize = 256 * 1024;
 
 /// The most bytes that surround a message's headers and body when it is stored.
 const MESSAGE_OVERHEAD_BYTES: usize = 20;
@@ -49,6 +52,13 @@ struct Publisher {
     name: Option<PublisherName>,
     route: Arc<Route>,
     unconfirmed: Unconfirmed,
+}
+
+/// An entry that must be decompressed and published before the rest of its frame.
+pub struct LargeBatch {
+    pub id: u64,
+    pub filter_value: String,
+    pub batch: Batch,
 }
 
 /// The answers to one publisher that have not been written.
@@ -102,19 +112,21 @@ impl Publishers {
         self.work >= WORK_MAX
     }
 
-    /// Publishes the entries of `frame` until it is empty or a pause is needed.
+    /// Publishes `entries` until they end, a pause is needed or one is a large compressed batch.
     pub fn publish(
         &mut self,
-        frame: &mut Publish,
+        publisher_id: u8,
+        entries: &mut impl Iterator<Item = Published>,
         connection: &mut Connection,
-    ) -> Result<(), Error> {
+    ) -> Result<Option<LargeBatch>, Error> {
+        let mut large = None;
         let mut answers = Answers::default();
-        let mut target = self.by_id.get_mut(&frame.publisher).zip(self.outbound.as_deref_mut());
+        let mut target = self.by_id.get_mut(&publisher_id).zip(self.outbound.as_deref_mut());
         if let Some((publisher, _)) = &mut target {
             publisher.follow_policy(&connection.client);
         }
         while self.work < WORK_MAX
-            && let Some(Published { id, filter_value, entry }) = frame.next()
+            && let Some(Published { id, filter_value, entry }) = entries.next()
         {
             let Some((publisher, outbound)) = &mut target else {
                 self.work += MESSAGE_WORK;
@@ -125,7 +137,11 @@ impl Publishers {
                 Entry::Message(payload) => &[verbatim::import(payload, &filter_value)],
                 Entry::Batch(batch) => {
                     self.work += BATCH_WORK;
-                    &import_batch(&batch, &filter_value)?
+                    let Some(plain) = batch.decompress_within(INLINE_BATCH_BYTES_MAX)? else {
+                        large = Some(LargeBatch { id, filter_value, batch });
+                        break;
+                    };
+                    &import_batch(&plain, &filter_value)?
                 }
             };
             self.work += messages.iter().map(|one| MESSAGE_WORK + stored_bytes(one)).sum::<usize>();
@@ -139,8 +155,8 @@ impl Publishers {
                 answers.add(id, code_of(&error));
             }
         }
-        answers.write(frame.publisher, self.ids_per_frame, &mut connection.output);
-        Ok(())
+        answers.write(publisher_id, self.ids_per_frame, &mut connection.output);
+        Ok(large)
     }
 
     /// Sends what is due and writes the answers. Returns the streams that have been deleted.

@@ -12,12 +12,13 @@ use bellwether_cluster::stats::ShedOffer;
 use bellwether_frontends::common::{Connection, Ending, Event};
 use bellwether_protocol::error::ErrorBody;
 use bellwether_shard::telemetry::memory::{MemoryCharge, Pool};
-use bellwether_stream::{ClientFrame, Code, Error, Publish, ServerFrame};
+use bellwether_stream::{ClientFrame, Code, Entry, Error, Publish, Published, ServerFrame};
 use futures::future::{BoxFuture, FutureExt};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use crate::failure::{Failure, code_of};
 use crate::metadata::Directory;
-use crate::publishers::Publishers;
+use crate::publishers::{LargeBatch, Publishers};
 use crate::streams::Stream;
 use crate::subscriptions::Subscriptions;
 
@@ -43,6 +44,7 @@ pub struct Session {
     /// Closes the connection, which is the only way to report that an offset was not stored.
     pub on_lost_offset: Arc<dyn Fn(ErrorBody) + Send + Sync>,
     lost_offset: Arc<OnceLock<ErrorBody>>,
+    decompressors: Arc<Semaphore>,
     heartbeat: Duration,
     /// The requests since the last wait.
     requests: u32,
@@ -55,7 +57,12 @@ pub fn close_frame(Error { code, text }: Error) -> ServerFrame {
 }
 
 impl Session {
-    pub fn new(mut connection: Connection, directory: Directory, tuning: Tuning) -> Session {
+    pub fn new(
+        mut connection: Connection,
+        directory: Directory,
+        tuning: Tuning,
+        decompressors: Arc<Semaphore>,
+    ) -> Session {
         connection.set_silence_limit(tuning.heartbeat * SILENT_INTERVALS_MAX);
         let lost_offset = Arc::new(OnceLock::new());
         let first_loss = Arc::clone(&lost_offset);
@@ -71,6 +78,7 @@ impl Session {
                 wake();
             }),
             lost_offset,
+            decompressors,
             heartbeat: tuning.heartbeat,
             requests: 0,
             interrupted: None,
@@ -169,17 +177,64 @@ impl Session {
         let bytes = frame.bytes() as u64;
         while frame.bytes() > 0 {
             if self.publishers.needs_pause() {
-                let metrics = &self.connection.client.service.metrics;
-                let _charge = MemoryCharge::new(metrics, Pool::Frames, bytes);
-                self.write_pending()?;
-                tokio::task::yield_now().await;
-                while !self.connection.may_publish() {
-                    self.turn(false).await?;
-                }
+                let _charge = self.charge_frame(bytes);
+                self.pause().await?;
             }
-            self.publishers.publish(&mut frame, &mut self.connection).map_err(Failure::Fatal)?;
+            let publisher = frame.publisher;
+            let large = self.publishers.publish(publisher, &mut frame, &mut self.connection);
+            if let Some(large) = large.map_err(Failure::Fatal)? {
+                let _charge = self.charge_frame(bytes);
+                Box::pin(self.publish_large(publisher, large)).await?;
+            }
         }
         Ok(())
+    }
+
+    fn charge_frame(&self, bytes: u64) -> MemoryCharge {
+        MemoryCharge::new(&self.connection.client.service.metrics, Pool::Frames, bytes)
+    }
+
+    /// Lets other tasks run, and waits until the connection may publish.
+    async fn pause(&mut self) -> Result<(), Failure> {
+        self.write_pending()?;
+        tokio::task::yield_now().await;
+        while !self.connection.may_publish() {
+            self.turn(false).await?;
+        }
+        Ok(())
+    }
+
+    /// Holds a permit until the memory of the messages is counted.
+    async fn publish_large(&mut self, publisher: u8, large: LargeBatch) -> Result<(), Failure> {
+        let LargeBatch { id, filter_value, batch } = large;
+        let _permit = loop {
+            self.pause().await?;
+            let permit = self.acquire_decompressor().await?;
+            // The batches ahead of this one may have used up the memory.
+            if self.connection.may_publish() {
+                break permit;
+            }
+        };
+        let task = tokio::task::spawn_blocking(move || batch.decompress()).await;
+        let plain = task.map_err(|error| Ending::Unavailable(error.to_string()))?;
+        let entry = Entry::Batch(plain.map_err(Failure::Fatal)?);
+        let mut entries = std::iter::once(Published { id, filter_value, entry });
+        let published = self.publishers.publish(publisher, &mut entries, &mut self.connection);
+        let is_done = published.map_err(Failure::Fatal)?.is_none() && entries.next().is_none();
+        assert!(is_done, "after a pause, an uncompressed batch is published at once");
+        self.write_pending()
+    }
+
+    /// Unlike [`Session::drive`], this gives up its place in line when the session ends.
+    async fn acquire_decompressor(&mut self) -> Result<OwnedSemaphorePermit, Failure> {
+        let mut acquire = std::pin::pin!(Arc::clone(&self.decompressors).acquire_owned());
+        loop {
+            tokio::select! {
+                biased;
+                permit = &mut acquire => return Ok(permit.expect("the semaphore is never closed")),
+                turn = self.turn(false) => turn?,
+            }
+        }
     }
 
     fn add_credit(&mut self, id: u8, chunks: u16) {

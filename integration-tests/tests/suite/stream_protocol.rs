@@ -23,7 +23,9 @@ async fn clients_of_a_surviving_broker_notice_neither_a_failover_nor_a_bad_clien
     assert_eq!(named, cluster.broker(leader).stream_endpoint().address);
     client.declare_publisher(0, "billing", STREAM).await?;
     client.subscribe(0, STREAM, StreamPosition::First, 100, &[]).await?;
-    let messages = [data_message(b"one"), Bytes::from("any bytes"), data_message(&[3; 300])];
+    // The batch is large enough to be decompressed on another thread.
+    let messages =
+        [data_message(&vec![1; 300_000]), Bytes::from("any bytes"), data_message(&[3; 300])];
     let batch = Batch::pack(Compression::Gzip, &messages[..2]);
     client.publish(0, &[entry(10, batch.clone())]).await?;
     client.send(&ClientFrame::StoreOffset { name: "me".into(), stream: STREAM.into(), offset: 1 });

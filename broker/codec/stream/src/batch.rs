@@ -9,7 +9,7 @@
 use std::io::{self, Read, Write};
 
 use bytes::{Bytes, BytesMut};
-use ruzstd::decoding::StreamingDecoder;
+use ruzstd::decoding::{BlockDecodingStrategy, FrameDecoder};
 use ruzstd::encoding::{CompressionLevel, compress_to_vec};
 use xxhash_rust::xxh64::xxh64;
 
@@ -31,7 +31,7 @@ pub enum Compression {
     Zstd,
 }
 
-/// A batch as it was sent. Only [`Batch::unpack`] checks its data.
+/// A batch as it was sent. Its data is checked when it is unpacked.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Batch {
     pub compression: Compression,
@@ -60,17 +60,34 @@ impl Batch {
         }
     }
 
-    /// The messages. The announced size is not relied on, because clients compute it differently.
-    pub fn unpack(&self) -> Result<Vec<Bytes>, Error> {
-        let mut plain = self.compression.decompress(&self.data).map_err(|error| {
+    /// The batch without compression, or `None` if that would produce more than `limit` bytes. The
+    /// announced size is not relied on, because clients compute it differently.
+    pub fn decompress_within(&self, limit: usize) -> Result<Option<Batch>, Error> {
+        let plain = self.compression.decompress(&self.data, limit).map_err(|error| {
             Error::malformed(&format!("a batch is not valid {:?}: {error}", self.compression))
         })?;
-        if plain.len() > UNPACKED_BYTES_MAX as usize {
+        Ok(plain.map(|data| Batch {
+            compression: Compression::None,
+            messages: self.messages,
+            unpacked_bytes: data.len() as u32,
+            data,
+        }))
+    }
+
+    /// The batch without compression, unless it exceeds [`UNPACKED_BYTES_MAX`].
+    pub fn decompress(&self) -> Result<Batch, Error> {
+        let plain = self.decompress_within(UNPACKED_BYTES_MAX as usize)?;
+        plain.filter(|plain| plain.unpacked_bytes <= UNPACKED_BYTES_MAX).ok_or_else(|| {
             let text = format!(
                 "a batch unpacks to more than {UNPACKED_BYTES_MAX} bytes; lower the sub-entry size"
             );
-            return Err(Error::new(Code::FRAME_TOO_LARGE, text));
-        }
+            Error::new(Code::FRAME_TOO_LARGE, text)
+        })
+    }
+
+    /// The messages.
+    pub fn unpack(&self) -> Result<Vec<Bytes>, Error> {
+        let mut plain = self.decompress()?.data;
         let mut messages = Vec::new();
         for _ in 0..self.messages {
             messages.push(read(&mut plain)?);
@@ -116,37 +133,42 @@ impl Compression {
         }
     }
 
-    /// Stops as soon as the limit is exceeded.
-    fn decompress(self, data: &Bytes) -> io::Result<Bytes> {
+    /// Stops with `None` as soon as it has produced more than `limit` bytes.
+    fn decompress(self, data: &Bytes, limit: usize) -> io::Result<Option<Bytes>> {
         let source = &data[..];
         let plain = match self {
-            Compression::None => return Ok(data.clone()),
-            Compression::Gzip => read_limited(&mut flate2::bufread::GzDecoder::new(source)),
-            Compression::Snappy => read_limited(&mut snap::read::FrameDecoder::new(source)),
-            Compression::Lz4 => lz4::decompress(source, UNPACKED_BYTES_MAX as usize),
-            Compression::Zstd => decompress_zstd(source),
+            Compression::None => return Ok(Some(data.clone())),
+            Compression::Gzip => read_within(&mut flate2::bufread::GzDecoder::new(source), limit),
+            Compression::Snappy => read_within(&mut snap::read::FrameDecoder::new(source), limit),
+            Compression::Lz4 => lz4::decompress(source, limit),
+            Compression::Zstd => decompress_zstd(source, limit),
         };
-        plain.map(Bytes::from)
+        Ok(plain?.map(Bytes::from))
     }
 }
 
-fn read_limited(decoder: &mut dyn Read) -> io::Result<Vec<u8>> {
+fn read_within(decoder: &mut dyn Read, limit: usize) -> io::Result<Option<Vec<u8>>> {
     let mut plain = Vec::new();
-    Read::take(decoder, u64::from(UNPACKED_BYTES_MAX) + 1).read_to_end(&mut plain)?;
-    Ok(plain)
+    Read::take(decoder, limit as u64 + 1).read_to_end(&mut plain)?;
+    Ok((plain.len() <= limit).then_some(plain))
 }
 
-/// The library reads a frame's optional checksum, but does not verify it.
-fn decompress_zstd(source: &[u8]) -> io::Result<Vec<u8>> {
-    let mut frame = StreamingDecoder::new_with_max_window_size(source, UNPACKED_BYTES_MAX.into())
-        .map_err(io::Error::other)?;
-    let plain = read_limited(&mut frame)?;
-    let is_complete = plain.len() <= UNPACKED_BYTES_MAX as usize;
-    let checksum = frame.decoder.get_checksum_from_data();
-    if is_complete && checksum.is_some_and(|sent| sent != xxh64(&plain, 0) as u32) {
+/// The library's reader would fill a whole window before it returns a byte, and would not verify
+/// the checksum.
+fn decompress_zstd(mut source: &[u8], limit: usize) -> io::Result<Option<Vec<u8>>> {
+    let mut decoder = FrameDecoder::new();
+    decoder.set_max_window_size(UNPACKED_BYTES_MAX.into());
+    decoder.init(&mut source).map_err(io::Error::other)?;
+    let strategy = BlockDecodingStrategy::UptoBytes(limit + 1);
+    let is_finished = decoder.decode_blocks(&mut source, strategy).map_err(io::Error::other)?;
+    if !is_finished {
+        return Ok(None);
+    }
+    let plain = decoder.collect().expect("a finished frame has contents");
+    if decoder.get_checksum_from_data().is_some_and(|sent| sent != xxh64(&plain, 0) as u32) {
         return Err(io::Error::other("its checksum is wrong"));
     }
-    Ok(plain)
+    Ok((plain.len() <= limit).then_some(plain))
 }
 
 impl Wire for Compression {

@@ -12,6 +12,7 @@
 
 use std::io;
 
+use lz4_flex::block::{DecompressError, decompress_into_with_dict};
 use xxhash_rust::xxh32::xxh32;
 
 const MAGIC: [u8; 4] = [0x04, 0x22, 0x4d, 0x18];
@@ -29,8 +30,8 @@ const EXPANSION_MAX: usize = 255;
 /// How far a block may refer back into earlier ones.
 const WINDOW_BYTES: usize = 64 * 1024;
 
-/// Stops after the block that exceeds `limit`.
-pub(crate) fn decompress(mut input: &[u8], limit: usize) -> io::Result<Vec<u8>> {
+/// `None` if the contents exceed `limit`.
+pub(crate) fn decompress(mut input: &[u8], limit: usize) -> io::Result<Option<Vec<u8>>> {
     let (flags, content_size) = read_header(&mut input)?;
     let mut plain = Vec::new();
     loop {
@@ -43,14 +44,14 @@ pub(crate) fn decompress(mut input: &[u8], limit: usize) -> io::Result<Vec<u8>> 
         input = rest;
         if head & IS_STORED != 0 {
             plain.extend_from_slice(block);
-        } else {
-            append_block(block, &mut plain)?;
+        } else if !append_block(block, &mut plain, limit)? {
+            return Ok(None);
         }
         if flags & HAS_BLOCK_CHECKSUMS != 0 {
             verify_checksum(&mut input, block)?;
         }
         if plain.len() > limit {
-            return Ok(plain);
+            return Ok(None);
         }
     }
     if content_size.is_some_and(|size| size != plain.len() as u64) {
@@ -59,7 +60,7 @@ pub(crate) fn decompress(mut input: &[u8], limit: usize) -> io::Result<Vec<u8>> 
     if flags & HAS_CONTENT_CHECKSUM != 0 {
         verify_checksum(&mut input, &plain)?;
     }
-    Ok(plain)
+    Ok(Some(plain))
 }
 
 /// Returns the flags and the content size.
@@ -88,12 +89,17 @@ fn verify_checksum(input: &mut &[u8], covered: &[u8]) -> io::Result<()> {
     Ok(())
 }
 
-fn append_block(block: &[u8], plain: &mut Vec<u8>) -> io::Result<()> {
-    let mut output = vec![0; BLOCK_BYTES_MAX.min(block.len() * EXPANSION_MAX)];
+/// Returns whether the block has fitted within `limit`.
+fn append_block(block: &[u8], plain: &mut Vec<u8>, limit: usize) -> io::Result<bool> {
+    let space = limit - plain.len();
+    let mut output = vec![0; BLOCK_BYTES_MAX.min(block.len() * EXPANSION_MAX).min(space)];
     let window = &plain[plain.len().saturating_sub(WINDOW_BYTES)..];
-    let written = lz4_flex::block::decompress_into_with_dict(block, &mut output, window);
-    plain.extend_from_slice(&output[..written.map_err(io::Error::other)?]);
-    Ok(())
+    match decompress_into_with_dict(block, &mut output, window) {
+        Ok(written) => plain.extend_from_slice(&output[..written]),
+        Err(DecompressError::OutputTooSmall { .. }) if output.len() == space => return Ok(false),
+        Err(error) => return Err(io::Error::other(error)),
+    }
+    Ok(true)
 }
 
 fn fixed<const N: usize>(input: &mut &[u8]) -> io::Result<[u8; N]> {
@@ -114,7 +120,7 @@ mod tests {
         let mut encoder = FrameEncoder::with_frame_info(info, Vec::new());
         encoder.write_all(b"plain").unwrap();
         let frame = encoder.finish().unwrap();
-        assert_eq!(super::decompress(&frame, usize::MAX).unwrap(), b"plain");
+        assert_eq!(super::decompress(&frame, usize::MAX).unwrap().unwrap(), b"plain");
         for bit in 0..8 * frame.len() {
             let mut corrupt = frame.clone();
             corrupt[bit / 8] ^= 1 << (bit % 8);
@@ -133,6 +139,6 @@ mod tests {
             .content_size(Some(plain.len() as u64));
         let mut encoder = FrameEncoder::with_frame_info(info, Vec::new());
         encoder.write_all(&plain).unwrap();
-        assert!(super::decompress(&encoder.finish().unwrap(), usize::MAX).unwrap() == plain);
+        assert!(super::decompress(&encoder.finish().unwrap(), usize::MAX).unwrap() == Some(plain));
     }
 }

@@ -68,6 +68,19 @@ fn a_batch_unpacks_only_with_its_true_count_and_all_its_data() {
 }
 
 #[test]
+fn decompression_stops_exactly_at_its_limit() {
+    let messages = [Bytes::from(vec![7; 1000])];
+    let plain = Batch::pack(Compression::None, &messages);
+    assert_eq!(plain.decompress_within(0), Ok(Some(plain.clone())));
+    for compression in &Compression::ALL[1..] {
+        let batch = Batch::pack(*compression, &messages);
+        let size = plain.data.len();
+        assert_eq!(batch.decompress_within(size), Ok(Some(plain.clone())), "{compression:?}");
+        assert_eq!(batch.decompress_within(size - 1), Ok(None), "{compression:?}");
+    }
+}
+
+#[test]
 fn a_zstandard_batch_must_match_its_checksum() {
     let unpack = |message: &[u8]| {
         // What `zstd --check` writes around the message "text".

@@ -167,6 +167,9 @@ impl Attack {
         {
             feed(address).await?;
         }
+        if let Attack::Stream(attack) = self {
+            attack.prepare();
+        }
         let (count, stop) = (Arc::new(Count::default()), CancellationToken::new());
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let (address, counted, until) = (address.to_owned(), Arc::clone(&count), stop.clone());

@@ -46,6 +46,13 @@ impl StreamAttack {
         }
     }
 
+    /// Packs the bomb, which could otherwise take the attackers most of the measurement.
+    pub fn prepare(self) {
+        if matches!(self, StreamAttack::PackedBomb) {
+            LazyLock::force(&OVERSIZED);
+        }
+    }
+
     /// Attacks on one connection until the broker closes it.
     pub async fn once(self, port: &Endpoint) -> Result<()> {
         match self {
