@@ -4,10 +4,8 @@
 //! A target therefore always has a prefix of its messages, even while an abandoned attempt is still
 //! on its way, and one sequence number says how far it is (G7).
 
-use std::sync::Arc;
 use std::time::Instant;
 
-use bellwether_protocol::deduplication::{Role, Sender};
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::{QueueId, Seq};
 use bellwether_protocol::names::ProducerName;
@@ -53,8 +51,6 @@ impl Attempt {
     ) {
         let per_run = limit.map_or(u32::MAX, |limit| limit.messages_of(&batch.messages));
         let (mut rest, mut first) = (batch.messages.clone(), batch.first);
-        let delayed = || Arc::new(Sender { role: Role::Delayed, ..Sender::default() });
-        let sender = batch.is_first_arrival.then(delayed);
         while rest.count() > 0 {
             let messages = rest.split_to(per_run.min(rest.count()));
             let last = Seq(first.0 + u64::from(messages.count()) - 1);
@@ -75,7 +71,7 @@ impl Attempt {
                 routing_key: batch.routing_key.clone(),
                 messages,
                 created_at: now,
-                sender: sender.clone(),
+                sender: batch.sender.clone(),
                 ids: None,
             });
             self.lasts.push(last);

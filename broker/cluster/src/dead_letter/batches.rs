@@ -1,7 +1,10 @@
 //! Builds the outgoing batches of a transfer. Dead letters get a new `x-death` entry and lose their
 //! TTL, so that they do not expire again. Moved messages are sent unchanged.
 
+use std::sync::Arc;
+
 use bellwether_log::{RemovalReason, Transfer};
+use bellwether_protocol::deduplication::{Role, Sender};
 use bellwether_protocol::ids::{OffsetRange, QueueId, Seq};
 use bellwether_protocol::message::{
     MESSAGE_BYTES_MAX, Message, MessageBlock, MessageBlockBuilder, Properties, size_limit_needed,
@@ -27,8 +30,8 @@ pub struct OutgoingBatch {
     pub routing_key: RoutingKey,
     pub messages: MessageBlock,
     pub queues: Vec<QueueId>,
-    /// The messages come from clients through a delay queue, so their targets check their keys.
-    pub is_first_arrival: bool,
+    /// Set for clients' messages from a delay queue, so that their targets check their keys.
+    pub sender: Option<Arc<Sender>>,
 }
 
 /// Builds all batches of the transfer, in order. `name_of` resolves the names of target queues.
@@ -80,13 +83,19 @@ fn build_part(
                 exchange,
                 routing_key,
                 queues: transfer.route_of(letter).to_vec(),
-                is_first_arrival: source.is_delay_queue
-                    && dead.reason != RemovalReason::Moved
-                    && !dead.from_dead_lettering,
+                sender: sender_of(source, &dead),
             });
         }
     }
     Ok(sheets)
+}
+
+fn sender_of(source: &SourceQueue, dead: &DeadMessages) -> Option<Arc<Sender>> {
+    if !source.is_delay_queue || dead.reason == RemovalReason::Moved {
+        return None;
+    }
+    let unknown_client = || Arc::new(Sender { role: Role::Delayed, ..Sender::default() });
+    dead.origin.clone().or_else(|| (!dead.from_dead_lettering).then(unknown_client))
 }
 
 /// The messages as they leave their queue, in blocks of limited size.

@@ -135,6 +135,7 @@ mod tests {
             exchange: ExchangeName::new("shop").unwrap(),
             routing_key: RoutingKey::new("new").unwrap(),
             from_dead_lettering,
+            origin: None,
             messages: MessageBlock::builder().finish(),
         }
     }

@@ -45,6 +45,7 @@ pub fn dead_letter_refused(
             exchange: exchange.clone(),
             routing_key,
             from_dead_lettering: false,
+            origin: None,
             messages,
         };
         for (count, route) in route(catalog, &source, &dead) {

@@ -1,5 +1,6 @@
 //! What the log holds for deduplication by keys and by publishing ids (guarantee G26).
 
+use bellwether_protocol::deduplication::Sender;
 use bellwether_protocol::publishing_ids::PublisherName;
 use bytes::Bytes;
 
@@ -25,6 +26,9 @@ pub struct Screening {
     pub keys: Bytes,
     /// The publisher and its last id, if that has risen.
     pub last_id: Option<(PublisherName, u64)>,
+    /// In a delay queue, the client that published the messages, for the queues that they go on to.
+    /// Its role is a client's, its `held` is sorted and disjoint, and its `settled` is empty.
+    pub origin: Option<Sender>,
 }
 
 impl Screening {
@@ -38,7 +42,11 @@ impl Screening {
     /// Splits off the keys of the first `count` messages.
     pub(crate) fn split_to(&mut self, count: u32) -> Screening {
         let length = self.keys.len().min(count as usize * MessageKey::BYTES);
-        Screening { keys: self.keys.split_to(length), ..Screening::default() }
+        Screening {
+            keys: self.keys.split_to(length),
+            origin: self.origin.clone(),
+            ..Screening::default()
+        }
     }
 }
 

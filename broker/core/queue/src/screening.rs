@@ -15,8 +15,9 @@ use bellwether_protocol::publishing_ids::{PublisherName, PublishingIds};
 
 use crate::Queue;
 use crate::key_tail::KeyTail;
-use crate::keys::{Entry, KeyHasher, KeyReport, PUBLISHERS_MAX};
+use crate::keys::{Entry, KeyHasher, KeyReport, KeyTable, PUBLISHERS_MAX};
 use crate::link_origins::LinkProducer;
+use crate::ranges::merged;
 
 /// One publish is compared with the keys of at most this many held messages.
 const HELD_KEYS_MAX: usize = 16_384;
@@ -36,6 +37,21 @@ pub struct Submission<'a> {
 }
 
 impl Submission<'_> {
+    /// The client that a delay queue stores as [`Screening::origin`].
+    #[must_use]
+    pub fn origin(&self) -> Option<Sender> {
+        let client =
+            self.sender.filter(|it| matches!(it.role, Role::Client | Role::NativeClient))?;
+        // Another broker may have sent the ranges, and a record holds only valid ones.
+        let held = client.held.iter().copied().filter(|range| range.first < range.end);
+        self.may_repeat().then(|| Sender {
+            role: client.role,
+            user: client.user.clone(),
+            held: merged(held.collect()),
+            settled: Vec::new(),
+        })
+    }
+
     /// Messages that come from another queue or a backup exist only once, so they always arrive.
     fn may_repeat(&self) -> bool {
         let is_of_queue = |name: &ProducerName| {
@@ -44,25 +60,40 @@ impl Submission<'_> {
         match self.sender.map(|sender| sender.role) {
             Some(Role::Delayed) => true,
             Some(Role::Restore) => false,
+            Some(Role::Client | Role::NativeClient) if self.is_passed_on() => true,
             Some(Role::Client | Role::NativeClient) | None => {
                 !self.producer.is_some_and(is_of_queue)
             }
         }
     }
+
+    /// Whether a delay queue passes the messages on. No other transfer names a sender.
+    fn is_passed_on(&self) -> bool {
+        self.sender.is_some() && self.producer.is_some_and(ProducerName::is_of_dead_letters)
+    }
 }
 
-/// The messages that a publisher holds.
-#[derive(Default)]
+/// The messages that a publisher holds or has received.
 struct Held {
     ranges: Vec<OffsetRange>,
-    /// Their keys, which may have moved on to newer copies.
-    keys: HashSet<MessageKey, KeyHasher>,
+    /// The keys of the newest, which may have moved on to newer copies. Read at the first need.
+    keys: Option<HashSet<MessageKey, KeyHasher>>,
 }
 
 impl Held {
-    fn includes(&self, offset: Offset, key: MessageKey) -> bool {
+    fn includes(&mut self, offset: Offset, key: MessageKey, table: &KeyTable) -> bool {
         let at = self.ranges.partition_point(|range| range.end <= offset);
-        self.ranges.get(at).is_some_and(|range| range.first <= offset) || self.keys.contains(&key)
+        if self.ranges.get(at).is_some_and(|range| range.first <= offset) {
+            return true;
+        }
+        let keys = self.keys.get_or_insert_with(|| {
+            let entries = self.ranges.iter().rev().flat_map(|range| {
+                let first = Offset(range.end.0.saturating_sub(HELD_KEYS_MAX as u64));
+                table.at(OffsetRange { first: first.max(range.first), end: range.end })
+            });
+            entries.take(HELD_KEYS_MAX).map(|entry| entry.key).collect()
+        });
+        keys.contains(&key)
     }
 }
 
@@ -170,9 +201,10 @@ impl Queue {
         for (key, is_new) in keys_of(settings, submission, messages).into_iter().zip(is_new) {
             if *is_new && may_repeat && key != MessageKey::NONE {
                 *is_new = match self.duplicate_of(key, submission) {
-                    Some(original) => held
-                        .get_or_insert_with(|| self.held_by_publisher(settings, submission.sender))
-                        .includes(original, key),
+                    Some(original) => {
+                        settings.by == DeduplicateBy::MessageId
+                            && self.is_from_worker(submission, (original, key), &mut held)
+                    }
                     None => stored.insert(key),
                 };
             }
@@ -191,20 +223,31 @@ impl Queue {
         counts.then_some(original.offset)
     }
 
-    /// What a publisher may publish again under its message id. A worker that does so goes on to
-    /// ack the original, so dropping the copy would lose the job.
-    fn held_by_publisher(&self, settings: &Deduplication, sender: Option<&Sender>) -> Held {
-        let Some(sender) = sender.filter(|_| settings.by == DeduplicateBy::MessageId) else {
-            return Held::default();
+    /// Whether the publisher may have received the original. A worker that publishes its job again
+    /// acks the original, so dropping the copy would lose the job.
+    fn is_from_worker(
+        &self,
+        submission: &Submission<'_>,
+        (original, key): (Offset, MessageKey),
+        held: &mut Option<Held>,
+    ) -> bool {
+        let (Some(sender), Some(table)) = (submission.sender, &self.state.keys) else {
+            return false;
         };
+        // Nothing says what a native client held before the delay.
+        let is_unknown = sender.role == Role::NativeClient && submission.is_passed_on();
+        if is_unknown && self.has_left(original, submission) {
+            return true;
+        }
+        held.get_or_insert_with(|| self.held_by_publisher(sender)).includes(original, key, table)
+    }
+
+    fn held_by_publisher(&self, sender: &Sender) -> Held {
         let ranges = match self.serving.as_ref().filter(|_| sender.role == Role::NativeClient) {
             Some(serving) => serving.consumers().in_flight_ranges(),
             None => sender.held.clone(),
         };
-        let Some(table) = &self.state.keys else { return Held::default() };
-        let entries = ranges.iter().flat_map(|range| table.at(*range)).take(HELD_KEYS_MAX);
-        let keys = entries.map(|entry| entry.key).collect();
-        Held { ranges, keys }
+        Held { ranges, keys: None }
     }
 
     /// Whether a message is settled, expired or being removed, although its key is still queued.

@@ -2,10 +2,12 @@
 //! transfer. The `dead_letter` module implements it.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 use std::time::Duration;
 
 use bellwether_coordinator::records::QueueDefinition;
 use bellwether_log::{Batch, Record, RemovalReason, TargetProgress, Transfer, TransferRun};
+use bellwether_protocol::deduplication::Sender;
 use bellwether_protocol::error::ErrorBody;
 use bellwether_protocol::ids::{Epoch, Offset, QueueId, Seq};
 use bellwether_protocol::message::MessageBlock;
@@ -95,6 +97,8 @@ pub struct DeadMessages {
     pub routing_key: RoutingKey,
     /// They arrived by dead-lettering, not from a client.
     pub from_dead_lettering: bool,
+    /// The client that published them, if a delay queue has stored it.
+    pub origin: Option<Arc<Sender>>,
     pub messages: MessageBlock,
 }
 
@@ -127,6 +131,7 @@ pub fn extract_messages(
         let refused = enqueue.is_refused().then_some(RemovalReason::Dropped);
         let sender = enqueue.producer.as_ref();
         let from_dead_lettering = sender.is_some_and(|producer| producer.name.is_of_dead_letters());
+        let origin = enqueue.screening.and_then(|screening| screening.origin).map(Arc::new);
         let (mut rest, mut next) = (enqueue.messages, batch.base());
         for (place, letter_index) in here {
             let first = letter_index.run.first.max(next);
@@ -145,6 +150,7 @@ pub fn extract_messages(
                     exchange: enqueue.exchange.clone(),
                     routing_key,
                     from_dead_lettering,
+                    origin: origin.clone(),
                     messages,
                 });
             }

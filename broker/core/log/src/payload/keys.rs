@@ -1,7 +1,8 @@
 //! The payloads that hold keys. A screened enqueue wraps the payload of another enqueue kind:
 //!
 //! ```text
-//! | kind: u8 | dropped: u32 | has_keys: u8 | has_id: u8 | if has_id: (name: u128 | id: u64)
+//! | kind: u8 | dropped: u32 | has_keys: u8 | parts: u8 | if parts & 1: (name: u128 | id: u64)
+//! | if parts & 2: (is_native: u8 | user_bytes: u8 | user | ranges: u32 | (first: u64 | end: u64)… )
 //! | if has_keys: count × key: u128 | payload |
 //! ```
 //!
@@ -14,16 +15,24 @@
 //! | 4 | for each publisher: (name: u128 | id: u64) |
 //! ```
 
+use bellwether_protocol::deduplication::{Role, Sender};
 use bellwether_protocol::publishing_ids::PublisherName;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
-use super::{PayloadReader, encode_enqueue, enqueue_length};
+use super::{
+    PayloadReader, RANGE_BYTES, RANGES_FIXED_BYTES, encode_enqueue, encode_ranges, enqueue_length,
+    ranges_length,
+};
 use crate::keys::{KeyRecord, KeyWindow, MessageKey, Screening};
 use crate::record::{Enqueue, RecordError, RecordKind};
 
 const SCREENING_FIXED_BYTES: usize = 7;
 const WINDOW_BYTES: usize = 33;
 const PAIR_BYTES: usize = 24;
+const ORIGIN_FIXED_BYTES: usize = 2;
+
+const HAS_ID: u8 = 1;
+const HAS_ORIGIN: u8 = 2;
 
 const DROPPED: u8 = 1;
 const WINDOW: u8 = 2;
@@ -31,16 +40,24 @@ const RESTORED_KEYS: u8 = 3;
 const RESTORED_IDS: u8 = 4;
 
 pub(super) fn screening_length(screening: &Screening) -> usize {
-    SCREENING_FIXED_BYTES + screening.last_id.map_or(0, |_| PAIR_BYTES) + screening.keys.len()
+    SCREENING_FIXED_BYTES
+        + screening.last_id.map_or(0, |_| PAIR_BYTES)
+        + screening.origin.as_ref().map_or(0, origin_length)
+        + screening.keys.len()
 }
 
 pub(super) fn encode_screening(screening: &Screening, inner: RecordKind, out: &mut BytesMut) {
     out.put_u8(inner as u8);
     out.put_u32(screening.dropped);
     out.put_u8(u8::from(!screening.keys.is_empty()));
-    out.put_u8(u8::from(screening.last_id.is_some()));
+    let has_id = if screening.last_id.is_some() { HAS_ID } else { 0 };
+    let has_origin = if screening.origin.is_some() { HAS_ORIGIN } else { 0 };
+    out.put_u8(has_id | has_origin);
     if let Some((name, id)) = screening.last_id {
         put_pair(name.0, id, out);
+    }
+    if let Some(origin) = &screening.origin {
+        put_origin(origin, out);
     }
     out.put_slice(&screening.keys);
 }
@@ -53,7 +70,12 @@ pub(super) fn decode_screened(
     let inner = RecordKind::from_number(payload.rest.get_u8());
     let dropped = payload.rest.get_u32();
     let length = if take_flag(payload)? { count as usize * MessageKey::BYTES } else { 0 };
-    let last_id = if take_flag(payload)? { Some(take_pair(payload, PublisherName)?) } else { None };
+    let parts = payload.rest.get_u8();
+    if parts & !(HAS_ID | HAS_ORIGIN) != 0 {
+        return Err(payload.error("unknown part of a screening"));
+    }
+    let last_id = if parts & HAS_ID == 0 { None } else { Some(take_pair(payload, PublisherName)?) };
+    let origin = if parts & HAS_ORIGIN == 0 { None } else { Some(take_origin(payload)?) };
     payload.require(length)?;
     let keys = payload.rest.split_to(length);
     let mut enqueue = match inner {
@@ -61,7 +83,7 @@ pub(super) fn decode_screened(
         Some(kind) if kind.is_unwrapped_enqueue() => payload.enqueue(kind, count)?,
         Some(_) | None => return Err(payload.error("unknown enqueue layout")),
     };
-    enqueue.screening = Some(Box::new(Screening { dropped, keys, last_id }));
+    enqueue.screening = Some(Box::new(Screening { dropped, keys, last_id, origin }));
     let first = enqueue.producer.as_ref().map_or(0, |mark| mark.first.0);
     let numbers = enqueue.sequence_count();
     if numbers == 0 || first.checked_add(numbers).is_none() {
@@ -147,6 +169,39 @@ impl KeyRecord {
     }
 }
 
+fn user_of(origin: &Sender) -> &str {
+    origin.user.as_ref().map_or("", |user| user.as_str())
+}
+
+fn origin_length(origin: &Sender) -> usize {
+    ORIGIN_FIXED_BYTES + user_of(origin).len() + ranges_length(&origin.held)
+}
+
+fn put_origin(origin: &Sender, out: &mut BytesMut) {
+    let user = user_of(origin);
+    out.put_u8(u8::from(origin.role == Role::NativeClient));
+    // The cast is lossless: see the assertion on `NAME_BYTES_MAX`.
+    out.put_u8(user.len() as u8);
+    out.put_slice(user.as_bytes());
+    encode_ranges(&origin.held, out);
+}
+
+fn take_origin(payload: &mut PayloadReader) -> Result<Sender, RecordError> {
+    payload.require(ORIGIN_FIXED_BYTES)?;
+    let role = if take_flag(payload)? { Role::NativeClient } else { Role::Client };
+    let user = match payload.rest.get_u8() {
+        0 => None,
+        length => Some(payload.name(length, "invalid user name")?),
+    };
+    payload.require(RANGES_FIXED_BYTES)?;
+    let ranges = payload.rest.clone().get_u32() as usize;
+    let length = ranges.saturating_mul(RANGE_BYTES).saturating_add(RANGES_FIXED_BYTES);
+    payload.require(length)?;
+    let held =
+        PayloadReader { kind: payload.kind, rest: payload.rest.split_to(length) }.ranges()?;
+    Ok(Sender { role, user, held, settled: Vec::new() })
+}
+
 fn put_pair(digest: u128, number: u64, out: &mut BytesMut) {
     out.put_u128(digest);
     out.put_u64(number);
@@ -173,5 +228,32 @@ fn take_flag(payload: &mut PayloadReader) -> Result<bool, RecordError> {
         0 => Ok(false),
         1 => Ok(true),
         _ => Err(payload.error("a flag is neither 0 nor 1")),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bellwether_protocol::ids::{Offset, OffsetRange};
+
+    use super::*;
+
+    #[test]
+    fn origin_keeps_its_stored_form_and_is_refused_when_cut_short() {
+        let stored = [&b"\x01\x03ann\0\0\0\x01"[..], &2_u64.to_be_bytes(), &5_u64.to_be_bytes()];
+        let stored = Bytes::from(stored.concat());
+        let origin = Sender {
+            role: Role::NativeClient,
+            user: Some("ann".parse().unwrap()),
+            held: vec![OffsetRange::new(Offset(2), Offset(5))],
+            settled: Vec::new(),
+        };
+        let mut out = BytesMut::new();
+        put_origin(&origin, &mut out);
+        assert_eq!((&out[..], origin_length(&origin)), (&stored[..], stored.len()));
+        for end in 0..=stored.len() {
+            let mut payload = PayloadReader { kind: RecordKind::Keys, rest: stored.slice(..end) };
+            let read = take_origin(&mut payload).ok();
+            assert_eq!(read.as_ref(), (end == stored.len()).then_some(&origin), "{end} bytes");
+        }
     }
 }

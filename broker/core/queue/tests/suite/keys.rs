@@ -156,6 +156,28 @@ fn worker_that_holds_a_job_may_publish_it_again_under_its_message_id() {
 }
 
 #[test]
+fn delayed_resend_is_dropped_unless_its_client_may_have_received_the_original() {
+    let via = |sender| Via {
+        settings: Deduplication { by: DeduplicateBy::MessageId, ..Deduplication::default() },
+        producer: Some(ProducerName::of_dead_letters(QueueId(uuid::Uuid::from_u128(9)))),
+        sender: Some(sender),
+        ids: None,
+    };
+    let native = Sender { role: Role::NativeClient, ..Sender::default() };
+    let worker = Sender { held: vec![range(2, 3)], ..Sender::default() };
+    let other_user = Sender { user: Some("bob".parse().unwrap()), ..Sender::default() };
+    for sender in [native.clone(), worker, other_user] {
+        let mut queue = Fixture::with_window(FOR_100_MS);
+        assert_eq!(queue.offers_via(&via(Sender::default()), "aa"), "a");
+        assert_eq!(queue.offers_via(&via(native.clone()), "a"), "");
+        assert_eq!(queue.joins("worker", 1).delivered_offsets(), [2]);
+        queue.acks("worker", &[(2, 3)]).unwrap();
+        assert_eq!(queue.offers_via(&via(Sender::default()), "a"), "");
+        assert_eq!(queue.offers_via(&via(sender.clone()), "a"), "a", "{sender:?}");
+    }
+}
+
+#[test]
 fn messages_from_other_queues_arrive_unless_they_were_only_delayed() {
     let source = QueueId(uuid::Uuid::from_u128(9));
     for name in [ProducerName::of_dead_letters(source), ProducerName::of_moved(source)] {

@@ -282,6 +282,7 @@ impl ReplicatedLog {
             return self.enqueue_screened(ctx, publish, skip);
         }
         let mut enqueue = self.enqueue_record(ctx, publish, skip);
+        self.add_origin(ctx, publish, &mut enqueue);
         if enqueue.attributes.len() > 1 && enqueue.has_due_times() {
             let count = enqueue.messages.count();
             let bytes = enqueue.messages.len();

@@ -108,6 +108,21 @@ impl ReplicatedLog {
         self.append_screened(ctx, publish, skip, &rest, time_ms)
     }
 
+    /// In a delay queue, stores the publisher for the queues that screen the messages later.
+    pub(super) fn add_origin(
+        &self,
+        ctx: &ShardContext,
+        publish: &QueuePublish,
+        enqueue: &mut Enqueue,
+    ) {
+        if self.definition.behavior.is_delay_queue
+            && ctx.brokers.source_records
+            && let Some(origin) = submission(&self.definition, publish, enqueue.time_ms).origin()
+        {
+            enqueue.screening.get_or_insert_default().origin = Some(origin);
+        }
+    }
+
     /// Gives restored messages the keys of their headers. None of them is dropped.
     pub(super) fn add_restored_keys(&mut self, enqueue: &mut Enqueue) {
         let sender = Sender { role: Role::Restore, ..Sender::default() };
@@ -144,6 +159,7 @@ impl ReplicatedLog {
             enqueue.attributes.clear();
             return self.append(ctx, &Record::Keys(KeyRecord::Dropped(Box::new(enqueue))));
         }
+        self.add_origin(ctx, publish, &mut enqueue);
         self.append_enqueue(ctx, enqueue)
     }
 }
