@@ -98,6 +98,70 @@ class Deduplication(BackupTest):
         self.publish("", "jobs", "last")
         self.assertEqual(self.take("jobs"), ["job", "last"])
 
+    def test_a_worker_may_publish_its_job_again_after_the_ack(self):
+        self.declare("jobs", deduplicate_by="message-id", **FOR_AN_HOUR)
+        for done in range(1, 4):
+            self.publish("", "jobs", "job", message_id="1")
+            self.assertEqual(self.take("jobs"), ["job"])
+            self.wait_for("jobs", settled=done)
+        self.disconnect()
+        self.connect()
+        self.publish("", "jobs", "job", "last", message_id="1")
+        self.assertEqual(self.take("jobs"), ["last"])
+
+    def test_only_the_requeue_at_the_delivery_limit_frees_the_key(self):
+        self.declare("jobs", queue_type="quorum", delivery_limit=1, message_deduplication=True)
+        self.send("jobs", "a", 0)
+        worker = self.channel.connection.channel()
+        # The settles of a transaction always reach the leader after its publishes.
+        worker.tx_select()
+        for attempt in range(1, 5):
+            method, properties, body = worker.basic_get("jobs")
+            self.assertEqual(body, b"0" if attempt <= 2 else b"2")
+            worker.basic_reject(method.delivery_tag)
+            worker.basic_publish("", "jobs", str(attempt), properties)
+            worker.tx_commit()
+        for body in ("dropped", "stored"):
+            self.channel.basic_reject(self.channel.basic_get("jobs")[0].delivery_tag)
+            self.send("jobs", "a", body)
+        self.assertEqual(self.take("jobs"), ["stored"])
+
+    def test_a_stomp_transaction_frees_only_the_keys_of_what_it_acks(self):
+        self.declare("jobs", message_deduplication=True)
+        for key in "abcd":
+            self.send("jobs", key, key)
+        with closing(StompClient(self.cluster.broker(2).stomp_url, vhost=self.vhost)) as stomp:
+            stomp.subscribe("/amq/queue/jobs", ack="client")
+            ids = [stomp.receive().headers["ack"] for _ in range(4)]
+            within = {"transaction": "t"}
+            stomp.send("BEGIN", within)
+            stomp.send("NACK", {"id": ids[0], **within})
+            stomp.send("ACK", {"id": ids[2], **within})
+            for key in "abcd":
+                headers = {"destination": "/amq/queue/jobs", KEY: key, **within}
+                stomp.send("SEND", headers, key.upper().encode())
+            stomp.call("COMMIT", within)
+            stomp.call("DISCONNECT", {})
+        self.wait_for("jobs", ready=4)
+        self.assertEqual(self.take("jobs"), ["a", "d", "B", "C"])
+
+    def test_behind_an_exchange_a_resend_is_dropped_and_a_retry_is_stored(self):
+        self.declare_exchange()
+        for name in ("later", "both"):
+            self.cli(f"exchange declare {name} --kind x-delayed-message --delayed-type fanout")
+        self.channel.exchange_bind("once", "both")
+        self.declare("jobs", "once", deduplicate_by="message-id", **FOR_AN_HOUR)
+        self.declare("all", "once")
+        for queue in ("jobs", "all"):
+            self.channel.queue_bind(queue, "later")
+        properties = {"message_id": "1", "headers": {"x-delay": 10}}
+        for exchange in ("later", "once", "both"):
+            self.publish(exchange, "", "job", "job", "last", **properties)
+            self.assertEqual(self.bodies("jobs", 2), ["job", "last"], exchange)
+            self.publish(exchange, "", "job", **properties)
+            self.assertEqual(self.bodies("jobs", 1), ["job"], exchange)
+            self.assertEqual(self.bodies("all", 4), ["job", "job", "last", "job"], exchange)
+
     def test_dead_letters_redrives_and_moves_arrive(self):
         self.declare_exchange("dead")
         self.declare("jobs", dead_letter_exchange="once", **FOR_AN_HOUR)

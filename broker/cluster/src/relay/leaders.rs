@@ -15,6 +15,7 @@ use tokio::sync::{oneshot, watch};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+use super::subscription::KeyRules;
 use crate::metadata::Catalog;
 
 /// After a check of the waiters, the task pauses for this many times as long as the check took.
@@ -50,6 +51,12 @@ pub(super) trait ClusterView: Send + Sync {
 
     /// Whether the broker supports message credit and selectors. `None` if it is not known yet.
     fn knows_credit(&self, broker: BrokerLife) -> Option<bool>;
+
+    /// A counter that changes whenever a queue's options do.
+    fn definitions_version(&self) -> u64;
+
+    /// `None` unless the queue deduplicates by key.
+    fn key_rules(&self, queue: QueueId) -> Option<KeyRules>;
 }
 
 impl ClusterView for Catalog {
@@ -95,6 +102,14 @@ impl ClusterView for Catalog {
     fn knows_credit(&self, broker: BrokerLife) -> Option<bool> {
         let record = self.live_brokers().into_iter().find(|record| record.incarnation == broker);
         record.map(|record| record.feature_level >= FEATURE_LEVEL_AMQP10)
+    }
+
+    fn definitions_version(&self) -> u64 {
+        self.routing_version()
+    }
+
+    fn key_rules(&self, queue: QueueId) -> Option<KeyRules> {
+        self.effective_queue(queue).as_deref().and_then(KeyRules::of)
     }
 }
 

@@ -5,7 +5,7 @@ use std::ops::Range;
 use std::time::Instant;
 
 /// Deliveries and when they were made. Later deliveries have higher ids.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct Unacked {
     /// The end and the time of each run, by its first id.
     runs: BTreeMap<u64, (u64, Instant)>,

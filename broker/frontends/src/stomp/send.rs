@@ -24,6 +24,10 @@ pub(super) struct Publish {
 }
 
 impl Publish {
+    pub fn is_deduplicated(&self) -> bool {
+        !self.route.deduplicating.is_empty()
+    }
+
     fn message(&self) -> Message<'_> {
         let Imported { headers, properties, .. } = &self.imported;
         Message {

@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 use bellwether_admission::Reads;
 use bellwether_amqp::{Exception, ReplyCode};
 use bellwether_cluster::stats::Inspection;
-use bellwether_protocol::client::Settlement;
 use bellwether_protocol::client::stats::ClientKind;
+use bellwether_protocol::client::{RequeueCause, Settlement};
 use bellwether_protocol::ids::QueueId;
 use bellwether_shard::names::QueueKind;
 use bellwether_shard::telemetry::memory::{MemoryCharge, Pool};
@@ -20,6 +20,7 @@ use super::subscription::{Source, Style, Subscription};
 use super::{Operation, Slot};
 use crate::common::Connection;
 use crate::common::errors::{precondition, refused};
+use crate::common::senders::Settling;
 use crate::common::topology::Client;
 
 /// The turn in which the topic log hands over one message.
@@ -147,6 +148,25 @@ impl Subscriptions {
             true => Ok(()),
             false => Err(precondition(format!("this connection does not hold message {id}"))),
         }
+    }
+
+    /// The messages that would leave their queues through these `ACK` and `NACK` frames, which have
+    /// passed [`Subscriptions::check_held`].
+    pub fn removed_by(&self, frames: &[Frame]) -> Result<Settling, Exception> {
+        let mut settling = Settling::default();
+        // A cumulative frame covers only what the frames before it have left.
+        let mut left = BTreeMap::new();
+        for frame in frames {
+            let (id, settlement) = parse_settle(frame)?;
+            let Some(one) = self.by_slot.get(&id.subscription) else { continue };
+            let Some(consumer) = one.consumer() else { continue };
+            let unacked = left.entry(id.subscription).or_insert_with(|| one.unacked.clone());
+            let kind = (settlement, RequeueCause::Returned);
+            for ids in unacked.remove(id.delivery, one.ack == AckMode::Cumulative) {
+                settling.add(consumer.queue, consumer.relayed.removed_by(kind, ids));
+            }
+        }
+        Ok(settling)
     }
 
     /// Handles an `ACK` or `NACK`. With `needs_commit`, it returns the commit in the queue.

@@ -73,13 +73,13 @@ impl Session {
                 settles.push(frame);
             }
         }
-        if !settles.is_empty() {
-            self.connection.set_settling(Settling::AnyHeld);
+        if publishes.iter().any(|publish| publish.is_deduplicated()) {
+            self.connection.set_settling(self.subscriptions.removed_by(&settles)?);
         }
         for publish in publishes {
             self.publish(&publish);
         }
-        self.connection.set_settling(Settling::Nothing);
+        self.connection.set_settling(Settling::default());
         // The acks wait for the publishes. A crash in between then redelivers a message that was
         // being forwarded, instead of losing it.
         self.until(|this| this.receipts.all_confirmed() != Ok(false)).await?;

@@ -20,6 +20,15 @@ use super::Catalog;
 /// limit by less than one run, and not at all if the limit is small.
 const RUNS_TO_FILL_MIN: u64 = 64;
 
+/// How a queue looks for duplicates.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum KeyCheck {
+    Header,
+    MessageId,
+    /// A delay queue, whose targets may check by message id.
+    Deferred,
+}
+
 impl Catalog {
     /// Routes an address, and determines the maximum size of a publish run to its queues.
     ///
@@ -71,13 +80,22 @@ impl Catalog {
             })
     }
 
-    /// Those of `queues` that deduplicate by key, each with whether it does so by message id.
+    /// Those of `queues` that need to know a message's publisher, and what for.
     #[must_use]
-    pub fn deduplicating(&self, queues: &[QueueId]) -> Vec<(QueueId, bool)> {
+    pub fn deduplicating(&self, queues: &[QueueId]) -> Vec<(QueueId, KeyCheck)> {
         let tree = self.shared.tree();
         let with_kind = |id: &QueueId| {
-            let settings = tree.queue(*id)?.0.behavior.deduplication.as_ref()?;
-            Some((*id, settings.by == DeduplicateBy::MessageId))
+            let (definition, ..) = tree.queue(*id)?;
+            let settings = definition.behavior.deduplication.as_ref();
+            if definition.behavior.is_delay_queue {
+                let is_needed =
+                    settings.is_some() || tree.by_message_id.is_used_in(&definition.virtual_host);
+                return is_needed.then_some((*id, KeyCheck::Deferred));
+            }
+            match settings?.by {
+                DeduplicateBy::Header(_) => Some((*id, KeyCheck::Header)),
+                DeduplicateBy::MessageId => Some((*id, KeyCheck::MessageId)),
+            }
         };
         queues.iter().filter_map(with_kind).collect()
     }

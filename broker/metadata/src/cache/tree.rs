@@ -22,6 +22,7 @@ use bellwether_shard::publish::{LeaderTerm, Leadership};
 use tracing::{error, warn};
 
 pub(crate) use self::bindings::without_destination;
+use self::by_message_id::ByMessageId;
 pub(crate) use self::ephemeral::{
     document_paths, existence_path, initial_documents, only_binding, path_cost,
 };
@@ -90,6 +91,7 @@ pub(crate) struct Tree {
     pub lasting_updates: u64,
     pub names: HashMap<VirtualHost, BTreeMap<QueueName, QueueId>>,
     pub queues: HashMap<QueueId, QueueEntry>,
+    pub by_message_id: ByMessageId,
     pub exchanges: BTreeMap<(VirtualHost, ExchangeName), (ExchangeRecord, Version)>,
     bindings: HashMap<QueueId, QueueBindings>,
     /// Total number of bindings, to queues and to exchanges.
@@ -370,6 +372,7 @@ impl Tree {
             return;
         }
         let (under_policy, policy) = self.policies.queue(&definition);
+        self.by_message_id.update(&under_policy);
         (entry.definition, entry.policy) = (Some(under_policy), policy);
         entry.as_declared = Some(definition);
         changes.queues.insert(id);
@@ -512,6 +515,7 @@ impl Tree {
         self.unbind(id);
         self.drop_bindings(id);
         if let Some(definition) = entry.definition {
+            self.by_message_id.remove(&definition);
             let (host, name) = (&definition.virtual_host, &definition.name);
             if self.names.get(host).and_then(|names| names.get(name)) == Some(&id) {
                 self.apply_name(host, name.clone(), None, changes);
@@ -640,6 +644,7 @@ impl Tree {
 }
 
 mod bindings;
+mod by_message_id;
 mod effective;
 mod ephemeral;
 mod load;

@@ -579,9 +579,9 @@ impl SubscriptionState {
         self.ids.offsets_of(ids)
     }
 
-    /// The offsets of the acks and rejects that are not known to be committed.
-    pub fn settling(&self) -> impl Iterator<Item = OffsetRange> {
-        self.settles.final_offsets()
+    /// The settles that are not known to be committed.
+    pub fn settling(&self) -> impl Iterator<Item = ((Settlement, RequeueCause), OffsetRange)> {
+        self.settles.offsets()
     }
 
     /// The memory used by the messages that were not taken.

@@ -74,10 +74,9 @@ impl Settles {
         sent.chain(&self.unsent).flat_map(|group| group.ranges.iter().copied())
     }
 
-    /// The offsets of the acks and rejects.
-    pub fn final_offsets(&self) -> impl Iterator<Item = OffsetRange> {
+    pub fn offsets(&self) -> impl Iterator<Item = (Kind, OffsetRange)> {
         let all = self.sent.iter().map(|(_, group)| group).chain(&self.unsent);
-        all.filter(|group| !group.requeues()).flat_map(|group| group.ranges.iter().copied())
+        all.flat_map(|group| group.ranges.iter().map(move |range| (group.kind, *range)))
     }
 
     pub fn check_annotation_capacity(&self) -> Result<(), ErrorBody> {
@@ -139,7 +138,7 @@ impl Settles {
 
     /// Whether an ack or a reject names a message that is not in `kept`.
     pub fn has_final_outside(&self, kept: &[OffsetRange]) -> bool {
-        self.final_offsets().any(|range| {
+        self.offsets().filter(|(kind, _)| kind.0 != Settlement::Return).any(|(_, range)| {
             intersect(kept, range).map(|part| part.count()).sum::<u64>() < range.count()
         })
     }

@@ -9,6 +9,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use bellwether_protocol::ids::{OffsetRange, QueueId};
 
 use super::Shared;
+use super::keyed::Received;
 
 /// The waiting bytes at which a connection's windows close. They open again at half of it.
 const BUDGET_BYTES: u64 = 8 * 1024 * 1024;
@@ -32,6 +33,7 @@ struct State {
     /// leader or a channel is at its prefetch. It must not hold up the other subscriptions.
     blocked_bytes: i64,
     members: VecDeque<Weak<Shared>>,
+    received: Received,
 }
 
 impl InboxBudget {
@@ -61,20 +63,36 @@ impl InboxBudget {
         self.is_revoked.load(Ordering::Acquire)
     }
 
-    /// The messages of `queue` that the connection holds, and those whose ack or reject is not known
-    /// to be committed.
+    /// The messages of `queue` that the connection has received, and those that it has removed
+    /// without knowing of the commit. The former are complete only with keys by message id.
     #[must_use]
-    pub fn held_and_settling(&self, queue: QueueId) -> (Vec<OffsetRange>, Vec<OffsetRange>) {
+    pub fn received_and_leaving(&self, queue: QueueId) -> (Vec<OffsetRange>, Vec<OffsetRange>) {
         let members: Vec<Arc<Shared>> =
             self.lock().members.iter().filter_map(Weak::upgrade).collect();
-        let (mut held, mut settling) = (Vec::new(), Vec::new());
+        let mut received = self.lock().received.of(queue);
+        let mut leaving = Vec::new();
         for member in members.iter().filter(|member| member.queue == queue) {
-            member.read(|state| {
-                held.extend(state.offsets_of(0..u64::MAX));
-                settling.extend(state.settling());
+            member.read_keyed(|state, keyed| {
+                received.extend(state.offsets_of(0..u64::MAX));
+                leaving.extend(keyed.leaving(state));
             });
         }
-        (held, settling)
+        (received, leaving)
+    }
+
+    /// The offsets that the connection has received from any queue with keys by message id.
+    #[must_use]
+    pub fn received_anywhere(&self) -> Vec<OffsetRange> {
+        self.lock().received.of_all_queues()
+    }
+
+    pub(super) fn add_received(
+        &self,
+        queue: QueueId,
+        offsets: OffsetRange,
+        exists: impl Fn(QueueId) -> bool,
+    ) {
+        self.lock().received.add(queue, offsets, exists);
     }
 
     pub(super) fn is_exhausted(&self) -> bool {

@@ -4,6 +4,7 @@
 mod annotations;
 mod budget;
 mod driver;
+mod keyed;
 mod pull;
 mod replica_choice;
 mod shared;
@@ -19,6 +20,7 @@ use bellwether_protocol::stream::{ReadProgress, ReadTerms};
 pub use budget::InboxBudget;
 use bytes::Bytes;
 use driver::CLOSE_TIMEOUT;
+pub(super) use keyed::KeyRules;
 pub(super) use shared::Shared;
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
@@ -84,7 +86,7 @@ impl Subscription {
     /// Returns `None` during a failover; `wake` is called when it is over.
     #[must_use]
     pub fn take(&self, max_messages: u32) -> Option<Taken> {
-        self.shared().update(|state| state.take(max_messages))
+        self.shared().take(max_messages)
     }
 
     /// Like [`Subscription::take`], for messages that were delivered in one of `epochs`. It also
@@ -185,10 +187,16 @@ impl Subscription {
         self.shared().read(SubscriptionState::held)
     }
 
-    /// The offsets of the taken, unsettled messages among `ids`.
+    /// The offsets of the held messages among `ids` whose keys a settle of this kind would free.
     #[must_use]
-    pub fn offsets_of(&self, ids: Range<u64>) -> Vec<OffsetRange> {
-        self.shared().read(|state| state.offsets_of(ids).collect())
+    pub fn removed_by(
+        &self,
+        kind: (Settlement, RequeueCause),
+        ids: Range<u64>,
+    ) -> Vec<OffsetRange> {
+        self.shared().read_keyed(|state, keyed| {
+            state.offsets_of(ids).flat_map(|offsets| keyed.removed_by(kind, offsets)).collect()
+        })
     }
 
     /// Whether messages have arrived that were not taken.

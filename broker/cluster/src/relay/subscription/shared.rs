@@ -7,14 +7,16 @@ use bellwether_protocol::client::ConsumerHistory;
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::{BrokerLife, ConsumerHandle, OffsetRange, QueueId};
 use bellwether_protocol::names::VirtualHost;
+use bellwether_shard::publish::Leadership;
 use bellwether_shard::telemetry::memory::{MemoryCharge, Pool};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use super::InboxBudget;
+use super::keyed::KeyedDeliveries;
 use crate::relay::connection::{RelayConnection, RelayConsumer};
 use crate::relay::state::{AttachmentId, Event, Output, SubscriptionState};
-use crate::relay::{Relay, SubscribeOptions, retry};
+use crate::relay::{Relay, SubscribeOptions, Taken, retry};
 
 /// The most bytes that may be in transit to one subscription or waiting to be taken.
 const WINDOW_BYTES: u64 = 1024 * 1024;
@@ -37,6 +39,7 @@ pub(in crate::relay) struct Shared {
 
 struct Locked {
     state: SubscriptionState,
+    keyed: KeyedDeliveries,
     route: Option<Route>,
     /// The route's connection is going to poll for output.
     scheduled: bool,
@@ -79,6 +82,7 @@ impl Shared {
     ) -> Arc<Shared> {
         let locked = Mutex::new(Locked {
             state: SubscriptionState::new(queue, options),
+            keyed: KeyedDeliveries::default(),
             route: None,
             scheduled: false,
             placed_at: None,
@@ -95,11 +99,39 @@ impl Shared {
         read(&self.lock().state)
     }
 
+    pub(super) fn read_keyed<T>(
+        &self,
+        read: impl FnOnce(&SubscriptionState, &KeyedDeliveries) -> T,
+    ) -> T {
+        let locked = self.lock();
+        read(&locked.state, &locked.keyed)
+    }
+
+    /// Takes messages, and remembers what their queue's deduplication needs to know of them.
+    pub fn take(&self, max_messages: u32) -> Option<Taken> {
+        let leaders = &self.relay.inner.leaders;
+        let (taken, received) = self.update_locked(|Locked { state, keyed, .. }| {
+            let taken = state.take(max_messages)?;
+            keyed.refresh(self.queue, &*leaders.cluster);
+            let received = keyed.on_taken(&taken.run, state);
+            Some((taken, received))
+        })?;
+        if let Some(offsets) = received {
+            let exists = |queue| leaders.of(queue) != Leadership::Deleted;
+            self.budget.add_received(self.queue, offsets, exists);
+        }
+        Some(taken)
+    }
+
     /// Changes the state, and schedules any resulting output on the connection.
     pub fn update<T>(&self, change: impl FnOnce(&mut SubscriptionState) -> T) -> T {
+        self.update_locked(|locked| change(&mut locked.state))
+    }
+
+    fn update_locked<T>(&self, change: impl FnOnce(&mut Locked) -> T) -> T {
         let mut locked = self.lock();
         let (places, bytes_before) = (locked.state.places(), locked.state.inbox_bytes());
-        let result = change(&mut locked.state);
+        let result = change(&mut locked);
         if self.budget.is_revoked() {
             locked.state.discard_inbox();
         }

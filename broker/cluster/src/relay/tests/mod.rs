@@ -26,6 +26,7 @@ use tokio::time::{Instant, timeout};
 use tokio_util::codec::Framed;
 
 use super::state::tests::{PUSH, QUEUE, contents, ranges, run, sized_run};
+use super::subscription::KeyRules;
 use super::*;
 use crate::metadata::test_support::{host, incarnation_of};
 
@@ -65,6 +66,14 @@ impl ClusterView for FakeCluster {
 
     fn other_brokers(&self) -> Vec<BrokerLife> {
         vec![incarnation_of(2), incarnation_of(3)]
+    }
+
+    fn definitions_version(&self) -> u64 {
+        0
+    }
+
+    fn key_rules(&self, _queue: QueueId) -> Option<KeyRules> {
+        None
     }
 
     /// These tests play a leader of the previous release.

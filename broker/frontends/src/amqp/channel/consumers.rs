@@ -9,12 +9,13 @@ use bellwether_cluster::metadata::Catalog;
 use bellwether_cluster::relay::Subscription;
 use bellwether_cluster::stats::IndexedConsumer;
 use bellwether_protocol::client::{RequeueCause, Settlement};
-use bellwether_protocol::ids::{OffsetRange, QueueId};
+use bellwether_protocol::ids::QueueId;
 use bellwether_protocol::names::QueueName;
 use futures::future::join_all;
 
 use super::shared_prefetch::SharedPrefetch;
 use super::unacked::{Run, Slot, Unacked};
+use crate::common::senders::Settling;
 
 /// A settlement, and its cause if it is a requeue.
 pub(super) type Outcome = (Settlement, RequeueCause);
@@ -183,20 +184,16 @@ impl Consumers {
         }
     }
 
-    /// The messages that the acks and rejects among `settles` remove.
-    pub fn final_offsets(&self, settles: &[(Run, Outcome)]) -> Vec<(QueueId, OffsetRange)> {
-        let mut by_queue: BTreeMap<QueueId, Vec<OffsetRange>> = BTreeMap::new();
-        for (run, _) in settles.iter().filter(|(_, outcome)| outcome.0 != Settlement::Return) {
+    /// The messages that leave their queues through `settles`.
+    pub fn removed_by(&self, settles: &[(Run, Outcome)]) -> Settling {
+        let mut settling = Settling::default();
+        for (run, outcome) in settles {
             if let Some(consumer) = self.by_slot.get(&run.slot) {
-                let offsets = consumer.subscription.offsets_of(run.ids.clone());
-                by_queue.entry(consumer.queue).or_default().extend(offsets);
+                let offsets = consumer.subscription.removed_by(*outcome, run.ids.clone());
+                settling.add(consumer.queue, offsets);
             }
         }
-        let mut all = Vec::new();
-        for (queue, offsets) in by_queue {
-            all.extend(bellwether_queue::merged(offsets).into_iter().map(|range| (queue, range)));
-        }
-        all
+        settling
     }
 
     /// Completes when all settles made so far are committed.

@@ -323,7 +323,7 @@ impl Channel {
     fn accept(&mut self, publish: Publish, body: &[u8], cx: &mut Context) -> Result<(), Exception> {
         match &mut self.transaction {
             Some(transaction) => transaction.add_publish(publish, body, cx)?,
-            None => self.publish(&publish, body, Settling::Nothing, cx),
+            None => self.publish(&publish, body, &Settling::default(), cx),
         }
         Ok(())
     }
@@ -332,7 +332,7 @@ impl Channel {
         &mut self,
         publish: &Publish,
         body: &[u8],
-        settling: Settling<'_>,
+        settling: &Settling,
         cx: &mut Context,
     ) {
         let Imported { headers, properties, extra_keys, .. } = &publish.properties.imported;

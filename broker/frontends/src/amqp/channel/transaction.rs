@@ -83,11 +83,11 @@ impl Channel {
             return Err(precondition("tx not committed: a message's queue has been deleted"));
         }
         let settling = match publishes.iter().any(|(publish, _)| publish.is_deduplicated()) {
-            true => self.consumers.final_offsets(&settles),
-            false => Vec::new(),
+            true => self.consumers.removed_by(&settles),
+            false => Settling::default(),
         };
         for (publish, body) in publishes {
-            self.publish(&publish, &body, Settling::These(&settling), cx);
+            self.publish(&publish, &body, &settling, cx);
         }
         // The acks wait for the publishes. A crash in between then redelivers a message that was
         // being forwarded, instead of losing it.

@@ -45,7 +45,7 @@ pub(super) struct Publishing {
     pub last_route: Option<(u64, Arc<Route>)>,
     /// A publish is waiting for the budget or for memory.
     pub is_blocked: bool,
-    settling: Settling<'static>,
+    settling: Settling,
 }
 
 impl Connection {
@@ -140,7 +140,7 @@ impl Connection {
     }
 
     /// Says what the transaction of the next publishes is going to settle.
-    pub(crate) fn set_settling(&mut self, settling: Settling<'static>) {
+    pub(crate) fn set_settling(&mut self, settling: Settling) {
         self.publishing.settling = settling;
     }
 
@@ -198,7 +198,7 @@ impl Connection {
         message: &Message<'_>,
         extras: Extras<'_>,
     ) {
-        let current = self.client.with_deliveries(route, self.publishing.settling);
+        let current = self.client.with_deliveries(route, &self.publishing.settling);
         let route = current.as_ref().unwrap_or(route);
         let Client { service, host, .. } = &self.client;
         let publisher =

@@ -6,6 +6,7 @@ use std::sync::{Arc, Weak};
 use std::time::Instant;
 
 use bellwether_admission::AddressPermit;
+use bellwether_cluster::metadata::KeyCheck;
 use bellwether_protocol::deduplication::Sender;
 use bellwether_protocol::ids::{QueueId, Seq};
 use bellwether_protocol::message::{
@@ -47,7 +48,7 @@ pub struct Route {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Deduplicating {
     pub queue: QueueId,
-    pub is_by_message_id: bool,
+    pub check: KeyCheck,
     pub sender: Arc<Sender>,
 }
 

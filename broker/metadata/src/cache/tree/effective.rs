@@ -23,6 +23,7 @@ impl Tree {
             let (definition, policy) = self.policies.queue(declared);
             entry.policy = policy;
             if entry.definition.as_ref() != Some(&definition) {
+                self.by_message_id.update(&definition);
                 entry.definition = Some(definition);
                 changes.queues.insert(*id);
                 // Cached routes include a run limit that depends on the queue's limits.

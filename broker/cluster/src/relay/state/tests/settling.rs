@@ -109,7 +109,8 @@ fn acked_message_is_settling_until_its_commit_and_no_longer_held() {
     fixture.settle(Return, 4..5);
     assert_eq!(fixture.output().len(), 2);
     assert_eq!(Vec::from_iter(fixture.state.offsets_of(1..7)), ranges(&[(1, 2), (5, 7)]));
-    assert_eq!(Vec::from_iter(fixture.state.settling()), ranges(&[(2, 4)]));
+    let settling = fixture.state.settling().map(|(kind, run)| (kind.0, run.first.0, run.end.0));
+    assert_eq!(Vec::from_iter(settling), [(Return, 4, 5), (Ack, 2, 4)]);
     fixture.event(Event::Settled(2));
     assert_eq!(fixture.state.settling().count(), 0);
 }
