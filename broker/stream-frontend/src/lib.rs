@@ -8,6 +8,7 @@
 //!
 //! The frames are in `bellwether-stream`, and the rules for clients in `bellwether-admission`.
 
+mod chunk;
 mod committed;
 mod failure;
 mod handshake;

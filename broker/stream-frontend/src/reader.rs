@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use bellwether_amqp10::message::{Delivery, Stored, verbatim};
+use bellwether_amqp10::message::Delivery;
 use bellwether_cluster::relay::{self, SubscribeOptions, Taken};
 use bellwether_frontends::common::Connection;
 use bellwether_frontends::common::consuming::Uses;
@@ -15,6 +15,7 @@ use bellwether_protocol::stream::ReadTerms;
 use bellwether_shard::telemetry::memory::{MemoryCharge, Pool};
 use bellwether_stream::{ChunkHeader, ChunkWriter};
 
+use crate::chunk::fill;
 use crate::failure::Failure;
 use crate::streams::Stream;
 
@@ -113,13 +114,6 @@ fn write_chunk(run: &DeliveredRun, mut chunk: ChunkWriter<'_>) -> u32 {
         routing_key: run.routing_key.as_str(),
         ..Delivery::default()
     };
-    let mut all_properties = (!run.messages.is_plain()).then(|| run.messages.properties());
-    for message in run.messages.iter() {
-        let properties = all_properties.as_mut().and_then(Iterator::next).unwrap_or_default();
-        let stored = Stored { headers: message.headers.as_ref(), properties, body: &message.body };
-        if !chunk.push(|out| verbatim::export(&stored, &delivery, out)) {
-            break;
-        }
-    }
+    fill(&mut chunk, &run.messages, &delivery);
     chunk.finish().into()
 }

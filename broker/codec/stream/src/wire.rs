@@ -55,7 +55,7 @@ pub(crate) fn check_size(size: usize, bytes_max: usize) -> Result<(), Error> {
 #[inline]
 pub(crate) fn put_sized(out: &mut BytesMut, write: impl FnOnce(&mut BytesMut)) {
     let start = out.len();
-    out.put_u32(0);
+    0_u32.put(out);
     write(out);
     let size = (out.len() - start - SIZE_BYTES) as u32;
     out[start..start + SIZE_BYTES].copy_from_slice(&size.to_be_bytes());

@@ -433,7 +433,11 @@ impl Reader {
                 break;
             }
             let count = if is_selected { u64::from(count).min(*credit) } else { count.into() };
-            let (first, messages) = (run.first, run.messages.split_to(count as u32));
+            let first = run.first;
+            // A split walks over its messages, and nothing follows the last stretch.
+            let is_last = count == u64::from(run.messages.count());
+            let messages =
+                if is_last { run.messages.clone() } else { run.messages.split_to(count as u32) };
             run.first = first.plus(count);
             if is_selected {
                 *credit -= count;
