@@ -51,6 +51,9 @@ const IDLE_MAX: Duration = Duration::from_secs(60);
 /// The size of a read buffer. A new one is allocated when less than an eighth is left.
 const READ_BYTES: usize = 256 * 1024;
 
+/// The largest frame that gets its buffer before it has arrived. It covers a subscription's window.
+const RESERVED_BYTES_MAX: usize = 2 * 1024 * 1024;
+
 /// A run smaller than this is copied out of the read buffer. Otherwise each small message that
 /// waits for a slow consumer could keep a whole buffer allocated.
 const SHARED_RUN_BYTES_MIN: usize = 16 * 1024;
@@ -148,6 +151,7 @@ impl FrameReader {
     /// Reads the next frame. `Goodbye` is returned as an error.
     async fn next(&mut self, input: &mut (impl AsyncRead + Unpin)) -> io::Result<BrokerFrame> {
         loop {
+            reserve_large_frame(&mut self.buffer);
             match self.codec.decode(&mut self.buffer).map_err(io::Error::other)? {
                 Some(BrokerFrame::Goodbye(error)) => return Err(io::Error::other(error.message)),
                 Some(frame) => return Ok(frame),
@@ -161,6 +165,17 @@ impl FrameReader {
                 return Err(io::ErrorKind::UnexpectedEof.into());
             }
         }
+    }
+}
+
+/// Makes space for all of a large frame that has begun to arrive. The codec would double the buffer
+/// instead, and copy the frame each time. The next frame starts in a small spare part, so that
+/// little of it is copied.
+fn reserve_large_frame(buffer: &mut BytesMut) {
+    let Some(&length) = buffer.first_chunk::<4>() else { return };
+    let bytes = length.len().saturating_add(u32::from_be_bytes(length) as usize);
+    if (READ_BYTES..=RESERVED_BYTES_MAX).contains(&bytes) && bytes > buffer.capacity() {
+        buffer.reserve(bytes - buffer.len() + READ_BYTES / 8);
     }
 }
 
@@ -363,6 +378,20 @@ fn frame_for(
             let id = connection.state().expect_answer(pending);
             let request = Request::Relay(RelayRequest::Regulate { consumer, flow });
             ClientFrame::Request { id, request }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_frame_of_limited_size_gets_its_buffer_in_advance() {
+        for (length, is_reserved) in [(1_000_000_u32, true), (3_000_000, false)] {
+            let mut buffer = BytesMut::from(&length.to_be_bytes()[..]);
+            reserve_large_frame(&mut buffer);
+            assert_eq!(buffer.capacity() > length as usize, is_reserved, "{length}");
         }
     }
 }
