@@ -123,9 +123,9 @@ fn main() -> Result<ExitCode> {
         .with_writer(std::io::stderr)
         .init();
     let options = Options::parse();
-    // Thousands of small clients cost the least CPU time on one thread.
+    // One client, or thousands of small ones, cost the least CPU time on one thread.
     let mut builder = match options.trial {
-        Trial::Amqp10(_) | Trial::Mqtt(_) | Trial::MqttFleet => {
+        Trial::Amqp10(_) | Trial::Mqtt(_) | Trial::MqttFleet | Trial::StreamProtocol(_) => {
             tokio::runtime::Builder::new_current_thread()
         }
         _ => tokio::runtime::Builder::new_multi_thread(),
