@@ -26,6 +26,9 @@ use crate::Admission;
 /// How long one step waits for the coordinator.
 const COORDINATOR_WAIT: Duration = Duration::from_secs(10);
 
+/// The partitions that are deleted together. Hundreds would delay a slow coordinator's heartbeats.
+const DELETES_AT_ONCE: usize = 16;
+
 /// A page ends once it lists this many streams and partitions.
 const PAGE_ENTRIES: usize = 1024;
 
@@ -96,8 +99,11 @@ impl Admission {
             for (id, admitted) in streams {
                 deletes.push(admitted.execute(move |_| relay.delete(host, id, false, false)));
             }
-            for deleted in join_all(deletes).await {
-                unless_gone(deleted.map(drop))?;
+            while !deletes.is_empty() {
+                let together = deletes.split_off(deletes.len().saturating_sub(DELETES_AT_ONCE));
+                for deleted in join_all(together).await {
+                    unless_gone(deleted.map(drop))?;
+                }
             }
             let delete = self.declarations().delete_exchange(host, name, Unless::Nothing);
             unless_gone(exchange.execute(|_| delete).await)?;
