@@ -134,7 +134,7 @@ impl Connection {
     }
 
     /// Publishes a message. It is retried across failovers, also after the connection has ended.
-    /// With a `tag`, it gets a [`Confirm`].
+    /// With a `tag`, it gets a confirm.
     pub fn publish(&mut self, route: &Arc<Route>, message: &Message<'_>, tag: Option<u64>) {
         self.publish_addressed(route, message, tag, None);
     }
