@@ -87,11 +87,13 @@ async fn enqueued(scenario: &Scenario, queue: &str) -> u64 {
 /// a clock correction, so the steps repeat until messages are stored.
 async fn suspended_restore(scenario: &mut Scenario, queue: &str, arguments: &[&str]) -> Child {
     let before = enqueued(scenario, queue).await;
+    // A restarted broker soon takes its leadership back, which it cannot do with a stalled disk.
+    let settled = scenario.cluster.until(queue, "the preferred replica leads", |seen| {
+        seen.leader == seen.replicas.first().copied()
+    });
+    let followers = settled.await.unwrap().replicas.split_off(1);
     let mut suspended = None;
     loop {
-        let replicas = scenario.driver.describe(queue).await.unwrap().replicas;
-        let leader = scenario.cluster.leader_of(queue).await.unwrap();
-        let followers: Vec<u32> = replicas.into_iter().filter(|id| *id != leader).collect();
         for follower in &followers {
             scenario.cluster.broker(*follower).disk_stalls().unwrap();
         }
