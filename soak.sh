@@ -25,7 +25,8 @@ cargo run --quiet --release -p bellwether-sim --bin sim-soak -- --deletions --se
 cargo run --quiet --release -p bellwether-sim --bin sim-soak -- --topics --seed "$seed" --seconds "$minutes"
 cargo run --quiet --release -p bellwether-sim --bin sim-soak -- --whole --minority --seed "$seed" --seconds "$minutes"
 cargo run --quiet --release -p bellwether-sim --bin sim-soak -- --whole --outages --seed "$seed" --seconds $((minutes * 2))
-cargo run --quiet --release -p bellwether-sim --bin sim-soak -- --whole --seed "$seed" --seconds $((minutes * 14))
+cargo run --quiet --release -p bellwether-sim --bin sim-soak -- --whole --sites --seed "$seed" --seconds $((minutes * 2))
+cargo run --quiet --release -p bellwether-sim --bin sim-soak -- --whole --seed "$seed" --seconds $((minutes * 12))
 
 from=$((seed % 1000000))
 echo "==> Crashes of the journal with the seeds $from to $((from + 200))"

@@ -4,7 +4,7 @@ use anyhow::{Context, Result, ensure};
 use bellwether_client::{
     Client, Consumer, Delivery, ExchangeKind, Message, Producer, Receipt, Settled, Verdict,
 };
-use bellwether_integration_tests::cluster::{Cluster, Setup};
+use bellwether_integration_tests::cluster::Cluster;
 use bytes::Bytes;
 use futures::FutureExt;
 use tokio_util::sync::CancellationToken;
@@ -43,10 +43,7 @@ impl system::Cluster for Bellwether {
     type Consumer = BenchConsumer;
 
     async fn start(launch: Launch<'_>) -> Result<Bellwether> {
-        let mut setup = Setup::default();
-        setup.options.prepare_segments = launch.is_cold;
-        setup.options.binary = launch.binary.map(Into::into);
-        let mut cluster = Cluster::start_with(setup).await?;
+        let mut cluster = Cluster::start_with(launch.setup()).await?;
         let ensemble = cluster.ensemble().whereabouts()?;
         let mut processes: Vec<u32> = ensemble.iter().map(|server| server.process_id).collect();
         for broker in cluster.brokers() {

@@ -8,7 +8,9 @@ use std::time::Duration;
 use anyhow::{Context, Result, ensure};
 use bellwether_integration_tests::amqp::{Connection, Endpoint};
 use bellwether_integration_tests::eventually::eventually;
+use bellwether_integration_tests::network::{Network, Station};
 use bellwether_integration_tests::ports::Port;
+use bellwether_integration_tests::preload::{detour, under};
 use bellwether_integration_tests::process::Process;
 use tempfile::TempDir;
 
@@ -29,6 +31,7 @@ pub struct RabbitMq {
     running: Vec<Process>,
     nodes: Vec<Node>,
     installation: Installation,
+    _network: Option<Network>,
     _dir: TempDir,
 }
 
@@ -132,7 +135,7 @@ impl RabbitMq {
     }
 
     async fn start_nodes(
-        Launch { system, programs, .. }: Launch<'_>,
+        Launch { system, programs, round_trip, .. }: Launch<'_>,
         plugins: &str,
         settings: &str,
     ) -> Result<RabbitMq> {
@@ -150,8 +153,11 @@ impl RabbitMq {
         let nodes = (1..=3).map(node).collect::<Result<Vec<_>>>()?;
         let mut running = vec![installation.start_epmd()?];
         installation.configure(&nodes, plugins, settings)?;
-        for node in &nodes {
-            running.push(installation.start(node)?);
+        let network = round_trip.map(|time| link(&nodes, dir.path(), time)).transpose()?;
+        for (id, node) in (1..).zip(&nodes) {
+            let detours =
+                network.as_ref().map(|_| Network::detours(dir.path(), Station::Broker(id)));
+            running.push(installation.start(node, detours.as_deref())?);
         }
         let processes = running.iter().map(Process::id).collect();
         installation.wait_for(&nodes).await.with_context(|| running[1].tail())?;
@@ -162,7 +168,16 @@ impl RabbitMq {
             installation.run_tool(&nodes[0], "rabbitmq-diagnostics", &["server_version"]).await?;
         let servers = Servers { endpoints: nodes.iter().map(Node::endpoint).collect(), processes };
         let queue_type = if system == System::RabbitMqClassic { "classic" } else { amqp::QUORUM };
-        Ok(RabbitMq { servers, version, queue_type, running, nodes, installation, _dir: dir })
+        Ok(RabbitMq {
+            servers,
+            version,
+            queue_type,
+            running,
+            nodes,
+            installation,
+            _network: network,
+            _dir: dir,
+        })
     }
 
     pub async fn add_shovel(&self, name: &str, definition: String) -> Result<()> {
@@ -174,6 +189,16 @@ impl RabbitMq {
     fn leader_of(&self, queue: &Queue) -> &Endpoint {
         &self.servers.endpoints[queue.number % 3]
     }
+}
+
+/// Links the nodes through proxies that add `round_trip`.
+fn link(nodes: &[Node], dir: &Path, round_trip: Duration) -> Result<Network> {
+    let mut network = Network::new(dir);
+    for (id, node) in (1..).zip(nodes) {
+        network.join(Station::Broker(id), node.peers.number())?;
+    }
+    network.change_all(|lane| lane.distance = round_trip / 2);
+    Ok(network)
 }
 
 impl Installation {
@@ -222,7 +247,7 @@ impl Installation {
         command
     }
 
-    fn start(&self, node: &Node) -> Result<Process> {
+    fn start(&self, node: &Node, detours: Option<&Path>) -> Result<Process> {
         let data = self.dir.join(&node.name);
         std::fs::create_dir(&data)?;
         let mut command = self.command("rabbitmq-server");
@@ -240,6 +265,9 @@ impl Installation {
             .env("RABBITMQ_GENERATED_CONFIG_DIR", data.join("config"))
             .env("RABBITMQ_CONFIG_FILE", self.dir.join("rabbitmq.conf"))
             .env("RABBITMQ_ENABLED_PLUGINS_FILE", self.dir.join("plugins"));
+        if let Some(detours) = detours {
+            command.envs(under(vec![detour(detours)?]));
+        }
         let log = self.dir.join(format!("{}.log", node.name));
         Process::start(&node.name, &command, &log)
     }

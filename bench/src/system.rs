@@ -1,9 +1,12 @@
 //! The systems under test, and the interface through which a workload drives each of them.
 
 use std::path::Path;
+use std::time::Duration;
 
 use anyhow::{Result, bail};
 use bellwether_integration_tests::amqp::Endpoint;
+use bellwether_integration_tests::cluster::Setup;
+use bellwether_integration_tests::sites::{Layout, Sites};
 use bytes::Bytes;
 use clap::ValueEnum;
 use serde::{Deserialize, Serialize};
@@ -87,6 +90,26 @@ pub struct Launch<'a> {
     pub is_cold: bool,
     /// The Bellwether binary, if it is not the one under test.
     pub binary: Option<&'a Path>,
+    /// The round trip between any two servers, if they stand in distant sites.
+    pub round_trip: Option<Duration>,
+}
+
+impl<'a> Launch<'a> {
+    /// A warm cluster of the current build, in one site.
+    #[must_use]
+    pub fn new(system: System, programs: &'a Path) -> Launch<'a> {
+        Launch { system, programs, is_cold: false, binary: None, round_trip: None }
+    }
+
+    /// The setup of a Bellwether cluster.
+    #[must_use]
+    pub fn setup(&self) -> Setup {
+        let mut setup = Setup::default();
+        setup.options.prepare_segments = self.is_cold;
+        setup.options.binary = self.binary.map(Into::into);
+        setup.sites = self.round_trip.map(|round_trip| Sites { layout: Layout::Three, round_trip });
+        setup
+    }
 }
 
 /// Installs the programs that `install.sh` knows as `name`, if they are missing.

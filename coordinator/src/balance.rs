@@ -15,7 +15,7 @@
 //! *Invariants:*
 //! - No change touches the ISR or shortens the replica set (G1).
 //! - A destination has space for the replica, after all moves under way.
-//! - Only `repair` may lower a queue's spread over racks.
+//! - Only `repair` may lower a queue's spread over racks, and never below the rack floor (G27).
 //! - No pass creates an imbalance that an earlier pass would act on, so a steady cluster settles.
 
 mod counts;

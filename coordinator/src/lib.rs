@@ -8,6 +8,7 @@ pub mod election;
 pub mod embedded;
 pub mod paths;
 pub mod placement;
+pub mod racks;
 pub mod reassignment;
 pub mod rebuild;
 pub mod records;

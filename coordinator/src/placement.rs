@@ -1,8 +1,7 @@
-//! Replica placement for a new queue: picks the brokers with disk space and the fewest replicas, in
-//! distinct racks if racks are configured. Pure and deterministic.
+//! Replica placement for a new queue: picks the brokers with disk space and the fewest replicas,
+//! evenly over the racks if racks are configured. Pure and deterministic.
 
 use std::cmp::Reverse;
-use std::collections::HashSet;
 
 use bellwether_protocol::ids::{BrokerId, QueueId};
 
@@ -50,13 +49,13 @@ pub fn place_among(
     let leads = |broker| siblings.iter().filter(|set| set.first() == Some(&broker)).count();
     let holds = |broker| siblings.iter().filter(|set| set.contains(&broker)).count();
     let mut left: Vec<&BrokerLoad> = live.iter().collect();
-    let mut racks: HashSet<&str> = HashSet::new();
     let mut chosen: Vec<&BrokerLoad> = Vec::with_capacity(usize::from(replicas));
     while chosen.len() < usize::from(replicas) {
-        // Prefer an unused rack to an idle broker. The next queue can even out the load, but losing
-        // a rack that holds every replica is permanent.
+        // Prefer an emptier rack to an idle broker. The next queue can even out the load, but
+        // losing a rack that holds every replica is permanent.
         let key = |load: &BrokerLoad| {
-            let taken = load.rack.as_deref().is_some_and(|rack| racks.contains(rack));
+            let is_neighbor = |other: &&&BrokerLoad| load.rack.is_some() && other.rack == load.rack;
+            let in_rack = chosen.iter().filter(is_neighbor).count();
             // At least one chosen broker must be able to lead.
             let leads_not = chosen.is_empty() && !load.may_lead;
             let is_full = load.space == DiskSpace::Full;
@@ -67,7 +66,7 @@ pub fn place_among(
             (
                 leads_not,
                 is_full,
-                taken,
+                in_rack,
                 load.space,
                 siblings_here,
                 load.replicas,
@@ -77,7 +76,6 @@ pub fn place_among(
         };
         let Some(best) = (0..left.len()).min_by_key(|at| key(left[*at])) else { break };
         let best = left.swap_remove(best);
-        racks.extend(best.rack.as_deref());
         chosen.push(best);
     }
     let leader = chosen.first().map(|load| load.broker).filter(|_| !siblings.is_empty());
@@ -110,6 +108,8 @@ pub(crate) fn tie_breaker(queue: QueueId, broker: BrokerId) -> (u64, BrokerId) {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::HashSet;
+
     use uuid::Uuid;
 
     use super::*;
@@ -187,6 +187,14 @@ mod tests {
         chosen.sort();
         assert!(chosen.contains(&BrokerId(3)) && chosen.contains(&BrokerId(4)), "{chosen:?}");
         assert_eq!(place(id(1), &live, 4).len(), 4, "distinct racks are preferred, not required");
+    }
+
+    #[test]
+    fn four_replicas_are_split_evenly_between_two_racks() {
+        let idle = [1, 2, 3].map(|broker| in_rack(broker, "a", 0));
+        let busy = [4, 5, 6].map(|broker| in_rack(broker, "b", 9));
+        let chosen = place(id(1), &[idle, busy].concat(), 4);
+        assert_eq!(chosen.iter().filter(|broker| broker.0 > 3).count(), 2, "{chosen:?}");
     }
 
     #[test]

@@ -7,6 +7,7 @@ use bellwether_protocol::client::{Placement, PlacementChange};
 use bellwether_protocol::ids::BrokerId;
 
 use crate::balance::{BrokerAvailability, BrokerView};
+use crate::racks::Racks;
 use crate::records::{OperatorPlacement, QueueDefinition, QueueState, REPLICAS_MAX};
 
 /// Why a change is not possible.
@@ -30,6 +31,8 @@ pub enum ReassignError {
     PinIncomplete,
     #[error("it has no live leader, so no replica could catch up; see `bellwether queue explain`")]
     NoLeader,
+    #[error("its replicas would all be in one rack, and min-racks is 2; name brokers of two racks")]
+    OneRack,
 }
 
 /// Where the queue is meant to be.
@@ -79,8 +82,16 @@ pub fn reassign(
     if pins && replicas.len() < usize::from(wanted) {
         return Err(ReassignError::PinIncomplete);
     }
+    let racks = Racks::from_iter(brokers.iter().map(|view| (view.broker, view.rack.as_deref())));
+    let is_complete_set = wanted > 1 && replicas.len() >= usize::from(wanted);
+    let moves_replicas = change.brokers.is_some() || change.replicas.is_some();
+    let has_floor = definition.behavior.replication.min_racks > 1;
+    if has_floor && moves_replicas && is_complete_set && !racks.span_two(replicas.iter().copied()) {
+        return Err(ReassignError::OneRack);
+    }
+    let (unplaced_count, _) = definition.replication_without_placement();
     let placement = OperatorPlacement {
-        replicas: Some(wanted).filter(|wanted| *wanted != definition.replicas_wanted),
+        replicas: Some(wanted).filter(|wanted| *wanted != unplaced_count),
         pinned: if pins { replicas.clone() } else { Vec::new() },
         unknown: definition.placement.take().map(|old| old.unknown).unwrap_or_default(),
     };
@@ -191,6 +202,7 @@ mod tests {
                 .map(|id| BrokerView::new(BrokerId(id), BrokerAvailability::Active));
             brokers[0].rack = Some("a".to_owned());
             brokers[1].rack = Some("a".to_owned());
+            brokers[2].rack = Some("b".to_owned());
             brokers[5].availability = BrokerAvailability::Offline;
             let isr = self.state.isr.clone();
             let result = reassign(&mut self.definition, &mut self.state, &change, &brokers);
@@ -219,6 +231,28 @@ mod tests {
         assert_eq!((queue.definition.replication(), queue.state.min_isr), ((1, 1), 1));
         queue.change(|change| change.replicas = Some(3)).unwrap();
         assert_eq!(queue.definition, Fixture::new().definition);
+    }
+
+    #[test]
+    fn rack_floor_refuses_a_move_into_one_rack() {
+        let mut queue = Fixture::new();
+        queue.definition.behavior.replication.min_racks = 2;
+        let into_one = queue.change(|change| change.brokers = Some(ids(&[1, 2])));
+        assert_eq!(into_one, Err(ReassignError::OneRack));
+        queue.change(|change| change.brokers = Some(ids(&[1, 3]))).unwrap();
+        queue.change(|change| change.replicas = Some(1)).unwrap();
+        assert!(!queue.definition.needs_two_racks());
+    }
+
+    #[test]
+    fn default_replicas_apply_until_an_operator_names_another_number() {
+        let mut queue = Fixture::new();
+        queue.definition.behavior.replication.default_replicas = 4;
+        assert_eq!(queue.definition.replication(), (4, 2));
+        queue.change(|change| change.replicas = Some(3)).unwrap();
+        assert_eq!(queue.definition.replication(), (3, 2));
+        queue.change(|change| change.brokers = Some(ids(&[1, 2, 3, 4]))).unwrap();
+        assert_eq!((queue.definition.replication(), queue.definition.placement), ((4, 2), None));
     }
 
     #[test]

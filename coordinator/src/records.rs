@@ -21,7 +21,7 @@ pub use json::{LimitsJson, OverflowJson, RecordError, arguments_from_json, argum
 pub use parameters::{
     LinkTerms, ParametersRecord, ShovelProgress, StoredParameter, has_masked_password,
 };
-pub use placement::{OperatorPlacement, REPLICAS_MAX};
+pub use placement::{OperatorPlacement, REPLICAS_DEFAULT, REPLICAS_MAX, ReplicationSettings};
 pub use salvage_gaps::SalvageGaps;
 pub use shutdown::Shutdown;
 pub use survivor::SoleSurvivor;
@@ -364,6 +364,7 @@ pub struct QueueBehavior {
     /// The byte limit also counts the messages that were enqueued before it was set.
     pub byte_limit_counts_backlog: bool,
     pub operator_cap: Option<OperatorCap>,
+    pub replication: ReplicationSettings,
 }
 
 /// The length limits of an operator policy. They also bound the messages that no limit may drop.

@@ -6,11 +6,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use bellwether_protocol::ids::{BrokerId, QueueId};
 
 use crate::balance::{BrokerAvailability, BrokerView, QueueView};
+use crate::racks::Racks;
 
 /// Which part of a queue's assignment is stuck.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum StuckKind {
-    /// A replica is on a leaving broker, and every active broker already has one.
+    /// A replica is on a leaving broker, and every active broker already has one, or is in the only
+    /// rack that would be left (G27).
     LeavingReplica,
     /// The queue has too few replicas, and every active broker already has one.
     MissingReplica,
@@ -43,6 +45,7 @@ pub fn stuck(brokers: &[BrokerView], queues: &[QueueView<'_>]) -> Vec<Stuck> {
     let standing =
         |broker: &BrokerId| standings.get(broker).copied().unwrap_or(BrokerAvailability::Offline);
     let takers = active_brokers(brokers);
+    let racks = Racks::from_iter(brokers.iter().map(|view| (view.broker, view.rack.as_deref())));
     let mut all = Vec::new();
     for view in queues {
         let replicas = &view.state.replicas;
@@ -51,8 +54,11 @@ pub fn stuck(brokers: &[BrokerView], queues: &[QueueView<'_>]) -> Vec<Stuck> {
             replicas.iter().filter(|one| standing(one) == BrokerAvailability::Leaving).count();
         let missing = usize::from(view.wanted).saturating_sub(replicas.len());
         let room = takers.iter().filter(|taker| !replicas.contains(taker)).count();
+        let staying = replicas.iter().filter(|one| standing(one) != BrokerAvailability::Leaving);
+        let loses_second_rack =
+            leaving > 0 && view.needs_two_racks && !racks.span_two(staying.chain(&takers).copied());
         // Leaving replicas have priority, as in the planner.
-        if leaving > room {
+        if leaving > room || loses_second_rack {
             all.push(of(StuckKind::LeavingReplica));
         } else if leaving + missing > room {
             all.push(of(StuckKind::MissingReplica));

@@ -9,7 +9,7 @@ use anyhow::{Context, Result, bail, ensure};
 
 use crate::amqp::{self, Endpoint};
 use crate::eventually::eventually;
-use crate::network::Network;
+use crate::network::{Network, Station};
 use crate::ports::Port;
 use crate::preload::{Syncs, bad_disk, detour, power_loss, slow_disk, under, wrong_clock};
 use crate::process::{Process, tail};
@@ -321,7 +321,7 @@ impl Broker {
         }
         if self.options.detours {
             let dir = self.log.parent().context("the log path has no parent directory")?;
-            shims.push(detour(&Network::detours(dir, self.id))?);
+            shims.push(detour(&Network::detours(dir, Station::Broker(self.id)))?);
         }
         if let Some(syncs) = self.options.power_loss {
             // The shim compares paths as the kernel names them.

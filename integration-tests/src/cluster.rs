@@ -19,6 +19,7 @@ use crate::disk::Disk;
 use crate::driver::{Driver, QueueView, Reach};
 use crate::eventually::eventually;
 use crate::network::{Network, Station};
+use crate::sites::Sites;
 use crate::users;
 use crate::zookeeper::Ensemble;
 
@@ -44,6 +45,8 @@ pub struct Setup {
     pub zookeeper_tls: Option<(PathBuf, PathBuf)>,
     /// Whether brokers reach each other and the ensemble through proxies: see [`Cluster::network`].
     pub network: bool,
+    /// Distant sites, which need three ZooKeeper servers of the cluster's own. They imply `network`.
+    pub sites: Option<Sites>,
 }
 
 impl Default for Setup {
@@ -58,6 +61,7 @@ impl Default for Setup {
             tls: None,
             zookeeper_tls: None,
             network: false,
+            sites: None,
         }
     }
 }
@@ -67,6 +71,12 @@ impl Setup {
     #[must_use]
     pub fn shared(servers: usize) -> Setup {
         Setup { servers, shared_zookeeper: true, ..Setup::default() }
+    }
+
+    /// Spreads the cluster over `sites`, with the brokers of their layout.
+    #[must_use]
+    pub fn in_sites(self, sites: Sites) -> Setup {
+        Setup { brokers: sites.brokers(), sites: Some(sites), ..self }
     }
 
     /// Gives every broker an AMQP port, and the cluster the user [`amqp::USER`].
@@ -102,6 +112,7 @@ pub struct Cluster {
     disks: Option<PathBuf>,
     tls: Option<TlsOptions>,
     network: Option<Network>,
+    sites: Option<Sites>,
     /// Ids are never reused, because a retired broker would first have to be readmitted.
     last_id: u32,
     amqp_endpoints: watch::Sender<Vec<Endpoint>>,
@@ -125,16 +136,20 @@ impl Cluster {
             }
         };
         let mut own_ensemble = None;
+        let has_network = setup.network || setup.sites.is_some();
+        let mut network = has_network.then(|| Network::new(&dir));
         let (ensemble, chroot) = if setup.shared_zookeeper {
             static CLUSTERS: AtomicU32 = AtomicU32::new(0);
             ensure!(setup.zookeeper_tls.is_none(), "a shared ensemble has no TLS");
             let number = CLUSTERS.fetch_add(1, Ordering::Relaxed);
             (Ensemble::shared(setup.servers).await?, format!("/bellwether-{number}"))
         } else {
-            let started = Ensemble::start_with(setup.servers, setup.zookeeper_tls).await?;
+            let started = match network.as_mut().filter(|_| setup.sites.is_some()) {
+                Some(network) => Ensemble::start_linked(network, &dir).await?,
+                None => Ensemble::start_with(setup.servers, setup.zookeeper_tls).await?,
+            };
             (&*own_ensemble.insert(started), "/bellwether".to_owned())
         };
-        let mut network = setup.network.then(|| Network::new(&dir));
         if let Some(network) = &mut network {
             for server in 0..setup.servers {
                 network.join(Station::Server(server), port_of(&ensemble.address(server))?)?;
@@ -142,11 +157,12 @@ impl Cluster {
         }
         let mut cluster = Cluster {
             network,
+            sites: setup.sites,
             last_id: setup.brokers,
             brokers: Vec::new(),
             zookeeper: ensemble.connect_string() + &chroot,
             own_ensemble,
-            options: BrokerOptions { detours: setup.network, ..setup.options },
+            options: BrokerOptions { detours: has_network, ..setup.options },
             folder: dir,
             disks: setup.disks,
             tls: setup.tls,
@@ -195,6 +211,11 @@ impl Cluster {
         }
         if let Some(network) = &mut self.network {
             network.join(Station::Broker(id), broker.peer_port())?;
+            if let Some(sites) = self.sites {
+                broker.options().arguments.extend(sites.arguments(id));
+                let are_apart = |from, to| sites.site_of(from) != sites.site_of(to);
+                network.change_between(are_apart, |lane| lane.distance = sites.round_trip / 2);
+            }
         }
         self.brokers.push(broker);
         self.update_endpoints();
@@ -244,6 +265,11 @@ impl Cluster {
     /// The links between brokers, and to the ensemble.
     pub fn network(&self) -> Result<&Network> {
         self.network.as_ref().context("this cluster was started without Setup::network")
+    }
+
+    /// The cluster's sites.
+    pub fn sites(&self) -> Result<Sites> {
+        self.sites.context("this cluster was started without Setup::sites")
     }
 
     /// Where clients reach the brokers, running or not.

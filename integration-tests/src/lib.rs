@@ -27,6 +27,7 @@ pub mod process;
 pub mod rebuild;
 pub mod recorder;
 pub mod runbook;
+pub mod sites;
 pub mod stamp;
 pub mod stomp;
 pub mod stream;

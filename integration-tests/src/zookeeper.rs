@@ -15,7 +15,9 @@ use tokio::net::TcpStream;
 use tokio::sync::OnceCell;
 
 use crate::eventually::eventually;
+use crate::network::{Network, Station};
 use crate::ports::Port;
+use crate::preload::{detour, under};
 use crate::process::{Process, tail};
 
 const JARS: [&str; 2] = ["/usr/share/java/zookeeper.jar", "/usr/share/java/slf4j-simple.jar"];
@@ -75,6 +77,8 @@ struct Server {
     client: Port,
     secure: Port,
     quorum: [Port; 2],
+    /// The control file of its detour shim, if it reaches the other servers through proxies.
+    detours: Option<PathBuf>,
     process: Mutex<Option<Process>>,
 }
 
@@ -104,6 +108,25 @@ impl Ensemble {
     /// Like [`Ensemble::start`], optionally with mutual TLS. `tls` holds the file with the servers'
     /// certificate and key, and the CA file.
     pub async fn start_with(servers: usize, tls: Option<(PathBuf, PathBuf)>) -> Result<Ensemble> {
+        let ensemble = Ensemble::prepare(servers, tls)?;
+        ensemble.start_all().await?;
+        Ok(ensemble)
+    }
+
+    /// Starts three servers that reach each other through the links of `network`, in `dir`.
+    pub async fn start_linked(network: &mut Network, dir: &Path) -> Result<Ensemble> {
+        let mut ensemble = Ensemble::prepare(3, None)?;
+        let mut peer_ports = Vec::new();
+        for (index, server) in ensemble.servers.iter_mut().enumerate() {
+            server.detours = Some(Network::detours(dir, Station::Server(index)));
+            peer_ports.push(server.quorum.each_ref().map(Port::number));
+        }
+        network.link_servers(&peer_ports)?;
+        ensemble.start_all().await?;
+        Ok(ensemble)
+    }
+
+    fn prepare(servers: usize, tls: Option<(PathBuf, PathBuf)>) -> Result<Ensemble> {
         ensure_installed()?;
         let dir = tempfile::Builder::new().prefix("bellwether-zookeeper-").tempdir()?;
         let janitor = Janitor::start(dir.path())?;
@@ -114,7 +137,6 @@ impl Ensemble {
         for number in 0..ensemble.servers.len() {
             ensemble.configure(number)?;
         }
-        ensemble.start_all().await?;
         Ok(ensemble)
     }
 
@@ -349,7 +371,7 @@ impl Server {
         let dir = dir.join(format!("server-{number}"));
         let quorum = [Port::take()?, Port::take()?];
         let (client, secure) = (Port::take()?, Port::take()?);
-        Ok(Server { folder: dir, client, secure, quorum, process: Mutex::new(None) })
+        Ok(Server { folder: dir, client, secure, quorum, detours: None, process: Mutex::new(None) })
     }
 
     fn log(&self) -> PathBuf {
@@ -362,6 +384,10 @@ impl Server {
             let provider = "org.apache.zookeeper.server.auth.SASLAuthenticationProvider";
             java.arg(format!("-Djava.security.auth.login.config={JAAS_FILE}"))
                 .arg(format!("-Dzookeeper.authProvider.sasl={provider}"));
+        }
+        if let Some(detours) = &self.detours {
+            // The shim redirects only IPv4 sockets.
+            java.arg("-Djava.net.preferIPv4Stack=true").envs(under(vec![detour(detours)?]));
         }
         java.args(["-Xms192m", "-Xmx1g", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1", "-cp"])
             .arg([JARS.as_slice(), &NETTY].concat().join(":"))

@@ -5,7 +5,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 pub use bellwether_coordinator::balance::Scope as BalanceScope;
-use bellwether_coordinator::records::StreamAddresses;
+pub use bellwether_coordinator::records::ReplicationSettings;
+use bellwether_coordinator::records::{REPLICAS_DEFAULT, REPLICAS_MAX, StreamAddresses};
 use bellwether_identity::Providers;
 use bellwether_journal::SEGMENT_BYTES_MIN;
 use bellwether_protocol::ids::{BrokerId, ClusterId};
@@ -58,6 +59,8 @@ pub struct BrokerConfig {
     pub id: BrokerId,
     /// Failure domain, shown to operators. Set it when brokers span racks or zones. Default: none.
     pub rack: Option<String>,
+    /// The default number of replicas, and the racks that a confirm needs. Default: 3 and 1.
+    pub replication: ReplicationSettings,
     /// Data directory of the journal. Change it to give the journal its own disk. Default:
     /// `bellwether-data`.
     pub data: PathBuf,
@@ -312,6 +315,7 @@ impl BrokerConfig {
         BrokerConfig {
             id,
             rack: None,
+            replication: ReplicationSettings::default(),
             standalone: false,
             cluster_name: None,
             balance: BalanceScope::All,
@@ -356,6 +360,10 @@ impl BrokerConfig {
                 allowed,
             });
         }
+        let ReplicationSettings { default_replicas, min_racks } = self.replication;
+        let (fewest, most) = (REPLICAS_DEFAULT.into(), REPLICAS_MAX.into());
+        check_range("default-replicas", default_replicas.into(), fewest, most)?;
+        check_range("min-racks", min_racks.into(), 1, 2)?;
         check_range("shards", self.shards as u64, 1, SHARDS_MAX as u64)
     }
 

@@ -8,6 +8,10 @@ use tokio::sync::watch;
 
 use crate::BrokerConfig;
 
+/// The one setting whose cluster-wide value overrides a broker's own. An operator must be able to
+/// lift the rack floor in one command (G27).
+pub const MIN_RACKS: &str = "min-racks";
+
 /// The configuration of a running broker.
 pub struct LiveConfig {
     /// The configuration in effect. Only the settings in [`RELOADABLE`] may change, and the sender
@@ -81,6 +85,8 @@ macro_rules! reloadable {
 pub const RELOADABLE: &[ReloadableSetting] = reloadable! {
     "cluster-name" Immediately cluster_name;
     "balance" Immediately balance;
+    "default-replicas" Immediately replication.default_replicas;
+    "min-racks" Immediately replication.min_racks;
     "link-hosts" Immediately link_hosts;
     "websocket-allowed-origins" OnNewConnections protocols.allowed_origins;
     "mqtt-session-expiry-max" Immediately protocols.session_expiry_max;

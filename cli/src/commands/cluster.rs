@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use bellwether_client::{BrokerId, Client, ClusterStatus, Drain, DrainError};
+use bellwether_cluster::config::reload::MIN_RACKS;
 use clap::{Args, Subcommand};
 use serde_json::json;
 
@@ -204,13 +205,13 @@ async fn configure(client: &Client, json: bool, command: ConfigCommand) -> Resul
             }
             client.change_setting(&key, Some(&value)).await?;
             warnings.iter().for_each(|warning| print_warning(warning));
-            print_setting_change(
-                json,
-                &key,
-                Some(&value),
+            let effect = if key == MIN_RACKS {
+                "it applies to every broker"
+            } else {
                 "it applies to every broker that does not override it in its config file, \
-                 environment or flags",
-            )
+                 environment or flags"
+            };
+            print_setting_change(json, &key, Some(&value), effect)
         }
         ConfigCommand::Unset { key } => {
             let was = client.settings().await?.into_iter().any(|(one, _)| one == key);

@@ -1,6 +1,8 @@
 //! `bellwether cluster status`: the cluster's health issues, replica moves and brokers.
 
-use bellwether_client::{BalanceReport, BrokerId, Client, ClusterStatus, Drain, MoveProgress};
+use bellwether_client::{
+    BalanceReport, BrokerId, Client, ClusterStatus, Drain, MoveProgress, Troubled,
+};
 use bellwether_management::operations::{balance, open_ports, replica_moves};
 use serde_json::json;
 
@@ -76,9 +78,10 @@ fn as_json(
     let retyped = view.conditions.registered.retyped_exchanges.iter();
     let retyped =
         retyped.map(|(host, name)| json!({ "vhost": host.as_str(), "name": name.as_str() }));
-    let paused = view.conditions.registered.paused.first.iter();
-    let paused =
-        paused.map(|(host, name)| json!({ "vhost": host.as_str(), "name": name.as_str() }));
+    let registered = &view.conditions.registered;
+    let exposed = &registered.racks.exposed_to_rack_loss;
+    let survives_rack_loss = (view.conditions.rack_survival_line())
+        .map(|_| exposed.count == 0 && view.conditions.racks().len() > 1);
     json!({
         "cluster": status.cluster.to_string(),
         "attention": health::lines(view),
@@ -87,7 +90,12 @@ fn as_json(
         "critical_racks": racks.collect::<Vec<_>>(),
         "queues_with_lowered_min_isr": view.conditions.registered.lowered_min_isr.count,
         "queues_paused": view.conditions.registered.paused.count,
-        "paused": paused.collect::<Vec<_>>(),
+        "paused": queue_names(&registered.paused),
+        "min_racks": registered.racks.min_racks.max(1),
+        "queues_below_min_racks": registered.racks.below_min_racks.count,
+        "survives_rack_loss": survives_rack_loss,
+        "queues_exposed_to_rack_loss": exposed.count,
+        "exposed_to_rack_loss": queue_names(exposed),
         "open_ports": ports.collect::<Vec<_>>(),
         "retyped_exchanges": retyped.collect::<Vec<_>>(),
         "blocked_transfers": view.transfers.as_json(),
@@ -112,6 +120,11 @@ fn as_json(
         })),
         "tombstones": status.tombstones.iter().map(|(broker, count)| json!({ "broker": broker.0, "count": count })).collect::<Vec<_>>(),
     })
+}
+
+fn queue_names(queues: &Troubled) -> Vec<serde_json::Value> {
+    let named = queues.first.iter();
+    named.map(|(host, name)| json!({ "vhost": host.as_str(), "name": name.as_str() })).collect()
 }
 
 /// Lists the offline brokers that have not acknowledged queue tombstones. Live brokers are omitted
@@ -186,7 +199,8 @@ fn print(
         grouped(view.under_replicated.count),
     ))?;
     let moves = moves.as_ref().map(replica_moves::describe);
-    for line in moves.into_iter().chain(drained(status)).chain(tombstones(status)) {
+    let racks = view.conditions.rack_survival_line();
+    for line in racks.into_iter().chain(moves).chain(drained(status)).chain(tombstones(status)) {
         print_line(&line)?;
     }
     print_line("")?;

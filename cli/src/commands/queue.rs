@@ -114,7 +114,8 @@ enum QueueCommand {
 struct DeclareArgs {
     /// Queue name
     name: QueueName,
-    /// Replication factor, 1 to 7; each replica is on a different broker
+    /// Replication factor, 1 to 7; each replica is on a different broker. A cluster with a higher
+    /// default-replicas uses that in place of 3
     #[arg(long, value_name = "N", default_value_t = QueueOptions::default().replicas, value_parser = clap::value_parser!(u8).range(1..=7))]
     replicas: u8,
     /// Minimum number of in-sync replicas required to confirm a publish [default: a majority of the

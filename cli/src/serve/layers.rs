@@ -295,7 +295,7 @@ mod tests {
         );
         assert!(
             refused("wibble = 1")
-                .contains("known keys are id, rack, cluster-name, balance, data, zookeeper")
+                .contains("known keys are id, rack, cluster-name, balance, default-replicas")
         );
     }
 

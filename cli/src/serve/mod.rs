@@ -167,6 +167,10 @@ fn check(args: &ServeArgs) -> Result<(), Failure> {
 }
 
 fn check_values(settings: &Settings) -> Result<(), Failure> {
+    // A running broker must accept the cluster-wide value, so this is no part of its own check.
+    if settings.min_racks == 2 && settings.rack.is_none() {
+        return Err(Failure::usage("min-racks = 2 needs a rack: name this broker's with --rack"));
+    }
     let unbound = Addresses { client: String::new(), peer: String::new() };
     let id = BrokerId(settings.id.unwrap_or_default());
     settings.broker(id, unbound).check().map_err(Failure::usage)

@@ -138,22 +138,34 @@ impl<'a> Layout<'a> {
         broker.fraction(broker.assigned_bytes + broker.lingering_bytes + added)
     }
 
-    /// Whether the rack of `broker` holds a replica of `queue` besides the one on `except`.
-    pub fn shares_rack(
+    /// The replicas of `queue` in the rack of `broker`, without the one on `except`.
+    pub fn replicas_in_rack(
         &self,
         queue: QueueIndex,
         broker: BrokerIndex,
         except: Option<BrokerIndex>,
-    ) -> bool {
+    ) -> usize {
         let rack = self.brokers[broker].rack;
-        let mut replicas = self.queues[queue].replicas.iter();
-        replicas.any(|other| self.brokers[*other].rack == rack && Some(*other) != except)
+        let replicas = self.queues[queue].replicas.iter();
+        replicas
+            .filter(|other| self.brokers[**other].rack == rack && Some(**other) != except)
+            .count()
     }
 
-    /// Whether `to` lacks a replica of `queue`, and can replace `from` without costing a rack.
+    /// Whether `to` lacks a replica of `queue`, and can replace `from` without making the spread
+    /// over racks less even.
     pub fn keeps_spread(&self, queue: QueueIndex, from: BrokerIndex, to: BrokerIndex) -> bool {
-        let shares = |broker| self.shares_rack(queue, broker, Some(from));
-        (!shares(to) || shares(from)) && !self.queues[queue].replicas.contains(&to)
+        let neighbors = |broker| self.replicas_in_rack(queue, broker, Some(from));
+        neighbors(to) <= neighbors(from) && !self.queues[queue].replicas.contains(&to)
+    }
+
+    /// Whether replacing `from` with `to` would take the second rack from a queue that needs it
+    /// (G27).
+    pub fn breaks_rack_floor(&self, queue: QueueIndex, from: BrokerIndex, to: BrokerIndex) -> bool {
+        let Queue { view, replicas, .. } = &self.queues[queue];
+        view.needs_two_racks
+            && self.brokers[from].rack != self.brokers[to].rack
+            && self.replicas_in_rack(queue, to, Some(from)) + 1 == replicas.len()
     }
 
     /// Puts `to` in the place of `from`, or adds it if there is no source.

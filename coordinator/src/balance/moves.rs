@@ -53,7 +53,7 @@ pub enum Reason {
     Cancelled,
     /// The preferred leader's broker must not lead.
     Drain,
-    /// Two replicas share a rack while another rack has none.
+    /// A rack has at least two more of the queue's replicas than another.
     Racks,
     /// The queue returns to the brokers that it is pinned to.
     Pin,

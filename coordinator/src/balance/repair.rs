@@ -83,10 +83,9 @@ fn restore_redundancy(round: &mut Round<'_>) -> Option<Obstacle> {
                 break;
             }
             let Some(to) = destination(round, queue, from, &receivers) else {
-                let queue = &round.layout.queues[queue];
                 // A lack of brokers is reported by `crate::stuck`.
-                if active.iter().any(|broker| !queue.replicas.contains(broker)) {
-                    blocked.push(queue.view.queue);
+                if active.iter().any(|to| may_replace(&round.layout, queue, from, *to)) {
+                    blocked.push(round.layout.queues[queue].view.queue);
                 }
                 break;
             };
@@ -105,9 +104,20 @@ fn destination(
 ) -> Option<BrokerIndex> {
     let layout = &round.layout;
     let fits = |to: &BrokerIndex| {
-        !layout.queues[queue].replicas.contains(to) && layout.usage_with(queue, *to) <= USAGE_MAX
+        may_replace(layout, queue, from, *to) && layout.usage_with(queue, *to) <= USAGE_MAX
     };
     round.best_destination(queue, from, receivers.iter().copied().filter(fits))
+}
+
+/// Whether `to` could take the replica of `from`, or a missing one, if it had the space.
+fn may_replace(
+    layout: &Layout<'_>,
+    queue: QueueIndex,
+    from: Option<BrokerIndex>,
+    to: BrokerIndex,
+) -> bool {
+    !layout.queues[queue].replicas.contains(&to)
+        && from.is_none_or(|from| !layout.breaks_rack_floor(queue, from, to))
 }
 
 fn move_drained_leaders(round: &mut Round<'_>) {
@@ -132,8 +142,8 @@ fn move_drained_leaders(round: &mut Round<'_>) {
     }
 }
 
-/// Moves one of two replicas that share a rack to an unused rack. Picks the later one, because the
-/// first is the preferred leader.
+/// Moves a replica from a queue's fullest rack to one that has at least two fewer. Picks the last
+/// one, because the first is the preferred leader.
 fn spread_over_racks(round: &mut Round<'_>) {
     let receivers = round.receivers();
     // With fewer racks than replicas, this spares every queue a search through all brokers.
@@ -142,15 +152,18 @@ fn spread_over_racks(round: &mut Round<'_>) {
     one_per_rack.retain(|broker| racks.insert(round.layout.brokers[*broker].rack));
     for queue in 0..round.layout.queues.len() {
         let layout = &round.layout;
-        let mut replicas = layout.queues[queue].replicas.iter().copied();
-        let doubled = replicas.rfind(|one| layout.shares_rack(queue, *one, Some(*one)));
-        let Some(from) = doubled.filter(|from| round.is_movable(queue, *from)) else { continue };
-        let is_apart = |to: &BrokerIndex| !layout.shares_rack(queue, *to, None);
-        if !one_per_rack.iter().any(is_apart) {
+        let replicas = &layout.queues[queue].replicas;
+        let in_rack = |broker: &BrokerIndex| layout.replicas_in_rack(queue, *broker, None);
+        let fullest = replicas.iter().copied().max_by_key(in_rack);
+        let Some(from) = fullest.filter(|from| round.is_movable(queue, *from)) else { continue };
+        let in_fullest_rack = in_rack(&from);
+        let is_emptier = |to: &BrokerIndex| in_rack(to) + 1 < in_fullest_rack;
+        if in_fullest_rack == 1 || !one_per_rack.iter().any(is_emptier) {
             continue;
         }
-        let candidates = receivers.iter().copied().filter(is_apart);
-        let candidates = candidates.filter(|to| layout.usage_with(queue, *to) <= USAGE_HIGH);
+        let candidates = receivers.iter().copied().filter(is_emptier);
+        let candidates = candidates
+            .filter(|to| !replicas.contains(to) && layout.usage_with(queue, *to) <= USAGE_HIGH);
         let Some(to) = round.best_destination(queue, Some(from), candidates) else { continue };
         if !round.has_slot(Reason::Racks) {
             return;

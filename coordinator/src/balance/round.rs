@@ -151,7 +151,7 @@ impl<'a> Round<'a> {
             let crowding = (layout.usage_with(queue, *to).max(USAGE_COMFORTABLE) * 1_000.0) as u64;
             let needs_transfer = !layout.queues[queue].isr.contains(to);
             (
-                layout.shares_rack(queue, *to, from),
+                layout.replicas_in_rack(queue, *to, from),
                 broker.capacity.is_none(),
                 crowding,
                 self.would_return(queue, MoveKind::Copy, *to) && needs_transfer,

@@ -74,6 +74,8 @@ pub struct QueueView<'a> {
     pub wanted: u8,
     /// The requested `min_isr`. The state's value may be lower while replicas are missing.
     pub min_isr: u8,
+    /// A confirm needs replicas in two racks.
+    pub needs_two_racks: bool,
     /// The brokers that an operator has pinned it to, leader first. Empty if it is not pinned.
     pub pinned: &'a [BrokerId],
     pub state: &'a QueueState,
@@ -91,6 +93,7 @@ impl<'a> QueueView<'a> {
             queue,
             wanted: u8::try_from(state.replicas.len()).unwrap_or(u8::MAX),
             min_isr: state.min_isr,
+            needs_two_racks: false,
             pinned: &[],
             state,
             version: Version(0),

@@ -1,5 +1,5 @@
-//! Where a queue's replicas belong: an operator's overrides of the declaration, and how a state's
-//! replica set relates to its ISR.
+//! Where a queue's replicas belong: the cluster's settings, an operator's overrides of the
+//! declaration, and how a state's replica set relates to its ISR.
 
 use bellwether_protocol::ids::BrokerId;
 
@@ -7,6 +7,25 @@ use super::{QueueDefinition, QueueState, UnknownFields};
 
 /// Maximum replication factor. Further replicas cost more than they add in safety.
 pub const REPLICAS_MAX: u8 = 7;
+
+/// The number of replicas that a client declares unless its application names one.
+pub const REPLICAS_DEFAULT: u8 = 3;
+
+/// The cluster's settings for the replication of all queues.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ReplicationSettings {
+    /// Replaces [`REPLICAS_DEFAULT`]. A declaration cannot say whether its application named that
+    /// number, so this is never lower.
+    pub default_replicas: u8,
+    /// The racks that a confirm needs: 1 or 2.
+    pub min_racks: u8,
+}
+
+impl Default for ReplicationSettings {
+    fn default() -> ReplicationSettings {
+        ReplicationSettings { default_replicas: REPLICAS_DEFAULT, min_racks: 1 }
+    }
+}
 
 /// What an operator has set for one queue. The declared options stay as they were, so that
 /// applications can declare the queue again.
@@ -24,13 +43,35 @@ impl QueueDefinition {
     #[must_use]
     pub fn replication(&self) -> (u8, u8) {
         let majority = |replicas: u8| replicas / 2 + 1;
+        let unplaced = self.replication_without_placement();
         match self.placement.as_ref().and_then(|placement| placement.replicas) {
-            None => (self.replicas_wanted, self.min_isr),
+            None => unplaced,
+            Some(count) if count == unplaced.0 => unplaced,
             Some(count) if self.min_isr == majority(self.replicas_wanted) => {
                 (count, majority(count))
             }
             Some(count) => (count, self.min_isr.min(count)),
         }
+    }
+
+    /// The same without an operator's override. Half of the cluster's default is enough for a
+    /// confirm, so that either of two sites can go on alone.
+    #[must_use]
+    pub fn replication_without_placement(&self) -> (u8, u8) {
+        let with_half = |replicas: u8| (replicas, replicas.div_ceil(2));
+        let declared = (self.replicas_wanted, self.min_isr);
+        if declared == with_half(REPLICAS_DEFAULT) {
+            with_half(self.behavior.replication.default_replicas)
+        } else {
+            declared
+        }
+    }
+
+    /// Whether a confirm needs in-sync replicas in two racks (G27). A queue that is meant to have
+    /// one replica could never confirm, so it is exempt.
+    #[must_use]
+    pub fn needs_two_racks(&self) -> bool {
+        self.behavior.replication.min_racks > 1 && self.replication().0 > 1
     }
 
     /// The brokers that the queue is pinned to, leader first. Empty if it is not pinned.

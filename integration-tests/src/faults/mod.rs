@@ -92,6 +92,10 @@ pub enum FaultKind {
     HungReads,
     /// Busy threads take most of the machine's CPU time from every process.
     Starve,
+    /// A site is destroyed with its ZooKeeper server and its disks, and is then built again.
+    SiteLoss,
+    /// A site loses all its links to the others.
+    SiteCut,
     /// Two of the above at once, within the limits of the guarantees.
     Combo,
 }
@@ -108,7 +112,22 @@ pub enum FileDamage {
 }
 
 impl FaultKind {
-    /// Every kind there is.
+    /// The kinds that a cluster in sites draws by default. The first two need such a cluster.
+    pub const IN_SITES: [FaultKind; 11] = [
+        FaultKind::SiteLoss,
+        FaultKind::SiteCut,
+        FaultKind::Kill,
+        FaultKind::Pause,
+        FaultKind::Term,
+        FaultKind::ZkKill,
+        FaultKind::RollingRestart,
+        FaultKind::Wipe,
+        FaultKind::Drain,
+        FaultKind::Partition,
+        FaultKind::DegradedDisk,
+    ];
+
+    /// Every kind that needs no sites.
     pub const ALL: [FaultKind; 40] = [
         FaultKind::Kill,
         FaultKind::Pause,
@@ -195,6 +214,8 @@ impl FaultKind {
             FaultKind::BlackHole => "black-hole",
             FaultKind::HungReads => "hung-reads",
             FaultKind::Starve => "starve",
+            FaultKind::SiteLoss => "site-loss",
+            FaultKind::SiteCut => "site-cut",
             FaultKind::Combo => "combo",
         }
     }
@@ -203,7 +224,8 @@ impl FaultKind {
     #[must_use]
     pub fn target(self) -> Target {
         match self {
-            FaultKind::ZkKill => Target::Server,
+            // Each site has one server.
+            FaultKind::ZkKill | FaultKind::SiteLoss | FaultKind::SiteCut => Target::Server,
             FaultKind::ZkAll | FaultKind::ZkWipe | FaultKind::ZkRollback | FaultKind::ZkReturn => {
                 Target::Ensemble
             }
@@ -249,6 +271,7 @@ impl FaultKind {
         matches!(
             self,
             FaultKind::Wipe
+                | FaultKind::SiteLoss
                 | FaultKind::Corrupt
                 | FaultKind::CorruptLive
                 | FaultKind::FsyncError
@@ -309,6 +332,8 @@ impl FaultKind {
             | FaultKind::ZkRollback
             | FaultKind::ZkReturn
             | FaultKind::Scale
+            | FaultKind::SiteLoss
+            | FaultKind::SiteCut
             | FaultKind::Combo => false,
         }
     }
@@ -333,9 +358,10 @@ impl FromStr for FaultKind {
     type Err = String;
 
     fn from_str(name: &str) -> Result<FaultKind, String> {
-        FaultKind::ALL.into_iter().find(|kind| kind.name() == name).ok_or_else(|| {
+        let mut kinds = FaultKind::ALL.into_iter().chain(FaultKind::IN_SITES);
+        kinds.find(|kind| kind.name() == name).ok_or_else(|| {
             let names = FaultKind::ALL.map(FaultKind::name).join(", ");
-            format!("unknown fault {name:?}; expected one of: all, {names}")
+            format!("unknown fault {name:?}; expected one of: all, {names}, site-loss, site-cut")
         })
     }
 }

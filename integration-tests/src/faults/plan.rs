@@ -134,6 +134,8 @@ impl Plan {
             FaultKind::Stutter => 7_000..=14_000,
             FaultKind::BlackHole | FaultKind::HungReads => return LONG,
             FaultKind::Starve => 2_000..=12_000,
+            // The site stays away for this long after confirms have resumed.
+            FaultKind::SiteLoss | FaultKind::SiteCut => 0..=8_000,
             FaultKind::Combo => 500..=8_000,
         };
         Duration::from_millis(self.random.random_range(range))

@@ -33,7 +33,9 @@ pub struct Lane {
     pub held: bool,
     /// Whether full-size packets are dropped. TCP then delivers nothing that follows the first.
     pub drops_large_packets: bool,
-    /// The added latency.
+    /// The latency that the link always has.
+    pub distance: Duration,
+    /// The latency that a fault adds.
     pub delay: Duration,
     /// The bandwidth limit.
     pub bytes_per_second: Option<u32>,
@@ -57,6 +59,7 @@ impl Conditions {
 #[derive(Debug)]
 pub struct Link {
     port: Port,
+    target: u16,
     conditions: watch::Sender<Conditions>,
     proxy: JoinHandle<()>,
 }
@@ -72,13 +75,19 @@ impl Link {
             conditions: conditions.subscribe(),
         };
         let proxy = runtime()?.spawn(proxy.run());
-        Ok(Link { port, conditions, proxy })
+        Ok(Link { port, target: server, conditions, proxy })
     }
 
     /// The port that the proxy listens on.
     #[must_use]
     pub fn port(&self) -> u16 {
         self.port.number()
+    }
+
+    /// The port that the proxy connects to.
+    #[must_use]
+    pub fn target(&self) -> u16 {
+        self.target
     }
 
     /// Changes the link's conditions.

@@ -8,7 +8,7 @@ mod relay;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::Result;
 
 pub use link::{Conditions, Lane, Link};
 
@@ -58,9 +58,20 @@ impl Network {
         }
         self.stations.push((newcomer, port));
         for (station, _) in &self.stations {
-            if let Station::Broker(id) = station {
-                self.write_detours(*id)?;
+            self.write_detours(*station)?;
+        }
+        Ok(())
+    }
+
+    /// Adds links between the ZooKeeper servers, which have these ports for each other.
+    pub fn link_servers(&mut self, peer_ports: &[[u16; 2]]) -> Result<()> {
+        for from in (0..peer_ports.len()).map(Station::Server) {
+            for (to, ports) in (0..).map(Station::Server).zip(peer_ports) {
+                for port in ports.iter().filter(|_| from != to) {
+                    self.links.push((from, to, Link::to(*port)?));
+                }
             }
+            self.write_detours(from)?;
         }
         Ok(())
     }
@@ -105,7 +116,16 @@ impl Network {
 
     /// Changes both directions of every link.
     pub fn change_all(&self, change: impl Fn(&mut Lane)) {
-        for (_, _, link) in &self.links {
+        self.change_between(|_, _| true, change);
+    }
+
+    /// Changes both directions of the links whose ends `is_chosen` selects.
+    pub fn change_between(
+        &self,
+        is_chosen: impl Fn(Station, Station) -> bool,
+        change: impl Fn(&mut Lane),
+    ) {
+        for (_, _, link) in self.links.iter().filter(|(from, to, _)| is_chosen(*from, *to)) {
             link.change(|conditions| {
                 change(&mut conditions.there);
                 change(&mut conditions.back);
@@ -113,28 +133,24 @@ impl Network {
         }
     }
 
-    /// The control file of a broker's detour shim.
+    /// The control file of a process's detour shim.
     #[must_use]
-    pub fn detours(dir: &Path, broker: u32) -> PathBuf {
-        dir.join(format!("broker-{broker}.detours"))
+    pub fn detours(dir: &Path, station: Station) -> PathBuf {
+        dir.join(match station {
+            Station::Broker(id) => format!("broker-{id}.detours"),
+            Station::Server(index) => format!("zookeeper-{index}.detours"),
+        })
     }
 
-    fn write_detours(&self, broker: u32) -> Result<()> {
+    fn write_detours(&self, station: Station) -> Result<()> {
         let mut lines = String::new();
-        for (from, to, link) in &self.links {
-            if *from == Station::Broker(broker) {
-                let port = self.port(*to).context("a link to a station")?;
-                lines += &format!("{port} {}\n", link.port());
-            }
+        for (_, _, link) in self.links.iter().filter(|(from, ..)| *from == station) {
+            lines += &format!("{} {}\n", link.target(), link.port());
         }
-        // Rename the file into place, because a broker may be reading it.
-        let file = Network::detours(&self.folder, broker);
+        // Rename the file into place, because the process may be reading it.
+        let file = Network::detours(&self.folder, station);
         let aside = file.with_extension("detours-aside");
         std::fs::write(&aside, lines)?;
         Ok(std::fs::rename(aside, file)?)
-    }
-
-    fn port(&self, of: Station) -> Option<u16> {
-        self.stations.iter().find(|(station, _)| *station == of).map(|(_, port)| *port)
     }
 }

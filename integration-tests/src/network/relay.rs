@@ -92,8 +92,9 @@ async fn carry(
             let bytes = match piece {
                 Piece::Bytes(sent, bytes) => {
                     // The timer would round no delay up to a millisecond.
-                    if !now.delay.is_zero() {
-                        tokio::time::sleep_until((sent + now.delay).into()).await;
+                    let latency = now.distance + now.delay;
+                    if !latency.is_zero() {
+                        tokio::time::sleep_until((sent + latency).into()).await;
                     }
                     bytes
                 }

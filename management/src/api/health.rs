@@ -12,6 +12,7 @@ use serde_json::{Value, json};
 use super::input::Segments;
 use super::nodes::{self, brokers, node_name};
 use super::{Route, merge, scope};
+use crate::operations::conditions::Conditions;
 use crate::{ApiError, Caller};
 
 const REPORT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -159,9 +160,13 @@ async fn quorum_critical(caller: Caller) -> Check {
         return verdict(None, Value::Null);
     }
     let own = caller.node().broker;
+    let client = caller.any_client().await?;
+    let conditions = Conditions::query(&client, None, 0).await?;
     let is_critical = |queue: &&QueueStats| {
         let in_sync = &queue.summary.in_sync;
-        !queue.exclusive && in_sync.contains(&own) && in_sync.len() <= queue.summary.min_isr.into()
+        let is_needed = in_sync.len() <= queue.summary.min_isr.into()
+            || conditions.is_needed_for_min_racks(own, in_sync);
+        !queue.exclusive && in_sync.contains(&own) && is_needed
     };
     let describe = |QueueStats { virtual_host, summary, .. }: &QueueStats| {
         json!({
@@ -171,7 +176,6 @@ async fn quorum_critical(caller: Caller) -> Check {
             "type": "quorum",
         })
     };
-    let client = caller.any_client().await?;
     let mut query = QueueQuery::default();
     let mut all = client.queue_stats(&query).await?.items;
     // Only this query lists topic logs.

@@ -51,6 +51,9 @@ fn describe_problem(one: &StuckQueues, takers: &[BrokerId]) -> String {
         many => format!("only {} are eligible", brokers(many)),
     };
     match (one.what, one.missing) {
+        (Moved::Copy, false) if takers.len() >= usize::from(one.copies) => format!(
+            "{queues} {need} two racks, but {may}, so a replica has nowhere to go in a second rack"
+        ),
         (Moved::Copy, false) => {
             format!("{queues} {need} {copies}{each}, but {may}, so a replica has nowhere to go")
         }

@@ -1,11 +1,11 @@
 //! Degraded brokers (G18) and racks: fetches what the brokers have registered, and words it for
 //! `cluster status`, `queue explain` and the HTTP API.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use bellwether_client::stats::{BrokerCondition, BrokerConditions};
-use bellwether_client::{BrokerId, Client, ErrorCode, QueryError};
+use bellwether_client::{BrokerId, Client, ErrorCode, QueryError, Troubled};
 use serde_json::{Value, json};
 
 use super::text::{brokers, size, vhost_flag};
@@ -15,6 +15,10 @@ const SLOW_EFFECT: &str = "On purpose, it hands over its leaderships and its rep
     leave the ISRs where min-isr allows, so that confirms do not wait for it. It keeps \
     replicating, and rejoins once it has been fast throughout its probation. Check its disk, CPU \
     and network.";
+
+/// What to do about queues that the rack floor has paused.
+pub const RACK_FLOOR_ADVICE: &str = "Start a broker of another rack. To go on with one rack, run \
+    `bellwether cluster config set min-racks 1`.";
 
 const FREE_SPACE_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -71,19 +75,45 @@ impl Conditions {
     /// Names the paused queues. A pause is intended, so it does not make the cluster unhealthy.
     pub fn paused_line(&self) -> Option<String> {
         let paused = &self.registered.paused;
-        let names = paused.first.iter().map(|(host, name)| match host.as_str() {
-            "/" => name.to_string(),
-            host => format!("{name} in {host}"),
-        });
-        let more = if paused.count > paused.first.len() as u64 { ", and others" } else { "" };
         (paused.count > 0).then(|| {
-            let names = Vec::from_iter(names).join(", ");
             format!(
-                "Paused queues: {} ({names}{more}). They deliver nothing until \
-                 `bellwether queue resume`.",
-                paused.count
+                "Paused queues: {}. They deliver nothing until `bellwether queue resume`.",
+                counted_names(paused)
             )
         })
+    }
+
+    /// The racks of the live brokers.
+    pub fn racks(&self) -> BTreeSet<&str> {
+        self.registered.brokers.iter().filter_map(|(_, one)| one.rack.as_deref()).collect()
+    }
+
+    /// Says whether every queue would survive the loss of any one rack, if there are racks.
+    pub fn rack_survival_line(&self) -> Option<String> {
+        let floor = match self.registered.racks.min_racks {
+            _ if !self.has_racks() => return None,
+            0 => return None,
+            1 => "min-racks is 1, so a confirm may come from one rack",
+            _ => "min-racks is 2, so a confirm means two racks",
+        };
+        let exposed = &self.registered.racks.exposed_to_rack_loss;
+        let racks = self.racks().len();
+        let survival = match exposed.count {
+            0 if racks == 1 => "No queue would survive the loss of that rack".to_owned(),
+            0 => "Every queue would survive the loss of any one rack".to_owned(),
+            _ => format!(
+                "Queues that would not survive the loss of one rack: {}",
+                counted_names(exposed)
+            ),
+        };
+        Some(format!("Racks: {racks} live; {floor}. {survival}."))
+    }
+
+    /// Whether stopping `broker` would leave the live ones among `in_sync` in too few racks.
+    pub fn is_needed_for_min_racks(&self, broker: BrokerId, in_sync: &[BrokerId]) -> bool {
+        let others = in_sync.iter().filter(|other| **other != broker);
+        let racks: BTreeSet<&str> = others.filter_map(|other| self.rack(*other)).collect();
+        self.registered.racks.min_racks > 1 && racks.len() < 2
     }
 
     /// A warning for each built-in exchange that is stored with another type.
@@ -210,6 +240,16 @@ pub fn with_condition(mut object: Value, condition: &BrokerCondition, free: Opti
     object["rack"] = condition.rack.clone().into();
     object["degraded"] = degraded.collect();
     object
+}
+
+/// Formats queues as "3 (orders, jobs in shop, and others)".
+fn counted_names(queues: &Troubled) -> String {
+    let names = queues.first.iter().map(|(host, name)| match host.as_str() {
+        "/" => name.to_string(),
+        host => format!("{name} in {host}"),
+    });
+    let more = if queues.count > queues.first.len() as u64 { ", and others" } else { "" };
+    format!("{} ({}{more})", queues.count, Vec::from_iter(names).join(", "))
 }
 
 /// A full disk is reported even if its free space is unknown, as it is when the broker does not

@@ -4,6 +4,7 @@
 use bellwether_client::{BrokerId, CopyRole, CopyStatus, Drain, Member};
 use bellwether_coordinator::recovery::{Candidate, Wait};
 
+use super::conditions::RACK_FLOOR_ADVICE;
 use super::facts::{Facts, ReplicaReport};
 use super::recovery::{salvage_brokers, successor, verdict};
 pub use super::text::{brokers, time};
@@ -160,6 +161,9 @@ fn with_leader(facts: &Facts, leader: BrokerId) -> Explanation {
     let leader_replica = leader_host.and_then(|host| host.replica());
     let is_starved = leader_replica.is_some_and(|replica| replica.starved);
     let live = condition.isr.iter().filter(|member| is_available(facts, **member)).count();
+    if facts.brokers.registered.racks.below_min_racks.count > 0 {
+        return below_min_racks(facts, leader, missing);
+    }
     if is_starved || live < usize::from(condition.queue.min_isr) {
         return below_min_isr(facts, leader, live, missing);
     }
@@ -216,6 +220,19 @@ fn below_min_isr(
         ),
         missing,
         advice: min_isr_advice(facts, leader),
+    }
+}
+
+fn below_min_racks(facts: &Facts, leader: BrokerId, missing: Vec<String>) -> Explanation {
+    let name = &facts.condition.queue.name;
+    Explanation {
+        verdict: Verdict::BelowMinIsr,
+        sentence: format!(
+            "Queue {name} is led by broker {leader} but cannot confirm publishes: its live in-sync \
+             replicas are in one rack, and min-racks is 2."
+        ),
+        missing,
+        advice: vec![RACK_FLOOR_ADVICE.to_owned()],
     }
 }
 

@@ -12,7 +12,7 @@ use bellwether_client::{
 use futures::stream::{FuturesUnordered, StreamExt as _};
 
 use super::blocked_transfers::BlockedTransfers;
-use super::conditions::{Conditions, Degradation};
+use super::conditions::{Conditions, Degradation, RACK_FLOOR_ADVICE};
 use super::index_overruns::IndexOverruns;
 use super::leftovers::ClusterLeftovers;
 use super::text::{brokers, grouped};
@@ -223,6 +223,7 @@ impl HealthView {
         let mut all = Vec::from_iter(stopped(reports, &self.leftovers));
         all.extend(self.leftovers.orphan_issue());
         all.extend(queues(Critical, "without a leader", &self.without_leader));
+        all.extend(self.rack_floor());
         all.extend(queues(Critical, BELOW_MIN_ISR, &self.below_min_isr));
         all.extend(queues(Critical, "tainted (by an unclean leader election)", &self.tainted));
         all.extend(queues(Warning, "under-replicated", &self.under_replicated));
@@ -261,6 +262,17 @@ impl HealthView {
             Degradation::all(&condition, free).into_iter().map(move |one| (broker, one))
         });
         each.collect()
+    }
+
+    /// Its queues are named as being below min-isr.
+    fn rack_floor(&self) -> Option<Issue> {
+        let paused = self.conditions.registered.racks.below_min_racks.count;
+        let text = format!(
+            "min-racks is 2, and pauses the queues whose live in-sync replicas are in one rack: \
+             {}. {RACK_FLOOR_ADVICE}",
+            grouped(paused)
+        );
+        (paused > 0).then(|| issue(Severity::Critical, text))
     }
 
     fn critical_racks(&self) -> impl Iterator<Item = Issue> {

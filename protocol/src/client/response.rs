@@ -226,7 +226,7 @@ pub enum Moved {
 /// Queue declaration options.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct QueueOptions {
-    /// Requested replica count, 1 to 7.
+    /// Requested replica count, 1 to 7. A higher `default-replicas` of the cluster replaces 3.
     pub replicas: u8,
     /// Minimum in-sync replicas for a confirm. `None` means a majority of the replicas.
     pub min_isr: Option<u8>,

@@ -207,6 +207,8 @@ impl World {
         let peers: Vec<BrokerLife> = (self.nodes.iter().filter_map(|other| other.incarnation))
             .filter(|peer| peer.broker != me && self.ensemble.has_session(*peer))
             .collect();
+        let distant = self.distant_brokers(node);
+        self.nodes[node].degradation.observer.set_distant_peers(&distant);
         for peer in &peers {
             let observer = &self.nodes[node].degradation.observer;
             let comparison = observer.compare(now, peer.broker, self.sync_us(node));

@@ -20,7 +20,7 @@ impl World {
         let pause = self.random.between(20_000, 900_000);
         self.schedule.after(pause, SimEvent::Fault);
         let node = self.random.between(0, self.nodes.len() as u64 - 1) as usize;
-        if self.maybe_degrade(node) || self.maybe_fill_for_good(node) {
+        if self.maybe_hit_rack(node) || self.maybe_degrade(node) || self.maybe_fill_for_good(node) {
             return;
         }
         if self.shape.spares > 0 && self.random.chance(10) {
@@ -380,7 +380,7 @@ impl World {
         }
     }
 
-    fn new_disk(&mut self, node: usize) {
+    pub(crate) fn new_disk(&mut self, node: usize) {
         self.counts.fault(Fault::DiskLost);
         self.log_step(|| format!("fault: the disk of b{} is lost", node + 1));
         let store = self.new_store();
@@ -418,6 +418,9 @@ impl World {
         while replicas.len() < self.shape.brokers {
             let at = self.random.between(0, all.len() as u64 - 1) as usize;
             replicas.push(BrokerId(all.swap_remove(at)));
+        }
+        if !self.keeps_rack_floor(&replicas) {
+            return;
         }
         self.counts.fault(Fault::CopiesMoved);
         self.log_step(|| format!("the replicas are reassigned to {replicas:?}"));

@@ -23,6 +23,7 @@ impl Process {
         let replica = Replica::new(self.identity.clone(), self.timing, log);
         self.replica = if self.trusts_logs { replica } else { replica.unverified() };
         self.replica.set_membership(&MEMBERSHIP);
+        self.replica.set_rack_floor(self.racks.as_ref());
     }
 
     /// Whether this broker hosts a replica of the queue.

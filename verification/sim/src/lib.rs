@@ -50,6 +50,7 @@ pub mod schedule;
 pub mod schedule_rule;
 mod serving;
 pub mod set_aside_rule;
+pub mod sites;
 mod stall_reports;
 mod stalling;
 pub mod stream_rule;

@@ -151,8 +151,9 @@ impl World {
             self.send_large_frame(node, peer, side);
         }
         let now = self.schedule.now_us();
+        let to = peer.broker.0 as usize - 1;
         let delay =
-            self.random.delay(200) + self.degraded_frame_us(node, peer.broker.0 as usize - 1);
+            self.random.delay(200) + self.degraded_frame_us(node, to) + self.distance_us(node, to);
         let open = self.connections.iter_mut().find(|(_, c)| {
             !c.cut && c.is_open(side) && c.end(side).0 == node && c.end(other(side)).1 == peer
         });
@@ -240,6 +241,7 @@ impl World {
     /// Fires the watches: each broker rereads the state after a delay, and some see a stale one
     /// first.
     pub(crate) fn ensemble_changed(&mut self) {
+        self.check_rack_floor();
         let notified = self.ensemble.take_notified();
         self.notify_watchers(notified.as_deref());
     }

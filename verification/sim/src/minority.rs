@@ -84,7 +84,7 @@ impl MinorityHistory {
     pub fn of(seed: u64, full_broker: bool) -> Option<MinorityHistory> {
         let world = World::new(seed, false);
         let is_redundant = world.shape.brokers == 3 && world.shape.min_isr <= 2;
-        if !is_redundant || world.ensemble.is_embedded() {
+        if !is_redundant || world.sites.is_some() || world.ensemble.is_embedded() {
             return None;
         }
         let fault = MinorityFault::ALL[(seed % MinorityFault::ALL.len() as u64) as usize];

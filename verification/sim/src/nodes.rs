@@ -91,6 +91,7 @@ impl World {
         let stores = self.next_store;
         self.next_store += 1_000;
         let replace_after = self.has_short_replace_after().then_some(Duration::from_millis(500));
+        let racks = self.sites.as_ref().map(|sites| sites.racks.clone());
         let it = &mut self.nodes[node];
         let identity = Identity { queue: QUEUE, member: member_of(node, &it.disk), started: now };
         // A short delay gives each history many leadership moves.
@@ -113,6 +114,7 @@ impl World {
                 FullBroker::start(now, broker, timing, store, stores, disk, installed);
             full_broker.set_free_space(disk.free_space());
             full_broker.choose_waves(self.seed);
+            full_broker.racks = racks;
             // The other histories stand for a cluster whose upgrade is not final.
             full_broker.clock_records =
                 self.wall_clocks.is_some() || self.numbers.workload.is_stream;
@@ -121,6 +123,7 @@ impl World {
             let began = self.schedule.began();
             let mut process = Process::start((began, now), identity, timing, &it.disk, stores);
             process.trusts_logs = self.trusts_logs;
+            process.racks = racks;
             process.open_replica(process.replica.log().clone());
             process.delivery_limit = if self.numbers.some_expire { 2 } else { 0 };
             Running::Plain(Box::new(process))

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::time::Instant;
 
 use bellwether_coordinator::coordinator::Version;
+use bellwether_coordinator::racks::Racks;
 use bellwether_coordinator::records::Committed;
 use bellwether_log::{Batch, Record};
 use bellwether_protocol::ids::{BrokerLife, Offset, QueueId, StoreId};
@@ -54,6 +55,8 @@ pub struct Process {
     pub(crate) delivery_limit: u32,
     /// The log counts as verified after a restart.
     pub(crate) trusts_logs: bool,
+    /// Set if the rack floor is on.
+    pub(crate) racks: Option<Racks>,
     /// The origin of the process's clock.
     began: Instant,
     last_tick: Instant,
@@ -108,6 +111,7 @@ impl Process {
             now,
             delivery_limit: 0,
             trusts_logs: false,
+            racks: None,
             began,
             last_tick: now,
             out: Vec::new(),

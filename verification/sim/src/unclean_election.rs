@@ -86,6 +86,10 @@ impl World {
 
     /// The broker reads the state and the live brokers itself, and queries those brokers.
     fn execute_order(&mut self, node: usize, order: ForceRequest) {
+        if self.sites.is_some() {
+            // A forced election waives G27.
+            return;
+        }
         if self.forgetful.is_some() {
             // Giving up the intact members would be a second disk fault.
             return;

@@ -22,6 +22,7 @@ use crate::reader::Reader;
 use crate::recovery_rule::RecoveryRule;
 use crate::running::Running;
 use crate::schedule::Schedule;
+use crate::sites::Sites;
 use crate::stream_rule::StreamRule;
 use crate::trace::Line;
 use crate::wall_clocks::WallClocks;
@@ -72,6 +73,7 @@ pub struct World {
     /// Whether brokers count stalls.
     pub(crate) watches_stalls: bool,
     pub(crate) wall_clocks: Option<WallClocks>,
+    pub(crate) sites: Option<Sites>,
     pub(crate) connections: BTreeMap<u64, Connection>,
     pub(crate) next_connection: u64,
     /// For each ordered pair of brokers: the number of frames sent, and the last that arrived.
@@ -116,13 +118,15 @@ impl World {
             (3, 2) => 3,
             _ => 2,
         };
-        let shape = Shape {
+        let mut shape = Shape {
             brokers,
             spares: usize::from(random.chance(50)) + usize::from(random.chance(20)),
             min_isr,
             producers: random.between(1, 3) as u32,
             consumers: random.between(1, 5) as u32,
         };
+        let sites = crate::sites::is_used(seed).then(|| Sites::draw(&mut random, &mut shape));
+        let Shape { brokers, min_isr, .. } = shape;
         let all = brokers + shape.spares;
         let mut nodes: Vec<Node> = (0..all).map(|node| Node::new(node as u128 + 1)).collect();
         for node in &mut nodes {
@@ -144,6 +148,7 @@ impl World {
             has_minority_fault: false,
             watches_stalls: false,
             wall_clocks: None,
+            sites,
             connections: BTreeMap::new(),
             next_connection: 0,
             frames: BTreeMap::new(),

@@ -8,7 +8,7 @@ use bellwether_bench::system::{self, Launch, Queue};
 use bellwether_bench::workload::{Exchange, Workload};
 use bellwether_client::{Component, Parameter};
 use bellwether_integration_tests::amqp::Endpoint;
-use bellwether_integration_tests::cluster::{Cluster, Setup};
+use bellwether_integration_tests::cluster::Cluster;
 
 pub struct BellwetherAmqp {
     cluster: Cluster,
@@ -35,10 +35,7 @@ impl system::Cluster for BellwetherAmqp {
     type Consumer = amqp::Consumer;
 
     async fn start(launch: Launch<'_>) -> Result<BellwetherAmqp> {
-        let mut setup = Setup::default().with_amqp();
-        setup.options.prepare_segments = launch.is_cold;
-        setup.options.binary = launch.binary.map(Into::into);
-        let mut cluster = Cluster::start_with(setup).await?;
+        let mut cluster = Cluster::start_with(launch.setup().with_amqp()).await?;
         let servers = Servers::of(&mut cluster)?;
         let ensemble = cluster.ensemble().whereabouts()?;
         let ensemble = ensemble.iter().map(|server| server.process_id);

@@ -78,6 +78,10 @@ struct Options {
     /// Keeps all data in /dev/shm, where a sync is free, to show which workloads the disk limits
     #[arg(long, conflicts_with_all = ["add", "trials"])]
     in_memory: bool,
+    /// Puts each server into a site of its own, with this round trip between them. Clients stay
+    /// next to their server. Only for Bellwether and RabbitMQ
+    #[arg(long, value_name = "MS", conflicts_with_all = ["add", "trials", "churn", "shovel", "earlier"])]
+    round_trip_ms: Option<u64>,
     /// Messages with which `backlog` fills its queue, for at most 20 seconds
     #[arg(long, value_name = "N", default_value_t = 1_000_000, value_parser = clap::value_parser!(u64).range(1..))]
     messages: u64,
@@ -170,6 +174,11 @@ async fn compare(options: &Options) -> Result<bool> {
     if !options.trials.is_empty() {
         needed.push(System::Bellwether);
     }
+    let has_no_sites =
+        |system: &System| matches!(system, System::Nats | System::NatsSyncing | System::Files);
+    if options.round_trip_ms.is_some() && needed.iter().any(has_no_sites) {
+        anyhow::bail!("--round-trip-ms needs --systems without NATS and plain files");
+    }
     needed.into_iter().try_for_each(|system| rounds::install(system, &programs))?;
     let keep = options.add || options.rounds == 0;
     let mut runs: Records<Run> = Records::open(&options.results.join("runs.jsonl"), keep)?;
@@ -182,6 +191,9 @@ async fn compare(options: &Options) -> Result<bool> {
             let mut record = |mut run: Run, took: Duration, pairs: Option<Pairs>| {
                 if options.in_memory {
                     run.version += IN_MEMORY;
+                }
+                if let Some(round_trip_ms) = options.round_trip_ms {
+                    run.version += &format!(", round trip {round_trip_ms} ms");
                 }
                 eprintln!("  {} [{} s]", show::progress(&run), took.as_secs());
                 clean &= run.figures().is_some();
@@ -206,6 +218,7 @@ async fn compare(options: &Options) -> Result<bool> {
                 programs: &programs,
                 earlier: options.earlier.as_deref(),
                 pair_time: Duration::from_secs(options.pair_seconds),
+                round_trip: options.round_trip_ms.map(Duration::from_millis),
             };
             rounds::turn(turn, &mut record).await?;
         }

@@ -46,7 +46,7 @@ pub async fn turn(
 
 /// Measures churn on a fresh cluster. Returns `None` for a system without replicated AMQP queues.
 pub async fn churn(system: System, amount: Amount, programs: &Path) -> Result<Option<Value>> {
-    let launch = Launch { system, programs, is_cold: false, binary: None };
+    let launch = Launch::new(system, programs);
     match system {
         System::BellwetherAmqp => {
             let cluster = BellwetherAmqp::start(launch).await?;
@@ -77,6 +77,8 @@ pub struct Turn<'a> {
     pub earlier: Option<&'a Path>,
     /// The time after which a comparison with it starts no further pair.
     pub pair_time: Duration,
+    /// Between any two servers.
+    pub round_trip: Option<Duration>,
 }
 
 /// One run of a workload.
@@ -205,9 +207,13 @@ impl Turn<'_> {
     }
 
     async fn start<C: Cluster>(&self, is_cold: bool, binary: Option<&Path>) -> Result<C> {
-        let cluster =
-            C::start(Launch { system: self.system, programs: self.programs, is_cold, binary })
-                .await;
+        let cluster = C::start(Launch {
+            is_cold,
+            binary,
+            round_trip: self.round_trip,
+            ..Launch::new(self.system, self.programs)
+        })
+        .await;
         let cluster = cluster.with_context(|| format!("starting {}", self.system.name()))?;
         if !is_cold {
             load::warm_up(&cluster, self.amount).await?;

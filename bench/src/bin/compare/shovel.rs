@@ -24,7 +24,7 @@ const RUNS: [(&str, u64, u64); 3] = [("warm_up", 0, 4), ("direct", 0, 1), ("dela
 
 /// The report for `system`, if it has shovels.
 pub async fn run(system: System, messages: u64, programs: &Path) -> Result<Option<Value>> {
-    let launch = || Launch { system, programs, is_cold: false, binary: None };
+    let launch = || Launch::new(system, programs);
     let rates = match system {
         System::BellwetherAmqp => {
             let start = || BellwetherAmqp::start(launch());

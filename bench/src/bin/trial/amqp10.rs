@@ -92,8 +92,7 @@ async fn on_bellwether(options: &Options, dir: Option<&Path>) -> Result<Value> {
 async fn on_rabbitmq(options: &Options) -> Result<Value> {
     let programs = &binary::target_folder().join("peers");
     system::install("rabbitmq", programs)?;
-    let launch =
-        Launch { system: system::System::RabbitMq, programs, is_cold: false, binary: None };
+    let launch = Launch::new(system::System::RabbitMq, programs);
     let cluster = RabbitMq::start_with(launch, "").await?;
     let server = Server {
         version: format!("RabbitMQ {}", cluster.version),

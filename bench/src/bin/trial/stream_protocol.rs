@@ -84,8 +84,7 @@ async fn on_bellwether(options: &Options, dir: Option<&Path>) -> Result<Vec<Valu
 async fn on_rabbitmq(options: &Options) -> Result<Vec<Value>> {
     let programs = &binary::target_folder().join("peers");
     system::install("rabbitmq", programs)?;
-    let launch =
-        Launch { system: system::System::RabbitMq, programs, is_cold: false, binary: None };
+    let launch = Launch::new(system::System::RabbitMq, programs);
     let cluster = RabbitMq::start_with_streams(launch).await?;
     measure(&format!("RabbitMQ {}", cluster.version), &cluster.plugin_endpoints(), options).await
 }

@@ -347,7 +347,8 @@ impl PeerPort for Peers {
 
     fn brokers(&self, live: &LiveBrokers) {
         let others = live.brokers.iter().filter(|record| record.store != self.shared.config.store);
-        self.shared.probes.set_peers(others);
+        let own = live.brokers.iter().find(|record| record.store == self.shared.config.store);
+        self.shared.probes.set_peers(others, own.and_then(|record| record.rack.as_deref()));
         self.update_targets(live);
     }
 }

@@ -104,14 +104,22 @@ impl Probes {
         }
     }
 
-    /// Sets the other live brokers.
-    pub(super) fn set_peers<'a>(&self, peers: impl Iterator<Item = &'a BrokerRecord>) {
+    /// Sets the other live brokers, and this broker's rack.
+    pub(super) fn set_peers<'a>(
+        &self,
+        peers: impl Iterator<Item = &'a BrokerRecord>,
+        own_rack: Option<&str>,
+    ) {
         let mut state = self.state();
         state.other_is_slow = false;
         state.peers.clear();
         state.stall_report_peers.clear();
         let mut watched = Vec::new();
+        let mut distant = Vec::new();
         for peer in peers {
+            if peer.rack.as_deref() != own_rack {
+                distant.push(peer.incarnation.broker);
+            }
             let is_slow = peer.slow.is_some();
             state.other_is_slow |= is_slow;
             if peer.feature_level >= FEATURE_LEVEL_CLUSTER_TIME {
@@ -123,6 +131,7 @@ impl Probes {
             }
         }
         state.stalls.set_peers(&watched);
+        state.observer.set_distant_peers(&distant);
     }
 
     /// The peers that are judged slow and are stalled now.

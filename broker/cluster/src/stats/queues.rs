@@ -135,7 +135,7 @@ impl Row {
             QueueState::NoLeader
         } else if self.activity.is_none() {
             QueueState::Unknown
-        } else if *live_in_sync < usize::from(summary.min_isr) {
+        } else if self.record.is_below_floor {
             QueueState::BelowMinIsr
         } else if *live_in_sync < usize::from(*replicas_needed) {
             QueueState::UnderReplicated

@@ -288,6 +288,7 @@ impl Replica {
         // So does a complete one, because the members that it would keep may have stopped too.
         let is_complete = matches!(clearance, (Clearance::Complete, _));
         let dropped = leader.filter(|_| self.is_verified && !is_complete);
+        let dropped = dropped.filter(|leader| self.spans_racks_without(&seen.state, *leader));
         let joined = is_complete.then(|| with_complete_member(&seen.state, me));
         let before = joined.as_ref().unwrap_or(&seen.state);
         let Ok(mut proposal) =

@@ -48,7 +48,7 @@ impl Replica {
     pub fn set_unready_brokers(&mut self, brokers: &[BrokerId]) {
         if self.unready != brokers {
             self.unready = brokers.to_vec();
-            self.slow_changed |= !self.slow.is_empty();
+            self.isr_rules_changed |= !self.slow.is_empty();
         }
     }
 

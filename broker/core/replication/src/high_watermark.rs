@@ -3,7 +3,7 @@
 
 use std::time::Instant;
 
-use bellwether_protocol::ids::{BrokerLife, Epoch, Offset};
+use bellwether_protocol::ids::{BrokerLife, Epoch, Member, Offset};
 
 use crate::{Effect, Guard, Replica, Role};
 
@@ -47,6 +47,7 @@ impl Replica {
             follower.catch_up_target = (log_end, now);
         } else if end >= follower.catch_up_target.0 {
             follower.caught_up_at = follower.caught_up_at.max(follower.catch_up_target.1);
+            follower.catch_up_time = now.checked_duration_since(follower.catch_up_target.1);
             follower.catch_up_target = (log_end, now);
         }
         self.advance_high_watermark(effects);
@@ -93,7 +94,7 @@ impl Replica {
 
     /// Advances the high watermark (guarantee G1). An offset is committed when every member of the
     /// maximal ISR has reported it durable in this epoch, and both the committed and the pending
-    /// ISR have at least `min_isr` members.
+    /// ISR have at least `min_isr` members, in enough racks (G27).
     pub(crate) fn advance_high_watermark(&mut self, effects: &mut Vec<Effect>) {
         let Role::Leader(leading) = &mut self.role else { return };
         if self.is_shutting_down {
@@ -103,6 +104,11 @@ impl Replica {
         let pending_len =
             leading.pending.as_ref().map_or(usize::MAX, |pending| pending.proposal.isr.len());
         if leading.committed_isr.len().min(pending_len) < leading.min_isr {
+            return self.guards.held(Guard::NothingCommitsBelowFloor);
+        }
+        let pending_isr = leading.pending.as_ref().map(|pending| &pending.proposal.isr);
+        let spans_racks = |isr: &Vec<Member>| self.rack_floor.allows(isr);
+        if !spans_racks(&leading.committed_isr) || !pending_isr.is_none_or(spans_racks) {
             return self.guards.held(Guard::NothingCommitsBelowFloor);
         }
         let me = self.identity.member;
@@ -125,6 +131,9 @@ impl Replica {
                 });
             }
             let Some(durable) = durable else { return };
+            end = end.min(durable);
+        }
+        if let Some(durable) = leading.joiner_durable() {
             end = end.min(durable);
         }
         if end > self.log.high_watermark {

@@ -15,6 +15,7 @@ use bellwether_coordinator::records::QueueState;
 use bellwether_protocol::ids::{BrokerId, BrokerLife, Epoch, Member, Offset};
 
 use crate::isr::{MemberHealth, triggered_guards};
+use crate::joining::JoinWait;
 use crate::progress::{FollowerProgress, Lag};
 use crate::provisional::Provisional;
 use crate::rejoin::RejoinBackoff;
@@ -44,7 +45,8 @@ pub(crate) struct LeaderState {
     pub since: Instant,
     /// Earliest time to retry after an aborted leadership move.
     pub next_move_at: Instant,
-    rejoins: RejoinBackoff,
+    pub rejoins: RejoinBackoff,
+    pub join_wait: Option<JoinWait>,
 }
 
 /// Handover progress. During a handover the leader accepts nothing new and waits for its log to
@@ -87,9 +89,9 @@ impl LeaderState {
         self.serves && !self.is_handing_over()
     }
 
-    /// Whether a CAS or a handover is in progress.
+    /// Whether a CAS, a handover or the wait for a joining follower is in progress.
     pub fn wants_ticks(&self) -> bool {
-        self.pending.is_some() || self.is_handing_over()
+        self.pending.is_some() || self.is_handing_over() || self.join_wait.is_some()
     }
 
     /// Whether an ISR member is unsubscribed or any follower is behind, so that the lag limit must
@@ -243,6 +245,7 @@ impl Replica {
             since: now,
             next_move_at: now,
             rejoins: RejoinBackoff::default(),
+            join_wait: None,
         };
         for member in state.isr.iter().filter(|member| **member != me) {
             let dead = known_dead.contains(member) || leading.is_sole_survivor();
@@ -324,7 +327,8 @@ impl Replica {
         };
         let healthy = leading.committed_isr.iter().filter(|member| !gone(member)).count();
         // Without the coordinator, a failed member cannot be removed from the ISR.
-        healthy < leading.min_isr || (!self.connected && healthy < leading.committed_isr.len())
+        let is_stuck = !self.connected && healthy < leading.committed_isr.len();
+        healthy < leading.min_isr || is_stuck || self.lacks_second_rack(now)
     }
 
     /// The health of each follower.
@@ -373,7 +377,7 @@ impl Replica {
     }
 
     /// The first rule that keeps a subscribed follower out of the ISR.
-    fn isr_join_blocker(
+    pub(crate) fn isr_join_blocker(
         &self,
         leading: &LeaderState,
         follower: &FollowerProgress,
@@ -395,13 +399,14 @@ impl Replica {
     }
 
     pub(crate) fn maybe_change_isr(&mut self, now: Instant, effects: &mut Vec<Effect>) {
+        self.end_join_wait(now, effects);
         self.maybe_complete_handover(now, effects);
         // Fast path: this runs on every follower report, and usually nothing changes.
         if self.slow.is_empty() && self.is_fully_replicated(now) {
             return;
         }
-        let members = self.members_after_backoff(now);
-        let slow = self.avoided_brokers().to_vec();
+        let members = self.members(now);
+        let next = self.choose_isr(now, &members);
         self.count_blocked_joins();
         let Role::Leader(leading) = &mut self.role else { return };
         let Some(seen) = &self.metadata else { return };
@@ -419,13 +424,11 @@ impl Replica {
             return;
         }
         let replicas = &seen.state.replicas;
-        let floor = leading.isr_floor(now, &self.timing, self.log.end);
-        let next = next_isr_avoiding(&slow, self.identity.member, &members, floor, replicas);
         for guard in triggered_guards(&members, next.as_deref(), replicas).into_iter().flatten() {
             self.guards.held(guard);
         }
         let Some(isr) = next.filter(|isr| leading.may_propose(isr, &members)) else {
-            return;
+            return self.start_join_wait(now, members);
         };
         let proposal = QueueState { isr, ..seen.state.clone() };
         leading.pending = Some(PendingCas::new(seen.version, proposal.clone()));
@@ -435,16 +438,20 @@ impl Replica {
         effects.push(Effect::Cas { version: seen.version, state: proposal });
     }
 
-    /// The followers' health, with the rejoin back-off applied. It is waived while a member is
-    /// degraded, because the queue may need a replacement for that member (G18).
-    fn members_after_backoff(&self, now: Instant) -> Vec<MemberHealth> {
-        let mut members = self.members(now);
-        if let Role::Leader(leading) = &self.role
-            && !leading.committed_isr.iter().any(|member| self.should_not_lead(member.broker))
-        {
+    /// The ISR that this leader would like for followers of this `health`, if it is another.
+    pub(crate) fn choose_isr(&self, now: Instant, health: &[MemberHealth]) -> Option<Vec<Member>> {
+        let (Role::Leader(leading), Some(seen)) = (&self.role, &self.metadata) else { return None };
+        let mut members = health.to_vec();
+        // The back-off is waived while a member is degraded, because the queue may need a
+        // replacement for that member (G18).
+        if !leading.committed_isr.iter().any(|member| self.should_not_lead(member.broker)) {
             leading.rejoins.hold_back(&mut members, leading.min_isr);
         }
-        members
+        let me = self.identity.member;
+        let floor = leading.isr_floor(now, &self.timing, self.log.end);
+        let replicas = &seen.state.replicas;
+        let next = next_isr_avoiding(self.avoided_brokers(), me, &members, floor, replicas);
+        self.rack_floor.constrain(next, me, health, &seen.state)
     }
 
     fn is_fully_replicated(&self, now: Instant) -> bool {

@@ -34,7 +34,8 @@
 //! 3. `leader` starts an epoch, `subscriptions` answers the followers, and `progress` tracks them.
 //!    `high_watermark` commits.
 //! 4. `follower` is the other side: it subscribes, truncates and reports.
-//! 5. `isr` decides who leaves and joins the ISR, and `rejoin` delays one that keeps leaving.
+//! 5. `isr` decides who leaves and joins the ISR, and `rack_floor` keeps it in two racks. `joining`
+//!    lets a distant follower in, and `rejoin` delays one that keeps leaving.
 //! 6. `election` replaces a leader that is gone, and `partition` one that is unreachable.
 //!    `handover` replaces one that cooperates.
 //! 7. `verification` and `provisional` guard against a disk that lost data across a restart.
@@ -54,7 +55,7 @@
 //! 1. Every member of the *maximal ISR*, including the leader, has reported in this epoch that it
 //!    synced the record. The maximal ISR is the union of the stored ISR and any proposed ISR whose
 //!    CAS is undecided.
-//! 2. Both sets have at least `min_isr` members.
+//! 2. Both sets have at least `min_isr` members, which are in two racks if `min-racks` is 2 (G27).
 //!
 //! The union covers a lost CAS response. If the leader proposed to remove broker 3 and the CAS did
 //! not apply, broker 3 can still win an election, so it must still hold every confirmed message.
@@ -83,6 +84,7 @@
 //! - It removes a member that subscribes with less than it acknowledged, or less than the high
 //!   watermark, and logs its broker id.
 //! - It adds a replica that has synced the log up to the high watermark and past the epoch start.
+//!   Commits wait briefly for one that keeps pace, so that it can reach the high watermark.
 //! - If `min_isr` keeps a failed member in the ISR, it swaps that member for an eligible replica in
 //!   one CAS. That replica may be the same broker with a new disk.
 //!
@@ -224,12 +226,14 @@ mod guard;
 mod handover;
 mod high_watermark;
 mod isr;
+mod joining;
 mod leader;
 mod loss;
 mod metadata;
 mod partition;
 mod progress;
 mod provisional;
+mod rack_floor;
 mod rebuild;
 mod rejoin;
 mod removal;
@@ -267,6 +271,7 @@ pub use verification::Membership;
 use election::CandidateState;
 use follower::FollowerState;
 use leader::LeaderState;
+use rack_floor::RackFloor;
 use rebuild::LogHealth;
 use removal::RemovalState;
 use unclean_election::PendingForce;
@@ -404,8 +409,9 @@ pub struct Replica {
     unready: Vec<BrokerId>,
     /// Brokers that are judged slow or are on probation.
     slow: Vec<BrokerId>,
-    /// Whether the next tick must reconsider which slow brokers belong in the ISR.
-    slow_changed: bool,
+    rack_floor: RackFloor,
+    /// Whether the next tick must reconsider the ISR, for other slow brokers or another rack floor.
+    isr_rules_changed: bool,
     /// Brokers that this one fails to dial, each with the time of the latest report.
     unreachable: Vec<(BrokerId, Instant)>,
     /// Extra wait per election rank, because many queues lost this leader at once.
@@ -477,7 +483,8 @@ impl Replica {
             role: Role::Idle,
             unready: Vec::new(),
             slow: Vec::new(),
-            slow_changed: false,
+            rack_floor: RackFloor::default(),
+            isr_rules_changed: false,
             unreachable: Vec::new(),
             election_stagger: None,
             candidacy: None,
@@ -612,7 +619,7 @@ impl Replica {
             return self.is_resignation_pending();
         }
         if self.candidacy.is_some()
-            || self.slow_changed
+            || self.isr_rules_changed
             || self.reread_after.is_some()
             || self.pending_force.is_some()
             || self.disk.is_deferring_campaign()
@@ -850,7 +857,9 @@ impl Replica {
     }
 
     fn tick(&mut self, now: Instant, effects: &mut Vec<Effect>) {
-        self.slow_changed = false;
+        if std::mem::take(&mut self.isr_rules_changed) {
+            self.advance_high_watermark(effects);
+        }
         if self.reread_after.is_some_and(|at| now >= at) {
             self.reread_after = Some(now + self.timing.retry * 8);
             effects.push(Effect::ReadState);

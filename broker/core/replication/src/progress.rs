@@ -38,6 +38,8 @@ pub(crate) struct FollowerProgress {
     /// The log end at a past instant. Reaching that offset counts as being caught up at that
     /// instant.
     pub catch_up_target: (Offset, Instant),
+    /// How long it took to reach the previous `catch_up_target` of this subscription.
+    pub catch_up_time: Option<Duration>,
     /// Since when it is known to be in the ISR.
     pub in_sync_since: Option<Instant>,
 }
@@ -54,6 +56,7 @@ impl FollowerProgress {
             blocked_at: None,
             caught_up_at: now,
             catch_up_target: (end, now),
+            catch_up_time: None,
             in_sync_since: None,
         }
     }
@@ -68,6 +71,13 @@ impl FollowerProgress {
         self.dead
             || self.owes_records()
             || !caught_up && now.saturating_duration_since(self.caught_up_at) > timing.lag_limit
+    }
+
+    /// Whether it trails the log end by at most half the lag limit.
+    pub fn keeps_pace(&self, now: Instant, timing: &Timing) -> bool {
+        let waited = now.saturating_duration_since(self.catch_up_target.1);
+        let trails_by = self.catch_up_time.map(|time| time.max(waited));
+        self.subscribed && !self.dead && trails_by.is_some_and(|time| time <= timing.lag_limit / 2)
     }
 
     pub fn lag(&self, now: Instant, log_end: Offset) -> Lag {

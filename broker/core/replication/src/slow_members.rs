@@ -13,7 +13,7 @@ impl Replica {
     pub fn set_slow_brokers(&mut self, brokers: &[BrokerId]) {
         if self.slow != brokers {
             self.slow = brokers.to_vec();
-            self.slow_changed = true;
+            self.isr_rules_changed = true;
         }
     }
 

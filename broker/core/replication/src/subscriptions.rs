@@ -171,6 +171,7 @@ impl Replica {
             follower.durable = None;
             follower.blocked_at = None;
             follower.catch_up_target = (self.log.end, now);
+            follower.catch_up_time = None;
         }
         effects.push(Effect::Stream { to: from, from: subscription.log_end });
         effects.push(Effect::LeaseChanged);

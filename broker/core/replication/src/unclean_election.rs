@@ -279,6 +279,11 @@ impl Replica {
         }
         match seen.state.leader {
             Some(leader) if leader == incarnation => {
+                if self.lacks_second_rack(now) {
+                    let why = "min-racks would still keep the queue from confirming; first run \
+                               `bellwether cluster config set min-racks 1`";
+                    return Err(ForceError::NotNeeded { why: why.to_owned() });
+                }
                 if !self.lacks_min_isr(now) {
                     let why = "the queue has a leader and enough in-sync replicas".to_owned();
                     return Err(ForceError::NotNeeded { why });

@@ -39,6 +39,8 @@ fn conditions_size(conditions: &BrokerConditions) -> usize {
     let racks = conditions.critical_racks.iter();
     let queues = racks.clone().flat_map(|(_, queues)| &queues.first);
     let queues = queues.chain(&conditions.lowered_min_isr.first).chain(&conditions.paused.first);
+    let queues = queues.chain(&conditions.racks.below_min_racks.first);
+    let queues = queues.chain(&conditions.racks.exposed_to_rack_loss.first);
     let queues = queues.map(|(host, queue)| entry_size([host.as_str(), queue.as_str()]));
     let ports = conditions.open_ports.iter();
     let ports = ports.map(|port| entry_size([port.setting.as_str(), port.address.as_str()]));

@@ -168,6 +168,7 @@ fn live_brokers(tree: &Tree, has_all_queues: bool) -> LiveBrokers {
         source_records: tree.format.guarantees(FEATURE_LEVEL_FORGET_SOURCES, &brokers),
         brokers,
         membership,
+        racks: tree.racks.clone(),
         has_all_queues,
     }
 }

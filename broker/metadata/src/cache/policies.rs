@@ -10,7 +10,8 @@ use bellwether_amqp::options::{PolicySettings, Settings, key};
 use bellwether_coordinator::coordinator::Path;
 use bellwether_coordinator::paths;
 use bellwether_coordinator::records::{
-    OperatorCap, ParametersRecord, PoliciesRecord, QueueDefinition, StoredParameter,
+    OperatorCap, ParametersRecord, PoliciesRecord, QueueDefinition, ReplicationSettings,
+    StoredParameter,
 };
 use bellwether_coordinator::users::Pattern;
 use bellwether_protocol::client::{ApplyTo, Component, ExchangeOptions, Policy, PolicyDetails};
@@ -69,6 +70,8 @@ pub struct Policies {
     /// The type of the queues that declare none, where it is not `classic`.
     default_queue_types: HashMap<VirtualHost, String>,
     patterns: PatternCache,
+    /// The cluster's settings, which are part of every effective definition.
+    pub replication: ReplicationSettings,
 }
 
 impl Policies {
@@ -224,7 +227,9 @@ impl Policies {
         declared: &Arc<QueueDefinition>,
     ) -> (Arc<QueueDefinition>, Option<PolicyName>) {
         let Resolved { effective, policy, .. } = self.resolve(declared);
-        let definition = match effective.definition(declared) {
+        let mut definition = effective.definition(declared);
+        definition.behavior.replication = self.replication;
+        let definition = match definition {
             same if same == **declared => Arc::clone(declared),
             changed => Arc::new(changed),
         };

@@ -7,10 +7,11 @@ use std::sync::Arc;
 
 use bellwether_coordinator::coordinator::{Document, Path, Version};
 use bellwether_coordinator::paths::{self, PathKind};
+use bellwether_coordinator::racks::Racks;
 use bellwether_coordinator::records::{
     BindingsRecord, BrokerRecord, ClusterRecord, ControllerRecord, DrainRecord, ExchangeRecord,
     NameRecord, ParametersRecord, PoliciesRecord, QueueDefinition, QueueState, RecordError,
-    SetAsideCounts, StoreRecord, TombstoneRecord, VirtualHostRecord,
+    SetAsideCounts, SettingsRecord, StoreRecord, TombstoneRecord, VirtualHostRecord,
 };
 use bellwether_protocol::client::{Destination, Drain, VirtualHostOptions};
 use bellwether_protocol::delayed_exchange::delay_queue_of;
@@ -29,6 +30,7 @@ pub(crate) use self::ephemeral::{
 use self::load::Load;
 pub(crate) use self::load::PlacementCandidates;
 pub(crate) use self::queue_bindings::{Page, QueueBindings};
+use self::replication::ReplicationLayers;
 use super::exchange_types::{downstream_of, hash_of, is_deduplicating, is_delayed};
 use super::format::ClusterFormat;
 use super::policies::Policies;
@@ -106,6 +108,9 @@ pub(crate) struct Tree {
     newest: HashMap<BrokerId, BrokerLife>,
     /// The client address that each broker last registered, which outlives its registration.
     pub last_addresses: HashMap<BrokerId, String>,
+    /// The rack that each broker last registered, likewise.
+    pub racks: Racks,
+    replication_layers: ReplicationLayers,
     loads: HashMap<BrokerId, Load>,
     /// The total [`path_cost`] of each broker's ephemeral queues.
     ephemeral_bytes: HashMap<BrokerId, ephemeral::PathCost>,
@@ -290,7 +295,10 @@ impl Tree {
                 let record = bytes.map(ClusterRecord::parse).transpose()?;
                 changes.format |= self.format.set(record.map_or(0, |record| record.format));
             }
-            PathKind::BrokerId(_) | PathKind::Settings => {}
+            PathKind::Settings => {
+                self.apply_settings(bytes.map(SettingsRecord::parse).transpose()?, changes);
+            }
+            PathKind::BrokerId(_) => {}
         }
         Ok(())
     }
@@ -311,6 +319,7 @@ impl Tree {
         if before.is_none() {
             self.newest.insert(incarnation.broker, incarnation);
             self.last_addresses.insert(incarnation.broker, record.client_address.clone());
+            self.racks.set(incarnation.broker, record.rack.as_deref());
             self.derive_states_of(incarnation, changes);
         }
     }
@@ -655,3 +664,4 @@ mod effective;
 mod ephemeral;
 mod load;
 mod queue_bindings;
+mod replication;

@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use bellwether_coordinator::coordinator::{Coordinator, Document, Path, ReadError, SessionEvent};
 use bellwether_coordinator::paths::{self, PathKind};
+use bellwether_coordinator::records::ReplicationSettings;
 use bellwether_protocol::ids::QueueId;
 use bellwether_shard::names::QueueKind;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -50,6 +51,8 @@ pub(super) struct Watcher {
     /// Notified once everything committed before their request is in the cache.
     catching_up: Vec<oneshot::Sender<()>>,
     session_expired: bool,
+    /// The configuration's settings that the cache has.
+    configured_replication: Option<ReplicationSettings>,
     /// Notified once all due paths are in the cache.
     waiting: Vec<oneshot::Sender<()>>,
 }
@@ -67,6 +70,7 @@ impl Watcher {
             needs_full_read: true,
             catching_up: Vec::new(),
             session_expired: false,
+            configured_replication: None,
             waiting: Vec::new(),
         }
     }
@@ -105,7 +109,10 @@ impl Watcher {
         let Some(mut events) = watch(session, incarnations).await else { return };
         self.needs_full_read = true;
         self.session_expired = false;
+        let mut settings = self.shared.settings.clone();
         loop {
+            let replication = settings.borrow_and_update().replication;
+            self.configure_replication(replication).await;
             let resume_at = match self.catch_up(session, &mut events).await {
                 // More work was queued during the read, and no further event will announce it.
                 Ok(()) if self.has_unanswered_work() => Some(Instant::now()),
@@ -126,6 +133,7 @@ impl Watcher {
                 },
                 Some(command) = self.commands.recv() => self.handle_command(command),
                 () = reread.reread.notified() => {}
+                Ok(()) = settings.changed() => {}
                 changed = incarnations.changed() => {
                     if changed.is_err() {
                         return;
@@ -140,6 +148,19 @@ impl Watcher {
             if self.session_expired || !same {
                 return;
             }
+        }
+    }
+
+    async fn configure_replication(&mut self, settings: ReplicationSettings) {
+        if self.configured_replication.replace(settings) == Some(settings) {
+            return;
+        }
+        let mut changes = Changes::default();
+        self.shared.tree_mut().configure_replication(settings, &mut changes);
+        publish(&self.shared, &changes);
+        // A full read sends every queue, and first reads the brokers that their states name.
+        if !self.needs_full_read {
+            self.feed.send_queue_events(&self.shared, &changes, false).await;
         }
     }
 
@@ -494,6 +515,7 @@ async fn watch(
         paths::users(),
         paths::login(),
         paths::cluster(),
+        paths::settings(),
     ];
     loop {
         match session.watch(&dirs).await {

@@ -40,7 +40,12 @@ impl Declarations {
         let tree = self.catalog.tree();
         let candidates = tree.placement_candidates(&self.state.short_of_space.load());
         let siblings = tree.sibling_replicas(id, host, name);
-        let chosen = place_among(id, &candidates.brokers, options.replicas, &siblings);
+        let definition = definition(id, host, name, options);
+        let mut effective = definition.clone();
+        effective.behavior.replication = tree.replication_settings();
+        let (replicas, min_isr) = effective.replication();
+        let options = &QueueOptions { replicas, ..options.clone() };
+        let chosen = place_among(id, &candidates.brokers, replicas, &siblings);
         let records: Vec<&Arc<BrokerRecord>> =
             chosen.iter().filter_map(|broker| tree.broker_by_id(*broker)).collect();
         let found = u8::try_from(records.len()).expect("at most REPLICAS_MAX were requested");
@@ -52,15 +57,19 @@ impl Declarations {
         let lost = lost.map(|exchange| {
             format!("there is no exchange {exchange} yet: dead letters stay in the queue until it is declared")
         });
-        let warning =
-            warning.into_iter().chain(lost).reduce(|one, other| format!("{one}; {other}"));
+        let lacks_rack = effective.needs_two_racks() && !tree.racks.span_two(chosen.clone());
+        let paused = lacks_rack.then(|| {
+            "min-racks is 2, so the queue confirms nothing until it has a replica in a second rack"
+                .to_owned()
+        });
+        let warnings = warning.into_iter().chain(paused).chain(lost);
+        let warning = warnings.reduce(|one, other| format!("{one}; {other}"));
         let Some(first) = records.first() else {
             return Err(ErrorBody::not_done(
                 ErrorCode::TooFewBrokers,
                 no_broker_message(&candidates),
             ));
         };
-        let definition = definition(id, host, name, options);
         let state = QueueState {
             epoch: Epoch(1),
             leader: Some(first.incarnation),
@@ -70,7 +79,7 @@ impl Declarations {
                 .collect(),
             // Default to a majority of the replicas actually placed. A majority of the requested
             // count could leave no tolerance for a failure.
-            min_isr: options.min_isr.unwrap_or(majority(found)),
+            min_isr: options.min_isr.unwrap_or(majority(found).min(min_isr)),
             replicas: chosen,
             given_up: Vec::new(),
             history: Box::new(LeaderHistory::default().with_election(Election {

@@ -5,7 +5,9 @@ use std::sync::Arc;
 use bellwether_coordinator::coordinator::{Coordinator, ReadError, Version, Write};
 use bellwether_coordinator::paths;
 use bellwether_coordinator::reassignment::{placement_of, reassign};
-use bellwether_coordinator::records::{FEATURE_LEVEL_BALANCING, QueueDefinition, QueueState};
+use bellwether_coordinator::records::{
+    FEATURE_LEVEL_BALANCING, QueueDefinition, QueueState, ReplicationSettings,
+};
 use bellwether_protocol::client::{Placement, PlacementChange};
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::QueueId;
@@ -63,8 +65,9 @@ impl Declarations {
             return Err(refused("an exclusive queue stays with its connection".to_owned()));
         }
         for _ in 0..RACES_MAX {
-            let stored =
-                self.catalog.read_with_retry(deadline, |session| read(session, id)).await?;
+            let settings = self.catalog.tree().replication_settings();
+            let read = |session| read(session, id, settings);
+            let stored = self.catalog.read_with_retry(deadline, read).await?;
             let mut stored = stored.ok_or_else(gone)?;
             let brokers = self.catalog.placements().broker_views();
             let (definition, state) = (&mut stored.definition.0, &mut stored.state.0);
@@ -103,7 +106,9 @@ impl Declarations {
             },
         ];
         let done = |session| async move {
-            let Some(found) = read(session, id).await? else { return Ok(false) };
+            let Some(found) = read(session, id, definition.behavior.replication).await? else {
+                return Ok(false);
+            };
             Ok(placement_of(&found.definition.0, &found.state.0) == placement_of(definition, state))
         };
         if self.writer.decide(writes, deadline, done).await? != Decision::Done {
@@ -115,15 +120,18 @@ impl Declarations {
     }
 }
 
-async fn read(session: Arc<dyn Coordinator>, id: QueueId) -> Result<Option<Stored>, ReadError> {
+async fn read(
+    session: Arc<dyn Coordinator>,
+    id: QueueId,
+    settings: ReplicationSettings,
+) -> Result<Option<Stored>, ReadError> {
     let Some(definition) = session.read(&paths::queue(id)).await? else { return Ok(None) };
     let Some(state) = session.read(&paths::queue_state(id)).await? else { return Ok(None) };
     let unreadable = |error| ReadError::Denied(format!("{error}"));
+    let mut parsed = QueueDefinition::parse(&definition.bytes).map_err(unreadable)?;
+    parsed.behavior.replication = settings;
     Ok(Some(Stored {
-        definition: (
-            QueueDefinition::parse(&definition.bytes).map_err(unreadable)?,
-            definition.version,
-        ),
+        definition: (parsed, definition.version),
         state: (QueueState::parse(&state.bytes).map_err(unreadable)?, state.version),
     }))
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use bellwether_config::reload::MIN_RACKS;
 use bellwether_coordinator::coordinator::{Coordinator, Document, Write};
 use bellwether_coordinator::paths;
 use bellwether_coordinator::records::{RecordError, SettingsRecord};
@@ -47,6 +48,14 @@ impl Declarations {
         value: Option<String>,
     ) -> Result<(), ErrorBody> {
         let deadline = Instant::now() + REQUEST_TIMEOUT;
+        let raises_floor = key == MIN_RACKS && value.as_ref().is_some_and(|it| it.parse() == Ok(2));
+        if raises_floor {
+            self.catalog.catch_up(deadline).await?;
+            if let Some(why) = self.catalog.obstacle_to_rack_floor() {
+                let text = format!("min-racks cannot be 2 now: {why}");
+                return Err(ErrorBody::not_done(ErrorCode::SettingRefused, text));
+            }
+        }
         let next = |session: Arc<dyn Coordinator>| {
             let (key, value) = (key.clone(), value.clone());
             async move {
@@ -64,6 +73,7 @@ impl Declarations {
             };
             if self.writer.decide(vec![write], deadline, done).await? == Decision::Done {
                 tracing::info!(key, value, "changed a cluster-wide setting");
+                self.catalog.refresh_paths(vec![paths::settings()], deadline).await;
                 return Ok(());
             }
             if Instant::now() >= deadline {

@@ -1,5 +1,5 @@
 //! Broker conditions: the racks and degradations that brokers have registered (G18), and the queues
-//! that the loss of one rack would stop.
+//! that are paused or have a lowered `min_isr`.
 
 use std::collections::BTreeMap;
 
@@ -9,9 +9,9 @@ use bellwether_protocol::client::stats::{BrokerCondition, BrokerConditions, Open
 use bellwether_protocol::error::ErrorBody;
 use bellwether_protocol::ids::{BrokerId, QueueId};
 use bellwether_protocol::names::{QueueName, VirtualHost};
-use bellwether_shard::names::QueueKind;
 
 use super::listings::PAGE_MAX;
+use super::racks::add_rack_conditions;
 use crate::cache::Catalog;
 use crate::cache::tree::Tree;
 
@@ -29,16 +29,11 @@ impl Catalog {
     ) -> Result<BrokerConditions, ErrorBody> {
         let only = queue.map(|name| self.resolve_queue(host, name)).transpose()?;
         let tree = self.tree();
-        let (records, racks) = (live_records(&tree), Racks::of(&tree));
+        let records = live_records(&tree);
         let limit = usize::try_from(limit).unwrap_or(PAGE_MAX).min(PAGE_MAX);
         let mut conditions = BrokerConditions::default();
         conditions.brokers = records.iter().map(|(id, one)| (*id, condition_of(one))).collect();
-        conditions.critical_racks = match only {
-            _ if racks.0.is_empty() => Vec::new(),
-            Some(id) if QueueKind::of(id).is_ephemeral() => Vec::new(),
-            Some(id) => racks.group(tree.queue(id).map(|(one, state, _)| (&**one, state)), limit),
-            None => racks.group(redundant_queues(&tree), limit),
-        };
+        add_rack_conditions(&mut conditions, &tree, only, limit);
         conditions.paused = paused_queues(&tree, only, limit);
         if only.is_none() {
             conditions.open_ports = records.values().copied().flat_map(open_ports).collect();
@@ -46,18 +41,6 @@ impl Catalog {
             conditions.import_problems = import_problems(&records);
         }
         Ok(conditions)
-    }
-
-    /// The number of queues that survive the loss of any broker, but not the loss of any rack.
-    #[must_use]
-    pub fn rack_dependent_queues(&self) -> u64 {
-        let tree = self.tree();
-        let racks = Racks::of(&tree);
-        if racks.0.is_empty() {
-            return 0;
-        }
-        let queues = redundant_queues(&tree);
-        queues.filter(|(_, state)| !racks.critical_for(state).is_empty()).count() as u64
     }
 
     /// Why new clients should prefer another broker to this one. There is no reason unless most
@@ -117,7 +100,7 @@ fn import_problems(records: &BTreeMap<BrokerId, &BrokerRecord>) -> Vec<(String, 
 }
 
 /// One record per broker, although two of its incarnations may briefly be registered together.
-fn live_records(tree: &Tree) -> BTreeMap<BrokerId, &BrokerRecord> {
+pub(super) fn live_records(tree: &Tree) -> BTreeMap<BrokerId, &BrokerRecord> {
     let ids = tree.brokers.keys().map(|incarnation| incarnation.broker);
     ids.filter_map(|id| Some((id, &**tree.broker_by_id(id)?))).collect()
 }
@@ -148,58 +131,15 @@ fn paused_queues(tree: &Tree, only: Option<QueueId>, limit: usize) -> Troubled {
     paused
 }
 
-fn add_queue(queues: &mut Troubled, definition: &QueueDefinition, limit: usize) {
+pub(super) fn add_queue(queues: &mut Troubled, definition: &QueueDefinition, limit: usize) {
     queues.count += 1;
     if queues.first.len() < limit {
         queues.first.push((definition.virtual_host.clone(), definition.name.clone()));
     }
 }
 
-/// The queues with more replicas than `min_isr`, by name. The others stop with any one of their
-/// brokers, so no layout of racks could end a warning about them.
-fn redundant_queues(tree: &Tree) -> impl Iterator<Item = (&QueueDefinition, &QueueState)> {
-    queues_by_name(tree).filter(|(_, state)| state.replicas.len() > usize::from(state.min_isr))
-}
-
-fn queues_by_name(tree: &Tree) -> impl Iterator<Item = (&QueueDefinition, &QueueState)> {
+pub(super) fn queues_by_name(tree: &Tree) -> impl Iterator<Item = (&QueueDefinition, &QueueState)> {
     let hosts: BTreeMap<_, _> = tree.names.iter().collect();
     let ids = hosts.into_values().flat_map(BTreeMap::values);
     ids.filter_map(|id| tree.queue(*id)).map(|(definition, state, _)| (&**definition, state))
-}
-
-/// The rack of each live broker that has one. Any other broker counts as outside every rack.
-struct Racks<'a>(BTreeMap<BrokerId, &'a str>);
-
-impl<'a> Racks<'a> {
-    fn of(tree: &'a Tree) -> Racks<'a> {
-        let records = live_records(tree).into_iter();
-        Racks(records.filter_map(|(id, record)| Some((id, record.rack.as_deref()?))).collect())
-    }
-
-    /// Lists `queues` under each rack that they depend on.
-    fn group(
-        &self,
-        queues: impl IntoIterator<Item = (&'a QueueDefinition, &'a QueueState)>,
-        limit: usize,
-    ) -> Vec<(String, Troubled)> {
-        let mut racks: BTreeMap<&str, Troubled> = BTreeMap::new();
-        for (definition, state) in queues {
-            for rack in self.critical_for(state) {
-                add_queue(racks.entry(rack).or_default(), definition, limit);
-            }
-        }
-        racks.into_iter().map(|(rack, affected)| (rack.to_owned(), affected)).collect()
-    }
-
-    /// The racks outside of which the queue has fewer than `min_isr` replicas. This judges the
-    /// replica set, because a short ISR is reported as under-replication.
-    fn critical_for(&self, state: &QueueState) -> Vec<&'a str> {
-        let placed = || state.replicas.iter().map(|broker| self.0.get(broker).copied());
-        let outside = |rack: &str| placed().filter(|other| *other != Some(rack)).count();
-        let mut racks: Vec<&str> =
-            placed().flatten().filter(|rack| outside(rack) < usize::from(state.min_isr)).collect();
-        racks.sort_unstable();
-        racks.dedup();
-        racks
-    }
 }

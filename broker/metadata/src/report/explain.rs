@@ -106,13 +106,12 @@ impl Catalog {
             .filter(|(_, _, id)| !QueueKind::of(**id).is_ephemeral())
         {
             let Some((definition, state, _)) = tree.queue(*id) else { continue };
-            let live = state.isr.iter().filter(|member| tree.broker_by_id(member.broker).is_some());
             let led =
                 state.leader.is_some_and(|incarnation| tree.brokers.contains_key(&incarnation));
             let troubles = [
                 (!led, &mut attention.without_leader),
                 (state.history.uncleared_unclean_election().is_some(), &mut attention.tainted),
-                (live.count() < usize::from(state.min_isr), &mut attention.below_min_isr),
+                (tree.is_below_floor(definition, state), &mut attention.below_min_isr),
                 (
                     state.isr.len() < usize::from(tree.replication_target(definition).0),
                     &mut attention.under_replicated,

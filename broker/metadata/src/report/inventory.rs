@@ -23,6 +23,8 @@ pub struct QueueRecord {
     pub summary: QueueSummary,
     /// The in-sync replicas whose brokers are live.
     pub live_in_sync: usize,
+    /// They are too few to confirm, or in too few racks.
+    pub is_below_floor: bool,
     /// The replicas with which the queue is healthy.
     pub replicas_needed: u8,
 }
@@ -117,10 +119,13 @@ impl<'a> Inventory<'a> {
 }
 
 fn record(tree: &Tree, id: QueueId) -> Option<QueueRecord> {
-    let summary = current_summary(tree, tree.queue(id)?);
-    let live = summary.in_sync.iter().filter(|broker| tree.broker_by_id(**broker).is_some());
-    let live_in_sync = live.count();
-    let declared = Arc::clone(tree.as_declared(id)?);
-    let (replicas_needed, _) = tree.replication_target(&declared);
-    Some(QueueRecord { declared, summary, live_in_sync, replicas_needed })
+    let (definition, state, version) = tree.queue(id)?;
+    let (replicas_needed, _) = tree.replication_target(definition);
+    Some(QueueRecord {
+        declared: Arc::clone(tree.as_declared(id)?),
+        summary: current_summary(tree, (definition, state, version)),
+        live_in_sync: tree.live_in_sync(state).count(),
+        is_below_floor: tree.is_below_floor(definition, state),
+        replicas_needed,
+    })
 }

@@ -184,7 +184,10 @@ fn broker_views(tree: &Tree, given_up: &BTreeSet<BrokerId>) -> Vec<BrokerView> {
             is_full: record.disk_full,
             ..BrokerView::new(broker, standing(broker, true))
         },
-        None => BrokerView::new(broker, standing(broker, false)),
+        None => BrokerView {
+            rack: tree.racks.of(broker).map(str::to_owned),
+            ..BrokerView::new(broker, standing(broker, false))
+        },
     };
     live.into_iter().chain(tree.absent()).map(view).collect()
 }
@@ -196,6 +199,7 @@ fn queue_views(tree: &Tree) -> Vec<QueueView<'_>> {
         Some(QueueView {
             wanted,
             min_isr,
+            needs_two_racks: definition.needs_two_racks(),
             pinned: definition.pinned(),
             version,
             is_led: tree.is_led(state),

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use super::set_aside::IdentitySource;
 use bellwether_coordinator::coordinator::Version;
+use bellwether_coordinator::racks::Racks;
 use bellwether_coordinator::records::{BrokerRecord, QueueDefinition, QueueState};
 use bellwether_protocol::client::{
     BacklogRequest, BacklogResponse, BackupResponse, BackupStep, Basis, Claim, ConsumerAttached,
@@ -252,6 +253,8 @@ pub struct LiveBrokers {
     /// The same for `ForgetSources` records, and those with keys or publishing ids.
     pub source_records: bool,
     pub membership: Membership,
+    /// Includes the brokers that are no longer live.
+    pub racks: Racks,
     /// The shards have received every queue that existed when this process started.
     pub has_all_queues: bool,
 }

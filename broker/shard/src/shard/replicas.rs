@@ -110,6 +110,7 @@ impl Shard {
         self.has_unlisted_leader |= !live && leader.is_some();
         self.with_queue(id, |queue, ctx| {
             queue.set_definition(ctx.now, definition, declared);
+            queue.log_mut().update_rack_floor(ctx);
             queue.step(ctx, Event::State { state, version, synced });
             if !live && !synced && leader.is_some() {
                 // The leader may be gone. Proving that requires reading the state first and the
@@ -146,6 +147,12 @@ impl Shard {
         }
         if live.membership != before.membership {
             self.for_each_queue(|queue, _| queue.log_mut().set_membership(&live.membership));
+        }
+        if live.racks != before.racks {
+            self.for_each_queue(|queue, ctx| {
+                queue.log_mut().update_rack_floor(ctx);
+                ctx.touch(queue.log().id());
+            });
         }
         if live.slow() != before.slow() {
             self.update_slow_brokers();

@@ -4,6 +4,7 @@ use std::fmt;
 use std::net::IpAddr;
 use std::str::FromStr;
 
+use super::sites::{Layout, Machine, one_per_site};
 use crate::outcome::Failure;
 
 /// The limits of DNS.
@@ -81,58 +82,74 @@ fn is_host_name(text: &str) -> bool {
 }
 
 /// The brokers and the ZooKeeper servers. Ids count from 1 in each list.
-pub struct Machines<'a> {
-    pub brokers: &'a [Host],
-    pub servers: &'a [Host],
+pub struct Machines {
+    pub brokers: Vec<Machine>,
+    pub servers: Vec<Machine>,
+    layout: Option<Layout>,
 }
 
-impl<'a> Machines<'a> {
-    /// Without `servers`, ZooKeeper shares the first brokers' machines. `brokers` is not empty.
-    pub fn new(brokers: &'a [Host], servers: &'a [Host]) -> Result<Machines<'a>, Failure> {
-        for (flag, hosts) in [("--brokers", brokers), ("--zookeeper-servers", servers)] {
-            if let Some(at) = (0..hosts.len()).find(|at| hosts[..*at].contains(&hosts[*at])) {
-                return Err(Failure::usage(format!(
-                    "{flag} names {} twice: each needs its own machine. To try a cluster on one \
-                     machine, use `bellwether dev`",
-                    hosts[at]
-                )));
+impl Machines {
+    /// Without `servers`, ZooKeeper shares the machines of the first brokers in different sites.
+    /// `brokers` is not empty.
+    pub fn new(brokers: &[Machine], servers: &[Machine]) -> Result<Machines, Failure> {
+        for (flag, machines) in [("--brokers", brokers), ("--zookeeper-servers", servers)] {
+            for (at, Machine { host, .. }) in machines.iter().enumerate() {
+                if machines[..at].iter().any(|earlier| earlier.host == *host) {
+                    return Err(Failure::usage(format!(
+                        "{flag} names {host} twice: each needs its own machine. To try a cluster \
+                         on one machine, use `bellwether dev`"
+                    )));
+                }
             }
         }
-        match servers.len() {
-            0 => Ok(Machines { brokers, servers: brokers.get(..3).unwrap_or(&brokers[..1]) }),
-            count if count % 2 == 1 => Ok(Machines { brokers, servers }),
-            count => Err(Failure::usage(format!(
-                "--zookeeper-servers names {count} servers, which survive no more failures than \
-                 {}: give an odd number, usually three",
-                count - 1
-            ))),
-        }
+        let first_brokers = || brokers.get(..3).unwrap_or(&brokers[..1]).to_vec();
+        let servers = match servers.len() {
+            0 => one_per_site(brokers).unwrap_or_else(first_brokers),
+            count if count % 2 == 1 => servers.to_vec(),
+            count => {
+                return Err(Failure::usage(format!(
+                    "--zookeeper-servers names {count} servers, which survive no more failures \
+                     than {}: give an odd number, usually three",
+                    count - 1
+                )));
+            }
+        };
+        let layout = Layout::of(brokers, &servers)?;
+        Ok(Machines { brokers: brokers.to_vec(), servers, layout })
     }
 
-    /// One line per directory and its host. Adding a broker only appends to this text.
+    /// One line per directory, with its host and site. Adding a broker only appends to this text.
     pub fn list(&self) -> String {
-        let servers = (1..).zip(self.servers).map(|(id, host)| format!("zookeeper-{id} {host}\n"));
-        let brokers = (1..).zip(self.brokers).map(|(id, host)| format!("broker-{id} {host}\n"));
+        let line = |role: &str, (id, Machine { host, site }): (u32, &Machine)| match site {
+            Some(site) => format!("{role}-{id} {host}={site}\n"),
+            None => format!("{role}-{id} {host}\n"),
+        };
+        let servers = (1..).zip(&self.servers).map(|server| line("zookeeper", server));
+        let brokers = (1..).zip(&self.brokers).map(|broker| line("broker", broker));
         servers.chain(brokers).collect()
     }
 
     /// The value of `--connect`.
     pub fn connect(&self) -> String {
-        addresses(self.brokers, 7400)
+        addresses(&self.brokers, 7400)
     }
 
     /// The value of `--zookeeper`.
     pub fn ensemble(&self) -> String {
-        addresses(self.servers, 2281) + "/bellwether"
+        addresses(&self.servers, 2281) + "/bellwether"
     }
 
-    pub fn broker_config(&self, id: u32, host: &Host, login: &str) -> String {
+    pub fn broker_config(&self, id: u32, broker: &Machine, login: &str) -> String {
+        let Machine { host, site } = broker;
+        let layout = self.layout.zip(site.as_deref());
+        let for_site = layout.map(|(layout, site)| layout.settings(site)).unwrap_or_default();
         include_str!("templates/bellwether.toml")
             .replace("{id}", &id.to_string())
             .replace("{listen}", &host.listen())
             .replace("{host}", &host.to_string())
             .replace("{zookeeper}", &self.ensemble())
             .replace("\"{login}\"", &toml::Value::from(login).to_string())
+            + &for_site
     }
 
     pub fn server_config(&self, host: &Host) -> String {
@@ -142,7 +159,8 @@ impl<'a> Machines<'a> {
             let address = if server == host { server.listen() } else { server.to_string() };
             format!("server.{id}={address}:2888:3888")
         };
-        let servers: Vec<String> = (1..).zip(self.servers).map(line).collect();
+        let servers: Vec<String> =
+            (1..).zip(self.servers.iter().map(|server| &server.host)).map(line).collect();
         include_str!("templates/zoo.cfg")
             .replace("{listen}", &host.listen())
             .replace("{servers}", &servers.join("\n"))
@@ -155,6 +173,6 @@ pub fn server_unit() -> String {
     include_str!("templates/zookeeper.service").replace("{jars}", &jars.join(":"))
 }
 
-fn addresses(hosts: &[Host], port: u16) -> String {
-    hosts.iter().map(|host| format!("{host}:{port}")).collect::<Vec<_>>().join(",")
+fn addresses(machines: &[Machine], port: u16) -> String {
+    machines.iter().map(|machine| format!("{}:{port}", machine.host)).collect::<Vec<_>>().join(",")
 }

@@ -6,6 +6,7 @@
 mod authorities;
 mod directory;
 mod machines;
+mod sites;
 #[cfg(test)]
 mod tests;
 
@@ -22,6 +23,7 @@ use crate::outcome::Failure;
 use authorities::{Authorities, random_password};
 use directory::Directory;
 use machines::{Host, Machines};
+use sites::Machine;
 
 /// The file that records which host has which id.
 const MACHINES: &str = "machines.txt";
@@ -33,13 +35,14 @@ const ADMIN_NAME: &str = "admin.name";
 #[derive(Args, Debug)]
 pub struct SetupArgs {
     /// Host name or IP address of each broker, as clients and other brokers reach it. To add a
-    /// broker later, repeat the command with its host at the end
+    /// broker later, repeat the command with its host at the end. To survive the loss of a site,
+    /// name every machine as HOST=SITE
     #[arg(long, value_name = "HOST,…", value_delimiter = ',', required = true)]
-    brokers: Vec<Host>,
-    /// Host name or IP address of each ZooKeeper server [default: the first three brokers, or the
-    /// first if there are fewer]
+    brokers: Vec<Machine>,
+    /// Host name or IP address of each ZooKeeper server [default: the first three brokers, one per
+    /// site, or the first if there are fewer]
     #[arg(long, value_name = "HOST,…", value_delimiter = ',')]
-    zookeeper_servers: Vec<Host>,
+    zookeeper_servers: Vec<Machine>,
     /// Id of the existing cluster or standalone broker that will use the files. The generated
     /// administrator is then named cluster-admin, because admin may exist [default: a new id]
     #[arg(long, value_name = "UUID")]
@@ -74,7 +77,7 @@ pub fn run(args: &SetupArgs) -> Result<(), Failure> {
     )
 }
 
-fn write(args: &SetupArgs, machines: &Machines<'_>) -> Result<(), Failure> {
+fn write(args: &SetupArgs, machines: &Machines) -> Result<(), Failure> {
     // The operator's settings must work from any working directory.
     let root = Directory::new(&std::path::absolute(&args.dir)?);
     let writer = Writer {
@@ -91,11 +94,11 @@ fn write(args: &SetupArgs, machines: &Machines<'_>) -> Result<(), Failure> {
         )));
     }
     root.write(MACHINES, &machines.list())?;
-    for (id, host) in (1..).zip(machines.servers) {
+    for (id, Machine { host, .. }) in (1..).zip(&machines.servers) {
         writer.server(&root.child(&format!("zookeeper-{id}")), id, host)?;
     }
-    for (id, host) in (1..).zip(machines.brokers) {
-        writer.broker(&root.child(&format!("broker-{id}")), id, host)?;
+    for (id, broker) in (1..).zip(&machines.brokers) {
+        writer.broker(&root.child(&format!("broker-{id}")), id, broker)?;
     }
     let operator = root.child("operator");
     // An existing `admin` has another password, which applications may depend on.
@@ -109,7 +112,7 @@ fn write(args: &SetupArgs, machines: &Machines<'_>) -> Result<(), Failure> {
 fn authorities(
     args: &SetupArgs,
     root: &Directory,
-    machines: &Machines<'_>,
+    machines: &Machines,
 ) -> Result<Authorities, Failure> {
     let dir = root.child("authority");
     let shown = args.dir.display();
@@ -138,7 +141,7 @@ fn authorities(
 
 struct Writer<'a> {
     authorities: Authorities,
-    machines: &'a Machines<'a>,
+    machines: &'a Machines,
     validity: Duration,
     renew: bool,
 }
@@ -156,15 +159,15 @@ impl Writer<'_> {
         dir.write_if_missing("zoo.cfg", &self.machines.server_config(host))
     }
 
-    fn broker(&self, dir: &Directory, id: u32, host: &Host) -> Result<(), Failure> {
+    fn broker(&self, dir: &Directory, id: u32, machine: &Machine) -> Result<(), Failure> {
         let Authorities { cluster, brokers, login, .. } = &self.authorities;
         if self.needs_pair(dir, "broker") {
             let name = BrokerName { cluster: *cluster, broker: id };
-            let pair = brokers.broker(name, &[host.certified()], self.validity);
+            let pair = brokers.broker(name, &[machine.host.certified()], self.validity);
             dir.write_pair("broker", &pair.map_err(refused)?)?;
         }
         self.authorities.write_certificates(dir)?;
-        dir.write_if_missing("bellwether.toml", &self.machines.broker_config(id, host, login))
+        dir.write_if_missing("bellwether.toml", &self.machines.broker_config(id, machine, login))
     }
 
     fn operator(&self, dir: &Directory) -> Result<(), Failure> {

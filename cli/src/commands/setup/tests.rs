@@ -7,7 +7,7 @@ use std::path::Path;
 
 use super::*;
 
-fn hosts(list: &str) -> Vec<Host> {
+fn hosts(list: &str) -> Vec<Machine> {
     list.split_terminator(',').map(|host| host.parse().unwrap()).collect()
 }
 
@@ -90,6 +90,40 @@ fn adding_a_broker_keeps_the_other_machines_files() {
 }
 
 #[test]
+fn three_sites_get_a_zookeeper_server_each_and_the_rack_floor() {
+    let dir = tempfile::tempdir().unwrap();
+    setup(dir.path(), "a=east,b=east,c=west,d=north", "", false).unwrap();
+    let config = &files(dir.path())["broker-3/bellwether.toml"];
+    assert!(config.contains("\"a:2281,c:2281,d:2281/bellwether\""), "{config}");
+    assert!(config.ends_with("rack = \"west\"\nmin-racks = 2\n"), "{config}");
+}
+
+#[test]
+fn two_sites_get_four_replicas() {
+    let dir = tempfile::tempdir().unwrap();
+    setup(dir.path(), "a=east,b=east,c=west,d=west", "a=east,c=west,z=third", false).unwrap();
+    let config = &files(dir.path())["broker-1/bellwether.toml"];
+    assert!(config.ends_with("\"east\"\nmin-racks = 2\ndefault-replicas = 4\n"), "{config}");
+}
+
+#[test]
+fn a_layout_that_one_lost_site_would_stop_is_refused() {
+    let dir = tempfile::tempdir().unwrap();
+    let two_sites = "a=east,b=east,c=west,d=west";
+    for (brokers, servers, cause) in [
+        ("a=east,b=west,c", "", "c has no site"),
+        ("a=east,b=east,c=east", "", "in one site"),
+        ("a=east,b=east,c=west", "x=east,y=west,z=third", "at least two"),
+        (two_sites, "", "quorum with site east"),
+        (two_sites, "a=west,c=west,z=third", "a is named in two sites"),
+    ] {
+        assert_refused(setup(dir.path(), brokers, servers, false), cause);
+    }
+    assert!(files(dir.path()).is_empty());
+    assert!("a=e\"ast".parse::<Machine>().is_err());
+}
+
+#[test]
 fn renewing_replaces_only_the_certificates_and_their_keys() {
     let dir = tempfile::tempdir().unwrap();
     setup(dir.path(), "a", "", false).unwrap();
@@ -141,7 +175,7 @@ fn a_given_cluster_id_is_used_and_cannot_change() {
 #[test]
 fn a_zookeeper_server_never_resolves_its_own_name() {
     let all = hosts("a,b,10.0.0.3");
-    let config = Machines::new(&all, &[]).unwrap().server_config(&all[1]);
+    let config = Machines::new(&all, &[]).unwrap().server_config(&all[1].host);
     let servers = "server.1=a:2888:3888\nserver.2=0.0.0.0:2888:3888\nserver.3=10.0.0.3:2888:3888\n";
     assert!(config.ends_with(servers), "{config}");
 }
@@ -151,7 +185,7 @@ fn only_host_names_and_addresses_are_hosts() {
     for wrong in ["", "a:7400", "a b", "a\"", "a\nb", "-a", "a..b", "10.0.0.256", "0.0.0.0", "::"] {
         assert!(wrong.parse::<Host>().is_err(), "{wrong:?}");
     }
-    assert_eq!(hosts("[::1]")[0].certified(), "::1");
+    assert_eq!(hosts("[::1]")[0].host.certified(), "::1");
 }
 
 #[test]

@@ -3,7 +3,9 @@
 pub mod partitioned;
 mod read;
 
-use bellwether_client::{Client, CursorName, QueueName, StreamOptions, StreamPosition};
+use bellwether_client::{
+    Client, CursorName, QueueName, QueueOptions, StreamOptions, StreamPosition,
+};
 use bellwether_management::operations::streams::{position_at, to_json};
 use bellwether_protocol::partitions::PARTITIONS_MAX;
 use clap::{Args, Subcommand};
@@ -180,9 +182,13 @@ async fn check_declaration(
     if !is_partitioned {
         partitioned::refuse(client, name.as_str(), "pass --partitions, or choose another name")
             .await?;
-        if let Some(has) =
-            existing.map(|it| it.replicas.len()).filter(|has| *has != usize::from(replicas))
-        {
+        // The cluster's `default-replicas` may stand for the default.
+        let is_default = replicas == QueueOptions::default().replicas;
+        let differs = |has: &usize| match is_default {
+            true => *has < usize::from(replicas),
+            false => *has != usize::from(replicas),
+        };
+        if let Some(has) = existing.map(|it| it.replicas.len()).filter(differs) {
             let has = counted(has as u64, "replica", "replicas");
             print_warning(&format!(
                 "{name} exists with {has}; `bellwether queue move` changes that"

@@ -18,7 +18,8 @@ mod tls;
 use std::path::PathBuf;
 
 use bellwether_cluster::config::{
-    Addresses, BalanceScope, BrokerConfig, FRAME_OVERHEAD_BYTES, Limits, LinkHosts, Storage, Timing,
+    Addresses, BalanceScope, BrokerConfig, FRAME_OVERHEAD_BYTES, Limits, LinkHosts,
+    ReplicationSettings, Storage, Timing,
 };
 use bellwether_protocol::ids::BrokerId;
 use clap::Args;
@@ -56,6 +57,18 @@ pub struct Settings {
     /// so set it for the whole cluster.
     #[arg(long, value_name = "WHAT", env = "BELLWETHER_BALANCE", default_value = "all")]
     pub balance: Balance,
+    /// Number of replicas of the queues that are declared with the default of three
+    ///
+    /// Existing queues grow to it, and half of it is their min-isr, rounded up. Use 4 for two sites.
+    /// Give every broker the same value.
+    #[arg(long, value_name = "N", env = "BELLWETHER_DEFAULT_REPLICAS", default_value_t = ReplicationSettings::default().default_replicas.into())]
+    pub default_replicas: u32,
+    /// Number of racks that must hold a message before it is confirmed
+    ///
+    /// With 2, the loss of a rack loses nothing, and confirms pause while only one rack is left. The
+    /// cluster-wide value overrides a broker's own, so that one command can lift the floor.
+    #[arg(long, value_name = "N", env = "BELLWETHER_MIN_RACKS", default_value_t = ReplicationSettings::default().min_racks.into())]
+    pub min_racks: u32,
     /// Data directory, which holds the journal
     ///
     /// Put it on a dedicated disk.
@@ -439,6 +452,10 @@ impl Settings {
         let mut config = BrokerConfig::new(id, self.data.clone(), addresses);
         config.standalone = self.is_standalone();
         config.rack.clone_from(&self.rack);
+        config.replication = ReplicationSettings {
+            default_replicas: self.default_replicas.try_into().unwrap_or(u8::MAX),
+            min_racks: self.min_racks.try_into().unwrap_or(u8::MAX),
+        };
         config.cluster_name.clone_from(&self.cluster_name);
         config.balance = match self.balance {
             Balance::All => BalanceScope::All,

@@ -6,6 +6,7 @@ use anyhow::{Context, Result, bail};
 use bellwether_client::TlsOptions;
 use bellwether_integration_tests::driver::{Login, Reach};
 use bellwether_integration_tests::faults::FaultKind;
+use bellwether_integration_tests::sites::Layout;
 use clap::builder::ArgPredicate;
 use clap::{Args, Parser, ValueEnum};
 
@@ -27,7 +28,15 @@ pub struct Options {
     pub minutes: f64,
     /// Number of brokers
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=9))]
+    #[arg(default_value_if("sites", "two", "4"))]
     pub brokers: u32,
+    /// Spread the brokers over distant sites, with min-racks 2. Adds the faults site-loss and
+    /// site-cut, and draws fewer others by default
+    #[arg(long, value_enum, conflicts_with_all = ["brokers", "attach"])]
+    pub sites: Option<Layout>,
+    /// Round trip between two sites
+    #[arg(long, value_name = "MS", default_value_t = 20, requires = "sites")]
+    pub round_trip_ms: u16,
     /// Comma-separated faults: kill, pause, term, zk-kill, zk-all, restart-all, rolling-restart,
     /// power-loss, wipe, drain, membership, scale, disk-slow, disk-full, fsync-error, corrupt,
     /// corrupt-live, truncate, remove, revert, truncate-all-down, remove-all-down, revert-all-down,
@@ -123,8 +132,11 @@ impl Options {
 
     /// The kinds to draw from.
     pub fn kinds(&self) -> Kinds {
-        let default_kinds =
-            || if self.attach.attach.is_empty() { FaultKind::ALL.to_vec() } else { Vec::new() };
+        let default_kinds = || match self.sites {
+            _ if !self.attach.attach.is_empty() => Vec::new(),
+            Some(_) => FaultKind::IN_SITES.to_vec(),
+            None => FaultKind::ALL.to_vec(),
+        };
         self.faults.clone().unwrap_or_else(|| Kinds(default_kinds()))
     }
 }

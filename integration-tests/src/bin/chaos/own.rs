@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use bellwether_integration_tests::binary;
 use bellwether_integration_tests::broker::BrokerOptions;
 use bellwether_integration_tests::cluster::{Cluster, Setup};
@@ -13,6 +13,7 @@ use bellwether_integration_tests::load::{Load, MqttSpec, PartitionsSpec};
 use bellwether_integration_tests::preload::Syncs;
 use bellwether_integration_tests::rebuild;
 use bellwether_integration_tests::recorder::Recorder;
+use bellwether_integration_tests::sites::Sites;
 
 use crate::command::Commands;
 use crate::inject::{Injector, busy_processes};
@@ -30,8 +31,10 @@ const REPLICAS: u8 = 3;
 const PROBATION: &str = "250ms";
 
 pub async fn run(options: &Options, seed: u64, dir: &Path) -> Result<bool> {
-    let dir = make(dir)?;
     let kinds = options.kinds();
+    let needs_sites = kinds.0.iter().any(|kind| !FaultKind::ALL.contains(kind));
+    ensure!(options.sites.is_some() || !needs_sites, "site-loss and site-cut need --sites");
+    let dir = make(dir)?;
     println!("seed {seed}, {} minutes, faults {}", options.minutes, kinds.names());
     println!("binary {}", binary::bellwether()?.display());
     println!("evidence in {}", dir.display());
@@ -97,7 +100,7 @@ async fn execute(
         facts: format!(
             "seed {seed}, {} brokers, {} replicas, faults: {}",
             options.brokers,
-            REPLICAS,
+            options.sites.map_or(REPLICAS.into(), |_| options.brokers),
             options.kinds().names().replace(',', ", ")
         ),
         seed,
@@ -227,6 +230,10 @@ async fn start_cluster(options: &Options, dir: &Path) -> Result<Cluster> {
             FaultKind::DegradedLinks,
             FaultKind::BlackHole,
         ]),
+        sites: options.sites.map(|layout| Sites {
+            layout,
+            round_trip: Duration::from_millis(options.round_trip_ms.into()),
+        }),
         ..Setup::default()
     };
     Cluster::start_with(setup).await

@@ -39,6 +39,7 @@ mod scaling;
 mod scenario;
 mod scheduled_and_groups;
 mod set_aside;
+mod sites;
 mod stalls;
 mod status;
 mod stopped_queues;

@@ -30,6 +30,22 @@ record! {
         import_problems: Vec<(String, Vec<BrokerId>)>,
         /// The queues whose deliveries are paused. An answer about one queue has only that queue.
         paused: Troubled,
+        /// The rack floor, and the queues that depend on one rack.
+        racks: Box<RackConditions>,
+    }
+}
+
+record! {
+    /// The rack floor, and the queues that depend on one rack. A broker before 0.1.6 leaves it empty.
+    #[derive(Default)]
+    RackConditions {
+        /// The racks that a confirm needs.
+        min_racks: u8,
+        /// The queues that confirm nothing, because their live in-sync replicas are in fewer racks.
+        below_min_racks: Troubled,
+        /// The queues that would have fewer than `min_isr` live in-sync replicas if one rack were
+        /// lost now. Empty if no broker has a rack.
+        exposed_to_rack_loss: Troubled,
     }
 }
 

@@ -10,7 +10,7 @@ use bellwether_sim::counts::Counts;
 use bellwether_sim::minority::MinorityHistory;
 use bellwether_sim::mode::Mode;
 use bellwether_sim::workload::{self, Workload};
-use bellwether_sim::{large_logs, outage, wall_clocks};
+use bellwether_sim::{large_logs, outage, sites, wall_clocks};
 use clap::{Parser, ValueEnum};
 
 /// Simulates clusters under faults, one history per seed.
@@ -48,6 +48,10 @@ struct Arguments {
     /// below 2,000,000,000 do not, and are skipped.
     #[arg(long)]
     outages: bool,
+    /// Run only the seeds whose histories have distant racks, and lose whole racks. Seeds below
+    /// 5,000,000,000 do not, so that number is added to them.
+    #[arg(long, conflicts_with_all = ["outages", "minority"])]
+    sites: bool,
     /// Simulate queue deletions instead: tombstones, with disks that are swapped, restored and
     /// lost.
     #[arg(long, conflicts_with_all = ["whole", "mode", "tell", "cover"])]
@@ -101,7 +105,11 @@ impl Arguments {
         let first = first.max(if large_logs { large_logs::FIRST_SEED } else { 0 });
         let outages = self.outages;
         let first = first.max(if outages { outage::FIRST_SEED } else { 0 });
+        let with_sites = self.sites;
+        let has_no_sites = with_sites && first < sites::FIRST_SEED;
+        let first = first + if has_no_sites { sites::FIRST_SEED } else { 0 };
         let seeds = (first..u64::MAX)
+            .filter(move |seed| !with_sites || sites::is_used(*seed))
             .filter(move |seed| !outages || outage::is_used(*seed))
             .filter(move |seed| !large_logs || large_logs::is_used(*seed))
             .filter(move |seed| is_wanted(Workload::of(*seed)))

@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
 use bellwether_coordinator::coordinator::Version;
+use bellwether_coordinator::racks::Racks;
 use bellwether_coordinator::records::{
     BrokerRecord, FEATURE_LEVEL, QueueBehavior, QueueDefinition, QueueState, UnknownFields,
 };
@@ -59,6 +60,8 @@ pub struct FullBroker {
     pub(crate) cluster_time: Arc<ClusterTime>,
     /// Whether the metadata format allows `Clock` records.
     pub(crate) clock_records: bool,
+    /// Set if the rack floor is on.
+    pub(crate) racks: Option<Racks>,
     pub(super) leases: Arc<Leases>,
     /// By broker and side.
     pub(super) links: BTreeMap<(BrokerId, u8), Link>,
@@ -146,6 +149,7 @@ impl FullBroker {
             clock,
             cluster_time,
             clock_records: false,
+            racks: None,
             leases,
             links: BTreeMap::new(),
             lease_grant: timing.lease_grant,
@@ -426,7 +430,9 @@ impl FullBroker {
         }
         self.known = Some(version);
         self.named.extend(state.leader);
-        let definition = Arc::new(definition_of(&state, &self.workload));
+        let mut definition = definition_of(&state, &self.workload);
+        definition.behavior.replication.min_racks = if self.racks.is_some() { 2 } else { 1 };
+        let definition = Arc::new(definition);
         let update =
             QueueUpdate::State { definition, declared: Version(0), state, version, synced };
         self.mailbox.push_back(ShardInput::Queues(vec![update]));
@@ -486,6 +492,7 @@ impl FullBroker {
             annotate_records: false,
             source_records: self.workload.has_resends,
             membership: crate::hosting::MEMBERSHIP,
+            racks: self.racks.clone().unwrap_or_default(),
             has_all_queues: false,
         })));
     }

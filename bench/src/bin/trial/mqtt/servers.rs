@@ -137,8 +137,7 @@ async fn start_bellwether(directory: Option<PathBuf>) -> Result<Servers> {
 
 async fn start_rabbitmq(programs: &Path) -> Result<Servers> {
     system::install("rabbitmq", programs)?;
-    let launch =
-        Launch { system: system::System::RabbitMq, programs, is_cold: false, binary: None };
+    let launch = Launch::new(system::System::RabbitMq, programs);
     let cluster = RabbitMq::start_with_mqtt(launch, RECEIVE_MAXIMUM).await?;
     Ok(Servers {
         system: System::Rabbitmq,

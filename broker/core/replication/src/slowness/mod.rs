@@ -6,7 +6,7 @@
 //!
 //! - The *delay* is the round trip of a probe, which covers the network and the CPU, plus the
 //!   duration of the broker's syncs. It shows a broker that is evenly slow. The [`Observer`]
-//!   measures it.
+//!   measures it, and subtracts the *distance* to a peer in another rack.
 //! - A *stall* is half a second in which a broker makes no progress on work that it has. Stalls
 //!   show a broker that is fast when it works at all. The [`StallWatch`] counts them.
 //!
@@ -15,6 +15,7 @@
 //!
 //! A verdict only chooses among changes that are safe at any time, so a wrong one loses nothing.
 
+mod distance;
 mod judge;
 mod observer;
 mod stall_history;

@@ -6,6 +6,7 @@ use std::time::Instant;
 use bellwether_protocol::ids::BrokerId;
 use bellwether_protocol::peer::{DelayComparison, PeerDelay};
 
+use super::distance::Distance;
 use super::{WINDOW, total};
 
 /// Samples kept per peer. After a pause, the replies to many probes arrive at once.
@@ -15,11 +16,25 @@ const SAMPLES_MAX: usize = 64;
 #[derive(Debug, Default)]
 pub struct Observer {
     peers: BTreeMap<BrokerId, VecDeque<(Instant, PeerDelay)>>,
+    /// The live peers in other racks. A distance outlasts a connection, which a slow link may lose.
+    distances: BTreeMap<BrokerId, Distance>,
 }
 
 impl Observer {
+    /// Sets the live peers that are in another rack than this broker.
+    pub fn set_distant_peers(&mut self, peers: &[BrokerId]) {
+        self.distances.retain(|known, _| peers.contains(known));
+        for peer in peers {
+            self.distances.entry(*peer).or_default();
+        }
+    }
+
     /// Records a probe reply that arrived at `now`.
-    pub fn record(&mut self, now: Instant, peer: BrokerId, delay: PeerDelay) {
+    pub fn record(&mut self, now: Instant, peer: BrokerId, mut delay: PeerDelay) {
+        if let Some(distance) = self.distances.get_mut(&peer) {
+            distance.record(now, delay.round_trip_us);
+            delay.round_trip_us -= distance.micros();
+        }
         let samples = self.peers.entry(peer).or_default();
         samples.retain(|(at, _)| now < *at + WINDOW);
         if samples.len() == SAMPLES_MAX {

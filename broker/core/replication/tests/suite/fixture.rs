@@ -6,6 +6,7 @@
 use std::time::{Duration, Instant};
 
 use bellwether_coordinator::coordinator::Version;
+use bellwether_coordinator::racks::Racks;
 use bellwether_coordinator::records::{QueueState, UnknownFields};
 use bellwether_log::EpochHistory;
 use bellwether_protocol::ids::{
@@ -231,6 +232,15 @@ impl Fixture {
     pub fn set_unready(&mut self, brokers: &[u32]) {
         let brokers: Vec<BrokerId> = brokers.iter().copied().map(BrokerId).collect();
         self.replica.set_unready_brokers(&brokers);
+    }
+
+    /// Turns the rack floor on, with one letter per broker as its rack, or `?` if that is unknown.
+    /// Without letters, lifts it.
+    pub fn set_rack_floor(&mut self, letters: &str) {
+        let rack = |at: usize| letters.get(at..=at).filter(|letter| *letter != "?");
+        let racks = Racks::from_iter((1..).map(BrokerId).zip((0..letters.len()).map(rack)));
+        self.replica.set_rack_floor((!letters.is_empty()).then_some(&racks));
+        self.handle(Event::Tick);
     }
 
     /// Marks exactly these brokers as slow.

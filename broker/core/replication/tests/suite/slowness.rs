@@ -26,6 +26,16 @@ impl Cluster {
         Cluster { now: Instant::now(), limits, brokers: Default::default() }
     }
 
+    /// Three brokers in a rack each.
+    fn in_three_racks() -> Cluster {
+        let mut cluster = Cluster::new();
+        for (broker, (observer, _)) in (0..3).zip(&mut cluster.brokers) {
+            let others = (0..3).filter(|other| *other != broker).map(BrokerId);
+            observer.set_distant_peers(&Vec::from_iter(others));
+        }
+        cluster
+    }
+
     /// Runs the first `speeds.len()` brokers, and returns those that are then judged slow.
     fn run(&mut self, seconds: f64, speeds: &[Speed]) -> Vec<usize> {
         for _ in 0..(seconds * 10.0) as u32 {
@@ -82,6 +92,22 @@ fn only_a_much_slower_minority_is_judged_slow() {
     ] {
         assert_eq!(Cluster::new().run(30.0, speeds), NOBODY, "{speeds:?}");
     }
+}
+
+#[test]
+fn distance_to_another_rack_is_no_slowness_up_to_its_limit() {
+    assert_eq!(Cluster::in_three_racks().run(700.0, &[(100, 1), FAST, FAST]), NOBODY);
+    assert_eq!(Cluster::in_three_racks().run(3.0, &[(130, 1), FAST, FAST]), [0]);
+    assert_eq!(Cluster::new().run(3.0, &[(30, 1), FAST, FAST]), [0], "without racks");
+}
+
+#[test]
+fn distant_broker_is_slow_if_its_disk_is_or_its_links_become_so() {
+    assert_eq!(Cluster::in_three_racks().run(3.0, &[(60, 30), FAST, FAST]), [0]);
+    let mut cluster = Cluster::in_three_racks();
+    cluster.run(3.0, &[(20, 1), FAST, FAST]);
+    assert_eq!(cluster.run(3.0, &[(60, 1), FAST, FAST]), [0]);
+    assert_eq!(cluster.run(620.0, &[(60, 1), FAST, FAST]), NOBODY, "the longer route stays");
 }
 
 #[test]

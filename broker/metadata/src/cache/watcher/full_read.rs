@@ -26,7 +26,9 @@ impl Watcher {
         session.sync().await?;
         let mut listed = HashSet::new();
         // The format precedes the queues, because it decides what their elections record (G24).
-        self.read_listed(session, events, vec![paths::cluster()], &mut listed).await?;
+        // So do the settings, which hold the rack floor (G27).
+        let first = vec![paths::cluster(), paths::settings()];
+        self.read_listed(session, events, first, &mut listed).await?;
         // Virtual hosts and policies first, because the definitions sent to the shards include them.
         for dir in [
             paths::virtual_hosts(),

@@ -209,6 +209,12 @@ impl ReplicatedLog {
         self.replica.set_membership(membership);
     }
 
+    /// Applies the definition's rack floor (G27).
+    pub fn update_rack_floor(&mut self, ctx: &ShardContext) {
+        let racks = self.definition.needs_two_racks().then_some(&ctx.brokers.racks);
+        self.replica.set_rack_floor(racks);
+    }
+
     pub fn set_unready_brokers(&mut self, brokers: &[BrokerId]) {
         self.replica.set_unready_brokers(brokers);
     }

@@ -365,14 +365,16 @@ impl ReplicatedLog {
             ));
         }
         if self.replica.lacks_min_isr(ctx.now) {
-            return Err(ErrorBody::not_done(
-                ErrorCode::NotEnoughReplicas,
-                format!(
-                    "queue {name} has fewer live in-sync replicas than min_isr ({}); start the \
-                     brokers of its other replicas and send again",
-                    self.definition.replication().1
-                ),
-            ));
+            let lack = if self.replica.lacks_second_rack(ctx.now) {
+                "live in-sync replicas in only one rack, and min-racks is 2".to_owned()
+            } else {
+                let (_, min_isr) = self.definition.replication();
+                format!("fewer live in-sync replicas than min_isr ({min_isr})")
+            };
+            let text = format!(
+                "queue {name} has {lack}; start the brokers of its other replicas and send again"
+            );
+            return Err(ErrorBody::not_done(ErrorCode::NotEnoughReplicas, text));
         }
         if ctx.logs.disk_level() == DiskLevel::Starved {
             return Err(ErrorBody::not_done(

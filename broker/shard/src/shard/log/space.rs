@@ -71,7 +71,7 @@ impl ReplicatedLog {
             return None;
         };
         let Pause { needed_bytes, frees_space, next_probe, .. } = **self.space.pause.as_ref()?;
-        if self.can_resume(ctx, needed_bytes) || frees_space && self.is_needed_for_min_isr() {
+        if self.can_resume(ctx, needed_bytes) || frees_space && self.replica.is_needed_to_commit() {
             if !ctx.logs.is_covered_by_reserve(ctx.logs.segment_bytes()) && !self.is_in_isr() {
                 return None;
             }
@@ -114,7 +114,7 @@ impl ReplicatedLog {
         // Records without messages free space. A follower that the queue cannot do without also takes
         // the messages that its leader has accepted, because no settle could commit behind them (G10).
         let fits = ctx.logs.has_space_for(bytes, Headroom::Ample)
-            || match (batch.kind().holds_messages(), self.is_needed_for_min_isr()) {
+            || match (batch.kind().holds_messages(), self.replica.is_needed_to_commit()) {
                 (true, false) => false,
                 (true, true) | (false, false) => ctx.logs.has_space_for(bytes, Headroom::Minimal),
                 (false, true) => true,
@@ -226,7 +226,7 @@ impl ReplicatedLog {
             // messages is a checkpoint, which the reserve is for (G10).
             return bytes == 0 || ctx.logs.has_space_for(bytes, Headroom::Minimal);
         }
-        if self.is_needed_for_min_isr() {
+        if self.replica.is_needed_to_commit() {
             return ctx.logs.has_space_for(bytes, Headroom::Minimal);
         }
         ctx.logs.has_space_for(bytes.max(resume_bytes_min(ctx)), self.snapshot_headroom(ctx))
@@ -242,11 +242,6 @@ impl ReplicatedLog {
 
     pub(super) fn is_in_isr(&self) -> bool {
         self.replica.state().is_some_and(|(state, _)| state.isr.contains(&self.replica.member()))
-    }
-
-    fn is_needed_for_min_isr(&self) -> bool {
-        let state = self.replica.state().filter(|_| self.is_in_isr());
-        state.is_some_and(|(state, _)| state.isr.len() <= usize::from(state.min_isr))
     }
 }
 

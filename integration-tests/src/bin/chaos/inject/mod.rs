@@ -14,6 +14,7 @@ mod network;
 mod one_step;
 mod rebuilds;
 mod scaling;
+mod sites;
 mod unclean;
 
 use std::collections::BTreeMap;

@@ -58,6 +58,7 @@ impl Injector {
             FaultKind::ZkWipe => self.wipe_zookeeper(lasts).await,
             FaultKind::ZkRollback => self.roll_zookeeper_back(injection, lasts).await,
             FaultKind::ZkReturn => self.return_to_newer_zookeeper(injection, lasts).await,
+            FaultKind::SiteLoss | FaultKind::SiteCut => self.lose_a_site(injection, lasts).await,
             kind => bail!("{kind} is not a one-step fault"),
         }
     }
