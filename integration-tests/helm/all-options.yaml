@@ -11,7 +11,7 @@ tls:
 protocols: { mqtt: true, stomp: true, stream: true, websocket: true }
 definitions: { secretName: definitions }
 config: connections-max = 2000
-racks: { enabled: true }
+racks: { enabled: true, sites: [zone-a, "2"], zookeeperOnlySite: zone-c }
 persistence: { storageClass: fast }
 zookeeper: { replicas: 5, podLabels: { tier: metadata } }
 backup: { enabled: true, existingClaim: backups }

@@ -1,5 +1,6 @@
 """Lints, packages and renders the chart, without an API server."""
 
+import itertools
 import json
 import re
 import subprocess
@@ -12,6 +13,9 @@ from container import REPOSITORY
 from release import CHART
 
 ALL_OPTIONS = "--values=all-options.yaml"
+THREE_SITES = "--set=racks.sites={a,b,c}"
+TWO_SITES = "--set=racks.sites={a,b},racks.zookeeperOnlySite=c,replicas=4"
+ZONE = "topology.kubernetes.io/zone"
 VARIANTS = [
     [],
     [ALL_OPTIONS],
@@ -40,6 +44,51 @@ def pod_templates(objects):
     owners = [each["spec"]["jobTemplate"] for each in of_kind("CronJob", objects)]
     owners += of_kind("StatefulSet", objects) + of_kind("Job", objects)
     return [each["spec"]["template"] for each in owners]
+
+
+def pod_spec(owner):
+    return owner["spec"]["template"]["spec"]
+
+
+def site_settings(brokers):
+    env = {each["name"]: each.get("value") for each in pod_spec(brokers)["containers"][0]["env"]}
+    return env.get("BELLWETHER_MIN_RACKS"), env.get("BELLWETHER_DEFAULT_REPLICAS")
+
+
+def allowed_sites(owner):
+    affinity = pod_spec(owner)["affinity"]["nodeAffinity"]
+    (term,) = affinity["requiredDuringSchedulingIgnoredDuringExecution"]["nodeSelectorTerms"]
+    (expression,) = term["matchExpressions"]
+    assert (expression["key"], expression["operator"]) == (hard_spread(owner)["topologyKey"], "In")
+    return expression["values"]
+
+
+def hard_spread(owner):
+    constraints = pod_spec(owner)["topologySpreadConstraints"]
+    (hard,) = [each for each in constraints if each["whenUnsatisfiable"] == "DoNotSchedule"]
+    assert hard["labelSelector"] == owner["spec"]["selector"]
+    return hard
+
+
+def admits(spread, pods_by_site, site):
+    """The scheduler's rule for one more pod in `site`. A site without nodes has no entry."""
+    has_enough_sites = len(pods_by_site) >= spread.get("minDomains", 1)
+    fewest = min(pods_by_site.values()) if has_enough_sites else 0
+    return pods_by_site[site] + 1 - fewest <= spread["maxSkew"]
+
+
+def reachable_layouts(owner):
+    """Every number of pods by site at which the scheduler can arrive."""
+    spread, sites = hard_spread(owner), allowed_sites(owner)
+    layouts = {(0,) * len(sites)}
+    for _ in range(owner["spec"]["replicas"]):
+        pods = [dict(zip(sites, layout, strict=True)) for layout in layouts]
+        layouts = {
+            tuple((before | {site: before[site] + 1}).values())
+            for before, site in itertools.product(pods, sites)
+            if admits(spread, before, site)
+        }
+    return [dict(zip(sites, layout, strict=True)) for layout in layouts]
 
 
 class Rendering(unittest.TestCase):
@@ -166,3 +215,97 @@ class Rendering(unittest.TestCase):
         ]:
             with self.subTest(values), self.assertRaisesRegex(RuntimeError, message):
                 render(f"--set={values}")
+
+
+class Sites(unittest.TestCase):
+    def test_three_sites_each_run_brokers_and_zookeeper(self):
+        brokers, zookeeper = of_kind("StatefulSet", render(THREE_SITES))
+        self.assertEqual(reachable_layouts(brokers), [{"a": 1, "b": 1, "c": 1}])
+        self.assertEqual(reachable_layouts(zookeeper), [{"a": 1, "b": 1, "c": 1}])
+        self.assertEqual(site_settings(brokers), ("2", None))
+
+    def test_two_sites_run_the_brokers_and_a_third_only_zookeeper(self):
+        brokers, zookeeper = of_kind("StatefulSet", render(TWO_SITES))
+        self.assertEqual(reachable_layouts(brokers), [{"a": 2, "b": 2}])
+        self.assertEqual(reachable_layouts(zookeeper), [{"a": 1, "b": 1, "c": 1}])
+        self.assertEqual(site_settings(brokers), ("2", "4"))
+
+    def test_an_external_ensemble_needs_no_third_site(self):
+        flag = "--set=racks.sites={a,b},replicas=4,zookeeper.external=zk/mq"
+        (brokers,) = of_kind("StatefulSet", render(flag))
+        self.assertEqual(reachable_layouts(brokers), [{"a": 2, "b": 2}])
+        self.assertEqual(site_settings(brokers), ("2", "4"))
+
+    def test_larger_clusters_are_even_and_restart_pods_while_a_site_is_down(self):
+        for flag, replicas in itertools.product([THREE_SITES, TWO_SITES], [5, 6, 32]):
+            objects = render(flag, f"--set=replicas={replicas},zookeeper.replicas=5")
+            for owner in of_kind("StatefulSet", objects):
+                layouts = reachable_layouts(owner)
+                self.assertTrue(layouts)
+                for layout in layouts:
+                    self.assertLessEqual(max(layout.values()) - min(layout.values()), 1)
+                    self.assert_survivors_restart(hard_spread(owner), layout)
+
+    def assert_survivors_restart(self, spread, layout):
+        for lost, survivor in itertools.permutations(layout, 2):
+            pods = layout | {lost: 0, survivor: layout[survivor] - 1}
+            self.assertTrue(admits(spread, pods, survivor))
+            # An autoscaler may also delete the lost site's nodes.
+            del pods[lost]
+            self.assertTrue(admits(spread, pods, survivor))
+
+    def test_sites_give_each_broker_the_rack_of_its_node(self):
+        objects = render(THREE_SITES, "--set=racks.nodeLabel=site")
+        brokers = of_kind("StatefulSet", objects)[0]
+        pod = pod_spec(brokers)
+        self.assertEqual(hard_spread(brokers)["topologyKey"], "site")
+        self.assertIn({"name": "RACK_LABEL", "value": "site"}, pod["initContainers"][0]["env"])
+        self.assertIn("--rack", pod["containers"][0]["command"][-1])
+        self.assertEqual(len(of_kind("ClusterRoleBinding", objects)), 1)
+
+    def test_racks_enabled_changes_nothing_beside_sites(self):
+        flags = [TWO_SITES, "--set=auth.existingSecret=own"]
+        self.assertEqual(render(*flags), render(*flags, "--set=racks.enabled=true"))
+
+    def test_racks_alone_name_no_site_and_change_no_setting(self):
+        brokers = of_kind("StatefulSet", render("--set=racks.enabled=true"))[0]
+        self.assertEqual(hard_spread(brokers)["maxSkew"], 1)
+        self.assertNotIn("minDomains", hard_spread(brokers))
+        self.assertNotIn("nodeAffinity", pod_spec(brokers)["affinity"])
+        self.assertEqual(site_settings(brokers), (None, None))
+
+    def test_reused_values_may_lack_the_sites(self):
+        flag = "--set=auth.existingSecret=own"
+        missing = "--set=racks.sites=null,racks.zookeeperOnlySite=null"
+        self.assertEqual(render(flag), render(flag, missing))
+
+    def test_jobs_and_backups_are_tied_to_no_site(self):
+        pods = pod_templates(render(TWO_SITES, "--set=backup.enabled=true"))
+        placed = [
+            pod["metadata"]["labels"]["app.kubernetes.io/component"]
+            for pod in pods
+            if ZONE in str(pod["spec"])
+        ]
+        self.assertEqual(placed, ["broker", "zookeeper"])
+
+    def test_impossible_layouts_are_refused(self):
+        for flag, values, message in [
+            (THREE_SITES, "standalone=true", "runs in one site"),
+            (THREE_SITES, "racks.sites={a}", "two or three sites, not 1"),
+            (THREE_SITES, "racks.sites={a,b,c,d}", "two or three sites, not 4"),
+            (THREE_SITES, "racks.sites={a,b,a}", "repeat a site"),
+            (THREE_SITES, "racks.sites={a,b,c d}", "racks.sites"),
+            (THREE_SITES, "racks.zookeeperOnlySite=d", "needs two racks.sites, not 3"),
+            (THREE_SITES, "replicas=2", "at least 3 brokers"),
+            (THREE_SITES, "replicas=4", "set replicas to 3 or 5"),
+            (THREE_SITES, "zookeeper.replicas=1", "zookeeper.replicas to 3 or 5"),
+            (THREE_SITES, "racks.nodeLabel=site,nodeSelector.site=a", "remove site from it"),
+            (TWO_SITES, "racks.sites=null", "needs two racks.sites, not 0"),
+            (TWO_SITES, "racks.zookeeperOnlySite=a", "repeat a site"),
+            (TWO_SITES, "racks.zookeeperOnlySite=", "needs a third site"),
+            (TWO_SITES, "replicas=3", "at least 4 brokers"),
+            (TWO_SITES, "zookeeper.replicas=1", "zookeeper.replicas to 3 or 5"),
+            (TWO_SITES, "zookeeper.external=zk/mq", "remove racks.zookeeperOnlySite"),
+        ]:
+            with self.subTest(values), self.assertRaisesRegex(RuntimeError, message):
+                render(flag, f"--set={values}")

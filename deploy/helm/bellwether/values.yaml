@@ -61,6 +61,12 @@ racks:
   # Use this label of each broker's node as its rack. Creates a ClusterRole that may read nodes.
   enabled: false
   nodeLabel: topology.kubernetes.io/zone
+  # Two or three values of that label, such as [a, b, c]. The brokers spread evenly over these
+  # sites, and a confirm needs replicas in two of them. Implies `enabled`. Two sites need
+  # `replicas` of 4 or more. Three sites need 3 or more, but not 4, 7, 10 and so on.
+  sites: []
+  # With two sites, a third that runs ZooKeeper but no broker. Omit it with zookeeper.external.
+  zookeeperOnlySite: ""
 
 # Kubernetes refuses to change these after the installation.
 persistence:

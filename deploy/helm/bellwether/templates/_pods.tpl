@@ -55,7 +55,16 @@ annotations: {{ toJson . }}
 {{- $values := (first .).Values -}}
 {{- $selector := dict "matchLabels" (include "bellwether.selector" . | fromYaml) -}}
 {{- $term := dict "topologyKey" "kubernetes.io/hostname" "labelSelector" $selector -}}
+{{- $sites := include "bellwether.sites" . | fromJsonArray -}}
+{{- $isStrict := and $values.racks.enabled (not $sites) -}}
 affinity:
+  {{- if $sites }}
+  nodeAffinity:
+    requiredDuringSchedulingIgnoredDuringExecution:
+      nodeSelectorTerms:
+        - matchExpressions:
+            - { key: {{ quote $values.racks.nodeLabel }}, operator: In, values: {{ toJson $sites }} }
+  {{- end }}
   podAntiAffinity:
     {{- if eq $values.antiAffinity "required" }}
     requiredDuringSchedulingIgnoredDuringExecution:
@@ -67,8 +76,11 @@ affinity:
 topologySpreadConstraints:
   - topologyKey: {{ $values.racks.nodeLabel }}
     maxSkew: 1
-    whenUnsatisfiable: {{ ternary "DoNotSchedule" "ScheduleAnyway" $values.racks.enabled }}
+    whenUnsatisfiable: {{ ternary "DoNotSchedule" "ScheduleAnyway" $isStrict }}
     labelSelector: {{ toJson $selector }}
+  {{- if $sites }}
+  - {{ include "bellwether.siteLimit" . | fromYaml | toJson }}
+  {{- end }}
 {{- end }}
 
 {{/* Takes a `persistence` value. */}}

@@ -41,6 +41,13 @@ peer-tls-cert: /run/bellwether/peer.crt
 peer-tls-key: /run/bellwether/peer.key
 peer-tls-ca: /run/bellwether/ca.crt
 {{- end }}
+{{- with .Values.racks.sites }}
+min-racks: 2
+{{- if eq (len .) 2 }}
+# Two replicas in each site, so that either site alone has min-isr.
+default-replicas: 4
+{{- end }}
+{{- end }}
 {{- if or .Values.definitions.json .Values.definitions.secretName }}
 definitions: /etc/bellwether/config/definitions.json
 definitions-keep-user: {{ quote .Values.auth.username }}

@@ -2,7 +2,7 @@ apiVersion: v1
 kind: ServiceAccount
 metadata:
   {{- include "bellwether.metadata" (list . "" "broker") | nindent 2 }}
-{{- if .Values.racks.enabled }}
+{{- if include "bellwether.hasRacks" . }}
 {{- $role := printf "%s:%s:racks" .Release.Namespace (include "bellwether.name" .) | quote }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1

@@ -8,7 +8,9 @@ metadata:
     bellwether/coordinator: {{ include "bellwether.coordinator" . }}
 spec:
   serviceName: {{ $name }}-brokers
+  {{- if not .Values.racks.sites }}
   # The pod template does not depend on this number, so scaling restarts no broker.
+  {{- end }}
   replicas: {{ ternary 1 .Values.replicas .Values.standalone }}
   # After an outage, a broker may need the others to become ready.
   podManagementPolicy: Parallel
@@ -38,7 +40,7 @@ spec:
           env:
             {{- include "bellwether.env" . | nindent 12 }}
             - { name: FIRST_USER, value: {{ quote .Values.auth.username }} }
-            {{- if .Values.racks.enabled }}
+            {{- if include "bellwether.hasRacks" . }}
             - { name: RACK_LABEL, value: {{ quote .Values.racks.nodeLabel }} }
             - { name: NODE_NAME, valueFrom: { fieldRef: { fieldPath: spec.nodeName } } }
             {{- end }}
@@ -59,7 +61,7 @@ spec:
             - >-
               exec bellwether serve --config /etc/bellwether/config/bellwether.toml
               --id "$((${POD_NAME##*-} + 1))"
-              {{- if .Values.racks.enabled }} --rack "$(cat /run/bellwether/rack)"{{ end }}
+              {{- if include "bellwether.hasRacks" . }} --rack "$(cat /run/bellwether/rack)"{{ end }}
           env:
             - { name: TMPDIR, value: /var/spool/bellwether }
             {{- include "bellwether.env" . | nindent 12 }}

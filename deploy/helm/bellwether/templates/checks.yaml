@@ -7,6 +7,9 @@
 {{- if and .Values.standalone (or .Values.zookeeper.external .Values.racks.enabled) }}
 {{- fail "a standalone broker has no ZooKeeper and no rack: remove zookeeper.external and racks.enabled" }}
 {{- end }}
+{{- if or .Values.racks.sites .Values.racks.zookeeperOnlySite }}
+{{- include "bellwether.checkSites" . }}
+{{- end }}
 {{- if and .Values.tls.secretName .Values.tls.issuerRef }}
 {{- fail "set either tls.secretName or tls.issuerRef" }}
 {{- end }}
