@@ -1,6 +1,7 @@
 //! Message blocks: messages are encoded once by the producing client and passed on in that form.
 
 mod annotated;
+mod entries;
 mod keys;
 mod schedule;
 
@@ -10,6 +11,7 @@ use crate::error::{ErrorBody, ErrorCode};
 use crate::frame::{FrameError, Problem};
 use crate::wire::{Head, Reader, Rules, Wire, put_array, put_bin_header, put_nil, put_uint, walk};
 
+pub use entries::Entry;
 pub use keys::{KEYED_BYTES_MAX, KEYED_MESSAGES_MAX, KEYS_BYTES_MAX};
 pub use schedule::{DELAY_MS_MAX, Schedule};
 
@@ -86,6 +88,16 @@ impl Properties {
     #[must_use]
     pub fn is_plain(self) -> bool {
         self == Properties::default()
+    }
+
+    /// Sets the property that is encoded in the field with the index `at`, if there is one.
+    fn set(&mut self, at: u32, value: u64) {
+        match at {
+            // Saturate, so that an out-of-range priority is rejected instead of truncated.
+            PRIORITY_AT => self.priority = u8::try_from(value).unwrap_or(u8::MAX),
+            TTL_AT => self.ttl_ms = Some(value),
+            _ => {}
+        }
     }
 
     /// The number of encoded fields of a message with these properties.
@@ -431,24 +443,28 @@ const TTL_AT: u32 = 3;
 
 fn take_properties(reader: &mut Reader) -> Properties {
     let mut properties = Properties::default();
-    take_fields(reader, |at, value| match at {
-        // Saturate, so that an out-of-range priority is rejected instead of truncated.
-        PRIORITY_AT => properties.priority = u8::try_from(value).unwrap_or(u8::MAX),
-        TTL_AT => properties.ttl_ms = Some(value),
-        _ => {}
-    })
-    .expect(CHECKED);
+    take_fields(reader, |at, value| properties.set(at, value)).expect(CHECKED);
     properties
 }
 
 /// Skips one message, and calls `found` with the index and value of each unsigned integer that
 /// follows its body.
-fn take_fields(reader: &mut Reader, mut found: impl FnMut(u32, u64)) -> Result<(), FrameError> {
+fn take_fields(reader: &mut Reader, found: impl FnMut(u32, u64)) -> Result<(), FrameError> {
     let fields = reader.array()?;
     if !reader.nil() {
         walk(reader, Rules::UNKNOWN_FIELD)?;
     }
     reader.skip_bin()?;
+    take_trailing_fields(reader, fields, found)
+}
+
+/// Like [`take_fields`], from the end of the body of a message with `fields` fields.
+#[inline]
+fn take_trailing_fields(
+    reader: &mut Reader,
+    fields: u32,
+    mut found: impl FnMut(u32, u64),
+) -> Result<(), FrameError> {
     for at in PLAIN_FIELDS..fields {
         if reader.nil() {
             continue;

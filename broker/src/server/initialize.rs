@@ -49,7 +49,8 @@ impl LocalAccess {
     #[must_use]
     pub fn dial(&self) -> (Box<dyn Duplex>, LoginStart) {
         let (near, far) = tokio::io::duplex(PIPE_BYTES);
-        tokio::spawn(native::serve_relay(Box::new(far), self.service.clone(), self.done.clone()));
+        let (service, done) = (self.service.clone(), self.done.clone());
+        tokio::spawn(native::serve_relay(Box::new(far), None, service, done));
         let (user, from) = ("startup".to_owned(), Ipv4Addr::LOCALHOST.into());
         (
             Box::new(near),

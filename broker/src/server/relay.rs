@@ -7,6 +7,7 @@ use std::sync::{Arc, OnceLock};
 use async_trait::async_trait;
 use bellwether_cluster::listener::Duplex;
 use bellwether_cluster::peers::Peers;
+use bellwether_cluster::relay::local::{self, DeliveryReceiver, DeliverySender};
 use bellwether_cluster::relay::{Relay, RelayDialer};
 use bellwether_frontends::native::{self, Service};
 use bellwether_protocol::ids::{BrokerId, BrokerLife, Epoch, QueueId};
@@ -19,7 +20,7 @@ use tokio_util::task::TaskTracker;
 /// The capacity of the pipe to a local leader, in each direction.
 const PIPE_BYTES: usize = 256 * 1024;
 
-type Accept = Arc<dyn Fn(Box<dyn Duplex>) + Send + Sync>;
+type Accept = Arc<dyn Fn(Box<dyn Duplex>, Option<DeliverySender>) + Send + Sync>;
 
 /// Opens relay connections.
 pub(super) struct Dialer {
@@ -43,14 +44,22 @@ impl Dialer {
     ) -> Arc<Service> {
         let service = Arc::new(service);
         let (weak, tracker, stop) = (Arc::downgrade(&service), tracker.clone(), stop.clone());
-        let accept: Accept = Arc::new(move |stream| {
+        let accept: Accept = Arc::new(move |stream, deliveries| {
             if let Some(service) = weak.upgrade() {
-                tracker.spawn(native::serve_relay(stream, service, stop.clone()));
+                tracker.spawn(native::serve_relay(stream, deliveries, service, stop.clone()));
             }
         });
         self.accept.get_or_init(|| Arc::clone(&accept));
-        self.peers.on_relay(move |stream| accept(stream));
+        self.peers.on_relay(move |stream| accept(stream, None));
         service
+    }
+
+    fn dial_myself(&self, deliveries: Option<DeliverySender>) -> io::Result<Box<dyn Duplex>> {
+        let accept =
+            self.accept.get().ok_or_else(|| io::Error::other("this broker is starting"))?;
+        let (near, far) = tokio::io::duplex(PIPE_BYTES);
+        accept(Box::new(far), deliveries);
+        Ok(Box::new(near))
     }
 }
 
@@ -61,14 +70,21 @@ impl RelayDialer for Dialer {
     }
 
     async fn dial(&self, to: BrokerLife) -> io::Result<Box<dyn Duplex>> {
-        if to.broker != self.me {
-            return self.peers.dial_relay(to).await;
+        match to.broker == self.me {
+            true => self.dial_myself(None),
+            false => self.peers.dial_relay(to).await,
         }
-        let accept =
-            self.accept.get().ok_or_else(|| io::Error::other("this broker is starting"))?;
-        let (near, far) = tokio::io::duplex(PIPE_BYTES);
-        accept(Box::new(far));
-        Ok(Box::new(near))
+    }
+
+    async fn dial_for_deliveries(
+        &self,
+        to: BrokerLife,
+    ) -> io::Result<(Box<dyn Duplex>, Option<DeliveryReceiver>)> {
+        if to.broker != self.me {
+            return Ok((self.dial(to).await?, None));
+        }
+        let (sender, receiver) = local::channel();
+        Ok((self.dial_myself(Some(sender))?, Some(receiver)))
     }
 }
 

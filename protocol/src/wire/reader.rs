@@ -262,10 +262,10 @@ impl Reader {
         }
     }
 
-    /// Skips a binary value.
-    pub(crate) fn skip_bin(&mut self) -> Result<(), FrameError> {
+    /// Skips a binary value, and returns its length.
+    pub(crate) fn skip_bin(&mut self) -> Result<usize, FrameError> {
         match self.head()? {
-            Head::Bin(bytes) => self.take(bytes as usize).map(|_| ()),
+            Head::Bin(bytes) => self.take(bytes as usize).map(<[u8]>::len),
             other => Err(other.type_error("binary")),
         }
     }

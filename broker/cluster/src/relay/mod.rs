@@ -3,6 +3,7 @@
 //! that its callers never see a failover. A stream's reader without a cursor may use a follower.
 //!
 //! - `connection` reaches one broker, and is shared by everything in one virtual host.
+//! - `local` passes deliveries from a leader on this broker as values.
 //! - `leaders` wakes those who wait for a queue's leader to change.
 //! - `requests`, `propagate`, `flush` and `direct` send single requests.
 //! - `subscription` keeps a consumer attached, and `state` is its pure state machine.
@@ -17,6 +18,7 @@ mod direct;
 mod fences;
 mod flush;
 mod leaders;
+pub mod local;
 mod membership;
 mod offsets;
 mod propagate;
@@ -54,6 +56,15 @@ pub trait RelayDialer: Send + Sync {
     /// Connects to this incarnation of a broker, which may be the local one. The stream carries the
     /// native client protocol, starting with `Hello`.
     async fn dial(&self, to: BrokerLife) -> io::Result<Box<dyn Duplex>>;
+
+    /// Like [`RelayDialer::dial`], for a connection that carries deliveries. The local broker
+    /// passes them through the returned receiver.
+    async fn dial_for_deliveries(
+        &self,
+        to: BrokerLife,
+    ) -> io::Result<(Box<dyn Duplex>, Option<local::DeliveryReceiver>)> {
+        Ok((self.dial(to).await?, None))
+    }
 
     /// The broker that dials. A connection tells it to the other end, for the statistics.
     fn origin(&self) -> Option<BrokerId> {

@@ -56,6 +56,12 @@ pub trait DiskFile: Send + Sync + Debug {
     fn length(&self) -> io::Result<u64>;
     /// Fills `into`. Reaching the end of the file first is an error.
     fn read_at(&self, into: &mut [u8], position: u64) -> io::Result<()>;
+    /// Like `read_at`, into a new buffer of `length` bytes.
+    fn read_new(&self, length: usize, position: u64) -> io::Result<Vec<u8>> {
+        let mut bytes = vec![0; length];
+        self.read_at(&mut bytes, position)?;
+        Ok(bytes)
+    }
     /// Like `read_at`, but bypasses the page cache where possible, and leaves no pages cached that
     /// would evict those of other readers.
     fn read_uncached(&self, into: &mut [u8], position: u64) -> io::Result<()> {

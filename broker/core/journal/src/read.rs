@@ -259,12 +259,8 @@ pub(crate) fn read_batch(
 }
 
 pub(crate) fn read(segment: &Segment, position: u64, length: u64) -> Result<Bytes, ReadError> {
-    let mut bytes = vec![0; length as usize];
-    segment
-        .file
-        .read_at(&mut bytes, position)
-        .map_err(|error| read_error(segment, position, error))?;
-    Ok(bytes.into())
+    let bytes = segment.file.read_new(length as usize, position);
+    bytes.map(Bytes::from).map_err(|error| read_error(segment, position, error))
 }
 
 pub(crate) fn read_error(segment: &Segment, position: u64, error: io::Error) -> ReadError {

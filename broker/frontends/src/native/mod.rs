@@ -63,6 +63,7 @@ use bellwether_cluster::config::{BrokerConfig, Limits, Timing};
 use bellwether_cluster::listener::fd_limit;
 use bellwether_cluster::metadata::{Catalog, Declarations};
 use bellwether_cluster::relay::Relay;
+use bellwether_cluster::relay::local::DeliverySender;
 use bellwether_cluster::salvage::Salvager;
 use bellwether_cluster::stats::Statistics;
 use bellwether_protocol::client::{Binding, Response};
@@ -131,6 +132,8 @@ pub struct Service {
     serves_relay: bool,
     /// The broker at the other end of that relay connection.
     relay_origin: Option<BrokerId>,
+    /// Takes that connection's deliveries, if the other end is this broker.
+    local_deliveries: Option<DeliverySender>,
     statistics: Option<Arc<Statistics>>,
     topics: Option<Arc<TopicOperator>>,
     salvager: Option<Arc<Salvager>>,
@@ -170,6 +173,7 @@ impl Service {
             relay: None,
             serves_relay: false,
             relay_origin: None,
+            local_deliveries: None,
             statistics: None,
             topics: None,
             salvager: None,

@@ -5,6 +5,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Instant;
 
+use bellwether_protocol::client::Deliver;
 use bellwether_protocol::ids::RequestId;
 use bellwether_shard::shard::input::Lease;
 use bytes::Bytes;
@@ -30,6 +31,8 @@ pub(super) struct PendingDelivery {
     pub redelivered: u64,
     /// For an ordering marker, the request that its unwritten frame answers.
     pub answers: Option<RequestId>,
+    /// On a connection within this broker, the delivery itself. The chunk holds only its marker.
+    pub local: Option<Deliver>,
 }
 
 impl Drop for PendingDelivery {
@@ -65,7 +68,16 @@ impl PendingDelivery {
     /// An empty delivery under the same lease, for a frame that must not overtake this one.
     pub fn ordering_marker(&self, answers: Option<RequestId>) -> PendingDelivery {
         let (outlet, lease) = (Arc::clone(&self.outlet), self.lease.clone());
-        PendingDelivery { outlet, lease, bytes: 0, runs: 0, messages: 0, redelivered: 0, answers }
+        PendingDelivery {
+            outlet,
+            lease,
+            bytes: 0,
+            runs: 0,
+            messages: 0,
+            redelivered: 0,
+            answers,
+            local: None,
+        }
     }
 
     pub fn will_never_be_written(&self) -> bool {

@@ -10,6 +10,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Instant;
 
 use bellwether_cluster::listener::slow_client::SlowClientDetector;
+use bellwether_cluster::relay::local::MARKER;
 use bellwether_protocol::Frame;
 use bellwether_protocol::client::{BrokerFrame, Deliver, Response};
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
@@ -59,6 +60,8 @@ pub(super) struct Writer<W> {
     /// flush.
     unflushed: Vec<Lease>,
     deferred: DeferredChunks,
+    /// Local deliveries whose markers the last write has completed.
+    written_local: Vec<Deliver>,
     /// Bytes of all chunks since the last flush.
     chunk_bytes: usize,
     encoded: BytesMut,
@@ -85,6 +88,7 @@ impl<W: AsyncWrite + Unpin> Writer<W> {
             chunks: VecDeque::new(),
             unflushed: Vec::new(),
             deferred: DeferredChunks::default(),
+            written_local: Vec::new(),
             chunk_bytes: 0,
             encoded: BytesMut::new(),
             encoded_peak: 0,
@@ -223,7 +227,7 @@ impl<W: AsyncWrite + Unpin> Writer<W> {
         let count = |runs: &mut dyn Iterator<Item = &bellwether_protocol::client::DeliveredRun>| {
             runs.map(|run| u64::from(run.messages.count())).sum()
         };
-        let pending = PendingDelivery {
+        let mut pending = PendingDelivery {
             runs: delivery.runs.len(),
             messages: count(&mut delivery.runs.iter()),
             redelivered: count(&mut delivery.runs.iter().filter(|run| run.redelivered)),
@@ -231,11 +235,18 @@ impl<W: AsyncWrite + Unpin> Writer<W> {
             lease: delivery.lease,
             bytes,
             answers: None,
+            local: None,
         };
         let consumer = pending.outlet.handle;
         let deliver = Deliver { consumer, epoch: delivery.epoch, runs: delivery.runs };
-        let bytes_max = usize::try_from(self.service.limits.frame_bytes_max).unwrap_or(usize::MAX);
-        delivery_frames::encode(deliver, bytes_max, &mut self.encoded);
+        if self.service.local_deliveries.is_some() {
+            self.encoded.extend_from_slice(&MARKER);
+            self.chunk_bytes += bytes;
+            pending.local = Some(deliver);
+        } else {
+            let bytes_max = self.service.limits.frame_bytes_max.try_into().unwrap_or(usize::MAX);
+            delivery_frames::encode(deliver, bytes_max, &mut self.encoded);
+        }
         self.finish_chunk_as(Some(pending));
     }
 
@@ -270,6 +281,7 @@ impl<W: AsyncWrite + Unpin> Writer<W> {
             match step? {
                 Step::Wrote { bytes, flushed } => {
                     self.advance(bytes);
+                    self.send_local_deliveries().await?;
                     self.outbox.record_written(bytes);
                     if flushed {
                         self.unflushed.clear();
@@ -417,11 +429,21 @@ impl<W: AsyncWrite + Unpin> Writer<W> {
             let written = self.chunks.pop_front().and_then(|chunk| chunk.delivery);
             if let Some(mut pending) = written {
                 pending.answers = None;
+                self.written_local.extend(pending.local.take());
                 let metrics = &self.service.metrics;
                 metrics.delivered_messages.add(pending.messages);
                 metrics.redelivered_messages.add(pending.redelivered);
                 self.notify_drained(self.outbox.release_delivery_bytes(pending.bytes));
             }
+        }
+    }
+
+    async fn send_local_deliveries(&mut self) -> io::Result<()> {
+        match &self.service.local_deliveries {
+            Some(relay) if !self.written_local.is_empty() => {
+                relay.send(std::mem::take(&mut self.written_local)).await
+            }
+            _ => Ok(()),
         }
     }
 

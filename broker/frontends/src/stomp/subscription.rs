@@ -175,14 +175,12 @@ impl Subscription {
         self.unwritten.advance(connection.socket.written);
         let destination =
             &destination_of(run.exchange.as_str(), run.routing_key.as_str(), &self.destination);
-        let mut all_properties = run.messages.properties();
-        for (at, one) in (0..).zip(run.messages.iter()) {
-            let native = all_properties.next().unwrap_or_default();
-            let mut properties = export(one.headers.as_ref(), native, run.returns);
+        for (at, one) in (0..).zip(run.messages.entries()) {
+            let mut properties = export(one.headers.as_ref(), one.properties, run.returns);
             if is_stream {
                 message::add_stream_offset(&mut properties, 0, run.first.0 + at);
             }
-            let (id, redelivered, body) = (first_id + at, run.redelivered, &one.body[..]);
+            let (id, redelivered, body) = (first_id + at, run.redelivered, one.body);
             self.write(
                 Delivery { id, destination, redelivered, properties, body },
                 to,

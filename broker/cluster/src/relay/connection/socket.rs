@@ -13,7 +13,7 @@ use bellwether_protocol::ids::{BrokerLife, ConsumerHandle, RequestId};
 use bellwether_protocol::names::VirtualHost;
 use bellwether_protocol::{Frame, FrameCodec};
 use bellwether_shard::telemetry::memory::{Memory, Pool};
-use bytes::BytesMut;
+use bytes::{Buf, BytesMut};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::time::{Instant, timeout};
 use tokio_util::codec::Decoder;
@@ -22,6 +22,7 @@ use super::{Item, Pending, RelayConnection};
 use crate::listener::Duplex;
 use crate::peers::PEER_MESSAGE_LIMITS;
 use crate::relay::direct::CLIENT_NAME_PREFIX;
+use crate::relay::local::{DeliveryReceiver, MARKER};
 use crate::relay::state::{Event, Output};
 use crate::relay::{RelayDialer, retry};
 
@@ -58,6 +59,10 @@ const RESERVED_BYTES_MAX: usize = 2 * 1024 * 1024;
 /// waits for a slow consumer could keep a whole buffer allocated.
 const SHARED_RUN_BYTES_MIN: usize = 16 * 1024;
 
+/// The runs of a local delivery share the journal's read buffer, of up to 1 MiB. They are copied
+/// out of it if the delivery is smaller than this, or has skipped most of what was read.
+const SHARED_LOCAL_BYTES_MIN: usize = 256 * 1024;
+
 /// A write buffer that has grown beyond this is freed.
 const WRITE_BYTES_KEPT_MAX: usize = 64 * 1024;
 
@@ -72,6 +77,7 @@ struct FrameReader {
     codec: FrameCodec<BrokerFrame>,
     buffer: BytesMut,
     silence_max: Duration,
+    local: Option<DeliveryReceiver>,
 }
 
 impl Socket {
@@ -83,13 +89,16 @@ impl Socket {
     ) -> io::Result<Socket> {
         let name =
             dialer.origin().map_or("relay".to_owned(), |me| format!("{CLIENT_NAME_PREFIX}{me}"));
-        let connect =
-            async { Socket::handshake(dialer.dial(to).await?, name, host, is_remote).await };
+        let connect = async {
+            let (stream, local) = dialer.dial_for_deliveries(to).await?;
+            Socket::handshake(stream, local, name, host, is_remote).await
+        };
         timeout(CONNECT_TIMEOUT, connect).await?
     }
 
     async fn handshake(
         mut stream: Box<dyn Duplex>,
+        local: Option<DeliveryReceiver>,
         client_name: String,
         host: &VirtualHost,
         is_remote: bool,
@@ -108,7 +117,7 @@ impl Socket {
         stream.flush().await?;
         let codec = FrameCodec::new(PEER_MESSAGE_LIMITS);
         let silence_max = if is_remote { SILENCE_MAX } else { Duration::MAX };
-        let mut reader = FrameReader { codec, buffer: BytesMut::new(), silence_max };
+        let mut reader = FrameReader { codec, buffer: BytesMut::new(), silence_max, local };
         let BrokerFrame::Welcome(welcome) = reader.next(&mut stream).await? else {
             return Err(io::Error::other("the broker did not answer Hello with Welcome"));
         };
@@ -135,7 +144,7 @@ impl Socket {
                         let bytes = deliver.runs.iter().map(|run| run.messages.len() as u64).sum();
                         memory.admit_relayed(bytes).await;
                     }
-                    detach_small_runs(&mut deliver.runs, memory);
+                    detach_small_runs(&mut deliver.runs, reader.local.is_some(), memory);
                 }
                 handle_frame(connection, frame)?;
             }
@@ -151,6 +160,12 @@ impl FrameReader {
     /// Reads the next frame. `Goodbye` is returned as an error.
     async fn next(&mut self, input: &mut (impl AsyncRead + Unpin)) -> io::Result<BrokerFrame> {
         loop {
+            if let Some(local) = &mut self.local
+                && self.buffer.starts_with(&MARKER)
+            {
+                self.buffer.advance(MARKER.len());
+                return local.next().await.map(BrokerFrame::Deliver);
+            }
             reserve_large_frame(&mut self.buffer);
             match self.codec.decode(&mut self.buffer).map_err(io::Error::other)? {
                 Some(BrokerFrame::Goodbye(error)) => return Err(io::Error::other(error.message)),
@@ -179,9 +194,23 @@ fn reserve_large_frame(buffer: &mut BytesMut) {
     }
 }
 
+/// Whether the runs are most of the buffers that they share.
+fn fill_their_buffers(runs: &[DeliveredRun]) -> bool {
+    let count = |run: &DeliveredRun| u64::from(run.messages.count());
+    let first = runs.iter().map(|run| run.first.0).min().unwrap_or(0);
+    let end = runs.iter().map(|run| run.first.0 + count(run)).max().unwrap_or(0);
+    runs.iter().map(|run| run.messages.len()).sum::<usize>() >= SHARED_LOCAL_BYTES_MIN
+        && 2 * runs.iter().map(count).sum::<u64>() >= end - first
+}
+
 /// While memory is short, no run may keep more allocated than it is charged for.
-fn detach_small_runs(runs: &mut [DeliveredRun], memory: &Memory) {
-    let shared_min = if memory.is_full(Pool::Outboxes) { READ_BYTES } else { SHARED_RUN_BYTES_MIN };
+fn detach_small_runs(runs: &mut [DeliveredRun], is_local: bool, memory: &Memory) {
+    let shared_min = match (is_local, memory.is_full(Pool::Outboxes)) {
+        (false, false) => SHARED_RUN_BYTES_MIN,
+        (false, true) => READ_BYTES,
+        (true, false) if fill_their_buffers(runs) => return,
+        (true, _) => usize::MAX,
+    };
     for run in runs.iter_mut().filter(|run| run.messages.len() < shared_min) {
         run.messages = run.messages.detached();
     }

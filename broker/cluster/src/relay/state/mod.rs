@@ -584,6 +584,11 @@ impl SubscriptionState {
         self.settles.offsets()
     }
 
+    /// For a reader of a stream, the bytes that were taken during the current attachment.
+    pub fn bytes_read(&self) -> u64 {
+        self.read.as_ref().map_or(0, |_| self.received.bytes.saturating_sub(self.inbox.bytes()))
+    }
+
     /// The memory used by the messages that were not taken.
     pub fn inbox_bytes(&self) -> u64 {
         self.inbox.bytes()

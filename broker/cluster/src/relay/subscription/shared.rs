@@ -20,6 +20,10 @@ use crate::relay::{Relay, SubscribeOptions, Taken, retry};
 /// The most bytes that may be in transit to one subscription or waiting to be taken.
 const WINDOW_BYTES: u64 = 1024 * 1024;
 
+/// A stream's reader gets an eighth of what it has taken, up to this, so that the leader's next
+/// disk read overlaps the current delivery. A client that takes nothing keeps the usual window.
+const READER_WINDOW_BYTES_MAX: u64 = 4 * 1024 * 1024;
+
 /// The window while the outbox memory pool is full.
 const WINDOW_BYTES_LOW_MEMORY: u64 = 64 * 1024;
 
@@ -144,7 +148,7 @@ impl Shared {
         }
         let bytes = locked.state.inbox_bytes();
         locked.charge.set(bytes);
-        let has_output = !locked.scheduled && locked.state.has_output(self.window());
+        let has_output = !locked.scheduled && locked.state.has_output(self.window(&locked.state));
         let route = locked.route.as_ref().filter(|_| has_output).cloned();
         locked.scheduled |= route.is_some();
         drop(locked);
@@ -193,7 +197,8 @@ impl Shared {
             Ok(consumer) => {
                 let mut locked = self.lock();
                 locked.state.set_states_causes(states_causes);
-                let request = locked.state.attach_request(consumer, self.window());
+                let window = self.window(&locked.state);
+                let request = locked.state.attach_request(consumer, window);
                 locked.route =
                     Some(Route { connection: Arc::clone(&connection), consumer, attachment });
                 locked.scheduled = false;
@@ -288,11 +293,11 @@ impl Shared {
         Err(ErrorBody::not_done(ErrorCode::NotAllowed, text))
     }
 
-    fn window(&self) -> u64 {
+    fn window(&self, state: &SubscriptionState) -> u64 {
         match self.is_memory_low() {
             _ if self.budget.is_exhausted() || self.budget.is_revoked() => 0,
             true => WINDOW_BYTES_LOW_MEMORY,
-            false => WINDOW_BYTES,
+            false => (state.bytes_read() / 8).clamp(WINDOW_BYTES, READER_WINDOW_BYTES_MAX),
         }
     }
 
@@ -314,7 +319,8 @@ impl RelayConsumer for Attachment {
         let mut locked = self.shared.lock();
         if locked.state.is_current(self.id) {
             locked.scheduled = false;
-            locked.state.poll_output(self.id, self.shared.window(), output);
+            let window = self.shared.window(&locked.state);
+            locked.state.poll_output(self.id, window, output);
         }
     }
 }

@@ -8,6 +8,7 @@ use std::os::unix::fs::{
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use rustix::buffer::spare_capacity;
 use rustix::fs::{FallocateFlags, FlockOperation};
 use rustix::io::Errno;
 
@@ -181,6 +182,22 @@ impl DiskFile for RealFile {
         self.file.read_exact_at(into, position)
     }
 
+    /// The buffer is not zeroed first. The allocator zeroes a large one by giving its pages back,
+    /// and the read would then fault each of them in again.
+    fn read_new(&self, length: usize, position: u64) -> io::Result<Vec<u8>> {
+        let mut bytes = Vec::with_capacity(length);
+        while bytes.len() < length {
+            let at = position + bytes.len() as u64;
+            match rustix::io::pread(&self.file, spare_capacity(&mut bytes), at) {
+                Ok(0) => return Err(io::ErrorKind::UnexpectedEof.into()),
+                Ok(_) | Err(Errno::INTR) => {}
+                Err(error) => return Err(error.into()),
+            }
+        }
+        bytes.truncate(length);
+        Ok(bytes)
+    }
+
     /// macOS cannot evict a range from the page cache, so a scrub may read cached data there.
     #[cfg(not(target_os = "linux"))]
     fn read_uncached(&self, into: &mut [u8], position: u64) -> io::Result<()> {
@@ -266,6 +283,16 @@ mod tests {
         for file in ["file", "lock"] {
             assert_eq!(mode(&directory.join(file)), 0o600, "{file}");
         }
+    }
+
+    #[test]
+    fn a_read_into_a_new_buffer_returns_exactly_the_range_or_fails() {
+        let dir = tempfile::tempdir().unwrap();
+        let file = RealDisk::new(dir.path()).unwrap().create("file").unwrap();
+        file.write_at(&[IoSlice::new(b"0123456789")], 0).unwrap();
+        assert_eq!(file.read_new(3, 2).unwrap(), b"234");
+        assert_eq!(file.read_new(0, 20).unwrap(), b"");
+        assert_eq!(file.read_new(3, 8).unwrap_err().kind(), io::ErrorKind::UnexpectedEof);
     }
 
     #[test]

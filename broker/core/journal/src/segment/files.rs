@@ -161,6 +161,10 @@ impl DiskFile for SegmentFile {
         self.with(|file| file.read_at(into, position))
     }
 
+    fn read_new(&self, length: usize, position: u64) -> io::Result<Vec<u8>> {
+        self.with(|file| file.read_new(length, position))
+    }
+
     fn read_uncached(&self, into: &mut [u8], position: u64) -> io::Result<()> {
         self.with(|file| file.read_uncached(into, position))
     }

@@ -6,7 +6,6 @@ use bellwether_amqp::{Exception, Method, encode_content, encode_deliver, message
 use bellwether_cluster::relay::Taken;
 use bellwether_protocol::client::{DeliveredRun, RequeueCause, Settlement};
 use bellwether_protocol::ids::QueueId;
-use bellwether_protocol::message::Properties;
 use bellwether_shard::names::QueueKind;
 use bytes::BytesMut;
 
@@ -209,16 +208,11 @@ fn write_run(
     cx: &mut Context,
     method: impl Fn(&mut BytesMut, u64),
 ) {
-    let mut all_properties = run.messages.properties();
-    for (at, one) in (0..).zip(run.messages.iter()) {
-        let properties = match run.messages.is_plain() {
-            true => Properties::default(),
-            false => all_properties.next().unwrap_or_default(),
-        };
+    for (at, one) in (0..).zip(run.messages.entries()) {
         method(&mut cx.output, at);
-        encode_content(&mut cx.output, channel.number, cx.frame_max, &one.body, |out| {
+        encode_content(&mut cx.output, channel.number, cx.frame_max, one.body, |out| {
             let start = out.len();
-            message::export(one.headers.as_ref(), properties, run.returns, out);
+            message::export(one.headers.as_ref(), one.properties, run.returns, out);
             if additions.sections {
                 message::add_sections(out, start, one.headers.as_ref());
             }

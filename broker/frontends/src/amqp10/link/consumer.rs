@@ -13,6 +13,7 @@ use bellwether_cluster::relay::Taken;
 use bellwether_cluster::stats::IndexedConsumer;
 use bellwether_protocol::client::{RequeueCause, Settlement};
 use bellwether_protocol::error::ErrorCode;
+use bellwether_protocol::message::Entry;
 use bellwether_shard::names::QueueKind;
 use bellwether_shard::telemetry::memory::Pool;
 use bytes::BytesMut;
@@ -145,7 +146,9 @@ impl Consumer {
                 ));
             }
         };
-        if kind.0 != Settlement::Return {
+        if kind.0 == Settlement::Return {
+            self.drain_limit.note_release();
+        } else {
             self.drain_limit.note_progress();
         }
         if self.outflow.is_at_oversized() {
@@ -262,11 +265,9 @@ impl Consumer {
         cx: &mut Context,
     ) {
         let is_stream = self.source.is_stream();
-        let mut all_properties = run.messages.properties();
         let mut payload = BytesMut::new();
-        for (at, one) in (0..).zip(run.messages.iter()) {
-            let properties = all_properties.next().unwrap_or_default();
-            let stored = Stored { headers: one.headers.as_ref(), properties, body: &one.body };
+        for (at, Entry { headers, body, properties, .. }) in (0..).zip(run.messages.entries()) {
+            let stored = Stored { headers: headers.as_ref(), properties, body };
             let delivery = Delivery {
                 exchange: run.exchange.as_str(),
                 routing_key: run.routing_key.as_str(),

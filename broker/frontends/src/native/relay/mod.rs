@@ -16,6 +16,7 @@ use std::sync::Arc;
 use bellwether_cluster::config::Limits;
 use bellwether_cluster::listener::Duplex;
 use bellwether_cluster::relay::dialing_broker;
+use bellwether_cluster::relay::local::DeliverySender;
 use bellwether_protocol::client::BrokerFrame;
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 pub(super) use delete::delete;
@@ -32,18 +33,21 @@ const SPARE_REQUESTS: usize = 65_536;
 
 /// Serves a relay connection until it closes. The caller has established that the other end is a
 /// broker of this cluster, so there is no admission control. With a delegated login, the
-/// connection is an ordinary session of that user instead.
+/// connection is an ordinary session of that user instead. `local_deliveries` is set if the other
+/// end is this broker's relay.
 #[inline(never)]
 pub fn serve_relay(
     stream: Box<dyn Duplex>,
+    local_deliveries: Option<DeliverySender>,
     service: Arc<Service>,
     shutdown: CancellationToken,
 ) -> BoxFuture<'static, ()> {
-    Box::pin(run_relay(stream, service, shutdown))
+    Box::pin(run_relay(stream, local_deliveries, service, shutdown))
 }
 
 async fn run_relay(
     mut stream: Box<dyn Duplex>,
+    local_deliveries: Option<DeliverySender>,
     service: Arc<Service>,
     shutdown: CancellationToken,
 ) {
@@ -56,7 +60,7 @@ async fn run_relay(
                 Some(_) => current,
                 None => {
                     let relay_origin = dialing_broker(&greeted.hello.client_name);
-                    Arc::new(Service { relay_origin, ..service.for_relay() })
+                    Arc::new(Service { relay_origin, local_deliveries, ..service.for_relay() })
                 }
             };
             Session::serve(stream, greeted, service, shutdown).await;

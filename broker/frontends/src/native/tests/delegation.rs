@@ -18,7 +18,7 @@ impl World {
     async fn delegate(&mut self, login: LoginStart) -> BrokerFrame {
         let (ours, theirs) = tokio::io::duplex(256 * 1024);
         let (service, shutdown) = (Arc::clone(&self.service), self.shutdown.clone());
-        tokio::spawn(serve_relay(Box::new(theirs), service, shutdown));
+        tokio::spawn(serve_relay(Box::new(theirs), None, service, shutdown));
         self.client = Framed::new(ours, FrameCodec::new(FrameLimits::CLIENT));
         self.send(ClientFrame::Hello(Hello { login: Some(login), ..hello() })).await;
         self.next().await

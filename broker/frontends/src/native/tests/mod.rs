@@ -10,6 +10,7 @@ mod delegation;
 mod deliveries;
 mod ephemeral;
 mod keyed;
+mod local_relay;
 mod login;
 mod over_tls;
 mod process_pause;

@@ -23,7 +23,12 @@ impl RelayDialer for HeldDialer {
     async fn dial(&self, _to: BrokerLife) -> io::Result<Box<dyn Duplex>> {
         let _allowed = self.allowed.acquire().await.map_err(io::Error::other)?;
         let (near, far) = tokio::io::duplex(64 * 1024);
-        tokio::spawn(serve_relay(Box::new(far), Arc::clone(&self.other), CancellationToken::new()));
+        tokio::spawn(serve_relay(
+            Box::new(far),
+            None,
+            Arc::clone(&self.other),
+            CancellationToken::new(),
+        ));
         Ok(Box::new(near))
     }
 }

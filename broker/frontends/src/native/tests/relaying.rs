@@ -1,5 +1,6 @@
 //! The leader's end of a relay connection.
 
+use bellwether_cluster::relay::local::DeliverySender;
 use bellwether_protocol::client::{Flow, RelayAttach, RelayCounts, RelayRequest};
 
 use super::*;
@@ -9,17 +10,24 @@ const FLOW: Flow = Flow::new(u32::MAX, 1 << 20);
 impl World {
     /// A relay connection to a broker that requires its clients to log in.
     async fn relay(limits: Limits) -> World {
+        World::relay_with(limits, None).await
+    }
+
+    pub(super) async fn relay_with(limits: Limits, local: Option<DeliverySender>) -> World {
         let mut world = World::accepted(timing(), limits, true, Origin::default()).await;
         let (ours, theirs) = tokio::io::duplex(256 * 1024);
         let (service, shutdown) = (Arc::clone(&world.service), world.shutdown.clone());
-        tokio::spawn(serve_relay(Box::new(theirs), service, shutdown));
+        tokio::spawn(serve_relay(Box::new(theirs), local, service, shutdown));
         world.client = Framed::new(ours, FrameCodec::new(FrameLimits::CLIENT));
         world.send(ClientFrame::Hello(hello())).await;
         assert!(matches!(world.next().await, BrokerFrame::Welcome(_)));
         world
     }
 
-    async fn attach_relayed(&mut self, consumer: ConsumerHandle) -> Arc<dyn ConsumerSink> {
+    pub(super) async fn attach_relayed(
+        &mut self,
+        consumer: ConsumerHandle,
+    ) -> Arc<dyn ConsumerSink> {
         let (queue, flow) = (self.orders, FLOW);
         let attach = RelayAttach {
             consumer,
