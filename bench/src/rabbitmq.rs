@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use bellwether_integration_tests::amqp::{Connection, Endpoint};
+use bellwether_integration_tests::certificates::Certificates;
 use bellwether_integration_tests::eventually::eventually;
 use bellwether_integration_tests::network::{Network, Station};
 use bellwether_integration_tests::ports::Port;
@@ -117,10 +118,22 @@ impl RabbitMq {
         RabbitMq::start_nodes(launch, "rabbitmq_mqtt", &settings).await
     }
 
-    /// Starts the nodes with ports for the stream protocol.
-    pub async fn start_with_streams(launch: Launch<'_>) -> Result<RabbitMq> {
-        let settings = "stream.listeners.tcp.1 = $(PLUGIN_ADDRESS)\n";
-        RabbitMq::start_nodes(launch, "rabbitmq_stream", settings).await
+    /// Starts the nodes with ports for the stream protocol, which use TLS if `tls` is set.
+    pub async fn start_with_streams(
+        launch: Launch<'_>,
+        tls: Option<&Certificates>,
+    ) -> Result<RabbitMq> {
+        let settings = match tls {
+            None => "stream.listeners.tcp.1 = $(PLUGIN_ADDRESS)\n".to_owned(),
+            Some(certificates) => format!(
+                "stream.listeners.tcp = none\nstream.listeners.ssl.1 = $(PLUGIN_ADDRESS)\n\
+                 ssl_options.certfile = {}\nssl_options.keyfile = {}\n\
+                 ssl_options.verify = verify_none\nssl_options.fail_if_no_peer_cert = false\n",
+                certificates.path("broker-1.crt").display(),
+                certificates.path("broker-1.key").display(),
+            ),
+        };
+        RabbitMq::start_nodes(launch, "rabbitmq_stream", &settings).await
     }
 
     pub fn plugin_endpoints(&self) -> Vec<Endpoint> {

@@ -1,20 +1,23 @@
 //! The transport: a socket with a read buffer and a write buffer.
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use bellwether_amqp::{Frame, decode_frame};
+use bellwether_tls::tokio_rustls::TlsConnector;
+use bellwether_tls::tokio_rustls::client::TlsStream;
 use bytes::BytesMut;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
+use tokio_util::either::Either;
 
 /// The largest frame that the client negotiates.
 pub(super) const FRAME_MAX: usize = 131_072;
 const READ_BYTES: usize = 128 * 1024;
 
-/// Frames over TCP, with no protocol state. Tests of bad input use it directly, and the MQTT and
-/// STOMP clients use its buffers.
+/// Frames over TCP or TLS, with no protocol state. Tests of bad input use it directly, and the MQTT
+/// and STOMP clients use its buffers.
 #[derive(Debug)]
 pub struct Transport {
-    socket: TcpStream,
+    socket: Either<TcpStream, Box<TlsStream<TcpStream>>>,
     input: BytesMut,
     output: BytesMut,
     /// The read buffer grows by this much when less than a quarter of it is free.
@@ -31,7 +34,15 @@ impl Transport {
     /// Wraps a connected socket, with a read buffer of `read_bytes`.
     pub fn new(socket: TcpStream, read_bytes: usize) -> Result<Transport> {
         socket.set_nodelay(true)?;
+        let socket = Either::Left(socket);
         Ok(Transport { socket, input: BytesMut::new(), output: BytesMut::new(), read_bytes })
+    }
+
+    /// Performs the TLS handshake with a server whose certificate is for `localhost`.
+    pub async fn with_tls(self, connector: &TlsConnector) -> Result<Transport> {
+        let Either::Left(socket) = self.socket else { bail!("the transport already uses TLS") };
+        let socket = connector.connect("localhost".try_into()?, socket).await?;
+        Ok(Transport { socket: Either::Right(Box::new(socket)), ..self })
     }
 
     /// The bytes that were read and not yet decoded.
@@ -46,7 +57,8 @@ impl Transport {
 
     /// Sends all buffered output.
     pub async fn flush(&mut self) -> Result<()> {
-        Ok(self.socket.write_all_buf(&mut self.output).await?)
+        self.socket.write_all_buf(&mut self.output).await?;
+        Ok(self.socket.flush().await?)
     }
 
     /// The next frame, if it has already been read.
@@ -80,18 +92,19 @@ impl Transport {
         if self.input.capacity() - self.input.len() < self.read_bytes / 4 {
             self.input.reserve(self.read_bytes);
         }
-        let (mut reader, mut writer) = self.socket.split();
-        loop {
-            tokio::select! {
-                biased;
-                written = writer.write_buf(&mut self.output), if !self.output.is_empty() => {
-                    // The read reports the failure, after any `connection.close` that explains it.
-                    if written.is_err() {
-                        self.output.clear();
-                    }
-                }
-                read = reader.read_buf(&mut self.input) => return read,
+        let (mut reader, mut writer) = tokio::io::split(&mut self.socket);
+        let send = async {
+            let written = writer.write_all_buf(&mut self.output).await;
+            // The read reports the failure, after any `connection.close` that explains it.
+            if written.is_err() || writer.flush().await.is_err() {
+                self.output.clear();
             }
+            std::future::pending().await
+        };
+        tokio::select! {
+            biased;
+            never = send => never,
+            read = reader.read_buf(&mut self.input) => read,
         }
     }
 }

@@ -9,8 +9,9 @@ use bellwether_bench::rabbitmq::RabbitMq;
 use bellwether_bench::summary::median;
 use bellwether_bench::system::{self, Launch};
 use bellwether_client::StreamPosition;
-use bellwether_integration_tests::amqp::Endpoint;
+use bellwether_integration_tests::amqp::{Endpoint, Transport};
 use bellwether_integration_tests::binary;
+use bellwether_integration_tests::certificates::Certificates;
 use bellwether_integration_tests::cluster::{Cluster, Setup};
 use bellwether_integration_tests::eventually::eventually;
 use bellwether_integration_tests::stream::{
@@ -36,7 +37,13 @@ pub struct Options {
     /// Bytes in each body, up to 10,000
     #[arg(long, value_delimiter = ',', default_value = "100,1024", value_parser = clap::value_parser!(u16).range(1..=10_000))]
     sizes: Vec<u16>,
-    /// Megabytes of bodies in each run
+    /// The least time that a run publishes, and that it replays
+    #[arg(long, default_value_t = 2, value_parser = clap::value_parser!(u64).range(0..=60))]
+    seconds: u64,
+    /// Use TLS between the client and the servers
+    #[arg(long)]
+    tls: bool,
+    /// The least megabytes of bodies in each run
     #[arg(long, default_value_t = 200, value_parser = clap::value_parser!(u32).range(1..))]
     megabytes: u32,
     /// Runs, each on a new stream. The result is their median
@@ -54,54 +61,87 @@ enum System {
 struct Load {
     stream: String,
     message: Bytes,
-    count: u64,
+    count_min: u64,
+    sample_min: Duration,
+}
+
+/// A cluster's stream ports.
+struct Servers<'a> {
+    endpoints: Vec<Endpoint>,
+    tls: Option<&'a Certificates>,
+}
+
+impl Servers<'_> {
+    async fn connect(&self, endpoint: &Endpoint) -> Result<Connection> {
+        let mut transport = Transport::connect(&endpoint.address).await?;
+        if let Some(certificates) = self.tls {
+            transport = transport.with_tls(&certificates.connector()?).await?;
+        }
+        Connection::over(transport, endpoint).await
+    }
 }
 
 /// Fails if a message is not confirmed or not replayed.
 pub async fn run(options: &Options, dir: Option<&Path>) -> Result<bool> {
     let mut results = Vec::new();
+    let tls = options.tls.then(|| Certificates::for_brokers(1)).transpose()?;
     for system in &options.systems {
         results.extend(match system {
-            System::Bellwether => on_bellwether(options, dir).await?,
-            System::Rabbitmq => on_rabbitmq(options).await?,
+            System::Bellwether => on_bellwether(options, dir, tls.as_ref()).await?,
+            System::Rabbitmq => on_rabbitmq(options, tls.as_ref()).await?,
         });
     }
     println!("Bellwether syncs every replica before a confirm, and RabbitMQ none.");
-    println!("{}", json!({ "trial": "stream-protocol", "results": results }));
+    println!("{}", json!({ "trial": "stream-protocol", "tls": options.tls, "results": results }));
     Ok(true)
 }
 
-async fn on_bellwether(options: &Options, dir: Option<&Path>) -> Result<Vec<Value>> {
+async fn on_bellwether(
+    options: &Options,
+    dir: Option<&Path>,
+    tls: Option<&Certificates>,
+) -> Result<Vec<Value>> {
     let mut setup =
         Setup { folder: dir.map(Path::to_owned), ..Setup::default() }.with_stream_protocol();
     setup.options.session_timeout = DEFAULT_SESSION_TIMEOUT;
     setup.options.prepare_segments = true;
+    if let Some(certificates) = tls {
+        // The other ports stay in plaintext, for the cluster's own clients.
+        setup.options.arguments.extend([
+            format!("--tls-cert={}", certificates.path("broker-1.crt").display()),
+            format!("--tls-key={}", certificates.path("broker-1.key").display()),
+            "--tls=accept".to_owned(),
+        ]);
+    }
     let cluster = Cluster::start_with(setup).await?;
-    let endpoints = cluster.stream_endpoints().borrow().clone();
-    measure(&format!("Bellwether {}", env!("CARGO_PKG_VERSION")), &endpoints, options).await
+    let servers = Servers { endpoints: cluster.stream_endpoints().borrow().clone(), tls };
+    measure(&format!("Bellwether {}", env!("CARGO_PKG_VERSION")), &servers, options).await
 }
 
-async fn on_rabbitmq(options: &Options) -> Result<Vec<Value>> {
+async fn on_rabbitmq(options: &Options, tls: Option<&Certificates>) -> Result<Vec<Value>> {
     let programs = &binary::target_folder().join("peers");
     system::install("rabbitmq", programs)?;
     let launch = Launch::new(system::System::RabbitMq, programs);
-    let cluster = RabbitMq::start_with_streams(launch).await?;
-    measure(&format!("RabbitMQ {}", cluster.version), &cluster.plugin_endpoints(), options).await
+    let cluster = RabbitMq::start_with_streams(launch, tls).await?;
+    let servers = Servers { endpoints: cluster.plugin_endpoints(), tls };
+    measure(&format!("RabbitMQ {}", cluster.version), &servers, options).await
 }
 
-async fn measure(system: &str, endpoints: &[Endpoint], options: &Options) -> Result<Vec<Value>> {
+async fn measure(system: &str, servers: &Servers<'_>, options: &Options) -> Result<Vec<Value>> {
     let mut rows = Vec::new();
     for &size in &options.sizes {
         let body: Vec<u8> = (0..size).map(|_| rand::random()).collect();
-        let count = u64::from(options.megabytes) * 1_000_000 / u64::from(size) / BATCH * BATCH;
+        let count_min = u64::from(options.megabytes) * 1_000_000 / u64::from(size);
+        let sample_min = Duration::from_secs(options.seconds);
         let mut publishes = Vec::new();
         let mut replays = Vec::new();
         for run in 0..options.runs {
-            let load =
-                Load { stream: format!("load-{size}-{run}"), message: data_message(&body), count };
-            let mut connection = create(endpoints, &load.stream).await?;
-            publishes.push(publish(&mut connection, &load).await?);
-            replays.push(replay(&mut connection, &load).await?);
+            let stream = format!("load-{size}-{run}");
+            let load = Load { stream, message: data_message(&body), count_min, sample_min };
+            let mut connection = create(servers, &load.stream).await?;
+            let (count, rate) = publish(&mut connection, &load).await?;
+            publishes.push(rate);
+            replays.push(replay_repeatedly(&mut connection, &load, count).await?);
             connection.call(Request::Delete { stream: load.stream }).await?;
         }
         let [publish, replay] = [publishes, replays].map(median);
@@ -117,53 +157,66 @@ async fn measure(system: &str, endpoints: &[Endpoint], options: &Options) -> Res
 }
 
 /// Creates a stream, and connects to its leader once it has two followers.
-async fn create(endpoints: &[Endpoint], stream: &str) -> Result<Connection> {
-    let connect = async || Connection::open(&endpoints[0]).await;
+async fn create(servers: &Servers<'_>, stream: &str) -> Result<Connection> {
+    let endpoints = &servers.endpoints;
+    let connect = async || servers.connect(&endpoints[0]).await;
     eventually("the stream port", READY_WITHIN, connect).await?.create(stream).await?;
     eventually("the stream's replicas", READY_WITHIN, async || {
         let request = Request::Metadata { streams: vec![stream.to_owned()] };
-        let answer = Connection::open(&endpoints[0]).await?.call(request).await?;
+        let answer = servers.connect(&endpoints[0]).await?.call(request).await?;
         let Answer::Metadata { brokers, streams } = answer else { bail!("no metadata") };
         ensure!(streams.first().is_some_and(|one| one.replicas.len() == 2), "{streams:?}");
         let leader = brokers.iter().find(|broker| broker.reference == streams[0].leader);
         let port = format!(":{}", leader.context("no leader")?.port);
         let endpoint = endpoints.iter().find(|endpoint| endpoint.address.ends_with(&port));
-        Connection::open(endpoint.with_context(|| format!("no node has the port {port}"))?).await
+        servers.connect(endpoint.with_context(|| format!("no node has the port {port}"))?).await
     })
     .await
 }
 
-/// Returns the messages that were confirmed per second.
-async fn publish(connection: &mut Connection, load: &Load) -> Result<f64> {
+/// Returns the messages that were confirmed, in total and per second.
+async fn publish(connection: &mut Connection, load: &Load) -> Result<(u64, f64)> {
     connection.declare_publisher(0, "", &load.stream).await?;
     let begun = Instant::now();
     let mut sent = 0;
     let mut confirmed = 0;
-    while confirmed < load.count {
-        while sent < load.count.min(confirmed + WINDOW) {
+    loop {
+        let wants_more = |sent| sent < load.count_min || begun.elapsed() < load.sample_min;
+        while sent < confirmed + WINDOW && wants_more(sent) {
             let batch = (sent..sent + BATCH).map(|id| Published::message(id, load.message.clone()));
             connection.send(&ClientFrame::Publish(Publish::new(0, &Vec::from_iter(batch))));
             sent += BATCH;
+        }
+        if confirmed == sent {
+            return Ok((confirmed, confirmed as f64 / begun.elapsed().as_secs_f64()));
         }
         match connection.frame().await? {
             ServerFrame::Confirm { ids, .. } => confirmed += ids.len() as u64,
             other => bail!("unexpected {other:?}"),
         }
     }
-    Ok(confirmed as f64 / begun.elapsed().as_secs_f64())
 }
 
 /// Returns the messages that were received per second.
-async fn replay(connection: &mut Connection, load: &Load) -> Result<f64> {
+async fn replay_repeatedly(connection: &mut Connection, load: &Load, count: u64) -> Result<f64> {
     let begun = Instant::now();
+    let mut received = 0;
+    while received == 0 || begun.elapsed() < load.sample_min {
+        replay(connection, load, count).await?;
+        received += count;
+    }
+    Ok(received as f64 / begun.elapsed().as_secs_f64())
+}
+
+async fn replay(connection: &mut Connection, load: &Load, count: u64) -> Result<()> {
     connection.subscribe(0, &load.stream, StreamPosition::First, CREDIT, &[]).await?;
     let mut received = 0;
-    while received < load.count {
+    while received < count {
         let ServerFrame::Deliver(chunk) = connection.frame().await? else { bail!("not a chunk") };
         ensure!(chunk.header.first_offset == received, "{:?} follows {received}", chunk.header);
         ensure!(chunk.messages.last() == Some(&load.message), "a message has changed");
         received += chunk.messages.len() as u64;
         connection.send(&ClientFrame::Credit { subscription: 0, chunks: 1 });
     }
-    Ok(received as f64 / begun.elapsed().as_secs_f64())
+    connection.call(Request::Unsubscribe { subscription: 0 }).await.map(drop)
 }
