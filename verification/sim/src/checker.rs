@@ -44,6 +44,8 @@ pub struct InvariantChecker {
     messages: BTreeMap<MessageId, Offset>,
     unsettled: BTreeMap<Offset, MessageId>,
     purged: BTreeSet<Offset>,
+    /// The messages that were stored again, because a cancellation had freed their key.
+    stored_again: u64,
     /// The highest end offset that a leader has confirmed.
     confirmed_end: Offset,
     /// Messages confirmed to their producers.
@@ -199,9 +201,18 @@ impl InvariantChecker {
         }
         self.reference.apply_header(&record, batch.window());
         for (offset, id) in messages_of(batch) {
-            if let Some(before) = self.messages.insert(id, offset) {
-                let guarantee = if self.has_resends { "G26" } else { "G7" };
-                self.violated(guarantee, format!("message {} is at {before} and {offset}", id.0));
+            match self.messages.insert(id, offset) {
+                None => {}
+                Some(before) if self.has_resends && self.schedules.was_cancelled(before) => {
+                    self.stored_again += 1;
+                }
+                Some(before) => {
+                    let guarantee = if self.has_resends { "G26" } else { "G7" };
+                    self.violated(
+                        guarantee,
+                        format!("message {} is at {before} and {offset}", id.0),
+                    );
+                }
             }
             self.unsettled.insert(offset, id);
             self.groups.enqueued(offset, id);
@@ -283,6 +294,7 @@ impl InvariantChecker {
         self.messages.clear();
         self.unsettled.clear();
         self.purged.clear();
+        self.stored_again = 0;
         self.schedules.forget_log();
         self.clocks.forget_log();
         self.groups.forget_log();
@@ -583,7 +595,7 @@ impl InvariantChecker {
         }
         let counts = queue.counts();
         let sum = counts.ready + counts.delivered + counts.gone();
-        let all = self.messages.len() as u64;
+        let all = self.messages.len() as u64 + self.stored_again;
         if counts.enqueued != sum || current && counts.enqueued != all {
             self.violated("G9", format!("{counts:?} for {all} messages"));
         }

@@ -31,6 +31,8 @@ pub struct ScheduleRule {
     /// The offsets that an operator has asked to release or to cancel.
     release_requests: BTreeSet<Offset>,
     cancel_requests: BTreeSet<Offset>,
+    /// The messages whose cancellation is committed.
+    cancelled: BTreeSet<Offset>,
     /// Committed messages that are neither released nor removed.
     waiting: BTreeMap<Offset, Waiting>,
     /// The offset of each released message's `Release` record.
@@ -88,10 +90,16 @@ impl ScheduleRule {
         self.released.get(&offset).copied().unwrap_or(offset)
     }
 
+    #[must_use]
+    pub fn was_cancelled(&self, offset: Offset) -> bool {
+        self.cancelled.contains(&offset)
+    }
+
     /// Forgets the committed log, which an unclean election is about to replace.
     pub fn forget_log(&mut self) {
         self.waiting.clear();
         self.released.clear();
+        self.cancelled.clear();
         self.split_in = None;
     }
 
@@ -120,6 +128,7 @@ impl ScheduleRule {
             Record::Purge { .. } => return Ok(()),
             Record::Settle { .. } if self.cancel_requests.contains(&offset) => {
                 self.used.insert(Feature::Cancelled);
+                self.cancelled.insert(offset);
                 return Ok(());
             }
             Record::Remove { why: RemovalReason::Expired, .. } => "expired",

@@ -235,6 +235,8 @@ fn checker_accepts_rare_correct_histories() {
     run_and_check(82_020_514, Liveness);
     // A process starts on a corrupt disk that holds no log.
     run_and_check(91_020_574, Liveness);
+    // A resend is stored, because an operator has cancelled its scheduled original.
+    run_and_check(5_000_001_050, Liveness);
 }
 
 /// The reverted disk never reaches its former end, because the records there were not committed.
