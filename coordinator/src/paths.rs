@@ -5,6 +5,7 @@
 //! /brokers/ids/<id>                ephemeral; one holder per id
 //! /brokers/live/<id>.<incarnation> ephemeral; never the same path twice
 //! /brokers/drained/<id>            an operator drains this broker of leaderships or replicas
+//! /brokers/reinstated/<id>         empty; the broker's retirement was cancelled
 //! /brokers/stores/<id>             the broker's last data directory
 //! /brokers/waiting/<id>            ephemeral; the broker has data that this tree does not know
 //! /loss-accepted                   an operator gave up the cluster's earlier state

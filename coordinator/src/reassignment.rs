@@ -89,9 +89,13 @@ pub fn reassign(
     if has_floor && moves_replicas && is_complete_set && !racks.span_two(replicas.iter().copied()) {
         return Err(ReassignError::OneRack);
     }
-    let (unplaced_count, _) = definition.replication_without_placement();
+    let names_count = change.replicas.is_some()
+        || wanted != definition.replication().0
+        || definition.placement.iter().any(|it| it.replicas.is_some());
+    let is_changed =
+        definition.replication_with(wanted) != definition.replication_without_placement();
     let placement = OperatorPlacement {
-        replicas: Some(wanted).filter(|wanted| *wanted != unplaced_count),
+        replicas: (names_count && is_changed).then_some(wanted),
         pinned: if pins { replicas.clone() } else { Vec::new() },
         unknown: definition.placement.take().map(|old| old.unknown).unwrap_or_default(),
     };
@@ -252,7 +256,18 @@ mod tests {
         queue.change(|change| change.replicas = Some(3)).unwrap();
         assert_eq!(queue.definition.replication(), (3, 2));
         queue.change(|change| change.brokers = Some(ids(&[1, 2, 3, 4]))).unwrap();
-        assert_eq!((queue.definition.replication(), queue.definition.placement), ((4, 2), None));
+        assert_eq!((queue.definition.replication(), &queue.definition.placement), ((4, 2), &None));
+
+        (queue.definition.replicas_wanted, queue.definition.min_isr) = (5, 3);
+        queue.change(|change| change.replicas = Some(4)).unwrap();
+        assert_eq!(queue.definition.replication(), (4, 2), "either of two sites can go on");
+
+        queue.definition.placement = None;
+        queue.definition.replicas_wanted = 4;
+        queue.change(|change| change.leader = Some(BrokerId(1))).unwrap();
+        assert_eq!(queue.definition.replication(), (4, 3));
+        queue.change(|change| change.replicas = Some(4)).unwrap();
+        assert_eq!(queue.definition.replication(), (4, 2));
     }
 
     #[test]

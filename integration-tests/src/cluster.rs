@@ -45,7 +45,8 @@ pub struct Setup {
     pub zookeeper_tls: Option<(PathBuf, PathBuf)>,
     /// Whether brokers reach each other and the ensemble through proxies: see [`Cluster::network`].
     pub network: bool,
-    /// Distant sites, which need three ZooKeeper servers of the cluster's own. They imply `network`.
+    /// Distant sites, which need three ZooKeeper servers of the cluster's own. They imply
+    /// `network`.
     pub sites: Option<Sites>,
 }
 

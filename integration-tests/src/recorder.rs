@@ -325,9 +325,27 @@ impl Recorder {
     /// [`Recorder::healed`].
     #[must_use]
     pub fn all_flow(&self) -> bool {
+        self.stalled_flows().is_empty()
+    }
+
+    /// The flows that keep the load from flowing, by their kind and index.
+    #[must_use]
+    pub fn stalled_flows(&self) -> Vec<String> {
         let state = self.state();
-        let flows = state.confirms.iter().chain(&state.deliveries).flatten();
-        flows.chain(&state.amqp_flows).all(|flow| flow.events() > 0)
+        let kinds = [
+            ("producer", Vec::from_iter(state.confirms.iter().map(Option::as_ref))),
+            ("queue", Vec::from_iter(state.deliveries.iter().map(Option::as_ref))),
+            ("AMQP flow", Vec::from_iter(state.amqp_flows.iter().map(Some))),
+        ];
+        let mut stalled = Vec::new();
+        for (kind, flows) in kinds {
+            for (index, flow) in flows.into_iter().enumerate() {
+                if flow.is_some_and(|flow| flow.events() == 0) {
+                    stalled.push(format!("{kind} {index}"));
+                }
+            }
+        }
+        stalled
     }
 
     /// The violations found so far, oldest first.

@@ -1,5 +1,6 @@
-//! A cluster in three distant sites, with the rack floor on (G27). Each site has a ZooKeeper server,
-//! and two or all three have brokers. Clients reach every site directly, even one that is cut off.
+//! A cluster in three distant sites, with the rack floor on (G27). Each site has a ZooKeeper
+//! server, and two or all three have brokers. Clients reach every site directly, even one that is
+//! cut off.
 
 use std::time::Duration;
 

@@ -106,6 +106,8 @@ impl ShardPort for RecordingShard {
 #[derive(Default)]
 pub struct RecordingPeers {
     pub up: AtomicBool,
+    /// What `is_connected` reports.
+    pub connected: AtomicBool,
     forwarded: Mutex<Vec<(BrokerLife, QueuePublish)>>,
     grew: Notify,
 }
@@ -128,7 +130,7 @@ impl RecordingPeers {
 
 impl PeerPort for RecordingPeers {
     fn is_connected(&self, _to: BrokerLife) -> bool {
-        false
+        self.connected.load(Ordering::Acquire)
     }
 
     fn forward(&self, to: BrokerLife, publish: QueuePublish) -> Result<(), Box<QueuePublish>> {

@@ -15,7 +15,7 @@ use super::set_aside::retirement;
 use super::table::{
     counted, print_json, print_line, print_notice, print_table, print_warning, table,
 };
-use super::{ClientArgs, blocked_moves, cluster_status, finalize_upgrade};
+use super::{ClientArgs, blocked_moves, cluster_status, finalize_upgrade, rack_warnings};
 use crate::outcome::Failure;
 use crate::progress;
 use crate::serve::reconfigure::{check_changeable, prepare_cluster_value};
@@ -335,6 +335,9 @@ async fn drain_broker(
             "no other live, undrained broker can take the replicas of broker {broker}: start one \
              first"
         )));
+    }
+    if before.replicas > 0 {
+        rack_warnings::before_drain(client, &status, BrokerId(broker)).await?;
     }
     if how.dry_run {
         let mut text = format!("would move {} away from broker {broker}", before.description());

@@ -45,6 +45,7 @@ pub mod publish;
 pub mod queue;
 mod queue_actions;
 mod quotas;
+mod rack_warnings;
 mod rebalance;
 mod rebalance_connections;
 mod rebuild;

@@ -30,6 +30,7 @@ pub(super) struct Broker {
     pub id: BrokerId,
     /// A broker without a rack has one of its own.
     pub rack: usize,
+    pub has_rack: bool,
     pub availability: BrokerAvailability,
     pub is_full: bool,
     pub capacity: Option<u64>,
@@ -156,16 +157,20 @@ impl<'a> Layout<'a> {
     /// over racks less even.
     pub fn keeps_spread(&self, queue: QueueIndex, from: BrokerIndex, to: BrokerIndex) -> bool {
         let neighbors = |broker| self.replicas_in_rack(queue, broker, Some(from));
-        neighbors(to) <= neighbors(from) && !self.queues[queue].replicas.contains(&to)
+        neighbors(to) <= neighbors(from)
+            && !self.queues[queue].replicas.contains(&to)
+            && !self.breaks_rack_floor(queue, from, to)
     }
 
     /// Whether replacing `from` with `to` would take the second rack from a queue that needs it
-    /// (G27).
+    /// (G27). A broker without a rack could be in any, so it takes no replica of such a queue.
     pub fn breaks_rack_floor(&self, queue: QueueIndex, from: BrokerIndex, to: BrokerIndex) -> bool {
         let Queue { view, replicas, .. } = &self.queues[queue];
-        view.needs_two_racks
-            && self.brokers[from].rack != self.brokers[to].rack
-            && self.replicas_in_rack(queue, to, Some(from)) + 1 == replicas.len()
+        let joins_the_others = || {
+            self.brokers[from].rack != self.brokers[to].rack
+                && self.replicas_in_rack(queue, to, Some(from)) + 1 == replicas.len()
+        };
+        view.needs_two_racks && (!self.brokers[to].has_rack || joins_the_others())
     }
 
     /// Puts `to` in the place of `from`, or adds it if there is no source.
@@ -312,6 +317,7 @@ fn empty_brokers(views: &[BrokerView]) -> Vec<Broker> {
         Broker {
             id: view.broker,
             rack: view.rack.as_ref().map_or(index, |rack| *racks.entry(rack).or_insert(index)),
+            has_rack: view.rack.is_some(),
             availability: view.availability,
             is_full: view.is_full,
             capacity: view.figures.map(|figures| figures.capacity_bytes),

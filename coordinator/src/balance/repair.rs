@@ -162,8 +162,10 @@ fn spread_over_racks(round: &mut Round<'_>) {
             continue;
         }
         let candidates = receivers.iter().copied().filter(is_emptier);
-        let candidates = candidates
-            .filter(|to| !replicas.contains(to) && layout.usage_with(queue, *to) <= USAGE_HIGH);
+        let candidates = candidates.filter(|to| {
+            may_replace(layout, queue, Some(from), *to)
+                && layout.usage_with(queue, *to) <= USAGE_HIGH
+        });
         let Some(to) = round.best_destination(queue, Some(from), candidates) else { continue };
         if !round.has_slot(Reason::Racks) {
             return;

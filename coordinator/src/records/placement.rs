@@ -39,18 +39,26 @@ pub struct OperatorPlacement {
 }
 
 impl QueueDefinition {
-    /// The number of replicas and the `min_isr` in effect. A declared majority stays a majority.
+    /// The number of replicas and the `min_isr` in effect.
     #[must_use]
     pub fn replication(&self) -> (u8, u8) {
-        let majority = |replicas: u8| replicas / 2 + 1;
-        let unplaced = self.replication_without_placement();
         match self.placement.as_ref().and_then(|placement| placement.replicas) {
-            None => unplaced,
-            Some(count) if count == unplaced.0 => unplaced,
-            Some(count) if self.min_isr == majority(self.replicas_wanted) => {
-                (count, majority(count))
-            }
-            Some(count) => (count, self.min_isr.min(count)),
+            Some(count) => self.replication_with(count),
+            None => self.replication_without_placement(),
+        }
+    }
+
+    /// The same if an operator sets `count` replicas. A declared majority stays a majority, except
+    /// at the cluster's default number.
+    #[must_use]
+    pub fn replication_with(&self, count: u8) -> (u8, u8) {
+        let majority = |replicas: u8| replicas / 2 + 1;
+        if self.min_isr != majority(self.replicas_wanted) {
+            (count, self.min_isr.min(count))
+        } else if count == self.behavior.replication.default_replicas {
+            (count, count.div_ceil(2))
+        } else {
+            (count, majority(count))
         }
     }
 

@@ -228,8 +228,8 @@ fn below_min_racks(facts: &Facts, leader: BrokerId, missing: Vec<String>) -> Exp
     Explanation {
         verdict: Verdict::BelowMinIsr,
         sentence: format!(
-            "Queue {name} is led by broker {leader} but cannot confirm publishes: its live in-sync \
-             replicas are in one rack, and min-racks is 2."
+            "Queue {name} is led by broker {leader} but cannot confirm or deliver: its live \
+             in-sync replicas are in one rack, and min-racks is 2."
         ),
         missing,
         advice: vec![RACK_FLOOR_ADVICE.to_owned()],

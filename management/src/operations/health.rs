@@ -268,8 +268,8 @@ impl HealthView {
     fn rack_floor(&self) -> Option<Issue> {
         let paused = self.conditions.registered.racks.below_min_racks.count;
         let text = format!(
-            "min-racks is 2, and pauses the queues whose live in-sync replicas are in one rack: \
-             {}. {RACK_FLOOR_ADVICE}",
+            "min-racks is 2, and pauses the confirms and deliveries of the queues whose live \
+             in-sync replicas are in one rack: {}. {RACK_FLOOR_ADVICE}",
             grouped(paused)
         );
         (paused > 0).then(|| issue(Severity::Critical, text))

@@ -1,10 +1,10 @@
 //! The wait for a joining follower. A follower may join the ISR only once it holds everything that
-//! is committed (G1). On a busy queue, one that is farther away than the members never does, because
-//! the high watermark moves on during every round trip. So commits wait for a follower that keeps
-//! pace, as if it were a member already.
+//! is committed (G1). On a busy queue, one that is farther away than the members never does,
+//! because the high watermark moves on during every round trip. So commits wait for a follower that
+//! keeps pace, as if it were a member already.
 //!
-//! The wait only delays commits, so it cannot break G1. It usually takes one round trip. After a lag
-//! limit it ends, and counts toward the follower's rejoin back-off (G18).
+//! The wait only delays commits, so it cannot break G1. It usually takes one round trip. After a
+//! lag limit it ends, and counts toward the follower's rejoin back-off (G18).
 
 use std::time::Instant;
 

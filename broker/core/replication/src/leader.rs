@@ -348,16 +348,33 @@ impl Replica {
             .collect()
     }
 
-    /// Whether the ISR has other members but none of them is subscribed and healthy.
+    /// Whether this leader has lost all other ISR members, or so many replicas that those could
+    /// elect a leader and commit without it, as two of four can.
     #[must_use]
-    pub fn has_no_isr_follower(&self, now: Instant) -> bool {
+    pub fn is_cut_off(&self, now: Instant) -> bool {
         let Role::Leader(leading) = &self.role else { return false };
-        let follows = |member: &Member| {
-            leading.progress(*member).is_some_and(|follower| {
-                follower.subscribed && !follower.has_failed(now, &self.timing, self.log.end)
-            })
+        let lost = self.lost_members(now).count();
+        let with_me = leading.committed_isr.len() - lost;
+        let replicas = self.state().map_or(0, |(state, _)| state.replicas.len());
+        let others = lost.max(replicas.saturating_sub(with_me));
+        lost > 0 && (with_me == 1 || others >= leading.min_isr)
+    }
+
+    /// The other ISR members that are not subscribed and healthy. Empty unless this replica leads.
+    pub fn lost_members(&self, now: Instant) -> impl Iterator<Item = Member> + '_ {
+        let leading = match &self.role {
+            Role::Leader(leading) => Some(leading),
+            _ => None,
         };
-        leading.committed_isr.len() > 1 && !leading.committed_isr.iter().any(follows)
+        leading.into_iter().flat_map(move |leading| {
+            let follows = move |member: Member| {
+                leading.progress(member).is_some_and(|follower| {
+                    follower.subscribed && !follower.has_failed(now, &self.timing, self.log.end)
+                })
+            };
+            let members = leading.committed_isr.iter().copied();
+            members.filter(move |member| *member != self.identity.member && !follows(*member))
+        })
     }
 
     /// Each follower's lag. Empty unless this replica leads.

@@ -1,7 +1,7 @@
 //! The rack floor (guarantee G27): with `min-racks` 2, a confirm needs ISR members in two racks.
 //!
-//! Two rules keep it. Nothing commits while the ISR is in one rack, so every confirmed message is in
-//! two. And no member leaves unless those that work still span two racks, so whichever rack is
+//! Two rules keep it. Nothing commits while the ISR is in one rack, so every confirmed message is
+//! in two. And no member leaves unless those that work still span two racks, so whichever rack is
 //! lost, an ISR member survives and may lead.
 //!
 //! A broker knows the racks of the brokers that have been live since its start. It counts any other
@@ -28,8 +28,8 @@ impl RackFloor {
         self.0.as_ref().is_none_or(|racks| racks.span_two(brokers))
     }
 
-    /// Replaces `next` if it would remove a member that the floor needs. An eligible replica of
-    /// another rack then joins first, even if it is slow or has to back off.
+    /// Replaces `next` if it would remove a member that the floor needs. Only failed members then
+    /// leave, and an eligible replica of another rack joins, even if it is slow or has to back off.
     pub fn constrain(
         &self,
         next: Option<Vec<Member>>,
@@ -50,13 +50,19 @@ impl RackFloor {
         if next.as_deref().is_some_and(|isr| can_commit(isr) || keeps_all(isr)) {
             return next;
         }
+        // A failed member would block commits, and a sole survivor's proposal.
+        let without_failed = |isr: Vec<Member>| {
+            let has_failed = |member| health.iter().any(|one| one.member == member && one.failed);
+            let others: Vec<Member> = isr.iter().copied().filter(|it| !has_failed(*it)).collect();
+            if others.len() >= usize::from(state.min_isr) { others } else { isr }
+        };
         if can_commit(&state.isr) {
-            return None;
+            return Some(without_failed(state.isr.clone())).filter(|isr| *isr != state.isr);
         }
-        let mut joiners = working().filter(|one| one.eligible && !one.in_sync);
-        joiners.find_map(|one| {
-            Some(with_complete_member(state, one.member).isr).filter(|isr| can_commit(isr))
-        })
+        let joiners = working().filter(|one| one.eligible && !one.in_sync);
+        let mut joined =
+            joiners.map(|one| without_failed(with_complete_member(state, one.member).isr));
+        joined.find(|isr| can_commit(isr))
     }
 }
 

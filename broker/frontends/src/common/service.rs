@@ -113,8 +113,8 @@ impl Service {
         })
     }
 
-    /// Closes and refuses connections while this broker reaches neither the coordinator nor any
-    /// peer, or is partitioned from all of two or more peers and leads no queue, so that clients
+    /// Closes and refuses connections while this broker reaches neither the coordinator nor most
+    /// brokers, or is partitioned from all of two or more peers and leads no queue, so that clients
     /// move to another broker. A cluster's only broker goes on serving.
     pub async fn watch_isolation(
         self: Arc<Self>,
@@ -137,13 +137,16 @@ impl Service {
             let is_stranded =
                 has_several_peers && reaches_no_peer && !self.catalog.leads_any_queue();
             self.partitioned.store(Arc::new(partitioned));
-            let is_isolated = !is_current && !has_peers() && live > 1;
+            // Up to three brokers, a connection in either direction makes a majority.
+            let is_in_minority =
+                || !has_peers() || live > 3 && !self.catalog.reaches_most_brokers();
+            let is_isolated = !is_current && live > 1 && is_in_minority();
             isolated_checks =
                 if is_isolated { ISOLATED_CHECKS.min(isolated_checks + 1) } else { 0 };
             let mut closing = self.closing_token();
             let must_close = is_stranded || isolated_checks == ISOLATED_CHECKS;
             if must_close && !closing.is_cancelled() {
-                warn!("this broker reaches none of its peers; closing its client connections");
+                warn!("this broker is cut off from its peers; closing its client connections");
                 closing.cancel();
             } else if !is_stranded && !is_isolated && closing.is_cancelled() {
                 *closing = self.shutdown.child_token();
@@ -230,7 +233,7 @@ impl Service {
         self.closing_token().is_cancelled()
     }
 
-    /// Whether connections are closed because this broker reaches none of its peers.
+    /// Whether connections are closed because this broker is cut off from its peers.
     pub(crate) fn is_isolated(&self) -> bool {
         self.is_closing_connections() && !self.shutdown.is_cancelled()
     }

@@ -40,7 +40,7 @@ use std::sync::{
 use arc_swap::ArcSwap;
 use bellwether_config::BrokerConfig;
 use bellwether_coordinator::coordinator::Coordinator;
-use bellwether_protocol::ids::{BrokerId, ClusterId, QueueId, StoreId};
+use bellwether_protocol::ids::{BrokerId, BrokerLife, ClusterId, QueueId, StoreId};
 use bellwether_shard::publish::{PeerPort, ShardPort};
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 
@@ -182,6 +182,15 @@ impl Catalog {
     /// exist.
     pub fn is_up_to_date(&self) -> bool {
         self.shared.in_touch() && self.shared.up_to_date.load(Ordering::Acquire)
+    }
+
+    /// Whether this broker and its connected peers are most of the brokers last known to be live.
+    #[must_use]
+    pub fn reaches_most_brokers(&self) -> bool {
+        let live: Vec<_> = self.tree().brokers.keys().copied().collect();
+        let is_reached =
+            |one: &&BrokerLife| one.broker == self.me() || self.shared.peers.is_connected(**one);
+        2 * live.iter().filter(is_reached).count() > live.len()
     }
 
     /// The broker's present configuration.

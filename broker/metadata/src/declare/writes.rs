@@ -212,9 +212,11 @@ impl Writer {
 
     /// Whether a declaration that failed with `error` may be answered from the cache, if the cache
     /// already holds the same object: nothing was written, and only the coordinator was missing.
+    /// A broker in a minority does not answer, because the others may have deleted the object.
     pub fn may_answer_from_cache(&self, error: &ErrorBody) -> bool {
         (error.code, error.outcome) == (ErrorCode::CoordinatorUnavailable, Outcome::NotDone)
             && self.catalog.is_complete()
+            && self.catalog.reaches_most_brokers()
     }
 }
 

@@ -68,7 +68,8 @@ pub(super) fn add_rack_conditions(
     only: Option<QueueId>,
     limit: usize,
 ) {
-    conditions.racks.min_racks = tree.replication_settings().min_racks;
+    let is_kept = live_records(tree).into_values().all(keeps_rack_floor);
+    conditions.racks.min_racks = if is_kept { tree.replication_settings().min_racks } else { 1 };
     let racks = LiveRacks::of(tree);
     if racks.0.is_empty() && conditions.racks.min_racks == 1 {
         return;
@@ -122,9 +123,11 @@ impl<'a> LiveRacks<'a> {
         self.needed_for(state.min_isr, &state.replicas)
     }
 
-    /// Whether `min_isr` live in-sync replicas would remain if any one rack were lost now.
+    /// Whether `min_isr` live in-sync replicas would remain if any one rack were lost now. A
+    /// broker without a rack could be in the lost one.
     fn is_safe_now(&self, tree: &Tree, state: &QueueState) -> bool {
-        let in_sync: Vec<BrokerId> = tree.live_in_sync(state).collect();
+        let in_sync = tree.live_in_sync(state).filter(|broker| self.0.contains_key(broker));
+        let in_sync: Vec<BrokerId> = in_sync.collect();
         in_sync.len() > usize::from(state.min_isr)
             && self.needed_for(state.min_isr, &in_sync).is_empty()
     }

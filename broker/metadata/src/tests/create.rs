@@ -103,6 +103,22 @@ async fn unchanged_redeclares_succeed_without_the_coordinator() {
     }
 }
 
+/// The other site may have deleted the queue meanwhile (G8).
+#[tokio::test]
+async fn a_broker_in_a_minority_answers_no_native_redeclare_from_its_cache() {
+    use crate::test_support::{incarnation_of, register};
+    let world = TestBroker::new().await;
+    let redeclare =
+        async || world.declarations.declare_queue(&host(), &queue("q"), options(1)).await;
+    redeclare().await.unwrap();
+    register(&*world.session, incarnation_of(2)).await;
+    world.until("broker 2 is known", |catalog| catalog.addresses().len() == 2).await;
+    world.isolate();
+    assert_eq!(redeclare().await.unwrap_err().code, ErrorCode::CoordinatorUnavailable);
+    world.peers.connected.store(true, std::sync::atomic::Ordering::Release);
+    redeclare().await.unwrap();
+}
+
 #[tokio::test]
 async fn amqp_raises_the_format_once_the_coordinator_is_reachable() {
     let world = TestBroker::new().await;

@@ -9,6 +9,7 @@ use clap::Args;
 use serde_json::json;
 
 use super::cluster::broker_number;
+use super::rack_warnings;
 use super::table::{counted, print_json, print_line};
 use crate::outcome::Failure;
 
@@ -72,6 +73,9 @@ pub async fn run(
         }
         answer => answer?,
     };
+    if change.brokers.is_some() || change.replicas.is_some() {
+        rack_warnings::before_move(client, queue, &placement).await?;
+    }
     let verb = if args.dry_run {
         "would have"
     } else if args.no_wait {

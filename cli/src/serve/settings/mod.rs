@@ -59,13 +59,13 @@ pub struct Settings {
     pub balance: Balance,
     /// Number of replicas of the queues that are declared with the default of three
     ///
-    /// Existing queues grow to it, and half of it is their min-isr, rounded up. Use 4 for two sites.
-    /// Give every broker the same value.
+    /// Existing queues grow to it, and half of it is their min-isr, rounded up. Use 4 for two
+    /// sites. Give every broker the same value.
     #[arg(long, value_name = "N", env = "BELLWETHER_DEFAULT_REPLICAS", default_value_t = ReplicationSettings::default().default_replicas.into())]
     pub default_replicas: u32,
     /// Number of racks that must hold a message before it is confirmed
     ///
-    /// With 2, the loss of a rack loses nothing, and confirms pause while only one rack is left. The
+    /// With 2, the loss of a rack loses nothing, and queues pause while only one rack is left. The
     /// cluster-wide value overrides a broker's own, so that one command can lift the floor.
     #[arg(long, value_name = "N", env = "BELLWETHER_MIN_RACKS", default_value_t = ReplicationSettings::default().min_racks.into())]
     pub min_racks: u32,

@@ -225,3 +225,23 @@ fn scope_of_repairs_balances_nothing() {
     world.retire(0);
     assert_eq!(reasons(&world.run(100)), [Reason::Repair; 9]);
 }
+
+#[test]
+fn four_replicas_in_two_racks_end_as_two_and_two() {
+    let mut world = World::new("aaabbb");
+    world.add_queue(&[0, 1, 2, 3], 0);
+    world.run(60);
+    assert_eq!(world.queues[0].brokers().iter().filter(|broker| **broker < 3).count(), 2);
+}
+
+#[test]
+fn under_the_rack_floor_no_replica_moves_into_one_rack_or_to_a_broker_without_a_rack() {
+    for needs_two_racks in [true, false] {
+        let mut world = World::new("aaba.");
+        world.needs_two_racks = needs_two_racks;
+        world.add_queue(&[0, 1, 2], 0);
+        world.retire(2);
+        world.run(60);
+        assert_eq!(world.queues[0].brokers() == [0, 1, 2], needs_two_racks);
+    }
+}

@@ -23,6 +23,7 @@ pub struct World {
     pub queues: Vec<Queue>,
     pub dead: BTreeSet<BrokerId>,
     pub scope: Scope,
+    pub needs_two_racks: bool,
     pub memory: Memory,
     pub now: Duration,
     pub obstacles: Vec<Obstacle>,
@@ -203,6 +204,7 @@ impl World {
         let queues = self.queues.iter().map(|queue| QueueView {
             wanted: queue.wanted,
             min_isr: 2,
+            needs_two_racks: self.needs_two_racks,
             pinned: &queue.pinned,
             is_led: queue.state.isr.iter().any(|one| !self.dead.contains(&one.broker)),
             figures: queue.figures,

@@ -160,7 +160,7 @@ async fn filling_disk_refuses_publishes_in_order_of_queue_class() {
         Err(error) => {
             // Brokers notice at different times, so the followers may report a full disk while the
             // leader does not.
-            let reasons = ["too full for a queue of class", "fewer than min_isr in-sync replicas"];
+            let reasons = ["too full for a queue of class", "too few in-sync replicas"];
             assert!(reasons.iter().any(|why| error.to_string().contains(why)), "{error}");
             true
         }

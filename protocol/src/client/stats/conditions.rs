@@ -36,7 +36,8 @@ record! {
 }
 
 record! {
-    /// The rack floor, and the queues that depend on one rack. A broker before 0.1.6 leaves it empty.
+    /// The rack floor, and the queues that depend on one rack. A broker before 0.1.6 leaves it
+    /// empty.
     #[derive(Default)]
     RackConditions {
         /// The racks that a confirm needs.

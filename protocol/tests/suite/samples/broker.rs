@@ -483,6 +483,7 @@ fn responses() -> Vec<(&'static str, Response)> {
             "BrokerConditionsWithLoweredMinIsr",
             Response::BrokerConditions(super::stats::lowered_min_isr()),
         ),
+        ("BrokerConditionsWithRackFloor", Response::BrokerConditions(super::stats::rack_floor())),
         ("BrokerConditionsWithRetyped", Response::BrokerConditions(super::stats::retyped())),
         ("UpgradeFinalized", Response::UpgradeFinalized { previous: 7, format: 8 }),
         ("ProducerAttached", Response::ProducerAttached { routes: false }),

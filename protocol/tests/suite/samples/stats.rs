@@ -179,6 +179,14 @@ pub fn retyped() -> BrokerConditions {
     conditions
 }
 
+pub fn rack_floor() -> BrokerConditions {
+    let mut conditions = BrokerConditions::default();
+    conditions.racks.min_racks = 2;
+    conditions.racks.below_min_racks.count = 1;
+    conditions.racks.exposed_to_rack_loss.count = 3;
+    conditions
+}
+
 pub fn open_ports() -> BrokerConditions {
     let mut conditions = broker_conditions();
     conditions.open_ports = vec![OpenPort::new(BrokerId(1), "listen".into(), "h:1".into())];

@@ -1,7 +1,7 @@
 //! Distance: the part of the round trip to another rack that is not slowness.
 //!
-//! It is the shortest round trip of the last five to ten minutes. A link that becomes slow therefore
-//! shows at once, and counts as distance only if it stays that way.
+//! It is the shortest round trip of the last five to ten minutes. A link that becomes slow
+//! therefore shows at once, and counts as distance only if it stays that way.
 
 use std::time::{Duration, Instant};
 

@@ -68,7 +68,7 @@ fn lifting_the_floor_commits_what_waited_in_one_rack() {
 }
 
 #[test]
-fn another_replica_of_the_other_rack_joins_before_the_failed_one_leaves() {
+fn another_replica_of_the_other_rack_replaces_the_failed_one() {
     let mut one = leader_of_three();
     let mut four_replicas = state(1, Some(1), &[1, 2, 3]);
     four_replicas.replicas.push(BrokerId(4));
@@ -79,9 +79,21 @@ fn another_replica_of_the_other_rack_joins_before_the_failed_one_leaves() {
     one.follower_joins(4, Some(1), 1);
     one.durable_at(4, 2);
     let join = one.cas().expect("broker 4 joins although it is slow");
-    assert_eq!(brokers(&join.1.isr), [1, 2, 3, 4]);
+    assert_eq!(brokers(&join.1.isr), [1, 2, 4]);
+    assert_eq!(one.high_watermark(), Offset(1), "broker 3 is needed if the CAS is lost");
     one.cas_completes(&join, CasOutcome::Done { version: version(2) });
-    assert_eq!(brokers(&one.cas().expect("broker 3 leaves").1.isr), [1, 2, 4]);
+    assert_eq!(one.high_watermark(), Offset(2));
+}
+
+#[test]
+fn a_failed_member_leaves_although_the_other_rack_is_outside_the_replica_set() {
+    let mut one = Fixture::leader_of_three();
+    one.set_rack_floor("abb");
+    let mut moved = state(1, Some(1), &[1, 2, 3]);
+    (moved.replicas, moved.min_isr) = (vec![BrokerId(1)], 1);
+    one.reads_state(moved, 1);
+    let one = with_silent_other_rack(one);
+    assert_eq!(brokers(&one.cas().expect("broker 3 would block commits").1.isr), [1, 2]);
 }
 
 #[test]
@@ -117,4 +129,17 @@ fn the_only_member_of_its_rack_is_needed_to_commit() {
         follower.set_rack_floor("aab");
         assert_eq!(follower.machine().is_needed_to_commit(), is_needed);
     }
+}
+
+/// Its clients must try the other site, which has ZooKeeper and can go on.
+#[test]
+fn a_leader_of_four_is_cut_off_although_its_neighbor_follows() {
+    let mut one = Fixture::leader_of_three();
+    let mut four_replicas = state(1, Some(1), &[1, 2, 3]);
+    four_replicas.replicas.push(BrokerId(4));
+    one.reads_state(four_replicas, 1);
+    assert!(!one.machine().is_cut_off(one.now()));
+    one.handle(Event::InboundDown { peer: incarnation(3) });
+    assert!(one.machine().is_cut_off(one.now()));
+    assert_eq!(Vec::from_iter(one.machine().lost_members(one.now())), [member(3)]);
 }

@@ -50,7 +50,8 @@ impl Tree {
         definition.needs_two_racks() && !self.racks.span_two(self.live_in_sync(state))
     }
 
-    /// Whether the queue has too few live in-sync replicas to confirm, or has them in too few racks.
+    /// Whether the queue has too few live in-sync replicas to confirm, or has them in too few
+    /// racks.
     pub fn is_below_floor(&self, definition: &QueueDefinition, state: &QueueState) -> bool {
         self.live_in_sync(state).count() < usize::from(state.min_isr)
             || self.lacks_second_rack(definition, state)

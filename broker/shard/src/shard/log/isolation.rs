@@ -1,7 +1,7 @@
-//! Leader isolation (network partition): the leader reaches neither the coordinator nor any in-sync
-//! follower. Another broker may lead by now and nothing can commit here, so clients are redirected.
-//! The leader does not resign: if the coordinator is down for everyone, nobody else can be elected,
-//! and returning followers resume where they were.
+//! Leader isolation (network partition): the leader reaches neither the coordinator nor the
+//! followers that could replace it. Another broker may lead by now and nothing can commit here, so
+//! clients are redirected. The leader does not resign: if the coordinator is down for everyone,
+//! nobody else can be elected, and returning followers resume where they were.
 
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 
@@ -12,9 +12,9 @@ use crate::shard::context::ShardContext;
 const LEADER_ISOLATED: &str = "its leader was isolated from the other replicas";
 
 impl ReplicatedLog {
-    /// Whether this leader has lost both the coordinator and all in-sync followers.
+    /// Whether this leader has lost both the coordinator and the followers that could replace it.
     pub fn is_isolated(&self, ctx: &ShardContext) -> bool {
-        !ctx.coordinator_reachable && self.replica.has_no_isr_follower(ctx.now)
+        !ctx.coordinator_reachable && self.replica.is_cut_off(ctx.now)
     }
 
     /// The `NotLeader` error for a request that an isolated leader rejects before appending.
@@ -24,10 +24,9 @@ impl ReplicatedLog {
             "this broker led queue {name} but reaches neither the coordinator nor the other in-sync \
              replicas; another broker may lead it by now, try there"
         );
-        let others = self.replica.state().into_iter().flat_map(|(state, _)| &state.isr);
-        let others = others.map(|member| member.broker);
-        let me = ctx.environment.member.broker;
-        let leader = others.filter(|broker| *broker != me).find_map(|id| ctx.address_of(id));
+        // A member that still follows would send the client back.
+        let leader =
+            self.replica.lost_members(ctx.now).find_map(|lost| ctx.address_of(lost.broker));
         ErrorBody { leader, ..ErrorBody::not_done(ErrorCode::NotLeader, text) }
     }
 

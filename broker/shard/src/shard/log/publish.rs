@@ -404,9 +404,9 @@ impl ReplicatedLog {
             return Err(ErrorBody::not_done(
                 ErrorCode::DiskFull,
                 format!(
-                    "fewer than min_isr in-sync replicas of queue {name} have free space: the disk \
-                     of broker {full} is too full; settles and deletes still work. Consume or free \
-                     space, then send again"
+                    "too few in-sync replicas of queue {name} have free space: the disk of broker \
+                     {full} is too full; settles and deletes still work. Consume or free space, \
+                     then send again"
                 ),
             ));
         }
@@ -430,9 +430,9 @@ impl ReplicatedLog {
         }
     }
 
-    /// A follower with a full disk that the ISR needs to reach `min_isr`. Publishes would use up
-    /// the space it reserves for settles, after which nothing could be committed or freed
-    /// (guarantee G10). Queues of class `vital` accept that risk.
+    /// A follower with a full disk that the ISR needs for `min_isr` or a second rack. Publishes
+    /// would use up the space it reserves for settles, after which nothing could be committed or
+    /// freed (guarantee G10). Queues of class `vital` accept that risk.
     fn required_full_follower(&self, ctx: &ShardContext) -> Option<BrokerId> {
         let (state, _) =
             self.replica.state().filter(|_| self.definition.class != QueueClass::Vital)?;
@@ -442,7 +442,11 @@ impl ReplicatedLog {
                 && state.isr.iter().any(|member| member.broker == *broker)
         };
         let spared = state.isr.len().saturating_sub(usize::from(state.min_isr));
-        full.map(|record| record.incarnation.broker).filter(is_another_member).nth(spared)
+        let full = full.map(|record| record.incarnation.broker).filter(is_another_member);
+        let is_needed = |(at, broker): &(usize, BrokerId)| {
+            *at >= spared || self.lacks_second_rack_with_space(ctx, *broker)
+        };
+        full.enumerate().find(is_needed).map(|(_, broker)| broker)
     }
 
     /// Whether the disk is too full for publishes to a queue of this class.

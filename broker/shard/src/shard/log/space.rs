@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 
 use bellwether_journal::{Headroom, LogCondition};
 use bellwether_log::Batch;
-use bellwether_protocol::ids::{Epoch, Offset, OffsetRange};
+use bellwether_protocol::ids::{BrokerId, Epoch, Offset, OffsetRange};
 use bellwether_protocol::peer::PeerFrame;
 use bellwether_queue::Queue;
 use bellwether_replication::Event;
@@ -71,7 +71,7 @@ impl ReplicatedLog {
             return None;
         };
         let Pause { needed_bytes, frees_space, next_probe, .. } = **self.space.pause.as_ref()?;
-        if self.can_resume(ctx, needed_bytes) || frees_space && self.replica.is_needed_to_commit() {
+        if self.can_resume(ctx, needed_bytes) || frees_space && self.is_needed_to_commit(ctx) {
             if !ctx.logs.is_covered_by_reserve(ctx.logs.segment_bytes()) && !self.is_in_isr() {
                 return None;
             }
@@ -114,7 +114,7 @@ impl ReplicatedLog {
         // Records without messages free space. A follower that the queue cannot do without also takes
         // the messages that its leader has accepted, because no settle could commit behind them (G10).
         let fits = ctx.logs.has_space_for(bytes, Headroom::Ample)
-            || match (batch.kind().holds_messages(), self.replica.is_needed_to_commit()) {
+            || match (batch.kind().holds_messages(), self.is_needed_to_commit(ctx)) {
                 (true, false) => false,
                 (true, true) | (false, false) => ctx.logs.has_space_for(bytes, Headroom::Minimal),
                 (false, true) => true,
@@ -226,10 +226,31 @@ impl ReplicatedLog {
             // messages is a checkpoint, which the reserve is for (G10).
             return bytes == 0 || ctx.logs.has_space_for(bytes, Headroom::Minimal);
         }
-        if self.replica.is_needed_to_commit() {
+        if self.is_needed_to_commit(ctx) {
             return ctx.logs.has_space_for(bytes, Headroom::Minimal);
         }
         ctx.logs.has_space_for(bytes.max(resume_bytes_min(ctx)), self.snapshot_headroom(ctx))
+    }
+
+    /// Whether this follower is in the ISR, and nothing could commit without it.
+    fn is_needed_to_commit(&self, ctx: &ShardContext) -> bool {
+        self.replica.is_needed_to_commit()
+            || self.is_in_isr()
+                && self.lacks_second_rack_with_space(ctx, self.replica.member().broker)
+    }
+
+    /// Whether the rack floor needs a follower whose disk is full, such as the one on `full`. The
+    /// leader removes none of them then, so each must make room for settles (G10).
+    pub(super) fn lacks_second_rack_with_space(&self, ctx: &ShardContext, full: BrokerId) -> bool {
+        let Some((state, _)) = self.replica.state() else { return false };
+        let has_space = |broker: &BrokerId| {
+            let mut live = ctx.brokers.brokers.iter();
+            state.leader.is_some_and(|leader| leader.broker == *broker)
+                || *broker != full
+                    && live.any(|one| one.incarnation.broker == *broker && !one.disk_full)
+        };
+        let in_sync = state.isr.iter().map(|member| member.broker);
+        self.definition.needs_two_racks() && !ctx.brokers.racks.span_two(in_sync.filter(has_space))
     }
 
     fn is_quarantined(&self, ctx: &ShardContext) -> bool {

@@ -6,6 +6,7 @@ use bellwether_log::{Record, SettleKind};
 use bellwether_protocol::ids::{Offset, OffsetRange};
 
 use super::invalid_peer::{EPOCH, batch, epoch_start, messages};
+use super::isolation::OutcomeRecorder;
 use super::snapshots::head_of;
 use super::*;
 use crate::shard::ports::SnapshotPart;
@@ -112,4 +113,45 @@ async fn follower_that_min_isr_needs_resumes_within_the_reserve() {
     world.reads(QueueState { epoch: EPOCH, min_isr: 2, ..state(Some(2), &[1, 2]) }, 1);
     world.polls();
     assert!(!world.is_paused());
+}
+
+impl World {
+    /// Each of the brokers from 1 on has a rack and may have a full disk.
+    fn has_racks(&mut self, brokers: &[(&str, bool)]) {
+        let mut live = LiveBrokers::default();
+        for (broker, (rack, is_full)) in (1..).zip(brokers) {
+            let mut record = crate::test_support::record(incarnation(broker));
+            record.disk_full = *is_full;
+            live.brokers.push(record);
+            live.racks.set(BrokerId(broker), Some(rack));
+        }
+        self.shard.handle_input(ShardInput::Brokers(Arc::new(live)));
+    }
+}
+
+/// The leader removes neither follower of the second rack, so both would block every settle (G10).
+#[tokio::test]
+async fn follower_resumes_within_the_reserve_if_its_whole_rack_is_full() {
+    let (mut world, _) = World::paused().await;
+    world.has_racks(&[("b", true), ("a", false), ("a", false), ("b", false)]);
+    world.replication.min_racks = 2;
+    world.reads(QueueState { epoch: EPOCH, min_isr: 2, ..state(Some(2), &[1, 2, 3, 4]) }, 1);
+    for is_neighbor_full in [false, true] {
+        world.has_racks(&[("b", true), ("a", false), ("a", false), ("b", is_neighbor_full)]);
+        world.polls();
+        assert_eq!(world.is_paused(), !is_neighbor_full);
+    }
+}
+
+#[tokio::test]
+async fn publishes_are_rejected_when_the_second_rack_is_full() {
+    let mut world = World::new();
+    world.has_racks(&[("a", false), ("b", false)]);
+    world.replication.min_racks = 2;
+    world.reads(state(Some(1), &[1, 2]), 0);
+    world.is_followed().await;
+    world.has_racks(&[("a", false), ("b", true)]);
+    let producer = Arc::new(OutcomeRecorder::default());
+    world.publishes_for(&producer, 1);
+    assert_eq!(producer.sent(), [(1, Some((ErrorCode::DiskFull, Outcome::NotDone)))]);
 }

@@ -52,7 +52,7 @@ use std::time::{Duration, Instant};
 use async_trait::async_trait;
 use bellwether_coordinator::coordinator::Version;
 use bellwether_coordinator::records::{
-    AmqpDeclaration, QueueDefinition, QueueState, UnknownFields,
+    AmqpDeclaration, QueueDefinition, QueueState, ReplicationSettings, UnknownFields,
 };
 use bellwether_journal::disk::{Disk, RealDisk};
 use bellwether_journal::{Journal, JournalConfig, JournalThread};
@@ -193,6 +193,7 @@ struct World {
     mail: Arc<dead_letters::Kept>,
     relays: Arc<AskedRelays>,
     single_active_consumer: bool,
+    replication: ReplicationSettings,
     /// This field and those down to `amqp` go into the queue definition that `reads_of` builds.
     dead_letters: DeadLetters,
     limits: QueueLimits,
@@ -315,6 +316,7 @@ impl World {
             mail,
             relays,
             single_active_consumer: false,
+            replication: ReplicationSettings::default(),
             dead_letters,
             limits,
             lifetime,
@@ -359,6 +361,7 @@ impl World {
                     .then_some(bellwether_protocol::groups::GroupBy::RoutingKey),
                 drops_unroutable: self.amqp.is_some()
                     && !self.has_argument("x-dead-letter-strategy"),
+                replication: self.replication,
                 ..Default::default()
             },
             unknown: UnknownFields::new(),

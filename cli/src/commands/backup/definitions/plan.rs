@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bellwether_client::{ExchangeKind, ExchangeOptions};
+use bellwether_cluster::config::reload::MIN_RACKS;
 use bellwether_protocol::delayed_exchange::exchange_of_delay_queue;
 
 use super::amqp::AmqpJson;
@@ -196,8 +197,13 @@ fn compare_virtual_host_options(plan: &mut Plan, wanted: &Definitions, found: &D
 fn compare_settings(plan: &mut Plan, wanted: &Definitions, found: &Definitions) {
     for (key, value) in &wanted.settings {
         match found.settings.get(key) {
-            None => plan.settings.push((key.clone(), value.clone())),
             Some(there) if there == value => {}
+            // Neither a lifted floor nor one for other racks may replace this cluster's.
+            _ if key == MIN_RACKS => plan.remarks.push(format!(
+                "{key} is {value} in the backup and is not restored, because it depends on the \
+                 cluster's racks; set it with `bellwether cluster config set`"
+            )),
+            None => plan.settings.push((key.clone(), value.clone())),
             Some(there) => plan.differences.push(format!(
                 "{key} is set to {there} for the cluster here and to {value} in the backup"
             )),

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use bellwether_client::{Number, NumberOf};
 use bellwether_cluster::config::Quotas;
+use bellwether_cluster::config::reload::MIN_RACKS;
 
 use crate::serve::reconfigure::{check_changeable, judge};
 
@@ -54,6 +55,7 @@ pub fn without_lowered_limits(all: &BTreeMap<String, String>) -> BTreeMap<String
     let limits_size = |key: &str| ["message-bytes-max", "frame-bytes-max"].contains(&key);
     let mut early: Vec<Setting> = all.clone().into_iter().collect();
     early.retain(|setting| !lowers_quota(setting) && !limits_size(&setting.0));
+    early.retain(|(key, _)| key != MIN_RACKS);
     // This leaves out those that are valid only with the others, and so come with them.
     sort_by_dependency(&mut early, &BTreeMap::new());
     early.into_iter().collect()

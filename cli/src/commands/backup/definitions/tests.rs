@@ -118,6 +118,18 @@ fn a_conflict_names_both_values() {
 }
 
 #[test]
+fn the_rack_floor_is_neither_restored_nor_a_conflict() {
+    let (mut wanted, mut found) = (definitions(), definitions());
+    wanted.settings.insert("min-racks".into(), "2".into());
+    for _ in 0..2 {
+        let plan = plan(&wanted, &found);
+        assert!(plan.settings.is_empty() && plan.differences.is_empty());
+        assert!(plan.remarks[0].contains("is not restored"), "{:?}", plan.remarks);
+        found.settings.insert("min-racks".into(), "1".into());
+    }
+}
+
+#[test]
 fn a_backup_round_trips_and_a_newer_format_is_refused() {
     let text = serde_json::to_vec(&definitions()).unwrap();
     assert_eq!(parse(&text), Ok(definitions()));

@@ -174,7 +174,8 @@ impl Injector {
     }
 
     fn flowing(&self) -> Result<()> {
-        ensure!(self.recorder.all_flow(), "a producer or queue is making no progress");
+        let stalled = self.recorder.stalled_flows();
+        ensure!(stalled.is_empty(), "no progress in {}", stalled.join(", "));
         Ok(())
     }
 

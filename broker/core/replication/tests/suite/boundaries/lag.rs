@@ -75,8 +75,8 @@ fn the_leader_asks_for_ticks_exactly_while_a_member_is_behind_or_unsubscribed() 
 }
 
 #[test]
-fn a_leader_is_isolated_only_when_it_has_lost_every_other_member() {
-    let is_isolated = |leader: &Fixture| leader.machine().has_no_isr_follower(leader.now());
+fn a_leader_of_three_is_isolated_only_when_it_has_lost_every_other_member() {
+    let is_isolated = |leader: &Fixture| leader.machine().is_cut_off(leader.now());
     let mut one = Fixture::leader_of_three();
     one.handle(Event::InboundDown { peer: incarnation(2) });
     assert!(!is_isolated(&one));
