@@ -432,5 +432,8 @@ impl Drop for Cluster {
         for broker in &self.brokers {
             eprintln!("==== the end of the log of broker {} ====\n{}", broker.id(), broker.tail());
         }
+        if let Some(ensemble) = self.own_ensemble.as_ref().filter(|_| self.sites.is_some()) {
+            eprintln!("==== the ends of ZooKeeper's logs ====\n{}", ensemble.tails());
+        }
     }
 }

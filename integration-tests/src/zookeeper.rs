@@ -293,6 +293,12 @@ impl Ensemble {
         Ok(())
     }
 
+    /// The end of each server's log.
+    #[must_use]
+    pub fn tails(&self) -> String {
+        Vec::from_iter(self.servers.iter().map(|server| tail(&server.log()))).join("\n\n")
+    }
+
     /// The server that is currently the leader or standalone.
     pub async fn leader(&self) -> Result<usize> {
         for server in 0..self.servers.len() {

@@ -121,6 +121,8 @@ async fn two_sites_lose_nothing_and_pause_until_the_floor_is_lifted() {
     let mut fixture = Fixture::start(Layout::Two).await;
     fixture.lose_the_leaders_site_and_then_cut_off_the_next().await;
 
+    // A leadership that is on its way back would wait for ZooKeeper's own election.
+    fixture.lead_from(2).await;
     let without_brokers = 2;
     fixture.sites.destroy(&mut fixture.scenario.cluster, without_brokers).unwrap();
     fixture.go_on_without(without_brokers).await;
