@@ -7,7 +7,7 @@ use bellwether_management::operations::conditions::Conditions;
 
 use crate::outcome::Failure;
 
-/// Warns if one rack has so many of a queue's replicas that the others are below its `min-isr`.
+/// Warns if the loss of one rack would leave a queue with fewer than `min-isr` replicas.
 pub async fn before_move(
     client: &Client,
     queue: &QueueName,

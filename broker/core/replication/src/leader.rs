@@ -348,7 +348,7 @@ impl Replica {
             .collect()
     }
 
-    /// Whether this leader has lost all other ISR members, or so many replicas that those could
+    /// Whether this leader has lost all other ISR members, or enough replicas that those could
     /// elect a leader and commit without it, as two of four can.
     #[must_use]
     pub fn is_cut_off(&self, now: Instant) -> bool {
