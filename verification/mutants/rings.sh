@@ -2,7 +2,8 @@
 # what the tests are told; `sim` is the simulator.
 
 # The crates with tests that need nothing but a disk, from the inside out.
-CRATES=(protocol tls net log routing queue topics replication coordinator journal client shard config metadata cluster admission frontends broker cli fuzz-targets)
+CRATES=(protocol tls net log routing queue topics replication coordinator journal client shard config metadata cluster admission
+    frontends-{common,gateway,topics,amqp,amqp10,mqtt,stomp,stream,links,native} broker cli fuzz-targets)
 
 # Those of which the tests say little of what they are built of, and take long: tried only where they are changed themselves.
 OUTSIDE=(cli fuzz-targets)
@@ -27,7 +28,7 @@ built_of() {
     local crate
     for crate in "$@"; do
         (cd "$tree" && "$cargo" tree --quiet --locked --workspace --invert "bellwether-$crate" --prefix none --format '{p}') 2>/dev/null
-    done | sed -n 's/^bellwether-\([a-z-]*\) .*/\1/p' | sort -u
+    done | sed -n 's/^bellwether-\([a-z0-9-]*\) .*/\1/p' | sort -u
 }
 
 # For a patch that names no ring: the tests of the crates that it touches, then of those that are built of them, then the simulator.

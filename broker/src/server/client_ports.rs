@@ -5,11 +5,14 @@ use std::sync::Arc;
 
 use bellwether_cluster::config::{AmqpListener, BrokerConfig, PortProtocol, ProtocolListener};
 use bellwether_cluster::listener::admission::Admission;
-use bellwether_frontends::common::port::{self, Gate, Handler};
-use bellwether_frontends::common::{self, Entrance, Protocol, WebSockets};
-use bellwether_frontends::native::Service;
-use bellwether_frontends::topics::Topics;
-use bellwether_frontends::{amqp, amqp10, mqtt, stomp};
+use bellwether_frontends_amqp as amqp;
+use bellwether_frontends_amqp10 as amqp10;
+use bellwether_frontends_common::port::{self, Gate, Handler};
+use bellwether_frontends_common::{self as common, Entrance, Protocol, WebSockets};
+use bellwether_frontends_mqtt as mqtt;
+use bellwether_frontends_native::Service;
+use bellwether_frontends_stomp as stomp;
+use bellwether_frontends_topics::Topics;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -38,7 +41,7 @@ pub(super) async fn serve(
     let mqtt = entrance(PortProtocol::Mqtt, mqtt::Server::new(topics.clone()));
     let stomp = entrance(PortProtocol::Stomp, stomp::Server::new(topics));
     let stream =
-        entrance(PortProtocol::Stream, Arc::new(bellwether_stream_frontend::Server::default()));
+        entrance(PortProtocol::Stream, Arc::new(bellwether_frontends_stream::Server::default()));
     let amqp10 = entrance(PortProtocol::Amqp, Arc::new(amqp10::Server));
     let amqp = amqp::listener::handler(gate.clone(), sessions, Some(amqp10), shutdown.clone());
     let amqp_ports = ports.amqp.into_iter().map(|AmqpListener { socket, tls }| ProtocolListener {

@@ -7,8 +7,8 @@ use std::sync::Arc;
 
 use bellwether_cluster::auth::Delegation;
 use bellwether_cluster::listener::Duplex;
-use bellwether_frontends::gateway::StartHttp;
-use bellwether_frontends::native::{self, Service};
+use bellwether_frontends_gateway::StartHttp;
+use bellwether_frontends_native::{self as native, Service};
 use bellwether_protocol::client::LoginStart;
 use bellwether_protocol::ids::BrokerId;
 use bellwether_shard::telemetry::health::{Health, HealthIssue};

@@ -9,7 +9,7 @@ use bellwether_cluster::listener::Duplex;
 use bellwether_cluster::peers::Peers;
 use bellwether_cluster::relay::local::{self, DeliveryReceiver, DeliverySender};
 use bellwether_cluster::relay::{Relay, RelayDialer};
-use bellwether_frontends::native::{self, Service};
+use bellwether_frontends_native::{self as native, Service};
 use bellwether_protocol::ids::{BrokerId, BrokerLife, Epoch, QueueId};
 use bellwether_shard::publish::ShardPort;
 use bellwether_shard::shard::input::ShardInput;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bellwether_cluster::config::BrokerConfig;
 use bellwether_cluster::dead_letter::DeadLetterRouter;
-use bellwether_frontends::links::DefinedLinks;
+use bellwether_frontends_links::DefinedLinks;
 use bellwether_journal::{Journal, JournalMetrics, JournalThread, RecoveredLog};
 use bellwether_protocol::ids::{Member, StoreId};
 use bellwether_shard::shard::ports::SystemClockAndIds;

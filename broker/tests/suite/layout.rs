@@ -26,8 +26,19 @@ const LAYERS: &[&[&str]] = &[
     &["metadata"],
     &["cluster"],
     &["admission"],
-    &["frontends"],
-    &["stream-frontend"],
+    &["frontends/common", "frontends/gateway"],
+    &["frontends/topics"],
+    // No protocol uses another, so a change to one compiles none of the others.
+    &[
+        "frontends/amqp",
+        "frontends/amqp10",
+        "frontends/mqtt",
+        "frontends/stomp",
+        "frontends/stream",
+    ],
+    // Links reach the broker over AMQP 0-9-1, and the native protocol manages them.
+    &["frontends/links"],
+    &["frontends/native"],
     &["."],
 ];
 
@@ -40,20 +51,20 @@ const PROTOCOL_CRATES: &[&str] =
 
 #[test]
 fn a_crate_depends_only_on_lower_layers() {
-    let mut allowed = SHARED.to_vec();
+    let mut allowed = Vec::from_iter(SHARED.iter().map(ToString::to_string));
     for layer in LAYERS {
         for directory in *layer {
             for dependency in dependencies_of(directory) {
-                assert!(allowed.contains(&dependency.as_str()), "{directory} uses {dependency}");
+                assert!(allowed.contains(&dependency), "{directory} uses {dependency}");
             }
         }
-        allowed.extend(layer.iter().map(|directory| directory.rsplit('/').next().unwrap()));
+        allowed.extend(layer.iter().map(|directory| crate_name(directory)));
     }
 }
 
 #[test]
 fn every_crate_of_the_broker_has_a_layer() {
-    for parent in ["", "core/", "codec/"] {
+    for parent in ["", "core/", "codec/", "frontends/"] {
         for entry in fs::read_dir(in_broker(parent)).unwrap().map(Result::unwrap) {
             let directory = format!("{parent}{}", entry.file_name().display());
             let is_crate = entry.path().join("Cargo.toml").exists();
@@ -74,20 +85,10 @@ fn the_core_and_the_shards_know_no_client_protocol() {
 
 #[test]
 fn top_level_modules_form_no_cycle() {
-    for directory in ["shard", "cluster", "frontends", "core/queue", "../client"] {
+    for directory in ["shard", "cluster", "core/queue", "../client"] {
         let imports = imports_of(&in_broker(directory).join("src"), "crate::");
         assert!(imports.values().flatten().count() > 4, "{directory}: too few: {imports:?}");
         assert_eq!(in_cycles(imports), Imports::new(), "{directory} has an import cycle");
-    }
-}
-
-#[test]
-fn client_protocols_share_one_layer_and_do_not_import_each_other() {
-    let imports = imports_of(&in_broker("frontends/src"), "crate::");
-    let protocols = BTreeSet::from(["amqp", "mqtt", "stomp"].map(str::to_owned));
-    for protocol in &protocols {
-        let named = &imports[protocol];
-        assert!(named.contains("common") && named.is_disjoint(&protocols), "{protocol}: {named:?}");
     }
 }
 
@@ -117,6 +118,11 @@ fn a_cycle_is_reported_without_the_modules_below_it() {
 
 fn in_broker(path: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join(path)
+}
+
+/// The name of the crate in `directory`, without `bellwether-`.
+fn crate_name(directory: &str) -> String {
+    directory.replace("frontends/", "frontends-").rsplit('/').next().unwrap().to_owned()
 }
 
 /// The crates of this repository that ship with the crate in `directory`, without `bellwether-`.

@@ -10,7 +10,7 @@ use bellwether_client::{BrokerId, Client, ConnectError, UserName, VirtualHost};
 use bellwether_cluster::auth::User;
 use bellwether_cluster::config::{Listeners, PortProtocol, ProtocolListener};
 use bellwether_cluster::stats::UiSessions;
-use bellwether_frontends::gateway::{
+use bellwether_frontends_gateway::{
     self as broker, Duplex, HttpPeer, HttpService, OutsideCaller, StartHttp,
 };
 use bellwether_management::{

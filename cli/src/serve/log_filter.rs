@@ -35,6 +35,16 @@ const TARGETS: &[&str] = &[
     "bellwether_coordinator",
     "bellwether_definitions",
     "bellwether_frontends",
+    "bellwether_frontends_amqp",
+    "bellwether_frontends_amqp10",
+    "bellwether_frontends_common",
+    "bellwether_frontends_gateway",
+    "bellwether_frontends_links",
+    "bellwether_frontends_mqtt",
+    "bellwether_frontends_native",
+    "bellwether_frontends_stomp",
+    "bellwether_frontends_stream",
+    "bellwether_frontends_topics",
     "bellwether_identity",
     "bellwether_journal",
     "bellwether_link",
@@ -127,7 +137,7 @@ mod tests {
     fn a_filter_with_a_released_module_name_selects_the_renamed_module() {
         let given = "info,bellwether_broker::connection=debug,bellwether_broker::running=trace";
         let parsed = directives(given).join(",");
-        assert!(parsed.contains("bellwether_frontends::native=debug"), "{parsed}");
+        assert!(parsed.contains("bellwether_frontends_native=debug"), "{parsed}");
         assert!(parsed.contains("bellwether_broker::running=trace"), "{parsed}");
     }
 

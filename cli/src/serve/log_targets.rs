@@ -5,7 +5,7 @@
 const BROKER: &str = "bellwether_broker";
 
 /// The crates that were split off [`BROKER`].
-const BROKER_CRATES: &[&str] = &["bellwether_cluster", "bellwether_frontends", "bellwether_shard"];
+const BROKER_CRATES: &[&str] = &["bellwether_cluster", FRONTENDS, "bellwether_shard"];
 
 /// The crate that held the settings and the metadata in release 0.1.4.
 const CLUSTER: &str = "bellwether_cluster";
@@ -17,33 +17,37 @@ const CLUSTER_MODULES: &[(&str, &str)] = &[
     ("bellwether_cluster::metadata", "bellwether_metadata"),
 ];
 
+/// The start of the name of every crate under `broker/frontends`, so that it selects them all. Up
+/// to release 0.1.5 they were the modules of one crate with this name.
+const FRONTENDS: &str = "bellwether_frontends";
+
 /// The modules of [`BROKER`] in release 0.1.3, with their present paths.
 const MODULES: &[(&str, &str)] = &[
-    ("amqp", "bellwether_frontends::amqp"),
+    ("amqp", "bellwether_frontends_amqp"),
     ("auth", "bellwether_cluster::auth"),
-    ("clients", "bellwether_frontends::common"),
+    ("clients", "bellwether_frontends_common"),
     ("cluster", "bellwether_cluster::membership"),
     ("cluster", "bellwether_cluster::balancer"),
     ("cluster_time", "bellwether_shard::cluster_time"),
     ("config", "bellwether_config"),
     ("dead_letter", "bellwether_cluster::dead_letter"),
-    ("gateway", "bellwether_frontends::gateway"),
+    ("gateway", "bellwether_frontends_gateway"),
     ("http", "bellwether_cluster::monitoring"),
-    ("links", "bellwether_frontends::links"),
+    ("links", "bellwether_frontends_links"),
     ("listener", "bellwether_cluster::listener"),
     ("metadata", "bellwether_metadata"),
-    ("mqtt", "bellwether_frontends::mqtt"),
+    ("mqtt", "bellwether_frontends_mqtt"),
     ("names", "bellwether_shard::names"),
-    ("native", "bellwether_frontends::native"),
+    ("native", "bellwether_frontends_native"),
     ("peers", "bellwether_cluster::peers"),
     ("publish", "bellwether_shard::publish"),
     ("relay", "bellwether_cluster::relay"),
     ("salvage", "bellwether_cluster::salvage"),
     ("shard", "bellwether_shard::shard"),
     ("stats", "bellwether_cluster::stats"),
-    ("stomp", "bellwether_frontends::stomp"),
+    ("stomp", "bellwether_frontends_stomp"),
     ("telemetry", "bellwether_shard::telemetry"),
-    ("topics", "bellwether_frontends::topics"),
+    ("topics", "bellwether_frontends_topics"),
     ("server", "bellwether_broker::server"),
 ];
 
@@ -51,7 +55,7 @@ const MODULES: &[(&str, &str)] = &[
 const FIRST_MODULES: &[(&str, &str)] = &[
     ("admin", "bellwether_cluster::monitoring"),
     ("catalog", "bellwether_metadata"),
-    ("connection", "bellwether_frontends::native"),
+    ("connection", "bellwether_frontends_native"),
     ("controller", "bellwether_cluster::balancer::controller"),
     ("descriptors", "bellwether_cluster::listener::fd_limit"),
     ("letters", "bellwether_cluster::dead_letter"),
@@ -69,6 +73,7 @@ const FIRST_MODULES: &[(&str, &str)] = &[
 /// Other paths that were renamed. These apply after the tables above.
 const RENAMED_PATHS: &[(&str, &str)] = &[
     ("bellwether_link", "bellwether_shovel"),
+    ("bellwether_stream_frontend", "bellwether_frontends_stream"),
     ("bellwether_cluster::peers::link", "bellwether_cluster::peers::connection"),
     (
         "bellwether_cluster::relay::link::connection",
@@ -115,6 +120,9 @@ pub fn with_current_paths(mut directives: Vec<String>) -> Vec<String> {
 fn current_paths(target: &str) -> Vec<String> {
     if target == BROKER {
         return BROKER_CRATES.iter().map(|name| (*name).to_owned()).collect();
+    }
+    if let Some(path) = target.strip_prefix(FRONTENDS).and_then(|rest| rest.strip_prefix("::")) {
+        return vec![format!("{FRONTENDS}_{path}")];
     }
     let Some(path) = target.strip_prefix(BROKER).and_then(|rest| rest.strip_prefix("::")) else {
         return vec![target.to_owned()];
@@ -173,11 +181,11 @@ mod tests {
     #[test]
     fn a_released_target_selects_the_moved_code() {
         for (released, current) in [
-            ("bellwether_broker::native=debug", "bellwether_frontends::native=debug"),
+            ("bellwether_broker::native=debug", "bellwether_frontends_native=debug"),
             ("bellwether_broker::shard::log=trace", "bellwether_shard::shard::log=trace"),
             ("bellwether_broker::admin=off", "bellwether_cluster::monitoring=off"),
             ("bellwether_broker::peers::link=warn", "bellwether_cluster::peers::connection=warn"),
-            ("bellwether_broker::amqp[channel]=debug", "bellwether_frontends::amqp[channel]=debug"),
+            ("bellwether_broker::amqp[channel]=debug", "bellwether_frontends_amqp[channel]=debug"),
             ("bellwether_broker::cluster=debug", "bellwether_shard::cluster_time=debug"),
             ("bellwether_broker=debug", "bellwether_shard=debug"),
             ("bellwether_broker", "bellwether_cluster"),
@@ -186,6 +194,8 @@ mod tests {
             ("bellwether_cluster::auth=off", "bellwether_metadata::users=off"),
             ("bellwether_cluster::metadata::copy=off", "bellwether_metadata::copy=off"),
             ("bellwether_link=debug", "bellwether_shovel=debug"),
+            ("bellwether_frontends::amqp::channel=off", "bellwether_frontends_amqp::channel=off"),
+            ("bellwether_stream_frontend=debug", "bellwether_frontends_stream=debug"),
         ] {
             let directives = translated(released);
             assert!(directives.contains(&current.to_owned()), "{released}: {directives:?}");
@@ -211,6 +221,7 @@ mod tests {
             let (name, modules) = path.split_once("::").unwrap_or((path, "lib"));
             let directory =
                 if name == BROKER { "" } else { name.trim_start_matches("bellwether_") };
+            let directory = directory.replace("frontends_", "frontends/");
             let module = broker.join(directory).join("src").join(modules.replace("::", "/"));
             assert!(module.is_dir() || module.with_extension("rs").is_file(), "{path}");
         }

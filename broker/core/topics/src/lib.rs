@@ -27,7 +27,7 @@
 //! 4. A delivery goes into the [`Inbox`] of a connection on this node. The inbox assigns packet
 //!    ids, and turns the client's acknowledgements into [`Step`]s, which go back to step 1.
 //!
-//! The I/O around this crate is in `broker/frontends/src/topics`. One broker there, the *steward*,
+//! The I/O around this crate is in `broker/frontends/topics`. One broker there, the *steward*,
 //! appends the upkeep: [`Machine::due_commands`], snapshots and the receipts of forwarded wills.
 //!
 //! ## Sessions and deliveries

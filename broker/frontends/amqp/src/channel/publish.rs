@@ -1,0 +1,456 @@
+//! `basic.publish`: assembles a message from its frames, checks and routes it, and returns it if it
+//! is mandatory and unroutable.
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use bellwether_admission::{MessageOutline, MessagePermit};
+use bellwether_amqp::message::{self, Imported};
+use bellwether_amqp::{ContentHeader, Exception, Frame, Method, ReplyCode, encode_content};
+use bellwether_cluster::stats::TARGETS_MAX;
+use bellwether_protocol::ids::QueueId;
+use bellwether_shard::telemetry::memory::{Pool, Upload};
+use bytes::Bytes;
+
+use super::Channel;
+use super::routes::{Address, Flushed, Lookup};
+use crate::connection::Context;
+use bellwether_frontends_common::errors::{precondition, refused};
+use bellwether_frontends_common::outbound::{Message, Receipt, Route};
+use bellwether_frontends_common::senders::Settling;
+
+/// The class and method of `basic.publish`.
+const PUBLISH: (u16, u16) = (60, 40);
+/// The same, as a method frame begins with it.
+const PUBLISH_PREFIX: [u8; 4] = [0, 60, 0, 40];
+/// How often a channel that waits for memory checks it.
+const MEMORY_CHECK_INTERVAL: Duration = Duration::from_millis(20);
+/// How far the pool for large frames may be exceeded by connections that interleave bodies on
+/// several channels. They cannot wait, because the bodies that they have begun would wait too.
+const INTERLEAVE_FACTOR: u64 = 3;
+/// How often a body beyond that pool checks whether it may go on.
+const OVERDRAFT_CHECK_INTERVAL: Duration = Duration::from_millis(200);
+/// How long a body waits for memory before its client gets `connection.blocked`.
+const ANNOUNCE_WAIT_AFTER: Duration = Duration::from_millis(500);
+/// Minimum transfer rate of a body, on top of the frame timeout.
+const BODY_BYTES_PER_SECOND: u64 = 256 * 1024;
+
+/// The message that a channel is receiving.
+#[derive(Default)]
+pub(super) struct Incoming {
+    expected: Expected,
+    /// The properties of the latest message. Most producers send the same ones every time.
+    properties: Option<Arc<Properties>>,
+    waiting: Option<WaitingBody>,
+}
+
+/// A body that waits for memory.
+struct WaitingBody {
+    upload: Upload,
+    since: Instant,
+    /// Set once the client is to be told.
+    _announced: Option<Arc<()>>,
+}
+
+#[derive(Default)]
+enum Expected {
+    #[default]
+    Method,
+    Header(Arc<Address>),
+    Body(Publish, usize),
+    /// The rest of a body that spans several frames.
+    More(Box<PartialBody>),
+}
+
+struct PartialBody {
+    publish: Publish,
+    size: usize,
+    received: Vec<u8>,
+    deadline: Instant,
+    /// Set if it did not fit into the pool.
+    overdraft_check_at: Option<Instant>,
+    _reserved: Upload,
+    _counted: Arc<()>,
+}
+
+struct Properties {
+    encoded: Box<[u8]>,
+    imported: Imported,
+}
+
+/// A routed message, without its body.
+pub(super) struct Publish {
+    address: Arc<Address>,
+    route: Arc<Route>,
+    properties: Arc<Properties>,
+    permit: MessagePermit,
+}
+
+impl Publish {
+    /// The queues that the message was routed to when it arrived.
+    pub fn queues(&self) -> &[QueueId] {
+        &self.route.queues
+    }
+
+    pub fn is_deduplicated(&self) -> bool {
+        !self.route.deduplicating.is_empty()
+    }
+
+    /// Approximate memory, for a transaction that holds it.
+    pub fn bytes(&self) -> usize {
+        let headers = self.properties.imported.headers.as_ref().map_or(0, Bytes::len);
+        size_of::<Properties>() + self.properties.encoded.len() + headers
+    }
+}
+
+impl Incoming {
+    pub fn deadline(&self) -> Option<Instant> {
+        match &self.expected {
+            Expected::More(partial) => Some(partial.overdraft_check_at.unwrap_or(partial.deadline)),
+            Expected::Method | Expected::Header(_) | Expected::Body(..) => None,
+        }
+    }
+}
+
+impl Channel {
+    /// Handles a frame of an open channel.
+    pub(super) fn handle_open(&mut self, frame: Frame, cx: &mut Context) -> Result<(), Exception> {
+        let unexpected = |text: &str| Err(Exception::new(ReplyCode::UnexpectedFrame, text));
+        match (std::mem::take(&mut self.incoming.expected), frame) {
+            (Expected::Method, Frame::Method { payload, .. })
+                if payload.starts_with(&PUBLISH_PREFIX) =>
+            {
+                self.begin_publish(payload, cx)
+            }
+            (Expected::Method, Frame::Method { payload, .. }) => {
+                self.handle_method(Method::decode(payload)?, cx)
+            }
+            (Expected::Header(address), Frame::Header { payload, .. }) => {
+                self.handle_header(address, payload, cx)
+            }
+            (Expected::Body(publish, size), Frame::Body { payload, .. })
+                if payload.len() == size =>
+            {
+                self.accept(publish, &payload, cx)
+            }
+            (Expected::Body(publish, size), Frame::Body { payload, .. }) => {
+                self.begin_partial_body(publish, size, payload, cx)
+            }
+            (Expected::More(partial), Frame::Body { payload, .. }) => {
+                self.extend_body(partial, &payload, cx)
+            }
+            (Expected::Method, _) => {
+                unexpected("expected method frame, got non method frame instead")
+            }
+            (Expected::Header(_), _) => unexpected(
+                "expected content header for class 60, got non content header frame instead",
+            ),
+            (Expected::Body(..) | Expected::More(_), _) => {
+                unexpected("expected content body, got non content body frame instead")
+            }
+        }
+    }
+
+    /// Passes on the collected settles, if a publish on another channel may be judged by them.
+    pub(crate) fn share_settles(&mut self, cx: &Context) {
+        self.consumers.send_deduplicated_settles(&cx.client.service.catalog);
+    }
+
+    fn begin_publish(&mut self, payload: Bytes, cx: &mut Context) -> Result<(), Exception> {
+        self.method = PUBLISH;
+        let frame = |payload| Frame::Method { channel: 0, payload };
+        cx.blocked_by_memory = cx.client.admission.must_wait_for_memory(|| cx.has_partial_body());
+        // Reading pauses at the credit, but one read can fan out to far more than that.
+        if cx.blocked_by_memory || cx.outbound.bytes() > 2 * cx.limits().producer_credit_bytes {
+            self.retry_after(frame(payload), cx, check_memory_later());
+            return Ok(());
+        }
+        let caught_up = self.is_caught_up.then_some(&self.flushed);
+        match cx.routes.look_up(&payload, caught_up, &mut cx.client)? {
+            Lookup::Found(address) => self.incoming.expected = Expected::Header(address),
+            Lookup::Unknown { exchange, key, mandatory, server_named } => {
+                let flushed = Flushed::pending(server_named.into_iter().collect());
+                let client = cx.client.clone();
+                let is_silent = self.is_silent(mandatory);
+                self.retry_caught_up((frame(payload), flushed), cx, async move {
+                    if !exchange.is_default() {
+                        client.find_exchange(&exchange).await.map(|_| true)
+                    } else if is_silent {
+                        client.wait_for_queues(Some(&key), server_named.as_slice()).await
+                    } else {
+                        Ok(client.catch_up_on_queues(server_named.as_slice()).await)
+                    }
+                });
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether the client would not learn that a publish was refused.
+    fn is_silent(&self, mandatory: bool) -> bool {
+        !mandatory && !self.confirms.enabled && self.transaction.is_none()
+    }
+
+    fn handle_header(
+        &mut self,
+        mut address: Arc<Address>,
+        payload: Bytes,
+        cx: &mut Context,
+    ) -> Result<(), Exception> {
+        let ContentHeader { body_size, properties } = ContentHeader::decode(payload.clone())?;
+        let properties = self.import(&properties)?;
+        let missing = address.missing_server_named(&properties.imported, &cx.client);
+        let is_flushed = missing.is_empty() || (self.is_caught_up && self.flushed.covers(&missing));
+        if !is_flushed {
+            let is_silent = self.is_silent(address.mandatory);
+            self.incoming.expected = Expected::Header(address);
+            let retry = (Frame::Header { channel: 0, payload }, Flushed::pending(missing.clone()));
+            let client = cx.client.clone();
+            let catch_up = async move {
+                if is_silent {
+                    client.wait_for_queues(None, &missing).await
+                } else {
+                    Ok(client.catch_up_on_queues(&missing).await)
+                }
+            };
+            self.retry_caught_up(retry, cx, catch_up);
+            return Ok(());
+        }
+        let mut route = address.route_message(&properties.imported, &mut cx.client)?;
+        let Imported { headers, user_id, .. } = &properties.imported;
+        let outline = MessageOutline {
+            headers: headers.as_ref(),
+            user_id: user_id.as_ref(),
+            body_bytes: body_size,
+        };
+        let permit = cx.client.admission.message(outline, &route.queues).map_err(refused)?;
+        // A confirm would claim that a queue which may exist has stored the message (G1).
+        if !missing.is_empty() && !self.flushed.is_written {
+            address = address.refused(&cx.client);
+            route = Arc::clone(&address.route);
+        }
+        let publish = Publish { address, route, properties, permit };
+        match body_size as usize {
+            0 => return self.accept(publish, &[], cx),
+            size => self.incoming.expected = Expected::Body(publish, size),
+        }
+        Ok(())
+    }
+
+    /// Converts a message's properties, unless they equal the previous message's.
+    fn import(&mut self, encoded: &Bytes) -> Result<Arc<Properties>, Exception> {
+        if let Some(last) = &self.incoming.properties
+            && *last.encoded == encoded[..]
+            && !last.imported.direct_reply
+        {
+            return Ok(Arc::clone(last));
+        }
+        let reply_address = self.consumers.reply_address();
+        let mut imported = message::import(encoded, reply_address)?;
+        if imported.direct_reply && reply_address.is_none() {
+            return Err(precondition("fast reply consumer does not exist"));
+        }
+        // A slice would keep the whole read buffer allocated.
+        imported.user_id = imported.user_id.map(|user| Bytes::copy_from_slice(&user));
+        let properties = Arc::new(Properties { encoded: encoded[..].into(), imported });
+        Ok(Arc::clone(self.incoming.properties.insert(properties)))
+    }
+
+    /// Reserves memory for the whole body, so that bodies in progress cannot block each other.
+    fn begin_partial_body(
+        &mut self,
+        publish: Publish,
+        size: usize,
+        payload: Bytes,
+        cx: &mut Context,
+    ) -> Result<(), Exception> {
+        let (mut upload, since) = match self.incoming.waiting.take() {
+            Some(waiting) => (waiting.upload, waiting.since),
+            None => (cx.uploader.begin(), cx.now),
+        };
+        let fits = upload.reserve(size as u64);
+        if !fits && !cx.has_partial_body() {
+            let is_long_wait = cx.now >= since + ANNOUNCE_WAIT_AFTER;
+            let _announced = is_long_wait.then(|| Arc::clone(&cx.waiting_bodies));
+            self.incoming.waiting = Some(WaitingBody { upload, since, _announced });
+            self.incoming.expected = Expected::Body(publish, size);
+            self.retry_after(Frame::Body { channel: 0, payload }, cx, check_memory_later());
+            return Ok(());
+        }
+        if !fits {
+            let memory = &cx.client.service.metrics.memory;
+            let is_far_beyond = |pool| memory.held(Pool::Frames).get() > pool * INTERLEAVE_FACTOR;
+            if memory.limit_of(Pool::Frames).is_some_and(is_far_beyond) || !may_overdraw(cx) {
+                return Err(too_many_bodies());
+            }
+            upload.overdraw(size as u64);
+        }
+        let transfer = Duration::from_secs(size as u64 / BODY_BYTES_PER_SECOND);
+        let partial = PartialBody {
+            publish,
+            size,
+            received: Vec::new(),
+            deadline: cx.now + cx.limits().bounds.frame_timeout + transfer,
+            overdraft_check_at: (!fits).then_some(cx.now + OVERDRAFT_CHECK_INTERVAL),
+            _reserved: upload,
+            _counted: Arc::clone(&cx.partial_bodies),
+        };
+        self.extend_body(Box::new(partial), &payload, cx)
+    }
+
+    fn extend_body(
+        &mut self,
+        mut partial: Box<PartialBody>,
+        more: &[u8],
+        cx: &mut Context,
+    ) -> Result<(), Exception> {
+        if partial.received.len() + more.len() > partial.size {
+            let text = format!(
+                "the body is longer than the {} bytes that its header announced",
+                partial.size
+            );
+            return Err(Exception::new(ReplyCode::FrameError, text));
+        }
+        partial.received.extend_from_slice(more);
+        if partial.received.len() == partial.size {
+            return self.accept(partial.publish, &partial.received, cx);
+        }
+        self.incoming.expected = Expected::More(partial);
+        Ok(())
+    }
+
+    /// Fails if a body has been incomplete for too long. Time in which the broker did not read does
+    /// not count, unless the body blocks other publishers.
+    pub(super) fn check_content_deadline(&mut self, cx: &Context) -> Result<(), Exception> {
+        let Expected::More(partial) = &mut self.incoming.expected else { return Ok(()) };
+        if let Some(check_at) = &mut partial.overdraft_check_at {
+            *check_at = cx.now + OVERDRAFT_CHECK_INTERVAL;
+            if !may_overdraw(cx) {
+                self.incoming.expected = Expected::Method;
+                return Err(too_many_bodies());
+            }
+        }
+        let deadline_after_pause = cx.health.paused_at() + cx.limits().bounds.frame_timeout;
+        partial.deadline = partial.deadline.max(deadline_after_pause);
+        if cx.now < partial.deadline {
+            return Ok(());
+        }
+        let text = format!("a body of {} bytes was not sent in time (frame-timeout)", partial.size);
+        self.incoming.expected = Expected::Method;
+        Err(Exception::new(ReplyCode::FrameError, text))
+    }
+
+    fn accept(&mut self, publish: Publish, body: &[u8], cx: &mut Context) -> Result<(), Exception> {
+        match &mut self.transaction {
+            Some(transaction) => transaction.add_publish(publish, body, cx)?,
+            None => self.publish(&publish, body, &Settling::default(), cx),
+        }
+        Ok(())
+    }
+
+    pub(super) fn publish(
+        &mut self,
+        publish: &Publish,
+        body: &[u8],
+        settling: &Settling,
+        cx: &mut Context,
+    ) {
+        let Imported { headers, properties, extra_keys, .. } = &publish.properties.imported;
+        let tag = self.confirms.add();
+        let needs_queue = publish.address.mandatory || publish.address.is_uncertain;
+        if let Some(link) = &mut self.link
+            && link.refuses(self.id, &publish.route, needs_queue, cx)
+        {
+            return self.finish_one(tag, false);
+        }
+        let stamp = self.link.as_mut().and_then(|link| link.next_stamp());
+        cx.published.count(body);
+        self.meters.published.add(cx.now, 1);
+        let catalog = &cx.client.service.catalog;
+        let route = &publish.route;
+        let address = cx.client.service.address_for_keys(route, extra_keys);
+        let reaches_nobody = |key| catalog.reaches_nobody(&route.queues, key);
+        if route.queues.is_empty()
+            || (publish.address.mandatory
+                && reaches_nobody(&route.routing_key)
+                && (address.is_none() || extra_keys.iter().all(reaches_nobody)))
+        {
+            cx.exchange_counts.add(&route.exchange, 1, 0, needs_queue);
+            return self.drop_unroutable(publish, body, tag, cx);
+        }
+        cx.exchange_counts.add(&route.exchange, 1, route.queues.len(), needs_queue);
+        if cx.new_targets.last() != route.queues.last() && cx.new_targets.len() < TARGETS_MAX {
+            cx.new_targets.extend(route.queues.iter().take(TARGETS_MAX));
+        }
+        let message = Message {
+            headers: headers.as_deref(),
+            properties: *properties,
+            body,
+            permit: publish.permit,
+        };
+        if publish.is_deduplicated() {
+            self.consumers.send_settles();
+        }
+        let current = cx.client.with_deliveries(route, message.headers, settling);
+        cx.outbound.publish_addressed(
+            cx.now,
+            (self.id, tag),
+            current.as_ref().unwrap_or(route),
+            &message,
+            stamp,
+            address.as_ref(),
+        );
+    }
+
+    /// The return precedes the confirm, as clients expect.
+    fn drop_unroutable(
+        &mut self,
+        publish: &Publish,
+        body: &[u8],
+        tag: Option<u64>,
+        cx: &mut Context,
+    ) {
+        let address = &publish.address;
+        let metrics = &cx.client.service.metrics;
+        if address.is_uncertain {
+            metrics.refused_messages.increment();
+        } else {
+            metrics.unroutable_messages.increment();
+            if self.link.is_some() && cx.capabilities.link_drops {
+                cx.send(self.id, &Method::LinkDropped);
+            }
+        }
+        if address.mandatory {
+            let returned = Method::BasicReturn {
+                reply_code: ReplyCode::NoRoute.number(),
+                reply_text: ReplyCode::NoRoute.name().to_owned(),
+                exchange: publish.route.exchange.to_string(),
+                routing_key: publish.route.routing_key.to_string(),
+            };
+            cx.send(self.id, &returned);
+            encode_content(&mut cx.output, self.id.number, cx.frame_max, body, |out| {
+                out.extend_from_slice(&publish.properties.encoded);
+            });
+        }
+        self.finish_one(tag, !address.is_uncertain);
+    }
+
+    fn finish_one(&mut self, tag: Option<u64>, stored: bool) {
+        let tags = tag.map(|tag| tag..tag + 1).into_iter().collect();
+        self.finish(&Receipt { channel: self.id, messages: 1, tags }, stored);
+    }
+}
+
+fn may_overdraw(cx: &Context) -> bool {
+    cx.client.service.metrics.memory.overdraft.is_within(cx.limits().bounds.frame_timeout)
+}
+
+fn too_many_bodies() -> Exception {
+    let text = "too many large messages are being sent at once (memory-limit)";
+    Exception::new(ReplyCode::ResourceError, text)
+}
+
+async fn check_memory_later() -> Result<(), Exception> {
+    tokio::time::sleep(MEMORY_CHECK_INTERVAL).await;
+    Ok(())
+}

@@ -1,0 +1,340 @@
+//! What all AMQP, MQTT and STOMP connections share, and when the broker closes them.
+
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use arc_swap::ArcSwap;
+use bellwether_admission::{AdmissionLayer, record_publish_spans};
+use bellwether_amqp::{Exception, ReplyCode};
+use bellwether_cluster::config::{Limits, PortProtocol};
+use bellwether_cluster::metadata::session::IncarnationSession;
+use bellwether_cluster::metadata::{Catalog, Declarations};
+use bellwether_cluster::relay::Relay;
+use bellwether_cluster::stats::{ClientCounts, Registry};
+use bellwether_protocol::ids::{BrokerLife, QueueId};
+use bellwether_protocol::names::VirtualHost;
+use bellwether_shard::cluster_time::ClusterTime;
+use bellwether_shard::publish::{LeaderLookup, Leadership, PeerPort, ShardPort};
+use bellwether_shard::retry_floors::RetryFloors;
+use bellwether_shard::telemetry::log_rate_limit::SharedLogRateLimiter;
+use bellwether_shard::telemetry::metrics::Metrics;
+use bellwether_shard::telemetry::traces::Traces;
+use tokio::sync::watch;
+use tokio_util::sync::CancellationToken;
+use tokio_util::task::TaskTracker;
+use tokio_util::task::task_tracker::TaskTrackerToken;
+use tracing::{info, warn};
+
+use super::outbound::{Finished, Outbound, ProducerPool};
+use super::publisher::Publishers;
+use super::topology::Client;
+
+/// How often the broker checks whether it is isolated.
+const ISOLATION_CHECK_INTERVAL: Duration = Duration::from_millis(250);
+/// Consecutive checks that must find it isolated. A broker that was paused reconnects sooner.
+const ISOLATED_CHECKS: u32 = 4;
+/// How long a new connection waits for the catalog to load or catch up.
+const CATALOG_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// How long a broker that is stopping waits for its connections to close.
+const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The parts of the broker that the connections use.
+pub struct Parts {
+    pub traces: Option<Traces>,
+    pub declarations: Declarations,
+    pub shards: Arc<dyn ShardPort>,
+    pub peers: Arc<dyn PeerPort>,
+    pub relay: Relay,
+    pub registry: Arc<Registry>,
+    pub metrics: Arc<Metrics>,
+    pub cluster_time: Arc<ClusterTime>,
+    pub counts: Arc<ClientCounts>,
+    pub retry_floors: Arc<RetryFloors>,
+    pub incarnations: watch::Receiver<Option<IncarnationSession>>,
+}
+
+/// The state that the connections share.
+pub struct Service {
+    pub admission: Arc<AdmissionLayer>,
+    traces: Option<Arc<Traces>>,
+    pub catalog: Catalog,
+    pub declarations: Declarations,
+    pub shards: Arc<dyn ShardPort>,
+    pub peers: Arc<dyn PeerPort>,
+    pub relay: Relay,
+    pub registry: Arc<Registry>,
+    pub metrics: Arc<Metrics>,
+    pub cluster_time: Arc<ClusterTime>,
+    pub counts: Arc<ClientCounts>,
+    pub producers: Arc<ProducerPool>,
+    pub(super) publishers: Publishers,
+    /// Cancelled once the connections of a stopping broker have closed, or have had their time.
+    pub(super) closed: CancellationToken,
+    incarnations: watch::Receiver<Option<IncarnationSession>>,
+    shutdown: CancellationToken,
+    /// Cancelled while the broker is stopping or isolated.
+    closing: Mutex<CancellationToken>,
+    /// The brokers that reach the coordinator, but that this broker cannot reach.
+    partitioned: ArcSwap<Vec<BrokerLife>>,
+    connections: TaskTracker,
+    error_log: SharedLogRateLimiter,
+    refusal_log: SharedLogRateLimiter,
+}
+
+impl Service {
+    /// Connections are closed at `shutdown`.
+    #[must_use]
+    pub fn new(parts: Parts, shutdown: CancellationToken) -> Arc<Service> {
+        let Parts { declarations, shards, peers, relay, registry, metrics, incarnations, .. } =
+            parts;
+        Arc::new(Service {
+            admission: AdmissionLayer::new(declarations.clone(), Arc::clone(&metrics)),
+            traces: parts.traces.map(Arc::new),
+            catalog: declarations.catalog().clone(),
+            declarations,
+            shards,
+            peers,
+            relay,
+            registry,
+            metrics,
+            cluster_time: parts.cluster_time,
+            counts: parts.counts,
+            producers: Arc::new(ProducerPool::new(parts.retry_floors)),
+            publishers: Publishers::default(),
+            closed: CancellationToken::new(),
+            incarnations,
+            closing: Mutex::new(shutdown.child_token()),
+            shutdown,
+            partitioned: ArcSwap::default(),
+            connections: TaskTracker::new(),
+            error_log: SharedLogRateLimiter::default(),
+            refusal_log: SharedLogRateLimiter::default(),
+        })
+    }
+
+    /// Closes and refuses connections while this broker reaches neither the coordinator nor most
+    /// brokers, or is partitioned from all of two or more peers and leads no queue, so that clients
+    /// move to another broker. A cluster's only broker goes on serving.
+    pub async fn watch_isolation(
+        self: Arc<Self>,
+        has_peers: impl Fn() -> bool,
+        partitioned: impl Fn() -> Vec<BrokerLife>,
+    ) {
+        let mut isolated_checks = 0;
+        loop {
+            let interval = tokio::time::sleep(ISOLATION_CHECK_INTERVAL);
+            if self.shutdown.run_until_cancelled(interval).await.is_none() {
+                return;
+            }
+            let is_current = self.catalog.is_current();
+            let live = self.catalog.live_brokers().len();
+            // Without the coordinator, a peer that is still listed may have died.
+            let partitioned = if is_current { partitioned() } else { Vec::new() };
+            let has_several_peers = live > 2;
+            let reaches_no_peer = partitioned.len() + 1 >= live;
+            // A queue that is still led here may confirm alone, and no other broker can serve it.
+            let is_stranded =
+                has_several_peers && reaches_no_peer && !self.catalog.leads_any_queue();
+            self.partitioned.store(Arc::new(partitioned));
+            // Up to three brokers, a connection in either direction makes a majority.
+            let is_in_minority =
+                || !has_peers() || live > 3 && !self.catalog.reaches_most_brokers();
+            let is_isolated = !is_current && live > 1 && is_in_minority();
+            isolated_checks =
+                if is_isolated { ISOLATED_CHECKS.min(isolated_checks + 1) } else { 0 };
+            let mut closing = self.closing_token();
+            let must_close = is_stranded || isolated_checks == ISOLATED_CHECKS;
+            if must_close && !closing.is_cancelled() {
+                warn!("this broker is cut off from its peers; closing its client connections");
+                closing.cancel();
+            } else if !is_stranded && !is_isolated && closing.is_cancelled() {
+                *closing = self.shutdown.child_token();
+            }
+        }
+    }
+
+    /// Fails if a partition separates this broker from the leader of one of these queues, so that
+    /// the client tries another broker. Unreplicated queues do not count: they are down whenever
+    /// their broker is cut off, which must not disconnect the clients of healthy brokers.
+    pub fn check_leaders_reachable(
+        &self,
+        queues: impl Iterator<Item = QueueId>,
+    ) -> Result<(), Exception> {
+        let partitioned = self.partitioned.load();
+        if partitioned.is_empty() {
+            return Ok(());
+        }
+        for id in queues {
+            let Leadership::Led(leader) = self.catalog.leader(id) else { continue };
+            if partitioned.contains(&leader.incarnation)
+                && let Some(queue) = self.catalog.effective_queue(id)
+                && queue.replication().0 > 1
+            {
+                let text = format!(
+                    "this broker cannot reach the leader of queue '{}'; connect to another broker",
+                    queue.name
+                );
+                return Err(Exception::new(ReplyCode::ConnectionForced, text));
+            }
+        }
+        Ok(())
+    }
+
+    /// Whether a connection with `own_bytes` of unconfirmed publishes must stop publishing, because
+    /// it has reached its own limit or the broker has reached the limit of all connections.
+    pub fn has_too_many_publishes(&self, own_bytes: u64, limits: &Limits) -> bool {
+        let all_bytes = self.metrics.publish_bytes_in_flight.get();
+        let is_broker_full = all_bytes > limits.publish_bytes_in_flight_max;
+        own_bytes >= limits.producer_credit_bytes || (own_bytes > 0 && is_broker_full)
+    }
+
+    /// An empty [`Outbound`] for clients' messages.
+    pub fn new_outbound(&self) -> Outbound {
+        Outbound::new(Arc::clone(&self.producers)).with_traces(self.traces.clone())
+    }
+
+    /// The batches that all their queues have answered. Their publish spans end here.
+    pub fn take_finished(&self, outbound: &mut Outbound) -> Vec<Finished> {
+        let mut finished = outbound.take_finished();
+        if let Some(traces) = &self.traces {
+            for batch in &mut finished {
+                let parents = std::mem::take(&mut batch.traced);
+                record_publish_spans(traces, parents, batch.created_at, batch.refusal.is_none());
+            }
+        }
+        finished
+    }
+
+    /// Closes all connections, and waits briefly for their last publishes and acks. Call it while
+    /// the rest of the broker still runs.
+    pub async fn close_connections(&self) {
+        self.shutdown.cancel();
+        self.connections.close();
+        if tokio::time::timeout(CLOSE_TIMEOUT, self.connections.wait()).await.is_err() {
+            info!(
+                connections = self.connections.len(),
+                "some client connections did not close in time"
+            );
+        }
+        self.closed.cancel();
+    }
+
+    fn closing_token(&self) -> MutexGuard<'_, CancellationToken> {
+        self.closing.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// A token of its own for one connection, so that connections share no lock when they poll it.
+    pub fn closing(&self) -> CancellationToken {
+        self.closing_token().child_token()
+    }
+
+    pub fn is_closing_connections(&self) -> bool {
+        self.closing_token().is_cancelled()
+    }
+
+    /// Whether connections are closed because this broker is cut off from its peers.
+    pub fn is_isolated(&self) -> bool {
+        self.is_closing_connections() && !self.shutdown.is_cancelled()
+    }
+
+    pub fn closing_reason(&self) -> Exception {
+        let text = match self.shutdown.is_cancelled() {
+            true => "broker forced connection closure with reason 'shutdown'",
+            false => "this broker is cut off from its cluster; connect to another broker",
+        };
+        Exception::new(ReplyCode::ConnectionForced, text)
+    }
+
+    pub fn incarnation(&self) -> Option<BrokerLife> {
+        self.incarnations.borrow().as_ref().map(|incarnation| incarnation.id)
+    }
+
+    pub fn channel_failed(&self, exception: &Exception, client: &Client) {
+        self.metrics.amqp_channel_errors.increment();
+        self.log("an AMQP channel", &exception.reply_text(), client);
+    }
+
+    /// An AMQP 1.0 link counts as a channel.
+    pub fn link_failed(&self, reason: &str, client: &Client) {
+        self.metrics.amqp_channel_errors.increment();
+        self.log("an AMQP 1.0 link", reason, client);
+    }
+
+    pub fn connection_failed(&self, exception: &Exception, client: &Client) {
+        if !self.shutdown.is_cancelled() {
+            self.metrics.amqp_connection_errors.increment();
+            self.log("an AMQP connection", &exception.reply_text(), client);
+        }
+    }
+
+    /// Counts a connection that this broker closed with an error.
+    pub(super) fn count_error(&self, protocol: PortProtocol) {
+        let errors = match protocol {
+            PortProtocol::Amqp => &self.metrics.amqp_connection_errors,
+            PortProtocol::Mqtt => &self.metrics.mqtt_connection_errors,
+            PortProtocol::Stream => &self.metrics.stream_connection_errors,
+            PortProtocol::Stomp | PortProtocol::WebSocket => &self.metrics.stomp_connection_errors,
+        };
+        errors.increment();
+    }
+
+    /// Logs a refusal of publishes for which the client asked for no confirm.
+    pub fn unconfirmed_refused(&self, reason: &str, client: &Client) {
+        if let Some(times) = self.refusal_log.record() {
+            let user = client.admission.rights().user_name().map(|user| user.as_str());
+            warn!(?reason, user, times, "refused publishes without telling the client why");
+        }
+    }
+
+    pub(super) fn request_refused(&self, reason: &str, client: &Client) {
+        if let Some(times) = self.refusal_log.record() {
+            let user = client.admission.rights().user_name().map(|user| user.as_str());
+            warn!(?reason, user, times, "refused a request without telling the client why");
+        }
+    }
+
+    /// Counts and logs outcomes that apply without some of their annotations.
+    pub fn annotations_dropped(&self, queue: &str, messages: u64, reason: &str) {
+        self.metrics.annotations_dropped.add(messages);
+        if let Some(times) = self.refusal_log.record() {
+            warn!(?queue, reason, times, "a consumer's annotations were not stored in full");
+        }
+    }
+
+    pub(super) fn log(&self, closed: &str, reason: &str, client: &Client) {
+        if let Some(times) = self.error_log.record() {
+            let user = client.admission.rights().user_name().map(|user| user.as_str());
+            info!(?reason, user, times, "closed {closed}");
+        }
+    }
+
+    /// Decides whether a client that has logged in may open `host` now.
+    pub async fn admit(&self, host: &VirtualHost) -> Result<(), Exception> {
+        if self.is_closing_connections() {
+            return Err(self.closing_reason());
+        }
+        let catalog = &self.catalog;
+        let declarations = &self.declarations;
+        if !catalog.is_complete() || !catalog.virtual_host_exists(host) {
+            catalog.try_catch_up(CATALOG_TIMEOUT).await;
+        }
+        if !catalog.is_complete() {
+            let text = "this broker has just started and has not loaded its metadata; try again";
+            return Err(Exception::new(ReplyCode::ConnectionForced, text));
+        }
+        if !catalog.virtual_host_exists(host) || catalog.is_being_deleted(host) {
+            return Err(Exception::new(ReplyCode::NotAllowed, format!("vhost {host} not found")));
+        }
+        declarations
+            .features()
+            .allow_amqp()
+            .await
+            .map_err(|error| Exception::new(ReplyCode::NotAllowed, error.message))
+    }
+
+    /// Makes a broker that is stopping wait for a connection, until the token is dropped.
+    pub fn track_connection(&self) -> TaskTrackerToken {
+        self.connections.token()
+    }
+}

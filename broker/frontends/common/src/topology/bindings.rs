@@ -1,0 +1,147 @@
+//! Binding and unbinding queues and exchanges. The reply waits until every broker routes by the
+//! change.
+
+use bellwether_admission::AdmittedRequest;
+use bellwether_amqp::{Exception, Method, ReplyCode, Table, binding_arguments};
+use bellwether_coordinator::records::FEATURE_LEVEL_REQUEUE_CAUSES;
+use bellwether_protocol::arguments::Arguments;
+use bellwether_protocol::client::{Binding, Destination, Request};
+use bellwether_protocol::error::ErrorCode;
+use bellwether_protocol::federation::BOUND_FROM;
+
+use super::exchanges::named_exchange;
+use super::{Client, with_retries};
+use crate::errors::{self, exception, not_found, queue_name};
+
+impl Client {
+    pub(super) async fn change_binding(&self, method: Method) -> Result<Method, Exception> {
+        let queue = |name: &str| queue_name(name).map(Destination::Queue);
+        let exchange = |name: &str| named_exchange(name).map(Destination::Exchange);
+        let (source, destination, key, arguments, reply) = match &method {
+            Method::QueueBind { queue: name, exchange, routing_key, arguments, .. } => {
+                (exchange, queue(name)?, routing_key, arguments, Method::QueueBindOk)
+            }
+            Method::QueueUnbind { queue: name, exchange, routing_key, arguments } => {
+                (exchange, queue(name)?, routing_key, arguments, Method::QueueUnbindOk)
+            }
+            Method::ExchangeBind { destination, source, routing_key, arguments, .. } => {
+                (source, exchange(destination)?, routing_key, arguments, Method::ExchangeBindOk)
+            }
+            Method::ExchangeUnbind { destination, source, routing_key, arguments, .. } => {
+                (source, exchange(destination)?, routing_key, arguments, Method::ExchangeUnbindOk)
+            }
+            other => {
+                let text = format!("unexpected method {}", other.name());
+                return Err(Exception::new(ReplyCode::CommandInvalid, text));
+            }
+        };
+        let binding = Binding {
+            exchange: named_exchange(source)?,
+            destination,
+            routing_key: errors::routing_key(key)?,
+            arguments: Arguments::default(),
+        };
+        let admitted = self.admit(Request::Bind(binding.clone())).await?;
+        match reply {
+            Method::QueueBindOk | Method::ExchangeBindOk => {
+                self.bind(admitted, binding, arguments).await?
+            }
+            _ => self.unbind(admitted, binding, arguments).await?,
+        }
+        Ok(reply)
+    }
+
+    async fn bind(
+        &self,
+        admitted: AdmittedRequest,
+        binding: Binding,
+        arguments: &Table,
+    ) -> Result<(), Exception> {
+        let Some(mut binding) = self.resolve(binding, arguments).await? else { return Ok(()) };
+        let catalog = &self.service.catalog;
+        let declarations = &self.service.declarations;
+        if let Some(queue) = binding.destination.queue().and_then(|name| self.deferred_queue(name))
+        {
+            self.finish_create(queue, Some(&binding)).await?;
+        } else {
+            binding = catalog.binding_to_store(&self.host, binding);
+        }
+        if catalog.has_binding(&self.host, &binding) {
+            self.ensure_current().await?;
+        }
+        if !catalog.has_binding(&self.host, &binding) {
+            let bind = || declarations.bind(&self.host, &binding);
+            admitted.execute(|_| with_retries(bind)).await.map_err(exception)?;
+        } else if !catalog.is_connected() {
+            return Ok(());
+        }
+        // Also for an existing binding: the client that created it may still be waiting for this.
+        self.service.relay.propagate_with(&catalog.request_to_load(&self.host, &binding)).await;
+        Ok(())
+    }
+
+    /// As in RabbitMQ, it is no error if the binding or either of its ends does not exist.
+    async fn unbind(
+        &self,
+        admitted: AdmittedRequest,
+        binding: Binding,
+        arguments: &Table,
+    ) -> Result<(), Exception> {
+        let binding = match self.resolve(binding, arguments).await {
+            Ok(Some(binding)) => binding,
+            Err(error) if error.code != ReplyCode::NotFound => return Err(error),
+            Ok(None) | Err(_) => return Ok(()),
+        };
+        // Chosen once, so that a retry cannot remove a further binding.
+        let implied = self.service.catalog.implied_by_unbind(&self.host, &binding);
+        let declarations = &self.service.declarations;
+        let unbind = || async {
+            declarations.unbind(&self.host, &binding).await?;
+            match &implied {
+                Some(implied) => declarations.unbind(&self.host, implied).await,
+                None => Ok(()),
+            }
+        };
+        match admitted.execute(|_| with_retries(unbind)).await {
+            Ok(()) => self.service.relay.propagate().await,
+            Err(error)
+                if matches!(error.code, ErrorCode::NoSuchQueue | ErrorCode::NoSuchExchange) => {}
+            Err(error) => return Err(exception(error)),
+        }
+        Ok(())
+    }
+
+    /// Checks both ends and adds the arguments. `None` for a legal binding that can route nothing.
+    async fn resolve(
+        &self,
+        binding: Binding,
+        arguments: &Table,
+    ) -> Result<Option<Binding>, Exception> {
+        let missing = |name: &str| not_found("exchange", name, &self.host);
+        let has_older_broker = || {
+            let live = self.service.catalog.live_brokers();
+            live.iter().any(|broker| broker.feature_level < FEATURE_LEVEL_REQUEUE_CAUSES)
+        };
+        let source = self.find_exchange(&binding.exchange).await?;
+        let (source, _) = source.ok_or_else(|| missing(binding.exchange.as_str()))?;
+        match &binding.destination {
+            // The bind writes such a queue together with its binding.
+            Destination::Queue(name) if self.deferred_queue(name).is_some() => {}
+            Destination::Queue(name) => drop(self.usable_queue(name).await?),
+            // An older broker cannot store such a binding. It routes nothing.
+            Destination::Exchange(name) if *name == binding.exchange && has_older_broker() => {
+                return Ok(None);
+            }
+            Destination::Exchange(name) => {
+                self.find_exchange(name).await?.ok_or_else(|| missing(name.as_str()))?;
+            }
+        }
+        let mut arguments = arguments.clone();
+        if arguments.get(BOUND_FROM).is_some() && !self.service.catalog.supports_links() {
+            // An older broker could not unbind it.
+            arguments.remove(BOUND_FROM);
+        }
+        let arguments = binding_arguments(source.kind, &arguments)?;
+        Ok(arguments.map(|arguments| Binding { arguments, ..binding }))
+    }
+}

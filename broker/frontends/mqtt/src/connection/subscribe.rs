@@ -1,0 +1,140 @@
+//! SUBSCRIBE and UNSUBSCRIBE. Each is answered only after the topic log has committed it.
+
+use std::sync::Arc;
+
+use bellwether_mqtt::{Error, Reason, RetainHandling as Requested, Subscribe, SubscriptionOptions};
+use bellwether_topics::{Filter, RetainHandling, Subscription};
+
+use super::Connection;
+use crate::errors::of_broker;
+use bellwether_frontends_topics::FilterChange;
+
+/// A SUBSCRIBE, or an UNSUBSCRIBE with its packet id.
+pub(super) enum Change {
+    Subscribe(Subscribe),
+    Unsubscribe(u16, Vec<String>),
+}
+
+/// A subscription, or why it is not permitted.
+type Checked = Result<(Subscription, RetainHandling), Error>;
+
+/// An answer that waits for the topic log.
+enum Owed {
+    Suback(u16, Vec<Checked>),
+    Unsuback(u16, Vec<String>),
+}
+
+impl Change {
+    pub fn has_filter(&self, is_wanted: impl Fn(&str) -> bool) -> bool {
+        match self {
+            Change::Subscribe(packet) => packet.filters.iter().any(|(filter, _)| is_wanted(filter)),
+            Change::Unsubscribe(_, filters) => filters.iter().any(|filter| is_wanted(filter)),
+        }
+    }
+}
+
+impl Owed {
+    fn filter_change(&self) -> Option<FilterChange> {
+        match self {
+            Owed::Suback(_, checked) => {
+                let permitted: Vec<_> = checked.iter().flatten().cloned().collect();
+                (!permitted.is_empty()).then_some(FilterChange::Subscribe(permitted))
+            }
+            Owed::Unsuback(_, filters) => {
+                Some(FilterChange::Unsubscribe(filters.iter().cloned().map(Filter::Mqtt).collect()))
+            }
+        }
+    }
+}
+
+impl Connection {
+    pub(super) fn change_subscriptions(&mut self, changes: Vec<Change>) {
+        let owed: Vec<_> = changes.into_iter().map(|change| self.check_change(change)).collect();
+        let changes = owed.iter().filter_map(Owed::filter_change).collect();
+        let session = Arc::clone(&self.session);
+        self.requests.awaits_suback = owed.iter().any(|it| matches!(it, Owed::Suback(..)));
+        self.start(async move { session.change(changes).await }, move |this, results| {
+            let results = &mut results.map_err(of_broker)?.into_iter();
+            for answer in owed {
+                match answer {
+                    Owed::Suback(id, checked) => this.subscribed(id, checked, results)?,
+                    Owed::Unsuback(id, filters) => {
+                        this.unsubscribed(id, &filters, results.by_ref())
+                    }
+                }
+            }
+            this.requests.awaits_suback = false;
+            // Otherwise a series of SUBSCRIBEs would pause the deliveries until its end.
+            this.deliver();
+            Ok(())
+        });
+    }
+
+    fn check_change(&self, change: Change) -> Owed {
+        let Subscribe { id, subscription_id, filters } = match change {
+            Change::Subscribe(subscribe) => subscribe,
+            Change::Unsubscribe(id, filters) => return Owed::Unsuback(id, filters),
+        };
+        let check = |(filter, mut options): (String, SubscriptionOptions)| {
+            self.permissions.check_filter(&filter)?;
+            // A bridge would send its own messages back, and must know which ones to retain.
+            if self.requests.is_bridge {
+                options.no_local = !filter.starts_with("$share/");
+                options.retain_as_published = true;
+            }
+            Ok(subscription(filter, options, subscription_id))
+        };
+        Owed::Suback(id, filters.into_iter().map(check).collect())
+    }
+
+    /// Fails if a subscription has lost its permission meanwhile.
+    fn subscribed(
+        &mut self,
+        id: u16,
+        checked: Vec<Checked>,
+        stored: &mut impl Iterator<Item = bool>,
+    ) -> Result<(), Error> {
+        let mut granted = Vec::new();
+        let mut refusal = None;
+        for one in checked {
+            match one {
+                Ok((subscription, retained)) if stored.next() == Some(true) => {
+                    self.permissions.add(subscription.filter.as_str())?;
+                    self.sys.subscribe(&subscription, retained);
+                    granted.push(Ok(subscription.qos));
+                }
+                Ok(_) => granted.push(Err(Reason::QuotaExceeded)),
+                Err(error) => {
+                    granted.push(Err(error.reason));
+                    refusal.get_or_insert(error);
+                }
+            }
+        }
+        self.encoder.suback(&mut self.transport.output, id, &granted, refusal.as_ref());
+        Ok(())
+    }
+
+    fn unsubscribed(&mut self, id: u16, filters: &[String], existed: impl Iterator<Item = bool>) {
+        let existed: Vec<_> = existed.take(filters.len()).collect();
+        self.encoder.unsuback(&mut self.transport.output, id, &existed);
+        for filter in filters {
+            self.permissions.remove(filter);
+            self.sys.unsubscribe(filter);
+        }
+    }
+}
+
+fn subscription(
+    filter: String,
+    options: SubscriptionOptions,
+    id: Option<u32>,
+) -> (Subscription, RetainHandling) {
+    let SubscriptionOptions { max_qos, no_local, retain_as_published, retain_handling } = options;
+    let retained = match retain_handling {
+        Requested::SendAtSubscribe => RetainHandling::Always,
+        Requested::SendAtSubscribeIfNotExist => RetainHandling::IfNew,
+        Requested::DoNotSend => RetainHandling::Never,
+    };
+    let (filter, qos) = (Filter::Mqtt(filter), max_qos as u8);
+    (Subscription { filter, qos, no_local, retain_as_published, id }, retained)
+}

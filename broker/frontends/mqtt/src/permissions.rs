@@ -1,0 +1,179 @@
+//! The permissions that a connection needs for longer than one packet: those for its subscriptions,
+//! their messages and its will.
+
+use std::collections::BTreeSet;
+
+use bellwether_admission::Admission;
+use bellwether_cluster::auth::{ResourceKind, Rights, Users};
+use bellwether_mqtt::{Error, topic};
+use bellwether_protocol::error::{ErrorBody, ErrorCode};
+use bellwether_protocol::names::{ExchangeName, RoutingKey};
+use bellwether_topics::{ForeignSession, Message};
+
+use super::errors::of_admission;
+use bellwether_frontends_topics::Claimant;
+
+#[derive(Clone)]
+pub(super) struct Permissions {
+    admission: Admission,
+    exchange: ExchangeName,
+    will: Option<RoutingKey>,
+    /// The session's filters, all of which are permitted. The topic log limits their number.
+    filters: BTreeSet<String>,
+    /// Those of them with a dot.
+    dotted: BTreeSet<String>,
+    reads_every_topic: bool,
+}
+
+impl Permissions {
+    pub fn new(
+        admission: &Admission,
+        exchange: &ExchangeName,
+        will: Option<RoutingKey>,
+    ) -> Permissions {
+        Permissions {
+            admission: admission.clone(),
+            exchange: exchange.clone(),
+            will,
+            filters: BTreeSet::new(),
+            dotted: BTreeSet::new(),
+            reads_every_topic: reads_every_topic(admission.rights(), exchange),
+        }
+    }
+
+    /// Empty for the guest of a development cluster.
+    pub fn user_name(&self) -> String {
+        self.admission.rights().user_name().map(ToString::to_string).unwrap_or_default()
+    }
+
+    pub fn exchange(&self) -> &ExchangeName {
+        &self.exchange
+    }
+
+    /// Applies the user's new rights. Fails if the will or a subscription is no longer permitted.
+    pub fn update(&mut self, admission: &Admission) -> Result<(), Error> {
+        self.admission = admission.clone();
+        self.reads_every_topic = reads_every_topic(admission.rights(), &self.exchange);
+        self.check_will()?;
+        self.filters.iter().try_for_each(|filter| self.check_filter(filter))
+    }
+
+    pub fn check_will(&self) -> Result<(), Error> {
+        let Some(key) = &self.will else { return Ok(()) };
+        self.admission.address(&self.exchange, key).map(drop).map_err(of_admission)
+    }
+
+    /// Keeps the will only if its permission outlasts the login (MQTT-3.1.2-8).
+    pub fn log_out(&mut self, users: Option<&Users>, reason: &str) {
+        match users.and_then(|users| self.admission.after_logout(users, reason)) {
+            Some(admission) => self.admission = admission,
+            None => self.will = None,
+        }
+    }
+
+    /// Returns whether there was a will.
+    pub fn forget_will(&mut self) -> bool {
+        self.will.take().is_some()
+    }
+
+    pub fn has_permitted_will(&self) -> bool {
+        self.will.is_some() && self.check_will().is_ok()
+    }
+
+    /// Adds a filter if it is permitted. Returns whether it is new.
+    pub fn add(&mut self, filter: &str) -> Result<bool, Error> {
+        self.check_filter(filter)?;
+        if filter.contains('.') {
+            self.dotted.insert(filter.to_owned());
+        }
+        Ok(self.filters.insert(filter.to_owned()))
+    }
+
+    pub fn remove(&mut self, filter: &str) {
+        self.filters.remove(filter);
+        self.dotted.remove(filter);
+    }
+
+    /// A session may still hold messages from a subscription that has lost its permission.
+    pub fn may_receive(&self, message: &Message) -> bool {
+        if self.reads_every_topic {
+            return true;
+        }
+        let content = &message.content;
+        let extra_keys = content.extra_keys().iter().filter_map(|key| RoutingKey::new(key).ok());
+        let may_read = |key: RoutingKey| {
+            self.admission.rights().may_subscribe(&self.exchange, &key).is_ok()
+                || self.filters.iter().any(|it| topic::spelled_as(it, key.as_str()).is_some())
+        };
+        std::iter::once(content.whole_key()).chain(extra_keys).any(may_read)
+            || self.has_filter_for(&message.topic)
+    }
+
+    /// The topic for a routing key that has matched a filter with dots. Client libraries
+    /// discard a message whose topic matches none of their filters.
+    pub fn respelled_topic(&self, message: &Message) -> Option<String> {
+        if self.dotted.is_empty() || message.content.has_exact_topic() {
+            return None;
+        }
+        let key = message.content.routing_key.as_str();
+        let respelled = self.dotted.iter().find_map(|filter| topic::spelled_as(filter, key))?;
+        let is_left_out = |filter: &String| {
+            topic::matches(filter, &message.topic) && !topic::matches(filter, &respelled)
+        };
+        if self.filters.iter().any(is_left_out) { None } else { Some(respelled) }
+    }
+
+    fn has_filter_for(&self, topic: &str) -> bool {
+        self.filters.iter().any(|filter| topic::matches(filter, topic))
+    }
+
+    pub fn check_filter(&self, filter: &str) -> Result<(), Error> {
+        self.admission.subscribe(&self.exchange, &topic::binding_key(filter)?).map_err(of_admission)
+    }
+
+    fn check_takeover(
+        &self,
+        client_id: &str,
+        read_keys: &[RoutingKey],
+        will_key: Option<&RoutingKey>,
+    ) -> Result<(), ErrorBody> {
+        let decision = self.admission.rights().may_take_over_session(read_keys, will_key);
+        self.admission.permit("take over session", &client_id, decision).map_err(|it| it.error)
+    }
+}
+
+impl Claimant for Permissions {
+    fn claim_session(
+        &mut self,
+        client_id: &str,
+        session: &ForeignSession,
+    ) -> Result<(), ErrorBody> {
+        let mut keys = Vec::new();
+        for filter in &session.filters {
+            // Only an edited backup can hold a filter without a key.
+            let key = topic::binding_key(filter.as_str());
+            keys.push(
+                key.map_err(|error| ErrorBody::not_done(ErrorCode::AccessRefused, error.text))?,
+            );
+        }
+        self.check_takeover(client_id, &keys, session.will_key.as_ref())?;
+        self.filters.extend(session.filters.iter().map(|filter| filter.as_str().to_owned()));
+        Ok(())
+    }
+
+    fn reads_every_topic(&self) -> bool {
+        self.reads_every_topic
+    }
+
+    fn claim_message(&self, client_id: &str, message: &Message) -> Result<(), ErrorBody> {
+        if self.may_receive(message) {
+            return Ok(());
+        }
+        self.check_takeover(client_id, &[message.content.whole_key()], None)
+    }
+}
+
+fn reads_every_topic(rights: &Rights, exchange: &ExchangeName) -> bool {
+    !rights.depends_on_key(exchange)
+        && rights.may_read_named(ResourceKind::Exchange, exchange.as_str()).is_ok()
+}

@@ -1,0 +1,49 @@
+//! The broker at the other end of a relay connection. Once its coordinator session has expired, its
+//! consumers must soon release their messages (guarantee G13), so it may be silent only briefly.
+
+use std::time::Duration;
+
+use bellwether_coordinator::records::FEATURE_LEVEL_REQUEUE_CAUSES;
+
+use crate::Service;
+
+/// How long the relay connection of a broker without a coordinator session may be silent. A broker
+/// that has only lost the coordinator sends heartbeats more often, and keeps its consumers.
+const EXPIRED_RELAY_SILENCE_MAX: Duration = Duration::from_millis(1500);
+
+/// The same for a connection from this broker, which is evidently not frozen and sends itself few
+/// heartbeats.
+const LOCAL_RELAY_SILENCE_MAX: Duration = Duration::from_secs(3600);
+
+/// What the catalog last showed of that broker. On a client's connection it never expires.
+#[derive(Default)]
+pub(super) struct RelayOrigin {
+    /// Whether the broker's release sends heartbeats often enough to tell it from a frozen one.
+    beats_often: bool,
+    is_expired: bool,
+}
+
+impl RelayOrigin {
+    /// Reads the catalog. Call it after each change of the catalog.
+    pub fn refresh(&mut self, service: &Service) {
+        let Some(origin) = service.relay_origin else { return };
+        let live = service.catalog.live_brokers();
+        let record = live.iter().find(|record| record.incarnation.broker == origin);
+        if let Some(record) = record {
+            self.beats_often = record.feature_level >= FEATURE_LEVEL_REQUEUE_CAUSES;
+        }
+        self.is_expired = record.is_none() && self.beats_often;
+    }
+
+    pub fn is_expired(&self) -> bool {
+        self.is_expired
+    }
+
+    /// How long the connection may be silent.
+    pub fn silence_max(&self, service: &Service) -> Duration {
+        if service.relay_origin == Some(service.catalog.me()) {
+            return LOCAL_RELAY_SILENCE_MAX;
+        }
+        if self.is_expired { EXPIRED_RELAY_SILENCE_MAX } else { service.heartbeat * 2 }
+    }
+}
