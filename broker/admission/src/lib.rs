@@ -8,6 +8,7 @@
 //! - A request is admitted once. Retries, transfers, settles and acknowledgements do not come here,
 //!   so no refusal concerns a stored message (G4) or blocks a drain.
 //! - Permissions are checked first, so that a refusal does not reveal what exists.
+//! - The layer only decides. It reads the metadata, and changes none of it.
 
 mod audit;
 mod audit_event;
@@ -15,7 +16,6 @@ mod connect;
 mod consume;
 mod names;
 mod ownership;
-mod partitions;
 mod publish;
 mod request;
 mod user_id;
@@ -31,9 +31,8 @@ use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::names::VirtualHost;
 use bellwether_shard::telemetry::metrics::Metrics;
 pub use consume::Reads;
-pub use names::{built_in_exchange, is_reserved, is_retyped, retyped_built_ins, store_built_in};
+pub use names::{built_in_exchange, is_reserved, is_retyped, retyped_built_ins};
 pub use ownership::OwnedQueue;
-pub use partitions::PartitionedDeclaration;
 pub use publish::{AddressPermit, MessageOutline, MessagePermit, record_publish_spans};
 pub use request::{AdmittedRequest, RequestPermit};
 
@@ -168,6 +167,7 @@ impl Admission {
         self.rights().host()
     }
 
+    /// Only to ask whether the creation of a queue is still deferred.
     fn declarations(&self) -> &Declarations {
         &self.connection.layer.declarations
     }

@@ -3,10 +3,10 @@
 //! permissions and MQTT sessions depend on them. Only native clients may create other `amq.` names.
 
 use bellwether_amqp::STANDARD_EXCHANGES;
-use bellwether_cluster::metadata::{Catalog, Declarations, declared_type};
+use bellwether_cluster::metadata::{Catalog, declared_type};
 use bellwether_coordinator::records::AmqpDeclaration;
 use bellwether_protocol::client::{self, ExchangeOptions};
-use bellwether_protocol::error::{ErrorBody, ErrorCode};
+use bellwether_protocol::error::ErrorCode;
 use bellwether_protocol::names::{ExchangeName, QueueName, VirtualHost};
 
 use crate::{Admission, Refusal, Rule, WayIn};
@@ -26,20 +26,6 @@ pub fn is_reserved(name: &str) -> bool {
 pub fn built_in_exchange(name: &ExchangeName) -> Option<ExchangeOptions> {
     let (_, kind, internal) = STANDARD_EXCHANGES.into_iter().find(|one| one.0 == name.as_str())?;
     Some(ExchangeOptions { internal, ..kind.into() })
-}
-
-/// Stores `name` if it is a built-in exchange, and returns whether it was missing. The caller then
-/// waits for the other brokers.
-pub async fn store_built_in(
-    declarations: &Declarations,
-    host: &VirtualHost,
-    name: &ExchangeName,
-) -> Result<bool, ErrorBody> {
-    let Some(options) = built_in_exchange(name) else { return Ok(false) };
-    let durable = AmqpDeclaration { durable: true, ..AmqpDeclaration::default() };
-    let (_, _, created) =
-        Box::pin(declarations.create_exchange(host, name, options, durable)).await?;
-    Ok(created)
 }
 
 /// The first built-in exchanges that an older release has stored with another type.

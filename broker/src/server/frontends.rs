@@ -126,7 +126,6 @@ fn start_sessions(
         peers: cluster.peers.clone(),
         relay: cluster.relay.clone(),
         metrics: process.metrics.clone(),
-        incarnations: cluster.incarnations.clone(),
     };
     let sessions = common::Service::new(parts, process.stop.child_token());
 

@@ -7,7 +7,6 @@ use arc_swap::ArcSwap;
 use bellwether_admission::{AdmissionLayer, record_publish_spans};
 use bellwether_amqp::{Exception, ReplyCode};
 use bellwether_cluster::config::{Limits, PortProtocol};
-use bellwether_cluster::metadata::session::IncarnationSession;
 use bellwether_cluster::metadata::{Catalog, Declarations};
 use bellwether_cluster::relay::Relay;
 use bellwether_cluster::stats::{ClientCounts, Registry};
@@ -19,7 +18,6 @@ use bellwether_shard::retry_floors::RetryFloors;
 use bellwether_shard::telemetry::log_rate_limit::SharedLogRateLimiter;
 use bellwether_shard::telemetry::metrics::Metrics;
 use bellwether_shard::telemetry::traces::Traces;
-use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tokio_util::task::task_tracker::TaskTrackerToken;
@@ -27,7 +25,7 @@ use tracing::{info, warn};
 
 use super::outbound::{Finished, Outbound, ProducerPool};
 use super::publisher::Publishers;
-use super::topology::Client;
+use super::topology::{Client, Topology};
 
 /// How often the broker checks whether it is isolated.
 const ISOLATION_CHECK_INTERVAL: Duration = Duration::from_millis(250);
@@ -51,7 +49,6 @@ pub struct Parts {
     pub cluster_time: Arc<ClusterTime>,
     pub counts: Arc<ClientCounts>,
     pub retry_floors: Arc<RetryFloors>,
-    pub incarnations: watch::Receiver<Option<IncarnationSession>>,
 }
 
 /// The state that the connections share.
@@ -59,6 +56,7 @@ pub struct Service {
     pub admission: Arc<AdmissionLayer>,
     traces: Option<Arc<Traces>>,
     pub catalog: Catalog,
+    pub topology: Topology,
     pub declarations: Declarations,
     pub shards: Arc<dyn ShardPort>,
     pub peers: Arc<dyn PeerPort>,
@@ -71,7 +69,6 @@ pub struct Service {
     pub(super) publishers: Publishers,
     /// Cancelled once the connections of a stopping broker have closed, or have had their time.
     pub(super) closed: CancellationToken,
-    incarnations: watch::Receiver<Option<IncarnationSession>>,
     shutdown: CancellationToken,
     /// Cancelled while the broker is stopping or isolated.
     closing: Mutex<CancellationToken>,
@@ -86,12 +83,12 @@ impl Service {
     /// Connections are closed at `shutdown`.
     #[must_use]
     pub fn new(parts: Parts, shutdown: CancellationToken) -> Arc<Service> {
-        let Parts { declarations, shards, peers, relay, registry, metrics, incarnations, .. } =
-            parts;
+        let Parts { declarations, shards, peers, relay, registry, metrics, .. } = parts;
         Arc::new(Service {
             admission: AdmissionLayer::new(declarations.clone(), Arc::clone(&metrics)),
             traces: parts.traces.map(Arc::new),
             catalog: declarations.catalog().clone(),
+            topology: Topology::new(declarations.clone(), Some(relay.clone())).with_retries(),
             declarations,
             shards,
             peers,
@@ -103,7 +100,6 @@ impl Service {
             producers: Arc::new(ProducerPool::new(parts.retry_floors)),
             publishers: Publishers::default(),
             closed: CancellationToken::new(),
-            incarnations,
             closing: Mutex::new(shutdown.child_token()),
             shutdown,
             partitioned: ArcSwap::default(),
@@ -244,10 +240,6 @@ impl Service {
             false => "this broker is cut off from its cluster; connect to another broker",
         };
         Exception::new(ReplyCode::ConnectionForced, text)
-    }
-
-    pub fn incarnation(&self) -> Option<BrokerLife> {
-        self.incarnations.borrow().as_ref().map(|incarnation| incarnation.id)
     }
 
     pub fn channel_failed(&self, exception: &Exception, client: &Client) {

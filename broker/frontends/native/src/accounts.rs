@@ -151,7 +151,7 @@ async fn execute_put(
         Put::Policy(policy) => declarations.put_policy(host, policy, dry_run).await?,
     };
     if !dry_run && outcome != PutOutcome::Unchanged {
-        service.propagate().await;
+        service.topology.propagate().await;
     }
     Ok(outcome)
 }
@@ -169,7 +169,7 @@ async fn change_parameter(
 
 async fn propagated(service: &Service, outcome: PutOutcome, dry_run: bool) -> AccountResponse {
     if !dry_run && outcome != PutOutcome::Unchanged {
-        service.propagate().await;
+        service.topology.propagate().await;
     }
     AccountResponse::Outcome(outcome)
 }
@@ -182,12 +182,12 @@ async fn delete_virtual_host(
         return Ok(AccountResponse::Deletion { existed: false, finished: true });
     }
     // Every broker must see the marker before it is removed, or its connections would stay open.
-    service.propagate().await;
+    service.topology.propagate().await;
     // The deletion has begun, so no failure means "not done" any more (G11).
     let partial = |error| ErrorBody { outcome: Outcome::Unknown, ..error };
     let finished = work_on_deletion(service, host).await.map_err(partial)?;
     if finished {
-        service.propagate().await;
+        service.topology.propagate().await;
     }
     Ok(AccountResponse::Deletion { existed: true, finished })
 }

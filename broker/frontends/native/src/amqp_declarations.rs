@@ -3,9 +3,10 @@
 use bellwether_amqp::ARGUMENTS_JSON_BYTES_MAX;
 use bellwether_cluster::auth::Rights;
 use bellwether_cluster::metadata::{
-    Catalog, Declarations, is_same_deduplication, is_same_grouped_queue, is_same_stream,
+    Catalog, is_same_deduplication, is_same_grouped_queue, is_same_stream,
 };
 use bellwether_coordinator::records;
+use bellwether_frontends_common::topology::{NewQueue, Topology};
 use bellwether_protocol::client::{
     AmqpDeclaration, AmqpRequest, Destination, Response, TopologyQuery,
 };
@@ -24,26 +25,26 @@ const SCAN_QUEUES: u32 = PAGE_ENTRIES as u32;
 const ARGUMENTS_DEPTH_MAX: usize = 100;
 
 pub(super) async fn execute(
-    declarations: &Declarations,
+    topology: &Topology,
     host: &VirtualHost,
     rights: &Rights,
     request: AmqpRequest,
 ) -> Result<Response, ErrorBody> {
     let (name, same) = match request {
         AmqpRequest::ListDeclarations { after } => {
-            let page = page(declarations.catalog(), host, rights, after.as_ref());
+            let page = page(topology.catalog(), host, rights, after.as_ref());
             return Ok(Response::AmqpDeclarations(page));
         }
         AmqpRequest::DeclareQueue { queue, options, declaration } => {
             let wanted = to_record(&declaration)?;
-            let create = declarations.create_queue(
-                host,
-                &queue,
-                options.clone(),
-                Some(wanted.clone()),
-                false,
-            );
-            let (found, created) = create.await?;
+            let new = NewQueue {
+                name: &queue,
+                options: &options,
+                amqp: Some(wanted.clone()),
+                owner: None,
+                is_server_named: false,
+            };
+            let (found, created) = topology.create_queue(host, new).await?;
             let is_same = is_same_stream(&found, &options, &wanted)
                 .or_else(|| is_same_grouped_queue(&found, &options, &wanted))
                 .map(|is_same| is_same && is_same_deduplication(&found, &wanted));
@@ -52,9 +53,8 @@ pub(super) async fn execute(
         }
         AmqpRequest::DeclareExchange { exchange, options, declaration } => {
             let wanted = to_record(&declaration)?;
-            let (found_options, found, _) = declarations
-                .create_exchange(host, &exchange, options.clone(), wanted.clone())
-                .await?;
+            let (found_options, found) =
+                topology.create_exchange(host, &exchange, &options, &wanted).await?;
             (format!("exchange {exchange}"), found_options == options && found == Some(wanted))
         }
         AmqpRequest::AttachImporter { .. } => {
@@ -162,19 +162,20 @@ mod tests {
     }
 
     async fn declare_queue(
-        declarations: &Declarations,
+        topology: &Topology,
         name: &str,
         arguments: &str,
     ) -> Result<(), ErrorCode> {
         let (options, declaration) = (QueueOptions::default(), declaration(arguments));
         let request = AmqpRequest::DeclareQueue { queue: queue(name), options, declaration };
-        let answer = execute(declarations, &host(), &anonymous(), request).await;
+        let answer = execute(topology, &host(), &anonymous(), request).await;
         answer.map(drop).map_err(|error| error.code)
     }
 
     #[tokio::test]
     async fn pages_list_every_declaration_once_and_nothing_native() {
         let broker = TestBroker::new().await;
+        let topology = Topology::new(broker.declarations.clone(), None);
         broker.declare("native").await;
         let mut expected = Vec::new();
         for index in 0..PAGE_ENTRIES + 3 {
@@ -182,11 +183,11 @@ mod tests {
             expected.push((Destination::Exchange(exchange.clone()), declaration("{}")));
             let (options, declaration) = (ExchangeKind::Topic.into(), declaration("{}"));
             let request = AmqpRequest::DeclareExchange { exchange, options, declaration };
-            execute(&broker.declarations, &host(), &anonymous(), request).await.unwrap();
+            execute(&topology, &host(), &anonymous(), request).await.unwrap();
         }
         for index in 0..PAGE_ENTRIES {
             let (name, arguments) = (format!("q{index:03}"), r#"{"a":[1]}"#);
-            declare_queue(&broker.declarations, &name, arguments).await.unwrap();
+            declare_queue(&topology, &name, arguments).await.unwrap();
             expected.push((Destination::Queue(queue(&name)), declaration(arguments)));
         }
         let mut listed: Vec<(Destination, AmqpDeclaration)> = Vec::new();
@@ -202,8 +203,8 @@ mod tests {
     #[tokio::test]
     async fn a_repeated_declaration_succeeds_and_a_different_or_invalid_one_is_refused() {
         let broker = TestBroker::new().await;
-        let declare =
-            async |arguments: &str| declare_queue(&broker.declarations, "q", arguments).await;
+        let topology = Topology::new(broker.declarations.clone(), None);
+        let declare = async |arguments: &str| declare_queue(&topology, "q", arguments).await;
         let deep = format!(r#"{{"a":{}{}}}"#, "[".repeat(120), "]".repeat(120));
         let long = format!(r#"{{"a":"{}"}}"#, "x".repeat(ARGUMENTS_JSON_BYTES_MAX));
         for invalid in ["[]", "{", &deep, &long] {

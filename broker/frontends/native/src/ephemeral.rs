@@ -3,7 +3,8 @@
 
 use std::sync::Arc;
 
-use bellwether_admission::{Admission, OwnedQueue};
+use bellwether_admission::Admission;
+use bellwether_frontends_common::topology::NewQueue;
 use bellwether_protocol::client::{QueueOptions, Response};
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::QueueId;
@@ -43,14 +44,10 @@ impl EphemeralQueues {
             current.server_named_queue(&name, &options)?;
         }
         if let Some(exchange) = &options.dead_letters.exchange {
-            self.service.store_built_in(&self.host, exchange).await?;
+            self.service.topology.store_built_in(&self.host, exchange).await?;
         }
         let options = QueueOptions { replicas: 1, min_isr: None, strict: false, ..options };
-        let (id, created) = self.create(&name, options).await?;
-        if created && is_named {
-            // Another broker may still route the name to an earlier queue.
-            self.service.propagate().await;
-        }
+        let (id, created) = self.create(&name, options, is_named).await?;
         let queue = self.service.catalog.summary(id).map(Box::new).ok_or_else(|| {
             let text = format!(
                 "queue {name} was lost with this broker's coordinator session; declare it again"
@@ -80,22 +77,26 @@ impl EphemeralQueues {
         &self,
         name: &QueueName,
         options: QueueOptions,
+        is_named: bool,
     ) -> Result<(QueueId, bool), ErrorBody> {
         let _alone = self.declaring.lock().await;
         let catalog = &self.service.catalog;
-        let declarations = &self.service.declarations;
         if catalog.find_queue(&self.host, name).is_none() {
             self.admission.one_more_exclusive_queue()?;
         }
-        // If this task is aborted here, the catalog undoes the create.
-        let (definition, created) =
-            declarations.create_queue(&self.host, name, options.clone(), None, true).await?;
-        let mut owned = self.admission.owned_queues();
+        let wanted = NewQueue {
+            name,
+            options: &options,
+            amqp: None,
+            owner: Some(&self.admission),
+            is_server_named: !is_named,
+        };
+        // If this task is aborted during the write, the catalog undoes the create.
+        let (definition, created) = self.service.topology.create_queue(&self.host, wanted).await?;
         if created {
-            let queue = OwnedQueue { incarnation: definition.owner, options: Box::new(options) };
-            owned.insert(definition.queue, queue);
             return Ok((definition.queue, true));
         }
+        let owned = self.admission.owned_queues();
         let (code, problem) = match owned.get(&definition.queue) {
             Some(declared) if *declared.options == options => return Ok((definition.queue, false)),
             Some(_) => {

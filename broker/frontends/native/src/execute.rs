@@ -3,18 +3,17 @@
 
 use bellwether_admission::{Admission, AdmittedRequest};
 use bellwether_cluster::auth::Rights;
-use bellwether_cluster::metadata::{Catalog, Unless};
+use bellwether_cluster::metadata::Catalog;
 use bellwether_cluster::stats::Scan;
 use bellwether_coordinator::users::UserChange;
 use bellwether_protocol::client::{
-    AmqpRequest, BacklogRequest, Binding, Destination, Drain, ExchangeSummary, QueueBinding,
-    Request, Response,
+    BacklogRequest, Binding, Destination, Drain, ExchangeSummary, QueueBinding, Request, Response,
 };
 use bellwether_protocol::error::{ErrorBody, ErrorCode, Outcome};
 use bellwether_protocol::names::{QueueName, VirtualHost};
 use bellwether_shard::shard::input::ShardInput;
-use futures::TryFutureExt;
 
+use super::request_class::classify;
 use super::shard_requests::{ask_shard, find_led_queue};
 use super::{Service, operator_requests};
 
@@ -24,7 +23,7 @@ pub(super) async fn execute(
     admitted: AdmittedRequest,
 ) -> Result<Response, ErrorBody> {
     for exchange in admitted.needed_exchanges() {
-        service.store_built_in(host, exchange).await?;
+        service.topology.store_built_in(host, exchange).await?;
     }
     let admission = admitted.admission().clone();
     admitted.execute(|request| dispatch(service, host, &admission, request)).await
@@ -39,19 +38,17 @@ async fn dispatch(
     let rights: &Rights = admission.rights();
     let catalog = &service.catalog;
     let declarations = &service.declarations;
-    if needs_loaded_catalog(&request) && !catalog.is_complete() {
+    let topology = &service.topology;
+    if classify(&request).needs_catalog && !catalog.is_complete() {
         return Err(catalog_not_loaded());
     }
     let done = |()| Response::Done;
     match request {
         Request::DeclareExchange { exchange, options } => {
-            service
-                .declare(declarations.declare_exchange(host, &exchange, options).map_ok(done))
-                .await
+            topology.declare_exchange(host, &exchange, options).await.map(done)
         }
         Request::DeleteExchange { exchange, if_unused } => {
-            let unless = if if_unused { Unless::Used } else { Unless::Nothing };
-            declarations.delete_exchange(host, &exchange, unless).await.map(done)
+            topology.delete_exchange(host, &exchange, if_unused).await.map(done)
         }
         Request::ListExchanges => {
             let exchanges = exchanges(catalog, host, rights).into_iter();
@@ -61,7 +58,7 @@ async fn dispatch(
             Ok(Response::ExchangeSummaries(exchanges(catalog, host, rights)))
         }
         Request::DeclareQueue { queue, options } => {
-            service.declare(declarations.declare_queue(host, &queue, options)).await
+            topology.declare_queue(host, &queue, options).await
         }
         Request::DeleteQueue { queue, if_unused, if_empty } => {
             delete_queue(service, host, &queue, if_unused, if_empty).await
@@ -105,10 +102,8 @@ async fn dispatch(
             Ok(Response::Queues(catalog.queues(host, after, limit, shown).await))
         }
         Request::DescribeQueue { queue } => describe_queue(service, host, &queue).await,
-        Request::Bind(binding) => {
-            service.declare(declarations.bind(host, &binding).map_ok(done)).await
-        }
-        Request::Unbind(binding) => declarations.unbind(host, &binding).await.map(done),
+        Request::Bind(binding) => topology.bind(host, &binding).await.map(done),
+        Request::Unbind(binding) => topology.unbind(host, &[binding]).await.map(done),
         Request::ScanBindings { query, after } => {
             let scan = Scan::new(catalog, host, rights, &query)?;
             let run = Box::pin(scan.bindings(after.map(|binding| *binding))).await;
@@ -130,7 +125,7 @@ async fn dispatch(
             catalog.definitions(host, after.as_ref(), limit, |name| rights.can_see(name)),
         )),
         Request::Amqp(request) => {
-            super::amqp_declarations::execute(declarations, host, rights, request).await
+            super::amqp_declarations::execute(topology, host, rights, request).await
         }
         Request::Accounts(request) => {
             Box::pin(super::accounts::execute(service, host, rights, request))
@@ -223,35 +218,6 @@ async fn dispatch(
     }
 }
 
-/// Whether the answer comes from the catalog, which reports objects as missing until it has loaded.
-fn needs_loaded_catalog(request: &Request) -> bool {
-    matches!(
-        request,
-        Request::ListExchanges
-            | Request::Partitions(_)
-            | Request::DescribeExchanges
-            | Request::ListAllBindings { .. }
-            | Request::ScanBindings { .. }
-            | Request::ScanExchanges { .. }
-            | Request::ListBindings { .. }
-            | Request::ListQueues { .. }
-            | Request::ListDefinitions { .. }
-            | Request::ListPolicies
-            | Request::Amqp(AmqpRequest::ListDeclarations { .. })
-            | Request::DryRun(_)
-            | Request::Backup(_)
-            | Request::Sessions(_)
-            | Request::Stats(_)
-            | Request::ClusterStatus
-            | Request::Attention { .. }
-            | Request::Plan
-            | Request::Balance { .. }
-            | Request::PlaceQueue { .. }
-            | Request::Stuck { .. }
-            | Request::BrokerConditions { queue: None, .. }
-    )
-}
-
 /// Only the queue's leader deletes it, unless the queue is stopped.
 async fn delete_queue(
     service: &Service,
@@ -265,7 +231,7 @@ async fn delete_queue(
     {
         return Err(error);
     }
-    service.declarations.delete_queue(host, queue, if_unused, if_empty).await?;
+    service.topology.delete_led_queue(host, queue, if_unused, if_empty).await?;
     Ok(Response::Done)
 }
 
@@ -288,7 +254,7 @@ async fn pause_queue(
 ) -> Result<Response, ErrorBody> {
     let queue = find_led_queue(service, host, name).await?;
     service.declarations.set_paused(queue, paused).await?;
-    service.propagate().await;
+    service.topology.propagate().await;
     Ok(Response::Done)
 }
 
@@ -396,5 +362,8 @@ async fn execute_user_request(service: &Service, request: Request) -> Result<Res
         }
         _ => return Ok(Response::Users(catalog.users()?.list())),
     };
-    declarations.change_user(&user, &change, keep_administrator).await.map(|()| Response::Done)
+    declarations.change_user(&user, &change, keep_administrator).await?;
+    // The user may log in through another broker right after the answer.
+    service.topology.propagate().await;
+    Ok(Response::Done)
 }

@@ -37,6 +37,7 @@ mod reader;
 mod reauthorize;
 mod relay;
 mod reply_queues;
+mod request_class;
 mod requests;
 mod sasl;
 mod saved_page;
@@ -54,7 +55,7 @@ use std::time::Duration;
 
 #[cfg(test)]
 pub use accept::serve;
-use bellwether_admission::{AdmissionLayer, store_built_in};
+use bellwether_admission::AdmissionLayer;
 use bellwether_cluster::auth::Login;
 use bellwether_cluster::balancer::Balancer;
 use bellwether_cluster::config::reload::{ClusterSettings, NoClusterSettings};
@@ -66,10 +67,9 @@ use bellwether_cluster::relay::Relay;
 use bellwether_cluster::relay::local::DeliverySender;
 use bellwether_cluster::salvage::Salvager;
 use bellwether_cluster::stats::Statistics;
-use bellwether_protocol::client::{Binding, Response};
-use bellwether_protocol::error::{ErrorBody, ErrorCode, Outcome};
+use bellwether_frontends_common::topology::Topology;
+use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::{BrokerId, QueueId};
-use bellwether_protocol::names::{ExchangeName, VirtualHost};
 use bellwether_shard::publish::{PeerPort, PublishLimits, ShardPort};
 use bellwether_shard::shard::input::{ConsumerKey, ShardInput};
 use bellwether_shard::telemetry::metrics::Metrics;
@@ -108,6 +108,7 @@ pub struct Service {
     pub admission: Arc<AdmissionLayer>,
     pub catalog: Catalog,
     pub declarations: Declarations,
+    topology: Topology,
     pub shards: Arc<dyn ShardPort>,
     pub peers: Arc<dyn PeerPort>,
     pub metrics: Arc<Metrics>,
@@ -126,7 +127,7 @@ pub struct Service {
     pub login: Arc<Login>,
     lookups: Arc<LookupLimiter>,
     consumers: Arc<AtomicU64>,
-    /// Reaches the other brokers, to make them load declarations.
+    /// Reaches the other brokers.
     relay: Option<Relay>,
     /// Whether this copy serves a relay connection instead of clients.
     serves_relay: bool,
@@ -155,6 +156,7 @@ impl Service {
         Service {
             admission: AdmissionLayer::new(declarations.clone(), Arc::clone(&metrics)),
             catalog: declarations.catalog().clone(),
+            topology: Topology::new(declarations.clone(), None),
             declarations,
             shards,
             peers,
@@ -246,7 +248,8 @@ impl Service {
     /// Makes declarations wait until the other brokers have loaded them.
     #[must_use]
     pub fn with_relay(self, relay: Relay) -> Service {
-        Service { relay: Some(relay), ..self }
+        let topology = Topology::new(self.declarations.clone(), Some(relay.clone()));
+        Service { topology, relay: Some(relay), ..self }
     }
 
     /// Lists the connections, and answers statistics requests.
@@ -291,54 +294,6 @@ impl Service {
     fn statistics(&self) -> Result<&Statistics, ErrorBody> {
         let missing = || ErrorBody::not_done(ErrorCode::NotAllowed, "statistics are not enabled");
         self.statistics.as_deref().ok_or_else(missing)
-    }
-
-    /// Waits until the other brokers route by everything that was declared before this call.
-    async fn propagate(&self) {
-        if let Some(relay) = &self.relay {
-            relay.propagate().await;
-        }
-    }
-
-    /// Stores a built-in exchange at its first use. It does nothing for any other name.
-    async fn store_built_in(
-        &self,
-        host: &VirtualHost,
-        name: &ExchangeName,
-    ) -> Result<(), ErrorBody> {
-        if store_built_in(&self.declarations, host, name).await? {
-            self.propagate().await;
-        }
-        Ok(())
-    }
-
-    /// Waits until the other brokers route by a binding that this broker has just committed.
-    async fn propagate_binding(&self, host: &VirtualHost, binding: &Binding) {
-        if let Some(relay) = &self.relay {
-            relay.propagate_with(&self.catalog.request_to_load(host, binding)).await;
-        }
-    }
-
-    /// Awaits a declaration. Without the coordinator it can only succeed from the cache, and that
-    /// answer stands only if the other brokers cannot have changed anything.
-    async fn declare(
-        &self,
-        declaration: impl Future<Output = Result<Response, ErrorBody>>,
-    ) -> Result<Response, ErrorBody> {
-        let was_connected = self.catalog.is_connected();
-        let response = declaration.await?;
-        let outcome = match (was_connected, self.catalog.is_connected()) {
-            (true, true) => return Ok(response),
-            (false, false) => Outcome::NotDone,
-            (true, false) | (false, true) => Outcome::Unknown,
-        };
-        if let Some(relay) = &self.relay {
-            relay
-                .check_coordinator_is_down()
-                .await
-                .map_err(|error| ErrorBody { outcome, ..error })?;
-        }
-        Ok(response)
     }
 
     fn next_consumer(&self) -> ConsumerKey {

@@ -6,10 +6,8 @@ use std::collections::VecDeque;
 
 use bellwether_admission::AdmittedRequest;
 use bellwether_cluster::listener::admission::TokenBucket;
+use bellwether_protocol::client::Request;
 use bellwether_protocol::client::stats::StatsRequest;
-use bellwether_protocol::client::{
-    AccountRequest, AmqpRequest, BackupStep, Request, SessionsRequest,
-};
 use bellwether_protocol::ids::RequestId;
 use bellwether_protocol::names::VirtualHost;
 use tokio::sync::{Mutex, Semaphore};
@@ -19,6 +17,7 @@ use super::Service;
 use super::execute::execute;
 use super::frame_size::estimated_size;
 use super::outbox::Outbox;
+use super::request_class::{Source, classify};
 use super::requests::answer;
 
 /// Queued lookups at which a connection stops being read. Lookups are fast, so a short queue is
@@ -51,16 +50,6 @@ const STATISTICS_PER_SECOND: u32 = 2_000;
 
 /// The extra tokens for statistics that visit all queues or all connections.
 const STATISTICS_LISTING_COST: usize = 19;
-
-/// Where a lookup's answer comes from. Each source is limited separately, so a slow one does not
-/// block the others.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Source {
-    Memory,
-    Shards,
-    Coordinator,
-    Statistics,
-}
 
 /// Broker-wide limits on lookups. Waiters are served in FIFO order.
 pub(super) struct LookupLimiter {
@@ -100,11 +89,6 @@ pub(super) struct Lookup {
 }
 
 impl LookupQueue {
-    /// Whether `request` is a lookup.
-    pub fn is_lookup(request: &Request) -> bool {
-        source(request).is_some()
-    }
-
     /// The number of queued lookups, excluding the running one.
     pub fn waiting(&self) -> usize {
         self.waiting.len()
@@ -143,7 +127,7 @@ impl LookupQueue {
 impl Lookup {
     pub async fn answer(self, service: &Service, host: &VirtualHost, outbox: &Outbox) {
         let turns = &service.lookups;
-        match source(self.admitted.request()) {
+        match classify(self.admitted.request()).lookup {
             Some(Source::Shards) => {
                 self.answer_with_permit(&turns.shards, service, host, outbox).await
             }
@@ -207,67 +191,5 @@ impl LookupLimiter {
     async fn room(&self, service: &Service) {
         let _only_one_waits = self.room.lock().await;
         service.metrics.memory.wait_for_response_capacity().await;
-    }
-}
-
-/// The source that answers `request`, or `None` if it is not a lookup.
-fn source(request: &Request) -> Option<Source> {
-    match request {
-        Request::ListExchanges
-        | Request::ListQueues { .. }
-        | Request::DescribeExchanges
-        | Request::ListBindings { .. }
-        | Request::ListAllBindings { .. }
-        | Request::ScanBindings { .. }
-        | Request::ScanExchanges { .. }
-        | Request::ListDefinitions { .. }
-        | Request::Amqp(AmqpRequest::ListDeclarations { .. })
-        | Request::ListUsers
-        | Request::Accounts(
-            AccountRequest::ListAccounts { secrets: false, .. }
-            | AccountRequest::GetAccount { secrets: false, .. }
-            | AccountRequest::ListVirtualHosts { .. }
-            | AccountRequest::GetVirtualHost(_)
-            | AccountRequest::ListParameters { secrets: false }
-            | AccountRequest::ListLimits
-            | AccountRequest::ListPolicyDetails,
-        )
-        | Request::ListPolicies
-        | Request::Elections { .. }
-        | Request::BrokerConditions { .. }
-        | Request::ClusterStatus => Some(Source::Memory),
-        // These change something.
-        Request::Stats(StatsRequest::CloseConnection { .. }) => None,
-        Request::Stats(StatsRequest::Shed(request)) if !request.dry_run => None,
-        Request::Stats(_) => Some(Source::Statistics),
-        Request::Browse(_)
-        | Request::BlockedTransfers { .. }
-        | Request::IndexOverruns { .. }
-        | Request::Attention { .. } => Some(Source::Shards),
-        // An import is no read, but its pages need the same limits.
-        Request::Backup(request) => matches!(
-            request.step,
-            BackupStep::Outline
-                | BackupStep::Export { .. }
-                | BackupStep::Import { .. }
-                | BackupStep::ExportKeys { .. }
-                | BackupStep::ImportKeys { .. }
-        )
-        .then_some(Source::Shards),
-        Request::Sessions(request) => match **request {
-            SessionsRequest::Totals => Some(Source::Memory),
-            SessionsRequest::Sessions(_) | SessionsRequest::Retained(_) => Some(Source::Statistics),
-            SessionsRequest::DeleteSession(_)
-            | SessionsRequest::DeleteOffline { .. }
-            | SessionsRequest::DeleteRetained(_)
-            | SessionsRequest::Export { .. }
-            | SessionsRequest::Import(_) => None,
-        },
-        Request::Backlog(request) if !request.is_change() => Some(Source::Shards),
-        Request::QueueCondition { .. }
-        | Request::ListSettings
-        | Request::Plan
-        | Request::Balance { .. } => Some(Source::Coordinator),
-        _ => None,
     }
 }

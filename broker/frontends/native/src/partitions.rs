@@ -1,6 +1,7 @@
 //! Native requests about partitioned streams.
 
-use bellwether_admission::{Admission, PartitionedDeclaration};
+use bellwether_admission::Admission;
+use bellwether_frontends_common::topology::PartitionedDeclaration;
 use bellwether_protocol::client::{PartitionsRequest, Response};
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 
@@ -12,24 +13,21 @@ pub(super) async fn execute(
     admission: &Admission,
     request: PartitionsRequest,
 ) -> Result<Response, ErrorBody> {
-    let no_relay = || ErrorBody::not_done(ErrorCode::Internal, "this broker has no relay");
-    let relay = service.relay.as_ref().ok_or_else(no_relay);
+    let streams = service.topology.partitions(admission);
     match request {
         PartitionsRequest::Declare { name, partitions, options, declaration } => {
             let declaration = to_record(&declaration)?;
             let wanted =
                 PartitionedDeclaration { name, partitions, options: *options, declaration };
-            admission.declare_partitioned(relay?, &wanted).await.map(|_| Response::Done)
+            streams.declare(&wanted).await.map(|_| Response::Done)
         }
-        PartitionsRequest::Delete(name) => {
-            admission.delete_partitioned(relay?, &name).await.map(|()| Response::Done)
-        }
-        PartitionsRequest::Find(name) => match admission.find_partitioned(&name).await {
+        PartitionsRequest::Delete(name) => streams.delete(&name).await.map(|()| Response::Done),
+        PartitionsRequest::Find(name) => match streams.find(&name).await {
             Err(error) if error.code != ErrorCode::NoSuchExchange => Err(error),
             found => Ok(Response::PartitionedStreams(Vec::from_iter(found.ok()))),
         },
         PartitionsRequest::ListAfter(after) => {
-            Ok(Response::PartitionedStreams(admission.list_partitioned(after.as_ref())))
+            Ok(Response::PartitionedStreams(streams.list(after.as_ref())))
         }
     }
 }

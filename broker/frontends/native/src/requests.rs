@@ -5,8 +5,7 @@ use std::sync::Arc;
 
 use bellwether_admission::AdmittedRequest;
 use bellwether_protocol::client::{
-    AccountRequest, AmqpRequest, AttachConsumerWith, BacklogRequest, BrokerFrame, ConsumerTerms,
-    Request, Response,
+    AccountRequest, AmqpRequest, AttachConsumerWith, BrokerFrame, ConsumerTerms, Request, Response,
 };
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::RequestId;
@@ -14,8 +13,9 @@ use bellwether_shard::names::reply;
 use tokio::io::{AsyncRead, AsyncWrite};
 
 use super::execute::execute;
-use super::lookups::{Lookup, LookupQueue};
+use super::lookups::Lookup;
 use super::relay;
+use super::request_class::classify;
 use super::session::{Finished, Session};
 
 impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
@@ -29,7 +29,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
             Request::Relay(_) if !self.service.serves_relay => {
                 self.answer(id, Err(relay::not_a_relay()));
             }
-            _ if self.service.serves_relay && !is_for_relays(&request) => {
+            _ if self.service.serves_relay && !classify(&request).is_for_relays => {
                 self.answer(id, Err(relay::not_for_relays()));
             }
             Request::AttachProducer { producer, name, next: _, routes } => {
@@ -132,7 +132,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
                 self.delete_reply_queue(own).await;
                 self.answer(id, Ok(Response::Done));
             }
-            request if LookupQueue::is_lookup(&request) => {
+            request if classify(&request).lookup.is_some() => {
                 self.lookups.add(Lookup { id, admitted: permit.rejoin(request) });
                 self.start_next_lookup();
             }
@@ -140,26 +140,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
         }
     }
 
-    /// Executes a request in a task of its own, which also propagates its effect.
+    /// Executes a request in a task of its own.
     fn start_cluster_request(&mut self, id: RequestId, admitted: AdmittedRequest) {
         let service = Arc::clone(&self.service);
         let host = self.host.clone();
         let outbox = Arc::clone(&self.outbox);
         self.requests.spawn(async move {
-            let request = admitted.request();
-            let must_propagate = changes_routing(request) || changes_user(request);
-            let bound = match request {
-                Request::Bind(binding) => Some(binding.clone()),
-                _ => None,
-            };
-            let done = execute(&service, &host, admitted).await;
-            if must_propagate && done.is_ok() {
-                match bound {
-                    Some(binding) => service.propagate_binding(&host, &binding).await,
-                    None => service.propagate().await,
-                }
-            }
-            outbox.push(answer(id, done));
+            outbox.push(answer(id, execute(&service, &host, admitted).await));
             Finished::Other
         });
     }
@@ -211,48 +198,6 @@ pub(super) fn answer(id: RequestId, result: Result<Response, ErrorBody>) -> Brok
         Ok(response) => BrokerFrame::Response { id, response },
         Err(error) => BrokerFrame::Failure { id, error },
     }
-}
-
-/// Whether every broker must know the request's effect before it is answered. A publish through a
-/// broker that lacks a new binding would be confirmed without reaching the bound queue.
-fn changes_routing(request: &Request) -> bool {
-    matches!(
-        request,
-        Request::Bind(_)
-            | Request::Unbind(_)
-            | Request::DeclareExchange { .. }
-            | Request::Amqp(AmqpRequest::DeclareExchange { .. })
-            | Request::DeleteExchange { .. }
-            | Request::DeleteQueue { .. }
-    )
-}
-
-/// Like [`changes_routing`], for a login through another broker right after the answer.
-fn changes_user(request: &Request) -> bool {
-    matches!(
-        request,
-        Request::AddUser { .. }
-            | Request::SetPassword { .. }
-            | Request::DeleteUser { .. }
-            | Request::SetTags { .. }
-            | Request::SetPermissions { .. }
-    )
-}
-
-fn is_for_relays(request: &Request) -> bool {
-    matches!(
-        request,
-        Request::Relay(_)
-            | Request::Stats(_)
-            | Request::Backlog(
-                BacklogRequest::DescribeStream { .. } | BacklogRequest::StoreOffsets { .. }
-            )
-            | Request::ReadRemnant(_)
-            | Request::Balance { .. }
-            | Request::ReportLoad { .. }
-            | Request::Pull { .. }
-            | Request::DetachConsumer { .. }
-    )
 }
 
 /// An eavesdropper could use stored credentials to guess passwords offline and to impersonate a

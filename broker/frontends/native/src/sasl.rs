@@ -243,7 +243,7 @@ async fn await_keys(service: &Service, user: &User) {
         |users: &Users| users.get(&user.name).is_some_and(|it| it.record.secret.scram.is_some());
     while user.has_offered_password() && service.catalog.is_connected() {
         if service.catalog.users().is_ok_and(|users| has_keys(&users)) {
-            return service.propagate().await;
+            return service.topology.propagate().await;
         }
         sleep(KEYS_INTERVAL).await;
     }

@@ -3,7 +3,6 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use bellwether_admission::store_built_in;
 use bellwether_coordinator::records::AmqpDeclaration;
 use bellwether_protocol::arguments::Arguments;
 use bellwether_protocol::client::{Binding, Destination, QueueOptions};
@@ -14,6 +13,7 @@ use bellwether_protocol::stream::{QUEUE_TYPE_ARGUMENT, STREAM_TYPE};
 use bellwether_protocol::topic_log::{EXCHANGE, is_topic_log_id, queue_name};
 
 use bellwether_frontends_common::Service;
+use bellwether_frontends_common::topology::Topology;
 
 /// Creates the stream unless it exists.
 pub(super) async fn create(service: &Service, host: &VirtualHost) -> Result<QueueId, ErrorBody> {
@@ -72,12 +72,13 @@ impl Feed {
     async fn bind(&self, service: &Service, host: &VirtualHost) -> Result<(), ErrorBody> {
         self.is_propagated.store(false, Ordering::Release);
         if !service.catalog.has_binding(host, &self.binding) {
-            store_built_in(&service.declarations, host, &self.binding.exchange).await?;
-            service.declarations.bind(host, &self.binding).await?;
-        }
-        // An existing binding is propagated too, because its creator may not have finished that.
-        if service.catalog.is_connected() {
-            service.relay.propagate().await;
+            // MQTT and STOMP sessions answer at once if the coordinator is unreachable.
+            let topology = Topology::new(service.declarations.clone(), Some(service.relay.clone()));
+            topology.store_built_in(host, &self.binding.exchange).await?;
+            topology.bind(host, &self.binding).await?;
+        } else if service.catalog.is_connected() {
+            // The binding's creator may still be waiting for the other brokers.
+            service.topology.propagate().await;
         }
         self.is_propagated.store(true, Ordering::Release);
         Ok(())

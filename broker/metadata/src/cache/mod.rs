@@ -225,6 +225,12 @@ impl Catalog {
         &*self.shared.shards
     }
 
+    /// This broker's incarnation, while it has a coordinator session.
+    #[must_use]
+    pub fn incarnation(&self) -> Option<BrokerLife> {
+        self.shared.incarnations.borrow().as_ref().map(|incarnation| incarnation.id)
+    }
+
     pub(super) fn incarnations(&self) -> &watch::Receiver<Option<IncarnationSession>> {
         &self.shared.incarnations
     }

@@ -107,6 +107,66 @@ async fn redeclare_through_a_lagging_broker_restores_what_was_deleted() -> Resul
     other.bind(EXCHANGE, "orders", "order").await
 }
 
+/// G1: broker 1 still has the name for the deleted queue, and would confirm and drop the publish.
+#[tokio::test(flavor = "multi_thread")]
+async fn native_declare_of_a_reused_name_waits_for_a_lagging_broker() -> Result<()> {
+    let mut setup = Setup { network: true, ..setup() };
+    setup.options.session_timeout = Duration::from_secs(20);
+    let mut cluster = Cluster::start_with(setup).await?;
+    let mut lagging = connect(&mut cluster, 1).await?;
+    let mut other = connect(&mut cluster, 2).await?;
+    let native = Client::connect([cluster.broker(2).address()]).await?;
+    other.declare_exclusive("orders").await?;
+    publish(&mut lagging, "", "orders", "for the old queue").await?;
+    let network = cluster.network()?;
+    let hold = |held| {
+        let is_server = |station| matches!(station, Station::Server(_));
+        network.change(1, is_server, Direction::In, |lane| lane.held = held);
+    };
+
+    hold(true);
+    other.delete_queue("orders").await?;
+    let declare_and_publish = async {
+        native.declare("orders").await?;
+        publish(&mut lagging, "", "orders", "for the new queue").await
+    };
+    let release_later = async {
+        // An early answer would be sent within this time. The right one does not depend on it.
+        tokio::time::sleep(Duration::from_millis(300)).await;
+        hold(false);
+    };
+    tokio::join!(declare_and_publish, release_later).0?;
+    assert_eq!(get(&mut other, "orders").await?.as_deref(), Some("for the new queue"));
+    Ok(())
+}
+
+/// The owner's broker writes the deletion of a server-named queue only after it has answered.
+#[tokio::test(flavor = "multi_thread")]
+async fn exchange_is_unused_for_every_protocol_once_its_server_named_queue_is_deleted() -> Result<()>
+{
+    let mut cluster = start().await?;
+    let mut owner = connect(&mut cluster, 1).await?;
+    let mut other = connect(&mut cluster, 2).await?;
+    let native = Client::connect([cluster.broker(2).address()]).await?;
+    for round in 0..20 {
+        owner.declare_exchange(EXCHANGE, "fanout").await?;
+        let queue = owner.declare_exclusive("").await?.name;
+        owner.bind(EXCHANGE, &queue, "").await?;
+        owner.delete_queue(&queue).await?;
+        if round % 2 == 0 {
+            native.delete_exchange_with(EXCHANGE, true).await?;
+        } else {
+            let exchange = EXCHANGE.to_owned();
+            other
+                .call(&Method::ExchangeDelete { exchange, if_unused: true, nowait: false })
+                .await?;
+        }
+        let exchanges = native.exchanges().await?;
+        assert!(exchanges.iter().all(|one| one.name.as_str() != EXCHANGE), "round {round}");
+    }
+    Ok(())
+}
+
 /// What an application declares at every connect.
 async fn declare_topology(connection: &mut Connection) -> Result<()> {
     connection.declare_exchange(EXCHANGE, "direct").await?;

@@ -9,8 +9,8 @@ use bellwether_protocol::client::{Binding, Destination, Request};
 use bellwether_protocol::error::ErrorCode;
 use bellwether_protocol::federation::BOUND_FROM;
 
+use super::Client;
 use super::exchanges::named_exchange;
-use super::{Client, with_retries};
 use crate::errors::{self, exception, not_found, queue_name};
 
 impl Client {
@@ -59,7 +59,7 @@ impl Client {
     ) -> Result<(), Exception> {
         let Some(mut binding) = self.resolve(binding, arguments).await? else { return Ok(()) };
         let catalog = &self.service.catalog;
-        let declarations = &self.service.declarations;
+        let topology = &self.service.topology;
         if let Some(queue) = binding.destination.queue().and_then(|name| self.deferred_queue(name))
         {
             self.finish_create(queue, Some(&binding)).await?;
@@ -70,13 +70,15 @@ impl Client {
             self.ensure_current().await?;
         }
         if !catalog.has_binding(&self.host, &binding) {
-            let bind = || declarations.bind(&self.host, &binding);
-            admitted.execute(|_| with_retries(bind)).await.map_err(exception)?;
-        } else if !catalog.is_connected() {
-            return Ok(());
+            return admitted
+                .execute(|_| topology.bind(&self.host, &binding))
+                .await
+                .map_err(exception);
         }
-        // Also for an existing binding: the client that created it may still be waiting for this.
-        self.service.relay.propagate_with(&catalog.request_to_load(&self.host, &binding)).await;
+        // The client that created the binding may still be waiting for the other brokers.
+        if catalog.is_connected() {
+            topology.propagate_binding(&self.host, &binding).await;
+        }
         Ok(())
     }
 
@@ -92,18 +94,10 @@ impl Client {
             Err(error) if error.code != ReplyCode::NotFound => return Err(error),
             Ok(None) | Err(_) => return Ok(()),
         };
-        // Chosen once, so that a retry cannot remove a further binding.
         let implied = self.service.catalog.implied_by_unbind(&self.host, &binding);
-        let declarations = &self.service.declarations;
-        let unbind = || async {
-            declarations.unbind(&self.host, &binding).await?;
-            match &implied {
-                Some(implied) => declarations.unbind(&self.host, implied).await,
-                None => Ok(()),
-            }
-        };
-        match admitted.execute(|_| with_retries(unbind)).await {
-            Ok(()) => self.service.relay.propagate().await,
+        let bindings = Vec::from_iter([binding].into_iter().chain(implied));
+        match admitted.execute(|_| self.service.topology.unbind(&self.host, &bindings)).await {
+            Ok(()) => {}
             Err(error)
                 if matches!(error.code, ErrorCode::NoSuchQueue | ErrorCode::NoSuchExchange) => {}
             Err(error) => return Err(exception(error)),

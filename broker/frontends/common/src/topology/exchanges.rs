@@ -1,15 +1,14 @@
 //! `exchange.declare` and `exchange.delete`.
 
-use bellwether_admission::{AdmittedRequest, built_in_exchange, is_reserved, store_built_in};
+use bellwether_admission::{built_in_exchange, is_reserved};
 use bellwether_amqp::{Exception, ReplyCode};
 use bellwether_cluster::auth::ResourceKind;
-use bellwether_cluster::metadata::Unless;
 use bellwether_coordinator::records::AmqpDeclaration;
 use bellwether_protocol::client::{ExchangeOptions, Request};
 use bellwether_protocol::error::ErrorCode;
 use bellwether_protocol::names::ExchangeName;
 
-use super::{Client, equivalence, with_retries};
+use super::{Client, equivalence};
 use crate::errors::{exception, exchange_name, not_found, precondition, refused};
 
 type Found = (ExchangeOptions, Option<AmqpDeclaration>);
@@ -21,33 +20,11 @@ impl Client {
         if let Some(found) = catalog.find_exchange(&self.host, name) {
             return Ok(Some(found));
         }
-        let store = || store_built_in(&self.service.declarations, &self.host, name);
-        if with_retries(store).await.map_err(exception)? {
-            self.service.relay.propagate().await;
-        }
+        self.service.topology.store_built_in(&self.host, name).await.map_err(exception)?;
         if catalog.find_exchange(&self.host, name).is_none() {
             self.catch_up().await;
         }
         Ok(catalog.find_exchange(&self.host, name))
-    }
-
-    async fn create_exchange(
-        &self,
-        admitted: AdmittedRequest,
-        name: &ExchangeName,
-        options: &ExchangeOptions,
-        declaration: &AmqpDeclaration,
-    ) -> Result<Found, Exception> {
-        let declarations = &self.service.declarations;
-        let create =
-            || declarations.create_exchange(&self.host, name, options.clone(), declaration.clone());
-        let (options, declaration, created) =
-            admitted.execute(|_| with_retries(create)).await.map_err(exception)?;
-        if created {
-            // Another exchange may already name this one as its alternate.
-            self.service.relay.propagate().await;
-        }
-        Ok((options, declaration))
     }
 
     /// A passive declare.
@@ -100,7 +77,9 @@ impl Client {
             return Ok(());
         }
         let admitted = self.admit(request).await?;
-        check(&self.create_exchange(admitted, &name, &options, &declaration).await?)
+        let create =
+            self.service.topology.create_exchange(&self.host, &name, &options, &declaration);
+        check(&admitted.execute(|_| create).await.map_err(exception)?)
     }
 
     pub(super) async fn delete_exchange(
@@ -111,15 +90,9 @@ impl Client {
         let name = named_exchange(name)?;
         let request = Request::DeleteExchange { exchange: name.clone(), if_unused };
         let admitted = self.admit(request).await?;
-        if if_unused {
-            // The bindings of a server-named queue outlive it until its delete is written.
-            self.service.relay.flush_others().await;
-        }
-        self.flush_deferred().await;
-        let unless = if if_unused { Unless::Used } else { Unless::Nothing };
-        let delete = || self.service.declarations.delete_exchange(&self.host, &name, unless);
-        match admitted.execute(|_| with_retries(delete)).await {
-            Ok(()) => self.service.relay.propagate().await,
+        let delete = self.service.topology.delete_exchange(&self.host, &name, if_unused);
+        match admitted.execute(|_| delete).await {
+            Ok(()) => {}
             Err(error) if error.code == ErrorCode::NoSuchExchange => {}
             Err(error) if error.code == ErrorCode::InUse => {
                 return Err(precondition(format!(

@@ -1,11 +1,15 @@
-//! Declaring, binding, purging and deleting for a client. Every protocol follows AMQP's rules for
-//! these, so they are expressed as its methods. Each runs beside its connection's loop.
+//! Declaring, binding, purging and deleting.
+//!
+//! [`Topology`] makes the changes for all protocols. [`Client`] adds AMQP's rules and errors, which
+//! every protocol but the native one follows. Its methods run beside their connection's loop.
 
 mod bindings;
 mod equivalence;
 mod exchanges;
 mod partitions;
 mod queues;
+mod service;
+mod streams;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,7 +18,7 @@ use bellwether_admission::{Admission, AdmittedRequest};
 use bellwether_amqp::{Exception, Method, ReplyCode};
 use bellwether_cluster::relay::InboxBudget;
 use bellwether_protocol::client::{Binding, Request};
-use bellwether_protocol::error::{ErrorBody, ErrorCode};
+use bellwether_protocol::error::ErrorCode;
 use bellwether_protocol::ids::QueueId;
 use bellwether_protocol::names::{QueueName, RoutingKey, VirtualHost};
 use bellwether_protocol::partitions::next_rank;
@@ -22,6 +26,9 @@ use bellwether_shard::names::QueueKind;
 use bellwether_shard::names::ephemeral;
 use bellwether_shard::publish::{LeaderLookup, RETRY_BACKOFF_MAX, RETRY_TIMEOUT};
 use futures::future::BoxFuture;
+pub use partitions::{PartitionedDeclaration, Partitions};
+use service::COORDINATOR_WAIT;
+pub use service::{NewQueue, Topology};
 use tokio::time::Instant;
 
 use super::Service;
@@ -29,9 +36,6 @@ use super::errors::{exception, refused};
 
 /// How long one attempt to catch up with the coordinator may take.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
-/// How long a declaration waits for the coordinator, which covers an election in its ensemble.
-const COORDINATOR_WAIT: Duration = Duration::from_secs(10);
-const COORDINATOR_RETRY: Duration = Duration::from_millis(50);
 
 /// The client of one connection: who it is, and the exclusive queues that it owns.
 #[derive(Clone)]
@@ -131,7 +135,7 @@ impl Client {
             }
             catalog.catch_up(Instant::now() + CATCH_UP_TIMEOUT).await
         };
-        if let Err(error) = with_retries(attempt).await {
+        if let Err(error) = self.service.topology.retry(attempt).await {
             tracing::warn!(
                 error = %error.message,
                 "the metadata cache did not catch up; a new name may be reported as missing"
@@ -150,7 +154,7 @@ impl Client {
             }
             relay.check_coordinator_is_down().await
         };
-        with_retries(attempt).await.map_err(exception)
+        self.service.topology.retry(attempt).await.map_err(exception)
     }
 
     /// Like [`Client::catch_up`], for server-named queues that their owners may not have written to
@@ -220,13 +224,6 @@ impl Client {
         (is_owned && self.service.declarations.is_create_deferred(queue)).then_some(queue)
     }
 
-    /// Writes this broker's deferred creates and deletes, which the next change may depend on.
-    async fn flush_deferred(&self) {
-        if !self.service.declarations.flush_deferred(Instant::now() + CATCH_UP_TIMEOUT).await {
-            tracing::debug!("the deferred writes of server-named queues are not done yet");
-        }
-    }
-
     /// Admits a request. An exclusive queue in the cache may have ended a moment ago.
     async fn admit(&self, request: Request) -> Result<AdmittedRequest, Exception> {
         if let Some(name) = self.admission.locked_queue(&request) {
@@ -242,7 +239,7 @@ impl Client {
 
     /// Fails if the coordinator session that held this connection's exclusive queues has ended.
     pub fn check_owned_queues(&self) -> Result<(), Exception> {
-        let current = self.service.incarnation();
+        let current = self.service.catalog.incarnation();
         if self.admission.owned_queues().values().all(|queue| queue.incarnation == current) {
             return Ok(());
         }
@@ -262,26 +259,5 @@ impl Client {
             }
         });
         futures::future::join_all(deletes).await;
-    }
-}
-
-/// Repeats an idempotent change while the coordinator is briefly unreachable.
-async fn with_retries<T, F>(change: impl Fn() -> F) -> Result<T, ErrorBody>
-where
-    F: Future<Output = Result<T, ErrorBody>>,
-{
-    let deadline = Instant::now() + COORDINATOR_WAIT;
-    loop {
-        match change().await {
-            Err(error)
-                if matches!(
-                    error.code,
-                    ErrorCode::CoordinatorUnavailable | ErrorCode::TimedOut
-                ) && Instant::now() < deadline =>
-            {
-                tokio::time::sleep(COORDINATOR_RETRY).await;
-            }
-            result => return result,
-        }
     }
 }

@@ -1,23 +1,21 @@
 //! `queue.declare`, `queue.purge` and `queue.delete`.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 
-use bellwether_admission::{AdmittedRequest, OwnedQueue, is_reserved};
+use bellwether_admission::{AdmittedRequest, is_reserved};
 use bellwether_amqp::message::DIRECT_REPLY_TO;
 use bellwether_amqp::{Exception, Method, ReplyCode, Table, arguments_json, queue_options};
 use bellwether_cluster::auth::ResourceKind;
 use bellwether_coordinator::records::{AmqpDeclaration, QueueDefinition};
 use bellwether_protocol::client::{QueueOptions, RelayCounts, Request};
-use bellwether_protocol::error::{ErrorBody, ErrorCode, Outcome};
+use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::QueueId;
 use bellwether_protocol::names::QueueName;
 use bellwether_shard::names::ephemeral::{self, NAME_PREFIX};
 use bellwether_shard::names::{QueueKind, reply};
-use futures::TryFutureExt;
 
 use super::equivalence::{self, QueueFlags, declares_stream};
-use super::{Client, with_retries};
+use super::{Client, NewQueue};
 use crate::errors::{exception, not_for_streams, not_found, precondition, queue_name, refused};
 use crate::generated_name;
 
@@ -130,15 +128,18 @@ impl Client {
                         true => self.admission.server_named_queue(&name, &options),
                         false => self.admission.request(request.clone()),
                     };
-                    self.create_queue(admitted.map_err(refused)?, &name, &options, flags, arguments)
-                        .await?
+                    let admitted = admitted.map_err(refused)?;
+                    let wanted = NewQueue {
+                        name: &name,
+                        options: &options,
+                        amqp: Some(declaration(flags, arguments)?),
+                        owner: flags.exclusive.then_some(&self.admission),
+                        is_server_named: is_generated,
+                    };
+                    self.create_queue(admitted, wanted).await?
                 }
             };
             if is_new {
-                // Another broker may still route this name to a queue that has ended.
-                if !is_generated {
-                    self.service.relay.propagate().await;
-                }
                 return Ok(declare_ok(name.as_str(), RelayCounts::default()));
             }
             let same = self.check_same(&queue, &options, flags, arguments);
@@ -158,7 +159,7 @@ impl Client {
             return queue_name(&ephemeral::name(id));
         }
         // The queue may dead-letter to a server-named queue that this client has just declared.
-        self.flush_deferred().await;
+        self.service.topology.flush_deferred().await;
         if name.is_empty() { queue_name(&generated_name(NAME_PREFIX)) } else { queue_name(name) }
     }
 
@@ -166,46 +167,14 @@ impl Client {
     async fn create_queue(
         &self,
         admitted: AdmittedRequest,
-        name: &QueueName,
-        options: &QueueOptions,
-        QueueFlags { durable, exclusive, .. }: QueueFlags,
-        arguments: &Table,
+        wanted: NewQueue<'_>,
     ) -> Result<(Arc<QueueDefinition>, bool), Exception> {
-        if exclusive {
+        if wanted.owner.is_some() {
             let fits = self.admission.one_more_exclusive_queue();
             fits.map_err(|refusal| precondition(refusal.error.message))?;
         }
-        let declaration = AmqpDeclaration {
-            durable,
-            arguments: arguments_json(arguments)?,
-            ..Default::default()
-        };
-        let in_doubt = &AtomicBool::new(false);
-        let create = || {
-            let created = self.service.declarations.create_queue(
-                &self.host,
-                name,
-                options.clone(),
-                Some(declaration.clone()),
-                exclusive,
-            );
-            created.inspect_err(move |error| {
-                in_doubt.fetch_or(error.outcome == Outcome::Unknown, Ordering::Relaxed);
-            })
-        };
-        let (queue, created) =
-            admitted.execute(|_| with_retries(create)).await.map_err(exception)?;
-        // An attempt whose answer was lost may have created the exclusive queue that a retry finds.
-        let is_own = exclusive
-            && in_doubt.load(Ordering::Relaxed)
-            && queue.owner.is_some()
-            && queue.owner == self.service.incarnation();
-        let is_new = created || is_own;
-        if is_new && exclusive {
-            let owned = OwnedQueue { incarnation: queue.owner, options: Box::new(options.clone()) };
-            self.admission.owned_queues().insert(queue.queue, owned);
-        }
-        Ok((queue, is_new))
+        let create = self.service.topology.create_queue(&self.host, wanted);
+        admitted.execute(|_| create).await.map_err(exception)
     }
 
     fn check_same(
@@ -278,15 +247,7 @@ impl Client {
         if_unused: bool,
         if_empty: bool,
     ) -> Result<u64, ErrorBody> {
-        let messages =
-            match self.service.relay.delete(&self.host, queue.queue, if_unused, if_empty).await {
-                Err(error) if error.code == ErrorCode::NoSuchQueue => 0,
-                deleted => deleted?,
-            };
-        // Other brokers must no longer take the queue's bindings for existing ones.
-        if queue.owner.is_none() {
-            self.service.relay.propagate().await;
-        }
+        let messages = self.service.topology.delete_queue(queue, if_unused, if_empty).await?;
         self.admission.owned_queues().remove(&queue.queue);
         Ok(messages)
     }
@@ -302,6 +263,11 @@ impl Client {
     fn no_queue(&self, name: &str) -> Exception {
         not_found("queue", name, &self.host)
     }
+}
+
+fn declaration(flags: QueueFlags, arguments: &Table) -> Result<AmqpDeclaration, Exception> {
+    let arguments = arguments_json(arguments)?;
+    Ok(AmqpDeclaration { durable: flags.durable, arguments, ..Default::default() })
 }
 
 fn declare_ok(name: &str, counts: RelayCounts) -> Method {

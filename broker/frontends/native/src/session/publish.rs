@@ -272,7 +272,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
                 }
                 (Some(Unwritten::BuiltInExchange(exchange)), _) => {
                     // After an error, routing refuses the publish.
-                    if let Err(error) = service.store_built_in(&host, &exchange).await {
+                    if let Err(error) = service.topology.store_built_in(&host, &exchange).await {
                         tracing::debug!(%exchange, error = error.message, "could not store a built-in exchange");
                     }
                 }

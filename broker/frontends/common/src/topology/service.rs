@@ -1,0 +1,293 @@
+//! The topology service, through which every protocol changes queues, exchanges and bindings. Its
+//! callers have had the request admitted.
+//!
+//! *Invariant:* a change that affects routing is answered only after the other brokers have loaded
+//! it. A publish through a broker that lacks a new binding would be confirmed without reaching the
+//! bound queue (guarantee G1).
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use bellwether_admission::{Admission, OwnedQueue, built_in_exchange};
+use bellwether_cluster::metadata::{Catalog, Declarations, Unless};
+use bellwether_cluster::relay::Relay;
+use bellwether_coordinator::records::{AmqpDeclaration, QueueDefinition};
+use bellwether_protocol::client::{Binding, ExchangeOptions, QueueOptions, Response};
+use bellwether_protocol::error::{ErrorBody, ErrorCode, Outcome};
+use bellwether_protocol::names::{ExchangeName, QueueName, VirtualHost};
+use futures::TryFutureExt;
+use tokio::time::Instant;
+
+/// How long a change waits for the coordinator, which covers an election in its ensemble.
+pub(super) const COORDINATOR_WAIT: Duration = Duration::from_secs(10);
+const COORDINATOR_RETRY: Duration = Duration::from_millis(50);
+/// How long a change waits for this broker's deferred writes.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Writes changes to the coordinator, and waits until the other brokers have them.
+#[derive(Clone)]
+pub struct Topology {
+    pub(super) declarations: Declarations,
+    /// `None` for a broker that reaches no others, as in tests.
+    relay: Option<Relay>,
+    /// How long a write is repeated while the coordinator is unreachable.
+    retry_time: Duration,
+}
+
+/// A queue to create unless its name is taken.
+pub struct NewQueue<'a> {
+    pub name: &'a QueueName,
+    pub options: &'a QueueOptions,
+    pub amqp: Option<AmqpDeclaration>,
+    /// The connection with which an exclusive queue ends.
+    pub owner: Option<&'a Admission>,
+    /// Whether the broker has generated the name, so that no earlier queue can have had it.
+    pub is_server_named: bool,
+}
+
+impl Topology {
+    /// A service that tries each write once, for clients that retry by themselves.
+    #[must_use]
+    pub fn new(declarations: Declarations, relay: Option<Relay>) -> Topology {
+        Topology { declarations, relay, retry_time: Duration::ZERO }
+    }
+
+    /// Makes writes outlast a brief outage of the coordinator, for clients that do not retry.
+    #[must_use]
+    pub(crate) fn with_retries(self) -> Topology {
+        Topology { retry_time: COORDINATOR_WAIT, ..self }
+    }
+
+    /// Declares an exchange as the native protocol does, which refuses one with other options.
+    pub async fn declare_exchange(
+        &self,
+        host: &VirtualHost,
+        name: &ExchangeName,
+        options: ExchangeOptions,
+    ) -> Result<(), ErrorBody> {
+        self.declare(|| self.declarations.declare_exchange(host, name, options.clone())).await?;
+        self.propagate().await;
+        Ok(())
+    }
+
+    /// Creates an exchange unless its name is taken. Returns the exchange that has the name now.
+    pub async fn create_exchange(
+        &self,
+        host: &VirtualHost,
+        name: &ExchangeName,
+        options: &ExchangeOptions,
+        amqp: &AmqpDeclaration,
+    ) -> Result<(ExchangeOptions, Option<AmqpDeclaration>), ErrorBody> {
+        let create =
+            || self.declarations.create_exchange(host, name, options.clone(), amqp.clone());
+        let (options, amqp, _) = self.retry(create).await?;
+        // Another exchange may already name this one as its alternate.
+        self.propagate().await;
+        Ok((options, amqp))
+    }
+
+    /// Stores a built-in exchange at its first use. It does nothing for any other name.
+    pub async fn store_built_in(
+        &self,
+        host: &VirtualHost,
+        name: &ExchangeName,
+    ) -> Result<(), ErrorBody> {
+        let Some(options) = built_in_exchange(name) else { return Ok(()) };
+        let durable = AmqpDeclaration { durable: true, ..AmqpDeclaration::default() };
+        let create =
+            || self.declarations.create_exchange(host, name, options.clone(), durable.clone());
+        let (_, _, is_new) = Box::pin(self.retry(create)).await?;
+        if is_new {
+            self.propagate().await;
+        }
+        Ok(())
+    }
+
+    pub async fn delete_exchange(
+        &self,
+        host: &VirtualHost,
+        name: &ExchangeName,
+        if_unused: bool,
+    ) -> Result<(), ErrorBody> {
+        // The creation and deletion of a server-named queue are written late. Until then, its
+        // bindings would make an unused exchange look used.
+        if if_unused && let Some(relay) = &self.relay {
+            relay.flush_others().await;
+        }
+        self.flush_deferred().await;
+        let unless = if if_unused { Unless::Used } else { Unless::Nothing };
+        self.retry(|| self.declarations.delete_exchange(host, name, unless)).await?;
+        self.propagate().await;
+        Ok(())
+    }
+
+    /// Declares a queue as the native protocol does, which refuses one with other options.
+    pub async fn declare_queue(
+        &self,
+        host: &VirtualHost,
+        name: &QueueName,
+        options: QueueOptions,
+    ) -> Result<Response, ErrorBody> {
+        let response =
+            self.declare(|| self.declarations.declare_queue(host, name, options.clone())).await?;
+        if matches!(response, Response::Declared { created: true, .. }) {
+            // Another broker may still route the name to a queue that has ended.
+            self.propagate().await;
+        }
+        Ok(response)
+    }
+
+    /// Returns the queue that has the name now, and whether this call created it.
+    pub async fn create_queue(
+        &self,
+        host: &VirtualHost,
+        wanted: NewQueue<'_>,
+    ) -> Result<(Arc<QueueDefinition>, bool), ErrorBody> {
+        let NewQueue { name, options, amqp, owner, is_server_named } = wanted;
+        let is_exclusive = owner.is_some();
+        let in_doubt = &AtomicBool::new(false);
+        let create = || {
+            let (options, amqp) = (options.clone(), amqp.clone());
+            let created = self.declarations.create_queue(host, name, options, amqp, is_exclusive);
+            created.inspect_err(move |error| {
+                in_doubt.fetch_or(error.outcome == Outcome::Unknown, Ordering::Relaxed);
+            })
+        };
+        let (queue, created) = self.retry(create).await?;
+        // An attempt whose answer was lost may have created the queue that a retry has found.
+        let may_be_new = created || in_doubt.load(Ordering::Relaxed);
+        let is_held_here = queue.owner.is_some() && queue.owner == self.catalog().incarnation();
+        let is_new = created || (may_be_new && is_exclusive && is_held_here);
+        // Before the next wait, so that the queue ends with its connection if this call is dropped.
+        if is_new && let Some(owner) = owner {
+            let owned = OwnedQueue { incarnation: queue.owner, options: Box::new(options.clone()) };
+            owner.owned_queues().insert(queue.queue, owned);
+        }
+        if may_be_new && !is_server_named {
+            // Another broker may still route the name to a queue that has ended.
+            self.propagate().await;
+        }
+        Ok((queue, is_new))
+    }
+
+    /// Has the queue's leader delete it. Returns the number of its ready messages, which is 0 if it
+    /// was gone already.
+    pub(super) async fn delete_queue(
+        &self,
+        queue: &QueueDefinition,
+        if_unused: bool,
+        if_empty: bool,
+    ) -> Result<u64, ErrorBody> {
+        let delete = self.relay()?.delete(&queue.virtual_host, queue.queue, if_unused, if_empty);
+        let messages = match delete.await {
+            Err(error) if error.code == ErrorCode::NoSuchQueue => 0,
+            deleted => deleted?,
+        };
+        // Other brokers must no longer take the queue's bindings for existing ones.
+        if queue.owner.is_none() {
+            self.propagate().await;
+        }
+        Ok(messages)
+    }
+
+    /// Deletes a queue that this broker leads, or that has stopped.
+    pub async fn delete_led_queue(
+        &self,
+        host: &VirtualHost,
+        name: &QueueName,
+        if_unused: bool,
+        if_empty: bool,
+    ) -> Result<(), ErrorBody> {
+        self.declarations.delete_queue(host, name, if_unused, if_empty).await?;
+        self.propagate().await;
+        Ok(())
+    }
+
+    pub async fn bind(&self, host: &VirtualHost, binding: &Binding) -> Result<(), ErrorBody> {
+        self.declare(|| self.declarations.bind(host, binding)).await?;
+        self.propagate_binding(host, binding).await;
+        Ok(())
+    }
+
+    pub async fn unbind(&self, host: &VirtualHost, bindings: &[Binding]) -> Result<(), ErrorBody> {
+        for binding in bindings {
+            self.retry(|| self.declarations.unbind(host, binding)).await?;
+        }
+        self.propagate().await;
+        Ok(())
+    }
+
+    /// Waits until the other brokers have loaded everything that was written before this call.
+    pub async fn propagate(&self) {
+        if let Some(relay) = &self.relay {
+            relay.propagate().await;
+        }
+    }
+
+    /// Waits until the other brokers route by a binding that this broker has in its catalog.
+    pub(super) async fn propagate_binding(&self, host: &VirtualHost, binding: &Binding) {
+        if let Some(relay) = &self.relay {
+            relay.propagate_with(&self.catalog().request_to_load(host, binding)).await;
+        }
+    }
+
+    /// Writes this broker's deferred creates and deletes, which the next change may depend on.
+    pub(super) async fn flush_deferred(&self) {
+        if !self.declarations.flush_deferred(Instant::now() + FLUSH_TIMEOUT).await {
+            tracing::debug!("the deferred writes of server-named queues are not done yet");
+        }
+    }
+
+    /// Repeats an idempotent step while the coordinator is briefly unreachable.
+    pub(super) async fn retry<T, F>(&self, step: impl Fn() -> F) -> Result<T, ErrorBody>
+    where
+        F: Future<Output = Result<T, ErrorBody>>,
+    {
+        let is_passing = |error: &ErrorBody| {
+            matches!(error.code, ErrorCode::CoordinatorUnavailable | ErrorCode::TimedOut)
+        };
+        let deadline = Instant::now() + self.retry_time;
+        loop {
+            match step().await {
+                Err(error) if is_passing(&error) && Instant::now() < deadline => {
+                    tokio::time::sleep(COORDINATOR_RETRY).await;
+                }
+                result => return result,
+            }
+        }
+    }
+
+    #[must_use]
+    pub fn catalog(&self) -> &Catalog {
+        self.declarations.catalog()
+    }
+
+    pub(super) fn relay(&self) -> Result<&Relay, ErrorBody> {
+        let missing = || ErrorBody::not_done(ErrorCode::Internal, "this broker has no relay");
+        self.relay.as_ref().ok_or_else(missing)
+    }
+
+    /// Makes a declaration. Without the coordinator it can only succeed from the cache, and that
+    /// answer stands only if the other brokers cannot have changed anything (guarantee G11).
+    async fn declare<T, F>(&self, declaration: impl Fn() -> F) -> Result<T, ErrorBody>
+    where
+        F: Future<Output = Result<T, ErrorBody>>,
+    {
+        let attempt = || async {
+            let was_connected = self.catalog().is_connected();
+            let answer = declaration().await?;
+            let outcome = match (was_connected, self.catalog().is_connected()) {
+                (true, true) => return Ok(answer),
+                (false, false) => Outcome::NotDone,
+                (true, false) | (false, true) => Outcome::Unknown,
+            };
+            if let Some(relay) = &self.relay {
+                let checked = relay.check_coordinator_is_down().await;
+                checked.map_err(|error| ErrorBody { outcome, ..error })?;
+            }
+            Ok(answer)
+        };
+        self.retry(attempt).await
+    }
+}
