@@ -206,8 +206,8 @@ fn requires_tls(broker: BrokerId) -> QueryError {
 /// explained.
 async fn disk_of(client: &Client, address: &BrokerAddress) -> Disk {
     match client.health_report(address, 0, STATUS_TIMEOUT).await {
-        Ok(said) if said.disk_full => Disk::Full,
-        Ok(said) if said.disk_low => Disk::Low,
+        Ok(report) if report.disk_full => Disk::Full,
+        Ok(report) if report.disk_low => Disk::Low,
         Ok(_) | Err(_) => Disk::Normal,
     }
 }

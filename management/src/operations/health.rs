@@ -249,10 +249,10 @@ impl HealthView {
 
     /// A broker's own report counts as well as its registration, which it cannot update without
     /// the coordinator.
-    fn degradations(&self, heard: &[&Attention]) -> Vec<(BrokerId, Degradation)> {
+    fn degradations(&self, reports: &[&Attention]) -> Vec<(BrokerId, Degradation)> {
         let mut merged: BTreeMap<BrokerId, BrokerCondition> =
             self.conditions.registered.brokers.iter().cloned().collect();
-        for report in heard {
+        for report in reports {
             let condition = merged.entry(report.broker).or_default();
             condition.disk_full |= report.disk_full;
             condition.disk_stalled |= report.disk_stalled;
@@ -296,14 +296,14 @@ fn queues(severity: Severity, what: &str, troubled: &Troubled) -> Option<Issue> 
 }
 
 /// Orphaned logs have an issue of their own.
-fn stopped(heard: &[&Attention], leftovers: &ClusterLeftovers) -> Option<Issue> {
+fn stopped(reports: &[&Attention], leftovers: &ClusterLeftovers) -> Option<Issue> {
     let orphans = leftovers.orphans();
     let others = |one: &&Attention| {
         let own = orphans.iter().filter(|(.., broker)| *broker == one.broker);
         one.stopped_count.saturating_sub(own.count() as u64)
     };
-    let count: u64 = heard.iter().map(others).sum();
-    let first = heard.iter().flat_map(|one| {
+    let count: u64 = reports.iter().map(others).sum();
+    let first = reports.iter().flat_map(|one| {
         one.stopped.iter().map(|copy| (copy.virtual_host.clone(), copy.queue.clone(), one.broker))
     });
     let first = first.filter(|replica| !orphans.contains(replica));

@@ -210,8 +210,8 @@ impl Hub {
     }
 
     /// The most memory for the state, and as much again for the connections' inboxes.
-    pub fn memory_share(&self) -> u64 {
-        self.account.ledger.memory_share
+    pub fn default_memory_limit(&self) -> u64 {
+        self.account.ledger.default_memory_limit
     }
 
     pub fn publish(

@@ -1,5 +1,8 @@
-//! The ledger: what the topic logs of all virtual hosts hold together, as this broker has read
-//! them. Each log has an account, which keeps its last figures while its hub reloads.
+//! The ledger: what the topic logs of all virtual hosts hold together, as this broker has read them.
+//!
+//! Each log has an *account*, which keeps the log's last figures while its hub reloads. All logs
+//! together stay within one *budget* of memory and one of disk space. A log's *share* is the part of
+//! a budget that is reserved for it (see `bellwether_topics::Quota`).
 
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
@@ -13,10 +16,11 @@ use super::lock;
 const STARTUP_MAX: Duration = Duration::from_secs(30);
 
 pub(super) struct Ledger {
-    /// The default limits of one log.
-    pub memory_share: u64,
-    pub disk_share: u64,
-    /// Held from the choice of a share until it is recorded, so that no two get the same space.
+    /// What one log may hold unless a setting limits it.
+    pub default_memory_limit: u64,
+    pub default_disk_limit: u64,
+    /// Held from the choice of a share until it is recorded, so that no two logs get the same
+    /// space.
     pub granting: Mutex<()>,
     started_at: Instant,
     sum: Mutex<Entry>,
@@ -32,18 +36,18 @@ pub(super) struct Entry {
     delivering: u64,
 }
 
-/// One log's part of the sum, until it is dropped.
+/// One log's figures. They count toward the ledger's sum until the account is dropped.
 pub(super) struct Account {
     pub ledger: Arc<Ledger>,
     entry: Mutex<Entry>,
 }
 
 impl Ledger {
-    pub fn new(memory_share: u64, disk_share: u64) -> Arc<Ledger> {
+    pub fn new(default_memory_limit: u64, default_disk_limit: u64) -> Arc<Ledger> {
         let started_at = Instant::now();
         Arc::new(Ledger {
-            memory_share,
-            disk_share,
+            default_memory_limit,
+            default_disk_limit,
             granting: Mutex::default(),
             started_at,
             sum: Mutex::default(),
@@ -52,14 +56,14 @@ impl Ledger {
 
     /// An account that counts as a log of unknown size.
     pub fn open(self: &Arc<Self>) -> Arc<Account> {
-        let account = self.observer();
+        let account = self.uncounted();
         let load = Load { logs: 1, ..Load::default() };
         account.replace(Entry { load, unread: 1, delivering: 0 });
         account
     }
 
-    /// An account that counts for nothing, for a hub that never runs.
-    pub fn observer(self: &Arc<Self>) -> Arc<Account> {
+    /// An account that adds nothing to the sum, for a hub that never runs.
+    pub fn uncounted(self: &Arc<Self>) -> Arc<Account> {
         Arc::new(Account { ledger: Arc::clone(self), entry: Mutex::default() })
     }
 
@@ -72,9 +76,10 @@ impl Ledger {
         self.sum().unread > 0 && self.started_at.elapsed() < STARTUP_MAX
     }
 
-    /// An even part of the inboxes' memory for each log that needs some.
-    pub fn inbox_share(&self) -> u64 {
-        self.memory_share / self.sum().delivering.max(1)
+    /// The memory for one log's unsent messages. The logs that have some split one default limit
+    /// evenly.
+    pub fn inbox_limit(&self) -> u64 {
+        self.default_memory_limit / self.sum().delivering.max(1)
     }
 }
 
@@ -83,21 +88,22 @@ impl Account {
         self.replace(Entry { load, unread: 0, delivering: is_delivering.into() });
     }
 
-    /// Records a load whose share has changed.
-    pub fn reserve(&self, load: Load) {
+    /// Records the load of a log that was offered another share.
+    pub fn record_offer(&self, load: Load) {
         let entry = *lock(&self.entry);
         self.replace(Entry { load, ..entry });
     }
 
-    /// The budgets are one and a half default limits. With its reserves, that of the memory then
-    /// equals the pool.
+    /// The budgets, and what the other logs hold. A budget is 1.5 default limits, and the default
+    /// memory limit is half of the memory pool. Quotas add two reserves of a sixth of the budget
+    /// each, so that all logs together can just fill the pool.
     pub fn sharing(&self) -> Sharing {
         let own = lock(&self.entry);
-        let budget = |share: u64| share.saturating_add(share / 2);
+        let budget = |limit: u64| limit.saturating_add(limit / 2);
         Sharing {
             others: self.ledger.sum().replacing(*own, Entry::default()).load,
-            memory_budget: budget(self.ledger.memory_share),
-            disk_budget: budget(self.ledger.disk_share),
+            memory_budget: budget(self.ledger.default_memory_limit),
+            disk_budget: budget(self.ledger.default_disk_limit),
         }
     }
 
@@ -138,9 +144,9 @@ mod tests {
 
     #[test]
     fn log_sees_the_latest_figures_of_the_others_until_they_are_deleted() {
-        const SHARE: u64 = 100;
+        const LIMIT: u64 = 100;
         let load = Load { logs: 1, memory: 3, disk: 4, spare_memory: 5, spare_disk: 6 };
-        let ledger = Ledger::new(SHARE, SHARE);
+        let ledger = Ledger::new(LIMIT, LIMIT);
         let own = ledger.open();
         let other = ledger.open();
         other.record(Load { memory: 50, ..load }, false);
@@ -148,8 +154,8 @@ mod tests {
         assert!(ledger.is_starting());
         own.record(Load { disk: 9, ..load }, true);
         assert!(!ledger.is_starting());
-        assert_eq!((own.sharing().others, ledger.inbox_share()), (load, SHARE / 2));
+        assert_eq!((own.sharing().others, ledger.inbox_limit()), (load, LIMIT / 2));
         drop(other);
-        assert_eq!((own.sharing().others, ledger.inbox_share()), (Load::default(), SHARE));
+        assert_eq!((own.sharing().others, ledger.inbox_limit()), (Load::default(), LIMIT));
     }
 }

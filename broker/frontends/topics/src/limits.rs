@@ -67,18 +67,18 @@ fn due_commands(hub: &Hub) -> Vec<Command> {
     let mut limits = Limits {
         session_messages: settings.messages_max,
         session_bytes: settings.bytes_max,
-        state_bytes: settings.state_bytes_max.min(hub.memory_share()),
+        state_bytes: settings.state_bytes_max.min(hub.default_memory_limit()),
     };
     let mut commands = Vec::new();
     let uses_disk = hub.machine().uses_disk();
     if uses_disk || catalog.allows_topic_log_v2() {
         let totals = hub.machine().totals();
-        let memory = without_loss(hub.memory_share(), totals.bytes_max, totals.bytes);
+        let memory = without_loss(hub.default_memory_limit(), totals.bytes_max, totals.bytes);
         limits.state_bytes = settings.state_bytes_max.min(memory);
         let bytes_max = match settings.disk_bytes_max {
             0 => {
                 let current = if uses_disk { totals.disk_bytes_max } else { u64::MAX };
-                without_loss(hub.account.ledger.disk_share, current, totals.disk_bytes)
+                without_loss(hub.account.ledger.default_disk_limit, current, totals.disk_bytes)
             }
             set => set,
         };

@@ -70,6 +70,6 @@ fn offer(
     let Some(quota) = choose(&machine) else { return Ok(None) };
     let commit = hub.commands.ask(&Command::SetQuota(quota));
     *lock(&hub.offer.0) = Some((commit.number()?, quota));
-    hub.account.reserve(machine.load(Some(quota)));
+    hub.account.record_offer(machine.load(Some(quota)));
     Ok(Some(commit))
 }

@@ -103,7 +103,7 @@ async fn pause(hub: &Hub) {
 
 /// The number of messages in all inboxes above which the reader pauses.
 fn waiting_max(hub: &Hub) -> u64 {
-    let items_that_fit = hub.memory_share() / ITEM_BYTES;
+    let items_that_fit = hub.default_memory_limit() / ITEM_BYTES;
     WAITING_MAX.min(items_that_fit / WAITING_MEMORY_DIVISOR)
 }
 
@@ -111,7 +111,7 @@ fn cache_capacity(hub: &Hub) -> u64 {
     if hub.service.metrics.memory.is_full(Pool::Topics) {
         return 0;
     }
-    CACHE_BYTES_MAX.min(hub.memory_share() / CACHE_DIVISOR)
+    CACHE_BYTES_MAX.min(hub.default_memory_limit() / CACHE_DIVISOR)
 }
 
 fn set_behind(hub: &Hub, is_behind: bool) {
@@ -233,9 +233,9 @@ impl Reader<'_> {
     fn limit_memory(&self, table: &Table, used: impl Fn() -> u64) {
         let is_pool_full = self.hub.service.metrics.memory.is_full(Pool::Topics);
         let budget = if is_pool_full {
-            INBOX_BYTES_LOW_MEMORY.min(self.hub.account.ledger.inbox_share())
+            INBOX_BYTES_LOW_MEMORY.min(self.hub.account.ledger.inbox_limit())
         } else {
-            self.hub.memory_share()
+            self.hub.default_memory_limit()
         };
         if used() > budget {
             self.hub.mailboxes.shed(table, budget, used);

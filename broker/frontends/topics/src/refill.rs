@@ -49,8 +49,8 @@ pub(super) fn start(hub: &Arc<Hub>, id: ConnectionId, mailbox: &Arc<Mailbox>) {
 fn refill(hub: &Hub, id: ConnectionId, mailbox: &Mailbox) -> Vec<Published> {
     let machine = hub.machine();
     let connections = hub.mailboxes.table().len().max(1) as u64;
-    let bytes_max =
-        (hub.memory_share() / MEMORY_DIVISOR / connections).clamp(PAGE_BYTES_MIN, PAGE_BYTES);
+    let bytes_max = (hub.default_memory_limit() / MEMORY_DIVISOR / connections)
+        .clamp(PAGE_BYTES_MIN, PAGE_BYTES);
     hub.mailboxes.update(mailbox, |inbox| machine.refill(id, inbox, bytes_max))
 }
 

@@ -74,7 +74,7 @@ pub struct Copying {
     items: VecDeque<(usize, CopyItem)>,
     /// Copies that are read but not yet written.
     ready: VecDeque<(Origin, Entry)>,
-    /// The same for the cold segment.
+    /// Copies for the cold segment that are read but not yet written.
     ready_cold: VecDeque<(Origin, Entry)>,
     copied: Vec<(usize, Copied)>,
     /// The queue and the base of the span that the last of `copied` came from.
@@ -206,7 +206,8 @@ impl Compactor {
         copying.bytes_to_copy()
     }
 
-    /// Reads the data to copy with the next group.
+    /// Reads the data to copy with the next group. Abandons the compaction if a read fails, or if
+    /// it would gain too little space or needs more than the disk has.
     pub fn prepare(
         &mut self,
         now: Instant,
@@ -222,12 +223,15 @@ impl Compactor {
             !is_low || copying.items.is_empty() || segments.can_copy(copying.bytes_to_copy());
         let Some(sealed) = segments.sealed.get_mut(&copying.segment) else { return };
         copying.shards = shared.shards();
-        let wanted_gone = sealed.length < small || sealed.corrupt;
-        let gain = fits && (wanted_gone || copying.is_worthwhile(sealed.length, is_low, metadata));
-        let result = if gain { copying.read_some(&sealed.segment, metadata) } else { Err(None) };
-        let Err(failed) = result else { return };
+        let is_worthwhile = sealed.length < small
+            || sealed.corrupt
+            || copying.is_worthwhile(sealed.length, is_low, metadata);
         let segment = copying.segment;
-        if let Some((source, error)) = failed {
+        if fits && is_worthwhile {
+            let Err(CopyError { source, error }) = copying.read_some(&sealed.segment, metadata)
+            else {
+                return;
+            };
             warn!(segment = segment.0, %error, "segment not compacted");
             if let ReadError::Damaged { .. } = error {
                 sealed.corrupt = true;
@@ -346,7 +350,11 @@ fn fill(group: &mut Group, ready: &mut VecDeque<(Origin, Entry)>) {
     }
 }
 
-type CopyError = Option<(CopySource, ReadError)>;
+/// A read that has failed during a compaction.
+struct CopyError {
+    source: CopySource,
+    error: ReadError,
+}
 
 /// What a failed copy was reading.
 enum CopySource {
@@ -409,7 +417,10 @@ impl Copying {
         while bytes < COPY_BYTES_MAX
             && let Some((shard, item)) = self.items.pop_front()
         {
-            let failed = |error| Some((CopySource::Batch(shard, Box::new(item.clone())), error));
+            let failed = |error| CopyError {
+                source: CopySource::Batch(shard, Box::new(item.clone())),
+                error,
+            };
             let span = item.span.as_ref().map(|span| span.base);
             let copies = item.read(segment).map_err(failed)?;
             for part in copies {
@@ -423,7 +434,10 @@ impl Copying {
         // Copy metadata records last, and only those that are still current by then.
         if self.items.is_empty() && self.ready.is_empty() {
             for register in metadata.needed_in(self.segment) {
-                let failed = |error| Some((CopySource::Metadata(register.header.queue), error));
+                let failed = |error| CopyError {
+                    source: CopySource::Metadata(register.header.queue),
+                    error,
+                };
                 let entry = read_metadata(segment, &register).map_err(failed)?;
                 self.ready.push_back((Origin::Metadata, entry));
             }

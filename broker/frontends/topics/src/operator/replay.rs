@@ -18,7 +18,7 @@ use crate::{Hubs, unavailable};
 pub(super) async fn idle_hub(hubs: &Hubs, host: &VirtualHost) -> Result<Arc<Hub>, ErrorBody> {
     let service = &hubs.service;
     let queue = service.catalog.topic_log(host).ok_or_else(unavailable)?;
-    let hub = Hub::new(Arc::clone(service), host.clone(), queue, hubs.ledger.observer());
+    let hub = Hub::new(Arc::clone(service), host.clone(), queue, hubs.ledger.uncounted());
     let end = service.relay.counts(host, queue, false).await?.stream_end;
     let mut machine = load::newest_state(&hub, end, Until::End).await?;
     replay(&hub, &mut machine, end).await?;
