@@ -1,8 +1,8 @@
-//! Command failures and their exit codes, which distinguish "not done" from "unknown" (guarantee
-//! G11).
+//! The exit codes of commands, which distinguish "not done" from "unknown" (guarantee G11).
 
-use std::io;
 use std::process::ExitCode;
+
+pub use bellwether_management::operations::failure::Failure;
 
 use crate::escape::escaped_lines;
 use crate::secrets::redact;
@@ -16,43 +16,6 @@ Exit codes:
 will not happen
   2  invalid usage or configuration: nothing was attempted
   3  unknown: the connection or the leader was lost, and the operation may or may not have happened";
-
-/// Why a command failed.
-#[derive(Debug)]
-pub enum Failure {
-    /// The operation definitely did not complete. Holds the reason.
-    NotDone(String),
-    /// The arguments or the configuration are invalid, and nothing was attempted.
-    Usage(String),
-    /// The operation may or may not have taken effect.
-    Unknown(String),
-    /// The reader closed standard output, as `head` does. No error is printed.
-    OutputClosed,
-    /// A signal interrupted the command. Work completed before it has been reported.
-    Interrupted,
-}
-
-impl Failure {
-    /// Builds a `NotDone` failure.
-    pub fn not_done(why: impl ToString) -> Failure {
-        Failure::NotDone(why.to_string())
-    }
-
-    /// Builds a `Usage` failure.
-    pub fn usage(why: impl ToString) -> Failure {
-        Failure::Usage(why.to_string())
-    }
-}
-
-/// Converts an error from writing to standard output.
-impl From<io::Error> for Failure {
-    fn from(error: io::Error) -> Failure {
-        match error.kind() {
-            io::ErrorKind::BrokenPipe => Failure::OutputClosed,
-            _ => Failure::NotDone(error.to_string()),
-        }
-    }
-}
 
 /// Prints any failure to standard error and returns the exit code.
 pub fn report(ended: Result<(), Failure>) -> ExitCode {

@@ -5,12 +5,12 @@ use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::path::Path;
 
+use bellwether_backup::{data, definitions};
 use bellwether_cluster::config::Addresses;
 use bellwether_protocol::ids::BrokerId;
 use clap::FromArgMatches as _;
 
 use crate::args::clap_error_message;
-use crate::commands::backup::{data, definitions};
 use crate::serve::layers::{self, FileLayer};
 use crate::serve::reconfigure;
 use crate::serve::settings::Settings;

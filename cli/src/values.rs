@@ -4,6 +4,7 @@ use std::fmt;
 use std::str::FromStr;
 use std::time::{Duration, SystemTime};
 
+use bellwether_management::operations::option_text::exact_size;
 use bellwether_protocol::message::MESSAGE_BYTES_MAX;
 
 /// The longest duration, in years. Adding a much longer one to the current time would overflow.
@@ -14,10 +15,6 @@ const SECONDS_PER_YEAR: u64 = 31_557_600;
 /// Every unit is a power of 1024, and a fraction of a byte is rounded up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ByteSize(pub u64);
-
-/// Largest unit first, so that formatting picks the largest one that divides evenly.
-const UNITS: [(&str, u64); 4] =
-    [("TiB", 1 << 40), ("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10)];
 
 impl FromStr for ByteSize {
     type Err = String;
@@ -49,10 +46,7 @@ impl FromStr for ByteSize {
 
 impl fmt::Display for ByteSize {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match UNITS.iter().find(|(_, scale)| self.0 > 0 && self.0.is_multiple_of(*scale)) {
-            Some((unit, scale)) => write!(f, "{}{unit}", self.0 / scale),
-            None => write!(f, "{}B", self.0),
-        }
+        f.write_str(&exact_size(self.0))
     }
 }
 

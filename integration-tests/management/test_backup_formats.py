@@ -7,7 +7,7 @@ from pathlib import Path
 from harness import Cluster
 from schedule_setup import ScheduleTest
 
-FIXTURES = Path(__file__).parents[2] / "cli/fixtures"
+FIXTURES = Path(__file__).parents[2] / "management/backup/fixtures"
 
 
 class Formats(ScheduleTest):

@@ -14,7 +14,7 @@ from stomp_client import StompClient, StompError
 
 LOG = "amq.bellwether.topics"
 MARKUP = "<img src=x onerror=alert(1)>"
-FIXTURE = Path(__file__).parents[2] / "cli/fixtures/sessions-format-1.backup"
+FIXTURE = Path(__file__).parents[2] / "management/backup/fixtures/sessions-format-1.backup"
 
 
 class SessionTest(ClusterTest):

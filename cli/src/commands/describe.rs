@@ -9,13 +9,13 @@ use bellwether_client::{
     QueueName, QueueSummary, TaintNote,
 };
 use bellwether_management::operations::deduplication;
+use bellwether_management::operations::option_text::retries_text;
 use bellwether_shard::names::shell_quote::quote_for_shell;
 use serde_json::{Value, json};
 
 use super::exchange;
 use super::explain::cleared_json;
 use super::explain::diagnosis::time;
-use super::limits::retries_text;
 use super::queue::summary_json;
 use super::table::{Table, grouped, listed, print_json, print_table};
 use crate::outcome::Failure;

@@ -152,18 +152,3 @@ pub fn retries_json(delays: RetryDelays) -> Value {
         "first_ms": first_ms, "factor_percent": factor_percent, "jitter_percent": jitter_percent, "most_ms": most_ms,
     })
 }
-
-/// Formats retry delays as human-readable text.
-pub fn retries_text(delays: RetryDelays) -> String {
-    let RetryDelays { first_ms, factor_percent, jitter_percent, most_ms } = delays;
-    let longer = match factor_percent {
-        100 => "each time".to_owned(),
-        _ => format!(
-            "then {} times as long each time, {} at most",
-            f64::from(factor_percent) / 100.0,
-            DurationArg::from_millis(most_ms)
-        ),
-    };
-    let chance = if jitter_percent > 0 { format!(", ±{jitter_percent} %") } else { String::new() };
-    format!("{}, {longer}{chance}", DurationArg::from_millis(first_ms))
-}

@@ -1,5 +1,4 @@
-//! Client and operator subcommands, their shared connection flags, and the mapping from client
-//! errors to exit codes.
+//! Client and operator subcommands, and their shared connection flags.
 
 mod accept_empty;
 pub mod backup;
@@ -68,12 +67,7 @@ pub mod user;
 pub mod vhost;
 mod waiting;
 
-use bellwether_client::{
-    BindError, Client, ConnectError, ConsumeError, DeclareError, DeleteError, DrainError,
-    ErrorCode, FlushError, ManageError, MoveFailure, Outcome, PauseError, PlaceError, PolicyError,
-    ProducerError, PublishError, PurgeError, QueryError, RecoverError, SettingError, SettleError,
-    UpgradeError, UserError,
-};
+use bellwether_client::{Client, ConnectError, ErrorCode};
 use bellwether_net::mask_credentials;
 use bellwether_protocol::names::VirtualHost;
 use clap::Args;
@@ -204,115 +198,5 @@ impl ClientArgs {
             Failure::NotDone(why) => Failure::NotDone(self.login.without_password(why) + &hint),
             other => other,
         }
-    }
-}
-
-macro_rules! failures {
-    ($($error:ty),*) => {$(
-        impl From<$error> for Failure {
-            fn from(error: $error) -> Failure {
-                match error.outcome() {
-                    Outcome::NotDone => Failure::NotDone(error.to_string()),
-                    Outcome::Unknown => Failure::Unknown(error.to_string()),
-                }
-            }
-        }
-    )*};
-}
-failures!(
-    BindError,
-    DeleteError,
-    DrainError,
-    FlushError,
-    MoveFailure,
-    PauseError,
-    ProducerError,
-    PublishError,
-    PurgeError,
-    RecoverError,
-    SettleError,
-    UpgradeError
-);
-
-/// Error conversions for read-only operations. These change nothing, so a missing response is
-/// reported as "not done" instead of "unknown".
-macro_rules! reading_failures {
-    ($($error:ident $($bad:ident)?;)*) => {$(
-        impl From<$error> for Failure {
-            fn from(error: $error) -> Failure {
-                Failure::NotDone(match error {
-                    $($error::$bad { .. } => return Failure::usage(error),)?
-                    $error::Unknown { message } => format!("the request was not answered: {message}"),
-                    $error::Unavailable { waited, last } => {
-                        format!("not answered within {waited:.1?}; last error: {last}")
-                    }
-                    other => other.to_string(),
-                })
-            }
-        }
-    )*};
-}
-reading_failures!(
-    ConsumeError InvalidOption;
-    QueryError;
-);
-
-/// Error conversions for operations that both the client and the broker validate. An invalid
-/// request is a usage error, whichever side detects it.
-macro_rules! judged_failures {
-    ($($error:ident $($bad:ident)|+;)*) => {$(
-        impl From<$error> for Failure {
-            fn from(error: $error) -> Failure {
-                match (&error, error.outcome()) {
-                    $(($error::$bad { .. }, _) => Failure::usage(error),)+
-                    (_, Outcome::NotDone) => Failure::not_done(error),
-                    (_, Outcome::Unknown) => Failure::Unknown(error.to_string()),
-                }
-            }
-        }
-    )*};
-}
-judged_failures!(
-    DeclareError InvalidOption | InvalidName;
-    ManageError Invalid | InvalidName;
-    PlaceError Invalid | InvalidName;
-    PolicyError InvalidOption | InvalidName;
-    SettingError Unsuitable;
-    UserError InvalidPattern | InvalidName;
-);
-
-impl From<ConnectError> for Failure {
-    fn from(error: ConnectError) -> Failure {
-        match error {
-            ConnectError::NoAddress
-            | ConnectError::InvalidAddress { .. }
-            | ConnectError::InvalidTls { .. }
-            | ConnectError::InvalidPassword(_) => Failure::usage(error),
-            other => Failure::not_done(other),
-        }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// A read-only request changes nothing, so it must not exit with 3 (outcome unknown).
-    #[test]
-    fn an_unanswered_query_is_not_done_and_never_unknown() {
-        let lost = || "the connection ended".to_owned();
-        let failures: [Failure; 2] = [
-            QueryError::Unknown { message: lost() }.into(),
-            ConsumeError::Unknown { message: lost() }.into(),
-        ];
-        for failure in failures {
-            let Failure::NotDone(text) = failure else { panic!("{failure:?}") };
-            assert!(text.contains("not answered: the connection ended"), "{text}");
-        }
-        let message = "ack_timeout_ms is 50; 100 to 604800000 are allowed".to_owned();
-        let usage = Failure::from(ConsumeError::InvalidOption { message });
-        assert!(matches!(usage, Failure::Usage(_)), "{usage:?}");
-        let purge = Failure::from(PurgeError::Unknown { message: lost() });
-        assert!(matches!(purge, Failure::Unknown(_)), "{purge:?}");
     }
 }

@@ -2,12 +2,13 @@
 //! pattern.
 
 use bellwether_client::{
-    Client, ExchangeName, ManageError, Policy, PolicyDetails, PolicyName, PolicyOptions, Put,
-    RoutingKey,
+    Client, ExchangeName, Policy, PolicyDetails, PolicyName, PolicyOptions, Put, RoutingKey,
 };
 use bellwether_coordinator::users::Pattern;
 use bellwether_definitions::pattern;
 use bellwether_definitions::policy::{definition, parse};
+use bellwether_management::operations::listings;
+use bellwether_management::operations::option_text::policy_options;
 use bellwether_management::operations::policy_preview::{Preview, Rule, preview};
 use bellwether_protocol::stream::interval_text;
 use bellwether_shard::names::QueueKind;
@@ -15,13 +16,13 @@ use clap::{Args, Subcommand};
 use serde_json::{Map, Value, json};
 
 use super::deduplication::DeduplicationArgs;
-use super::limits::{LimitArgs, retries_json, retries_text};
+use super::limits::{LimitArgs, retries_json};
 use super::patterns::warn_if_misread;
 use super::stream::partitioned::partition_pattern;
 use super::table::{counted, grouped, print_json, print_line, print_table, print_warning, table};
 use super::{ClientArgs, vhost};
 use crate::outcome::Failure;
-use crate::values::{ByteSize, DurationArg};
+use crate::values::DurationArg;
 
 /// Flags of `policy`.
 #[derive(Args, Debug)]
@@ -168,7 +169,7 @@ pub async fn run(args: PolicyArgs) -> Result<(), Failure> {
     match args.command {
         PolicyCommand::Set(args) => set(&client, *args, json).await,
         PolicyCommand::Delete { name } => delete(&client, &name, json).await,
-        PolicyCommand::List => list(&read_details(&client).await?, json),
+        PolicyCommand::List => list(&listings::policy_details(&client).await?, json),
     }
 }
 
@@ -262,33 +263,6 @@ async fn delete(client: &Client, name: &PolicyName, json: bool) -> Result<(), Fa
     }
 }
 
-/// The options that a policy sets, as pairs of flag name and value.
-pub fn policy_options(options: &PolicyOptions) -> Vec<(&'static str, String)> {
-    let PolicyOptions { limits, dead_letters, expires_ms, alternate } = options;
-    let time = |ms: &u64| DurationArg::from_millis(*ms).to_string();
-    let quoted = |name: &str| if name.is_empty() { "''".to_owned() } else { name.to_owned() };
-    let has_length = limits.max_length.is_some() || limits.max_bytes.is_some();
-    [
-        ("message-ttl", limits.message_ttl_ms.as_ref().map(time)),
-        ("delivery-limit", limits.delivery_limit.map(|limit| limit.to_string())),
-        ("max-length", limits.max_length.map(|most| most.to_string())),
-        ("max-bytes", limits.max_bytes.map(|most| ByteSize(most).to_string())),
-        ("overflow", has_length.then(|| limits.overflow.to_string())),
-        ("max-priority", limits.max_priority.map(|most| most.to_string())),
-        ("retry-delay", limits.retries.map(retries_text)),
-        ("dead-letter-exchange", dead_letters.exchange.as_ref().map(|name| quoted(name.as_str()))),
-        (
-            "dead-letter-routing-key",
-            dead_letters.routing_key.as_ref().map(|key| quoted(key.as_str())),
-        ),
-        ("expires", expires_ms.as_ref().map(time)),
-        ("alternate", alternate.as_ref().map(ToString::to_string)),
-    ]
-    .into_iter()
-    .filter_map(|(what, value)| Some((what, value?)))
-    .collect()
-}
-
 fn policy_json(policy: &Policy) -> Value {
     let PolicyOptions { limits, dead_letters, expires_ms, alternate } = &policy.options;
     json!({
@@ -307,16 +281,6 @@ fn policy_json(policy: &Policy) -> Value {
         "expires_ms": expires_ms,
         "alternate": alternate.as_ref().map(ExchangeName::as_str),
     })
-}
-
-/// The policies of the client's virtual host. A broker of release 0.1.0 has no details.
-pub async fn read_details(client: &Client) -> Result<Vec<PolicyDetails>, Failure> {
-    match client.policy_details().await {
-        Err(ManageError::Unsupported { .. }) => {
-            Ok(client.policies().await?.into_iter().map(PolicyDetails::from).collect())
-        }
-        found => found.map_err(Failure::not_done),
-    }
 }
 
 fn list(policies: &[PolicyDetails], json: bool) -> Result<(), Failure> {

@@ -6,7 +6,6 @@ use bellwether_client::{
 };
 use clap::{Args, Subcommand, ValueEnum};
 use futures::future::BoxFuture;
-use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use super::ClientArgs;
@@ -146,9 +145,8 @@ struct DeclareArgs {
 }
 
 /// See [`QueueClass`].
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum, Serialize, Deserialize)]
-#[serde(rename_all = "snake_case")]
-pub enum Class {
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
+enum Class {
     /// Refuse publishes when free space is below disk-free-warn
     Bulk,
     /// Refuse publishes when free space is below disk-free-min
@@ -156,16 +154,6 @@ pub enum Class {
     Standard,
     /// Refuse publishes when free space is below half of disk-free-min
     Vital,
-}
-
-impl From<QueueClass> for Class {
-    fn from(class: QueueClass) -> Class {
-        match class {
-            QueueClass::Bulk => Class::Bulk,
-            QueueClass::Standard => Class::Standard,
-            QueueClass::Vital => Class::Vital,
-        }
-    }
 }
 
 impl From<Class> for QueueClass {

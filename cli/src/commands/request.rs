@@ -62,16 +62,3 @@ pub async fn run(args: RequestArgs) -> Result<(), Failure> {
     out.body(reply.body())?;
     out.finish()
 }
-
-impl From<RequestError> for Failure {
-    fn from(error: RequestError) -> Failure {
-        use bellwether_client::Outcome;
-        match (&error, error.outcome()) {
-            (RequestError::InvalidName(_) | RequestError::InvalidMessage(_), _) => {
-                Failure::usage(error)
-            }
-            (_, Outcome::NotDone) => Failure::not_done(error),
-            (_, Outcome::Unknown) => Failure::Unknown(error.to_string()),
-        }
-    }
-}

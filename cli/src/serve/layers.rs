@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 
+use bellwether_management::operations::text::suggestion;
 use clap::parser::ValueSource;
 use clap::{ArgMatches, Args, Command};
 
@@ -32,8 +33,6 @@ const OTHER_VARIABLES: [&str; 15] = [
     "BELLWETHER_TOKEN",
     "BELLWETHER_TOKEN_FILE",
 ];
-/// Minimum similarity, from 0 to 1, for a "did you mean" suggestion.
-const SUGGESTION_THRESHOLD: f64 = 0.75;
 /// Settings whose values `--print-config` redacts.
 const SECRETS: [&str; 3] = ["zookeeper-auth", "metadata-secret", "default-password"];
 /// Settings that hold an address, which `--print-config` redacts if it includes a login.
@@ -217,15 +216,6 @@ pub fn variable_of(key: &str) -> String {
 pub fn keys() -> Vec<String> {
     let command = Settings::augment_args(Command::new("settings"));
     command.get_arguments().filter_map(|arg| arg.get_long()).map(str::to_owned).collect()
-}
-
-pub fn suggestion(given: &str, known: &[String]) -> String {
-    let alike = |key: &&String| strsim::jaro_winkler(&given.replace('_', "-").to_lowercase(), key);
-    let best = known.iter().max_by(|a, b| alike(a).total_cmp(&alike(b)));
-    match best {
-        Some(key) if alike(&key) >= SUGGESTION_THRESHOLD => format!("; did you mean {key:?}?"),
-        _ => format!("; known keys are {}", known.join(", ")),
-    }
 }
 
 /// Renders the effective settings as a config file, with the source of each value. Defaults are

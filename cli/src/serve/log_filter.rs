@@ -27,6 +27,7 @@ const TARGETS: &[&str] = &[
     "audit",
     "bellwether",
     "bellwether_admission",
+    "bellwether_backup",
     "bellwether_broker",
     "bellwether_cli",
     "bellwether_client",

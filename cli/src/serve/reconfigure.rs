@@ -9,8 +9,10 @@ use std::ffi::OsString;
 use std::fmt::Write as _;
 use std::sync::{Arc, Mutex, PoisonError};
 
+use bellwether_backup::SettingRules;
 use bellwether_cluster::config::reload::{ClusterSettings, RELOADABLE};
 use bellwether_cluster::config::{Addresses, BrokerConfig};
+use bellwether_management::operations::text::suggestion;
 use bellwether_protocol::ids::BrokerId;
 use clap::{Args as _, FromArgMatches as _};
 use tokio::sync::watch;
@@ -197,12 +199,30 @@ fn known(cluster: &BTreeMap<String, String>) -> BTreeMap<String, String> {
     changeable.map(|(key, value)| (key.clone(), value.clone())).collect()
 }
 
+/// The rules of [`judge`], for the settings in a backup.
+pub struct ChangeableSettings;
+
+impl SettingRules for ChangeableSettings {
+    fn is_changeable(&self, key: &str) -> bool {
+        check_changeable(key).is_ok()
+    }
+
+    fn check(
+        &self,
+        others: BTreeMap<String, String>,
+        key: &str,
+        value: &str,
+    ) -> Result<(), String> {
+        judge(others, key, Some(value))
+    }
+}
+
 /// Checks that `key` is a known, dynamic setting.
 pub fn check_changeable(key: &str) -> Result<(), String> {
     let keys = layers::keys();
     if !keys.iter().any(|known| known == key) {
         let changeable: Vec<String> = keys.into_iter().filter(|key| is_changeable(key)).collect();
-        return Err(format!("unknown key {key:?}{}", layers::suggestion(key, &changeable)));
+        return Err(format!("unknown key {key:?}{}", suggestion(key, &changeable)));
     }
     if !is_changeable(key) {
         return Err(format!(

@@ -160,8 +160,10 @@ async fn a_maximum_size_dead_letter_is_restored_and_a_backup_over_a_limit_is_ref
 #[tokio::test]
 async fn hash_exchange_is_restored_listed_and_backed_up_with_its_type() {
     let cluster = Cluster::start().await;
-    let fixture: Value =
-        serde_json::from_str(include_str!("../../fixtures/definitions-format-10.json")).unwrap();
+    let fixture: Value = serde_json::from_str(include_str!(
+        "../../../management/backup/fixtures/definitions-format-10.json"
+    ))
+    .unwrap();
     let mut unweighted = fixture.clone();
     unweighted["bindings"][0]["routing_key"] = "orders".into();
     cluster.write(&unweighted);
@@ -177,8 +179,10 @@ async fn hash_exchange_is_restored_listed_and_backed_up_with_its_type() {
 #[tokio::test]
 async fn imported_users_and_policies_survive_a_backup_and_their_virtual_host_can_be_deleted() {
     let cluster = Cluster::start().await;
-    let fixture: Value =
-        serde_json::from_str(include_str!("../../fixtures/definitions-format-9.json")).unwrap();
+    let fixture: Value = serde_json::from_str(include_str!(
+        "../../../management/backup/fixtures/definitions-format-9.json"
+    ))
+    .unwrap();
     cluster.write(&fixture);
     let json = async |line| serde_json::from_str::<Value>(&cluster.run(line).await).unwrap();
     for users in [3, 0] {

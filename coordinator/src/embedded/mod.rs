@@ -7,6 +7,7 @@ mod local;
 mod remote;
 mod server;
 mod state_machine;
+#[cfg(feature = "test-support")]
 mod stepped;
 mod store;
 mod tree;
@@ -24,6 +25,7 @@ use self::hub::Hub;
 use self::local::LocalDialer;
 use self::remote::RemoteDialer;
 pub use self::server::EmbeddedServer;
+#[cfg(feature = "test-support")]
 pub use self::stepped::{SessionHandle, SteppedCoordinator, WatchEvent, Written};
 use self::store::Store;
 pub use self::store::StoreError;

@@ -18,6 +18,7 @@ mod virtual_host;
 
 pub use arguments::{arguments_from_json, arguments_to_json};
 pub use limits::{LimitsJson, OverflowJson};
+pub use queue::ClassJson;
 
 use bellwether_protocol::names::{QueueName, VirtualHost};
 use bytes::Bytes;

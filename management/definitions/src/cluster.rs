@@ -7,6 +7,7 @@ use bellwether_client::{
     QueueName, VirtualHost,
 };
 
+use crate::steps::Present;
 use crate::{Exchange, Queue};
 
 /// Opens clients that act as the user who imports or exports.
@@ -94,6 +95,20 @@ impl Snapshot {
         snapshot.bindings = client.bindings(None).await?.into_iter().collect();
         snapshot.declared = declarations.into_keys().collect();
         Ok(snapshot)
+    }
+
+    pub fn present(&self) -> Present {
+        let mut exchanges = BTreeMap::new();
+        for (name, exchange) in &self.exchanges {
+            let is_declared = self.declared.contains(&Destination::Exchange(name.clone()));
+            let amqp = is_declared.then(|| exchange.declaration());
+            exchanges.insert(name.clone(), (exchange.options.clone(), amqp));
+        }
+        Present {
+            policies: self.policies.keys().map(ToString::to_string).collect(),
+            exchanges,
+            bindings: self.bindings.iter().cloned().collect(),
+        }
     }
 }
 

@@ -5,8 +5,7 @@ use bellwether_amqp::{
     is_deduplicating, is_delayed,
 };
 use bellwether_client::{
-    AmqpDeclaration, Client, DeclareError, DryRun, ExchangeName, ExchangeOptions, QueueName,
-    VirtualHost,
+    AmqpDeclaration, Client, DeclareError, ExchangeName, ExchangeOptions, QueueName, VirtualHost,
 };
 use bellwether_protocol::deduplication::DEDUPLICATING_TYPE;
 use bellwether_protocol::delayed_exchange::{DELAYED_TYPE, DELAYED_TYPE_ARGUMENT, delay_queue_of};
@@ -15,6 +14,7 @@ use bellwether_protocol::hash_exchange::{HashExchange, TYPE_ARGUMENT};
 use serde_json::{Map, Value, json};
 
 use crate::json::{Difference, Fields, Invalid, first_difference, present, table};
+use crate::steps::Operation;
 
 /// An exchange's declaration.
 #[derive(Clone, Debug, PartialEq)]
@@ -149,14 +149,13 @@ impl Exchange {
         client.declare_amqp_exchange(&self.name, self.options.clone(), self.declaration()).await
     }
 
-    /// The check of [`Exchange::declare`].
-    #[must_use]
-    pub fn dry_run(&self) -> DryRun {
-        let (exchange, options) = (self.name.clone(), self.options.clone());
-        DryRun::DeclareExchange { exchange, options, amqp: Some(self.declaration()) }
+    /// [`Exchange::declare`] as the operation of a step.
+    pub(crate) fn operation(&self) -> Operation {
+        let amqp = Some(self.declaration());
+        Operation::Exchange { name: self.name.clone(), options: self.options.clone(), amqp }
     }
 
-    fn declaration(&self) -> AmqpDeclaration {
+    pub(crate) fn declaration(&self) -> AmqpDeclaration {
         AmqpDeclaration { durable: self.durable, arguments: json!(self.arguments).to_string() }
     }
 

@@ -3,6 +3,7 @@
 //!
 //! An import has three steps. [`Document::parse`] validates the file alone. [`Import::plan`]
 //! compares it with the cluster and checks every change. Only [`Import::apply`] changes anything.
+//! The restore of a backup in Bellwether's own format uses the same [`steps`].
 
 pub mod binding;
 mod cluster;
@@ -18,6 +19,7 @@ pub mod pattern;
 pub mod policy;
 mod queue;
 mod report;
+pub mod steps;
 pub mod text;
 pub mod topic;
 pub mod user;

@@ -4,12 +4,13 @@
 use bellwether_amqp::options::{Kind, Settings, Spec, integer};
 use bellwether_amqp::{arguments_json, queue_options};
 use bellwether_client::{
-    AmqpDeclaration, Client, DeclareError, DryRun, QueueName, QueueOptions, VirtualHost,
+    AmqpDeclaration, Client, DeclareError, QueueName, QueueOptions, VirtualHost,
 };
 use bellwether_protocol::groups::GROUP_BY_ARGUMENT;
 use serde_json::{Map, Value, json};
 
 use crate::json::{self, Difference, Fields, Invalid, first_difference, table};
+use crate::steps::Operation;
 
 const TYPE: &str = "x-queue-type";
 
@@ -94,11 +95,10 @@ impl Queue {
         client.declare_amqp_queue(&self.name, self.options.clone(), self.declaration()).await
     }
 
-    /// The check of [`Queue::declare`].
-    #[must_use]
-    pub fn dry_run(&self) -> DryRun {
-        let (queue, options) = (self.name.clone(), self.options.clone());
-        DryRun::DeclareQueue { queue, options, amqp: Some(self.declaration()) }
+    /// [`Queue::declare`] as the operation of a step.
+    pub(crate) fn operation(&self) -> Operation {
+        let amqp = Some(self.declaration());
+        Operation::Queue { name: self.name.clone(), options: self.options.clone(), amqp }
     }
 
     fn declaration(&self) -> AmqpDeclaration {

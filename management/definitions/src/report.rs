@@ -89,17 +89,13 @@ impl Action {
 }
 
 impl Object {
-    pub(crate) fn new(kind: Kind, host: Option<&VirtualHost>, name: impl AsRef<str>) -> Object {
+    pub fn new(kind: Kind, host: Option<&VirtualHost>, name: impl AsRef<str>) -> Object {
         Object { kind, host: host.cloned(), name: name.as_ref().to_owned() }
     }
 
     /// A binding is named after its ends and its key.
-    pub(crate) fn binding(
-        host: &VirtualHost,
-        source: &str,
-        destination: &str,
-        key: &str,
-    ) -> Object {
+    #[must_use]
+    pub fn binding(host: &VirtualHost, source: &str, destination: &str, key: &str) -> Object {
         let key = if key.is_empty() { String::new() } else { format!(" ({key})") };
         Object::new(Kind::Binding, Some(host), format!("{source} -> {destination}{key}"))
     }

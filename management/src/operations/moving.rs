@@ -1,11 +1,12 @@
-//! Steps of moving messages between queues: finding a dead letter's origin, respecting the
-//! destination's limit, and riding out a failover.
+//! Moving messages between queues, for the command line and the HTTP API: finding a dead letter's
+//! origin, respecting the destination's limit, and riding out a failover.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use bellwether_client::{
-    Client, Described, HeaderValue, Headers, MoveError, Mover, Outcome, Overflow, QueryError,
-    QueueName,
+    Client, Described, HeaderValue, Headers, MoveError, MoveFailure, Mover, Outcome, Overflow,
+    QueryError, QueueName,
 };
 use tokio::time::Instant;
 
@@ -45,9 +46,154 @@ impl Death {
     }
 }
 
+/// How the caller of a [`Transfer`] waits, paces it and words its errors.
+pub trait Supervisor {
+    type Error: From<QueryError> + From<MoveFailure>;
+
+    /// Awaits a question about `queue`. The caller may give up, because it changes nothing.
+    fn ask<T>(
+        &mut self,
+        queue: &QueueName,
+        question: impl Future<Output = Result<T, QueryError>>,
+    ) -> impl Future<Output = Result<T, Self::Error>>;
+
+    /// Awaits the move of one batch. If the caller gives up, the outcome is unknown (G11).
+    fn commit<T>(
+        &mut self,
+        request: impl Future<Output = T>,
+    ) -> impl Future<Output = Result<T, Self::Error>>;
+
+    /// Runs after each batch, with the number of messages that it has moved.
+    fn after_batch(&mut self, moved: u64) -> impl Future<Output = Result<(), Self::Error>>;
+
+    /// The most messages in a batch, from 1 to [`BATCH_MAX`].
+    fn batch_size(&self) -> usize;
+
+    /// The error for a destination that accepts no more messages.
+    fn full(destination: &Described) -> Self::Error;
+}
+
+/// Message counts by outcome.
+#[derive(Debug, Default)]
+pub struct Tally {
+    /// By destination.
+    pub moved: BTreeMap<QueueName, u64>,
+    /// Left in place because their destination does not exist, by destination.
+    pub missing: BTreeMap<QueueName, u64>,
+    /// Either moved or given to a consumer when the leader was lost.
+    pub unknown: u64,
+}
+
+/// Moves chosen messages out of one queue.
+pub struct Transfer<'a, S> {
+    client: &'a Client,
+    pub mover: Mover,
+    pub supervisor: S,
+    /// How many more messages may be moved.
+    left: u64,
+    pub tally: Tally,
+}
+
+impl<'a, S: Supervisor> Transfer<'a, S> {
+    /// A transfer of at most `max` messages.
+    pub fn new(client: &'a Client, mover: Mover, max: Option<u64>, supervisor: S) -> Self {
+        let left = max.unwrap_or(u64::MAX);
+        Transfer { client, mover, supervisor, left, tally: Tally::default() }
+    }
+
+    pub fn has_reached_max(&self) -> bool {
+        self.left == 0
+    }
+
+    /// Moves the message at each offset to its destination. Messages that a consumer holds are
+    /// skipped, so reaching the maximum may take several rounds.
+    pub async fn move_chosen(&mut self, mut chosen: Vec<(u64, QueueName)>) -> Result<(), S::Error> {
+        while self.left > 0 && !chosen.is_empty() {
+            let mut by_queue: BTreeMap<QueueName, Vec<u64>> = BTreeMap::new();
+            for (offset, queue) in chosen.drain(..at_most(chosen.len(), self.left)) {
+                by_queue.entry(queue).or_default().push(offset);
+            }
+            for (queue, offsets) in by_queue {
+                self.move_within_limit(&offsets, &queue).await?;
+            }
+        }
+        Ok(())
+    }
+
+    async fn move_within_limit(
+        &mut self,
+        mut rest: &[u64],
+        to: &QueueName,
+    ) -> Result<(), S::Error> {
+        while !rest.is_empty() {
+            let Some(destination) = self.describe(to).await? else {
+                *self.tally.missing.entry(to.clone()).or_default() += rest.len() as u64;
+                return Ok(());
+            };
+            let room = free_capacity(&destination);
+            if room == 0 {
+                return Err(S::full(&destination));
+            }
+            let size = at_most(rest.len(), room).min(self.supervisor.batch_size());
+            let (batch, later) = rest.split_at(size);
+            let moved = self.move_batch(batch, to).await?;
+            self.supervisor.after_batch(moved).await?;
+            if room < u64::MAX {
+                self.wait_for_enqueued(to, destination.counts.enqueued + moved).await?;
+            }
+            rest = later;
+        }
+        Ok(())
+    }
+
+    async fn move_batch(&mut self, offsets: &[u64], to: &QueueName) -> Result<u64, S::Error> {
+        let count = offsets.len() as u64;
+        let request = move_with_retry(&mut self.mover, offsets, to);
+        let (moved, unknown, failure) = match self.supervisor.commit(request).await {
+            Ok(Ok((moved, unknown))) => (moved, unknown, None),
+            Ok(Err(error)) => {
+                let is_unknown = error.why.outcome() == Outcome::Unknown;
+                let unknown = if is_unknown { count.saturating_sub(error.moved) } else { 0 };
+                (error.moved, unknown, Some(error.why.into()))
+            }
+            Err(abandoned) => (0, count, Some(abandoned)),
+        };
+        if moved > 0 {
+            *self.tally.moved.entry(to.clone()).or_default() += moved;
+        }
+        self.tally.unknown += unknown;
+        self.left = self.left.saturating_sub(moved + unknown);
+        failure.map_or(Ok(moved), Err)
+    }
+
+    /// Waits until the destination's enqueued count reaches `enqueued`. Its free capacity is only
+    /// accurate after that.
+    async fn wait_for_enqueued(&mut self, to: &QueueName, enqueued: u64) -> Result<(), S::Error> {
+        let until = Instant::now() + ARRIVAL_TIMEOUT;
+        while self.supervisor.ask(to, self.client.describe(to)).await?.counts.enqueued < enqueued
+            && Instant::now() < until
+        {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+        Ok(())
+    }
+
+    /// `None` if the queue does not exist.
+    async fn describe(&mut self, queue: &QueueName) -> Result<Option<Described>, S::Error> {
+        let client = self.client;
+        let question = async move {
+            match client.describe(queue).await {
+                Err(QueryError::NoSuchQueue { .. }) => Ok(None),
+                answer => answer.map(Some),
+            }
+        };
+        self.supervisor.ask(queue, question).await
+    }
+}
+
 /// Moves `offsets`, and after an unknown outcome moves those that are still there, so that a
 /// failover does not end the move. Returns how many were moved, and how many more may have been.
-pub async fn move_with_retry(
+async fn move_with_retry(
     mover: &mut Mover,
     offsets: &[u64],
     to: &QueueName,
@@ -65,23 +211,9 @@ pub async fn move_with_retry(
     }
 }
 
-/// Waits until the destination's enqueued count reaches `enqueued`. Its free capacity is only
-/// accurate after that.
-pub async fn wait_for_enqueued(
-    client: &Client,
-    to: &QueueName,
-    enqueued: u64,
-) -> Result<(), QueryError> {
-    let until = Instant::now() + ARRIVAL_TIMEOUT;
-    while client.describe(to).await?.counts.enqueued < enqueued && Instant::now() < until {
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
-    Ok(())
-}
-
 /// How many more messages the queue accepts. The excess must stay in the source queue, because a
 /// refused transfer would block the transfers behind it.
-pub fn free_capacity(queue: &Described) -> u64 {
+fn free_capacity(queue: &Described) -> u64 {
     let (limits, counts) = (queue.queue.limits, &queue.counts);
     if limits.overflow != Overflow::RejectPublish {
         return u64::MAX;
@@ -90,6 +222,10 @@ pub fn free_capacity(queue: &Described) -> u64 {
         return 0;
     }
     limits.max_length.map_or(BATCH_MAX as u64, |most| most.saturating_sub(counts.ready))
+}
+
+fn at_most(length: usize, limit: u64) -> usize {
+    usize::try_from(limit).map_or(length, |limit| length.min(limit))
 }
 
 #[cfg(test)]

@@ -5,6 +5,9 @@ use std::time::{Duration, UNIX_EPOCH};
 use bellwether_client::{BrokerId, HeaderValue, VirtualHost};
 use serde_json::{Value, json};
 
+/// Minimum similarity, from 0 to 1, for a "did you mean" suggestion.
+const SUGGESTION_THRESHOLD: f64 = 0.75;
+
 /// Formats a count with a singular or plural noun: `1 queue`, `2 queues`.
 pub fn counted(number: u64, one: &str, many: &str) -> String {
     format!("{} {}", grouped(number), if number == 1 { one } else { many })
@@ -72,6 +75,16 @@ pub fn header_json(header: &HeaderValue) -> Value {
 /// Formats bytes as lower-case hex digits.
 pub fn hex(bytes: &[u8]) -> String {
     bytes.iter().map(|byte| format!("{byte:02x}")).collect()
+}
+
+/// The end of an error about the unknown key `given`: the most similar known key, or all of them.
+pub fn suggestion(given: &str, known: &[String]) -> String {
+    let alike = |key: &&String| strsim::jaro_winkler(&given.replace('_', "-").to_lowercase(), key);
+    let best = known.iter().max_by(|a, b| alike(a).total_cmp(&alike(b)));
+    match best {
+        Some(key) if alike(&key) >= SUGGESTION_THRESHOLD => format!("; did you mean {key:?}?"),
+        _ => format!("; known keys are {}", known.join(", ")),
+    }
 }
 
 /// Quotes a name as the last word of a suggested command.

@@ -5,6 +5,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use bellwether_backup::definitions::{self, Planned};
+use bellwether_backup::{Console, Meter, RestoreOptions};
 use bellwether_broker::{Initialize, LocalAccess};
 use bellwether_client::dialer::{Dialed, Dialer};
 use bellwether_client::{BrokerId, Client, UserName, VirtualHost};
@@ -12,9 +14,10 @@ use bellwether_definitions::{Cluster, Document, Existing, Import, Login};
 use futures::future::BoxFuture;
 use tracing::{info, warn};
 
-use super::definitions::{self, Planned};
+use super::Terminal;
 use crate::outcome::Failure;
 use crate::secrets::redact;
+use crate::serve::reconfigure::ChangeableSettings;
 
 /// Brokers that start together import at the same time, and can outdate each other's plans.
 const ATTEMPTS_MAX: u32 = 4;
@@ -120,11 +123,21 @@ impl File {
         }
         let host = wanted.virtual_host.parse::<VirtualHost>().map_err(Failure::usage)?;
         let client = broker.client(&host).await.map_err(Failure::NotDone)?;
-        let mut planned = Planned::compare(&self.path, None, true, &client, &wanted).await?;
+        let options = RestoreOptions {
+            path: &self.path,
+            user: None,
+            replace: true,
+            append: false,
+            // Only a restore of messages waits for confirms.
+            timeout: Duration::ZERO,
+            setting_rules: &ChangeableSettings,
+            console: &Log,
+        };
+        let mut planned = Planned::compare(options, &client, &wanted).await?;
         if self.is_strict {
             planned.refuse_conflicts()?;
         }
-        planned.create_with(|remark| info!("{remark}")).await?;
+        planned.create().await?;
         planned.restore_users().await?;
         Ok(planned.conflicts().to_vec())
     }
@@ -148,6 +161,19 @@ fn shortened(problems: &[String]) -> Vec<String> {
         lines.push(format!("the log names {} more conflicts", problems.len() - PROBLEMS_MAX));
     }
     lines
+}
+
+/// Reports in the broker's log.
+struct Log;
+
+impl Console for Log {
+    fn notice(&self, text: &str) {
+        info!("{text}");
+    }
+
+    fn meter(&self, what: &'static str, total: Option<u64>) -> Box<dyn Meter> {
+        Terminal.meter(what, total)
+    }
 }
 
 #[derive(Clone, Debug)]

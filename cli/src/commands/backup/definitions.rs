@@ -1,106 +1,22 @@
-//! Definitions backup and restore: one JSON document with a virtual host's topology and policies,
-//! the cluster-wide settings and, optionally, the users.
+//! `backup` and `restore` for definitions.
 
-mod amqp;
-mod apply;
-mod built_in;
-mod document;
-mod parameters;
-mod pauses;
-mod placements;
-mod plan;
-mod policies;
-mod preflight;
-mod restore;
-mod settings;
-mod syntax;
-#[cfg(test)]
-mod tests;
-mod virtual_host;
-
-use std::collections::{BTreeMap, BTreeSet};
-use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
 
-use bellwether_client::Client;
+use bellwether_backup::definitions::{
+    Definitions, ParameterJson, Plan, Planned, parse, read_file, save,
+};
+use bellwether_backup::own_permissions;
 use serde_json::json;
 
-use super::{BackupArgs, RestoreArgs, own_permissions, users};
+use super::{BackupArgs, RestoreArgs, Terminal};
 use crate::commands::table::{counted, print_json, print_line};
 use crate::outcome::Failure;
-
 use crate::signals::Signals;
-use amqp::AmqpJson;
-use document::{
-    BindingJson, Exchange, FORMAT_WITH_ACCOUNTS, FORMAT_WITH_AMQP, FORMAT_WITH_EXTENSIONS,
-    FORMAT_WITH_PAUSES, FORMAT_WITH_PLACEMENTS, FORMAT_WITH_POLICIES, FORMAT_WITH_TENANT_LIMITS,
-    FORMAT_WITH_USERS, Options, format_of,
-};
-pub use document::{Definitions, parse};
-pub use parameters::ParameterJson;
-use placements::{PlacementJson, Placements};
-use plan::{Plan, plan};
-use policies::PolicyJson;
-pub use restore::Planned;
-pub use settings::without_lowered_limits;
-use virtual_host::VirtualHostJson;
-
-/// Owner-only file permissions, because password hashes allow offline guessing.
-const MODE: u32 = 0o600;
-
-/// Maximum size of a definitions file. The default quotas with the longest names take about half.
-const FILE_BYTES_MAX: u64 = 1 << 30;
-
-/// Bytes that are read before the rest of a file, enough to recognize a data backup.
-const PREFIX_BYTES: u64 = 64;
-
-/// Writes the definitions of the client's virtual host to a new file. `earlier` holds its
-/// parameters, if they were read before.
-pub async fn save(
-    client: &Client,
-    file: &Path,
-    with_users: bool,
-    earlier: Option<Vec<ParameterJson>>,
-) -> Result<Definitions, Failure> {
-    let mut found = read_cluster(client, client.virtual_host().as_str()).await?;
-    if let Some(parameters) = earlier {
-        if !parameters.is_empty() {
-            found.format = found.format.max(ParameterJson::format_of(&parameters));
-        }
-        found.parameters = parameters;
-    }
-    found.placements = placements::read(client, found.queues.keys().cloned().collect()).await?;
-    found.placements.retain(|name, it| *it != PlacementJson::unpinned(found.queues[name].replicas));
-    if !found.placements.is_empty() {
-        found.format = found.format.max(FORMAT_WITH_PLACEMENTS);
-    }
-    found.paused = pauses::read(client).await?;
-    found.paused.retain(|name| found.queues.contains_key(name));
-    if !found.paused.is_empty() {
-        found.format = found.format.max(FORMAT_WITH_PAUSES);
-    }
-    if with_users {
-        let users = users::read(client).await?;
-        let is_extended = users.values().any(|user| user.is_extended());
-        let format = match is_extended {
-            _ if users.values().any(|user| !user.limits.is_empty()) => FORMAT_WITH_TENANT_LIMITS,
-            true if users.values().any(|user| !user.topics.is_empty()) => FORMAT_WITH_EXTENSIONS,
-            true => FORMAT_WITH_ACCOUNTS,
-            false => FORMAT_WITH_USERS,
-        };
-        found.users = Some(users::to_json(&users)?);
-        found.format = found.format.max(format);
-    }
-    let mut text = serde_json::to_vec_pretty(&found).map_err(Failure::not_done)?;
-    text.push(b'\n');
-    write_new(file, &text)?;
-    Ok(found)
-}
 
 /// Runs `backup` for definitions.
 pub async fn backup(args: &BackupArgs, file: &Path) -> Result<(), Failure> {
-    let found =
-        save(&args.client.client_in_existing_vhost().await?, file, args.users, None).await?;
+    let client = args.client.client_in_existing_vhost().await?;
+    let found = save(&client, file, args.users, None, &Terminal).await?;
     let Definitions {
         exchanges, queues, bindings, policies, settings, virtual_host, users, ..
     } = found;
@@ -164,122 +80,23 @@ pub async fn restore(args: RestoreArgs) -> Result<(), Failure> {
         );
     }
     let client = args.client.client().await?;
-    let mut planned = Planned::new(&args, &client, &wanted).await?;
+    let mut planned = Planned::new(args.options(), &client, &wanted).await?;
     let lacking = if args.users { own_permissions::lacking(&client).await? } else { None };
     if args.dry_run {
         planned.check(lacking.is_none()).await?;
-        planned.print_remarks();
+        planned.report_remarks();
     } else {
         let mut signals = Signals::catch()?;
         own_permissions::with_all(
             &client,
             lacking,
+            &Terminal,
             signals.interruptible(Box::pin(planned.create())),
         )
         .await?;
         signals.interruptible(planned.restore_users()).await?;
     }
     print_report(&planned, args.dry_run, args.client.json)
-}
-
-/// Reads the definitions of `host` from a backup of the whole cluster.
-pub fn load(file: &Path, host: &str) -> Result<Definitions, Failure> {
-    let in_file = |why: String| Failure::Usage(format!("{}: {why}", file.display()));
-    let text = read_file(file).map_err(|error| in_file(error.to_string()))?;
-    let wanted = Some(parse(&text).map_err(in_file)?).filter(|it| it.virtual_host == host);
-    wanted.ok_or_else(|| in_file(format!("it is not the backup of virtual host {host}")))
-}
-
-/// Validates a backup offline, by planning a restore into an empty cluster.
-pub fn check(text: &[u8]) -> Result<(), String> {
-    let wanted = parse(text)?;
-    let nothing =
-        Definitions { virtual_host: wanted.virtual_host.clone(), ..Definitions::default() };
-    plan(&wanted, &nothing);
-    users::plan(&wanted.users.unwrap_or_default(), &BTreeMap::new()).map(drop)
-}
-
-/// Reads a definitions file. Of a data backup, which may be huge, reads only enough to recognize it.
-pub fn read_file(path: &Path) -> std::io::Result<Vec<u8>> {
-    use std::io::Read as _;
-    let too_large = || std::io::Error::other("a definitions backup may have at most 1 GiB");
-    let (file, mut bytes) = (std::fs::File::open(path)?, Vec::new());
-    (&file).take(PREFIX_BYTES).read_to_end(&mut bytes)?;
-    if super::data::is_data(&bytes) {
-        return Ok(bytes);
-    }
-    if file.metadata()?.len() > FILE_BYTES_MAX {
-        return Err(too_large());
-    }
-    // A pipe or a device has no length.
-    file.take(FILE_BYTES_MAX + 1 - bytes.len() as u64).read_to_end(&mut bytes)?;
-    if bytes.len() as u64 > FILE_BYTES_MAX {
-        return Err(too_large());
-    }
-    Ok(bytes)
-}
-
-/// Writes and syncs a new file. Never overwrites, because the older backup may still be needed.
-pub fn write_new(path: &Path, text: &[u8]) -> Result<(), Failure> {
-    use std::io::Write as _;
-    let failed = |error: std::io::Error| match error.kind() {
-        std::io::ErrorKind::AlreadyExists => {
-            Failure::Usage(format!("{} already exists; choose another name", path.display()))
-        }
-        _ => Failure::NotDone(format!("{}: {error}", path.display())),
-    };
-    let mut options = std::fs::OpenOptions::new();
-    let mut file = options.write(true).create_new(true).mode(MODE).open(path).map_err(failed)?;
-    file.write_all(text).and_then(|()| file.sync_all()).map_err(failed)
-}
-
-/// Reads everything but the users and the placements.
-async fn read_cluster(client: &Client, host: &str) -> Result<Definitions, Failure> {
-    let exchanges = client.exchanges().await?.into_iter().filter(|one| !one.name.is_default());
-    let exchanges = exchanges.map(|one| (one.name.to_string(), Exchange::from(one.options)));
-    let queues = client.definitions().await?.into_iter();
-    let queues = queues.map(|(name, options)| (name.to_string(), Options::from(options)));
-    let bindings = client.bindings(None).await?.into_iter().map(BindingJson::of);
-    let policies = PolicyJson::read(client).await?;
-    let exchanges: BTreeMap<String, Exchange> = exchanges.collect();
-    let queues: BTreeMap<String, Options> = queues.collect();
-    // Ephemeral queues have bindings but no definition, and end with their connection. An object
-    // that was declared between the listings is missing too, and its bindings could not be restored.
-    let lasts = |bound: &BindingJson| {
-        let has_destination = match &bound.destination {
-            Some(name) => exchanges.contains_key(name),
-            None => queues.contains_key(&bound.queue),
-        };
-        has_destination && exchanges.contains_key(&bound.exchange)
-    };
-    let bindings: BTreeSet<BindingJson> = bindings.filter(lasts).collect();
-    let amqp = AmqpJson::read(client).await?;
-    let virtual_host_options = VirtualHostJson::read(client).await?;
-    let parameters = ParameterJson::read(client).await?;
-    let has_details = policies.values().any(PolicyJson::has_details);
-    let format = match policies.is_empty() {
-        _ if !parameters.is_empty() => ParameterJson::format_of(&parameters),
-        _ if amqp.has_extensions() => FORMAT_WITH_EXTENSIONS,
-        _ if has_details || virtual_host_options.is_some() => FORMAT_WITH_ACCOUNTS,
-        _ if !amqp.is_empty() => FORMAT_WITH_AMQP,
-        true => format_of(&exchanges, &bindings, &queues),
-        false => FORMAT_WITH_POLICIES,
-    };
-    Ok(Definitions {
-        format,
-        virtual_host: host.to_owned(),
-        virtual_host_options,
-        exchanges,
-        queues,
-        placements: Placements::new(),
-        paused: BTreeSet::new(),
-        bindings,
-        policies,
-        parameters,
-        amqp,
-        settings: client.settings().await?.into_iter().collect(),
-        users: None,
-    })
 }
 
 fn print_report(planned: &Planned<'_>, dry_run: bool, json: bool) -> Result<(), Failure> {

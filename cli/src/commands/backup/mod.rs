@@ -1,32 +1,30 @@
-//! `bellwether backup` and `bellwether restore`, for definitions, messages, sessions or a whole cluster.
+//! `bellwether backup` and `bellwether restore`: their flags and reports. The work is in the
+//! `bellwether-backup` crate.
 
 pub mod at_start;
 mod cluster;
-pub mod data;
-pub mod definitions;
-mod own_permissions;
+mod data;
+mod definitions;
 mod piped;
 mod rabbitmq;
-mod retention;
 mod sessions;
-mod stopped;
-mod users;
+mod terminal;
 
 use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
 use std::time::SystemTime;
 
-use bellwether_client::Client;
+use bellwether_backup::RestoreOptions;
+use bellwether_backup::series::Series;
 use clap::Args;
-use wildmatch::WildMatch;
 
 use self::piped::{Incoming, Outgoing, is_piped};
-use self::retention::Series;
+use self::terminal::Terminal;
 use super::ClientArgs;
 use super::patterns::warn_if_regex;
-use super::stream::partitioned;
 use super::table::{print_json, print_line, print_notice};
 use crate::outcome::Failure;
+use crate::serve::reconfigure::ChangeableSettings;
 use crate::signals::Signals;
 
 /// Flags of `backup`.
@@ -128,6 +126,20 @@ pub struct RestoreArgs {
     client: ClientArgs,
 }
 
+impl RestoreArgs {
+    fn options(&self) -> RestoreOptions<'_> {
+        RestoreOptions {
+            path: &self.file,
+            user: self.client.login.user.as_ref(),
+            replace: self.replace,
+            append: self.append,
+            timeout: self.client.timeout.0,
+            setting_rules: &ChangeableSettings,
+            console: &Terminal,
+        }
+    }
+}
+
 /// Runs `backup`.
 pub async fn backup(args: BackupArgs) -> Result<(), Failure> {
     warn_about_patterns(&args.queues);
@@ -219,45 +231,4 @@ fn warn_about_patterns(patterns: &[String]) {
     for warning in patterns.iter().filter_map(|pattern| warn_if_regex(pattern)) {
         eprintln!("warning: {warning}");
     }
-}
-
-/// Warns that the broker could not check a restore in advance.
-fn warn_unchecked() {
-    eprintln!(
-        "warning: the broker is too old to check a restore in advance, so it may still refuse a part"
-    );
-}
-
-/// Each pattern, followed by the partitions of the partitioned streams that it matches.
-async fn with_partitions(
-    client: &Client,
-    patterns: &[String],
-) -> Result<Vec<Vec<String>>, Failure> {
-    let mut expanded: Vec<Vec<String>> = patterns.iter().map(|one| vec![one.clone()]).collect();
-    let streams = if patterns.is_empty() { Vec::new() } else { partitioned::all(client).await? };
-    for stream in &streams {
-        for group in expanded.iter_mut().filter(|it| is_selected(&it[..1], stream.name.as_str())) {
-            group.extend(stream.partitions.iter().map(|partition| partition.stream.to_string()));
-        }
-    }
-    Ok(expanded)
-}
-
-/// Refuses a pattern that matches none of `names`. `groups` come from [`with_partitions`].
-fn check_matched<'a>(
-    groups: &[Vec<String>],
-    names: &(impl Iterator<Item = &'a str> + Clone),
-    place: &str,
-) -> Result<(), Failure> {
-    match groups.iter().find(|group| !names.clone().any(|name| is_selected(group, name))) {
-        Some(group) => {
-            Err(Failure::Usage(format!("no queue in {place} matches --queue {}", group[0])))
-        }
-        None => Ok(()),
-    }
-}
-
-/// Whether `queue` matches one of `patterns`. An empty list selects every queue.
-fn is_selected(patterns: &[String], queue: &str) -> bool {
-    patterns.is_empty() || patterns.iter().any(|pattern| WildMatch::new(pattern).matches(queue))
 }

@@ -4,9 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use bellwether_client::{Client, ClientBuilder, VirtualHost};
-use bellwether_definitions::{
-    Action, Cluster, Document, Error, Existing, Import, Kind, Login, Report,
-};
+use bellwether_definitions::{Action, Cluster, Document, Existing, Import, Kind, Login, Report};
 
 use super::RestoreArgs;
 use crate::commands::ClientArgs;
@@ -78,17 +76,6 @@ impl Cluster for Connections<'_> {
         }
         let builder = self.builder.clone().virtual_host(host.as_str());
         builder.connect(&self.args.connect).await.map_err(|error| error.to_string())
-    }
-}
-
-impl From<Error> for Failure {
-    fn from(error: Error) -> Failure {
-        match error {
-            Error::Incomplete { is_unknown: true, .. } => Failure::Unknown(error.to_string()),
-            Error::Incomplete { .. } | Error::Refused(_) | Error::Unreadable(_) => {
-                Failure::not_done(error)
-            }
-        }
     }
 }
 

@@ -1,12 +1,14 @@
 //! `bellwether queue move` and `queue redrive`: move messages to another queue, or dead letters
 //! back to their original queues. Without a destination queue, `queue move` is in `placement`.
 
-mod runner;
+mod terminal;
 
 use std::collections::BTreeMap;
 
-use bellwether_client::{Client, Headers, QueueName};
-use bellwether_management::operations::moving::{ARRIVAL_TIMEOUT, Death, POLL_INTERVAL, REASONS};
+use bellwether_client::{BrowsedMessage, Client, Headers, QueueName};
+use bellwether_management::operations::moving::{
+    ARRIVAL_TIMEOUT, Death, POLL_INTERVAL, REASONS, Tally, Transfer,
+};
 use bellwether_shard::names::shell_quote::quote_for_shell;
 use clap::Args;
 use serde_json::json;
@@ -19,9 +21,8 @@ use super::search::{FilterArgs, remove};
 use super::stream::partitioned::{self, NAME_A_PARTITION};
 use super::table::{counted, grouped, print_json, print_line, print_notice};
 use crate::outcome::Failure;
-use crate::progress;
 use crate::signals::Signals;
-use runner::{MoveRunner, MoveStats};
+use terminal::Terminal;
 
 /// Message selection and rate limit flags.
 #[derive(Args, Debug, Default, PartialEq, Eq)]
@@ -151,40 +152,62 @@ async fn move_messages(
     let mut signals = Signals::catch()?;
     let mover = outage::attach(client, from, client.consumer(from.as_str()).mover());
     let mover = signals.interruptible(mover).await?;
-    let bar = progress::bar(&progress::multi_bar(), "moved", None);
-    let mut carrier = MoveRunner { client, mover, signals, pace, bar, stats: MoveStats::default() };
-    let done = carrier.run(from, to).await;
-    let MoveRunner { mover, mut signals, bar, stats, .. } = carrier;
+    let mut transfer = Transfer::new(client, mover, pace.max, Terminal::new(signals, pace.rate));
+    let done = scan(client, &mut transfer, from, &pace.filter, to).await;
+    let Transfer { mover, supervisor, tally, .. } = transfer;
+    let Terminal { mut signals, bar, .. } = supervisor;
     bar.finish_and_clear();
     mover.close().await;
-    let told = print_report(from, &stats, json);
+    let reported = print_report(from, &tally, json);
     done?;
-    told?;
-    if !stats.moved.is_empty() {
+    reported?;
+    if !tally.moved.is_empty() {
         tokio::select! {
             waited = wait_for_arrival(client, from) => waited?,
             // The move is already committed, so an interrupted wait is not a failure.
             () = signals.next() => (),
         }
     }
-    if stats.unknown > 0 {
+    if tally.unknown > 0 {
         return Err(Failure::Unknown(format!(
             "the leader of queue {from} was lost before it confirmed the move of {}; each has \
              either been moved once or gone to another consumer",
-            counted(stats.unknown, "message", "messages")
+            counted(tally.unknown, "message", "messages")
         )));
     }
-    if stats.missing_destination.is_empty() {
+    if tally.missing.is_empty() {
         Ok(())
     } else {
-        Err(missing_destination_error(from, &stats.missing_destination))
+        Err(missing_destination_error(from, &tally.missing))
     }
 }
 
+/// Moves messages oldest first, until the queue is exhausted, `--max` is reached or a signal
+/// arrives.
+async fn scan(
+    client: &Client,
+    transfer: &mut Transfer<'_, Terminal>,
+    from: &QueueName,
+    filter: &FilterArgs,
+    to: impl Fn(&Headers) -> Option<QueueName>,
+) -> Result<(), Failure> {
+    let with_destination = |message: &BrowsedMessage| {
+        Some((message.offset(), to(&message.headers().unwrap_or_default())?))
+    };
+    let mut search = filter.search_to_change(client, from)?;
+    while !transfer.has_reached_max() {
+        let page = async { Ok(search.next_page(u64::MAX).await?) };
+        let Some(page) = transfer.supervisor.signals.interruptible(page).await? else { break };
+        transfer.mover.set_basis(page.basis);
+        transfer.move_chosen(page.matches.iter().filter_map(with_destination).collect()).await?;
+    }
+    Ok(())
+}
+
 /// The error for messages whose destination queue no longer exists.
-fn missing_destination_error(from: &QueueName, homeless: &BTreeMap<QueueName, u64>) -> Failure {
-    let messages = homeless.values().sum();
-    let queues: Vec<_> = homeless
+fn missing_destination_error(from: &QueueName, missing: &BTreeMap<QueueName, u64>) -> Failure {
+    let messages = missing.values().sum();
+    let queues: Vec<_> = missing
         .iter()
         .map(|(queue, messages)| format!("{queue} ({})", grouped(*messages)))
         .collect();
@@ -197,8 +220,8 @@ fn missing_destination_error(from: &QueueName, homeless: &BTreeMap<QueueName, u6
     ))
 }
 
-fn print_report(from: &QueueName, tally: &MoveStats, json: bool) -> Result<(), Failure> {
-    let MoveStats { moved, unknown, .. } = tally;
+fn print_report(from: &QueueName, tally: &Tally, json: bool) -> Result<(), Failure> {
+    let Tally { moved, unknown, .. } = tally;
     if json {
         let to: serde_json::Map<_, _> =
             moved.iter().map(|(queue, messages)| (queue.to_string(), json!(messages))).collect();

@@ -2,9 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use bellwether_client::{
-    Client, CursorName, ErrorCode, PartitionedStream, QueryError, QueueName, StreamPosition,
-};
+use bellwether_client::{Client, CursorName, PartitionedStream, QueueName, StreamPosition};
+use bellwether_management::operations::listings;
 use bellwether_management::operations::partitions::{Overview, outline};
 use bellwether_management::operations::text::some_of;
 use bellwether_protocol::topic_log::is_topic_log_id;
@@ -22,21 +21,9 @@ pub async fn find(client: &Client, name: &QueueName) -> Result<Option<Partitione
     Ok(all.into_iter().find(|stream| stream.name.as_str() == name.as_str()))
 }
 
-/// The partitioned streams. There are none for a user who may not list them, or on an old broker.
-pub async fn all(client: &Client) -> Result<Vec<PartitionedStream>, Failure> {
-    match client.partitioned_streams().await {
-        Err(QueryError::Refused {
-            code:
-                ErrorCode::UnsupportedVersion | ErrorCode::MalformedFrame | ErrorCode::AccessRefused,
-            ..
-        }) => Ok(Vec::new()),
-        all => Ok(all?),
-    }
-}
-
 /// The partitions of the partitioned stream `name`, unless there is none or a queue has that name.
 pub async fn partitions(client: &Client, name: &str) -> Result<Option<Vec<QueueName>>, Failure> {
-    let all = all(client).await?;
+    let all = listings::partitioned_streams(client).await?;
     let Some(stream) = all.into_iter().find(|stream| stream.name.as_str() == name) else {
         return Ok(None);
     };
@@ -64,7 +51,7 @@ pub const NAME_A_PARTITION: &str = "name one of its partitions";
 
 /// Warns if `name` is a partition, so that deleting it leaves its stream incomplete.
 pub async fn warn_if_partition(client: &Client, name: &QueueName) -> Result<(), Failure> {
-    for stream in all(client).await? {
+    for stream in listings::partitioned_streams(client).await? {
         if stream.partitions.iter().any(|partition| partition.stream == *name) {
             print_warning(&format!(
                 "{name} is a partition, so stream {} will lack it",

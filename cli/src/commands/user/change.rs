@@ -1,8 +1,7 @@
 //! A requested change to a user: its messages, and how a broker applies it.
 
-use bellwether_client::{
-    AccountUpdate, Client, Password, Permissions, Put, UserName, UserTag, VirtualHost,
-};
+use bellwether_client::{AccountUpdate, Client, Password, Permissions, Put, UserName, VirtualHost};
+use bellwether_management::operations::listings::built_in_tags;
 use bellwether_shard::names::shell_quote::quote_for_shell;
 use serde_json::json;
 
@@ -135,7 +134,7 @@ impl Change {
         host: &VirtualHost,
     ) -> Result<(), Failure> {
         match self {
-            Change::Add(password, tags) => match built_in(&tags) {
+            Change::Add(password, tags) => match built_in_tags(&tags) {
                 Some(tags) => client.add_user(name, &password, tags).await?,
                 None => {
                     // Only `add_user` refuses to overwrite a user, and it cannot carry these tags.
@@ -148,7 +147,7 @@ impl Change {
                 }
             },
             Change::Password(password) => client.set_password(name, &password).await?,
-            Change::Tags(tags, force) => match built_in(&tags) {
+            Change::Tags(tags, force) => match built_in_tags(&tags) {
                 Some(tags) => client.set_tags(name, tags, force).await?,
                 None => {
                     client.put(Put::Account(set_tags(name, tags, force))).await?;
@@ -162,11 +161,6 @@ impl Change {
         }
         Ok(())
     }
-}
-
-/// `tags` as [`UserTag`]s, if all of them are.
-pub fn built_in(tags: &[String]) -> Option<Vec<UserTag>> {
-    tags.iter().map(|name| UserTag::ALL.into_iter().find(|tag| tag.name() == name)).collect()
 }
 
 pub fn set_tags(name: &UserName, tags: Vec<String>, force: bool) -> AccountUpdate {

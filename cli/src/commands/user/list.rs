@@ -1,39 +1,10 @@
-//! `user list`: reads the accounts from a broker and prints them.
+//! `user list`: prints the accounts.
 
-use std::collections::BTreeMap;
-
-use bellwether_client::{Account, Client, Grant, ManageError, Permissions, UserSummary};
+use bellwether_client::{Account, Permissions};
 use serde_json::{Value, json};
 
 use crate::commands::table::{listed, print_json, print_table, table};
 use crate::outcome::Failure;
-
-/// Reads all accounts. A broker of release 0.1.0 has only the older request.
-pub async fn accounts(client: &Client, secrets: bool) -> Result<Vec<Account>, Failure> {
-    match client.accounts(secrets).await {
-        Err(ManageError::Unsupported { .. }) => {}
-        accounts => return accounts.map_err(Failure::not_done),
-    }
-    let mut accounts: Vec<Account> = client.users().await?.into_iter().map(from_summary).collect();
-    if secrets {
-        let mut keys: BTreeMap<_, _> = client.credentials().await?.into_iter().collect();
-        // Skip a user that was deleted between the two requests.
-        accounts.retain_mut(|account| {
-            account.secret = keys.remove(&account.user).map(Into::into);
-            account.secret.is_some()
-        });
-    }
-    Ok(accounts)
-}
-
-fn from_summary(summary: UserSummary) -> Account {
-    let mut account = Account::new(summary.user);
-    account.tags = summary.tags.iter().map(|tag| tag.name().to_owned()).collect();
-    account.grants =
-        summary.permissions.into_iter().map(|(host, may)| Grant::new(host, may)).collect();
-    account.has_password = true;
-    account
-}
 
 pub fn print(accounts: &[Account], json: bool) -> Result<(), Failure> {
     if json {

@@ -9,6 +9,7 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use bellwether_client::{Permissions, UserName, tag};
+use bellwether_management::operations::listings;
 use bellwether_shard::names::shell_quote::quote_for_shell;
 use clap::builder::BoolishValueParser;
 use clap::{ArgAction, Args, Subcommand, ValueEnum};
@@ -22,9 +23,6 @@ use crate::secrets::Secret;
 use crate::serve::coordination::AuthScheme;
 use crate::serve::settings::ZooKeeperTlsArgs;
 use change::Change;
-
-pub use change::built_in;
-pub use list::accounts;
 
 /// Flags of `user`.
 #[derive(Args, Debug)]
@@ -194,7 +192,7 @@ pub async fn run(args: UserArgs) -> Result<(), Failure> {
     let Some((name, change)) = requested_change(&args)? else {
         let accounts = match direct::session(&args).await? {
             Some(session) => direct::accounts(&args, &session).await?,
-            None => accounts(&args.client.client().await?, false).await?,
+            None => listings::accounts(&args.client.client().await?, false).await?,
         };
         return list::print(&accounts, json);
     };

@@ -72,9 +72,10 @@ struct PlacementJson {
     unknown: UnknownFields,
 }
 
-#[derive(Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+/// A [`QueueClass`] in a stored document or a backup.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-enum ClassJson {
+pub enum ClassJson {
     Bulk,
     #[default]
     Standard,

@@ -58,7 +58,8 @@ impl Planner {
             own.sort_by_key(|step| step.object.kind == Kind::User);
         }
         let stages = vec![chains.into_values().collect(), vec![own]];
-        self.check_steps(client, stages.iter().flatten().flatten().collect()).await?;
+        let steps = Vec::from_iter(stages.iter().flatten().flatten());
+        self.checks.ask_broker(client, &steps).await?;
         Ok(stages)
     }
 
@@ -70,7 +71,7 @@ impl Planner {
     ) -> Option<Step> {
         let object = Object::new(Kind::User, None, name);
         let mut update =
-            update.map_err(|error| self.problems.push(format!("{object}: {error}"))).ok()?;
+            update.map_err(|error| self.checks.problems.push(format!("{object}: {error}"))).ok()?;
         let Some(current) = current else {
             if update.loopback_only == Some(true) {
                 self.report.notes.push(object.clone().remark("it logs in from loopback only"));
@@ -165,7 +166,8 @@ impl Planner {
 
     fn require_user(&mut self, object: &Object, exists: bool) -> Option<()> {
         if !exists {
-            self.problems
+            self.checks
+                .problems
                 .push(format!("{object}: the user is in neither the file nor the cluster"));
         }
         exists.then_some(())
@@ -233,8 +235,8 @@ mod tests {
         update.secret = secret(password);
         let (existing, login) = (Existing::Replace, Login::Http(name.clone()));
         let importer = is_importer.then(|| current.clone());
-        let (report, problems, usage) = Default::default();
-        let mut planner = Planner { existing, login, importer, report, problems, usage };
+        let (report, checks) = Default::default();
+        let mut planner = Planner { existing, login, importer, report, checks };
         match planner.plan_user(&name, Ok(update), Some(&current))?.operation {
             Operation::Put(Put::Account(update)) => Some(update),
             _ => panic!("a user is changed with a put"),

@@ -3,22 +3,17 @@
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use bellwether_client::{
-    Account, BindError, Client, DeclareError, ErrorCode, Grant, ManageError, Outcome, Permissions,
-    Put, SettingError, UserError, VirtualHost,
-};
+use bellwether_client::{Account, Client, Grant, Permissions, Put, VirtualHost};
 use futures::future::join_all;
 use tokio::time::Instant;
 
-use super::{CONCURRENCY, HostPlan, Import, Operation, Step};
+use super::{HostPlan, Import};
 use crate::cluster::{Cluster, Error};
 use crate::report::Report;
+use crate::steps::{CONCURRENCY, Failed, Operation, Retry, Step};
 
 /// How long a broker may take to learn of permissions that were granted through another one.
 const GRANT_DELAY_MAX: Duration = Duration::from_secs(10);
-
-/// The pause before a refused step is repeated.
-const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 impl Import {
     /// Makes the changes.
@@ -63,19 +58,20 @@ impl Run<'_> {
                 continue;
             }
             let client = cluster.client(&host.name).await?;
-            self.chain(&client, &host.puts, None).await?;
+            self.chain(&client, &host.puts, Retry::Never).await?;
             match plan.importer.as_ref().filter(|_| host.needs_access) {
                 Some(importer) => self.with_access(&root, &client, host, importer).await?,
-                None => self.topology(&client, host, None).await?,
+                None => self.topology(&client, host, Retry::Never).await?,
             }
         }
         for host in &plan.hosts {
             if !host.parameters.is_empty() {
-                self.chain(&cluster.client(&host.name).await?, &host.parameters, None).await?;
+                self.chain(&cluster.client(&host.name).await?, &host.parameters, Retry::Never)
+                    .await?;
             }
         }
         for stage in &plan.accounts {
-            self.stage(&root, stage, None).await?;
+            self.stage(&root, stage, Retry::Never).await?;
         }
         Ok(())
     }
@@ -92,7 +88,10 @@ impl Run<'_> {
         let full = Permissions { configure: any(), write: any(), read: any() };
         let filled =
             match root.put(Put::Grant(user.clone(), Grant::new(host.name.clone(), full))).await {
-                Ok(_) => self.topology(client, host, Some(Instant::now() + GRANT_DELAY_MAX)).await,
+                Ok(_) => {
+                    let retry = Retry::RefusedAccessUntil(Instant::now() + GRANT_DELAY_MAX);
+                    self.topology(client, host, retry).await
+                }
                 Err(error) => Err(error.into()),
             };
         let restored: Result<(), Failed> = match importer.grant(&host.name) {
@@ -110,24 +109,19 @@ impl Run<'_> {
         Err(failed)
     }
 
-    async fn topology(
-        &self,
-        client: &Client,
-        host: &HostPlan,
-        retry_until: Option<Instant>,
-    ) -> Result<(), Failed> {
+    async fn topology(&self, client: &Client, host: &HostPlan, retry: Retry) -> Result<(), Failed> {
         // A stream is placed as a partition only if its exchange exists.
         let leading = host
             .declarations
             .iter()
             .take_while(|chain| {
-                chain.iter().all(|step| matches!(step.operation, Operation::Exchange(_)))
+                chain.iter().all(|step| matches!(step.operation, Operation::Exchange { .. }))
             })
             .count();
         let (exchanges, rest) = host.declarations.split_at(leading);
-        self.stage(client, exchanges, retry_until).await?;
-        self.stage(client, rest, retry_until).await?;
-        self.stage(client, &host.bindings, retry_until).await
+        self.stage(client, exchanges, retry).await?;
+        self.stage(client, rest, retry).await?;
+        self.stage(client, &host.bindings, retry).await
     }
 
     /// Runs [`CONCURRENCY`] chains at a time. After a failure, those that have begun still finish,
@@ -136,14 +130,14 @@ impl Run<'_> {
         &self,
         client: &Client,
         chains: &[Vec<Step>],
-        retry_until: Option<Instant>,
+        retry: Retry,
     ) -> Result<(), Failed> {
         let (next, has_failed) = (&AtomicUsize::new(0), &AtomicBool::new(false));
         let worker = |_| async move {
             while !has_failed.load(Ordering::Relaxed)
                 && let Some(chain) = chains.get(next.fetch_add(1, Ordering::Relaxed))
             {
-                let result = self.chain(client, chain, retry_until).await;
+                let result = self.chain(client, chain, retry).await;
                 result.inspect_err(|_| has_failed.store(true, Ordering::Relaxed))?;
             }
             Ok::<(), Failed>(())
@@ -154,71 +148,15 @@ impl Run<'_> {
         failures.min_by_key(|failed| !failed.is_unknown).map_or(Ok(()), Err)
     }
 
-    /// Until `retry_until`, repeats a step that is refused for lack of permissions.
-    async fn chain(
-        &self,
-        client: &Client,
-        steps: &[Step],
-        retry_until: Option<Instant>,
-    ) -> Result<(), Failed> {
+    async fn chain(&self, client: &Client, steps: &[Step], retry: Retry) -> Result<(), Failed> {
         for step in steps {
             if self.stop.load(Ordering::Relaxed) {
                 return Err("it was interrupted".to_owned().into());
             }
-            while let Err(mut failed) = execute(client, &step.operation).await {
-                if !failed.is_access_refused || retry_until.is_none_or(|end| Instant::now() > end) {
-                    failed.why = format!("{}: {}", step.object, failed.why);
-                    return Err(failed);
-                }
-                tokio::time::sleep(RETRY_INTERVAL).await;
-            }
+            // Only native declarations have warnings, and an import makes none.
+            step.apply(client, retry).await?;
             self.done.fetch_add(1, Ordering::Relaxed);
         }
         Ok(())
     }
 }
-
-async fn execute(client: &Client, operation: &Operation) -> Result<(), Failed> {
-    match operation {
-        Operation::Put(put) => client.put(put.clone()).await.map(drop)?,
-        Operation::Exchange(exchange) => exchange.declare(client).await?,
-        Operation::Queue(queue) => queue.declare(client).await?,
-        Operation::Bind(binding) => client.bind_with(binding.clone()).await?,
-        Operation::Parameter(parameter) => {
-            client.put_parameter(parameter.clone()).await.map(drop)?
-        }
-        Operation::NameCluster(name) => {
-            client.change_setting(crate::CLUSTER_NAME_SETTING, Some(name)).await?;
-        }
-    }
-    Ok(())
-}
-
-struct Failed {
-    why: String,
-    is_unknown: bool,
-    is_access_refused: bool,
-}
-
-impl From<String> for Failed {
-    fn from(why: String) -> Failed {
-        Failed { why, is_unknown: false, is_access_refused: false }
-    }
-}
-
-macro_rules! failures {
-    ($($name:ident),*) => {$(
-        impl From<$name> for Failed {
-            fn from(error: $name) -> Failed {
-                Failed {
-                    why: error.to_string(),
-                    is_unknown: error.outcome() == Outcome::Unknown,
-                    is_access_refused:
-                        matches!(error, $name::Refused { code: ErrorCode::AccessRefused, .. }),
-                }
-            }
-        }
-    )*};
-}
-
-failures!(BindError, DeclareError, ManageError, SettingError, UserError);

@@ -35,6 +35,7 @@ impl Planner {
         };
         let detail = (action == Action::Update).then(|| "value".to_owned());
         self.report.changes.push(Change { action, object: object.clone(), detail });
-        Ok(Some(Step { object, operation: Operation::NameCluster(wanted) }))
+        let operation = Operation::Setting { key: CLUSTER_NAME_SETTING.to_owned(), value: wanted };
+        Ok(Some(Step { object, operation }))
     }
 }

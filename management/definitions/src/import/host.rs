@@ -37,7 +37,7 @@ impl Planner {
         let (bindings, standard) = self.plan_bindings(&host, found);
         for exchange in standard.iter().filter_map(|name| Exchange::standard(name.as_str())) {
             let object = Object::new(Kind::Exchange, Some(&name), &exchange.name);
-            steps.push(self.create(object, Operation::Exchange(exchange)));
+            steps.push(self.create(object, exchange.operation()));
         }
         let has_topology = !steps.is_empty() || !bindings.is_empty();
         let needs_access = has_topology && !self.has_full_access(&name);
@@ -113,7 +113,7 @@ impl Planner {
     ) -> Option<Step> {
         let object = Object::new(Kind::Exchange, Some(host), &wanted.name);
         let Some(mut current) = found.exchanges.get(&wanted.name).cloned() else {
-            return Some(self.create(object, Operation::Exchange(wanted.clone())));
+            return Some(self.create(object, wanted.operation()));
         };
         if !found.declared.contains(&Destination::Exchange(wanted.name.clone())) {
             current.durable = wanted.durable;
@@ -125,7 +125,7 @@ impl Planner {
     fn plan_queue(&mut self, host: &VirtualHost, wanted: &Queue, found: &Snapshot) -> Option<Step> {
         let object = Object::new(Kind::Queue, Some(host), &wanted.name);
         let Some(mut current) = found.queues.get(&wanted.name).cloned() else {
-            return Some(self.create(object, Operation::Queue(wanted.clone())));
+            return Some(self.create(object, wanted.operation()));
         };
         if !found.declared.contains(&Destination::Queue(wanted.name.clone())) {
             current.durable = wanted.durable;
@@ -144,7 +144,7 @@ impl Planner {
              change the file"
         );
         match self.existing {
-            Existing::Refuse | Existing::Replace => self.problems.push(conflict),
+            Existing::Refuse | Existing::Replace => self.checks.problems.push(conflict),
             Existing::ReplaceOrSkip => self.report.conflicts.push(conflict),
         }
     }
@@ -196,6 +196,7 @@ impl Planner {
             match host.skipped.contains(end) || end.name().starts_with(RESERVED_PREFIX) {
                 true => self.report.notes.push(object.skipped(format!("{end} is not imported"))),
                 false => self
+                    .checks
                     .problems
                     .push(format!("{object}: {end} is in neither the file nor the cluster")),
             }
@@ -208,12 +209,12 @@ impl Planner {
             hash.is_some_and(|hash| hash.weight(binding.routing_key.as_str()).is_none())
         };
         match binding::parse(row.source.clone(), kind, row.destination.clone(), &row.body) {
-            Ok(Some(binding)) if lacks_weight(&binding) => self.problems.push(format!(
+            Ok(Some(binding)) if lacks_weight(&binding) => self.checks.problems.push(format!(
                 "{object}: the routing key is a weight here, so it must be a positive integer"
             )),
             Ok(Some(binding)) => return Some(binding),
             Ok(None) => self.report.notes.push(object.skipped("it can route no message")),
-            Err(error) => self.problems.push(error.at(object).0),
+            Err(error) => self.checks.problems.push(error.at(object).0),
         }
         None
     }

@@ -6,25 +6,21 @@
 
 mod accounts;
 mod apply;
-mod check;
 mod cluster_name;
 mod host;
 mod parameters;
 
 use std::collections::BTreeMap;
 
-use bellwether_client::{
-    Account, Binding, Client, Parameter, Put, UserName, VirtualHost, VirtualHostSummary, tag,
-};
+use bellwether_client::{Account, Client, UserName, VirtualHost, VirtualHostSummary, tag};
 
-use self::check::Usage;
+use crate::Document;
 use crate::cluster::{Cluster, Error, Snapshot};
 use crate::document::Host;
 use crate::report::{Action, Change, Object, Report, bulleted};
-use crate::{Document, Exchange, Queue};
+use crate::steps::{Checks, Operation, Step};
 
-/// Requests in flight at once.
-const CONCURRENCY: usize = 32;
+const TOO_OLD: &str = "the broker is too old to check the changes; upgrade all brokers";
 
 /// What to do about a user, permission, policy or virtual host that exists and differs. A queue or
 /// exchange that differs is never replaced, and refuses the import unless it is skipped.
@@ -60,26 +56,6 @@ pub struct Import {
 /// so they run in order.
 type Stage = Vec<Vec<Step>>;
 
-struct Step {
-    object: Object,
-    operation: Operation,
-}
-
-enum Operation {
-    Put(Put),
-    Exchange(Exchange),
-    Queue(Queue),
-    Bind(Binding),
-    NameCluster(String),
-    Parameter(Parameter),
-}
-
-impl From<Put> for Operation {
-    fn from(put: Put) -> Operation {
-        Operation::Put(put)
-    }
-}
-
 struct HostPlan {
     name: VirtualHost,
     /// The virtual host itself, its policies, and limits that make room for its queues.
@@ -111,8 +87,7 @@ impl Import {
         }
         let Document { hosts, users, grants, topics, cluster_name, notes } = document;
         let report = Report { notes, ..Report::default() };
-        let (problems, usage) = Default::default();
-        let mut planner = Planner { existing, login, importer, report, problems, usage };
+        let mut planner = Planner { existing, login, importer, report, checks: Checks::default() };
         let found = client.virtual_hosts().await?;
         let found: BTreeMap<_, _> = found.iter().map(|host| (&host.name, host)).collect();
         let skipped = hosts.values().flat_map(|host| &host.skipped);
@@ -125,11 +100,13 @@ impl Import {
         let mut accounts = planner.plan_accounts(&client, users, grants, topics).await?;
         let naming = planner.plan_cluster_name(&client, cluster_name).await?;
         accounts.insert(0, vec![Vec::from_iter(naming)]);
-        planner.check_quotas(&client).await?;
-        if !planner.problems.is_empty() {
-            return Err(Error::Refused(bulleted("nothing was imported:", &planner.problems)));
+        let Planner { report, importer, checks, .. } = planner;
+        let exceeded = checks.exceeded(&checks.quotas(&client).await?);
+        let too_old = checks.is_incomplete.then(|| TOO_OLD.to_owned());
+        let problems = Vec::from_iter(checks.problems.into_iter().chain(too_old).chain(exceeded));
+        if !problems.is_empty() {
+            return Err(Error::Refused(bulleted("nothing was imported:", &problems)));
         }
-        let Planner { report, importer, .. } = planner;
         Ok(Import { report, hosts: plans, accounts, importer, skipped_queues })
     }
 
@@ -151,9 +128,7 @@ struct Planner {
     login: Login,
     importer: Option<Account>,
     report: Report,
-    /// Each refuses the import.
-    problems: Vec<String>,
-    usage: Usage,
+    checks: Checks,
 }
 
 impl Planner {
@@ -170,7 +145,12 @@ impl Planner {
         let mut plan = self.plan_host(name, host, present, &found);
         plan.parameters = self.plan_parameters(&client, parameters).await?;
         self.plan_queue_limit(&client, &mut plan, &found).await?;
-        self.check_host(&client, &plan, &found).await?;
+        let topology = plan.declarations.iter().chain(&plan.bindings).flatten();
+        let steps = Vec::from_iter(plan.puts.iter().chain(topology));
+        self.checks.add_virtual_host(&plan.name, &steps, found.present());
+        // A dry run needs the same permissions as the declaration.
+        let checkable = if plan.needs_access { &steps[..plan.puts.len()] } else { &steps };
+        self.checks.ask_broker(&client, checkable).await?;
         Ok(plan)
     }
 
@@ -202,7 +182,9 @@ impl Planner {
             }
             Existing::Refuse => {
                 let advice = "pass --replace to overwrite it";
-                self.problems.push(format!("{object} exists and differs in {detail}; {advice}"));
+                self.checks
+                    .problems
+                    .push(format!("{object} exists and differs in {detail}; {advice}"));
             }
         }
         None

@@ -63,8 +63,8 @@ impl Planner {
     ) -> Result<(), Error> {
         let mut queues = Vec::new();
         for step in plan.declarations.iter().flatten() {
-            if let Operation::Queue(queue) = &step.operation {
-                queues.push(queue.name.as_str());
+            if let Operation::Queue { name, .. } = &step.operation {
+                queues.push(name.as_str());
             }
         }
         if queues.is_empty() {
@@ -81,7 +81,7 @@ impl Planner {
             refusal = limits::queues_refusal(&wanted, queues.iter().copied());
             plan.puts.push(plan.parameters.remove(index));
         }
-        self.problems.extend(refusal.map(|why| format!("vhost {:?}: {why}", plan.name)));
+        self.checks.problems.extend(refusal.map(|why| format!("vhost {:?}: {why}", plan.name)));
         Ok(())
     }
 }

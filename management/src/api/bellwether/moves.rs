@@ -7,9 +7,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use axum::Json;
-use bellwether_client::{
-    Basis, BrowsedMessage, Client, MoveError, Mover, Outcome, QueryError, QueueName,
-};
+use bellwether_client::{Basis, BrowsedMessage, Client, Described, QueryError, QueueName};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tokio::time::Instant;
@@ -17,9 +15,7 @@ use tokio::time::Instant;
 use super::{BASIS_EXAMPLE, chosen_offsets, from_leader, parse};
 use crate::api::input::{Fields, Segments};
 use crate::api::{Route, scope};
-use crate::operations::moving::{
-    BATCH_MAX, Death, REASONS, free_capacity, move_with_retry, wait_for_enqueued,
-};
+use crate::operations::moving::{BATCH_MAX, Death, REASONS, Supervisor, Transfer};
 use crate::{ApiError, Caller};
 
 /// A request starts no further batch after this time.
@@ -147,127 +143,95 @@ async fn run(
         from_leader(source, client.count_removable(source, *basis, offsets)).await?;
     }
     let mover = from_leader(source, client.consumer(source).mover()).await?;
-    let left = order.max.unwrap_or(u64::MAX);
-    let mut transfer = Transfer { client, mover, left, report: Report::default() };
+    let mut transfer = Transfer::new(client, mover, order.max, Request);
+    let mut report = Report::default();
     let outcome = match choice {
         Some(Choice { basis, messages }) => {
             transfer.mover.set_basis(basis);
-            transfer.move_chosen(messages).await.map(|()| None)
+            transfer.move_chosen(messages).await
         }
-        None => transfer.scan(source, order, destination).await,
+        None => scan(client, &mut transfer, source, order, destination, &mut report).await,
     };
-    let Transfer { mover, mut report, .. } = transfer;
+    let Transfer { mover, tally, .. } = transfer;
     mover.close().await;
     match outcome {
-        Err(error) if report.moved.is_empty() && report.unknown == 0 => return Err(error),
+        Err(error) if tally.moved.is_empty() && tally.unknown == 0 => return Err(error),
         // An error status would claim that nothing was done (G11).
         Err(error) => report.error = Some(error.reason),
-        Ok(next) => report.next = next,
+        Ok(()) => {}
     }
+    report.moved = by_name(tally.moved);
+    report.missing = by_name(tally.missing);
+    report.unknown = tally.unknown;
     Ok(Json(report))
 }
 
-struct Transfer<'a> {
-    client: &'a Client,
-    mover: Mover,
-    /// How many more messages may be moved.
-    left: u64,
-    report: Report,
+/// Moves messages oldest first. If time runs out, it notes in `report` where to continue.
+async fn scan(
+    client: &Client,
+    transfer: &mut Transfer<'_, Request>,
+    source: &str,
+    order: &Order,
+    destination: impl Fn(&BrowsedMessage) -> Option<QueueName>,
+    report: &mut Report,
+) -> Result<(), ApiError> {
+    let stop_at = Instant::now() + WORK_TIME;
+    let browser = client.browse(source)?.starting_at(order.from);
+    let mut browser = browser.page_messages(BATCH_MAX as u32);
+    while let Some(page) = from_leader(source, browser.next_page()).await? {
+        let until = order.until.or(browser.until()).unwrap_or(u64::MAX);
+        report.until = Some(until);
+        if let Some(basis) = browser.basis() {
+            transfer.mover.set_basis(basis);
+        }
+        let wanted = page.iter().filter(|message| message.offset() < until);
+        let chosen = wanted.filter_map(|one| Some((one.offset(), destination(one)?)));
+        transfer.move_chosen(chosen.collect()).await?;
+        if transfer.has_reached_max() || browser.next_offset() >= until {
+            break;
+        }
+        if Instant::now() >= stop_at {
+            report.next = Some(browser.next_offset());
+            break;
+        }
+    }
+    Ok(())
 }
 
-impl Transfer<'_> {
-    /// Moves messages oldest first. Returns the offset to continue from, if time ran out.
-    async fn scan(
+fn by_name(counts: BTreeMap<QueueName, u64>) -> BTreeMap<String, u64> {
+    counts.into_iter().map(|(queue, messages)| (queue.to_string(), messages)).collect()
+}
+
+/// An HTTP request moves at full speed, and never abandons a batch.
+struct Request;
+
+impl Supervisor for Request {
+    type Error = ApiError;
+
+    async fn ask<T>(
         &mut self,
-        source: &str,
-        order: &Order,
-        destination: impl Fn(&BrowsedMessage) -> Option<QueueName>,
-    ) -> Result<Option<u64>, ApiError> {
-        let stop_at = Instant::now() + WORK_TIME;
-        let browser = self.client.browse(source)?.starting_at(order.from);
-        let mut browser = browser.page_messages(BATCH_MAX as u32);
-        while let Some(page) = from_leader(source, browser.next_page()).await? {
-            let until = order.until.or(browser.until()).unwrap_or(u64::MAX);
-            self.report.until = Some(until);
-            if let Some(basis) = browser.basis() {
-                self.mover.set_basis(basis);
-            }
-            let wanted = page.iter().filter(|message| message.offset() < until);
-            let chosen = wanted.filter_map(|one| Some((one.offset(), destination(one)?)));
-            self.move_chosen(chosen.collect()).await?;
-            if self.left == 0 || browser.next_offset() >= until {
-                break;
-            }
-            if Instant::now() >= stop_at {
-                return Ok(Some(browser.next_offset()));
-            }
-        }
-        Ok(None)
+        queue: &QueueName,
+        question: impl Future<Output = Result<T, QueryError>>,
+    ) -> Result<T, ApiError> {
+        from_leader(queue.as_str(), question).await
     }
 
-    /// Messages that a consumer holds are skipped, so reaching `max` may take several rounds.
-    async fn move_chosen(&mut self, mut chosen: Vec<(u64, QueueName)>) -> Result<(), ApiError> {
-        while self.left > 0 && !chosen.is_empty() {
-            let mut by_queue: BTreeMap<QueueName, Vec<u64>> = BTreeMap::new();
-            for (offset, queue) in chosen.drain(..at_most(chosen.len(), self.left)) {
-                by_queue.entry(queue).or_default().push(offset);
-            }
-            for (queue, offsets) in by_queue {
-                self.move_within_limit(&offsets, &queue).await?;
-            }
-        }
+    async fn commit<T>(&mut self, request: impl Future<Output = T>) -> Result<T, ApiError> {
+        Ok(request.await)
+    }
+
+    async fn after_batch(&mut self, _moved: u64) -> Result<(), ApiError> {
         Ok(())
     }
 
-    async fn move_within_limit(
-        &mut self,
-        mut rest: &[u64],
-        to: &QueueName,
-    ) -> Result<(), ApiError> {
-        while !rest.is_empty() {
-            let described = async {
-                match self.client.describe(to).await {
-                    Err(QueryError::NoSuchQueue { .. }) => Ok(None),
-                    answer => answer.map(Some),
-                }
-            };
-            let Some(target) = from_leader(to.as_str(), described).await? else {
-                *self.report.missing.entry(to.to_string()).or_default() += rest.len() as u64;
-                return Ok(());
-            };
-            let room = free_capacity(&target);
-            if room == 0 {
-                let reason =
-                    format!("queue {to} is full, so the other messages were left in place");
-                return Err(ApiError::bad_request(reason));
-            }
-            let (batch, later) = rest.split_at(at_most(rest.len(), room));
-            let moved = self.move_batch(batch, to).await?;
-            if room < u64::MAX {
-                wait_for_enqueued(self.client, to, target.counts.enqueued + moved).await?;
-            }
-            rest = later;
-        }
-        Ok(())
+    fn batch_size(&self) -> usize {
+        BATCH_MAX
     }
 
-    async fn move_batch(&mut self, offsets: &[u64], to: &QueueName) -> Result<u64, ApiError> {
-        let (moved, unknown, failure) = match move_with_retry(&mut self.mover, offsets, to).await {
-            Ok((moved, unknown)) => (moved, unknown, None),
-            Err(MoveError { moved, why }) if why.outcome() == Outcome::Unknown => {
-                (moved, (offsets.len() as u64).saturating_sub(moved), Some(why))
-            }
-            Err(MoveError { moved, why }) => (moved, 0, Some(why)),
-        };
-        if moved > 0 {
-            *self.report.moved.entry(to.to_string()).or_default() += moved;
-        }
-        self.report.unknown += unknown;
-        self.left = self.left.saturating_sub(moved + unknown);
-        failure.map_or(Ok(moved), |why| Err(why.into()))
+    fn full(destination: &Described) -> ApiError {
+        let name = &destination.queue.name;
+        ApiError::bad_request(format!(
+            "queue {name} is full, so the other messages were left in place"
+        ))
     }
-}
-
-fn at_most(length: usize, limit: u64) -> usize {
-    usize::try_from(limit).map_or(length, |limit| length.min(limit))
 }

@@ -1,0 +1,115 @@
+//! Restores messages with their state, page by page. Each queue counts the messages that it has
+//! from this restore, so a failover or a repeated command continues exactly there (guarantee G7).
+
+use std::collections::BTreeMap;
+
+use bellwether_client::backup::QueueBackup;
+use bellwether_client::{Client, Offset, QueryError};
+use bellwether_protocol::saved::SavedPage;
+
+use super::contents::Contents;
+use super::format::QueueBegin;
+use super::preflight::Target;
+use super::progress::Progress;
+use super::read::{Part, Reader};
+use crate::{Console, Failure};
+
+/// Imports what the paused `targets` lack.
+pub async fn import(
+    client: &Client,
+    found: &Contents,
+    targets: &BTreeMap<String, Target>,
+    progress: &Progress,
+    console: &dyn Console,
+) -> Result<(), Failure> {
+    let mut meter = console.meter("restored", Some(found.messages()));
+    let mut reader = Reader::open(&found.file).map_err(Failure::NotDone)?;
+    let mut importer = None;
+    while let Some(part) =
+        tokio::task::block_in_place(|| reader.next()).map_err(Failure::NotDone)?
+    {
+        match (part, &mut importer) {
+            (Part::Queue(begin), _) => {
+                importer = match targets.get(&begin.name) {
+                    Some(target) => Some(Importer::start(client, target, &begin, progress).await?),
+                    None => None,
+                };
+            }
+            (Part::Saved(page), Some(importer)) => {
+                meter.add(page.count());
+                importer.send(page).await?;
+            }
+            (Part::Keys(page), Some(Importer { queue, .. })) => {
+                queue.import_keys(page).await.map_err(|error| failed(queue, &error))?;
+            }
+            (Part::Saved(_) | Part::Keys(_) | Part::Messages(_) | Part::QueueEnd(_), _) => {}
+        }
+    }
+    Ok(())
+}
+
+struct Importer {
+    queue: QueueBackup,
+    restore: u64,
+    keeps_offsets: bool,
+    page_bytes: usize,
+    /// The messages that the queue has.
+    stored: u64,
+    /// The messages of the pages so far.
+    read: u64,
+}
+
+impl Importer {
+    async fn start(
+        client: &Client,
+        target: &Target,
+        begin: &QueueBegin,
+        progress: &Progress,
+    ) -> Result<Importer, Failure> {
+        let mut queue = QueueBackup::new(client, &target.queue);
+        let restore = progress.import_id();
+        let keeps_offsets = progress.queues[&begin.name].keeps_offsets;
+        let stored = queue.imported(restore).await.map_err(|error| failed(&queue, &error))?;
+        if let Some(outline) = begin.outline.as_ref().filter(|_| keeps_offsets && stored == 0) {
+            let first = Offset(outline.first.unwrap_or(0));
+            let cursors = outline.saved_cursors()?;
+            queue.prepare_stream(first, cursors).await.map_err(|error| failed(&queue, &error))?;
+        }
+        Ok(Importer {
+            queue,
+            restore,
+            keeps_offsets,
+            page_bytes: target.page_bytes,
+            stored,
+            read: 0,
+        })
+    }
+
+    async fn send(&mut self, mut page: SavedPage) -> Result<(), Failure> {
+        self.read += page.count();
+        while self.stored < self.read {
+            page.skip(page.count() - (self.read - self.stored));
+            let front = page.front(self.page_bytes);
+            let stored =
+                self.queue.import(self.restore, self.stored, self.keeps_offsets, front).await;
+            let stored = stored.map_err(|error| failed(&self.queue, &error))?;
+            if stored <= self.stored {
+                let name = self.queue.name();
+                return Err(Failure::NotDone(format!(
+                    "queue {name} has lost restored messages; see `bellwether queue explain`"
+                )));
+            }
+            self.stored = stored;
+        }
+        Ok(())
+    }
+}
+
+fn failed(queue: &QueueBackup, error: &QueryError) -> Failure {
+    let text = format!("queue {}: {error}", queue.name());
+    if matches!(error, QueryError::Unknown { .. }) {
+        Failure::Unknown(text)
+    } else {
+        Failure::NotDone(text)
+    }
+}

@@ -1,0 +1,100 @@
+//! How a data restore publishes to a queue: which producer it needs, and what each message keeps.
+
+use std::time::{Duration, UNIX_EPOCH};
+
+use bellwether_client::{
+    Client, ErrorCode, GroupBy, Message, ProducerBuilder, QueryError, QueueName,
+};
+use bellwether_protocol::delayed_exchange::exchange_of_delay_queue;
+use bellwether_protocol::groups::GROUP_BY_ARGUMENT;
+use bellwether_protocol::message::TTL_MS_MAX;
+use bellwether_protocol::saved::SavedPage;
+use bytes::Bytes;
+use serde_json::Value;
+
+use super::format::BackupMessage;
+use crate::Failure;
+
+/// How messages reach a queue.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Route {
+    /// Through the default exchange, so the queue's name becomes their routing key.
+    Publish,
+    /// Through an importer, which keeps their exchange and routing key but needs an administrator.
+    Import,
+}
+
+impl Route {
+    /// A delay queue routes by the original routing key, and a grouped queue may group by it.
+    pub async fn of(client: &Client, queue: &QueueName) -> Result<Route, Failure> {
+        let needs_keys = exchange_of_delay_queue(queue.as_str()).is_some()
+            || group_by(client, queue).await? == Some(GroupBy::RoutingKey);
+        Ok(if needs_keys { Route::Import } else { Route::Publish })
+    }
+
+    pub fn producer(self, client: &Client, queue: &str) -> ProducerBuilder {
+        match self {
+            Route::Publish => client.producer().to_queue(queue),
+            Route::Import => client.producer().import_into(queue),
+        }
+    }
+
+    /// The message to send for `kept`, or why it is invalid.
+    pub fn message(self, kept: &BackupMessage) -> Result<Message, Box<dyn std::error::Error>> {
+        let mut message = Message::new(kept.body.clone());
+        if let Some(headers) = &kept.headers {
+            message = message.with_encoded_headers(headers.clone())?;
+        }
+        if let Some(due_ms) = kept.due_ms {
+            let due = UNIX_EPOCH.checked_add(Duration::from_millis(due_ms));
+            message = message.with_due_time(due.ok_or("the due time is out of range")?)?;
+        }
+        if let Some(ttl_ms) = kept.ttl_ms {
+            // AMQP allows a TTL of 0.
+            message = message.with_ttl(Duration::from_millis(ttl_ms.clamp(1, TTL_MS_MAX)))?;
+        }
+        if self == Route::Import {
+            message = message.to_exchange(std::str::from_utf8(&kept.exchange)?)?;
+            message = message.with_key(std::str::from_utf8(&kept.routing_key)?)?;
+        }
+        Ok(message)
+    }
+}
+
+/// The messages of a page of `queue`, with only what a publish can keep.
+pub fn without_state(page: &SavedPage, queue: &str) -> Vec<BackupMessage> {
+    let mut all = Vec::new();
+    let is_delay_queue = exchange_of_delay_queue(queue).is_some();
+    for run in &page.0 {
+        // In a delay queue every message needs a due time, or its `x-delay` would start again.
+        let due_ms = run.state.due_ms.or(is_delay_queue.then_some(run.time_ms));
+        let exchange = Bytes::from(run.exchange.to_string());
+        let mut keys = run.messages.keys();
+        let messages = (run.first.0..).zip(run.messages.iter().zip(run.messages.properties()));
+        all.extend(messages.map(|(offset, (message, properties))| BackupMessage {
+            offset,
+            time_ms: run.time_ms,
+            returns: run.state.returns,
+            redelivered: run.state.is_marked_redelivered(),
+            exchange: exchange.clone(),
+            routing_key: keys.next().as_ref().unwrap_or(&run.routing_key).to_string().into(),
+            headers: message.headers,
+            body: message.body,
+            due_ms,
+            ttl_ms: due_ms.and(properties.ttl_ms),
+        }));
+    }
+    all
+}
+
+async fn group_by(client: &Client, queue: &QueueName) -> Result<Option<GroupBy>, Failure> {
+    let declaration = match client.queue_detail(queue).await {
+        Ok(detail) => detail.stats.amqp,
+        // A broker without statistics has no grouped queues either.
+        Err(QueryError::Refused { code: ErrorCode::UnsupportedVersion, .. }) => None,
+        Err(error) => return Err(error.into()),
+    };
+    let Some(declaration) = declaration else { return Ok(None) };
+    let arguments: Value = declaration.arguments.parse().map_err(Failure::not_done)?;
+    arguments[GROUP_BY_ARGUMENT].as_str().map(str::parse).transpose().map_err(Failure::not_done)
+}

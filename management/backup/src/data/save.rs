@@ -1,0 +1,197 @@
+//! Data backup creation: pauses the transfers of the selected queues, and saves the queues in turn.
+
+use std::collections::HashSet;
+use std::path::Path;
+use std::time::Duration;
+
+use bellwether_client::backup::QueueBackup;
+use bellwether_client::{Client, QueryError, QueueName, QueueSummary};
+use bellwether_protocol::client::BACKUP_LEASE;
+use bellwether_shard::names::QueueKind;
+use futures::future::join_all;
+use uuid::Uuid;
+
+use super::format::{Begin, QueueEnd};
+use super::pauses::{CONCURRENCY, Pauses, why_unsupported};
+use super::unreadable::{Unreadable, is_silence};
+use super::write::{BackupWriter, Turn};
+use super::{browse, export, now_ms};
+use crate::{Console, Failure, Interrupts, Selection};
+
+/// How often the queues are listed again to find those that were declared meanwhile.
+const RELISTINGS_MAX: usize = 3;
+/// How long a backup that has failed or was interrupted tries to end its pauses.
+const CLEANUP_TIMEOUT: Duration = Duration::from_secs(5);
+
+const NOT_SAVED: &str = "the backup lacks pending dead letters, messages that move between queues \
+    meanwhile, priorities, TTLs, retry delays and the cursors of streams";
+
+/// What a backup has written. Without any `kept` queue, it has left no file.
+#[derive(Default)]
+pub struct Saved {
+    pub kept: Vec<(QueueName, QueueEnd)>,
+    /// The queues that were deleted before the end of their turn.
+    pub left_out: Vec<String>,
+    /// The queues that had stopped, or for which no leader answered.
+    pub stopped: Vec<String>,
+    pub warnings: Vec<String>,
+}
+
+impl Saved {
+    pub fn messages(&self) -> u64 {
+        self.kept.iter().map(|(_, end)| end.messages).sum()
+    }
+}
+
+/// Writes the selected queues to `file`. Each pattern must match some queue.
+pub async fn save(
+    client: &Client,
+    file: &Path,
+    selection: &Selection,
+    console: &dyn Console,
+    interrupts: &mut dyn Interrupts,
+) -> Result<Saved, Failure> {
+    let pauses = Pauses::for_backup();
+    // Dropping the writer deletes the partial file.
+    let saved = interrupts.interruptible(write(client, file, selection, &pauses, console)).await;
+    let timeout = if saved.is_ok() { BACKUP_LEASE } else { CLEANUP_TIMEOUT };
+    if !matches!(
+        tokio::time::timeout(timeout, interrupts.interruptible(pauses.end())).await,
+        Ok(Ok(silent)) if silent.is_empty()
+    ) {
+        console.warning(&format!(
+            "not every queue confirmed the end of its pause; its transfers resume within {BACKUP_LEASE:?}"
+        ));
+    }
+    saved
+}
+
+async fn write(
+    client: &Client,
+    file: &Path,
+    selection: &Selection,
+    pauses: &Pauses,
+    console: &dyn Console,
+) -> Result<Saved, Failure> {
+    let mut queues = selected_queues(client, selection).await?;
+    let names = Vec::from_iter(queues.iter().map(|queue| queue.name.as_str()));
+    selection.check_matched(&names, &format!("virtual host {}", client.virtual_host()))?;
+    let mut saved = Saved::default();
+    let begin = Begin {
+        backup: Uuid::new_v4(),
+        cluster: client.cluster_id().await?.to_string(),
+        virtual_host: client.virtual_host().to_string(),
+        made_at_ms: now_ms(),
+        version: env!("CARGO_PKG_VERSION").to_owned(),
+    };
+    let mut part = BackupWriter::begin(file, begin)?;
+    let mut unreadable = Unreadable::default();
+    let unsupported = probe(client, &queues, &mut unreadable).await?;
+    match &unsupported {
+        Some(why) => saved.warnings.push(format!("{NOT_SAVED}, because {why}")),
+        None => queues = pause_all(client, selection, queues, pauses, &mut unreadable).await?,
+    }
+    saved.warnings.iter().for_each(|warning| console.warning(warning));
+    let mut meter = console.meter("read", None);
+    for queue in queues {
+        let turn = match unsupported {
+            _ if unreadable.contains(&queue.name) => Turn::Stopped,
+            Some(_) => browse::save(client, &queue.name, &mut part, &mut *meter).await?,
+            None => export::save(client, &queue, &mut part, &mut *meter).await?,
+        };
+        match turn {
+            Turn::Saved(end) => saved.kept.push((queue.name, end)),
+            Turn::Stopped => saved.stopped.push(queue.name.to_string()),
+            Turn::Silent => {
+                saved.stopped.push(queue.name.to_string());
+                unreadable.add(client, vec![queue.name]).await?;
+                pauses.forget(|name| unreadable.contains(name)).await;
+            }
+            Turn::Deleted if selection.names(queue.name.as_str()) => {
+                return Err(Failure::NotDone(format!(
+                    "queue {} was deleted during the backup",
+                    queue.name
+                )));
+            }
+            Turn::Deleted => saved.left_out.push(queue.name.to_string()),
+        }
+    }
+    let silent = pauses.check().await?;
+    for (name, _) in &saved.kept {
+        if silent.contains(name) || unreadable.contains(name) {
+            let warning = format!(
+                "queue {name} became unavailable after it was saved, so it could not confirm that \
+                 its transfers stayed paused"
+            );
+            console.warning(&warning);
+            saved.warnings.push(warning);
+        }
+    }
+    if !saved.kept.is_empty() {
+        tokio::task::block_in_place(|| part.finish())?;
+    }
+    Ok(saved)
+}
+
+/// The selected queues, except ephemeral queues, which end with their connection and
+/// so cannot be restored into.
+async fn selected_queues(
+    client: &Client,
+    selection: &Selection,
+) -> Result<Vec<QueueSummary>, Failure> {
+    let mut queues = client.queues().await?;
+    queues
+        .retain(|it| QueueKind::of(it.id).is_replicated() && selection.contains(it.name.as_str()));
+    Ok(queues)
+}
+
+/// Why the cluster cannot save the state of queues, if it cannot. Also finds the unreadable queues,
+/// so that no pause lasts while the backup waits for them.
+async fn probe(
+    client: &Client,
+    queues: &[QueueSummary],
+    unreadable: &mut Unreadable,
+) -> Result<Option<String>, Failure> {
+    for some in queues.chunks(CONCURRENCY) {
+        let mut asked = Vec::new();
+        for queue in some.iter().filter(|queue| !unreadable.contains(&queue.name)) {
+            asked.push(async move { (queue, QueueBackup::new(client, queue).outline().await) });
+        }
+        let mut silent = Vec::new();
+        for (queue, answer) in join_all(asked).await {
+            match answer {
+                Ok(_) | Err(QueryError::NoSuchQueue { .. } | QueryError::QueueStopped { .. }) => {}
+                Err(error) if is_silence(&error) => silent.push(queue.name.clone()),
+                Err(error) => {
+                    let failed = || Failure::NotDone(format!("queue {}: {error}", queue.name));
+                    return why_unsupported(&error).map(Some).ok_or_else(failed);
+                }
+            }
+        }
+        unreadable.add(client, silent).await?;
+    }
+    Ok(None)
+}
+
+/// Pauses `queues`, and any new queue that they may have transferred messages to until then.
+async fn pause_all(
+    client: &Client,
+    selection: &Selection,
+    mut queues: Vec<QueueSummary>,
+    pauses: &Pauses,
+    unreadable: &mut Unreadable,
+) -> Result<Vec<QueueSummary>, Failure> {
+    let mut paused = HashSet::new();
+    for round in 0..=RELISTINGS_MAX {
+        if round > 0 {
+            queues = selected_queues(client, selection).await?;
+        }
+        let new = queues.iter().filter(|it| !unreadable.contains(&it.name) && paused.insert(it.id));
+        let new: Vec<_> = new.map(|queue| QueueBackup::new(client, queue)).collect();
+        if new.is_empty() {
+            break;
+        }
+        unreadable.add(client, pauses.add(new).await?).await?;
+    }
+    Ok(queues)
+}

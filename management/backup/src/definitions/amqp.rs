@@ -1,0 +1,142 @@
+//! The part of a definitions backup that records which objects were declared over AMQP, and how.
+
+use std::collections::BTreeMap;
+
+use bellwether_amqp::options::{Settings, deduplication_arguments, is_deduplication_argument, key};
+use bellwether_amqp::{hash_exchange, is_deduplicating, is_delayed};
+use bellwether_client::{AmqpDeclaration, Client, Destination, ExchangeKind};
+use bellwether_protocol::deduplication::DEDUPLICATING_TYPE;
+use bellwether_protocol::delayed_exchange::{DELAYED_TYPE, DELAYED_TYPE_ARGUMENT};
+use bellwether_protocol::groups::GROUP_BY_ARGUMENT;
+use bellwether_protocol::hash_exchange::HashExchange;
+use bellwether_protocol::stream::{QUEUE_TYPE_ARGUMENT, STREAM_TYPE};
+use serde::{Deserialize, Deserializer, Serialize};
+use serde_json::{Map, Value};
+
+use crate::Failure;
+
+/// The AMQP declarations by name. The objects' options are in the other parts of the document.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct AmqpJson {
+    #[serde(default)]
+    pub exchanges: BTreeMap<String, DeclarationJson>,
+    #[serde(default, deserialize_with = "restorable_queues")]
+    pub queues: BTreeMap<String, DeclarationJson>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DeclarationJson {
+    pub durable: bool,
+    #[serde(default, skip_serializing_if = "Map::is_empty")]
+    pub arguments: Map<String, Value>,
+}
+
+impl AmqpJson {
+    pub async fn read(client: &Client) -> Result<AmqpJson, Failure> {
+        let mut found = AmqpJson::default();
+        for (object, AmqpDeclaration { durable, arguments }) in client.amqp_declarations().await? {
+            let arguments = serde_json::from_str(&arguments).map_err(Failure::not_done)?;
+            let declarations = match object {
+                Destination::Exchange(_) => &mut found.exchanges,
+                Destination::Queue(_) => &mut found.queues,
+            };
+            declarations.insert(object.name().to_owned(), DeclarationJson { durable, arguments });
+        }
+        found.queues.values_mut().for_each(DeclarationJson::drop_invalid_deduplication);
+        Ok(found)
+    }
+
+    /// How the exchange routes, if it is a hash exchange.
+    pub fn hash_of(&self, exchange: &str) -> Option<HashExchange> {
+        hash_exchange(ExchangeKind::Fanout, &self.exchanges.get(exchange)?.arguments).ok()?
+    }
+
+    /// Describes the exchange's type, if it is a hash, delayed or deduplicating exchange.
+    pub fn type_of(&self, exchange: &str) -> Option<String> {
+        let arguments = &self.exchanges.get(exchange)?.arguments;
+        if is_deduplicating(arguments) {
+            return Some(DEDUPLICATING_TYPE.to_owned());
+        }
+        let hash = self.hash_of(exchange).map(|hash| hash.to_string());
+        if !is_delayed(arguments) {
+            return hash;
+        }
+        let declared = arguments.get(DELAYED_TYPE_ARGUMENT).and_then(Value::as_str);
+        Some(format!("{DELAYED_TYPE} ({})", hash.as_deref().or(declared).unwrap_or_default()))
+    }
+
+    /// How the queue groups its messages, if it does.
+    pub fn group_by(&self, queue: &str) -> Option<&str> {
+        self.queues.get(queue)?.arguments.get(GROUP_BY_ARGUMENT)?.as_str()
+    }
+
+    /// Whether the queue's arguments ask for deduplication by key.
+    pub fn deduplicates(&self, queue: &str) -> bool {
+        let arguments = self.queues.get(queue).map(|it| Settings::of_arguments(&it.arguments));
+        arguments.is_some_and(|settings| settings.deduplication().is_some())
+    }
+
+    /// Whether there is a hash exchange, a delayed exchange, a delay queue, a grouped queue or a
+    /// stream.
+    pub fn has_extensions(&self) -> bool {
+        let is_special = |(name, queue): (&String, &DeclarationJson)| {
+            self.group_by(name).is_some()
+                || is_delayed(&queue.arguments)
+                || queue.arguments.get(QUEUE_TYPE_ARGUMENT).is_some_and(|it| it == STREAM_TYPE)
+        };
+        self.exchanges.keys().any(|name| self.type_of(name).is_some())
+            || self.queues.iter().any(is_special)
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.exchanges.is_empty() && self.queues.is_empty()
+    }
+
+    /// Describes the objects that are declared over AMQP both in this backup and in the cluster
+    /// (`found`), but differently.
+    pub fn differences(&self, found: &AmqpJson) -> Vec<String> {
+        let kinds = [
+            ("exchange", &self.exchanges, &found.exchanges),
+            ("queue", &self.queues, &found.queues),
+        ];
+        let differences = kinds.into_iter().flat_map(|(kind, wanted, found)| {
+            wanted.iter().filter_map(move |(name, wanted)| {
+                let there = found.get(name).filter(|there| *there != wanted)?;
+                Some(format!("{kind} {name} has {there} here and {wanted} in the backup"))
+            })
+        });
+        differences.collect()
+    }
+}
+
+fn restorable_queues<'de, D: Deserializer<'de>>(
+    from: D,
+) -> Result<BTreeMap<String, DeclarationJson>, D::Error> {
+    let mut queues = BTreeMap::<String, DeclarationJson>::deserialize(from)?;
+    queues.values_mut().for_each(DeclarationJson::drop_invalid_deduplication);
+    Ok(queues)
+}
+
+impl DeclarationJson {
+    /// Releases up to 0.1.4 stored and ignored any values. No queue could be created with them now.
+    fn drop_invalid_deduplication(&mut self) {
+        let is_stream = self.arguments.get(QUEUE_TYPE_ARGUMENT).is_some_and(|it| it == STREAM_TYPE);
+        let lacks_ttl =
+            |it: Settings| is_stream && it.flag(key::DEDUPLICATION) && !it.has(key::CACHE_TTL);
+        if deduplication_arguments(&self.arguments).ok().is_none_or(lacks_ttl) {
+            self.arguments.retain(|name, _| !is_deduplication_argument(name));
+        }
+    }
+
+    pub fn declaration(&self) -> AmqpDeclaration {
+        let arguments = Value::Object(self.arguments.clone()).to_string();
+        AmqpDeclaration { durable: self.durable, arguments }
+    }
+}
+
+impl std::fmt::Display for DeclarationJson {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        let AmqpDeclaration { durable, arguments } = self.declaration();
+        write!(f, "durable {durable}, AMQP arguments {arguments}")
+    }
+}

@@ -1,0 +1,96 @@
+//! Shovels, upstreams, upstream sets, limits and operator policies in a definitions backup.
+
+use std::fmt;
+
+use bellwether_client::{Client, Component, Parameter, ParameterName, UserName};
+use bellwether_definitions::parameter;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+
+use super::document::{FORMAT_WITH_LINK_TERMS, FORMAT_WITH_LINKS, FORMAT_WITH_TENANT_LIMITS};
+use crate::{Console, Failure};
+
+/// Its `Debug` form leaves out the value, which may hold passwords.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ParameterJson {
+    pub component: String,
+    pub name: String,
+    pub value: Value,
+    /// Without one, the restoring user becomes the owner.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub owner: Option<String>,
+    /// Without it, a shovel starts as a new one does.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub progress: Option<Value>,
+    /// See [`Parameter::is_confined`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub confined: bool,
+    /// Without it, an upstream's URI without a virtual host means `/`, as in release 0.1.3.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub uses_own_host: bool,
+}
+
+impl ParameterJson {
+    /// Reads the parameters of the client's virtual host.
+    pub async fn read(
+        client: &Client,
+        console: &dyn Console,
+    ) -> Result<Vec<ParameterJson>, Failure> {
+        let mut all = client.parameters(true).await.map_err(Failure::not_done)?;
+        if all.iter().any(|one| one.is_masked) {
+            console.warning(
+                "the passwords of links are masked, so those links can be neither saved in full nor \
+                 compared: only an administrator can read them, over TLS or loopback",
+            );
+        }
+        all.extend(client.limit_parameters().await.map_err(Failure::not_done)?);
+        all.iter().map(ParameterJson::of).collect()
+    }
+
+    /// The oldest format that can hold these parameters.
+    pub fn format_of(all: &[ParameterJson]) -> u32 {
+        if all.iter().any(ParameterJson::is_limit) {
+            return FORMAT_WITH_TENANT_LIMITS;
+        }
+        let has_terms = all.iter().any(|one| one.confined || one.uses_own_host);
+        if has_terms { FORMAT_WITH_LINK_TERMS } else { FORMAT_WITH_LINKS }
+    }
+
+    /// Whether it holds limits or an operator policy, and so starts no link.
+    pub fn is_limit(&self) -> bool {
+        Component::from_name(&self.component).is_some_and(|component| !component.is_link())
+    }
+
+    fn of(one: &Parameter) -> Result<ParameterJson, Failure> {
+        let progress = one.progress.as_deref().map(str::parse::<Value>).transpose();
+        Ok(ParameterJson {
+            component: one.component.name().to_owned(),
+            name: one.name.to_string(),
+            value: parameter::value(one),
+            owner: one.owner.as_ref().map(ToString::to_string),
+            progress: progress.map_err(Failure::not_done)?,
+            confined: one.is_confined,
+            uses_own_host: one.uses_own_host == Some(true),
+        })
+    }
+
+    pub fn parameter(&self) -> Result<Parameter, Failure> {
+        let unknown = || Failure::usage(format!("{self:?} has an unknown component"));
+        let component = Component::from_name(&self.component).ok_or_else(unknown)?;
+        let name = ParameterName::new(&self.name).map_err(Failure::usage)?;
+        let mut parameter = Parameter::new(component, name, self.value.to_string());
+        parameter.owner =
+            self.owner.as_ref().map(UserName::new).transpose().map_err(Failure::usage)?;
+        parameter.is_imported = true;
+        parameter.is_confined = self.confined;
+        parameter.uses_own_host = Some(self.uses_own_host);
+        parameter.progress = self.progress.as_ref().map(Value::to_string);
+        Ok(parameter)
+    }
+}
+
+impl fmt::Debug for ParameterJson {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} {:?}", self.component, self.name)
+    }
+}

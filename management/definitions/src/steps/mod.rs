@@ -1,0 +1,52 @@
+//! The steps that create definitions in a cluster. An import of RabbitMQ's format and a restore of
+//! Bellwether's both plan a list of steps, pass it through [`Checks`], and then apply it.
+
+mod apply;
+mod check;
+
+use bellwether_client::{
+    AmqpDeclaration, Binding, ExchangeName, ExchangeOptions, Parameter, Policy, Put, QueueName,
+    QueueOptions,
+};
+
+pub use self::apply::{Failed, Retry};
+pub use self::check::{Checks, Present};
+use crate::report::Object;
+
+/// Requests in flight at once.
+pub(crate) const CONCURRENCY: usize = 32;
+
+/// One idempotent change, and the object that errors name for it.
+pub struct Step {
+    pub object: Object,
+    pub operation: Operation,
+}
+
+pub enum Operation {
+    Put(Put),
+    /// A policy without details, which the brokers of every release accept.
+    SetPolicy(Policy),
+    Exchange {
+        name: ExchangeName,
+        options: ExchangeOptions,
+        amqp: Option<AmqpDeclaration>,
+    },
+    DeleteExchange(ExchangeName),
+    Queue {
+        name: QueueName,
+        options: QueueOptions,
+        amqp: Option<AmqpDeclaration>,
+    },
+    Bind(Binding),
+    Setting {
+        key: String,
+        value: String,
+    },
+    Parameter(Parameter),
+}
+
+impl From<Put> for Operation {
+    fn from(put: Put) -> Operation {
+        Operation::Put(put)
+    }
+}
