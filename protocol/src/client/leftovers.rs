@@ -21,7 +21,7 @@ pub const LEFTOVERS_LISTED_MAX: usize = 1_000;
 /// What to do with a broker's leftovers. Every request may be repeated.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LeftoversRequest {
-    /// Lists them all, or those of the queue with this name or id.
+    /// Lists all leftovers, or the leftovers of the queue with this name or id.
     List(Option<QueueName>),
     /// Reads a page of a set-aside file.
     Read {

@@ -10,7 +10,7 @@ const REFUSAL: &str = "unknown user or wrong password. guest is refused from oth
                        unless you create that user: with `bellwether user add`, or with \
                        RABBITMQ_DEFAULT_USER=guest at the image's first start";
 
-/// The text for a failed login, if it is that of a remote guest. It does not depend on whether the
+/// The text for a failed login, if the user is a remote guest. It does not depend on whether the
 /// user exists, which prevents user enumeration.
 pub fn remote_guest_refusal(user: Option<&UserName>, from: Option<IpAddr>) -> Option<&'static str> {
     (user?.as_str() == "guest" && !from?.is_loopback()).then_some(REFUSAL)

@@ -32,7 +32,7 @@ impl Attempt {
         Attempt { target, leader, first_token, lasts: Vec::new(), stored: 0, failed: None }
     }
 
-    /// The token after that of the last publish.
+    /// The token that follows the last publish's token.
     pub fn end_token(&self) -> u64 {
         self.first_token + self.lasts.len() as u64
     }

@@ -58,7 +58,7 @@ struct Active {
 /// All transfers in progress on this broker.
 #[derive(Default)]
 pub struct Transfers {
-    /// By a token that precedes those of their publishes.
+    /// The running transfers. Each key is a token below the tokens of that transfer's publishes.
     active: BTreeMap<u64, Active>,
     next_token: u64,
     /// Targets that the catalog lacks, and since when.

@@ -23,7 +23,7 @@ pub struct Membership {
 }
 
 impl Membership {
-    /// `subscription` must be that of a member that chooses its offset.
+    /// `subscription` must belong to a member that chooses its offset.
     #[must_use]
     pub fn new(subscription: Subscription) -> Membership {
         Membership { subscription, told: Turn::default() }

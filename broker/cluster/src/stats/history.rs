@@ -52,7 +52,7 @@ impl Series {
     }
 }
 
-/// The histories of one broker incarnation. That of the default virtual host is always present, and
+/// The histories of one broker incarnation. The default virtual host always has a history, which
 /// shows when the broker took samples.
 pub(super) struct BrokerHistory<'a> {
     pub hosts: &'a [HostReport],

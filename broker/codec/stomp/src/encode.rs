@@ -52,7 +52,7 @@ pub fn encode_receipt(out: &mut BytesMut, version: Version, receipt: &str) {
     frame.finish();
 }
 
-/// `receipt` is that of the frame that failed.
+/// `receipt` is the receipt header of the frame that failed.
 pub fn encode_error(
     out: &mut BytesMut,
     version: Version,

@@ -189,7 +189,7 @@ impl DeadLetters {
         self.recall(runs.iter().map(|letter| (letter.run, letter.why)))
     }
 
-    /// The same for the backlogs.
+    /// Recalls the dead letters that wait in backlogs.
     pub fn recall_backlogs(&mut self) -> TransferOutcome {
         let backlogs = std::mem::take(&mut self.backlogs);
         self.recall(backlogs.runs().map(|(_, deferred)| (deferred.run, deferred.why)))

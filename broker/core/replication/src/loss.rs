@@ -118,7 +118,7 @@ impl Replica {
         Some((seen_in, Loss::AtLeast { messages }))
     }
 
-    /// The same for records of which the subscriber has only heard. Nobody knows what they were.
+    /// The loss of records of which the subscriber has only heard. Nobody knows what they were.
     fn shown_by_hearing(&self, subscription: &Subscription) -> Option<(Epoch, Loss)> {
         let (heard_in, _) = self.heard_beyond_log(subscription.evidence?)?;
         Some((heard_in, Loss::AtLeast { messages: 0 }))

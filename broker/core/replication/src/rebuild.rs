@@ -2,7 +2,7 @@
 //! one discards its log and rejoins as a new member, with a new store id, starting from a snapshot.
 //!
 //! The new identity protects guarantee G1: leaders rely on what the old member reported durable,
-//! and must not expect that of the rebuilt one.
+//! and must not expect the rebuilt member to have those records.
 
 use std::time::Instant;
 

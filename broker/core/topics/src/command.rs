@@ -8,7 +8,7 @@
 //! | version: u8 = 1 | forced epoch | node | number of the first command | command | ... |
 //! ```
 //!
-//! The *forced epoch* is that of the last unclean election before the node started, or zero.
+//! The *forced epoch* is the epoch of the last unclean election before the node started, or zero.
 
 use bellwether_protocol::client::{DeliveredRun, PLACEHOLDER_EXCHANGE};
 use bellwether_protocol::ids::Epoch;

@@ -49,7 +49,7 @@ pub(super) struct Publisher {
 pub(super) enum Sender {
     /// With the message's number in that connection.
     Connection(Arc<Inbox>, u64),
-    /// The same for a deferred part of a message, which was counted with its first part.
+    /// A connection's deferred part of a message, which was counted with its first part.
     Part(Arc<Inbox>, u64),
     Broker(oneshot::Sender<Result<(), ErrorBody>>),
 }

@@ -8,7 +8,7 @@ use bellwether_stream::Code;
 
 #[derive(Default)]
 pub struct Unconfirmed {
-    /// Each id, with the number that follows those of its messages.
+    /// Each publishing id, with the number of its last message plus one.
     ids: VecDeque<(u64, u64)>,
     next_number: u64,
     /// All messages below this number have been answered.

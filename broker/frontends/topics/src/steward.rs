@@ -33,7 +33,7 @@ use bellwether_frontends_common::Service;
 /// How often an active hub checks each duty. Wills and expiries can be this much late.
 const INTERVAL: Duration = Duration::from_millis(200);
 
-/// The same for the quota, which should stay ahead of a growing state.
+/// How often it checks the quota, which should stay ahead of a growing state.
 const QUOTA_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A round of timekeeping that takes longer than this shows that the log was unavailable.

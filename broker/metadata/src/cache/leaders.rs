@@ -16,7 +16,7 @@ impl Catalog {
         self.is_any_queue_led_by(self.me())
     }
 
-    /// The same for any broker.
+    /// Whether `broker` leads a queue.
     #[must_use]
     pub fn is_any_queue_led_by(&self, broker: bellwether_protocol::ids::BrokerId) -> bool {
         self.shared.tree().leads_any_queue(broker)

@@ -67,7 +67,7 @@ impl Catalog {
         self.guarantees(FEATURE_LEVEL_VERIFIED_LOGS)
     }
 
-    /// The same for the third version of its rules.
+    /// Whether every present and future broker knows the third version of the topic log's rules.
     pub fn allows_topic_log_v3(&self) -> bool {
         self.guarantees(FEATURE_LEVEL_TOPIC_RULES_3)
     }

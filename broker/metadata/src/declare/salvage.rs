@@ -92,7 +92,7 @@ fn salvaged(
     end: Offset,
     report: &SalvageReport,
 ) -> QueueState {
-    // A taint for the next epoch is that of an interrupted attempt, with the same losses.
+    // A taint for the next epoch was left by an interrupted attempt, with the same losses.
     let earlier = state.history.uncleared_unclean_election();
     let interrupted = earlier.filter(|taint| taint.epoch > state.epoch);
     let lost = match interrupted {

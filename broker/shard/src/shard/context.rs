@@ -86,9 +86,9 @@ pub(crate) struct ShardContext {
     pub dead_letter_warning: LogRateLimiter,
     /// The retries for blocked transfer targets have used up their budget until this time.
     pub transfer_retries_until: Instant,
-    /// The same for readers that retention has overtaken.
+    /// Limits the warnings about readers that retention has overtaken.
     pub overtaken_warning: LogRateLimiter,
-    /// The same for annotations that were not stored.
+    /// Limits the warnings about annotations that were not stored.
     pub annotation_warning: LogRateLimiter,
     /// A queue has work left over, so the next turn runs immediately.
     pub has_more_work: bool,

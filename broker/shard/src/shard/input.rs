@@ -246,11 +246,11 @@ pub struct LiveBrokers {
     pub keyed_records: bool,
     /// Every present and future member can read `Consumers` records.
     pub consumer_records: bool,
-    /// The same for `Clock` records. `None` until the metadata format has been read.
+    /// Whether every broker reads `Clock` records. `None` until the metadata format has been read.
     pub clock_records: Option<bool>,
     /// Whether every broker, present or future, reads `Annotate` records.
     pub annotate_records: bool,
-    /// The same for `ForgetSources` records, and those with keys or publishing ids.
+    /// Whether every broker reads `ForgetSources` records, and records with keys or publishing ids.
     pub source_records: bool,
     pub membership: Membership,
     /// Includes the brokers that are no longer live.

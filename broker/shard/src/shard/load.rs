@@ -6,7 +6,7 @@ use super::turn::Shard;
 
 /// One shard's part of a load report.
 pub struct ShardLoad {
-    /// That of the whole journal, once the disk has been measured.
+    /// The capacity of the whole journal, once the disk has been measured.
     pub capacity_bytes: Option<u64>,
     /// The replicas that hold messages or have had traffic.
     pub replicas: Vec<ReplicaLoad>,

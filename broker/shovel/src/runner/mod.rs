@@ -58,7 +58,7 @@ struct Runner<'a> {
     target: Option<Target>,
     /// The number of times that the source has failed, which selects its next address.
     source_failures: usize,
-    /// The same for the target.
+    /// The number of times that the target has failed, which selects its next address.
     target_failures: usize,
     window: Window,
     prefetch: Prefetch,

@@ -192,7 +192,7 @@ pub enum StatsResponse {
     ClientReport(Box<ClientReport>),
     /// A page of links.
     Links(Page<LinkStats>),
-    /// Those of the requested links that the broker runs.
+    /// The requested links that run on this broker.
     LinkReport(Vec<LinkStats>),
     /// One broker's counts, in the order of the request.
     CountReport(Vec<ClientCount>),

@@ -62,7 +62,7 @@ pub(super) enum Event {
     Settled(u64),
     /// The leader has applied new limits, and its earlier deliveries have arrived.
     Regulated,
-    /// The same for the cancellation.
+    /// The leader has cancelled the consumer, and its earlier deliveries have arrived.
     Cancelled,
     /// The leader has sent all that it had for a drain.
     Drained,

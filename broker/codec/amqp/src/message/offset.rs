@@ -5,7 +5,7 @@ use bytes::{BufMut, BytesMut};
 use crate::arguments::reader::OFFSET;
 use crate::{BasicProperties, Field};
 
-/// The flags of the two short strings that precede the headers, and that of the headers.
+/// The flags of the two short strings that precede the headers, and the headers' own flag.
 const STRING_FLAGS: [u16; 2] = [1 << 15, 1 << 14];
 const HEADERS_FLAG: u16 = 1 << 13;
 

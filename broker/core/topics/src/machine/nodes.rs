@@ -14,7 +14,7 @@ use crate::{Command, ConnectionId, End, MessageId, NodeId};
 /// How long a registered broker with clients may be silent before its probe, and after it.
 const REGISTERED_SILENCE_MS: u64 = 30_000;
 
-/// The same for a broker that is not registered with the coordinator.
+/// How long a broker that is not registered with the coordinator may be silent.
 const UNREGISTERED_SILENCE_MS: u64 = 3_000;
 
 #[derive(Serialize, Deserialize)]

@@ -95,7 +95,8 @@ impl Machine {
         gets_any.then(|| Scan { subscription: subscription.clone(), after: String::new(), newest })
     }
 
-    /// Sends the first page at once, so that a small set is that of the moment of subscribing.
+    /// Sends the first page at once, so that a few retained messages arrive as they were when the
+    /// client subscribed.
     fn start_local_scan(&mut self, id: SessionId, scan: Scan) {
         let session = &self.state.sessions[&id];
         let Some(connection) = session.connection_at(self.node) else { return };

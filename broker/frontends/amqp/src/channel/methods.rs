@@ -41,7 +41,7 @@ impl Channel {
         self.execute(method, cx)
     }
 
-    /// Replaces an empty queue name with that of the queue declared last.
+    /// Replaces an empty queue name with the name of the queue declared last.
     fn fill_in_queue(&self, method: &mut Method) -> Result<(), Exception> {
         let (queue, key) = match method {
             Method::QueueBind { queue, routing_key, .. }

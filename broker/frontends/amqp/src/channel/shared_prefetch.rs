@@ -73,7 +73,8 @@ impl SharedPrefetch {
 }
 
 impl Consumers {
-    /// Sets the shared limit, or that of each later consumer. `live` includes the running ones.
+    /// Sets the shared limit, or the limit of each later consumer. With `live`, it also applies to
+    /// the running consumers.
     pub fn set_qos(&mut self, count: u16, shared: bool, live: bool) {
         // As in RabbitMQ, a limit per consumer replaces the shared one.
         self.shared.limit = if shared { count } else { 0 };

@@ -11,8 +11,8 @@ use crate::Service;
 /// that has only lost the coordinator sends heartbeats more often, and keeps its consumers.
 const EXPIRED_RELAY_SILENCE_MAX: Duration = Duration::from_millis(1500);
 
-/// The same for a connection from this broker, which is evidently not frozen and sends itself few
-/// heartbeats.
+/// How long a connection from this broker may be silent. The broker is evidently not frozen, and
+/// sends itself few heartbeats.
 const LOCAL_RELAY_SILENCE_MAX: Duration = Duration::from_secs(3600);
 
 /// What the catalog last showed of that broker. On a client's connection it never expires.

@@ -96,7 +96,7 @@ pub(crate) struct ReplicatedLog {
     last_checkpoint: checkpoint::LastCheckpoint,
     /// The ticket of the disk read that applying is waiting for.
     applying_from_disk: Option<u64>,
-    /// The same for the rebuild of the index.
+    /// The ticket of the disk read that the rebuild of the index is waiting for.
     indexing_from_disk: Option<u64>,
     /// Set while this broker leads.
     term: Option<Box<Term>>,

@@ -19,8 +19,9 @@ const PRODUCERS_MIN: usize = 16;
 /// The producer of an ended process or a deleted queue is idle this long after its last message.
 const IDLE_MS: u64 = 10_000;
 
-/// The same for an eviction. It is twice the margin that a queue allows for a publish in transit,
-/// so that no late attempt is stored twice (G7), and new producers' resends are not refused.
+/// A producer may be evicted this long after its last message. That is twice the margin that a queue
+/// allows for a publish in transit, so that no late attempt is stored twice (G7), and new
+/// producers' resends are not refused.
 const EVICTION_IDLE_MS: u64 = 20 * 60 * 1_000;
 
 /// One review evicts at most `1 / EVICTION_DIVISOR` of a table, so that the largest tables give up

@@ -70,8 +70,8 @@ impl Holdings {
         bytes
     }
 
-    /// Whether `target` can be completed from here. `epochs` are those of the holdings, and `local` is
-    /// the state of the local log.
+    /// Whether `target` can be completed from here. `epochs` is the epoch history of the holdings,
+    /// and `local` is the state of the local log.
     pub fn can_serve(&self, target: &Target, epochs: &EpochHistory, local: &Queue) -> bool {
         self.end <= target.at
             && epochs.agrees_below(&target.epochs, self.end)

@@ -40,7 +40,7 @@ const HEAVY_USER: Share = Share(8);
 const RETAINED_MAX: Share = Share(96);
 const RETAINED_AND_SESSIONS_MAX: Share = Share(120);
 
-/// The same for a message that was accepted, and can only be dropped.
+/// The limit for a retained message that was accepted, and can only be dropped.
 const ACCEPTED_RETAINED_MAX: Share = Share(112);
 
 /// A topic's retained message may grow by this much beyond its user's share.
