@@ -230,8 +230,14 @@ class WholeCluster(BackupTest):
         with closing(Cluster(1)) as self.cluster:
             self.cli("queue declare jobs")
             self.cli("publish --queue jobs obstacle")
-            self.assertIn("holds 1 message", self.attempt("restore --all FILE").stderr)
+            for line in ("restore --all FILE --dry-run", "restore --all FILE"):
+                self.assertIn("holds 1 message", self.attempt(line).stderr)
+            self.assertEqual(set(self.file.iterdir()), files, "the refused restore has begun")
             self.cli("queue purge jobs")
+            self.cli("policy set cap jobs --max-bytes 1KiB --overflow reject-publish")
+            self.assertIn("nothing was published", self.attempt("restore --all FILE").stderr)
+            self.assertNotEqual(set(self.file.iterdir()), files, "there is no progress file")
+            self.cli("policy delete cap")
             self.assertEqual(self.cli("restore --all FILE")["messages"], 2)
             self.assertEqual(self.cli("backup --all FILE.again")["messages"], 2)
         self.assertEqual(set(self.file.iterdir()), files)

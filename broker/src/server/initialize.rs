@@ -75,7 +75,7 @@ pub(super) async fn run(
     let catalog = service.catalog.clone();
     until_registered(&catalog).await;
     if let Some(initialize) = initialize {
-        let (service, done) = (Arc::new(service.with_guest(true)), CancellationToken::new());
+        let (service, done) = (Arc::new(service.for_import()), CancellationToken::new());
         let _ends_sessions = done.clone().drop_guard();
         let problems =
             initialize(LocalAccess { service, done }).await.map_err(BrokerError::Initialize)?;

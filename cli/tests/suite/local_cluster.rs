@@ -183,7 +183,10 @@ async fn amqp_declarations_survive_a_restore_and_a_backup() {
     let temporary = tempfile::tempdir().unwrap();
     let start = ["dev", "--base-port", "0", "--amqp-base-port", "0", "--http-base-port", "0"];
     let dev = Dev::start(&start, temporary.path()).await;
-    let fixture = concat!(env!("CARGO_MANIFEST_DIR"), "/../management/backup/fixtures/definitions-format-8.json");
+    let fixture = concat!(
+        env!("CARGO_MANIFEST_DIR"),
+        "/../management/backup/fixtures/definitions-format-8.json"
+    );
     let copy = temporary.path().join("copy.json");
     for (command, file) in
         [("restore", fixture), ("restore", fixture), ("backup", copy.to_str().unwrap())]

@@ -349,6 +349,10 @@ async fn definitions_exist_when_a_cluster_or_a_standalone_broker_is_ready() -> R
     };
     let _brokers = futures::future::try_join_all(cluster.iter().zip(1..).map(start)).await?;
 
+    // The backup lists this exchange's queue under a reserved name.
+    cluster[0]
+        .admin("exchange declare later --kind x-delayed-message --delayed-type topic")
+        .await?;
     cluster[0].admin(&format!("backup --users {}", backup.display())).await?;
     for _ in 0..2 {
         let mut broker = single.serve("--standalone --definitions backup.json", vec![]).await?;

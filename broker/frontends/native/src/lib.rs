@@ -141,6 +141,8 @@ pub struct Service {
     balancer: Option<Arc<Balancer>>,
     /// Whether other brokers may open sessions for the guest of a development cluster.
     admits_guest: bool,
+    /// Whether this copy serves only the import of definitions at the broker's start.
+    serves_import: bool,
 }
 
 impl Service {
@@ -181,6 +183,7 @@ impl Service {
             salvager: None,
             balancer: None,
             admits_guest: false,
+            serves_import: false,
         }
     }
 
@@ -243,6 +246,13 @@ impl Service {
     #[must_use]
     pub fn with_guest(self, admits_guest: bool) -> Service {
         Service { admits_guest, ..self }
+    }
+
+    /// A copy for the import at the start, which has full access and a native client's rules. A
+    /// backup may hold reserved names, such as those of delay queues.
+    #[must_use]
+    pub fn for_import(self) -> Service {
+        Service { admits_guest: true, serves_import: true, ..self }
     }
 
     /// Makes declarations wait until the other brokers have loaded them.

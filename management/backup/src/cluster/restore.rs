@@ -44,11 +44,15 @@ impl<'a> Restore<'a> {
         for warning in &warnings {
             options.console.warning(warning);
         }
-        for wanted in hosts.iter().map(|host| &host.definitions).chain([&last]) {
+        let of_hosts = hosts.iter().map(|host| (&host.definitions, host.messages.as_ref()));
+        for (wanted, messages) in of_hosts.chain([(&last, None)]) {
             let client = connector.connect(&wanted.virtual_host).await?;
             let mut planned = Planned::new(options, &client, wanted).await?;
             let has_all_permissions = own_permissions::lacking(&client).await?.is_none();
             planned.check(has_all_permissions).await?;
+            if let Some(messages) = messages {
+                data::check_existing_queues(&client, messages).await?;
+            }
             if is_dry_run {
                 planned.report_remarks();
             }

@@ -22,6 +22,7 @@ mod write;
 
 pub use contents::{Contents, SavedQueue};
 pub use format::{End, QueueEnd};
+pub(crate) use preflight::check_existing_queues;
 pub(crate) use progress::Progress;
 pub use read::Reader;
 pub(crate) use read::is_data;

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use bellwether_client::backup::QueueBackup;
 use bellwether_client::{
-    Backlog, Client, Described, DryRun, DryRunAnswer, QueryError, QueueSummary,
+    Backlog, Client, Described, DryRun, DryRunAnswer, ErrorCode, QueryError, QueueSummary,
 };
 use bellwether_management::operations::text::counted;
 use bellwether_protocol::client::QueueOutline;
@@ -13,6 +13,7 @@ use bellwether_protocol::saved::PAGE_BYTES;
 use bellwether_shard::names::QueueKind;
 
 use super::contents::{Contents, SavedQueue, Volume};
+use super::now_ms;
 use super::progress::{Progress, QueueProgress};
 use super::republish::Route;
 use crate::{Console, Failure};
@@ -50,6 +51,34 @@ pub async fn describe(
          definitions backup first, or select other queues with --queue",
         missing.join(", ")
     )))
+}
+
+/// Refuses queues that hold other messages, before their definitions are restored. The remaining
+/// checks need those definitions.
+pub async fn check_existing_queues(client: &Client, found: &Contents) -> Result<(), Failure> {
+    let cluster = client.cluster_id().await?.to_string();
+    let host = client.virtual_host().as_str();
+    let (progress, _) =
+        Progress::load_or_new(&found.file, found.begin.backup, &cluster, host, now_ms())?;
+    for queue in client.queues().await? {
+        let name = queue.name.as_str();
+        let has_begun = progress.queues.contains_key(name);
+        let Some(saved) = found.queues.get(name).filter(|_| !has_begun) else { continue };
+        let there = match client.describe(name).await {
+            // The restore declares the queue, or grants itself the permission and checks it then.
+            Err(
+                QueryError::NoSuchQueue { .. }
+                | QueryError::Refused { code: ErrorCode::AccessRefused, .. },
+            ) => continue,
+            there => there.map_err(|error| Failure::NotDone(format!("queue {name}: {error}")))?,
+        };
+        if let Some((what, remedy)) = obstacle(saved, &there) {
+            return Err(Failure::NotDone(format!(
+                "nothing was restored: queue {name} in virtual host {host} holds {what}. {remedy}"
+            )));
+        }
+    }
+    Ok(())
 }
 
 /// Checks one queue after another, and adds each to the progress.
@@ -257,19 +286,25 @@ impl Preflight<'_> {
 }
 
 fn check_empty(saved: &SavedQueue, there: &Described) -> Result<(), Failure> {
-    let held = there.counts.ready + there.counts.delivered;
-    let dead = there.counts.dead_letters_waiting;
-    let what = match held {
-        0 if dead == 0 || saved.leaving.messages == 0 => return Ok(()),
-        0 => counted(dead, "dead letter", "dead letters"),
-        _ => counted(held, "message", "messages"),
-    };
-    let remedy = if held == 0 || is_stream(there) { "Delete and redeclare it" } else { "Purge it" };
+    let Some((what, remedy)) = obstacle(saved, there) else { return Ok(()) };
     let why = format!(
         " holds {what}. {remedy}, select other queues with --queue, or pass --append to add the \
          backup's messages after them"
     );
     Err(refused(there, &why))
+}
+
+/// What the queue holds if that keeps a restore out, and the remedy.
+fn obstacle(saved: &SavedQueue, there: &Described) -> Option<(String, &'static str)> {
+    let held = there.counts.ready + there.counts.delivered;
+    let dead = there.counts.dead_letters_waiting;
+    let what = match held {
+        0 if dead == 0 || saved.leaving.messages == 0 => return None,
+        0 => counted(dead, "dead letter", "dead letters"),
+        _ => counted(held, "message", "messages"),
+    };
+    let remedy = if held == 0 || is_stream(there) { "Delete and redeclare it" } else { "Purge it" };
+    Some((what, remedy))
 }
 
 fn is_stream(there: &Described) -> bool {

@@ -173,7 +173,7 @@ impl<R: Read> Reader<R> {
     /// Validates the rest of the file, passing each item to `visit`.
     ///
     /// # Errors
-    /// Same as [`Reader::next`].
+    /// Describes the corruption and its position.
     pub fn check(mut self, mut visit: impl FnMut(&Part)) -> Result<End, String> {
         while let Some(part) = self.next()? {
             visit(&part);

@@ -195,8 +195,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
             origin,
         );
         let host = &greeted.hello.virtual_host;
-        let is_delegated = greeted.origin.is_none() && !service.serves_relay;
-        let way_in = if is_delegated { WayIn::Http } else { WayIn::Native };
+        let is_http = greeted.origin.is_none() && !service.serves_relay && !service.serves_import;
+        let way_in = if is_http { WayIn::Http } else { WayIn::Native };
         let access = Access::new(greeted.user.clone(), host.clone());
         let admission = service.admission.open(way_in, access, greeted.from, &service.limits);
         let ephemeral = EphemeralQueues::new(Arc::clone(&service), host.clone(), admission.clone());
