@@ -556,11 +556,6 @@ impl MessageBlockBuilder {
         self.put(PLAIN_FIELDS, headers, body);
     }
 
-    /// Makes space for `bytes` more, so that the block is not copied while it grows.
-    pub fn reserve(&mut self, bytes: usize) {
-        self.bytes.reserve(bytes);
-    }
-
     /// Adds a message with properties.
     pub fn push_with_properties(&mut self, headers: Option<&[u8]>, body: &[u8], asks: Properties) {
         let fields = asks.fields();

@@ -6,9 +6,8 @@ use bellwether_amqp::{Exception, Method, encode_content, encode_deliver, message
 use bellwether_cluster::relay::Taken;
 use bellwether_protocol::client::{DeliveredRun, RequeueCause, Settlement};
 use bellwether_protocol::ids::QueueId;
-use bellwether_protocol::message::Properties;
 use bellwether_shard::names::QueueKind;
-use bytes::{Bytes, BytesMut};
+use bytes::BytesMut;
 
 use super::consumers::{Consumer, Outcome, Role};
 use super::unacked::{Run, Slot};
@@ -209,16 +208,9 @@ fn write_run(
     cx: &mut Context,
     method: impl Fn(&mut BytesMut, u64),
 ) {
-    // Most producers send the same properties every time, so the previous message's are copied.
-    let mut previous: Option<(Option<Bytes>, Properties, Range<usize>)> = None;
     for (at, one) in (0..).zip(run.messages.entries()) {
         method(&mut cx.output, at);
         encode_content(&mut cx.output, channel.number, cx.frame_max, one.body, |out| {
-            if let Some((headers, properties, encoded)) = &previous
-                && (headers, properties) == (&one.headers, &one.properties)
-            {
-                return out.extend_from_within(encoded.clone());
-            }
             let start = out.len();
             message::export(one.headers.as_ref(), one.properties, run.returns, out);
             if additions.sections {
@@ -226,8 +218,6 @@ fn write_run(
             }
             if additions.stream_offset {
                 message::add_stream_offset(out, start, run.first.0 + at);
-            } else {
-                previous = Some((one.headers, one.properties, start..out.len()));
             }
         });
         if let Some(first_tag) = first_tag {

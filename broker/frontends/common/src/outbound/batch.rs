@@ -110,14 +110,6 @@ impl Open {
         }
     }
 
-    /// Allocates a whole batch at once if this one follows a large one, because growing would copy
-    /// its messages again. The unused space is less than twice the earlier batch, which is counted.
-    pub fn expect_as_much_as(&mut self, earlier: &Open) {
-        if earlier.messages.len() as u64 > BATCH_BYTES_MAX / 2 {
-            self.messages.reserve(BATCH_BYTES_MAX as usize);
-        }
-    }
-
     /// Whether a message with this stamp continues the batch's ids.
     pub fn is_followed_by(&self, stamp: Option<Stamp>) -> bool {
         self.stamp.map(|first| first.plus(self.receipt.messages)) == stamp

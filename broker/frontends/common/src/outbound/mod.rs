@@ -192,18 +192,14 @@ impl Outbound {
     /// Opens a batch, after sealing those that share a queue with it so that order is kept (G5).
     fn open_batch(&mut self, now: Instant, channel: ChannelId, route: &Arc<Route>) -> usize {
         let at = self.open.len();
-        let mut batch = Open::new(channel, Arc::clone(route));
         for queue in &route.queues {
             if let Some(earlier) = self.lanes.get(queue).and_then(|lane| lane.open) {
-                if let Some(earlier) = &self.open[earlier] {
-                    batch.expect_as_much_as(earlier);
-                }
                 self.seal(now, earlier);
             }
             self.lanes.entry(*queue).or_default().open = Some(at);
         }
         self.bytes += LANE_ENTRY_BYTES * route.queues.len() as u64;
-        self.open.push(Some(batch));
+        self.open.push(Some(Open::new(channel, Arc::clone(route))));
         at
     }
 
