@@ -380,6 +380,22 @@ fn a_draining_leader_waits_for_a_member_that_joined_meanwhile() {
     assert_eq!(one.high_watermark(), Offset(2));
 }
 
+/// The coordinator lists broker 3 as in sync, so it may lead next (G1).
+#[test]
+fn a_draining_leader_waits_for_a_member_that_joined_and_disconnected_meanwhile() {
+    let mut one = Fixture::leader_with_isr(&[1, 2]);
+    one.follower_joins(3, None, 0);
+    one.durable_at(3, 1);
+    let expand = one.cas().expect("broker 3 has caught up");
+    one.appends(1);
+    one.durable_here();
+    one.handle(Event::HandOver);
+    one.handle(Event::Unsubscribe { from: incarnation(3), epoch: Epoch(1) });
+    one.cas_completes(&expand, CasOutcome::Done { version: version(1) });
+    one.durable_at(2, 2);
+    assert_eq!(one.high_watermark(), Offset(1), "broker 3 lacks the message");
+}
+
 #[test]
 fn delivery_needs_a_lease_grant_from_every_member_including_a_joining_one() {
     let mut one = Fixture::leader_with_isr(&[1, 2]);
