@@ -103,6 +103,13 @@ impl Follower {
         for log in logs {
             assert_eq!(log.condition, LogCondition::Ok, "queue {}", log.queue);
             assert!(log.end >= self.logs().durable(log.queue), "queue {}", log.queue);
+            // The start tolerates the loss of messages that later records settle. A leader needs
+            // them for a snapshot until those records are committed again.
+            let Some(checkpoint) = &log.checkpoint else { continue };
+            let state = bellwether_queue::Queue::restore(&checkpoint.state).unwrap();
+            let listed = |range| state.unsettled_in(range);
+            let missing = journal.missing_messages(log.queue, state.applied(), listed).unwrap();
+            assert_eq!(missing, None, "queue {}", log.queue);
         }
     }
 
