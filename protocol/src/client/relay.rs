@@ -90,7 +90,8 @@ pub enum RelayRequest {
     /// Loads one committed declaration, usually without a request to the coordinator. Answered with
     /// `Done`.
     Announce(Box<Announcement>),
-    /// Loads a binding that was added to a page of a durable queue's bindings. Answered with `Done`.
+    /// Loads a binding that was added to a page of a durable queue's bindings. Answered with
+    /// `Done`.
     AnnounceBinding(Box<AddedBinding>),
     /// A settle that requeues messages and states why. Answered with `Done` at once, and then
     /// confirmed or refused like any other settle.

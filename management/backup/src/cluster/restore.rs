@@ -158,7 +158,8 @@ async fn restore_host(
     let define = async {
         // An empty virtual host exists only if it is added.
         client.put(Put::VirtualHost(client.virtual_host().clone(), None)).await?;
-        // A byte limit counts only the messages that arrive after it, so operator policies come now.
+        // A byte limit counts only the messages that arrive after it, so operator policies come
+        // now.
         let mut wanted = host.definitions.clone();
         wanted.parameters.retain(definitions::ParameterJson::is_limit);
         let mut planned = Planned::new(options, client, &wanted).await?;

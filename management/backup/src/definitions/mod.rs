@@ -112,7 +112,8 @@ pub fn check(text: &[u8]) -> Result<(), String> {
     users::plan(&wanted.users.unwrap_or_default(), &BTreeMap::new()).map(drop)
 }
 
-/// Reads a definitions file. Of a data backup, which may be huge, reads only enough to recognize it.
+/// Reads a definitions file. Of a data backup, which may be huge, reads only enough to recognize
+/// it.
 pub fn read_file(path: &Path) -> std::io::Result<Vec<u8>> {
     use std::io::Read as _;
     let too_large = || std::io::Error::other("a definitions backup may have at most 1 GiB");
@@ -157,7 +158,8 @@ async fn read_cluster(client: &Client, console: &dyn Console) -> Result<Definiti
     let exchanges: BTreeMap<String, Exchange> = exchanges.collect();
     let queues: BTreeMap<String, Options> = queues.collect();
     // Ephemeral queues have bindings but no definition, and end with their connection. An object
-    // that was declared between the listings is missing too, and its bindings could not be restored.
+    // that was declared between the listings is missing too, and its bindings could not be
+    // restored.
     let lasts = |bound: &BindingJson| {
         let has_destination = match &bound.destination {
             Some(name) => exchanges.contains_key(name),

@@ -19,8 +19,8 @@ const PRODUCERS_MIN: usize = 16;
 /// The producer of an ended process or a deleted queue is idle this long after its last message.
 const IDLE_MS: u64 = 10_000;
 
-/// A producer may be evicted this long after its last message. That is twice the margin that a queue
-/// allows for a publish in transit, so that no late attempt is stored twice (G7), and new
+/// A producer may be evicted this long after its last message. That is twice the margin that a
+/// queue allows for a publish in transit, so that no late attempt is stored twice (G7), and new
 /// producers' resends are not refused.
 const EVICTION_IDLE_MS: u64 = 20 * 60 * 1_000;
 

@@ -16,7 +16,8 @@ use crate::telemetry::memory::{MemoryCharge, Pool};
 
 /// Maximum bytes of dead letters per transfer. At least one batch is transferred.
 const TRANSFER_BYTES_MAX: usize = 256 * 1024;
-/// Maximum bytes per transfer from a delay queue, where each batch may hold only one message that is due.
+/// Maximum bytes per transfer from a delay queue, where each batch may hold only one message that
+/// is due.
 const DELAYED_TRANSFER_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// How long a silent target is waited for before its messages are sent again.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(30);
