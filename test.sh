@@ -4,7 +4,7 @@
 #
 #   ./test.sh              the short tier: the core, the codecs and the client, failovers on real
 #                          ZooKeeper, chaos and the demo. It shares its build with `cargo demo`.
-#   ./test.sh --all        the short tier, then formatting, script lints and all other tests
+#   ./test.sh --all        the short tier, then formatting, lints, the book and all other tests
 #   ./test.sh --clippy     only clippy; CI runs this and --all
 #   ./test.sh --full       all of these with the release binary, and the upgrade from the previous
 #                          release, model searches, benchmarks, rustdoc, doc tests, packages and
@@ -241,6 +241,7 @@ esac
 step "Install what the tests need" integration-tests/install.sh
 step "Formatting" cargo fmt --all --check
 step "Script lints" verification/lint-scripts.sh
+step "The book: links, search and diagrams" book/book.sh test
 [ "$tier" != full ] || step "Clippy" "${clippy[@]}"
 short_tier
 
@@ -257,6 +258,7 @@ tests=(cargo test "${packages[@]}" "${short_crates[@]/#/--exclude=bellwether-}" 
 step "Optimized test build" "${tests[@]}" --no-run --quiet
 [ "$tier" != full ] || step "Release build" cargo build --release --locked -p bellwether-cli
 [ "$tier" != full ] || keeps_going=yes
+step "The command reference is current" book/command_reference.py --check "$BELLWETHER_BIN"
 step "All other Rust tests, HTTP API and web UI" run_lanes
 [ "$tier" != full ] || step "Model searches and the mutant tool" "${tools[@]}"
 if command -v systemd-analyze >/dev/null; then

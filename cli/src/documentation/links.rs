@@ -6,7 +6,7 @@ use std::path::{Component, Path, PathBuf};
 
 use super::{Page, is_page, pages, root};
 
-const INDEX: &str = "docs/README.md";
+const INDEX: &str = "docs/SUMMARY.md";
 
 /// A link to a file of the repository.
 struct Link {

@@ -1,0 +1,79 @@
+"""The built book in $BOOK, in headless Chromium. `book/book.sh test` runs this."""
+
+import os
+import unittest
+from pathlib import Path
+from urllib.parse import unquote, urlsplit
+
+from browser import Browser
+from harness import eventually
+
+BOOK = Path(os.environ["BOOK"])
+# A reader looks at the first few results.
+FIRST_RESULTS = 3
+SEARCHES = {
+    "dead letter": "use/dead-letters.html",
+    "min-racks": "operate/sites.html",
+    "prefetch": "use/consumers.html",
+}
+# The links that a search has found, once it covers all that was typed.
+RESULTS = """
+const header = document.querySelector("#mdbook-searchresults-header").innerText;
+const links = [...document.querySelectorAll("#mdbook-searchresults a")];
+return header.includes(arguments[0]) && links.map((link) => link.href);
+"""
+# The share of a screenshot's pixels that are dark, and the share that are light.
+SHADES = """
+const image = new Image();
+image.src = `data:image/png;base64,${arguments[0]}`;
+await image.decode();
+const canvas = new OffscreenCanvas(image.width, image.height).getContext("2d");
+canvas.drawImage(image, 0, 0);
+const pixels = canvas.getImageData(0, 0, image.width, image.height).data;
+const greens = pixels.filter((_, index) => index % 4 === 1);
+const share = (test) => greens.filter(test).length / greens.length;
+return [share((green) => green < 100), share((green) => green > 200)];
+"""
+
+
+class Book(unittest.TestCase):
+    @classmethod
+    def setUpClass(cls):
+        cls.browser = Browser()
+        cls.addClassCleanup(cls.browser.close)
+
+    def tearDown(self):
+        self.assertEqual(self.browser.problems(), [])
+
+    def search(self, words):
+        """Types into the search field, and returns the pages of the results, best first."""
+        self.browser.open((BOOK / "index.html").as_uri())
+        self.browser.click("", "#mdbook-search-toggle")
+        self.browser.type("#mdbook-searchbar", words)
+        urls = eventually(f"{words!r} has results", lambda: self.browser.run(RESULTS, words))
+        return [Path(unquote(urlsplit(url).path)).relative_to(BOOK).as_posix() for url in urls]
+
+    def test_a_search_finds_the_page_that_explains_the_term(self):
+        for words, page in SEARCHES.items():
+            with self.subTest(words):
+                self.assertIn(page, self.search(words)[:FIRST_RESULTS])
+
+    def test_diagrams_are_dark_text_on_a_light_ground_in_both_themes(self):
+        diagrams = sorted(path.name for path in (BOOK / "images").glob("*.svg"))
+        self.assertTrue(diagrams)
+        for scheme, theme in (("light", "light"), ("dark", "navy")):
+            preference = {"name": "prefers-color-scheme", "value": scheme}
+            self.browser.devtools("Emulation.setEmulatedMedia", features=[preference])
+            self.browser.open((BOOK / "architecture.html").as_uri())
+            self.browser.see(f"html.{theme}")
+            for diagram in diagrams:
+                with self.subTest(theme=theme, diagram=diagram):
+                    element = self.browser.see(f"main img[src$='{diagram}']")
+                    picture = self.browser.command(f"/element/{element}/screenshot", method="GET")
+                    dark, light = self.browser.run(SHADES, picture)
+                    self.assertGreater(dark, 0.005)
+                    self.assertGreater(light, 0.5)
+
+
+if __name__ == "__main__":
+    unittest.main()
