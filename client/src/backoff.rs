@@ -1,8 +1,9 @@
 //! Exponential backoff with jitter. Delays start short, because a new leader is elected within
 //! milliseconds. Jitter keeps clients from retrying in step.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
+use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use rand::Rng;
 
 /// The first delay.
@@ -38,6 +39,30 @@ impl Backoff {
     /// Restarts from the initial delay.
     pub(crate) fn reset(&mut self) {
         *self = Backoff::default();
+    }
+}
+
+/// The pause after a refused login. Brokers throttle an address that retries faster.
+const LOGIN_RETRY_DELAY: Duration = Duration::from_secs(1);
+
+/// Retries the login of a running producer, consumer or reader. It has worked before, so a refusal
+/// may come from a directory's outage or a password that is being replaced.
+#[derive(Debug, Default)]
+pub(crate) struct LoginRetries {
+    refused_since: Option<Instant>,
+}
+
+impl LoginRetries {
+    /// The pause before the next attempt. `None` if `error` is no refused login, or if logins have
+    /// been refused for `deadline`.
+    pub(crate) fn delay(&mut self, error: &ErrorBody, deadline: Duration) -> Option<Duration> {
+        if error.code != ErrorCode::LoginRefused {
+            return None;
+        }
+        let refused_for = self.refused_since.get_or_insert_with(Instant::now).elapsed();
+        let left = deadline.checked_sub(refused_for)?;
+        tracing::warn!(reason = error.message, "login refused, retrying");
+        Some(left.min(LOGIN_RETRY_DELAY))
     }
 }
 

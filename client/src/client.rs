@@ -410,11 +410,14 @@ impl Client {
         consumer.with_rpc(Arc::clone(&self.rpc))
     }
 
-    /// Shuts down gracefully: waits for pending publishes and settles to be confirmed, then
-    /// detaches and closes the connections.
+    /// Shuts down gracefully, for all clones. Consumers release the messages that the application
+    /// was not handed. Pending publishes and settles are awaited, which takes at most one deadline.
+    ///
+    /// Not cancel safe: dropping the future leaves the client partly closed, and loses the result.
     ///
     /// # Errors
-    /// Returns the flush error of the first producer that had unconfirmed messages.
+    /// Reports the failed messages that no receipt and no flush has reported, including those of
+    /// dropped producers.
     pub async fn close(self) -> Result<(), FlushError> {
         self.cluster.close().await
     }

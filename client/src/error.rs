@@ -30,6 +30,11 @@ pub(crate) fn unexpected(response: &Response) -> CallError {
     CallError::Unknown(format!("unexpected response from the broker: {response:?}"))
 }
 
+/// The error of a consumer or reader whose background task is gone.
+pub(crate) fn aborted(cause: &str) -> ConsumeError {
+    ConsumeError::Refused { code: ErrorCode::ShuttingDown, message: cause.to_owned() }
+}
+
 /// Explains the error with which a leader before 0.1.5 answers a request that it does not know.
 pub(crate) fn explain_old_leader(error: CallError, action: &str) -> CallError {
     match error {

@@ -11,7 +11,12 @@
 //! - *not done*: it failed and definitely had no effect.
 //! - *unknown*: the connection or the leader was lost partway, so it may have taken effect.
 //!
-//! An error's `outcome()` method distinguishes the last two.
+//! An error's `outcome()` method distinguishes the last two. Dropping a future makes its outcome
+//! unknown, unless the method says that it is cancel safe.
+//!
+//! Connections, producers and consumers have background tasks on the Tokio runtime that started
+//! them. If it shuts down, the producers and consumers fail with that cause, and the client connects
+//! again on the runtime of its next call.
 //!
 //! ```no_run
 //! use bellwether_client::{Client, Verdict};
@@ -67,11 +72,13 @@ mod pause;
 mod policies;
 mod producer;
 mod properties;
+mod property_setters;
 mod received;
 #[doc(hidden)]
 pub mod recovery;
 mod removal;
 mod rpc;
+mod runtime;
 mod scheduled;
 mod search;
 mod sessions;

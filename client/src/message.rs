@@ -202,15 +202,29 @@ impl Message {
         Ok(self)
     }
 
-    /// Replaces the standard properties, including the `reply-to` and `correlation-id` headers. See
-    /// [`MessageProperties`] for an example.
+    /// Replaces the standard properties, including the `reply-to` and `correlation-id` headers. The
+    /// content type is kept unless `properties` has one, because it belongs to the body. Setters
+    /// such as [`Message::with_message_id`] change one property.
     ///
     /// # Errors
     /// Fails if a property is longer than 255 bytes, or if the headers become too large.
     pub fn with_properties(
-        mut self,
+        self,
         properties: &MessageProperties,
     ) -> Result<Message, InvalidMessage> {
+        self.change_properties(|current| {
+            let content_type = current.content_type.take();
+            current.clone_from(properties);
+            current.content_type = current.content_type.take().or(content_type);
+        })
+    }
+
+    pub(crate) fn change_properties(
+        mut self,
+        change: impl FnOnce(&mut MessageProperties),
+    ) -> Result<Message, InvalidMessage> {
+        let mut properties = MessageProperties::read(self.headers.as_ref())?;
+        change(&mut properties);
         if let Some((name, bytes)) = properties.too_long() {
             return Err(InvalidMessage::Property { name, bytes });
         }

@@ -71,7 +71,10 @@ impl TokenLogin {
 
     /// Asks for a new token after a refused login. Returns whether a retry may then succeed.
     pub(crate) fn replace_refused(&self) -> bool {
-        let schedule = self.schedule.as_ref().filter(|it| it.has_worked.load(Ordering::Relaxed));
+        // The task that calls the callback ends with its runtime.
+        let is_renewing = self.token.has_changed().is_ok();
+        let schedule = self.schedule.as_ref().filter(|_| is_renewing);
+        let schedule = schedule.filter(|it| it.has_worked.load(Ordering::Relaxed));
         schedule.inspect(|schedule| schedule.renew_within(RETRY_INTERVAL)).is_some()
     }
 }

@@ -113,9 +113,7 @@ fn typed(
 ) -> Result<Message, EncodeError> {
     let body =
         body.map_err(|error| EncodeError::Value { content_type, reason: error.to_string() })?;
-    let mut properties = MessageProperties::default();
-    properties.content_type = Some(content_type.to_owned());
-    Ok(Message::new(body).with_properties(&properties)?)
+    Ok(Message::new(body).with_content_type(content_type)?)
 }
 
 fn decode<T: DeserializeOwned>(

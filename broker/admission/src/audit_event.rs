@@ -196,6 +196,7 @@ pub fn audit_event_for(request: &Request) -> Option<AuditEvent> {
         | Request::AttachConsumerWithHistory(..)
         | Request::Pull { .. }
         | Request::Extend(_)
+        | Request::Release(_)
         | Request::Take { .. }
         | Request::DetachConsumer { .. }
         | Request::Plan

@@ -240,6 +240,7 @@ fn effect(request: &Request) -> Effect<'_> {
         | Request::ReadRemnant(_)
         | Request::SetPolicy(_)
         | Request::Extend(_)
+        | Request::Release(_)
         | Request::DeclareExclusive
         | Request::ListPolicies
         | Request::Partitions(_)

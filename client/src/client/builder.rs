@@ -17,6 +17,7 @@ use crate::config::Config;
 use crate::dialer::{self, Dialer};
 use crate::error::ConnectError;
 use crate::login::{Login, PasswordLogin};
+use crate::runtime::FOREVER;
 use crate::tls::TlsOptions;
 use crate::token::{Callback, TokenLogin};
 
@@ -118,7 +119,7 @@ impl ClientBuilder {
     /// "not done" or "unknown". Default: 30 s.
     #[must_use]
     pub fn deadline(mut self, deadline: Duration) -> Self {
-        self.deadline = deadline;
+        self.deadline = deadline.min(FOREVER);
         self
     }
 

@@ -17,7 +17,10 @@ impl Client {
     /// consumer responds with [`Delivery::reply`](crate::Delivery::reply).
     ///
     /// Unless the message has its own TTL, it expires at the deadline, so that it is not delivered
-    /// after the caller has stopped waiting.
+    /// after the caller has stopped waiting. That includes a Rust consumer's prefetch buffer.
+    ///
+    /// Not cancel safe: dropping the future withdraws a request that is not sent yet, but one that
+    /// is sent may still be processed.
     ///
     /// ```no_run
     /// # async fn example(client: bellwether_client::Client) -> Result<(), Box<dyn std::error::Error>> {

@@ -1,20 +1,83 @@
-//! Endpoints: the interfaces through which a closing client flushes its producers and consumers.
+//! Endpoints: the producers and consumers that a closing client finishes before it closes its
+//! connections.
 
-use futures::future::BoxFuture;
+use std::fmt::Debug;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use futures::future::{BoxFuture, join_all};
+use tokio::time::{Instant, timeout_at};
 
 use crate::error::FlushError;
 
-/// A producer that the client closes and flushes before it closes its connections.
-pub(crate) trait ProducerEndpoint: Send + Sync {
+pub(crate) trait ProducerEndpoint: Send + Sync + Debug {
     /// Stops accepting messages. Later sends fail with `reason`.
     fn close(&self, reason: &str);
 
     /// Resolves when every message sent so far is confirmed or has failed.
-    fn flushed(&self) -> BoxFuture<'_, Result<(), FlushError>>;
+    fn resolved(&self) -> BoxFuture<'_, ()>;
+
+    /// Takes the failures that neither a receipt nor a flush has returned.
+    fn take_unseen(&self) -> Option<FlushError>;
 }
 
-/// A consumer whose settles the client waits for before it closes its connections.
 pub(crate) trait ConsumerEndpoint: Send + Sync {
-    /// Resolves when no settle is pending.
-    fn wait_all_settled(&self) -> BoxFuture<'_, ()>;
+    /// Hands the application no more messages. It may still settle those that it has.
+    fn stop(&self);
+
+    /// Resolves when no settle is pending and the consumer is detached.
+    fn finish(&self) -> BoxFuture<'_, ()>;
+}
+
+/// Bounded by how many the application holds: dropped ones are pruned when another is added.
+#[derive(Debug, Default)]
+pub(super) struct Endpoints {
+    producers: Vec<Arc<dyn ProducerEndpoint>>,
+    consumers: Vec<Weak<dyn ConsumerEndpoint>>,
+    /// The unseen failures of the pruned producers.
+    unseen: Option<FlushError>,
+}
+
+impl Endpoints {
+    pub(super) fn add_producer(&mut self, producer: Arc<dyn ProducerEndpoint>) {
+        for ended in self.producers.extract_if(.., |known| Arc::strong_count(known) == 1) {
+            self.unseen = sum(self.unseen.take(), ended.take_unseen());
+        }
+        self.producers.push(producer);
+    }
+
+    pub(super) fn add_consumer(&mut self, consumer: Weak<dyn ConsumerEndpoint>) {
+        self.consumers.retain(|known| known.strong_count() > 0);
+        self.consumers.push(consumer);
+    }
+
+    /// Closes them all. Each message has its own deadline, and all consumers share `deadline`.
+    pub(super) async fn close(self, deadline: Duration) -> Result<(), FlushError> {
+        let until = Instant::now() + deadline;
+        let consumers: Vec<_> = self.consumers.iter().filter_map(Weak::upgrade).collect();
+        // First, or a worker would start jobs whose results can no longer be published.
+        for consumer in &consumers {
+            consumer.stop();
+        }
+        for producer in &self.producers {
+            producer.close("the client was closed");
+        }
+        // Before the consumers detach, because a handler may ack once its result is confirmed.
+        join_all(self.producers.iter().map(|producer| producer.resolved())).await;
+        let finished = join_all(consumers.iter().map(|consumer| consumer.finish()));
+        if timeout_at(until, finished).await.is_err() {
+            tracing::warn!("client closed with unconfirmed settles");
+        }
+        let unseen = self.producers.iter().map(|producer| producer.take_unseen());
+        unseen.fold(self.unseen, sum).map_or(Ok(()), Err)
+    }
+}
+
+fn sum(earlier: Option<FlushError>, later: Option<FlushError>) -> Option<FlushError> {
+    match (earlier, later) {
+        (Some(earlier), Some(later)) => {
+            Some(FlushError { failed: earlier.failed + later.failed, first: earlier.first })
+        }
+        (earlier, later) => earlier.or(later),
+    }
 }

@@ -25,6 +25,7 @@ use crate::link::Link;
 use crate::lock::Locked;
 use addresses::Addresses;
 use dial::{DialResult, PendingDials, unreached};
+use endpoints::Endpoints;
 
 /// How long a connection attempt runs before the next broker is tried in parallel. A frozen process
 /// accepts connections and never responds, so waiting for it would delay failover.
@@ -42,19 +43,10 @@ pub(crate) struct Cluster {
     addresses: Locked<Addresses>,
     links: Locked<HashMap<BrokerId, Arc<Link>>>,
     dialing: Locked<PendingDials>,
-    /// The producers and consumers to flush on close. Dropped ones are pruned when another is
-    /// added.
     endpoints: Locked<Endpoints>,
     closing: CancellationToken,
     /// Closes the connections when the last handle to this client is dropped.
     _closes: DropGuard,
-}
-
-/// The client's producers and consumers. Bounded by how many the application starts.
-#[derive(Debug, Default)]
-struct Endpoints {
-    producers: Vec<Weak<dyn ProducerEndpoint>>,
-    consumers: Vec<Weak<dyn ConsumerEndpoint>>,
 }
 
 impl Cluster {
@@ -73,15 +65,11 @@ impl Cluster {
     }
 
     pub(crate) fn track_producer<P: ProducerEndpoint + 'static>(&self, pipe: &Arc<P>) {
-        let producers = &mut self.endpoints.lock().producers;
-        producers.retain(|known| known.strong_count() > 0);
-        producers.push(Arc::<P>::downgrade(pipe));
+        self.endpoints.lock().add_producer(Arc::<P>::clone(pipe));
     }
 
     pub(crate) fn track_consumer<C: ConsumerEndpoint + 'static>(&self, inbox: &Arc<C>) {
-        let consumers = &mut self.endpoints.lock().consumers;
-        consumers.retain(|known| known.strong_count() > 0);
-        consumers.push(Arc::<C>::downgrade(inbox));
+        self.endpoints.lock().add_consumer(Arc::<C>::downgrade(inbox));
     }
 
     /// Resolves when the client is closed.
@@ -89,20 +77,10 @@ impl Cluster {
         self.closing.cancelled().await;
     }
 
-    /// Waits until all publishes and settles are confirmed or have failed, each within its
-    /// deadline, then closes the producers, consumers and connections.
+    /// Closes the producers and consumers, then the connections.
     pub(crate) async fn close(&self) -> Result<(), FlushError> {
-        let Endpoints { producers, consumers } = std::mem::take(&mut *self.endpoints.lock());
-        let mut flushed = Ok(());
-        for pipe in producers.iter().filter_map(Weak::upgrade) {
-            pipe.close("the client was closed");
-            flushed = flushed.and(pipe.flushed().await);
-        }
-        for inbox in consumers.iter().filter_map(Weak::upgrade) {
-            if tokio::time::timeout(self.config.deadline, inbox.wait_all_settled()).await.is_err() {
-                tracing::warn!("client closed with unconfirmed settles");
-            }
-        }
+        let endpoints = std::mem::take(&mut *self.endpoints.lock());
+        let flushed = endpoints.close(self.config.deadline).await;
         self.closing.cancel();
         let links: Vec<Arc<Link>> = self.links.lock().drain().map(|(_, link)| link).collect();
         for link in &links {

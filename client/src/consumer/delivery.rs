@@ -197,6 +197,8 @@ impl Delivery {
     /// [`Consumer::extend_all`](crate::Consumer::extend_all) for several deliveries. A failover
     /// restarts the ack timeout, so extend again after one.
     ///
+    /// Not cancel safe: after the future is dropped, the deadline may or may not be extended.
+    ///
     /// # Errors
     /// Returns [`SettleError::Stale`] if the message was already requeued or settled.
     pub async fn extend(&self, time: Duration) -> Result<(), SettleError> {
@@ -237,7 +239,8 @@ impl Drop for Delivery {
     }
 }
 
-/// A future that resolves when a settle is confirmed. Dropping it does not cancel the settle.
+/// A future that resolves when a settle is confirmed. Cancel safe: dropping it does not cancel the
+/// settle, and `&mut` of it can be awaited again.
 pub struct Settled {
     inbox: Arc<Inbox>,
     /// The ticket of the settle frame. Usually there is only one.

@@ -10,9 +10,10 @@ use bellwether_protocol::client::{
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::ConsumerHandle;
 use bellwether_protocol::names::QueueName;
+use tokio::time::{Instant, timeout_at};
 
 use super::inbox::{AttachOutcome, Inbox, Work};
-use crate::backoff::Backoff;
+use crate::backoff::{Backoff, LoginRetries};
 use crate::cluster::{Cluster, PrepareRequest, Target};
 use crate::error::{CallError, ConsumeError};
 use crate::link::Link;
@@ -31,6 +32,7 @@ pub(super) struct Driver {
     pub(super) owned: Option<Arc<OwnedQueue>>,
     /// Whether a broker has reported the queue missing since the last successful attach.
     pub(super) queue_missing_once: bool,
+    pub(super) logins: LoginRetries,
 }
 
 impl Driver {
@@ -46,11 +48,14 @@ impl Driver {
 
     /// Keeps the consumer attached until it is closed or has ended.
     pub(super) async fn run(mut self) {
-        let cluster = Arc::clone(&self.cluster);
+        let (cluster, inbox) = (Arc::clone(&self.cluster), Arc::clone(&self.inbox));
         tokio::select! {
             () = self.keep_attached() => {}
-            () = cluster.closed() => self.inbox.end(ConsumeError::Closed),
+            () = inbox.keep_pace() => {}
+            () = inbox.check_expiry() => {}
+            () = cluster.closed() => {}
         }
+        inbox.on_driver_ended(ConsumeError::Closed);
     }
 
     async fn keep_attached(&mut self) {
@@ -65,14 +70,19 @@ impl Driver {
     }
 
     /// Waits for pending settles, reattaching if needed, then detaches, which requeues the
-    /// unsettled messages.
+    /// messages that the application holds.
     async fn shut_down(&self) {
-        let settled = self.flush_settles();
-        if tokio::time::timeout(self.cluster.config.deadline, settled).await.is_err() {
+        let until = Instant::now() + self.cluster.config.deadline;
+        if timeout_at(until, self.flush_settles()).await.is_err() {
             tracing::warn!(queue.name = %self.queue, "consumer closed with unconfirmed settles");
         }
-        if let Some((link, consumer)) = self.inbox.leave() {
-            link.send_and_forget(Request::DetachConsumer { consumer });
+        // The first release had to keep the messages of pending requeues, which may have come back.
+        self.inbox.release_all();
+        let Some((link, consumer)) = self.inbox.leave() else { return };
+        // The response shows that the broker has the release, so the process may exit.
+        let detached = link.call_without_slot(Request::DetachConsumer { consumer });
+        if timeout_at(until, detached).await.is_err() {
+            tracing::debug!(queue.name = %self.queue, "the detach was not answered");
         }
     }
 
@@ -98,7 +108,7 @@ impl Driver {
         };
         match attached {
             Ok(link) => {
-                self.queue_missing_once = false;
+                (self.queue_missing_once, self.logins) = (false, LoginRetries::default());
                 tracing::debug!(queue.name = %self.queue, broker.id = %link.broker(), "consumer reattached");
             }
             Err(CallError::DeadlineExceeded { last, .. } | CallError::Unknown(last)) => {
@@ -111,14 +121,23 @@ impl Driver {
             {
                 self.queue_missing_once = true;
                 tracing::debug!(queue.name = %self.queue, %error.message, "queue not found, retrying once");
-                tokio::select! {
-                    () = tokio::time::sleep(MISSING_QUEUE_RETRY_DELAY) => {}
-                    () = closed(&self.inbox) => {}
+                self.pause(MISSING_QUEUE_RETRY_DELAY).await;
+            }
+            Err(CallError::Refused(error)) => {
+                match self.logins.delay(&error, self.cluster.config.deadline) {
+                    Some(delay) => self.pause(delay).await,
+                    None => self.inbox.end(CallError::Refused(error).into()),
                 }
             }
-            Err(trouble @ (CallError::Refused(_) | CallError::Closed)) => {
-                self.inbox.end(trouble.into());
-            }
+            Err(CallError::Closed) => self.inbox.end(ConsumeError::Closed),
+        }
+    }
+
+    /// Sleeps, unless the consumer is closed meanwhile.
+    async fn pause(&self, delay: Duration) {
+        tokio::select! {
+            () = tokio::time::sleep(delay) => {}
+            () = closed(&self.inbox) => {}
         }
     }
 
@@ -209,6 +228,10 @@ impl PrepareRequest for Attach<'_> {
     }
 
     fn cancel(&mut self, link: &Arc<Link>, unanswered: bool) {
+        // The broker may have attached the consumer, and begun to deliver.
+        if unanswered {
+            self.driver.inbox.release_all();
+        }
         self.driver.inbox.detach("attaching failed");
         if let Some(consumer) = self.handle.take().filter(|_| unanswered) {
             link.send_and_forget(Request::DetachConsumer { consumer });

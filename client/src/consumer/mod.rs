@@ -5,6 +5,7 @@ mod disposition;
 mod driver;
 mod inbox;
 mod mover;
+mod pace;
 mod puller;
 mod ranges;
 mod responder;
@@ -14,7 +15,7 @@ mod worker;
 
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
+use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use bellwether_protocol::client::{ConsumerTerms, Settlement};
@@ -27,9 +28,11 @@ pub use puller::Puller;
 pub(crate) use responder::Responder;
 pub use worker::{Verdict, Worker, WorkerSummary};
 
+use crate::backoff::LoginRetries;
 use crate::cluster::Cluster;
-use crate::error::{ConsumeError, InvalidName, SettleError};
+use crate::error::{ConsumeError, InvalidName, SettleError, aborted};
 use crate::owned_queue::OwnedQueue;
+use crate::runtime::{Yielder, spawn_guarded};
 use disposition::Disposition;
 use driver::Driver;
 use inbox::Inbox;
@@ -46,7 +49,7 @@ const PREFETCH_BYTES: u64 = 32 * 1024 * 1024;
 pub struct ConsumerBuilder {
     cluster: Arc<Cluster>,
     queue: String,
-    prefetch: u32,
+    prefetch: Option<u32>,
     prefetch_bytes: u64,
     priority: i16,
     /// Set for a reply queue or an ephemeral queue.
@@ -60,7 +63,7 @@ impl ConsumerBuilder {
         ConsumerBuilder {
             cluster,
             queue,
-            prefetch: PREFETCH,
+            prefetch: None,
             prefetch_bytes: PREFETCH_BYTES,
             priority: 0,
             owned: None,
@@ -83,9 +86,11 @@ impl ConsumerBuilder {
 
     /// Sets the maximum number of unsettled messages, including those buffered in the client. 1
     /// gives fair dispatch to whichever consumer is free; higher values give more throughput.
-    /// Default: 500.
+    ///
+    /// Default: 500. A [`Worker`] then adapts it, so that it holds its concurrency and what its
+    /// handlers take in about 200 ms.
     pub fn prefetch(mut self, messages: u32) -> Self {
-        self.prefetch = messages.max(1);
+        self.prefetch = Some(messages.max(1));
         self
     }
 
@@ -134,7 +139,7 @@ impl ConsumerBuilder {
     /// Returns [`ConsumeError`] if the consumer could not be started.
     pub async fn puller(mut self) -> Result<Puller, ConsumeError> {
         self.terms.pulls = true;
-        self.prefetch = u32::MAX;
+        self.prefetch = Some(u32::MAX);
         Ok(Puller::new(self.start().await?))
     }
 
@@ -145,37 +150,41 @@ impl ConsumerBuilder {
     /// Returns [`ConsumeError`] if the mover could not be started.
     pub async fn mover(mut self) -> Result<Mover, ConsumeError> {
         self.terms.pulls = true;
-        self.prefetch = u32::MAX;
+        self.prefetch = Some(u32::MAX);
         Ok(Mover::new(self.moving().start().await?))
     }
 
-    /// Starts the consumer.
+    /// Starts the consumer. Cancel safe: dropping the future leaves no consumer behind.
     ///
     /// # Errors
     /// Returns [`ConsumeError`] if the consumer could not be started.
     pub async fn start(self) -> Result<Consumer, ConsumeError> {
         let queue = QueueName::new(&self.queue)?;
         let calls = self.rpc.map(|calls| (calls, Arc::clone(&self.cluster)));
-        // With an ack timeout, revoked messages free prefetch capacity before the client learns of
-        // it, so the client cannot enforce the limit.
-        let max = if self.terms.ack_timeout_ms > 0 { u32::MAX } else { self.prefetch };
-        let inbox = Arc::new(Inbox::new(max, self.cluster.config.deadline, calls));
+        let prefetch = self.prefetch.unwrap_or(PREFETCH);
+        let inbox = Arc::new(Inbox::new(prefetch, self.terms, self.cluster.config.deadline, calls));
         // From here on, dropping this future closes the consumer.
-        let consumer = Consumer { inbox: Arc::clone(&inbox), queue: queue.clone() };
+        let consumer = Consumer {
+            inbox: Arc::clone(&inbox),
+            queue: queue.clone(),
+            has_default_prefetch: self.prefetch.is_none(),
+            yielder: Yielder::default(),
+        };
         let mut driver = Driver {
             cluster: Arc::clone(&self.cluster),
             inbox: Arc::clone(&inbox),
             queue,
-            prefetch: self.prefetch,
+            prefetch,
             prefetch_bytes: self.prefetch_bytes,
             priority: self.priority,
             terms: self.terms,
             owned: self.owned,
             queue_missing_once: false,
+            logins: LoginRetries::default(),
         };
         driver.start().await?;
         self.cluster.track_consumer(&inbox);
-        tokio::spawn(driver.run());
+        spawn_guarded(driver.run(), move |cause| inbox.on_driver_ended(aborted(cause)));
         Ok(consumer)
     }
 }
@@ -187,7 +196,8 @@ impl ConsumerBuilder {
 /// applications. [`next`](Self::next) leaves settling to you. A loop that awaits each ack handles
 /// only one message per commit, so await acks later or in batches.
 ///
-/// Dropping the consumer requeues its unsettled messages.
+/// Closing or dropping the consumer requeues the unsettled messages that the application was handed.
+/// It *releases* those in its buffer, which costs them no attempt and no retry delay.
 ///
 /// ```no_run
 /// # use bellwether_client::{Client, Verdict};
@@ -205,12 +215,16 @@ impl ConsumerBuilder {
 pub struct Consumer {
     inbox: Arc<Inbox>,
     queue: QueueName,
+    has_default_prefetch: bool,
+    yielder: Yielder,
 }
 
 impl Consumer {
     /// Calls `handler` for each delivery in order, and settles the delivery as it decides. The next
     /// call does not wait for that settle's confirm. [`Consumer::worker`] adds concurrency, clean
     /// shutdown and a callback for failed settles, which are otherwise logged.
+    ///
+    /// Not cancel safe: see [`Worker::run`].
     ///
     /// # Errors
     /// Returns the error that ended the consumer, such as the deletion of its queue.
@@ -228,8 +242,20 @@ impl Consumer {
 
     /// Waits for the next delivery, or returns `None` once the stream has ended. Equivalent to
     /// `next` from [`futures::StreamExt`], without the import.
+    ///
+    /// Cancel safe: dropping the future loses no delivery.
     pub async fn next(&mut self) -> Option<Result<Delivery, ConsumeError>> {
-        std::future::poll_fn(|context| self.inbox.poll_next(context)).await
+        std::future::poll_fn(|context| self.poll_delivery(context)).await
+    }
+
+    fn poll_delivery(
+        &mut self,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Delivery, ConsumeError>>> {
+        ready!(self.yielder.poll_yield(context));
+        let next = ready!(self.inbox.poll_next(context));
+        self.yielder.note_message();
+        Poll::Ready(next)
     }
 
     /// The queue's name.
@@ -323,11 +349,13 @@ impl Consumer {
         Settled::of_many(Arc::clone(&self.inbox), tickets, stale + others)
     }
 
-    /// Closes the consumer and requeues its unsettled messages. Waits, up to the client's deadline,
-    /// until every pending settle is confirmed or has failed.
+    /// Closes the consumer. It requeues the unsettled messages that the application was handed, and
+    /// releases the others. Waits, up to the client's deadline, until every pending settle is
+    /// confirmed or has failed.
+    ///
+    /// Cancel safe: closing goes on in the background.
     pub async fn close(self) {
-        self.inbox.close();
-        self.inbox.wait_all_settled().await;
+        self.inbox.finish().await;
     }
 }
 
@@ -335,7 +363,7 @@ impl Stream for Consumer {
     type Item = Result<Delivery, ConsumeError>;
 
     fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
-        self.inbox.poll_next(context)
+        self.get_mut().poll_delivery(context)
     }
 }
 

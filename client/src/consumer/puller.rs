@@ -11,6 +11,7 @@ use tokio::time::{Instant, sleep_until, timeout};
 use super::{Consumer, Delivery};
 use crate::error::ConsumeError;
 use crate::link::{Answer, Link};
+use crate::runtime::FOREVER;
 
 /// A pull consumer, which fetches messages in batches. Created by
 /// [`ConsumerBuilder::puller`](super::ConsumerBuilder::puller).
@@ -63,9 +64,8 @@ impl Puller {
     /// client's deadline. No messages are lost.
     pub async fn get(&mut self, max: u32, wait: Duration) -> Result<Vec<Delivery>, ConsumeError> {
         let started = Instant::now();
-        // A wait that overflows the clock is treated as unlimited.
-        let until = started.checked_add(wait).unwrap_or(started + FOREVER);
-        let max_wait = (until - started).saturating_add(self.consumer.inbox.timeout());
+        let until = started + wait.min(FOREVER);
+        let max_wait = (until - started) + self.consumer.inbox.timeout();
         match timeout(max_wait, self.get_until(max, until)).await {
             Ok(got) => got,
             Err(_) => {
@@ -99,9 +99,6 @@ impl Puller {
         self.consumer.close().await;
     }
 }
-
-/// An effectively unlimited wait.
-const FOREVER: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
 
 /// Requests messages and cancels the request at `until`. Returns the total delivered on this
 /// attachment, or `None` if the attachment has ended.

@@ -119,6 +119,11 @@ impl UnsettledOffsets {
         self.earlier.iter().flat_map(|(_, ranges)| ranges.iter())
     }
 
+    /// The held offsets of all generations.
+    pub(crate) fn all(&self) -> impl Iterator<Item = OffsetRange> + '_ {
+        self.earlier().chain(self.current.iter())
+    }
+
     /// Keeps only the earlier offsets that the leader confirmed as `held`.
     pub(crate) fn retain_earlier(&mut self, held: &Ranges) {
         for (_, ranges) in &mut self.earlier {

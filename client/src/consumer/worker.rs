@@ -17,6 +17,7 @@ use futures::stream::FuturesUnordered;
 
 use super::{Consumer, Delivery, Settled};
 use crate::error::{ConsumeError, SettleError};
+use crate::runtime::Yielder;
 
 /// With this many settles unconfirmed, a worker starts no more handlers.
 const UNCONFIRMED_MAX: usize = 65_536;
@@ -101,9 +102,8 @@ impl<'a> Worker<'a> {
         }
     }
 
-    /// Sets how many handlers may run at once. The consumer's
-    /// [prefetch](crate::ConsumerBuilder::prefetch) limits this too. Default: 1, which handles
-    /// messages in delivery order.
+    /// Sets how many handlers may run at once. A [prefetch](crate::ConsumerBuilder::prefetch) that
+    /// you set limits this too. Default: 1, which handles messages in delivery order.
     ///
     /// Handlers share the task that awaits [`run`](Self::run), so they overlap only while they
     /// wait. Move CPU-bound work to [`tokio::task::spawn_blocking`].
@@ -112,8 +112,8 @@ impl<'a> Worker<'a> {
         self
     }
 
-    /// Shuts down when `stop` completes: running handlers finish, their settles are confirmed, and
-    /// messages that no handler has started are requeued.
+    /// Shuts down when `stop` completes: messages that no handler has started are released at
+    /// once, running handlers finish, and their settles are confirmed.
     pub fn until(mut self, stop: impl Future + Send + 'a) -> Self {
         self.stop = Box::pin(async move {
             stop.await;
@@ -137,7 +137,8 @@ impl<'a> Worker<'a> {
     /// owned state, clone that for each call: `move |delivery| { let db = db.clone(); async move
     /// { … } }`.
     ///
-    /// If a handler panics or this future is dropped, the messages without a verdict are requeued.
+    /// Not cancel safe: if this future is dropped or a handler panics, the running handlers are
+    /// dropped and their messages requeued, which counts as an attempt. Use [`until`](Self::until).
     ///
     /// # Errors
     /// Returns the error that ended the consumer, such as the deletion of its queue. Running
@@ -152,12 +153,22 @@ impl<'a> Worker<'a> {
         let mut confirms = Confirms::new(on_settle_error);
         let mut running = FuturesUnordered::new();
         let mut ended = None;
+        let mut yielder = Yielder::default();
+        if consumer.has_default_prefetch {
+            consumer.inbox.start_pacing(u32::try_from(concurrency).unwrap_or(u32::MAX));
+        }
         while ended.is_none() || !running.is_empty() {
             let has_room = running.len() < concurrency && confirms.pending.len() < UNCONFIRMED_MAX;
             tokio::select! {
                 biased;
-                Some((delivery, verdict)) = running.next() => confirms.settle(delivery, verdict),
-                () = &mut stop, if ended.is_none() => ended = Some(Ok(())),
+                Some((delivery, verdict)) = running.next() => {
+                    confirms.settle(delivery, verdict);
+                    yielder.between_messages().await;
+                }
+                () = &mut stop, if ended.is_none() => {
+                    consumer.inbox.stop();
+                    ended = Some(Ok(()));
+                }
                 () = confirms.next(), if !confirms.pending.is_empty() => {}
                 next = consumer.next(), if ended.is_none() && has_room => match next {
                     Some(Ok(delivery)) => {

@@ -12,10 +12,12 @@ use tokio::net::TcpStream;
 use tokio_util::sync::CancellationToken;
 
 use super::handshake::{handshake, plain_login};
-use super::{Link, reader, renewal, writer};
+use super::writer::Writer;
+use super::{Link, reader, renewal};
 use crate::config::{ADDRESSES_MAX, Config};
 use crate::dialer::{self, Dialed, Dialer};
 use crate::login::Login;
+use crate::runtime::spawn_guarded;
 use crate::tls::{TlsFailure, classify_io_error};
 use crate::token::TokenLogin;
 
@@ -126,8 +128,15 @@ where
     W: AsyncWrite + Unpin + Send + 'static,
 {
     let link = Arc::new(Link::new(address.to_owned(), welcome, config.received.clone()));
-    tokio::spawn(reader::run(Arc::clone(&link), read_half, arrived, config.heartbeat));
-    tokio::spawn(writer::run(Arc::clone(&link), write_half, closing.child_token()));
+    let reading = reader::run(Arc::clone(&link), read_half, arrived, config.heartbeat);
+    let aborted = Arc::clone(&link);
+    spawn_guarded(reading, move |cause| {
+        // When the runtime shuts down, the writer closes the connection after its last write.
+        if std::thread::panicking() {
+            aborted.fail(cause);
+        }
+    });
+    tokio::spawn(Writer::new(Arc::clone(&link), write_half).run(closing.child_token()));
     if let Some(Login::Token(TokenLogin { token, schedule: Some(schedule) })) = &config.login {
         tokio::spawn(renewal::run(Arc::clone(&link), token.clone(), Arc::clone(schedule)));
     }

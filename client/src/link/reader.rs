@@ -1,5 +1,6 @@
 //! The reader task of a connection: decodes and dispatches frames, and detects missed heartbeats.
 
+use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -37,15 +38,31 @@ pub(super) async fn run<R: AsyncRead + Unpin>(
         }
         tokio::select! {
             // Two heartbeat intervals, which tolerates one late heartbeat.
-            read = tokio::time::timeout(2 * heartbeat, socket.read_buf(&mut arrived)) => match read {
-                Ok(Ok(0)) => return link.fail("the broker closed it"),
-                Ok(Ok(_)) => {}
-                Ok(Err(error)) => return link.fail(error.to_string()),
-                Err(_) => return link.fail(format!("nothing was received for {:?}", 2 * heartbeat)),
+            read = read_within(2 * heartbeat, &mut socket, &mut arrived) => match read {
+                Some(Ok(0)) => return link.fail("the broker closed it"),
+                Some(Ok(_)) => {}
+                Some(Err(error)) => return link.fail(error.to_string()),
+                None => return link.fail(format!("nothing was received for {:?}", 2 * heartbeat)),
             },
             () = link.closed() => return,
         }
     }
+}
+
+/// Reads, or returns `None` after a silence of `limit`. When this process resumes from a pause, a
+/// timer can fire before the runtime has polled the socket, so a second one starts only then.
+async fn read_within<R: AsyncRead + Unpin>(
+    limit: Duration,
+    socket: &mut R,
+    arrived: &mut BytesMut,
+) -> Option<io::Result<usize>> {
+    let last_wait = limit / 8;
+    for wait in [limit - last_wait, last_wait] {
+        if let Ok(read) = tokio::time::timeout(wait, socket.read_buf(arrived)).await {
+            return Some(read);
+        }
+    }
+    None
 }
 
 fn dispatch_frames(
@@ -57,4 +74,25 @@ fn dispatch_frames(
         link.dispatch(frame)?;
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use futures::FutureExt as _;
+    use tokio::io::AsyncWriteExt;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn bytes_that_are_noticed_only_after_a_pause_of_this_process_are_read() {
+        const LIMIT: Duration = Duration::from_millis(80);
+        let (mut broker, mut socket) = tokio::io::duplex(64);
+        let mut arrived = BytesMut::with_capacity(64);
+        let mut reading = std::pin::pin!(read_within(LIMIT, &mut socket, &mut arrived));
+        assert!((&mut reading).now_or_never().is_none());
+        tokio::time::sleep(2 * LIMIT).await;
+        assert!((&mut reading).now_or_never().is_none(), "the broker was judged at once");
+        broker.write_all(b"heartbeat").await.unwrap();
+        assert_eq!(reading.await.unwrap().unwrap(), 9);
+    }
 }

@@ -1,10 +1,13 @@
 //! The batches of the send window: consecutive messages for one exchange, sent as one frame.
 
+use std::ops::Range;
 use std::time::{Duration, Instant};
 
+use bellwether_protocol::ids::SeqRange;
 use bellwether_protocol::message::{MessageBlock, MessageBlockBuilder};
 
 use super::route_history::{AddressId, RouteHistory};
+use super::slot::Slot;
 use super::window::Address;
 
 /// The maximum bytes in a batch, which is sent as one frame. A larger message is sent alone.
@@ -16,6 +19,10 @@ const BATCH_MESSAGES_MAX: u32 = 4096;
 /// A message with a TTL does not join a batch older than this. A frame reports one client-side wait
 /// time for all its messages, reduced by this span so that none expires early.
 pub(super) const TTL_BATCH_SPAN_MAX: Duration = Duration::from_millis(10);
+
+/// The messages of a batch fail together, so their `send` calls began at most this far from the
+/// first one's.
+const DEADLINE_SPAN_MAX: Duration = Duration::from_millis(20);
 
 /// The maximum per-message overhead in a block, in bytes, for a message without properties.
 /// Properties add ten more.
@@ -29,7 +36,13 @@ pub(super) struct Batch {
     pub address: Address,
     pub block: MessageBlock,
     pub opened: Instant,
+    /// The latest time at which one of the messages' `send` calls began.
+    pub last_began: Instant,
     pub is_retry: bool,
+    /// One per message.
+    pub slots: Vec<Slot>,
+    /// The index of the first unresolved message.
+    pub lowest: usize,
     /// Messages sent on this attachment since the last rewind.
     pub sent: u32,
     pub unresolved: u32,
@@ -39,6 +52,22 @@ impl Batch {
     pub fn end(&self) -> u64 {
         self.first + u64::from(self.block.count())
     }
+
+    /// The indexes of the messages that are in `range`.
+    pub fn indexes(&self, range: SeqRange) -> Range<usize> {
+        let index = |seq: u64| (seq.clamp(self.first, self.end()) - self.first) as usize;
+        let start = index(range.first.0);
+        start..index(range.last.0.saturating_add(1)).max(start)
+    }
+
+    /// The start index and length of the first run of unresolved, unsent messages.
+    pub fn unsent_run(&self) -> Option<(u32, u32)> {
+        let count = self.block.count();
+        let resolved = |index: u32| self.slots[index as usize].resolved;
+        let from = (self.sent..count).find(|index| !resolved(*index))?;
+        let end = (from..count).find(|index| resolved(*index)).unwrap_or(count);
+        Some((from, end - from))
+    }
 }
 
 /// The batch that is being filled.
@@ -47,7 +76,10 @@ pub(super) struct OpenBatch {
     pub address: Address,
     pub address_id: AddressId,
     pub block: MessageBlockBuilder,
+    pub slots: Vec<Slot>,
     pub opened: Instant,
+    pub first_began: Instant,
+    pub last_began: Instant,
     pub is_retry: bool,
 }
 
@@ -66,6 +98,11 @@ impl OpenBatch {
             && self.block.has_room_for_key(&self.address.routing_key, &address.routing_key)
     }
 
+    /// Whether a message whose `send` began at `began` may share the batch's deadline.
+    pub fn shares_deadline(&self, began: Instant) -> bool {
+        began.max(self.first_began) - began.min(self.first_began) <= DEADLINE_SPAN_MAX
+    }
+
     /// Whether a message with another routing key may join. A frame states one expected route, so
     /// keys with different routes stay apart, unless there are too many to know their routes.
     pub fn may_share_route(&self, other: AddressId, routes: &RouteHistory) -> bool {
@@ -74,14 +111,17 @@ impl OpenBatch {
     }
 
     pub fn seal(mut self) -> Batch {
-        let OpenBatch { first, opened, is_retry, .. } = self;
+        let OpenBatch { first, opened, last_began, is_retry, .. } = self;
         let block = self.block.finish();
         Batch {
             first,
             address: self.address,
             unresolved: block.count(),
             block,
+            slots: self.slots,
+            lowest: 0,
             opened,
+            last_began,
             is_retry,
             sent: 0,
         }

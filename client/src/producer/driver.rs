@@ -10,7 +10,7 @@ use bellwether_protocol::ids::{BrokerId, ProducerHandle};
 use bellwether_protocol::names::{ProducerName, QueueName};
 
 use super::pipe::{ProducerCore, Work};
-use crate::backoff::Backoff;
+use crate::backoff::{Backoff, LoginRetries};
 use crate::cluster::{Cluster, PrepareRequest, Target};
 use crate::error::CallError;
 use crate::link::Link;
@@ -49,10 +49,9 @@ impl Driver {
     /// Keeps the producer attached, starting on `link`, until it is finished.
     pub(super) async fn run(mut self, link: Arc<Link>) {
         let (pipe, cluster) = (Arc::clone(&self.pipe), Arc::clone(&self.cluster));
-        let deadline = self.deadline;
         tokio::select! {
             () = self.keep_attached(link) => {}
-            () = expire(&pipe, deadline) => {}
+            () = expire(&pipe) => {}
             () = cluster.closed() => pipe.abandon("the client was closed"),
         }
     }
@@ -161,6 +160,7 @@ impl Driver {
                     at = self.find_leader(at).await;
                 }
             }
+            let mut logins = LoginRetries::default();
             loop {
                 let trouble = match self.attach(at.clone()).await {
                     Ok(link) => return Some(link),
@@ -186,8 +186,13 @@ impl Driver {
                         tokio::time::sleep(hops.next()).await;
                     }
                     CallError::Refused(error) => {
-                        self.pipe.abandon(&error.message);
-                        return None;
+                        let deadline = self.deadline.max(self.cluster.config.deadline);
+                        let Some(delay) = logins.delay(&error, deadline) else {
+                            self.pipe.abandon(&error.message);
+                            return None;
+                        };
+                        self.pipe.set_stall_reason(&error.message);
+                        tokio::time::sleep(delay).await;
                     }
                     CallError::Closed => {
                         self.pipe.abandon("the client was closed");
@@ -328,12 +333,14 @@ pub(super) fn random_name(client: &str) -> ProducerName {
 }
 
 /// Fails messages as their deadlines pass. Never returns.
-async fn expire(pipe: &ProducerCore, timeout: Duration) {
+async fn expire(pipe: &ProducerCore) {
     loop {
-        let now = Instant::now();
-        // Sleep at least 5 ms, so that batches that expire in quick succession do not cause a busy
-        // loop.
-        let next = pipe.expire(now, timeout).max(now + Duration::from_millis(5));
-        tokio::time::sleep_until(next.into()).await;
+        let next = pipe.expire(Instant::now());
+        // Batches that expire in quick succession must not cause a busy loop.
+        tokio::time::sleep(Duration::from_millis(5)).await;
+        tokio::select! {
+            () = tokio::time::sleep_until(next.into()) => {}
+            () = pipe.wait_for_earlier_deadline() => {}
+        }
     }
 }

@@ -3,13 +3,17 @@
 
 mod batch;
 mod driver;
+mod failures;
 mod outcome;
 mod pipe;
 mod receipt;
+mod reserve;
 mod retry;
 mod route_history;
+mod slot;
 mod window;
 
+use std::borrow::Cow;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -24,9 +28,11 @@ use crate::cluster::Cluster;
 use crate::error::{FlushError, ProducerError, PublishError};
 use crate::message::Message;
 use crate::received::Received;
+use crate::runtime::{FOREVER, spawn_guarded, yield_to_client};
 use driver::{Driver, random_name};
-use pipe::ProducerCore;
-use window::{Address, Window, WindowLimits};
+use failures::Sender;
+use pipe::{Offer, ProducerCore};
+use window::{Address, SendCall, Window, WindowLimits};
 
 /// Default of [`ProducerBuilder::window`], in messages.
 const WINDOW_MESSAGES: usize = 1000;
@@ -101,6 +107,10 @@ impl ProducerBuilder {
 
     /// Sets the maximum number of unconfirmed messages. At the limit, [`Producer::send`] waits
     /// (backpressure). Default: 1000.
+    ///
+    /// While the window is full and its oldest message has waited for 100 ms, other exchanges and
+    /// routing keys may add a quarter of the limit, so that one full queue does not stop them. The
+    /// same goes for [`window_bytes`](Self::window_bytes).
     pub fn window(mut self, messages: usize) -> Self {
         self.limits.messages = messages.max(1);
         self
@@ -112,10 +122,10 @@ impl ProducerBuilder {
         self
     }
 
-    /// Sets how long a message is retried before its receipt fails with the outcome "not done" or
-    /// "unknown". Default: the client's deadline.
+    /// Sets how long after the start of its [`send`](Producer::send) a message fails with the
+    /// outcome "not done" or "unknown". Default: the client's deadline.
     pub fn deadline(mut self, deadline: Duration) -> Self {
-        self.deadline = deadline;
+        self.deadline = deadline.min(FOREVER);
         self
     }
 
@@ -149,7 +159,7 @@ impl ProducerBuilder {
         self
     }
 
-    /// Starts the producer.
+    /// Starts the producer. Cancel safe: dropping the future leaves no producer behind.
     ///
     /// # Errors
     /// Returns [`ProducerError`] if the producer could not be started.
@@ -168,6 +178,7 @@ impl ProducerBuilder {
         };
         let pipe = Arc::new(ProducerCore::new(
             Window::new(self.limits, Seq(next)),
+            self.deadline,
             self.fail_fast,
             mandatory,
         ));
@@ -189,7 +200,8 @@ impl ProducerBuilder {
         let link = driver.start().await?;
         let message_bytes_max = link.welcome().message_bytes_max as usize + self.headers_allowance;
         self.cluster.track_producer(&pipe);
-        tokio::spawn(driver.run(link));
+        let aborted = Arc::clone(&pipe);
+        spawn_guarded(driver.run(link), move |cause| aborted.abandon(cause));
         let received = self.cluster.config.received.clone();
         Ok(Producer { pipe, address, name, message_bytes_max, received })
     }
@@ -222,8 +234,12 @@ impl Producer {
     /// Sends a message and returns a receipt for its outcome. Waits only while the window of
     /// unconfirmed messages is full.
     ///
+    /// Cancel safe: if the future is dropped, the message is not sent.
+    ///
     /// # Errors
-    /// Returns [`PublishError::TooLarge`] or [`PublishError::Closed`]. The message was not sent.
+    /// Returns [`PublishError::TooLarge`] or [`PublishError::Closed`], or
+    /// [`PublishError::Unavailable`] if the window stays full until the message's deadline. The
+    /// message was not sent.
     pub async fn send(&self, message: impl Into<Message>) -> Result<Receipt, PublishError> {
         self.send_until(message.into(), None).await
     }
@@ -241,32 +257,40 @@ impl Producer {
         }
         // Yield, so that a sender that never fills the window does not starve the writer task.
         tokio::task::coop::consume_budget().await;
+        let (sender, began) = (Sender::current().await, Instant::now());
+        let mut call = SendCall { sender, began, now: began };
+        let (address, is_retry) = (self.address_of(&message), self.received.is_retry(&message));
+        let mut may_yield = true;
         loop {
             if let Some(expires) = expires {
                 message.expire_at(expires);
             }
-            if let Some(sent) = self.try_send(&message) {
-                let exchange = message.exchange.as_ref().unwrap_or(&self.address.exchange);
-                let by_name = exchange.is_default();
-                return sent.map(|seq| Receipt::new(Arc::clone(&self.pipe), seq, by_name));
+            match self.pipe.offer(&address, &message, is_retry, (call, may_yield))? {
+                Offer::Accepted(seq) => {
+                    let by_name = address.exchange.is_default();
+                    return Ok(Receipt::new(Arc::clone(&self.pipe), seq, by_name));
+                }
+                Offer::Full => self.pipe.wait_for_capacity(&address, bytes, call).await?,
+                Offer::YieldFirst => yield_to_client().await,
             }
-            self.pipe.wait_for_capacity(bytes).await;
+            (call.now, may_yield) = (Instant::now(), false);
         }
     }
 
-    fn try_send(&self, message: &Message) -> Option<Result<Seq, PublishError>> {
-        let is_retry = self.received.is_retry(message);
+    fn address_of(&self, message: &Message) -> Cow<'_, Address> {
         if message.exchange.is_none() && message.routing_key.is_none() {
-            return self.pipe.try_send(&self.address, message, is_retry);
+            return Cow::Borrowed(&self.address);
         }
-        let address = Address {
+        Cow::Owned(Address {
             exchange: message.exchange.as_ref().unwrap_or(&self.address.exchange).clone(),
             routing_key: message.routing_key.as_ref().unwrap_or(&self.address.routing_key).clone(),
-        };
-        self.pipe.try_send(&address, message, is_retry)
+        })
     }
 
     /// Sends a message and waits for its confirm.
+    ///
+    /// Not cancel safe: after the future is dropped, the message may still be stored. In `select!`,
+    /// keep the [`Receipt`] of [`send`](Self::send) instead.
     ///
     /// # Errors
     /// Returns [`PublishError`]. Its [`outcome`](PublishError::outcome) tells whether the message
@@ -275,22 +299,26 @@ impl Producer {
         self.send(message).await?.await
     }
 
-    /// Waits until every message sent so far is confirmed or has failed.
+    /// Waits until every message sent so far, by any task, is confirmed or has failed.
+    ///
+    /// Cancel safe: a dropped flush leaves its failures to the next one.
     ///
     /// # Errors
-    /// Reports how many messages failed since the last flush, whether or not their receipts were
-    /// awaited.
+    /// Fails if a message that the calling task has sent since its last flush has failed, whether or
+    /// not its receipt was awaited. It also reports other tasks' failures that no flush has reported
+    /// yet, or that occur while it waits. Only a receipt tells which message failed.
     pub async fn flush(&self) -> Result<(), FlushError> {
-        self.pipe.flushed().await
+        self.pipe.flush().await
     }
 
-    /// Flushes and closes the producer.
+    /// Flushes and closes the producer. Cancel safe: its messages are still sent, and
+    /// [`Client::close`](crate::Client::close) reports their failures.
     ///
     /// # Errors
     /// See [`Producer::flush`].
     pub async fn close(self) -> Result<(), FlushError> {
         self.pipe.close("it was closed by the application");
-        self.pipe.flushed().await
+        self.pipe.flush().await
     }
 
     /// The reason the broker is withholding publish credit (backpressure), if it has reported one.

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use crate::error::{ErrorCode, FlushError, PublishError};
+use crate::error::{ErrorCode, PublishError};
 
 /// The final outcome of published messages.
 #[derive(Clone, Debug)]
@@ -55,11 +55,4 @@ pub(super) fn failure(fate: &PublishOutcome, may_be_stored: bool) -> Option<Publ
 pub(super) fn schedules_unsupported() -> PublishError {
     let message = "the broker does not support scheduled messages; upgrade all brokers first";
     PublishError::Refused { code: ErrorCode::NotAllowed, message: message.to_owned() }
-}
-
-pub(super) fn note_failure(failed: &mut Option<FlushError>, error: &PublishError) {
-    match failed {
-        Some(failed) => failed.failed += 1,
-        None => *failed = Some(FlushError { failed: 1, first: error.clone() }),
-    }
 }

@@ -12,8 +12,9 @@ use crate::error::PublishError;
 
 /// A future that resolves when a message is confirmed or has failed.
 ///
-/// Dropping it does not cancel the publish: the message is still sent, and resent after a failover.
-/// A failure is then reported only by [`Producer::flush`](crate::Producer::flush).
+/// Cancel safe: `&mut` of it can be awaited again. Dropping it does not cancel the publish: the
+/// message is still sent, and resent after a failover. A failure is then reported by
+/// [`Producer::flush`](crate::Producer::flush), or else by [`Client::close`](crate::Client::close).
 #[derive(Debug)]
 #[must_use = "await the receipt or call `flush` to learn whether the message was stored"]
 pub struct Receipt {
@@ -111,11 +112,14 @@ impl Future for Receipt {
 
 impl Drop for Receipt {
     fn drop(&mut self) {
-        if !self.resolved {
-            self.pipe.with_window(|window| window.receipt_dropped(self.seq));
-            if self.cancels_on_drop {
-                self.pipe.cancel(self.seq);
-            }
+        if self.resolved {
+            return;
         }
+        if self.cancels_on_drop {
+            self.pipe.cancel(self.seq);
+            // The caller has given the message up, so its failure is not left for `Client::close`.
+            self.pipe.with_window(|window| window.failures.take(self.seq.0));
+        }
+        self.pipe.with_window(|window| window.receipt_dropped(self.seq));
     }
 }

@@ -75,12 +75,9 @@ impl RouteHistory {
         run.map(|(_, _, queues)| *queues)
     }
 
-    /// Identifies an address. Routes through the default exchange are never reported.
+    /// Identifies an address.
     pub(super) fn id_of(&self, address: &Address) -> AddressId {
-        match address.exchange.is_default() {
-            true => AddressId::default(),
-            false => AddressId(self.last.hasher().hash_one(address)),
-        }
+        AddressId(self.last.hasher().hash_one(address))
     }
 
     /// Whether the producer uses more addresses than the history holds.

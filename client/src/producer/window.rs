@@ -1,23 +1,24 @@
 //! The send window: a state machine that batches, sends, resends and resolves one producer's
 //! unconfirmed messages. It has no I/O, clock or tasks.
 //!
-//! A message occupies one small slot until it is resolved, and nothing afterwards. A receipt polls
-//! by sequence number: a number below the lowest unresolved one that is not among the failures is
-//! confirmed.
+//! A message occupies one small slot until its batch is resolved, and nothing afterwards. A receipt
+//! polls by sequence number: a resolved message that is not among the failures is confirmed.
 
-use std::collections::{HashMap, HashSet, VecDeque};
+use std::collections::{HashSet, VecDeque};
 use std::task::{Poll, Waker};
 use std::time::{Duration, Instant};
 
-use bellwether_protocol::client::ROUTE_UNCERTAIN;
 use bellwether_protocol::ids::{Seq, SeqRange};
 use bellwether_protocol::message::{MessageBlock, Properties, Schedule};
 use bellwether_protocol::names::{ExchangeName, RoutingKey};
 
 use super::batch::{Batch, MESSAGE_OVERHEAD_BYTES, OpenBatch, TTL_BATCH_SPAN_MAX};
-use super::outcome::{PublishOutcome, failure, note_failure};
+use super::failures::{Failures, Sender};
+use super::outcome::{PublishOutcome, failure};
+use super::reserve::{Reserve, STALL_TIME, Usage};
 use super::route_history::{AddressId, RouteHistory};
-use crate::error::{FlushError, PublishError};
+use super::slot::Slot;
+use crate::error::PublishError;
 
 /// Limits on unconfirmed messages.
 #[derive(Clone, Copy, Debug)]
@@ -31,6 +32,15 @@ pub(crate) struct WindowLimits {
 pub(crate) struct Address {
     pub(crate) exchange: ExchangeName,
     pub(crate) routing_key: RoutingKey,
+}
+
+/// A call of `send`, at the moment when it offers its message to the window.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct SendCall {
+    pub(crate) sender: Sender,
+    /// The message's deadline counts from here.
+    pub(crate) began: Instant,
+    pub(crate) now: Instant,
 }
 
 /// The publish credit available from a broker.
@@ -84,107 +94,33 @@ pub(crate) struct Window {
     limits: WindowLimits,
     /// The next sequence number to assign.
     next: u64,
-    /// One slot per sequence number, from the lowest unresolved up to `next`.
-    slots: VecDeque<Slot>,
     unresolved: usize,
     /// The total bytes in sealed batches.
     bytes: usize,
+    /// The sealed batches that have unresolved messages, in order.
     batches: VecDeque<Batch>,
     open: Option<OpenBatch>,
     /// The index of the first batch not fully sent on this attachment.
     unsent: usize,
-    /// Failures whose receipts are still held.
-    failures: HashMap<u64, PublishError>,
+    pub(super) failures: Failures,
     /// The messages that a queue has dropped by their keys, while their receipts are held.
     duplicates: HashSet<u64>,
     /// Whether the client may have received the ids of the messages in `open`, and of the next one.
     is_retrying: bool,
-    failed: Option<FlushError>,
     routes: RouteHistory,
     /// Whether the broker accepts keyed blocks.
     mixes_keys: bool,
+    destinations: Destinations,
+    /// Kept only while the window is stalled.
+    reserve: Option<Reserve>,
 }
 
-#[derive(Debug)]
-struct Slot {
-    address: AddressId,
-    resolved: bool,
-    /// Whether the message's receipt still exists.
-    receipt: bool,
-    /// Attempts sent on this attachment that have no response yet.
-    in_flight: u8,
-    /// An earlier attempt has an unknown outcome, so the message may be stored.
-    in_doubt: bool,
-    /// Attempts sent on this attachment whose route has not been reported.
-    unreported: u8,
-    /// The binding stamp of all attempts so far: [`ROUTE_UNREPORTED`] if none is known, or
-    /// [`ROUTE_MIXED`] if they differ.
-    route: u64,
-    /// The expected stamp of the unreported attempts, or [`ROUTE_MIXED`] if they have no single one.
-    expected: u64,
-    waker: Option<Waker>,
-}
-
-/// No route has been reported for the message yet.
-const ROUTE_UNREPORTED: u64 = 0;
-
-/// Attempts were routed by different or unknown bindings.
-const ROUTE_MIXED: u64 = ROUTE_UNCERTAIN;
-
-/// The stamp of earlier attempts that had `before`, together with one that has `stamp`.
-fn merge_routes(before: u64, stamp: u64) -> u64 {
-    let agree = stamp != ROUTE_UNREPORTED && (before == ROUTE_UNREPORTED || before == stamp);
-    if agree { stamp } else { ROUTE_MIXED }
-}
-
-impl Slot {
-    fn new(address: AddressId) -> Slot {
-        Slot {
-            address,
-            resolved: false,
-            receipt: true,
-            in_flight: 0,
-            in_doubt: false,
-            unreported: 0,
-            route: ROUTE_UNREPORTED,
-            expected: ROUTE_UNREPORTED,
-            waker: None,
-        }
-    }
-
-    /// Records an attempt through an exchange, which a broker routes only by `expected`, if set.
-    fn expect_route(&mut self, expected: Option<u64>) {
-        let before = if self.unreported == 0 { ROUTE_UNREPORTED } else { self.expected };
-        self.expected = merge_routes(before, expected.unwrap_or(ROUTE_MIXED));
-        self.unreported = self.unreported.saturating_add(1);
-    }
-
-    /// Records the binding stamp of one attempt.
-    fn record_route(&mut self, stamp: u64) {
-        self.unreported = self.unreported.saturating_sub(1);
-        self.route = merge_routes(self.route, stamp);
-    }
-
-    /// The binding stamp of all attempts, including the unreported ones.
-    fn assumed_route(&self) -> u64 {
-        match self.unreported {
-            0 => self.route,
-            _ => merge_routes(self.route, self.expected),
-        }
-    }
-
-    /// The earlier route to report to the broker, or `None` if no attempt has been routed.
-    ///
-    /// Refused attempts count too. A queue that the message was not routed to then may hold later
-    /// messages from this producer, and would confirm this one as a duplicate.
-    fn route_before(&self) -> Option<u64> {
-        Some(self.assumed_route()).filter(|route| *route != ROUTE_UNREPORTED)
-    }
-
-    /// Whether any attempt may be stored. This decides between "not done" and "unknown".
-    fn may_be_stored(&self) -> bool {
-        self.in_doubt || self.in_flight > 0
-    }
+/// The addresses that the producer has used.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Destinations {
+    None,
+    One(AddressId),
+    Several,
 }
 
 impl Window {
@@ -192,18 +128,18 @@ impl Window {
         Window {
             limits,
             next: first.0,
-            slots: VecDeque::new(),
             unresolved: 0,
             bytes: 0,
             batches: VecDeque::new(),
             open: None,
             unsent: 0,
-            failures: HashMap::new(),
+            failures: Failures::default(),
             duplicates: HashSet::new(),
             is_retrying: false,
-            failed: None,
             routes: RouteHistory::default(),
             mixes_keys: false,
+            destinations: Destinations::None,
+            reserve: None,
         }
     }
 
@@ -240,10 +176,55 @@ impl Window {
 
     /// Whether a message of `bytes` bytes fits. An empty window accepts any message.
     pub(crate) fn has_capacity(&self, bytes: usize) -> bool {
+        let used = self.usage();
+        used.messages == 0
+            || (used.messages < self.limits.messages
+                && used.bytes + bytes + MESSAGE_OVERHEAD_BYTES <= self.limits.bytes)
+    }
+
+    /// Whether a message for `address` fits into the window or, if that is stalled, its reserve.
+    pub(crate) fn admits(&mut self, address: &Address, bytes: usize, now: Instant) -> bool {
+        if self.has_capacity(bytes) {
+            return true;
+        }
+        if self.stalls_at().is_none_or(|at| now < at) {
+            self.reserve = None;
+            return false;
+        }
+        let (to, used) = (self.routes.id_of(address), self.usage());
+        if self.destinations == Destinations::One(to) {
+            return false;
+        }
+        let reserve = self.reserve.get_or_insert_with(|| {
+            let sealed = self.batches.iter().flat_map(|batch| &batch.slots);
+            let slots = sealed.chain(self.open.iter().flat_map(|open| &open.slots));
+            let mut reserve = Reserve::default();
+            for slot in slots.filter(|slot| !slot.resolved) {
+                reserve.add(slot);
+            }
+            reserve
+        });
+        reserve.admits(to, bytes + MESSAGE_OVERHEAD_BYTES, used, self.limits)
+    }
+
+    /// When the window counts as stalled, unless its oldest message is resolved first.
+    pub(crate) fn stalls_at(&self) -> Option<Instant> {
+        let oldest = self.batches.front().map(|batch| batch.opened);
+        oldest.or(self.open_since()).map(|opened| opened + STALL_TIME)
+    }
+
+    /// Since when the batch that is being filled has waited for the connection's writer.
+    pub(crate) fn open_since(&self) -> Option<Instant> {
+        self.open.as_ref().map(|open| open.opened)
+    }
+
+    pub(crate) fn has_several_destinations(&self) -> bool {
+        self.destinations == Destinations::Several
+    }
+
+    fn usage(&self) -> Usage {
         let gathered = self.open.as_ref().map_or(0, |open| open.block.len());
-        self.unresolved == 0
-            || (self.unresolved < self.limits.messages
-                && self.bytes + gathered + bytes + MESSAGE_OVERHEAD_BYTES <= self.limits.bytes)
+        Usage { messages: self.unresolved, bytes: self.bytes + gathered }
     }
 
     /// Adds a message and assigns its sequence number.
@@ -253,7 +234,7 @@ impl Window {
         headers: Option<&[u8]>,
         body: &[u8],
         (properties, schedule): (Properties, Option<Schedule>),
-        now: impl Fn() -> Instant,
+        SendCall { sender, began, now }: SendCall,
     ) -> Seq {
         let bytes = headers.map_or(0, <[u8]>::len) + body.len() + MESSAGE_OVERHEAD_BYTES;
         let expires = properties.ttl_ms.is_some();
@@ -262,7 +243,8 @@ impl Window {
         let may_mix =
             |open: &OpenBatch| self.mixes_keys && open.may_share_route(address_id, &self.routes);
         if self.open.as_ref().is_some_and(|open| {
-            (expires && now().saturating_duration_since(open.opened) > TTL_BATCH_SPAN_MAX)
+            (expires && now.saturating_duration_since(open.opened) > TTL_BATCH_SPAN_MAX)
+                || !open.shares_deadline(began)
                 || !open.has_room(address, bytes)
                 || !(same.is_some() || may_mix(open))
         }) {
@@ -274,12 +256,26 @@ impl Window {
             address: address.clone(),
             address_id,
             block: MessageBlock::builder(),
-            opened: now(),
+            // Batches of one load have similar sizes.
+            slots: Vec::with_capacity(self.batches.back().map_or(1, |last| last.slots.len())),
+            opened: now,
+            first_began: began,
+            last_began: began,
             is_retry: self.is_retrying,
         });
         open.block.push_key(&open.address.routing_key, &address.routing_key);
         open.block.push_scheduled(headers, body, properties, schedule);
-        self.slots.push_back(Slot::new(address_id));
+        open.last_began = open.last_began.max(began);
+        let slot = Slot::new(address_id, sender, bytes);
+        if let Some(reserve) = &mut self.reserve {
+            reserve.add(&slot);
+        }
+        open.slots.push(slot);
+        self.destinations = match self.destinations {
+            Destinations::None => Destinations::One(address_id),
+            Destinations::One(only) if only == address_id => Destinations::One(only),
+            Destinations::One(_) | Destinations::Several => Destinations::Several,
+        };
         self.unresolved += 1;
         self.next += 1;
         Seq(seq)
@@ -298,18 +294,16 @@ impl Window {
             if self.unsent == self.batches.len() {
                 self.seal();
             }
-            let lowest = self.lowest();
             let batch = self.batches.get_mut(self.unsent)?;
-            let Some((from, count)) = unresolved_run(batch, &self.slots, lowest) else {
+            let Some((from, count)) = batch.unsent_run() else {
                 batch.sent = batch.block.count();
                 self.unsent += 1;
                 continue;
             };
             let first = batch.first + u64::from(from);
-            let slots = (first - lowest) as usize..(first - lowest) as usize + count as usize;
             let is_told = !batch.address.exchange.is_default();
             let (count, route) = match is_told {
-                true => with_one_route(self.slots.range(slots)),
+                true => with_one_route(&batch.slots[from as usize..(from + count) as usize]),
                 false => (count, None),
             };
             let mut messages = fitting(&batch.block, from, count, credit)?;
@@ -319,12 +313,11 @@ impl Window {
                 (address.routing_key, messages) = messages.split_by_key(&address.routing_key)?;
             }
             batch.sent = from + messages.count();
-            let slots =
-                (first - lowest) as usize..(first - lowest) as usize + messages.count() as usize;
-            let addresses = self.slots.range(slots.clone()).map(|slot| slot.address);
+            let slots = &mut batch.slots[from as usize..batch.sent as usize];
+            let addresses = slots.iter().map(|slot| slot.address);
             let expected_route = self.routes.common_stamp(addresses, batch.opened);
             let mut resent = false;
-            for slot in self.slots.range_mut(slots) {
+            for slot in slots {
                 resent |= slot.may_be_stored();
                 slot.in_flight = slot.in_flight.saturating_add(1);
                 if is_told {
@@ -355,6 +348,12 @@ impl Window {
         self.open.is_some() || self.unsent < self.batches.len()
     }
 
+    /// The lowest sequence number that may not have been sent since the last rewind.
+    pub(crate) fn next_to_send(&self) -> u64 {
+        let sealed = self.batches.get(self.unsent).map(|batch| batch.first + u64::from(batch.sent));
+        sealed.or(self.open.as_ref().map(|open| open.first)).unwrap_or(self.next)
+    }
+
     /// Restarts sending from the lowest unresolved message.
     pub(crate) fn rewind(&mut self) {
         for batch in &mut self.batches {
@@ -366,18 +365,16 @@ impl Window {
     /// Handles the end of an attachment: marks in-flight messages as in doubt and rewinds for the
     /// next one.
     pub(crate) fn detached(&mut self) {
-        for slot in &mut self.slots {
-            slot.in_doubt |= slot.in_flight > 0;
-            slot.in_flight = 0;
-            slot.route = slot.assumed_route();
-            slot.unreported = 0;
+        for slot in self.batches.iter_mut().flat_map(|batch| &mut batch.slots) {
+            slot.detached();
         }
         self.rewind();
     }
 
     /// The lowest unresolved sequence number, or the next one if all are resolved.
     pub(crate) fn lowest(&self) -> u64 {
-        self.next - self.slots.len() as u64
+        let sealed = self.batches.front().map(|batch| batch.first + batch.lowest as u64);
+        sealed.or(self.open.as_ref().map(|open| open.first)).unwrap_or(self.next)
     }
 
     /// The next sequence number to assign.
@@ -393,12 +390,8 @@ impl Window {
     /// unknown. Returns the messages with no other attempt in flight, which must be resent or
     /// failed.
     pub(crate) fn attempts_failed(&mut self, range: SeqRange, doubt: bool) -> Vec<SeqRange> {
-        let lowest = self.lowest();
-        let first = range.first.0.max(lowest);
-        let end = range.last.0.saturating_add(1).min(self.next);
         let mut bare: Vec<SeqRange> = Vec::new();
-        for seq in first..end {
-            let slot = &mut self.slots[(seq - lowest) as usize];
+        for (seq, slot) in sealed_slots(&mut self.batches, range) {
             if slot.resolved || slot.in_flight == 0 {
                 continue;
             }
@@ -417,8 +410,7 @@ impl Window {
 
     /// Records that `range` was routed to `queues` queues by the bindings that `stamp` identifies.
     pub(crate) fn routed(&mut self, range: SeqRange, queues: u32, stamp: u64) {
-        let lowest = self.lowest();
-        let first = range.first.0.max(lowest);
+        let first = range.first.0.max(self.lowest());
         let end = range.last.0.saturating_add(1).min(self.next);
         if first >= end {
             return;
@@ -426,7 +418,7 @@ impl Window {
         let at = self.batches.partition_point(|batch| batch.end() <= first);
         let opened = self.batches.get(at).filter(|batch| batch.first < end).map(|one| one.opened);
         let mut recorded = None;
-        for slot in self.slots.range_mut((first - lowest) as usize..(end - lowest) as usize) {
+        for (_, slot) in sealed_slots(&mut self.batches, SeqRange { first: Seq(first), ..range }) {
             slot.record_route(stamp);
             if let Some(opened) = opened.filter(|_| recorded != Some(slot.address)) {
                 self.routes.record_stamp(slot.address, stamp, opened);
@@ -443,7 +435,8 @@ impl Window {
 
     /// Whether an unresolved message has an attempt without a response.
     pub(crate) fn has_attempts_in_flight(&self) -> bool {
-        self.slots.iter().any(|slot| !slot.resolved && slot.in_flight > 0)
+        let mut slots = self.batches.iter().flat_map(|batch| &batch.slots);
+        slots.any(|slot| !slot.resolved && slot.in_flight > 0)
     }
 
     /// The queue count for the last send of a message, if still recorded.
@@ -458,13 +451,11 @@ impl Window {
         outcome: &PublishOutcome,
         wake: &mut Vec<Waker>,
     ) {
-        let lowest = self.lowest();
-        let first = range.first.0.max(lowest);
-        let end = range.last.0.saturating_add(1).min(self.next);
-        let mut at = self.batches.partition_point(|batch| batch.end() <= first);
-        while let Some(batch) = self.batches.get_mut(at).filter(|batch| batch.first < end) {
-            for seq in first.max(batch.first)..end.min(batch.end()) {
-                let slot = &mut self.slots[(seq - lowest) as usize];
+        let mut at = self.batches.partition_point(|batch| batch.end() <= range.first.0);
+        while let Some(batch) = self.batches.get_mut(at).filter(|batch| batch.first <= range.last.0)
+        {
+            for index in batch.indexes(range) {
+                let slot = &mut batch.slots[index];
                 // Ignore a confirm for a message that cannot have been stored.
                 let lie = matches!(outcome, PublishOutcome::Confirmed) && !slot.may_be_stored();
                 if slot.resolved || lie {
@@ -474,63 +465,55 @@ impl Window {
                 batch.unresolved -= 1;
                 self.unresolved -= 1;
                 wake.extend(slot.waker.take());
+                if let Some(reserve) = &mut self.reserve {
+                    reserve.remove(slot);
+                }
                 if let Some(error) = failure(outcome, slot.may_be_stored()) {
-                    note_failure(&mut self.failed, &error);
-                    if slot.receipt {
-                        self.failures.insert(seq, error);
-                    }
+                    let seq = batch.first + index as u64;
+                    self.failures.record(seq, slot.sender, slot.receipt, error);
                 }
             }
             if batch.unresolved == 0 {
-                self.bytes -= batch.block.len();
-                batch.block = MessageBlock::from_trusted(batch.block.count(), Default::default());
-                batch.sent = batch.block.count();
+                self.remove_batch(at);
+                continue;
+            }
+            while batch.slots[batch.lowest].resolved {
+                batch.lowest += 1;
             }
             at += 1;
         }
-        self.trim();
     }
 
-    /// Removes resolved slots and batches from the front.
-    fn trim(&mut self) {
-        while self.slots.front().is_some_and(|slot| slot.resolved) {
-            self.slots.pop_front();
-        }
-        while self.batches.front().is_some_and(|batch| batch.unresolved == 0) {
-            self.batches.pop_front();
-            self.unsent = self.unsent.saturating_sub(1);
+    fn remove_batch(&mut self, at: usize) {
+        self.bytes -= self.batches.remove(at).map_or(0, |batch| batch.block.len());
+        self.unsent -= usize::from(at < self.unsent);
+        if self.unresolved == 0 {
+            self.reserve = None;
         }
     }
 
-    /// Fails the messages that have waited for the timeout or longer.
+    /// Fails the messages whose `send` began `timeout` or longer ago. Returns the next deadline.
     pub(crate) fn expire(
         &mut self,
         now: Instant,
         timeout: Duration,
         last: &str,
         wake: &mut Vec<Waker>,
-    ) {
-        if self.open.as_ref().is_some_and(|open| now.duration_since(open.opened) >= timeout) {
+    ) -> Option<Instant> {
+        if self.open.as_ref().is_some_and(|open| open.last_began + timeout <= now) {
             self.seal();
         }
-        let expired = self
-            .batches
-            .iter()
-            .take_while(|batch| now.duration_since(batch.opened) >= timeout)
-            .last()
-            .map(|batch| SeqRange { first: Seq(0), last: Seq(batch.end() - 1) });
-        if let Some(range) = expired {
+        // A message that waited for capacity has an earlier deadline than those before it.
+        let expired = self.batches.iter().filter(|batch| batch.last_began + timeout <= now);
+        let range_of =
+            |batch: &Batch| SeqRange { first: Seq(batch.first), last: Seq(batch.end() - 1) };
+        for range in expired.map(range_of).collect::<Vec<_>>() {
             let outcome = PublishOutcome::Expired { waited: timeout, last: last.to_owned() };
             self.resolve(range, &outcome, wake);
         }
-    }
-
-    /// When the oldest unresolved batch was opened.
-    pub(crate) fn oldest(&self) -> Option<Instant> {
-        self.batches
-            .front()
-            .map(|batch| batch.opened)
-            .or(self.open.as_ref().map(|open| open.opened))
+        let sealed = self.batches.iter().map(|batch| batch.last_began);
+        let earliest = sealed.chain(self.open.as_ref().map(|open| open.last_began)).min();
+        earliest.map(|began| began + timeout)
     }
 
     /// Cancels a message.
@@ -555,15 +538,12 @@ impl Window {
     /// Fails all unresolved messages when the producer ends.
     pub(crate) fn abandon(&mut self, why: &str, wake: &mut Vec<Waker>) {
         self.seal();
-        let all = SeqRange { first: Seq(0), last: Seq(u64::MAX) };
-        self.resolve(all, &PublishOutcome::Abandoned { why: why.to_owned() }, wake);
+        self.resolve(ALL, &PublishOutcome::Abandoned { why: why.to_owned() }, wake);
     }
 
     /// Fails the messages that may be stored.
     pub(crate) fn abandon_sent(&mut self, why: &str, wake: &mut Vec<Waker>) {
-        let lowest = self.lowest();
-        let sent: Vec<Seq> = (lowest..)
-            .zip(&self.slots)
+        let sent: Vec<Seq> = sealed_slots(&mut self.batches, ALL)
             .filter(|(_, slot)| slot.may_be_stored())
             .map(|(seq, _)| Seq(seq))
             .collect();
@@ -576,7 +556,7 @@ impl Window {
     /// Polls a message's outcome, registering `waker` if it is pending. A failure is returned only
     /// once.
     pub(crate) fn poll(&mut self, seq: Seq, waker: &Waker) -> Poll<Result<(), PublishError>> {
-        if let Some(error) = self.failures.remove(&seq.0) {
+        if let Some(error) = self.failures.take(seq.0) {
             return Poll::Ready(Err(error));
         }
         match self.slot(seq) {
@@ -598,39 +578,41 @@ impl Window {
                 slot.receipt = false;
                 slot.waker = None;
             }
-            _ => {
-                self.failures.remove(&seq.0);
-            }
+            _ => self.failures.receipt_dropped(seq.0),
         }
     }
 
     fn slot(&mut self, seq: Seq) -> Option<&mut Slot> {
-        let index = seq.0.checked_sub(self.lowest())?;
-        self.slots.get_mut(usize::try_from(index).ok()?)
-    }
-
-    /// Returns and clears the failures since the last call.
-    pub(crate) fn take_failed(&mut self) -> Option<FlushError> {
-        self.failed.take()
+        if let Some(open) = self.open.as_mut().filter(|open| open.first <= seq.0) {
+            return open.slots.get_mut((seq.0 - open.first) as usize);
+        }
+        if self.batches.front().is_none_or(|batch| seq.0 < batch.first) {
+            return None;
+        }
+        let at = self.batches.partition_point(|batch| batch.end() <= seq.0);
+        let batch = self.batches.get_mut(at)?;
+        batch.slots.get_mut(seq.0.checked_sub(batch.first)? as usize)
     }
 }
 
-/// The start index and length of a batch's first run of unresolved, unsent messages.
-fn unresolved_run(batch: &Batch, slots: &VecDeque<Slot>, lowest: u64) -> Option<(u32, u32)> {
-    let count = batch.block.count();
-    let resolved = |index: u32| {
-        (batch.first + u64::from(index))
-            .checked_sub(lowest)
-            .is_none_or(|slot| slots[slot as usize].resolved)
-    };
-    let from = (batch.sent..count).find(|index| !resolved(*index))?;
-    let end = (from..count).find(|index| resolved(*index)).unwrap_or(count);
-    Some((from, end - from))
+const ALL: SeqRange = SeqRange { first: Seq(0), last: Seq(u64::MAX) };
+
+/// The slots in `range`, with their sequence numbers.
+fn sealed_slots(
+    batches: &mut VecDeque<Batch>,
+    range: SeqRange,
+) -> impl Iterator<Item = (u64, &mut Slot)> {
+    let at = batches.partition_point(|batch| batch.end() <= range.first.0);
+    let overlapping = batches.range_mut(at..).take_while(move |batch| batch.first <= range.last.0);
+    overlapping.flat_map(move |batch| {
+        let indexes = batch.indexes(range);
+        (batch.first + indexes.start as u64..).zip(&mut batch.slots[indexes])
+    })
 }
 
 /// The length of the leading run of messages with the same earlier route, and that route.
-fn with_one_route<'a>(slots: impl Iterator<Item = &'a Slot>) -> (u32, Option<u64>) {
-    let mut routes = slots.map(Slot::route_before);
+fn with_one_route(slots: &[Slot]) -> (u32, Option<u64>) {
+    let mut routes = slots.iter().map(Slot::route_before);
     let Some(first) = routes.next() else { return (0, None) };
     let others = routes.take_while(|route| *route == first).count();
     (1 + others as u32, first)

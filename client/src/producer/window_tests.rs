@@ -10,8 +10,10 @@ use bellwether_protocol::message::Properties;
 use bellwether_protocol::names::{ExchangeName, RoutingKey};
 use proptest::prelude::*;
 
-use super::{Address, Credit, PublishOutcome, ROUTE_MIXED, Window, WindowLimits};
+use super::{Address, Credit, PublishOutcome, SendCall, Sender, Window, WindowLimits};
 use crate::error::PublishError;
+use crate::producer::reserve::STALL_TIME;
+use crate::producer::slot::ROUTE_MIXED;
 
 const UNLIMITED: Credit = Credit { messages: u64::MAX, bytes: u64::MAX, frame_bytes: u64::MAX };
 const DEADLINE: Duration = Duration::from_secs(30);
@@ -32,8 +34,18 @@ fn refusal() -> PublishError {
     PublishError::Refused { code: ErrorCode::DiskFull, message: "full".to_owned() }
 }
 
+fn call(now: Instant) -> SendCall {
+    SendCall { sender: Sender::default(), began: now, now }
+}
+
+/// One time for all messages, so that a slow test run splits no batch.
+fn at_start() -> SendCall {
+    static START: std::sync::LazyLock<Instant> = std::sync::LazyLock::new(Instant::now);
+    call(*START)
+}
+
 fn push(window: &mut Window, body: &str) -> Seq {
-    window.push(&to("orders"), None, body.as_bytes(), (Properties::default(), None), Instant::now)
+    window.push(&to("orders"), None, body.as_bytes(), (Properties::default(), None), at_start())
 }
 
 fn outcome(window: &mut Window, seq: u64) -> Poll<Result<(), PublishError>> {
@@ -60,7 +72,7 @@ fn a_confirmed_message_leaves_nothing_behind_even_if_its_receipt_is_kept() {
     }
     while window.next_chunk(UNLIMITED).is_some() {}
     window.resolve(range(1, 10_000), &PublishOutcome::Confirmed, &mut Vec::new());
-    assert!(window.slots.is_empty() && window.batches.is_empty() && window.failures.is_empty());
+    assert!(window.batches.is_empty() && !window.failures.has_receipts());
     assert_eq!(window.bytes, 0);
     assert_eq!(outcome(&mut window, 77), Poll::Ready(Ok(())));
 }
@@ -97,10 +109,14 @@ fn a_refused_resend_stays_unknown_if_an_earlier_attempt_is_in_doubt() {
 fn only_messages_past_the_deadline_expire() {
     let mut window = window(10);
     let start = Instant::now();
-    window.push(&to("a"), None, b"old", (Properties::default(), None), || start);
-    window.push(&to("b"), None, b"young", (Properties::default(), None), || {
-        start + Duration::from_secs(10)
-    });
+    window.push(&to("a"), None, b"old", (Properties::default(), None), call(start));
+    window.push(
+        &to("b"),
+        None,
+        b"young",
+        (Properties::default(), None),
+        call(start + Duration::from_secs(10)),
+    );
     window.seal();
     window.expire(start + DEADLINE, DEADLINE, "nobody leads", &mut Vec::new());
     assert!(matches!(
@@ -120,7 +136,7 @@ fn a_frame_with_a_ttl_reports_a_lower_bound_of_its_wait() {
     for (ms, properties) in
         [(0, Properties::default()), (8, properties), (5_000, properties), (5_001, properties)]
     {
-        window.push(&to("a"), None, b"quote", (properties, None), || at(ms));
+        window.push(&to("a"), None, b"quote", (properties, None), call(at(ms)));
     }
     let mut reported = Vec::new();
     while let Some(chunk) = window.next_chunk(UNLIMITED) {
@@ -141,7 +157,7 @@ fn a_frame_with_a_ttl_reports_a_lower_bound_of_its_wait() {
 fn to_events(window: &mut Window, body: &str) -> Seq {
     let exchange = ExchangeName::new("events").unwrap();
     let address = Address { exchange, routing_key: RoutingKey::new("new").unwrap() };
-    window.push(&address, None, body.as_bytes(), (Properties::default(), None), Instant::now)
+    window.push(&address, None, body.as_bytes(), (Properties::default(), None), at_start())
 }
 
 /// The route stamp keeps the broker from mistaking a resend for a duplicate when the bindings have
@@ -285,7 +301,7 @@ fn expectations_pause_after_a_route_change() {
     let address = Address { exchange, routing_key: RoutingKey::new("new").unwrap() };
     window.route_changed(start);
     for (seconds, expected) in [(0, None), (1, None), (60, Some(8))] {
-        let now = || start + Duration::from_secs(seconds);
+        let now = call(start + Duration::from_secs(seconds));
         let seq = window.push(&address, None, b"", (Properties::default(), None), now).0;
         assert_eq!(window.next_chunk(UNLIMITED).unwrap().expected_route, expected);
         window.routed(range(seq, seq), 1, 8);
@@ -300,7 +316,7 @@ fn no_route_is_expected_while_the_stamp_of_an_address_varies() {
     let exchange = ExchangeName::new("events").unwrap();
     let address = Address { exchange, routing_key: RoutingKey::new("new").unwrap() };
     let send = |window: &mut Window, seconds: u64| {
-        let now = || start + Duration::from_secs(seconds);
+        let now = call(start + Duration::from_secs(seconds));
         let seq = window.push(&address, None, b"", (Properties::default(), None), now).0;
         (range(seq, seq), window.next_chunk(UNLIMITED).unwrap().expected_route)
     };
@@ -327,7 +343,7 @@ fn no_route_is_expected_while_the_stamp_of_an_address_varies() {
 #[test]
 fn a_resend_states_its_age() {
     let (mut window, start) = (window(10), Instant::now());
-    window.push(&to("orders"), None, b"", (Properties::default(), None), || start);
+    window.push(&to("orders"), None, b"", (Properties::default(), None), call(start));
     assert_eq!(window.next_chunk(UNLIMITED).unwrap().age_ms(|| start + DEADLINE), None);
     window.detached();
     assert_eq!(window.next_chunk(UNLIMITED).unwrap().age_ms(|| start + DEADLINE), Some(30_000));
@@ -420,7 +436,7 @@ impl Model {
                                 None,
                                 body.as_bytes(),
                                 (Properties::default(), None),
-                                Instant::now
+                                at_start()
                             )
                             .0,
                         seq
@@ -493,13 +509,13 @@ proptest! {
             prop_assert_eq!(seen.map_err(|error| error.outcome()), wanted);
         }
         prop_assert_eq!(window.bytes, 0);
-        prop_assert!(window.is_empty() && window.slots.is_empty() && window.batches.is_empty());
+        prop_assert!(window.is_empty() && window.batches.is_empty());
     }
 }
 
 fn push_event(window: &mut Window, key: &str) {
     let address = Address { exchange: ExchangeName::new("events").unwrap(), ..to(key) };
-    window.push(&address, None, key.as_bytes(), (Properties::default(), None), Instant::now);
+    window.push(&address, None, key.as_bytes(), (Properties::default(), None), at_start());
 }
 
 /// Sends everything. Returns each frame's keys and expected route, after checking that each
@@ -552,4 +568,57 @@ fn keys_share_frames_whatever_their_routes_once_there_are_too_many() {
     window.routed(range(1, 2_000), 1, 7);
     ["1999", "new"].into_iter().for_each(|key| push_event(&mut window, key));
     assert_eq!(send_all(&mut window), [("1999new".to_owned(), None)]);
+}
+
+fn push_to(window: &mut Window, queue: &str, call: SendCall) -> Seq {
+    window.push(&to(queue), None, b"", (Properties::default(), None), call)
+}
+
+#[test]
+fn each_message_has_its_own_deadline_from_the_start_of_its_send() {
+    let (mut window, start) = (window(10), Instant::now());
+    let at = |seconds| start + Duration::from_secs(seconds);
+    push_to(&mut window, "a", call(at(1)));
+    push_to(&mut window, "a", call(at(9)));
+    // This one has waited for capacity.
+    push_to(&mut window, "a", SendCall { began: at(0), ..call(at(9)) });
+    for (seconds, expired, next) in [(30, 3, Some(at(31))), (31, 1, Some(at(39))), (39, 2, None)] {
+        assert!(outcome(&mut window, expired).is_pending());
+        assert_eq!(window.expire(at(seconds), DEADLINE, "no leader", &mut Vec::new()), next);
+        assert!(matches!(outcome(&mut window, expired), Poll::Ready(Err(_))));
+    }
+}
+
+#[test]
+fn stalled_destinations_leave_room_for_others() {
+    let (mut window, start) = (window(64), Instant::now());
+    let fill = |window: &mut Window, queue, now| {
+        let mut count = 0;
+        while window.admits(&to(queue), 0, now) {
+            push_to(window, queue, call(now));
+            count += 1;
+        }
+        count
+    };
+    assert_eq!(fill(&mut window, "a", start), 64);
+    assert_eq!(fill(&mut window, "b", start), 0, "a window that moves has no reserve");
+    let stalled = start + STALL_TIME;
+    let admitted = ["a", "b", "c", "d"].map(|queue| fill(&mut window, queue, stalled));
+    assert_eq!(admitted, [0, 8, 4, 2]);
+}
+
+#[test]
+fn messages_that_pass_a_stalled_one_leave_nothing_behind() {
+    let (mut window, start) = (window(8), Instant::now());
+    for _ in 0..8 {
+        push_to(&mut window, "full", call(start));
+    }
+    for _ in 0..1_000 {
+        assert!(window.admits(&to("healthy"), 0, start + STALL_TIME));
+        let seq = push_to(&mut window, "healthy", call(start + STALL_TIME)).0;
+        while window.next_chunk(UNLIMITED).is_some() {}
+        window.resolve(range(seq, seq), &PublishOutcome::Confirmed, &mut Vec::new());
+        assert_eq!(outcome(&mut window, seq), Poll::Ready(Ok(())));
+    }
+    assert_eq!((window.batches.len(), window.lowest()), (1, 1));
 }

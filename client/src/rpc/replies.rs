@@ -14,12 +14,21 @@ use crate::consumer::{Consumer, ConsumerBuilder, Delivery};
 use crate::error::ConsumeError;
 use crate::lock::Locked;
 use crate::owned_queue::OwnedQueue;
+use crate::runtime::spawn_guarded;
 
 /// Pending requests by correlation id. Bounded by the application's open requests.
 #[derive(Debug, Default)]
 struct Waiters {
     open: HashMap<String, oneshot::Sender<Reply>>,
     lost: bool,
+}
+
+impl Waiters {
+    fn fail_all(&mut self) {
+        self.lost = true;
+        // Dropping the senders fails every pending request.
+        self.open.clear();
+    }
 }
 
 /// A client's reply queue. It lasts as long as its connection.
@@ -52,7 +61,9 @@ impl ReplyQueue {
         let consumer = ConsumerBuilder::for_owned(Arc::clone(cluster), Arc::clone(&queue));
         let consumer = consumer.start().await?;
         let (waiters, ended) = (Arc::<Locked<Waiters>>::default(), CancellationToken::new());
-        tokio::spawn(receive_replies(consumer, Arc::clone(&waiters), ended.clone()));
+        let receiving = receive_replies(consumer, Arc::clone(&waiters), ended.clone());
+        let aborted = Arc::clone(&waiters);
+        spawn_guarded(receiving, move |_| aborted.lock().fail_all());
         Ok(ReplyQueue { queue, waiters, _ends: ended.drop_guard() })
     }
 
@@ -108,10 +119,7 @@ async fn receive_replies(
             None => break,
         }
     }
-    let mut waiters = waiters.lock();
-    waiters.lost = true;
-    // Dropping the senders fails every pending request.
-    waiters.open.clear();
+    waiters.lock().fail_all();
 }
 
 fn dispatch_reply(delivery: Delivery, waiters: &Locked<Waiters>) {

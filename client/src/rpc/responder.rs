@@ -78,6 +78,8 @@ impl Delivery {
     /// Replying does not settle the request. Settle it after the reply, or it is redelivered and
     /// answered twice. The requester receives the first reply.
     ///
+    /// Not cancel safe: after the future is dropped, the reply may still be sent.
+    ///
     /// ```no_run
     /// # async fn example(client: bellwether_client::Client) -> Result<(), Box<dyn std::error::Error>> {
     /// let mut requests = client.consumer("prices").start().await?;

@@ -9,6 +9,7 @@ use bellwether_protocol::ids::Offset;
 use bellwether_protocol::names::QueueName;
 
 use super::state::Shared;
+use crate::backoff::LoginRetries;
 use crate::cluster::{Cluster, PrepareRequest, Target};
 use crate::error::{CallError, ConsumeError, unexpected};
 use crate::link::Link;
@@ -54,10 +55,11 @@ impl Driver {
 
     async fn keep_attached(&self) -> ConsumeError {
         let mut was_missing = false;
+        let mut logins = LoginRetries::default();
         loop {
             let at = self.shared.lost().await.map_or(Target::Anywhere, Target::Broker);
             match self.attach(at).await {
-                Ok(_) => was_missing = false,
+                Ok(_) => (was_missing, logins) = (false, LoginRetries::default()),
                 Err(CallError::DeadlineExceeded { last, .. } | CallError::Unknown(last)) => {
                     tracing::warn!(queue.name = %self.stream, obstacle = last, "no leader found yet");
                 }
@@ -67,7 +69,13 @@ impl Driver {
                     was_missing = true;
                     tokio::time::sleep(MISSING_STREAM_RETRY_DELAY).await;
                 }
-                Err(error @ (CallError::Refused(_) | CallError::Closed)) => return error.into(),
+                Err(CallError::Refused(error)) => {
+                    match logins.delay(&error, self.cluster.config.deadline) {
+                        Some(delay) => tokio::time::sleep(delay).await,
+                        None => return CallError::Refused(error).into(),
+                    }
+                }
+                Err(CallError::Closed) => return ConsumeError::Closed,
             }
         }
     }

@@ -20,6 +20,7 @@ use crate::error::{
 };
 use crate::message::Message;
 use crate::producer::{Producer, ProducerBuilder, Receipt};
+use crate::runtime::Yielder;
 
 /// After this many messages of one partition, the others get their turn.
 const STREAK_MAX: u32 = 64;
@@ -124,7 +125,7 @@ impl ReaderBuilder {
             builder.stream = partition.stream.to_string();
             readers.push(builder.start_among(stream.partitions.len(), rank).await?);
         }
-        Ok(PartitionedReader { readers, current: 0, streak: 0 })
+        Ok(PartitionedReader { readers, current: 0, streak: 0, yielder: Yielder::default() })
     }
 }
 
@@ -191,12 +192,18 @@ pub struct PartitionedReader {
     /// The partition of the last result, and how many in a row it has had.
     current: usize,
     streak: u32,
+    yielder: Yielder,
 }
 
 /// Treats an ordinary stream as one partition.
 impl From<Reader> for PartitionedReader {
     fn from(reader: Reader) -> PartitionedReader {
-        PartitionedReader { readers: vec![reader], current: 0, streak: 0 }
+        PartitionedReader {
+            readers: vec![reader],
+            current: 0,
+            streak: 0,
+            yielder: Yielder::default(),
+        }
     }
 }
 
@@ -213,13 +220,14 @@ impl PartitionedReader {
         self.current
     }
 
-    /// Waits for the next message of any partition. Cancelling the future loses none.
+    /// Waits for the next message of any partition. Cancel safe: dropping the future loses none.
     ///
     /// # Errors
     /// As for [`Reader::next`].
     pub async fn next(&mut self) -> Result<PartitionMessage, ReadError> {
+        self.yielder.between_messages().await;
         let buffered = match self.streak < STREAK_MAX {
-            true => self.readers[self.current].next().now_or_never(),
+            true => self.readers[self.current].read().now_or_never(),
             false => None,
         };
         let read = match buffered {
@@ -235,7 +243,7 @@ impl PartitionedReader {
         self.readers[message.partition].ack(message);
     }
 
-    /// Waits until the acknowledgements so far are committed.
+    /// Waits until the acknowledgements so far are committed. Cancel safe.
     ///
     /// # Errors
     /// As for [`Reader::flush`].
@@ -244,7 +252,7 @@ impl PartitionedReader {
         join_all(flushes).await.into_iter().collect()
     }
 
-    /// Flushes, and leaves the group.
+    /// Flushes, and leaves the group. Not cancel safe, like [`Reader::close`].
     ///
     /// # Errors
     /// As for [`Reader::flush`].
@@ -256,7 +264,7 @@ impl PartitionedReader {
     async fn next_of_any(&mut self) -> Result<StreamMessage, ReadError> {
         let count = self.readers.len();
         let first = (self.current + 1) % count;
-        let mut reads = Vec::from_iter(self.readers.iter_mut().map(|reader| reader.next().boxed()));
+        let mut reads = Vec::from_iter(self.readers.iter_mut().map(|reader| reader.read().boxed()));
         reads.rotate_left(first);
         let (read, index, _) = select_all(reads).await;
         self.current = (first + index) % count;

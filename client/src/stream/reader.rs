@@ -11,7 +11,8 @@ use super::driver::Driver;
 use super::state::{Item, Shared};
 use crate::browse::{BrowsedMessage, messages_of};
 use crate::cluster::{Cluster, Target};
-use crate::error::{CallError, ConsumeError};
+use crate::error::{CallError, ConsumeError, aborted};
+use crate::runtime::{Yielder, spawn_guarded};
 
 /// Default of [`ReaderBuilder::prefetch`], in messages.
 const PREFETCH: u32 = 8_192;
@@ -128,12 +129,14 @@ impl ReaderBuilder {
             has_cursor,
             start_offset: 0,
             run: None,
+            yielder: Yielder::default(),
         };
         cluster.track_consumer(&shared);
         let prefetch_bytes = PREFETCH_BYTES / readers as u64;
         let driver = Driver { cluster, shared, stream, prefetch, prefetch_bytes };
         reader.start_offset = driver.attach(Target::Anywhere).await?.0;
-        tokio::spawn(driver.run());
+        let shared = Arc::clone(&driver.shared);
+        spawn_guarded(driver.run(), move |cause| shared.end(aborted(cause)));
         Ok(reader)
     }
 }
@@ -160,6 +163,7 @@ pub struct Reader {
     start_offset: u64,
     /// The rest of the current run, and the generation that it belongs to.
     run: Option<(u64, Box<dyn Iterator<Item = StreamMessage> + Send + Sync>)>,
+    yielder: Yielder,
 }
 
 impl Reader {
@@ -181,11 +185,16 @@ impl Reader {
         self.shared.is_standby()
     }
 
-    /// Waits for the next message. Cancelling the future loses none.
+    /// Waits for the next message. Cancel safe: dropping the future loses none.
     ///
     /// # Errors
     /// After [`ReadError::Overtaken`], call it again to go on. Other errors are final.
     pub async fn next(&mut self) -> Result<StreamMessage, ReadError> {
+        self.yielder.between_messages().await;
+        self.read().await
+    }
+
+    pub(super) async fn read(&mut self) -> Result<StreamMessage, ReadError> {
         loop {
             // A reader that has lost its cursor to a standby must not go on with what it has.
             if let Some((generation, messages)) = &mut self.run
@@ -225,7 +234,7 @@ impl Reader {
         }
     }
 
-    /// Waits until the cursor that the acknowledgements so far call for is committed.
+    /// Waits until the cursor that the acknowledgements so far call for is committed. Cancel safe.
     ///
     /// # Errors
     /// The reader has ended, has lost its cursor to another reader, or reached no leader in time.
@@ -234,7 +243,8 @@ impl Reader {
         self.shared.flush().await
     }
 
-    /// Flushes, and frees the cursor for a standby.
+    /// Flushes, and frees the cursor for a standby. Not cancel safe: dropping the future frees the
+    /// cursor at once, and the latest acknowledgements may be lost.
     ///
     /// # Errors
     /// As for [`Reader::flush`].

@@ -432,7 +432,10 @@ impl FrameSource for Shared {
 }
 
 impl ConsumerEndpoint for Shared {
-    fn wait_all_settled(&self) -> BoxFuture<'_, ()> {
+    /// A stream's messages have no attempts to save.
+    fn stop(&self) {}
+
+    fn finish(&self) -> BoxFuture<'_, ()> {
         Box::pin(async {
             if let Err(error) = self.flush().await {
                 tracing::warn!(%error, "a reader closed with unconfirmed acknowledgements");

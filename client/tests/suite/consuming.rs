@@ -297,6 +297,7 @@ async fn a_consumer_that_is_closed_during_a_failover_settles_with_the_next_leade
     fixture.session.settled(handle, last.number).await;
     soon("the first ack", fixture.b).await.unwrap();
     soon("the second ack", fixture.c).await.unwrap();
+    fixture.session.detach().await;
     soon("the close", closing).await.unwrap();
 }
 
@@ -481,7 +482,7 @@ async fn a_delivery_dropped_after_close_is_requeued_by_the_detach() {
     let [broker] = brokers().await;
     let mut fixture = attached(&broker, 1).await;
     let delivery = next(&mut fixture.consumer).await;
-    fixture.consumer.close().await;
+    drop(fixture.consumer);
     drop(delivery);
     let (_, request) = fixture.session.request().await;
     assert_eq!(request, Request::DetachConsumer { consumer: fixture.handle });
@@ -497,9 +498,10 @@ async fn a_closed_consumer_waits_for_its_confirms_and_then_detaches() {
     assert!(!closing.is_finished());
     fixture.session.settled(fixture.handle, 1).await;
     soon("the ack", acked).await.unwrap();
-    soon("the close", closing).await.unwrap();
-    let (_, request) = fixture.session.request().await;
+    let (id, request) = fixture.session.request().await;
     assert_eq!(request, Request::DetachConsumer { consumer: fixture.handle });
+    fixture.session.respond(id, bellwether_protocol::client::Response::Done).await;
+    soon("the close", closing).await.unwrap();
 }
 
 #[tokio::test]
@@ -530,6 +532,7 @@ async fn a_closing_client_waits_for_settle_confirms_and_sends_goodbye() {
     fixture.session.settle().await;
     fixture.session.settled(fixture.handle, 1).await;
     soon("the ack", acked).await.unwrap();
+    fixture.session.detach().await;
     assert_eq!(fixture.session.next().await, ClientFrame::Goodbye);
     assert_eq!(fixture.session.next_or_end().await, None);
     soon("the close", closing).await.unwrap().unwrap();

@@ -123,3 +123,30 @@ async fn certificate_login_without_a_certificate_fails_before_connecting() {
         assert!(message.contains("certificate"), "{message}");
     }
 }
+
+#[tokio::test]
+async fn a_running_producer_and_consumer_outlast_a_refused_login() {
+    use bellwether_protocol::error::{ErrorBody, ErrorCode};
+
+    use crate::support::{connected, consuming, producing};
+
+    for is_producer in [true, false] {
+        let [broker] = brokers().await;
+        let (client, mut session) = connected(&broker, client_builder()).await;
+        let _running = match is_producer {
+            true => (Some(producing(&mut session, client.producer()).await), None),
+            false => (None, Some(consuming(&mut session, client.consumer("orders")).await)),
+        };
+        drop(session);
+        let mut refusing = broker.accept_without_handshake().await;
+        refusing.hello().await;
+        let refusal = ErrorBody::not_done(ErrorCode::LoginRefused, "wrong user name or password");
+        refusing.send(BrokerFrame::Goodbye(refusal)).await;
+        let mut session = broker.accept().await;
+        if is_producer {
+            session.attach_producer().await;
+        } else {
+            session.attach_consumer(1).await;
+        }
+    }
+}

@@ -1,6 +1,7 @@
 //! Integration tests of the client crate, built as one binary so that they link once.
 
 mod browsing;
+mod closing;
 mod consumer_modes;
 mod consuming;
 mod ephemeral;
@@ -8,8 +9,11 @@ mod login;
 mod publishing;
 mod reading;
 mod released_api;
+mod releases;
 mod requests;
 mod rpc;
+mod runtimes;
+mod shared_producer;
 mod support;
 mod upgrade;
 mod worker;

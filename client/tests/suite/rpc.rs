@@ -121,11 +121,7 @@ async fn a_reply_queue_is_deleted_when_its_consumer_is_dropped() {
         exclusive.serve(&mut session, id, request).await;
     }
     drop(soon("a consumer", starting).await.unwrap().unwrap());
-    let (_, request) = session.request().await;
-    assert_eq!(
-        Some(request),
-        exclusive.consumer.map(|consumer| Request::DetachConsumer { consumer })
-    );
+    assert_eq!(Some(session.detach().await), exclusive.consumer);
     assert_eq!(session.request().await.1, delete_request(&exclusive));
 }
 

@@ -67,6 +67,7 @@ async fn verdicts_are_sent_without_waiting_for_confirms_and_shutdown_waits_for_t
     tokio::task::yield_now().await;
     assert!((&mut worker).now_or_never().is_none(), "the worker stopped before the confirms");
     leader.session.settled(leader.handle, last).await;
+    leader.session.detach().await;
     let summary = soon("the shutdown", worker).await.unwrap().unwrap();
     assert_eq!(
         (summary.acked, summary.requeued, summary.rejected, summary.unconfirmed),
@@ -103,6 +104,7 @@ async fn concurrency_is_bounded_and_shutdown_finishes_only_the_running_handlers(
     let (settles, last) = leader.settles(4).await;
     assert_eq!(settles, [100, 101, 102, 103].map(|offset| (offset, Settlement::Ack)));
     leader.session.settled(leader.handle, last).await;
+    leader.session.detach().await;
     assert_eq!(soon("the shutdown", worker).await.unwrap().unwrap().acked, 4);
     assert_eq!(starts.recv().await, None);
 }
@@ -125,6 +127,7 @@ async fn a_failed_settle_is_reported_and_the_worker_continues() {
     let (_, number) = leader.settles(1).await;
     leader.session.settled(leader.handle, number).await;
     stop.send(()).unwrap();
+    leader.session.detach().await;
     let summary = soon("the shutdown", worker).await.unwrap().unwrap();
     assert_eq!((summary.acked, summary.unconfirmed), (1, 1));
 }
@@ -152,7 +155,7 @@ async fn the_error_that_ends_the_consumer_is_returned() {
     let worker = tokio::spawn(consumer.run(async |_| Verdict::Ack));
     let (_, number) = leader.settles(1).await;
     leader.session.settled(leader.handle, number).await;
-    soon("the close", leader.client.close()).await.unwrap();
+    tokio::join!(soon("the close", leader.client.close()), leader.session.detach()).0.unwrap();
     let ended = soon("the end", worker).await.unwrap();
     assert_eq!(ended, Err(bellwether_client::ConsumeError::Closed));
 }

@@ -112,6 +112,19 @@ pub struct Extend {
     pub ranges: Vec<OffsetRange>,
 }
 
+/// Gives back the messages that a consumer's application has not seen, and sets its prefetch. They
+/// become ready at once, and count as neither delivered nor requeued.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Release {
+    /// The consumer's handle.
+    pub consumer: ConsumerHandle,
+    /// The new prefetch. With 0, the consumer gets nothing more.
+    pub prefetch: u32,
+    /// The offsets that the consumer keeps, ascending and non-overlapping. All others are released,
+    /// including those in transit. `None` keeps them all.
+    pub keep: Option<Vec<OffsetRange>>,
+}
+
 wire_struct!(ConsumerTerms { pulls, ack_timeout_ms; moves });
 wire_struct!(AttachConsumerWith {
     consumer,
@@ -124,3 +137,4 @@ wire_struct!(AttachConsumerWith {
 });
 wire_struct!(ConsumerHistory { age_ms, was_served });
 wire_struct!(Extend { consumer, epoch, for_ms, ranges });
+wire_struct!(Release { consumer, prefetch, keep });

@@ -55,7 +55,7 @@ pub use balance::{
 pub use browse::{BROWSE_BYTES_MAX, BROWSE_MESSAGES_MAX, Basis, Browse, Browsed, InvalidBasis};
 pub use consuming::{
     ACK_TIMEOUT_MS, AttachConsumerWith, AttachReader, ConsumerHistory, ConsumerTerms, Extend,
-    MOVE_MESSAGES_MAX,
+    MOVE_MESSAGES_MAX, Release,
 };
 pub use diagnostics::{
     Attention, CommittedNote, CopyHealth, CopyRole, CopyStatus, ElectionReport, LiveBroker,

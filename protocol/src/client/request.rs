@@ -3,7 +3,8 @@
 use super::stats::StatsRequest;
 use super::{
     AccountRequest, AmqpRequest, AttachConsumerWith, Binding, Browse, Destination, DryRun,
-    ExchangeOptions, Extend, Permissions, Policy, QueueOptions, Recover, RelayRequest, UserTag,
+    ExchangeOptions, Extend, Permissions, Policy, QueueOptions, Recover, RelayRequest, Release,
+    UserTag,
 };
 use crate::ids::{
     BrokerId, ConsumerHandle, Epoch, Offset, OffsetRange, ProducerHandle, QueueId, Seq,
@@ -296,6 +297,9 @@ pub enum Request {
     },
     /// Extends the ack timeout of messages that a consumer holds.
     Extend(Extend),
+    /// Gives back a consumer's unseen messages and sets its prefetch. Answered with `Done`, after
+    /// the `TakenBack` frames that name them.
+    Release(Release),
     /// Acquires specific messages, found with [`Request::Browse`], in order to settle them. Only
     /// those that are ready are acquired.
     Take {

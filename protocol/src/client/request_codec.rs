@@ -19,7 +19,8 @@ use super::topology::{SCAN_BINDINGS, SCAN_EXCHANGES};
 use super::wire::{check_ranges, unknown};
 use super::{
     AttachConsumerWith, Binding, Claim, ConsumerHistory, ConsumerTerms, DeadLetters, Drain,
-    ExchangeKind, Extend, Overflow, QueueClass, QueueLimits, QueueOptions, Request, RetryDelays,
+    ExchangeKind, Extend, Overflow, QueueClass, QueueLimits, QueueOptions, Release, Request,
+    RetryDelays,
 };
 use crate::frame::FrameError;
 use crate::ids::OffsetRange;
@@ -92,6 +93,7 @@ mod request_kind {
     pub(super) const PULL: u8 = 85;
     pub(super) const EXTEND: u8 = 86;
     pub(super) const TAKE: u8 = 87;
+    pub(super) const RELEASE: u8 = 232;
     pub(super) const DECLARE_EPHEMERAL: u8 = 88;
     pub(super) const DELETE_EPHEMERAL: u8 = 89;
 }
@@ -188,6 +190,7 @@ impl Wire for Request {
                 put_variant(out, kind::PULL, &[consumer, messages, waits]);
             }
             Request::Extend(extend) => put_struct_variant(out, kind::EXTEND, extend),
+            Request::Release(release) => put_struct_variant(out, kind::RELEASE, release),
             Request::Take { consumer, ranges, basis } => {
                 let fields: [&dyn Wire; 3] = [consumer, ranges, basis];
                 let known = if basis.is_some() { 3 } else { 2 };
@@ -275,7 +278,7 @@ impl Wire for Request {
             kind @ 1..=8 => take_topology_request(&mut items, kind)?,
             kind @ (18..=22 | 55 | 57 | 58) => take_diagnostic_request(&mut items, kind)?,
             kind @ 23..=29 => take_user_request(&mut items, kind)?,
-            kind @ 84..=87 => take_consumer_request(&mut items, kind)?,
+            kind @ (84..=87 | request_kind::RELEASE) => take_consumer_request(&mut items, kind)?,
             kind @ (75 | 76 | 112..=121 | 130 | 131 | 188..=191 | 212 | 218 | 219 | 230 | 231) => {
                 Request::Stats(take_stats_request(&mut items, kind)?)
             }
@@ -553,6 +556,13 @@ fn take_consumer_request(items: &mut Items<'_>, kind: u8) -> Result<Request, Fra
             let extend: Extend = items.fields()?;
             check_ranges(&extend.ranges).map_err(|error| error.at("Extend.ranges"))?;
             Request::Extend(extend)
+        }
+        kind::RELEASE => {
+            let release: Release = items.fields()?;
+            if let Some(keep) = release.keep.as_ref().filter(|keep| !keep.is_empty()) {
+                check_ranges(keep).map_err(|error| error.at("Release.keep"))?;
+            }
+            Request::Release(release)
         }
         kind::TAKE => {
             let consumer = items.next("Take.consumer")?;

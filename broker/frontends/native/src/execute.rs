@@ -209,6 +209,7 @@ async fn dispatch(
         | Request::AttachConsumerWithHistory(..)
         | Request::Pull { .. }
         | Request::Extend(_)
+        | Request::Release(_)
         | Request::Take { .. }
         | Request::DetachConsumer { .. } => {
             let text = "internal error: a connection-level request reached the cluster request \

@@ -1,23 +1,26 @@
-//! Consumer requests: pull, ack timeout extension and take by offset. Also authorizes the target
-//! queue of a move.
+//! Consumer requests: pull, release, ack timeout extension and take by offset. Also authorizes the
+//! target queue of a move.
 
 use std::sync::Arc;
 
 use bellwether_protocol::client::{
-    ACK_TIMEOUT_MS, AttachConsumerWith, Basis, ConsumerTerms, Extend, Response, Settle, Settlement,
+    ACK_TIMEOUT_MS, AttachConsumerWith, Basis, ConsumerTerms, Extend, Release, Response, Settle,
+    Settlement,
 };
 use bellwether_protocol::error::{ErrorBody, ErrorCode, Outcome};
 use bellwether_protocol::ids::{ConsumerHandle, OffsetRange, QueueId, RequestId};
 use bellwether_protocol::names::{ExchangeName, RoutingKey};
 use bellwether_shard::names::QueueKind;
-use bellwether_shard::shard::input::{ConsumerExtend, ConsumerKey, ConsumerTake, ShardInput};
+use bellwether_shard::shard::input::{
+    ConsumerExtend, ConsumerKey, ConsumerRelease, ConsumerTake, ShardInput,
+};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::oneshot;
 
 use super::consumer::ClientConsumer;
 use super::requests::answer;
 use super::session::{Finished, Session, no_such_consumer};
-use super::shard_requests::{SHARD_REPLY_TIMEOUT, shard_timeout};
+use super::shard_requests::{SHARD_REPLY_TIMEOUT, await_shard, shard_timeout};
 
 impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
     /// Requests messages from the shard. The response comes through the consumer's sink.
@@ -40,6 +43,31 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
         let shard = self.service.shards.shard_of(queue);
         let pull = ShardInput::Pull { queue, consumer, messages, waits };
         self.service.shards.send(shard, pull).await;
+    }
+
+    /// Gives back a consumer's unseen messages. The shard gets this before a later detach.
+    pub(super) async fn release(&mut self, id: RequestId, release: Release) {
+        let Release { consumer: handle, prefetch, keep } = release;
+        let (outlet, queue) = match self.attached_consumer(handle) {
+            Ok(attached) => attached,
+            Err(error) => return self.answer(id, Err(error)),
+        };
+        let prefetch = prefetch.min(self.admission.prefetch_max());
+        let (reply, answered) = oneshot::channel();
+        let release = ConsumerRelease { queue, consumer: outlet.key, prefetch, keep, reply };
+        self.service.send_to(queue, ShardInput::Release(release)).await;
+        // A consumer that wants nothing more need not know which messages it has lost.
+        if prefetch == 0 {
+            return self.answer(id, Ok(Response::Done));
+        }
+        let (service, outbox) = (Arc::clone(&self.service), Arc::clone(&self.outbox));
+        self.requests.spawn(async move {
+            match await_shard(&service, queue, Outcome::Unknown, answered).await {
+                Ok(()) => outbox.push_done_behind_deliveries(handle, id),
+                Err(error) => outbox.push(answer(id, Err(error))),
+            }
+            Finished::Other
+        });
     }
 
     /// Asks the shard to extend the ack timeout. The shard replies at once.

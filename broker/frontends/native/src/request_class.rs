@@ -90,6 +90,7 @@ pub(super) fn classify(request: &Request) -> Class {
         | Request::AttachConsumerWithHistory(..)
         | Request::AttachReader(_)
         | Request::Extend(_)
+        | Request::Release(_)
         | Request::Take { .. }
         | Request::CountObjects
         | Request::SetPolicy(_)

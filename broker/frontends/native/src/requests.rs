@@ -51,6 +51,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
                 let detached = self.detach_consumer(consumer, None).await;
                 self.answer(id, detached.map(|()| Response::Done));
             }
+            // A closing consumer is never refused, or its messages would count as requeued.
+            Request::Release(release) if release.prefetch == 0 => self.release(id, release).await,
             Request::DeclareExclusive => {
                 let declared = self.declare_reply_queue().await;
                 self.answer(id, declared);
@@ -120,6 +122,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
                 self.pull(id, consumer, messages, waits).await;
             }
             Request::Extend(extend) => self.extend(id, extend),
+            Request::Release(release) => self.release(id, release).await,
             Request::Take { consumer, ranges, basis } => {
                 self.take_by_offset(id, consumer, ranges, basis);
             }

@@ -57,6 +57,7 @@ impl Shard {
             }
             ShardInput::Take(take) => self.request(take.queue, Request::Take(take)),
             ShardInput::Extend(extend) => self.request(extend.queue, Request::Extend(extend)),
+            ShardInput::Release(release) => self.request(release.queue, Request::Release(release)),
             ShardInput::Drained { queue, consumer } => {
                 self.request(queue, Request::Drained(consumer))
             }

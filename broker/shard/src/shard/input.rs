@@ -81,6 +81,8 @@ pub enum ShardInput {
     Pull { queue: QueueId, consumer: ConsumerKey, messages: u32, waits: bool },
     /// A consumer extends its ack timeout.
     Extend(ConsumerExtend),
+    /// A consumer gives back the messages that its application has not seen.
+    Release(ConsumerRelease),
     /// A consumer takes messages that it has browsed, by offset.
     Take(ConsumerTake),
     /// A consumer's outbox has capacity again.
@@ -482,6 +484,15 @@ pub struct ConsumerExtend {
     pub queue: QueueId,
     pub consumer: ConsumerKey,
     pub extend: Extend,
+    pub reply: oneshot::Sender<Result<(), ErrorBody>>,
+}
+
+/// See [`bellwether_protocol::client::Release`].
+pub struct ConsumerRelease {
+    pub queue: QueueId,
+    pub consumer: ConsumerKey,
+    pub prefetch: u32,
+    pub keep: Option<Vec<OffsetRange>>,
     pub reply: oneshot::Sender<Result<(), ErrorBody>>,
 }
 

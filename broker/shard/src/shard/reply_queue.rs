@@ -227,6 +227,7 @@ impl ReplyQueue {
             Request::Pull { .. }
             | Request::AttachReader(..)
             | Request::Extend(_)
+            | Request::Release(_)
             | Request::Take(_)
             | Request::TransferFinished(_)
             | Request::Backlog(..)

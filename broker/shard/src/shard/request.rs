@@ -9,7 +9,8 @@ use tokio::sync::oneshot;
 
 use super::dead_letter_port::TransferResult;
 use super::input::{
-    AttachConsumer, BackupInput, ConsumerExtend, ConsumerKey, ConsumerSettle, ConsumerTake,
+    AttachConsumer, BackupInput, ConsumerExtend, ConsumerKey, ConsumerRelease, ConsumerSettle,
+    ConsumerTake,
 };
 use super::relayed::Relayed;
 
@@ -42,6 +43,7 @@ pub enum Request {
         waits: bool,
     },
     Extend(ConsumerExtend),
+    Release(ConsumerRelease),
     Take(ConsumerTake),
     Drained(ConsumerKey),
     TransferFinished(TransferResult),
@@ -58,6 +60,7 @@ impl Request {
             Request::Attach(AttachConsumer { reply, .. }, _)
             | Request::AttachReader(AttachConsumer { reply, .. }, ..)
             | Request::Regulate { reply, .. }
+            | Request::Release(ConsumerRelease { reply, .. })
             | Request::Extend(ConsumerExtend { reply, .. }) => send_reply(reply, Err(error())),
             Request::Counts { reply, .. } => send_reply(reply, Err(error())),
             Request::Take(take) => send_reply(take.reply, Err(error())),

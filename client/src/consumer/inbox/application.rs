@@ -6,7 +6,7 @@ use std::task::{Context, Poll};
 use bellwether_protocol::client::Settlement;
 use bellwether_protocol::ids::{Epoch, Offset, OffsetRange};
 
-use super::{Inbox, State};
+use super::{Attachment, Inbox, State};
 use crate::consumer::delivery::Delivery;
 use crate::consumer::disposition::Disposition;
 use crate::consumer::ranges::Ranges;
@@ -20,13 +20,16 @@ impl Inbox {
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Delivery, ConsumeError>>> {
         let mut state = self.state.lock();
+        if state.suspect_expiry() {
+            self.expiry_suspected.notify_one();
+        }
         if let Some(delivery) = state.take_next() {
             return Poll::Ready(Some(Ok(delivery)));
         }
         if let Some(end) = state.end.take() {
             return Poll::Ready(Some(Err(end)));
         }
-        if state.ended || state.closed {
+        if state.ended || state.stopped {
             return Poll::Ready(None);
         }
         state.reader = Some(context.waker().clone());
@@ -59,8 +62,8 @@ impl Inbox {
         offset: Offset,
     ) {
         let mut state = self.state.lock();
-        // After close, the detach requeues it. Requeuing it earlier would free prefetch for another
-        // message, whose requeue count would then rise too.
+        // After close, the detach requeues it. An older broker would fill the freed prefetch with
+        // another message, whose requeue count would then rise too.
         if state.closed || !state.held.remove(generation, offset) {
             return;
         }
@@ -122,29 +125,29 @@ impl Inbox {
         then(&mut self.state.lock().settles)
     }
 
-    /// Stops handing out deliveries. Unsettled messages are requeued when the driver detaches.
+    /// Stops the consumer, and has the driver detach it, which requeues the messages that the
+    /// application holds.
     pub(in crate::consumer) fn close(&self) {
-        let mut state = self.state.lock();
-        state.closed = true;
-        state.arrived.clear();
-        state.buffered = 0;
-        drop(state);
+        self.stop();
+        self.state.lock().closed = true;
         self.driver_wakeup.notify_one();
         self.changed.notify_waiters();
     }
 
-    /// Waits until every settle is resolved.
-    pub(crate) async fn wait_all_settled(&self) {
-        loop {
-            let quiet = self.settles_resolved.notified();
-            tokio::pin!(quiet);
-            // Register before checking, so that a confirm in between is not missed.
-            quiet.as_mut().enable();
-            if self.state.lock().settles.is_empty() {
-                return;
-            }
-            quiet.await;
+    /// Stops the consumer because its client is closing. The stream ends with that error.
+    pub(super) fn stop_with_client(&self) {
+        let mut state = self.state.lock();
+        if !state.ended && !state.stopped {
+            state.end = Some(ConsumeError::Closed);
         }
+        drop(state);
+        self.stop();
+    }
+
+    /// Closes the consumer, and waits until the driver has resolved every settle and detached.
+    pub(in crate::consumer) async fn finish(&self) {
+        self.close();
+        self.wait_until(|state| state.left.then_some(())).await;
     }
 
     /// Waits until every settle is resolved (`true`) or the attachment is lost (`false`).
@@ -167,7 +170,9 @@ impl Inbox {
 
 impl State {
     pub(super) fn take_next(&mut self) -> Option<Delivery> {
-        if self.attachment.as_ref().is_some_and(|here| !here.claim_resolved) {
+        let is_undecided =
+            |here: &Attachment| !here.claim_resolved || here.releases.holds_back_deliveries();
+        if self.attachment.as_ref().is_some_and(is_undecided) {
             return None;
         }
         loop {
@@ -179,6 +184,7 @@ impl State {
             let offset = run.next;
             run.next = offset.plus(1);
             self.buffered -= 1;
+            self.handed_out += 1;
             let delivery = Delivery::new(Arc::clone(&run.origin), offset, message);
             self.held.insert_for(run.origin.serial, single_offset(offset));
             return Some(delivery);

@@ -10,6 +10,7 @@ use bellwether_protocol::ids::{ConsumerHandle, Epoch};
 use bellwether_protocol::message::Message;
 use bytes::BytesMut;
 
+use super::release::request_expiry;
 use super::{Inbox, Run, State};
 use crate::consumer::delivery::RunMetadata;
 use crate::consumer::unsettled::Generation;
@@ -24,7 +25,7 @@ impl Inbox {
         deliver: Deliver,
     ) -> Result<(), String> {
         let mut state = self.state.lock();
-        if state.closed || !state.is_attached(link, deliver.consumer) {
+        if state.stopped || !state.is_attached(link, deliver.consumer) {
             return Ok(());
         }
         if deliver.epoch < state.highest_epoch {
@@ -38,10 +39,10 @@ impl Inbox {
         }
         let count: u64 = deliver.runs.iter().map(|run| u64::from(run.messages.count())).sum();
         let unsettled = state.buffered + state.held.count();
-        if unsettled + count > u64::from(self.prefetch) {
+        if unsettled + count > u64::from(state.unsettled_max) {
             return Err(format!(
                 "prefetch exceeded: {count} messages arrived with {unsettled} of {} unsettled",
-                self.prefetch
+                state.unsettled_max
             ));
         }
         state.buffered += count;
@@ -62,6 +63,7 @@ impl Inbox {
     fn new_run(self: &Arc<Self>, generation: Generation, epoch: Epoch, run: DeliveredRun) -> Run {
         Run {
             next: run.first,
+            expires_at: request_expiry(&run),
             messages: run.messages.iter().collect::<Vec<Message>>().into_iter(),
             origin: Arc::new(RunMetadata {
                 inbox: Arc::clone(self),

@@ -9,6 +9,7 @@ use bellwether_protocol::client::{
 use bellwether_protocol::error::BrokerAddress;
 use bellwether_protocol::ids::ConsumerHandle;
 
+use super::release::Releases;
 use super::{AttachOutcome, Attachment, Inbox, Work};
 use crate::consumer::ranges::Ranges;
 use crate::consumer::settles::ClaimResult;
@@ -44,7 +45,9 @@ impl Inbox {
         let mut state = self.state.lock();
         state.forget_attachment("the consumer reattached", &mut wake);
         let link = Arc::clone(link);
-        state.attachment = Some(Attachment { link, handle, epoch: None, claim_resolved: false });
+        let releases = Releases::new(self.prefetch);
+        state.attachment =
+            Some(Attachment { link, handle, epoch: None, claim_resolved: false, releases });
         state.queued = false;
         state.was_served |= std::mem::take(&mut state.received) > 0;
         self.unlock_and_wake(state, wake);
@@ -117,9 +120,12 @@ impl Inbox {
             here.claim_resolved = true;
         }
         wake.extend(state.reader.take());
-        let line = state.link_to_schedule();
+        let (line, is_stopped) = (state.link_to_schedule(), state.stopped);
         self.unlock_and_wake(state, wake);
         self.schedule_write(line);
+        if is_stopped {
+            self.release_all();
+        }
         AttachOutcome::Done
     }
 
@@ -155,13 +161,20 @@ impl Inbox {
         self.detach("the consumer was closed")
     }
 
+    /// Records that the driver has finished or is gone. Unless the stream has ended, `error` ends it.
+    pub(in crate::consumer) fn on_driver_ended(&self, error: ConsumeError) {
+        self.end(error);
+        self.state.lock().left = true;
+        self.changed.notify_waiters();
+    }
+
     /// Ends the stream with `error`.
     pub(in crate::consumer) fn end(&self, error: ConsumeError) {
         let mut state = self.state.lock();
-        if !state.ended {
+        if !state.ended && !state.stopped {
             state.end = Some(error);
-            state.ended = true;
         }
+        state.ended = true;
         self.drop_attachment(state, "the consumer has ended");
     }
 }

@@ -6,18 +6,21 @@ mod connection;
 mod driving;
 mod ports;
 mod pull;
+mod release;
 
 use std::collections::VecDeque;
 use std::sync::{Arc, MutexGuard};
 use std::task::Waker;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
+use bellwether_protocol::client::ConsumerTerms;
 use bellwether_protocol::error::BrokerAddress;
 use bellwether_protocol::ids::{ConsumerHandle, Epoch, Offset, QueueId};
 use bellwether_protocol::message::Message;
 use tokio::sync::Notify;
 
 use super::delivery::RunMetadata;
+use super::pace::Pace;
 use super::settles::Settles;
 use super::unsettled::UnsettledOffsets;
 use crate::cluster::Cluster;
@@ -25,11 +28,14 @@ use crate::consumer::Responder;
 use crate::error::ConsumeError;
 use crate::link::{FrameSource, Lane, Link};
 use crate::lock::Locked;
+use release::Releases;
 
 /// A consumer's shared state.
 #[derive(Debug)]
 pub(crate) struct Inbox {
+    /// The prefetch with which each attachment starts.
     prefetch: u32,
+    terms: ConsumerTerms,
     /// How long to wait for a settle's confirm.
     timeout: Duration,
     /// Used to reply to deliveries.
@@ -41,6 +47,8 @@ pub(crate) struct Inbox {
     settles_resolved: Notify,
     /// Notified when the attachment changes or messages arrive.
     changed: Notify,
+    /// Notified when a buffered request may have expired.
+    expiry_suspected: Notify,
 }
 
 #[derive(Debug, Default)]
@@ -54,11 +62,19 @@ struct State {
     /// The number of messages received on this attachment.
     received: u64,
     /// When the consumer took its place among the queue's consumers. A new leader keeps that place.
-    placed_at: Option<std::time::Instant>,
+    placed_at: Option<Instant>,
     /// Whether it has received a message since then, on an earlier attachment.
     was_served: bool,
     /// The number of messages in `arrived`.
     buffered: u64,
+    /// The number of messages that the application has been given.
+    handed_out: u64,
+    /// A broker that exceeds this many unsettled messages is faulty.
+    unsettled_max: u32,
+    /// Set for a worker whose prefetch follows its handlers.
+    pace: Option<Pace>,
+    /// The last request that was released because it may have expired.
+    expiry_checked: Option<Offset>,
     /// The unsettled offsets held by the application.
     held: UnsettledOffsets,
     settles: Settles,
@@ -68,7 +84,12 @@ struct State {
     /// The error that ends the stream, reported once.
     end: Option<ConsumeError>,
     ended: bool,
+    /// The application gets no more messages.
+    stopped: bool,
+    /// The driver is to detach once the settles are resolved. Implies `stopped`.
     closed: bool,
+    /// The driver has finished.
+    left: bool,
     /// The broker's leader hint.
     hint: Option<BrokerAddress>,
 }
@@ -82,6 +103,7 @@ struct Attachment {
     /// Whether the attach response was processed, which decides which earlier deliveries this
     /// consumer keeps. Until then nothing is handed out or settled.
     claim_resolved: bool,
+    releases: Releases,
 }
 
 /// Buffered messages with the same exchange and routing key.
@@ -89,6 +111,8 @@ struct Run {
     origin: Arc<RunMetadata>,
     next: Offset,
     messages: std::vec::IntoIter<Message>,
+    /// When the first of its requests expires, if it has any.
+    expires_at: Option<Instant>,
 }
 
 impl std::fmt::Debug for Run {
@@ -124,14 +148,20 @@ pub(super) enum Work {
 impl Inbox {
     pub(super) fn new(
         prefetch: u32,
+        terms: ConsumerTerms,
         timeout: Duration,
         rpc: Option<(Arc<dyn Responder>, Arc<Cluster>)>,
     ) -> Inbox {
+        // With an ack timeout, revoked messages free prefetch capacity before the client learns of
+        // it, so the client cannot enforce the limit.
+        let unsettled_max = if terms.ack_timeout_ms > 0 { u32::MAX } else { prefetch };
         Inbox {
             prefetch,
+            terms,
             timeout,
             rpc,
-            state: Locked::default(),
+            state: Locked::new(State { unsettled_max, ..State::default() }),
+            expiry_suspected: Notify::new(),
             driver_wakeup: Notify::new(),
             settles_resolved: Notify::new(),
             changed: Notify::new(),

@@ -44,7 +44,11 @@ impl ConsumerHandler for Inbox {
 }
 
 impl ConsumerEndpoint for Inbox {
-    fn wait_all_settled(&self) -> BoxFuture<'_, ()> {
-        Box::pin(Inbox::wait_all_settled(self))
+    fn stop(&self) {
+        self.stop_with_client();
+    }
+
+    fn finish(&self) -> BoxFuture<'_, ()> {
+        Box::pin(Inbox::finish(self))
     }
 }

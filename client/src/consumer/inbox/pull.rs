@@ -20,7 +20,7 @@ use crate::link::{Answer, Link, LinkId};
 
 impl Inbox {
     /// Waits until `find` returns a value.
-    async fn wait_until<T>(&self, mut find: impl FnMut(&mut State) -> Option<T>) -> T {
+    pub(super) async fn wait_until<T>(&self, mut find: impl FnMut(&mut State) -> Option<T>) -> T {
         loop {
             let changed = self.changed.notified();
             tokio::pin!(changed);
@@ -168,17 +168,18 @@ impl Inbox {
         Some(frames.into_iter().map(|(ticket, messages)| (messages, settled(ticket))).collect())
     }
 
-    /// Handles messages that the broker revoked and requeued after their ack timeout.
+    /// Handles messages that the broker revoked after their ack timeout or a release.
     pub(crate) fn on_revoked(&self, link: LinkId, handle: ConsumerHandle, ranges: &[OffsetRange]) {
         let mut state = self.state.lock();
         if !state.is_attached(link, handle) {
             return;
         }
-        tracing::debug!(?ranges, "ack timeout expired, deliveries were requeued");
+        tracing::debug!(?ranges, "deliveries were taken back");
         state.held.on_revoked(ranges);
         state.settles.on_revoked(ranges);
         let arrived = std::mem::take(&mut state.arrived);
-        state.arrived = arrived.into_iter().flat_map(|run| run.without(ranges)).collect();
+        let revoked: Ranges = ranges.iter().copied().collect();
+        state.arrived = arrived.into_iter().flat_map(|run| run.without(&revoked)).collect();
         state.buffered = state.arrived.iter().map(|run| run.messages.len() as u64).sum();
     }
 }
@@ -219,18 +220,18 @@ impl State {
 
 impl Run {
     /// Returns the runs that remain after removing `ranges`.
-    fn without(self, ranges: &[OffsetRange]) -> Vec<Run> {
-        let Run { origin, next, messages } = self;
+    fn without(self, ranges: &Ranges) -> Vec<Run> {
+        let Run { origin, next, messages, expires_at } = self;
         let (mut runs, mut kept, mut first) = (Vec::new(), Vec::<Message>::new(), next);
         let mut keep = |kept: &mut Vec<Message>, first: Offset| {
             if !kept.is_empty() {
                 let (origin, messages) = (Arc::clone(&origin), std::mem::take(kept).into_iter());
-                runs.push(Run { origin, next: first, messages });
+                runs.push(Run { origin, next: first, messages, expires_at });
             }
         };
         for (at, message) in messages.enumerate() {
             let offset = next.plus(at as u64);
-            if ranges.iter().any(|range| range.first <= offset && offset < range.end) {
+            if ranges.intersect(single_offset(offset)).next().is_some() {
                 keep(&mut kept, first);
                 first = offset.plus(1);
             } else {

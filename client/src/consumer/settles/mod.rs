@@ -291,6 +291,16 @@ impl Settles {
         sent.copied().chain(unsent.flat_map(|frame| frame.ranges.iter()))
     }
 
+    /// The offsets with unconfirmed settles, including requeues.
+    pub(crate) fn unconfirmed(&self) -> impl Iterator<Item = OffsetRange> + '_ {
+        let sent = self.open.iter().flat_map(|open| match &open.progress {
+            Progress::Sent(_, ranges) => ranges.as_slice(),
+            Progress::Unsent | Progress::Resolved => &[],
+        });
+        let unsent = self.sealed.iter().chain(&self.filling);
+        sent.copied().chain(unsent.flat_map(|frame| frame.ranges.iter()))
+    }
+
     /// Applies a claim result to all pending settles. Held offsets are resent, settled ones are
     /// resolved, and the rest are redelivered.
     pub(crate) fn apply_claim_result(&mut self, verdict: &ClaimResult, wake: &mut Vec<Waker>) {

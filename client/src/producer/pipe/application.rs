@@ -5,65 +5,107 @@ use std::time::Instant;
 
 use bellwether_protocol::ids::Seq;
 
-use super::ProducerCore;
+use super::{ProducerCore, State};
 use crate::error::{FlushError, PublishError};
 use crate::message::Message;
+use crate::producer::failures::Sender;
 use crate::producer::outcome::schedules_unsupported;
-use crate::producer::window::{Address, Window};
+use crate::producer::window::{Address, SendCall, Window};
+use crate::runtime::TIME_SLICE;
+
+/// What became of a message that was offered to the window.
+#[derive(Debug, PartialEq, Eq)]
+pub(in crate::producer) enum Offer {
+    Accepted(Seq),
+    /// The window has no capacity.
+    Full,
+    /// Earlier messages still wait for the connection's writer, which the caller may be starving.
+    YieldFirst,
+}
 
 impl ProducerCore {
-    /// Adds a message to the window and returns its sequence number, or `None` if the window is
-    /// full.
-    pub(in crate::producer) fn try_send(
+    /// Adds a message to the window, if it can be added now.
+    pub(in crate::producer) fn offer(
         self: &Arc<Self>,
         address: &Address,
         message: &Message,
         is_retry: bool,
-    ) -> Option<Result<Seq, PublishError>> {
-        let (seq, link) = {
-            let mut state = self.state.lock();
-            if let Some(reason) = &state.closed {
-                return Some(Err(PublishError::Closed { reason: reason.clone() }));
-            }
-            if !state.window.has_capacity(message.size()) {
-                return None;
-            }
-            if message.schedule.is_some()
-                && state.attachment.as_ref().is_some_and(|to| !to.link.welcome().schedules)
-            {
-                return Some(Err(schedules_unsupported()));
-            }
-            let headers = message.headers.as_deref();
-            let (body, asks) = (&message.body, (message.properties, message.schedule));
-            state.window.set_retrying(is_retry);
-            let seq = state.window.push(address, headers, body, asks, Instant::now);
-            (seq, state.link_to_schedule())
-        };
+        (call, may_yield): (SendCall, bool),
+    ) -> Result<Offer, PublishError> {
+        let mut state = self.state.lock();
+        if let Some(reason) = &state.closed {
+            return Err(PublishError::Closed { reason: reason.clone() });
+        }
+        if !state.window.admits(address, message.size(), call.now) {
+            return Ok(Offer::Full);
+        }
+        if message.schedule.is_some()
+            && state.attachment.as_ref().is_some_and(|to| !to.link.welcome().schedules)
+        {
+            return Err(schedules_unsupported());
+        }
+        let is_overdue = |since| call.now.saturating_duration_since(since) >= TIME_SLICE;
+        if may_yield && state.window.open_since().is_some_and(is_overdue) {
+            return Ok(Offer::YieldFirst);
+        }
+        let headers = message.headers.as_deref();
+        let (body, asks) = (&message.body, (message.properties, message.schedule));
+        state.window.set_retrying(is_retry);
+        let seq = state.window.push(address, headers, body, asks, call);
+        if call.began < call.now && call.began + self.deadline < state.expiry_at {
+            self.earlier_deadline.notify_one();
+        }
+        let link = state.link_to_schedule();
+        drop(state);
         self.schedule_write(link);
-        Some(Ok(seq))
+        Ok(Offer::Accepted(seq))
     }
 
-    /// Waits for the next progress notification, unless `done` already holds or the producer is
-    /// closed.
-    pub(in crate::producer) async fn progress(&self, done: impl Fn(&Window) -> bool) {
+    /// Waits until the window may have capacity for a message of `bytes` bytes.
+    ///
+    /// # Errors
+    /// If the message's deadline has passed.
+    pub(in crate::producer) async fn wait_for_capacity(
+        &self,
+        address: &Address,
+        bytes: usize,
+        call: SendCall,
+    ) -> Result<(), PublishError> {
+        let expires_at = call.began + self.deadline;
+        let stalls_at = self.state.lock().window.stalls_at().filter(|at| *at > call.now);
+        let wake_at = stalls_at.map_or(expires_at, |at| at.min(expires_at));
+        let is_ready = |state: &mut State| {
+            state.closed.is_some() || state.window.admits(address, bytes, call.now)
+        };
+        // The caller offers the message again, whichever of the two ends first.
+        tokio::select! {
+            biased;
+            _ = self.wait_for_progress(is_ready) => {}
+            () = tokio::time::sleep_until(wake_at.into()) => {}
+        }
+        if Instant::now() < expires_at {
+            return Ok(());
+        }
+        let last = format!("the producer's window is full; {}", self.state.lock().stall_reason);
+        Err(PublishError::Unavailable { waited: self.deadline, last })
+    }
+
+    /// Returns `true` if `is_done` holds. Otherwise waits for the next progress notification.
+    async fn wait_for_progress(&self, is_done: impl FnOnce(&mut State) -> bool) -> bool {
         let progress = self.progress.notified();
         tokio::pin!(progress);
         // Register before checking, so that a confirm in between is not missed.
         progress.as_mut().enable();
         let _counted = {
             let mut state = self.state.lock();
-            if state.closed.is_some() || done(&state.window) {
-                return;
+            if is_done(&mut state) {
+                return true;
             }
             state.waiting += 1;
             Waiting { pipe: self }
         };
         progress.await;
-    }
-
-    /// Waits until the window may have capacity for a message of `bytes` bytes.
-    pub(in crate::producer) async fn wait_for_capacity(&self, bytes: usize) {
-        self.progress(|window| window.has_capacity(bytes)).await;
+        false
     }
 
     /// Cancels a message, so that it is neither sent nor resent.
@@ -74,33 +116,18 @@ impl ProducerCore {
         self.unlock_and_wake(state, wake);
     }
 
-    /// Waits until everything that was sent before this call is resolved.
-    pub(crate) async fn flushed(&self) -> Result<(), FlushError> {
-        let target = self.state.lock().window.next();
-        loop {
-            {
-                let mut state = self.state.lock();
-                if state.window.lowest() >= target {
-                    return state.window.take_failed().map_or(Ok(()), Err);
-                }
-            }
-            self.flush_progress(target).await;
-        }
+    /// Waits until everything that was sent before this call is resolved, and reports failures.
+    pub(in crate::producer) async fn flush(&self) -> Result<(), FlushError> {
+        let sender = Sender::current().await;
+        let failed_before = self.state.lock().window.failures.total();
+        self.resolved().await;
+        self.state.lock().window.failures.flush(sender, failed_before)
     }
 
-    async fn flush_progress(&self, target: u64) {
-        let progress = self.progress.notified();
-        tokio::pin!(progress);
-        progress.as_mut().enable();
-        let _counted = {
-            let mut state = self.state.lock();
-            if state.window.lowest() >= target {
-                return;
-            }
-            state.waiting += 1;
-            Waiting { pipe: self }
-        };
-        progress.await;
+    /// Waits until everything that was sent before this call is resolved.
+    pub(super) async fn resolved(&self) {
+        let target = self.state.lock().window.next();
+        while !self.wait_for_progress(|state| state.window.lowest() >= target).await {}
     }
 
     /// Stops accepting messages. Those in the window are still sent.

@@ -20,10 +20,11 @@ impl ProducerCore {
     pub(crate) fn on_confirmed(&self, ranges: &[SeqRange]) {
         let mut wake = Vec::new();
         let mut state = self.state.lock();
+        let lowest = state.window.lowest();
         for range in ranges {
             state.window.resolve(*range, &PublishOutcome::Confirmed, &mut wake);
         }
-        if !ranges.is_empty() {
+        if state.window.lowest() > lowest {
             state.progress_count += 1;
             NOT_ANSWERED.clone_into(&mut state.stall_reason);
         }
@@ -78,7 +79,10 @@ impl ProducerCore {
         match remedy {
             RetryAction::Fail => {}
             // Later messages may be in flight. If this one were resent after them, the queue would
-            // discard it as a duplicate. So pause, then resend everything in order.
+            // discard it as a duplicate. So everything is resent in order.
+            RetryAction::Resend if state.window.has_several_destinations() => {
+                state.set_flow(Flow::Retrying);
+            }
             RetryAction::Resend => state.set_flow(Flow::Paused),
             RetryAction::Reroute => {
                 state.window.route_changed(Instant::now());
@@ -129,7 +133,7 @@ impl FrameSource for ProducerCore {
             return false;
         };
         let start = out.len();
-        while attachment.flow == Flow::Open && out.len() - start < budget {
+        while attachment.flow.is_sending() && out.len() - start < budget {
             let Some(piece) = window.next_chunk(attachment.remaining_credit()) else {
                 *queued = false;
                 return false;
@@ -153,7 +157,7 @@ impl FrameSource for ProducerCore {
             })
             .encode(out);
         }
-        *queued = attachment.flow == Flow::Open;
+        *queued = attachment.flow.is_sending();
         *queued
     }
 }

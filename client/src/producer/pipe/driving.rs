@@ -1,7 +1,7 @@
 //! The driver side of a producer: attaching, resending and expiring messages.
 
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use bellwether_protocol::ids::{ProducerHandle, Seq};
 
@@ -20,7 +20,7 @@ impl ProducerCore {
             return Work::Finished;
         }
         match state.attachment.as_ref().map(|attachment| attachment.flow) {
-            Some(Flow::Paused | Flow::Draining) => Work::Resend,
+            Some(Flow::Retrying | Flow::Paused | Flow::Draining) => Work::Resend,
             Some(Flow::Over) => Work::Reattach,
             Some(Flow::Open) | None => Work::None,
         }
@@ -32,9 +32,15 @@ impl ProducerCore {
             let mut state = self.state.lock();
             let State { window, attachment, .. } = &mut *state;
             if let Some(attachment) = attachment
-                && matches!(attachment.flow, Flow::Paused | Flow::Draining)
+                && matches!(attachment.flow, Flow::Retrying | Flow::Paused | Flow::Draining)
             {
-                if attachment.flow == Flow::Draining && window.has_attempts_in_flight() {
+                let must_wait = match attachment.flow {
+                    // Rewinding earlier would never reach the messages behind a long backlog.
+                    Flow::Retrying => window.next_to_send() < attachment.resend_end,
+                    Flow::Draining => window.has_attempts_in_flight(),
+                    Flow::Open | Flow::Paused | Flow::Over => false,
+                };
+                if must_wait {
                     // The driver tries again after its backoff.
                     self.news.notify_one();
                 } else if window.lowest() > attachment.sent {
@@ -45,6 +51,7 @@ impl ProducerCore {
                     self.news.notify_one();
                 } else {
                     attachment.flow = Flow::Open;
+                    attachment.resend_end = window.next();
                     window.rewind();
                 }
             }
@@ -68,6 +75,7 @@ impl ProducerCore {
             granted: (0, 0),
             used: (0, 0),
             sent: 0,
+            resend_end: state.window.next(),
             withheld: None,
             flow: Flow::Open,
             approved: !self.mandatory,
@@ -125,14 +133,20 @@ impl ProducerCore {
     }
 
     /// Fails the messages past their deadline. Returns when to check again.
-    pub(in crate::producer) fn expire(&self, now: Instant, timeout: Duration) -> Instant {
+    pub(in crate::producer) fn expire(&self, now: Instant) -> Instant {
         let mut wake = Vec::new();
         let mut state = self.state.lock();
         let State { window, stall_reason, .. } = &mut *state;
-        window.expire(now, timeout, stall_reason, &mut wake);
-        let next = state.window.oldest().map_or(now + timeout, |oldest| oldest + timeout);
+        let next = window.expire(now, self.deadline, stall_reason, &mut wake);
+        let next = next.unwrap_or(now + self.deadline);
+        state.expiry_at = next;
         self.unlock_and_wake(state, wake);
         next
+    }
+
+    /// Waits for a message whose deadline is before the time that `expire` returned.
+    pub(in crate::producer) async fn wait_for_earlier_deadline(&self) {
+        self.earlier_deadline.notified().await;
     }
 
     /// Fails all unresolved messages and closes the producer.

@@ -10,11 +10,14 @@ mod tests;
 
 use std::sync::Arc;
 use std::task::Waker;
+use std::time::{Duration, Instant};
 
 use bellwether_protocol::client::Withheld;
 use bellwether_protocol::error::BrokerAddress;
 use bellwether_protocol::ids::{BrokerId, ProducerHandle};
 use tokio::sync::Notify;
+
+pub(super) use application::Offer;
 
 use super::window::{Credit, Window};
 use crate::link::{FrameSource, Lane, Link, LinkId};
@@ -39,11 +42,15 @@ pub(crate) struct ProducerCore {
     fail_fast: bool,
     /// Whether unroutable messages are refused.
     mandatory: bool,
+    /// How long after its `send` a message fails.
+    deadline: Duration,
     state: Locked<State>,
     /// Notified when window capacity is freed or a message is resolved.
     progress: Notify,
     /// Wakes the driver.
     news: Notify,
+    /// Notified when a message has a deadline before `State::expiry_at`.
+    earlier_deadline: Notify,
 }
 
 #[derive(Debug)]
@@ -54,9 +61,11 @@ struct State {
     queued: bool,
     /// The latest human-readable reason for a stall.
     stall_reason: String,
-    /// Counts confirms and missing-queue failures. Distinguishes a stall that has ended from one
-    /// whose messages merely expired.
+    /// Counts confirms of the oldest message, and missing-queue failures. Distinguishes a stall that
+    /// has ended from one whose messages merely expired or were passed.
     progress_count: u64,
+    /// When the driver next looks for expired messages.
+    expiry_at: Instant,
     /// Why the producer stopped accepting messages.
     closed: Option<String>,
     /// Senders and flushers that wait for progress.
@@ -85,6 +94,8 @@ struct Attachment {
     used: (u64, u64),
     /// The highest sequence number sent.
     sent: u64,
+    /// The sequence number at which the messages of the last rewind end.
+    resend_end: u64,
     /// Why the broker is withholding credit.
     withheld: Option<Withheld>,
     flow: Flow,
@@ -98,6 +109,9 @@ struct Attachment {
 enum Flow {
     /// Messages are being sent.
     Open,
+    /// As `Paused`, but sending goes on for the sake of other destinations. The broker refuses the
+    /// later messages for the affected queues, as it does those that were in transit.
+    Retrying,
     /// A transient error occurred. After a delay, all unresolved messages are resent in order.
     Paused,
     /// As `Paused`, but the resend also waits for all responses. The bindings have changed, so
@@ -105,6 +119,12 @@ enum Flow {
     Draining,
     /// The producer must reattach.
     Over,
+}
+
+impl Flow {
+    fn is_sending(self) -> bool {
+        self <= Flow::Retrying
+    }
 }
 
 impl Attachment {
@@ -155,13 +175,19 @@ pub(super) enum Work {
 }
 
 impl ProducerCore {
-    pub(super) fn new(window: Window, fail_fast: bool, mandatory: bool) -> ProducerCore {
+    pub(super) fn new(
+        window: Window,
+        deadline: Duration,
+        fail_fast: bool,
+        mandatory: bool,
+    ) -> ProducerCore {
         let state = State {
             window,
             attachment: None,
             queued: false,
             stall_reason: NO_BROKER_REACHED.to_owned(),
             progress_count: 0,
+            expiry_at: Instant::now(),
             closed: None,
             waiting: 0,
             forgotten: false,
@@ -170,6 +196,8 @@ impl ProducerCore {
         ProducerCore {
             fail_fast,
             mandatory,
+            deadline,
+            earlier_deadline: Notify::new(),
             state: Locked::new(state),
             progress: Notify::new(),
             news: Notify::new(),
@@ -182,7 +210,7 @@ impl ProducerCore {
         (!state.window.is_empty()).then(|| state.stall_reason.clone())
     }
 
-    /// The number of confirms and missing-queue failures so far.
+    /// See `State::progress_count`.
     pub(super) fn progress_count(&self) -> u64 {
         self.state.lock().progress_count
     }
@@ -218,7 +246,7 @@ impl State {
     fn link_to_schedule(&mut self) -> Option<Arc<Link>> {
         let attachment = self.attachment.as_ref()?;
         let left = attachment.remaining_credit();
-        let open = attachment.flow == Flow::Open
+        let open = attachment.flow.is_sending()
             && attachment.approved
             && left.messages > 0
             && left.bytes > 0;

@@ -51,7 +51,11 @@ impl ProducerEndpoint for ProducerCore {
         ProducerCore::close(self, reason);
     }
 
-    fn flushed(&self) -> BoxFuture<'_, Result<(), FlushError>> {
-        Box::pin(ProducerCore::flushed(self))
+    fn resolved(&self) -> BoxFuture<'_, ()> {
+        Box::pin(ProducerCore::resolved(self))
+    }
+
+    fn take_unseen(&self) -> Option<FlushError> {
+        self.with_window(|window| window.failures.take_unseen())
     }
 }

@@ -48,6 +48,8 @@ pub struct FakeBroker {
 pub struct Session {
     /// The history in the latest consumer attach.
     pub history: Option<ConsumerHistory>,
+    /// Unless this is set, releases are refused as an older broker would, and are not returned.
+    pub knows_releases: bool,
     framed: Framed<TcpStream, FrameCodec<ClientFrame>>,
     broker: BrokerAddress,
 }
@@ -107,6 +109,7 @@ impl FakeBroker {
         stream.set_nodelay(true).unwrap();
         Session {
             history: None,
+            knows_releases: false,
             framed: Framed::new(stream, FrameCodec::new(Limits::CLIENT)),
             broker: self.address(),
         }
@@ -150,6 +153,14 @@ impl Session {
             loop {
                 match self.framed.next().await {
                     Some(Ok(ClientFrame::Heartbeat)) => {}
+                    Some(Ok(ClientFrame::Request { id, request: Request::Release(_) }))
+                        if !self.knows_releases =>
+                    {
+                        let error =
+                            ErrorBody::not_done(ErrorCode::MalformedFrame, "unknown request");
+                        // The client may have closed the connection after its last frames.
+                        drop(self.framed.send(BrokerFrame::Failure { id, error }).await);
+                    }
                     Some(Ok(frame)) => return Some(self.without_history(frame)),
                     Some(Err(_)) | None => return None,
                 }
@@ -379,6 +390,16 @@ impl Session {
         }
     }
 
+    /// Answers the detach of a closing consumer, and returns its handle.
+    pub async fn detach(&mut self) -> ConsumerHandle {
+        let (id, request) = self.request().await;
+        let Request::DetachConsumer { consumer } = request else {
+            panic!("a detach was expected, not {request:?}")
+        };
+        self.respond(id, Response::Done).await;
+        consumer
+    }
+
     pub async fn settled(&mut self, consumer: ConsumerHandle, up_to: u64) {
         self.send(BrokerFrame::Settled { consumer, up_to }).await;
     }
@@ -423,4 +444,29 @@ pub fn numbers(publishes: &[Publish]) -> Vec<(u64, u32, bool)> {
         .iter()
         .map(|publish| (publish.first.0, publish.messages.count(), publish.resent))
         .collect()
+}
+
+/// Connects a client to `broker`.
+pub async fn connected(broker: &FakeBroker, builder: ClientBuilder) -> (Client, Session) {
+    let connecting = builder.connect([broker.socket().to_string()]);
+    let (client, session) = tokio::join!(connecting, broker.accept());
+    (client.unwrap(), session)
+}
+
+/// Starts a producer with unlimited credit.
+pub async fn producing(
+    session: &mut Session,
+    builder: bellwether_client::ProducerBuilder,
+) -> (bellwether_client::Producer, ProducerHandle) {
+    let (producer, (handle, ..)) = tokio::join!(builder.start(), session.attach_producer());
+    (producer.unwrap(), handle)
+}
+
+/// Starts a consumer in epoch 1.
+pub async fn consuming(
+    session: &mut Session,
+    builder: bellwether_client::ConsumerBuilder,
+) -> (bellwether_client::Consumer, ConsumerHandle) {
+    let (consumer, handle) = tokio::join!(builder.start(), session.attach_consumer(1));
+    (consumer.unwrap(), handle)
 }

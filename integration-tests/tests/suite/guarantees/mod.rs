@@ -5,6 +5,7 @@ mod backups;
 mod bad_input;
 mod chaos_attach;
 mod cli;
+mod client_api;
 mod consumer_selection;
 mod corruption;
 mod dead_letters;

@@ -497,6 +497,14 @@ fn requests() -> Vec<(&'static str, Request)> {
                 ranges: vec![OffsetRange::new(Offset(10), Offset(20))],
             }),
         ),
+        (
+            "Release",
+            Request::Release(bellwether_protocol::client::Release {
+                consumer: ConsumerHandle(3),
+                prefetch: 8,
+                keep: Some(vec![OffsetRange::new(Offset(10), Offset(20))]),
+            }),
+        ),
         ("DetachConsumer", Request::DetachConsumer { consumer: ConsumerHandle(1) }),
         ("Plan", Request::Plan),
         ("Stuck", Request::Stuck { suppose: Some((BrokerId(2), Drain::Copies)), limit: 5 }),

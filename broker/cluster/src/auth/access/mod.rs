@@ -302,6 +302,7 @@ impl Rights {
             | Request::DetachProducer { .. }
             | Request::Pull { .. }
             | Request::Extend(_)
+            | Request::Release(_)
             | Request::Take { .. }
             | Request::DetachConsumer { .. } => Ok(()),
         }

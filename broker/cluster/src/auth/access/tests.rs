@@ -165,6 +165,7 @@ fn needs(request: &Request) -> Needs {
         | Request::DetachProducer { .. }
         | Request::Pull { .. }
         | Request::Extend(_)
+        | Request::Release(_)
         | Request::Take { .. }
         | Request::DetachConsumer { .. } => Nothing,
     }

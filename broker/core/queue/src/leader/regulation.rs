@@ -109,12 +109,27 @@ impl Queue {
 
     /// Like [`Queue::recall`], for all that a consumer holds except the ascending `delivered`.
     pub fn recall_except(&mut self, key: u64, delivered: &[OffsetRange]) {
-        let consumer = self.serving.as_ref().and_then(|serving| serving.consumers().get(key));
-        let Some(mut unsent) = consumer.map(|consumer| consumer.held().clone()) else { return };
-        for range in delivered {
-            unsent.remove(*range);
+        self.recall(key, &self.held_except(key, delivered));
+    }
+
+    /// Like [`Queue::recall_in_order`], for all that a consumer holds except `keep`. Returns the
+    /// recalled messages. They were sent, so their ack timers end.
+    pub fn recall_unseen(&mut self, key: u64, keep: &[OffsetRange]) -> Vec<OffsetRange> {
+        let unseen = self.held_except(key, keep);
+        if let Some(serving) = &mut self.serving {
+            serving.ack_timeouts.cancel(key, &unseen);
         }
-        self.recall(key, &unsent.iter().collect::<Vec<_>>());
+        self.recall_in_order(key, &unseen);
+        unseen
+    }
+
+    fn held_except(&self, key: u64, ranges: &[OffsetRange]) -> Vec<OffsetRange> {
+        let consumer = self.serving.as_ref().and_then(|serving| serving.consumers().get(key));
+        let mut others = consumer.map(|consumer| consumer.held().clone()).unwrap_or_default();
+        for range in ranges {
+            others.remove(*range);
+        }
+        others.iter().collect()
     }
 
     /// Like [`Queue::recall`], for a consumer's latest messages. Those that another consumer's

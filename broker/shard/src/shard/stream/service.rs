@@ -162,6 +162,7 @@ impl Service for Stream {
             Request::Attach(..)
             | Request::Pull { .. }
             | Request::Extend(_)
+            | Request::Release(_)
             | Request::Take(_)
             | Request::TransferFinished(_) => request.refuse(|| {
                 unsupported(

@@ -5,7 +5,9 @@ use bellwether_protocol::ids::{ConsumerHandle, Offset, OffsetRange};
 use bellwether_protocol::message::MessageBlock;
 use bytes::Bytes;
 
-use super::super::input::{ConsumerExtend, ConsumerSettle, ConsumerTake, DeletePermit};
+use super::super::input::{
+    ConsumerExtend, ConsumerRelease, ConsumerSettle, ConsumerTake, DeletePermit,
+};
 use super::isolation::OutcomeRecorder;
 use super::*;
 use crate::shard::work_queue::message_move::MOVE_BYTES_MAX;
@@ -153,6 +155,16 @@ impl World {
         answered.try_recv().unwrap().map_err(|error| error.code)
     }
 
+    fn releases(&mut self, prefetch: u32, keep: Option<(u64, u64)>) {
+        let keep = keep.map(|(first, end)| vec![OffsetRange::new(Offset(first), Offset(end))]);
+        let (reply, mut answered) = oneshot::channel();
+        let consumer = ConsumerKey(1);
+        let release = ConsumerRelease { queue: QUEUE, consumer, prefetch, keep, reply };
+        self.shard.handle_input(ShardInput::Release(release));
+        self.shard.end_turn();
+        answered.try_recv().unwrap().unwrap();
+    }
+
     pub(super) fn settles(&mut self, number: u64, settlement: Settlement, messages: (u64, u64)) {
         self.shard.handle_input(ShardInput::Settle(vec![settle(number, settlement, messages)]));
         self.shard.end_turn();
@@ -227,6 +239,31 @@ async fn waiting_pull_is_checked_only_when_it_is_assigned_messages() {
         (consumer.sent(), looked_at(&world)),
         (vec![ConsumerEvent::Given(1, 2), ConsumerEvent::Pulled(1)], 0)
     );
+}
+
+/// The kept message stays with its consumer (G6), and the others return in order (G5).
+#[tokio::test]
+async fn release_returns_unseen_messages_without_a_record_or_an_ack_timer() {
+    use ConsumerEvent::{Given, Revoked, Settled};
+
+    let mut world = World::with_messages(3).await;
+    let consumer =
+        world.attaches_with(ConsumerTerms { ack_timeout_ms: 5_000, ..ConsumerTerms::default() });
+    assert_eq!(consumer.sent(), [Given(1, 2), Given(2, 3), Given(3, 4)]);
+    let log_end = world.shard.context.logs.end(QUEUE);
+    world.releases(0, Some((1, 2)));
+    assert_eq!(consumer.sent(), [Revoked(2, 4)]);
+    assert_eq!(world.shard.context.logs.end(QUEUE), log_end);
+
+    // This ack crossed the release.
+    let ack = ConsumerSettle { revocations_seen: Some(0), ..settle(1, Settlement::Ack, (1, 2)) };
+    world.shard.handle_input(ShardInput::Settle(vec![ack]));
+    world.shard.end_turn();
+    world.until(|_| consumer.has_received(&Settled(1))).await;
+    assert_eq!(consumer.sent(), [Settled(1)]);
+    assert_eq!(world.shard.queues[&QUEUE].log().machine().next_ack_deadline(), None);
+    world.releases(1, None);
+    assert_eq!(consumer.sent(), [Given(2, 3)]);
 }
 
 /// The queue is otherwise idle, so a timer alone must trigger the revocation.

@@ -113,6 +113,7 @@ impl FollowerReads {
             | Request::Counts { .. }
             | Request::Pull { .. }
             | Request::Extend(_)
+            | Request::Release(_)
             | Request::Take(_)
             | Request::TransferFinished(_)
             | Request::Purge(_)

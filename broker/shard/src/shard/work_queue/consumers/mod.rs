@@ -8,6 +8,7 @@ mod deliver;
 mod drain;
 mod links;
 mod pull;
+mod release;
 mod revocations;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -48,6 +48,7 @@ impl WorkQueue {
                 self.pull(log, ctx, consumer, messages, waits);
             }
             Request::Extend(extend) => self.consumers.extend(log, ctx, extend),
+            Request::Release(release) => self.consumers.release_unseen(log, ctx, release),
             Request::Take(take) => self.consumers.take_by_offset(log, ctx, take),
             Request::Drained(consumer) => self.consumers.on_outbox_drained(log, ctx, consumer)?,
             Request::TransferFinished(result) => {

@@ -1,0 +1,248 @@
+//! A producer's failed messages, until they are reported. A receipt reports its own message. A flush
+//! reports the failures of its sender, and those that no flush has reported. Closing the client
+//! reports those that nothing else has.
+
+use std::collections::{HashMap, HashSet};
+use std::future::poll_fn;
+use std::sync::Arc;
+use std::task::Poll;
+
+use tokio::task;
+
+use crate::error::{FlushError, PublishError};
+
+/// The most senders whose failures await their next flush. Many tasks never flush.
+const SCOPES_MAX: usize = 32_768;
+
+/// Who sends or flushes. The handlers of a worker, and the futures of a `buffer_unordered`, share
+/// one task, but each is polled with a waker of its own.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+pub(crate) struct Sender {
+    /// `None` in `block_on`.
+    task: Option<task::Id>,
+    waker: usize,
+}
+
+impl Sender {
+    /// The caller. Never waits.
+    pub(crate) async fn current() -> Sender {
+        let waker = poll_fn(|context| Poll::Ready(context.waker().data().addr())).await;
+        Sender { task: task::try_id(), waker }
+    }
+}
+
+/// A set of senders. The next flush by any of them reports the failures of them all.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+enum Scope {
+    Producer,
+    Task(Option<task::Id>),
+    Future(Sender),
+}
+
+impl Scope {
+    fn all_of(sender: Sender) -> [Scope; 3] {
+        [Scope::Producer, Scope::Task(sender.task), Scope::Future(sender)]
+    }
+}
+
+#[derive(Debug)]
+struct Count {
+    failed: u64,
+    first: Arc<PublishError>,
+}
+
+impl From<Count> for FlushError {
+    fn from(count: Count) -> FlushError {
+        FlushError { failed: count.failed, first: Arc::unwrap_or_clone(count.first) }
+    }
+}
+
+/// Stands for the scopes that were dropped at [`SCOPES_MAX`]. Every sender that may have been among
+/// them fails one flush.
+#[derive(Debug)]
+struct Overflow {
+    newest_task: Option<task::Id>,
+    error: Arc<PublishError>,
+    reported_to: HashSet<Sender>,
+}
+
+#[derive(Debug, Default)]
+pub(super) struct Failures {
+    /// How many messages have failed, and the latest error.
+    total: u64,
+    latest: Option<Arc<PublishError>>,
+    /// How many flushes have completed.
+    flushes: u64,
+    /// By sequence number, the failures whose receipts are held, each with `flushes` at its time.
+    of_receipts: HashMap<u64, (Arc<PublishError>, u64)>,
+    unflushed: HashMap<Scope, Count>,
+    overflow: Option<Overflow>,
+    /// The failures since the last flush whose receipts were dropped unread.
+    unseen: Option<Count>,
+}
+
+impl Failures {
+    pub fn record(&mut self, seq: u64, sender: Sender, has_receipt: bool, error: PublishError) {
+        let error = Arc::new(error);
+        self.total += 1;
+        if self.unflushed.len() >= SCOPES_MAX {
+            self.drop_scopes(&error);
+        }
+        for scope in Scope::all_of(sender) {
+            let none_yet = || Count { failed: 0, first: Arc::clone(&error) };
+            self.unflushed.entry(scope).or_insert_with(none_yet).failed += 1;
+        }
+        self.latest = Some(Arc::clone(&error));
+        if has_receipt {
+            self.of_receipts.insert(seq, (error, self.flushes));
+        } else {
+            self.add_unseen(error);
+        }
+    }
+
+    /// Takes the error of a receipt.
+    pub fn take(&mut self, seq: u64) -> Option<PublishError> {
+        if self.of_receipts.is_empty() {
+            return None;
+        }
+        self.of_receipts.remove(&seq).map(|(error, _)| Arc::unwrap_or_clone(error))
+    }
+
+    pub fn receipt_dropped(&mut self, seq: u64) {
+        if let Some((error, flushes)) = self.of_receipts.remove(&seq)
+            && flushes == self.flushes
+        {
+            self.add_unseen(error);
+        }
+    }
+
+    /// How many messages have failed so far.
+    pub fn total(&self) -> u64 {
+        self.total
+    }
+
+    /// Completes a flush that began when `total_before` messages had failed. Flushes that wait
+    /// together, as in `join!`, may have one sender, and each reports what failed meanwhile.
+    pub fn flush(&mut self, sender: Sender, total_before: u64) -> Result<(), FlushError> {
+        self.flushes += 1;
+        self.unseen = None;
+        let recorded = Scope::all_of(sender).map(|scope| self.unflushed.remove(&scope));
+        let failed = self.total - total_before;
+        let meanwhile = self.latest.clone().filter(|_| failed > 0);
+        let meanwhile = meanwhile.map(|first| Count { failed, first });
+        let dropped = self.overflow.as_mut().and_then(|overflow| overflow.report_to(sender));
+        // Of equal counts the last wins, which is that of the narrowest scope.
+        let counts = [dropped, meanwhile].into_iter().chain(recorded).flatten();
+        counts.max_by_key(|count| count.failed).map_or(Ok(()), |count| Err(count.into()))
+    }
+
+    /// The failures that neither a receipt nor a flush has reported.
+    pub fn take_unseen(&mut self) -> Option<FlushError> {
+        let unread = self.of_receipts.iter().filter(|(_, (_, flushes))| *flushes == self.flushes);
+        let mut unread: Vec<_> =
+            unread.map(|(seq, (error, _))| (*seq, Arc::clone(error))).collect();
+        unread.sort_unstable_by_key(|(seq, _)| *seq);
+        for (_, error) in unread {
+            self.add_unseen(error);
+        }
+        self.flushes += 1;
+        self.unseen.take().map(FlushError::from)
+    }
+
+    #[cfg(test)]
+    pub fn has_receipts(&self) -> bool {
+        !self.of_receipts.is_empty()
+    }
+
+    fn add_unseen(&mut self, error: Arc<PublishError>) {
+        self.unseen.get_or_insert(Count { failed: 0, first: error }).failed += 1;
+    }
+
+    fn drop_scopes(&mut self, error: &Arc<PublishError>) {
+        let mut newest_task = self.overflow.take().and_then(|overflow| overflow.newest_task);
+        self.unflushed.retain(|scope, _| match scope {
+            Scope::Producer => true,
+            Scope::Task(task) | Scope::Future(Sender { task, .. }) => {
+                newest_task = newest_task.max(*task);
+                false
+            }
+        });
+        let (error, reported_to) = (Arc::clone(error), HashSet::new());
+        self.overflow = Some(Overflow { newest_task, error, reported_to });
+    }
+}
+
+impl Overflow {
+    fn report_to(&mut self, sender: Sender) -> Option<Count> {
+        if self.reported_to.len() >= SCOPES_MAX {
+            self.reported_to.clear();
+        }
+        let may_have_failed = sender.task <= self.newest_task && self.reported_to.insert(sender);
+        may_have_failed.then(|| Count { failed: 1, first: Arc::clone(&self.error) })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn error() -> PublishError {
+        PublishError::NoSuchQueue { message: "no queue orders".to_owned() }
+    }
+
+    async fn new_task() -> Sender {
+        tokio::spawn(Sender::current()).await.unwrap()
+    }
+
+    fn flush(failures: &mut Failures, sender: Sender) -> Option<u64> {
+        failures.flush(sender, failures.total()).err().map(|error| error.failed)
+    }
+
+    #[tokio::test]
+    async fn each_sender_fails_one_flush_even_if_another_has_flushed_first() {
+        let (one, other, bystander) = (new_task().await, new_task().await, new_task().await);
+        let sibling = Sender { waker: other.waker + 1, ..other };
+        let mut failures = Failures::default();
+        for (seq, sender) in (1..).zip([one, other, sibling]) {
+            failures.record(seq, sender, false, error());
+        }
+        let flushes = [one, bystander, other, sibling, one, other, sibling];
+        let reported = flushes.map(|sender| flush(&mut failures, sender));
+        assert_eq!(reported, [Some(3), None, Some(2), Some(1), None, None, None]);
+    }
+
+    #[tokio::test]
+    async fn no_sender_is_told_of_success_when_there_are_too_many_to_remember() {
+        let mut failures = Failures::default();
+        let mut senders = Vec::new();
+        for seq in 0..SCOPES_MAX as u64 {
+            let sender = new_task().await;
+            failures.record(seq, sender, false, error());
+            senders.push(sender);
+        }
+        assert!(failures.unflushed.len() <= SCOPES_MAX + 2);
+        for sender in senders {
+            assert!(flush(&mut failures, sender).is_some());
+            assert_eq!(flush(&mut failures, sender), None);
+        }
+        assert_eq!(flush(&mut failures, new_task().await), None);
+    }
+
+    #[test]
+    fn a_failure_is_unseen_until_its_receipt_or_a_flush_reports_it() {
+        let (mut failures, sender) = (Failures::default(), Sender::default());
+        let (flushed, read, dropped, held, without_receipt) = (1, 2, 3, 4, 5);
+        failures.record(flushed, sender, true, error());
+        flush(&mut failures, sender);
+        failures.receipt_dropped(flushed);
+        for seq in [read, dropped, held] {
+            failures.record(seq, sender, true, error());
+        }
+        failures.record(without_receipt, sender, false, error());
+        assert_eq!(failures.take(read), Some(error()));
+        failures.receipt_dropped(dropped);
+        assert_eq!(failures.take_unseen().map(|unseen| unseen.failed), Some(3));
+        assert_eq!(failures.take_unseen(), None);
+        assert_eq!(failures.take(held), Some(error()));
+    }
+}

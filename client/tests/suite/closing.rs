@@ -1,0 +1,54 @@
+//! What `Client::close` reports, and how long it takes.
+
+use std::time::Duration;
+
+use bellwether_client::PublishError;
+use bellwether_protocol::error::{ErrorBody, ErrorCode};
+use futures::future::join_all;
+
+use crate::support::{brokers, client_builder, connected, consuming, producing, soon};
+
+fn no_queue() -> ErrorBody {
+    ErrorBody::not_done(ErrorCode::NoSuchQueue, "no queue orders")
+}
+
+#[tokio::test]
+async fn close_reports_only_the_failures_that_nobody_has_seen() {
+    let [broker] = brokers().await;
+    let (client, mut session) = connected(&broker, client_builder()).await;
+    let (dropped, handle) = producing(&mut session, client.producer()).await;
+    let seen = dropped.send("seen").await.unwrap();
+    drop(dropped.send("unseen").await.unwrap());
+    drop(dropped);
+    session.publishes(2).await;
+    session.fail_publish(handle, 1, 2, no_queue()).await;
+    soon("the failure", seen).await.unwrap_err();
+
+    let (flushed, handle) = producing(&mut session, client.producer()).await;
+    drop(flushed.send("flushed").await.unwrap());
+    session.publishes(1).await;
+    session.fail_publish(handle, 1, 1, no_queue()).await;
+    soon("the flush", flushed.flush()).await.unwrap_err();
+
+    let error = soon("the close", client.close()).await.unwrap_err();
+    assert_eq!(error.failed, 1);
+    assert!(matches!(error.first, PublishError::NoSuchQueue { .. }), "{error}");
+}
+
+/// One deadline for each consumer would exceed the limit of `soon`.
+#[tokio::test]
+async fn close_takes_one_deadline_however_many_consumers_wait() {
+    let [broker] = brokers().await;
+    let builder = client_builder().deadline(Duration::from_secs(2));
+    let (client, mut session) = connected(&broker, builder).await;
+    let mut consumers = Vec::new();
+    for _ in 0..15 {
+        let (consumer, handle) = consuming(&mut session, client.consumer("orders")).await;
+        session.deliver(handle, 1, 100, &["job"]).await;
+        consumers.push(consumer);
+    }
+    let deliveries = join_all(consumers.iter_mut().map(|consumer| consumer.next())).await;
+    let acks: Vec<_> = deliveries.into_iter().map(|next| next.unwrap().unwrap().ack()).collect();
+    soon("the close", client.close()).await.unwrap();
+    assert!(soon("the acks", join_all(acks)).await.iter().all(Result::is_err));
+}
