@@ -19,8 +19,8 @@ if ! command -v cargo >/dev/null; then
     exit 1
 fi
 
-# Release 0.1.5.
-previous_release=1e4c5d68
+# Release 0.1.6.
+previous_release=65d90716
 # The latest release whose metadata format is older than the present one.
 older_format_release=575a0a27
 

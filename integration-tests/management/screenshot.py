@@ -14,7 +14,7 @@ from browser import ENTER, Browser
 from harness import Cluster, binary, stop
 
 OUTPUT = Path(__file__).resolve().parents[2] / "docs/images/web-ui.png"
-WIDTH, HEIGHT = 1400, 816
+WIDTH, HEIGHT = 1400, 1060
 # Three phases fill the charts, which cover one minute.
 PHASE_SECONDS = 22
 MESSAGES_PER_SECOND = {"orders": 400, "payments": 150, "emails": 80, "events": 20}
@@ -67,7 +67,7 @@ def capture_overview(browser: Browser, url: str) -> bytes:
     browser.open(url)
     browser.fill(username="guest", password="guest" + ENTER)
     browser.click("1 min")
-    browser.see("td", STREAM)
+    browser.see("td", "payments")
     if problems := browser.problems():
         raise RuntimeError(f"the page logged errors: {problems}")
     return base64.b64decode(browser.devtools("Page.captureScreenshot")["data"])
