@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Looks for new failures for as long as told: simulated histories for a third of the time, crashes of the journal, random topologies, then chaos against real
+# Looks for new failures for as long as told: simulated histories for a third of the time, crashes of the journal, random topologies, ageing, then chaos against real
 # processes, each run with a new seed, which is printed. Ends at the first violation, with the evidence kept.
 #
 #   ./soak.sh 60                     an hour
@@ -35,6 +35,9 @@ JOURNAL_SEEDS="$from..$((from + 200))" cargo test --quiet -p bellwether-journal 
 echo "==> Random topologies from seed $seed on"
 cargo build --quiet --release -p bellwether-cli
 integration-tests/management/run.sh --topologies --seed "$seed" --minutes $((minutes / 6))
+
+echo "==> Ageing: quiet traffic, then churn"
+integration-tests/management/run.sh --ageing --quiet-minutes $((minutes / 6)) --churn-rounds $((minutes + 12))
 
 runs=0
 while [ $SECONDS -lt $until ]; do

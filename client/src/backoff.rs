@@ -42,7 +42,7 @@ impl Backoff {
     }
 }
 
-/// The pause after a refused login. Brokers throttle an address that retries faster.
+/// The first pause after a refused login. It doubles, because brokers throttle an address with many.
 const LOGIN_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Retries the login of a running producer, consumer or reader. It has worked before, so a refusal
@@ -62,7 +62,7 @@ impl LoginRetries {
         let refused_for = self.refused_since.get_or_insert_with(Instant::now).elapsed();
         let left = deadline.checked_sub(refused_for)?;
         tracing::warn!(reason = error.message, "login refused, retrying");
-        Some(left.min(LOGIN_RETRY_DELAY))
+        Some(left.min(refused_for.max(LOGIN_RETRY_DELAY)))
     }
 }
 

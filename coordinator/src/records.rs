@@ -324,6 +324,8 @@ pub struct QueueDefinition {
     /// Its deduplication arguments have an effect. Releases up to 0.1.4 stored and ignored them, and
     /// an upgrade must not start to drop messages.
     pub reads_deduplication: bool,
+    /// The stores that were offline when the queue was declared. Older versions omit this.
+    pub absent_stores: Vec<AbsentStore>,
     /// An operator's pin or number of replicas. See [`QueueDefinition::replication`].
     pub placement: Option<Box<OperatorPlacement>>,
     /// Never stored. Each broker derives it from the declaration and the policy.
@@ -579,6 +581,15 @@ pub struct TombstoneRecord {
     /// case any store may.
     pub stores: Option<Vec<HoldingStore>>,
     pub unknown: UnknownFields,
+}
+
+/// A store whose broker was not registered at some moment. Every registration rewrites the broker's
+/// [`StoreRecord`], so while that has this version, the broker has not been back.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct AbsentStore {
+    pub broker: BrokerId,
+    pub store: StoreId,
+    pub version: crate::coordinator::Version,
 }
 
 /// A store that may hold a replica of a deleted queue.

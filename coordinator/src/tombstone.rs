@@ -4,9 +4,9 @@
 //! A queue's local data is removed only because of a tombstone, never because of "not found"
 //! (guarantee G8). A tombstone may therefore be deleted only when no store can return with a
 //! replica. It lists every store in the cluster, since a replica may remain wherever the queue once
-//! was, and each store acknowledges for itself. The one exception is a broker that an operator
-//! retired. If a broker runs with a new store, the old entry is not dropped: the new store takes it
-//! over.
+//! was, and each store acknowledges for itself. The exceptions are a broker that an operator
+//! retired, and one that has been offline since before the queue was declared. If a broker runs with
+//! a new store, the old entry is not dropped: the new store takes it over.
 
 mod replaced;
 

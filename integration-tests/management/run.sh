@@ -1,7 +1,8 @@
 #!/usr/bin/env bash
 # Runs the tests of the HTTP API and the web UI against $BELLWETHER_BIN (default: the release
 # build). Arguments go to unittest: a module such as test_sessions, or -k PATTERN.
-# `--topologies --minutes 10` checks random topologies with new seeds instead.
+# `--topologies --minutes 10` checks random topologies with new seeds instead, and `--ageing`
+# looks for resources that keep rising.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 
@@ -40,6 +41,7 @@ if [ "$(cat "$NODE_PATH/versions" 2>/dev/null)" != "${clients[*]}" ]; then
 fi
 
 [ "${1:-}" != --topologies ] || exec python3 -m topologies "${@:2}"
+[ "${1:-}" != --ageing ] || exec python3 -m ageing "${@:2}"
 [ $# -eq 0 ] || exec python3 -m unittest "$@"
 
 # Prints a module's output in one piece, so that concurrent modules do not mix their lines.

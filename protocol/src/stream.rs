@@ -37,8 +37,13 @@ pub const UNKNOWN_FILTER_VALUE: &str = "\0unknown";
 /// Maximum values in a filter.
 pub const FILTER_VALUES_MAX: usize = 256;
 
-/// Maximum cursors of a stream.
+/// The most offsets in one request, and the cursors that a stream accepts even while its broker is
+/// short of memory.
 pub const CURSORS_MAX: usize = 1_000;
+
+/// The most cursors of one stream. None is ever forgotten, because its reader would then skip
+/// messages, so this lasts for years of readers that each take a new name.
+pub const STREAM_CURSORS_MAX: usize = 50_000;
 
 /// Maximum epochs in a [`Lineage`].
 const LINEAGE_EPOCHS_MAX: usize = 8;

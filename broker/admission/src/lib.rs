@@ -156,6 +156,11 @@ impl Admission {
         self.access.replace(user);
     }
 
+    /// Frees the cache of permitted addresses if it has grown large.
+    pub fn shrink(&mut self) {
+        self.access.shrink();
+    }
+
     /// The admission for a will after the login has ended for `reason`, if any rights remain.
     #[must_use]
     pub fn after_logout(&self, users: &Users, reason: &str) -> Option<Admission> {

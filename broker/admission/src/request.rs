@@ -215,9 +215,9 @@ fn effect(request: &Request) -> Effect<'_> {
         Request::Backup(request) => Effect::UseQueue("back up", &request.queue),
         Request::Backlog(request) => match request {
             // These describe the queue, as its statistics do.
-            BacklogRequest::DescribeGroups { .. } | BacklogRequest::DescribeStream { .. } => {
-                Effect::Other
-            }
+            BacklogRequest::DescribeGroups { .. }
+            | BacklogRequest::DescribeStream { .. }
+            | BacklogRequest::DescribeCursors { .. } => Effect::Other,
             BacklogRequest::ListScheduled { .. }
             | BacklogRequest::ChangeScheduled { .. }
             | BacklogRequest::RemoveMessages { .. }

@@ -217,6 +217,8 @@ pub struct Storage {
     /// Read rate limit of the background scrub; 0 disables scrubbing. Raise it for large disks, or
     /// lower it for busy ones. Default: 8 MiB.
     pub scrub_bytes_per_second: u64,
+    /// The time over which the scrub spreads one pass. Default: one day.
+    pub scrub_period: Duration,
 }
 
 impl Default for Storage {
@@ -229,6 +231,7 @@ impl Default for Storage {
             disk_free_min: 256 * MIB,
             snapshot_bytes_per_second: 64 * MIB,
             scrub_bytes_per_second: 8 * MIB,
+            scrub_period: Duration::from_secs(24 * 3600),
         }
     }
 }
@@ -451,6 +454,8 @@ impl BrokerConfig {
             64 * KIB,
             1024 * 1024 * MIB,
         )?;
+        let (shortest, longest) = (Duration::from_secs(1), Duration::from_secs(365 * 24 * 3600));
+        check_duration("scrub-period", storage.scrub_period, shortest, longest)?;
         match storage.scrub_bytes_per_second {
             0 => Ok(()),
             rate => check_range("scrub-bytes-per-second", rate, 64 * KIB, 1024 * 1024 * MIB),

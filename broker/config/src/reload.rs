@@ -106,6 +106,7 @@ pub const RELOADABLE: &[ReloadableSetting] = reloadable! {
     "disk-free-min" Immediately storage.disk_free_min;
     "snapshot-bytes-per-second" Immediately storage.snapshot_bytes_per_second;
     "scrub-bytes-per-second" Immediately storage.scrub_bytes_per_second;
+    "scrub-period" Immediately storage.scrub_period;
     "message-bytes-max" OnNewConnections limits.message_bytes_max;
     "frame-bytes-max" OnNewConnections limits.frame_bytes_max;
     "handshake-bytes-max" OnNewConnections limits.handshake_bytes_max;

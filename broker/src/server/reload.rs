@@ -38,7 +38,9 @@ pub(crate) async fn apply_reloads(
     loop {
         let now = config.borrow_and_update().clone();
         targets.journal.set_disk_limits(now.storage.disk_free_min, now.storage.dead_bytes_max);
-        targets.journal.set_scrub_rate(now.storage.scrub_bytes_per_second);
+        targets
+            .journal
+            .set_scrub_pace(now.storage.scrub_bytes_per_second, now.storage.scrub_period);
         targets.peers.set_snapshot_rate(now.storage.snapshot_bytes_per_second);
         let (lag_limit, settle) = (now.timing.lag_limit, now.timing.leader_settle);
         targets.peers.set_lag_limit(lag_limit);

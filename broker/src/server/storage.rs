@@ -86,6 +86,7 @@ async fn open_journal(config: &BrokerConfig) -> Result<(Journal, Vec<RecoveredLo
     journal.cache_bytes = pool_limits(config).of(memory::Pool::Cache);
     journal.entry_list_bytes_max = pool_limits(config).total / 32;
     journal.scrub_bytes_per_second = config.storage.scrub_bytes_per_second;
+    journal.scrub_period = config.storage.scrub_period;
     journal.disk_low_bytes = config.storage.disk_free_min;
     journal.disk_warn_bytes = config.limits.bounds.disk_free_warn;
     journal.waiting_bytes_max = journal.waiting_bytes_max.min(config.storage.segment_bytes / 2);

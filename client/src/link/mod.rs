@@ -11,7 +11,7 @@ mod requests;
 mod writer;
 
 use std::collections::HashMap;
-use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use bellwether_protocol::client::{BrokerFrame, ClientFrame, Welcome};
@@ -28,6 +28,9 @@ use crate::lock::Locked;
 use crate::received::Received;
 use outbox::Outbox;
 use requests::Requests;
+
+/// Runs of this size or more stay in the read buffer, of which they fill at least a quarter.
+const SHARED_BYTES_MIN: usize = reader::READ_BYTES / 4;
 
 /// Identifies a connection within this process. Never reused, so that events from a lost connection
 /// cannot be attributed to its replacement.
@@ -47,7 +50,6 @@ pub(crate) struct Link {
     id: LinkId,
     address: String,
     welcome: Welcome,
-    next_handle: AtomicU32,
     routes: Locked<Routes>,
     outbox: Outbox,
     requests: Requests,
@@ -62,6 +64,16 @@ pub(crate) struct Link {
 struct Routes {
     producers: HashMap<ProducerHandle, Arc<dyn ProducerHandler>>,
     consumers: HashMap<ConsumerHandle, Arc<dyn ConsumerHandler>>,
+    last_handle: u32,
+}
+
+/// The first handle after `last` that is not in use. Handles wrap around.
+fn next_free(last: u32, is_in_use: impl Fn(u32) -> bool) -> u32 {
+    let mut handle = last.wrapping_add(1);
+    while is_in_use(handle) {
+        handle = handle.wrapping_add(1);
+    }
+    handle
 }
 
 impl Link {
@@ -70,7 +82,6 @@ impl Link {
             id: LinkId::next(),
             address,
             welcome,
-            next_handle: AtomicU32::new(1),
             routes: Locked::default(),
             outbox: Outbox::default(),
             requests: Requests::default(),
@@ -141,8 +152,11 @@ impl Link {
         &self,
         pipe: Arc<impl ProducerHandler + 'static>,
     ) -> ProducerHandle {
-        let handle = ProducerHandle(self.next_handle.fetch_add(1, Ordering::Relaxed));
-        self.routes.lock().producers.insert(handle, pipe);
+        let mut routes = self.routes.lock();
+        let is_in_use = |handle| routes.producers.contains_key(&ProducerHandle(handle));
+        let handle = ProducerHandle(next_free(routes.last_handle, is_in_use));
+        routes.last_handle = handle.0;
+        routes.producers.insert(handle, pipe);
         handle
     }
 
@@ -151,8 +165,11 @@ impl Link {
         &self,
         inbox: Arc<impl ConsumerHandler + 'static>,
     ) -> ConsumerHandle {
-        let handle = ConsumerHandle(self.next_handle.fetch_add(1, Ordering::Relaxed));
-        self.routes.lock().consumers.insert(handle, inbox);
+        let mut routes = self.routes.lock();
+        let is_in_use = |handle| routes.consumers.contains_key(&ConsumerHandle(handle));
+        let handle = ConsumerHandle(next_free(routes.last_handle, is_in_use));
+        routes.last_handle = handle.0;
+        routes.consumers.insert(handle, inbox);
         handle
     }
 
@@ -206,7 +223,13 @@ impl Link {
                     pipe.on_credit(self.id, producer, (messages, bytes), withheld);
                 }
             }
-            BrokerFrame::Deliver(deliver) => {
+            BrokerFrame::Deliver(mut deliver) => {
+                // A small body that the application keeps must not keep the whole read buffer.
+                for run in
+                    deliver.runs.iter_mut().filter(|run| run.messages.len() < SHARED_BYTES_MIN)
+                {
+                    run.messages = run.messages.detached();
+                }
                 if let Some(inbox) = self.inbox(deliver.consumer) {
                     self.received.add(&deliver);
                     inbox.on_deliver(self.id, deliver)?;
@@ -269,4 +292,16 @@ impl Link {
 
 fn goodbye(error: &ErrorBody) -> String {
     format!("the broker closed it: {} (code {})", error.message, error.code.number())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::next_free;
+
+    #[test]
+    fn handles_wrap_around_and_skip_those_in_use() {
+        let is_in_use = |handle| [0, 1, 3].contains(&handle);
+        assert_eq!(next_free(u32::MAX - 1, is_in_use), u32::MAX);
+        assert_eq!(next_free(u32::MAX, is_in_use), 2);
+    }
 }

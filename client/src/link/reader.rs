@@ -13,9 +13,8 @@ use tokio_util::codec::Decoder;
 
 use super::Link;
 
-/// The bytes reserved for each read. Message bodies share this buffer, so a small body that the
-/// application keeps can pin this much memory.
-const READ_BYTES: usize = 64 * 1024;
+/// The bytes reserved for each read.
+pub(super) const READ_BYTES: usize = 64 * 1024;
 
 /// Reads until the connection closes. It never pauses, because that would also block the client's
 /// own confirms.

@@ -72,6 +72,8 @@ impl<W: AsyncWrite + Unpin> Writer<W> {
                 tokio::select! {
                     () = self.link.outbox.filled() => continue,
                     () = tokio::time::sleep_until(written_at + heartbeat), if heartbeat_ms > 0 => {
+                        // A quiet connection keeps no buffer from its last burst.
+                        self.out = BytesMut::new();
                         ClientFrame::Heartbeat.encode(&mut self.out);
                     }
                 }

@@ -1,1 +1,1 @@
-"""The cluster and the workload of `test_churn.py`."""
+"""The cluster and the workload of the churn and ageing tests."""

@@ -4,6 +4,7 @@ import re
 import subprocess
 import tempfile
 import time
+from collections.abc import Mapping
 from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
@@ -27,10 +28,11 @@ PERMANENT = re.compile(
 
 
 class Cluster:
-    def __init__(self, cleanup: ExitStack) -> None:
+    def __init__(self, cleanup: ExitStack, env: Mapping[str, str] | None = None) -> None:
         path = Path(cleanup.enter_context(tempfile.TemporaryDirectory()))
         self._zookeeper = ZooKeeper(path, cleanup)
-        self.brokers = [self._start(number, cleanup) for number in (1, 2, 3)]
+        self.servers = [cleanup.enter_context(self._start(it, env)) for it in (1, 2, 3)]
+        self.brokers = [server.addresses for server in self.servers]
         eventually("the brokers are connected", self._is_connected)
         # These precede the HTTP API's pooled clients, whose end would hide a leak.
         self.initial_levels = eventually("all tasks have started", self._steady_levels)
@@ -54,7 +56,7 @@ class Cluster:
     def levels(self) -> dict[tuple[int, str], int]:
         """The memory pools, tasks and live disk bytes, by broker and name."""
         levels: dict[tuple[int, str], int] = {}
-        for number, text in enumerate(self._metrics(), 1):
+        for number, text in enumerate(self.metrics(), 1):
             for pattern in LEVELS:
                 found = re.findall(rf"^bellwether_{pattern} (\d+)$", text, re.MULTILINE)
                 assert found, f"no metric matches {pattern}"
@@ -69,17 +71,16 @@ class Cluster:
         is_steady = all(after[key] == before[key] for key in after if key[1] == "tasks")
         return after if is_steady else None
 
-    def _metrics(self) -> list[str]:
+    def metrics(self) -> list[str]:
         return [Http(f"http://{it['admin']}").get("/metrics").body.decode() for it in self.brokers]
 
     def _is_connected(self) -> bool:
         """Each broker dials each other one."""
         line = f"\nbellwether_peer_connections {2 * (len(self.brokers) - 1)}\n"
-        return all(line in text for text in self._metrics())
+        return all(line in text for text in self.metrics())
 
-    def _start(self, number: int, cleanup: ExitStack) -> dict[str, str]:
-        """Returns the broker's addresses by protocol."""
+    def _start(self, number: int, env: Mapping[str, str] | None) -> Server:
         flags = [f"--zookeeper=127.0.0.1:{self._zookeeper.port}{ROOT}"]
         flags += ["--http-requests-per-second=0"]
-        server = Server(*flags, broker_id=number, listeners=("amqp", "mqtt", "stomp", "admin"))
-        return cleanup.enter_context(server).addresses
+        listeners = ("amqp", "mqtt", "stomp", "stream", "admin")
+        return Server(*flags, broker_id=number, listeners=listeners, env=env)

@@ -10,6 +10,7 @@ from harness import TIMEOUT_SECONDS, Http, eventually, segment
 from mqtt_client import MqttClient
 from rules.broker import native
 from stomp_client import StompClient
+from stream_client import StreamClient
 
 from churn.cluster import ALL_RIGHTS, PASSWORD, Cluster
 
@@ -125,6 +126,11 @@ class Round:
         channel.basic_publish("", stream, BODY)
         take(channel, stream, {"x-stream-offset": "first"})
         take(channel, stream, {"x-stream-offset": "first", "x-stream-cursor": self._name})
+        with closing(StreamClient(self._ports["stream"])) as client:
+            client.log_in(*self._login, self._vhost)
+            client.store_offset(f"{self._name}-reader", stream, 0)
+            client.declare_publisher(1, stream, self._name)
+            client.publish(1, proton.Message(BODY).encode())
 
     def _use_links(self, channel: Any) -> None:
         source, middle, end = (self._queue(channel, it) for it in ("source", "middle", "end"))

@@ -19,6 +19,9 @@ const FRAME_BYTES_MAX: usize = 64 * 1024;
 /// The client answers each heartbeat that this asks for, and so needs no timer of its own.
 const IDLE_TIMEOUT_MS: u32 = 20_000;
 
+/// The first transfer id, delivery id and delivery count, so that every test crosses their wrap.
+pub(super) const FIRST_NUMBER: u32 = u32::MAX - 1;
+
 /// An open connection. If the broker ends it or its session, the error downcasts to [`Error`].
 /// Methods that are not `async` only buffer their frames, which the next wait sends.
 #[derive(Debug)]
@@ -59,8 +62,8 @@ impl Connection {
             links: Links::default(),
             transport,
             next_incoming_id: 0,
-            next_outgoing_id: 0,
-            next_delivery_id: 0,
+            next_outgoing_id: FIRST_NUMBER,
+            next_delivery_id: FIRST_NUMBER,
             backlog: VecDeque::new(),
         };
         timeout(REPLY_TIMEOUT, connection.log_in(endpoint)).await??;
@@ -103,14 +106,15 @@ impl Connection {
     /// Begins a delivery with the handle and the flags of `transfer`.
     pub fn transfer_as(&mut self, mut transfer: Transfer, mut payload: &[u8]) -> u32 {
         let id = self.next_delivery_id;
-        self.next_delivery_id += 1;
-        self.links.get(transfer.handle).delivery_count += 1;
+        self.next_delivery_id = id.wrapping_add(1);
+        let link = self.links.get(transfer.handle);
+        link.delivery_count = link.delivery_count.wrapping_add(1);
         transfer.delivery_id = Some(id);
         transfer.delivery_tag = Some(id.into());
         transfer.message_format = Some(0);
         loop {
             transfer.encode(CHANNEL, &mut payload, FRAME_BYTES_MAX, self.transport.output());
-            self.next_outgoing_id += 1;
+            self.next_outgoing_id = self.next_outgoing_id.wrapping_add(1);
             if payload.is_empty() {
                 return id;
             }
@@ -247,7 +251,12 @@ impl Connection {
         };
         open.encode(CHANNEL, self.transport.output());
         let window = self.incoming_window;
-        let begin = Begin { incoming_window: window, outgoing_window: window, ..Begin::default() };
+        let begin = Begin {
+            next_outgoing_id: FIRST_NUMBER,
+            incoming_window: window,
+            outgoing_window: window,
+            ..Begin::default()
+        };
         begin.encode(CHANNEL, self.transport.output());
         loop {
             let Frame::Amqp { performative, .. } = self.frame().await? else { continue };

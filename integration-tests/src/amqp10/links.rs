@@ -31,7 +31,9 @@ pub(super) struct Link {
 
 impl Links {
     pub fn add(&mut self, attach: &Attach) -> u32 {
-        self.all.push(Link { name: attach.name.clone(), role: attach.role, ..Link::default() });
+        let count = attach.initial_delivery_count.unwrap_or(0);
+        let (name, role) = (attach.name.clone(), attach.role);
+        self.all.push(Link { name, role, delivery_count: count, limit: count, ..Link::default() });
         self.all.len() as u32 - 1
     }
 

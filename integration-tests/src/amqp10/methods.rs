@@ -8,7 +8,7 @@ use bellwether_amqp10::{
     Transfer, Value,
 };
 
-use super::connection::ended;
+use super::connection::{FIRST_NUMBER, ended};
 use super::{Connection, Delivery, Event};
 
 /// The `attach` of a sender. An empty address is the anonymous terminus.
@@ -19,7 +19,7 @@ pub fn sender(address: &str) -> Attach {
         role: Role::Sender,
         source: Some(Source::default()),
         target: Some(TargetKind::Node(Target { address, ..Target::default() })),
-        initial_delivery_count: Some(0),
+        initial_delivery_count: Some(FIRST_NUMBER),
         ..Attach::default()
     }
 }

@@ -84,6 +84,13 @@ pub enum BacklogRequest {
         /// The stream's name.
         queue: QueueName,
     },
+    /// `DescribeStream` with only these cursors. Older brokers describe all of them.
+    DescribeCursors {
+        /// The stream's name.
+        queue: QueueName,
+        /// The cursors of interest.
+        cursors: Vec<CursorName>,
+    },
     /// Creates, moves or deletes a cursor that has no reader. Answered with `Changed`, which counts
     /// 1 if the cursor existed.
     SetCursor {
@@ -107,6 +114,7 @@ impl BacklogRequest {
             | BacklogRequest::DescribeGroups { queue, .. }
             | BacklogRequest::StoreOffsets { queue, .. }
             | BacklogRequest::DescribeStream { queue }
+            | BacklogRequest::DescribeCursors { queue, .. }
             | BacklogRequest::SetCursor { queue, .. } => queue,
         }
     }
@@ -255,6 +263,9 @@ pub(super) fn put_backlog_request(out: &mut BytesMut, request: &BacklogRequest) 
             put_variant(out, STORE_OFFSETS, &[queue, id, offsets]);
         }
         BacklogRequest::DescribeStream { queue } => put_variant(out, STREAM, &[queue]),
+        BacklogRequest::DescribeCursors { queue, cursors } => {
+            put_variant(out, STREAM, &[queue, cursors])
+        }
         BacklogRequest::SetCursor { queue, cursor, offset } => {
             put_variant(out, SET_CURSOR, &[queue, cursor, offset]);
         }
@@ -294,7 +305,13 @@ pub(super) fn take_backlog_request(
             id: items.next("StoreOffsets.id")?,
             offsets: items.next("StoreOffsets.offsets")?,
         },
-        STREAM => BacklogRequest::DescribeStream { queue: items.next("DescribeStream.queue")? },
+        STREAM => {
+            let queue = items.next("DescribeStream.queue")?;
+            match items.next_or_default("DescribeStream.cursors")? {
+                Some(cursors) => BacklogRequest::DescribeCursors { queue, cursors },
+                None => BacklogRequest::DescribeStream { queue },
+            }
+        }
         SET_CURSOR => BacklogRequest::SetCursor {
             queue: items.next("SetCursor.queue")?,
             cursor: items.next("SetCursor.cursor")?,

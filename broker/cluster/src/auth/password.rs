@@ -2,6 +2,7 @@
 
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::time::Instant;
 
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::names::UserName;
@@ -9,6 +10,7 @@ use bellwether_protocol::scram::{Credentials, Password};
 use tokio::sync::OwnedSemaphorePermit;
 use tracing::{error, warn};
 
+use super::throttle::GuessId;
 use super::{Login, User, Users, VerifiedPassword};
 
 /// Why a password login failed.
@@ -70,8 +72,15 @@ impl Login {
             // of a refusal from revealing that the user exists.
             None => {
                 let (user, credentials) = users.credentials(name, address);
-                let matches = self.verify_cached(name, credentials, password).await?;
-                user.filter(|_| matches).ok_or(PasswordError::Refused)?
+                let guess = self.passwords.guess_id(name, Some(&credentials), password);
+                // A repeat is not throttled, so it must not cost a key derivation.
+                let is_repeat = self.throttle().is_known_wrong(Instant::now(), address, guess);
+                let matches = !is_repeat && self.verify_cached(name, credentials, password).await?;
+                let Some(user) = user.filter(|_| matches) else {
+                    verdict.record_wrong(guess);
+                    return Err(PasswordError::Refused);
+                };
+                user
             }
         };
         verdict.failed = false;
@@ -172,6 +181,14 @@ async fn derive(
         error!(%error, "password verification failed to run");
         PasswordError::Unavailable
     })
+}
+
+impl Verdict<'_> {
+    /// Records that the password is wrong, rather than that the attempt has not ended well.
+    pub fn record_wrong(&mut self, guess: GuessId) {
+        self.failed = false;
+        self.login.throttle().record_wrong_guess(Instant::now(), self.address, self.user, guess);
+    }
 }
 
 impl Drop for Verdict<'_> {

@@ -14,6 +14,8 @@ use hmac::digest::CtOutput;
 use hmac::{Hmac, Mac};
 use sha2::Sha256;
 
+use super::throttle::GuessId;
+
 /// The most users with a cached password, at about 100 bytes each.
 const USERS_MAX: usize = 10_000;
 
@@ -34,6 +36,24 @@ impl PasswordCache {
     pub fn fingerprint(&self, credentials: &Credentials, password: &str) -> Fingerprint {
         let mac = Hmac::<Sha256>::new_from_slice(&self.key).expect("HMAC takes any key length");
         mac.chain_update(credentials.stored_key).chain_update(password).finalize()
+    }
+
+    /// Identifies a guess at `user`'s password. It changes with the stored `credentials`, if any.
+    pub fn guess_id(
+        &self,
+        user: &UserName,
+        credentials: Option<&Credentials>,
+        password: &str,
+    ) -> GuessId {
+        let mut mac = Hmac::<Sha256>::new_from_slice(&self.key).expect("HMAC takes any key length");
+        // No user name contains a NUL.
+        mac.update(user.as_str().as_bytes());
+        mac.update(&[0, u8::from(credentials.is_some())]);
+        if let Some(credentials) = credentials {
+            mac.update(&credentials.stored_key);
+        }
+        let hash = mac.chain_update(password).finalize().into_bytes();
+        *hash.first_chunk().expect("SHA-256 has 32 bytes")
     }
 
     pub fn contains(&self, user: &UserName, fingerprint: &Fingerprint) -> bool {

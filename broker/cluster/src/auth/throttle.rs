@@ -1,7 +1,8 @@
 //! Login throttling against password guessing, with no I/O or clock. After failures from an
 //! address, its attempts are serialized with exponential backoff, and those that would wait too
 //! long are refused. Attempts on one user from any address get a short delay. A user who recently
-//! logged in from an address is not delayed there by other users' failures.
+//! logged in from an address is not delayed there by other users' failures. A wrong password that
+//! an address repeats is no new guess, so it counts once.
 
 use std::collections::HashMap;
 use std::hash::Hash;
@@ -40,6 +41,9 @@ pub(super) const CONCURRENT_ATTEMPTS_MAX: u32 = 64;
 /// How long a successful login from an address is remembered.
 const RECENT_LOGIN_TTL: Duration = Duration::from_secs(24 * 3600);
 
+/// Identifies a user name with a password, and reveals neither.
+pub(super) type GuessId = [u8; 16];
+
 /// The throttle's decision on an attempt.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Decision {
@@ -66,6 +70,8 @@ pub(super) struct Throttle {
     /// Users who logged in from an address, with their own failures there. Here a success also
     /// updates `last`.
     recent_logins: HashMap<(IpAddr, UserName), Failures>,
+    /// The wrong passwords that an address has sent, kept for a day after their last use.
+    wrong_guesses: HashMap<(Option<IpAddr>, GuessId), Failures>,
     /// Attempts in progress. Holds only addresses that have any.
     in_progress: HashMap<IpAddr, u32>,
 }
@@ -135,6 +141,30 @@ impl Throttle {
                 count(&mut self.recent_logins, (address, user.clone()), now);
             }
         }
+    }
+
+    /// Whether `address` has sent this wrong password lately.
+    pub fn is_known_wrong(&self, now: Instant, address: Option<IpAddr>, guess: GuessId) -> bool {
+        let known = self.wrong_guesses.get(&(address.map(address_key), guess));
+        known.is_some_and(|known| now.saturating_duration_since(known.last) < RECENT_LOGIN_TTL)
+    }
+
+    /// Records a password that has proved wrong. It is a failure only the first time.
+    pub fn record_wrong_guess(
+        &mut self,
+        now: Instant,
+        address: Option<IpAddr>,
+        user: &UserName,
+        guess: GuessId,
+    ) {
+        if !self.is_known_wrong(now, address, guess) {
+            self.record_failure(now, address, user);
+            if self.wrong_guesses.len() >= TRACKED_MAX {
+                evict_oldest(&mut self.wrong_guesses, now, RECENT_LOGIN_TTL);
+            }
+        }
+        let latest = Failures { count: 1, last: now, next: now };
+        self.wrong_guesses.insert((address.map(address_key), guess), latest);
     }
 
     /// Clears the user's failures but not the address's. Otherwise one valid password would allow
@@ -364,5 +394,21 @@ mod tests {
             throttle.begin_attempt(now, address(99), &user("v")),
             Decision::Wait(Duration::ZERO)
         );
+    }
+
+    #[test]
+    fn a_repeated_wrong_password_counts_once_and_new_ones_count_as_before() {
+        let (mut throttle, now) = (Throttle::default(), Instant::now());
+        for _ in 0..100 {
+            throttle.record_wrong_guess(now, HERE, &user("forgotten"), [0; 16]);
+        }
+        let undelayed = Decision::Wait(Duration::ZERO);
+        assert_eq!(throttle.begin_attempt(now, HERE, &user("device")), undelayed);
+        assert!(!throttle.is_known_wrong(now, there(7), [0; 16]));
+        for guess in 1..10 {
+            throttle.record_wrong_guess(now, HERE, &user("forgotten"), [guess; 16]);
+        }
+        let slowest = Decision::Wait(ADDRESS_DELAY_MAX);
+        assert_eq!(throttle.begin_attempt(now, HERE, &user("device")), slowest);
     }
 }

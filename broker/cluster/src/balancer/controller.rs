@@ -34,6 +34,8 @@ const MOVE_POLL_INTERVAL: Duration = Duration::from_millis(200);
 const REPLAN_INTERVAL: Duration = Duration::from_secs(2);
 /// How long planning waits for the cache to show the last round's writes.
 const CACHE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Interval between removals of what emptied virtual hosts have left in the coordinator.
+const SWEEP_INTERVAL: Duration = Duration::from_secs(600);
 
 impl Balancer {
     /// Campaigns for the controller role, and does the controller's work while this broker holds
@@ -88,6 +90,7 @@ struct Controller<'a> {
     /// Since when replicas have been moving without a pause.
     moving_since: Option<Instant>,
     tombstones: TombstoneMaintenance,
+    swept_at: Option<Instant>,
 }
 
 impl<'a> Controller<'a> {
@@ -100,6 +103,7 @@ impl<'a> Controller<'a> {
             replaced_states: Vec::new(),
             absent_since: HashMap::new(),
             moving_since: None,
+            swept_at: None,
             tombstones: TombstoneMaintenance::new(balancer.catalog().clone()),
         }
     }
@@ -127,6 +131,12 @@ impl<'a> Controller<'a> {
         self.balancer.declarations.delete_unbound_exchanges().await;
         if let Err(error) = self.tombstones.run_batch(now).await {
             debug!(%error, "tombstone maintenance failed; will retry");
+        }
+        if self.swept_at.is_none_or(|at| at.elapsed() >= SWEEP_INTERVAL) {
+            self.swept_at = Some(Instant::now());
+            if let Err(error) = self.balancer.declarations.sweep_empty_hosts().await {
+                debug!(%error, "could not remove the directories of empty virtual hosts; will retry");
+            }
         }
     }
 

@@ -53,9 +53,8 @@ const BACKPRESSURE_POLL: Duration = Duration::from_millis(100);
 /// Size of a read buffer, in bytes.
 const READ_BYTES: usize = 256 * 1024;
 
-/// A new buffer is allocated when less than this is left. Cached batches keep their read buffer
-/// alive, so with one buffer per read each small batch would pin a whole buffer while being counted
-/// only for its own size.
+/// More space is reserved when less than this is left. That allocates a new buffer if the shards
+/// still hold frames of the old one.
 const READ_BYTES_MIN: usize = READ_BYTES / 8;
 
 /// Timeout for sending a `Goodbye`.

@@ -140,7 +140,7 @@ impl Reassembler {
         if !last {
             return Ok(None);
         }
-        let whole = self.forward.split().freeze();
+        let whole = std::mem::take(&mut self.forward).freeze();
         match PeerFrame::decode(whole, &PEER_MESSAGE_LIMITS)? {
             forward @ PeerFrame::Forward(_) => Ok(Some(forward)),
             _ => Err(ReassemblyError::NotForward),

@@ -41,7 +41,7 @@ impl Relay {
     /// Sets a cursor in the background.
     ///
     /// # Errors
-    /// More cursors are waiting than the stream can have.
+    /// More cursors are waiting than one request can store.
     pub fn store_offset(
         &self,
         host: &VirtualHost,
@@ -52,7 +52,8 @@ impl Relay {
         let mut streams = self.pending_offsets();
         let pending = streams.entry(id).or_default();
         if pending.unsent.len() >= CURSORS_MAX && !pending.unsent.contains_key(&cursor) {
-            return Err(no_room(name));
+            let text = format!("{CURSORS_MAX} offsets are waiting to be stored in stream {name}");
+            return Err(ErrorBody::not_done(ErrorCode::LimitReached, text));
         }
         pending.unsent.insert(cursor, (offset, Arc::clone(on_failure)));
         pending.accepted += 1;
@@ -82,7 +83,7 @@ impl Relay {
         }
     }
 
-    /// A stream's committed offsets and cursors.
+    /// A stream's committed offsets, and those of `cursors` that it has.
     ///
     /// # Errors
     /// As for [`Relay::counts`].
@@ -90,8 +91,9 @@ impl Relay {
         &self,
         host: &VirtualHost,
         (id, name): (QueueId, &QueueName),
+        cursors: Vec<CursorName>,
     ) -> Result<StreamReport, ErrorBody> {
-        let request = BacklogRequest::DescribeStream { queue: name.clone() };
+        let request = BacklogRequest::DescribeCursors { queue: name.clone(), cursors };
         match self.call_leader(host, id, Box::new(Request::Backlog(request))).await? {
             Response::Backlog(BacklogResponse::Stream(report)) => Ok(report),
             other => Err(retry::unexpected_response(&other)),
@@ -140,7 +142,8 @@ impl Relay {
             Response::Backlog(BacklogResponse::Changed { .. }) => {}
             other => return Err(retry::unexpected_response(&other)),
         }
-        for cursor in self.describe_stream(host, (id, name)).await?.cursors {
+        let names = stores.keys().cloned().collect();
+        for cursor in self.describe_stream(host, (id, name), names).await?.cursors {
             stores.remove(&cursor.name);
         }
         Err(no_room(name))
@@ -152,8 +155,6 @@ impl Relay {
 }
 
 fn no_room(stream: &QueueName) -> ErrorBody {
-    let text = format!(
-        "stream {stream} stores offsets under at most {CURSORS_MAX} names; delete unused cursors"
-    );
+    let text = format!("stream {stream} has no room for more offsets; delete unused cursors");
     ErrorBody::not_done(ErrorCode::LimitReached, text)
 }

@@ -1,6 +1,7 @@
 //! Journal settings, with their defaults and validation.
 
 use std::path::PathBuf;
+use std::time::Duration;
 
 const MIB: u64 = 1024 * 1024;
 
@@ -41,6 +42,8 @@ pub struct JournalConfig {
     pub disk_low_bytes: u64,
     /// The scrubber's read rate in bytes per second. 0, the default here, disables scrubbing.
     pub scrub_bytes_per_second: u64,
+    /// The time over which the scrubber spreads a pass; default one day.
+    pub scrub_period: Duration,
     /// [`Logs::is_disk_filling`](crate::Logs::is_disk_filling) returns `true` below this many free
     /// bytes; default 1 GiB.
     pub disk_warn_bytes: u64,
@@ -64,6 +67,7 @@ impl JournalConfig {
             disk_low_bytes: 256 * MIB,
             disk_warn_bytes: 1024 * MIB,
             scrub_bytes_per_second: 0,
+            scrub_period: Duration::from_secs(24 * 3600),
         }
     }
 }

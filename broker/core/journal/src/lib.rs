@@ -336,6 +336,7 @@ impl Journal {
         notify: impl Fn(usize) + Send + Sync + 'static,
     ) -> io::Result<(Vec<Logs>, JournalThread)> {
         let (disk, scrub_rate) = (Arc::clone(&self.disk), self.config.scrub_bytes_per_second);
+        let scrub_period = self.config.scrub_period;
         let parts = self.assemble(shards, shard_of, notify, Instant::now())?;
         let JournalParts { logs, writer, manifest, data_dir, shared } = parts;
         let thread = std::thread::Builder::new().name("journal".to_owned());
@@ -351,6 +352,7 @@ impl Journal {
                 manifest.run();
             })?;
         shared.scrub.set_rate(scrub_rate);
+        shared.scrub.set_period(scrub_period);
         let scrub = Scrubber::new(Arc::clone(&shared), disk, Arc::clone(&data_dir));
         let scrub =
             std::thread::Builder::new().name("scrub".to_owned()).spawn(move || scrub.run())?;
@@ -462,9 +464,10 @@ impl Drop for PanicReporter {
 pub struct JournalTuner(Arc<Shared>);
 
 impl JournalTuner {
-    /// Sets [`JournalConfig::scrub_bytes_per_second`].
-    pub fn set_scrub_rate(&self, bytes_per_second: u64) {
+    /// Sets [`JournalConfig::scrub_bytes_per_second`] and [`JournalConfig::scrub_period`].
+    pub fn set_scrub_pace(&self, bytes_per_second: u64, period: std::time::Duration) {
         self.0.scrub.set_rate(bytes_per_second);
+        self.0.scrub.set_period(period);
     }
 
     /// Sets [`JournalConfig::disk_low_bytes`] and [`JournalConfig::dead_bytes_max`]. They take

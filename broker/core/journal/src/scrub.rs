@@ -1,4 +1,4 @@
-//! The scrubber: a background thread that rereads every segment at a limited rate to detect silent
+//! The scrubber: a background thread that rereads every segment once per period to detect silent
 //! corruption (bit rot). Cached or settled data is otherwise never read from disk, and a replica is
 //! useful only if its data is intact when another is lost.
 //!
@@ -12,6 +12,7 @@
 pub mod verify;
 
 use std::collections::HashSet;
+use std::hash::{BuildHasher, RandomState};
 use std::io;
 use std::sync::atomic::AtomicU64;
 use std::sync::atomic::Ordering::Relaxed;
@@ -29,8 +30,8 @@ use crate::segment::{Segment, index_file_name};
 use crate::shared::{Shared, Work};
 use verify::{CorruptRange, SegmentVerifier, VerifyOutcome};
 
-/// Minimum time between the starts of two passes, so that a small store is not read continuously.
-const PASS_INTERVAL: Duration = Duration::from_secs(15);
+/// The longest pause between two reads, and the time between two looks at an empty or paused store.
+const PAUSE_MAX: Duration = Duration::from_secs(15);
 
 /// The scrubber pauses while a write or sync has been running for at least this long.
 const DISK_BUSY_THRESHOLD: Duration = Duration::from_millis(50);
@@ -50,6 +51,8 @@ pub struct ScrubTarget {
 pub struct ScrubControl {
     /// Bytes per second. 0 pauses the scrubber.
     rate: AtomicU64,
+    /// The time over which a pass is spread, and from the start of one to the next.
+    period_ms: AtomicU64,
     targets: Mutex<Vec<ScrubTarget>>,
     stopping: Mutex<bool>,
     wake: Condvar,
@@ -64,6 +67,17 @@ impl ScrubControl {
         if self.rate.swap(bytes_per_second, Relaxed) != bytes_per_second {
             self.wake.notify_all();
         }
+    }
+
+    pub fn set_period(&self, period: Duration) {
+        let period_ms = u64::try_from(period.as_millis()).unwrap_or(u64::MAX);
+        if self.period_ms.swap(period_ms, Relaxed) != period_ms {
+            self.wake.notify_all();
+        }
+    }
+
+    fn period(&self) -> Duration {
+        Duration::from_millis(self.period_ms.load(Relaxed))
     }
 
     pub fn is_on(&self) -> bool {
@@ -92,10 +106,10 @@ impl ScrubControl {
         !*stopping
     }
 
-    /// Sleeps for the time that reading `bytes` takes at the configured rate. Returns `false` if
-    /// the scrubber must stop.
-    fn throttle(&self, bytes: u64) -> bool {
-        let until = Instant::now() + self.time_for(bytes);
+    /// Sleeps for the time that `bytes` are due in a pass over `total` bytes. Returns `false` if the
+    /// scrubber must stop.
+    fn throttle(&self, bytes: u64, total: u64) -> bool {
+        let until = Instant::now() + self.time_for(bytes, total);
         loop {
             let left = until.saturating_duration_since(Instant::now());
             if !self.sleep(left) {
@@ -104,15 +118,17 @@ impl ScrubControl {
             if left.is_zero() && self.is_on() {
                 return true;
             }
-            if !self.is_on() && !self.sleep(PASS_INTERVAL) {
+            if !self.is_on() && !self.sleep(PAUSE_MAX) {
                 return false;
             }
         }
     }
 
-    fn time_for(&self, bytes: u64) -> Duration {
+    fn time_for(&self, bytes: u64, total: u64) -> Duration {
         let rate = self.rate.load(Relaxed).max(1);
-        Duration::from_micros(bytes.saturating_mul(1_000_000) / rate).min(PASS_INTERVAL)
+        let at_rate = Duration::from_micros(bytes.saturating_mul(1_000_000) / rate);
+        let share = bytes as f64 / total.max(bytes).max(1) as f64;
+        at_rate.max(self.period().mul_f64(share)).min(PAUSE_MAX)
     }
 }
 
@@ -123,25 +139,35 @@ pub struct Scrubber {
     data_dir: Arc<DataDir>,
     /// Corrupt locations already reported, kept while their segment exists.
     reported: HashSet<(SegmentSeq, u64)>,
+    /// Selects the segment at which a pass starts.
+    start: usize,
 }
 
 impl Scrubber {
     pub fn new(shared: Arc<Shared>, disk: Arc<dyn Disk>, data_dir: Arc<DataDir>) -> Scrubber {
-        Scrubber { shared, disk, data_dir, reported: HashSet::new() }
+        Scrubber { shared, disk, data_dir, reported: HashSet::new(), start: 0 }
     }
 
     /// Runs passes until stopped.
     pub fn run(mut self) {
         let shared = Arc::clone(&self.shared);
-        let mut pace = |bytes| throttle_reads(&shared, bytes);
+        let control = &shared.scrub;
+        self.start = RandomState::new().hash_one(()) as usize;
         loop {
-            let next = Instant::now() + PASS_INTERVAL;
-            if shared.scrub.is_on() && !self.run_pass(&mut pace) {
+            let began = Instant::now();
+            let total: u64 = control.targets().iter().map(|target| target.synced_end).sum();
+            let is_due = control.is_on() && total > 0;
+            if is_due && !self.run_pass(&mut |bytes| throttle_reads(&shared, bytes, total)) {
                 return;
             }
-            while Instant::now() < next {
-                if !shared.scrub.sleep(next.saturating_duration_since(Instant::now())) {
+            loop {
+                let pause = if is_due { control.period() } else { PAUSE_MAX };
+                let left = pause.saturating_sub(began.elapsed());
+                if !control.sleep(left) {
                     return;
+                }
+                if left.is_zero() {
+                    break;
                 }
             }
         }
@@ -150,7 +176,10 @@ impl Scrubber {
     /// Verifies everything once. `pace` is called with the size of each read and returns whether to
     /// continue. Returns `false` if the pass was stopped.
     pub fn run_pass(&mut self, pace: &mut dyn FnMut(u64) -> bool) -> bool {
-        let targets = self.shared.scrub.targets();
+        let mut targets = self.shared.scrub.targets();
+        // A broker that restarts more often than a pass takes must still reach every segment.
+        let first = self.start % targets.len().max(1);
+        targets.rotate_left(first);
         let there = |seq| targets.iter().any(|target| target.seq == seq);
         self.reported.retain(|(seq, _)| there(*seq));
         for target in &targets {
@@ -262,8 +291,8 @@ impl Scrubber {
 }
 
 /// Applies the rate limit for `bytes`, then waits while a slow write or sync is in progress.
-fn throttle_reads(shared: &Shared, bytes: u64) -> bool {
-    if !shared.scrub.throttle(bytes) {
+fn throttle_reads(shared: &Shared, bytes: u64, total: u64) -> bool {
+    if !shared.scrub.throttle(bytes, total) {
         return false;
     }
     while shared.metrics.busy_for().is_some_and(|busy| busy >= DISK_BUSY_THRESHOLD) {
@@ -272,4 +301,20 @@ fn throttle_reads(shared: &Shared, bytes: u64) -> bool {
         }
     }
     true
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_pass_is_spread_over_its_period_within_the_rate_limit() {
+        const MIB: u64 = 1024 * 1024;
+        let control = ScrubControl::default();
+        control.set_rate(8 * MIB);
+        control.set_period(Duration::from_secs(65_536));
+        assert_eq!(control.time_for(MIB, 32_768 * MIB), Duration::from_secs(2));
+        assert_eq!(control.time_for(MIB, 1 << 50), Duration::from_millis(125));
+        assert_eq!(control.time_for(MIB, 64 * MIB), PAUSE_MAX);
+    }
 }

@@ -263,6 +263,12 @@ impl Batch {
         &self.bytes
     }
 
+    /// A copy in an allocation of its own. A decoded batch keeps its whole buffer alive.
+    #[must_use]
+    pub fn detached(&self) -> Batch {
+        Batch { bytes: Bytes::copy_from_slice(&self.bytes), ..*self }
+    }
+
     /// Decodes the record. Messages share the batch's bytes and are not validated here: a batch
     /// from another broker must pass [`Batch::validate_received`] first.
     ///

@@ -150,7 +150,7 @@ impl Queue {
         appended.or_else(|| self.state.publishers.last_id(name))
     }
 
-    /// How many more publishers the stream can remember.
+    /// How many more publishers the stream can remember before it forgets the oldest.
     #[must_use]
     pub fn publisher_capacity(&self) -> usize {
         let appended = self.key_tail().map_or(0, |tail| tail.publishers().len());

@@ -238,7 +238,7 @@ impl State {
             keys.on_enqueued(base, enqueue.time_ms, screening);
         }
         if let Some((name, id)) = screening.last_id {
-            self.publishers.record(name, id, base.plus(enqueue.messages.count().into()));
+            self.publishers.apply(name, id, base.plus(enqueue.messages.count().into()));
         }
     }
 
@@ -261,7 +261,7 @@ impl State {
             }
             KeyRecord::RestoredIds(ids) => {
                 for (name, id) in ids {
-                    self.publishers.record(*name, *id, base);
+                    self.publishers.apply(*name, *id, base);
                 }
             }
         }

@@ -36,6 +36,8 @@ pub(super) struct Context {
     pub renewals: Vec<(Slot, Request)>,
     /// Set when a session or a link finds that the whole connection must close.
     pub failure: Option<Error>,
+    /// No `detach` or `end` of the broker must be answered before this.
+    pub check_answers_at: Option<std::time::Instant>,
     last_serial: u32,
     touched: BTreeSet<Slot>,
     woken: Arc<Mutex<BTreeSet<Slot>>>,
@@ -86,6 +88,7 @@ impl Context {
             requeues: Requeues::default(),
             renewals: Vec::new(),
             failure: None,
+            check_answers_at: None,
             last_serial: 0,
             touched: BTreeSet::new(),
             woken: Arc::default(),

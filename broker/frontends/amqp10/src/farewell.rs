@@ -4,9 +4,10 @@
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::task::Waker;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bellwether_amqp10::Performative;
+use bellwether_frontends_common::upkeep::UNREAD_TIMEOUT;
 use bellwether_protocol::ids::QueueId;
 use futures::future::{BoxFuture, try_join_all};
 use tokio::task::JoinHandle;
@@ -25,6 +26,8 @@ pub(super) struct Farewell {
     wait: Option<BoxFuture<'static, ()>>,
     /// `None` once it is sent.
     last_frame: Option<Box<Performative>>,
+    /// When the client must have answered it. A blocking client answers only between messages.
+    answer_deadline: Option<Instant>,
     waker: Waker,
     /// Whether the client has sent its last frame.
     pub has_client_left: bool,
@@ -48,6 +51,7 @@ impl Farewell {
         Farewell {
             wait: Some(wait),
             last_frame: Some(Box::new(last_frame)),
+            answer_deadline: None,
             waker,
             has_client_left: false,
         }
@@ -71,7 +75,15 @@ impl Farewell {
     fn send_last_frame(&mut self, channel: &mut Channel, cx: &mut Context) {
         if let Some(frame) = self.last_frame.take() {
             channel.send(&frame, cx);
+            if !self.has_client_left {
+                self.answer_deadline = Some(cx.connection.now + UNREAD_TIMEOUT);
+                cx.check_answers_at = cx.check_answers_at.or(self.answer_deadline);
+            }
         }
+    }
+
+    pub fn answer_deadline(&self) -> Option<Instant> {
+        self.answer_deadline
     }
 
     /// The wait for the cleanups, unless it is over.

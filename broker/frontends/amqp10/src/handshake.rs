@@ -61,8 +61,10 @@ impl Protocol for Server {
                 Ok(authenticated) => authenticated,
                 Err(error) => {
                     let is_temporary = error.condition.as_str() == CONNECTION_FORCED;
-                    let code = if is_temporary { SaslCode::SysTemp } else { SaslCode::Auth };
-                    arrival.refuse(&error.to_string(), &outcome(code)).await;
+                    // Proton gives up after any failed outcome, but retries a closed socket.
+                    let answer =
+                        if is_temporary { BytesMut::new() } else { outcome(SaslCode::Auth) };
+                    arrival.refuse(&error.to_string(), &answer).await;
                     return None;
                 }
             };

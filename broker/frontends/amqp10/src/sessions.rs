@@ -95,13 +95,15 @@ impl Sessions {
                 self.ready.insert(slot);
             }
         }
+        self.check_answers(cx)?;
         self.deliver(cx);
         cx.failure.clone().map_or(Ok(()), Err)
     }
 
     /// When [`Sessions::advance`] is next due.
     pub fn check_at(&self, cx: &Context) -> Option<Instant> {
-        (cx.receivers.get() > 0).then_some(self.check_at)
+        let consumers = (cx.receivers.get() > 0).then_some(self.check_at);
+        consumers.into_iter().chain(cx.check_answers_at).min()
     }
 
     pub fn note_reading_paused(&mut self, now: Instant) {
@@ -202,6 +204,21 @@ impl Sessions {
                 self.ready.remove(&slot);
             }
         }
+    }
+
+    fn check_answers(&self, cx: &mut Context) -> Result<(), Error> {
+        let now = cx.connection.now;
+        if cx.check_answers_at.is_none_or(|at| now < at) {
+            return Ok(());
+        }
+        let earliest = self.by_channel.values().filter_map(|it| it.answer_deadline()).min();
+        // The answer may be waiting in a socket that was not read.
+        cx.check_answers_at = earliest.map(|at| at.max(self.reading_since + CHECK_INTERVAL));
+        if cx.check_answers_at.is_some_and(|at| at <= now) {
+            let text = "the client has not answered a detach or an end in time";
+            return Err(Error::new(RESOURCE_LIMIT_EXCEEDED, text));
+        }
+        Ok(())
     }
 
     fn check_consumers(&mut self, cx: &mut Context) -> Result<(), Error> {

@@ -17,6 +17,10 @@ use super::port::Gate;
 /// How long the broker may take for a login. In a wave, it waits behind hundreds of key derivations.
 pub const LOGIN_TIMEOUT: Duration = Duration::from_secs(30);
 
+/// How long a login waits for a starting broker to read the users, and how often it looks.
+const USERS_WAIT_MAX: Duration = Duration::from_secs(5);
+const USERS_POLL_INTERVAL: Duration = Duration::from_millis(20);
+
 /// The user name and password that RabbitMQ's clients use by default.
 pub const GUEST: &str = "guest";
 
@@ -86,6 +90,15 @@ impl Authenticator<'_> {
         self.gate.catalog.users().map_err(|error| RefusalKind::Unavailable.because(error.message))
     }
 
+    /// Waits for a starting broker to read the users. Many clients take any refusal as final.
+    async fn loaded_users(&self) -> Result<Arc<Users>, Refusal> {
+        let deadline = tokio::time::Instant::now() + USERS_WAIT_MAX;
+        while !self.gate.catalog.is_complete() && tokio::time::Instant::now() < deadline {
+            tokio::time::sleep(USERS_POLL_INTERVAL).await;
+        }
+        self.users()
+    }
+
     /// Refuses a connection on which a password could be overheard. Call this before checking a
     /// password, so that no client comes to rely on sending it in cleartext.
     pub fn check_encrypted(&self, port: PortProtocol) -> Result<(), Refusal> {
@@ -119,7 +132,7 @@ impl Authenticator<'_> {
 
     /// Checks a password or a token.
     pub async fn password(&self, name: &str, password: &str) -> Result<Identity, Refusal> {
-        let users = self.users()?;
+        let users = self.loaded_users().await?;
         if let Some(guest) = self.development_guest(&users, name, password) {
             // The guest's password is public, so there is nothing to throttle.
             if password != GUEST {

@@ -189,9 +189,9 @@ fn of_accounts(request: &AccountRequest) -> Class {
 fn of_backlog(request: &BacklogRequest) -> Class {
     let class = if request.is_change() { PLAIN } else { lookup(Source::Shards) };
     match request {
-        BacklogRequest::DescribeStream { .. } | BacklogRequest::StoreOffsets { .. } => {
-            class.for_relays()
-        }
+        BacklogRequest::DescribeStream { .. }
+        | BacklogRequest::DescribeCursors { .. }
+        | BacklogRequest::StoreOffsets { .. } => class.for_relays(),
         BacklogRequest::DescribeGroups { .. }
         | BacklogRequest::ListScheduled { .. }
         | BacklogRequest::ChangeScheduled { .. }

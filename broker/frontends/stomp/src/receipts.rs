@@ -4,6 +4,7 @@
 use std::collections::VecDeque;
 
 use bellwether_amqp::Exception;
+use bellwether_shard::telemetry::memory::SPARE_ENTRIES_MAX;
 use bellwether_stomp::{Version, encode_receipt};
 use futures::StreamExt;
 use futures::stream::FuturesOrdered;
@@ -97,7 +98,10 @@ impl Receipts {
     }
 
     fn pop_due(&mut self) -> Result<Option<String>, Stop> {
-        let Some(first) = self.waiting.front() else { return Ok(None) };
+        let Some(first) = self.waiting.front() else {
+            self.waiting.shrink_to(SPARE_ENTRIES_MAX);
+            return Ok(None);
+        };
         let failed = |error| Stop::Failed(error, Some(first.id.clone()));
         let is_due = self.publishes.has_reached(first.publishes).map_err(failed)?
             && self.settles.has_reached(first.settles).map_err(failed)?;

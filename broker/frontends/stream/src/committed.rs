@@ -45,5 +45,5 @@ impl Committed {
 }
 
 async fn ask(client: Client, stream: Stream) -> Result<u64, ErrorBody> {
-    Ok(client.describe_stream(stream.key()).await?.end.saturating_sub(1))
+    Ok(client.describe_stream(stream.key(), None).await?.end.saturating_sub(1))
 }

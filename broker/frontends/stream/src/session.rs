@@ -22,6 +22,7 @@ use crate::metadata::Directory;
 use crate::pending::Pending;
 use crate::publishers::{LargeBatch, Publishers};
 use crate::streams::Stream;
+use crate::subscription::UPDATE_TIMEOUT;
 use crate::subscriptions::Subscriptions;
 
 /// The heartbeat intervals for which a client may be silent.
@@ -259,13 +260,21 @@ impl Session {
         self.write_pending()?;
         let check_at =
             self.publishers.awaits_empty_read().then(|| Instant::now() + EMPTY_READ_CHECK_INTERVAL);
-        let wake_at = check_at.or(self.beat_at());
+        // An answer may be waiting behind a frame that holds up reading.
+        let answer_deadline = self.subscriptions.answer_deadline().filter(|_| reads);
+        let wake_at = check_at.or(self.beat_at()).into_iter().chain(answer_deadline).min();
         let event = tokio::select! {
             event = self.connection.wait(reads, wake_at) => event?,
             () = self.publishers.progress() => Event::Progress,
             finished = self.pending.next() => return self.finish(finished),
         };
         match event {
+            Event::Progress if answer_deadline.is_some_and(|at| self.is_silent_beyond(at)) => {
+                let seconds = UPDATE_TIMEOUT.as_secs();
+                let text =
+                    format!("the client did not answer a consumer update within {seconds} s");
+                return Err(Failure::Interrupted(text));
+            }
             Event::Progress => {}
             Event::RightsChanged => self.check_permissions()?,
             Event::Shed(offer) => {
@@ -281,6 +290,11 @@ impl Session {
             }
         }
         Ok(())
+    }
+
+    /// Whether `deadline` has passed, and the input holds no frame that could be the answer.
+    fn is_silent_beyond(&self, deadline: Instant) -> bool {
+        deadline <= self.connection.now && self.connection.socket.input.is_empty()
     }
 
     fn write_pending(&mut self) -> Result<(), Failure> {

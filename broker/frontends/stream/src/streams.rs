@@ -93,7 +93,7 @@ pub async fn delete(client: Client, name: String) -> Result<Answer, Failure> {
 /// Chunks are not stored, so the ids of the last chunks are the offset of the newest message.
 pub async fn statistics(client: Client, name: String) -> Result<Answer, Failure> {
     let stream = Stream::readable(&client, &name).await?;
-    let report = client.describe_stream(stream.key()).await?;
+    let report = client.describe_stream(stream.key(), None).await?;
     let last = report.end.cast_signed() - 1;
     let first = if report.first < report.end { report.first.cast_signed() } else { -1 };
     let statistics = [

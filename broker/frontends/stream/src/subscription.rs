@@ -1,6 +1,8 @@
 //! One subscription: its credit, and its reader. A single active consumer has a reader only while
 //! its group has activated it and it has chosen an offset.
 
+use std::time::{Duration, Instant};
+
 use bellwether_cluster::relay::{MemberUpdate, Membership};
 use bellwether_cluster::stats::Registration;
 use bellwether_frontends_common::Connection;
@@ -20,6 +22,9 @@ use crate::streams::{Stream, shortened};
 
 /// The most properties in a subscription's statistics.
 const SHOWN_PROPERTIES_MAX: usize = 16;
+
+/// How long a client may take to answer a `ConsumerUpdate`, as on RabbitMQ. Its group waits.
+pub const UPDATE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// What a client asks for in `Subscribe`.
 pub struct Options {
@@ -43,6 +48,8 @@ pub struct Subscription {
     membership: Option<Membership>,
     /// The correlation id of a `ConsumerUpdate` that is not complete, and what it waits for.
     update: Option<(u32, Update)>,
+    /// When the client must have answered that update.
+    answer_deadline: Option<Instant>,
 }
 
 #[derive(Clone, Copy)]
@@ -107,7 +114,7 @@ impl Subscription {
         let name = options.property("name").and_then(|name| CursorName::new(name).ok());
         let mut report = None;
         if options.wants_committed {
-            report = Some(client.describe_stream(stream.key()).await?);
+            report = Some(client.describe_stream(stream.key(), name.as_ref()).await?);
         }
         let committed = report.as_ref().map(|report| Committed::new(report.end));
         let (membership, reader) = match options.group()? {
@@ -119,7 +126,17 @@ impl Subscription {
             }
         };
         let stats = options.stats();
-        Ok(Subscription { stream, terms, name, stats, reader, committed, membership, update: None })
+        Ok(Subscription {
+            stream,
+            terms,
+            name,
+            stats,
+            reader,
+            committed,
+            membership,
+            update: None,
+            answer_deadline: None,
+        })
     }
 
     pub fn stream(&self) -> &Stream {
@@ -131,13 +148,18 @@ impl Subscription {
     }
 
     /// If the client must be sent a `ConsumerUpdate` under `correlation`, whether that activates.
-    pub fn begin_update(&mut self, correlation: u32) -> Option<bool> {
+    pub fn begin_update(&mut self, correlation: u32, now: Instant) -> Option<bool> {
         let membership = self.membership.as_mut().filter(|_| self.update.is_none())?;
         let is_active = matches!(membership.poll()?, MemberUpdate::Activate);
         self.reader = None;
         let update = if is_active { Update::Activation } else { Update::Deactivation };
         self.update = Some((correlation, update));
+        self.answer_deadline = Some(now + UPDATE_TIMEOUT);
         Some(is_active)
+    }
+
+    pub fn answer_deadline(&self) -> Option<Instant> {
+        self.answer_deadline
     }
 
     pub fn awaits(&self, correlation: u32) -> bool {
@@ -151,6 +173,7 @@ impl Subscription {
         start: Option<StreamPosition>,
         waker: Waker,
     ) -> Option<BoxFuture<'static, Result<Reader, Failure>>> {
+        self.answer_deadline = None;
         match self.update? {
             (correlation, Update::Activation) => {
                 self.update = Some((correlation, Update::Reader));
@@ -221,15 +244,15 @@ async fn attach(
 ) -> Result<Reader, Failure> {
     let report = async || match known {
         Some(report) => Ok(report),
-        None => client.describe_stream(stream.key()).await,
+        None => client.describe_stream(stream.key(), name.as_ref()).await,
     };
-    match (terms.start, name) {
+    match (terms.start, &name) {
         (StreamPosition::Offset(at @ 1..), _) => {
             terms.start = StreamPosition::Offset(at.min(report().await?.end));
         }
         (StreamPosition::Next | StreamPosition::Last, Some(name)) => {
             let cursors = report().await?.cursors;
-            if cursors.iter().any(|cursor| cursor.name == name && cursor.replays) {
+            if cursors.iter().any(|cursor| cursor.name == *name && cursor.replays) {
                 terms.start = StreamPosition::First;
             }
         }

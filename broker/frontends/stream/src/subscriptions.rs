@@ -79,6 +79,11 @@ impl Subscriptions {
         all.find(|subscription| subscription.awaits(correlation))
     }
 
+    /// The earliest time by which the client must answer a `ConsumerUpdate`.
+    pub fn answer_deadline(&self) -> Option<std::time::Instant> {
+        self.slots.iter().filter_map(|slot| slot.subscription.answer_deadline()).min()
+    }
+
     pub fn streams(&self) -> impl Iterator<Item = &Stream> {
         self.slots.iter().map(|slot| slot.subscription.stream())
     }
@@ -93,7 +98,7 @@ impl Subscriptions {
                     connection.log_refusal(&error.message);
                 }
                 ended.push(subscription.stream().clone());
-            } else if let Some(is_active) = subscription.begin_update(correlation) {
+            } else if let Some(is_active) = subscription.begin_update(correlation, connection.now) {
                 self.next_correlation = correlation.wrapping_add(1);
                 let update =
                     ServerFrame::ConsumerUpdate { correlation, subscription: *id, is_active };

@@ -296,16 +296,24 @@ impl Declarations {
         };
         let (document, mut known) = self.catalog.read_with_retry(deadline, read).await?;
         let mut checks = self.delay_queue_delete_checks(queue, deadline).await?;
-        if let Some((_, state, _)) = catalog.tree().queue(queue) {
+        let mut never_held = Vec::new();
+        if let Some((definition, state, _)) = catalog.tree().queue(queue) {
             let members = state.isr.iter().chain(&state.given_up).map(|member| member.broker);
             let holders: BTreeSet<BrokerId> =
                 members.chain(state.replicas.iter().copied()).collect();
             checks.extend(holders.iter().flat_map(|broker| known.unchanged(*broker)));
+            // A broker that has been offline for the queue's whole life has no replica (G8).
+            let still_absent = known.absent().into_iter();
+            let always_absent = still_absent.filter(|it| definition.absent_stores.contains(it));
+            never_held.extend(always_absent.map(|it| it.broker).filter(|it| !holders.contains(it)));
+            checks.extend(never_held.iter().flat_map(|broker| known.unchanged(*broker)));
             known.stores.counted.extend(holders);
         }
+        let mut stores = known.stores.possible_holders();
+        stores.retain(|store| !never_held.contains(&store.broker));
         Ok(DeleteInputs {
             bindings_deletes: document.map(|first| delete_steps(queue, &first)).unwrap_or_default(),
-            stores: known.stores.possible_holders(),
+            stores,
             checks,
         })
     }

@@ -16,6 +16,7 @@ mod delay_queues;
 mod delete;
 mod drain;
 mod dry_run;
+mod empty_hosts;
 mod ephemeral;
 mod ephemeral_space;
 pub(super) mod exchanges;

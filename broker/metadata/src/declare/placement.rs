@@ -121,6 +121,7 @@ pub fn definition(
         default_delivery_limit: queue_limits::has_default_delivery_limit(options),
         inherited_type: None,
         reads_deduplication: false,
+        absent_stores: Vec::new(),
         paused: false,
         placement: None,
         behavior: QueueBehavior::default(),

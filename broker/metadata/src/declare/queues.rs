@@ -138,9 +138,11 @@ impl Declarations {
     ) -> Result<Option<Decision>, ErrorBody> {
         let QueueDefinition { queue: id, virtual_host: host, name, .. } = &plan.definition;
         let (id, name_path) = (*id, paths::name(host, name));
+        let absent_stores = self.absent_stores(deadline).await?;
+        let definition = QueueDefinition { absent_stores, ..plan.definition.clone() };
         let writes = vec![
             create(&name_path, NameRecord { queue: id, unknown: UnknownFields::new() }.to_bytes()),
-            create(&paths::queue(id), plan.definition.to_bytes()),
+            create(&paths::queue(id), definition.to_bytes()),
             create(&paths::queue_state(id), plan.state.to_bytes()),
         ];
         let is_mine = |session: Arc<dyn Coordinator>| {

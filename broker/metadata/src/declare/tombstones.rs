@@ -8,16 +8,22 @@ use std::time::Instant;
 
 use bellwether_coordinator::coordinator::{Coordinator, Path, ReadError, Version, Write};
 use bellwether_coordinator::paths;
-use bellwether_coordinator::records::{BrokerRecord, DrainRecord, RecordError, StoreRecord};
+use bellwether_coordinator::records::{
+    AbsentStore, BrokerRecord, DrainRecord, RecordError, StoreRecord,
+};
 use bellwether_coordinator::tombstone::{
     ReplacedStores, Stores, lost, reconcile, without_given_up,
 };
+use bellwether_protocol::error::ErrorBody;
 use bellwether_protocol::ids::{BrokerId, Incarnation, QueueId, StoreId};
 use tracing::{debug, info};
 
 use super::tombstone_ack::{BATCH, rewrite};
 use crate::cache::Catalog;
 use crate::cache::tree::PendingStores;
+
+/// The most absent stores that a queue's definition lists, at 80 bytes each.
+const ABSENT_STORES_MAX: usize = 16;
 
 /// The store of each broker, read after a sync.
 pub(super) struct KnownStores {
@@ -73,6 +79,18 @@ fn unreadable(error: RecordError) -> ReadError {
 }
 
 impl KnownStores {
+    /// The stores of the brokers that are not registered. The store records were read first, so a
+    /// broker that has registered since has a later version.
+    pub fn absent(&self) -> Vec<AbsentStore> {
+        let offline = self.records.iter().filter(|(broker, _)| !self.live.contains_key(broker));
+        let absent = offline.map(|(broker, (record, version))| AbsentStore {
+            broker: *broker,
+            store: record.store,
+            version: *version,
+        });
+        absent.take(ABSENT_STORES_MAX).collect()
+    }
+
     /// Write steps that succeed only if the broker's store record is unchanged, or still absent.
     pub fn unchanged(&self, broker: BrokerId) -> Vec<Write> {
         let path = paths::store(broker);
@@ -80,6 +98,27 @@ impl KnownStores {
             Some((_, version)) => vec![Write::Check { path, version: *version }],
             None => Write::absent(path).into(),
         }
+    }
+}
+
+impl super::Declarations {
+    /// The stores that cannot get a replica of a queue that is declared next, until their brokers
+    /// return. The coordinator is asked only while tombstones wait for an offline broker.
+    pub(super) async fn absent_stores(
+        &self,
+        deadline: tokio::time::Instant,
+    ) -> Result<Vec<AbsentStore>, ErrorBody> {
+        let is_any_awaited = {
+            let tree = self.catalog.tree();
+            let mut awaited = tree.tombstones.values().flatten().flat_map(|stores| stores.iter());
+            awaited.any(|(broker, _)| tree.broker_by_id(*broker).is_none())
+        };
+        if !is_any_awaited {
+            return Ok(Vec::new());
+        }
+        let catalog = &self.catalog;
+        let read = |session| async move { KnownStores::read(catalog, &session).await };
+        Ok(catalog.read_with_retry(deadline, read).await?.absent())
     }
 }
 

@@ -25,6 +25,7 @@ use tokio::time::Instant;
 use tracing::info;
 
 use super::Declarations;
+use super::empty_hosts::remove_empty_directories;
 use super::queues::{RACES_MAX, create, raced};
 use super::writes::Decision;
 use crate::cache::refresh::REQUEST_TIMEOUT;
@@ -142,6 +143,8 @@ impl Declarations {
         self.features.allow_rabbitmq_metadata("deleting virtual hosts", false, deadline).await?;
         self.sync_cache(deadline).await?;
         if !self.catalog.virtual_host_exists(host) {
+            let remove = |session| async move { remove_empty_directories(&session, host).await };
+            self.catalog.read_with_retry(deadline, remove).await?;
             return Ok(false);
         }
         let marker = &paths::virtual_host_deletion(host);

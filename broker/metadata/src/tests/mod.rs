@@ -39,6 +39,7 @@ mod exchange_pages;
 mod exchanges;
 mod explain;
 mod large_writes;
+mod leftovers;
 mod lifetimes;
 mod readiness;
 mod routing_keys;

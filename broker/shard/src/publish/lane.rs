@@ -210,6 +210,10 @@ impl Lane {
         self.parts.is_empty()
     }
 
+    pub fn shrink(&mut self) {
+        self.parts.shrink_to_fit();
+    }
+
     fn is_named(&self) -> bool {
         self.producer.is_some()
     }

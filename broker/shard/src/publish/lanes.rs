@@ -143,6 +143,21 @@ impl Lanes {
         broken
     }
 
+    pub fn count(&self) -> usize {
+        self.by_pair.len()
+    }
+
+    /// Gives up spare capacity.
+    pub fn shrink(&mut self) {
+        if self.by_pair.is_empty() {
+            // An attempt's token must never be reused.
+            *self = Lanes { attempts: self.attempts, ..Lanes::default() };
+        }
+        for lane in self.lanes.iter_mut().flatten() {
+            lane.shrink();
+        }
+    }
+
     /// Removes all of a producer's lanes.
     pub fn remove_producer(&mut self, handle: ProducerHandle) {
         let Lanes { lanes, by_pair, free, .. } = self;

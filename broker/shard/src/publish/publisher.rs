@@ -18,6 +18,7 @@ use super::ports::LeaderLookup;
 use super::producer::{Producer, check_route, range};
 use super::sequence_gap::SequenceGap;
 use super::{PublishLimits, confirms};
+use crate::telemetry::memory::SPARE_ENTRIES_MAX;
 use crate::telemetry::traces::Parent;
 
 /// An unanswered publish frame.
@@ -450,6 +451,21 @@ impl Publisher {
     pub fn dispatch(&mut self, now: Instant, leaders: &dyn LeaderLookup, out: &mut Vec<Dispatch>) {
         self.lanes.dispatch(now, leaders, out, &mut self.part_outcomes);
         self.apply_outcomes(now);
+    }
+
+    /// Gives up the capacity that earlier bursts have left, unless frames are in flight.
+    pub fn shrink(&mut self) {
+        if !self.entries.is_empty() {
+            return;
+        }
+        if self.lanes.count() > SPARE_ENTRIES_MAX {
+            self.evict_idle_lanes();
+        }
+        self.lanes.shrink();
+        self.entries.shrink_to_fit();
+        self.deferred.shrink_to_fit();
+        self.part_outcomes.shrink_to_fit();
+        self.frames.shrink_to_fit();
     }
 
     /// Evicts idle lanes. An evicted lane's sequence gap moves to its producer and then applies to

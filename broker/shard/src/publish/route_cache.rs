@@ -9,6 +9,8 @@ use bellwether_protocol::message::MessageBlock;
 use bellwether_protocol::names::{ExchangeName, RoutingKey};
 use bellwether_routing::{Route, Targets};
 
+use crate::telemetry::memory::free_if_large;
+
 /// Maximum cached addresses. The cache is cleared when it is full.
 const ROUTES_MAX: usize = 4_096;
 
@@ -99,6 +101,11 @@ impl RouteCache {
         let known = look_up()?;
         self.cached.insert(address, known.clone());
         Ok(known)
+    }
+
+    /// Frees the cache if it has grown large.
+    pub fn shrink(&mut self) {
+        free_if_large(&mut self.cached, HashMap::capacity);
     }
 }
 

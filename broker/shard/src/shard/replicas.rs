@@ -320,6 +320,7 @@ pub fn placeholder_definition(id: QueueId) -> QueueDefinition {
         default_delivery_limit: false,
         inherited_type: None,
         reads_deduplication: false,
+        absent_stores: Vec::new(),
         paused: false,
         placement: None,
         behavior: Default::default(),

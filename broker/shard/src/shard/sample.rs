@@ -7,7 +7,9 @@ use super::queue::LocalQueue;
 use super::statistics::deduplication_stats;
 use super::turn::Shard;
 use crate::names::QueueKind;
-use crate::telemetry::metrics::queues::{CursorSample, QueueSample, QueueSelection, ShardSample};
+use crate::telemetry::metrics::queues::{
+    CursorSample, Importance, QueueSample, QueueSelection, ShardSample,
+};
 
 impl Shard {
     /// Samples all queues led here, without reading any message.
@@ -27,13 +29,10 @@ impl Shard {
         sample.selected = selected.len() as u64;
         // Copy only as many rows as will be exported.
         if selected.len() > wanted.max {
-            let name = |queue: &&LocalQueue| {
-                (
-                    queue.log().definition().virtual_host.clone(),
-                    queue.log().definition().name.clone(),
-                )
-            };
-            selected.sort_by_cached_key(name);
+            selected.sort_by_cached_key(|queue| {
+                let definition = queue.log().definition();
+                (importance(queue), definition.virtual_host.clone(), definition.name.clone())
+            });
             selected.truncate(wanted.max);
         }
         sample.cursors = selected.iter().flat_map(|queue| cursor_rows(queue.log())).collect();
@@ -49,6 +48,7 @@ impl Shard {
 
 fn add_to(sample: &mut ShardSample, log: &ReplicatedLog, now: Instant) {
     let (counts, state) = (log.machine().counts(), log.replica().log());
+    sample.cursors_fullest = sample.cursors_fullest.max(log.machine().cursors().len() as u64);
     sample.ready += counts.ready;
     sample.delayed += counts.delayed;
     sample.unsettled += counts.delivered;
@@ -66,7 +66,16 @@ fn cursor_rows(log: &ReplicatedLog) -> impl Iterator<Item = CursorSample> {
         queue: log.name().clone(),
         cursor: name.clone(),
         lag: log.machine().lag(cursor),
+        has_reader: cursor.is_held,
     })
+}
+
+fn importance(queue: &LocalQueue) -> Importance {
+    let (log, counts) = (queue.log(), queue.log().machine().counts());
+    let is_temporary =
+        QueueKind::of(log.id()).is_ephemeral() || log.definition().lifetime.auto_delete;
+    let backlog = counts.ready + counts.dead_letters_waiting;
+    Importance::of(is_temporary, backlog, queue.consumer_count())
 }
 
 fn row(queue: &LocalQueue, stream_bytes: Option<u64>) -> QueueSample {
@@ -75,6 +84,7 @@ fn row(queue: &LocalQueue, stream_bytes: Option<u64>) -> QueueSample {
     QueueSample {
         virtual_host: log.definition().virtual_host.clone(),
         queue: log.name().clone(),
+        importance: importance(queue),
         counts: log.counts(queue.consumer_count()),
         counters: *log.counters(),
         replicas: state.map_or(0, |state| state.replicas.len() as u64),

@@ -106,6 +106,8 @@ impl Transport {
                 self.sent_at = Instant::now();
             }
             () = sleep_until(self.sent_at + interval / 2), if beats && !self.writer.needs_flush => {
+                // A quiet link keeps no buffer from its last burst.
+                self.writer.output = BytesMut::from(&self.writer.output[..]);
                 encode_heartbeat(&mut self.writer.output);
                 self.writer.needs_flush = true;
             }

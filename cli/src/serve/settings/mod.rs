@@ -323,13 +323,16 @@ pub struct StorageSettings {
     /// reduce the impact on producers.
     #[arg(long, value_name = "SIZE", env = "BELLWETHER_SNAPSHOT_BYTES_PER_SECOND", default_value_t = ByteSize(Storage::default().snapshot_bytes_per_second))]
     pub snapshot_bytes_per_second: ByteSize,
-    /// Read rate, per second, of the background scrub that checks data on disk; 0 disables it
+    /// Highest read rate, per second, of the scrub that checks data on disk; 0 disables it
     ///
-    /// The scrub continuously rereads all synced data, so that a corrupt replica is detected and
-    /// rebuilt while the others are intact. At 8 MiB per second, a pass over 100 GiB takes three
-    /// and a half hours. Raise it for larger disks, or lower it for busy ones.
+    /// The scrub rereads all synced data, so that a corrupt replica is detected and rebuilt while
+    /// the others are intact. At 8 MiB per second, it reads up to 675 GiB a day. Raise it for larger
+    /// disks, or lower it for busy ones.
     #[arg(long, value_name = "SIZE", env = "BELLWETHER_SCRUB_BYTES_PER_SECOND", default_value_t = ByteSize(Storage::default().scrub_bytes_per_second))]
     pub scrub_bytes_per_second: ByteSize,
+    /// How often the scrub checks all data; it spreads its reads over this time
+    #[arg(long, value_name = "TIME", env = "BELLWETHER_SCRUB_PERIOD", default_value_t = DurationArg(Storage::default().scrub_period))]
+    pub scrub_period: DurationArg,
 }
 
 /// Limits on clients and peers.
@@ -507,6 +510,7 @@ impl StorageSettings {
             disk_free_min: self.disk_free_min.0,
             snapshot_bytes_per_second: self.snapshot_bytes_per_second.0,
             scrub_bytes_per_second: self.scrub_bytes_per_second.0,
+            scrub_period: self.scrub_period.0,
         }
     }
 }

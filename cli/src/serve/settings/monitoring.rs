@@ -12,10 +12,10 @@ pub struct MonitoringSettings {
     /// Each queue adds about a dozen time series, so select only those that you monitor.
     #[arg(long, value_name = "PATTERN", env = "BELLWETHER_METRICS_QUEUES", default_value_t = TelemetryConfig::default().queues)]
     pub metrics_queues: String,
-    /// Maximum number of queues with per-queue metrics, selected in name order
+    /// Maximum number of queues with per-queue metrics
     ///
-    /// Bounds the cost of a scrape regardless of the pattern. Omitted queues are counted in
-    /// `bellwether_metrics_queues_left_out`.
+    /// Bounds the cost of a scrape regardless of the pattern. Queues with a backlog come first, and
+    /// temporary ones last. Omitted queues are counted in `bellwether_metrics_queues_left_out`.
     #[arg(long, value_name = "N", env = "BELLWETHER_METRICS_QUEUES_MAX", default_value_t = TelemetryConfig::default().queues_max)]
     pub metrics_queues_max: usize,
     /// OpenTelemetry collector for message traces, using OTLP over HTTP: http://host:4318 [default:

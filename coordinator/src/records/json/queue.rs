@@ -1,16 +1,18 @@
 //! The JSON forms of a queue's name and of its definition.
 
 use bellwether_protocol::client::{DeadLetters, Lifetime, QueueClass, QueueLimits};
-use bellwether_protocol::ids::{BrokerId, QueueId};
+use bellwether_protocol::ids::{BrokerId, QueueId, StoreId};
 use bellwether_protocol::names::{ExchangeName, RoutingKey};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use super::limits::LimitsJson;
 use super::{document, host, queue_name};
+use crate::coordinator::Version;
 use crate::paths;
 use crate::records::{
-    AmqpDeclaration, NameRecord, OperatorPlacement, QueueBehavior, QueueDefinition, UnknownFields,
+    AbsentStore, AmqpDeclaration, NameRecord, OperatorPlacement, QueueBehavior, QueueDefinition,
+    UnknownFields,
 };
 
 #[derive(Serialize, Deserialize)]
@@ -58,8 +60,29 @@ struct DefinitionJson {
     paused: bool,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     placement: Option<PlacementJson>,
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    absent_stores: Vec<AbsentStoreJson>,
     #[serde(flatten)]
     unknown: UnknownFields,
+}
+
+#[derive(Serialize, Deserialize)]
+struct AbsentStoreJson {
+    broker: u32,
+    store: Uuid,
+    version: i32,
+}
+
+impl From<&AbsentStore> for AbsentStoreJson {
+    fn from(absent: &AbsentStore) -> Self {
+        Self { broker: absent.broker.0, store: absent.store.0, version: absent.version.0 }
+    }
+}
+
+impl From<AbsentStoreJson> for AbsentStore {
+    fn from(AbsentStoreJson { broker, store, version }: AbsentStoreJson) -> Self {
+        Self { broker: BrokerId(broker), store: StoreId(store), version: Version(version) }
+    }
 }
 
 #[derive(Serialize, Deserialize)]
@@ -149,6 +172,7 @@ impl From<&QueueDefinition> for DefinitionJson {
             default_delivery_limit: record.default_delivery_limit,
             inherited_type: record.inherited_type.clone(),
             reads_deduplication: record.reads_deduplication,
+            absent_stores: record.absent_stores.iter().map(Into::into).collect(),
             paused: record.paused,
             placement: record.placement.as_ref().map(|placement| PlacementJson {
                 replicas: placement.replicas,
@@ -196,6 +220,7 @@ impl TryFrom<DefinitionJson> for QueueDefinition {
             default_delivery_limit: json.default_delivery_limit,
             inherited_type: json.inherited_type,
             reads_deduplication: json.reads_deduplication,
+            absent_stores: json.absent_stores.into_iter().map(Into::into).collect(),
             paused: json.paused,
             placement: json.placement.map(|PlacementJson { replicas, pinned, unknown }| {
                 let pinned = pinned.into_iter().map(BrokerId).collect();

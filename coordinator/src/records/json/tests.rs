@@ -202,6 +202,7 @@ fn every_record_round_trips() {
         default_delivery_limit: false,
         inherited_type: None,
         reads_deduplication: false,
+        absent_stores: Vec::new(),
         paused: false,
         placement: None,
         behavior: Default::default(),

@@ -310,6 +310,24 @@ groups:
           summary: "A broker has reached its memory limit"
           description: "{{ $labels.instance }} has blocked its producers for five minutes."
           runbook_url: docs/runbooks.md#bellwethermemoryfull
+      - alert: BellwetherUncountedMemoryGrows
+        expr: 'min_over_time(bellwether_memory_uncounted_bytes{job="bellwether"}[6h]) - min_over_time(bellwether_memory_uncounted_bytes{job="bellwether"}[6h] offset 1d) > 32 * 1024 * 1024 and min_over_time(bellwether_memory_uncounted_bytes{job="bellwether"}[6h] offset 1d) - min_over_time(bellwether_memory_uncounted_bytes{job="bellwether"}[6h] offset 2d) > 32 * 1024 * 1024'
+        for: 1h
+        labels:
+          severity: warning
+        annotations:
+          summary: "A broker's memory keeps growing outside its limit"
+          description: "The uncounted memory of {{ $labels.instance }} has grown by over 32 MiB on each of the last two days."
+          runbook_url: docs/runbooks.md#bellwetheruncountedmemorygrows
+      - alert: BellwetherStreamCursorsRunOut
+        expr: 'bellwether_stream_cursors_fullest{job="bellwether"} > 25000'
+        for: 1h
+        labels:
+          severity: warning
+        annotations:
+          summary: "A stream has used half of its 50,000 cursors"
+          description: "A stream that {{ $labels.instance }} leads has {{ $value }} cursors and stored offsets."
+          runbook_url: docs/runbooks.md#bellwetherstreamcursorsrunout
       - alert: BellwetherIndexMemoryFull
         expr: 'bellwether_index_overruns{job="bellwether"} > 0'
         for: 1m

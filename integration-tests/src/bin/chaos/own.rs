@@ -257,6 +257,8 @@ fn accelerated_flags(scrubs: bool) -> Vec<String> {
         "1s",
         "--scrub-bytes-per-second",
         scrub,
+        "--scrub-period",
+        "15s",
     ]
     .map(str::to_owned)
     .to_vec()

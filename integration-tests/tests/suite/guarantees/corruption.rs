@@ -68,7 +68,15 @@ async fn leader_that_reads_corruption_resigns_and_no_message_is_lost() {
 
 /// Starts brokers with a fast scrub. Messages stay in memory, so only the scrub reads the disk.
 async fn with_fast_scrub() -> Scenario {
-    Scenario::with_flags(&["--leader-settle", "10m", "--scrub-bytes-per-second", "256MiB"]).await
+    Scenario::with_flags(&[
+        "--leader-settle",
+        "10m",
+        "--scrub-bytes-per-second",
+        "256MiB",
+        "--scrub-period",
+        "3s",
+    ])
+    .await
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -141,7 +149,9 @@ async fn bit_flip_in_a_settled_message_is_found_and_needs_no_rebuild() {
 /// holds back the corrupt one.
 #[tokio::test(flavor = "multi_thread")]
 async fn last_replica_serves_the_messages_that_it_can_read() {
-    let mut scenario = Scenario::with_brokers(1, &["--scrub-bytes-per-second", "256MiB"]).await;
+    let mut scenario =
+        Scenario::with_brokers(1, &["--scrub-bytes-per-second", "256MiB", "--scrub-period", "3s"])
+            .await;
     scenario.driver.declare_queue("orders", 1, None).await.unwrap();
     scenario.cluster.whole(&["orders"]).await.unwrap();
     scenario.publish("orders", 100).await;

@@ -583,6 +583,13 @@ fn requests() -> Vec<(&'static str, Request)> {
         ),
         ("DescribeStream", Request::Backlog(BacklogRequest::DescribeStream { queue: name("q") })),
         (
+            "DescribeStream of some cursors",
+            Request::Backlog(BacklogRequest::DescribeCursors {
+                queue: name("q"),
+                cursors: vec![name("c")],
+            }),
+        ),
+        (
             "SetCursor",
             Request::Backlog(BacklogRequest::SetCursor {
                 queue: name("q"),

@@ -30,6 +30,8 @@ use bellwether_shard::names::shell_quote::{flag_for_shell, quote_for_shell, vhos
 
 use self::rabbitmq::DEFAULT_EXCHANGE;
 use super::User;
+use bellwether_shard::telemetry::memory::free_if_large;
+
 use super::users::PermissionPatterns;
 
 /// Permitted addresses cached per connection. The cache is cleared when it is full.
@@ -588,6 +590,11 @@ impl Access {
         }
         self.permitted.insert(address);
         Ok(())
+    }
+
+    /// Frees the cache if it has grown large.
+    pub fn shrink(&mut self) {
+        free_if_large(&mut self.permitted, HashSet::capacity);
     }
 }
 

@@ -167,7 +167,10 @@ impl Login {
         // An attempt that is cancelled before the directory answers counts as a failure.
         let mut verdict = Verdict { login: self, address, user: &key, failed: true };
         let checked = self.ask_provider(users, address, name.as_str(), password, deadline).await;
-        verdict.failed = matches!(checked, Err(PasswordError::Refused));
+        verdict.failed = false;
+        if matches!(checked, Err(PasswordError::Refused)) {
+            verdict.record_wrong(self.passwords.guess_id(&key, None, password));
+        }
         // A login of the directory's `Admin` must not clear the failures of the stored `admin`.
         let is_key_of_stored_user = users.has_password(&key);
         if checked.is_ok() && !is_key_of_stored_user {

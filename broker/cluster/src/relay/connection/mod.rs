@@ -233,3 +233,25 @@ impl Drop for CallGuard<'_> {
         self.connection.state().pending.remove(&self.id);
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    struct Idle;
+
+    impl RelayConsumer for Idle {
+        fn handle_event(&self, _: Event) {}
+
+        fn poll_output(&self, _: &mut Vec<Output>) {}
+    }
+
+    #[test]
+    fn handles_wrap_around_and_skip_those_in_use() {
+        let connection = RelayConnection::default();
+        let register = || connection.register(Arc::new(Idle)).unwrap().0;
+        assert_eq!(register(), 1);
+        connection.admit().unwrap().last_handle = u32::MAX - 1;
+        assert_eq!([register(), register(), register()], [u32::MAX, 0, 2]);
+    }
+}

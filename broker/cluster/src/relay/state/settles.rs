@@ -7,6 +7,7 @@ use bellwether_protocol::client::{Modification, RequeueCause, SETTLE_RANGES_MAX,
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::{Epoch, OffsetRange};
 use bellwether_queue::merged;
+use bellwether_shard::telemetry::memory::SPARE_ENTRIES_MAX;
 use bytes::Bytes;
 
 use super::Output;
@@ -133,6 +134,10 @@ impl Settles {
         while self.sent.front().is_some_and(|(number, _)| *number <= up_to) {
             self.annotation_bytes -=
                 self.sent.pop_front().map_or(0, |(_, group)| group.annotation_bytes());
+        }
+        if self.sent.is_empty() && self.unsent.is_empty() {
+            self.sent.shrink_to(SPARE_ENTRIES_MAX);
+            self.unsent.shrink_to(SPARE_ENTRIES_MAX);
         }
     }
 

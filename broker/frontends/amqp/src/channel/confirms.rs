@@ -13,6 +13,9 @@ const OVERTAKE_DELAY: Duration = Duration::from_millis(20);
 /// Confirm numbers tracked, at one byte each, before the connection stops being read.
 const TRACKED_MAX: usize = 1 << 20;
 
+/// The capacity, at a byte each, that a channel keeps when all its publishes are confirmed.
+const SPARE_STATES_MAX: usize = 1_024;
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum State {
     Pending,
@@ -71,6 +74,9 @@ impl Confirms {
                 self.unsent -= count as u64;
                 send(confirm(state, self.sent, count > 1));
             }
+        }
+        if self.states.is_empty() {
+            self.states.shrink_to(SPARE_STATES_MAX);
         }
         if self.unsent == 0 {
             self.overtake_at = None;

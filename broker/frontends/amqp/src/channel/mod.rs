@@ -49,7 +49,9 @@ enum State {
     Closed,
     Open,
     /// The broker has raised an exception, and ignores everything until `channel.close-ok`.
-    Closing,
+    Closing {
+        since: Instant,
+    },
 }
 
 /// What a channel waits for before it handles its next frame.
@@ -163,7 +165,7 @@ impl Channel {
         let handled = match (self.state, frame) {
             (State::Open, frame) => self.handle_open(frame, cx),
             (_, Frame::Method { payload, .. }) => self.handle_closed(payload, cx),
-            (State::Closing, _) => Ok(()),
+            (State::Closing { .. }, _) => Ok(()),
             (State::Closed, _) => Err(not_open()),
         };
         handled.or_else(|exception| self.fail(exception, cx))
@@ -179,10 +181,10 @@ impl Channel {
             }
             (_, Method::ChannelCloseOk) => self.state = State::Closed,
             // Both sides closed the channel at once.
-            (State::Closing, Method::ChannelClose { .. }) => {
+            (State::Closing { .. }, Method::ChannelClose { .. }) => {
                 cx.send(self.id, &Method::ChannelCloseOk)
             }
-            (State::Closing, _) => {}
+            (State::Closing { .. }, _) => {}
             (State::Closed | State::Open, _) => return Err(not_open()),
         }
         Ok(())
@@ -332,16 +334,24 @@ impl Channel {
         Ok(())
     }
 
+    /// Since when the channel has waited for the client's `channel.close-ok`.
+    pub fn closing_since(&self) -> Option<Instant> {
+        match self.state {
+            State::Closing { since } => Some(since),
+            State::Closed | State::Open => None,
+        }
+    }
+
     /// Closes the channel for a channel exception, and passes on a connection exception.
     fn fail(&mut self, exception: Exception, cx: &mut Context) -> Result<(), Failure> {
         let failure = Failure { exception, method: self.method };
         if failure.exception.code.closes_connection() {
             // The frames behind the failed one must not take effect while the connection closes.
-            self.state = State::Closing;
+            self.state = State::Closing { since: cx.now };
             return Err(failure);
         }
         cx.client.service.channel_failed(&failure.exception, &cx.client);
-        self.close(State::Closing, failure.channel_close(), cx);
+        self.close(State::Closing { since: cx.now }, failure.channel_close(), cx);
         Ok(())
     }
 

@@ -11,6 +11,7 @@ use bellwether_protocol::ids::QueueId;
 use bellwether_protocol::names::{ExchangeName, RoutingKey};
 use bellwether_routing::Targets;
 use bellwether_shard::names::ephemeral;
+use bellwether_shard::telemetry::memory::free_if_large;
 use bytes::Bytes;
 
 use bellwether_frontends_common::errors::{self, exception, not_found, refused};
@@ -73,6 +74,11 @@ impl Routes {
     /// Frees the cache. Also needed when the user's permissions change.
     pub fn clear(&mut self) {
         self.addresses = HashMap::new();
+    }
+
+    /// Frees the cache if it has grown large.
+    pub fn shrink(&mut self) {
+        free_if_large(&mut self.addresses, HashMap::capacity);
     }
 
     /// Looks up a publish. `caught_up` is set if the catalog has caught up since it arrived.

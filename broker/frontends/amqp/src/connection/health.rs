@@ -17,6 +17,7 @@ impl Connection {
         self.cx.client.service.check_leaders_reachable(consumed)?;
         self.refresh_consumer_timeouts();
         self.check_client()?;
+        self.check_close_answers()?;
         if self.cx.output.is_empty() {
             self.shrink_if_quiet();
             self.send_heartbeat_if_due();
@@ -52,14 +53,26 @@ impl Connection {
         Err(Exception::new(ReplyCode::ConnectionForced, text))
     }
 
+    /// A blocking client answers only between messages, so it has as long as for reading.
+    fn check_close_answers(&self) -> Result<(), Exception> {
+        let oldest = self.channels.values().filter_map(|channel| channel.closing_since()).min();
+        if oldest.is_none_or(|at| self.cx.now < at.max(self.cx.health.paused_at()) + UNREAD_TIMEOUT)
+        {
+            return Ok(());
+        }
+        let text = format!("no channel.close-ok arrived within {} s", UNREAD_TIMEOUT.as_secs());
+        Err(Exception::new(ReplyCode::ConnectionForced, text))
+    }
+
     fn shrink_if_quiet(&mut self) {
+        self.cx.client.admission.shrink();
+        self.cx.routes.shrink();
         if self.cx.now >= self.socket.wrote_at + QUIET_AFTER {
             self.cx.free_output();
             self.cx.unwritten.shrink();
         }
         if self.cx.now >= self.socket.read_at + QUIET_AFTER {
             self.socket.shrink();
-            self.cx.routes.clear();
         }
     }
 

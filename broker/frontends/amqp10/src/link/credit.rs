@@ -138,11 +138,13 @@ mod tests {
 
     #[test]
     fn credit_that_the_sender_has_given_up_is_renewed() {
-        let mut credit = Credit::new(0, BUDGET);
-        assert!(credit.renew());
-        credit.advance_to(credit.left());
-        assert!(credit.renew());
-        assert_eq!(credit.delivery_count(), credit.left());
+        for first in [0, u32::MAX - 1] {
+            let mut credit = Credit::new(first, BUDGET);
+            assert!(credit.renew());
+            credit.advance_to(first.wrapping_add(credit.left()));
+            assert!(credit.renew());
+            assert_eq!(credit.delivery_count(), first.wrapping_add(credit.left()));
+        }
     }
 
     #[test]

@@ -70,6 +70,12 @@ impl Link {
         farewell.vacate(channel, cx)
     }
 
+    /// When the client must have answered the broker's `detach`.
+    pub fn answer_deadline(&self) -> Option<std::time::Instant> {
+        let State::Detaching(farewell) = &self.state else { return None };
+        farewell.answer_deadline()
+    }
+
     pub fn is_over(&self) -> bool {
         matches!(&self.state, State::Detaching(farewell) if farewell.is_over())
     }

@@ -21,6 +21,14 @@ impl Session {
         self.farewell.as_ref().is_some_and(Farewell::is_over)
     }
 
+    /// The earliest time by which the client must answer a `detach` or the `end`.
+    pub fn answer_deadline(&self) -> Option<std::time::Instant> {
+        match &self.farewell {
+            Some(farewell) => farewell.answer_deadline(),
+            None => self.links.values().filter_map(|link| link.answer_deadline()).min(),
+        }
+    }
+
     /// Frees the channel if the client has ended the session, and returns whether it is free.
     pub fn vacate(&mut self, cx: &mut Context) -> bool {
         if self.leaving.is_some() {

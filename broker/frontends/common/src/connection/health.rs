@@ -30,6 +30,7 @@ impl Connection {
     }
 
     fn shrink_if_quiet(&mut self) {
+        self.client.admission.shrink();
         if self.output.is_empty() {
             self.output_memory.free(&mut self.output);
         }

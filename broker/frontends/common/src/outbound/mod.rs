@@ -422,6 +422,7 @@ impl Outbound {
             self.lanes.shrink_to(SPARE_LANES_MAX);
             self.unsent.shrink_to(SPARE_LANES_MAX);
             self.attempts.shrink_to(SPARE_LANES_MAX);
+            self.open.shrink_to(SPARE_LANES_MAX);
         }
     }
 
@@ -434,6 +435,9 @@ impl Outbound {
         {
             self.bytes -= pending.bytes;
             self.finished.push(pending.finished);
+            if self.pending.is_empty() {
+                self.pending.shrink_to(SPARE_LANES_MAX);
+            }
         }
     }
 

@@ -92,20 +92,25 @@ impl Client {
         let relay = &self.service.relay;
         if !relay.flush_offsets(stream.0).await {
             // The stores may be waiting for a leader, and must not be overtaken once there is one.
-            self.describe_stream(stream).await?;
+            self.describe_stream(stream, None).await?;
             relay.flush_offsets(stream.0).await;
         }
-        let cursors = self.describe_stream(stream).await?.cursors;
+        let cursors = self.describe_stream(stream, Some(name)).await?.cursors;
         let found = cursors.iter().find(|cursor| cursor.name == *name);
         Ok(found.and_then(|cursor| cursor.offset.checked_sub(1)))
     }
 
+    /// A stream's committed offsets, and `cursor` if it has that.
     pub async fn describe_stream(
         &self,
         stream: (QueueId, &QueueName),
+        cursor: Option<&CursorName>,
     ) -> Result<StreamReport, ErrorBody> {
         self.admission.consume_queue(stream.1)?;
-        self.service.relay.describe_stream(&self.host, stream).await
+        self.service
+            .relay
+            .describe_stream(&self.host, stream, Vec::from_iter(cursor.cloned()))
+            .await
     }
 
     /// Joins a group as a single active consumer. Such clients open a connection for each partition

@@ -3,6 +3,9 @@
 
 use std::collections::VecDeque;
 
+/// The capacity that is kept while every delivery is written.
+const SPARE_DELIVERIES_MAX: usize = 256;
+
 /// The unwritten deliveries that need an ack, each identified by a `T`. The limit on the output
 /// bounds their number.
 pub struct Unwritten<T> {
@@ -37,6 +40,9 @@ impl<T> Unwritten<T> {
         self.written = written;
         let done = self.entries.partition_point(|entry| entry.end <= written);
         self.entries.drain(..done);
+        if self.entries.is_empty() {
+            self.entries.shrink_to(SPARE_DELIVERIES_MAX);
+        }
     }
 
     /// The deliveries that were unwritten at the last [`Unwritten::advance`], oldest first.

@@ -30,6 +30,7 @@ use bellwether_protocol::{CodecError, FrameCodec};
 use bellwether_shard::publish::{Dispatcher, Publisher};
 use bellwether_shard::shard::input::{ConsumerSettle, PublishOrigin, ShardInput};
 use bellwether_shard::telemetry::memory::Pool;
+use bellwether_shard::telemetry::memory::SHRINK_INTERVAL;
 use bellwether_shard::telemetry::memory::Uploader;
 use bellwether_tls::CertificateIdentity;
 use bytes::BytesMut;
@@ -124,6 +125,8 @@ pub(super) struct Session<S> {
     changes: watch::Receiver<u64>,
     last_received_at: tokio::time::Instant,
     pub received_bytes: RateMeter,
+    /// When spare capacity was last given up.
+    shrunk_at: tokio::time::Instant,
     /// When publish deadlines are next checked. An absolute time, because on a busy connection a
     /// relative sleep would restart forever.
     next_deadline_check: tokio::time::Instant,
@@ -237,6 +240,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
             changes: service.catalog.changes(),
             last_received_at: tokio::time::Instant::now(),
             received_bytes: RateMeter::default(),
+            shrunk_at: tokio::time::Instant::now(),
             next_deadline_check: tokio::time::Instant::now() + DEADLINE_CHECK_INTERVAL,
             service,
         }
@@ -435,9 +439,21 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
         }
     }
 
+    /// Heartbeats make this run on an idle connection too.
+    fn shrink_if_due(&mut self) {
+        if self.last_received_at < self.shrunk_at + SHRINK_INTERVAL {
+            return;
+        }
+        self.shrunk_at = self.last_received_at;
+        self.admission.shrink();
+        self.publisher.shrink();
+        self.publishing.shrink();
+    }
+
     async fn handle_frames(&mut self) -> Result<(), CloseReason> {
         // Recheck on every read, so that a revocation takes effect however much the client sends.
         self.apply_user_changes().await.map_err(CloseReason::LoggedOut)?;
+        self.shrink_if_due();
         let filled = self.read_buffer.len() == self.read_buffer.capacity();
         let mut has_decoded = false;
         let mut cost_since_yield = 0;

@@ -65,6 +65,14 @@ enum Unwritten {
 }
 
 impl PublishState {
+    /// Gives up spare capacity.
+    pub fn shrink(&mut self) {
+        self.routes.shrink();
+        self.dispatches.shrink_to_fit();
+        self.frames.shrink_to_fit();
+        self.parked.shrink_to_fit();
+    }
+
     pub fn new(dispatcher: Dispatcher) -> PublishState {
         PublishState {
             credit_owed: false,

@@ -55,7 +55,8 @@ impl ReplicatedLog {
                         return Some(invalid_batch_event(from, base, &invalid));
                     }
                     let end = batch.end();
-                    ctx.logs.append(batch);
+                    // The cache counts only the batch, not the read buffer that it arrived in.
+                    ctx.logs.append(batch.detached());
                     starts.clear();
                     starts.push((epoch, base));
                     self.replica.record_replicated(&starts, end);

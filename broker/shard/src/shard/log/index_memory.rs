@@ -16,6 +16,9 @@ use crate::names::QueueKind;
 use crate::telemetry::memory::{MemoryCharge, Pool};
 use crate::telemetry::metrics::Metrics;
 
+/// A stream's cursor in the state machine and on the leader, with a name of usual length.
+const CURSOR_BYTES: u64 = 512;
+
 /// Small queues may together exceed the pool's limit by `1 / MARGIN_DIVISOR`.
 const MARGIN_DIVISOR: u64 = 4;
 
@@ -113,7 +116,8 @@ impl IndexMemory {
         }
         let indexed = journal_bytes + machine.index_bytes();
         self.charge.set(indexed + self.admitted_bytes);
-        self.producers.set(machine.producer_bytes() + machine.key_bytes());
+        let cursor_bytes = machine.cursors().len() as u64 * CURSOR_BYTES;
+        self.producers.set(machine.producer_bytes() + machine.key_bytes() + cursor_bytes);
         let table_bytes = machine.key_report().bytes;
         let before = std::mem::replace(&mut self.key_table_bytes, table_bytes);
         self.metrics.memory.key_tables.resize(before, table_bytes);

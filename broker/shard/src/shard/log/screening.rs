@@ -69,7 +69,7 @@ impl ReplicatedLog {
         }
         // A publisher that is known must be able to resume, even while the memory pool is full.
         let is_known = self.machine.last_publishing_id(fence.name).is_some();
-        if !is_known || self.machine.publisher_capacity() == 0 {
+        if !is_known {
             let is_full = |error| ErrorBody { code: ErrorCode::LimitReached, ..error };
             self.check_room_for(ctx, name).map_err(is_full)?;
         }
@@ -106,13 +106,14 @@ impl ReplicatedLog {
     fn check_room_for(&self, ctx: &ShardContext, name: PublisherName) -> Result<(), ErrorBody> {
         let known = PUBLISHERS_MAX - self.machine.publisher_capacity();
         let is_pool_full = ctx.environment.metrics.memory.is_full(Pool::Producers);
-        let max = if is_pool_full { RESERVED_PUBLISHERS } else { PUBLISHERS_MAX };
-        if known < max || self.machine.last_publishing_id(name).is_some() {
+        // At the maximum, a new name replaces the oldest and needs no memory.
+        let needs_memory = (RESERVED_PUBLISHERS..PUBLISHERS_MAX - 1).contains(&known);
+        if !is_pool_full || !needs_memory || self.machine.last_publishing_id(name).is_some() {
             return Ok(());
         }
         let text = format!(
-            "stream {} remembers {known} names and fences of publishers, and has room for no more; \
-             reuse a name, publish without one, or shorten the retention",
+            "stream {} remembers {known} names and fences of publishers, and its broker has no memory \
+             for more; reuse a name, publish without one, or raise memory-limit",
             self.name()
         );
         Err(ErrorBody::not_done(ErrorCode::NotAllowed, text))

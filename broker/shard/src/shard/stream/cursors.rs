@@ -13,7 +13,7 @@ use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::Offset;
 use bellwether_protocol::names::CursorName;
 use bellwether_protocol::partitions::ReaderRole;
-use bellwether_protocol::stream::CURSORS_MAX;
+use bellwether_protocol::stream::{CURSORS_MAX, STREAM_CURSORS_MAX};
 use tracing::{info, warn};
 
 use super::group::{Group, HANDOVER_TIMEOUT, Verdict};
@@ -22,6 +22,7 @@ use crate::shard::context::ShardContext;
 use crate::shard::feature_level::tracks_readers;
 use crate::shard::input::ConsumerKey;
 use crate::shard::log::{NATIVE_WAIT_MAX, ReplicatedLog, SettleId, Waiter};
+use crate::telemetry::memory::Pool;
 
 /// The least time between two records of progress.
 const STORE_INTERVAL: Duration = Duration::from_millis(50);
@@ -116,7 +117,9 @@ impl Cursors {
         ctx: &mut ShardContext,
         name: &CursorName,
     ) -> Result<(), ErrorBody> {
-        if self.all.len() < CURSORS_MAX || self.all.contains_key(name) {
+        let is_pool_full = ctx.environment.metrics.memory.is_full(Pool::Producers);
+        let max = if is_pool_full { CURSORS_MAX } else { STREAM_CURSORS_MAX };
+        if self.all.len() < max || self.all.contains_key(name) {
             return Ok(());
         }
         if log.may_append()
@@ -129,8 +132,9 @@ impl Cursors {
             return Ok(());
         }
         let text = format!(
-            "stream {} has {CURSORS_MAX} cursors, the maximum allowed; delete unused ones",
-            log.name()
+            "stream {} has {} cursors, and room for no more; delete unused ones",
+            log.name(),
+            self.all.len()
         );
         Err(ErrorBody::not_done(ErrorCode::LimitReached, text))
     }
@@ -376,9 +380,9 @@ impl Cursors {
         cursors: Vec<(CursorName, Cursor)>,
     ) -> Result<(), ErrorBody> {
         let new = cursors.iter().filter(|(name, _)| !self.all.contains_key(name)).count();
-        if self.all.len() + new > CURSORS_MAX {
+        if self.all.len() + new > STREAM_CURSORS_MAX {
             let text = format!(
-                "stream {} would have more than {CURSORS_MAX} cursors; delete unused ones",
+                "stream {} would have more than {STREAM_CURSORS_MAX} cursors; delete unused ones",
                 log.name()
             );
             return Err(ErrorBody::not_done(ErrorCode::LimitReached, text));
@@ -390,25 +394,23 @@ impl Cursors {
         Ok(())
     }
 
-    /// The committed cursors with their readers.
-    pub fn summaries(&self, log: &ReplicatedLog) -> Vec<CursorSummary> {
-        let summary = |(name, cursor): (&CursorName, &Cursor)| {
-            let entry = self.all.get(name);
-            let (lag, readers) = (log.machine().lag(cursor), entry.map_or(0, Entry::readers));
-            let mut summary = CursorSummary::new(name.clone(), cursor.offset.0, lag, readers);
-            summary.replays = cursor.offset == Offset(0) && entry.is_some_and(|it| it.replays);
-            summary
-        };
-        log.machine().cursors().iter().map(summary).collect()
+    /// A committed cursor with its readers.
+    pub fn summary(&self, log: &ReplicatedLog, name: &CursorName) -> Option<CursorSummary> {
+        let (cursor, entry) = (log.machine().cursors().get(name)?, self.all.get(name));
+        let (lag, readers) = (log.machine().lag(cursor), entry.map_or(0, Entry::readers));
+        let mut summary = CursorSummary::new(name.clone(), cursor.offset.0, lag, readers);
+        summary.replays = cursor.offset == Offset(0) && entry.is_some_and(|it| it.replays);
+        Some(summary)
     }
 
     /// The deleted link's cursor that has been idle longest. The log has no times for cursors, so
     /// among those that were last read in an earlier term, the lowest offset counts as the oldest.
     fn next_to_evict(&self, ctx: &ShardContext) -> Option<CursorName> {
         let links = ctx.environment.links.as_ref()?;
-        let mut idle = Vec::from_iter(self.all.iter().filter(|(_, entry)| !entry.is_in_use()));
-        idle.sort_by_key(|(_, entry)| (entry.left_at, entry.cursor.offset));
-        idle.into_iter().map(|(name, _)| name).find(|name| links.is_of_deleted_link(name)).cloned()
+        let idle = self.all.iter().filter(|(_, entry)| !entry.is_in_use());
+        let abandoned = idle.filter(|(name, _)| links.is_of_deleted_link(name));
+        let oldest = abandoned.min_by_key(|(_, entry)| (entry.left_at, entry.cursor.offset));
+        oldest.map(|(name, _)| name.clone())
     }
 
     /// Members return one by one after a failover, which must not move a partition (G13).

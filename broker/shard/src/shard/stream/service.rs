@@ -12,8 +12,10 @@ use bellwether_protocol::client::{
 };
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::BrokerLife;
+use bellwether_protocol::names::CursorName;
 use bellwether_protocol::names::QueueName;
 use bellwether_protocol::peer::ReaderReport;
+use bellwether_protocol::stream::CURSORS_MAX;
 use bellwether_queue::LeaderOptions;
 
 use super::attach::Attaches;
@@ -364,6 +366,19 @@ impl Stream {
         self.readers.clear();
     }
 
+    fn describe<'a>(
+        &self,
+        log: &ReplicatedLog,
+        ctx: &ShardContext,
+        cursors: impl Iterator<Item = &'a CursorName>,
+    ) -> BacklogResponse {
+        let (mut report, offsets) = (StreamReport::default(), log.machine().stream_offsets());
+        (report.first, report.end) = (offsets.first.0, offsets.end.0);
+        (report.bytes, report.readers) = (ctx.logs.live_bytes(log.id()), self.consumer_count());
+        report.cursors = cursors.filter_map(|name| self.cursors.summary(log, name)).collect();
+        BacklogResponse::Stream(report)
+    }
+
     fn answer_operator(
         &mut self,
         log: &mut ReplicatedLog,
@@ -376,13 +391,11 @@ impl Stream {
         }
         match request {
             BacklogRequest::DescribeStream { .. } => {
-                let (mut report, offsets) =
-                    (StreamReport::default(), log.machine().stream_offsets());
-                (report.first, report.end) = (offsets.first.0, offsets.end.0);
-                (report.bytes, report.readers) =
-                    (ctx.logs.live_bytes(log.id()), self.consumer_count());
-                report.cursors = self.cursors.summaries(log);
-                send_reply(reply, Ok(BacklogResponse::Stream(report)));
+                send_reply(reply, Ok(self.describe(log, ctx, log.machine().cursors().keys())));
+            }
+            BacklogRequest::DescribeCursors { cursors, .. } => {
+                let names = cursors.iter().take(CURSORS_MAX);
+                send_reply(reply, Ok(self.describe(log, ctx, names)));
             }
             BacklogRequest::StoreOffsets { id, .. } if id != log.id() => {
                 let text = format!("stream {} was deleted and redeclared", log.name());

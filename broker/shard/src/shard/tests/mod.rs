@@ -353,6 +353,7 @@ impl World {
             default_delivery_limit: !self.has_argument("x-delivery-limit"),
             inherited_type: None,
             reads_deduplication: false,
+            absent_stores: Vec::new(),
             paused: false,
             placement: None,
             behavior: bellwether_coordinator::records::QueueBehavior {

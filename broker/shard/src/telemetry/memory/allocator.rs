@@ -1,4 +1,4 @@
-//! Keeps freed memory from taking the process above its limit.
+//! Reads the allocator's total, and keeps freed memory from taking the process above its limit.
 //!
 //! jemalloc holds freed pages for 10 s, and for longer in an idle thread's arena. While many
 //! clients' buffers come and go, that doubles a small broker's resident memory. A shorter time costs
@@ -8,7 +8,7 @@ use std::error::Error;
 
 use procfs::FromRead;
 use procfs::process::StatM;
-use tikv_jemalloc_ctl::{Access, AsName, epoch, opt};
+use tikv_jemalloc_ctl::{Access, AsName, epoch, opt, stats};
 
 /// Above this share of the memory limit, freed pages return to the system immediately.
 const RESIDENT_PERCENT_MAX: u64 = 60;
@@ -39,6 +39,12 @@ impl Regulator {
         }
         Ok(())
     }
+}
+
+/// The bytes that the process has allocated and not freed, including those in threads' caches.
+pub(super) fn allocated_bytes() -> tikv_jemalloc_ctl::Result<u64> {
+    epoch::advance()?;
+    Ok(stats::allocated::read()? as u64)
 }
 
 fn keep_freed_pages(keeps: bool) -> tikv_jemalloc_ctl::Result<()> {

@@ -8,6 +8,7 @@ mod key_tables;
 mod monitor;
 mod overdraft;
 mod permits;
+mod spare;
 mod stalled;
 mod system;
 mod uploads;
@@ -17,6 +18,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 pub use monitor::{Sources, watch};
 pub use permits::{PermitWaiter, PlaceInLine};
+pub use spare::{SHRINK_INTERVAL, SPARE_ENTRIES_MAX, free_if_large};
 pub use stalled::ClientOutput;
 pub use system::{MachineMemory, machine_memory};
 use tokio::sync::Notify;
@@ -95,7 +97,7 @@ pools! {
     Handshakes "handshakes";
     /// The indexes of each queue's messages: their locations on disk, times, groups and counts.
     Queues "queue_indexes";
-    /// The producers and keys that each queue remembers for deduplication.
+    /// The producers and keys that each queue remembers for deduplication, and streams' cursors.
     Producers "producer_tables";
     /// MQTT sessions, retained messages, and the messages that wait for topic subscribers.
     Topics "topics";

@@ -18,6 +18,9 @@ use crate::telemetry::metrics::Metrics;
 /// overshoot.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
+/// Reading the allocator's total visits all its arenas.
+const ALLOCATOR_INTERVAL: Duration = Duration::from_secs(1);
+
 /// The metrics that the monitor reads.
 pub struct Sources {
     pub metrics: Arc<Metrics>,
@@ -39,6 +42,7 @@ pub async fn watch(sources: Sources, stop: CancellationToken) {
     tokio::select! {
         () = every(POLL_INTERVAL, poll) => {}
         () = every(SAMPLE_INTERVAL, || sources.check_clients(&evictions)) => {}
+        () = every(ALLOCATOR_INTERVAL, || sources.sample_allocator()) => {}
         () = sources.metrics.memory.grant_permits() => {}
         () = stop.cancelled() => {}
     }
@@ -74,6 +78,18 @@ impl Sources {
                 times,
                 "closed clients that do not read their deliveries, because others wait for the memory (client_outboxes)"
             );
+        }
+    }
+
+    fn sample_allocator(&self) {
+        #[cfg(all(feature = "jemalloc", target_os = "linux"))]
+        match super::allocator::allocated_bytes() {
+            Ok(allocated) => {
+                let uncounted = allocated.saturating_sub(self.metrics.memory.total());
+                self.metrics.memory_allocated.set(allocated);
+                self.metrics.memory_uncounted.set(uncounted);
+            }
+            Err(error) => tracing::debug!(%error, "could not read the allocator's total"),
         }
     }
 

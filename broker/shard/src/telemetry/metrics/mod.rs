@@ -376,6 +376,10 @@ metrics! {
         "Bytes of publishes received and not yet confirmed or refused.";
     Gauge tasks "bellwether_tasks"
         "Asynchronous tasks in the process. Growth under a steady load indicates a leak.";
+    Gauge memory_allocated "bellwether_memory_allocated_bytes"
+        "Bytes that the allocator has handed out. 0 in builds without jemalloc.";
+    Gauge memory_uncounted "bellwether_memory_uncounted_bytes"
+        "Allocated bytes beyond the sum of the memory pools. Lasting growth indicates a leak.";
     Gauge memory_above_limit "bellwether_memory_above_limit"
         "1 while producers get no credit because the memory limit is exceeded.";
     Gauge consumers_awaiting_memory "bellwether_consumers_awaiting_memory"

@@ -16,7 +16,7 @@ use super::{Family, Kind};
 #[derive(Debug)]
 pub struct QueueSelection {
     patterns: Vec<WildMatch>,
-    /// Maximum number of queues. The first by name are kept.
+    /// Maximum number of queues. Those with the highest [`Importance`] are kept.
     pub max: usize,
 }
 
@@ -47,11 +47,34 @@ pub struct QueueCounters {
     pub requeued_messages: u64,
 }
 
+/// Decides which queues keep their series at the limit, the most important first. Alerts need those
+/// with a backlog, and temporary queues have no history worth keeping.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Importance {
+    BacklogWithoutConsumers,
+    Backlog,
+    Lasting,
+    Temporary,
+}
+
+impl Importance {
+    #[must_use]
+    pub fn of(is_temporary: bool, backlog: u64, consumers: u32) -> Importance {
+        match (is_temporary, backlog, consumers) {
+            (true, ..) => Importance::Temporary,
+            (false, 0, _) => Importance::Lasting,
+            (false, _, 0) => Importance::BacklogWithoutConsumers,
+            (false, ..) => Importance::Backlog,
+        }
+    }
+}
+
 /// A sample of one queue led by this broker.
 #[derive(Clone, Debug)]
 pub struct QueueSample {
     pub virtual_host: VirtualHost,
     pub queue: QueueName,
+    pub importance: Importance,
     pub counts: QueueCounts,
     pub counters: QueueCounters,
     pub replicas: u64,
@@ -69,6 +92,7 @@ pub struct CursorSample {
     pub queue: QueueName,
     pub cursor: CursorName,
     pub lag: u64,
+    pub has_reader: bool,
 }
 
 /// Replication lag of one follower, aggregated over the queues led by this broker.
@@ -106,7 +130,7 @@ impl FollowerLag {
 /// A sample of the queues led by one shard, or by all shards once merged.
 #[derive(Clone, Debug, Default)]
 pub struct ShardSample {
-    /// The selected queues, limited to the first by name.
+    /// The selected queues, limited to the most important.
     pub queues: Vec<QueueSample>,
     /// Their cursors, limited likewise.
     pub cursors: Vec<CursorSample>,
@@ -121,6 +145,8 @@ pub struct ShardSample {
     pub uncommitted: u64,
     /// Serving queues that currently have no delivery lease.
     pub without_lease: u64,
+    /// The most cursors that one stream has.
+    pub cursors_fullest: u64,
     pub followers: BTreeMap<BrokerId, FollowerLag>,
 }
 
@@ -136,19 +162,25 @@ impl ShardSample {
         self.dead_letters += other.dead_letters;
         self.uncommitted += other.uncommitted;
         self.without_lease += other.without_lease;
+        self.cursors_fullest = self.cursors_fullest.max(other.cursors_fullest);
         for (broker, lag) in other.followers {
             self.followers.entry(broker).or_default().merge(lag);
         }
     }
 
-    /// Keeps only the first queues by name. Every scrape then shows the same ones, so their series
-    /// do not flap.
+    /// Keeps only the most important queues. Among equals the first by name stay, so that series do
+    /// not flap. Cursors that have a reader or are least behind stay, since abandoned ones pile up.
     pub fn keep_first(&mut self, most: usize) {
         let name = |queue: &QueueSample| (queue.virtual_host.clone(), queue.queue.clone());
-        self.queues.sort_by_cached_key(name);
+        self.queues.sort_by_cached_key(|queue| (queue.importance, name(queue)));
         self.queues.truncate(most);
-        self.cursors.sort_unstable();
+        self.queues.sort_by_cached_key(name);
+        let rank = |cursor: &CursorSample| {
+            (!cursor.has_reader, if cursor.has_reader { 0 } else { cursor.lag })
+        };
+        self.cursors.sort_unstable_by(|one, other| (rank(one), one).cmp(&(rank(other), other)));
         self.cursors.truncate(most);
+        self.cursors.sort_unstable();
     }
 
     /// The number of queues that match the patterns but exceed the limit.
@@ -451,6 +483,13 @@ pub const TOTAL_METRICS: &[Column<ShardSample, u64>] = &[
     ),
     (
         total_family(
+            "bellwether_stream_cursors_fullest",
+            "The most cursors that one stream led by this broker has. A stream holds 50,000.",
+        ),
+        |sample| sample.cursors_fullest,
+    ),
+    (
+        total_family(
             "bellwether_metrics_queues_shown",
             "Queues that have per-queue metrics in this scrape.",
         ),
@@ -475,6 +514,7 @@ mod tests {
         QueueSample {
             virtual_host: VirtualHost::default(),
             queue: QueueName::new(name).unwrap(),
+            importance: Importance::Lasting,
             counts: QueueCounts {
                 enqueued: 0,
                 ready: 0,
@@ -522,6 +562,25 @@ mod tests {
             all.keep_first(3);
             let names: Vec<&str> = all.queues.iter().map(|queue| queue.queue.as_str()).collect();
             assert_eq!((names, all.omitted()), (vec!["a", "b", "c"], 1));
+        }
+    }
+
+    #[test]
+    fn backlogs_and_lasting_queues_keep_their_series_at_the_limit() {
+        let queue = |name, is_temporary, backlog, consumers| QueueSample {
+            importance: Importance::of(is_temporary, backlog, consumers),
+            ..sample(name)
+        };
+        let queues = vec![
+            queue("amq.gen-1", true, 5, 1),
+            queue("idle", false, 0, 0),
+            queue("mails", false, 5, 1),
+            queue("orders", false, 5, 0),
+        ];
+        let mut all = ShardSample { queues, ..ShardSample::default() };
+        for kept in [&["idle", "mails", "orders"][..], &["mails", "orders"], &["orders"]] {
+            all.keep_first(kept.len());
+            assert_eq!(Vec::from_iter(all.queues.iter().map(|queue| queue.queue.as_str())), kept);
         }
     }
 

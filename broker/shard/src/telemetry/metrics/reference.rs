@@ -111,10 +111,11 @@ fn sections() -> Vec<(&'static str, &'static str, Vec<Family>)> {
         ),
         (
             "Per-queue metrics",
-            "Reported for the queues that the broker leads and whose names match `metrics-queues`, limited to the\n\
-             first `metrics-queues-max` by name. Only the leader reports a queue, so no series is duplicated. A\n\
-             counter pauses while another broker leads and resumes when the leadership returns, so `sum without\n\
-             (instance) (rate(…))` gives the queue's rate.",
+            "Reported for the queues that the broker leads and whose names match `metrics-queues`. Beyond\n\
+             `metrics-queues-max`, it leaves out exclusive and auto-delete queues first, then those without a\n\
+             backlog. Only the leader reports a queue, so no series is duplicated. A counter pauses while another\n\
+             broker leads and resumes when the leadership returns, so `sum without (instance) (rate(…))` gives the\n\
+             queue's rate.",
             column_families(QUEUE_METRICS),
         ),
         (
@@ -129,7 +130,8 @@ fn sections() -> Vec<(&'static str, &'static str, Vec<Family>)> {
         ),
         (
             "Cursors",
-            "Reported for the streams among those queues, limited to the first `metrics-queues-max` cursors.",
+            "Reported for the streams among those queues, limited to `metrics-queues-max` cursors: those with a\n\
+             reader, then those that are least behind.",
             column_families(CURSOR_METRICS),
         ),
         (

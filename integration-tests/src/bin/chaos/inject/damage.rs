@@ -12,7 +12,7 @@ use bellwether_integration_tests::eventually::eventually;
 use super::Injector;
 use super::disks::REPORTED_WITHIN;
 
-/// The scrub starts a pass at most every 15 s, and yields to a busy disk.
+/// The scrub spreads a pass over 15 s, and yields to a busy disk.
 const FOUND_WITHIN: Duration = Duration::from_secs(90);
 /// The time within which a discarded replica must be rebuilt under load.
 const REBUILT_WITHIN: Duration = Duration::from_secs(60);

@@ -250,6 +250,7 @@ fn answer_backlog(
         BacklogRequest::DescribeGroups { limit, .. } => groups::describe(log, limit),
         BacklogRequest::StoreOffsets { .. }
         | BacklogRequest::DescribeStream { .. }
+        | BacklogRequest::DescribeCursors { .. }
         | BacklogRequest::SetCursor { .. } => Err(not_a_stream(log)),
     };
     send_reply(reply, answer);

@@ -1,0 +1,1 @@
+"""Runs a cluster through quiet traffic and churn, and finds resources that keep rising."""
