@@ -17,6 +17,7 @@ use futures::stream::FuturesUnordered;
 
 use super::{Consumer, Delivery, Settled};
 use crate::error::{ConsumeError, SettleError};
+use crate::producer::as_own_sender;
 use crate::runtime::Yielder;
 
 /// With this many settles unconfirmed, a worker starts no more handlers.
@@ -196,7 +197,7 @@ async fn with_delivery(
     verdict: impl Future<Output = Verdict>,
     delivery: Arc<Delivery>,
 ) -> (Arc<Delivery>, Verdict) {
-    (delivery, verdict.await)
+    (delivery, as_own_sender(verdict).await)
 }
 
 /// The settles that await their confirm, and the counts of those that are resolved.

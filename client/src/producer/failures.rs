@@ -5,6 +5,7 @@
 use std::collections::{HashMap, HashSet};
 use std::future::poll_fn;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::task::Poll;
 
 use tokio::task;
@@ -14,12 +15,25 @@ use crate::error::{FlushError, PublishError};
 /// The most senders whose failures await their next flush. Many tasks never flush.
 const SCOPES_MAX: usize = 32_768;
 
+tokio::task_local! {
+    /// Numbers the calls of workers' handlers, from 1.
+    static HANDLER: u64;
+}
+
+/// Makes everything that `handler` sends count toward its own flushes, however it nests futures.
+pub(crate) fn as_own_sender<F: Future>(handler: F) -> impl Future<Output = F::Output> {
+    static NEXT: AtomicU64 = AtomicU64::new(1);
+    HANDLER.scope(NEXT.fetch_add(1, Ordering::Relaxed), handler)
+}
+
 /// Who sends or flushes. The handlers of a worker, and the futures of a `buffer_unordered`, share
 /// one task, but each is polled with a waker of its own.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 pub(crate) struct Sender {
     /// `None` in `block_on`.
     task: Option<task::Id>,
+    /// 0 outside a worker.
+    handler: u64,
     waker: usize,
 }
 
@@ -27,7 +41,8 @@ impl Sender {
     /// The caller. Never waits.
     pub(crate) async fn current() -> Sender {
         let waker = poll_fn(|context| Poll::Ready(context.waker().data().addr())).await;
-        Sender { task: task::try_id(), waker }
+        let handler = HANDLER.try_with(|handler| *handler).unwrap_or(0);
+        Sender { task: task::try_id(), handler, waker }
     }
 }
 
@@ -36,12 +51,17 @@ impl Sender {
 enum Scope {
     Producer,
     Task(Option<task::Id>),
+    Handler(u64),
     Future(Sender),
 }
 
 impl Scope {
-    fn all_of(sender: Sender) -> [Scope; 3] {
-        [Scope::Producer, Scope::Task(sender.task), Scope::Future(sender)]
+    fn all_of(sender: Sender) -> impl Iterator<Item = Scope> {
+        let handler = (sender.handler != 0).then_some(Scope::Handler(sender.handler));
+        [Scope::Producer, Scope::Task(sender.task)]
+            .into_iter()
+            .chain(handler)
+            .chain([Scope::Future(sender)])
     }
 }
 
@@ -62,6 +82,7 @@ impl From<Count> for FlushError {
 #[derive(Debug)]
 struct Overflow {
     newest_task: Option<task::Id>,
+    newest_handler: u64,
     error: Arc<PublishError>,
     reported_to: HashSet<Sender>,
 }
@@ -159,16 +180,22 @@ impl Failures {
     }
 
     fn drop_scopes(&mut self, error: &Arc<PublishError>) {
-        let mut newest_task = self.overflow.take().and_then(|overflow| overflow.newest_task);
-        self.unflushed.retain(|scope, _| match scope {
-            Scope::Producer => true,
-            Scope::Task(task) | Scope::Future(Sender { task, .. }) => {
-                newest_task = newest_task.max(*task);
-                false
+        let earlier = self.overflow.take().map(|it| (it.newest_task, it.newest_handler));
+        let (mut newest_task, mut newest_handler) = earlier.unwrap_or_default();
+        for scope in self.unflushed.keys() {
+            match scope {
+                Scope::Producer => {}
+                Scope::Task(task) => newest_task = newest_task.max(*task),
+                Scope::Handler(handler) => newest_handler = newest_handler.max(*handler),
+                Scope::Future(sender) => {
+                    newest_task = newest_task.max(sender.task);
+                    newest_handler = newest_handler.max(sender.handler);
+                }
             }
-        });
+        }
+        self.unflushed.retain(|scope, _| *scope == Scope::Producer);
         let (error, reported_to) = (Arc::clone(error), HashSet::new());
-        self.overflow = Some(Overflow { newest_task, error, reported_to });
+        self.overflow = Some(Overflow { newest_task, newest_handler, error, reported_to });
     }
 }
 
@@ -177,7 +204,11 @@ impl Overflow {
         if self.reported_to.len() >= SCOPES_MAX {
             self.reported_to.clear();
         }
-        let may_have_failed = sender.task <= self.newest_task && self.reported_to.insert(sender);
+        let existed = match sender.handler {
+            0 => sender.task <= self.newest_task,
+            handler => handler <= self.newest_handler,
+        };
+        let may_have_failed = existed && self.reported_to.insert(sender);
         may_have_failed.then(|| Count { failed: 1, first: Arc::clone(&self.error) })
     }
 }
@@ -209,6 +240,16 @@ mod tests {
         let flushes = [one, bystander, other, sibling, one, other, sibling];
         let reported = flushes.map(|sender| flush(&mut failures, sender));
         assert_eq!(reported, [Some(3), None, Some(2), Some(1), None, None, None]);
+    }
+
+    #[tokio::test]
+    async fn a_handler_fails_its_flush_for_what_its_inner_futures_have_sent() {
+        let (handler, sibling) =
+            (as_own_sender(Sender::current()).await, as_own_sender(Sender::current()).await);
+        let mut failures = Failures::default();
+        failures.record(1, Sender { waker: handler.waker + 1, ..handler }, false, error());
+        let reported = [sibling, handler, handler].map(|sender| flush(&mut failures, sender));
+        assert_eq!(reported, [Some(1), Some(1), None]);
     }
 
     #[tokio::test]

@@ -31,6 +31,7 @@ use crate::received::Received;
 use crate::runtime::{FOREVER, spawn_guarded, yield_to_client};
 use driver::{Driver, random_name};
 use failures::Sender;
+pub(crate) use failures::as_own_sender;
 use pipe::{Offer, ProducerCore};
 use window::{Address, SendCall, Window, WindowLimits};
 
@@ -307,6 +308,9 @@ impl Producer {
     /// Fails if a message that the calling task has sent since its last flush has failed, whether or
     /// not its receipt was awaited. It also reports other tasks' failures that no flush has reported
     /// yet, or that occur while it waits. Only a receipt tells which message failed.
+    ///
+    /// Each call of a [`Worker`](crate::Worker)'s handler counts as a task. Other futures that share
+    /// a task and each flush must send directly, not through a `FuturesUnordered` of their own.
     pub async fn flush(&self) -> Result<(), FlushError> {
         self.pipe.flush().await
     }
