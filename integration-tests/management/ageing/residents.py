@@ -1,12 +1,12 @@
 """Clients of every protocol that stay connected and exchange a tiny message now and then."""
 
-from contextlib import ExitStack, closing
+from contextlib import ExitStack
 
 import pika  # type: ignore[import-untyped, import-not-found, unused-ignore]
 import proton  # type: ignore[import-not-found, unused-ignore]
 from amqp10_client import Amqp10Client
-from churn.cluster import ADMIN, PASSWORD, Cluster
-from harness import TIMEOUT_SECONDS, eventually, run_cli
+from churn.cluster import ADMIN, ALL_RIGHTS, PASSWORD, Cluster
+from harness import TIMEOUT_SECONDS, Http, eventually, run_cli
 from mqtt_client import MqttClient
 from rules.broker import native
 from stomp_client import StompClient
@@ -14,6 +14,8 @@ from stream_client import StreamClient
 
 BODY = b"tick"
 LOGIN = (ADMIN, PASSWORD)
+# Churn deletes the topic log of `/`.
+HOST = "residents"
 HEARTBEAT_MS = 60_000
 
 
@@ -23,36 +25,41 @@ class Residents:
     def __init__(self, cluster: Cluster, cleanup: ExitStack) -> None:
         first, second, third = cluster.brokers
         self._sent = 0
-        url = f"amqp://{ADMIN}:{PASSWORD}@{first['amqp']}/%2F?heartbeat=0"
-        self._amqp = cleanup.enter_context(pika.BlockingConnection(pika.URLParameters(url))).channel()
+        add_host(cluster)
+        url = f"amqp://{ADMIN}:{PASSWORD}@{first['amqp']}/{HOST}?heartbeat=0"
+        amqp = cleanup.enter_context(pika.BlockingConnection(pika.URLParameters(url)))
+        self._amqp = amqp.channel()
         self._amqp.confirm_delivery()
         self._amqp.queue_declare("events", durable=True, arguments={"x-queue-type": "stream"})
         for number in (1, 2, 3):
             self._amqp.queue_declare(f"jobs-{number}", durable=True)
-            pin = ["queue", "move", f"jobs-{number}", "--brokers=1,2,3", f"--leader={number}", "--pin"]
-            password = cluster.servers[0].path / "password"
-            password.touch(0o600)
-            password.write_text(PASSWORD)
-            run_cli(*pin, f"--connect={first['clients']}", f"--user={ADMIN}", f"--password-file={password}")
-        eventually("broker 1 leads jobs-1", lambda: leader_of(cluster, "jobs-1").endswith("1"))
+            pin(cluster, f"jobs-{number}", number)
         self._jobs = self._amqp.consume("jobs-2", inactivity_timeout=TIMEOUT_SECONDS)
 
-        login = {"user": ADMIN, "password": PASSWORD, "heartbeat_ms": HEARTBEAT_MS}
-        connection = native.Connection(first["clients"], timeout=TIMEOUT_SECONDS, **login)
-        self._native = cleanup.enter_context(connection)
+        terms = {"user": ADMIN, "password": PASSWORD, "heartbeat_ms": HEARTBEAT_MS}
+        self._native = native.Connection(
+            first["clients"], virtual_host=HOST, timeout=TIMEOUT_SECONDS, **terms
+        )
+        cleanup.callback(self._native.close)
         self._producer = self._native.attach_producer()
         self._native.attach_consumer("jobs-1")
 
-        self._amqp10 = cleanup.enter_context(closing(Amqp10Client(f"amqp://{second['amqp']}", "/", LOGIN)))
+        self._amqp10 = Amqp10Client(f"amqp://{second['amqp']}", HOST, LOGIN)
+        cleanup.callback(self._amqp10.close)
         self._receiver = self._amqp10.receiver("/queues/jobs-3", 1)
 
-        self._device = cleanup.enter_context(closing(MqttClient(f"mqtt://{second['mqtt']}", "resident", True, LOGIN)))
+        login = (f"{HOST}:{ADMIN}", PASSWORD)
+        self._device = MqttClient(f"mqtt://{second['mqtt']}", "resident", True, login)
+        cleanup.callback(self._device.close)
         self._device.subscribe("ticks/#")
-        self._browser = cleanup.enter_context(closing(StompClient(f"stomp://{third['stomp']}", LOGIN)))
+
+        self._browser = StompClient(f"stomp://{third['stomp']}", LOGIN, HOST)
+        cleanup.callback(self._browser.close)
         self._browser.subscribe("/topic/ticks.#")
 
-        self._stream = cleanup.enter_context(closing(StreamClient(third["stream"])))
-        self._stream.log_in(*LOGIN, "/")
+        self._stream = StreamClient(third["rabbitmq-stream"])
+        cleanup.callback(self._stream.close)
+        self._stream.log_in(*LOGIN, HOST)
         self._stream.declare_publisher(1, "events")
         self._stream.subscribe(1, "events", credit=0xFFFF)
 
@@ -77,5 +84,23 @@ class Residents:
         self._stream.store_offset("resident", "events", self._sent - 1)
 
 
-def leader_of(cluster: Cluster, queue: str) -> str:
-    return str(cluster.api("GET", f"queues/%2F/{queue}").get("node"))
+def add_host(cluster: Cluster) -> None:
+    cluster.api("PUT", f"vhosts/{HOST}", {})
+    cluster.api("PUT", f"permissions/{HOST}/{ADMIN}", ALL_RIGHTS)
+    for broker in cluster.brokers:
+        wait_for_access(Http(f"http://{broker['http']}", LOGIN))
+
+
+def wait_for_access(http: Http) -> None:
+    path = f"/api/permissions/{HOST}/{ADMIN}"
+    eventually("the broker knows the permissions", lambda: http.get(path).status == 200)
+
+
+def pin(cluster: Cluster, queue: str, leader: int) -> None:
+    password = cluster.servers[0].path / "password"
+    password.touch(0o600)
+    password.write_text(PASSWORD)
+    login = [f"--user={ADMIN}", f"--password-file={password}"]
+    placement = ["--brokers=1,2,3", f"--leader={leader}", "--pin"]
+    target = [f"--connect={cluster.brokers[0]['clients']}", f"--vhost={HOST}"]
+    run_cli("queue", "move", queue, *placement, *target, *login)

@@ -126,7 +126,7 @@ class Round:
         channel.basic_publish("", stream, BODY)
         take(channel, stream, {"x-stream-offset": "first"})
         take(channel, stream, {"x-stream-offset": "first", "x-stream-cursor": self._name})
-        with closing(StreamClient(self._ports["stream"])) as client:
+        with closing(StreamClient(self._ports["rabbitmq-stream"])) as client:
             client.log_in(*self._login, self._vhost)
             client.store_offset(f"{self._name}-reader", stream, 0)
             client.declare_publisher(1, stream, self._name)
