@@ -40,7 +40,9 @@ use bellwether_protocol::client::{
 use bellwether_protocol::deduplication::Deduplication;
 use bellwether_protocol::error::BrokerAddress;
 use bellwether_protocol::groups::GroupBy;
-use bellwether_protocol::ids::{BrokerId, BrokerLife, ClusterId, Epoch, Member, QueueId, StoreId};
+use bellwether_protocol::ids::{
+    BrokerId, BrokerLife, ClusterId, Epoch, Incarnation, Member, QueueId, StoreId,
+};
 use bellwether_protocol::names::{ExchangeName, QueueName, RoutingKey, VirtualHost};
 
 use crate::coordinator::Version;
@@ -556,6 +558,8 @@ pub struct StoreRecord {
     pub former: Vec<StoreId>,
     /// What `store` holds in set-aside files. Older versions omit this.
     pub set_aside: SetAsideCounts,
+    /// The incarnation that last registered. Older versions omit it, or keep an earlier one.
+    pub registered_as: Option<Incarnation>,
     pub unknown: UnknownFields,
 }
 
@@ -589,7 +593,9 @@ pub struct TombstoneRecord {
 pub struct AbsentStore {
     pub broker: BrokerId,
     pub store: StoreId,
-    pub version: crate::coordinator::Version,
+    pub version: Version,
+    /// Tells the record from one that was created again, and has reached the same version.
+    pub registered_as: Incarnation,
 }
 
 /// A store that may hold a replica of a deleted queue.

@@ -56,6 +56,7 @@ pub fn registered(before: Option<StoreRecord>, broker: BrokerId, store: StoreId)
             store,
             former: Vec::new(),
             set_aside: SetAsideCounts::new(),
+            registered_as: None,
             unknown: UnknownFields::new(),
         };
     };
@@ -66,7 +67,7 @@ pub fn registered(before: Option<StoreRecord>, broker: BrokerId, store: StoreId)
     former.retain(|one| seen.insert(*one));
     let beyond = former.len().saturating_sub(FORMER_STORES_MAX);
     former.drain(..beyond);
-    StoreRecord { broker, store, former, set_aside, unknown }
+    StoreRecord { broker, store, former, set_aside, registered_as: None, unknown }
 }
 
 /// The update to apply to a tombstone.

@@ -388,7 +388,9 @@ pub async fn register_with(session: &dyn Coordinator, record: BrokerRecord) {
     let (broker, path) = (incarnation.broker, paths::store(incarnation.broker));
     let present = session.read(&path).await.unwrap();
     let before = present.as_ref().map(|document| StoreRecord::parse(&document.bytes).unwrap());
-    let bytes = registered(before, broker, record.store).to_bytes();
+    let registered_as = Some(incarnation.incarnation);
+    let bytes =
+        StoreRecord { registered_as, ..registered(before, broker, record.store) }.to_bytes();
     let store = match present {
         Some(before) => Write::Set { path, bytes, version: before.version },
         None => Write::Create { path, bytes, ephemeral: false },

@@ -72,7 +72,11 @@ impl Login {
             // of a refusal from revealing that the user exists.
             None => {
                 let (user, credentials) = users.credentials(name, address);
-                let guess = self.passwords.guess_id(name, Some(&credentials), password);
+                let hash =
+                    users.for_login(name, address).and_then(|it| it.record.secret.hash.as_ref());
+                let hash = hash.map(|hash| hash.to_base64()).unwrap_or_default();
+                let stored = [&credentials.stored_key[..], hash.as_bytes()];
+                let guess = self.passwords.guess_id(name, &stored, password);
                 // A repeat is not throttled, so it must not cost a key derivation.
                 let is_repeat = self.throttle().is_known_wrong(Instant::now(), address, guess);
                 let matches = !is_repeat && self.verify_cached(name, credentials, password).await?;

@@ -38,19 +38,13 @@ impl PasswordCache {
         mac.chain_update(credentials.stored_key).chain_update(password).finalize()
     }
 
-    /// Identifies a guess at `user`'s password. It changes with the stored `credentials`, if any.
-    pub fn guess_id(
-        &self,
-        user: &UserName,
-        credentials: Option<&Credentials>,
-        password: &str,
-    ) -> GuessId {
+    /// Identifies a guess at `user`'s password. It changes with what is `stored` of the right one.
+    pub fn guess_id(&self, user: &UserName, stored: &[&[u8]], password: &str) -> GuessId {
         let mut mac = Hmac::<Sha256>::new_from_slice(&self.key).expect("HMAC takes any key length");
-        // No user name contains a NUL.
-        mac.update(user.as_str().as_bytes());
-        mac.update(&[0, u8::from(credentials.is_some())]);
-        if let Some(credentials) = credentials {
-            mac.update(&credentials.stored_key);
+        mac.update(&stored.len().to_be_bytes());
+        for part in [user.as_str().as_bytes()].iter().chain(stored) {
+            mac.update(&part.len().to_be_bytes());
+            mac.update(part);
         }
         let hash = mac.chain_update(password).finalize().into_bytes();
         *hash.first_chunk().expect("SHA-256 has 32 bytes")

@@ -72,6 +72,8 @@ pub(super) struct Throttle {
     recent_logins: HashMap<(IpAddr, UserName), Failures>,
     /// The wrong passwords that an address has sent, kept for a day after their last use.
     wrong_guesses: HashMap<(Option<IpAddr>, GuessId), Failures>,
+    /// When an address last had a known wrong password checked again by a directory.
+    rechecks: HashMap<Option<IpAddr>, Failures>,
     /// Attempts in progress. Holds only addresses that have any.
     in_progress: HashMap<IpAddr, u32>,
 }
@@ -147,6 +149,33 @@ impl Throttle {
     pub fn is_known_wrong(&self, now: Instant, address: Option<IpAddr>, guess: GuessId) -> bool {
         let known = self.wrong_guesses.get(&(address.map(address_key), guess));
         known.is_some_and(|known| now.saturating_duration_since(known.last) < RECENT_LOGIN_TTL)
+    }
+
+    /// Whether a directory may be asked about this password now. It may have become right, but an
+    /// address's known wrong ones are checked no faster than its guesses.
+    pub fn may_ask_directory(
+        &mut self,
+        now: Instant,
+        address: Option<IpAddr>,
+        guess: GuessId,
+    ) -> bool {
+        if !self.is_known_wrong(now, address, guess) {
+            return true;
+        }
+        let key = address.map(address_key);
+        if self.rechecks.get(&key).is_some_and(|recheck| now < recheck.next) {
+            return false;
+        }
+        if self.rechecks.len() >= TRACKED_MAX {
+            evict_oldest(&mut self.rechecks, now, ADDRESS_DELAY_MAX);
+        }
+        self.rechecks.insert(key, Failures { count: 1, last: now, next: now + ADDRESS_DELAY_MAX });
+        true
+    }
+
+    /// Forgets a wrong password that has become right.
+    pub fn forget_guess(&mut self, address: Option<IpAddr>, guess: GuessId) {
+        self.wrong_guesses.remove(&(address.map(address_key), guess));
     }
 
     /// Records a password that has proved wrong. It is a failure only the first time.
@@ -405,6 +434,11 @@ mod tests {
         let undelayed = Decision::Wait(Duration::ZERO);
         assert_eq!(throttle.begin_attempt(now, HERE, &user("device")), undelayed);
         assert!(!throttle.is_known_wrong(now, there(7), [0; 16]));
+        let rechecks = [now, now, now + ADDRESS_DELAY_MAX];
+        assert_eq!(
+            rechecks.map(|at| throttle.may_ask_directory(at, HERE, [0; 16])),
+            [true, false, true]
+        );
         for guess in 1..10 {
             throttle.record_wrong_guess(now, HERE, &user("forgotten"), [guess; 16]);
         }

@@ -2,14 +2,15 @@
 //! exchange, policy and permission are gone.
 //!
 //! This needs no marker and harms no declaration: the coordinator deletes only empty directories,
-//! and a declaration creates those that it finds missing.
+//! a declaration creates those that it finds missing, and a document is deleted only at the version
+//! at which it was empty.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bellwether_coordinator::coordinator::{Coordinator, Path, ReadError, Write};
 use bellwether_coordinator::paths;
-use bellwether_coordinator::records::PoliciesRecord;
+use bellwether_coordinator::records::{ParametersRecord, PoliciesRecord};
 use bellwether_protocol::names::VirtualHost;
 use tracing::debug;
 
@@ -40,7 +41,7 @@ impl Declarations {
     }
 }
 
-/// Removes all the directories of `host`, or none if any holds a document.
+/// Removes the directories and empty documents of `host`, or nothing if a directory is in use.
 pub(super) async fn remove_empty_directories(
     session: &Arc<dyn Coordinator>,
     host: &VirtualHost,
@@ -54,8 +55,11 @@ pub(super) async fn remove_empty_directories(
             writes.push(delete(directory));
         }
     }
-    if session.read(&paths::parameters(host)).await?.is_some() {
-        writes.push(delete(paths::parameters(host)));
+    let parameters = paths::parameters(host);
+    if let Some(document) = session.read(&parameters).await?
+        && ParametersRecord::parse(&document.bytes).is_ok_and(|record| record.parameters.is_empty())
+    {
+        writes.push(Write::Delete { path: parameters, version: Some(document.version) });
     }
     if let Some(document) = session.read(&paths::policies(host)).await?
         && PoliciesRecord::parse(&document.bytes).is_ok_and(|record| record.policies.is_empty())

@@ -22,7 +22,7 @@ use super::tombstone_ack::{BATCH, rewrite};
 use crate::cache::Catalog;
 use crate::cache::tree::PendingStores;
 
-/// The most absent stores that a queue's definition lists, at 80 bytes each.
+/// The most absent stores that a queue's definition lists, at 110 bytes each.
 const ABSENT_STORES_MAX: usize = 16;
 
 /// The store of each broker, read after a sync.
@@ -83,10 +83,14 @@ impl KnownStores {
     /// broker that has registered since has a later version.
     pub fn absent(&self) -> Vec<AbsentStore> {
         let offline = self.records.iter().filter(|(broker, _)| !self.live.contains_key(broker));
-        let absent = offline.map(|(broker, (record, version))| AbsentStore {
-            broker: *broker,
-            store: record.store,
-            version: *version,
+        let absent = offline.filter_map(|(broker, (record, version))| {
+            let registered_as = record.registered_as?;
+            Some(AbsentStore {
+                broker: *broker,
+                store: record.store,
+                version: *version,
+                registered_as,
+            })
         });
         absent.take(ABSENT_STORES_MAX).collect()
     }

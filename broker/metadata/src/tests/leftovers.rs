@@ -64,3 +64,15 @@ async fn sweep_removes_the_directories_of_an_emptied_virtual_host_and_it_can_be_
         assert!(!has_directory().await);
     }
 }
+
+#[tokio::test]
+async fn sweep_keeps_parameters_that_the_cache_does_not_show() {
+    let world = TestBroker::without_watcher().await;
+    let path = paths::parameters(&VirtualHost::new("tenant").unwrap());
+    let shovel = br#"{"parameters": [{"component": "shovel", "name": "s", "value": {}}]}"#;
+    let create =
+        Write::Create { path: path.clone(), bytes: shovel.to_vec().into(), ephemeral: false };
+    world.session.write(vec![create]).await.unwrap();
+    world.declarations.sweep_empty_hosts().await.unwrap();
+    assert!(world.session.read(&path).await.unwrap().is_some());
+}

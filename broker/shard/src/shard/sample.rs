@@ -8,7 +8,7 @@ use super::statistics::deduplication_stats;
 use super::turn::Shard;
 use crate::names::QueueKind;
 use crate::telemetry::metrics::queues::{
-    CursorSample, Importance, QueueSample, QueueSelection, ShardSample,
+    CursorSample, Importance, QueueSample, QueueSelection, ShardSample, cursor_rank,
 };
 
 impl Shard {
@@ -35,7 +35,8 @@ impl Shard {
             });
             selected.truncate(wanted.max);
         }
-        sample.cursors = selected.iter().flat_map(|queue| cursor_rows(queue.log())).collect();
+        sample.cursors =
+            selected.iter().flat_map(|queue| cursor_rows(queue.log(), wanted.max)).collect();
         let rows = selected.into_iter().map(|queue| {
             let id = queue.log().id();
             row(queue, QueueKind::of(id).is_stream().then(|| self.context.logs.live_bytes(id)))
@@ -60,8 +61,15 @@ fn add_to(sample: &mut ShardSample, log: &ReplicatedLog, now: Instant) {
     }
 }
 
-fn cursor_rows(log: &ReplicatedLog) -> impl Iterator<Item = CursorSample> {
-    log.machine().cursors().iter().map(|(name, cursor)| CursorSample {
+fn cursor_rows(log: &ReplicatedLog, most: usize) -> impl Iterator<Item = CursorSample> {
+    let mut cursors = Vec::from_iter(log.machine().cursors());
+    if cursors.len() > most {
+        cursors.select_nth_unstable_by_key(most, |(name, cursor)| {
+            (cursor_rank(cursor.is_held, log.machine().lag(cursor)), *name)
+        });
+        cursors.truncate(most);
+    }
+    cursors.into_iter().map(|(name, cursor)| CursorSample {
         virtual_host: log.definition().virtual_host.clone(),
         queue: log.name().clone(),
         cursor: name.clone(),

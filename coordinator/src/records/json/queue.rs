@@ -1,7 +1,7 @@
 //! The JSON forms of a queue's name and of its definition.
 
 use bellwether_protocol::client::{DeadLetters, Lifetime, QueueClass, QueueLimits};
-use bellwether_protocol::ids::{BrokerId, QueueId, StoreId};
+use bellwether_protocol::ids::{BrokerId, Incarnation, QueueId, StoreId};
 use bellwether_protocol::names::{ExchangeName, RoutingKey};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
@@ -71,17 +71,28 @@ struct AbsentStoreJson {
     broker: u32,
     store: Uuid,
     version: i32,
+    registered_as: u64,
 }
 
 impl From<&AbsentStore> for AbsentStoreJson {
     fn from(absent: &AbsentStore) -> Self {
-        Self { broker: absent.broker.0, store: absent.store.0, version: absent.version.0 }
+        Self {
+            broker: absent.broker.0,
+            store: absent.store.0,
+            version: absent.version.0,
+            registered_as: absent.registered_as.0,
+        }
     }
 }
 
 impl From<AbsentStoreJson> for AbsentStore {
-    fn from(AbsentStoreJson { broker, store, version }: AbsentStoreJson) -> Self {
-        Self { broker: BrokerId(broker), store: StoreId(store), version: Version(version) }
+    fn from(AbsentStoreJson { broker, store, version, registered_as }: AbsentStoreJson) -> Self {
+        Self {
+            broker: BrokerId(broker),
+            store: StoreId(store),
+            version: Version(version),
+            registered_as: Incarnation(registered_as),
+        }
     }
 }
 

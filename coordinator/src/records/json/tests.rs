@@ -269,6 +269,7 @@ fn every_record_round_trips() {
         store: StoreId(uuid(6)),
         former: vec![StoreId(uuid(7))],
         set_aside: [(QueueId(uuid(8)), 50)].into(),
+        registered_as: Some(Incarnation(u64::MAX)),
         unknown,
     };
     assert_eq!(StoreRecord::parse(&store.to_bytes()), Ok(store));

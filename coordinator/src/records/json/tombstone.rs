@@ -1,6 +1,6 @@
 //! The JSON forms of a tombstone and of the stores that it waits for.
 
-use bellwether_protocol::ids::{BrokerId, QueueId, StoreId};
+use bellwether_protocol::ids::{BrokerId, Incarnation, QueueId, StoreId};
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
@@ -35,6 +35,8 @@ struct StoreJson {
     former: Vec<Uuid>,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     set_aside: Vec<(Uuid, u64)>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    registered_as: Option<u64>,
     #[serde(flatten)]
     unknown: UnknownFields,
 }
@@ -84,6 +86,7 @@ impl From<&StoreRecord> for StoreJson {
             store: record.store.0,
             former: record.former.iter().map(|store| store.0).collect(),
             set_aside: record.set_aside.iter().map(|(queue, count)| (queue.0, *count)).collect(),
+            registered_as: record.registered_as.map(|incarnation| incarnation.0),
             unknown: record.unknown.clone(),
         }
     }
@@ -97,6 +100,7 @@ impl TryFrom<StoreJson> for StoreRecord {
             store: StoreId(json.store),
             former: json.former.into_iter().map(StoreId).collect(),
             set_aside: json.set_aside.into_iter().map(|(id, count)| (QueueId(id), count)).collect(),
+            registered_as: json.registered_as.map(Incarnation),
             unknown: json.unknown,
         })
     }

@@ -164,12 +164,18 @@ impl Login {
         };
         // From here on, `_turn` counts the attempt as in progress.
         drop(self.begin_attempt(address, &key).await.ok_or(PasswordError::Throttled)?);
+        let guess = self.passwords.guess_id(&key, &[], password);
+        if !self.throttle().may_ask_directory(std::time::Instant::now(), address, guess) {
+            return Err(PasswordError::Throttled);
+        }
         // An attempt that is cancelled before the directory answers counts as a failure.
         let mut verdict = Verdict { login: self, address, user: &key, failed: true };
         let checked = self.ask_provider(users, address, name.as_str(), password, deadline).await;
         verdict.failed = false;
         if matches!(checked, Err(PasswordError::Refused)) {
-            verdict.record_wrong(self.passwords.guess_id(&key, None, password));
+            verdict.record_wrong(guess);
+        } else if checked.is_ok() {
+            self.throttle().forget_guess(address, guess);
         }
         // A login of the directory's `Admin` must not clear the failures of the stored `admin`.
         let is_key_of_stored_user = users.has_password(&key);

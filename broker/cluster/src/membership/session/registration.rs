@@ -359,7 +359,9 @@ async fn store_write(
             );
         }
     }
-    let bytes = registered(before, record.incarnation.broker, record.store).to_bytes();
+    let BrokerLife { broker, incarnation } = record.incarnation;
+    let store = registered(before, broker, record.store);
+    let bytes = StoreRecord { registered_as: Some(incarnation), ..store }.to_bytes();
     Ok(match present {
         Some(document) => Write::Set { path, bytes, version: document.version },
         None => Write::Create { path, bytes, ephemeral: false },

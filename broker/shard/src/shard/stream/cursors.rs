@@ -276,8 +276,11 @@ impl Cursors {
             }
         }
         self.is_urgent = false;
-        if !changes.is_empty() {
-            self.stored_end = log.append(ctx, &Record::Cursors(changes));
+        while !changes.is_empty() {
+            // All of a stream's cursors need not fit into one record.
+            let rest = changes.split_off(changes.len().min(CURSORS_MAX));
+            let part = std::mem::replace(&mut changes, rest);
+            self.stored_end = log.append(ctx, &Record::Cursors(part));
             self.store_at = Some(ctx.now + STORE_INTERVAL);
         }
         for settle in settles {

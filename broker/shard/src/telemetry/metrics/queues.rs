@@ -69,6 +69,13 @@ impl Importance {
     }
 }
 
+/// Cursors with a lower rank keep their series. Abandoned cursors pile up, and fall ever further
+/// behind.
+#[must_use]
+pub fn cursor_rank(has_reader: bool, lag: u64) -> Option<u64> {
+    (!has_reader).then_some(lag)
+}
+
 /// A sample of one queue led by this broker.
 #[derive(Clone, Debug)]
 pub struct QueueSample {
@@ -168,16 +175,14 @@ impl ShardSample {
         }
     }
 
-    /// Keeps only the most important queues. Among equals the first by name stay, so that series do
-    /// not flap. Cursors that have a reader or are least behind stay, since abandoned ones pile up.
+    /// Keeps only the most important queues and cursors. Among equals the first by name stay, so
+    /// that series do not flap.
     pub fn keep_first(&mut self, most: usize) {
         let name = |queue: &QueueSample| (queue.virtual_host.clone(), queue.queue.clone());
         self.queues.sort_by_cached_key(|queue| (queue.importance, name(queue)));
         self.queues.truncate(most);
         self.queues.sort_by_cached_key(name);
-        let rank = |cursor: &CursorSample| {
-            (!cursor.has_reader, if cursor.has_reader { 0 } else { cursor.lag })
-        };
+        let rank = |cursor: &CursorSample| cursor_rank(cursor.has_reader, cursor.lag);
         self.cursors.sort_unstable_by(|one, other| (rank(one), one).cmp(&(rank(other), other)));
         self.cursors.truncate(most);
         self.cursors.sort_unstable();
