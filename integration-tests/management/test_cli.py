@@ -225,3 +225,17 @@ class SilentBroker(CommandTest):
         self.assertEqual(done.returncode, 0)
         self.assertIn(f"broker {silent.id} did not answer", done.stderr)
         self.assertRegex(self.attempt("queue", "list").stdout, queue["queue"] + r"( +\?){8}")
+
+
+class FailingOutput(ClusterTest):
+    def test_messages_that_could_not_be_written_lose_no_attempt(self):
+        self.cluster.cli("queue", "declare", "jobs", "--delivery-limit=1")
+        self.cluster.cli("publish", "--queue=jobs", "--count=10")
+        connect = f"--connect={self.cluster.broker(1).address}"
+        for words in [["consume", "jobs"], ["get", "jobs", "-n10"]] * 2:
+            with open("/dev/full", "w") as full:
+                command = [binary(), *words, connect]
+                done = subprocess.run(command, stdout=full, stderr=subprocess.PIPE)
+            self.assertNotEqual(done.returncode, 0)
+        lines = self.cluster.cli("get", "jobs", "-n10", "--json").splitlines()
+        self.assertEqual([json.loads(line)["returns"] for line in lines], [0] * 10)

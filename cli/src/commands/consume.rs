@@ -199,10 +199,15 @@ impl Writer<'_> {
         let mut worker = args.exec.as_deref().map(|command| Worker::new(command, args.follow));
         while self.left() > 0 {
             let Some(batch) = self.batch(client, consumer).await? else { return Ok(()) };
-            // After an error, closing the consumer requeues the batch.
             match &mut worker {
-                None => self.write(&batch)?,
+                None => {
+                    if let Err(failure) = self.write(&batch) {
+                        consumer.stop_and_release(batch);
+                        return Err(failure);
+                    }
+                }
                 Some(worker) => {
+                    // After an error, closing the consumer requeues the message.
                     if !worker.process(&self.input(&batch[0])).await? {
                         settles.track(consumer.requeue_all(batch)).await;
                         continue;

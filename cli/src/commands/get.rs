@@ -70,7 +70,10 @@ pub async fn run(args: GetArgs) -> Result<(), Failure> {
                     break;
                 }
                 taken += u32::try_from(batch.len()).unwrap_or(u32::MAX);
-                write_bodies(&args.queue, &batch, args.client.json)?;
+                if let Err(failure) = write_bodies(&args.queue, &batch, args.client.json) {
+                    puller.stop_and_release(batch);
+                    return Err(failure);
+                }
                 match args.requeue {
                     // Requeue at the end, or the next pull would return the same messages.
                     true => to_requeue.extend(batch),

@@ -349,6 +349,15 @@ impl Consumer {
         Settled::of_many(Arc::clone(&self.inbox), tickets, stale + others)
     }
 
+    /// Ends the stream of deliveries, and releases these at no attempt, along with the messages that
+    /// the application was never handed. Use it when the program must stop for a reason that has
+    /// nothing to do with them, and then call [`close`](Self::close).
+    pub fn stop_and_release(&self, deliveries: impl IntoIterator<Item = Delivery>) {
+        let own = deliveries.into_iter().filter(|one| one.belongs_to(&self.inbox));
+        self.inbox.take_back(own.map(Delivery::into_key).collect());
+        self.inbox.stop();
+    }
+
     /// Closes the consumer. It requeues the unsettled messages that the application was handed, and
     /// releases the others. Waits, up to the client's deadline, until every pending settle is
     /// confirmed or has failed.

@@ -309,8 +309,9 @@ impl Producer {
     /// not its receipt was awaited. It also reports other tasks' failures that no flush has reported
     /// yet, or that occur while it waits. Only a receipt tells which message failed.
     ///
-    /// Each call of a [`Worker`](crate::Worker)'s handler counts as a task. Other futures that share
-    /// a task and each flush must send directly, not through a `FuturesUnordered` of their own.
+    /// Each call of a [`Worker`](crate::Worker)'s handler counts as a task. The futures of a `join!`
+    /// or `join_all` are one task, so only the first of their flushes may fail. They, and a task
+    /// that leaves the sending to another, must await the receipts.
     pub async fn flush(&self) -> Result<(), FlushError> {
         self.pipe.flush().await
     }

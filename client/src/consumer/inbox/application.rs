@@ -73,6 +73,14 @@ impl Inbox {
         self.schedule_write(line);
     }
 
+    /// Treats `deliveries` as if the application had never been handed them. Stop the consumer next.
+    pub(in crate::consumer) fn take_back(&self, deliveries: Vec<(Generation, Offset)>) {
+        let mut state = self.state.lock();
+        for (generation, offset) in deliveries {
+            state.held.remove(generation, offset);
+        }
+    }
+
     /// Settles every held offset up to and including `offset`. Returns `None` if that delivery is
     /// stale.
     pub(in crate::consumer) fn settle_up_to(
