@@ -454,7 +454,7 @@ impl BrokerConfig {
             64 * KIB,
             1024 * 1024 * MIB,
         )?;
-        let (shortest, longest) = (Duration::from_secs(1), Duration::from_secs(365 * 24 * 3600));
+        let (shortest, longest) = (Duration::from_secs(1), Duration::from_secs(30 * 24 * 3600));
         check_duration("scrub-period", storage.scrub_period, shortest, longest)?;
         match storage.scrub_bytes_per_second {
             0 => Ok(()),

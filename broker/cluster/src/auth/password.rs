@@ -61,6 +61,16 @@ impl Login {
         name: &UserName,
         password: &str,
     ) -> Result<Arc<User>, PasswordError> {
+        let (user, credentials) = users.credentials(name, address);
+        let hash = users.for_login(name, address).and_then(|it| it.record.secret.hash.as_ref());
+        let hash = hash.map(|hash| hash.to_base64()).unwrap_or_default();
+        let stored = [&credentials.stored_key[..], hash.as_bytes()];
+        let guess = self.passwords.guess_id(name, &stored, password);
+        // A repeat learns nothing, so it neither takes another login's turn nor costs a derivation.
+        if self.throttle().is_known_wrong(Instant::now(), address, guess) {
+            self.throttle().record_wrong_guess(Instant::now(), address, name, guess);
+            return Err(PasswordError::Refused);
+        }
         // The cache tells a right guess from a wrong one at once. So it is consulted only after the
         // throttle, and an attempt that is cancelled after a miss counts as a failure.
         let _attempt = self.begin_attempt(address, name).await.ok_or(PasswordError::Throttled)?;
@@ -71,15 +81,7 @@ impl Login {
             // A hash is checked in a microsecond. Deriving a key after a mismatch too keeps the time
             // of a refusal from revealing that the user exists.
             None => {
-                let (user, credentials) = users.credentials(name, address);
-                let hash =
-                    users.for_login(name, address).and_then(|it| it.record.secret.hash.as_ref());
-                let hash = hash.map(|hash| hash.to_base64()).unwrap_or_default();
-                let stored = [&credentials.stored_key[..], hash.as_bytes()];
-                let guess = self.passwords.guess_id(name, &stored, password);
-                // A repeat is not throttled, so it must not cost a key derivation.
-                let is_repeat = self.throttle().is_known_wrong(Instant::now(), address, guess);
-                let matches = !is_repeat && self.verify_cached(name, credentials, password).await?;
+                let matches = self.verify_cached(name, credentials, password).await?;
                 let Some(user) = user.filter(|_| matches) else {
                     verdict.record_wrong(guess);
                     return Err(PasswordError::Refused);

@@ -82,7 +82,9 @@ fn importance(queue: &LocalQueue) -> Importance {
     let (log, counts) = (queue.log(), queue.log().machine().counts());
     let is_temporary =
         QueueKind::of(log.id()).is_ephemeral() || log.definition().lifetime.auto_delete;
-    let backlog = counts.ready + counts.dead_letters_waiting;
+    // A stream's retained messages wait for nobody.
+    let is_stream = QueueKind::of(log.id()).is_stream();
+    let backlog = if is_stream { 0 } else { counts.ready + counts.dead_letters_waiting };
     Importance::of(is_temporary, backlog, queue.consumer_count())
 }
 

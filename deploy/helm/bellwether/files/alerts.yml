@@ -320,13 +320,13 @@ groups:
           description: "The uncounted memory of {{ $labels.instance }} has grown by over 32 MiB on each of the last two days."
           runbook_url: docs/runbooks.md#bellwetheruncountedmemorygrows
       - alert: BellwetherStreamCursorsRunOut
-        expr: 'bellwether_stream_cursors_fullest{job="bellwether"} > 25000'
+        expr: 'bellwether_stream_cursors_fullest{job="bellwether"} > 25000 or bellwether_stream_cursors{job="bellwether"} > bellwether_stream_cursors_max{job="bellwether"} / 2'
         for: 1h
         labels:
           severity: warning
         annotations:
-          summary: "A stream has used half of its 50,000 cursors"
-          description: "A stream that {{ $labels.instance }} leads has {{ $value }} cursors and stored offsets."
+          summary: "Half of the room for cursors is used"
+          description: "{{ $labels.instance }} or one of its streams has {{ $value }} cursors and stored offsets."
           runbook_url: docs/runbooks.md#bellwetherstreamcursorsrunout
       - alert: BellwetherIndexMemoryFull
         expr: 'bellwether_index_overruns{job="bellwether"} > 0'

@@ -13,11 +13,8 @@ use bellwether_protocol::ids::Offset;
 use bellwether_queue::Queue;
 
 use crate::names::QueueKind;
-use crate::telemetry::memory::{MemoryCharge, Pool};
+use crate::telemetry::memory::{CURSOR_BYTES, MemoryCharge, Pool};
 use crate::telemetry::metrics::Metrics;
-
-/// A stream's cursor in the state machine and on the leader, with a name of usual length.
-const CURSOR_BYTES: u64 = 512;
 
 /// Small queues may together exceed the pool's limit by `1 / MARGIN_DIVISOR`.
 const MARGIN_DIVISOR: u64 = 4;
@@ -36,6 +33,8 @@ pub(super) struct IndexMemory {
     producers: MemoryCharge,
     /// The part of `producers` that the key table takes.
     key_table_bytes: u64,
+    /// Its part of the metric of cursors.
+    cursors: u64,
     /// The end and the estimate of each admitted record that is not applied yet. Publish credit
     /// bounds their number.
     admitted: VecDeque<(Offset, u64)>,
@@ -52,6 +51,7 @@ impl IndexMemory {
             charge: MemoryCharge::new(metrics, Pool::Queues, 0),
             producers: MemoryCharge::new(metrics, Pool::Producers, 0),
             key_table_bytes: 0,
+            cursors: 0,
             admitted: VecDeque::new(),
             admitted_bytes: 0,
             is_overrun: false,
@@ -116,7 +116,12 @@ impl IndexMemory {
         }
         let indexed = journal_bytes + machine.index_bytes();
         self.charge.set(indexed + self.admitted_bytes);
-        let cursor_bytes = machine.cursors().len() as u64 * CURSOR_BYTES;
+        let cursors = machine.cursors().len() as u64;
+        if cursors != self.cursors {
+            self.metrics.stream_cursors.add(cursors);
+            self.metrics.stream_cursors.subtract(std::mem::replace(&mut self.cursors, cursors));
+        }
+        let cursor_bytes = cursors * CURSOR_BYTES;
         self.producers.set(machine.producer_bytes() + machine.key_bytes() + cursor_bytes);
         let table_bytes = machine.key_report().bytes;
         let before = std::mem::replace(&mut self.key_table_bytes, table_bytes);
@@ -127,6 +132,7 @@ impl IndexMemory {
 impl Drop for IndexMemory {
     fn drop(&mut self) {
         self.metrics.memory.replicas.subtract(1);
+        self.metrics.stream_cursors.subtract(self.cursors);
         self.metrics.memory.key_tables.resize(self.key_table_bytes, 0);
         self.metrics.index_overruns.subtract(self.is_overrun.into());
     }

@@ -22,7 +22,6 @@ use crate::shard::context::ShardContext;
 use crate::shard::feature_level::tracks_readers;
 use crate::shard::input::ConsumerKey;
 use crate::shard::log::{NATIVE_WAIT_MAX, ReplicatedLog, SettleId, Waiter};
-use crate::telemetry::memory::Pool;
 
 /// The least time between two records of progress.
 const STORE_INTERVAL: Duration = Duration::from_millis(50);
@@ -117,8 +116,10 @@ impl Cursors {
         ctx: &mut ShardContext,
         name: &CursorName,
     ) -> Result<(), ErrorBody> {
-        let is_pool_full = ctx.environment.metrics.memory.is_full(Pool::Producers);
-        let max = if is_pool_full { CURSORS_MAX } else { STREAM_CURSORS_MAX };
+        let metrics = &ctx.environment.metrics;
+        let has_memory =
+            metrics.memory.cursors_max().is_none_or(|max| metrics.stream_cursors.get() < max);
+        let max = if has_memory { STREAM_CURSORS_MAX } else { CURSORS_MAX };
         if self.all.len() < max || self.all.contains_key(name) {
             return Ok(());
         }

@@ -13,7 +13,7 @@ use super::takeover::live_at;
 use super::*;
 use crate::shard::log::NATIVE_WAIT_MAX;
 use crate::shard::ports::LinkPort;
-use crate::telemetry::memory::{MemoryCharge, Pool, PoolLimits};
+use crate::telemetry::memory::PoolLimits;
 
 pub(super) const STREAM: QueueId = QueueId(uuid::Uuid::from_u128(0xd000_8000_0000_0000_0001));
 
@@ -340,7 +340,8 @@ async fn a_full_stream_evicts_the_idle_cursors_of_deleted_links_oldest_first() {
     let mut stream = Served::stream(4, true).await;
     let metrics = stream.world.shard.context.environment.metrics.clone();
     metrics.memory.set_limits(PoolLimits::split(100 << 20, 1 << 20, 1 << 20));
-    let others = MemoryCharge::new(&metrics, Pool::Producers, 20 << 20);
+    let of_other_streams = metrics.memory.cursors_max().unwrap();
+    metrics.stream_cursors.add(of_other_streams);
     for (name, offset) in [("newer", 3), ("older", 2), ("oldest", 1)] {
         assert_eq!(stream.set_cursor(name, offset), None);
     }
@@ -363,7 +364,7 @@ async fn a_full_stream_evicts_the_idle_cursors_of_deleted_links_oldest_first() {
     assert_eq!(stream.set_cursor("kept c", 0), Some(ErrorCode::LimitReached));
     assert_eq!(stream.link_cursors().await, ["billing"], "it has a reader");
 
-    drop(others);
+    metrics.stream_cursors.subtract(of_other_streams);
     assert_eq!(stream.set_cursor("kept c", 0), None, "the broker has memory again");
 }
 

@@ -105,6 +105,9 @@ pools! {
     Links "links";
 }
 
+/// A stream's cursor in the state machine and on the leader, with a name of usual length.
+pub const CURSOR_BYTES: u64 = 512;
+
 /// The limits of all pools.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PoolLimits {
@@ -185,6 +188,13 @@ impl Memory {
     #[must_use]
     pub fn limit_of(&self, pool: Pool) -> Option<u64> {
         self.limits.get().map(|limits| limits.of(pool))
+    }
+
+    /// The cursors that fit into half of [`Pool::Producers`]. They are never forgotten, so they must
+    /// leave room for deduplication.
+    #[must_use]
+    pub fn cursors_max(&self) -> Option<u64> {
+        self.limit_of(Pool::Producers).map(|limit| limit / 2 / CURSOR_BYTES)
     }
 
     /// The limit of all pools together, if one is set.

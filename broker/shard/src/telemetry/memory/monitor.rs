@@ -94,6 +94,7 @@ impl Sources {
     }
 
     fn poll(&self) {
+        self.metrics.stream_cursors_max.set(self.metrics.memory.cursors_max().unwrap_or(0));
         let Sources { metrics, journal } = self;
         let memory = &metrics.memory;
         memory.held(Pool::Cache).set(journal.cache_bytes.load(Relaxed));

@@ -380,6 +380,10 @@ metrics! {
         "Bytes that the allocator has handed out. 0 in builds without jemalloc.";
     Gauge memory_uncounted "bellwether_memory_uncounted_bytes"
         "Allocated bytes beyond the sum of the memory pools. Lasting growth indicates a leak.";
+    Gauge stream_cursors "bellwether_stream_cursors"
+        "Cursors and stored offsets of all the replicas on this broker.";
+    Gauge stream_cursors_max "bellwether_stream_cursors_max"
+        "The cursors that memory-limit allows. Beyond it, a stream that this broker leads has at most 1,000.";
     Gauge memory_above_limit "bellwether_memory_above_limit"
         "1 while producers get no credit because the memory limit is exceeded.";
     Gauge consumers_awaiting_memory "bellwether_consumers_awaiting_memory"

@@ -1,6 +1,7 @@
 //! Per-queue and per-follower metrics. They are sampled from the shards at scrape time, and their
 //! cardinality is bounded.
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -51,8 +52,8 @@ pub struct QueueCounters {
 /// with a backlog, and temporary queues have no history worth keeping.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Importance {
-    BacklogWithoutConsumers,
-    Backlog,
+    /// By the number of its digits, so that series do not flap. Two more count without a consumer.
+    Backlog(Reverse<u32>),
     Lasting,
     Temporary,
 }
@@ -60,11 +61,11 @@ pub enum Importance {
 impl Importance {
     #[must_use]
     pub fn of(is_temporary: bool, backlog: u64, consumers: u32) -> Importance {
-        match (is_temporary, backlog, consumers) {
-            (true, ..) => Importance::Temporary,
-            (false, 0, _) => Importance::Lasting,
-            (false, _, 0) => Importance::BacklogWithoutConsumers,
-            (false, ..) => Importance::Backlog,
+        let unattended = if consumers == 0 { 2 } else { 0 };
+        match backlog.checked_ilog10() {
+            _ if is_temporary => Importance::Temporary,
+            Some(digits) => Importance::Backlog(Reverse(digits + unattended)),
+            None => Importance::Lasting,
         }
     }
 }
@@ -489,7 +490,7 @@ pub const TOTAL_METRICS: &[Column<ShardSample, u64>] = &[
     (
         total_family(
             "bellwether_stream_cursors_fullest",
-            "The most cursors that one stream led by this broker has. A stream holds 50,000.",
+            "The most cursors that one stream led by this broker has. The maximum is 50,000.",
         ),
         |sample| sample.cursors_fullest,
     ),
@@ -579,8 +580,8 @@ mod tests {
         let queues = vec![
             queue("amq.gen-1", true, 5, 1),
             queue("idle", false, 0, 0),
-            queue("mails", false, 5, 1),
-            queue("orders", false, 5, 0),
+            queue("mails", false, 5, 0),
+            queue("orders", false, 200, 0),
         ];
         let mut all = ShardSample { queues, ..ShardSample::default() };
         for kept in [&["idle", "mails", "orders"][..], &["mails", "orders"], &["orders"]] {
