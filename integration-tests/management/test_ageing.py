@@ -3,7 +3,7 @@
 import unittest
 from contextlib import ExitStack
 
-from ageing.phases import churn, stay_quiet
+from ageing.phases import churn, leaks, stay_quiet
 from ageing.residents import Residents
 from ageing.usage import EXACT_ALLOCATOR, rising
 from churn.cluster import Cluster
@@ -14,8 +14,10 @@ class Ageing(unittest.TestCase):
         cleanup = self.enterContext(ExitStack())
         cluster = Cluster(cleanup, EXACT_ALLOCATOR)
         residents = Residents(cluster, cleanup)
-        self.assertEqual(rising(stay_quiet(cluster, residents, rounds=30, pause=2)), {})
-        self.assertEqual(rising(churn(cluster, residents, rounds=12)), {})
+        samples = stay_quiet(cluster, residents, rounds=30, pause=2)
+        self.assertEqual(leaks(cluster, residents, samples), {})
+        samples = churn(cluster, residents, rounds=12, tenants=3)
+        self.assertEqual(leaks(cluster, residents, samples), {})
 
     def test_a_slow_leak_is_told_from_a_step_and_from_peaks(self):
         figures = {

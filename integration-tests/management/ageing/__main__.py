@@ -6,16 +6,16 @@ from contextlib import ExitStack
 
 from churn.cluster import Cluster
 
-from ageing.phases import churn, stay_quiet
+from ageing.phases import churn, leaks, stay_quiet
 from ageing.residents import Residents
-from ageing.usage import EXACT_ALLOCATOR, Usage, floors, rising
+from ageing.usage import EXACT_ALLOCATOR, Usage, floors
 
 PAUSE_SECONDS = 5
 
 
-def report(phase: str, samples: list[Usage]) -> bool:
+def report(phase: str, cluster: Cluster, residents: Residents, samples: list[Usage]) -> bool:
     """Returns whether everything stayed level."""
-    found = rising(samples)
+    found = leaks(cluster, residents, samples)
     print(f"{phase}: the first sample after the warm-up, the floor of each third, the last sample")
     for name, values in floors(samples).items():
         verdict = "RISING" if name in found else "level"
@@ -26,16 +26,18 @@ def report(phase: str, samples: list[Usage]) -> bool:
 def main() -> int:
     parser = argparse.ArgumentParser(prog="run.sh --ageing", description=__doc__)
     parser.add_argument("--quiet-minutes", type=int, default=10, help="default: 10")
-    parser.add_argument("--churn-rounds", type=int, default=60, help="0, or 6 and more; default: 60")
+    parser.add_argument("--churn-rounds", type=int, default=60, help="0 or at least 6; default: 60")
     options = parser.parse_args()
     is_level = True
     with ExitStack() as cleanup:
         cluster = Cluster(cleanup, EXACT_ALLOCATOR)
         residents = Residents(cluster, cleanup)
         if rounds := options.quiet_minutes * 60 // PAUSE_SECONDS:
-            is_level &= report("Quiet", stay_quiet(cluster, residents, rounds, PAUSE_SECONDS))
-        if options.churn_rounds:
-            is_level &= report("Churn", churn(cluster, residents, options.churn_rounds))
+            samples = stay_quiet(cluster, residents, rounds, PAUSE_SECONDS)
+            is_level &= report("Quiet", cluster, residents, samples)
+        if rounds := options.churn_rounds:
+            samples = churn(cluster, residents, rounds, tenants=rounds)
+            is_level &= report("Churn", cluster, residents, samples)
     return 0 if is_level else 1
 
 

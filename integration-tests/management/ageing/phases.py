@@ -1,4 +1,4 @@
-"""The two phases. Each returns the usage after each of its rounds, without those of its warm-up."""
+"""The two phases. Each returns the usage after each of its rounds, except those of its warm-up."""
 
 import time
 
@@ -6,7 +6,10 @@ from churn.cluster import Cluster
 from churn.workload import Round
 
 from ageing.residents import Residents
-from ageing.usage import Usage, measure
+from ageing.usage import Usage, measure, rising, tolerance
+
+# The HTTP API keeps a client for each user and virtual host until it has been idle for 105 s.
+SETTLE_SECONDS = 150
 
 
 def stay_quiet(cluster: Cluster, residents: Residents, rounds: int, pause: float) -> list[Usage]:
@@ -19,14 +22,27 @@ def stay_quiet(cluster: Cluster, residents: Residents, rounds: int, pause: float
     return samples[rounds // 2 :]
 
 
-def churn(cluster: Cluster, residents: Residents, rounds: int) -> list[Usage]:
-    """Each round creates, uses and deletes every kind of object, in `/` and in a new virtual host."""
+def churn(cluster: Cluster, residents: Residents, rounds: int, tenants: int) -> list[Usage]:
+    """Each round creates, uses and deletes every kind of object, in `/` and in another host.
+
+    Users and virtual hosts take turns with `tenants` names. All other names are new.
+    """
     samples = []
     for number in range(rounds):
-        broker = number % len(cluster.brokers)
-        Round(cluster, f"app-{number}", "/", broker).run()
+        broker, tenant = number % len(cluster.brokers), number % tenants
+        Round(cluster, f"app-{tenant}", "/", broker, f"-{number}").run()
         residents.tick()
-        Round(cluster, f"owner-{number}", f"tenant-{number}", broker).run()
+        Round(cluster, f"owner-{tenant}", f"tenant-{tenant}", broker, f"-{number}").run()
         residents.tick()
         samples.append(measure(cluster))
     return samples[rounds // 2 :]
+
+
+def leaks(cluster: Cluster, residents: Residents, samples: list[Usage]) -> dict[str, list[int]]:
+    """The figures that kept rising, and do not fall back to where they began."""
+    found = rising(samples)
+    deadline = time.monotonic() + SETTLE_SECONDS
+    while found and time.monotonic() < deadline:
+        (now,) = stay_quiet(cluster, residents, rounds=1, pause=1)
+        found = {name: it for name, it in found.items() if now[name] > it[0] + tolerance(name)}
+    return found

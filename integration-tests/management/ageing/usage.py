@@ -9,7 +9,7 @@ from churn.cluster import Cluster
 
 Usage = dict[str, int]
 
-# Freed memory returns to the allocator and the system at once, so that the figures show what is used.
+# Freed memory returns to the allocator and the system at once, so the figures show what is in use.
 EXACT_ALLOCATOR = {"_RJEM_MALLOC_CONF": "tcache:false,dirty_decay_ms:0,muzzy_decay_ms:0"}
 UNCOUNTED = "uncounted KiB"
 # Hash tables and histories grow in steps until they are full.
@@ -19,7 +19,8 @@ PARTS = 3
 
 def measure(cluster: Cluster) -> Usage:
     usage = {"znodes": len(cluster.nodes())}
-    for number, (server, page) in enumerate(zip(cluster.servers, cluster.metrics(), strict=True), 1):
+    pages = zip(cluster.servers, cluster.metrics(), strict=True)
+    for number, (server, page) in enumerate(pages, 1):
         lines = (line.rpartition(" ") for line in page.splitlines() if not line.startswith("#"))
         series = {name: float(value) for name, _, value in lines}
         figures = {
@@ -45,7 +46,7 @@ def uncounted_bytes(series: dict[str, float], pid: int) -> int:
 
 
 def floors(samples: Sequence[Usage]) -> dict[str, list[int]]:
-    """Each figure's lowest value in each part of the samples. Work in progress does not raise it."""
+    """Each figure's lowest value in each part of the samples, which passing work does not raise."""
     assert len(samples) >= PARTS, "too few samples"
     bounds = [len(samples) * part // PARTS for part in range(PARTS + 1)]
     parts = [samples[start:end] for start, end in pairwise(bounds)]
@@ -54,9 +55,12 @@ def floors(samples: Sequence[Usage]) -> dict[str, list[int]]:
 
 def rising(samples: Sequence[Usage]) -> dict[str, list[int]]:
     """The floors of the figures that rose from every part to the next."""
-    found = {}
-    for name, values in floors(samples).items():
-        tolerated = TOLERATED_KIB if name.startswith(UNCOUNTED) else 0
-        if all(after - before > tolerated for before, after in pairwise(values)):
-            found[name] = values
-    return found
+    return {
+        name: values
+        for name, values in floors(samples).items()
+        if all(after - before > tolerance(name) for before, after in pairwise(values))
+    }
+
+
+def tolerance(name: str) -> int:
+    return TOLERATED_KIB if name.startswith(UNCOUNTED) else 0

@@ -35,13 +35,15 @@ EXCHANGES: dict[str, dict[str, Any]] = {
 
 
 class Round:
-    def __init__(self, cluster: Cluster, name: str, vhost: str, broker: int) -> None:
+    def __init__(self, cluster: Cluster, user: str, vhost: str, broker: int, tag: str = "") -> None:
+        """The names of all other objects begin with `user` and `tag`."""
         self._cluster = cluster
-        self._name = name
+        self._user = user
+        self._name = user + tag
         self._vhost = vhost
         self._host = segment(vhost)
         self._ports = cluster.brokers[broker]
-        self._login = (name, PASSWORD)
+        self._login = (user, PASSWORD)
         self._http = Http(f"http://{self._ports['http']}", self._login)
         self._paths: list[str] = []
 
@@ -50,10 +52,10 @@ class Round:
         is_tenant = self._vhost != "/"
         if is_tenant:
             self._put(f"vhosts/{self._host}", {})
-        self._put(f"users/{self._name}", {"password": PASSWORD, "tags": "management"})
+        self._put(f"users/{self._user}", {"password": PASSWORD, "tags": "management"})
         self._permit()
         self._limit()
-        url = f"amqp://{self._name}:{PASSWORD}@{self._ports['amqp']}/{self._host}?heartbeat=0"
+        url = f"amqp://{self._user}:{PASSWORD}@{self._ports['amqp']}/{self._host}?heartbeat=0"
         with pika.BlockingConnection(pika.URLParameters(url)) as connection:
             channel = connection.channel()
             channel.confirm_delivery()
@@ -70,7 +72,7 @@ class Round:
 
     def _permit(self) -> None:
         topics = {"exchange": "amq.topic", "write": ".*", "read": ".*"}
-        place = f"{self._host}/{self._name}"
+        place = f"{self._host}/{self._user}"
         self._put(f"topic-permissions/{place}", topics)
         self._put(f"permissions/{place}", ALL_RIGHTS)
         listing = f"/api/queues/{self._host}"
@@ -78,7 +80,7 @@ class Round:
 
     def _limit(self) -> None:
         self._put(f"vhost-limits/{self._host}/max-queues", {"value": 100})
-        self._put(f"user-limits/{self._name}/max-connections", {"value": 100})
+        self._put(f"user-limits/{self._user}/max-connections", {"value": 100})
         policy = {"pattern": "quorum$", "apply-to": "queues", "definition": {"max-length": 100}}
         self._put(f"operator-policies/{self._host}/{self._name}", policy)
 
@@ -146,7 +148,7 @@ class Round:
         take(channel, end)
 
     def _use_other_protocols(self, queue: str) -> None:
-        login = {"virtual_host": self._vhost, "user": self._name, "password": PASSWORD}
+        login = {"virtual_host": self._vhost, "user": self._user, "password": PASSWORD}
         with native.Connection(self._ports["clients"], timeout=TIMEOUT_SECONDS, **login) as client:
             producer = client.attach_producer()
             client.pump(lambda: client.credit[producer][0] >= 1)
@@ -159,7 +161,7 @@ class Round:
 
     def _use_topics(self) -> None:
         url = f"mqtt://{self._ports['mqtt']}"
-        login = (f"{self._vhost}:{self._name}", PASSWORD)
+        login = (f"{self._vhost}:{self._user}", PASSWORD)
         with ExitStack() as clients:
             browser = StompClient(f"stomp://{self._ports['stomp']}", self._login, self._vhost)
             clients.callback(browser.close)
