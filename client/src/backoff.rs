@@ -42,7 +42,8 @@ impl Backoff {
     }
 }
 
-/// The first pause after a refused login. It doubles, because brokers throttle an address with many.
+/// The first pause after a refused login. It doubles, because brokers throttle an address with
+/// many.
 const LOGIN_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Retries the login of a running producer, consumer or reader. It has worked before, so a refusal

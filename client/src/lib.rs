@@ -15,8 +15,8 @@
 //! unknown, unless the method says that it is cancel safe.
 //!
 //! Connections, producers and consumers have background tasks on the Tokio runtime that started
-//! them. If it shuts down, the producers and consumers fail with that cause, and the client connects
-//! again on the runtime of its next call.
+//! them. If it shuts down, the producers and consumers fail with that cause, and the client
+//! connects again on the runtime of its next call.
 //!
 //! ```no_run
 //! use bellwether_client::{Client, Verdict};

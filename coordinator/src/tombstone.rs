@@ -5,8 +5,8 @@
 //! (guarantee G8). A tombstone may therefore be deleted only when no store can return with a
 //! replica. It lists every store in the cluster, since a replica may remain wherever the queue once
 //! was, and each store acknowledges for itself. The exceptions are a broker that an operator
-//! retired, and one that has been offline since before the queue was declared. If a broker runs with
-//! a new store, the old entry is not dropped: the new store takes it over.
+//! retired, and one that has been offline since before the queue was declared. If a broker runs
+//! with a new store, the old entry is not dropped: the new store takes it over.
 
 mod replaced;
 

@@ -196,8 +196,8 @@ impl ConsumerBuilder {
 /// applications. [`next`](Self::next) leaves settling to you. A loop that awaits each ack handles
 /// only one message per commit, so await acks later or in batches.
 ///
-/// Closing or dropping the consumer requeues the unsettled messages that the application was handed.
-/// It *releases* those in its buffer, which costs them no attempt and no retry delay.
+/// Closing or dropping the consumer requeues the unsettled messages that the application was
+/// handed. It *releases* those in its buffer, which costs them no attempt and no retry delay.
 ///
 /// ```no_run
 /// # use bellwether_client::{Client, Verdict};
@@ -349,9 +349,9 @@ impl Consumer {
         Settled::of_many(Arc::clone(&self.inbox), tickets, stale + others)
     }
 
-    /// Ends the stream of deliveries, and releases these at no attempt, along with the messages that
-    /// the application was never handed. Use it when the program must stop for a reason that has
-    /// nothing to do with them, and then call [`close`](Self::close).
+    /// Ends the stream of deliveries, and releases these at no attempt, along with the messages
+    /// that the application was never handed. Use it when the program must stop for a reason that
+    /// has nothing to do with them, and then call [`close`](Self::close).
     pub fn stop_and_release(&self, deliveries: impl IntoIterator<Item = Delivery>) {
         let own = deliveries.into_iter().filter(|one| one.belongs_to(&self.inbox));
         self.inbox.take_back(own.map(Delivery::into_key).collect());

@@ -1,6 +1,6 @@
-//! A producer's failed messages, until they are reported. A receipt reports its own message. A flush
-//! reports the failures of its sender, and those that no flush has reported. Closing the client
-//! reports those that nothing else has.
+//! A producer's failed messages, until they are reported. A receipt reports its own message. A
+//! flush reports the failures of its sender, and those that no flush has reported. Closing the
+//! client reports those that nothing else has.
 
 use std::collections::{HashMap, HashSet};
 use std::future::poll_fn;

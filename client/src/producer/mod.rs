@@ -305,13 +305,13 @@ impl Producer {
     /// Cancel safe: a dropped flush leaves its failures to the next one.
     ///
     /// # Errors
-    /// Fails if a message that the calling task has sent since its last flush has failed, whether or
-    /// not its receipt was awaited. It also reports other tasks' failures that no flush has reported
-    /// yet, or that occur while it waits. Only a receipt tells which message failed.
+    /// Fails if a message that the calling task has sent since its last flush has failed, whether
+    /// or not its receipt was awaited. It also reports other tasks' failures that no flush has
+    /// reported yet, or that occur while it waits. Only a receipt tells which message failed.
     ///
-    /// Each call of a [`Worker`](crate::Worker)'s handler counts as a task. The futures of a `join!`
-    /// or `join_all` are one task, so only the first of their flushes may fail. They, and a task
-    /// that leaves the sending to another, must await the receipts.
+    /// Each call of a [`Worker`](crate::Worker)'s handler counts as a task. The futures of a
+    /// `join!` or `join_all` are one task, so only the first of their flushes may fail. They, and a
+    /// task that leaves the sending to another, must await the receipts.
     pub async fn flush(&self) -> Result<(), FlushError> {
         self.pipe.flush().await
     }

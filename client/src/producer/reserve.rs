@@ -1,5 +1,5 @@
-//! The reserve of a stalled window. Messages for a full or leaderless queue would otherwise take the
-//! whole window, and stop the producer's other destinations.
+//! The reserve of a stalled window. Messages for a full or leaderless queue would otherwise take
+//! the whole window, and stop the producer's other destinations.
 
 use std::collections::HashMap;
 use std::time::Duration;

@@ -24,7 +24,8 @@ pub(super) struct Slot {
     /// The binding stamp of all attempts so far: [`ROUTE_UNREPORTED`] if none is known, or
     /// [`ROUTE_MIXED`] if they differ.
     route: u64,
-    /// The expected stamp of the unreported attempts, or [`ROUTE_MIXED`] if they have no single one.
+    /// The expected stamp of the unreported attempts, or [`ROUTE_MIXED`] if they have no single
+    /// one.
     expected: u64,
     pub waker: Option<Waker>,
 }

@@ -135,7 +135,7 @@ impl<'a> Controller<'a> {
         if self.swept_at.is_none_or(|at| at.elapsed() >= SWEEP_INTERVAL) {
             self.swept_at = Some(Instant::now());
             if let Err(error) = self.balancer.declarations.sweep_empty_hosts().await {
-                debug!(%error, "could not remove the directories of empty virtual hosts; will retry");
+                debug!(%error, "the sweep of empty virtual hosts failed; will retry");
             }
         }
     }

@@ -106,8 +106,8 @@ impl ScrubControl {
         !*stopping
     }
 
-    /// Sleeps for the time that `bytes` are due in a pass over `total` bytes. Returns `false` if the
-    /// scrubber must stop.
+    /// Sleeps for the time that `bytes` are due in a pass over `total` bytes. Returns `false` if
+    /// the scrubber must stop.
     fn throttle(&self, bytes: u64, total: u64) -> bool {
         let until = Instant::now() + self.time_for(bytes, total);
         loop {

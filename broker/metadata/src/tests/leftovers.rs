@@ -30,7 +30,8 @@ async fn visit_of_broker_two(world: &TestBroker) {
     world.until("broker 2 is offline", |catalog| catalog.addresses().len() == 1).await;
 }
 
-/// A broker that was back for a moment may have got a replica, which must not return (guarantee G8).
+/// A broker that was back for a moment may have got a replica, which must not return (guarantee
+/// G8).
 #[tokio::test]
 async fn tombstone_skips_only_a_broker_that_was_offline_for_the_whole_life_of_the_queue() {
     let world = TestBroker::new().await;

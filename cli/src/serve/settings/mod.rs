@@ -326,8 +326,8 @@ pub struct StorageSettings {
     /// Highest read rate, per second, of the scrub that checks data on disk; 0 disables it
     ///
     /// The scrub rereads all synced data, so that a corrupt replica is detected and rebuilt while
-    /// the others are intact. At 8 MiB per second, it reads up to 675 GiB a day. Raise it for larger
-    /// disks, or lower it for busy ones.
+    /// the others are intact. At 8 MiB per second, it reads up to 675 GiB a day. Raise it for
+    /// larger disks, or lower it for busy ones.
     #[arg(long, value_name = "SIZE", env = "BELLWETHER_SCRUB_BYTES_PER_SECOND", default_value_t = ByteSize(Storage::default().scrub_bytes_per_second))]
     pub scrub_bytes_per_second: ByteSize,
     /// How often the scrub checks all data; it spreads its reads over this time

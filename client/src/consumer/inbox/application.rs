@@ -73,7 +73,8 @@ impl Inbox {
         self.schedule_write(line);
     }
 
-    /// Treats `deliveries` as if the application had never been handed them. Stop the consumer next.
+    /// Treats `deliveries` as if the application had never been handed them. Stop the consumer
+    /// next.
     pub(in crate::consumer) fn take_back(&self, deliveries: Vec<(Generation, Offset)>) {
         let mut state = self.state.lock();
         for (generation, offset) in deliveries {

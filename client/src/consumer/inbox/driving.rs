@@ -161,7 +161,8 @@ impl Inbox {
         self.detach("the consumer was closed")
     }
 
-    /// Records that the driver has finished or is gone. Unless the stream has ended, `error` ends it.
+    /// Records that the driver has finished or is gone. Unless the stream has ended, `error` ends
+    /// it.
     pub(in crate::consumer) fn on_driver_ended(&self, error: ConsumeError) {
         self.end(error);
         self.state.lock().left = true;

@@ -61,8 +61,8 @@ struct State {
     queued: bool,
     /// The latest human-readable reason for a stall.
     stall_reason: String,
-    /// Counts confirms of the oldest message, and missing-queue failures. Distinguishes a stall that
-    /// has ended from one whose messages merely expired or were passed.
+    /// Counts confirms of the oldest message, and missing-queue failures. Distinguishes a stall
+    /// that has ended from one whose messages merely expired or were passed.
     progress_count: u64,
     /// When the driver next looks for expired messages.
     expiry_at: Instant,

@@ -190,8 +190,8 @@ impl Memory {
         self.limits.get().map(|limits| limits.of(pool))
     }
 
-    /// The cursors that fit into half of [`Pool::Producers`]. They are never forgotten, so they must
-    /// leave room for deduplication.
+    /// The cursors that fit into half of [`Pool::Producers`]. They are never forgotten, so they
+    /// must leave room for deduplication.
     #[must_use]
     pub fn cursors_max(&self) -> Option<u64> {
         self.limit_of(Pool::Producers).map(|limit| limit / 2 / CURSOR_BYTES)

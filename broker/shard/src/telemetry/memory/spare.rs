@@ -1,5 +1,5 @@
-//! Spare capacity, which no pool counts. Every connection gives it up every few seconds, so one that
-//! stays open for years keeps nothing from its busiest moment.
+//! Spare capacity, which no pool counts. Every connection gives it up every few seconds, so one
+//! that stays open for years keeps nothing from its busiest moment.
 
 use std::time::Duration;
 

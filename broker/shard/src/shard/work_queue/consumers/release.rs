@@ -1,5 +1,6 @@
-//! Releases: a native consumer gives back the messages that its application has not seen. That is no
-//! failed attempt, so it appends nothing, and neither the delivery limit nor a retry delay applies.
+//! Releases: a native consumer gives back the messages that its application has not seen. That is
+//! no failed attempt, so it appends nothing, and neither the delivery limit nor a retry delay
+//! applies.
 
 use bellwether_protocol::client::SETTLE_RANGES_MAX;
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
