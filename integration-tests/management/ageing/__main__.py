@@ -16,7 +16,7 @@ PAUSE_SECONDS = 5
 def report(phase: str, cluster: Cluster, residents: Residents, samples: list[Usage]) -> bool:
     """Returns whether everything stayed level."""
     found = leaks(cluster, residents, samples)
-    print(f"{phase}: the first sample after the warm-up, the floor of each third, the last sample")
+    print(f"{phase}: the first sample after the warm-up, the floor of each part, the last sample")
     for name, values in floors(samples).items():
         verdict = "RISING" if name in found else "level"
         print(f"  {verdict:6} {name}: {samples[0][name]} {values} {samples[-1][name]}", flush=True)

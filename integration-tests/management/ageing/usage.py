@@ -14,7 +14,10 @@ EXACT_ALLOCATOR = {"_RJEM_MALLOC_CONF": "tcache:false,dirty_decay_ms:0,muzzy_dec
 UNCOUNTED = "uncounted KiB"
 # Hash tables and histories grow in steps until they are full.
 TOLERATED_KIB = 64
-PARTS = 3
+# The journal's lists double now and then, until its cache and its segment are full. In a long run
+# each of these few steps exceeds the tolerance, so it needs more parts than there are such lists.
+SHORT_RUN_PARTS, LONG_RUN_PARTS = 3, 6
+LONG_RUN_SAMPLES = 30
 
 
 def measure(cluster: Cluster) -> Usage:
@@ -47,8 +50,9 @@ def uncounted_bytes(series: dict[str, float], pid: int) -> int:
 
 def floors(samples: Sequence[Usage]) -> dict[str, list[int]]:
     """Each figure's lowest value in each part of the samples, which passing work does not raise."""
-    assert len(samples) >= PARTS, "too few samples"
-    bounds = [len(samples) * part // PARTS for part in range(PARTS + 1)]
+    count = LONG_RUN_PARTS if len(samples) >= LONG_RUN_SAMPLES else SHORT_RUN_PARTS
+    assert len(samples) >= count, "too few samples"
+    bounds = [len(samples) * part // count for part in range(count + 1)]
     parts = [samples[start:end] for start, end in pairwise(bounds)]
     return {name: [min(it[name] for it in part) for part in parts] for name in samples[0]}
 
