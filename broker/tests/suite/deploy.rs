@@ -12,20 +12,21 @@ const HANDBOOK: &str = include_str!("../../../docs/runbooks.md");
 
 /// Labels that Prometheus adds to every series.
 const SCRAPED: [&str; 2] = ["job", "instance"];
-const FUNCTIONS: [&str; 11] = [
+const FUNCTIONS: [&str; 12] = [
     "sum",
     "max",
     "count",
     "topk",
     "rate",
     "increase",
+    "min_over_time",
     "histogram_quantile",
     "predict_linear",
     "label_values",
     "time",
     "by",
 ];
-const OPERATORS: [&str; 3] = ["and", "or", "unless"];
+const OPERATORS: [&str; 4] = ["and", "or", "unless", "offset"];
 
 #[derive(Deserialize)]
 struct Rules {
@@ -78,6 +79,8 @@ fn tokens(expression: &str) -> Vec<String> {
         match first {
             '"' => while rest.next().is_some_and(|next| next != '"') {},
             '[' => while rest.next().is_some_and(|next| next != ']') {},
+            // The unit of a duration belongs to its number.
+            '0'..='9' => while rest.next_if(char::is_ascii_alphanumeric).is_some() {},
             letter if letter.is_ascii_alphabetic() || letter == '_' || letter == '$' => {
                 let mut name = letter.to_string();
                 while let Some(next) =
@@ -87,7 +90,7 @@ fn tokens(expression: &str) -> Vec<String> {
                 }
                 tokens.push(name);
             }
-            space if space.is_whitespace() || space.is_ascii_digit() || space == '.' => {}
+            space if space.is_whitespace() || space == '.' => {}
             sign => tokens.push(sign.to_string()),
         }
     }

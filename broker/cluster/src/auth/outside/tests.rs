@@ -185,8 +185,8 @@ async fn wrong_passwords_are_throttled_but_outages_are_not() {
         let (login, _) = start(answer);
         let users = stored("admin");
         let began = Instant::now();
-        for name in ["ann", "Ann", "ANN", " ann", "anN"] {
-            login.authenticate(&users, None, name, "guess").await.unwrap_err();
+        for (guess, name) in ["ann", "Ann", "ANN", " ann", "anN"].into_iter().enumerate() {
+            login.authenticate(&users, None, name, &format!("guess {guess}")).await.unwrap_err();
         }
         assert_eq!(Instant::now() > began, is_delayed);
     }

@@ -537,14 +537,14 @@ async fn user_without_a_tag_can_list_and_describe_queues() {
 #[tokio::test(start_paused = true)]
 async fn repeated_login_failures_from_one_address_are_throttled() {
     let world = World::locked(near()).await;
-    let refusal = async || {
+    let refusal = async |guess: u64| {
         let (ours, theirs) = tokio::io::duplex(64 * 1024);
         let service = Arc::clone(&world.service);
         tokio::spawn(serve_connection(theirs, near(), service, CancellationToken::new()));
         let mut client = Framed::new(ours, FrameCodec::<BrokerFrame>::new(FrameLimits::CLIENT));
         let login = LoginStart {
             mechanism: PLAIN.to_owned(),
-            initial_response: "\0alice\0wrong".to_owned().into(),
+            initial_response: format!("\0alice\0wrong {guess}").into(),
         };
         client.send(ClientFrame::Hello(Hello { login: Some(login), ..hello() })).await.unwrap();
         match client.next().await.unwrap().unwrap() {
@@ -554,7 +554,7 @@ async fn repeated_login_failures_from_one_address_are_throttled() {
     };
     let mut checked = 0_u64;
     loop {
-        match refusal().await {
+        match refusal(checked).await {
             ErrorCode::LoginRefused => checked += 1,
             other => {
                 assert_eq!(other, ErrorCode::LoginUnavailable);
@@ -565,6 +565,7 @@ async fn repeated_login_failures_from_one_address_are_throttled() {
     }
     assert!(checked >= 3, "a few mistyped passwords must not be throttled");
     assert_eq!(world.service.metrics.logins_failed.get(), checked + 1);
+    assert_eq!(refusal(0).await, ErrorCode::LoginRefused, "a repeat waits for no turn");
 }
 
 /// Many clients can share an address. One with a wrong password must not delay or lock out those

@@ -262,6 +262,7 @@ async fn release_returns_unseen_messages_without_a_record_or_an_ack_timer() {
     world.until(|_| consumer.has_received(&Settled(1))).await;
     assert_eq!(consumer.sent(), [Settled(1)]);
     assert_eq!(world.shard.queues[&QUEUE].log().machine().next_ack_deadline(), None);
+    world.at(1_000);
     world.releases(1, None);
     assert_eq!(consumer.sent(), [Given(2, 3)]);
 }
