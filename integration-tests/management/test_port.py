@@ -74,12 +74,16 @@ class PortTest(ClusterTest):
         eventually("requests are allowed again", lambda: http.get("/").status == 200)
 
     def test_repeated_failed_logins_are_throttled(self):
-        http = Http(f"http://{self.serve().addresses['http']}", login=("admin", "wrong"))
+        http = Http(f"http://{self.serve().addresses['http']}")
+
+        def guess(number):
+            return http.as_user("admin", f"wrong {number}").get("/api/whoami")
+
         # After these failures the delay is so long that few attempts can wait for their turn.
-        for _ in range(8):
-            self.expect(401, http.get("/api/whoami"))
+        for number in range(8):
+            self.expect(401, guess(number))
         with ThreadPoolExecutor(12) as pool:
-            statuses = set(pool.map(lambda _: http.get("/api/whoami").status, range(12)))
+            statuses = {response.status for response in pool.map(guess, range(8, 20))}
         self.assertEqual(statuses, {401, 429})
 
     def test_only_a_development_broker_has_a_guest(self):

@@ -1,6 +1,8 @@
 """Clients of every protocol that stay connected and exchange a tiny message now and then."""
 
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
+from threading import Event, Lock
 
 import pika  # type: ignore[import-untyped, import-not-found, unused-ignore]
 import proton  # type: ignore[import-not-found, unused-ignore]
@@ -16,7 +18,7 @@ BODY = b"tick"
 LOGIN = (ADMIN, PASSWORD)
 # Churn deletes the topic log of `/`.
 HOST = "residents"
-HEARTBEAT_MS = 60_000
+HEARTBEAT_SECONDS = 5
 
 
 class Residents:
@@ -36,13 +38,15 @@ class Residents:
             pin(cluster, f"jobs-{number}", number)
         self._jobs = self._amqp.consume("jobs-2", inactivity_timeout=TIMEOUT_SECONDS)
 
-        terms = {"user": ADMIN, "password": PASSWORD, "heartbeat_ms": HEARTBEAT_MS}
-        self._native = native.Connection(
-            first["clients"], virtual_host=HOST, timeout=TIMEOUT_SECONDS, **terms
-        )
+        terms = {"virtual_host": HOST, "user": ADMIN, "password": PASSWORD}
+        self._native = native.Connection(first["clients"], timeout=TIMEOUT_SECONDS, **terms)
         cleanup.callback(self._native.close)
         self._producer = self._native.attach_producer()
         self._native.attach_consumer("jobs-1")
+        self._native_lock, stop = Lock(), Event()
+        beating = cleanup.enter_context(ThreadPoolExecutor(1)).submit(self._send_heartbeats, stop)
+        cleanup.callback(beating.result)
+        cleanup.callback(stop.set)
 
         self._amqp10 = Amqp10Client(f"amqp://{second['amqp']}", HOST, LOGIN)
         cleanup.callback(self._amqp10.close)
@@ -66,9 +70,10 @@ class Residents:
     def tick(self) -> None:
         """Sends and receives one message with each protocol."""
         self._sent += 1
-        self._native.publish(self._producer, self._sent, "", "jobs-1", [BODY])
-        self._native.confirm(self._producer, self._sent, self._sent)
-        self._native.settle(native.ACK, self._native.take(1))
+        with self._native_lock:
+            self._native.publish(self._producer, self._sent, "", "jobs-1", [BODY])
+            self._native.confirm(self._producer, self._sent, self._sent)
+            self._native.settle(native.ACK, self._native.take(1))
 
         self._amqp.basic_publish("", "jobs-2", BODY)
         self._amqp.basic_ack(next(self._jobs)[0].delivery_tag)
@@ -82,6 +87,12 @@ class Residents:
         self._stream.publish(1, proton.Message(BODY).encode())
         assert BODY in self._stream.receive()
         self._stream.store_offset("resident", "events", self._sent - 1)
+
+    def _send_heartbeats(self, stop: Event) -> None:
+        """A round of churn can last longer than a native client may be silent."""
+        while not stop.wait(HEARTBEAT_SECONDS):
+            with self._native_lock:
+                self._native.send([native.HEARTBEAT])
 
 
 def add_host(cluster: Cluster) -> None:

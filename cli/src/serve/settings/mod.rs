@@ -331,6 +331,8 @@ pub struct StorageSettings {
     #[arg(long, value_name = "SIZE", env = "BELLWETHER_SCRUB_BYTES_PER_SECOND", default_value_t = ByteSize(Storage::default().scrub_bytes_per_second))]
     pub scrub_bytes_per_second: ByteSize,
     /// How often the scrub checks all data; it spreads its reads over this time
+    ///
+    /// Shorten it to find a corrupt replica sooner, at the cost of more reads.
     #[arg(long, value_name = "TIME", env = "BELLWETHER_SCRUB_PERIOD", default_value_t = DurationArg(Storage::default().scrub_period))]
     pub scrub_period: DurationArg,
 }

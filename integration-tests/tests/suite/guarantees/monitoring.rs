@@ -349,7 +349,7 @@ fn streams_and_scheduled_messages_need_no_consumer() {
 
 /// For each rule, the values that make it fire when substituted into a real page. A metric name may
 /// be followed by a substring of its labels.
-const ALERT_TRIGGERS: [(&str, &[(&str, &str)]); 53] = [
+const ALERT_TRIGGERS: [(&str, &[(&str, &str)]); 55] = [
     ("BrokerDown", &[("up", "0+0x180")]),
     ("QueueWithoutLeader", &[("bellwether_queues_without_leader", "2+0x180")]),
     ("QueueBelowMinIsr", &[("bellwether_queues_below_min_isr", "1+0x180")]),
@@ -405,6 +405,8 @@ const ALERT_TRIGGERS: [(&str, &[(&str, &str)]); 53] = [
     ("DeliveriesHeldBack", &[("bellwether_queues_without_lease", "3+0x180")]),
     ("NoController", &[("bellwether_controller", "0+0x180")]),
     ("MemoryFull", &[("bellwether_memory_above_limit", "1+0x180")]),
+    ("UncountedMemoryGrows", &[("bellwether_memory_uncounted_bytes", "0+1000000x180")]),
+    ("StreamCursorsRunOut", &[("bellwether_stream_cursors_fullest", "30000+0x180")]),
     ("IndexMemoryFull", &[("bellwether_index_overruns", "1+0x180")]),
     ("ClientsEvicted", &[("bellwether_client_connections_evicted_total", "0+1x180")]),
     (
@@ -486,12 +488,14 @@ async fn every_alert_rule_fires_on_its_condition() {
             .map(|(name, values)| json!({ "series": name, "values": values }))
             .collect();
         let fires = format!("max(ALERTS{{alertname=\"Bellwether{alert}\",alertstate=\"firing\"}})");
+        // That rule compares three days.
+        let step_minutes = if alert == "UncountedMemoryGrows" { 20 } else { 1 };
         tests.push(json!({
-            "interval": "1m",
+            "interval": format!("{step_minutes}m"),
             "input_series": input,
             "promql_expr_test": [{
                 "expr": fires,
-                "eval_time": "150m",
+                "eval_time": format!("{}m", 150 * step_minutes),
                 "exp_samples": [{ "labels": "{}", "value": 1 }],
             }],
         }));
