@@ -258,8 +258,10 @@ class FromBellwether(ClusterTest):
         with self.old.connect() as connection:
             connection.channel().queue_delete("again")
         self.old.declare("again")
+        over_amqp = "--queue again --from-stream-port 0"
         self.old.append("again", [b"new %d" % number for number in range(5)])
-        self.assertIn("is not the one that was copied", self.migrate("--queue again", code=1))
+        for arguments in ("--queue again", over_amqp):
+            self.assertIn("is not the one that was copied", self.migrate(arguments, code=1))
 
     def test_a_stored_offset_does_not_skip_what_the_target_has_removed(self):
         self.declare_on_both_sides("small", {"x-max-length-bytes": 100_000})

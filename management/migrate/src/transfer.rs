@@ -60,6 +60,8 @@ pub(crate) struct Transfer<'t, 'a, T: Target> {
     delivered: u64,
     /// The source offset that follows a stream's last delivery.
     next_offset: u64,
+    /// The source offset of an earlier turn's last copy, until the source has delivered anything.
+    unchecked_offset: Option<u64>,
     has_warned: bool,
     /// Why the transfer ends early, once the messages before the cause are finished.
     problem: Option<Problem>,
@@ -90,6 +92,7 @@ impl<'t, 'a, T: Target> Transfer<'t, 'a, T> {
             active_at: now,
             delivered: 0,
             next_offset: last_offset.map_or(0, |last| last + 1),
+            unchecked_offset: last_offset,
             has_warned: false,
             problem: None,
             is_source_lost: false,
@@ -192,6 +195,10 @@ impl<'t, 'a, T: Target> Transfer<'t, 'a, T> {
         let Some(before) = self.job.target.copied() else { return count };
         self.job.is_at_end = self.window.is_empty() && self.active_at.elapsed() >= END_SILENCE;
         if self.job.is_at_end {
+            if let Some(last) = self.unchecked_offset.filter(|last| (1..=*last).contains(&count)) {
+                self.problem.get_or_insert(Copied::ends_before(last));
+                self.close_intake();
+            }
             // A stored offset at the end looks the same, and a later run can still fill this gap.
             if self.minds_gaps() && count > self.next_offset {
                 let stream = &self.job.queue.source;
@@ -221,6 +228,11 @@ impl<'t, 'a, T: Target> Transfer<'t, 'a, T> {
             self.job.target.copied().map(|copied| Copying { copied, count, filter_property });
         match convert(delivery, copying, self.connection.body_bytes_max) {
             Ok(message) => {
+                if let Some(last) = self.unchecked_offset.take()
+                    && message.source_offset().is_some_and(|offset| offset <= last)
+                {
+                    return self.check_last_copied(last, tag, &message);
+                }
                 if let Err(problem) = self.check_offset(&message) {
                     self.problem = Some(problem);
                     return self.close_intake();
@@ -231,6 +243,18 @@ impl<'t, 'a, T: Target> Transfer<'t, 'a, T> {
             }
             Err(why) => self.stop_at_message(&why),
         }
+    }
+
+    /// A source that was declared again has other messages at the offsets that were copied.
+    fn check_last_copied(&mut self, last: u64, delivery_tag: u64, message: &Converted) {
+        let differs = message.source_offset() != Some(last)
+            || self.job.target.copied().is_some_and(|it| it.last_differs_from(&message.body));
+        if differs {
+            self.problem = Some(Copied::differs_at(last));
+            return self.close_intake();
+        }
+        self.connection.send(&Method::BasicAck { delivery_tag, multiple: false });
+        self.active_at = Instant::now();
     }
 
     /// RabbitMQ skips compressed batches over AMQP 0-9-1. A later run continues after the last

@@ -27,8 +27,6 @@ const TICK: Duration = Duration::from_millis(250);
 const SILENT_ANSWERS: u32 = (END_SILENCE.as_millis() / TICK.as_millis()) as u32;
 /// A copy is never stored twice, so the option `window` does not apply.
 const UNCONFIRMED_MAX: usize = 10_000;
-const REDECLARED: &str =
-    "if the stream was deleted and declared again, copy it into a new stream with --rename";
 
 struct Copier<'t, 'a, T: Target> {
     context: &'t Context<'t>,
@@ -172,10 +170,7 @@ impl<T: Target> Copier<'_, '_, T> {
         let origin = self.copied.origin(0, last);
         match convert_stored(payload.clone(), self.job.queue, &origin, self.bytes_max) {
             Ok(message) if !self.copied.last_differs_from(&message.body) => Ok(()),
-            Ok(_) | Err(_) => Err(Problem::Fatal(format!(
-                "the source's message at offset {last} is not the one that was copied from there; \
-                 {REDECLARED}"
-            ))),
+            Ok(_) | Err(_) => Err(Copied::differs_at(last)),
         }
     }
 
@@ -207,9 +202,7 @@ impl<T: Target> Copier<'_, '_, T> {
         self.silent_answers += u32::from(self.has_credit);
         let lacks_last = |last: &u64| self.received_end.max(self.source_end) <= *last;
         match self.copied.last.filter(lacks_last) {
-            Some(last) if self.is_silent() => Err(Problem::Fatal(format!(
-                "offset {last} was copied earlier, but the source now ends before it; {REDECLARED}"
-            ))),
+            Some(last) if self.is_silent() => Err(Copied::ends_before(last)),
             _ => Ok(()),
         }
     }

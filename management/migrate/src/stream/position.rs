@@ -18,6 +18,8 @@ use crate::target::Problem;
 
 /// The most messages that one step of the search for the last copy reads.
 const SEARCH_STEP_MAX: u64 = 10_000;
+const REDECLARED: &str =
+    "if the stream was deleted and declared again, copy it into a new stream with --rename";
 pub(super) const MORE_ROOM: &str = "Copies take more room than their originals; to keep them all, \
     copy into an empty stream with a larger size limit";
 
@@ -123,14 +125,29 @@ impl Copied {
         self.last_body_hash.is_some_and(|hash| hash != hash_of(body))
     }
 
+    /// The source has another message at the offset of the last copy.
+    pub fn differs_at(last: u64) -> Problem {
+        Problem::Fatal(format!(
+            "the source's message at offset {last} is not the one that was copied from there; \
+             {REDECLARED}"
+        ))
+    }
+
+    /// The source has nothing from the offset of the last copy on.
+    pub fn ends_before(last: u64) -> Problem {
+        Problem::Fatal(format!(
+            "offset {last} was copied earlier, but the source now ends before it; {REDECLARED}"
+        ))
+    }
+
     /// The origin of the message at `offset`, which follows `earlier` other new copies.
     pub fn origin(self, earlier: u64, offset: u64) -> Origin {
         Origin { offset, copy: format!("{}@{:x}", self.next_number + earlier, self.lineage.0) }
     }
 
-    /// The arguments of an AMQP consumer that reads the rest.
+    /// The arguments of an AMQP consumer that reads the last copied message and the rest.
     pub fn consumer_arguments(self) -> Table {
-        let next = self.last.map(|last| Field::I64(last.saturating_add(1).cast_signed()));
+        let next = self.last.map(|last| Field::I64(last.cast_signed()));
         [(STREAM_OFFSET, next.unwrap_or_else(|| Field::text("first")))].into_iter().collect()
     }
 }
