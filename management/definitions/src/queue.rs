@@ -59,7 +59,10 @@ impl Queue {
         declaration: Option<&AmqpDeclaration>,
     ) -> Queue {
         let declared = declaration.and_then(|found| serde_json::from_str(&found.arguments).ok());
-        let arguments = declared.unwrap_or_else(|| equivalent_arguments(&options));
+        let arguments = match declared {
+            Some(declared) => with_unstated_options(&name, declared, &options),
+            None => equivalent_arguments(&options),
+        };
         Queue { name, durable: declaration.is_none_or(|found| found.durable), arguments, options }
     }
 
@@ -122,6 +125,28 @@ fn normalize(arguments: &mut Map<String, Value>) {
             *value = typed;
         }
     }
+}
+
+/// The native client's arguments state only what its options cannot, such as deduplication.
+fn with_unstated_options(
+    name: &QueueName,
+    mut declared: Map<String, Value>,
+    options: &QueueOptions,
+) -> Map<String, Value> {
+    let mut unstated = equivalent_arguments(options);
+    unstated.retain(|argument, _| !declared.contains_key(argument));
+    if unstated.is_empty() {
+        return declared;
+    }
+    // Arguments that only an earlier release accepted are shown as they are.
+    if let Ok(stated) =
+        queue_options(name.as_str(), &VirtualHost::default(), false, &table(&declared))
+    {
+        let implied = equivalent_arguments(&stated);
+        unstated.retain(|argument, value| implied.get(argument) != Some(value));
+        declared.extend(unstated);
+    }
+    declared
 }
 
 /// The arguments from which `queue.declare` derives these options. Options that RabbitMQ lacks,
