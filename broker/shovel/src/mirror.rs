@@ -14,7 +14,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use bellwether_amqp::{Field, Method, ReplyCode, Table, binding_hops};
+use bellwether_amqp::{Field, LINK_CAPABILITY, Method, ReplyCode, Table, binding_hops};
 use bellwether_protocol::federation::{
     BOUND_FROM, DOWNSTREAM_HOST, DOWNSTREAM_NAME, MAX_HOPS, UPSTREAM_TYPE,
 };
@@ -28,8 +28,9 @@ use crate::{FederatedExchange, Host, Kind, Link, LocalExchange, ShovelSource, Ur
 const COMPARE_INTERVAL: Duration = Duration::from_millis(200);
 /// Every 1,000 bindings add one [`COMPARE_INTERVAL`] to that time.
 const BINDINGS_PER_INTERVAL: u32 = 1_000;
-/// All bindings are made again this often, in case the source exchange was redeclared.
-const REBIND_INTERVAL: Duration = Duration::from_secs(300);
+/// All bindings are made again after a second for each, within these bounds, in case the source
+/// exchange was redeclared.
+const REBIND_SECONDS: (u64, u64) = (10, 300);
 const CLEAN_UP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Routing keys and arguments, by their `Debug` form, because a table has no order.
@@ -81,7 +82,6 @@ async fn delete_all(cx: &Context<'_>, uri: &Uri, backlog: Backlog) -> Result<(),
         connection.call(&delete(cx, side)).await?;
     }
     let queue = cx.identity.clone();
-    // RabbitMQ's quorum queues do not support `if_empty`.
     let is_needed = match backlog {
         Backlog::Delete => false,
         Backlog::KeepReturned => true,
@@ -94,8 +94,10 @@ async fn delete_all(cx: &Context<'_>, uri: &Uri, backlog: Backlog) -> Result<(),
     if is_needed {
         tracing::warn!(?queue, "a link's queue stays at its source, because messages wait in it");
     } else {
-        let delete =
-            Method::QueueDelete { queue, if_unused: false, if_empty: false, nowait: false };
+        // A message may still be on its way. RabbitMQ's quorum queues do not support `if_empty`.
+        let if_empty =
+            matches!(backlog, Backlog::Keep) && connection.server.has_capability(LINK_CAPABILITY);
+        let delete = Method::QueueDelete { queue, if_unused: false, if_empty, nowait: false };
         connection.open_channel().await?;
         connection.call(&delete).await?;
     }
@@ -139,9 +141,9 @@ impl Mirror {
         let now = Instant::now();
         let mirror = Mirror {
             exchange: exchange.to_owned(),
+            rebind_at: now + rebind_interval(&bound),
             bound,
             compare_at: now,
-            rebind_at: now + REBIND_INTERVAL,
         };
         let mut requests = Vec::new();
         for (side, other) in [(TEMPORARY, PRIMARY), (PRIMARY, TEMPORARY)] {
@@ -191,7 +193,7 @@ impl Mirror {
             }
         }
         if rebinds {
-            self.rebind_at = now + REBIND_INTERVAL;
+            self.rebind_at = now + rebind_interval(&wanted);
         }
         let intervals = 1 + wanted.len() as u32 / BINDINGS_PER_INTERVAL;
         self.compare_at = now + COMPARE_INTERVAL * intervals;
@@ -210,6 +212,11 @@ impl Mirror {
         let source = self.exchange.clone();
         Method::ExchangeUnbind { destination, source, routing_key, nowait: false, arguments }
     }
+}
+
+fn rebind_interval(bindings: &Bindings) -> Duration {
+    let (min, max) = REBIND_SECONDS;
+    Duration::from_secs((bindings.len() as u64).clamp(min, max))
 }
 
 /// `None` while the local exchange is unknown.

@@ -74,22 +74,10 @@ impl Plan {
         plan
     }
 
-    /// How to remove what `old` has created at its source, if at all. Only the end of a federation
-    /// deletes messages. An edit does not, and a deleted shovel may be defined again.
+    /// How to remove what `old` has created at its source, if at all. Its messages stay, because a
+    /// link also ends when an unrelated policy displaces its own, and may be defined again.
     pub fn clean_up_after(&self, old: &Planned) -> Option<Backlog> {
-        if !self.has_abandoned(old) {
-            return None;
-        }
-        fn place(link: &Planned) -> (&VirtualHost, LinkKind, &str, &str) {
-            let row = &link.row;
-            (&row.virtual_host, row.kind, &row.name, row.target.resource())
-        }
-        let is_edited = self.links.values().any(|new| place(new) == place(old));
-        Some(if is_edited || old.row.kind == LinkKind::Shovel {
-            Backlog::Keep
-        } else {
-            Backlog::Delete
-        })
+        self.has_abandoned(old).then_some(Backlog::Keep)
     }
 
     /// Whether nothing will use what `old` has created at its source. Messages may wait there, so a

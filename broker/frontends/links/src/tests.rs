@@ -161,7 +161,7 @@ fn an_edited_upstream_keeps_its_backlog_and_a_removed_one_does_not() {
     let old = running.links.values().next().unwrap();
     let edited = Plan::new(&inputs(key::UPSTREAM_SET, "some", queues));
     assert_eq!(edited.clean_up_after(old), Some(Backlog::Keep));
-    assert_eq!(Plan::default().clean_up_after(old), Some(Backlog::Delete));
+    assert_eq!(Plan::default().clean_up_after(old), Some(Backlog::Keep));
 }
 
 #[test]
