@@ -40,6 +40,7 @@ mod output;
 pub mod patterns;
 mod placement;
 pub mod policy;
+mod policy_change;
 pub mod publish;
 pub mod queue;
 mod queue_actions;

@@ -10,9 +10,9 @@ use serde_json::{Value, json};
 
 use super::limits::parse_unsigned;
 use super::patterns::warn_if_misread;
-use super::policy::warn_of_displacement;
+use super::policy_change::PolicyChange;
 use super::stream::partitioned::partition_pattern;
-use super::table::{counted, listed, print_json, print_line, print_table, print_warning, table};
+use super::table::{counted, listed, print_json, print_table, print_warning, table};
 use super::{ClientArgs, vhost};
 use crate::outcome::Failure;
 use crate::values::{ByteSize, DurationArg};
@@ -30,10 +30,13 @@ pub struct OperatorPolicyArgs {
 enum OperatorPolicyCommand {
     /// Create or replace an operator policy. A lower length limit can drop messages at once
     Set(Box<SetArgs>),
-    /// Delete an operator policy
+    /// Delete an operator policy. The next matching one takes over, and can drop messages at once
     Delete {
         /// Operator policy name
         name: ParameterName,
+        /// Show what would take over and be dropped, but do not delete the operator policy
+        #[arg(long)]
+        dry_run: bool,
     },
     /// List the operator policies of the virtual host
     List,
@@ -70,7 +73,7 @@ struct SetArgs {
     /// How many times a message may be requeued. With this, the policy skips classic queues
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     delivery_limit: Option<u32>,
-    /// Show what the operator policy would match and displace, but do not set it
+    /// Show what the operator policy would match, displace and drop, but do not set it
     #[arg(long)]
     dry_run: bool,
 }
@@ -101,7 +104,9 @@ pub async fn run(args: OperatorPolicyArgs) -> Result<(), Failure> {
     vhost::existing(&client, client.virtual_host()).await?;
     match args.command {
         OperatorPolicyCommand::Set(args) => set(&client, *args, json).await,
-        OperatorPolicyCommand::Delete { name } => delete(&client, name, json).await,
+        OperatorPolicyCommand::Delete { name, dry_run } => {
+            delete(&client, name, dry_run, json).await
+        }
         OperatorPolicyCommand::List => list(&client, json).await,
     }
 }
@@ -116,32 +121,46 @@ async fn set(client: &Client, mut args: SetArgs, json: bool) -> Result<(), Failu
     }
     let (name, body, dry_run) = (args.name.as_str(), args.body(), args.dry_run);
     let rule = Rule::of_operator_policy(name, &body).map_err(Failure::usage)?;
-    let warnings = warn_of_displacement(client, &rule).await;
+    let change = PolicyChange::of_setting(client, &rule).await;
     if !dry_run {
         let policy = Parameter::new(Component::OperatorPolicy, args.name.clone(), body.to_string());
         client.put_parameter(policy).await?;
     }
     let matching = names.iter().filter(|name| pattern.permits(name)).count();
     if json {
-        return print_json(&json!({
-            "name": name, "matching_queues": matching, "warnings": warnings, "dry_run": dry_run,
-        }));
+        return change.print_json(json!({ "name": name, "matching_queues": matching }), dry_run);
     }
     let all = counted(names.len() as u64, "queue", "queues");
     let state = if dry_run { "would be set" } else { "is set" };
-    print_line(&format!("operator policy {name} {state}; its pattern matches {matching} of {all}"))
+    let mut result =
+        format!("operator policy {name} {state}; its pattern matches {matching} of {all}");
+    if let Some(capped) = change.applies_to().filter(|capped| *capped < matching as u64) {
+        result = format!("{result}, but it applies to {capped} of them");
+    }
+    change.print_line(&result, dry_run)
 }
 
-async fn delete(client: &Client, name: ParameterName, json: bool) -> Result<(), Failure> {
-    if !client.delete_parameter(Component::OperatorPolicy, name.clone()).await? {
+async fn delete(
+    client: &Client,
+    name: ParameterName,
+    dry_run: bool,
+    json: bool,
+) -> Result<(), Failure> {
+    let policies = parameter::operator_policies(client).await.map_err(Failure::not_done)?;
+    if !policies.iter().any(|policy| policy["name"] == name.as_str()) {
         return Err(Failure::NotDone(format!(
             "there is no operator policy {name}; see `bellwether operator-policy list`"
         )));
     }
-    match json {
-        true => print_json(&json!({ "name": name.as_str(), "deleted": true })),
-        false => print_line(&format!("operator policy {name} is deleted")),
+    let change = PolicyChange::of_deleting(client, name.as_str(), true).await;
+    if !dry_run {
+        client.delete_parameter(Component::OperatorPolicy, name.clone()).await?;
     }
+    if json {
+        return change.print_json(json!({ "name": name.as_str(), "deleted": !dry_run }), dry_run);
+    }
+    let state = if dry_run { "would be deleted" } else { "is deleted" };
+    change.print_line(&format!("operator policy {name} {state}"), dry_run)
 }
 
 async fn list(client: &Client, json: bool) -> Result<(), Failure> {

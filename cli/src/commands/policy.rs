@@ -9,7 +9,7 @@ use bellwether_definitions::pattern;
 use bellwether_definitions::policy::{definition, parse};
 use bellwether_management::operations::listings;
 use bellwether_management::operations::option_text::policy_options;
-use bellwether_management::operations::policy_preview::{Preview, Rule, preview};
+use bellwether_management::operations::policy_preview::Rule;
 use bellwether_protocol::stream::interval_text;
 use bellwether_shard::names::QueueKind;
 use clap::{Args, Subcommand};
@@ -18,8 +18,9 @@ use serde_json::{Map, Value, json};
 use super::deduplication::DeduplicationArgs;
 use super::limits::{LimitArgs, retries_json};
 use super::patterns::warn_if_misread;
+use super::policy_change::PolicyChange;
 use super::stream::partitioned::partition_pattern;
-use super::table::{counted, grouped, print_json, print_line, print_table, print_warning, table};
+use super::table::{counted, grouped, print_json, print_table, print_warning, table};
 use super::{ClientArgs, vhost};
 use crate::outcome::Failure;
 use crate::values::DurationArg;
@@ -37,10 +38,13 @@ pub struct PolicyArgs {
 enum PolicyCommand {
     /// Create or replace a policy
     Set(Box<SetArgs>),
-    /// Delete a policy, which removes its options from the queues and exchanges that it matched
+    /// Delete a policy. The next matching one takes over, and its limits can drop messages at once
     Delete {
         /// Policy name
         name: PolicyName,
+        /// Show what would take over and be dropped, but do not delete the policy
+        #[arg(long)]
+        dry_run: bool,
     },
     /// List the policies of the virtual host
     List,
@@ -74,7 +78,7 @@ struct SetArgs {
     max_age: Option<DurationArg>,
     #[command(flatten)]
     deduplication: DeduplicationArgs,
-    /// Show what the policy would match and displace, but do not set it
+    /// Show what the policy would match, displace and drop, but do not set it
     #[arg(long)]
     dry_run: bool,
 }
@@ -168,7 +172,7 @@ pub async fn run(args: PolicyArgs) -> Result<(), Failure> {
     }
     match args.command {
         PolicyCommand::Set(args) => set(&client, *args, json).await,
-        PolicyCommand::Delete { name } => delete(&client, &name, json).await,
+        PolicyCommand::Delete { name, dry_run } => delete(&client, &name, dry_run, json).await,
         PolicyCommand::List => list(&listings::policy_details(&client).await?, json),
     }
 }
@@ -208,7 +212,7 @@ async fn set(client: &Client, mut args: SetArgs, json: bool) -> Result<(), Failu
         print_warning(&warning);
     }
     let rule = Rule::of_policy(&details.clone().unwrap_or_else(|| policy.clone().into()));
-    let warnings = warn_of_displacement(client, &rule.map_err(Failure::usage)?).await;
+    let change = PolicyChange::of_setting(client, &rule.map_err(Failure::usage)?).await;
     match details {
         _ if args.dry_run => {}
         Some(details) => client.put(Put::Policy(details)).await.map(drop)?,
@@ -223,9 +227,7 @@ async fn set(client: &Client, mut args: SetArgs, json: bool) -> Result<(), Failu
         value["max_age_ms"] = args.max_age.map(DurationArg::as_millis).into();
         value["matching_queues"] = matching(&queues).into();
         value["matching_exchanges"] = matching(&exchanges).into();
-        value["warnings"] = warnings.into();
-        value["dry_run"] = args.dry_run.into();
-        return print_json(&value);
+        return change.print_json(value, args.dry_run);
     }
     let share = |names: &[&str], one, many| {
         format!("{} of {}", grouped(matching(names)), counted(names.len() as u64, one, many))
@@ -236,31 +238,30 @@ async fn set(client: &Client, mut args: SetArgs, json: bool) -> Result<(), Failu
         matches = format!("{matches} and {}", share(&exchanges, "exchange", "exchanges"));
     }
     let state = if args.dry_run { "would be set" } else { "is set" };
-    print_line(&format!("policy {} {state}; its pattern matches {matches}", policy.name))
+    let result = format!("policy {} {state}; its pattern matches {matches}", policy.name);
+    change.print_line(&result, args.dry_run)
 }
 
-/// Prints and returns what `rule` displaces or replaces, and what outranks it.
-pub async fn warn_of_displacement(client: &Client, rule: &Rule) -> Vec<String> {
-    // An older broker cannot answer, and a policy may be what an incident needs.
-    let Preview { warnings, .. } = preview(client, rule).await.unwrap_or_else(|error| Preview {
-        applies_to: 0,
-        warnings: vec![format!("it is unknown whether this displaces another policy: {error}")],
-    });
-    warnings.iter().for_each(|warning| print_warning(warning));
-    warnings
-}
-
-async fn delete(client: &Client, name: &PolicyName, json: bool) -> Result<(), Failure> {
+async fn delete(
+    client: &Client,
+    name: &PolicyName,
+    dry_run: bool,
+    json: bool,
+) -> Result<(), Failure> {
     if !client.policies().await?.iter().any(|policy| policy.name == *name) {
         return Err(Failure::NotDone(format!(
             "there is no policy {name}; see `bellwether policy list`"
         )));
     }
-    client.delete_policy(name).await?;
-    match json {
-        true => print_json(&json!({ "policy": name.as_str(), "deleted": true })),
-        false => print_line(&format!("policy {name} is deleted")),
+    let change = PolicyChange::of_deleting(client, name.as_str(), false).await;
+    if !dry_run {
+        client.delete_policy(name).await?;
     }
+    if json {
+        return change.print_json(json!({ "policy": name.as_str(), "deleted": !dry_run }), dry_run);
+    }
+    let state = if dry_run { "would be deleted" } else { "is deleted" };
+    change.print_line(&format!("policy {name} {state}"), dry_run)
 }
 
 fn policy_json(policy: &Policy) -> Value {

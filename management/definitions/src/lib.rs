@@ -17,6 +17,7 @@ pub mod limits;
 pub mod parameter;
 pub mod pattern;
 pub mod policy;
+pub mod policy_effect;
 mod queue;
 mod report;
 pub mod steps;

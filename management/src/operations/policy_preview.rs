@@ -1,197 +1,199 @@
-//! What setting a policy would change beyond its own options. Only one policy and one operator
-//! policy apply to a name, so a new one can switch another off, or have no effect itself.
+//! What setting or deleting a policy would change beyond its own options. Only one policy and one
+//! operator policy apply to a name, so a change can switch another off or on, and drop messages.
 
-use std::cmp::Reverse;
 use std::collections::BTreeMap;
+use std::time::SystemTime;
 
-use bellwether_amqp::options::{PolicySettings, QueueType};
-use bellwether_client::stats::{QueueQuery, QueueStats};
-use bellwether_client::{ApplyTo, Client, ManageError, PolicyDetails, QueryError};
-use bellwether_coordinator::users::Pattern;
-use bellwether_definitions::Invalid;
-use bellwether_definitions::{parameter, pattern, policy};
-use serde_json::Value;
+use bellwether_client::Client;
+use bellwether_definitions::policy_effect::{DropLimits, Situation, winner, with_rule};
+pub use bellwether_definitions::policy_effect::{ReadError as PreviewError, Rule};
 
 use super::text::counted;
 
 /// The names in one warning. The others are only counted.
 const NAMED_MAX: usize = 5;
 
-/// The queues that the broker keeps for itself, to which no policy applies.
-const INTERNAL_PREFIX: &str = "amq.bellwether.";
-
-/// A policy or an operator policy, as far as it decides where it applies.
-pub struct Rule {
-    name: String,
-    pattern: Pattern,
-    priority: i64,
-    for_queues: Option<ApplyTo>,
-    for_exchanges: bool,
-    settings: PolicySettings,
-    keys: Vec<String>,
-    is_operators: bool,
-}
-
-/// The result of [`preview`].
+/// The result of [`preview`] and of [`preview_deletion`].
 #[derive(Debug, Default)]
 pub struct Preview {
     /// The queues and exchanges that would get the policy.
     pub applies_to: u64,
+    /// About how many messages would leave their queues at once. `None` if a leader did not answer.
+    pub dropped_messages: Option<u64>,
     /// Sentences without a full stop.
     pub warnings: Vec<String>,
 }
 
-#[derive(Debug, thiserror::Error)]
-pub enum PreviewError {
-    #[error(transparent)]
-    Invalid(#[from] Invalid),
-    #[error(transparent)]
-    Query(#[from] QueryError),
-    #[error(transparent)]
-    Manage(#[from] ManageError),
-}
-
-/// A queue or an exchange.
-struct Subject {
-    name: String,
-    /// The policy that applies now.
-    current: Option<String>,
-    /// The new policy matches it.
-    is_matched: bool,
-    /// The first in rank of the other policies that match it.
-    rival: Option<String>,
-}
-
-/// What happens to a subject that has a policy now.
+/// What happens to a queue or an exchange.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
-enum Change {
-    Displaces(String),
-    IsOutrankedBy(String),
+enum Change<'a> {
+    Displaces(&'a str),
+    IsOutrankedBy(&'a str),
     StopsMatching,
+    GivesWayTo(&'a str),
+    SkipsForKey(&'static str),
 }
 
-impl Rule {
-    pub fn of_policy(details: &PolicyDetails) -> Result<Rule, Invalid> {
-        let PolicyDetails { policy: native, apply_to, .. } = details;
-        let implied = native.options.concerns_queues().then_some(ApplyTo::Queues);
-        Ok(Rule {
-            name: native.name.to_string(),
-            pattern: compile(&native.pattern)?,
-            priority: native.priority.into(),
-            for_queues: apply_to.or(implied),
-            for_exchanges: match apply_to {
-                Some(apply_to) => matches!(apply_to, ApplyTo::All | ApplyTo::Exchanges),
-                None => native.options.concerns_exchanges(),
-            },
-            settings: PolicySettings::of(details),
-            keys: policy::definition(details).keys().cloned().collect(),
-            is_operators: false,
-        })
-    }
-
-    /// `body` has RabbitMQ's form.
-    pub fn of_operator_policy(name: &str, body: &Value) -> Result<Rule, Invalid> {
-        let mut definition = body["definition"].as_object().cloned().unwrap_or_default();
-        definition.retain(|_, value| !value.is_null());
-        let apply_to = body["apply-to"].as_str().and_then(ApplyTo::from_name);
-        Ok(Rule {
-            name: name.to_owned(),
-            pattern: compile(&pattern::to_native(body["pattern"].as_str().unwrap_or_default())?)?,
-            priority: body["priority"].as_i64().unwrap_or(0),
-            for_queues: apply_to.or(Some(ApplyTo::Queues)),
-            for_exchanges: false,
-            settings: PolicySettings::of_definition(&definition),
-            keys: definition.keys().cloned().collect(),
-            is_operators: true,
-        })
-    }
-
-    fn noun(&self) -> &'static str {
-        if self.is_operators { "operator policy" } else { "policy" }
-    }
-
-    /// The lowest value applies.
-    fn rank(&self) -> (Reverse<i64>, &str) {
-        (Reverse(self.priority), &self.name)
-    }
-
-    fn outranks(&self, other: &Rule) -> bool {
-        self.rank() < other.rank()
-    }
-
-    fn matches_exchange(&self, name: &str) -> bool {
-        self.for_exchanges && self.pattern.permits(name)
-    }
-
-    fn matches(&self, queue: &QueueStats) -> bool {
-        let type_name = queue.queue_type.as_deref().unwrap_or("classic");
-        let kind = QueueType::of_queue(type_name == "stream", queue.amqp.is_some(), type_name);
-        self.for_queues.is_some_and(|apply_to| kind.is_among(type_name, apply_to))
-            && self.pattern.permits(queue.summary.name.as_str())
-            && self.settings.foreign_key(kind).is_none()
-            && self.settings.concerns(kind)
-    }
-
-    /// The keys of `other` that this one lacks, as a list.
-    fn lacks_of(&self, other: &Rule) -> Option<String> {
-        let lacking = other.keys.iter().filter(|key| !self.keys.contains(key));
-        Some(lacking.cloned().collect::<Vec<_>>().join(", ")).filter(|list| !list.is_empty())
-    }
+/// A change of one policy.
+struct Edit<'a> {
+    rule: &'a Rule,
+    is_deletion: bool,
+    before: &'a [Rule],
+    after: Vec<Rule>,
 }
 
-/// Says what `new` would displace or replace, and what would outrank it. Changes nothing.
+/// Says what setting `new` would do. Changes nothing.
 pub async fn preview(client: &Client, new: &Rule) -> Result<Preview, PreviewError> {
-    let existing = existing_rules(client, new.is_operators).await?;
-    let mut preview = Preview::default();
-    let mut changes: BTreeMap<Change, Vec<String>> = BTreeMap::new();
-    for Subject { name, current, is_matched, rival } in subjects(client, new, &existing).await? {
-        let change = match current.and_then(|current| existing.get(&current)) {
-            Some(old) if old.name == new.name && !is_matched => Some(Change::StopsMatching),
-            Some(old) if old.name == new.name => {
-                rival.filter(|rival| existing[rival].outranks(new)).map(Change::IsOutrankedBy)
-            }
-            Some(old) if is_matched && new.outranks(old) => {
-                Some(Change::Displaces(old.name.clone()))
-            }
-            Some(old) if is_matched => Some(Change::IsOutrankedBy(old.name.clone())),
-            Some(_) | None => None,
-        };
-        let is_outranked = matches!(change, Some(Change::IsOutrankedBy(_)));
-        preview.applies_to += u64::from(is_matched && !is_outranked);
-        if let Some(change) = change {
-            changes.entry(change).or_default().push(name);
-        }
-    }
-    if let Some(keys) = existing.get(&new.name).and_then(|old| new.lacks_of(old)) {
-        let (noun, name) = (new.noun(), &new.name);
-        preview.warnings.push(format!("this replaces {noun} {name}, which also set {keys}"));
-    }
-    for (change, names) in &changes {
-        preview.warnings.push(describe(new, &existing, change, names));
-    }
-    Ok(preview)
+    let situation = Situation::read(client).await?;
+    let before = &situation.rules;
+    let edit = Edit { rule: new, is_deletion: false, before, after: with_rule(before, new) };
+    edit.preview(client, &situation).await
 }
 
-fn describe(
-    new: &Rule,
-    existing: &BTreeMap<String, Rule>,
-    change: &Change,
-    names: &[String],
-) -> String {
-    let (noun, own, names) = (new.noun(), &new.name, listed(names));
-    match change {
-        Change::Displaces(old) => {
-            let lost = new.lacks_of(&existing[old]).map(|keys| {
-                format!(". Only one {noun} applies to a name, so add {keys} to {own} to keep that")
-            });
-            format!("{noun} {own} displaces {noun} {old} from {names}{}", lost.unwrap_or_default())
+/// Says what deleting a policy or an operator policy would do. Changes nothing.
+pub async fn preview_deletion(
+    client: &Client,
+    name: &str,
+    of_operator: bool,
+) -> Result<Preview, PreviewError> {
+    let situation = Situation::read(client).await?;
+    let before = &situation.rules;
+    let Some(rule) = winner(before, of_operator, |rule| rule.name == name) else {
+        return Ok(Preview { dropped_messages: Some(0), ..Preview::default() });
+    };
+    let after = before.iter().filter(|other| !rule.replaces(other)).cloned().collect();
+    Edit { rule, is_deletion: true, before, after }.preview(client, &situation).await
+}
+
+impl Edit<'_> {
+    async fn preview(
+        &self,
+        client: &Client,
+        situation: &Situation,
+    ) -> Result<Preview, PreviewError> {
+        let exchanges =
+            if self.rule.is_operators { Vec::new() } else { client.exchanges().await? };
+        let mut preview = Preview::default();
+        let mut changes: BTreeMap<Change<'_>, Vec<String>> = BTreeMap::new();
+        for queue in &situation.queues {
+            let change = self.change_of(&|rule| rule.matches(queue), &mut preview);
+            let skip = self.rule.unsupported_key(queue).filter(|_| !self.is_deletion);
+            for change in change.into_iter().chain(skip.map(Change::SkipsForKey)) {
+                changes.entry(change).or_default().push(format!("queue {}", queue.summary.name));
+            }
         }
-        Change::IsOutrankedBy(old) => format!(
-            "{noun} {own} has no effect on {names}, where {noun} {old} outranks it. Only one {noun} \
-             applies to a name: the one with the highest priority, and then the first by name"
-        ),
-        Change::StopsMatching => format!("{noun} {own} stops applying to {names}"),
+        for name in exchanges.iter().map(|it| &it.name).filter(|name| !name.is_default()) {
+            let matches = |rule: &Rule| rule.matches_exchange(name.as_str());
+            if let Some(change) = self.change_of(&matches, &mut preview) {
+                changes.entry(change).or_default().push(format!("exchange {name}"));
+            }
+        }
+        if let Some(keys) = self.keys_lost_of(&self.rule.name) {
+            let (noun, name) = (self.rule.noun(), &self.rule.name);
+            preview.warnings.push(format!("this replaces {noun} {name}, which also set {keys}"));
+        }
+        preview.warnings.extend(changes.iter().map(|(change, names)| self.describe(change, names)));
+        self.add_drops(situation, &mut preview);
+        Ok(preview)
     }
+
+    /// Also counts a name that gets the policy.
+    fn change_of(
+        &self,
+        matches: &dyn Fn(&Rule) -> bool,
+        preview: &mut Preview,
+    ) -> Option<Change<'_>> {
+        let own = self.rule.name.as_str();
+        let old = winner(self.before, self.rule.is_operators, matches).map(|it| it.name.as_str());
+        let new = winner(&self.after, self.rule.is_operators, matches).map(|it| it.name.as_str());
+        if new == Some(own) {
+            preview.applies_to += 1;
+            old.filter(|old| *old != own).map(Change::Displaces)
+        } else if !self.is_deletion && matches(self.rule) {
+            new.map(Change::IsOutrankedBy)
+        } else if old == Some(own) {
+            new.map(Change::GivesWayTo).or((!self.is_deletion).then_some(Change::StopsMatching))
+        } else {
+            None
+        }
+    }
+
+    /// The keys of the present policy of this name that the new one lacks.
+    fn keys_lost_of(&self, name: &str) -> Option<String> {
+        self.rule.lacks_of(winner(self.before, self.rule.is_operators, |old| old.name == name)?)
+    }
+
+    fn describe(&self, change: &Change<'_>, names: &[String]) -> String {
+        let (noun, own, names) = (self.rule.noun(), &self.rule.name, listed(names));
+        match change {
+            Change::Displaces(old) => {
+                let lost = self.keys_lost_of(old).map_or_else(String::new, |keys| {
+                    format!(
+                        ". Only one {noun} applies to a name, so add {keys} to {own} to keep that"
+                    )
+                });
+                format!("{noun} {own} displaces {noun} {old} from {names}{lost}")
+            }
+            Change::IsOutrankedBy(old) => format!(
+                "{noun} {own} has no effect on {names}, where {noun} {old} outranks it. Only one \
+                 {noun} applies to a name: the one with the highest priority, and then the first \
+                 by name"
+            ),
+            Change::StopsMatching => format!("{noun} {own} stops applying to {names}"),
+            Change::GivesWayTo(hidden) => {
+                format!("{noun} {own} stops applying to {names}, where {noun} {hidden} takes over")
+            }
+            Change::SkipsForKey(key) => format!(
+                "{noun} {own} skips {names}, whose type does not support {key}. Set one {noun} for \
+                 each type"
+            ),
+        }
+    }
+
+    fn add_drops(&self, situation: &Situation, preview: &mut Preview) {
+        let now_ms = SystemTime::UNIX_EPOCH.elapsed().map_or(0, |time| time.as_millis() as u64);
+        let mut losing = Vec::new();
+        let mut unknown = Vec::new();
+        let mut expiring = Vec::new();
+        for queue in &situation.queues {
+            let name = &queue.summary.name;
+            let old = DropLimits::of(queue, self.before);
+            let new = DropLimits::of(queue, &self.after);
+            let Some(activity) = &queue.activity else {
+                unknown.extend(new.is_below(&old).then(|| format!("queue {name}")));
+                continue;
+            };
+            let excess = new.excess(activity, now_ms);
+            if new.is_below(&old) && excess > 0 {
+                let how = if new.has_dead_letter_exchange { " as dead letters" } else { "" };
+                let mut text = format!("{excess} from queue {name}{how}");
+                if new.is_over_bytes(activity) {
+                    text += &format!(" (up to {} if their sizes differ)", activity.ready);
+                }
+                losing.push((excess, text));
+            }
+            if new.expires_before(&old) && activity.consumers == 0 && activity.ready > 0 {
+                expiring.push(format!("queue {name} with {}", messages(activity.ready)));
+            }
+        }
+        losing.sort_by_key(|(excess, _)| std::cmp::Reverse(*excess));
+        let total = losing.iter().map(|(excess, _)| excess).sum();
+        let losing: Vec<String> = losing.into_iter().map(|(_, text)| text).collect();
+        preview.dropped_messages = unknown.is_empty().then_some(total);
+        for (intro, names) in [
+            (format!("this drops about {} at once:", messages(total)), losing),
+            ("no leader has said how many messages this drops from".to_owned(), unknown),
+            ("unless they are used, the new expiry deletes".to_owned(), expiring),
+        ] {
+            if !names.is_empty() {
+                preview.warnings.push(format!("{intro} {}", listed(&names)));
+            }
+        }
+    }
+}
+
+fn messages(count: u64) -> String {
+    counted(count, "message", "messages")
 }
 
 fn listed(names: &[String]) -> String {
@@ -200,65 +202,4 @@ fn listed(names: &[String]) -> String {
         0 => first,
         more => format!("{first} and {}", counted(more as u64, "other", "others")),
     }
-}
-
-async fn existing_rules(
-    client: &Client,
-    of_operator: bool,
-) -> Result<BTreeMap<String, Rule>, PreviewError> {
-    let rules: Result<Vec<Rule>, Invalid> = if of_operator {
-        let rule = |body: &Value| {
-            Rule::of_operator_policy(body["name"].as_str().unwrap_or_default(), body)
-        };
-        parameter::operator_policies(client).await?.iter().map(rule).collect()
-    } else {
-        client.policy_details().await?.iter().map(Rule::of_policy).collect()
-    };
-    Ok(rules?.into_iter().map(|rule| (rule.name.clone(), rule)).collect())
-}
-
-async fn subjects(
-    client: &Client,
-    new: &Rule,
-    existing: &BTreeMap<String, Rule>,
-) -> Result<Vec<Subject>, QueryError> {
-    let rival = |matches: &dyn Fn(&Rule) -> bool| {
-        let others = existing.values().filter(|rule| rule.name != new.name && matches(rule));
-        others.min_by_key(|rule| rule.rank()).map(|rule| rule.name.clone())
-    };
-    let mut query = QueueQuery::default();
-    query.virtual_host = Some(client.virtual_host().clone());
-    let mut subjects = Vec::new();
-    for queue in client.queue_stats(&query).await?.items {
-        let name = &queue.summary.name;
-        if name.as_str().starts_with(INTERNAL_PREFIX) {
-            continue;
-        }
-        let current = match new.is_operators {
-            true => queue.operator_policy.as_ref().map(|(name, _)| name.clone()),
-            false => queue.summary.policy.as_ref().map(ToString::to_string),
-        };
-        subjects.push(Subject {
-            name: format!("queue {name}"),
-            current,
-            is_matched: new.matches(&queue),
-            rival: rival(&|rule| rule.matches(&queue)),
-        });
-    }
-    if new.is_operators {
-        return Ok(subjects);
-    }
-    for exchange in client.exchanges().await?.iter().filter(|one| !one.name.is_default()) {
-        subjects.push(Subject {
-            name: format!("exchange {}", exchange.name),
-            current: exchange.policy.as_ref().map(ToString::to_string),
-            is_matched: new.matches_exchange(exchange.name.as_str()),
-            rival: rival(&|rule| rule.matches_exchange(exchange.name.as_str())),
-        });
-    }
-    Ok(subjects)
-}
-
-fn compile(native_pattern: &str) -> Result<Pattern, Invalid> {
-    Pattern::new(native_pattern).map_err(|error| Invalid(error.to_string()))
 }

@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 
 use super::Named;
 use crate::commands::login;
-use crate::commands::policy::warn_of_displacement;
+use crate::commands::policy_change::PolicyChange;
 use crate::commands::stream::partitioned;
 use crate::commands::table::{print_json, print_line, print_warning};
 use crate::outcome::Failure;
@@ -185,7 +185,7 @@ impl FederateArgs {
             "priority": self.priority, "definition": definition,
         });
         let details = policy::parse(self.policy.as_str(), &body).map_err(Failure::usage)?.details;
-        warn_of_displacement(client, &Rule::of_policy(&details).map_err(Failure::usage)?).await;
+        PolicyChange::of_setting(client, &Rule::of_policy(&details).map_err(Failure::usage)?).await;
         client.put(Put::Policy(details.clone())).await?;
         match json {
             true => print_json(&policy::to_json(&details, client.virtual_host())),

@@ -1,6 +1,7 @@
 //! Turns a restore's plan into the steps that are checked and applied.
 
 use bellwether_client::{Client, ExchangeKind, ExchangeName, Put, QueueName};
+use bellwether_definitions::policy_effect::{is_policy_step, safe_order};
 use bellwether_definitions::steps::{Operation, Step};
 use bellwether_definitions::{Kind, Object};
 use bellwether_protocol::delayed_exchange::exchange_of_delay_queue;
@@ -12,8 +13,8 @@ use super::policies::PolicyJson;
 use super::settings::{Setting, lowers_quota};
 use crate::Failure;
 
-/// The steps in the order of their dependencies: settings first because they may raise quotas, and
-/// bindings after both of their ends.
+/// The steps in the order of their dependencies: settings first because they may raise quotas,
+/// bindings after both of their ends, and policies after the routes of their dead letters.
 #[derive(Default)]
 pub struct Steps(pub Vec<(Step, Purpose)>);
 
@@ -27,7 +28,7 @@ pub enum Purpose {
 
 impl Steps {
     /// Fails with a usage error if the backup has an invalid name or option.
-    pub fn of(plan: &Plan, wanted: &Definitions, client: &Client) -> Result<Steps, Failure> {
+    pub async fn of(plan: &Plan, wanted: &Definitions, client: &Client) -> Result<Steps, Failure> {
         let mut steps = Steps::default();
         let (last, first): (Vec<_>, Vec<_>) = plan.settings.iter().partition(|it| lowers_quota(it));
         steps.add_settings(&first)?;
@@ -44,10 +45,7 @@ impl Steps {
             }
         }
         steps.add_exchanges(plan, wanted)?;
-        for (name, saved) in &plan.policies {
-            let object = Object::new(Kind::Policy, None, name);
-            steps.add(object, policy(name, saved), Purpose::Restores)?;
-        }
+        let before_queues = steps.0.len();
         for (name, options) in &plan.queues {
             let object = Object::new(Kind::Queue, None, name);
             steps.add(object, queue(name, options, wanted), Purpose::Restores)?;
@@ -58,10 +56,23 @@ impl Steps {
             let object = Object::binding(host, &bound.exchange, destination, &bound.routing_key);
             steps.add(object, bound.binding().map(Operation::Bind), Purpose::Restores)?;
         }
+        let after_bindings = steps.0.len();
+        for (name, saved) in &plan.policies {
+            let object = Object::new(Kind::Policy, None, name);
+            steps.add(object, policy(name, saved), Purpose::Restores)?;
+        }
         for saved in &plan.parameters {
             let parameter = saved.parameter()?;
             let object = Object::new(Kind::Other(parameter.component.name()), None, &saved.name);
             steps.add(object, Ok(Operation::Parameter(parameter)), Purpose::Restores)?;
+        }
+        let policies = steps.0.extract_if(after_bindings.., |(step, _)| is_policy_step(step));
+        let policies = policies.map(|(step, _)| step).collect();
+        let sorted = safe_order(client, policies).await?;
+        for (at, policies) in
+            [(after_bindings, sorted.after_bindings), (before_queues, sorted.before_topology)]
+        {
+            steps.0.splice(at..at, policies.into_iter().map(|step| (step, Purpose::Restores)));
         }
         steps.add_settings(&last)?;
         Ok(steps)

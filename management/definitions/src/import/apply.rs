@@ -54,7 +54,8 @@ impl Run<'_> {
     async fn all(&self, cluster: &impl Cluster, plan: &Import) -> Result<(), Failed> {
         let root = cluster.client(&VirtualHost::default()).await?;
         for host in &plan.hosts {
-            if host.puts.is_empty() && host.declarations.is_empty() && host.bindings.is_empty() {
+            let has_topology = !host.declarations.is_empty() || !host.bindings.is_empty();
+            if host.puts.is_empty() && host.policies.is_empty() && !has_topology {
                 continue;
             }
             let client = cluster.client(&host.name).await?;
@@ -63,6 +64,7 @@ impl Run<'_> {
                 Some(importer) => self.with_access(&root, &client, host, importer).await?,
                 None => self.topology(&client, host, Retry::Never).await?,
             }
+            self.chain(&client, &host.policies, Retry::Never).await?;
         }
         for host in &plan.hosts {
             if !host.parameters.is_empty() {

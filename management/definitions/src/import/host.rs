@@ -27,8 +27,9 @@ impl Planner {
             let text = "it is new, although the file only refers to it; check its spelling";
             self.report.notes.push(Object::new(Kind::VirtualHost, None, &name).remark(text));
         }
-        let mut puts = Vec::from_iter(self.plan_options(&name, host.options.clone(), present));
-        puts.extend(host.policies.values().filter_map(|one| self.plan_policy(&name, one, found)));
+        let puts = Vec::from_iter(self.plan_options(&name, host.options.clone(), present));
+        let policies =
+            host.policies.values().filter_map(|one| self.plan_policy(&name, one, found)).collect();
         let mut steps = Vec::new();
         steps.extend(
             host.exchanges.values().filter_map(|one| self.plan_exchange(&name, one, found)),
@@ -47,7 +48,15 @@ impl Planner {
             self.report.notes.push(object.remark(text));
         }
         let declarations = steps.into_iter().map(|step| vec![step]).collect();
-        HostPlan { name, puts, declarations, bindings, parameters: Vec::new(), needs_access }
+        HostPlan {
+            name,
+            puts,
+            policies,
+            declarations,
+            bindings,
+            parameters: Vec::new(),
+            needs_access,
+        }
     }
 
     fn has_full_access(&self, host: &VirtualHost) -> bool {

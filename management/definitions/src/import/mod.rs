@@ -17,6 +17,7 @@ use bellwether_client::{Account, Client, UserName, VirtualHost, VirtualHostSumma
 use crate::Document;
 use crate::cluster::{Cluster, Error, Snapshot};
 use crate::document::Host;
+use crate::policy_effect::{is_policy_step, safe_order};
 use crate::report::{Action, Change, Object, Report, bulleted};
 use crate::steps::{Checks, Operation, Step};
 
@@ -58,10 +59,12 @@ type Stage = Vec<Vec<Step>>;
 
 struct HostPlan {
     name: VirtualHost,
-    /// The virtual host itself, its policies, and limits that make room for its queues.
+    /// The virtual host itself, most policies, and limits that make room for its queues.
     puts: Vec<Step>,
     declarations: Stage,
     bindings: Stage,
+    /// Those that must find the routes of their dead letters.
+    policies: Vec<Step>,
     /// They follow the topology of all virtual hosts, because a shovel declares missing queues.
     parameters: Vec<Step>,
     /// Whether the importing user needs permissions there for the duration of the import. In
@@ -146,11 +149,16 @@ impl Planner {
         plan.parameters = self.plan_parameters(&client, parameters).await?;
         self.plan_queue_limit(&client, &mut plan, &found).await?;
         let topology = plan.declarations.iter().chain(&plan.bindings).flatten();
-        let steps = Vec::from_iter(plan.puts.iter().chain(topology));
+        let steps = Vec::from_iter(plan.puts.iter().chain(&plan.policies).chain(topology));
+        let without_topology = plan.puts.len() + plan.policies.len();
         self.checks.add_virtual_host(&plan.name, &steps, found.present());
         // A dry run needs the same permissions as the declaration.
-        let checkable = if plan.needs_access { &steps[..plan.puts.len()] } else { &steps };
+        let checkable = if plan.needs_access { &steps[..without_topology] } else { &steps };
         self.checks.ask_broker(&client, checkable).await?;
+        plan.policies.extend(plan.parameters.extract_if(.., |step| is_policy_step(step)));
+        let sorted = safe_order(&client, plan.policies).await?;
+        plan.puts.extend(sorted.before_topology);
+        plan.policies = sorted.after_bindings;
         Ok(plan)
     }
 

@@ -72,7 +72,7 @@ export function openPolicy(kind, policy) {
         },
         bellwether_native: policy?.bellwether_native,
       };
-      const warnings = await previewWarnings(kind, vhost, title, body);
+      const warnings = await previewWarnings(kind, [vhost, title], body);
       const question = [`Save ${kind.noun} `, name(title), "?"];
       if (warnings.length > 0 && !(await confirmWarnings(question, warnings, "Save anyway")))
         return false;
@@ -83,14 +83,13 @@ export function openPolicy(kind, policy) {
 }
 
 /**
- * What the policy would displace, and what would outrank it.
+ * What the change would displace or drop, and what would outrank it.
  * @param {typeof POLICY} kind
- * @param {string} vhost
- * @param {string} title
+ * @param {string[]} segments The rest of the path.
  * @param {object} body
  */
-async function previewWarnings(kind, vhost, title, body) {
-  const path = api("bellwether", "policy-preview", vhost, title);
+async function previewWarnings(kind, segments, body) {
+  const path = api("bellwether", "policy-preview", ...segments);
   const request = kind === OPERATOR_POLICY ? { ...body, operator: true } : body;
   /** @type {PolicyPreview | ApiError} */
   const preview = await attempt(send("POST", path, request));
@@ -98,7 +97,7 @@ async function previewWarnings(kind, vhost, title, body) {
     return preview.warnings.map((text) => text.replace(/\.?$/, "."));
   if (preview.status === 400 || preview.status === 403) throw preview;
   // A policy may be the remedy for a cluster that is too unhealthy to preview it.
-  return [`It is unknown what this ${kind.noun} would displace: ${preview.message}`];
+  return [`It is unknown what this ${kind.noun} would displace or drop: ${preview.message}`];
 }
 
 /**
@@ -156,6 +155,10 @@ export function confirmDeletePolicy(kind, policy) {
     action: `Delete ${kind.noun}`,
     danger: true,
     submit: async () => {
+      const warnings = await previewWarnings(kind, [policy.vhost, policy.name, "deletion"], {});
+      const question = [`Delete ${kind.noun} `, name(policy.name), "?"];
+      if (warnings.length > 0 && !(await confirmWarnings(question, warnings, "Delete anyway")))
+        return false;
       await send("DELETE", api(kind.route, policy.vhost, policy.name));
       return [`Deleted ${kind.noun} `, name(policy.name), "."];
     },

@@ -1,0 +1,111 @@
+//! The options with which a queue drops messages, under a given set of policies.
+
+use bellwether_amqp::options::{PolicySettings, QueueType, Settings, cap, key, resolve};
+use bellwether_client::Overflow;
+use bellwether_client::stats::{QueueActivity, QueueStats};
+use bellwether_protocol::stream::interval_ms;
+
+use super::rule::type_of;
+use super::{Rule, winner};
+
+const UNLIMITED: u64 = u64::MAX;
+
+/// A length limit that refuses publishes drops nothing, and so counts as none.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct DropLimits {
+    messages: u64,
+    bytes: u64,
+    age_ms: u64,
+    ttl_ms: u64,
+    deliveries: u64,
+    unused_ms: u64,
+    deduplicates: bool,
+    pub has_dead_letter_exchange: bool,
+    /// That exchange, and the routing key.
+    dead_letter_route: [Option<String>; 2],
+}
+
+impl DropLimits {
+    #[must_use]
+    pub fn of(queue: &QueueStats, rules: &[Rule]) -> DropLimits {
+        let kind = type_of(queue);
+        let arguments = queue.amqp.as_ref().and_then(|it| serde_json::from_str(&it.arguments).ok());
+        let declared = match &arguments {
+            Some(arguments) => Settings::of_declaration(&queue.declared, arguments),
+            None => Settings::of_options(&queue.declared),
+        };
+        let none = PolicySettings::default();
+        let [policy, operator_policy] = [false, true].map(|of_operator| {
+            winner(rules, of_operator, |rule| rule.matches(queue)).map_or(&none, |it| &it.settings)
+        });
+        let mut settings = resolve(kind, &declared, policy);
+        cap(kind, &declared, operator_policy, &mut settings);
+
+        let limit = |key| settings.count(key).unwrap_or(UNLIMITED);
+        let drops = kind == QueueType::Stream || settings.limits().overflow == Overflow::DropHead;
+        DropLimits {
+            messages: if drops { limit(key::MAX_LENGTH) } else { UNLIMITED },
+            bytes: if drops { limit(key::MAX_BYTES) } else { UNLIMITED },
+            age_ms: settings.text(key::MAX_AGE).and_then(interval_ms).unwrap_or(UNLIMITED),
+            ttl_ms: limit(key::MESSAGE_TTL),
+            deliveries: limit(key::DELIVERY_LIMIT),
+            unused_ms: limit(key::EXPIRES),
+            deduplicates: settings.flag(key::DEDUPLICATION) || settings.has(key::DEDUPLICATE_BY),
+            has_dead_letter_exchange: settings.has(key::DEAD_LETTER_EXCHANGE),
+            dead_letter_route: [key::DEAD_LETTER_EXCHANGE, key::DEAD_LETTER_KEY]
+                .map(|key| settings.text(key).map(str::to_owned)),
+        }
+    }
+
+    /// Whether a change from `before` can drop messages that are already stored.
+    #[must_use]
+    pub fn is_below(&self, before: &DropLimits) -> bool {
+        self.messages < before.messages || self.bytes < before.bytes || self.age_ms < before.age_ms
+    }
+
+    pub(super) fn discards_overflow(&self) -> bool {
+        !self.has_dead_letter_exchange && self.messages.min(self.bytes) < UNLIMITED
+    }
+
+    /// Whether [`DropLimits::excess`] depends on the messages' sizes.
+    #[must_use]
+    pub fn is_over_bytes(&self, activity: &QueueActivity) -> bool {
+        activity.bytes > self.bytes
+    }
+
+    /// Whether a change from `before` deletes an unused queue sooner.
+    #[must_use]
+    pub fn expires_before(&self, before: &DropLimits) -> bool {
+        self.unused_ms < before.unused_ms
+    }
+
+    /// The stored messages beyond these limits, if they have equal sizes and arrived steadily.
+    #[must_use]
+    pub fn excess(&self, activity: &QueueActivity, now_ms: u64) -> u64 {
+        let share = |count: u64, allowed: u64, of: u64| match allowed >= of {
+            true => count,
+            false => (u128::from(count) * u128::from(allowed) / u128::from(of)) as u64,
+        };
+        let ready = activity.ready.saturating_sub(activity.delayed);
+        let by_bytes = share(activity.ready + activity.unacked, self.bytes, activity.bytes);
+        let span_ms = activity.oldest_at_ms.map_or(0, |oldest| now_ms.saturating_sub(oldest));
+        let by_age = share(ready, self.age_ms, span_ms);
+        ready.saturating_sub(self.messages.min(by_bytes).min(by_age))
+    }
+
+    /// Whether these limits drop only what `old` or `new` would drop too.
+    pub(super) fn is_between(&self, old: &DropLimits, new: &DropLimits) -> bool {
+        let keeps_dead_letters =
+            |side: &DropLimits| self.has_dead_letter_exchange || !side.has_dead_letter_exchange;
+        let is_covered = |(at, limit): (usize, u64)| {
+            let covers = |side: &DropLimits| limit >= side.all()[at] && keeps_dead_letters(side);
+            covers(old) || covers(new)
+        };
+        self.all().into_iter().enumerate().all(is_covered)
+            && (!self.deduplicates || old.deduplicates || new.deduplicates)
+    }
+
+    fn all(&self) -> [u64; 6] {
+        [self.messages, self.bytes, self.age_ms, self.ttl_ms, self.deliveries, self.unused_ms]
+    }
+}

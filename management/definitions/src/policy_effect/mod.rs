@@ -1,0 +1,63 @@
+//! What policies would do to a virtual host's queues, computed before any is set or deleted.
+
+mod drops;
+mod order;
+mod rule;
+
+use bellwether_client::stats::{QueueQuery, QueueStats};
+use bellwether_client::{Client, ManageError, QueryError};
+
+pub use self::drops::DropLimits;
+pub use self::order::{PolicySteps, is_policy_step, safe_order};
+pub use self::rule::Rule;
+use crate::{Invalid, parameter};
+
+/// The queues that the broker keeps for itself, to which no policy applies.
+const INTERNAL_PREFIX: &str = "amq.bellwether.";
+
+/// A virtual host's policies, operator policies and queues.
+pub struct Situation {
+    pub rules: Vec<Rule>,
+    pub queues: Vec<QueueStats>,
+}
+
+#[derive(Debug, thiserror::Error)]
+pub enum ReadError {
+    #[error(transparent)]
+    Invalid(#[from] Invalid),
+    #[error(transparent)]
+    Query(#[from] QueryError),
+    #[error(transparent)]
+    Manage(#[from] ManageError),
+}
+
+impl Situation {
+    /// # Errors
+    /// The cluster did not answer, or is too old to.
+    pub async fn read(client: &Client) -> Result<Situation, ReadError> {
+        let mut rules = Vec::new();
+        for details in client.policy_details().await? {
+            rules.push(Rule::of_policy(&details)?);
+        }
+        for body in parameter::operator_policies(client).await? {
+            rules.push(Rule::of_operator_policy(body["name"].as_str().unwrap_or_default(), &body)?);
+        }
+        let mut query = QueueQuery::default();
+        query.virtual_host = Some(client.virtual_host().clone());
+        let mut queues = client.queue_stats(&query).await?.items;
+        queues.retain(|queue| !queue.summary.name.as_str().starts_with(INTERNAL_PREFIX));
+        Ok(Situation { rules, queues })
+    }
+}
+
+/// `rules` once `new` is set.
+#[must_use]
+pub fn with_rule(rules: &[Rule], new: &Rule) -> Vec<Rule> {
+    rules.iter().filter(|old| !new.replaces(old)).chain([new]).cloned().collect()
+}
+
+/// The policy, or the operator policy, that applies among those that `matches` accepts.
+pub fn winner(rules: &[Rule], of_operator: bool, matches: impl Fn(&Rule) -> bool) -> Option<&Rule> {
+    let candidates = rules.iter().filter(|rule| rule.is_operators == of_operator && matches(rule));
+    candidates.min_by_key(|rule| rule.rank())
+}
