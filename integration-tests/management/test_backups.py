@@ -175,6 +175,12 @@ class Queues(BackupTest):
         self.assertRegex(said.stderr, "lose their exchange, routing key.*only an administrator")
         [(method, _, body)] = self.receive("jobs", 1)
         self.assertEqual((said.returncode, method.routing_key, body), (0, "jobs", "one"))
+        self.cli("policy set wait jobs --message-ttl 1h --dead-letter-exchange amq.topic")
+        self.publish("amq.topic", "key", "two")
+        self.cli(f"backup --data FILE.wait {login}", "secret")
+        self.cli("queue purge jobs")
+        refused = self.attempt(f"restore --data FILE.wait {login}", "secret")
+        self.assertIn("must be imported with their routing keys", refused.stderr)
 
 
 class Streams(BackupTest):

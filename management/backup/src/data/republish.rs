@@ -25,10 +25,10 @@ pub enum Route {
 }
 
 impl Route {
-    /// A delay queue routes by the original routing key, and a grouped queue may group by it.
+    /// Delay queues and wait queues route by the original routing key, and others may group by it.
     pub async fn of(client: &Client, queue: &QueueName) -> Result<Route, Failure> {
         let needs_keys = exchange_of_delay_queue(queue.as_str()).is_some()
-            || group_by(client, queue).await? == Some(GroupBy::RoutingKey);
+            || uses_routing_keys(client, queue).await?;
         Ok(if needs_keys { Route::Import } else { Route::Publish })
     }
 
@@ -87,14 +87,23 @@ pub fn without_state(page: &SavedPage, queue: &str) -> Vec<BackupMessage> {
     all
 }
 
-async fn group_by(client: &Client, queue: &QueueName) -> Result<Option<GroupBy>, Failure> {
-    let declaration = match client.queue_detail(queue).await {
-        Ok(detail) => detail.stats.amqp,
-        // A broker without statistics has no grouped queues either.
-        Err(QueryError::Refused { code: ErrorCode::UnsupportedVersion, .. }) => None,
+async fn uses_routing_keys(client: &Client, queue: &QueueName) -> Result<bool, Failure> {
+    let stats = match client.queue_detail(queue).await {
+        Ok(detail) => detail.stats,
+        // A broker without statistics has no importers either.
+        Err(QueryError::Refused { code: ErrorCode::UnsupportedVersion, .. }) => return Ok(false),
         Err(error) => return Err(error.into()),
     };
-    let Some(declaration) = declaration else { return Ok(None) };
-    let arguments: Value = declaration.arguments.parse().map_err(Failure::not_done)?;
-    arguments[GROUP_BY_ARGUMENT].as_str().map(str::parse).transpose().map_err(Failure::not_done)
+    let parse = |json: Option<String>| match json {
+        Some(json) => json.parse().map_err(Failure::not_done),
+        None => Ok(Value::Null),
+    };
+    let options = parse(stats.effective)?;
+    let has = |key: &str| !options[key].is_null();
+    if has("message-ttl") && has("dead-letter-exchange") && !has("dead-letter-routing-key") {
+        return Ok(true);
+    }
+    let arguments = parse(stats.amqp.map(|declaration| declaration.arguments))?;
+    let group_by = arguments[GROUP_BY_ARGUMENT].as_str().map(str::parse::<GroupBy>).transpose();
+    Ok(group_by.map_err(Failure::not_done)? == Some(GroupBy::RoutingKey))
 }
