@@ -1,10 +1,11 @@
-//! The message ids that a client has received. For queues that deduplicate by message id, all its
+//! The message ids and the marks that a client has received. For deduplicating queues, all its
 //! connections count as one, so the client itself tells a retry from a resend (guarantee G26).
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use bellwether_protocol::client::Deliver;
-use bellwether_protocol::deduplication::ReceivedIds;
+use bellwether_protocol::deduplication::{ReceivedIds, ReceivedMarks, may_have_marks};
+use bytes::Bytes;
 
 use crate::lock::Locked;
 use crate::message::Message;
@@ -12,25 +13,60 @@ use crate::message::Message;
 /// A full record takes about 640 KiB. Beyond it, every publish counts as a retry and is stored.
 const IDS_MAX: usize = 114_000;
 
+/// A mark outlasts its message by at least this many others.
+const SPARE_MARKS: usize = 10_000;
+
 #[derive(Clone, Debug)]
-pub(crate) struct Received(Arc<Locked<ReceivedIds>>);
+pub(crate) struct Received(Arc<Locked<Records>>);
+
+#[derive(Debug)]
+struct Records {
+    ids: ReceivedIds,
+    marks: ReceivedMarks<Weak<()>>,
+}
 
 impl Default for Received {
     fn default() -> Received {
-        Received(Arc::new(Locked::new(ReceivedIds::new(IDS_MAX))))
+        let records = Records { ids: ReceivedIds::new(IDS_MAX), marks: ReceivedMarks::default() };
+        Received(Arc::new(Locked::new(records)))
     }
 }
 
 impl Received {
-    pub(crate) fn add(&self, deliver: &Deliver) {
-        let mut ids = self.0.lock();
+    pub(crate) fn add_ids(&self, deliver: &Deliver) {
+        let mut records = self.0.lock();
         for run in &deliver.runs {
-            ids.add(&run.messages);
+            records.ids.add(&run.messages);
         }
     }
 
-    /// Whether the client may have received the id of `message`.
-    pub(crate) fn is_retry(&self, message: &Message) -> bool {
-        message.headers.as_ref().is_some_and(|headers| self.0.lock().may_include(headers))
+    /// Records the marks of a message that the application is handed. It counts as held until the
+    /// result is dropped.
+    pub(crate) fn add_marks(&self, headers: &Bytes) -> Option<Arc<()>> {
+        if !may_have_marks(headers) {
+            return None;
+        }
+        let held = Arc::new(());
+        let marks = &mut self.0.lock().marks;
+        marks.add(headers, &Arc::downgrade(&held));
+        if marks.is_due_for_pruning(SPARE_MARKS) {
+            marks.prune(is_held);
+        }
+        Some(held)
     }
+
+    /// Gives `message` the marks that the client has received for its keys. Returns whether the
+    /// client may have received its id.
+    pub(crate) fn prepare_retry(&self, message: &mut Message) -> bool {
+        let Some(headers) = &mut message.headers else { return false };
+        let records = self.0.lock();
+        if let Some(marked) = records.marks.recall(headers, is_held) {
+            *headers = marked;
+        }
+        records.ids.may_include(headers)
+    }
+}
+
+fn is_held(delivery: &Weak<()>) -> bool {
+    delivery.strong_count() > 0
 }

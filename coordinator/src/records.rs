@@ -369,6 +369,8 @@ pub struct QueueBehavior {
     pub returned_delay_ms: u64,
     /// The byte limit also counts the messages that were enqueued before it was set.
     pub byte_limit_counts_backlog: bool,
+    /// The virtual host has `max-bytes`, which needs each message's size.
+    pub has_limited_host: bool,
     pub operator_cap: Option<OperatorCap>,
     pub replication: ReplicationSettings,
 }

@@ -15,6 +15,8 @@ from mqtt_client import MqttClient
 from stomp_client import StompClient
 
 KEY = "x-deduplication-header"
+# Without it, a connection's publish of a key that it has received is a retry, and is always stored.
+NO_RETRY = {"x-deduplication-marks": "none"}
 FOR_AN_HOUR = {"message_deduplication": True, "cache_ttl": 3_600_000}
 MANUAL = Path(__file__).parents[2] / "docs/use/deduplication.md"
 
@@ -23,7 +25,7 @@ class Deduplication(BackupTest):
     brokers = 3
 
     def send(self, queue, key, *bodies, exchange=""):
-        self.publish(exchange, queue, *bodies, headers={KEY: key})
+        self.publish(exchange, queue, *bodies, headers={KEY: key} | NO_RETRY)
 
     def take(self, queue):
         """The bodies of the ready messages."""
@@ -84,7 +86,8 @@ class Deduplication(BackupTest):
         worker.basic_ack(worker.basic_get("jobs")[0].delivery_tag)
         worker.basic_get("jobs")
         for key in "aab":
-            worker.basic_publish("", "jobs", key, pika.BasicProperties(headers={KEY: key}))
+            properties = pika.BasicProperties(headers={KEY: key} | NO_RETRY)
+            worker.basic_publish("", "jobs", key, properties)
         worker.tx_commit()
         self.assertEqual(self.take("jobs"), ["a"])
 
@@ -123,7 +126,10 @@ class Deduplication(BackupTest):
         again = "publish --exchange amq.direct --key jobs --from-export FILE"
         self.channel.queue_bind("jobs", "amq.direct", "jobs")
         self.assertEqual(self.cli(again)["duplicates"], 0)
-        dropped = self.attempt(again)
+        # The export has the mark of its own queue only.
+        self.declare("other", **FOR_AN_HOUR)
+        self.send("other", "a", "original")
+        dropped = self.attempt("publish --queue other --from-export FILE")
         self.assertEqual(dropped.returncode, 1)
         self.assertIn("keep the file", dropped.stderr)
         self.assertEqual(self.take("jobs"), ["job"])
@@ -210,6 +216,7 @@ class Deduplication(BackupTest):
             method, properties, body = worker.basic_get("jobs")
             self.assertEqual(body, b"0" if attempt <= 2 else b"2")
             worker.basic_reject(method.delivery_tag)
+            properties.headers |= NO_RETRY
             worker.basic_publish("", "jobs", str(attempt), properties)
             worker.tx_commit()
         for body in ("dropped", "stored"):
@@ -229,7 +236,7 @@ class Deduplication(BackupTest):
             stomp.send("NACK", {"id": ids[0], **within})
             stomp.send("ACK", {"id": ids[2], **within})
             for key in "abcd":
-                headers = {"destination": "/amq/queue/jobs", KEY: key, **within}
+                headers = {"destination": "/amq/queue/jobs", KEY: key, **within, **NO_RETRY}
                 stomp.send("SEND", headers, key.upper().encode())
             stomp.call("COMMIT", within)
             stomp.call("DISCONNECT", {})

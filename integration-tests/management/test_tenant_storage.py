@@ -80,10 +80,13 @@ class TenantTest(LimitsTest):
     def unacked_messages(self, channel):
         channel.queue_declare("work", durable=True)
 
-        def publish():
-            return is_confirmed(channel, "", "work") and channel.basic_get("work")[0]
+        # A connection that holds messages may overshoot.
+        holder = self.channel()
 
-        return publish, lambda count: channel.basic_ack(count, multiple=True)
+        def publish():
+            return is_confirmed(channel, "", "work") and holder.basic_get("work")[0]
+
+        return publish, lambda count: holder.basic_ack(count, multiple=True)
 
     def scheduled_messages(self, channel):
         channel.queue_declare("later", durable=True)
@@ -288,7 +291,7 @@ class OperatorCaps(TenantTest):
 
     def test_a_cap_refuses_publishers_and_drops_nothing_that_is_held_back(self):
         for place in (self.pending_dead_letters, self.deduplicating_exchange, self.delayed_exchange,
-                      self.scheduled_messages, self.mqtt_session):
+                      self.scheduled_messages):
             with self.subTest(place.__name__):
                 self.add_tenant(place.__name__)
                 self.cap(max_length_bytes=4 * len(BODY))

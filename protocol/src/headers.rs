@@ -108,6 +108,31 @@ pub fn find_header(encoded: &Bytes, name: &str) -> Option<HeaderValue> {
     take_value(&mut Reader::new(found?)).ok()
 }
 
+/// Validated headers with a text as their last entry, in place of any other of its name. The rest
+/// keep their bytes and their order. The caller checks the size.
+pub(crate) fn with_text_header(encoded: &Bytes, name: &str, text: &str) -> Option<Bytes> {
+    const LENGTHS_BYTES: usize = 16;
+    let mut reader = Reader::new(encoded.clone());
+    let Head::Map(count) = reader.head().ok()? else { return None };
+    let mut kept = Vec::new();
+    for _ in 0..count {
+        let start = reader.at();
+        let is_replaced = reader.str().ok()? == name;
+        walk(&mut reader, Rules::UNKNOWN_FIELD).ok()?;
+        if !is_replaced {
+            kept.push(&encoded[start..reader.at()]);
+        }
+    }
+    let mut out = BytesMut::with_capacity(encoded.len() + name.len() + text.len() + LENGTHS_BYTES);
+    put_map(&mut out, kept.len() as u32 + 1);
+    for entry in kept {
+        out.put_slice(entry);
+    }
+    put_str(&mut out, name);
+    put_str(&mut out, text);
+    Some(out.freeze())
+}
+
 /// Whether `is_wanted` accepts the name of any of these encoded headers.
 pub(crate) fn has_header(encoded: &Bytes, is_wanted: impl Fn(&str) -> bool) -> bool {
     let mut reader = Reader::new(encoded.clone());

@@ -138,6 +138,12 @@ struct Connection {
 }
 
 impl Admission {
+    /// The client's IP address, if it has one.
+    #[must_use]
+    pub fn client_address(&self) -> Option<IpAddr> {
+        self.connection.from
+    }
+
     /// The user's rights, for naming the user and filtering what it sees.
     #[inline]
     #[must_use]

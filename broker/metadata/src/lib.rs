@@ -27,6 +27,7 @@ pub mod users;
 
 pub use cache::effective::declared_options;
 pub use cache::exchange_types::{declared_type, routing_type};
+pub use cache::route_lease::RouteLease;
 pub use cache::routing::KeyCheck;
 pub use cache::topic_logs::TopicSubscribers;
 pub use cache::{Catalog, CatalogConfig};

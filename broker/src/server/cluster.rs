@@ -98,7 +98,11 @@ pub(super) fn start(
     process.spawn_until_stop(clock_watch::watch(time.clone(), catalog.clone(), metrics.clone()));
     process.spawn_until_stop(advance_retry_floors(retry_floors.clone(), catalog.clone()));
     let dialer = Dialer::new(config.id, peers.clone());
-    let relay = Relay::new(catalog, dialer.clone(), metrics.clone(), stop.clone());
+    let relay = Relay::new(catalog.clone(), dialer.clone(), metrics.clone(), stop.clone());
+    if !config.standalone {
+        process.spawn_until_stop(relay.clone().keep_route_lease(catalog));
+        process.spawn_until_stop(relay.clone().watch_for_stalls());
+    }
     let balancer = Balancer::new(
         declarations.clone(),
         Arc::new(local.shards.clone()),

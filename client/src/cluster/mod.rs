@@ -135,6 +135,15 @@ impl Cluster {
         self.addresses.lock().other_than(these, Instant::now())
     }
 
+    /// The next broker after `current`, in a circle, from which the client has consumed.
+    pub(crate) fn next_consuming(&self, current: BrokerId) -> Option<BrokerAddress> {
+        let links: Vec<Arc<Link>> = self.links.lock().values().cloned().collect();
+        let others = links.iter().filter(|link| link.broker() != current && !link.is_closed());
+        let consuming = others.filter(|link| link.has_consumed());
+        let next = consuming.min_by_key(|link| (link.broker() < current, link.broker()))?;
+        Some(BrokerAddress { broker: next.broker(), address: next.address().to_owned() })
+    }
+
     /// Connects to any broker. `avoid` has just failed and is used only as a last resort.
     pub(crate) async fn connect_any(&self, avoid: Option<BrokerId>) -> DialResult {
         // One broker sees its own writes at once, and the others a moment later.

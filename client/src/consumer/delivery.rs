@@ -51,6 +51,8 @@ pub struct Delivery {
     message: Message,
     /// Atomic because a worker settles a delivery that its handler may still share.
     settled: AtomicBool,
+    /// Tells the record of deduplication marks that the application holds the message.
+    _held: Option<Arc<()>>,
 }
 
 impl std::fmt::Debug for Delivery {
@@ -67,7 +69,8 @@ impl std::fmt::Debug for Delivery {
 
 impl Delivery {
     pub(super) fn new(origin: Arc<RunMetadata>, offset: Offset, message: Message) -> Delivery {
-        Delivery { origin, offset, message, settled: AtomicBool::new(false) }
+        let _held = message.headers.as_ref().and_then(|it| origin.inbox.received.add_marks(it));
+        Delivery { origin, offset, message, settled: AtomicBool::new(false), _held }
     }
 
     /// The message body.

@@ -162,7 +162,9 @@ impl ConsumerBuilder {
         let queue = QueueName::new(&self.queue)?;
         let calls = self.rpc.map(|calls| (calls, Arc::clone(&self.cluster)));
         let prefetch = self.prefetch.unwrap_or(PREFETCH);
-        let inbox = Arc::new(Inbox::new(prefetch, self.terms, self.cluster.config.deadline, calls));
+        let config = &self.cluster.config;
+        let received = config.received.clone();
+        let inbox = Arc::new(Inbox::new(prefetch, self.terms, config.deadline, calls, received));
         // From here on, dropping this future closes the consumer.
         let consumer = Consumer {
             inbox: Arc::clone(&inbox),

@@ -64,6 +64,7 @@ pub(crate) struct Link {
 struct Routes {
     producers: HashMap<ProducerHandle, Arc<dyn ProducerHandler>>,
     consumers: HashMap<ConsumerHandle, Arc<dyn ConsumerHandler>>,
+    has_consumed: bool,
     last_handle: u32,
 }
 
@@ -170,6 +171,7 @@ impl Link {
         let handle = ConsumerHandle(next_free(routes.last_handle, is_in_use));
         routes.last_handle = handle.0;
         routes.consumers.insert(handle, inbox);
+        routes.has_consumed = true;
         handle
     }
 
@@ -231,7 +233,7 @@ impl Link {
                     run.messages = run.messages.detached();
                 }
                 if let Some(inbox) = self.inbox(deliver.consumer) {
-                    self.received.add(&deliver);
+                    self.received.add_ids(&deliver);
                     inbox.on_deliver(self.id, deliver)?;
                 }
             }
@@ -276,6 +278,10 @@ impl Link {
 
     fn pipe(&self, handle: ProducerHandle) -> Option<Arc<dyn ProducerHandler>> {
         self.routes.lock().producers.get(&handle).cloned()
+    }
+
+    pub(crate) fn has_consumed(&self) -> bool {
+        self.routes.lock().has_consumed
     }
 
     fn inbox(&self, handle: ConsumerHandle) -> Option<Arc<dyn ConsumerHandler>> {

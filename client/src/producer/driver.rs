@@ -4,8 +4,8 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use bellwether_protocol::client::{AmqpRequest, Request, Response};
-use bellwether_protocol::error::{ErrorBody, ErrorCode};
+use bellwether_protocol::client::{AmqpRequest, Request, Response, limit};
+use bellwether_protocol::error::{BrokerAddress, ErrorBody, ErrorCode};
 use bellwether_protocol::ids::{BrokerId, ProducerHandle};
 use bellwether_protocol::names::{ProducerName, QueueName};
 
@@ -73,7 +73,7 @@ impl Driver {
             if self.pipe.take_forgotten() && !self.replace_name() {
                 return;
             }
-            match self.reattach(&mut hops, &mut redirected_by).await {
+            match self.reattach(self.beside_consumers(&link), &mut hops, &mut redirected_by).await {
                 Some(new) => link = new,
                 None => return,
             }
@@ -88,6 +88,9 @@ impl Driver {
             match self.pipe.work() {
                 Work::None => {}
                 Work::Resend => {
+                    if self.beside_consumers(link).is_some() {
+                        return Work::Reattach;
+                    }
                     // Reset the backoff only on progress. Otherwise messages that expire one by one
                     // would trigger a full resend a hundred times a second while the queue refuses
                     // publishes.
@@ -107,6 +110,14 @@ impl Driver {
                 () = link.closed() => return Work::Reattach,
             }
         }
+    }
+
+    /// Where to publish instead, if the virtual host is full. It takes messages only from a
+    /// connection that also consumes, and so makes room.
+    fn beside_consumers(&self, link: &Link) -> Option<BrokerAddress> {
+        // A full queue has the same error code, and only its text names another limit.
+        self.pipe.stall_reason().filter(|reason| reason.contains(limit::BYTES))?;
+        self.cluster.next_consuming(link.broker())
     }
 
     /// Handles a broker forgetting the producer's name. Messages that may be stored are not resent,
@@ -143,6 +154,7 @@ impl Driver {
     /// if the producer is finished.
     async fn reattach(
         &mut self,
+        preferred: Option<BrokerAddress>,
         hops: &mut Backoff,
         redirected_by: &mut Vec<BrokerId>,
     ) -> Option<Arc<Link>> {
@@ -159,6 +171,9 @@ impl Driver {
                 if away.to.is_none() && matches!(at, Target::Avoiding(_)) {
                     at = self.find_leader(at).await;
                 }
+            } else if let Some(broker) = preferred {
+                at = Target::Broker(broker);
+                tokio::time::sleep(hops.next()).await;
             }
             let mut logins = LoginRetries::default();
             loop {

@@ -3,48 +3,16 @@
 //! client reports those that nothing else has.
 
 use std::collections::{HashMap, HashSet};
-use std::future::poll_fn;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
-use std::task::Poll;
 
 use tokio::task;
 
+use super::relatives::{Branches, Children};
+use super::sender::{Caller, Sender};
 use crate::error::{FlushError, PublishError};
 
 /// The most senders whose failures await their next flush. Many tasks never flush.
 const SCOPES_MAX: usize = 32_768;
-
-tokio::task_local! {
-    /// Numbers the calls of workers' handlers, from 1.
-    static HANDLER: u64;
-}
-
-/// Makes everything that `handler` sends count toward its own flushes, however it nests futures.
-pub(crate) fn as_own_sender<F: Future>(handler: F) -> impl Future<Output = F::Output> {
-    static NEXT: AtomicU64 = AtomicU64::new(1);
-    HANDLER.scope(NEXT.fetch_add(1, Ordering::Relaxed), handler)
-}
-
-/// Who sends or flushes. The handlers of a worker, and the futures of a `buffer_unordered`, share
-/// one task, but each is polled with a waker of its own.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
-pub(crate) struct Sender {
-    /// `None` in `block_on`.
-    task: Option<task::Id>,
-    /// 0 outside a worker.
-    handler: u64,
-    waker: usize,
-}
-
-impl Sender {
-    /// The caller. Never waits.
-    pub(crate) async fn current() -> Sender {
-        let waker = poll_fn(|context| Poll::Ready(context.waker().data().addr())).await;
-        let handler = HANDLER.try_with(|handler| *handler).unwrap_or(0);
-        Sender { task: task::try_id(), handler, waker }
-    }
-}
 
 /// A set of senders. The next flush by any of them reports the failures of them all.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -87,6 +55,15 @@ struct Overflow {
     reported_to: HashSet<Sender>,
 }
 
+/// A failure whose receipt is held.
+#[derive(Debug)]
+struct Unread {
+    error: Arc<PublishError>,
+    sender: Sender,
+    /// [`Failures::flushes`] at its time.
+    flushes: u64,
+}
+
 #[derive(Debug, Default)]
 pub(super) struct Failures {
     /// How many messages have failed, and the latest error.
@@ -94,8 +71,10 @@ pub(super) struct Failures {
     latest: Option<Arc<PublishError>>,
     /// How many flushes have completed.
     flushes: u64,
-    /// By sequence number, the failures whose receipts are held, each with `flushes` at its time.
-    of_receipts: HashMap<u64, (Arc<PublishError>, u64)>,
+    /// By sequence number.
+    of_receipts: HashMap<u64, Unread>,
+    branches: Branches,
+    children: Children,
     unflushed: HashMap<Scope, Count>,
     overflow: Option<Overflow>,
     /// The failures since the last flush whose receipts were dropped unread.
@@ -103,6 +82,10 @@ pub(super) struct Failures {
 }
 
 impl Failures {
+    pub fn note_send(&mut self, caller: Caller) {
+        self.branches.note_send(caller);
+    }
+
     pub fn record(&mut self, seq: u64, sender: Sender, has_receipt: bool, error: PublishError) {
         let error = Arc::new(error);
         self.total += 1;
@@ -115,8 +98,9 @@ impl Failures {
         }
         self.latest = Some(Arc::clone(&error));
         if has_receipt {
-            self.of_receipts.insert(seq, (error, self.flushes));
+            self.of_receipts.insert(seq, Unread { error, sender, flushes: self.flushes });
         } else {
+            self.children.note_unseen(sender, &error);
             self.add_unseen(error);
         }
     }
@@ -126,13 +110,15 @@ impl Failures {
         if self.of_receipts.is_empty() {
             return None;
         }
-        self.of_receipts.remove(&seq).map(|(error, _)| Arc::unwrap_or_clone(error))
+        self.of_receipts.remove(&seq).map(|unread| Arc::unwrap_or_clone(unread.error))
     }
 
     pub fn receipt_dropped(&mut self, seq: u64) {
-        if let Some((error, flushes)) = self.of_receipts.remove(&seq)
-            && flushes == self.flushes
-        {
+        let Some(Unread { error, sender, flushes }) = self.of_receipts.remove(&seq) else { return };
+        if self.unflushed.contains_key(&Scope::Task(sender.task)) {
+            self.children.note_unseen(sender, &error);
+        }
+        if flushes == self.flushes {
             self.add_unseen(error);
         }
     }
@@ -144,7 +130,9 @@ impl Failures {
 
     /// Completes a flush that began when `total_before` messages had failed. Flushes that wait
     /// together, as in `join!`, may have one sender, and each reports what failed meanwhile.
-    pub fn flush(&mut self, sender: Sender, total_before: u64) -> Result<(), FlushError> {
+    pub fn flush(&mut self, caller: Caller, total_before: u64) -> Result<(), FlushError> {
+        let sender = caller.sender;
+        let of_relatives = self.take_of_relatives(caller).map(|first| Count { failed: 1, first });
         self.flushes += 1;
         self.unseen = None;
         let recorded = Scope::all_of(sender).map(|scope| self.unflushed.remove(&scope));
@@ -153,15 +141,14 @@ impl Failures {
         let meanwhile = meanwhile.map(|first| Count { failed, first });
         let dropped = self.overflow.as_mut().and_then(|overflow| overflow.report_to(sender));
         // Of equal counts the last wins, which is that of the narrowest scope.
-        let counts = [dropped, meanwhile].into_iter().chain(recorded).flatten();
+        let counts = [of_relatives, dropped, meanwhile].into_iter().chain(recorded).flatten();
         counts.max_by_key(|count| count.failed).map_or(Ok(()), |count| Err(count.into()))
     }
 
     /// The failures that neither a receipt nor a flush has reported.
     pub fn take_unseen(&mut self) -> Option<FlushError> {
-        let unread = self.of_receipts.iter().filter(|(_, (_, flushes))| *flushes == self.flushes);
-        let mut unread: Vec<_> =
-            unread.map(|(seq, (error, _))| (*seq, Arc::clone(error))).collect();
+        let unread = self.of_receipts.iter().filter(|(_, it)| it.flushes == self.flushes);
+        let mut unread: Vec<_> = unread.map(|(seq, it)| (*seq, Arc::clone(&it.error))).collect();
         unread.sort_unstable_by_key(|(seq, _)| *seq);
         for (_, error) in unread {
             self.add_unseen(error);
@@ -173,6 +160,23 @@ impl Failures {
     #[cfg(test)]
     pub fn has_receipts(&self) -> bool {
         !self.of_receipts.is_empty()
+    }
+
+    fn take_of_relatives(&mut self, caller: Caller) -> Option<Arc<PublishError>> {
+        let sender = caller.sender;
+        if self.unflushed.contains_key(&Scope::Producer) {
+            // A child may have returned its receipt to a parent that never reads it.
+            for unread in self.of_receipts.values().filter(|it| it.flushes == self.flushes) {
+                self.children.note_unseen(unread.sender, &unread.error);
+            }
+        }
+        let of_child = self.children.take_for(sender);
+        let scopes = [Scope::Future(sender), Scope::Task(sender.task)];
+        let own = scopes.iter().find_map(|scope| self.unflushed.get(scope));
+        if let Some(error) = own.map(|own| &own.first).or(of_child.as_ref()) {
+            self.branches.note_report(caller, error);
+        }
+        self.branches.take_for(caller).or(of_child)
     }
 
     fn add_unseen(&mut self, error: Arc<PublishError>) {
@@ -216,17 +220,21 @@ impl Overflow {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::producer::as_own_sender;
 
     fn error() -> PublishError {
         PublishError::NoSuchQueue { message: "no queue orders".to_owned() }
     }
 
     async fn new_task() -> Sender {
-        tokio::spawn(Sender::current()).await.unwrap()
+        tokio::spawn(Caller::current()).await.unwrap().sender
     }
 
     fn flush(failures: &mut Failures, sender: Sender) -> Option<u64> {
-        failures.flush(sender, failures.total()).err().map(|error| error.failed)
+        failures
+            .flush(Caller { sender, branch: 0 }, failures.total())
+            .err()
+            .map(|error| error.failed)
     }
 
     #[tokio::test]
@@ -244,8 +252,8 @@ mod tests {
 
     #[tokio::test]
     async fn a_handler_fails_its_flush_for_what_its_inner_futures_have_sent() {
-        let (handler, sibling) =
-            (as_own_sender(Sender::current()).await, as_own_sender(Sender::current()).await);
+        let handler = as_own_sender(Caller::current()).await.sender;
+        let sibling = as_own_sender(Caller::current()).await.sender;
         let mut failures = Failures::default();
         failures.record(1, Sender { waker: handler.waker + 1, ..handler }, false, error());
         let reported = [sibling, handler, handler].map(|sender| flush(&mut failures, sender));
@@ -285,5 +293,37 @@ mod tests {
         assert_eq!(failures.take_unseen().map(|unseen| unseen.failed), Some(3));
         assert_eq!(failures.take_unseen(), None);
         assert_eq!(failures.take(held), Some(error()));
+    }
+
+    #[tokio::test]
+    async fn a_parent_fails_one_flush_for_a_failure_that_its_child_has_not_seen() {
+        let (parent, child, bystander) = (new_task().await, new_task().await, new_task().await);
+        let mut failures = Failures::default();
+        failures.record(1, child, false, error());
+        let reported = [bystander, parent, parent].map(|sender| flush(&mut failures, sender));
+        assert_eq!(reported, [Some(1), Some(1), None]);
+
+        failures.record(2, child, true, error());
+        assert_eq!(failures.take(2), Some(error()));
+        let reported = [bystander, parent].map(|sender| flush(&mut failures, sender));
+        assert_eq!(reported, [Some(1), None]);
+
+        failures.record(3, child, true, error());
+        let reported = [bystander, parent, parent].map(|sender| flush(&mut failures, sender));
+        assert_eq!(reported, [Some(1), Some(1), None]);
+    }
+
+    #[tokio::test]
+    async fn each_branch_fails_one_flush_for_its_inner_futures_and_its_children() {
+        let (task, child) = (new_task().await, new_task().await);
+        for sender in [Sender { waker: task.waker + 1, ..task }, child] {
+            let mut failures = Failures::default();
+            for branch in [1, 2] {
+                failures.note_send(Caller { sender, branch });
+            }
+            failures.record(1, sender, false, error());
+            let succeeds = |branch| failures.flush(Caller { sender: task, branch }, 1).is_ok();
+            assert_eq!([3, 4, 3, 4].map(succeeds), [false, false, true, true]);
+        }
     }
 }

@@ -7,9 +7,11 @@ mod failures;
 mod outcome;
 mod pipe;
 mod receipt;
+mod relatives;
 mod reserve;
 mod retry;
 mod route_history;
+mod sender;
 mod slot;
 mod window;
 
@@ -30,9 +32,9 @@ use crate::message::Message;
 use crate::received::Received;
 use crate::runtime::{FOREVER, spawn_guarded, yield_to_client};
 use driver::{Driver, random_name};
-use failures::Sender;
-pub(crate) use failures::as_own_sender;
 use pipe::{Offer, ProducerCore};
+use sender::Caller;
+pub(crate) use sender::as_own_sender;
 use window::{Address, SendCall, Window, WindowLimits};
 
 /// Default of [`ProducerBuilder::window`], in messages.
@@ -258,9 +260,10 @@ impl Producer {
         }
         // Yield, so that a sender that never fills the window does not starve the writer task.
         tokio::task::coop::consume_budget().await;
-        let (sender, began) = (Sender::current().await, Instant::now());
-        let mut call = SendCall { sender, began, now: began };
-        let (address, is_retry) = (self.address_of(&message), self.received.is_retry(&message));
+        let (caller, began) = (Caller::current().await, Instant::now());
+        let mut call = SendCall { caller, began, now: began };
+        let is_retry = self.received.prepare_retry(&mut message);
+        let address = self.address_of(&message);
         let mut may_yield = true;
         loop {
             if let Some(expires) = expires {
@@ -309,9 +312,10 @@ impl Producer {
     /// or not its receipt was awaited. It also reports other tasks' failures that no flush has
     /// reported yet, or that occur while it waits. Only a receipt tells which message failed.
     ///
-    /// Each call of a [`Worker`](crate::Worker)'s handler counts as a task. The futures of a
-    /// `join!` or `join_all` are one task, so only the first of their flushes may fail. They, and a
-    /// task that leaves the sending to another, must await the receipts.
+    /// Each call of a [`Worker`](crate::Worker)'s handler counts as a task, and so does each branch
+    /// of a `join!` or `join_all` that awaits this future directly, without boxing it. A task also
+    /// fails one flush for what the tasks that it has spawned have left unseen. In doubt, the flush
+    /// fails: if several places send, each place that flushes may report the same failure once.
     pub async fn flush(&self) -> Result<(), FlushError> {
         self.pipe.flush().await
     }

@@ -4,8 +4,8 @@ use std::task::Waker;
 
 use bellwether_protocol::client::ROUTE_UNCERTAIN;
 
-use super::failures::Sender;
 use super::route_history::AddressId;
+use super::sender::Sender;
 
 #[derive(Debug)]
 pub(super) struct Slot {

@@ -13,10 +13,11 @@ use bellwether_protocol::message::{MessageBlock, Properties, Schedule};
 use bellwether_protocol::names::{ExchangeName, RoutingKey};
 
 use super::batch::{Batch, MESSAGE_OVERHEAD_BYTES, OpenBatch, TTL_BATCH_SPAN_MAX};
-use super::failures::{Failures, Sender};
+use super::failures::Failures;
 use super::outcome::{PublishOutcome, failure};
 use super::reserve::{Reserve, STALL_TIME, Usage};
 use super::route_history::{AddressId, RouteHistory};
+use super::sender::Caller;
 use super::slot::Slot;
 use crate::error::PublishError;
 
@@ -37,7 +38,7 @@ pub(crate) struct Address {
 /// A call of `send`, at the moment when it offers its message to the window.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct SendCall {
-    pub(crate) sender: Sender,
+    pub(crate) caller: Caller,
     /// The message's deadline counts from here.
     pub(crate) began: Instant,
     pub(crate) now: Instant,
@@ -234,7 +235,7 @@ impl Window {
         headers: Option<&[u8]>,
         body: &[u8],
         (properties, schedule): (Properties, Option<Schedule>),
-        SendCall { sender, began, now }: SendCall,
+        SendCall { caller, began, now }: SendCall,
     ) -> Seq {
         let bytes = headers.map_or(0, <[u8]>::len) + body.len() + MESSAGE_OVERHEAD_BYTES;
         let expires = properties.ttl_ms.is_some();
@@ -266,7 +267,8 @@ impl Window {
         open.block.push_key(&open.address.routing_key, &address.routing_key);
         open.block.push_scheduled(headers, body, properties, schedule);
         open.last_began = open.last_began.max(began);
-        let slot = Slot::new(address_id, sender, bytes);
+        self.failures.note_send(caller);
+        let slot = Slot::new(address_id, caller.sender, bytes);
         if let Some(reserve) = &mut self.reserve {
             reserve.add(&slot);
         }

@@ -10,7 +10,7 @@ use bellwether_protocol::message::Properties;
 use bellwether_protocol::names::{ExchangeName, RoutingKey};
 use proptest::prelude::*;
 
-use super::{Address, Credit, PublishOutcome, SendCall, Sender, Window, WindowLimits};
+use super::{Address, Caller, Credit, PublishOutcome, SendCall, Window, WindowLimits};
 use crate::error::PublishError;
 use crate::producer::reserve::STALL_TIME;
 use crate::producer::slot::ROUTE_MIXED;
@@ -35,7 +35,7 @@ fn refusal() -> PublishError {
 }
 
 fn call(now: Instant) -> SendCall {
-    SendCall { sender: Sender::default(), began: now, now }
+    SendCall { caller: Caller::default(), began: now, now }
 }
 
 /// One time for all messages, so that a slow test run splits no batch.

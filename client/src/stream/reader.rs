@@ -12,6 +12,7 @@ use super::state::{Item, Shared};
 use crate::browse::{BrowsedMessage, messages_of};
 use crate::cluster::{Cluster, Target};
 use crate::error::{CallError, ConsumeError, aborted};
+use crate::received::Received;
 use crate::runtime::{Yielder, spawn_guarded};
 
 /// Default of [`ReaderBuilder::prefetch`], in messages.
@@ -130,6 +131,7 @@ impl ReaderBuilder {
             start_offset: 0,
             run: None,
             yielder: Yielder::default(),
+            received: cluster.config.received.clone(),
         };
         cluster.track_consumer(&shared);
         let prefetch_bytes = PREFETCH_BYTES / readers as u64;
@@ -164,6 +166,7 @@ pub struct Reader {
     /// The rest of the current run, and the generation that it belongs to.
     run: Option<(u64, Box<dyn Iterator<Item = StreamMessage> + Send + Sync>)>,
     yielder: Yielder,
+    received: Received,
 }
 
 impl Reader {
@@ -202,6 +205,10 @@ impl Reader {
                 && (!self.has_cursor || self.shared.hand_out(*generation, Offset(message.offset())))
             {
                 message.generation = *generation;
+                if let Some(headers) = message.encoded_headers() {
+                    // A stream keeps the message, so the reader does not hold it.
+                    drop(self.received.add_marks(headers));
+                }
                 return Ok(message);
             }
             self.run = None;

@@ -41,6 +41,29 @@ async fn every_sender_of_a_failed_message_fails_its_next_flush_only() {
 }
 
 #[tokio::test]
+async fn every_branch_of_a_join_fails_one_flush() {
+    let [broker] = brokers().await;
+    let (client, mut session) = connected(&broker, client_builder()).await;
+    let (producer, handle) = producing(&mut session, client.producer()).await;
+    let branch = async || {
+        producer.send_and_confirm("order").await.unwrap_err();
+        let mut succeeded = Vec::new();
+        for _ in 0..2 {
+            succeeded.push(producer.flush().await.is_ok());
+        }
+        succeeded
+    };
+    let refuse = async {
+        session.publishes(20).await;
+        let error = ErrorBody::not_done(ErrorCode::NoSuchQueue, "no queue orders");
+        session.fail_publish(handle, 1, 20, error).await;
+    };
+    let all = async { tokio::join!(join_all((0..20).map(|_| branch())), refuse) };
+    let (branches, ()) = soon("the flushes", all).await;
+    assert_eq!(branches, [[false, true]; 20]);
+}
+
+#[tokio::test]
 async fn a_full_queue_does_not_stop_the_other_destinations() {
     let [broker] = brokers().await;
     let (client, mut session) = connected(&broker, client_builder()).await;

@@ -68,6 +68,7 @@ async fn list_use(caller: Caller, listing: Listing) -> Written {
     let mut all = Vec::new();
     if let Some(client) = scope::listing_client(&caller).await? {
         all = client.limit_use(None).await?;
+        all.retain(|row| row.queue.is_none());
     }
     listing.all(all.iter().map(|one| {
         json!({

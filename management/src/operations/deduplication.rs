@@ -13,9 +13,9 @@ const ADVICE: &str = "Raise cache-size if the queue has that many keys, and othe
     memory-limit or segment-bytes. A shorter cache-ttl needs fewer keys.";
 
 /// The condition under which deduplication by message id loses no job.
-pub const MESSAGE_ID_CONDITION: &str = "A worker must retry a job on the connection that received \
-    it, or change a header such as an attempt counter. From another connection, an unchanged job is \
-    confirmed and dropped as a resend.";
+pub const MESSAGE_ID_CONDITION: &str = "A worker must retry a job with the headers that it \
+    received, or on the connection that received it. A job that is rebuilt unchanged without them, on \
+    another connection, is confirmed and dropped as a resend.";
 
 #[must_use]
 pub fn to_json(stats: DeduplicationStats) -> Value {

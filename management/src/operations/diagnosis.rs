@@ -26,6 +26,8 @@ pub enum Verdict {
     BelowMinIsr,
     /// The leader refuses publishes because its disk is too full for this queue's class.
     DiskFull,
+    /// The leader refuses publishes at the virtual host's `max-bytes`, or at an operator's cap.
+    LimitReached,
     /// An eligible replica is about to become leader.
     Electing,
     /// Every in-sync replica is on a broker that is down.
@@ -51,6 +53,7 @@ impl Verdict {
             Verdict::LeaderUnresponsive => "leader silent",
             Verdict::BelowMinIsr => "below min-isr",
             Verdict::DiskFull => "disk full",
+            Verdict::LimitReached => "limit reached",
             Verdict::Electing => "electing",
             Verdict::NoLeader => "no leader",
             Verdict::Stopped => "stopped",

@@ -135,6 +135,8 @@ pub struct HealthView {
     pub leftovers: ClusterLeftovers,
     /// The issues of links, MQTT sessions and limits.
     pub(super) tenant_issues: Vec<Issue>,
+    /// How many of the issues only say that a tenant is near a limit. They fail no check.
+    pub near_limits: usize,
 }
 
 impl HealthView {
@@ -162,6 +164,7 @@ impl HealthView {
             overruns: IndexOverruns::default(),
             leftovers: ClusterLeftovers::default(),
             tenant_issues: Vec::new(),
+            near_limits: 0,
         }
     }
 

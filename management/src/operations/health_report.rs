@@ -41,7 +41,9 @@ impl HealthReport {
         stuck.extend(balance.iter().flat_map(|report| report.obstacles.iter().cloned()));
         let mut view = HealthView::new(&status, &answers, stuck).with_conditions(conditions?);
         (view.transfers, view.leftovers, view.overruns) = (transfers, leftovers, overruns);
-        view.tenant_issues = <[_; 3]>::from(tenants).concat();
+        let (of_links, of_sessions, of_limits) = tenants;
+        view.near_limits = of_limits.near.len();
+        view.tenant_issues = [of_links, of_sessions, of_limits.failing, of_limits.near].concat();
         Ok(HealthReport { view, moves, balance: balance.map_err(|why| why.to_string()) })
     }
 }

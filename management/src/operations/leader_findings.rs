@@ -8,7 +8,7 @@ use bellwether_client::stats::QueueStats;
 use super::diagnosis::{Explanation, Verdict};
 use super::facts::Facts;
 use super::text::{counted, quote_for_shell};
-use super::{deduplication, starvation};
+use super::{deduplication, limits, starvation};
 
 const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 
@@ -19,7 +19,9 @@ pub async fn add_to(explanation: &mut Explanation, client: &Client, facts: &Fact
         return;
     }
     let asking = client.queue_detail(&facts.condition.queue.name);
-    let Ok(Ok(detail)) = tokio::time::timeout(QUERY_TIMEOUT, asking).await else { return };
+    let of_limits = limits::add_to(explanation, client, &facts.condition.queue.name);
+    let (answer, ()) = tokio::join!(tokio::time::timeout(QUERY_TIMEOUT, asking), of_limits);
+    let Ok(Ok(detail)) = answer else { return };
     add_missing_consumer(explanation, &detail.stats);
     starvation::add_to(explanation, &detail.stats);
     deduplication::add_to(explanation, &detail.stats);

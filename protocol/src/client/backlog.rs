@@ -78,6 +78,9 @@ pub enum BacklogRequest {
         id: QueueId,
         /// Each cursor, with the offset of its first unprocessed message.
         offsets: Vec<(CursorName, Offset)>,
+        /// For each of them, the cluster time at which its client sent it. A late store does not
+        /// replace a newer one.
+        sent_ms: Option<Vec<u64>>,
     },
     /// Describes a stream and its cursors.
     DescribeStream {
@@ -259,9 +262,10 @@ pub(super) fn put_backlog_request(out: &mut BytesMut, request: &BacklogRequest) 
         BacklogRequest::DescribeGroups { queue, limit } => {
             put_variant(out, GROUPS, &[queue, limit]);
         }
-        BacklogRequest::StoreOffsets { queue, id, offsets } => {
-            put_variant(out, STORE_OFFSETS, &[queue, id, offsets]);
-        }
+        BacklogRequest::StoreOffsets { queue, id, offsets, sent_ms } => match sent_ms {
+            None => put_variant(out, STORE_OFFSETS, &[queue, id, offsets]),
+            Some(times) => put_variant(out, STORE_OFFSETS, &[queue, id, offsets, times]),
+        },
         BacklogRequest::DescribeStream { queue } => put_variant(out, STREAM, &[queue]),
         BacklogRequest::DescribeCursors { queue, cursors } => {
             put_variant(out, STREAM, &[queue, cursors])
@@ -304,6 +308,7 @@ pub(super) fn take_backlog_request(
             queue: items.next("StoreOffsets.queue")?,
             id: items.next("StoreOffsets.id")?,
             offsets: items.next("StoreOffsets.offsets")?,
+            sent_ms: items.next_or_default("StoreOffsets.sent_ms")?,
         },
         STREAM => {
             let queue = items.next("DescribeStream.queue")?;

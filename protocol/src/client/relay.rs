@@ -4,7 +4,8 @@
 use bytes::Bytes;
 
 use super::{Binding, Claim, ConsumerHistory, ExchangeKind};
-use crate::ids::{BrokerLife, ConsumerHandle, Epoch, OffsetRange, QueueId};
+use crate::ids::{BrokerId, BrokerLife, ConsumerHandle, Epoch, OffsetRange, QueueId};
+use crate::names::CursorName;
 use crate::publishing_ids::{Fence, PublisherName};
 use crate::stream::ReadTerms;
 
@@ -123,6 +124,30 @@ pub enum RelayRequest {
     AttachLink(RelayAttach, Option<ConsumerHistory>, u64),
     /// Like `Requeue`, but it also annotates the messages, and may reject them instead.
     Modify(RelayRequeue, Modification),
+    /// Says that a declaration is answered without some brokers. Answered with `Done`.
+    NoteSkipped {
+        /// The brokers that have not confirmed it.
+        brokers: Vec<BrokerId>,
+        /// It was committed at least this long ago.
+        age_ms: u64,
+    },
+    /// Fails with `Stale` if a recent declaration was answered without a broker.
+    CheckSkipped {
+        /// The broker.
+        broker: BrokerId,
+        /// How long ago it last read the coordinator.
+        within_ms: u64,
+    },
+    /// Says that a client was told of no stored offset, because its cursor is at offset 0. Answered
+    /// with `Done`.
+    ExpectReplay {
+        /// The stream.
+        queue: QueueId,
+        /// The client's user and IP address.
+        client: String,
+        /// The cursor.
+        cursor: CursorName,
+    },
 }
 
 /// What a consumer changes in the messages that it gives up.

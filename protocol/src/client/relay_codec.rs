@@ -1,5 +1,5 @@
 //! Encoding of relay requests. They use the request kinds 66, 90 to 95, 107, 109, 111, 122 to
-//! 124, 198, 206, 220 and 227 to 229.
+//! 124, 198, 206, 220, 227 to 229 and 233 to 235.
 
 use bytes::BytesMut;
 
@@ -44,6 +44,9 @@ mod kind {
     pub(super) const ANNOUNCE_FENCE: u8 = 227;
     pub(super) const SET_FENCE: u8 = 228;
     pub(super) const FLUSH_OFFSETS: u8 = 229;
+    pub(super) const NOTE_SKIPPED: u8 = 233;
+    pub(super) const CHECK_SKIPPED: u8 = 234;
+    pub(super) const EXPECT_REPLAY: u8 = 235;
 }
 
 pub(super) fn put_relay_request(out: &mut BytesMut, request: &RelayRequest) {
@@ -71,6 +74,15 @@ pub(super) fn put_relay_request(out: &mut BytesMut, request: &RelayRequest) {
             put_variant(out, kind::DELETE, &[queue, if_unused, if_empty]);
         }
         RelayRequest::Read(attach, terms) => put_variant(out, kind::READ, &[attach, terms]),
+        RelayRequest::NoteSkipped { brokers, age_ms } => {
+            put_variant(out, kind::NOTE_SKIPPED, &[brokers, age_ms]);
+        }
+        RelayRequest::CheckSkipped { broker, within_ms } => {
+            put_variant(out, kind::CHECK_SKIPPED, &[broker, within_ms]);
+        }
+        RelayRequest::ExpectReplay { queue, client, cursor } => {
+            put_variant(out, kind::EXPECT_REPLAY, &[queue, client, cursor]);
+        }
         RelayRequest::CatchUp => put_variant(out, kind::CATCH_UP, &[]),
         RelayRequest::Flush => put_variant(out, kind::FLUSH, &[]),
         RelayRequest::Announce(new) => put_struct_variant(out, kind::ANNOUNCE, &**new),
@@ -162,6 +174,19 @@ pub(super) fn take_relay_request(
             queue: items.next("RelayDelete.queue")?,
             if_unused: items.next("RelayDelete.if_unused")?,
             if_empty: items.next("RelayDelete.if_empty")?,
+        },
+        kind::NOTE_SKIPPED => RelayRequest::NoteSkipped {
+            brokers: items.next("NoteSkipped.brokers")?,
+            age_ms: items.next("NoteSkipped.age_ms")?,
+        },
+        kind::CHECK_SKIPPED => RelayRequest::CheckSkipped {
+            broker: items.next("CheckSkipped.broker")?,
+            within_ms: items.next("CheckSkipped.within_ms")?,
+        },
+        kind::EXPECT_REPLAY => RelayRequest::ExpectReplay {
+            queue: items.next("ExpectReplay.queue")?,
+            client: items.next("ExpectReplay.client")?,
+            cursor: items.next("ExpectReplay.cursor")?,
         },
         kind::CATCH_UP => RelayRequest::CatchUp,
         kind::FLUSH => RelayRequest::Flush,

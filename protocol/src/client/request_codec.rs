@@ -279,9 +279,18 @@ impl Wire for Request {
             kind @ (18..=22 | 55 | 57 | 58) => take_diagnostic_request(&mut items, kind)?,
             kind @ 23..=29 => take_user_request(&mut items, kind)?,
             kind @ (84..=87 | request_kind::RELEASE) => take_consumer_request(&mut items, kind)?,
-            kind @ (75 | 76 | 112..=121 | 130 | 131 | 188..=191 | 212 | 218 | 219 | 230 | 231) => {
-                Request::Stats(take_stats_request(&mut items, kind)?)
-            }
+            kind @ (75
+            | 76
+            | 112..=121
+            | 130
+            | 131
+            | 188..=191
+            | 212
+            | 218
+            | 219
+            | 230
+            | 231
+            | 236) => Request::Stats(take_stats_request(&mut items, kind)?),
             kind @ (66
             | 90..=95
             | 107
@@ -291,7 +300,8 @@ impl Wire for Request {
             | 198
             | 206
             | LAST_PUBLISHING_ID
-            | 227..=229) => Request::Relay(take_relay_request(&mut items, kind)?),
+            | 227..=229
+            | 233..=235) => Request::Relay(take_relay_request(&mut items, kind)?),
             SCAN_BINDINGS => Request::ScanBindings {
                 query: items.next("ScanBindings.query")?,
                 after: items.next("ScanBindings.after")?,

@@ -6,12 +6,16 @@
 //! [delay queue](crate::delayed_exchange) that holds its keys.
 
 mod key;
+mod marks;
 mod per_send;
 mod received;
+mod received_marks;
 mod sender;
 
 pub use key::own_ttl_ms;
+pub use marks::{MARKS_HEADER, Marked, Marker, split_marks};
 pub use received::ReceivedIds;
+pub use received_marks::{ReceivedMarks, may_have_marks};
 pub use sender::{Role, Sender};
 
 /// The name of the exchange type, and of the queue argument that turns deduplication on.

@@ -4,12 +4,13 @@
 
 use bytes::Bytes;
 
+use super::marks::MARKS_HEADER;
 use crate::amqp_properties::SECTIONS;
 use crate::headers::{HeaderValue, Headers, has_header};
 use crate::hidden_headers::MQTT_CLIENT_ID;
 
-/// Trace context of the common tracers, and the numbering of connections and publishes.
-const NAMES: [&str; 19] = [
+/// Trace context of the common tracers, the numbering of connections and publishes, and marks.
+const NAMES: [&str; 20] = [
     "traceparent",
     "tracestate",
     "b3",
@@ -29,6 +30,7 @@ const NAMES: [&str; 19] = [
     "sentry-trace",
     "x-dotnet-pub-seq-no",
     MQTT_CLIENT_ID,
+    MARKS_HEADER,
 ];
 
 /// The hidden headers that repeat other headers in a protocol's own encoding.

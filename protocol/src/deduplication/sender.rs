@@ -1,5 +1,7 @@
 //! What a queue's leader needs to know about a publisher to tell a duplicate from a new message.
 
+use std::sync::{Arc, LazyLock};
+
 use crate::ids::{Offset, OffsetRange, POSITION_MAX};
 use crate::names::UserName;
 use crate::wire::{wire_enum, wire_struct};
@@ -21,6 +23,10 @@ pub struct Sender {
     pub is_link_from_elsewhere: bool,
     /// The publisher is to be told which of its messages are duplicates.
     pub wants_duplicates: bool,
+    /// The publisher's broker has admitted the messages under the virtual host's `max-bytes`.
+    pub may_overshoot: bool,
+    /// The acks of the deliveries that the connection holds wait for these messages.
+    pub delays_acks: bool,
 }
 
 /// The kinds of publishers.
@@ -49,6 +55,19 @@ impl Sender {
         Sender { held: vec![Sender::EVERY_OFFSET], ..self }
     }
 
+    /// `sender` with [`Sender::may_overshoot`].
+    #[must_use]
+    pub fn overshooting(sender: Option<Arc<Sender>>) -> Arc<Sender> {
+        /// A deduplicating queue treats this role like a publish without a sender.
+        static ANONYMOUS: LazyLock<Arc<Sender>> = LazyLock::new(|| {
+            Arc::new(Sender { role: Role::Delayed, may_overshoot: true, ..Sender::default() })
+        });
+        match sender {
+            Some(own) => Arc::new(Sender { may_overshoot: true, ..Arc::unwrap_or_clone(own) }),
+            None => Arc::clone(&ANONYMOUS),
+        }
+    }
+
     /// Whether the connection may have received the messages' ids, so that they are no resends.
     #[must_use]
     pub fn is_retrying(&self) -> bool {
@@ -63,5 +82,5 @@ impl Sender {
     }
 }
 
-wire_struct!(Sender { role, user, held, settled; is_link_from_elsewhere, wants_duplicates });
+wire_struct!(Sender { role, user, held, settled; is_link_from_elsewhere, wants_duplicates, may_overshoot, delays_acks });
 wire_enum!(Role "sender role" { Client = 0, NativeClient = 1, Delayed = 2, Restore = 3 });

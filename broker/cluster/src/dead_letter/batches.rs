@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use bellwether_log::{RemovalReason, Transfer};
-use bellwether_protocol::deduplication::{Role, Sender};
+use bellwether_protocol::deduplication::{Marker, Role, Sender};
 use bellwether_protocol::ids::{OffsetRange, QueueId, Seq};
 use bellwether_protocol::message::{
     MESSAGE_BYTES_MAX, Message, MessageBlock, MessageBlockBuilder, Properties, size_limit_needed,
@@ -50,13 +50,17 @@ pub fn build_batches(
 }
 
 fn build_part(
-    TransferRequest { source, batches, .. }: &TransferRequest,
+    TransferRequest { source, batches, marker, .. }: &TransferRequest,
     transfer: &Transfer,
     name_of: impl Fn(QueueId) -> Option<QueueName>,
 ) -> Result<Vec<OutgoingBatch>, String> {
     let numbers: Vec<_> = transfer.numbered_runs().map(|(first, _)| first.0).collect();
     let mut sheets = Vec::new();
-    for dead in extract_messages(&transfer.runs, batches)? {
+    let mut extracted = extract_messages(&transfer.runs, batches)?;
+    if let Some(marker) = marker {
+        extracted = extracted.into_iter().flat_map(|dead| marked(marker, dead)).collect();
+    }
+    for dead in extracted {
         let letter = &transfer.runs[dead.letter_index];
         let addressed = match dead.reason {
             RemovalReason::Moved => {
@@ -88,6 +92,24 @@ fn build_part(
         }
     }
     Ok(sheets)
+}
+
+/// The messages with their marks, in parts that the added bytes cannot take past a record's limit.
+fn marked(marker: &Marker, mut dead: DeadMessages) -> Vec<DeadMessages> {
+    marker.mark(dead.first, &mut dead.messages);
+    let mut pending = vec![dead];
+    let mut parts = Vec::new();
+    while let Some(mut part) = pending.pop() {
+        let half = part.messages.count() / 2;
+        if half == 0 || part.messages.len() <= OUTGOING_BYTES_MAX {
+            parts.push(part);
+            continue;
+        }
+        let front = DeadMessages { messages: part.messages.split_to(half), ..part.clone() };
+        part.first = part.first.plus(half.into());
+        pending.extend([part, front]);
+    }
+    parts
 }
 
 fn sender_of(source: &SourceQueue, dead: &DeadMessages) -> Option<Arc<Sender>> {

@@ -46,8 +46,10 @@ impl DeadLetterRouter {
 impl DeadLetterPort for DeadLetterRouter {
     fn routing_version(&self) -> u64 {
         // Nothing is dropped while the catalog is out of touch with the coordinator, which does not
-        // change the catalog's routing version.
-        self.catalog.routing_version() * 2 + u64::from(self.catalog.is_up_to_date())
+        // change the catalog's routing version. Nor does the route lease.
+        let may_route = self.catalog.route_lease().is_valid(std::time::Instant::now());
+        let version = self.catalog.routing_version() * 2 + u64::from(self.catalog.is_up_to_date());
+        version * 2 + u64::from(may_route)
     }
 
     fn routes(&self, sender: &SourceQueue, dead: &DeadMessages) -> Vec<(u32, DeadLetterRoute)> {

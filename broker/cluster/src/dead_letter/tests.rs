@@ -115,6 +115,7 @@ fn transfer_request(batches: &[&[&str]], queues: &[QueueId]) -> TransferRequest 
     };
     let (first, routes) = (Seq(100), vec![queues.to_vec()]);
     TransferRequest {
+        marker: None,
         source: SourceQueue {
             queue: JOBS,
             virtual_host: VirtualHost::default(),

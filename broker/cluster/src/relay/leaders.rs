@@ -11,6 +11,7 @@ use bellwether_protocol::error::ErrorBody;
 use bellwether_protocol::ids::{BrokerLife, QueueId};
 use bellwether_protocol::names::VirtualHost;
 use bellwether_shard::publish::{LeaderLookup, Leadership};
+use futures::future::BoxFuture;
 use rustc_hash::FxHashMap;
 use tokio::sync::{oneshot, watch};
 use tokio::time::Instant;
@@ -67,6 +68,11 @@ pub(super) trait ClusterView: Send + Sync {
     /// Whether a queue of `host` deduplicates by message id.
     fn checks_message_ids(&self, _host: &VirtualHost) -> bool {
         false
+    }
+
+    /// Whether the coordinator answers within `limit`.
+    fn reaches_coordinator(&self, _limit: Duration) -> BoxFuture<'_, bool> {
+        Box::pin(std::future::ready(false))
     }
 
     /// Whether the view may lack recent changes.
@@ -138,6 +144,10 @@ impl ClusterView for Catalog {
 
     fn may_be_stale(&self) -> bool {
         !self.is_up_to_date()
+    }
+
+    fn reaches_coordinator(&self, limit: Duration) -> BoxFuture<'_, bool> {
+        Box::pin(async move { self.catch_up(Instant::now() + limit).await.is_ok() })
     }
 }
 

@@ -22,8 +22,11 @@ pub mod local;
 mod membership;
 mod offsets;
 mod propagate;
+mod replays;
 mod requests;
 mod retry;
+mod route_lease;
+mod stalls;
 mod state;
 mod subscription;
 mod takeover;
@@ -43,8 +46,8 @@ pub use direct::dialing_broker;
 pub use fences::{FenceNotice, NamedPublisher};
 use leaders::{ClusterView, Leaders};
 pub use membership::{MemberUpdate, Membership};
-pub use offsets::OnStoreFailure;
-pub use subscription::{InboxBudget, Subscription};
+pub use offsets::{OnStoreFailure, Store};
+pub use subscription::{AwaitedPublish, InboxBudget, Subscription};
 use tokio_util::sync::CancellationToken;
 
 use crate::listener::Duplex;
@@ -84,6 +87,9 @@ struct Inner {
     subscriptions: takeover::Subscriptions,
     offsets: offsets::PendingOffsets,
     publishers: fences::NamedPublishers,
+    replays: replays::ExpectedReplays,
+    skips: route_lease::Skips,
+    stalls: stalls::Stalls,
     metrics: Arc<Metrics>,
     shutdown: CancellationToken,
     missed_declarations: SharedLogRateLimiter,
@@ -141,6 +147,9 @@ impl Relay {
             subscriptions: takeover::Subscriptions::default(),
             offsets: offsets::PendingOffsets::default(),
             publishers: fences::NamedPublishers::default(),
+            replays: replays::ExpectedReplays::default(),
+            skips: route_lease::Skips::default(),
+            stalls: stalls::Stalls::default(),
             metrics,
             shutdown,
             missed_declarations: SharedLogRateLimiter::default(),

@@ -17,13 +17,21 @@ use tracing::warn;
 
 use super::{Relay, retry};
 
-/// How long a silent broker may delay a query or a handover. Its late stores repeat messages.
+/// How long a silent broker may delay a query or a handover.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Tells a client that an offset of its own may not be stored. It must not block.
 pub type OnStoreFailure = Arc<dyn Fn(ErrorBody) + Send + Sync>;
 
-type Stores = BTreeMap<CursorName, (Offset, OnStoreFailure)>;
+/// A client's request to set a cursor.
+pub struct Store {
+    pub offset: Offset,
+    /// The earliest cluster time at which the client may have sent it, if the brokers agree on one.
+    pub sent_ms: Option<u64>,
+    pub on_failure: OnStoreFailure,
+}
+
+type Stores = BTreeMap<CursorName, Store>;
 
 /// The streams that have a writer task.
 #[derive(Default)]
@@ -46,8 +54,8 @@ impl Relay {
         &self,
         host: &VirtualHost,
         (id, name): (QueueId, &QueueName),
-        (cursor, offset): (CursorName, Offset),
-        on_failure: &OnStoreFailure,
+        cursor: CursorName,
+        store: Store,
     ) -> Result<(), ErrorBody> {
         let mut streams = self.pending_offsets();
         let pending = streams.entry(id).or_default();
@@ -55,7 +63,7 @@ impl Relay {
             let text = format!("{CURSORS_MAX} offsets are waiting to be stored in stream {name}");
             return Err(ErrorBody::not_done(ErrorCode::LimitReached, text));
         }
-        pending.unsent.insert(cursor, (offset, Arc::clone(on_failure)));
+        pending.unsent.insert(cursor, store);
         pending.accepted += 1;
         if pending.accepted == 1 {
             tokio::spawn(self.clone().write_offsets(host.clone(), id, name.clone()));
@@ -106,8 +114,8 @@ impl Relay {
             // A deleted stream has no use for offsets.
             if let Some(error) = sent.err().filter(|error| error.code != ErrorCode::NoSuchQueue) {
                 warn!(stream = %name, offsets = stores.len(), reason = %error.message, "offsets were not stored");
-                for (_, on_failure) in stores.values() {
-                    on_failure(error.clone());
+                for store in stores.values() {
+                    (store.on_failure)(error.clone());
                 }
             }
             if let Some(pending) = self.pending_offsets().get(&id) {
@@ -134,9 +142,9 @@ impl Relay {
         (id, name): (QueueId, &QueueName),
         stores: &mut Stores,
     ) -> Result<(), ErrorBody> {
-        let offsets =
-            stores.iter().map(|(cursor, (offset, _))| (cursor.clone(), *offset)).collect();
-        let request = BacklogRequest::StoreOffsets { queue: name.clone(), id, offsets };
+        let offsets = stores.iter().map(|(cursor, store)| (cursor.clone(), store.offset)).collect();
+        let sent_ms = stores.values().map(|store| store.sent_ms).collect();
+        let request = BacklogRequest::StoreOffsets { queue: name.clone(), id, offsets, sent_ms };
         match self.call_leader(host, id, Box::new(Request::Backlog(request))).await? {
             Response::Backlog(BacklogResponse::Changed { messages: 0 }) => return Ok(()),
             Response::Backlog(BacklogResponse::Changed { .. }) => {}

@@ -1,7 +1,7 @@
 //! Makes a declaration visible on every broker before it is answered, so that a publish through any
 //! of them is routed by it.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bellwether_protocol::client::{RelayRequest, Request};
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
@@ -25,22 +25,24 @@ const ATTEMPTS_MAX: u32 = 3;
 
 impl Relay {
     /// Waits until every other live broker has loaded all committed declarations. Skips a broker
-    /// that refuses the connection or stays silent for 2 s, and logs it.
+    /// that refuses the connection or stays silent for 2 s, which then loses its route lease.
     pub async fn propagate(&self) {
         self.propagate_with(&RelayRequest::CatchUp).await;
     }
 
     /// Like [`Relay::propagate`], with a request that may load less and cost less.
     pub async fn propagate_with(&self, request: &RelayRequest) {
+        let declared_at = Instant::now();
         let catch_up = |broker: BrokerLife| async move {
             let done = tokio::time::timeout(CATCH_UP_TIMEOUT, self.catch_up(broker, request)).await;
             let silent = |_| Err(format!("no answer in {} s", CATCH_UP_TIMEOUT.as_secs()));
             let reason = done.unwrap_or_else(silent).err()?;
-            Some(format!("broker {}: {reason}", broker.broker))
+            Some((broker.broker, format!("broker {}: {reason}", broker.broker)))
         };
         let others = self.inner.leaders.cluster.other_brokers();
         let results = join_all(others.into_iter().map(catch_up)).await;
-        let missed: Vec<String> = results.into_iter().flatten().collect();
+        let (skipped, missed): (_, Vec<String>) = results.into_iter().flatten().unzip();
+        self.report_skipped(skipped, declared_at).await;
         if !missed.is_empty()
             && !self.inner.shutdown.is_cancelled()
             && let Some(declarations) = self.inner.missed_declarations.record()
@@ -48,7 +50,7 @@ impl Relay {
             tracing::warn!(
                 declarations,
                 missed = missed.join("; "),
-                "not all brokers confirmed a declaration; they route without it until they load it"
+                "not all brokers confirmed a declaration; they hold publishes until they load it"
             );
         }
     }

@@ -29,6 +29,9 @@ const METRICS_INTERVAL: Duration = Duration::from_secs(5);
 /// The most limits of virtual hosts, and of users, in an answer or in the metrics.
 const ROWS_MAX: usize = 5_000;
 
+/// The most reached caps that one broker reports.
+const CAPS_MAX: usize = 100;
+
 /// What each live broker last reported. It stands in while that broker does not answer, because its
 /// queues still store their messages.
 pub(super) type ReportedBytes = HashMap<BrokerId, HashMap<VirtualHost, u64>>;
@@ -73,6 +76,31 @@ impl Statistics {
         let shards = shards.ok_or_else(|| silent("a shard"))?;
         let sum = |host| shards.iter().filter_map(|shard| shard.get(host)).sum();
         Ok(hosts.iter().map(sum).collect())
+    }
+
+    /// The caps at which the queues that this broker leads refuse publishes.
+    pub(super) async fn own_reached_caps(&self) -> Vec<LimitUse> {
+        let shards = self.ask_shards(StatisticsQuery::ReachedCaps).await;
+        shards.into_iter().flatten().flatten().take(CAPS_MAX).collect()
+    }
+
+    async fn reached_caps(&self) -> Vec<LimitUse> {
+        let catalog = &self.sources.catalog;
+        let mut rows = Vec::new();
+        if !catalog.has_operator_policies() {
+            return rows;
+        }
+        let live = catalog.members().into_values().flatten().map(|it| it.incarnation.broker);
+        let ask = |broker| self.ask(broker, StatsRequest::Report(ReportRequest::ReachedCaps));
+        for answer in join_all(live.map(ask)).await {
+            if let Some(StatsResponse::Limits(reached)) = answer {
+                rows.extend(reached);
+            }
+        }
+        // Two brokers can report one queue while its leadership moves.
+        rows.sort_by(|one, other| (&one.name, &one.queue).cmp(&(&other.name, &other.queue)));
+        rows.dedup_by(|one, other| (&one.name, &one.queue) == (&other.name, &other.queue));
+        rows
     }
 
     async fn full_hosts(&self) -> HashMap<VirtualHost, (u64, u64)> {
@@ -125,6 +153,8 @@ impl Statistics {
         sees_user: impl Fn(&UserName) -> bool,
     ) -> Vec<LimitUse> {
         let catalog = &self.sources.catalog;
+        let mut rows = self.reached_caps().await;
+        rows.retain(|row| row.name.parse().is_ok_and(|host| sees_host(&host)));
         let mut of_hosts = catalog.virtual_host_limits();
         of_hosts.retain(|(host, ..)| sees_host(host));
         of_hosts.sort();
@@ -134,7 +164,7 @@ impl Statistics {
         of_users.sort();
         of_users.truncate(ROWS_MAX);
         if of_hosts.is_empty() && of_users.is_empty() {
-            return Vec::new();
+            return rows;
         }
 
         let hosts: BTreeSet<_> = of_hosts.iter().map(|(host, ..)| host.clone()).collect();
@@ -142,7 +172,6 @@ impl Statistics {
         let counting = self.counts.totals(Vec::from_iter(hosts), Vec::from_iter(users));
         let ((by_host, by_user), ()) = tokio::join!(counting, self.measure_bytes(&of_hosts));
 
-        let mut rows = Vec::new();
         for (host, name, max) in of_hosts {
             let used = match name {
                 limit::BYTES => self.stored_bytes(&host),

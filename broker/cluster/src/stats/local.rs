@@ -98,6 +98,9 @@ impl Statistics {
             StatsRequest::Report(ReportRequest::Counts { hosts, users }) => {
                 StatsResponse::CountReport(self.counts.report(hosts, users))
             }
+            StatsRequest::Report(ReportRequest::ReachedCaps) => {
+                StatsResponse::Limits(self.own_reached_caps().await)
+            }
             StatsRequest::Report(ReportRequest::StoredBytes(hosts)) => {
                 StatsResponse::StoredBytes(self.own_bytes(&hosts).await?)
             }

@@ -4,12 +4,13 @@
 use bellwether_log::{KeyRecord, MessageKey};
 use bellwether_protocol::client::KeyPosition;
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
-use bellwether_protocol::ids::OffsetRange;
+use bellwether_protocol::ids::{Offset, OffsetRange};
 use bellwether_protocol::publishing_ids::PublisherName;
 use bytes::Bytes;
 
 use crate::Queue;
 use crate::keys::{Entry, PUBLISHERS_MAX};
+use crate::state::gaps;
 
 /// Maximum entries of a page. They take 48 KiB, which fits into a frame at any message size limit.
 const PAGE_ENTRIES_MAX: usize = 2048;
@@ -84,6 +85,13 @@ impl Queue {
         let entries = removed.iter().flat_map(|run| table.window_at(*run));
         let keys: Vec<_> = entries.map(|entry| (entry.key, KeyRecord::GIVEN_UP_MS)).collect();
         keys.chunks(PAGE_ENTRIES_MAX).map(|page| KeyRecord::RestoredKeys(page.to_vec())).collect()
+    }
+
+    /// Like [`Queue::give_up_keys`], for a purge. Messages that have left before it keep their keys.
+    #[must_use]
+    pub fn give_up_purged_keys(&self, below: Offset, held: &[OffsetRange]) -> Vec<KeyRecord> {
+        let purged = gaps(held, below).into_iter().flat_map(|gap| self.state.unsettled.runs(gap));
+        self.give_up_keys(&purged.collect::<Vec<_>>())
     }
 
     fn export_ids(&self, from: KeyPosition) -> (Bytes, Option<KeyPosition>) {

@@ -1,6 +1,6 @@
 //! The queue state machine: turns a queue's replicated log into deliveries. The crate uses no
 //! clock, file or socket. Records and the time go in, and effects and new records come out. The
-//! shard stores and replicates the records. `docs/internals/guarantees.md` states G1 to G27.
+//! shard stores and replicates the records. `docs/internals/guarantees.md` states G1 to G29.
 //!
 //! # Messages are offsets
 //!

@@ -4,14 +4,18 @@
 //! *Invariant:* a message is dropped only if an earlier one in this log has its key or a publishing
 //! id at least as high. The record of the drop follows that one, and so cannot commit without it.
 
+use std::cell::LazyCell;
 use std::collections::HashSet;
 
 use bellwether_log::{KeyRecord, KeyWindow, MessageKey, Screening};
-use bellwether_protocol::deduplication::{DeduplicateBy, Deduplication, Role, Sender, own_ttl_ms};
-use bellwether_protocol::ids::{Offset, OffsetRange};
+use bellwether_protocol::deduplication::{
+    DeduplicateBy, Deduplication, Marked, Marker, Role, Sender, own_ttl_ms,
+};
+use bellwether_protocol::ids::{Offset, OffsetRange, QueueId};
 use bellwether_protocol::message::MessageBlock;
 use bellwether_protocol::names::{ExchangeName, ProducerName, RoutingKey};
 use bellwether_protocol::publishing_ids::{PublisherName, PublishingIds};
+use bytes::Bytes;
 
 use crate::Queue;
 use crate::key_tail::KeyTail;
@@ -21,6 +25,7 @@ use crate::link_origins::LinkProducer;
 /// How messages arrive at a queue.
 #[derive(Clone, Copy)]
 pub struct Submission<'a> {
+    pub queue: QueueId,
     /// `None` if the queue does not deduplicate by key.
     pub settings: Option<&'a Deduplication>,
     pub ids: Option<&'a PublishingIds>,
@@ -36,6 +41,9 @@ impl Submission<'_> {
     /// The publisher that a delay queue stores as [`Screening::origin`].
     #[must_use]
     pub fn origin(&self) -> Option<Sender> {
+        if self.is_from_link() {
+            return Some(Sender { is_link_from_elsewhere: true, ..Sender::default() }.retrying());
+        }
         let sender = self.sender.filter(|sender| sender.role != Role::Delayed)?;
         if !self.may_repeat() {
             return Some(Sender { role: Role::Restore, ..Sender::default() });
@@ -61,6 +69,10 @@ impl Submission<'_> {
         }
     }
 
+    fn is_from_link(&self) -> bool {
+        self.sender.is_some_and(|sender| sender.is_link_from_elsewhere)
+    }
+
     /// Whether a delay queue passes the messages on. No other transfer names a sender.
     fn is_passed_on(&self) -> bool {
         self.sender.is_some() && self.producer.is_some_and(ProducerName::is_of_dead_letters)
@@ -78,8 +90,8 @@ pub struct Screened {
 }
 
 /// What one message is looked up by.
-#[derive(Clone, Copy)]
 struct Lookup {
+    headers: Bytes,
     key: MessageKey,
     /// The key under which release 0.1.5 would have stored it, if that is another.
     former_key: Option<MessageKey>,
@@ -87,7 +99,7 @@ struct Lookup {
 }
 
 impl Lookup {
-    fn stored_key(self) -> MessageKey {
+    fn stored_key(&self) -> MessageKey {
         self.own_ttl_ms.map_or(self.key, |ttl_ms| self.key.with_ttl(ttl_ms))
     }
 }
@@ -199,11 +211,21 @@ impl Queue {
         let mut stored = HashSet::with_capacity_and_hasher(is_new.len(), KeyHasher::default());
         let mut encoded = Vec::with_capacity(is_new.len() * MessageKey::BYTES);
         let lookups = lookups(settings, submission, messages, has_window);
-        for (lookup, is_new) in lookups.into_iter().zip(is_new) {
+        let marker = LazyCell::new(|| Marker::new(submission.queue, settings));
+        for (lookup, is_new) in lookups.iter().map(Option::as_ref).zip(is_new) {
             if let Some(lookup) = lookup.filter(|_| *is_new && may_drop) {
                 *is_new = match self.duplicate_of(lookup, submission) {
-                    Some(original) => is_by_id && self.keeps_possible_retry(original, submission),
-                    None => stored.insert(lookup.key) || lookup.own_ttl_ms == Some(0),
+                    Some(original) => {
+                        let marked = marker.judge(&lookup.headers, original);
+                        self.is_returning(marked, original, submission)
+                            || is_by_id && self.keeps_possible_retry(original, submission)
+                    }
+                    None if stored.insert(lookup.key) || lookup.own_ttl_ms == Some(0) => true,
+                    // The original is in this batch, and so newer than any recalled mark.
+                    None => {
+                        self.honours_marks(submission)
+                            && marker.judge(&lookup.headers, Offset(u64::MAX)) == Marked::Here
+                    }
                 };
             }
             if *is_new {
@@ -215,7 +237,7 @@ impl Queue {
     }
 
     /// The offset of a message whose key is this one's, and still counts.
-    fn duplicate_of(&mut self, lookup: Lookup, submission: &Submission<'_>) -> Option<Offset> {
+    fn duplicate_of(&mut self, lookup: &Lookup, submission: &Submission<'_>) -> Option<Offset> {
         let keys = [Some(lookup.key), Some(lookup.key.with_ttl(0)), lookup.former_key];
         keys.into_iter().flatten().find_map(|key| {
             let (original, is_in_window) = self.original(key, submission.time_ms)?;
@@ -227,10 +249,35 @@ impl Queue {
         })
     }
 
+    /// Whether a message's marks show that it may be the last copy of its job.
+    fn is_returning(&self, marked: Marked, original: Offset, submission: &Submission<'_>) -> bool {
+        if !self.honours_marks(submission) {
+            return false;
+        }
+        match marked {
+            Marked::Here => true,
+            // The original may have gone the other way, and been dropped there for this copy.
+            Marked::Elsewhere => {
+                let may_be_gone = self.is_held(original) || self.has_left(original, submission);
+                submission.is_from_link() && may_be_gone
+            }
+            Marked::No => false,
+        }
+    }
+
+    /// Links copy from streams and exchanges, so a two-way mirror would echo for ever.
+    fn honours_marks(&self, submission: &Submission<'_>) -> bool {
+        !submission.is_from_link() || self.key_window().follows_messages
+    }
+
+    fn is_held(&self, offset: Offset) -> bool {
+        self.serving.as_ref().is_some_and(|serving| serving.consumers().is_in_flight(offset))
+    }
+
     /// Whether to store a copy by message id although its publisher has not called it a retry. A
     /// client that cannot say so may be a worker once anyone can have received the original.
     fn keeps_possible_retry(&mut self, original: Offset, submission: &Submission<'_>) -> bool {
-        let is_held = self.serving.as_ref().is_some_and(|it| it.consumers().is_in_flight(original));
+        let is_held = self.is_held(original);
         let cannot_say = submission.sender.is_some_and(|it| it.role == Role::NativeClient);
         if cannot_say && self.key_window().follows_messages {
             return is_held || self.has_left(original, submission);
@@ -276,6 +323,7 @@ fn lookups(
             key: as_key(key),
             former_key: former_key.map(as_key),
             own_ttl_ms: if has_window { own_ttl_ms(&message) } else { None },
+            headers: message.headers.unwrap_or_default(),
         }));
     }
     lookups

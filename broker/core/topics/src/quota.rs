@@ -5,8 +5,8 @@
 //! the part of that which is reserved for this log. The state refuses growth at a ceiling. At the
 //! end of its share it only waits for the next quota (`machine/share.rs`).
 //!
-//! *Invariant:* a quota only refuses growth. Unlike a limit, it never causes an eviction, so no
-//! virtual host loses what it has because another one has grown (guarantee G20).
+//! *Invariant:* a quota only refuses growth. Unlike a limit, it never causes an eviction. When
+//! another virtual host grows, only a steward's command removes anything: abandoned sessions (G20).
 
 use serde::{Deserialize, Serialize};
 

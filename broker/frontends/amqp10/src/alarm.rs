@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use bellwether_amqp10::Transfer;
 
 use super::context::Slot;
-use bellwether_frontends_common::Connection;
+use bellwether_frontends_common::{AtLimit, Connection};
 
 /// The messages that a blocked connection may still publish, because they crossed the withdrawal of
 /// their credit. The next one stops the reading.
@@ -22,9 +22,17 @@ pub(super) struct Alarm {
 
 impl Alarm {
     /// Whether a message may begin. If not, the connection is woken when it may.
-    pub fn admits(&self, first: &Transfer, connection: &mut Connection) -> bool {
-        connection.may_publish()
-            || is_short_of_memory(connection) && !first.more && self.excess_bytes < GRACE_BYTES
+    pub fn admits(
+        &self,
+        first: &Transfer,
+        is_link_settled: bool,
+        connection: &mut Connection,
+    ) -> bool {
+        let is_settled = is_link_settled || first.settled == Some(true);
+        connection.set_at_limit(if is_settled { AtLimit::Wait } else { AtLimit::Refuse });
+        let has_grace =
+            is_short_of_memory(connection) && !first.more && self.excess_bytes < GRACE_BYTES;
+        connection.may_publish() || has_grace && !connection.waits_for_room_or_routes()
     }
 
     pub fn count_publish(&mut self, bytes: u64, connection: &Connection) {

@@ -21,6 +21,7 @@ mod command_order;
 mod connection;
 pub mod consuming;
 pub mod errors;
+mod full_host;
 mod inbox;
 pub mod leaders;
 pub mod login;
@@ -41,7 +42,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 pub use arrival::{Admitted, Arrival, Authenticated, CONNECT_BYTES_MAX, Entrance, Protocol};
-pub use connection::{Answered, Confirm, Ticket};
+pub use connection::{Answered, AtLimit, Confirm, Ticket};
 pub use connection::{Connection, Ending, Event};
 pub use login::{Refusal, RefusalKind};
 pub use outbound::{Message, PublishingId, Route};

@@ -9,6 +9,7 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use bellwether_cluster::relay::AwaitedPublish;
 use bellwether_cluster::stats::ExchangeCounts;
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::QueueId;
@@ -23,7 +24,7 @@ use tokio::sync::{Notify, oneshot};
 use super::command_order::AfterMessages;
 use super::inbox::Inbox;
 use super::leaders::Ports;
-use super::outbound::{ChannelId, Finished, Holder, Message, Outbound, Route};
+use super::outbound::{ChannelId, Finished, Holder, Message, Outbound, Route, Terms};
 use super::{Published, Service, lock};
 
 /// Messages have the same channel, so that any two can share a batch.
@@ -55,12 +56,14 @@ pub(super) enum Sender {
 }
 
 /// What only some publishes have.
-#[derive(Clone, Copy, Default)]
+#[derive(Default)]
 pub(super) struct Extras<'a> {
     pub address: Option<&'a Address>,
     pub holder: Option<&'a Arc<Holder>>,
     /// Whether the client is told if the message is unroutable.
     pub mandatory: bool,
+    pub terms: Terms,
+    pub awaited: Option<AwaitedPublish>,
 }
 
 struct State {
@@ -142,14 +145,6 @@ impl Service {
         publisher.is_some_and(|it| lock(&it.state).outbound.lacks_space_in(queue))
             || self.catalog.lacks_disk_space(queue, self.metrics.disk_full.get() > 0)
     }
-
-    /// Whether `max-bytes` or an operator's length cap makes the topic log refuse messages.
-    pub fn is_topic_log_capped(&self, host: &VirtualHost, log: QueueId) -> bool {
-        let limits = &self.metrics.limits;
-        let cap = self.catalog.operator_cap(log);
-        limits.full_host(host).is_some()
-            || cap.is_some_and(|cap| limits.topic_log(host).reached(cap).is_some())
-    }
 }
 
 impl Publisher {
@@ -201,11 +196,16 @@ impl Publisher {
             let outbound = if is_command { &mut state.commands } else { &mut state.outbound };
             state.last_tag += 1;
             state.senders.insert(state.last_tag, sender);
-            let may_wait = extras.holder.is_some() && route.run_limit.is_some();
+            outbound.set_terms(extras.terms);
+            let is_held = extras.holder.is_some_and(|it| matches!(**it, Holder::AtAnyRefusal));
+            let may_wait = is_held && route.run_limit.is_some();
             let receipt = (if may_wait { HELD_CHANNEL } else { CHANNEL }, Some(state.last_tag));
             outbound.publish_addressed(now, receipt, route, message, None, extras.address);
             if let Some(holder) = extras.holder {
                 outbound.hold(route, holder);
+            }
+            if let Some(awaited) = extras.awaited {
+                outbound.finish_with_last(route, awaited);
             }
         }
     }

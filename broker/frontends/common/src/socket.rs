@@ -125,6 +125,21 @@ impl Socket {
         Poll::Ready(Transfer::Read { filled })
     }
 
+    /// Reads what has arrived, up to one buffer, and returns whether the client has left. While
+    /// this is called, a broken socket does not time out with its unhandled input.
+    pub fn read_ahead_to_end(&mut self) -> bool {
+        self.read_at = Instant::now();
+        let mut task = task::Context::from_waker(task::Waker::noop());
+        while self.input.len() < READ_BYTES_MAX {
+            match self.poll_read(&mut task) {
+                Poll::Ready(Transfer::Ended) => return true,
+                Poll::Ready(Transfer::Read { .. } | Transfer::Wrote(_)) => {}
+                Poll::Pending => break,
+            }
+        }
+        self.is_broken
+    }
+
     /// Whether [`Socket::shrink`] would make the reads smaller.
     pub fn has_grown(&self) -> bool {
         self.read_bytes > READ_BYTES_IDLE

@@ -15,6 +15,7 @@ use tokio::sync::oneshot;
 
 use super::Service;
 use super::consumer::ClientConsumer;
+use super::held_deliveries::HeldDeliveries;
 use super::pull::check_terms;
 use super::session::{Finished, Session, no_such_consumer};
 use super::shard_requests::{SHARD_REPLY_TIMEOUT, find_led_queue, shard_timeout};
@@ -123,6 +124,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
         let (key, outbox) = (self.service.next_consumer(), Arc::clone(&self.outbox));
         let service = Arc::clone(&self.service);
         let outlet = ClientConsumer::new(key, handle, queue, terms, id, outbox, service);
+        outlet.set_held(Some(HeldDeliveries::new(self.host.clone(), Arc::clone(&self.overshoot))));
         if let Some(registration) = &self.registration {
             outlet.set_indexed(Some(registration.consumers().add(&outlet.queue_name)));
         }

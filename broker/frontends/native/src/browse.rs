@@ -147,6 +147,9 @@ fn build_response(
             if run.first != behind {
                 break;
             }
+            if let Some(marker) = &browsing.marker {
+                marker.mark(run.first, &mut run.messages);
+            }
             let count = budget.reserve(&run);
             let all = run.messages.count();
             let end = Offset(run.first.0 + u64::from(count));

@@ -16,12 +16,14 @@ use bellwether_protocol::ids::{
 use bellwether_protocol::names::QueueName;
 use bellwether_protocol::partitions::ReaderRole;
 use bellwether_protocol::stream::ReaderAttached;
+use bellwether_shard::names::QueueKind;
 use bellwether_shard::shard::input::{
     ConsumerKey, ConsumerSink, Lease, MessageSelector, ReadPermit,
 };
 use bellwether_shard::telemetry::memory::{PermitWaiter, PlaceInLine};
 
 use super::Service;
+use super::held_deliveries::HeldDeliveries;
 use super::outbox::{Delivery, Outbox};
 
 /// An emptied list of unwritten runs keeps room for this many.
@@ -49,6 +51,8 @@ pub(super) struct ClientConsumer {
     last_settle_number: AtomicU64,
     /// Its entry in the registry, while it is open.
     indexed: Mutex<Option<IndexedConsumer>>,
+    /// `None` on a relay connection, whose other end counts for its own clients.
+    held: Mutex<Option<HeldDeliveries>>,
     place: PlaceInLine,
     outbox: Arc<Outbox>,
     service: Arc<Service>,
@@ -79,6 +83,7 @@ impl ClientConsumer {
             closed: AtomicBool::new(false),
             last_settle_number: AtomicU64::new(0),
             indexed: Mutex::default(),
+            held: Mutex::default(),
             place: PlaceInLine::default(),
             outbox,
             service,
@@ -92,6 +97,20 @@ impl ClientConsumer {
 
     pub fn set_queue(&self, queue: QueueId) {
         self.queue.get_or_init(|| queue);
+        // An ack frees nothing in a stream.
+        if QueueKind::of(queue).is_stream() {
+            self.set_held(None);
+        }
+    }
+
+    pub fn set_held(&self, held: Option<HeldDeliveries>) {
+        *self.held.lock().unwrap_or_else(PoisonError::into_inner) = held;
+    }
+
+    pub fn update_held(&self, change: impl FnOnce(&mut HeldDeliveries)) {
+        if let Some(held) = &mut *self.held.lock().unwrap_or_else(PoisonError::into_inner) {
+            change(held);
+        }
     }
 
     pub fn set_selector(&self, selector: Arc<dyn MessageSelector>) {
@@ -108,6 +127,7 @@ impl ClientConsumer {
         if first {
             self.service.metrics.consumers.subtract(1);
             self.set_indexed(None);
+            self.set_held(None);
             self.fail_open_pulls();
         }
         first
@@ -239,6 +259,7 @@ impl ConsumerSink for ClientConsumer {
         self.unwritten_runs().extend(runs.iter().map(offsets));
         let messages = runs.iter().map(|run| u64::from(run.messages.count())).sum();
         self.outbox.delivery_meter().add(Instant::now(), messages);
+        self.update_held(|held| held.on_delivered(&runs, &self.service.metrics.limits));
         self.outbox.deliver(Delivery { outlet, epoch, lease, runs })
     }
 
@@ -266,12 +287,14 @@ impl ConsumerSink for ClientConsumer {
     }
 
     fn settled(&self, up_to: u64) {
+        self.update_held(|held| held.on_committed(up_to, &self.service.metrics.limits));
         if !self.is_closed() {
             self.outbox.push_settled(self.handle, up_to);
         }
     }
 
     fn settle_failed(&self, number: u64, error: ErrorBody) {
+        self.update_held(|held| held.on_refused(number));
         if !self.is_closed() {
             self.outbox.push(BrokerFrame::SettleFailed { consumer: self.handle, number, error });
         }
@@ -285,6 +308,7 @@ impl ConsumerSink for ClientConsumer {
     }
 
     fn revoked(&self, ranges: Vec<OffsetRange>) {
+        self.update_held(|held| held.on_returned(&ranges));
         if !self.is_closed() {
             self.outbox.push(BrokerFrame::TakenBack { consumer: self.handle, ranges });
         }

@@ -24,6 +24,7 @@ mod ephemeral;
 mod execute;
 mod frame_size;
 mod handshake;
+mod held_deliveries;
 mod inbox;
 mod index_overruns;
 mod listing;

@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 
 use bellwether_amqp::{Exception, ReplyCode};
 use bellwether_cluster::stats::ShedOffer;
+use bellwether_frontends_common::AtLimit;
 use bellwether_stomp::{Command, Decoder, Frame, HeartBeats, Version, encode_error};
 use futures::future::{self, FutureExt, TryFutureExt};
 use tokio::time::timeout;
@@ -79,6 +80,7 @@ impl Session {
         id: u64,
         (version, beats): (Version, HeartBeats),
     ) -> Session {
+        connection.client.inbox_budget.overshoot.grant_first_publishes();
         Session {
             topics,
             subscriptions: Subscriptions::new(Style { version, session: id }, &connection),
@@ -128,6 +130,7 @@ impl Session {
         while !is_done(self) {
             self.write_pending(false)?;
             if !is_done(self) {
+                self.connection.check_departure()?;
                 self.wait(false).await?;
             }
         }
@@ -137,7 +140,11 @@ impl Session {
     async fn handle(&mut self, frame: Frame) -> Result<(), Stop> {
         self.receipt = frame.header("receipt").map(checked_id).transpose()?;
         let (command, is_deferred) = (frame.command, frame.header("transaction").is_some());
-        if command == Command::Send {
+        let is_told = self.receipt.is_some() || command == Command::Send && is_deferred;
+        let publishes = command == Command::Send
+            || command == Command::Commit && !is_told && self.transactions.has_sends(&frame);
+        self.connection.set_at_limit(if is_told { AtLimit::Refuse } else { AtLimit::Wait });
+        if publishes {
             self.until(|this| this.connection.may_publish()).await?;
         }
         match command {

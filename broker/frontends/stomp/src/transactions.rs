@@ -59,6 +59,11 @@ impl Transactions {
             .set(self.memory.bytes() - frames.iter().map(Frame::bytes).sum::<usize>() as u64);
         Ok(frames)
     }
+
+    pub fn has_sends(&self, commit: &Frame) -> bool {
+        let frames = commit.required("transaction").ok().and_then(|id| self.open.get(id));
+        frames.is_some_and(|frames| frames.iter().any(|frame| frame.command == Command::Send))
+    }
 }
 
 impl Session {

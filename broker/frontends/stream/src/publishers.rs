@@ -341,7 +341,8 @@ impl Publisher {
         let route = retrying.as_ref().unwrap_or(&self.route);
         let numbers = self.unconfirmed.push(id, messages.len());
         for (number, one) in numbers.clone().zip(messages) {
-            let headers = one.headers.as_deref();
+            let marked = connection.client.inbox_budget.recall_marks(one.headers.as_deref());
+            let headers = marked.as_deref().or(one.headers.as_deref());
             let message = Message { headers, properties: one.properties, body: &one.body, permit };
             let continues = number > numbers.start;
             let id = self.passes.as_ref().map(|passes| passes.id(id, continues));

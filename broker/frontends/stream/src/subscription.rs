@@ -258,5 +258,9 @@ async fn attach(
         }
         _ => {}
     }
+    let skips_history = matches!(terms.start, StreamPosition::Next | StreamPosition::Last);
+    if skips_history && client.has_queried_replay(stream.key()).await? {
+        terms.start = StreamPosition::First;
+    }
     Reader::attach(client, stream, terms, waker).await
 }

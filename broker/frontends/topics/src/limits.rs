@@ -61,6 +61,22 @@ pub(super) async fn await_settings(hub: &Hub) {
     }
 }
 
+pub(super) fn are_due(hub: &Hub) -> bool {
+    !due_commands(hub).is_empty()
+}
+
+/// The limits of a connection's unsent messages under an operator's cap, if there is one. The cap
+/// concerns stored messages, and must not disconnect a client for a burst.
+pub(super) fn without_cap(hub: &Hub) -> Option<Limits> {
+    hub.service.catalog.operator_cap(hub.queue)?;
+    let settings = hub.service.catalog.broker_config().protocols.sessions;
+    Some(Limits {
+        session_messages: settings.messages_max,
+        session_bytes: settings.bytes_max,
+        state_bytes: settings.state_bytes_max,
+    })
+}
+
 fn due_commands(hub: &Hub) -> Vec<Command> {
     let catalog = &hub.service.catalog;
     let settings = catalog.broker_config().protocols.sessions;
@@ -90,6 +106,12 @@ fn due_commands(hub: &Hub) -> Vec<Command> {
         }
     } else {
         limits = in_memory(limits);
+    }
+    if let Some(cap) = catalog.operator_cap(hub.queue) {
+        // A session must hold one message to deliver it.
+        let capped = |own: u64, cap: Option<u64>| own.min(cap.unwrap_or(u64::MAX).max(1));
+        limits.session_messages = capped(limits.session_messages, cap.messages);
+        limits.session_bytes = capped(limits.session_bytes, cap.bytes);
     }
     if hub.machine().limits() != limits {
         commands.push(Command::Configure(limits));

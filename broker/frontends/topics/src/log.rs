@@ -76,11 +76,6 @@ impl TopicLog {
         self.hub.service.lacks_space(&self.hub.host, self.hub.queue)
     }
 
-    /// Whether the stream refuses messages because of an operator's limit. It still takes commands.
-    pub fn is_capped(&self) -> bool {
-        self.hub.service.is_topic_log_capped(&self.hub.host, self.hub.queue)
-    }
-
     /// Whether messages arrive faster than this broker can fan them out. Publishers should wait.
     pub fn is_behind(&self) -> bool {
         *self.hub.behind.borrow()

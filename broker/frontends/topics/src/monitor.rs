@@ -10,7 +10,7 @@ use bellwether_shard::telemetry::memory::Pool;
 use tokio::time::sleep;
 
 use super::hub::Hub;
-use super::{Hubs, offline, quota, steward};
+use super::{Hubs, limits, offline, quota, steward};
 use bellwether_frontends_common::Service;
 
 const INTERVAL: Duration = Duration::from_millis(200);
@@ -69,7 +69,11 @@ fn has_work(hub: &Hub, is_pool_full: bool) -> bool {
 }
 
 fn has_duties(hub: &Hub) -> bool {
-    steward::take_missed_duties(hub) || steward::lacks_feed(hub) || quota::is_due(hub)
+    steward::take_missed_duties(hub)
+        || steward::lacks_feed(hub)
+        || quota::is_due(hub)
+        || offline::is_crowded(hub)
+        || limits::are_due(hub)
 }
 
 impl Conditions {

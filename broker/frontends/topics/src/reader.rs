@@ -161,6 +161,7 @@ impl Reader<'_> {
         let hub = self.hub;
         let began = Instant::now();
         let mut bytes = 0;
+        let uncapped = limits::without_cap(hub);
         let mut machine = hub.machine_mut();
         machine.set_cache_capacity(cache_capacity(hub));
         let table = hub.mailboxes.table();
@@ -171,7 +172,7 @@ impl Reader<'_> {
                 break true;
             }
             self.read_ahead.pass(hub, &record)?;
-            let limits = limits::in_memory(machine.limits());
+            let limits = limits::in_memory(uncapped.unwrap_or(machine.limits()));
             bytes += record.content.bytes();
             hub.set_time(record.time_ms);
             let mut handle = |effect: Effect| self.handle(effect, &table, &limits);

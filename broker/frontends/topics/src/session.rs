@@ -45,6 +45,11 @@ pub struct Session {
 }
 
 impl Session {
+    /// The bytes of the stored messages that wait for it.
+    pub fn backlog_bytes(&self) -> u64 {
+        self.hub.machine().backlog_bytes(self.id)
+    }
+
     pub(super) fn open(
         hub: &Arc<Hub>,
         request: Connect,

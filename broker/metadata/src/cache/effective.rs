@@ -116,6 +116,7 @@ impl Effective {
             returned_delay_ms: delay("returned"),
             byte_limit_counts_backlog: self.byte_limit_counts_backlog,
             operator_cap: self.operator_cap,
+            has_limited_host: false,
             replication: declared.behavior.replication,
         }
     }

@@ -25,6 +25,7 @@ mod read_replicas;
 mod recent_deletes;
 mod recent_updates;
 pub(super) mod refresh;
+pub(crate) mod route_lease;
 pub(super) mod routing;
 pub(super) mod topic_logs;
 pub(super) mod tree;
@@ -42,6 +43,7 @@ use bellwether_config::BrokerConfig;
 use bellwether_coordinator::coordinator::Coordinator;
 use bellwether_protocol::ids::{BrokerId, BrokerLife, ClusterId, QueueId, StoreId};
 use bellwether_shard::publish::{PeerPort, ShardPort};
+use route_lease::RouteLease;
 use tokio::sync::{Notify, mpsc, oneshot, watch};
 
 use self::own_deletes::OwnDeletes;
@@ -87,6 +89,7 @@ struct Shared {
     up_to_date: AtomicBool,
     /// Lock-free copy of the tree's routing version.
     routing_version: AtomicU64,
+    route_lease: RouteLease,
     incarnations: watch::Receiver<Option<IncarnationSession>>,
     shards: Arc<dyn ShardPort>,
     peers: Arc<dyn PeerPort>,
@@ -137,6 +140,7 @@ impl Catalog {
             complete: AtomicBool::new(false),
             up_to_date: AtomicBool::new(false),
             routing_version: AtomicU64::new(0),
+            route_lease: RouteLease::new(std::time::Instant::now()),
             incarnations,
             shards,
             peers,
@@ -164,6 +168,13 @@ impl Catalog {
     #[must_use]
     pub fn routing_version(&self) -> u64 {
         self.shared.routing_version.load(Ordering::Acquire)
+    }
+
+    /// A publish must wait while this is not valid.
+    #[inline]
+    #[must_use]
+    pub fn route_lease(&self) -> &RouteLease {
+        &self.shared.route_lease
     }
 
     /// Whether the coordinator session is connected.

@@ -3,7 +3,7 @@
 //! already has its policy applied.
 
 use std::cmp::Reverse;
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use bellwether_amqp::options::{PolicySettings, Settings, key};
@@ -14,7 +14,9 @@ use bellwether_coordinator::records::{
     StoredParameter,
 };
 use bellwether_coordinator::users::Pattern;
-use bellwether_protocol::client::{ApplyTo, Component, ExchangeOptions, Policy, PolicyDetails};
+use bellwether_protocol::client::{
+    ApplyTo, Component, ExchangeOptions, Policy, PolicyDetails, limit,
+};
 use bellwether_protocol::ids::QueueId;
 use bellwether_protocol::names::{ExchangeName, PolicyName, VirtualHost};
 use bellwether_shard::names::QueueKind;
@@ -69,6 +71,8 @@ pub struct Policies {
     operator_policies: HashMap<VirtualHost, Vec<CompiledOperatorPolicy>>,
     /// The type of the queues that declare none, where it is not `classic`.
     default_queue_types: HashMap<VirtualHost, String>,
+    /// The virtual hosts that have `max-bytes`.
+    limited_hosts: HashSet<VirtualHost>,
     patterns: PatternCache,
     /// The cluster's settings, which are part of every effective definition.
     pub replication: ReplicationSettings,
@@ -151,6 +155,14 @@ impl Policies {
         before != kind
     }
 
+    /// Notes whether a virtual host's parameters set `max-bytes`. Returns whether that changed.
+    pub fn set_byte_limit(&mut self, host: &VirtualHost, record: &ParametersRecord) -> bool {
+        match record.of(Component::VirtualHostLimits).any(|it| it.value[limit::BYTES].is_u64()) {
+            true => self.limited_hosts.insert(host.clone()),
+            false => self.limited_hosts.remove(host),
+        }
+    }
+
     /// The policies that match a name, in order of precedence.
     fn matching(
         &self,
@@ -229,6 +241,7 @@ impl Policies {
         let Resolved { effective, policy, .. } = self.resolve(declared);
         let mut definition = effective.definition(declared);
         definition.behavior.replication = self.replication;
+        definition.behavior.has_limited_host = self.limited_hosts.contains(&declared.virtual_host);
         let definition = match definition {
             same if same == **declared => Arc::clone(declared),
             changed => Arc::new(changed),
@@ -287,6 +300,12 @@ impl Catalog {
     #[must_use]
     pub fn effective_settings(&self, declared: &QueueDefinition) -> Settings {
         self.shared.tree().policies.resolve(declared).effective.settings
+    }
+
+    /// Whether any virtual host has an operator policy.
+    #[must_use]
+    pub fn has_operator_policies(&self) -> bool {
+        !self.shared.tree().policies.operator_policies.is_empty()
     }
 
     /// The length caps of the operator policy that applies to a queue.

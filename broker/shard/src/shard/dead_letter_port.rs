@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bellwether_coordinator::records::QueueDefinition;
 use bellwether_log::{Batch, Record, RemovalReason, TargetProgress, Transfer, TransferRun};
-use bellwether_protocol::deduplication::Sender;
+use bellwether_protocol::deduplication::{Marker, Sender};
 use bellwether_protocol::error::ErrorBody;
 use bellwether_protocol::ids::{Epoch, Offset, QueueId, Seq};
 use bellwether_protocol::message::MessageBlock;
@@ -66,6 +66,8 @@ pub struct TransferRequest {
     /// The request ends when no target has answered for this long.
     pub timeout: Duration,
     pub batches: Vec<Batch>,
+    /// For the messages, if the source deduplicates.
+    pub marker: Option<Marker>,
     /// Accounts for the batches' memory until the transfer ends.
     pub memory: MemoryCharge,
 }

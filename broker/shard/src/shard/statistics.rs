@@ -4,7 +4,9 @@ use std::collections::HashMap;
 use std::time::Instant;
 
 use bellwether_journal::ReadResult;
-use bellwether_protocol::client::stats::{DeduplicationStats, QueueActivity, ReplicaLag, Traffic};
+use bellwether_protocol::client::stats::{
+    DeduplicationStats, LimitUse, QueueActivity, ReplicaLag, Traffic,
+};
 use bellwether_protocol::ids::{Offset, OffsetRange, QueueId};
 use bellwether_protocol::names::{QueueName, VirtualHost};
 use bellwether_protocol::topic_log::is_topic_log_id;
@@ -26,6 +28,8 @@ const OLDEST_OFFSETS_MAX: u64 = 4_096;
 
 /// A question about the queues that a shard serves as leader.
 pub enum StatisticsQuery {
+    /// The caps at which the led queues refuse publishes.
+    ReachedCaps(oneshot::Sender<Vec<LimitUse>>),
     /// Samples all of them.
     Queues(oneshot::Sender<Vec<LeaderSample>>),
     /// Samples the given ones.
@@ -108,13 +112,18 @@ impl Shard {
                     let host = &log.definition().virtual_host;
                     let bytes = match is_topic_log_id(log.id()) {
                         true => ctx.environment.metrics.limits.topic_log(host).bytes,
-                        false => ctx.logs.live_bytes(log.id()),
+                        // The journal takes the messages of one batch as equal in size.
+                        false => ctx.logs.live_bytes(log.id()).max(log.machine().counts().bytes),
                     };
                     if bytes > 0 {
                         *sums.entry(host.clone()).or_default() += bytes;
                     }
                 }
                 send_reply(reply, sums);
+            }
+            StatisticsQuery::ReachedCaps(reply) => {
+                let led = all.map(|queue| queue.log()).filter(|log| log.current_term().is_some());
+                send_reply(reply, led.filter_map(|log| log.cap_in_effect(ctx)).collect());
             }
             StatisticsQuery::Load(reply) => send_reply(reply, self.load()),
             StatisticsQuery::IndexOverruns(reply) => {

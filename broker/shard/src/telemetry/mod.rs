@@ -2,7 +2,9 @@
 //! may report here, so this one depends on none of them.
 
 pub mod health;
+pub mod held_bytes;
 pub mod log_rate_limit;
 pub mod memory;
 pub mod metrics;
+pub mod overshoot;
 pub mod traces;

@@ -28,6 +28,7 @@ use crate::consumer::Responder;
 use crate::error::ConsumeError;
 use crate::link::{FrameSource, Lane, Link};
 use crate::lock::Locked;
+use crate::received::Received;
 use release::Releases;
 
 /// A consumer's shared state.
@@ -40,6 +41,7 @@ pub(crate) struct Inbox {
     timeout: Duration,
     /// Used to reply to deliveries.
     rpc: Option<(Arc<dyn Responder>, Arc<Cluster>)>,
+    pub(super) received: Received,
     state: Locked<State>,
     /// Wakes the driver.
     driver_wakeup: Notify,
@@ -151,6 +153,7 @@ impl Inbox {
         terms: ConsumerTerms,
         timeout: Duration,
         rpc: Option<(Arc<dyn Responder>, Arc<Cluster>)>,
+        received: Received,
     ) -> Inbox {
         // With an ack timeout, revoked messages free prefetch capacity before the client learns of
         // it, so the client cannot enforce the limit.
@@ -160,6 +163,7 @@ impl Inbox {
             terms,
             timeout,
             rpc,
+            received,
             state: Locked::new(State { unsettled_max, ..State::default() }),
             expiry_suspected: Notify::new(),
             driver_wakeup: Notify::new(),

@@ -8,8 +8,8 @@ use bellwether_protocol::ids::Seq;
 use super::{ProducerCore, State};
 use crate::error::{FlushError, PublishError};
 use crate::message::Message;
-use crate::producer::failures::Sender;
 use crate::producer::outcome::schedules_unsupported;
+use crate::producer::sender::Caller;
 use crate::producer::window::{Address, SendCall, Window};
 use crate::runtime::TIME_SLICE;
 
@@ -118,10 +118,10 @@ impl ProducerCore {
 
     /// Waits until everything that was sent before this call is resolved, and reports failures.
     pub(in crate::producer) async fn flush(&self) -> Result<(), FlushError> {
-        let sender = Sender::current().await;
+        let caller = Caller::current().await;
         let failed_before = self.state.lock().window.failures.total();
         self.resolved().await;
-        self.state.lock().window.failures.flush(sender, failed_before)
+        self.state.lock().window.failures.flush(caller, failed_before)
     }
 
     /// Waits until everything that was sent before this call is resolved.

@@ -481,6 +481,15 @@ groups:
           summary: "MQTT sessions and retained messages are near their size limit"
           description: "Virtual host {{ $labels.virtual_host }} is at {{ $value | humanizePercentage }} of mqtt-state-bytes-max or mqtt-disk-bytes-max. Near that limit, messages are refused or dropped."
           runbook_url: docs/runbooks.md#bellwethertopicstatenearlimit
+      - alert: BellwetherTenantFull
+        expr: 'max by (kind, name, limit) (bellwether_limit_used{job="bellwether", limit!~"max-(connections|channels|queues)"} / (bellwether_limit_max{job="bellwether"} > 0)) >= 1'
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "A tenant's limit refuses or blocks publishes"
+          description: "The {{ $labels.kind }} {{ $labels.name }} has reached its {{ $labels.limit }}. The cluster status names the queues and MQTT backlogs that hold the bytes, and the blocked connections."
+          runbook_url: docs/runbooks.md#bellwethertenantfull
       - alert: BellwetherTenantNearLimit
         expr: 'max by (kind, name, limit) (bellwether_limit_used{job="bellwether"} / (bellwether_limit_max{job="bellwether"} > 0)) >= 0.8'
         for: 1m

@@ -349,7 +349,7 @@ fn streams_and_scheduled_messages_need_no_consumer() {
 
 /// For each rule, the values that make it fire when substituted into a real page. A metric name may
 /// be followed by a substring of its labels.
-const ALERT_TRIGGERS: [(&str, &[(&str, &str)]); 55] = [
+const ALERT_TRIGGERS: [(&str, &[(&str, &str)]); 56] = [
     ("BrokerDown", &[("up", "0+0x180")]),
     ("QueueWithoutLeader", &[("bellwether_queues_without_leader", "2+0x180")]),
     ("QueueBelowMinIsr", &[("bellwether_queues_below_min_isr", "1+0x180")]),
@@ -437,6 +437,7 @@ const ALERT_TRIGGERS: [(&str, &[(&str, &str)]); 55] = [
     ("LinkStalled", &[("bellwether_link_running", "0+0x180")]),
     ("TopicMessagesDropped", &[("bellwether_topic_dropped_messages_total", "0+5x180")]),
     ("TopicStateNearLimit", &[("bellwether_topic_state_bytes", "60+0x180")]),
+    ("TenantFull", &[("bellwether_limit_used", "100+0x180")]),
     ("TenantNearLimit", &[("bellwether_limit_used", "90+0x180")]),
     ("ScrapesIncomplete", &[("bellwether_metrics_scrapes_without_queues_total", "0+1x180")]),
 ];

@@ -75,6 +75,9 @@ impl<'a> Restore<'a> {
             warnings: &mut warnings,
         };
         let targets = preflight.check(found, there).await?;
+        if !resumed {
+            warnings.extend(beyond_byte_limit(client, found).await);
+        }
         warnings.iter().for_each(|warning| options.console.warning(warning));
         Ok(Restore {
             options,
@@ -135,6 +138,24 @@ impl<'a> Restore<'a> {
         progress.mark_finished(targets.keys());
         progress.save()
     }
+}
+
+/// An administrator's restore is not refused at `max-bytes`, but the tenant's publishes then are.
+async fn beyond_byte_limit(client: &Client, found: &Contents) -> Option<String> {
+    let limits = match client.limit_use(Some(client.virtual_host().clone())).await {
+        Ok(limits) => limits,
+        Err(error) if why_unsupported(&error).is_some() => return None,
+        Err(error) => return Some(format!("it is unknown whether max-bytes has room: {error}")),
+    };
+    let of_host = limits.iter().find(|it| it.limit == bellwether_client::limit::BYTES)?;
+    let total = of_host.used + found.queues.values().map(|queue| queue.end.bytes).sum::<u64>();
+    (total >= of_host.max).then(|| {
+        format!(
+            "virtual host {} will store at least {total} bytes, and its max-bytes is {}. Its \
+             publishes are refused or blocked until it has drained, or the limit is raised",
+            of_host.name, of_host.max
+        )
+    })
 }
 
 async fn why_not_import(

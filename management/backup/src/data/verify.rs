@@ -5,8 +5,11 @@ use std::collections::BTreeMap;
 
 use bellwether_client::{BrowsedMessage, Browser, Client};
 use bellwether_management::operations::text::grouped;
+use bellwether_protocol::deduplication::MARKS_HEADER;
+use bellwether_protocol::headers::Headers;
 use bellwether_protocol::message::Message;
 use bellwether_protocol::saved::SavedRun;
+use bytes::Bytes;
 
 use super::contents::Contents;
 use super::format::QueueEnd;
@@ -142,7 +145,16 @@ impl QueueComparer {
 }
 
 fn is_same(message: &BrowsedMessage, wanted: &Message) -> bool {
-    message.body() == &wanted.body && message.encoded_headers() == wanted.headers.as_ref()
+    let (found, saved) = (message.encoded_headers(), wanted.headers.as_ref());
+    let differs_in_marks = || unmarked(found).is_some_and(|found| Some(found) == unmarked(saved));
+    message.body() == &wanted.body && (found == saved || differs_in_marks())
+}
+
+/// A deduplicating queue adds its mark to what is browsed.
+fn unmarked(encoded: Option<&Bytes>) -> Option<Bytes> {
+    let mut headers = Headers::decode(encoded?).ok()?;
+    headers.0.retain(|name, _| name != MARKS_HEADER);
+    headers.encode().ok()
 }
 
 /// Falls back to comparing counts, and fails unless consumption can explain the missing messages.

@@ -9,7 +9,7 @@ import { code, muted } from "./text.js";
 export const KEY_HEADER = "x-deduplication-header";
 
 export const MESSAGE_ID_CONDITION =
-  "A worker must retry a job on the connection that received it, or change a header. From another connection, an unchanged job is dropped as a resend.";
+  "A worker must retry a job with the headers that it received, or on the connection that received it. Otherwise an unchanged job is dropped as a resend.";
 
 /**
  * @param {Deduplication | undefined} figures

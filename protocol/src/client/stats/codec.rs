@@ -30,6 +30,7 @@ const UI_SESSION: u8 = 218;
 const QUEUE_HISTORIES: u8 = 219;
 const LIMITS: u8 = 230;
 const STORED_BYTES: u8 = 231;
+const REACHED_CAPS: u8 = 236;
 
 pub(crate) fn put_stats_request(out: &mut BytesMut, request: &StatsRequest) {
     match request {
@@ -69,6 +70,7 @@ pub(crate) fn put_stats_request(out: &mut BytesMut, request: &StatsRequest) {
         StatsRequest::Report(ReportRequest::StoredBytes(hosts)) => {
             put_variant(out, STORED_BYTES, &[hosts]);
         }
+        StatsRequest::Report(ReportRequest::ReachedCaps) => put_variant(out, REACHED_CAPS, &[]),
         StatsRequest::PortLoads => put_variant(out, PORT_LOADS, &[]),
         StatsRequest::Shed(request) => put_variant(out, SHED, &[request]),
         StatsRequest::Links { virtual_host, offset } => {
@@ -128,6 +130,7 @@ pub(crate) fn take_stats_request(
         STORED_BYTES => {
             StatsRequest::Report(ReportRequest::StoredBytes(items.next("StoredBytes.hosts")?))
         }
+        REACHED_CAPS => StatsRequest::Report(ReportRequest::ReachedCaps),
         PORT_LOADS => StatsRequest::PortLoads,
         SHED => StatsRequest::Shed(items.next("ShedConnections.request")?),
         LINKS => StatsRequest::Links {

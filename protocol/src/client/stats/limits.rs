@@ -15,12 +15,23 @@ record! {
         used: u64,
     }
     with_defaults {}
+    added {
+        /// Set for an operator policy's cap that makes this queue of the virtual host refuse
+        /// publishes. `limit` is then the policy's key.
+        queue: Option<String>,
+    }
 }
 
 impl LimitUse {
-    /// `user` or `vhost`.
+    /// `user`, `vhost` or `queue`.
     #[must_use]
     pub fn kind(&self) -> &'static str {
-        if self.is_of_user { "user" } else { "vhost" }
+        if self.queue.is_some() {
+            "queue"
+        } else if self.is_of_user {
+            "user"
+        } else {
+            "vhost"
+        }
     }
 }

@@ -1,6 +1,6 @@
 //! Cluster-wide statistics: queues, brokers, connections, channels and consumers. Any broker
 //! answers for the whole cluster. The request and response kinds are 75, 76, 112 to 121, 130,
-//! 131, 188 to 191, 212, 218, 219, 230 and 231.
+//! 131, 188 to 191, 212, 218, 219, 230, 231 and 236.
 //!
 //! A figure that a broker did not supply is `None`, never 0.
 

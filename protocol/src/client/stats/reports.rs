@@ -46,6 +46,8 @@ pub enum ReportRequest {
     },
     /// Asks for the bytes of each virtual host in the queues that the broker leads.
     StoredBytes(Vec<VirtualHost>),
+    /// Asks for the operator policies' caps at which those queues refuse publishes.
+    ReachedCaps,
     /// Answered with [`ClientReport`].
     Clients {
         /// What to list.

@@ -732,6 +732,12 @@ fn relay_requests() -> Vec<(&'static str, RelayRequest)> {
         ("AnnounceFence", RelayRequest::AnnounceFence { queue, fence: FENCE }),
         ("SetFence", RelayRequest::SetFence { queue, fence: FENCE }),
         ("FlushOffsets", RelayRequest::FlushOffsets { queue }),
+        ("NoteSkipped", RelayRequest::NoteSkipped { brokers: vec![BrokerId(2)], age_ms: 7 }),
+        ("CheckSkipped", RelayRequest::CheckSkipped { broker: BrokerId(2), within_ms: 7 }),
+        (
+            "ExpectReplay",
+            RelayRequest::ExpectReplay { queue, client: "u".into(), cursor: name("c") },
+        ),
         ("RelayAnnounce", RelayRequest::Announce(Box::new(announcement))),
         ("RelayAnnounceBinding", RelayRequest::AnnounceBinding(Box::new(added))),
         (

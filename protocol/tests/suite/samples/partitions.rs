@@ -18,7 +18,8 @@ pub fn requests() -> [(&'static str, Request); 6] {
         declaration: AmqpDeclaration { durable: true, arguments: "{}".to_owned() },
     };
     let offsets = vec![(name("c"), Offset(4))];
-    let store = BacklogRequest::StoreOffsets { queue: name("q"), id: queue(), offsets };
+    let store =
+        BacklogRequest::StoreOffsets { queue: name("q"), id: queue(), offsets, sent_ms: None };
     let member = Some(GroupMember { rank: (5, 6), chooses_offset: true });
     let attach = AttachReader {
         consumer: ConsumerHandle(1),

@@ -54,6 +54,7 @@ pub fn requests() -> Vec<(&'static str, Request)> {
         ("PortLoads", StatsRequest::PortLoads),
         ("Limits", StatsRequest::Limits { virtual_host: Some(Default::default()) }),
         ("StoredBytes", StatsRequest::Report(ReportRequest::StoredBytes(vec![Default::default()]))),
+        ("ReachedCaps", StatsRequest::Report(ReportRequest::ReachedCaps)),
         ("ShedConnections", StatsRequest::Shed(ShedRequest::new(BROKER, "ws".into(), 2, 9, 5))),
         ("BrokerReport", StatsRequest::Report(ReportRequest::Broker)),
         ("QueueReport", StatsRequest::Report(ReportRequest::Queue(queue()))),

@@ -32,6 +32,11 @@ impl Ids {
         })
     }
 
+    /// The id of the next message.
+    pub fn next(&self) -> u64 {
+        self.next
+    }
+
     pub fn count(&self) -> u64 {
         self.count
     }

@@ -9,6 +9,7 @@
 //! - Events of an earlier attachment have no effect.
 
 mod credit;
+mod deferred;
 mod ids;
 mod inbox;
 mod link_ids;
@@ -133,6 +134,8 @@ pub(super) struct SubscriptionState {
     settles: Settles,
     /// How often acks or rejects were dropped because their messages were no longer held.
     settle_losses: u64,
+    /// Acks of lower ids become requeues, because a publish was lost after their delivery.
+    void_below: u64,
     /// Why the latest attachment was lost.
     failure: Option<ErrorBody>,
 }
@@ -183,6 +186,7 @@ impl SubscriptionState {
             link_ids: LinkIds::default(),
             settles: Settles::default(),
             settle_losses: 0,
+            void_below: 0,
             failure: None,
         }
     }
@@ -399,6 +403,7 @@ impl SubscriptionState {
         Some(self.inbox.offsets().next().map_or(next, |run| run.first))
     }
 
+    #[cfg(test)]
     pub fn settle(&mut self, settlement: Settlement, ids: &[Range<u64>]) {
         self.settle_as((settlement, RequeueCause::Failed), ids);
     }
@@ -407,21 +412,29 @@ impl SubscriptionState {
         self.settle_with(kind, ids, None);
     }
 
-    /// Requeues or rejects messages, and sets `annotations` on them.
+    /// The annotations that a settle of this kind sets, unless too many wait already.
+    pub fn kept_annotations<'a>(
+        &self,
+        kind: (Settlement, RequeueCause),
+        annotations: &'a Bytes,
+    ) -> Result<Option<&'a Bytes>, ErrorBody> {
+        self.settles.check_annotation_capacity()?;
+        // A stream's messages never change.
+        Ok((self.read.is_none() && kind.0 != Settlement::Ack).then_some(annotations))
+    }
+
+    #[cfg(test)]
     pub fn modify(
         &mut self,
         kind: (Settlement, RequeueCause),
         ids: &[Range<u64>],
         annotations: &Bytes,
     ) -> Result<(), ErrorBody> {
-        self.settles.check_annotation_capacity()?;
-        // A stream's messages never change.
-        let is_kept = self.read.is_none() && kind.0 != Settlement::Ack;
-        self.settle_with(kind, ids, is_kept.then_some(annotations));
+        self.settle_with(kind, ids, self.kept_annotations(kind, annotations)?);
         Ok(())
     }
 
-    fn settle_with(
+    pub fn settle_with(
         &mut self,
         kind: (Settlement, RequeueCause),
         ids: &[Range<u64>],

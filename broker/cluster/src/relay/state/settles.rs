@@ -32,6 +32,8 @@ pub(super) struct Settles {
     unsent: Vec<Group>,
     /// Sent on the latest attachment, by ascending number.
     sent: VecDeque<(u64, Group)>,
+    /// Those that wait for a stage of publishes, by ascending stage.
+    deferred: VecDeque<(u64, Group)>,
     last_number: u64,
     latest: SettleMark,
     annotation_bytes: usize,
@@ -54,7 +56,7 @@ impl Settles {
     }
 
     pub fn is_empty(&self) -> bool {
-        self.unsent.is_empty() && self.sent.is_empty()
+        self.unsent.is_empty() && self.sent.is_empty() && self.deferred.is_empty()
     }
 
     /// The mark of the latest settle.
@@ -65,18 +67,18 @@ impl Settles {
     /// Whether no settle up to `mark` is outstanding.
     pub fn is_done_up_to(&self, mark: SettleMark) -> bool {
         let sent = self.sent.iter().map(|(_, group)| group);
-        sent.chain(&self.unsent).all(|group| group.since > mark)
+        sent.chain(self.waiting()).all(|group| group.since > mark)
     }
 
     /// The offsets to claim. A requeue that was sent is left out: it may have been applied, and the
     /// next leader requeues an unclaimed message anyway.
     pub fn claimable(&self) -> impl Iterator<Item = OffsetRange> {
         let sent = self.sent.iter().map(|(_, group)| group).filter(|group| !group.requeues());
-        sent.chain(&self.unsent).flat_map(|group| group.ranges.iter().copied())
+        sent.chain(self.waiting()).flat_map(|group| group.ranges.iter().copied())
     }
 
     pub fn offsets(&self) -> impl Iterator<Item = (Kind, OffsetRange)> {
-        let all = self.sent.iter().map(|(_, group)| group).chain(&self.unsent);
+        let all = self.sent.iter().map(|(_, group)| group).chain(self.waiting());
         all.flat_map(|group| group.ranges.iter().map(move |range| (group.kind, *range)))
     }
 
@@ -93,6 +95,49 @@ impl Settles {
     pub fn add(&mut self, kind: Kind, range: OffsetRange, annotations: Option<&Bytes>) {
         self.latest.0 += 1;
         self.add_unsent(kind, range, self.latest, annotations);
+    }
+
+    pub fn defer(
+        &mut self,
+        stage: u64,
+        kind: Kind,
+        range: OffsetRange,
+        annotations: Option<&Bytes>,
+    ) {
+        self.latest.0 += 1;
+        if let Some((last, group)) = self.deferred.back_mut()
+            && (*last, group.kind) == (stage, kind)
+            && annotations.or(group.annotations.as_ref()).is_none()
+        {
+            return group.push(range);
+        }
+        let annotations = annotations.cloned();
+        let group = Group { kind, ranges: vec![range], since: self.latest, annotations };
+        self.annotation_bytes += group.annotation_bytes();
+        self.deferred.push_back((stage, group));
+    }
+
+    /// Lets the settles be sent that wait for `stage` or an earlier one.
+    pub fn release(&mut self, stage: u64) {
+        while self.deferred.front().is_some_and(|(awaited, _)| *awaited <= stage)
+            && let Some((_, group)) = self.deferred.pop_front()
+        {
+            self.annotation_bytes -= group.annotation_bytes();
+            for range in group.ranges {
+                self.add_unsent(group.kind, range, group.since, group.annotations.as_ref());
+            }
+        }
+        if self.deferred.is_empty() {
+            self.deferred.shrink_to(SPARE_ENTRIES_MAX);
+        }
+    }
+
+    /// Removes the settles that wait for `stage` or a later one.
+    pub fn take_deferred_from(&mut self, stage: u64) -> Vec<OffsetRange> {
+        let at = self.deferred.partition_point(|(awaited, _)| *awaited < stage);
+        self.annotation_bytes -=
+            self.deferred.range(at..).map(|(_, group)| group.annotation_bytes()).sum::<usize>();
+        self.deferred.drain(at..).flat_map(|(_, group)| group.ranges).collect()
     }
 
     /// Numbers the unsent settles and appends their frames to `output`. Without `states_causes`,
@@ -159,7 +204,17 @@ impl Settles {
                 self.add_unsent(group.kind, kept, group.since, group.annotations.as_ref());
             }
         }
+        self.deferred.retain_mut(|(_, group)| {
+            group.ranges = group.ranges.iter().flat_map(|range| intersect(held, *range)).collect();
+            !group.ranges.is_empty()
+        });
+        self.annotation_bytes +=
+            self.deferred.iter().map(|(_, group)| group.annotation_bytes()).sum::<usize>();
         self.last_number = 0;
+    }
+
+    fn waiting(&self) -> impl Iterator<Item = &Group> {
+        self.unsent.iter().chain(self.deferred.iter().map(|(_, group)| group))
     }
 
     fn add_unsent(
@@ -181,14 +236,18 @@ impl Settles {
             return self.unsent.insert(plain, new_group());
         };
         group.since = group.since.min(since);
-        match group.ranges.last_mut() {
-            Some(last) if last.end == range.first => last.end = range.end,
-            _ => group.ranges.push(range),
-        }
+        group.push(range);
     }
 }
 
 impl Group {
+    fn push(&mut self, range: OffsetRange) {
+        match self.ranges.last_mut() {
+            Some(last) if last.end == range.first => last.end = range.end,
+            _ => self.ranges.push(range),
+        }
+    }
+
     fn annotation_bytes(&self) -> usize {
         self.annotations.as_ref().map_or(0, |annotations| GROUP_BYTES + annotations.len())
     }

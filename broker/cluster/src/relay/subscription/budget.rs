@@ -7,11 +7,15 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Instant;
 
+use bellwether_protocol::deduplication::may_have_marks;
 use bellwether_protocol::ids::{OffsetRange, QueueId};
 use bellwether_shard::telemetry::metrics::Metrics;
+use bellwether_shard::telemetry::overshoot::Overshoot;
 use bytes::Bytes;
 
 use super::Shared;
+use super::ack_order::AckOrder;
+use super::marks::{ConnectionMarks, DeliveryRef};
 use super::received::Received;
 
 /// The waiting bytes at which a connection's windows close. They open again at half of it.
@@ -25,6 +29,11 @@ const BUDGET_BYTES_LOW_MEMORY: u64 = 128 * 1024;
 pub struct InboxBudget {
     state: Mutex<State>,
     received: Mutex<Received>,
+    pub(super) marks: ConnectionMarks,
+    pub(super) ack_order: AckOrder,
+    /// What the connection may publish into a full virtual host.
+    pub overshoot: Arc<Overshoot>,
+    has_consumed: AtomicBool,
     is_exhausted: AtomicBool,
     is_revoked: AtomicBool,
 }
@@ -69,15 +78,17 @@ impl InboxBudget {
     /// The messages of `queue` that the connection has removed without knowing of the commit.
     #[must_use]
     pub fn leaving(&self, queue: QueueId) -> Vec<OffsetRange> {
-        let members: Vec<Arc<Shared>> =
-            self.lock().members.iter().filter_map(Weak::upgrade).collect();
+        let members = self.members();
         let of_queue = members.iter().filter(|member| member.queue == queue);
         of_queue.flat_map(|member| member.read_keyed(|state, keyed| keyed.leaving(state))).collect()
     }
 
     /// Records a delivery that came through no subscription of the connection. Unless `checks_ids`,
-    /// only its time is kept.
+    /// only its time and its marks are kept.
     pub fn note_delivery(&self, headers: &Bytes, checks_ids: bool, metrics: &Arc<Metrics>) {
+        if may_have_marks(headers) {
+            self.marks.add(headers, &DeliveryRef::default(), metrics);
+        }
         match checks_ids {
             true => self.received().add_one(headers, metrics),
             false => self.received().note_unrecorded(Instant::now()),
@@ -94,6 +105,13 @@ impl InboxBudget {
         self.received().may_include(headers, checked_since)
     }
 
+    /// The headers of a publish with the marks that the connection has received for its keys, if it
+    /// lacks any.
+    #[must_use]
+    pub fn recall_marks(&self, headers: Option<&[u8]>) -> Option<Bytes> {
+        self.marks.recall(headers?)
+    }
+
     pub(super) fn received(&self) -> MutexGuard<'_, Received> {
         self.received.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -102,7 +120,16 @@ impl InboxBudget {
         self.is_exhausted.load(Ordering::Acquire)
     }
 
+    pub(super) fn members(&self) -> Vec<Arc<Shared>> {
+        self.lock().members.iter().filter_map(Weak::upgrade).collect()
+    }
+
+    pub(super) fn has_consumed(&self) -> bool {
+        self.has_consumed.load(Ordering::Acquire)
+    }
+
     pub(super) fn add_member(&self, member: &Arc<Shared>) {
+        self.has_consumed.store(true, Ordering::Release);
         let members = &mut self.lock().members;
         if members.len() == members.capacity() {
             members.retain(|other| other.strong_count() > 0);

@@ -1,10 +1,12 @@
 //! A subscription: a consumer that follows its queue's leader and keeps its unsettled messages
 //! across failovers.
 
+mod ack_order;
 mod annotations;
 mod budget;
 mod driver;
 mod keyed;
+mod marks;
 mod pull;
 mod received;
 mod replica_choice;
@@ -13,6 +15,7 @@ mod shared;
 use std::ops::{Range, RangeInclusive};
 use std::sync::Arc;
 
+pub use ack_order::AwaitedPublish;
 use bellwether_protocol::client::{RequeueCause, Settlement};
 use bellwether_protocol::error::ErrorBody;
 use bellwether_protocol::ids::{ConsumerHandle, Epoch, Offset, OffsetRange, QueueId};
@@ -87,7 +90,7 @@ impl Subscription {
     /// Returns `None` during a failover; `wake` is called when it is over.
     #[must_use]
     pub fn take(&self, max_messages: u32) -> Option<Taken> {
-        self.shared().take(max_messages)
+        self.owner.shared.take(max_messages)
     }
 
     /// Like [`Subscription::take`], for messages that were delivered in one of `epochs`. It also
@@ -95,7 +98,7 @@ impl Subscription {
     /// Also returns the link's id for the first message.
     #[must_use]
     pub fn take_for_link(&self, max: u32, epochs: &RangeInclusive<Epoch>) -> Option<(Taken, u64)> {
-        self.shared().update(|state| state.take_for_link(max, epochs))
+        self.shared().take_for_link(max, epochs)
     }
 
     /// For a reader of a stream, how far it has received.
@@ -114,12 +117,12 @@ impl Subscription {
     /// are ignored. [`Settlement::Move`] is not supported.
     pub fn settle(&self, settlement: Settlement, ids: &[Range<u64>]) {
         debug_assert_ne!(settlement, Settlement::Move, "a relayed consumer cannot move messages");
-        self.shared().update(|state| state.settle(settlement, ids));
+        self.settle_as((settlement, RequeueCause::Failed), ids);
     }
 
     /// Like [`Subscription::settle`], with the cause that a requeue has.
     pub fn settle_as(&self, kind: (Settlement, RequeueCause), ids: &[Range<u64>]) {
-        self.shared().update(|state| state.settle_as(kind, ids));
+        self.owner.shared.settle(kind, ids, None);
     }
 
     /// Like [`Subscription::settle_as`], for a requeue or a reject that sets the encoded headers
@@ -134,7 +137,9 @@ impl Subscription {
         annotations: Bytes,
     ) -> Result<(), ErrorBody> {
         annotations::check(&annotations)?;
-        self.shared().update(move |state| state.modify(kind, ids, &annotations))
+        let annotations = self.shared().read(|state| state.kept_annotations(kind, &annotations))?;
+        self.owner.shared.settle(kind, ids, annotations);
+        Ok(())
     }
 
     /// Sets how many more messages may be taken. With `drain`, the credit for which the queue has

@@ -1,18 +1,24 @@
 //! What a subscription's handles, its driver and its connection share: the state machine behind a
 //! lock, and the notifications that follow a change.
 
+use std::ops::{Range, RangeInclusive};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-use bellwether_protocol::client::ConsumerHistory;
+use bellwether_protocol::client::{ConsumerHistory, RequeueCause, Settlement};
+use bellwether_protocol::deduplication::may_have_marks;
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
-use bellwether_protocol::ids::{BrokerLife, ConsumerHandle, OffsetRange, QueueId};
+use bellwether_protocol::ids::{BrokerLife, ConsumerHandle, Epoch, OffsetRange, QueueId};
 use bellwether_protocol::names::VirtualHost;
+use bellwether_shard::names::QueueKind;
+use bellwether_shard::telemetry::held_bytes::HeldBytes;
 use bellwether_shard::telemetry::memory::{MemoryCharge, Pool};
+use bytes::Bytes;
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use super::InboxBudget;
 use super::keyed::KeyedDeliveries;
+use super::marks::DeliveryRef;
 use crate::relay::connection::{RelayConnection, RelayConsumer};
 use crate::relay::state::{AttachmentId, Event, Output, SubscriptionState};
 use crate::relay::{Relay, SubscribeOptions, Taken, retry};
@@ -43,6 +49,8 @@ pub(in crate::relay) struct Shared {
 struct Locked {
     state: SubscriptionState,
     keyed: KeyedDeliveries,
+    /// `None` for a stream, where an ack frees nothing, and once the subscription has ended.
+    held: Option<HeldBytes>,
     route: Option<Route>,
     /// The route's connection is going to poll for output.
     scheduled: bool,
@@ -83,7 +91,12 @@ impl Shared {
         budget: Arc<InboxBudget>,
         wake: Arc<dyn Fn() + Send + Sync>,
     ) -> Arc<Shared> {
+        let overshoot = match options.link {
+            Some(_) => relay.inner.metrics.limits.overshoot_of_links(&host),
+            None => Arc::clone(&budget.overshoot),
+        };
         let locked = Mutex::new(Locked {
+            held: (!QueueKind::of(queue).is_stream()).then(|| HeldBytes::new(overshoot)),
             state: SubscriptionState::new(queue, options),
             keyed: KeyedDeliveries::default(),
             route: None,
@@ -111,17 +124,19 @@ impl Shared {
     }
 
     /// Takes messages, and remembers what deduplication needs to know of them.
-    pub fn take(&self, max_messages: u32) -> Option<Taken> {
+    pub fn take(self: &Arc<Self>, max_messages: u32) -> Option<Taken> {
         let cluster = &*self.relay.inner.leaders.cluster;
         // Asked first, because a view that has just caught up has a new version.
         let may_be_stale = cluster.may_be_stale();
         let (taken, checks_message_ids) =
-            self.update_locked(|Locked { state, keyed, .. }| {
+            self.update_locked(|Locked { state, keyed, held, .. }| {
                 let taken = state.take(max_messages)?;
+                self.count_held(held, &taken);
                 keyed.refresh(&self.host, self.queue, cluster);
                 keyed.on_taken(&taken.run, state);
                 Some((taken, keyed.checks_message_ids))
             })?;
+        self.record_marks(&taken);
         let mut received = self.budget.received();
         if checks_message_ids || may_be_stale {
             received.add(&taken.run.messages, &self.relay.inner.metrics);
@@ -129,6 +144,54 @@ impl Shared {
             received.note_unrecorded(std::time::Instant::now());
         }
         Some(taken)
+    }
+
+    pub fn take_for_link(&self, max: u32, epochs: &RangeInclusive<Epoch>) -> Option<(Taken, u64)> {
+        self.update_locked(|Locked { state, held, .. }| {
+            state.take_for_link(max, epochs).inspect(|(taken, _)| self.count_held(held, taken))
+        })
+    }
+
+    /// Settles messages. An ack or a reject waits for the connection's earlier publishes.
+    pub fn settle(
+        self: &Arc<Self>,
+        kind: (Settlement, RequeueCause),
+        ids: &[Range<u64>],
+        annotations: Option<&Bytes>,
+    ) {
+        self.release_held(kind.0, ids);
+        if kind.0 == Settlement::Return {
+            return self.update(|state| state.settle_with(kind, ids, annotations));
+        }
+        let ack = |stage| self.update(|state| state.settle_after(stage, kind, ids, annotations));
+        self.budget.ack_order.ack(self, ack);
+    }
+
+    fn release_held(&self, settlement: Settlement, ids: &[Range<u64>]) {
+        let full = self.relay.inner.metrics.limits.full_host(&self.host);
+        let acked_in = full.as_ref().filter(|_| settlement == Settlement::Ack);
+        if let Some(held) = &mut self.lock().held {
+            for ids in ids {
+                held.remove(ids.clone(), acked_in);
+            }
+        }
+    }
+
+    fn count_held(&self, held: &mut Option<HeldBytes>, taken: &Taken) {
+        if let Some(held) = held {
+            let is_host_full = self.relay.inner.metrics.limits.full_host(&self.host).is_some();
+            held.add(taken.first_id, &taken.run.messages, is_host_full);
+        }
+    }
+
+    /// The marks may be those of an exchange or of another queue, so every queue's messages count.
+    fn record_marks(self: &Arc<Self>, taken: &Taken) {
+        for (id, message) in (taken.first_id..).zip(taken.run.messages.entries()) {
+            if let Some(headers) = message.headers.filter(|headers| may_have_marks(headers)) {
+                let delivery = DeliveryRef { subscription: Arc::downgrade(self), id };
+                self.budget.marks.add(&headers, &delivery, &self.relay.inner.metrics);
+            }
+        }
     }
 
     /// Changes the state, and schedules any resulting output on the connection.
@@ -260,6 +323,7 @@ impl Shared {
 
     pub fn end(&self, error: ErrorBody) {
         self.update(|state| state.end(error));
+        self.lock().held = None;
         self.progress.notify_waiters();
         self.losses.notify_waiters();
         (self.wake)();

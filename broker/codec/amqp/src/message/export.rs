@@ -5,11 +5,13 @@ use std::collections::BTreeSet;
 use bellwether_protocol::amqp_properties::{
     CORRELATION_ID, ENVELOPE, Envelope, REPLY_TO, SECTIONS, SHORT_STRING_BYTES_MAX,
 };
+use bellwether_protocol::deduplication::{MARKS_HEADER, split_marks};
 use bellwether_protocol::headers::{HeaderValue, Headers};
 use bellwether_protocol::message::{PRIORITY_MAX, Properties};
 use bytes::{BufMut, Bytes, BytesMut};
 
 use super::copies::{amqp_header, copies, is_same};
+use super::offset::add_header;
 use super::validate::is_well_formed;
 use super::{NO_PROPERTIES, checksum, ttl_of};
 use crate::{BasicProperties, Field};
@@ -31,6 +33,9 @@ pub fn export(
         && let Some(encoded) = unchanged(headers, properties)
     {
         return out.put_slice(encoded);
+    }
+    if delivery_count == 0 && export_marked(headers, properties, out).is_some() {
+        return;
     }
     let mut merged = rebuild(headers, properties);
     if delivery_count > 0 {
@@ -75,6 +80,26 @@ fn unchanged(headers: Option<&Bytes>, properties: Properties) -> Option<&[u8]> {
     let is_valid =
         envelope.checksum == checksum(copies, properties) && is_well_formed(envelope.properties);
     is_valid.then_some(envelope.properties)
+}
+
+/// Writes nothing unless a queue's deduplication marks are the only change since the import.
+fn export_marked(
+    headers: Option<&Bytes>,
+    properties: Properties,
+    out: &mut BytesMut,
+) -> Option<()> {
+    let (envelope, entries) = Envelope::split(headers?)?;
+    let (copies, marks) = split_marks(entries)?;
+    if envelope.checksum != checksum(copies, properties) || !is_well_formed(envelope.properties) {
+        return None;
+    }
+    let start = out.len();
+    out.put_slice(envelope.properties);
+    if !add_header(out, start, MARKS_HEADER, &[b"S", &(marks.len() as u32).to_be_bytes(), marks]) {
+        out.truncate(start);
+        return None;
+    }
+    Some(())
 }
 
 /// The envelope's properties, updated with every native header that was added, changed or removed.

@@ -28,6 +28,8 @@ pub struct Imported {
     pub user_id: Option<Bytes>,
     /// The routing keys in the `CC` and `BCC` headers. They may repeat.
     pub extra_keys: Vec<RoutingKey>,
+    /// Some of them are from `BCC`, which is not stored.
+    pub has_blind_keys: bool,
     /// The `reply-to` property was [`DIRECT_REPLY_TO`].
     pub direct_reply: bool,
 }
@@ -63,8 +65,10 @@ fn convert(
     let sections = take_sections(&mut decoded);
     let mut edited = sections.is_some();
     let mut extra_keys = Vec::new();
+    let mut visible_keys = 0;
     if let Some(table) = &mut decoded.headers {
         collect_keys(table, "CC", &mut extra_keys)?;
+        visible_keys = extra_keys.len();
         collect_keys(table, "BCC", &mut extra_keys)?;
         edited |= table.remove("BCC").is_some();
     }
@@ -84,6 +88,7 @@ fn convert(
         headers: Some(headers),
         properties: native,
         user_id: decoded.user_id,
+        has_blind_keys: extra_keys.len() > visible_keys,
         extra_keys,
         direct_reply,
     })

@@ -1,4 +1,4 @@
-//! Adds a stream's offset to the encoded properties of a message, usually without decoding them.
+//! Adds a header, such as a stream's offset, to encoded properties, usually without decoding them.
 
 use bytes::{BufMut, BytesMut};
 
@@ -9,32 +9,40 @@ use crate::{BasicProperties, Field};
 const STRING_FLAGS: [u16; 2] = [1 << 15, 1 << 14];
 const HEADERS_FLAG: u16 = 1 << 13;
 
-/// The name's length, the name, the type and a 64-bit integer.
-const ENTRY_BYTES: usize = 1 + OFFSET.len() + 1 + 8;
-
 /// Sets the header `x-stream-offset` in the well-formed properties that `out` holds from `start` on.
 pub fn add_stream_offset(out: &mut BytesMut, start: usize, offset: u64) {
+    if !add_header(out, start, OFFSET, &[b"l", &offset.to_be_bytes()]) {
+        replace(out, start, offset);
+    }
+}
+
+/// Adds a header whose type and value are the concatenated `field`, unless it may be there already.
+#[inline]
+pub(super) fn add_header(out: &mut BytesMut, start: usize, name: &str, field: &[&[u8]]) -> bool {
     let flags = u16::from_be_bytes([out[start], out[start + 1]]);
     let strings = STRING_FLAGS.iter().filter(|flag| flags & **flag != 0);
     let table = strings.fold(start + 2, |at, _| at + 1 + usize::from(out[at]));
     let length = out[table..].first_chunk().filter(|_| flags & HEADERS_FLAG != 0);
     let length = length.map(|length| u32::from_be_bytes(*length) as usize);
     let entries = length.map_or(&[][..], |length| &out[table + 4..table + 4 + length]);
-    if entries.windows(OFFSET.len()).any(|window| window == OFFSET.as_bytes()) {
-        return replace(out, start, offset);
+    if entries.windows(name.len()).any(|window| window == name.as_bytes()) {
+        return false;
     }
 
     // The new entry goes first, in a table that may be new too.
-    let (added, end) = (ENTRY_BYTES + if length.is_some() { 0 } else { 4 }, out.len());
+    let entry_bytes = 1 + name.len() + field.iter().map(|part| part.len()).sum::<usize>();
+    let (added, end) = (entry_bytes + if length.is_some() { 0 } else { 4 }, out.len());
     out.resize(end + added, 0);
     out.copy_within(table..end, table + added);
     out[start..start + 2].copy_from_slice(&(flags | HEADERS_FLAG).to_be_bytes());
     let mut entry = &mut out[table..];
-    entry.put_u32((length.unwrap_or(0) + ENTRY_BYTES) as u32);
-    entry.put_u8(OFFSET.len() as u8);
-    entry.put_slice(OFFSET.as_bytes());
-    entry.put_u8(b'l');
-    entry.put_u64(offset);
+    entry.put_u32((length.unwrap_or(0) + entry_bytes) as u32);
+    entry.put_u8(name.len() as u8);
+    entry.put_slice(name.as_bytes());
+    for part in field {
+        entry.put_slice(part);
+    }
+    true
 }
 
 /// The slow way, for a message that may have the header already.

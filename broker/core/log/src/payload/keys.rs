@@ -6,7 +6,8 @@
 //! | if has_keys: count × key: u128 | payload |
 //! ```
 //!
-//! A native origin with the range of every offset stands for [`Role::Restore`].
+//! A native origin with the range of every offset stands for [`Role::Restore`]. Another origin with
+//! every offset but 0 is a link, which release 0.1.6 reads as a retrying client.
 //!
 //! A `Keys` record has one of these layouts:
 //!
@@ -18,7 +19,7 @@
 //! ```
 
 use bellwether_protocol::deduplication::{Role, Sender};
-use bellwether_protocol::ids::OffsetRange;
+use bellwether_protocol::ids::{Offset, OffsetRange};
 use bellwether_protocol::publishing_ids::PublisherName;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
@@ -28,6 +29,8 @@ use super::{
 };
 use crate::keys::{KeyRecord, KeyWindow, MessageKey, Screening};
 use crate::record::{Enqueue, RecordError, RecordKind};
+
+const OFFSETS_OF_LINK: OffsetRange = OffsetRange { first: Offset(1), ..Sender::EVERY_OFFSET };
 
 const SCREENING_FIXED_BYTES: usize = 7;
 const WINDOW_BYTES: usize = 33;
@@ -181,7 +184,13 @@ fn origin_length(origin: &Sender) -> usize {
 }
 
 fn ranges_of(origin: &Sender) -> &[OffsetRange] {
-    if origin.role == Role::Restore { &[Sender::EVERY_OFFSET] } else { &origin.held }
+    if origin.role == Role::Restore {
+        &[Sender::EVERY_OFFSET]
+    } else if origin.is_link_from_elsewhere {
+        &[OFFSETS_OF_LINK]
+    } else {
+        &origin.held
+    }
 }
 
 fn put_origin(origin: &Sender, out: &mut BytesMut) {
@@ -208,6 +217,9 @@ fn take_origin(payload: &mut PayloadReader) -> Result<Sender, RecordError> {
         PayloadReader { kind: payload.kind, rest: payload.rest.split_to(length) }.ranges()?;
     if role == Role::NativeClient && held == [Sender::EVERY_OFFSET] {
         return Ok(Sender { role: Role::Restore, user, ..Sender::default() });
+    }
+    if role == Role::Client && held == [OFFSETS_OF_LINK] {
+        return Ok(Sender { user, is_link_from_elsewhere: true, ..Sender::default() }.retrying());
     }
     Ok(Sender { role, user, held, ..Sender::default() })
 }
@@ -248,9 +260,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn origins_of_a_retry_and_of_a_redrive_are_read_back() {
+    fn origins_of_a_retry_a_redrive_and_a_link_are_read_back() {
         let redrive = Sender { role: Role::Restore, ..Sender::default() };
-        for origin in [Sender::default().retrying(), redrive] {
+        let link = Sender { is_link_from_elsewhere: true, ..Sender::default() }.retrying();
+        for origin in [Sender::default().retrying(), redrive, link] {
             let mut out = BytesMut::new();
             put_origin(&origin, &mut out);
             assert_eq!(out.len(), origin_length(&origin));

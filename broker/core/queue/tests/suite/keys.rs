@@ -52,6 +52,7 @@ impl Fixture {
     pub fn offers_via(&mut self, via: &Via, letters: &str) -> String {
         let Record::Enqueue(plain) = enqueue(None, 0, self.time_ms) else { unreachable!() };
         let submission = Submission {
+            queue: bellwether_protocol::ids::QueueId(Default::default()),
             settings: Some(&via.settings),
             ids: via.ids.as_ref(),
             producer: via.producer.as_ref(),

@@ -4,8 +4,11 @@
 use serde::{Deserialize, Serialize};
 
 use super::Machine;
-use crate::Answer;
 use crate::session::SessionId;
+use crate::{Answer, Sharing};
+
+/// Abandoned sessions are removed in steps of this much of their age.
+const AGE_STEP_MS: u64 = 60 * 60 * 1000;
 
 /// Selects sessions that have no connection.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -19,6 +22,9 @@ pub struct OfflineSessions {
 impl OfflineSessions {
     /// The most sessions that one command ends, so that deliveries go on between commands.
     pub const REMOVED_MAX: usize = 1_000;
+
+    /// After this long offline, a session gives way if all virtual hosts together need its space.
+    pub const ABANDONED_AFTER_MS: u64 = 7 * 24 * 60 * 60 * 1000;
 }
 
 impl Machine {
@@ -32,6 +38,37 @@ impl Machine {
     pub fn longest_offline_since_ms(&self) -> Option<u64> {
         let offline = self.state.sessions.values().filter(|it| it.connection.is_none());
         offline.map(|session| session.disconnected_ms).min()
+    }
+
+    /// Whether the log takes 7/8 of what the other logs leave. It then stops growing before its own
+    /// limits would evict anything.
+    #[must_use]
+    pub fn is_crowded_by_others(&self, sharing: &Sharing) -> bool {
+        let own = self.totals();
+        let shared = self.shared_totals(sharing);
+        let is_crowded = |used: u64, left: u64, limit: u64| left < limit && used >= left / 8 * 7;
+        is_crowded(own.bytes, shared.bytes_max, own.bytes_max)
+            || is_crowded(own.disk_bytes, shared.disk_bytes_max, own.disk_bytes_max)
+    }
+
+    /// The oldest of the abandoned sessions, if their space is needed.
+    #[must_use]
+    pub fn abandoned_sessions(&self, now_ms: u64, sharing: &Sharing) -> Option<OfflineSessions> {
+        if !self.is_crowded_by_others(sharing) {
+            return None;
+        }
+        let latest_ms = now_ms.checked_sub(OfflineSessions::ABANDONED_AFTER_MS)?;
+        let oldest_ms = self.longest_offline_since_ms().filter(|since| *since <= latest_ms)?;
+        let since_ms = latest_ms.min(oldest_ms + AGE_STEP_MS);
+        Some(OfflineSessions { filter: String::new(), since_ms })
+    }
+
+    /// The waiting messages that one command to remove these sessions would drop.
+    #[must_use]
+    pub fn count_offline_messages(&self, wanted: &OfflineSessions) -> u64 {
+        let sessions = self.offline(wanted).take(OfflineSessions::REMOVED_MAX);
+        let entries = sessions.flat_map(|id| self.state.sessions[&id].backlog.entries.iter());
+        entries.filter(|it| it.group.is_none() && !it.is_received).count() as u64
     }
 
     pub(super) fn remove_offline(&mut self, wanted: &OfflineSessions) -> Answer {

@@ -8,7 +8,7 @@ use bellwether_protocol::names::RoutingKey;
 
 use super::Machine;
 use crate::store::MessageId;
-use crate::{DelayedWill, Limits, Message, Published, Subscription};
+use crate::{ConnectionId, DelayedWill, Limits, Message, Published, Subscription};
 
 /// A session with a client id.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -58,6 +58,13 @@ pub struct Totals {
 }
 
 impl Machine {
+    /// The bytes in the backlog of the session that has this connection of this node.
+    #[must_use]
+    pub fn backlog_bytes(&self, connection: ConnectionId) -> u64 {
+        let session = self.index.by_connection.get(&(self.node, connection));
+        session.map_or(0, |id| self.state.sessions[id].backlog.bytes)
+    }
+
     /// The offset of the next record.
     #[must_use]
     pub fn offset(&self) -> u64 {

@@ -279,3 +279,28 @@ fn quota_keeps_its_bytes_and_stays_out_of_exports_and_older_rules() {
     assert_eq!(older.machine.due_quota(&beside(Load { logs: 9, ..Load::default() })), None);
     assert_eq!(older.import(&node.export()), Ok(Answer::Changed(1)));
 }
+
+#[test]
+fn oldest_abandoned_sessions_give_way_only_when_all_logs_need_their_space() {
+    const WEEK_MS: u64 = OfflineSessions::ABANDONED_AFTER_MS;
+    let crowd = beside(Load { logs: 9, memory: 99 * MIB, ..Load::default() });
+    let mut node = tenant();
+    for device in 0..20 {
+        node.sleeper(permanent(&format!("scrapped-{device}")), "news");
+    }
+    broadcast(&mut node, 1, 1);
+    node.wait_ms(WEEK_MS - 1);
+    node.sleeper(permanent("sleeping"), "news");
+    assert_eq!(node.machine.abandoned_sessions(node.now_ms, &crowd), None);
+
+    node.wait_ms(2 * WEEK_MS);
+    assert_eq!(node.machine.abandoned_sessions(node.now_ms, &beside(Load::default())), None);
+    let oldest = node.machine.abandoned_sessions(node.now_ms, &crowd).unwrap();
+    assert_eq!(node.machine.count_offline_messages(&oldest), 20);
+    assert_eq!(node.run(Command::RemoveOffline(oldest)), Answer::Changed(20));
+    assert_eq!(node.machine.abandoned_sessions(node.now_ms, &crowd), None);
+
+    node.run(Command::SetQuota(node.machine.due_quota(&crowd).unwrap()));
+    broadcast(&mut node, 1, 1);
+    assert_eq!(node.resume(permanent("sleeping")), ["news"]);
+}

@@ -140,6 +140,8 @@ impl Channel {
             Method::LinkInspect { queue } => self.inspect_queue(queue, cx),
             Method::LinkSource { is_redrive } => {
                 cx.outbound.set_link_source(*is_redrive);
+                let limits = &cx.client.service.metrics.limits;
+                cx.link_overshoot = is_redrive.then(|| limits.overshoot_of_links(&cx.client.host));
                 Ok(())
             }
             Method::LinkResume => self.selected_link().map(|link| link.resume()),

@@ -153,6 +153,9 @@ impl Channel {
     pub fn receive(&mut self, frame: Frame, cx: &mut Context) -> Result<(), Failure> {
         self.close_requested |= self.state == State::Open
             && matches!(&frame, Frame::Method { payload, .. } if payload.starts_with(&CLOSE_PREFIX));
+        if self.state == State::Open {
+            self.note_arrival(&frame, cx);
+        }
         if !self.is_idle() {
             self.backlog.push_back(detach(frame, cx));
             return Ok(());
@@ -357,6 +360,7 @@ impl Channel {
 
     /// Requeues what the channel holds, and then sends `last`.
     fn close(&mut self, state: State, last: Method, cx: &mut Context) {
+        self.incoming.release_acks();
         let release = self.release(cx);
         let id = cx.new_channel_id(self.id.number);
         *self = Channel { state, backlog: std::mem::take(&mut self.backlog), ..Channel::new(id) };

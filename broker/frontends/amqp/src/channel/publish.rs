@@ -1,15 +1,17 @@
 //! `basic.publish`: assembles a message from its frames, checks and routes it, and returns it if it
 //! is mandatory and unroutable.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bellwether_admission::{MessageOutline, MessagePermit};
 use bellwether_amqp::message::{self, Imported};
 use bellwether_amqp::{ContentHeader, Exception, Frame, Method, ReplyCode, encode_content};
+use bellwether_cluster::relay::AwaitedPublish;
 use bellwether_cluster::stats::TARGETS_MAX;
 use bellwether_protocol::ids::QueueId;
-use bellwether_shard::telemetry::memory::{Pool, Upload};
+use bellwether_shard::telemetry::memory::{Pool, SPARE_ENTRIES_MAX, Upload};
 use bytes::Bytes;
 
 use super::Channel;
@@ -42,6 +44,8 @@ pub(super) struct Incoming {
     /// The properties of the latest message. Most producers send the same ones every time.
     properties: Option<Arc<Properties>>,
     waiting: Option<WaitingBody>,
+    /// One for each publish that has arrived and is not routed yet, oldest first.
+    awaited: VecDeque<Option<AwaitedPublish>>,
 }
 
 /// A body that waits for memory.
@@ -104,6 +108,11 @@ impl Publish {
 }
 
 impl Incoming {
+    /// The client is told that its channel is closed, so the other channels' acks may go on.
+    pub fn release_acks(&mut self) {
+        self.awaited.drain(..).flatten().for_each(AwaitedPublish::finish);
+    }
+
     pub fn deadline(&self) -> Option<Instant> {
         match &self.expected {
             Expected::More(partial) => Some(partial.overdraft_check_at.unwrap_or(partial.deadline)),
@@ -151,6 +160,31 @@ impl Channel {
         }
     }
 
+    /// Keeps the acks of other channels behind a publish, however long it waits on this one.
+    #[inline]
+    pub(super) fn note_arrival(&mut self, frame: &Frame, cx: &Context) {
+        if !is_publish(frame) {
+            return;
+        }
+        let is_awaited = self.is_silent(false) && !self.may_have_waiting_acks();
+        if is_awaited {
+            self.consumers.send_settles();
+        }
+        let awaited = if is_awaited { cx.client.inbox_budget.await_publish() } else { None };
+        self.incoming.awaited.push_back(awaited);
+    }
+
+    /// The acks in this channel's backlog must not wait for a publish that is behind them.
+    fn may_have_waiting_acks(&self) -> bool {
+        !self.is_idle() && self.consumed_queues().next().is_some()
+    }
+
+    /// Whether `frame` begins a publish that the acks of other channels could not be kept behind.
+    #[inline]
+    pub(crate) fn could_be_overtaken(&self, frame: &Frame) -> bool {
+        self.may_have_waiting_acks() && is_publish(frame) && self.is_silent(false)
+    }
+
     /// Passes on the collected settles, if a publish on another channel may be judged by them.
     pub(crate) fn share_settles(&mut self, cx: &Context) {
         self.consumers.send_deduplicated_settles(&cx.client.service.catalog);
@@ -161,7 +195,9 @@ impl Channel {
         let frame = |payload| Frame::Method { channel: 0, payload };
         cx.blocked_by_memory = cx.client.admission.must_wait_for_memory(|| cx.has_partial_body());
         // Reading pauses at the credit, but one read can fan out to far more than that.
-        if cx.blocked_by_memory || cx.outbound.bytes() > 2 * cx.limits().producer_credit_bytes {
+        let is_over_credit = cx.outbound.bytes() > 2 * cx.limits().producer_credit_bytes;
+        cx.awaits_route_lease = !cx.client.service.catalog.route_lease().is_valid(cx.now);
+        if cx.blocked_by_memory || is_over_credit || cx.awaits_route_lease {
             self.retry_after(frame(payload), cx, check_memory_later());
             return Ok(());
         }
@@ -184,6 +220,20 @@ impl Channel {
             }
         }
         Ok(())
+    }
+
+    /// Whether `frame` begins a publish that must wait for `max-bytes`.
+    #[inline]
+    pub(crate) fn must_wait_for_room(&self, frame: &Frame, cx: &Context) -> bool {
+        cx.client.service.metrics.limits.has_full_host()
+            && is_publish(frame)
+            && self.waits_at_limit(cx)
+            && cx.client.must_wait_for_room(cx.overshoot())
+    }
+
+    /// A shovel within the virtual host waits here too, where it can go on as it makes room.
+    fn waits_at_limit(&self, cx: &Context) -> bool {
+        self.is_silent(false) || cx.link_overshoot.is_some()
     }
 
     /// Whether the client would not learn that a publish was refused.
@@ -345,6 +395,12 @@ impl Channel {
             Some(transaction) => transaction.add_publish(publish, body, cx)?,
             None => self.publish(&publish, body, &Settling::default(), cx),
         }
+        if let Some(unused) = self.incoming.awaited.pop_front().flatten() {
+            unused.finish();
+        }
+        if self.incoming.awaited.is_empty() {
+            self.incoming.awaited.shrink_to(SPARE_ENTRIES_MAX);
+        }
         Ok(())
     }
 
@@ -382,16 +438,24 @@ impl Channel {
         if cx.new_targets.last() != route.queues.last() && cx.new_targets.len() < TARGETS_MAX {
             cx.new_targets.extend(route.queues.iter().take(TARGETS_MAX));
         }
+        if publish.is_deduplicated() {
+            self.consumers.send_settles();
+        }
+        let marked = cx.client.inbox_budget.recall_marks(headers.as_deref());
         let message = Message {
-            headers: headers.as_deref(),
+            headers: marked.as_deref().or(headers.as_deref()),
             properties: *properties,
             body,
             permit: publish.permit,
         };
-        if publish.is_deduplicated() {
+        let current = cx.client.with_deliveries(route, message.headers, settling);
+        let waits = self.waits_at_limit(cx);
+        cx.outbound.set_terms(cx.client.admit_bytes(cx.overshoot(), waits, route, &message));
+        let is_silent = self.is_silent(false);
+        if is_silent {
+            // Earlier acks must not wait for this message.
             self.consumers.send_settles();
         }
-        let current = cx.client.with_deliveries(route, message.headers, settling);
         cx.outbound.publish_addressed(
             cx.now,
             (self.id, tag),
@@ -400,6 +464,13 @@ impl Channel {
             stamp,
             address.as_ref(),
         );
+        if is_silent {
+            cx.outbound.hold(route, &cx.holder);
+            let begun = self.incoming.awaited.front_mut().and_then(Option::take);
+            if let Some(awaited) = cx.client.await_publish(route, begun) {
+                cx.outbound.finish_with_last(route, awaited);
+            }
+        }
     }
 
     /// The return precedes the confirm, as clients expect.
@@ -439,6 +510,11 @@ impl Channel {
         let tags = tag.map(|tag| tag..tag + 1).into_iter().collect();
         self.finish(&Receipt { channel: self.id, messages: 1, tags }, stored);
     }
+}
+
+#[inline]
+fn is_publish(frame: &Frame) -> bool {
+    matches!(frame, Frame::Method { payload, .. } if payload.starts_with(&PUBLISH_PREFIX))
 }
 
 fn may_overdraw(cx: &Context) -> bool {

@@ -14,7 +14,7 @@ use bellwether_shard::names::ephemeral;
 use bellwether_shard::telemetry::memory::free_if_large;
 use bytes::Bytes;
 
-use bellwether_frontends_common::errors::{self, exception, not_found, refused};
+use bellwether_frontends_common::errors::{self, exception, not_found, precondition, refused};
 use bellwether_frontends_common::outbound::Route;
 use bellwether_frontends_common::topology::Client;
 
@@ -211,6 +211,14 @@ impl Address {
             ErrorCode::NoSuchExchange => not_found("exchange", exchange.as_str(), &client.host),
             _ => exception(error),
         })?;
+        let routes_later = |queue: &QueueId| {
+            let definition = client.service.catalog.effective_queue(*queue);
+            definition
+                .is_some_and(|it| it.behavior.is_delay_queue && !it.behavior.is_exchange_cache)
+        };
+        if message.has_blind_keys && targets.queues.iter().any(routes_later) {
+            return Err(precondition("a delayed message cannot be routed by BCC keys; use CC"));
+        }
         Ok(route(client, self.route.permit, exchange.clone(), routing_key.clone(), targets))
     }
 }

@@ -13,6 +13,7 @@ use bellwether_protocol::error::ErrorBody;
 use bellwether_protocol::ids::QueueId;
 use bellwether_shard::shard::input::PublishOrigin;
 use bellwether_shard::telemetry::memory::Uploader;
+use bellwether_shard::telemetry::overshoot::Overshoot;
 use bytes::BytesMut;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
@@ -21,7 +22,7 @@ use tokio::sync::Notify;
 use crate::channel::{Completion, Routes};
 use bellwether_frontends_common::Published;
 use bellwether_frontends_common::errors::refused;
-use bellwether_frontends_common::outbound::{ChannelId, Outbound};
+use bellwether_frontends_common::outbound::{ChannelId, Holder, Outbound};
 use bellwether_frontends_common::topology::Client;
 use bellwether_frontends_common::upkeep::{Health, OutputMemory, Unwritten};
 
@@ -61,6 +62,12 @@ pub(crate) struct Context {
     pub consumer_index: Option<ConnectionConsumers>,
     /// A publish is waiting for the memory alarm to clear.
     pub blocked_by_memory: bool,
+    /// A publish waits because this broker may lack the latest bindings.
+    pub awaits_route_lease: bool,
+    /// Keeps the publishes without confirms waiting at a cap.
+    pub holder: Arc<Holder>,
+    /// Set for the target of a shovel within the virtual host.
+    pub link_overshoot: Option<Arc<Overshoot>>,
     /// Each body that is partly received holds a reference.
     pub partial_bodies: Arc<()>,
     /// So does each body that has waited long for memory.
@@ -75,6 +82,10 @@ pub(crate) struct Context {
 }
 
 impl Context {
+    pub fn overshoot(&self) -> &Overshoot {
+        self.link_overshoot.as_ref().unwrap_or(&self.client.inbox_budget.overshoot)
+    }
+
     pub fn limits(&self) -> &Limits {
         &self.config.limits
     }

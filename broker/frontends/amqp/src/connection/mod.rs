@@ -42,6 +42,7 @@ use super::channel::{Channel, Routes};
 use super::failure::Failure;
 use super::listener::{Opened, Sessions};
 use bellwether_frontends_common::errors::refused;
+use bellwether_frontends_common::outbound::Holder;
 use bellwether_frontends_common::socket::{Socket, Transfer};
 use bellwether_frontends_common::topology::Client;
 use bellwether_frontends_common::upkeep::{
@@ -58,6 +59,8 @@ const UNREAD_BYTES_MAX: usize = 4 * 1024 * 1024;
 const UNREAD_BYTES_LOW_MEMORY: usize = 64 * 1024;
 /// Consecutive reads before publishes are dispatched. More input makes larger batches.
 const READS_MAX: usize = 8;
+/// How often a waiting publish is tried again.
+const ROOM_CHECK_INTERVAL: Duration = Duration::from_millis(100);
 
 /// One client connection.
 pub(super) struct Connection {
@@ -84,6 +87,10 @@ pub(super) struct Connection {
     /// The secret of a `connection.update-secret` that has not been checked yet.
     new_secret: Option<Bytes>,
     is_blocked: bool,
+    /// No frame behind this publish is handled, so that no ack overtakes it.
+    waiting_publish: Option<Frame>,
+    /// It waits for `max-bytes`, and not only for its channel.
+    waits_for_room: bool,
     /// The first failure after the connection began to close.
     late_failure: Option<Failure>,
     /// This connection's share of the broker's unconfirmed bytes.
@@ -156,6 +163,9 @@ impl Connection {
             meters: Default::default(),
             consumer_index: None,
             blocked_by_memory: false,
+            awaits_route_lease: false,
+            holder: Arc::new(Holder::AtCaps),
+            link_overshoot: None,
             partial_bodies: Arc::default(),
             waiting_bodies: Arc::default(),
             uploader,
@@ -188,6 +198,8 @@ impl Connection {
             ),
             new_secret: None,
             is_blocked: false,
+            waiting_publish: None,
+            waits_for_room: false,
             late_failure: None,
             counted_bytes: 0,
             blocked_link_memory: MemoryCharge::new(&service.metrics, Pool::Links, 0),
@@ -198,6 +210,7 @@ impl Connection {
 
     /// Serves the client until the connection has closed.
     pub async fn run(mut self: Box<Self>) {
+        self.cx.client.inbox_budget.overshoot.grant_first_publishes();
         let closing = self.cx.client.service.closing();
         let ending = loop {
             if let Err(ending) = self.step(&closing).await {
@@ -217,6 +230,10 @@ impl Connection {
             Box::pin(self.apply_user_changes()).await?;
             return self.handle_input();
         }
+        if self.waiting_publish.is_some() {
+            self.handle_input()?;
+            self.check_departure()?;
+        }
         self.advance()?;
         self.check_evicted()?;
         let reads = self.may_read();
@@ -232,10 +249,24 @@ impl Connection {
         }
     }
 
+    fn check_departure(&mut self) -> Result<(), Ending> {
+        if !self.waits_for_room || self.lacks_input_memory() {
+            return Ok(());
+        }
+        let must_end = match self.cx.link_overshoot {
+            // A link sends again whatever was not confirmed.
+            Some(_) => self.socket.read_ahead_to_end(),
+            None => self.cx.client.check_departure(&mut self.socket),
+        };
+        self.account_input();
+        if must_end { Err(Ending::Disconnected) } else { Ok(()) }
+    }
+
     /// Waits for the next event and handles it.
     async fn wait(&mut self, reads: bool) -> Result<(), Ending> {
         let timers = self.timed.values().copied().chain(self.cx.outbound.wake_at());
-        let wake_at = timers.fold(self.cx.health.next_check(), Instant::min);
+        let check_at = self.waiting_publish.as_ref().map(|_| self.cx.now + ROOM_CHECK_INTERVAL);
+        let wake_at = timers.chain(check_at).fold(self.cx.health.next_check(), Instant::min);
         let socket = &mut self.socket;
         let cx = &mut self.cx;
         let is_flooded = self.flood.is_paused();
@@ -292,6 +323,7 @@ impl Connection {
             let mut task = std::task::Context::from_waker(std::task::Waker::noop());
             let Poll::Ready(next) = self.socket.poll_read(&mut task) else { break };
             transfer = next;
+            self.cx.now = Instant::now();
         }
         Ok(())
     }
@@ -311,6 +343,8 @@ impl Connection {
             && !self.lacks_input_memory()
             && self.has_room_for_replies()
             && self.full.is_empty()
+            && self.waiting_publish.is_none()
+            && !self.cx.outbound.is_capped()
             && !self.flood.is_paused()
             && !self.has_too_many_publishes()
     }
@@ -331,7 +365,7 @@ impl Connection {
         let frame_max = self.input_frame_max();
         // What follows a new secret is handled with the new rights.
         while self.new_secret.is_none()
-            && let Some(frame) = decode_frame(&mut self.socket.input, frame_max)?
+            && let Some(frame) = self.next_frame(frame_max)?
         {
             let number = match frame {
                 Frame::Heartbeat => continue,
@@ -350,7 +384,13 @@ impl Connection {
                 self.touch(number)?;
                 last_number = number;
             }
+            let has_other_channels = self.channels.len() > 1;
             if let Some(channel) = self.channels.get_mut(&number) {
+                self.waits_for_room = channel.must_wait_for_room(&frame, &self.cx);
+                if self.waits_for_room || has_other_channels && channel.could_be_overtaken(&frame) {
+                    self.waiting_publish = Some(frame);
+                    break;
+                }
                 let is_method = matches!(frame, Frame::Method { .. });
                 let output_before = self.cx.output.len();
                 channel.receive(frame, &mut self.cx)?;
@@ -364,6 +404,14 @@ impl Connection {
             self.socket.shrink();
         }
         Ok(())
+    }
+
+    #[inline]
+    fn next_frame(&mut self, frame_max: usize) -> Result<Option<Frame>, Exception> {
+        match self.waiting_publish.is_some() {
+            true => Ok(self.waiting_publish.take()),
+            false => decode_frame(&mut self.socket.input, frame_max),
+        }
     }
 
     fn share_settles(&mut self, number: u16) {

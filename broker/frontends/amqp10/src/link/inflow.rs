@@ -18,7 +18,7 @@ const WAITING_OVERHEAD_BYTES: usize = 128;
 pub(super) struct Inflow {
     pub credit: Credit,
     handle: u32,
-    is_settled: bool,
+    pub is_settled: bool,
     partial: Option<Partial>,
 }
 

@@ -145,6 +145,11 @@ impl Link {
         matches!(&self.state, State::Publisher(publisher) if !publisher.inflow.has_partial())
     }
 
+    /// Whether the client has said that it settles all its messages itself.
+    pub fn sends_settled(&self) -> bool {
+        matches!(&self.state, State::Publisher(publisher) if publisher.inflow.is_settled)
+    }
+
     pub fn handle_flow(&mut self, flow: &Flow, channel: &mut Channel, cx: &mut Context) {
         match &mut self.state {
             State::Attaching(attaching) => attaching.keep_flow(flow),

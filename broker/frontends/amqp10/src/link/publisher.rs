@@ -14,6 +14,7 @@ use bellwether_amqp10::condition::{
 };
 use bellwether_amqp10::message::Imported;
 use bellwether_amqp10::{DeliveryState, Error, Map, Transfer, Value};
+use bellwether_cluster::relay::AwaitedPublish;
 use bellwether_protocol::client::Overflow;
 use bellwether_protocol::error::{ErrorBody, ErrorCode, Outcome};
 use bytes::Bytes;
@@ -26,7 +27,7 @@ use crate::linger::Unfinished;
 use bellwether_frontends_common::errors::{exception, refused};
 use bellwether_frontends_common::outbound::{Message, Route};
 use bellwether_frontends_common::topology::Client;
-use bellwether_frontends_common::{Answered, Connection, Ticket};
+use bellwether_frontends_common::{Answered, AtLimit, Connection, Ticket};
 
 type Found = Result<Arc<Route>, Exception>;
 
@@ -38,6 +39,8 @@ pub(crate) struct Publisher {
     /// The route of the first waiting message. The others wait to keep their order (G5).
     lookup: Option<Lookup>,
     waiting: VecDeque<Waiting>,
+    /// Keeps later acks behind the waiting messages that the client has settled.
+    awaited: Option<AwaitedPublish>,
     /// The messages that are on their way to their queues.
     unconfirmed: u64,
     /// Why the link detaches once the earlier messages have their outcomes.
@@ -52,6 +55,7 @@ impl Publisher {
             target,
             lookup: None,
             waiting: VecDeque::new(),
+            awaited: None,
             unconfirmed: 0,
             failure: None,
         }
@@ -91,6 +95,7 @@ impl Publisher {
         match self.inflow.receive(transfer, payload, cx) {
             Ok(None) => {}
             Ok(Some(arrived)) if !self.waiting.is_empty() => {
+                self.hold_acks_for(&arrived, cx);
                 self.waiting.push_back(Waiting::new(&arrived, cx))
             }
             Ok(Some(arrived)) => self.publish_or_reject(&arrived, None, channel, cx),
@@ -151,6 +156,9 @@ impl Publisher {
             }
             let Some(next) = self.waiting.pop_front() else {
                 self.waiting.shrink_to_fit();
+                if let Some(awaited) = self.awaited.take() {
+                    awaited.finish();
+                }
                 return Poll::Ready(());
             };
             self.publish_or_reject(&next.into_arrived(), found, channel, cx);
@@ -203,6 +211,7 @@ impl Publisher {
             Routed::Now(route) => route,
             Routed::Later(lookup) => {
                 self.lookup = Some(lookup);
+                self.hold_acks_for(arrived, cx);
                 self.waiting.push_front(Waiting::new(arrived, cx));
                 return Ok(());
             }
@@ -227,11 +236,21 @@ impl Publisher {
         let message =
             Message { headers: headers.as_deref(), properties: *properties, body, permit };
         let ticket = Ticket { link: self.id.0, delivery: arrived.delivery };
-        let bytes = cx.connection.publish_unordered(&route, &message, ticket, address.as_ref());
+        let is_told = arrived.delivery.is_some();
+        cx.connection.set_at_limit(if is_told { AtLimit::Refuse } else { AtLimit::Wait });
+        let awaited = self.awaited.as_ref().filter(|_| !is_told).map(AwaitedPublish::share);
+        let bytes =
+            cx.connection.publish_unordered(&route, &message, ticket, address.as_ref(), awaited);
         cx.alarm.count_publish(bytes, &cx.connection);
         self.inflow.credit.charge(bytes);
         self.unconfirmed += 1;
         Ok(())
+    }
+
+    fn hold_acks_for(&mut self, arrived: &Arrived, cx: &Context) {
+        if arrived.delivery.is_none() && self.awaited.is_none() {
+            self.awaited = cx.connection.client.inbox_budget.await_publish();
+        }
     }
 
     fn fail(&mut self, error: Error) {

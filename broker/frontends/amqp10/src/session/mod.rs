@@ -53,10 +53,10 @@ impl Session {
             Performative::Begin(_) => {
                 self.leaving.is_some() && self.unfinished() == Unfinished::Transfers
             }
-            Performative::Transfer(transfer, _) => {
-                link(transfer.handle).is_some_and(Link::awaits_new_message)
-                    && !cx.alarm.admits(transfer, &mut cx.connection)
-            }
+            Performative::Transfer(transfer, _) => link(transfer.handle).is_some_and(|link| {
+                link.awaits_new_message()
+                    && !cx.alarm.admits(transfer, link.sends_settled(), &mut cx.connection)
+            }),
             Performative::Open(_)
             | Performative::Detach(_)
             | Performative::End(_)

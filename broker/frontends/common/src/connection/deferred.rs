@@ -12,8 +12,8 @@ use bellwether_protocol::ids::QueueId;
 use bellwether_protocol::message::Properties;
 use bellwether_shard::telemetry::memory::{MemoryCharge, Pool};
 
-use super::Connection;
-use crate::outbound::{Message, Route};
+use super::{AtLimit, Connection};
+use crate::outbound::{Message, Route, Terms};
 use crate::publisher::{Extras, Publisher, Sender, TRACKING_BYTES};
 
 /// The messages that wait for each deferred queue, oldest first.
@@ -24,6 +24,7 @@ struct Waiting {
     /// Its number in the window.
     number: u64,
     has_tag: bool,
+    terms: Terms,
     route: Arc<Route>,
     headers: Option<Vec<u8>>,
     properties: Properties,
@@ -54,7 +55,7 @@ impl Connection {
             };
             let sender = Sender::Part(Arc::clone(&self.inbox), part.number);
             let holder = self.publishing.holder.as_ref().filter(|_| part.has_tag);
-            let extras = Extras { holder, ..Extras::default() };
+            let extras = Extras { holder, terms: part.terms, ..Extras::default() };
             let publisher = Publisher::of(&self.client.service, &self.client.host);
             publisher.publish(Instant::now(), sender, &route, &message, extras);
         }
@@ -82,9 +83,11 @@ impl Connection {
         }
         let bytes = (message.headers.unwrap_or_default().len() + message.body.len()) as u64;
         let metrics = &self.client.service.metrics;
+        let waits = self.publishing.at_limit == AtLimit::Wait;
         let waiting = Arc::new(Waiting {
             number,
             has_tag,
+            terms: Terms { waits, delays_acks: false, may_overshoot: waits },
             route: Arc::clone(route),
             headers: message.headers.map(Vec::from),
             properties: message.properties,

@@ -24,7 +24,7 @@ use bellwether_protocol::client::stats::{ClientKind, ConnectionStats};
 use bellwether_protocol::error::ErrorCode;
 use bellwether_shard::publish::RETRY_TIMEOUT;
 use bytes::BytesMut;
-pub use publishing::Confirm;
+pub use publishing::{AtLimit, Confirm};
 use tokio::sync::oneshot;
 use tokio::time::Sleep;
 use tokio_util::sync::WaitForCancellationFutureOwned;

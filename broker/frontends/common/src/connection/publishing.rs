@@ -4,19 +4,21 @@ use std::sync::Arc;
 
 use bellwether_admission::{AddressPermit, MessageOutline, MessagePermit};
 use bellwether_amqp::Exception;
+use bellwether_cluster::relay::AwaitedPublish;
 use bellwether_cluster::stats::ListedConnection;
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::names::{ExchangeName, NAME_BYTES_MAX, RoutingKey};
 use bellwether_routing::Route::{ByHeaders, To};
 use bellwether_shard::names::ephemeral;
+use bellwether_shard::telemetry::memory::Pool;
 use bellwether_topics::Address;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 
-use super::Connection;
 use super::deferred::Deferred;
 use super::unordered::{Answered, Ticket, Unordered};
 use super::window::Window;
+use super::{Connection, Ending};
 use crate::errors::{exception, not_found, refused};
 use crate::outbound::{Holder, Message, Route};
 use crate::publisher::{Extras, Publisher, Sender, TRACKING_BYTES};
@@ -30,8 +32,21 @@ pub struct Confirm {
     pub refusal: Option<ErrorBody>,
 }
 
+/// What becomes of a publish at a limit of its tenant.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum AtLimit {
+    #[default]
+    Refuse,
+    /// Its sender cannot be told of a refusal.
+    Wait,
+}
+
 #[derive(Default)]
 pub(super) struct Publishing {
+    /// For the next publishes.
+    pub at_limit: AtLimit,
+    waits_for_room: bool,
+    holder_at_caps: Option<Arc<Holder>>,
     publisher: Option<Arc<Publisher>>,
     pub window: Window,
     /// A protocol uses either this or the window.
@@ -43,7 +58,7 @@ pub(super) struct Publishing {
     pub holder: Option<Arc<Holder>>,
     /// The latest permitted route, and the version of the topology that it holds for.
     pub last_route: Option<(u64, Arc<Route>)>,
-    /// A publish is waiting for the budget or for memory.
+    /// A publish is waiting for the budget, for memory or for the route lease.
     pub is_blocked: bool,
     settling: Settling,
 }
@@ -56,11 +71,16 @@ impl Connection {
         let metrics = &service.metrics;
         let waits_for_memory =
             self.client.admission.must_wait_for_memory(|| self.buffers.large.bytes() > 0);
+        let overshoot = &self.client.inbox_budget.overshoot;
+        self.publishing.waits_for_room =
+            self.publishing.at_limit == AtLimit::Wait && self.client.must_wait_for_room(overshoot);
         let own_bytes = self.publishing.window.bytes()
             + self.publishing.unordered.budget_bytes()
             + self.publishing.own_publisher_bytes;
-        let is_blocked =
-            waits_for_memory || service.has_too_many_publishes(own_bytes, &self.config.limits);
+        let is_blocked = waits_for_memory
+            || self.publishing.waits_for_room
+            || !service.catalog.route_lease().is_valid(self.now)
+            || service.has_too_many_publishes(own_bytes, &self.config.limits);
         let was_blocked = std::mem::replace(&mut self.publishing.is_blocked, is_blocked);
         match (was_blocked, is_blocked) {
             (false, true) => metrics.producers_withheld.add(1),
@@ -68,6 +88,25 @@ impl Connection {
             (false, false) | (true, true) => {}
         }
         !is_blocked
+    }
+
+    /// Applies to [`Connection::may_publish`] and to the next publishes.
+    pub fn set_at_limit(&mut self, at_limit: AtLimit) {
+        self.publishing.at_limit = at_limit;
+    }
+
+    /// Whether [`Connection::may_publish`] has held back a publish for another reason than memory.
+    pub fn waits_for_room_or_routes(&self) -> bool {
+        self.publishing.waits_for_room
+            || !self.client.service.catalog.route_lease().is_valid(self.now)
+    }
+
+    /// For a protocol that reads nothing while a publish waits: see [`Client::check_departure`].
+    pub fn check_departure(&mut self) -> Result<(), Ending> {
+        let must_end = self.publishing.waits_for_room
+            && !self.client.service.metrics.memory.is_full(Pool::Connections)
+            && self.client.check_departure(&mut self.socket);
+        if must_end { Err(Ending::Disconnected) } else { Ok(()) }
     }
 
     pub(crate) fn set_own_publisher_bytes(&mut self, bytes: u64) {
@@ -146,7 +185,7 @@ impl Connection {
 
     /// Makes the publishes with a tag wait while a queue is full or has stopped, or ends that wait.
     pub fn hold_refused_publishes(&mut self, holds: bool) {
-        self.publishing.holder = holds.then(|| Arc::new(Holder));
+        self.publishing.holder = holds.then(|| Arc::new(Holder::AtAnyRefusal));
     }
 
     /// Like [`Connection::publish`]. The caller has checked the permissions for `address`.
@@ -162,7 +201,7 @@ impl Connection {
         let number = self.publishing.window.push(tag, route, bytes + tracking);
         let undeferred = self.defer_parts(number, route, message, tag.is_some());
         let holder = self.publishing.holder.clone().filter(|_| tag.is_some());
-        let extras = Extras { address, holder: holder.as_ref(), mandatory: false };
+        let extras = Extras { address, holder: holder.as_ref(), ..Extras::default() };
         self.pass_to_publisher(number, undeferred.as_ref().unwrap_or(route), message, extras);
         self.count_publish(route);
     }
@@ -175,10 +214,12 @@ impl Connection {
         message: &Message<'_>,
         ticket: Ticket,
         address: Option<&Address>,
+        awaited: Option<AwaitedPublish>,
     ) -> u64 {
         let size = message.bytes() + address.map_or(0, Address::bytes) as u64;
         let bytes = size + TRACKING_BYTES * route.queues.len().max(1) as u64;
-        let extras = Extras { address, holder: None, mandatory: ticket.delivery.is_some() };
+        let extras =
+            Extras { address, mandatory: ticket.delivery.is_some(), awaited, ..Extras::default() };
         let number = self.publishing.unordered.push(ticket, route, bytes);
         self.pass_to_publisher(number, route, message, extras);
         self.count_publish(route);
@@ -198,10 +239,21 @@ impl Connection {
         message: &Message<'_>,
         extras: Extras<'_>,
     ) {
+        let marked = self.client.inbox_budget.recall_marks(message.headers);
+        let message = &Message { headers: marked.as_deref().or(message.headers), ..*message };
         let current =
             self.client.with_deliveries(route, message.headers, &self.publishing.settling);
         let route = current.as_ref().unwrap_or(route);
-        let Client { service, host, .. } = &self.client;
+        let Client { service, host, inbox_budget, .. } = &self.client;
+        let waits = self.publishing.at_limit == AtLimit::Wait;
+        let terms = self.client.admit_bytes(&inbox_budget.overshoot, waits, route, message);
+        let mut extras = Extras { terms, ..extras };
+        if waits {
+            let at_caps =
+                self.publishing.holder_at_caps.get_or_insert_with(|| Arc::new(Holder::AtCaps));
+            extras.holder = extras.holder.or(Some(at_caps));
+            extras.awaited = self.client.await_publish(route, extras.awaited);
+        }
         let publisher =
             self.publishing.publisher.get_or_insert_with(|| Publisher::of(service, host));
         let sender = Sender::Connection(Arc::clone(&self.inbox), number);

@@ -7,7 +7,9 @@ use std::time::Instant;
 
 use bellwether_admission::AddressPermit;
 use bellwether_cluster::metadata::KeyCheck;
+use bellwether_cluster::relay::AwaitedPublish;
 use bellwether_protocol::deduplication::Sender;
+use bellwether_protocol::error::ErrorCode;
 use bellwether_protocol::ids::{QueueId, Seq};
 use bellwether_protocol::message::{
     HEADERS_BYTES_MAX, KEYED_BYTES_MAX, MessageBlock, MessageBlockBuilder,
@@ -17,7 +19,7 @@ use bellwether_protocol::publishing_ids::PublishingIds;
 use bellwether_protocol::topic_log::is_topic_log_id;
 use bellwether_shard::publish::RunLimit;
 
-use super::{Holder, Stamp};
+use super::{Holder, Stamp, Terms};
 
 /// A batch is sealed at this size. Larger records must be read whole for any one message.
 const BATCH_BYTES_MAX: u64 = 128 * 1024;
@@ -94,10 +96,12 @@ pub(super) struct Open {
     pub holders: Vec<Weak<Holder>>,
     pub wrapped: Option<(ExchangeName, MessageBlock)>,
     pub ids: Option<PublishingIds>,
+    pub terms: Terms,
+    pub awaited: Vec<AwaitedPublish>,
 }
 
 impl Open {
-    pub fn new(channel: ChannelId, route: Arc<Route>) -> Open {
+    pub fn new(channel: ChannelId, route: Arc<Route>, terms: Terms) -> Open {
         let receipt = Receipt { channel, messages: 0, tags: Vec::new() };
         Open {
             route,
@@ -107,6 +111,8 @@ impl Open {
             holders: Vec::new(),
             wrapped: None,
             ids: None,
+            terms,
+            awaited: Vec::new(),
         }
     }
 
@@ -150,11 +156,12 @@ pub(super) struct Sealed {
     /// The exchange and the message that a topic log gets instead.
     pub wrapped: Option<(ExchangeName, MessageBlock)>,
     pub ids: Option<Arc<PublishingIds>>,
+    pub terms: Terms,
 }
 
 impl Sealed {
-    pub fn is_held(&self) -> bool {
-        self.holders.iter().any(|holder| holder.strong_count() > 0)
+    pub fn is_held(&self, refusal: ErrorCode) -> bool {
+        self.holders.iter().filter_map(Weak::upgrade).any(|holder| holder.waits_at(refusal))
     }
 
     pub fn contents_for(&self, queue: QueueId) -> (&ExchangeName, &MessageBlock) {

@@ -1,6 +1,7 @@
 //! Held publishes. MQTT 3 cannot report a refusal, and its clients resend a message to all its
 //! queues and subscribers. Their batches therefore stay in the lane of a queue that is full or has
 //! stopped, and only that queue is retried. The lane's other batches are refused as usual.
+//! Publishes without confirms are held in the same way, but only at an operator's cap.
 //!
 //! *Invariant:* a batch is held only while one of its publishers is connected, so the connections'
 //! budgets bound the held bytes.
@@ -14,7 +15,20 @@ use bellwether_protocol::ids::QueueId;
 use super::{Leaders, Outbound, Route};
 
 /// A publisher's messages are held until it drops this.
-pub struct Holder;
+pub enum Holder {
+    AtAnyRefusal,
+    /// A queue's own `reject-publish` drops them, as in RabbitMQ.
+    AtCaps,
+}
+
+impl Holder {
+    pub(super) fn waits_at(&self, refusal: ErrorCode) -> bool {
+        match self {
+            Holder::AtAnyRefusal => true,
+            Holder::AtCaps => refusal == ErrorCode::LimitReached,
+        }
+    }
+}
 
 impl Outbound {
     /// Holds the message that was just published on `route`.
@@ -35,7 +49,7 @@ impl Outbound {
         leaders: &impl Leaders,
     ) {
         let Some(lane) = self.lanes.get_mut(&queue) else { return };
-        for batch in lane.take_unheld() {
+        for batch in lane.take_unheld(error.code) {
             if error.code == ErrorCode::QueueFull {
                 self.dead_letter(now, (queue, &batch), leaders);
             }

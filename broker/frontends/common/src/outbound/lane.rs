@@ -9,6 +9,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Instant;
 
+use bellwether_protocol::error::ErrorCode;
 use bellwether_protocol::ids::Seq;
 use bellwether_shard::publish::{LeaderTerm, RETRY_BACKOFF_MAX, RETRY_BACKOFF_MIN};
 use bellwether_shard::retry_floors::Hold;
@@ -130,16 +131,16 @@ impl Lane {
         self.failures = self.failures.saturating_add(1);
     }
 
-    pub fn has_held(&self) -> bool {
-        self.batches.iter().any(|entry| entry.batch.is_held())
+    pub fn has_held(&self, refusal: ErrorCode) -> bool {
+        self.batches.iter().any(|entry| entry.batch.is_held(refusal))
     }
 
     /// Removes the batches that are neither in flight nor held.
-    pub fn take_unheld(&mut self) -> Vec<Arc<Sealed>> {
+    pub fn take_unheld(&mut self, refusal: ErrorCode) -> Vec<Arc<Sealed>> {
         self.window = Some(1);
         let mut unheld = Vec::new();
         for entry in self.batches.split_off(self.tokens.len()) {
-            if entry.batch.is_held() {
+            if entry.batch.is_held(refusal) {
                 self.batches.push_back(entry);
             } else {
                 unheld.push(entry.batch);

@@ -10,6 +10,7 @@ mod link;
 mod producers;
 mod publishing_ids;
 mod stopped;
+mod terms;
 #[cfg(test)]
 mod tests;
 
@@ -21,6 +22,7 @@ pub use batch::{ChannelId, Deduplicating, Receipt};
 use batch::{Open, Sealed};
 use bellwether_admission::MessagePermit;
 use bellwether_cluster::dead_letter::Refused;
+use bellwether_cluster::relay::AwaitedPublish;
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::{Offset, QueueId, Seq};
 use bellwether_protocol::message::{MessageBlock, Properties};
@@ -37,6 +39,8 @@ use producers::Producer;
 pub use producers::ProducerPool;
 pub use publishing_ids::PublishingId;
 use rustc_hash::{FxHashMap, FxHashSet};
+pub use terms::Terms;
+use terms::voids_acks;
 
 /// Approximate memory of a batch in one lane, beyond its messages.
 const LANE_ENTRY_BYTES: u64 = 128;
@@ -88,6 +92,7 @@ struct Pending {
     finished: Finished,
     /// The queues that have not answered, plus the dead letters that are not stored yet.
     unanswered: u64,
+    awaited: Vec<AwaitedPublish>,
     bytes: u64,
 }
 
@@ -115,6 +120,9 @@ pub struct Outbound {
     /// Set on a link's connection, once the link has said where its messages come from.
     link_source: Option<LinkSource>,
     traces: Option<Arc<Traces>>,
+    terms: Terms,
+    /// The queue that last held a batch at an operator's cap.
+    capped: Option<QueueId>,
 }
 
 impl Outbound {
@@ -136,6 +144,8 @@ impl Outbound {
             link_refusal: None,
             link_source: None,
             traces: None,
+            terms: Terms::default(),
+            capped: None,
         }
     }
 
@@ -171,6 +181,7 @@ impl Outbound {
                 b.accepts(channel, route, message.body.len())
                     && b.is_followed_by(stamp)
                     && b.ids.is_none()
+                    && b.terms == self.terms
             })
         };
         let at = open.filter(accepts).unwrap_or_else(|| self.open_batch(now, channel, route));
@@ -199,7 +210,7 @@ impl Outbound {
             self.lanes.entry(*queue).or_default().open = Some(at);
         }
         self.bytes += LANE_ENTRY_BYTES * route.queues.len() as u64;
-        self.open.push(Some(Open::new(channel, Arc::clone(route))));
+        self.open.push(Some(Open::new(channel, Arc::clone(route), self.terms)));
         at
     }
 
@@ -210,8 +221,17 @@ impl Outbound {
     }
 
     fn seal(&mut self, now: Instant, at: usize) {
-        let Some(Open { route, receipt, mut messages, stamp, holders, wrapped, ids }) =
-            self.open[at].take()
+        let Some(Open {
+            route,
+            receipt,
+            mut messages,
+            stamp,
+            holders,
+            wrapped,
+            ids,
+            terms,
+            awaited,
+        }) = self.open[at].take()
         else {
             return;
         };
@@ -233,7 +253,7 @@ impl Outbound {
         let traced = sampled.into_iter().flatten().map(|(_, parent)| parent).collect();
         let finished =
             Finished { receipt, created_at: now, refusal: None, may_repeat: false, traced };
-        self.pending.insert(first.0, Pending { finished, unanswered, bytes });
+        self.pending.insert(first.0, Pending { finished, unanswered, awaited, bytes });
         let batch = Arc::new(Sealed {
             route,
             first,
@@ -243,6 +263,7 @@ impl Outbound {
             holders,
             wrapped,
             ids: ids.map(Arc::new),
+            terms,
         });
         for queue in &batch.route.queues {
             let lane = self.lanes.entry(*queue).or_default();
@@ -315,10 +336,10 @@ impl Outbound {
                 routing_key: batch.route.routing_key.clone(),
                 messages: messages.clone(),
                 created_at: batch.created_at,
-                sender: match &self.link_source {
+                sender: batch.terms.add_to(match &self.link_source {
                     Some(source) => source.sender(batch.route.sender_for(queue)),
                     None => batch.route.sender_for(queue),
-                },
+                }),
                 ids: batch.ids.clone(),
                 is_retry: None,
             };
@@ -385,11 +406,12 @@ impl Outbound {
                 self.out_of_space.insert(queue);
             }
         } else if matches!(error.code, ErrorCode::QueueFull | ErrorCode::LimitReached)
-            && lane.batch_of(token).is_some_and(|batch| batch.is_held())
+            && lane.batch_of(token).is_some_and(|batch| batch.is_held(error.code))
         {
             let abandoned = lane.failed(token, now);
             self.forget(abandoned);
             self.refuse_unheld(now, queue, &error, leaders);
+            self.capped = (error.code == ErrorCode::LimitReached).then_some(queue);
             // Commands may then pass the held messages, because acks are what frees the space.
             self.out_of_space.insert(queue);
         } else if let Some((batch, abandoned)) = lane.refused(token) {
@@ -429,11 +451,15 @@ impl Outbound {
     fn count_answers(&mut self, first: u64, answers: u64, refusal: Option<ErrorBody>) {
         let Some(pending) = self.pending.get_mut(&first) else { return };
         pending.unanswered -= answers;
+        if refusal.as_ref().is_some_and(voids_acks) {
+            pending.awaited.clear();
+        }
         pending.finished.refusal = pending.finished.refusal.take().or(refusal);
         if pending.unanswered == 0
             && let Some(pending) = self.pending.remove(&first)
         {
             self.bytes -= pending.bytes;
+            pending.awaited.into_iter().for_each(AwaitedPublish::finish);
             self.finished.push(pending.finished);
             if self.pending.is_empty() {
                 self.pending.shrink_to(SPARE_LANES_MAX);

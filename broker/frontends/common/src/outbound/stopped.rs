@@ -20,7 +20,7 @@ impl Outbound {
         }
         let Some(lane) = self.lanes.get_mut(&queue) else { return };
         let outcome = if lane.has_sent() { Outcome::Unknown } else { Outcome::NotDone };
-        if lane.has_held() && !is_topic_log_id(queue) {
+        if lane.has_held(error.code) && !is_topic_log_id(queue) {
             let abandoned = lane.follow(None);
             // The retry finds the batches that were added or have lost their holders.
             if lane.retry_at().is_none_or(|at| at <= now) {

@@ -380,7 +380,7 @@ fn a_full_or_stopped_queue_keeps_only_the_batches_whose_holders_remain() {
             run_limit: None,
             deduplicating: Vec::new(),
         };
-        let [staying, leaving] = [Holder, Holder].map(Arc::new);
+        let [staying, leaving] = [Holder::AtAnyRefusal, Holder::AtAnyRefusal].map(Arc::new);
         for (body, holder) in (1..).zip([Some(&staying), None, Some(&leaving), Some(&staying)]) {
             publish(&mut outbound, now, body, &[BLOCKED, OTHER]);
             if let Some(holder) = holder {

@@ -3,14 +3,14 @@
 use std::sync::Arc;
 
 use bellwether_amqp::{Exception, Table, arguments_json, queue_options};
-use bellwether_cluster::relay::{Membership, OnStoreFailure, SubscribeOptions};
+use bellwether_cluster::relay::{Membership, OnStoreFailure, Store, SubscribeOptions};
 use bellwether_coordinator::records::AmqpDeclaration;
 use bellwether_protocol::client::StreamReport;
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::{Offset, POSITION_MAX, QueueId};
 use bellwether_protocol::names::{CursorName, ExchangeName, QueueName, RoutingKey};
 use bellwether_protocol::partitions::{GroupMember, Partition, next_rank};
-use bellwether_protocol::stream::{ReadTerms, StreamPosition};
+use bellwether_protocol::stream::{CURSORS_MAX, ReadTerms, StreamPosition};
 use bellwether_protocol::topic_log::is_topic_log_id;
 use bellwether_shard::names::QueueKind;
 
@@ -80,7 +80,11 @@ impl Client {
             let text = format!("a stored offset must be below {POSITION_MAX}");
             return Err(ErrorBody::not_done(ErrorCode::InvalidOption, text));
         }
-        self.service.relay.store_offset(&self.host, stream, (name, Offset(next)), on_failure)
+        let relay = &self.service.relay;
+        let sent_ms =
+            self.service.cluster_time.agreed().map(|it| it.time_ms(relay.earliest_send()));
+        let store = Store { offset: Offset(next), sent_ms, on_failure: Arc::clone(on_failure) };
+        relay.store_offset(&self.host, stream, name, store)
     }
 
     /// The stored offset, after the stores that any broker has received.
@@ -97,7 +101,34 @@ impl Client {
         }
         let cursors = self.describe_stream(stream, Some(name)).await?.cursors;
         let found = cursors.iter().find(|cursor| cursor.name == *name);
+        if found.is_some_and(|cursor| cursor.replays) {
+            relay.announce_replay(stream.0, self.application(), name.clone()).await;
+        }
         Ok(found.and_then(|cursor| cursor.offset.checked_sub(1)))
+    }
+
+    /// Whether this application has just queried a cursor that is still at offset 0.
+    pub async fn has_queried_replay(
+        &self,
+        stream: (QueueId, &QueueName),
+    ) -> Result<bool, ErrorBody> {
+        let relay = &self.service.relay;
+        let mut names = relay.expected_replays(stream.0, &self.application());
+        if names.is_empty() {
+            return Ok(false);
+        }
+        names.truncate(CURSORS_MAX);
+        let report = relay.describe_stream(&self.host, stream, names.clone()).await?;
+        Ok(report.cursors.iter().any(|cursor| cursor.replays && names.contains(&cursor.name)))
+    }
+
+    /// What the connections of one application have in common.
+    fn application(&self) -> String {
+        let user = self.admission.user().map_or("", |user| user.name.as_str());
+        match self.admission.client_address().map(|address| address.to_canonical()) {
+            Some(address) if !address.is_loopback() => format!("{user}@{address}"),
+            Some(_) | None => user.to_owned(),
+        }
     }
 
     /// A stream's committed offsets, and `cursor` if it has that.

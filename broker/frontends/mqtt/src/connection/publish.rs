@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bellwether_amqp::Exception;
+use bellwether_frontends_common::AtLimit;
 use bellwether_mqtt::{Ack, Error, Message, Publish, Reason, Version};
 use bellwether_topics::{Content, Unreleased};
 use bytes::Bytes;
@@ -28,17 +29,15 @@ struct Flags {
 impl Connection {
     /// Whether a PUBLISH may go ahead. If not, the connection gets a turn when that may change.
     pub(super) fn may_publish(&mut self, qos: u8) -> bool {
+        self.prepare_for_limit(qos);
         if !self.transport.may_publish()
             || self.answers.is_full()
             || (qos < 2 && self.answers.has_staged())
         {
             return false;
         }
-        // A staged message travels as a command, which a full disk or a limit would not hold back.
-        // At a limit, only a client that is connected and cannot be told waits.
-        let waits_at_limit = self.encoder.version() != Version::V5 && self.requests.last.is_none();
-        if self.is_staged(qos) && (self.log.lacks_space() || waits_at_limit && self.log.is_capped())
-        {
+        // A staged message travels as a command, which a full disk would not hold back.
+        if self.is_staged(qos) && self.log.lacks_space() {
             self.start(tokio::time::sleep(SPACE_CHECK_INTERVAL), |_, ()| Ok(()));
             return false;
         }
@@ -48,6 +47,39 @@ impl Connection {
             self.start(async move { log.caught_up().await }, |_, ()| Ok(()));
         }
         !is_behind
+    }
+
+    /// At a limit, only a client that is connected and cannot be told waits.
+    fn waits_at_limit(&self, qos: u8) -> bool {
+        (qos == 0 || self.encoder.version() != Version::V5) && self.requests.last.is_none()
+    }
+
+    /// The session's whole backlog counts as held, because its acks may follow any number of
+    /// publishes.
+    fn prepare_for_limit(&mut self, qos: u8) {
+        let client = &self.transport.client;
+        if let Some(host) = client.service.metrics.limits.full_host(&client.host) {
+            client.inbox_budget.overshoot.set_held(&host, self.session.backlog_bytes());
+        }
+        let mut waits = self.waits_at_limit(qos) && !self.requests.clears_retained_next();
+        if qos == 0 && self.requests.last.is_some() {
+            let overshoot = &client.inbox_budget.overshoot;
+            overshoot.grant_last_publishes();
+            waits = !client.must_wait_for_room(overshoot);
+        }
+        self.transport.set_at_limit(if waits { AtLimit::Wait } else { AtLimit::Refuse });
+    }
+
+    /// A staged message travels as a command, which no leader refuses at `max-bytes`.
+    fn admit_staged(&self, bytes: u64) -> bool {
+        let client = &self.transport.client;
+        let Some(host) = client.service.metrics.limits.full_host(&client.host) else { return true };
+        let overshoot = &client.inbox_budget.overshoot;
+        let is_admitted = self.waits_at_limit(2) || overshoot.allows_publish(&host);
+        if is_admitted {
+            overshoot.note_published(&host, bytes.max(1));
+        }
+        is_admitted
     }
 
     fn is_staged(&self, qos: u8) -> bool {
@@ -68,8 +100,8 @@ impl Connection {
         if flags.qos == 2 && self.answers.is_unreleased(id) {
             return self.answer(flags, Ok(State::Repeat));
         }
-        if self.is_staged(flags.qos) && self.log.is_capped() {
-            let text = "the virtual host has reached max-bytes or its operator policy's cap";
+        if self.is_staged(flags.qos) && !self.admit_staged(message.payload.len() as u64) {
+            let text = "the virtual host has reached max-bytes";
             return self.answer(flags, Err(Reason::QuotaExceeded.because(text)));
         }
         let content = match self.import(message) {

@@ -25,6 +25,8 @@ const WAITING_BYTES_BLOCKED: usize = 2 * 1024;
 enum Request {
     Publish(Publish),
     Release(u16),
+    /// An acknowledgement that waits behind a publish which its client would not resend.
+    Acknowledge(Packet),
     Change(Change),
 }
 
@@ -64,6 +66,12 @@ impl Requests {
         self.is_stalled || !self.waiting.is_empty()
     }
 
+    /// Whether the next request deletes a retained message, and so makes room.
+    pub fn clears_retained_next(&self) -> bool {
+        let Some((Request::Publish(next), _)) = self.waiting.front() else { return false };
+        next.message.retain && next.message.payload.is_empty()
+    }
+
     /// Removes the changes that may share the commits of `first`, and returns them behind it.
     fn take_changes(&mut self, first: Change) -> Vec<Change> {
         let mut changes = vec![first];
@@ -78,7 +86,7 @@ impl Requests {
                     self.waiting.push_back((request, bytes));
                     self.waiting.append(&mut rest);
                 }
-                Request::Publish(_) | Request::Release(_) => {
+                Request::Publish(_) | Request::Release(_) | Request::Acknowledge(_) => {
                     self.waiting.push_back((request, bytes))
                 }
             }
@@ -91,7 +99,7 @@ impl Requests {
             Request::Publish(publish) => {
                 !change.has_filter(|filter| topic::matches(filter, &publish.message.topic))
             }
-            Request::Release(_) => true,
+            Request::Release(_) | Request::Acknowledge(_) => true,
             Request::Change(_) => false,
         })
     }
@@ -137,9 +145,9 @@ impl Connection {
         let input = &self.transport.socket.input;
         let max =
             if self.transport.is_blocked() { WAITING_BYTES_BLOCKED } else { WAITING_BYTES_MAX };
-        // More changes of subscriptions may follow a small one.
-        let looks_ahead =
-            self.requests.awaits_suback && packet_bytes(input).is_some_and(|bytes| bytes < max);
+        // More changes of subscriptions may follow a small one, and a small PUBLISH may make room.
+        let needs_packet = self.requests.awaits_suback || self.requests.waiting.is_empty();
+        let looks_ahead = needs_packet && packet_bytes(input).is_some_and(|bytes| bytes < max);
         match publish_qos(input) {
             Some(qos) if input.len() > max && !looks_ahead => {
                 self.requests.waiting.is_empty()
@@ -159,11 +167,22 @@ impl Connection {
             return Ok(false);
         };
         let bytes = before - input.len() + size_of::<Request>();
-        if let Some(request) = self.handle_at_once(packet)? {
+        let request = match self.must_defer(&packet) {
+            true => Some(Request::Acknowledge(packet)),
+            false => self.handle_at_once(packet)?,
+        };
+        if let Some(request) = request {
             self.requests.waiting.push_back((request, bytes));
             self.requests.waiting_bytes += bytes;
         }
         Ok(true)
+    }
+
+    fn must_defer(&self, packet: &Packet) -> bool {
+        let is_unconfirmed = |(request, _): &(Request, usize)| matches!(request, Request::Publish(publish) if publish.message.qos == 0);
+        matches!(packet, Packet::Ack { step: Ack::Puback | Ack::Pubrec, .. })
+            && self.transport.waits_for_room_or_routes()
+            && self.requests.waiting.iter().any(is_unconfirmed)
     }
 
     /// Returns a request, and handles any other packet.
@@ -215,6 +234,9 @@ impl Connection {
             match request {
                 Request::Publish(publish) => self.publish(publish)?,
                 Request::Release(id) => self.answers.release(id, &self.session),
+                // Once the client has left, its publishes no longer wait, and may be refused.
+                Request::Acknowledge(_) if self.requests.last.is_some() => {}
+                Request::Acknowledge(packet) => drop(self.handle_at_once(packet)?),
                 Request::Change(first) => {
                     let changes = self.requests.take_changes(first);
                     self.change_subscriptions(changes);
@@ -231,6 +253,7 @@ impl Connection {
             _ if self.operation.is_some() => false,
             Request::Publish(publish) => self.may_publish(publish.message.qos),
             Request::Release(id) => self.answers.may_release(*id),
+            Request::Acknowledge(_) => true,
             Request::Change(_) => !self.answers.has_staged(),
         }
     }

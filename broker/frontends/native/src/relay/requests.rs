@@ -89,6 +89,24 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
                 }
                 Ok(Response::Done)
             }),
+            RelayRequest::NoteSkipped { brokers, age_ms } => self.answer_later(id, async move {
+                if let Some(relay) = &service.relay {
+                    relay.note_skipped(&service.catalog, &brokers, Duration::from_millis(age_ms));
+                }
+                Ok(Response::Done)
+            }),
+            RelayRequest::CheckSkipped { broker, within_ms } => self.answer_later(id, async move {
+                if let Some(relay) = &service.relay {
+                    relay.check_not_skipped(broker, Duration::from_millis(within_ms))?;
+                }
+                Ok(Response::Done)
+            }),
+            RelayRequest::ExpectReplay { queue, client, cursor } => {
+                if let Some(relay) = &service.relay {
+                    relay.expect_replay(queue, client, cursor);
+                }
+                self.answer_later(id, async { Ok(Response::Done) });
+            }
             RelayRequest::Purge { queue } => {
                 let (reply, answered) = oneshot::channel();
                 service.send_to(queue, ShardInput::Purge { queue, reply }).await;
@@ -166,6 +184,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
             Err(error) => return self.outbox.push(answer(id, Err(error))),
         };
         outlet.set_queue(queue);
+        outlet.set_held(None);
         if let Some(selector) = selector {
             outlet.set_selector(selector);
         }

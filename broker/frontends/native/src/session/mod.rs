@@ -32,6 +32,7 @@ use bellwether_shard::shard::input::{ConsumerSettle, PublishOrigin, ShardInput};
 use bellwether_shard::telemetry::memory::Pool;
 use bellwether_shard::telemetry::memory::SHRINK_INTERVAL;
 use bellwether_shard::telemetry::memory::Uploader;
+use bellwether_shard::telemetry::overshoot::Overshoot;
 use bellwether_tls::CertificateIdentity;
 use bytes::BytesMut;
 use publish::PublishState;
@@ -93,6 +94,7 @@ pub(super) struct Session<S> {
     /// The identity in the client's verified certificate.
     pub certificate: Option<CertificateIdentity>,
     pub admission: Admission,
+    pub overshoot: Arc<Overshoot>,
     pub login: LoginProof,
     pub from: Option<IpAddr>,
     /// Whether the connection is safe from eavesdropping (TLS or loopback).
@@ -208,6 +210,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
         Session {
             registration: listing::register(&service, &greeted, &inbox, &ephemeral),
             admission,
+            overshoot: Arc::default(),
             counted: greeted.counted,
             login: greeted.login,
             from: greeted.from,

@@ -9,6 +9,7 @@ use bellwether_cluster::metadata::MessageOption;
 use bellwether_cluster::stats::{ExchangeCounts, RateMeter};
 use bellwether_protocol::client::BrokerFrame;
 use bellwether_protocol::client::Publish;
+use bellwether_protocol::deduplication::Sender;
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::hidden_headers::mark_as_copies;
 use bellwether_protocol::ids::{Offset, QueueId};
@@ -29,6 +30,9 @@ use crate::Service;
 /// Bytes of publishes that may wait for a catalog refresh before reading pauses. One refresh serves
 /// them all.
 const PARKED_BYTES_MAX: usize = 256 * 1024;
+
+/// How long publishes wait for the route lease before their client is sent to another broker.
+const ROUTE_LEASE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The publishing state of a connection, beside its `Publisher`.
 pub(super) struct PublishState {
@@ -147,6 +151,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
     fn route(&mut self, publish: &Publish) -> Result<CachedRoute, ErrorBody> {
         let (exchange, routing_key) = self.publisher.address_of(publish);
         let (catalog, host) = (&self.service.catalog, &self.host);
+        if !catalog.route_lease().is_valid(Instant::now()) {
+            let text = "this broker may lack the latest bindings; use another broker";
+            return Err(ErrorBody::not_done(ErrorCode::NotLeader, text));
+        }
         if exchange.is_default() && self.publisher.is_importer(publish.producer) {
             return catalog.route_import(host, routing_key);
         }
@@ -286,7 +294,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
                 }
                 (Some(Unwritten::ServerNamedQueue(_)), None) | (None, _) => {}
             }
-            service.catalog.try_catch_up(CATALOG_REFRESH_TIMEOUT).await;
+            tokio::join!(
+                service.catalog.try_catch_up(CATALOG_REFRESH_TIMEOUT),
+                service.catalog.route_lease().wait(ROUTE_LEASE_TIMEOUT),
+            );
             inbox.add(|events| events.catalog_refreshed = true);
             Finished::Other
         });
@@ -382,6 +393,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
         for attempt in &mut self.publishing.dispatches {
             attempt.sender =
                 sender_of(attempt, &self.publisher, &self.admission, &self.service.catalog);
+            if let Some(host) = self.service.metrics.limits.full_host(&self.host)
+                && self.overshoot.allows_publish(&host)
+            {
+                let bytes = attempt.messages.iter().map(|it| it.size().max(1) as u64).sum();
+                self.overshoot.note_published(&host, bytes);
+                attempt.sender = Some(Sender::overshooting(attempt.sender.take()));
+            }
         }
         if !self.publishing.dispatches.is_empty() || !self.publishing.stalled.shards.is_empty() {
             self.publishing.dispatcher.send(

@@ -39,6 +39,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
                 {
                     self.admission.log_move(&outlet.queue_name, destination, &ranges);
                 }
+                let limits = &self.service.metrics.limits;
+                outlet.update_held(|held| held.on_settle(number, settlement, &ranges, limits));
                 let settle = ConsumerSettle {
                     queue,
                     consumer: outlet.key,

@@ -64,6 +64,7 @@ impl World {
 fn browsing(shown: Vec<BrowsedRun>, batches: Vec<Batch>, lease: Lease) -> BrowseResult {
     let (next, high_watermark) = (Offset(30), Offset(40));
     BrowseResult {
+        marker: None,
         clock_offsets: bellwether_queue::ClockOffsets::default(),
         epoch: Epoch(1),
         lease,

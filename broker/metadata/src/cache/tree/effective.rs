@@ -69,7 +69,9 @@ impl Tree {
         changes: &mut Changes,
     ) {
         let before = self.parameters.remove(&host).unwrap_or_default();
-        if before.of(Component::OperatorPolicy).ne(record.of(Component::OperatorPolicy)) {
+        if self.policies.set_byte_limit(&host, &record)
+            || before.of(Component::OperatorPolicy).ne(record.of(Component::OperatorPolicy))
+        {
             self.policies.replace_operator_policies(&host, &record);
             self.apply_policies(&host, changes);
         }

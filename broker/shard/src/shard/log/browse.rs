@@ -5,6 +5,7 @@
 use bellwether_coordinator::records::QueueDefinition;
 use bellwether_journal::ReadResult;
 use bellwether_log::Batch;
+use bellwether_protocol::deduplication::Marker;
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::{Epoch, Offset, OffsetRange};
 use bellwether_protocol::saved::PAGE_BYTES;
@@ -45,6 +46,8 @@ pub struct BrowseResult {
     /// The batches for a prefix of `shown`.
     pub batches: Vec<Batch>,
     pub clock_offsets: ClockOffsets,
+    /// For the messages that are shown, if the queue deduplicates.
+    pub marker: Option<Marker>,
     /// In a stream, the stream offsets that `shown` begins at and that the stream ends at.
     pub stream_offsets: Option<OffsetRange>,
     /// The memory reservation for `batches`, if they were read from disk.
@@ -61,6 +64,7 @@ pub(crate) struct Browser<'a> {
     machine: &'a Queue,
     term: &'a Term,
     clock_offsets: &'a ClockOffsets,
+    marker: Option<Marker>,
 }
 
 impl<'a> Browser<'a> {
@@ -76,6 +80,7 @@ impl<'a> Browser<'a> {
             machine: log.machine(),
             term,
             clock_offsets: log.clock_offsets(),
+            marker: log.marker(),
         })
     }
 
@@ -149,6 +154,7 @@ impl<'a> Browser<'a> {
             exported: Vec::new(),
             batches: Vec::new(),
             clock_offsets: self.clock_offsets.clone(),
+            marker: self.marker.clone(),
             stream_offsets,
             held: None,
         })

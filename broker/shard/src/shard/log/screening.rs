@@ -3,9 +3,9 @@
 
 use bellwether_coordinator::records::QueueDefinition;
 use bellwether_log::{Enqueue, KeyRecord, Record};
-use bellwether_protocol::deduplication::{Role, Sender};
+use bellwether_protocol::deduplication::{Marker, Role, Sender};
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
-use bellwether_protocol::ids::{Offset, OffsetRange, Seq, SeqRange};
+use bellwether_protocol::ids::{Offset, Seq, SeqRange};
 use bellwether_protocol::message::MessageBlock;
 use bellwether_protocol::publishing_ids::{Fence, PublisherName, PublishingIds};
 use bellwether_queue::{PUBLISHERS_MAX, Screened, Submission};
@@ -119,6 +119,11 @@ impl ReplicatedLog {
         Err(ErrorBody::not_done(ErrorCode::NotAllowed, text))
     }
 
+    /// What marks the messages that are read from this queue, if it deduplicates.
+    pub fn marker(&self) -> Option<Marker> {
+        Some(Marker::new(self.id, self.definition.behavior.deduplication.as_ref()?))
+    }
+
     pub(super) fn needs_screening(&self, ctx: &ShardContext, publish: &QueuePublish) -> bool {
         self.key_settings(ctx).is_some() || publish.ids.is_some()
     }
@@ -174,6 +179,7 @@ impl ReplicatedLog {
     pub(super) fn add_restored_keys(&mut self, enqueue: &mut Enqueue) {
         let sender = Sender { role: Role::Restore, ..Sender::default() };
         let submission = Submission {
+            queue: self.id,
             settings: self.definition.behavior.deduplication.as_ref(),
             ids: None,
             producer: None,
@@ -188,9 +194,13 @@ impl ReplicatedLog {
     /// Appends a record that removes messages for an operator, frees their keys, and returns the
     /// new log end.
     pub fn append_removal(&mut self, ctx: &mut ShardContext, record: &Record) -> Offset {
-        let removed: &[OffsetRange] =
-            if let Record::Settle { ranges, .. } = record { ranges } else { &[] };
-        let given_up = self.machine.give_up_keys(removed);
+        let given_up = if let Record::Settle { ranges, .. } = record {
+            self.machine.give_up_keys(ranges)
+        } else if let Record::Purge { below, held } = record {
+            self.machine.give_up_purged_keys(*below, held)
+        } else {
+            Vec::new()
+        };
         let mut end = self.append(ctx, record);
         for keys in given_up {
             end = self.append(ctx, &Record::Keys(keys));
@@ -257,6 +267,7 @@ fn submission<'a>(
     time_ms: u64,
 ) -> Submission<'a> {
     Submission {
+        queue: definition.queue,
         settings: definition.behavior.deduplication.as_ref(),
         ids: publish.ids.as_deref(),
         producer: publish.producer.as_ref(),

@@ -4,6 +4,7 @@
 //! *Invariants:* a cap only refuses new messages, so it removes no confirmed one (G1). It refuses
 //! no command of a topic log, and no transfer that only other transfers could make room for (G10).
 
+use bellwether_protocol::client::stats::LimitUse;
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::topic_log::is_topic_log_id;
 use bellwether_queue::OwnProducer;
@@ -12,9 +13,14 @@ use super::{ReplicatedLog, retried_for_amqp};
 use crate::shard::context::ShardContext;
 use crate::shard::input::QueuePublish;
 use crate::telemetry::metrics::limits::Stored;
+use crate::telemetry::overshoot::FullHost;
 
 /// The most headers of an empty message that a full topic log still takes.
 const CLEARING_BYTES_MAX: usize = 256;
+
+/// A worker may fill a queue with blocked dead letters to this many caps, or to this many bytes.
+const WORKER_CAP_FACTOR: u64 = 3;
+const WORKER_MARGIN_BYTES: u64 = 1024 * 1024;
 
 impl ReplicatedLog {
     /// Refuses new messages if the virtual host or the queue is full.
@@ -31,13 +37,24 @@ impl ReplicatedLog {
         self.rules.check_capacity(self, publish)
     }
 
+    /// The operator policy's cap at which the queue refuses some or all publishes.
+    pub fn cap_in_effect(&self, ctx: &ShardContext) -> Option<LimitUse> {
+        let cap = self.definition.behavior.operator_cap?;
+        let (key, max, used) = self.held_back(ctx, true, false)?.reached(cap)?;
+        let host = self.definition.virtual_host.to_string();
+        let mut row = LimitUse::new(false, host, key.to_owned(), max, used);
+        row.queue = Some(self.name().to_string());
+        Some(row)
+    }
+
     fn check_caps(&self, ctx: &ShardContext, publish: &QueuePublish) -> Result<(), ErrorBody> {
         if self.is_topic_command(publish) || self.may_clear_retained(publish) {
             return Ok(());
         }
         let producer = publish.producer.as_ref();
         let is_transfer = producer.is_some_and(|it| it.is_of_dead_letters() || it.is_of_moved());
-        let full_host = if is_transfer { None } else { self.full_host(ctx) };
+        let may_overshoot = publish.sender.as_ref().is_some_and(|sender| sender.may_overshoot);
+        let full_host = if is_transfer || may_overshoot { None } else { self.full_host(ctx) };
         let Some(text) = full_host.or_else(|| self.reached_cap(ctx, publish, is_transfer)) else {
             return Ok(());
         };
@@ -55,7 +72,7 @@ impl ReplicatedLog {
 
     fn full_host(&self, ctx: &ShardContext) -> Option<String> {
         let host = &self.definition.virtual_host;
-        let (used, max) = ctx.environment.metrics.limits.full_host(host)?;
+        let FullHost { used, max, .. } = ctx.environment.metrics.limits.full_host(host)?;
         Some(format!(
             "vhost '{host}' stores {used} bytes of messages, and max-bytes is {max}; consume or \
              purge some, or have an administrator raise the limit, then send again"
@@ -69,38 +86,37 @@ impl ReplicatedLog {
         is_transfer: bool,
     ) -> Option<String> {
         let cap = self.definition.behavior.operator_cap?;
-        let (stored, what) = match is_topic_log_id(self.id) {
-            true => (
-                ctx.environment.metrics.limits.topic_log(&self.definition.virtual_host),
-                "waiting or retained messages",
-            ),
-            false => (
-                self.held_back(ctx, publish, is_transfer)?,
-                "scheduled messages or blocked dead letters",
-            ),
-        };
-        let (key, max) = stored.reached(cap)?;
+        let stored = self.held_back(ctx, publish.messages.has_schedules(), is_transfer)?;
+        let (key, max, used) = stored.reached(cap)?;
+        // The worker's acks may be what the blocked dead letters wait for (G10).
+        let may_make_room = publish.sender.as_ref().is_some_and(|sender| sender.delays_acks)
+            && self.machine.blocked_dead_letters(false) > 0;
+        let is_within_margin =
+            used < max.saturating_mul(WORKER_CAP_FACTOR) || stored.bytes < WORKER_MARGIN_BYTES;
+        if may_make_room && is_within_margin {
+            return None;
+        }
         Some(format!(
-            "queue {} is full: it has {} {what} of about {} bytes, and its operator policy's {key} \
-             is {max}",
+            "queue {} is full: it has {} scheduled messages or blocked dead letters of about {} \
+             bytes, and its operator policy's {key} is {max}",
             self.name(),
             stored.messages,
             stored.bytes
         ))
     }
 
-    /// The messages outside the length limit that `publish` could add to, if there are any. Their
+    /// The messages outside the length limit that a publish could add to, if there are any. Their
     /// bytes are an estimate, from the average size.
     fn held_back(
         &self,
         ctx: &ShardContext,
-        publish: &QueuePublish,
+        has_schedules: bool,
         is_transfer: bool,
     ) -> Option<Stored> {
         let behavior = &self.definition.behavior;
         let schedules = match behavior.is_delay_queue {
             true => !behavior.is_exchange_cache,
-            false => publish.messages.has_schedules(),
+            false => has_schedules,
         };
         let scheduled = if schedules { self.machine.scheduled() } else { 0 };
         let messages = scheduled + self.machine.blocked_dead_letters(is_transfer);

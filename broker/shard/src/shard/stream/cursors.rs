@@ -26,6 +26,9 @@ use crate::shard::log::{NATIVE_WAIT_MAX, ReplicatedLog, SettleId, Waiter};
 /// The least time between two records of progress.
 const STORE_INTERVAL: Duration = Duration::from_millis(50);
 
+/// A younger store is never late, whatever the small differences between the brokers' times.
+const LATE_AFTER_MS: u64 = 1_000;
+
 /// The cursors of one leader term, including changes that are not committed.
 #[derive(Default)]
 pub(super) struct Cursors {
@@ -59,13 +62,15 @@ struct Entry {
     replays: bool,
     /// The value of `departures` when its last active reader left, if that was in this term.
     left_at: Option<u64>,
+    /// The cluster time of its last store or reset in this term.
+    set_at_ms: u64,
 }
 
 impl Entry {
     fn new(cursor: Cursor, stored: Option<Cursor>) -> Entry {
         let replays = cursor.offset == Offset(0) && cursor.reader.is_none();
         let group = Group::default();
-        Entry { cursor, stored, group, is_placeholder: false, replays, left_at: None }
+        Entry { cursor, stored, group, is_placeholder: false, replays, left_at: None, set_at_ms: 0 }
     }
 
     /// The cursor to append, if it differs from the last one.
@@ -319,7 +324,8 @@ impl Cursors {
             Some(offset) => {
                 self.make_room(log, ctx, &name)?;
                 let cursor = Cursor { offset, ..Cursor::default() };
-                self.all.insert(name.clone(), Entry::new(cursor, None))
+                let entry = Entry { set_at_ms: ctx.time_ms, ..Entry::new(cursor, None) };
+                self.all.insert(name.clone(), entry)
             }
         };
         self.changed.insert(name);
@@ -337,6 +343,7 @@ impl Cursors {
         ctx: &mut ShardContext,
         readers: &mut Readers,
         offsets: Vec<(CursorName, Offset)>,
+        times_ms: &[u64],
     ) -> Result<(u64, Offset), ErrorBody> {
         if offsets.len() > CURSORS_MAX {
             let text = format!("one request stores at most {CURSORS_MAX} offsets");
@@ -349,9 +356,13 @@ impl Cursors {
             return Err(ErrorBody::not_done(ErrorCode::NotLeader, text));
         }
         let mut refused = 0;
-        for (name, offset) in offsets {
+        for (at, (name, offset)) in offsets.into_iter().enumerate() {
+            let sent_ms = times_ms.get(at).map_or(ctx.time_ms, |ms| ctx.time_ms.min(*ms));
+            // A frozen broker's store must undo neither a successor's progress nor a reset (G17).
+            let is_late = ctx.time_ms - sent_ms > LATE_AFTER_MS
+                && self.all.get(&name).is_some_and(|entry| entry.set_at_ms > sent_ms);
             let active = self.active(&name).and_then(|key| readers.get(&key));
-            if active.is_some_and(|reader| !reader.chooses_offset()) {
+            if is_late || active.is_some_and(|reader| !reader.chooses_offset()) {
                 ctx.environment.metrics.stream_offsets_ignored.increment();
                 continue;
             }
@@ -368,6 +379,7 @@ impl Cursors {
             let reader = reader.filter(|_| is_held);
             entry.cursor = Cursor { offset, acked: Vec::new(), reader, is_held };
             entry.is_placeholder = false;
+            entry.set_at_ms = sent_ms;
             entry.replays = offset == Offset(0);
             if let Some(active) = entry.group.active() {
                 entry.group.on_settle(active, ctx.now);

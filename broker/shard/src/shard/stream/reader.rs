@@ -408,6 +408,11 @@ impl Reader {
         if runs.is_empty() {
             return Ok(());
         }
+        if let Some(marker) = log.marker() {
+            for run in &mut runs {
+                marker.mark(log.machine().to_log_offset(run.first), &mut run.messages);
+            }
+        }
         let bytes = runs.iter().map(|run| run.messages.len() as u64).sum();
         self.unsettled_bytes += bytes;
         if let Some(relayed) = &mut self.relayed {

@@ -401,8 +401,9 @@ impl Stream {
                 let text = format!("stream {} was deleted and redeclared", log.name());
                 send_reply(reply, Err(ErrorBody::not_done(ErrorCode::NoSuchQueue, text)));
             }
-            BacklogRequest::StoreOffsets { offsets, .. } => {
-                match self.cursors.store_offsets(log, ctx, &mut self.readers, offsets) {
+            BacklogRequest::StoreOffsets { offsets, sent_ms, .. } => {
+                let sent_ms = sent_ms.unwrap_or_default();
+                match self.cursors.store_offsets(log, ctx, &mut self.readers, offsets, &sent_ms) {
                     Ok((refused, end)) => {
                         log.wait_for_commit(ctx, end, Waiter::Change { messages: refused, reply });
                     }

@@ -137,7 +137,16 @@ impl Served {
 
     /// Stores an offset for `billing`, and returns that cursor once the answer is due.
     async fn store(&mut self, offset: u64) -> Result<Option<u64>, ErrorCode> {
+        self.store_sent_at(offset, None).await
+    }
+
+    async fn store_sent_at(
+        &mut self,
+        offset: u64,
+        sent_ms: Option<u64>,
+    ) -> Result<Option<u64>, ErrorCode> {
         let request = Box::new(BacklogRequest::StoreOffsets {
+            sent_ms: sent_ms.map(|ms| vec![ms]),
             queue: "events".parse().unwrap(),
             id: STREAM,
             offsets: vec![("billing".parse().unwrap(), Offset(offset))],
@@ -413,6 +422,17 @@ async fn stored_offset_moves_a_cursor_either_way_unless_its_reader_acks() {
     assert_eq!(stream.store(3).await, Ok(Some(1)));
     stream.fail_over().await;
     assert_eq!(stream.store(3).await, Err(ErrorCode::NotLeader), "that reader may return");
+}
+
+#[tokio::test]
+async fn late_store_of_a_frozen_broker_replaces_no_newer_one() {
+    const LONG_AGO: Option<u64> = Some(1);
+    let mut stream = Served::stream(4, true).await;
+    stream.run_for(2_000).await;
+    assert_eq!(stream.store_sent_at(1, LONG_AGO).await, Ok(Some(1)));
+    assert_eq!(stream.store_sent_at(2, LONG_AGO).await, Ok(Some(2)));
+    assert_eq!(stream.store(4).await, Ok(Some(4)));
+    assert_eq!(stream.store_sent_at(3, LONG_AGO).await, Ok(Some(4)));
 }
 
 #[tokio::test]

@@ -20,7 +20,9 @@ pub(super) fn attributes(
 ) -> Vec<MessageAttributes> {
     let QueueDefinition { limits, behavior, .. } = definition;
     let waited_ms = u64::try_from(arrival.waited.as_millis()).unwrap_or(u64::MAX);
-    let (ttl_ms, sized) = (limits.message_ttl_ms, limits.max_bytes.is_some());
+    let ttl_ms = limits.message_ttl_ms;
+    let sized = limits.max_bytes.is_some()
+        || behavior.has_limited_host && messages.count() <= ASKING_MESSAGES_MAX;
     let expires = |own_ttl_ms| expiry(arrival.time_ms, ttl_ms, own_ttl_ms, waited_ms);
     let has_priorities = behavior.group_by.is_none() && !behavior.is_delay_queue;
     // A larger block states no priorities, and one entry per message would not fit into its record.

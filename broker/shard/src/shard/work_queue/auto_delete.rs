@@ -152,7 +152,9 @@ impl UsageTracker {
     ) -> Result<(), ErrorBody> {
         let (name, counts) = (log.name(), log.machine().counts());
         let unsettled = match log.definition().amqp {
-            Some(_) => log.machine().waiting() + log.machine().scheduled(),
+            Some(_) => {
+                log.machine().waiting() + log.machine().scheduled() + counts.dead_letters_waiting
+            }
             None => counts.ready + counts.delivered + counts.dead_letters_waiting,
         };
         let text = if request.if_unused && users.consumers > 0 {

@@ -29,7 +29,7 @@ impl BacklogReader {
         log: &mut ReplicatedLog,
         ctx: &mut ShardContext,
     ) -> Result<(), Fault> {
-        if !log.definition().behavior.byte_limit_counts_backlog {
+        if !needs_sizes(log) {
             log.machine_mut().stop_measuring_backlog();
             return Ok(());
         }
@@ -67,7 +67,7 @@ impl BacklogReader {
     }
 
     pub fn on_read(&mut self, log: &mut ReplicatedLog, batches: &[Batch]) -> Result<(), Fault> {
-        if !log.definition().behavior.byte_limit_counts_backlog {
+        if !needs_sizes(log) {
             return Ok(());
         }
         // A limit that was removed and set again meanwhile starts with the oldest message.
@@ -78,6 +78,13 @@ impl BacklogReader {
             Measuring::Read(_) | Measuring::Continue | Measuring::Idle => Ok(()),
         }
     }
+}
+
+/// A byte limit of an earlier release must not begin to count its backlog, which it would drop.
+fn needs_sizes(log: &ReplicatedLog) -> bool {
+    let definition = log.definition();
+    definition.behavior.byte_limit_counts_backlog
+        || definition.behavior.has_limited_host && definition.limits.max_bytes.is_none()
 }
 
 fn measure(log: &mut ReplicatedLog, batches: &[Batch]) -> Result<(), Fault> {

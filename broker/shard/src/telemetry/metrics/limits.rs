@@ -2,8 +2,8 @@
 //! storage.
 
 use std::collections::HashMap;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, PoisonError, Weak};
 
 use arc_swap::ArcSwap;
 use bellwether_coordinator::records::OperatorCap;
@@ -12,6 +12,7 @@ use bellwether_protocol::names::VirtualHost;
 
 use super::queues::Column;
 use super::{Family, Kind};
+use crate::telemetry::overshoot::{FullHost, Overshoot};
 
 /// The latest measurements.
 #[derive(Debug, Default)]
@@ -21,8 +22,8 @@ pub struct LimitSamples {
     /// What each virtual host's topic log keeps for sessions and retained messages. The log itself
     /// also holds records that only wait for a trim, which no client could free.
     pub topic_logs: ArcSwap<HashMap<VirtualHost, Stored>>,
-    /// The use and the value of each `max-bytes` that is reached.
-    full_hosts: ArcSwap<HashMap<VirtualHost, (u64, u64)>>,
+    full_hosts: ArcSwap<HashMap<VirtualHost, FullHost>>,
+    of_links: Mutex<HashMap<VirtualHost, Weak<Overshoot>>>,
     has_full_host: AtomicBool,
 }
 
@@ -34,21 +35,37 @@ pub struct Stored {
 }
 
 impl Stored {
-    /// The key and the value of the cap that these messages have reached.
+    /// The key, the value and the use of the cap that these messages have reached.
     #[must_use]
-    pub fn reached(self, cap: OperatorCap) -> Option<(&'static str, u64)> {
+    pub fn reached(self, cap: OperatorCap) -> Option<(&'static str, u64, u64)> {
         match (cap.messages, cap.bytes) {
-            (Some(max), _) if self.messages >= max => Some(("max-length", max)),
-            (_, Some(max)) if self.bytes >= max => Some(("max-length-bytes", max)),
+            (Some(max), _) if self.messages >= max => Some(("max-length", max, self.messages)),
+            (_, Some(max)) if self.bytes >= max => Some(("max-length-bytes", max, self.bytes)),
             _ => None,
         }
     }
 }
 
 impl LimitSamples {
+    /// Takes the use and the value of each `max-bytes` that is reached.
     pub fn set_full_hosts(&self, hosts: HashMap<VirtualHost, (u64, u64)>) {
         self.has_full_host.store(!hosts.is_empty(), Ordering::Relaxed);
-        self.full_hosts.store(Arc::new(hosts));
+        let before = self.full_hosts.load();
+        let continued = |(host, (used, max))| {
+            let full = FullHost::new(used, max, before.get(&host));
+            (host, full)
+        };
+        self.full_hosts.store(Arc::new(hosts.into_iter().map(continued).collect()));
+    }
+
+    /// A shovel consumes and publishes on two connections, so a virtual host's links share this.
+    #[must_use]
+    pub fn overshoot_of_links(&self, host: &VirtualHost) -> Arc<Overshoot> {
+        let mut all = self.of_links.lock().unwrap_or_else(PoisonError::into_inner);
+        all.retain(|_, overshoot| overshoot.strong_count() > 0);
+        let overshoot = all.get(host).and_then(Weak::upgrade).unwrap_or_default();
+        all.insert(host.clone(), Arc::downgrade(&overshoot));
+        overshoot
     }
 
     #[inline]
@@ -58,9 +75,10 @@ impl LimitSamples {
     }
 
     /// The use and the value of the virtual host's `max-bytes`, if it is reached.
+    #[inline]
     #[must_use]
-    pub fn full_host(&self, host: &VirtualHost) -> Option<(u64, u64)> {
-        self.full_hosts.load().get(host).copied()
+    pub fn full_host(&self, host: &VirtualHost) -> Option<FullHost> {
+        if self.has_full_host() { self.full_hosts.load().get(host).cloned() } else { None }
     }
 
     #[must_use]
@@ -78,11 +96,11 @@ pub const LIMIT_METRICS: &[Column<LimitUse, u64>] = &[
 /// The labels of a limit's series.
 #[must_use]
 pub fn labels(limit: &LimitUse) -> [(&'static str, String); 3] {
-    [
-        ("kind", limit.kind().to_owned()),
-        ("name", limit.name.clone()),
-        ("limit", limit.limit.clone()),
-    ]
+    let name = match &limit.queue {
+        Some(queue) => format!("{queue} in {}", limit.name),
+        None => limit.name.clone(),
+    };
+    [("kind", limit.kind().to_owned()), ("name", name), ("limit", limit.limit.clone())]
 }
 
 const fn gauge(name: &'static str, help: &'static str) -> Family {

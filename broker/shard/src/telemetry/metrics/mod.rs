@@ -328,7 +328,7 @@ metrics! {
     Counter topic_dropped_lost "bellwether_topic_dropped_messages_total" {reason: "lost"}
         "Messages whose records a salvage has lost.";
     Counter mqtt_sessions_evicted "bellwether_mqtt_sessions_evicted_total"
-        "Offline sessions that were deleted because sessions filled mqtt-state-bytes-max.";
+        "Offline sessions that were deleted because sessions filled their memory or disk space.";
     Counter mqtt_retained_refused "bellwether_mqtt_retained_refused_total"
         "Retained messages that were refused because their user's share was full.";
     Counter topic_slow_disconnects "bellwether_topic_slow_disconnects_total"

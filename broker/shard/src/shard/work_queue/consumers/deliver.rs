@@ -189,6 +189,11 @@ impl Consumers {
         if log.machine().has_annotations() {
             annotate(log, &mut runs);
         }
+        if let Some(marker) = log.marker() {
+            for run in &mut runs {
+                marker.mark(run.first, &mut run.messages);
+            }
+        }
         let messages = runs.iter().map(|run| u64::from(run.messages.count())).sum::<u64>();
         let bytes = runs.iter().map(|run| run.messages.len() as u64).sum::<u64>();
         consumer.add_held(messages, bytes);

@@ -107,6 +107,7 @@ impl Reader {
             behind: BTreeSet::new(),
             timeout: ANSWER_TIMEOUT,
             batches,
+            marker: log.marker(),
             memory: MemoryCharge::new(&ctx.environment.metrics, Pool::DeadLetters, bytes),
         }))
     }

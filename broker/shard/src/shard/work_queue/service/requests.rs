@@ -261,6 +261,6 @@ fn purge(log: &mut ReplicatedLog, ctx: &mut ShardContext, reply: Reply<u64>) {
         return send_reply(reply, Err(error));
     }
     let record = log.machine_mut().purge();
-    let end = log.append(ctx, &record);
+    let end = log.append_removal(ctx, &record);
     log.wait_for_commit(ctx, end, Waiter::Purge { reply });
 }

@@ -1,0 +1,134 @@
+//! The route lease: until when the cached bindings are known to include every answered declaration.
+//!
+//! A broker that answers a declaration waits 2 s for each other broker, and then skips it. So what
+//! the coordinator or the peers have confirmed holds for less than that. A stalled or disconnected
+//! broker cannot renew its lease, and holds publishes instead of confirming them unrouted (G29).
+
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+/// How long a confirmation holds.
+const ROUTE_LEASE: Duration = Duration::from_millis(1_900);
+
+/// It is valid for ever until it is first renewed, because a broker without peers needs none.
+#[derive(Debug)]
+pub struct RouteLease {
+    origin: Instant,
+    /// In milliseconds from `origin`. Every publish reads it.
+    valid_until_ms: AtomicU64,
+    state: Mutex<State>,
+}
+
+#[derive(Debug)]
+struct State {
+    /// The cache has everything that was committed before this.
+    synced_at: Instant,
+    confirmed_at: Instant,
+    /// A declaration that was committed by then has been answered without this broker.
+    skipped_at: Option<Instant>,
+}
+
+impl RouteLease {
+    #[must_use]
+    pub fn new(now: Instant) -> RouteLease {
+        let state = Mutex::new(State { synced_at: now, confirmed_at: now, skipped_at: None });
+        RouteLease { origin: now, valid_until_ms: AtomicU64::new(u64::MAX), state }
+    }
+
+    #[inline]
+    #[must_use]
+    pub fn is_valid(&self, now: Instant) -> bool {
+        self.to_ms(now) < self.valid_until_ms.load(Ordering::Acquire)
+    }
+
+    /// Waits until it is valid, or for `limit`.
+    pub async fn wait(&self, limit: Duration) {
+        const CHECK_INTERVAL: Duration = Duration::from_millis(20);
+        let began = Instant::now();
+        while !self.is_valid(Instant::now()) && began.elapsed() < limit {
+            tokio::time::sleep(CHECK_INTERVAL).await;
+        }
+    }
+
+    /// Whether a peer has said that the cache lacks a declaration.
+    #[must_use]
+    pub fn is_behind(&self) -> bool {
+        self.valid_until_ms.load(Ordering::Acquire) == 0
+    }
+
+    #[must_use]
+    pub fn synced_at(&self) -> Instant {
+        self.lock().synced_at
+    }
+
+    #[must_use]
+    pub fn confirmed_at(&self) -> Instant {
+        self.lock().confirmed_at
+    }
+
+    /// The cache has caught up with the coordinator, which was asked at `asked_at`.
+    pub fn note_synced(&self, asked_at: Instant) {
+        self.update(|state| {
+            state.synced_at = state.synced_at.max(asked_at);
+            state.confirmed_at = state.confirmed_at.max(asked_at);
+        });
+    }
+
+    /// No peer is known to have been ahead at `asked_at`.
+    pub fn renew(&self, asked_at: Instant) {
+        self.update(|state| state.confirmed_at = state.confirmed_at.max(asked_at));
+    }
+
+    /// Ends the lease until the cache has what was committed by `at`.
+    pub fn note_skipped(&self, at: Instant) {
+        self.update(|state| state.skipped_at = state.skipped_at.max(Some(at)));
+    }
+
+    fn update(&self, change: impl FnOnce(&mut State)) {
+        let mut state = self.lock();
+        change(&mut state);
+        let is_behind = state.skipped_at > Some(state.synced_at);
+        let until_ms = if is_behind { 0 } else { self.to_ms(state.confirmed_at + ROUTE_LEASE) };
+        self.valid_until_ms.store(until_ms, Ordering::Release);
+    }
+
+    #[inline]
+    fn to_ms(&self, at: Instant) -> u64 {
+        at.saturating_duration_since(self.origin).as_millis() as u64
+    }
+
+    fn lock(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn answer_to_a_question_from_before_a_stall_renews_nothing() {
+        let start = Instant::now();
+        let woke = start + Duration::from_secs(2);
+        let lease = RouteLease::new(start);
+        lease.note_synced(start);
+        assert!(lease.is_valid(start) && !lease.is_valid(woke));
+        lease.renew(woke);
+        assert!(lease.is_valid(woke));
+    }
+
+    #[test]
+    fn only_a_later_sync_ends_the_hold_of_a_skipped_broker() {
+        let start = Instant::now();
+        let at = |seconds| start + Duration::from_secs(seconds);
+        let lease = RouteLease::new(start);
+        lease.note_skipped(at(2));
+        lease.note_synced(at(1));
+        lease.renew(at(3));
+        assert!(lease.is_behind() && !lease.is_valid(at(3)));
+        lease.note_synced(at(3));
+        lease.note_skipped(at(2));
+        assert!(lease.is_valid(at(3)));
+    }
+}

@@ -1,0 +1,256 @@
+//! Marks: a deduplicating queue marks each keyed message that is read from it, and stores a message
+//! that comes back with its mark (guarantee G26). Such a message is a retry or has been parked, and
+//! its sender is about to remove the only other copy.
+//!
+//! [`MARKS_HEADER`] is a text of marks, oldest first and separated by commas. Other queues store it,
+//! so this is a stored format. All numbers are hexadecimal:
+//!
+//! ```text
+//! | hash of the queue's id: 8 digits | hash of the key: 16 digits | optional: @ or ?, log offset |
+//! ```
+
+use std::fmt::{self, Write as _};
+use std::hash::Hasher;
+
+use bytes::Bytes;
+use siphasher::sip::SipHasher13;
+
+use super::key::message_ids;
+use super::{DeduplicateBy, Deduplication};
+use crate::headers::{HeaderValue, find_header, with_text_header};
+use crate::ids::{Offset, QueueId};
+use crate::message::{HEADERS_ALLOWANCE_BYTES, MessageBlock};
+
+/// The header that holds a message's marks.
+pub const MARKS_HEADER: &str = "x-deduplication-marks";
+
+/// The most marks of one message. The oldest give way.
+const MARKS_MAX: usize = 16;
+
+const QUEUE_DIGITS: usize = 8;
+const KEY_DIGITS: usize = 16;
+
+/// The most bytes that the header adds to a message.
+const ADDED_BYTES_MAX: usize = 1024;
+
+/// Says that a message with this key was read from this queue.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Mark {
+    pub queue: u32,
+    pub key: u64,
+    /// Where the message was. A key by message id needs none, because no connection recalls it.
+    pub offset: Option<Offset>,
+    /// The publisher's connection has added it for a message that it no longer holds. It then
+    /// counts only against that message, and not against a later one with the same key.
+    pub is_recalled: bool,
+}
+
+/// What a message's marks tell a queue that already has its key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Marked {
+    /// Nothing.
+    No,
+    /// It has left another queue or exchange that deduplicates by the same key.
+    Elsewhere,
+    /// It has left this queue, or is too large to show that.
+    Here,
+}
+
+/// Writes and recognizes the marks of one queue.
+#[derive(Clone, Debug)]
+pub struct Marker {
+    queue: u32,
+    by: DeduplicateBy,
+}
+
+impl Marker {
+    /// The marker of `queue`, which has these settings.
+    #[must_use]
+    pub fn new(queue: QueueId, settings: &Deduplication) -> Marker {
+        Marker { queue: hash("", queue.0.as_bytes()) as u32, by: settings.by.clone() }
+    }
+
+    /// Marks those of `messages` that have a key. The first one is at the log offset `first`.
+    pub fn mark(&self, first: Offset, messages: &mut MessageBlock) {
+        *messages = messages.with_headers(|index, headers| {
+            let headers = headers?;
+            let offset = (self.by != DeduplicateBy::MessageId).then(|| first.plus(index.into()));
+            let key = self.key_of(headers)?;
+            with_marks(headers, &[Mark { queue: self.queue, key, offset, is_recalled: false }])
+        });
+    }
+
+    /// Judges a message with these headers, whose key was last stored at the log offset `original`.
+    #[must_use]
+    pub fn judge(&self, headers: &Bytes, original: Offset) -> Marked {
+        let key = self.key_of(headers);
+        let mut marks = marks_in(headers);
+        marks.retain(|mark| Some(mark.key) == key);
+        let counts = |mark: &Mark| !mark.is_recalled || mark.offset >= Some(original);
+        if !has_room(headers) || marks.iter().any(|mark| mark.queue == self.queue && counts(mark)) {
+            Marked::Here
+        } else if marks.iter().any(|mark| mark.queue != self.queue) {
+            Marked::Elsewhere
+        } else {
+            Marked::No
+        }
+    }
+
+    /// By message id, a retry may have another user, address or content, so only the id counts.
+    fn key_of(&self, headers: &Bytes) -> Option<u64> {
+        match &self.by {
+            DeduplicateBy::Header(name) => {
+                Some(hash(name, &find_header(headers, name)?.into_key()?))
+            }
+            DeduplicateBy::MessageId => Some(hash("", &message_ids(headers).next()?)),
+        }
+    }
+}
+
+/// If a queue has appended its marks to these encoded header entries: the others, and the marks.
+#[must_use]
+pub fn split_marks(entries: &[u8]) -> Option<(&[u8], &[u8])> {
+    let at = memchr::memmem::rfind(entries, MARKS_HEADER.as_bytes())?;
+    let others = entries[..at].strip_suffix(&[0xa0 | MARKS_HEADER.len() as u8])?;
+    let (length, text) = match &entries[at + MARKS_HEADER.len()..] {
+        [marker @ 0xa0..=0xbf, text @ ..] => (marker & 0x1f, text),
+        [0xd9, length, text @ ..] => (*length, text),
+        _ => return None,
+    };
+    (text.len() == usize::from(length)).then_some((others, text))
+}
+
+pub(super) fn hash(name: &str, value: &[u8]) -> u64 {
+    let mut hasher = SipHasher13::new();
+    hasher.write(name.as_bytes());
+    // UTF-8 never contains this byte.
+    hasher.write(&[0xff]);
+    hasher.write(value);
+    hasher.finish()
+}
+
+/// The newest marks in these encoded headers. Any publisher can write the header.
+pub(super) fn marks_in(headers: &Bytes) -> Vec<Mark> {
+    // Some clients turn a text into bytes when they copy it.
+    let Some(value) = find_header(headers, MARKS_HEADER).and_then(HeaderValue::into_key) else {
+        return Vec::new();
+    };
+    let text = String::from_utf8_lossy(&value);
+    let mut marks: Vec<Mark> = text.rsplit(',').take(MARKS_MAX).filter_map(Mark::parse).collect();
+    marks.reverse();
+    marks
+}
+
+/// `headers` with `added` in place of their marks for the same queues and keys, if there is room.
+pub(super) fn with_marks(headers: &Bytes, added: &[Mark]) -> Option<Bytes> {
+    if !has_room(headers) {
+        return None;
+    }
+    let mut marks = marks_in(headers);
+    marks.retain(|old| !added.iter().any(|new| new.has_subject_of(old)));
+    marks.extend(added);
+    let mut text = String::with_capacity(2 * (QUEUE_DIGITS + KEY_DIGITS));
+    for mark in &marks[marks.len().saturating_sub(MARKS_MAX)..] {
+        write!(text, "{mark},").expect("a string takes any text");
+    }
+    with_text_header(headers, MARKS_HEADER, text.trim_end_matches(','))
+}
+
+fn has_room(headers: &Bytes) -> bool {
+    headers.len() + ADDED_BYTES_MAX <= HEADERS_ALLOWANCE_BYTES
+}
+
+impl Mark {
+    pub fn has_subject_of(&self, other: &Mark) -> bool {
+        self.queue == other.queue && self.key == other.key
+    }
+
+    fn parse(text: &str) -> Option<Mark> {
+        let (queue, rest) = text.split_at_checked(QUEUE_DIGITS)?;
+        let (key, rest) = rest.split_at_checked(KEY_DIGITS)?;
+        let offset = match rest {
+            "" => None,
+            _ => Some(Offset(u64::from_str_radix(rest.strip_prefix(['@', '?'])?, 16).ok()?)),
+        };
+        Some(Mark {
+            queue: u32::from_str_radix(queue, 16).ok()?,
+            key: u64::from_str_radix(key, 16).ok()?,
+            offset,
+            is_recalled: rest.starts_with('?'),
+        })
+    }
+}
+
+impl fmt::Display for Mark {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:08x}{:016x}", self.queue, self.key)?;
+        match self.offset {
+            Some(Offset(offset)) if self.is_recalled => write!(f, "?{offset:x}"),
+            Some(Offset(offset)) => write!(f, "@{offset:x}"),
+            None => Ok(()),
+        }
+    }
+}
+
+#[cfg(test)]
+pub(super) mod tests {
+    use super::*;
+    use crate::deduplication::KEY_HEADER;
+    use crate::headers::Headers;
+
+    pub fn marker(queue: u128) -> Marker {
+        Marker::new(QueueId(uuid::Uuid::from_u128(queue)), &Deduplication::default())
+    }
+
+    pub fn keyed(key: u64) -> Bytes {
+        Headers([(KEY_HEADER.to_owned(), HeaderValue::UInt(key))].into()).encode().unwrap()
+    }
+
+    pub fn read_from(marker: &Marker, offset: u64, headers: Bytes) -> Bytes {
+        let mut block = MessageBlock::from_messages([(Some(headers), Bytes::from("job"))]);
+        marker.mark(Offset(offset), &mut block);
+        block.iter().next().unwrap().headers.unwrap()
+    }
+
+    #[test]
+    fn mark_keeps_its_stored_form_and_replaces_the_earlier_one_of_its_queue() {
+        let twice = read_from(&marker(1), 255, read_from(&marker(1), 3, keyed(17)));
+        let (_, text) = split_marks(&twice).unwrap();
+        assert_eq!(String::from_utf8_lossy(text), "a660483a30353cd1a19bf6dc@ff");
+    }
+
+    #[test]
+    fn mark_counts_only_for_its_queue_and_its_key() {
+        let marked = read_from(&marker(1), 3, keyed(17));
+        assert_eq!(marker(1).judge(&marked, Offset(9)), Marked::Here);
+        assert_eq!(marker(2).judge(&marked, Offset(9)), Marked::Elsewhere);
+        let other_key = with_text_header(&marked, KEY_HEADER, "18").unwrap();
+        assert_eq!(marker(1).judge(&other_key, Offset(9)), Marked::No);
+    }
+
+    #[test]
+    fn marks_accumulate_up_to_their_limit() {
+        let queues = 0..=MARKS_MAX as u128;
+        let marked = queues.fold(keyed(17), |it, queue| read_from(&marker(queue), 1 << 62, it));
+        assert!(marked.len() < ADDED_BYTES_MAX);
+        assert_eq!(marker(0).judge(&marked, Offset(0)), Marked::Elsewhere);
+        assert_eq!(marker(1).judge(&marked, Offset(0)), Marked::Here);
+    }
+
+    #[test]
+    fn message_without_room_for_a_mark_is_no_duplicate() {
+        let filler = "x".repeat(HEADERS_ALLOWANCE_BYTES);
+        let large = with_text_header(&keyed(17), "filler", &filler).unwrap();
+        assert_eq!(read_from(&marker(1), 3, large.clone()), large);
+        assert_eq!(marker(1).judge(&large, Offset(3)), Marked::Here);
+    }
+
+    #[test]
+    fn malformed_marks_are_ignored() {
+        for text in ["", ",", "none", "ééééééééééééé", "0123456é", "0123456789abcdef01234567@"]
+        {
+            let headers = with_text_header(&keyed(17), MARKS_HEADER, text).unwrap();
+            assert_eq!(marks_in(&headers), [], "{text}");
+        }
+    }
+}
