@@ -22,6 +22,7 @@ class Key(IntEnum):
     SUBSCRIBE = 7
     DELIVER = 8
     STORE_OFFSET = 10
+    QUERY_OFFSET = 11
     CREATE = 13
     DELETE = 14
     AUTHENTICATE = 19

@@ -4,6 +4,7 @@ import unittest
 
 from harness import ClusterTest
 from topologies.accounts import Accounts
+from topologies.full_tenant import FullTenantScenario
 from topologies.history import Delivery, History, Publish, Session
 from topologies.model import Binding, Exchange, Message, Queue, Topology
 from topologies.restored import RestoredScenario
@@ -18,6 +19,11 @@ class RandomTopologies(ClusterTest):
         for seed in range(1, 5):
             with self.subTest(seed=seed):
                 Scenario(self.cluster, seed).check()
+
+    def test_a_full_tenant_drains_by_itself_and_loses_nothing(self) -> None:
+        for seed in range(11, 14):
+            with self.subTest(seed=seed):
+                FullTenantScenario(self.cluster, seed).check()
 
     def test_a_backup_and_restore_changes_nothing(self) -> None:
         for seed in range(5, 8):

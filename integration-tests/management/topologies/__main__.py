@@ -9,6 +9,7 @@ from contextlib import closing
 
 from harness import TIMEOUT_SECONDS, Cluster
 
+from .full_tenant import FullTenantScenario
 from .restored import RestoredScenario
 from .scenario import Scenario
 
@@ -21,8 +22,10 @@ def main() -> int:
     add("--timeout", type=float, default=TIMEOUT_SECONDS, help="seconds to wait for progress")
     add("--keep-going", action="store_true", help="do not stop at the first seed that fails")
     add("--restore", action="store_true", help="back up, delete and restore each topology midway")
+    add("--full", action="store_true", help="begin each topology in a tenant at its max-bytes")
     options = parser.parse_args()
-    scenario = RestoredScenario if options.restore else Scenario
+    usual = FullTenantScenario if options.full else Scenario
+    scenario = RestoredScenario if options.restore else usual
     deadline, failed = time.monotonic() + options.minutes * 60, []
     with closing(Cluster()) as cluster:
         for seed in itertools.count(options.seed):

@@ -121,13 +121,20 @@ def as_retry(run: Run, message: Message) -> Message:
     return replace(message, exchange=dead.exchange, key=dead.key, headers=headers)
 
 
-def send(run: Run, channel: Any, message: Message) -> None:
+def properties_of(message: Message) -> Any:
     properties = pika.BasicProperties(headers=message.headers, priority=message.priority)
     if message.ttl_ms is not None:
         properties.expiration = str(message.ttl_ms)
+    return properties
+
+
+def send(run: Run, channel: Any, message: Message) -> None:
     record = run.record(message)
     try:
-        channel.basic_publish(message.exchange, message.key, message.id, properties)
+        channel.basic_publish(message.exchange, message.key, message.id, properties_of(message))
         record.outcome = "confirmed"
     except pika.exceptions.NackError:
         record.outcome = "nacked"
+        if run.history.has_byte_limit:
+            # Some messages must be left for the time after the refusals.
+            time.sleep(POLL_SECONDS)

@@ -30,7 +30,8 @@ def publish_mqtt(run: Run, name: str, random: Random) -> None:
             while unsent:
                 message = replace(unsent.pop(), exchange=TOPIC_EXCHANGE, priority=0, ttl_ms=None)
                 # Paho overlooks a refusal in a PUBREC.
-                qos = 1 if run.topology.may_refuse(message) else random.choice([1, 2])
+                may_refuse = run.history.has_byte_limit or run.topology.may_refuse(message)
+                qos = 1 if may_refuse else random.choice([1, 2])
                 record, topic = run.record(message), message.key.replace(".", "/")
                 is_accepted = client.publish(topic, message.id, qos, headers=message.headers)
                 record.outcome = "confirmed" if is_accepted else "nacked"

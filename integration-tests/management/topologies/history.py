@@ -60,6 +60,7 @@ class History:
     publishes: dict[str, Publish] = field(default_factory=dict)
     deliveries: list[Delivery] = field(default_factory=list)
     errors: list[str] = field(default_factory=list)
+    has_byte_limit: bool = False
     killed_broker: int | None = None
     restarted_at: float = math.inf
     # The start of the routing keys that a persistent MQTT session subscribes to, and what it got.

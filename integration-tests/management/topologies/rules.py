@@ -20,10 +20,10 @@ def wrongly_dead_lettered(topology: Topology, history: History) -> Iterator[str]
 
 
 def refused(topology: Topology, history: History) -> Iterator[str]:
-    """Without a fault, only a length limit refuses a publish."""
+    """Without a fault, only a length limit or `max-bytes` refuses a publish."""
     for publish in history.publishes.values():
         is_excused = history.killed_broker is not None or topology.may_refuse(publish.message)
-        if publish.outcome == "nacked" and not is_excused:
+        if publish.outcome == "nacked" and not is_excused and not history.has_byte_limit:
             yield str(publish.message)
 
 

@@ -37,6 +37,8 @@ class Scenario:
         draw_topic_exchange(Random(f"{seed} topics"), self._run.topology)
         self._pids = {broker.id: broker.pid for broker in cluster.brokers}
         self._threads: list[Thread] = []
+        # Further clients that end by themselves.
+        self._finite: list[Thread] = []
         self._found: dict[str, list[str]] = {}
 
     def check(self) -> str:
@@ -77,7 +79,7 @@ class Scenario:
         self._start(MQTT_SESSION, devices.resume_mqtt_session)
         if self._seed % KILL_INTERVAL == 0:
             self._kill_a_broker()
-        self._wait("publisher_hangs", lambda: running(finite))
+        self._wait("publisher_hangs", lambda: running(finite + self._finite))
         self._wait("held_up", lambda: Accounts(topology, history).missing(neglected))
         self._start_consumers(neglected)
         self._wait("lost", lambda: Accounts(topology, history).missing())

@@ -1,0 +1,287 @@
+"""Histories in which a confirmed message could be dropped although nobody has asked for that."""
+
+import json
+import os
+import signal
+import struct
+from contextlib import closing
+from urllib.parse import urlsplit
+
+import pika
+from amqp10_client import Amqp10Client
+from backup_setup import BackupTest
+from harness import eventually
+from stomp_client import StompClient
+from stream_client import Key, StreamClient, StreamError, string
+
+KEY = "x-deduplication-header"
+MARKS = "x-deduplication-marks"
+FOR_AN_HOUR = {"message_deduplication": True, "cache_ttl": 3_600_000}
+
+
+class LossTest(BackupTest):
+    def other_channel(self, broker=1, vhost=None):
+        parameters = pika.URLParameters(self.cluster.broker(broker).amqp_url)
+        parameters.virtual_host, parameters.heartbeat = vhost or self.vhost, 0
+        return self.enterContext(pika.BlockingConnection(parameters)).channel()
+
+    def depth(self, queue):
+        return self.channel.queue_declare(queue, passive=True).method.message_count
+
+
+class Marks(LossTest):
+    def setUp(self):
+        super().setUp()
+        self.worker = self.other_channel()
+        self.worker.confirm_delivery()
+
+    def send(self, exchange, queue, channel=None, **headers):
+        properties = pika.BasicProperties(headers={KEY: "a"} | headers, message_id="a")
+        (channel or self.channel).basic_publish(exchange, queue, "job", properties)
+
+    def get(self, queue):
+        def attempt():
+            got = self.worker.basic_get(queue)
+            return got if got[0] else None
+
+        return eventually("a job arrives", attempt)
+
+    def shovel(self, name, source, target, **more):
+        value = {"src-uri": f"amqp:///{source}", "dest-uri": f"amqp:///{target}"}
+        value |= {key.replace("_", "-"): it for key, it in more.items()}
+        path = f"/api/parameters/shovel/{self.vhost}/{name}"
+        self.expect(201, self.http.put(path, {"value": value}))
+        return path
+
+    def test_a_retry_with_its_headers_is_stored_and_a_resend_is_not(self):
+        for by in ("header", "message-id"):
+            self.cli(f"queue declare {by} --deduplicate-by {by} --cache-ttl 1h")
+            self.send("", by)
+            for _ in range(3):
+                method, properties, body = self.get(by)
+                self.channel.basic_publish("", by, body, properties)
+                self.worker.basic_ack(method.delivery_tag)
+            self.send("", by)
+            self.assertEqual(self.depth(by), 1)
+
+    def test_marked_messages_with_one_key_are_stored_from_one_batch(self):
+        self.declare("jobs", message_deduplication=True)
+        self.send("", "jobs")
+        method, properties, body = self.get("jobs")
+        self.worker.basic_ack(method.delivery_tag)
+        self.wait_for("jobs", ready=0, delivered=0)
+        batch = self.other_channel()
+        batch.tx_select()
+        for _ in range(2):
+            batch.basic_publish("", "jobs", body, properties)
+        batch.tx_commit()
+        self.assertEqual(self.depth("jobs"), 2)
+
+    def test_a_restore_finds_its_messages_although_they_are_marked(self):
+        self.declare("jobs", message_deduplication=True)
+        self.send("", "jobs")
+        self.cli("backup --data FILE")
+        self.channel.queue_purge("jobs")
+        self.assertIn('"content"', json.dumps(self.cli("restore --data FILE")))
+
+    def test_a_rebuilt_retry_is_stored_by_any_route(self):
+        self.channel.exchange_declare("later", "x-delayed-message", arguments={"x-delayed-type": "fanout"})
+        self.cli("exchange declare once --kind x-message-deduplication --cache-size 100")
+        self.declare("jobs", "later", **FOR_AN_HOUR)
+        self.channel.queue_bind("jobs", "once")
+        self.send("once", "")
+        for exchange in ("once", "later", "", "once"):
+            tag = self.get("jobs")[0].delivery_tag
+            self.send(exchange, "jobs", self.worker, **{"x-delay": 10})
+            self.worker.basic_ack(tag)
+            self.worker.basic_ack(self.get("jobs")[0].delivery_tag)
+            self.send(exchange, "jobs", self.worker, **{"x-delay": 10})
+        self.get("jobs")
+
+    def test_a_connection_is_exempt_only_for_what_that_queue_has_delivered_to_it(self):
+        for queue in ("first", "second"):
+            self.declare(queue, message_deduplication=True)
+            self.send("", queue)
+        method, properties, body = self.get("first")
+        self.worker.basic_publish("", "second", body, properties)
+        self.send("", "first", self.worker, **{MARKS: "none"})
+        self.assertEqual((self.depth("first"), self.depth("second")), (0, 1))
+        self.worker.basic_ack(method.delivery_tag)
+        for _ in range(2):
+            self.send("", "first", self.worker)
+        self.assertEqual(self.depth("first"), 1)
+
+    def test_marks_survive_amqp_1_0_and_stomp(self):
+        self.declare("jobs", **FOR_AN_HOUR)
+        self.send("", "jobs")
+        broker = self.cluster.broker(1)
+        reader, writer = (self.enterContext(closing(Amqp10Client(broker.amqp_url, self.vhost))) for _ in "rw")
+        message = next(it for it in reader.receive(reader.receiver("/queues/jobs", 1)) if hasattr(it, "body"))
+        message.address = "/queues/jobs"
+        writer.send(message)
+        reader, writer = (self.enterContext(closing(StompClient(broker.stomp_url, vhost=self.vhost))) for _ in "rw")
+        reader.subscribe("/amq/queue/jobs")
+        headers = reader.receive().headers
+        writer.call("SEND", {name: headers[name] for name in (KEY, MARKS)} | {"destination": "/amq/queue/jobs"}, b"third")
+        self.assertEqual(reader.receive().body, b"third")
+
+    def test_a_redelivery_a_peek_and_a_dead_letter_have_the_same_mark(self):
+        self.declare("dead")
+        self.declare("jobs", dead_letter_exchange="", dead_letter_routing_key="dead", **FOR_AN_HOUR)
+        self.send("", "jobs")
+        peeked = json.dumps(self.browse("jobs"))
+        for queue, requeue in (("jobs", True), ("jobs", False), ("dead", False)):
+            method, properties, _ = self.get(queue)
+            self.assertIn(f'"{properties.headers[MARKS]}"', peeked)
+            self.worker.basic_reject(method.delivery_tag, requeue)
+
+    def test_a_backlog_returns_from_another_virtual_host(self):
+        self.declare("jobs", **FOR_AN_HOUR)
+        self.send("", "jobs")
+        for source, target in ((self.vhost, "%2F"), ("%2F", self.vhost)):
+            path = self.shovel("move", source, target, src_queue="jobs", dest_queue="jobs", src_delete_after=1)
+            eventually("it has finished", lambda path=path: self.http.get(path).status == 404)
+        self.assertEqual(self.depth("jobs"), 1)
+
+    def test_a_two_way_mirror_of_exchanges_does_not_echo(self):
+        for channel in (self.channel, self.other_channel(vhost="/")):
+            channel.exchange_declare("once", "x-message-deduplication", arguments={"x-cache-size": 9})
+            for queue in ("outbox", "seen"):
+                channel.queue_declare(queue, durable=True)
+                channel.queue_bind(queue, "once")
+        self.shovel("out", self.vhost, "%2F", src_queue="outbox", dest_exchange="once")
+        self.shovel("back", "%2F", self.vhost, src_queue="outbox", dest_exchange="once")
+        self.send("once", "")
+        describe = "queue describe amq.bellwether.delayed.once"
+        eventually("the echo is dropped", lambda: self.cli(describe)["deduplication"]["duplicates"])
+        self.assertEqual(self.depth("seen"), 1)
+
+    def test_a_purge_frees_only_the_keys_of_what_it_removes(self):
+        self.declare("jobs", **FOR_AN_HOUR)
+
+        def load():
+            for key in ("done", "held", "purged"):
+                self.publish("", "jobs", key, headers={KEY: key})
+
+        load()
+        self.worker.basic_ack(self.get("jobs")[0].delivery_tag)
+        self.get("jobs")
+        self.worker.queue_purge("jobs")
+        load()
+        self.assertEqual((self.depth("jobs"), self.bodies("jobs", 1)), (1, ["purged"]))
+
+    def test_bcc_keys_of_a_delayed_message_are_refused(self):
+        self.channel.exchange_declare("later", "x-delayed-message", arguments={"x-delayed-type": "direct"})
+        with self.assertRaisesRegex(pika.exceptions.ChannelClosedByBroker, "BCC"):
+            self.publish("later", "a", "job", headers={"x-delay": 10, "BCC": ["b"]})
+
+
+def policy(name, pattern, priority, length, **more):
+    definition = {"max-length": length} | {key.replace("_", "-"): it for key, it in more.items()}
+    return {"name": name, "pattern": pattern, "priority": priority, "definition": definition}
+
+
+class Policies(LossTest):
+    def setUp(self):
+        super().setUp()
+        for queue in ("orders", "mails"):
+            self.declare(queue)
+            self.publish("", queue, *range(10))
+
+    def load(self, *policies, **sections):
+        return self.http.post(f"/api/definitions/{self.vhost}", {"policies": policies} | sections)
+
+    def expect_nothing_dropped(self):
+        self.assertEqual((self.depth("orders"), self.depth("mails")), (10, 10))
+
+    def test_an_import_sets_its_policies_in_a_safe_order(self):
+        self.expect(204, self.load(policy("all", "", 0, 1), policy("both", "orders|mails", 9, 99)))
+        self.expect(204, self.load(policy("both", "orders", 9, 99), policy("mails", "mails", 5, 99)))
+        self.expect_nothing_dropped()
+        swapped = self.load(policy("both", "mails", 9, 99), policy("mails", "orders", 5, 99))
+        self.assertIn(b"temporary policy", swapped.body)
+        self.expect_nothing_dropped()
+
+    def test_a_restore_sets_operator_policies_in_a_safe_order(self):
+        self.cli("operator-policy set spared orders|mails --max-length 99 --priority 9")
+        self.cli("operator-policy set all .* --max-length 1")
+        self.cli("backup FILE")
+        for name in ("all", "spared"):
+            self.cli(f"operator-policy delete {name}")
+        self.cli("restore FILE")
+        self.expect_nothing_dropped()
+
+    def test_an_imported_limit_finds_the_route_of_its_dead_letters(self):
+        limit = policy("short", "orders", 0, 1, dead_letter_exchange="", dead_letter_routing_key="dead")
+        self.expect(204, self.load(limit, queues=[{"name": "dead", "durable": True}]))
+        self.wait_for("dead", ready=9)
+
+    def test_imported_dead_letters_find_the_new_limits_of_their_targets(self):
+        def forwards(name, source, target):
+            return policy(name, source, 0, 1, dead_letter_exchange="", dead_letter_routing_key=target)
+
+        for queue in ("retry", "dead"):
+            self.declare(queue)
+        self.expect(204, self.load(policy("b", "retry", 0, 2), policy("c", "dead", 0, 2)))
+        chain = (forwards("a", "orders", "retry"), forwards("b", "retry", "dead"))
+        self.expect(204, self.load(*chain, policy("c", "dead", 0, 99)))
+        self.wait_for("dead", ready=8)
+
+    def test_an_own_export_has_every_option_and_restores_as_unchanged(self):
+        options = "--dead-letter-exchange amq.fanout --max-length 5 --delivery-limit 3"
+        self.cli(f"queue declare keyed --deduplicate-by header --max-priority 3 {options}")
+        self.cli(f"queue declare grouped --group-by routing-key {options}")
+        path = f"/api/definitions/{self.vhost}"
+        exported = self.expect(200, self.http.get(path))
+        self.assertEqual(json.dumps(exported["queues"]).count("amq.fanout"), 2)
+        self.expect(204, self.http.post(path, exported))
+        self.channel.queue_delete("keyed")
+        self.expect(204, self.http.post(path, exported))
+        self.assertEqual(self.expect(200, self.http.get(path)), exported)
+
+    def test_every_command_says_what_it_drops(self):
+        for kind in ("policy", "operator-policy"):
+            general = f"{kind} set all .* --max-length 4"
+            eventually("all are counted", lambda line=general: self.cli(f"{line} --dry-run")["dropped_messages"] == 12)
+            refusing = self.cli(f"{general} --overflow reject-publish --dry-run")
+            self.assertEqual(refusing["dropped_messages"], 0)
+            self.cli(f"{kind} set spared orders|mails --max-length 99 --priority 9")
+            self.assertEqual(self.cli(general)["dropped_messages"], 0)
+            deletion = self.cli(f"{kind} delete spared --dry-run")
+            self.assertEqual(deletion["dropped_messages"], 12)
+            self.assertIn("all takes over", deletion["warnings"][0])
+            path = f"/api/bellwether/policy-preview/{self.vhost}/spared/deletion"
+            preview = self.expect(200, self.http.post(path, {"operator": kind != "policy"}))
+            self.assertEqual(preview["warnings"], deletion["warnings"])
+        self.expect_nothing_dropped()
+
+
+class AcrossBrokers(LossTest):
+    brokers = 3
+
+    def test_a_stalled_broker_routes_by_the_binding_that_it_has_missed(self):
+        self.channel.exchange_declare("events", "direct")
+        self.declare("billing")
+        publisher = self.other_channel(broker=2)
+        publisher.basic_publish("events", "unbound", "")
+        publisher.queue_declare("billing", passive=True)
+        self.freeze(self.cluster.broker(2))
+        self.channel.queue_bind("billing", "events", "paid")
+        publisher.basic_publish("events", "paid", "invoice")
+        os.kill(self.cluster.broker(2).pid, signal.SIGCONT)
+        self.assertEqual(self.bodies("billing", 1), ["invoice"])
+
+    def test_a_worker_that_finds_no_offset_after_a_reset_reads_from_the_start(self):
+        self.declare("events", queue_type="stream")
+        self.publish("", "events", "oldest")
+        self.cli("stream reset-cursor events billing --to first")
+        clients = [StreamClient(urlsplit(it.stream_url).netloc) for it in self.cluster.brokers[:2]]
+        for client in clients:
+            self.addCleanup(client.close)
+            client.log_in("guest", "guest", self.vhost)
+        locator, consumer = clients
+        with self.assertRaises(StreamError):
+            locator.call(Key.QUERY_OFFSET, string("billing") + string("events"))
+        next_message, credit = 3, 10
+        consumer.call(Key.SUBSCRIBE, b"\0" + string("events") + struct.pack(">HH", next_message, credit))
+        self.assertIn(b"oldest", consumer.receive())
