@@ -256,11 +256,12 @@ async fn attach(
                 terms.start = StreamPosition::First;
             }
         }
+        (StreamPosition::Next | StreamPosition::Last, None)
+            if client.has_queried_replay(stream.key()).await? =>
+        {
+            terms.start = StreamPosition::First;
+        }
         _ => {}
-    }
-    let skips_history = matches!(terms.start, StreamPosition::Next | StreamPosition::Last);
-    if skips_history && client.has_queried_replay(stream.key()).await? {
-        terms.start = StreamPosition::First;
     }
     Reader::attach(client, stream, terms, waker).await
 }

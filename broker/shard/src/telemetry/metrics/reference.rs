@@ -163,7 +163,9 @@ fn sections() -> Vec<(&'static str, &'static str, Vec<Family>)> {
         (
             "Tenant limits",
             "Each broker reports the [limits](../operate/tenants.md#limits) of the whole cluster, so \
-             take the\nmaximum over the brokers. `kind` is `vhost` or `user`.",
+             take the\nmaximum over the brokers. `kind` is `vhost`, `user` or `queue`. A queue \
+             appears only while its\noperator policy's cap refuses publishes, with `QUEUE in VHOST` \
+             as `name` and the policy's key as\n`limit`.",
             column_families(super::limits::LIMIT_METRICS),
         ),
         (
