@@ -289,7 +289,8 @@ fn oldest_abandoned_sessions_give_way_only_when_all_logs_need_their_space() {
         node.sleeper(permanent(&format!("scrapped-{device}")), "news");
     }
     broadcast(&mut node, 1, 1);
-    node.wait_ms(WEEK_MS - 1);
+    // Each command takes a millisecond.
+    node.wait_ms(WEEK_MS - 1_000);
     node.sleeper(permanent("sleeping"), "news");
     assert_eq!(node.machine.abandoned_sessions(node.now_ms, &crowd), None);
 
