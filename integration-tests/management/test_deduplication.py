@@ -127,9 +127,9 @@ class Deduplication(BackupTest):
         self.channel.queue_bind("jobs", "amq.direct", "jobs")
         self.assertEqual(self.cli(again)["duplicates"], 0)
         # The export has the mark of its own queue only.
-        self.declare("other", **FOR_AN_HOUR)
+        self.declare("other", "amq.fanout", **FOR_AN_HOUR)
         self.send("other", "a", "original")
-        dropped = self.attempt("publish --queue other --from-export FILE")
+        dropped = self.attempt("publish --exchange amq.fanout --from-export FILE")
         self.assertEqual(dropped.returncode, 1)
         self.assertIn("keep the file", dropped.stderr)
         self.assertEqual(self.take("jobs"), ["job"])
