@@ -28,8 +28,7 @@ struct Held {
 
 /// Says what `broker` has set aside, if anything.
 pub async fn obstacle(client: &Client, broker: BrokerId) -> Result<Option<String>, Failure> {
-    let status = client.cluster_status().await?;
-    Ok(Held::query(client, &status, broker).await?.describe(broker))
+    Ok(Held::query(client, broker).await?.describe(broker))
 }
 
 /// Like [`obstacle`], once the broker's replicas have moved. A replica sets its messages aside
@@ -37,7 +36,7 @@ pub async fn obstacle(client: &Client, broker: BrokerId) -> Result<Option<String
 pub async fn final_obstacle(client: &Client, broker: BrokerId) -> Result<Option<String>, Failure> {
     let deadline = Instant::now() + COMPARISON_WAIT;
     loop {
-        let held = Held::query(client, &client.cluster_status().await?, broker).await?;
+        let held = Held::query(client, broker).await?;
         let comparing = held.holder.as_ref().map_or(0, |holder| holder.leftovers.comparing);
         if comparing == 0 || !held.queues.is_empty() {
             return Ok(held.describe(broker));
@@ -56,13 +55,12 @@ pub async fn final_obstacle(client: &Client, broker: BrokerId) -> Result<Option<
 /// Deletes the files of a live `broker`, or makes the cluster forget those of one that is down.
 pub async fn give_up(client: &Client, broker: BrokerId) -> Result<(), Failure> {
     loop {
-        let status = client.cluster_status().await?;
-        let held = Held::query(client, &status, broker).await?;
+        let held = Held::query(client, broker).await?;
         if held.queues.is_empty() {
             return Ok(());
         }
         let Some(holder) = &held.holder else {
-            forget_files(client, &status, broker).await?;
+            forget_files(client, &client.cluster_status().await?, broker).await?;
             print_notice(&format!("Gave up the set-aside messages of {}.", held.names()));
             return Ok(());
         };
@@ -90,20 +88,37 @@ async fn forget_files(
     Ok(())
 }
 
-impl Held {
-    async fn query(
-        client: &Client,
-        status: &ClusterStatus,
-        broker: BrokerId,
-    ) -> Result<Held, Failure> {
-        let all = ClusterLeftovers::query(client, status, None, REQUEST_TIMEOUT).await;
+/// A broker that has just stopped is silent until its registration ends. From then on, the others
+/// report its recorded files.
+async fn leftovers_including(
+    client: &Client,
+    broker: BrokerId,
+) -> Result<ClusterLeftovers, Failure> {
+    let began = Instant::now();
+    loop {
+        let status = client.cluster_status().await?;
+        // ZooKeeper rounds an expiry up to its next tick, which is at most half a session timeout.
+        let registration_wait = 2 * Duration::from_millis(status.session_timeout_ms.into());
+        let is_last_attempt = began.elapsed() >= registration_wait;
+        let all = ClusterLeftovers::query(client, &status, None, REQUEST_TIMEOUT).await;
         let is_needed = |silent: &BrokerId| *silent == broker || all.holders.is_empty();
-        if let Some((silent, error)) = all.failures.iter().find(|(silent, _)| is_needed(silent)) {
+        let Some((silent, error)) = all.failures.iter().find(|(silent, _)| is_needed(silent))
+        else {
+            return Ok(all);
+        };
+        if is_last_attempt {
             return Err(Failure::NotDone(format!(
                 "broker {silent} did not say what broker {broker} has set aside: {error}. Try \
                  again, or stop broker {silent} first"
             )));
         }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+impl Held {
+    async fn query(client: &Client, broker: BrokerId) -> Result<Held, Failure> {
+        let all = leftovers_including(client, broker).await?;
         let offline = all.offline().into_iter().filter(|files| files.broker == broker);
         let mut queues: BTreeSet<String> =
             offline.map(|files| queue_name(files.id, files.queue.as_ref())).collect();

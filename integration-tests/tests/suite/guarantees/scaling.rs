@@ -69,6 +69,16 @@ async fn repairs_only_leaves_a_new_broker_empty_but_retires_another() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_broker_that_has_just_died_can_be_retired() {
+    let mut scenario = with_throttled_backlog(4).await;
+    succeed(&scenario, UNTHROTTLE).await;
+    scenario.cluster.broker(3).kill().unwrap();
+    succeed(&scenario, "cluster retire 3").await;
+    wait_until_on(&scenario, &[1, 2, 4]).await;
+    assert_eq!(scenario.drain(QUEUE).await, Vec::from_iter(0..BACKLOG));
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_move_to_other_brokers_survives_the_death_of_the_leader() {
     let mut scenario = with_throttled_backlog(6).await;
     let moving = start_move(&scenario, "4,5,6").await;
