@@ -64,8 +64,9 @@ def allowed_sites(owner):
 
 
 def hard_spread(owner):
-    constraints = pod_spec(owner)["topologySpreadConstraints"]
-    (hard,) = [each for each in constraints if each["whenUnsatisfiable"] == "DoNotSchedule"]
+    # Helm 3 and kubectl would merge a second constraint on the same label into this one.
+    (hard,) = pod_spec(owner)["topologySpreadConstraints"]
+    assert hard["whenUnsatisfiable"] == "DoNotSchedule"
     assert hard["labelSelector"] == owner["spec"]["selector"]
     return hard
 

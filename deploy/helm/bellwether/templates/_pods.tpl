@@ -56,7 +56,6 @@ annotations: {{ toJson . }}
 {{- $selector := dict "matchLabels" (include "bellwether.selector" . | fromYaml) -}}
 {{- $term := dict "topologyKey" "kubernetes.io/hostname" "labelSelector" $selector -}}
 {{- $sites := include "bellwether.sites" . | fromJsonArray -}}
-{{- $isStrict := and $values.racks.enabled (not $sites) -}}
 affinity:
   {{- if $sites }}
   nodeAffinity:
@@ -73,13 +72,15 @@ affinity:
     preferredDuringSchedulingIgnoredDuringExecution:
       - { weight: 100, podAffinityTerm: {{ toJson $term }} }
     {{- end }}
+{{- /* Kubernetes merges this list by topologyKey, so each key may appear only once. */}}
 topologySpreadConstraints:
-  - topologyKey: {{ $values.racks.nodeLabel }}
-    maxSkew: 1
-    whenUnsatisfiable: {{ ternary "DoNotSchedule" "ScheduleAnyway" $isStrict }}
-    labelSelector: {{ toJson $selector }}
   {{- if $sites }}
   - {{ include "bellwether.siteLimit" . | fromYaml | toJson }}
+  {{- else }}
+  - topologyKey: {{ $values.racks.nodeLabel }}
+    maxSkew: 1
+    whenUnsatisfiable: {{ ternary "DoNotSchedule" "ScheduleAnyway" $values.racks.enabled }}
+    labelSelector: {{ toJson $selector }}
   {{- end }}
 {{- end }}
 
