@@ -50,6 +50,8 @@ spec:
               autopurge.purgeInterval=1
               admin.enableServer=false
               4lw.commands.whitelist=ruok,srvr,mntr
+              # Election connections are idle between elections, and a firewall would forget them.
+              tcpKeepAlive=true
               # A new pod's name may not resolve yet, or resolve to its former address.
               quorumListenOnAllIPs=true
               # The servers log in to each other, because not every network enforces policies.
@@ -69,6 +71,7 @@ spec:
             - { name: ZOO_LOG_DIR, value: /tmp }
             - { name: JMXDISABLE, value: "true" }
             # Pods change their addresses, and FIPS mode rules out the servers' DIGEST-MD5 login.
+            # A server that was cut off repeats its vote after at most 5 s, instead of a minute.
             - name: JVMFLAGS
               value: >-
                 -Xmx{{ .Values.zookeeper.heap }} -XX:+ExitOnOutOfMemoryError -XX:-HeapDumpOnOutOfMemoryError
