@@ -20,9 +20,9 @@ struct Affected<'a> {
 /// Dead letters are made last, when the policies of their targets are in place.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 enum Turn {
-    MakesNoDeadLetters,
+    Harmless,
     /// It makes some, but also changes a queue that would discard those of others.
-    MayProtectDeadLetters,
+    MayProtectOthers,
     MakesDeadLetters,
 }
 
@@ -135,9 +135,9 @@ fn turn_of(rule: &Rule, rules: &[Rule], affected: &[Affected<'_>]) -> Turn {
         .iter()
         .any(|(before, after)| after.has_dead_letter_exchange && after.is_below(before))
     {
-        Turn::MakesNoDeadLetters
+        Turn::Harmless
     } else if changes.iter().any(|(before, _)| before.discards_overflow()) {
-        Turn::MayProtectDeadLetters
+        Turn::MayProtectOthers
     } else {
         Turn::MakesDeadLetters
     }
