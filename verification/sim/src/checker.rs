@@ -203,7 +203,11 @@ impl InvariantChecker {
         for (offset, id) in messages_of(batch) {
             match self.messages.insert(id, offset) {
                 None => {}
-                Some(before) if self.has_resends && self.schedules.was_cancelled(before) => {
+                Some(before)
+                    if self.has_resends
+                        && (self.schedules.was_cancelled(before)
+                            || self.purged.contains(&before)) =>
+                {
                     self.stored_again += 1;
                 }
                 Some(before) => {

@@ -1,7 +1,7 @@
 //! Histories whose queue deduplicates by message id (guarantee G26). A producer often loses its
 //! connection, and then resends under a new name, as an AMQP client does through another broker.
 //! The checker's usual rules apply: every confirmed message is committed, and none twice,
-//! unless an operator has cancelled the first copy, which frees its key.
+//! unless an operator has cancelled or purged the first copy, which frees its key.
 //!
 //! Only full brokers take part, and only from [`FIRST_SEED`] on.
 
