@@ -23,6 +23,8 @@ const BACKLOG: u32 = 8;
 const HANGS_AFTER: Duration = Duration::from_millis(30);
 /// The interval at which the proxy probes a target that is down.
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// How long a ZooKeeper follower waits before it retries a refused connection.
+const TARGET_WAIT: Duration = Duration::from_secs(1);
 /// The most connection closes that can wait to be forwarded.
 const ENDS_MAX: usize = 64;
 
@@ -67,12 +69,23 @@ pub struct Link {
 impl Link {
     /// A link to the loopback port `server`.
     pub fn to(server: u16) -> Result<Link> {
+        Link::new(server, false)
+    }
+
+    /// A link to a port that opens for each election. A proxy that still listens cannot refuse an
+    /// early follower. A reset would make it give up that election, so it waits for the port.
+    pub fn to_zookeeper_peer(server: u16) -> Result<Link> {
+        Link::new(server, true)
+    }
+
+    fn new(server: u16, waits_for_target: bool) -> Result<Link> {
         let port = Port::take()?;
         let conditions = watch::Sender::new(Conditions::default());
         let proxy = Proxy {
             port: port.number(),
             server: SocketAddr::from(([127, 0, 0, 1], server)),
             conditions: conditions.subscribe(),
+            waits_for_target,
         };
         let proxy = runtime()?.spawn(proxy.run());
         Ok(Link { port, target: server, conditions, proxy })
@@ -117,9 +130,21 @@ struct Proxy {
     port: u16,
     server: SocketAddr,
     conditions: watch::Receiver<Conditions>,
+    waits_for_target: bool,
 }
 
 impl Proxy {
+    async fn connect(&self) -> std::io::Result<TcpStream> {
+        let deadline = tokio::time::Instant::now() + TARGET_WAIT;
+        loop {
+            let result = TcpStream::connect(self.server).await;
+            if result.is_ok() || !self.waits_for_target || tokio::time::Instant::now() >= deadline {
+                return result;
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+
     async fn run(mut self) {
         let (ends, mut ended) = mpsc::channel::<Ended>(ENDS_MAX);
         // `None` while the target is down, so that connects are refused.
@@ -146,7 +171,7 @@ impl Proxy {
                     if is_filler(&client) {
                         continue;
                     }
-                    match TcpStream::connect(self.server).await {
+                    match self.connect().await {
                         Ok(server) => {
                             tokio::spawn(relay(client, server, self.conditions.clone(), ends.clone()));
                         }

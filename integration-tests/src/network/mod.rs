@@ -68,7 +68,7 @@ impl Network {
         for from in (0..peer_ports.len()).map(Station::Server) {
             for (to, ports) in (0..).map(Station::Server).zip(peer_ports) {
                 for port in ports.iter().filter(|_| from != to) {
-                    self.links.push((from, to, Link::to(*port)?));
+                    self.links.push((from, to, Link::to_zookeeper_peer(*port)?));
                 }
             }
             self.write_detours(from)?;
