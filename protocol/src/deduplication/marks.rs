@@ -24,7 +24,7 @@ use crate::message::{HEADERS_ALLOWANCE_BYTES, MessageBlock};
 /// The header that holds a message's marks.
 pub const MARKS_HEADER: &str = "x-deduplication-marks";
 
-/// The most marks of one message. The oldest give way.
+/// The most marks of one message. The oldest are evicted.
 const MARKS_MAX: usize = 16;
 
 const QUEUE_DIGITS: usize = 8;

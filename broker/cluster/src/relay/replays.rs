@@ -15,7 +15,7 @@ use super::Relay;
 /// How long after its query a client may subscribe.
 const EXPECTED_FOR: Duration = Duration::from_secs(60);
 
-/// The most queries to remember. The oldest give way.
+/// The most queries to remember. The oldest are evicted.
 const EXPECTED_MAX: usize = 10_000;
 
 /// How long a silent broker may delay the answer to a query.

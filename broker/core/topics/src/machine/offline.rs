@@ -23,7 +23,7 @@ impl OfflineSessions {
     /// The most sessions that one command ends, so that deliveries go on between commands.
     pub const REMOVED_MAX: usize = 1_000;
 
-    /// After this long offline, a session gives way if all virtual hosts together need its space.
+    /// After this long offline, a session is evicted if the virtual hosts need its space.
     pub const ABANDONED_AFTER_MS: u64 = 7 * 24 * 60 * 60 * 1000;
 }
 
