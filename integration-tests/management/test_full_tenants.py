@@ -1,6 +1,8 @@
 """A full tenant makes publishers wait, lets workers drain it, and is reported."""
 
 import json
+import os
+import signal
 import socket
 from contextlib import closing
 from itertools import islice
@@ -214,6 +216,37 @@ class ThreeBrokers(FullTenantTest):
         eventually("the cap is named", lambda: "max-length" in self.outage())
         self.cluster.wait_for_restart(self.cluster.kill(2))
         self.wait_for("orders", 1)
+
+    def stop_while_blocked(self, exchange, queue, headers):
+        before = depth(self.main, queue)
+        publisher = self.connect(broker=2).channel()
+        sent = []
+
+        def publish():
+            publisher.basic_publish(exchange, queue, "result", pika.BasicProperties(headers=headers))
+            sent.append(True)
+
+        self.wait_until_blocked(publisher, publish)
+        for _ in range(JOBS):
+            publish()
+        broker = self.cluster.broker(2)
+        os.kill(broker.pid, signal.SIGTERM)
+        self.cluster.wait_for_restart(broker)
+        return before + len(sent)
+
+    def test_a_broker_that_stops_stores_what_waits_for_room(self):
+        self.become_full()
+        self.wait_for("shipping", self.stop_while_blocked("", "shipping", {}))
+
+    def test_what_waits_at_a_cap_outlasts_its_connection_and_a_stop(self):
+        self.fill_delayed_exchange()
+        self.main.queue_bind("shipping", "later")
+        soon = {"x-delay": 1}
+        self.cli("operator-policy", "set", "cap", "^amq", "--max-length=1")
+        with self.connect() as leaving:
+            leaving.channel().basic_publish("later", "", "result", pika.BasicProperties(headers=soon))
+        self.wait_for("shipping", 1)
+        self.wait_for("shipping", self.stop_while_blocked("later", "shipping", soon))
 
     def test_a_worker_that_adds_more_than_it_removes_is_blocked_and_loses_nothing(self):
         self.become_full()

@@ -275,6 +275,9 @@ class AcrossBrokers(LossTest):
         self.declare("events", queue_type="stream")
         self.publish("", "events", "oldest")
         self.cli("stream reset-cursor events billing --to first")
+        self.expect_replay()
+
+    def expect_replay(self):
         clients = [StreamClient(urlsplit(it.stream_url).netloc) for it in self.cluster.brokers[:2]]
         for client in clients:
             self.addCleanup(client.close)
@@ -285,3 +288,16 @@ class AcrossBrokers(LossTest):
         next_message, credit = 3, 10
         consumer.call(Key.SUBSCRIBE, b"\0" + string("events") + struct.pack(">HH", next_message, credit))
         self.assertIn(b"oldest", consumer.receive())
+
+    def test_a_reset_outlasts_a_reader_that_stores_nothing_and_a_new_leader(self):
+        self.declare("events", queue_type="stream")
+        self.publish("", "events", "oldest")
+        self.cli("stream reset-cursor events billing --to first")
+        arguments = {"x-stream-cursor": "billing"}
+        reader = self.other_channel()
+        reader.basic_qos(prefetch_count=1)
+        next(reader.consume("events", arguments=arguments))
+        reader.close()
+        eventually("all are in sync", lambda: len(self.cli("queue describe events")["in_sync"]) == 3)
+        self.cli(f"queue move events --leader {self.cli('queue describe events')['leader'] % 3 + 1}")
+        self.expect_replay()

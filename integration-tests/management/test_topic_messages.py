@@ -2,6 +2,8 @@
 
 import time
 
+import proton
+from amqp10_client import Amqp10Client
 from backup_setup import BackupTest
 from mqtt_client import MqttClient
 from paho.mqtt.subscribeoptions import SubscribeOptions
@@ -93,6 +95,25 @@ class TopicMessages(BackupTest):
 
         self.publish("amq.topic", "target", "on purpose", headers={"x-mqtt-retain": True})
         self.assertEqual(self.retained("target"), b"on purpose")
+
+    def test_amqp_retains_before_the_first_subscription(self):
+        self.publish("amq.topic", "target", "21", headers={"x-mqtt-retain": True})
+        self.assertEqual(self.retained("target"), b"21")
+
+    def test_amqp10_retains_before_the_first_subscription(self):
+        client = Amqp10Client(self.cluster.broker(1).amqp_url, self.vhost)
+        self.addCleanup(client.close)
+        message = proton.Message(b"21", properties={"x-mqtt-retain": True}, inferred=True)
+        delivery = client.sender("/exchanges/amq.topic/target").send(message)
+        client._wait(lambda: delivery.settled)
+        self.assertEqual(self.retained("target"), b"21")
+
+    def test_a_dead_letter_reaches_the_subscribers_of_its_cc_keys(self):
+        self.declare("work", message_ttl=1, dead_letter_exchange="amq.topic")
+        device = self.mqtt("device", "copy")
+        self.publish("", "work", "plain")
+        self.publish("", "work", "copied", headers={"CC": ["copy"]})
+        self.assertEqual(device.receive().payload, b"copied")
 
     def test_a_link_retains_at_its_target(self):
         self.declare("outbound", "amq.topic", "here")

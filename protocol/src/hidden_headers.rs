@@ -24,7 +24,7 @@
 use bytes::Bytes;
 
 use crate::amqp_properties::{ENVELOPE, Envelope};
-use crate::headers::{Headers, find_header};
+use crate::headers::{HeaderValue, Headers, find_header};
 use crate::message::MessageBlock;
 
 /// `true` if the message replaces its topic's retained message.
@@ -50,6 +50,14 @@ pub fn is_from_mqtt_client(headers: Option<&Bytes>) -> bool {
 pub fn is_retain_copied(headers: Option<&Bytes>) -> bool {
     !is_from_mqtt_client(headers)
         && headers.is_some_and(|headers| find_header(headers, MQTT_OWNER).is_some())
+}
+
+/// Whether these encoded headers are another protocol's request to retain the message.
+#[must_use]
+pub fn asks_to_retain(headers: &Bytes) -> bool {
+    !is_from_mqtt_client(Some(headers))
+        && find_header(headers, MQTT_RETAIN) == Some(HeaderValue::Bool(true))
+        && find_header(headers, MQTT_OWNER).is_none()
 }
 
 /// Ends the effects of a dead letter's first publish, whichever protocol asked for them.
@@ -99,7 +107,6 @@ fn original_checksum_at(bytes: &[u8]) -> Option<usize> {
 mod tests {
     use super::*;
     use crate::amqp_properties::split_map;
-    use crate::headers::HeaderValue;
 
     const BY_MQTT: u16 = u16::MAX - 1;
     const BY_AMQP: u16 = u16::MAX;

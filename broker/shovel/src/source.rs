@@ -51,6 +51,7 @@ pub(crate) struct Source {
     read_to: Option<Bookmark>,
     /// It is a stream with a cursor for the shovel, which has stored no position yet.
     lacks_bookmark: bool,
+    has_reported_gap: bool,
 }
 
 impl Source {
@@ -88,6 +89,7 @@ impl Source {
             position: None,
             read_to: None,
             lacks_bookmark: false,
+            has_reported_gap: false,
         })
     }
 
@@ -355,6 +357,7 @@ impl Source {
     fn entry(&mut self, cx: &Context<'_>, mut message: Delivery) -> Entry {
         let position = self.position.clone();
         let bookmark = self.bookmark(cx, &message);
+        self.check_gap(cx, bookmark);
         self.read_to = bookmark;
         if let Some(next) = &mut self.position {
             next.id = next.id.wrapping_add(1);
@@ -369,6 +372,19 @@ impl Source {
             Err(error) => Stage::Unsendable(format!("a message is malformed: {}", error.text)),
         };
         Entry { may_repeat: message.redelivered, message, position, bookmark, stage }
+    }
+
+    /// A gap is no reason to stop, because every stored offset leaves one in RabbitMQ.
+    fn check_gap(&mut self, cx: &Context<'_>, bookmark: Option<Bookmark>) {
+        let (Some(before), Some(after)) = (self.read_to, bookmark) else { return };
+        let has_gap = after.next.saturating_sub(before.next) > 1;
+        if has_gap && !self.is_native && !std::mem::replace(&mut self.has_reported_gap, true) {
+            tracing::warn!(
+                link = cx.identity,
+                offset = before.next,
+                "the source stream skips offsets; if it has compressed batches, copy it with migrate"
+            );
+        }
     }
 
     fn bookmark(&self, cx: &Context<'_>, message: &Delivery) -> Option<Bookmark> {

@@ -143,6 +143,7 @@ async fn serve(
     // Without a session, the broker has no queues to hand over.
     if session_end.is_none() {
         process.health.raise(HealthIssue::Stopping);
+        frontends.sessions.store_waiting_publishes().await;
         let timeout = process.live.config.borrow().timing.drain_timeout;
         tokio::join!(drain(&cluster.shards, timeout), frontends.links.close(timeout));
     }

@@ -46,7 +46,7 @@ enum QueueCommand {
         /// Delete only if the queue has no consumers
         #[arg(long)]
         if_unused: bool,
-        /// Delete only if the queue has no messages
+        /// Delete only if the queue has no messages. Unacked ones count only in a native queue
         #[arg(long)]
         if_empty: bool,
     },

@@ -27,6 +27,8 @@ pub struct Sender {
     pub may_overshoot: bool,
     /// The acks of the deliveries that the connection holds wait for these messages.
     pub delays_acks: bool,
+    /// A publisher without confirms cannot wait any longer: it has left, or its broker is stopping.
+    pub cannot_wait: bool,
 }
 
 /// The kinds of publishers.
@@ -82,5 +84,5 @@ impl Sender {
     }
 }
 
-wire_struct!(Sender { role, user, held, settled; is_link_from_elsewhere, wants_duplicates, may_overshoot, delays_acks });
+wire_struct!(Sender { role, user, held, settled; is_link_from_elsewhere, wants_duplicates, may_overshoot, delays_acks, cannot_wait });
 wire_enum!(Role "sender role" { Client = 0, NativeClient = 1, Delayed = 2, Restore = 3 });

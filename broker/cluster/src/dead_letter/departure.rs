@@ -81,20 +81,25 @@ impl<'a> Departure<'a> {
             hidden_headers::end_effects(headers);
         }
         let mut keys = vec![self.dead.routing_key.clone()];
-        // In a message from a native client, `CC` is an ordinary header.
-        if let Some(HeaderValue::List(copies)) = headers.0.get(CC)
-            && amqp_property(headers, Property::Headers).is_some()
-        {
-            keys.extend(copies.iter().filter_map(|key| match key {
-                HeaderValue::Text(key) => RoutingKey::new(key).ok(),
-                _ => None,
-            }));
+        if let Some(copies) = cc_keys(headers) {
+            keys.extend(copies);
             if self.source.routing_key.is_some() {
                 headers.0.remove(CC);
             }
         }
         keys
     }
+}
+
+/// `None` for a message from a native client, in which `CC` is an ordinary header.
+pub(super) fn cc_keys(headers: &Headers) -> Option<Vec<RoutingKey>> {
+    let HeaderValue::List(copies) = headers.0.get(CC)? else { return None };
+    amqp_property(headers, Property::Headers)?;
+    let keys = copies.iter().filter_map(|key| match key {
+        HeaderValue::Text(key) => RoutingKey::new(key).ok(),
+        _ => None,
+    });
+    Some(keys.collect())
 }
 
 fn amqp_property(headers: &Headers, property: Property) -> Option<&[u8]> {

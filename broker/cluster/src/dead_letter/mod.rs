@@ -15,6 +15,7 @@ mod forwarder;
 mod moved;
 mod refused;
 mod router;
+mod subscribers;
 #[cfg(test)]
 mod tests;
 mod transfers;

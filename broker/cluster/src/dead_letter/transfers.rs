@@ -17,6 +17,7 @@ use bellwether_shard::telemetry::memory::MemoryCharge;
 
 use super::attempt::Attempt;
 use super::batches::{OutgoingBatch, build_batches};
+use super::subscribers::with_addresses;
 
 /// Maximum concurrent requests; others wait in the mailbox. Their memory pool bounds their size.
 const ACTIVE_MAX: usize = 2048;
@@ -32,6 +33,8 @@ const MISSING_QUEUES_MAX: usize = 1 << 17;
 pub trait TargetLookup: LeaderLookup {
     /// Whether the catalog knows every queue, apart from those just declared.
     fn has_all_queues(&self) -> bool;
+    /// Whether every broker can read the addresses in a topic log.
+    fn allows_addresses(&self) -> bool;
 
     /// Whether the catalog has seen the deletion of a queue that it lacks.
     fn saw_deletion(&self, queue: QueueId) -> bool;
@@ -85,7 +88,10 @@ impl Transfers {
         lookup: &dyn TargetLookup,
         request: TransferRequest,
     ) -> Result<Vec<Dispatch>, String> {
-        let batches = build_batches(&request, |queue| lookup.name_of(queue))?;
+        let mut batches = build_batches(&request, |queue| lookup.name_of(queue))?;
+        if lookup.allows_addresses() {
+            batches = batches.into_iter().flat_map(with_addresses).collect();
+        }
         let (mut result, source) = (request.result(Vec::new()), request.source.queue);
         let producer = match request.parts.iter().any(|part| part.is_move()) {
             true => ProducerName::of_moved(source),

@@ -7,6 +7,11 @@ use bellwether_protocol::names::CursorName;
 /// the last one are not stored, so those messages may be read again.
 pub const CURSOR_GAPS_MAX: usize = 256;
 
+/// The high bits of [`Cursor::reader`] while a reset to offset 0 awaits its first stored offset.
+/// Reader ids are random, so the other bits still identify the reader.
+const REPLAY_TAG: u64 = 0x5245_504c_0000_0000;
+const REPLAY_TAG_BITS: u64 = 0xffff_ffff_0000_0000;
+
 /// The stored progress of a stream's named reader.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Cursor {
@@ -21,6 +26,25 @@ pub struct Cursor {
 }
 
 impl Cursor {
+    /// Makes `reader` the active one. `replays` is kept for [`Cursor::replays`].
+    pub fn hold(&mut self, reader: u64, replays: bool) {
+        let is_tagged = replays && self.offset == Offset(0);
+        self.reader = Some(if is_tagged { with_replay_tag(reader) } else { reader });
+        self.is_held = true;
+    }
+
+    /// Whether `reader` was the last active one.
+    #[must_use]
+    pub fn was_read_by(&self, reader: u64) -> bool {
+        self.reader.is_some_and(|last| last == reader || last == with_replay_tag(reader))
+    }
+
+    /// Whether it was reset to offset 0. A group that has stored no offset yet is at 0 too.
+    #[must_use]
+    pub fn replays(&self) -> bool {
+        self.offset == Offset(0) && self.reader.is_none_or(|id| id == with_replay_tag(id))
+    }
+
     /// Whether `acked` ascends with a gap before each range, and is within the limits.
     #[must_use]
     pub fn is_valid(&self) -> bool {
@@ -34,6 +58,10 @@ impl Cursor {
     pub fn finished(&self) -> impl Iterator<Item = OffsetRange> + '_ {
         std::iter::once(OffsetRange::new(Offset(0), self.offset)).chain(self.acked.iter().copied())
     }
+}
+
+fn with_replay_tag(reader: u64) -> u64 {
+    REPLAY_TAG | (reader & !REPLAY_TAG_BITS)
 }
 
 pub(crate) fn have_gaps(changes: &[(CursorName, Option<Cursor>)]) -> bool {

@@ -85,6 +85,9 @@ impl Connection {
         if !self.cx.renewals.is_empty() {
             return Box::pin(self.renew_tokens()).await;
         }
+        if self.postponed.is_some() {
+            self.cx.connection.check_departure()?;
+        }
         if let Some((channel, performative)) = self.postponed.as_deref()
             && !self.sessions.must_postpone(*channel, performative, &mut self.cx)
         {

@@ -31,6 +31,17 @@ impl Client {
         overshoot.holds_any() && self.must_wait_for_room(overshoot)
     }
 
+    /// Lets waiting publishes pass the limits if they would otherwise end with their connection.
+    #[inline]
+    pub fn check_ending(&self, socket: &Socket) {
+        if socket.is_broken {
+            self.inbox_budget.overshoot.grant_last_publishes();
+        }
+        if self.service.is_about_to_stop() {
+            self.inbox_budget.overshoot.grant_before_stop();
+        }
+    }
+
     /// Counts a message against `overshoot`. `waits` says that its publisher has passed
     /// [`Client::must_wait_for_room`], and so must not be refused any more.
     #[inline]

@@ -1,5 +1,6 @@
 //! What all AMQP, MQTT and STOMP connections share, and when the broker closes them.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -37,6 +38,11 @@ const CATALOG_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a broker that is stopping waits for its connections to close.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// A broker with blocked publishers stops once they have been idle for 0.3 s, or after 5 s.
+const STORE_CHECK_INTERVAL: Duration = Duration::from_millis(100);
+const STORE_IDLE_CHECKS: u32 = 3;
+const STORE_CHECKS_MAX: u32 = 50;
+
 /// The parts of the broker that the connections use.
 pub struct Parts {
     pub traces: Option<Traces>,
@@ -70,6 +76,7 @@ pub struct Service {
     /// Cancelled once the connections of a stopping broker have closed, or have had their time.
     pub(super) closed: CancellationToken,
     shutdown: CancellationToken,
+    is_about_to_stop: AtomicBool,
     /// Cancelled while the broker is stopping or isolated.
     closing: Mutex<CancellationToken>,
     /// The brokers that reach the coordinator, but that this broker cannot reach.
@@ -102,6 +109,7 @@ impl Service {
             closed: CancellationToken::new(),
             closing: Mutex::new(shutdown.child_token()),
             shutdown,
+            is_about_to_stop: AtomicBool::new(false),
             partitioned: ArcSwap::default(),
             connections: TaskTracker::new(),
             error_log: SharedLogRateLimiter::default(),
@@ -214,6 +222,31 @@ impl Service {
             );
         }
         self.closed.cancel();
+    }
+
+    /// Lets the publishes that wait at a tenant's limit be stored before the broker stops. Their
+    /// senders have no confirms, and would not send them again.
+    pub async fn store_waiting_publishes(&self) {
+        self.is_about_to_stop.store(true, Ordering::Relaxed);
+        let metrics = &self.metrics;
+        if metrics.producers_withheld.get() == 0 {
+            return;
+        }
+        let mut idle_checks = 0;
+        for _ in 0..STORE_CHECKS_MAX {
+            tokio::time::sleep(STORE_CHECK_INTERVAL).await;
+            let is_idle =
+                metrics.producers_withheld.get() == 0 && metrics.publish_bytes_in_flight.get() == 0;
+            idle_checks = if is_idle { idle_checks + 1 } else { 0 };
+            if idle_checks == STORE_IDLE_CHECKS {
+                return;
+            }
+        }
+    }
+
+    #[inline]
+    pub(super) fn is_about_to_stop(&self) -> bool {
+        self.is_about_to_stop.load(Ordering::Relaxed)
     }
 
     fn closing_token(&self) -> MutexGuard<'_, CancellationToken> {

@@ -20,7 +20,7 @@ use tokio::sync::{Semaphore, watch};
 
 use super::barriers::Propagation;
 use super::commands::Commands;
-use super::declare::Feed;
+use super::feed::Feed;
 use super::ledger::Account;
 use super::mailboxes::Mailboxes;
 use super::pacer::Activity;
@@ -90,7 +90,7 @@ impl Hub {
             host,
             queue,
             node,
-            feed: Feed::new(),
+            feed: Feed::default(),
             propagation: tokio::sync::Mutex::default(),
             snapshots: Mutex::default(),
             behind: watch::Sender::new(false),

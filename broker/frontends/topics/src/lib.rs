@@ -13,9 +13,9 @@ mod barriers;
 mod commands;
 mod compaction;
 mod contents;
-mod declare;
 mod delayed_wills;
 mod discards;
+mod feed;
 mod hub;
 mod ledger;
 mod limits;
@@ -106,7 +106,7 @@ impl Topics {
             Some(queue) => queue,
             None => {
                 let _turn = self.0.creating.lock().await;
-                Box::pin(declare::create(&self.0.service, host)).await?
+                Box::pin(self.0.service.topology.create_topic_log(host)).await?
             }
         };
         let mut slot = self.0.slot(host, queue);

@@ -163,11 +163,10 @@ impl Catalog {
                 return DeadLetterRoute::NotKnownYet;
             }
             // This broker may lack the newest subscription, so a drop is left to the topic log.
-            let key =
-                keys.first().filter(|_| matches!(without_target, DeadLetterRoute::Unroutable));
+            let may_wait = matches!(without_target, DeadLetterRoute::Unroutable);
             let is_wanted = |it: &Targets| {
-                !it.queues.is_empty()
-                    && !key.is_some_and(|key| self.reaches_nobody(&it.queues, key))
+                let has_receiver = || keys.iter().any(|key| !self.reaches_nobody(&it.queues, key));
+                !it.queues.is_empty() && (!may_wait || has_receiver())
             };
             let Some(targets) = targets.ok().filter(is_wanted) else {
                 return without_target.clone();

@@ -26,6 +26,9 @@ const FIRST_GRANT_BYTES: u64 = 4 * 1024;
 /// The most that all grants of one broker add during one time at the limit.
 const GRANTED_BYTES_MAX: u64 = 16 * MARGIN_BYTES;
 
+/// Covers the socket buffers of a client and its broker, at Linux's defaults.
+const FINAL_GRANT_BYTES: u64 = 10 * 1024 * 1024;
+
 /// What a granted message costs at least, because its record takes space too.
 const GRANTED_MESSAGE_BYTES_MIN: u64 = 256;
 
@@ -62,6 +65,10 @@ pub struct Overshoot {
     held: AtomicU64,
     /// What it may publish without a confirm although it has earned nothing.
     grant: AtomicU64,
+    /// The same while its broker stops, whatever other connections were granted.
+    final_grant: AtomicU64,
+    has_left: AtomicBool,
+    is_stopping: AtomicBool,
     balance: Mutex<Balance>,
 }
 
@@ -148,18 +155,36 @@ impl Overshoot {
     /// For a client that has left. The connection's input bounds what remains of its publishes.
     pub fn grant_last_publishes(&self) {
         self.grant.store(u64::MAX, Relaxed);
+        self.has_left.store(true, Relaxed);
+    }
+
+    /// For a broker that is about to close the connection.
+    pub fn grant_before_stop(&self) {
+        if !self.is_stopping.swap(true, Relaxed) {
+            self.final_grant.store(FINAL_GRANT_BYTES, Relaxed);
+        }
+    }
+
+    /// Whether publishes that go on waiting will end with the connection.
+    #[must_use]
+    pub fn is_ending(&self) -> bool {
+        self.has_left.load(Relaxed) || self.is_stopping.load(Relaxed)
     }
 
     /// Whether a grant covers another message, whatever its size. Grants leave the room below the
     /// ceiling to the workers.
     #[must_use]
     pub fn has_grant(&self, host: &FullHost) -> bool {
+        if self.final_grant.load(Relaxed) > 0 {
+            return true;
+        }
         self.grant.load(Relaxed) > 0
             && host.round.outage.granted.load(Relaxed) < GRANTED_BYTES_MAX
             && host.used < host.baseline + GRANTED_BYTES_MAX
     }
 
     pub fn use_grant(&self, host: &FullHost, bytes: u64) {
+        self.final_grant.store(self.final_grant.load(Relaxed).saturating_sub(bytes), Relaxed);
         let cost = bytes.max(GRANTED_MESSAGE_BYTES_MIN);
         self.grant.store(self.grant.load(Relaxed).saturating_sub(cost), Relaxed);
         host.round.outage.granted.fetch_add(cost, Relaxed);
@@ -269,5 +294,6 @@ mod tests {
         let rest = GRANTED_BYTES_MAX - FIRST_GRANT_BYTES;
         assert_eq!(publish_all(Overshoot::grant_last_publishes), rest);
         assert_eq!(publish_all(Overshoot::grant_first_publishes), 0);
+        assert_eq!(publish_all(Overshoot::grant_before_stop), FINAL_GRANT_BYTES);
     }
 }

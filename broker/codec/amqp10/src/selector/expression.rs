@@ -6,8 +6,8 @@ use super::pattern::Pattern;
 use crate::message::Metadata;
 use crate::value::Value;
 
-/// A message that needs more work than this is not selected. Only patterns that backtrack over
-/// long values come near it.
+/// A message that needs more work than this is selected, so that its reader cannot miss it. Only
+/// patterns that backtrack over long values come near it.
 pub(super) const MESSAGE_WORK_MAX: u64 = 4_000_000;
 
 /// The work per node of an expression, and the bytes that one unit of work compares.
@@ -47,7 +47,7 @@ impl<'a> Evaluation<'a> {
     }
 
     pub fn holds(&mut self, condition: &'a Expression) -> bool {
-        self.value(condition) == Operand::Bool(true) && self.work_left > 0
+        self.value(condition) == Operand::Bool(true) || self.work_left == 0
     }
 
     pub fn work(&self) -> u64 {

@@ -127,9 +127,9 @@ fn malformed_filters_are_refused_with_the_reason() {
 }
 
 #[test]
-fn a_backtracking_pattern_stops_at_the_work_limit() {
+fn a_backtracking_pattern_stops_at_the_work_limit_and_skips_nothing() {
     let selector = sql(&format!("long NOT LIKE '%{}b'", "a".repeat(4_000))).unwrap();
     let mut work = 0;
-    assert!(!selector.selects(&order(), NOW_MS, &mut work));
+    assert!(selector.selects(&order(), NOW_MS, &mut work));
     assert_eq!(work, MESSAGE_WORK_MAX);
 }

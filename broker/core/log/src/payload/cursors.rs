@@ -9,6 +9,8 @@
 //! ```text
 //! | acked_ranges: u16 | (first: u64 | end: u64) for each |
 //! ```
+//!
+//! A `reader` that begins with the bytes `REPL` marks a reset to offset 0: see [`Cursor::replays`].
 
 use bellwether_protocol::ids::{Offset, OffsetRange};
 use bellwether_protocol::names::CursorName;

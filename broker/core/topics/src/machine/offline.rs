@@ -1,6 +1,8 @@
 //! The removal of sessions whose clients have stayed away. The state selects them when it applies
 //! the command, so a client that has returned meanwhile keeps its session (G20).
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
 
 use super::Machine;
@@ -67,8 +69,25 @@ impl Machine {
     #[must_use]
     pub fn count_offline_messages(&self, wanted: &OfflineSessions) -> u64 {
         let sessions = self.offline(wanted).take(OfflineSessions::REMOVED_MAX);
-        let entries = sessions.flat_map(|id| self.state.sessions[&id].backlog.entries.iter());
-        entries.filter(|it| it.group.is_none() && !it.is_received).count() as u64
+        self.count_messages_ending_with(&sessions.collect())
+    }
+
+    /// The waiting messages of these sessions that no other member of a group would take over.
+    pub(crate) fn count_messages_ending_with(&self, ending: &BTreeSet<SessionId>) -> u64 {
+        let sessions = &self.state.sessions;
+        let can_take_over = |id: &SessionId| {
+            !ending.contains(id) && (sessions[id].connection.is_some() || sessions[id].expiry_s > 0)
+        };
+        let mut count = 0;
+        for backlog in ending.iter().map(|id| &sessions[id].backlog) {
+            for entry in backlog.entries.iter().filter(|entry| !entry.is_received) {
+                let group = entry.group.as_deref().and_then(|filter| self.state.groups.get(filter));
+                let moves = entry.may_move(backlog.sent_below)
+                    && group.is_some_and(|group| group.members.iter().any(can_take_over));
+                count += u64::from(!moves);
+            }
+        }
+        count
     }
 
     pub(super) fn remove_offline(&mut self, wanted: &OfflineSessions) -> Answer {

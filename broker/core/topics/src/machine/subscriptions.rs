@@ -28,7 +28,7 @@ pub(super) struct Group {
     /// The next choice starts at this session id.
     turn: u64,
     #[serde(skip)]
-    members: BTreeSet<SessionId>,
+    pub(super) members: BTreeSet<SessionId>,
 }
 
 impl Machine {

@@ -263,3 +263,19 @@ fn waiting_wills_take_half_of_a_crowded_state() {
         assert_eq!(node.machine.wills().count() as u64, MIB / 2 / will.content.bytes());
     }
 }
+
+#[test]
+fn shared_messages_count_as_dropped_only_with_the_last_member() {
+    let mut node = limited(MIB, u64::MAX);
+    for name in ["worker-1", "worker-2"] {
+        node.sleeper(permanent(name), "$share/all/jobs");
+    }
+    for _ in 0..4 {
+        assert!(retain(&mut node, "shop", "jobs", 6));
+    }
+    let count = |filter: &str| {
+        let wanted = crate::OfflineSessions { filter: filter.to_owned(), since_ms: node.now_ms };
+        node.machine.count_offline_messages(&wanted)
+    };
+    assert_eq!(["worker-1", "worker"].map(count), [0, 4]);
+}

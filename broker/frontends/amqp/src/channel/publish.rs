@@ -17,7 +17,7 @@ use bytes::Bytes;
 use super::Channel;
 use super::routes::{Address, Flushed, Lookup};
 use crate::connection::Context;
-use bellwether_frontends_common::errors::{precondition, refused};
+use bellwether_frontends_common::errors::{exception, precondition, refused};
 use bellwether_frontends_common::outbound::{Message, Receipt, Route};
 use bellwether_frontends_common::senders::Settling;
 
@@ -266,8 +266,13 @@ impl Channel {
             self.retry_caught_up(retry, cx, catch_up);
             return Ok(());
         }
-        let mut route = address.route_message(&properties.imported, &mut cx.client)?;
         let Imported { headers, user_id, .. } = &properties.imported;
+        let topology = &cx.client.service.topology;
+        if topology.cannot_retain_yet(&cx.client.host, &address.route.exchange, headers.as_ref()) {
+            self.await_topic_log(&address, payload, cx);
+            return Ok(());
+        }
+        let mut route = address.route_message(&properties.imported, &mut cx.client)?;
         let outline = MessageOutline {
             headers: headers.as_ref(),
             user_id: user_id.as_ref(),
@@ -285,6 +290,15 @@ impl Channel {
             size => self.incoming.expected = Expected::Body(publish, size),
         }
         Ok(())
+    }
+
+    #[cold]
+    fn await_topic_log(&mut self, address: &Address, header: Bytes, cx: &mut Context) {
+        self.incoming.expected = Expected::Header(address.routed_anew());
+        let client = cx.client.clone();
+        self.retry_after(Frame::Header { channel: 0, payload: header }, cx, async move {
+            client.service.topology.prepare_to_retain(&client.host).await.map_err(exception)
+        });
     }
 
     /// Converts a message's properties, unless they equal the previous message's.

@@ -25,7 +25,7 @@ const ADDRESSES_MAX: usize = 4_096;
 pub(super) struct Address {
     pub mandatory: bool,
     pub route: Arc<Route>,
-    /// Each message must be routed by itself, so `route` has no queues.
+    /// Each message must be routed by itself, so the queues of `route` do not count.
     by_headers: bool,
     /// The queue is not in the catalog, and the coordinator or the queue's owner cannot be asked
     /// whether it exists.
@@ -190,6 +190,11 @@ impl Address {
         Arc::new(Address { route, is_uncertain: true, ..*self })
     }
 
+    /// This address without its cached queues, for a message that waits for a new binding.
+    pub fn routed_anew(&self) -> Arc<Address> {
+        Arc::new(Address { route: Arc::clone(&self.route), by_headers: true, ..*self })
+    }
+
     /// The route of one message, which may depend on its headers and on its CC and BCC keys.
     pub fn route_message(
         &self,
@@ -213,11 +218,11 @@ impl Address {
         })?;
         let routes_later = |queue: &QueueId| {
             let definition = client.service.catalog.effective_queue(*queue);
-            definition
-                .is_some_and(|it| it.behavior.is_delay_queue && !it.behavior.is_exchange_cache)
+            definition.is_some_and(|it| it.behavior.is_delay_queue)
         };
         if message.has_blind_keys && targets.queues.iter().any(routes_later) {
-            return Err(precondition("a delayed message cannot be routed by BCC keys; use CC"));
+            let text = "a delayed or deduplicating exchange cannot route by BCC keys; use CC";
+            return Err(precondition(text));
         }
         Ok(route(client, self.route.permit, exchange.clone(), routing_key.clone(), targets))
     }

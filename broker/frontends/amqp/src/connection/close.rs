@@ -49,6 +49,7 @@ impl From<Exception> for Ending {
 impl Connection {
     pub(super) async fn close(mut self: Box<Self>, ending: Ending) {
         self.cx.delivers = false;
+        self.cx.client.inbox_budget.overshoot.grant_last_publishes();
         self.pump_publishes(Vec::new());
         let mut releases = FuturesUnordered::new();
         if let Ending::Failed(failure) = &ending {

@@ -141,6 +141,7 @@ impl Connection {
         let woken_by_eviction = Arc::clone(&inbox);
         let output_memory =
             OutputMemory::new(&client, move || woken_by_eviction.arrived.notify_one());
+        let holder = Arc::new(Holder::AtCaps(Arc::clone(&client.inbox_budget.overshoot)));
         let mut cx = Context {
             client,
             login,
@@ -164,7 +165,7 @@ impl Connection {
             consumer_index: None,
             blocked_by_memory: false,
             awaits_route_lease: false,
-            holder: Arc::new(Holder::AtCaps),
+            holder,
             link_overshoot: None,
             partial_bodies: Arc::default(),
             waiting_bodies: Arc::default(),
@@ -230,6 +231,7 @@ impl Connection {
             Box::pin(self.apply_user_changes()).await?;
             return self.handle_input();
         }
+        self.cx.client.check_ending(&self.socket);
         if self.waiting_publish.is_some() {
             self.handle_input()?;
             self.check_departure()?;

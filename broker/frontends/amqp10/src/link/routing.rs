@@ -153,6 +153,7 @@ async fn route_keys(
         client.wait_for_queues(Some(first), &server_named).await?;
     }
     client.find_exchange(&exchange).await?;
+    client.prepare_to_retain(&exchange, headers.as_ref()).await?;
     let targets =
         catalog.route_keys(&client.host, &exchange, &keys, headers.as_ref()).map_err(exception)?;
     let run_limit = catalog.run_limit(&targets);

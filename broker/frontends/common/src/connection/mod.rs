@@ -281,6 +281,7 @@ impl Connection {
 
     /// Waits, for a limited time, until all publishes are answered.
     pub async fn finish_publishes(&mut self) {
+        self.client.inbox_budget.overshoot.grant_last_publishes();
         let mut give_up = std::pin::pin!(self.give_up_on_publishes());
         self.collect_answers();
         while self.publishing.window.messages() > 0 || !self.publishing.unordered.is_empty() {
@@ -338,6 +339,7 @@ impl Connection {
         is_ready |= self.saved.poll_changed(task).is_ready() || self.has_user_changes();
         self.check_evicted()?;
         self.collect_answers();
+        self.client.check_ending(&self.socket);
         let was_blocked = self.publishing.is_blocked;
         is_ready |= was_blocked && self.may_publish();
         let has_memory = self.account_input()?;

@@ -126,6 +126,9 @@ impl Connection {
         key: &RoutingKey,
         headers: Option<&Bytes>,
     ) -> Result<Option<Arc<Route>>, Exception> {
+        if self.client.service.topology.cannot_retain_yet(&self.client.host, exchange, headers) {
+            return Ok(None);
+        }
         let version = self.client.service.catalog.routing_version();
         if let Some((known, route)) = &self.publishing.last_route
             && *known == version
@@ -158,6 +161,7 @@ impl Connection {
                 client.wait_for_queues(Some(&key), server_named.as_slice()).await?;
             } else {
                 client.find_exchange(&exchange).await?;
+                client.prepare_to_retain(&exchange, headers.as_ref()).await?;
             }
             match look_up(&client, permit, &exchange, &key, headers.as_ref()) {
                 Ok((route, _)) => Ok(route),
@@ -249,8 +253,9 @@ impl Connection {
         let terms = self.client.admit_bytes(&inbox_budget.overshoot, waits, route, message);
         let mut extras = Extras { terms, ..extras };
         if waits {
-            let at_caps =
-                self.publishing.holder_at_caps.get_or_insert_with(|| Arc::new(Holder::AtCaps));
+            let at_caps = self.publishing.holder_at_caps.get_or_insert_with(|| {
+                Arc::new(Holder::AtCaps(Arc::clone(&inbox_budget.overshoot)))
+            });
             extras.holder = extras.holder.or(Some(at_caps));
             extras.awaited = self.client.await_publish(route, extras.awaited);
         }

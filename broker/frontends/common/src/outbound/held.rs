@@ -11,6 +11,7 @@ use std::time::Instant;
 
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::QueueId;
+use bellwether_shard::telemetry::overshoot::Overshoot;
 
 use super::{Leaders, Outbound, Route};
 
@@ -18,14 +19,21 @@ use super::{Leaders, Outbound, Route};
 pub enum Holder {
     AtAnyRefusal,
     /// A queue's own `reject-publish` drops them, as in RabbitMQ.
-    AtCaps,
+    AtCaps(Arc<Overshoot>),
 }
 
 impl Holder {
     pub(super) fn waits_at(&self, refusal: ErrorCode) -> bool {
         match self {
             Holder::AtAnyRefusal => true,
-            Holder::AtCaps => refusal == ErrorCode::LimitReached,
+            Holder::AtCaps(_) => refusal == ErrorCode::LimitReached,
+        }
+    }
+
+    pub(super) fn cannot_wait(&self) -> bool {
+        match self {
+            Holder::AtAnyRefusal => false,
+            Holder::AtCaps(connection) => connection.is_ending(),
         }
     }
 }

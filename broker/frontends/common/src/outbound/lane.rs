@@ -6,7 +6,7 @@
 //! a batch whose predecessor it lacks. A retry can therefore never be mistaken for a duplicate.
 
 use std::collections::VecDeque;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::Instant;
 
 use bellwether_protocol::error::ErrorCode;
@@ -53,6 +53,13 @@ impl Lane {
 
     pub fn has_unsent(&self) -> bool {
         self.tokens.len() < self.batches.len()
+    }
+
+    /// Whether a held batch would end with its connection. Those before it must then pass too (G5).
+    pub fn cannot_wait(&self) -> bool {
+        let has_held_batches = self.window.is_some();
+        let holders = self.batches.iter().flat_map(|entry| &entry.batch.holders);
+        has_held_batches && holders.filter_map(Weak::upgrade).any(|holder| holder.cannot_wait())
     }
 
     pub fn unsent_since(&self) -> Option<Instant> {

@@ -312,6 +312,7 @@ impl Outbound {
             self.attempts.remove(&token);
         }
         let Some(to) = leader else { return };
+        let cannot_wait = lane.cannot_wait();
         while let Some((batch, previous)) = lane.next(now) {
             self.last_token += 1;
             let name = batch.stamp.map_or_else(|| producer.name.clone(), |it| it.producer.name());
@@ -336,10 +337,13 @@ impl Outbound {
                 routing_key: batch.route.routing_key.clone(),
                 messages: messages.clone(),
                 created_at: batch.created_at,
-                sender: batch.terms.add_to(match &self.link_source {
-                    Some(source) => source.sender(batch.route.sender_for(queue)),
-                    None => batch.route.sender_for(queue),
-                }),
+                sender: batch.terms.add_to(
+                    cannot_wait,
+                    match &self.link_source {
+                        Some(source) => source.sender(batch.route.sender_for(queue)),
+                        None => batch.route.sender_for(queue),
+                    },
+                ),
                 ids: batch.ids.clone(),
                 is_retry: None,
             };

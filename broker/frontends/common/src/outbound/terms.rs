@@ -20,13 +20,20 @@ pub struct Terms {
 }
 
 impl Terms {
-    pub(super) fn add_to(self, sender: Option<Arc<Sender>>) -> Option<Arc<Sender>> {
+    pub(super) fn add_to(
+        self,
+        cannot_wait: bool,
+        sender: Option<Arc<Sender>>,
+    ) -> Option<Arc<Sender>> {
         if !self.may_overshoot {
             return sender;
         }
         let mut sender = Sender::overshooting(sender);
         if self.delays_acks {
             Arc::make_mut(&mut sender).delays_acks = true;
+        }
+        if cannot_wait {
+            Arc::make_mut(&mut sender).cannot_wait = true;
         }
         Some(sender)
     }

@@ -10,6 +10,7 @@ mod partitions;
 mod queues;
 mod service;
 mod streams;
+mod topic_log;
 
 use std::sync::Arc;
 use std::time::Duration;

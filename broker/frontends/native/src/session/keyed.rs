@@ -44,6 +44,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
         let may_stay = self.service.catalog.allows_keyed_records()
             && self.service.catalog.route_lease().is_valid(Instant::now())
             && !needs_option
+            && !self.awaits_topic_log(frame)
             && !self.may_delay_for_subscribers(frame);
         may_stay.then_some(permit)
     }

@@ -14,6 +14,7 @@ use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::hidden_headers::mark_as_copies;
 use bellwether_protocol::ids::{Offset, QueueId};
 use bellwether_protocol::names::ExchangeName;
+use bellwether_protocol::topic_log;
 use bellwether_routing::Targets;
 use bellwether_shard::names::ephemeral;
 use bellwether_shard::publish::{
@@ -55,6 +56,7 @@ pub(super) struct PublishState {
     enabling: Option<MessageOption>,
     /// The parked publishes have waited for the delay queue of the topic subscribers.
     awaited_delay_queue: bool,
+    awaited_topic_log: bool,
     bytes_open: u64,
     frames: Vec<BrokerFrame>,
     meter: RateMeter,
@@ -154,6 +156,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
         if !catalog.route_lease().is_valid(Instant::now()) {
             let text = "this broker may lack the latest bindings; use another broker";
             return Err(ErrorBody::not_done(ErrorCode::NotLeader, text));
+        }
+        if self.awaits_topic_log(publish) {
+            return Err(subscribers::not_created("topic log"));
         }
         if exchange.is_default() && self.publisher.is_importer(publish.producer) {
             return catalog.route_import(host, routing_key);
@@ -334,6 +339,29 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
         });
     }
 
+    /// Whether a message asks to be retained before the virtual host's first subscription.
+    pub(super) fn awaits_topic_log(&self, publish: &Publish) -> bool {
+        let (exchange, _) = self.publisher.address_of(publish);
+        let topology = &self.service.topology;
+        exchange.as_str() == topic_log::EXCHANGE
+            && publish.messages.iter().any(|message| {
+                topology.cannot_retain_yet(&self.host, exchange, message.headers.as_ref())
+            })
+    }
+
+    fn create_topic_log(&mut self) {
+        self.publishing.awaited_topic_log = true;
+        let (service, inbox) = (Arc::clone(&self.service), Arc::clone(&self.inbox));
+        let host = self.host.clone();
+        self.requests.spawn(async move {
+            if let Err(error) = service.topology.prepare_to_retain(&host).await {
+                tracing::debug!(error = %error.message, "could not create a topic log");
+            }
+            inbox.add(|events| events.catalog_refreshed = true);
+            Finished::Other
+        });
+    }
+
     fn park_again(&mut self, first: Publish, later: impl Iterator<Item = Publish>) {
         let rest: Vec<_> = std::iter::once(first).chain(later).collect();
         self.publishing.parked_bytes = rest.iter().map(|one| one.messages.len()).sum();
@@ -357,6 +385,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
             let (exchange, routing_key) = self.publisher.address_of(&publish);
             let permit =
                 self.admission.cached_address(exchange, routing_key).map_err(ErrorBody::from);
+            if permit.is_ok()
+                && !self.publishing.awaited_topic_log
+                && self.awaits_topic_log(&publish)
+            {
+                self.park_again(publish, parked);
+                return self.create_topic_log();
+            }
             let route = permit.and_then(|permit| Ok((permit, self.route(&publish)?)));
             let is_missing = route.as_ref().is_err_and(|error| {
                 matches!(error.code, ErrorCode::NoSuchQueue | ErrorCode::NoSuchExchange)
@@ -376,6 +411,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
             self.publish_routed(publish, route);
         }
         self.publishing.awaited_delay_queue = false;
+        self.publishing.awaited_topic_log = false;
     }
 
     /// Accounts for publishes that were read but not yet dispatched, and returns whether reading

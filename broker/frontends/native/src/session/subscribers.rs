@@ -42,8 +42,9 @@ pub(super) fn delay(
     publish: &Publish,
     runs: Runs,
 ) -> Result<Runs, ErrorBody> {
-    let found =
-        catalog.subscriber_delay_queue(host).and_then(|queue| queue.ok_or_else(not_created));
+    let found = catalog
+        .subscriber_delay_queue(host)
+        .and_then(|queue| queue.ok_or_else(|| not_created("delay queue")));
     replace_topic_log(&publish.messages, runs, |log| match &found {
         Ok(queue) => Ok(Some(*queue)),
         // An application that schedules only for its queues goes on working.
@@ -52,9 +53,11 @@ pub(super) fn delay(
     })
 }
 
-fn not_created() -> ErrorBody {
-    let text = "the delay queue for MQTT and STOMP subscribers could not be created; check the \
-                coordinator and the limits on queues, and try again";
+pub(super) fn not_created(what: &str) -> ErrorBody {
+    let text = format!(
+        "the {what} for MQTT and STOMP subscribers could not be created; check the \
+         coordinator and the limits on queues, and try again"
+    );
     ErrorBody::not_done(ErrorCode::CoordinatorUnavailable, text)
 }
 

@@ -22,6 +22,9 @@ const CLEARING_BYTES_MAX: usize = 256;
 const WORKER_CAP_FACTOR: u64 = 3;
 const WORKER_MARGIN_BYTES: u64 = 1024 * 1024;
 
+/// The same bytes for publishes that would otherwise end with their connection.
+const LAST_PUBLISHES_MARGIN_BYTES: u64 = 16 * 1024 * 1024;
+
 impl ReplicatedLog {
     /// Refuses new messages if the virtual host or the queue is full.
     pub(super) fn check_capacity(
@@ -91,9 +94,12 @@ impl ReplicatedLog {
         // The worker's acks may be what the blocked dead letters wait for (G10).
         let may_make_room = publish.sender.as_ref().is_some_and(|sender| sender.delays_acks)
             && self.machine.blocked_dead_letters(false) > 0;
-        let is_within_margin =
-            used < max.saturating_mul(WORKER_CAP_FACTOR) || stored.bytes < WORKER_MARGIN_BYTES;
-        if may_make_room && is_within_margin {
+        let cannot_wait = publish.sender.as_ref().is_some_and(|sender| sender.cannot_wait);
+        let is_within =
+            |bytes| used < max.saturating_mul(WORKER_CAP_FACTOR) || stored.bytes < bytes;
+        if may_make_room && is_within(WORKER_MARGIN_BYTES)
+            || cannot_wait && is_within(LAST_PUBLISHES_MARGIN_BYTES)
+        {
             return None;
         }
         Some(format!(

@@ -301,7 +301,7 @@ impl Attach {
         cursors: &Cursors,
     ) -> Option<ReadProgress> {
         let suits_cursor = match self.cursor(cursors) {
-            Some(cursor) => cursor.reader == Some(self.terms.reader),
+            Some(cursor) => cursor.was_read_by(self.terms.reader),
             None => self.first_unacked().is_none(),
         };
         self.terms.progress.filter(|progress| {
@@ -336,7 +336,7 @@ impl Attach {
             }
             is_holder |= cursors
                 .get(name)
-                .is_some_and(|cursor| cursor.is_held && cursor.reader == Some(reader.id()));
+                .is_some_and(|cursor| cursor.is_held && cursor.was_read_by(reader.id()));
             // Its previous attachment is still here if only the reader saw the connection break.
             let replaced = cursors.active(name).filter(|_| is_holder);
             if let Some(old) = replaced {

@@ -58,7 +58,7 @@ struct Entry {
     group: Group,
     /// It exists only for members that have stored no offset, so it ends with the last of them.
     is_placeholder: bool,
-    /// See [`CursorSummary::replays`]. The log shows it only until a reader has held the cursor.
+    /// See [`CursorSummary::replays`].
     replays: bool,
     /// The value of `departures` when its last active reader left, if that was in this term.
     left_at: Option<u64>,
@@ -68,7 +68,7 @@ struct Entry {
 
 impl Entry {
     fn new(cursor: Cursor, stored: Option<Cursor>) -> Entry {
-        let replays = cursor.offset == Offset(0) && cursor.reader.is_none();
+        let replays = cursor.replays();
         let group = Group::default();
         Entry { cursor, stored, group, is_placeholder: false, replays, left_at: None, set_at_ms: 0 }
     }
@@ -501,7 +501,7 @@ impl Cursors {
         let (Some(entry), Some(reader)) = (self.all.get_mut(name), readers.get_mut(&key)) else {
             return;
         };
-        (entry.cursor.reader, entry.cursor.is_held) = (Some(reader.id()), true);
+        entry.cursor.hold(reader.id(), entry.replays);
         if let Some(cursor) = entry.take_change(ctx) {
             let record = Record::Cursors(vec![(name.clone(), Some(cursor))]);
             self.stored_end = log.append(ctx, &record);

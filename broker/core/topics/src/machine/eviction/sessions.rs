@@ -1,6 +1,7 @@
 //! Deleting abandoned sessions, with their subscriptions and backlogs.
 
 use std::cmp::Reverse;
+use std::collections::BTreeSet;
 
 use crate::limits::Resource;
 use crate::session::SessionId;
@@ -27,8 +28,7 @@ impl Machine {
         while self.index.bytes > wanted.max(connected_bytes + bytes_max / 2)
             && let Some(Reverse((_, id))) = offline.pop()
         {
-            let entries = self.state.sessions[&id].backlog.entries.iter();
-            for _ in 0..entries.filter(|it| it.group.is_none() && !it.is_received).count() {
+            for _ in 0..self.count_messages_ending_with(&BTreeSet::from([id])) {
                 self.count_drop();
             }
             self.effects.push(Effect::Count(Count::SessionEvicted));
