@@ -22,7 +22,7 @@ pub use bellwether_protocol::client::stats::{
     CoordinatorSession, DeduplicationStats, ExchangeStats, HISTORY_POINTS_MAX, HISTORY_STEP_MS,
     HistoryPoint, LimitUse, LinkActivity, LinkEnd, LinkKind, LinkState, LinkStats, Meter,
     NameFilter, OpenPort, Overview, Page, QueueActivity, QueueDetail, QueueQuery, QueueSort,
-    QueueState, QueueStats, RackConditions, Rate, Rates, ReplicaLag, SessionLinkStats,
+    QueueState, QueueStats, RackConditions, RackLink, Rate, Rates, ReplicaLag, SessionLinkStats,
     StreamPublisherStats, StreamSubscriptionStats, Totals, Traffic, VirtualHostStats,
 };
 pub use bellwether_protocol::client::stats::{PortLoad, SHED_COUNT_MAX, ShedOutcome, ShedRequest};

@@ -280,7 +280,15 @@ pub trait Coordinator: Send + Sync + fmt::Debug {
 pub trait Connector: Send + Sync + fmt::Debug {
     /// Retries until a session is open, logging failures. Drop the future to cancel.
     async fn connect(&self) -> Result<std::sync::Arc<dyn Coordinator>, ConnectError>;
+
+    /// Empty for a coordinator without servers.
+    async fn server_states(&self) -> ServerStates {
+        Vec::new()
+    }
 }
+
+/// Each server's address and whether it serves, or `None` if it does not say.
+pub type ServerStates = Vec<(String, Option<bool>)>;
 
 /// A failure to open a session that retrying cannot fix.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -238,6 +238,16 @@ mod tests {
     }
 
     #[test]
+    fn min_isr_of_an_amqp_group_size_follows_the_placed_replicas() {
+        let mut definition = Fixture::new().definition;
+        (definition.replicas_wanted, definition.min_isr) = (5, 3);
+        assert_eq!(definition.min_isr_of_fewer(3), None);
+        definition.amqp = Some(Default::default());
+        let by_placed = [1, 3, 4, 5].map(|placed| definition.min_isr_of_fewer(placed));
+        assert_eq!(by_placed, [Some(2), Some(2), None, None]);
+    }
+
+    #[test]
     fn rack_floor_refuses_a_move_into_one_rack() {
         let mut queue = Fixture::new();
         queue.definition.behavior.replication.min_racks = 2;

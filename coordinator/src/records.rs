@@ -103,6 +103,8 @@ pub struct BrokerRecord {
     /// Whether clocks disagree so that no majority of the brokers shares a time. Older versions
     /// omit this.
     pub clock_disputed: bool,
+    /// Whether it was started with `min-racks` 2. Older versions omit this.
+    pub has_rack_floor: bool,
     /// The setting and address of each port that other machines can use without a login. Older
     /// versions omit this.
     pub open_ports: Vec<(String, String)>,

@@ -31,8 +31,8 @@ class Release:
         wait_until("the controllers run", lambda: self.uids("configmaps"))
         self.kubelet = Kubelet(api, image, namespace)
 
-    def helm(self, *arguments: str) -> str:
-        return self._run("helm", *arguments)
+    def helm(self, *arguments: str, program: str = "helm") -> str:
+        return self._run(program, *arguments)
 
     def kubectl(self, *arguments: str, stdin: str = "") -> str:
         return self._run("kubectl", f"--cache-dir={self.api.directory}", *arguments, stdin=stdin)

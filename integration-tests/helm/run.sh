@@ -37,8 +37,14 @@ if ! hash "${programs[@]}" 2>/dev/null; then
     micromamba create --yes --quiet --prefix "$tools" --channel conda-forge "${packages[@]}"
 fi
 
+# Helm 3 patches lists by their merge keys, which Helm 4 leaves to the server.
+helm_3="$target/tools/helm-render"
+if [ "$suite" = cluster ] && [ ! -x "$helm_3/bin/helm" ] && hash micromamba 2>/dev/null; then
+    micromamba create --yes --quiet --prefix "$helm_3" --channel conda-forge kubernetes-helm=3.19
+fi
+
 binary="$(realpath --canonicalize-missing "${BELLWETHER_BIN:-$target/release/bellwether}")"
 cd integration-tests/helm
 # Debian's interpreter has pika and PyYAML.
 exec "${isolated[@]}" env PATH="$PATH" BELLWETHER_BIN="$binary" PYTHONPATH=../image \
-    KUBECONFIG=/dev/null /usr/bin/python3 -B -m unittest "test_$suite" "$@"
+    HELM_3="$helm_3/bin/helm" KUBECONFIG=/dev/null /usr/bin/python3 -B -m unittest "test_$suite" "$@"

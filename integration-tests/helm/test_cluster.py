@@ -11,12 +11,13 @@ import urllib.error
 from pathlib import Path
 
 import pika
+import yaml
 from container import REPOSITORY, set_up_network
 from control_plane import NODES, ControlPlane, wait_until
 from release import NAME, Release
 from sandbox import build_image, set_up_bridge
 from steady_publisher import SteadyPublisher
-from test_render import VARIANTS, pod_templates, render, run
+from test_render import VARIANTS, of_kind, pod_templates, render, run
 
 CLAIMS = "persistentvolumeclaims"
 # The release 0.1.4, whose selectors are immutable.
@@ -116,6 +117,20 @@ class Installation(unittest.TestCase):
         del spec["securityContext"]
         with self.assertRaisesRegex(urllib.error.HTTPError, "Forbidden"):
             validate(pod)
+
+    @unittest.skipUnless(Path(os.environ["HELM_3"]).exists(), "Helm 3 is not installed")
+    def test_helm_3_upgrades_the_spread_over_sites(self):
+        release = self.release("sites")
+        # The pods would need nodes in these sites.
+        release.kubectl("create", "quota", "no-pods", "--hard=pods=0")
+        for replicas in (3, 6):
+            flags = (NAME, str(CHART), "--no-hooks", f"--set=racks.sites={{a,b,c}},replicas={replicas}")
+            release.helm("upgrade", "--install", *flags, program=os.environ["HELM_3"])
+        live = json.loads(release.kubectl("get", "statefulset", NAME, "--output=json"))
+        rendered = of_kind("StatefulSet", yaml.safe_load_all(release.helm("get", "manifest", NAME)))
+        (wanted,) = [it for it in rendered if it["metadata"]["name"] == NAME]
+        constraints = [it["spec"]["topologySpreadConstraints"] for it in pod_templates([live, wanted])]
+        self.assertEqual(*constraints)
 
     def test_the_default_cluster_loses_nothing_in_restarts_and_scaling(self):
         release = self.release("defaults")

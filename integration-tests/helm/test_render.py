@@ -148,6 +148,19 @@ class Rendering(unittest.TestCase):
             f"{count} rules found", run("promtool", "check", "rules", directory / "rules")
         )
 
+    def test_rabbitmq_metrics_are_recorded_for_the_charts_job(self):
+        (rules,) = of_kind("PrometheusRule", render("--set=monitoring.rabbitmqMetrics=true"))
+        self.assertEqual(set(re.findall(r'\bjob="(.*?)"', str(rules))), {"shop/mq-bellwether"})
+
+    def test_zookeeper_gets_the_kernel_settings_of_setup_on_request(self):
+        self.assertNotIn("sysctls", str(render()))
+        pods = pod_templates(render("--set=zookeeper.tcpSysctls=true"))
+        found = [it for pod in pods for it in pod["spec"]["securityContext"].get("sysctls", [])]
+        of_setup = (REPOSITORY / "cli/src/commands/setup/templates/sysctl.conf").read_text()
+        self.assertCountEqual(
+            [f"{it['name']} = {it['value']}" for it in found], re.findall("(?m)^net.*", of_setup)
+        )
+
     def test_the_chart_has_no_links_for_a_copy_to_lose(self):
         self.assertEqual([path for path in CHART.rglob("*") if path.is_symlink()], [])
 

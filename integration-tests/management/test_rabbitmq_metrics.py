@@ -11,7 +11,7 @@ from harness import TIMEOUT_SECONDS, ClusterTest, eventually
 
 RULES = Path(__file__).parents[2] / "deploy/rabbitmq-metrics.yml"
 TARGET = 'job="bellwether",instance="b1"'
-QUEUE = 'job="bellwether",vhost="/",queue="orders"'
+QUEUE = TARGET + ',vhost="/",queue="orders"'
 
 
 class RabbitMqMetrics(ClusterTest):
@@ -43,6 +43,7 @@ class RabbitMqMetrics(ClusterTest):
             return TARGET, float(series[f"{name}{{{TARGET},}}"])
 
         expected = {
+            "identity_info": (TARGET + ',rabbitmq_cluster="bellwether",rabbitmq_node="b1"', 1),
             "queue_messages_ready": (QUEUE, 3),
             "queue_messages_unacked": (QUEUE, 2),
             "queue_messages": (QUEUE, 5),

@@ -23,6 +23,7 @@ pub fn record(incarnation: BrokerLife) -> BrokerRecord {
         slow: None,
         clock_skew_ms: None,
         clock_disputed: false,
+        has_rack_floor: false,
         open_ports: Vec::new(),
         stream_addresses: Default::default(),
         import_problems: Vec::new(),

@@ -7,6 +7,7 @@ use bellwether_cluster::config::{HttpListener, Listeners};
 use bellwether_cluster::listener::admission::Admission;
 use bellwether_cluster::salvage::Salvager;
 use bellwether_cluster::stats::{self, Statistics};
+use bellwether_coordinator::coordinator::Connector;
 use bellwether_frontends_amqp::listener::InternalPort;
 use bellwether_frontends_common as common;
 use bellwether_frontends_gateway::{self as gateway, Gateway, StartHttp};
@@ -40,6 +41,7 @@ pub(super) fn start(
     listeners: Listeners,
     start_http: StartHttp,
     disk: Arc<dyn Disk>,
+    connector: Arc<dyn Connector>,
 ) -> Frontends {
     let Process { live, tracker, stop, .. } = process;
     let providers = process.config.providers.clone();
@@ -54,6 +56,7 @@ pub(super) fn start(
 
     let native = native_service(process, cluster, &listeners.tls, disk)
         .with_statistics(statistics.clone())
+        .with_connector(connector)
         .with_topics(operator);
     let relay_service = cluster.dialer.serve(native.clone(), tracker, stop);
     let admission = native.new_admission();

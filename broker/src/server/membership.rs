@@ -64,6 +64,7 @@ fn record(config: &BrokerConfig, store: StoreId, peer_tls: bool) -> BrokerRecord
         slow: None,
         clock_skew_ms: None,
         clock_disputed: false,
+        has_rack_floor: config.replication.min_racks > 1,
         open_ports: config.open_ports.clone(),
         stream_addresses: config.stream_addresses.clone(),
         import_problems: Vec::new(),

@@ -128,8 +128,10 @@ async fn serve(
         cluster.declarations.clone(),
         process.metrics.clone(),
     ));
+    let connector = joined.connector.clone();
     let mut session_task = membership::start(&process, &cluster, joined, senders);
-    let frontends = frontends::start(&process, &cluster, listeners, hooks.start_http, disk.clone());
+    let frontends =
+        frontends::start(&process, &cluster, listeners, hooks.start_http, disk.clone(), connector);
 
     let service = frontends.native.clone();
     let initializing = initialize::run(hooks.initialize, service, &process);

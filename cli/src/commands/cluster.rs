@@ -128,11 +128,17 @@ enum ConfigCommand {
         key: String,
         /// Value, as in the config file
         value: String,
+        /// Lift min-racks although another rack is registered but unreachable
+        #[arg(long)]
+        force: bool,
     },
     /// Remove a cluster-wide value
     Unset {
         /// Setting name, as in the config file
         key: String,
+        /// Lift min-racks although another rack is registered but unreachable
+        #[arg(long)]
+        force: bool,
     },
     /// List the cluster-wide values
     List,
@@ -193,12 +199,15 @@ pub async fn run(args: ClusterArgs) -> Result<(), Failure> {
 
 async fn configure(client: &Client, json: bool, command: ConfigCommand) -> Result<(), Failure> {
     match command {
-        ConfigCommand::Set { key, value } => {
+        ConfigCommand::Set { key, value, force } => {
             // A broker's audit log records the values that it refuses.
             if value.contains([':', '@']) || key.ends_with("auth") || key.ends_with("key") {
                 check_changeable(&key).map_err(Failure::usage)?;
             }
             let (value, warnings) = prepare_cluster_value(&key, &value);
+            if key == MIN_RACKS && value.parse() == Ok(1) && !force {
+                super::rack_warnings::check_lift(client).await?;
+            }
             let mut settings = client.settings().await?.into_iter();
             if let Some((_, old)) = settings.find(|(one, old)| *one == key && *old != value) {
                 super::table::print_notice(&format!("note: this replaces {key} = {old}"));
@@ -213,7 +222,10 @@ async fn configure(client: &Client, json: bool, command: ConfigCommand) -> Resul
             };
             print_setting_change(json, &key, Some(&value), effect)
         }
-        ConfigCommand::Unset { key } => {
+        ConfigCommand::Unset { key, force } => {
+            if key == MIN_RACKS && !force {
+                super::rack_warnings::check_lift(client).await?;
+            }
             let was = client.settings().await?.into_iter().any(|(one, _)| one == key);
             client.change_setting(&key, None).await?;
             if !was && !json {

@@ -82,6 +82,16 @@ fn as_json(
     let exposed = &registered.racks.exposed_to_rack_loss;
     let survives_rack_loss = (view.conditions.rack_survival_line())
         .map(|_| exposed.count == 0 && view.conditions.racks().len() > 1);
+    let servers = registered.racks.coordinator_servers.iter();
+    let servers = servers.map(|(address, serves)| json!({ "address": address, "serving": serves }));
+    let links = registered.racks.links.iter().map(|link| {
+        json!({
+            "from": link.from,
+            "to": link.to,
+            "reachable": link.is_reachable,
+            "round_trip_us": link.round_trip_us,
+        })
+    });
     json!({
         "cluster": status.cluster.to_string(),
         "attention": health::lines(view),
@@ -96,6 +106,8 @@ fn as_json(
         "survives_rack_loss": survives_rack_loss,
         "queues_exposed_to_rack_loss": exposed.count,
         "exposed_to_rack_loss": queue_names(exposed),
+        "rack_links": links.collect::<Vec<_>>(),
+        "zookeeper_servers": servers.collect::<Vec<_>>(),
         "open_ports": ports.collect::<Vec<_>>(),
         "retyped_exchanges": retyped.collect::<Vec<_>>(),
         "blocked_transfers": view.transfers.as_json(),
@@ -199,8 +211,15 @@ fn print(
         grouped(view.under_replicated.count),
     ))?;
     let moves = moves.as_ref().map(replica_moves::describe);
-    let racks = view.conditions.rack_survival_line();
-    for line in racks.into_iter().chain(moves).chain(drained(status)).chain(tombstones(status)) {
+    let conditions = &view.conditions;
+    let sites = [
+        conditions.zookeeper_line(),
+        conditions.rack_survival_line(),
+        conditions.round_trips_line(),
+    ];
+    for line in
+        sites.into_iter().flatten().chain(moves).chain(drained(status)).chain(tombstones(status))
+    {
         print_line(&line)?;
     }
     print_line("")?;

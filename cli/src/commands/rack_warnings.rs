@@ -7,6 +7,16 @@ use bellwether_management::operations::conditions::Conditions;
 
 use crate::outcome::Failure;
 
+/// Refuses to lift `min-racks` while that would split the queues between two running sites.
+pub async fn check_lift(client: &Client) -> Result<(), Failure> {
+    match Conditions::query(client, None, 0).await?.failed_link_line() {
+        Some(why) => Err(Failure::NotDone(format!(
+            "min-racks is unchanged. {why} To lift it anyway, add --force"
+        ))),
+        None => Ok(()),
+    }
+}
+
 /// Warns if the loss of one rack would leave a queue with fewer than `min-isr` replicas.
 pub async fn before_move(
     client: &Client,

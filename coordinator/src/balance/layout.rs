@@ -225,7 +225,7 @@ impl<'a> Layout<'a> {
             changes[at].moves.push(*planned);
         }
         for queue in 0..self.queues.len() {
-            if self.can_restore_min_isr(queue) && !positions.contains_key(&queue) {
+            if self.corrects_min_isr(queue) && !positions.contains_key(&queue) {
                 changes.push(self.change(queue));
             }
         }
@@ -286,10 +286,13 @@ impl<'a> Layout<'a> {
         }
     }
 
-    /// Whether the queue's `min_isr` is lowered, and it could confirm with the requested one (G1).
+    /// Whether `min_isr` is too high, or is lowered and the requested one could be met (G1).
     /// Members that are offline, full or moving away are about to leave the ISR, and do not count.
-    fn can_restore_min_isr(&self, queue: QueueIndex) -> bool {
+    fn corrects_min_isr(&self, queue: QueueIndex) -> bool {
         let Queue { view, isr, replicas, .. } = &self.queues[queue];
+        if view.lowers_min_isr && view.state.min_isr > view.min_isr {
+            return true;
+        }
         let staying = isr.iter().filter(|index| {
             let broker = &self.brokers[**index];
             let is_usable = broker.availability != BrokerAvailability::Offline && !broker.is_full;
@@ -300,8 +303,7 @@ impl<'a> Layout<'a> {
 
     fn change(&self, queue: QueueIndex) -> Change {
         let Queue { view, replicas, .. } = &self.queues[queue];
-        let min_isr =
-            if self.can_restore_min_isr(queue) { view.min_isr } else { view.state.min_isr };
+        let min_isr = if self.corrects_min_isr(queue) { view.min_isr } else { view.state.min_isr };
         let replicas = replicas.iter().map(|broker| self.brokers[*broker].id).collect();
         let state = QueueState { replicas, min_isr, ..view.state.clone() };
         Change { queue: view.queue, version: view.version, state, moves: Vec::new() }

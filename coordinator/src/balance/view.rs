@@ -74,6 +74,8 @@ pub struct QueueView<'a> {
     pub wanted: u8,
     /// The requested `min_isr`. The state's value may be lower while replicas are missing.
     pub min_isr: u8,
+    /// Whether a higher `min_isr` in the state must be lowered to it.
+    pub lowers_min_isr: bool,
     /// A confirm needs replicas in two racks.
     pub needs_two_racks: bool,
     /// The brokers that an operator has pinned it to, leader first. Empty if it is not pinned.
@@ -93,6 +95,7 @@ impl<'a> QueueView<'a> {
             queue,
             wanted: u8::try_from(state.replicas.len()).unwrap_or(u8::MAX),
             min_isr: state.min_isr,
+            lowers_min_isr: false,
             needs_two_racks: false,
             pinned: &[],
             state,

@@ -75,6 +75,19 @@ impl QueueDefinition {
         }
     }
 
+    /// The `min_isr` for `placed` replicas, if that is below the requested one. RabbitMQ's group
+    /// size is an upper bound, so a majority of it could leave no replica to spare.
+    #[must_use]
+    pub fn min_isr_of_fewer(&self, placed: usize) -> Option<u8> {
+        let (wanted, requested) = self.replication();
+        let is_set_by_operator = self.placement.iter().any(|it| it.replicas.is_some());
+        let is_upper_bound =
+            self.amqp.is_some() && self.replicas_wanted == wanted && !is_set_by_operator;
+        let placed =
+            u8::try_from(placed).ok().filter(|placed| is_upper_bound && *placed < wanted)?;
+        Some(self.replication_with(placed).1.max(2)).filter(|min_isr| *min_isr < requested)
+    }
+
     /// Whether a confirm needs in-sync replicas in two racks (G27). A queue that is meant to have
     /// one replica could never confirm, so it is exempt.
     #[must_use]

@@ -70,7 +70,7 @@ impl fmt::Display for Endpoint<'_> {
 
 impl ZooKeeperDialer {
     pub(crate) fn new(connector: ZooKeeperConnector) -> Self {
-        let ZooKeeperConnector { config, resolver, chroot } = connector;
+        let ZooKeeperConnector { config, resolver, chroot, .. } = connector;
         Self { config, resolver, chroot, progress: Mutex::default() }
     }
 

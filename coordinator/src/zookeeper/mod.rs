@@ -8,6 +8,7 @@ mod connect_string;
 mod dialer;
 mod errors;
 mod link;
+mod servers;
 mod tls;
 #[cfg_attr(not(feature = "zookeeper-tls"), path = "no_tunnel.rs")]
 mod tunnel;
@@ -21,7 +22,7 @@ pub use self::config::{Digest, Login, ZooKeeperConfig};
 pub use self::connect_string::InvalidEnsemble;
 use self::dialer::ZooKeeperDialer;
 pub use self::tls::ZooKeeperTls;
-use crate::coordinator::{ConnectError, Connector, Coordinator};
+use crate::coordinator::{ConnectError, Connector, Coordinator, ServerStates};
 use crate::session;
 
 /// Opens sessions with an ensemble.
@@ -32,12 +33,18 @@ pub struct ZooKeeperConnector {
     resolver: Resolver,
     /// The chroot in use, once the first session is open.
     chroot: Arc<OnceLock<String>>,
+    server_states: Arc<servers::Cache>,
 }
 
 impl ZooKeeperConnector {
     #[must_use]
     pub fn new(config: ZooKeeperConfig) -> Self {
-        Self { config, resolver: Resolver::default(), chroot: Arc::default() }
+        Self {
+            config,
+            resolver: Resolver::default(),
+            chroot: Arc::default(),
+            server_states: Arc::default(),
+        }
     }
 
     /// Resolves the servers' names with `resolver`.
@@ -59,5 +66,9 @@ impl Connector for ZooKeeperConnector {
         }
         let dialer = ZooKeeperDialer::new(self.clone());
         Ok(session::open(Box::new(dialer), self.config.session_timeout()).await?)
+    }
+
+    async fn server_states(&self) -> ServerStates {
+        self.ask_servers().await
     }
 }

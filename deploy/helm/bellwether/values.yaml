@@ -87,6 +87,9 @@ zookeeper:
   replicas: 3
   image: docker.io/library/zookeeper:3.9
   heap: 512m
+  # Kernel settings for fast elections after a cut between sites. The kubelets must allow
+  # net.ipv4.tcp_retries2; see docs/operate/sites.md.
+  tcpSysctls: false
   persistence:
     size: 5Gi
     storageClass: ""
@@ -140,12 +143,14 @@ networkPolicy:
   metricsFrom: []
 
 monitoring:
-  # These two need the Prometheus Operator.
+  # These three need the Prometheus Operator.
   serviceMonitor: false
   alerts: false
+  # Recording rules for alerts and autoscalers that use RabbitMQ's metrics.
+  rabbitmqMetrics: false
   # A ConfigMap for Grafana's dashboard sidecar.
   dashboard: false
-  # Labels by which Prometheus and Grafana select the three.
+  # Labels by which Prometheus and Grafana select them.
   labels: {}
 
 # `required` never puts two brokers, or two ZooKeeper servers, on one node. Use it in production.

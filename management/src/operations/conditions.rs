@@ -17,7 +17,7 @@ const SLOW_EFFECT: &str = "On purpose, it hands over its leaderships and its rep
     and network.";
 
 /// What to do about queues that the rack floor has paused.
-pub const RACK_FLOOR_ADVICE: &str = "Start a broker of another rack. To go on with one rack, run \
+const RACK_FLOOR_ADVICE: &str = "Start a broker of another rack. To go on with one rack, run \
     `bellwether cluster config set min-racks 1`.";
 
 const FREE_SPACE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -81,6 +81,10 @@ impl Conditions {
                 counted_names(paused)
             )
         })
+    }
+
+    pub fn rack_floor_advice(&self) -> String {
+        self.failed_link_line().unwrap_or_else(|| RACK_FLOOR_ADVICE.to_owned())
     }
 
     /// The racks of the live brokers.

@@ -4,7 +4,6 @@
 use bellwether_client::{BrokerId, CopyRole, CopyStatus, Drain, Member};
 use bellwether_coordinator::recovery::{Candidate, Wait};
 
-use super::conditions::RACK_FLOOR_ADVICE;
 use super::facts::{Facts, ReplicaReport};
 use super::recovery::{salvage_brokers, successor, verdict};
 pub use super::text::{brokers, time};
@@ -235,7 +234,7 @@ fn below_min_racks(facts: &Facts, leader: BrokerId, missing: Vec<String>) -> Exp
              in-sync replicas are in one rack, and min-racks is 2."
         ),
         missing,
-        advice: vec![RACK_FLOOR_ADVICE.to_owned()],
+        advice: vec![facts.brokers.rack_floor_advice()],
     }
 }
 

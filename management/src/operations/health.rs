@@ -12,7 +12,7 @@ use bellwether_client::{
 use futures::stream::{FuturesUnordered, StreamExt as _};
 
 use super::blocked_transfers::BlockedTransfers;
-use super::conditions::{Conditions, Degradation, RACK_FLOOR_ADVICE};
+use super::conditions::{Conditions, Degradation};
 use super::index_overruns::IndexOverruns;
 use super::leftovers::ClusterLeftovers;
 use super::text::{brokers, grouped};
@@ -237,6 +237,7 @@ impl HealthView {
         all.extend_from_slice(&self.tenant_issues);
         all.extend(self.transfers.lines(has_answered).into_iter().map(warning));
         all.extend(self.critical_racks());
+        all.extend(self.conditions.site_warnings().into_iter().map(warning));
         all.extend(self.conditions.import_problem_lines().map(warning));
         all
     }
@@ -272,8 +273,9 @@ impl HealthView {
         let paused = self.conditions.registered.racks.below_min_racks.count;
         let text = format!(
             "min-racks is 2, and pauses the confirms and deliveries of the queues whose live \
-             in-sync replicas are in one rack: {}. {RACK_FLOOR_ADVICE}",
-            grouped(paused)
+             in-sync replicas are in one rack: {}. {}",
+            grouped(paused),
+            self.conditions.rack_floor_advice()
         );
         (paused > 0).then(|| issue(Severity::Critical, text))
     }

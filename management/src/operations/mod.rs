@@ -29,6 +29,7 @@ pub mod removal;
 pub mod replica_moves;
 pub mod scheduled;
 pub mod sessions;
+pub mod sites;
 mod starvation;
 pub mod streams;
 pub mod text;

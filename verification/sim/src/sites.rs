@@ -1,5 +1,6 @@
 //! Histories of a cluster in distant racks, with the rack floor on (G27). Besides all other faults,
-//! a whole rack is cut off, or is destroyed with its disks. No election is forced.
+//! a whole rack is cut off, or is destroyed with its disks, and brokers restart in other racks. No
+//! election is forced.
 
 use bellwether_coordinator::racks::Racks;
 use bellwether_protocol::ids::BrokerId;
@@ -7,10 +8,14 @@ use bellwether_protocol::ids::BrokerId;
 use crate::events::SimEvent;
 use crate::nodes::member_of;
 use crate::random::Random;
+use crate::running::Running;
 use crate::world::{Shape, World};
 
 /// Lower seeds have no racks, so that fixed seeds keep their histories.
 pub const FIRST_SEED: u64 = 5_000_000_000;
+
+/// In lower seeds no broker changes its rack.
+const FIRST_MOVING_SEED: u64 = 5_500_000_000;
 
 const RACK_NAMES: [&str; 3] = ["a", "b", "c"];
 
@@ -26,7 +31,7 @@ pub fn is_used(seed: u64) -> bool {
     seed >= FIRST_SEED && !crate::outage::is_used(seed)
 }
 
-/// The racks of a history. The brokers take turns among them.
+/// The racks of a history. The brokers take turns among them at first.
 #[derive(Clone, Debug)]
 pub(crate) struct Sites {
     /// Each rack's share of a frame's delay.
@@ -48,7 +53,8 @@ impl Sites {
     }
 
     fn rack_of(&self, node: usize) -> usize {
-        node % self.distances_us.len()
+        let rack = self.racks.of(BrokerId(node as u32 + 1));
+        RACK_NAMES.iter().position(|name| Some(*name) == rack).expect("every broker has a rack")
     }
 }
 
@@ -91,11 +97,47 @@ impl World {
             return false;
         }
         let lasts_us = self.random.between(500_000, 5_000_000);
+        if self.seed >= FIRST_MOVING_SEED && self.random.chance(50) {
+            return self.move_to_next_rack(node, lasts_us);
+        }
         if self.random.chance(50) && self.has_intact_disks_outside_rack(node) {
             self.destroy_rack(node, lasts_us);
         } else {
             self.cut_off_rack(node, lasts_us);
         }
+        true
+    }
+
+    /// Restarts a broker in another rack, unless that would leave the queue in one.
+    fn move_to_next_rack(&mut self, node: usize, lasts_us: u64) -> bool {
+        let Some(sites) = &mut self.sites else { return false };
+        let broker = BrokerId(node as u32 + 1);
+        let rack = RACK_NAMES[(sites.rack_of(node) + 1) % sites.distances_us.len()];
+        let mut racks = sites.racks.clone();
+        racks.set(broker, Some(rack));
+        let mut states = self.in_flight.iter().map(|cas| &cas.state).chain([self.ensemble.state()]);
+        let keeps_floor = states.all(|state| {
+            racks.span_two(state.isr.iter().map(|member| member.broker))
+                && racks.span_two(state.replicas.iter().copied())
+        });
+        if !keeps_floor {
+            return false;
+        }
+        sites.racks = racks.clone();
+        self.log_step(|| format!("fault: b{broker} moves to rack {rack}"));
+        for process in self.nodes.iter_mut().filter_map(|it| it.process.as_mut()) {
+            match process {
+                Running::Plain(process) => {
+                    process.replica.set_rack_floor(Some(&racks));
+                    process.racks = Some(racks.clone());
+                }
+                Running::FullBroker(broker) => broker.change_racks(racks.clone()),
+            }
+        }
+        if self.nodes[node].process.is_some() {
+            self.kill(node);
+        }
+        self.schedule.after(lasts_us, SimEvent::Restart { node });
         true
     }
 
@@ -161,6 +203,13 @@ mod tests {
             let run =
                 if index < 8 { crate::full_broker::run_and_check } else { crate::run_and_check };
             run(seed, Mode::Liveness);
+        }
+    }
+
+    #[test]
+    fn brokers_that_change_their_racks_violate_no_guarantee() {
+        for seed in (FIRST_MOVING_SEED..).filter(|seed| is_used(*seed)).take(20) {
+            crate::run_and_check(seed, Mode::Liveness);
         }
     }
 

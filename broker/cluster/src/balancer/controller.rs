@@ -230,7 +230,7 @@ impl<'a> Controller<'a> {
             metrics.controller_raises_min_isr.increment();
             info!(
                 queue = name, queue.id = %change.queue, min_isr = change.state.min_isr,
-                "raised a queue's min_isr now that enough replicas are in sync"
+                "changed a queue's min_isr to fit its replicas"
             );
         }
         for &Move { queue, kind, from, to, reason } in &change.moves {

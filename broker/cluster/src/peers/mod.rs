@@ -35,6 +35,7 @@ use bellwether_journal::JournalMetrics;
 use bellwether_net::Resolver;
 use bellwether_protocol::ids::{BrokerId, BrokerLife, ClusterId, Epoch, QueueId, StoreId};
 use bellwether_protocol::peer::PeerFrame;
+use bellwether_replication::RoundTrips;
 use bellwether_shard::publish::{PeerPort, ShardPort};
 use bellwether_shard::shard::input::{
     Leases, LiveBrokers, PeerEvent, QueuePublish, ShardInput, Side,
@@ -343,6 +344,10 @@ impl PeerPort for Peers {
 
     fn is_connected(&self, to: BrokerLife) -> bool {
         self.shared.connection(to, Side::Dialed).is_some()
+    }
+
+    fn round_trips(&self, to: BrokerId) -> Option<RoundTrips> {
+        self.shared.probes.round_trips(to)
     }
 
     fn brokers(&self, live: &LiveBrokers) {

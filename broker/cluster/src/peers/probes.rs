@@ -12,6 +12,7 @@ use bellwether_coordinator::records::{
 };
 use bellwether_protocol::ids::{BrokerId, BrokerLife, Seq};
 use bellwether_protocol::peer::{DelayComparison, PeerDelay, PeerFrame, StallReport};
+use bellwether_replication::RoundTrips;
 use bellwether_replication::{
     Circumstances, DiskWaits, Judge, Observer, SlownessLimits, StallWatch, WatchedPeer,
 };
@@ -137,6 +138,10 @@ impl Probes {
     /// The peers that are judged slow and are stalled now.
     pub(super) fn stalled_slow_peers(&self) -> Vec<BrokerLife> {
         self.state().stalls.stalled_slow_peers(Instant::now())
+    }
+
+    pub(super) fn round_trips(&self, peer: BrokerId) -> Option<RoundTrips> {
+        self.state().observer.round_trips(peer)
     }
 
     /// Probes `peer` until the future is dropped.

@@ -148,13 +148,15 @@ impl Replica {
         })
     }
 
-    /// Whether an unhealthy disk makes this member let the others campaign first. If none does
+    /// Whether its disk or a rack rollout makes it let the others campaign first. If none does
     /// within `CAMPAIGN_DELAY` and syncs complete, it campaigns anyway; otherwise the queue would
     /// have no leader until a disk fully recovered (guarantee G10). Campaigning is safe for any ISR
     /// member.
     pub(crate) fn defers_campaign(&mut self, now: Instant) -> bool {
         let version = self.metadata.as_ref().map(|seen| seen.version);
-        let unhealthy = self.disk.stalled || self.disk.full_since.is_some();
+        let unhealthy = self.disk.stalled
+            || self.disk.full_since.is_some()
+            || self.is_ahead_of_rollout(self.identity.member.broker);
         let Some(version) = version.filter(|_| unhealthy && self.can_campaign()) else {
             self.disk.leaderless_since = None;
             return false;

@@ -91,6 +91,7 @@ impl Replica {
             leading.followers.iter().any(|follower| {
                 follower.member.broker == *broker
                     && !self.should_not_lead(*broker)
+                    && !self.is_ahead_of_rollout(*broker)
                     && !is_unreachable(&self.unreachable, *broker, now)
                     && leading.is_eligible_successor(follower)
                     && !follower.has_failed(now, &self.timing, self.log.end)
@@ -200,7 +201,7 @@ impl Replica {
     ) -> SuccessorRank {
         let position = replicas.iter().position(|replica| *replica == broker);
         SuccessorRank {
-            is_unready: self.unready.contains(&broker),
+            is_unready: self.unready.contains(&broker) || self.is_ahead_of_rollout(broker),
             is_unreachable: is_unreachable(&self.unreachable, broker, now),
             is_slow: self.slow.contains(&broker),
             position: position.unwrap_or(usize::MAX),

@@ -234,6 +234,7 @@ mod partition;
 mod progress;
 mod provisional;
 mod rack_floor;
+mod rack_rollout;
 mod rebuild;
 mod rejoin;
 mod removal;
@@ -246,6 +247,7 @@ mod subscriptions;
 mod unclean_election;
 mod verification;
 
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bellwether_coordinator::coordinator::Version;
@@ -262,7 +264,8 @@ pub use isr::MemberHealth;
 pub use partition::UNREACHABLE_REPORT_INTERVAL;
 pub use progress::Lag;
 pub use slowness::{
-    Circumstances, DiskWaits, Judge, Observer, SlownessLimits, StallCause, StallWatch, WatchedPeer,
+    Circumstances, DiskWaits, Judge, Observer, RoundTrips, SlownessLimits, StallCause, StallWatch,
+    WatchedPeer,
 };
 pub use stall_detector::{StallDetector, StallStatus};
 pub use unclean_election::{ForceError, ForceRequest};
@@ -272,6 +275,7 @@ use election::CandidateState;
 use follower::FollowerState;
 use leader::LeaderState;
 use rack_floor::RackFloor;
+pub use rack_rollout::RackRollout;
 use rebuild::LogHealth;
 use removal::RemovalState;
 use unclean_election::PendingForce;
@@ -410,6 +414,7 @@ pub struct Replica {
     /// Brokers that are judged slow or are on probation.
     slow: Vec<BrokerId>,
     rack_floor: RackFloor,
+    rack_rollout: Option<Arc<RackRollout>>,
     /// Whether the next tick must reconsider the ISR, for other slow brokers or another rack floor.
     isr_rules_changed: bool,
     /// Brokers that this one fails to dial, each with the time of the latest report.
@@ -484,6 +489,7 @@ impl Replica {
             unready: Vec::new(),
             slow: Vec::new(),
             rack_floor: RackFloor::default(),
+            rack_rollout: None,
             isr_rules_changed: false,
             unreachable: Vec::new(),
             election_stagger: None,
@@ -624,6 +630,7 @@ impl Replica {
             || self.pending_force.is_some()
             || self.disk.is_deferring_campaign()
             || self.blocked_by_full_journal_since().is_some()
+            || self.leads_ahead_of_rollout()
             || self.is_resignation_pending()
         {
             return true;
@@ -873,6 +880,7 @@ impl Replica {
         }
         self.force_when_due(now, effects);
         self.resign_if_journal_full(now, effects);
+        self.resign_if_ahead_of_rollout(now, effects);
         self.resign(now, effects);
         self.maybe_start_election(now, effects);
     }

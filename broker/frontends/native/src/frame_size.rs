@@ -48,6 +48,14 @@ fn conditions_size(conditions: &BrokerConditions) -> usize {
     let retyped = retyped.map(|(host, name)| entry_size([host.as_str(), name.as_str()]));
     brokers
         .chain(retyped)
+        .chain(
+            conditions
+                .racks
+                .links
+                .iter()
+                .map(|link| entry_size([link.from.as_str(), link.to.as_str()])),
+        )
+        .chain(conditions.racks.coordinator_servers.iter().map(|(at, _)| entry_size([at.as_str()])))
         .chain(conditions.import_problems.iter().map(|(text, _)| entry_size([text.as_str()])))
         .chain(queues)
         .chain(ports)

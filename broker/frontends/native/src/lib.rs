@@ -68,6 +68,7 @@ use bellwether_cluster::relay::Relay;
 use bellwether_cluster::relay::local::DeliverySender;
 use bellwether_cluster::salvage::Salvager;
 use bellwether_cluster::stats::Statistics;
+use bellwether_coordinator::coordinator::Connector;
 use bellwether_frontends_common::topology::Topology;
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::{BrokerId, QueueId};
@@ -140,6 +141,7 @@ pub struct Service {
     topics: Option<Arc<TopicOperator>>,
     salvager: Option<Arc<Salvager>>,
     balancer: Option<Arc<Balancer>>,
+    connector: Option<Arc<dyn Connector>>,
     /// Whether other brokers may open sessions for the guest of a development cluster.
     admits_guest: bool,
     /// Whether this copy serves only the import of definitions at the broker's start.
@@ -183,6 +185,7 @@ impl Service {
             topics: None,
             salvager: None,
             balancer: None,
+            connector: None,
             admits_guest: false,
             serves_import: false,
         }
@@ -254,6 +257,12 @@ impl Service {
     #[must_use]
     pub fn for_import(self) -> Service {
         Service { admits_guest: true, serves_import: true, ..self }
+    }
+
+    /// Lets the status ask the coordinator's servers.
+    #[must_use]
+    pub fn with_connector(self, connector: Arc<dyn Connector>) -> Service {
+        Service { connector: Some(connector), ..self }
     }
 
     /// Makes declarations wait until the other brokers have loaded them.

@@ -52,6 +52,10 @@ pub(super) async fn execute(
             let mut conditions = catalog.broker_conditions(host, queue.as_ref(), limit)?;
             if queue.is_none() {
                 conditions.retyped_exchanges = retyped_built_ins(catalog);
+                // A health probe names no queues, and must not wait for a silent server.
+                if let Some(connector) = service.connector.as_ref().filter(|_| limit > 0) {
+                    conditions.racks.coordinator_servers = connector.server_states().await;
+                }
             }
             Ok(Response::BrokerConditions(conditions))
         }

@@ -232,6 +232,10 @@ impl Catalog {
         &self.shared.config
     }
 
+    pub(super) fn peers(&self) -> &dyn PeerPort {
+        &*self.shared.peers
+    }
+
     pub(super) fn shards(&self) -> &dyn ShardPort {
         &*self.shared.shards
     }

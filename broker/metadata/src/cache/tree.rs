@@ -150,6 +150,12 @@ impl Tree {
         if self.is_standalone { (1, 1) } else { definition.replication() }
     }
 
+    /// The `min_isr` that the controller gives a queue with the replicas that it has.
+    pub fn min_isr_target(&self, definition: &QueueDefinition, state: &QueueState) -> u8 {
+        let (_, requested) = self.replication_target(definition);
+        definition.min_isr_of_fewer(state.replicas.len()).unwrap_or(requested).min(requested)
+    }
+
     /// Applies the result of reading `path`. `synced` means that the read followed a sync on its
     /// session.
     pub fn apply(

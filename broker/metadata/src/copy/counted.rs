@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use async_trait::async_trait;
 use bellwether_coordinator::coordinator::{
-    ConnectError, Connector, Coordinator, Document, Path, ReadError, SessionEvent, SessionInfo,
-    Version, Write, WriteError,
+    ConnectError, Connector, Coordinator, Document, Path, ReadError, ServerStates, SessionEvent,
+    SessionInfo, Version, Write, WriteError,
 };
 use bellwether_coordinator::rebuild::copy::{Counter, Edits, Revision};
 use bellwether_coordinator::rebuild::generation::count_steps;
@@ -111,6 +111,10 @@ fn is_delete_of(step: &Write, path: &Path) -> bool {
 
 #[async_trait]
 impl Connector for Counted<Arc<dyn Connector>> {
+    async fn server_states(&self) -> ServerStates {
+        self.inner.server_states().await
+    }
+
     async fn connect(&self) -> Result<Arc<dyn Coordinator>, ConnectError> {
         let session = self.inner.connect().await?;
         Ok(Arc::new(Counted { inner: session, copy: Arc::clone(&self.copy) }))

@@ -33,7 +33,9 @@ impl Catalog {
         let limit = usize::try_from(limit).unwrap_or(PAGE_MAX).min(PAGE_MAX);
         let mut conditions = BrokerConditions::default();
         conditions.brokers = records.iter().map(|(id, one)| (*id, condition_of(one))).collect();
-        add_rack_conditions(&mut conditions, &tree, only, limit);
+        let links = self.rack_links(&tree);
+        add_rack_conditions(&mut conditions, &tree, &links, only, limit);
+        conditions.racks.links = links.report();
         conditions.paused = paused_queues(&tree, only, limit);
         if only.is_none() {
             conditions.open_ports = records.values().copied().flat_map(open_ports).collect();
@@ -109,7 +111,7 @@ pub(super) fn live_records(tree: &Tree) -> BTreeMap<BrokerId, &BrokerRecord> {
 fn lowered_min_isr(tree: &Tree, limit: usize) -> Troubled {
     let mut lowered = Troubled::default();
     for (definition, state) in queues_by_name(tree) {
-        let (_, requested) = tree.replication_target(definition);
+        let requested = tree.min_isr_target(definition, state);
         // A queue that never had that many replicas is only under-replicated.
         if state.min_isr < requested && state.replicas.len() >= usize::from(requested) {
             add_queue(&mut lowered, definition, limit);

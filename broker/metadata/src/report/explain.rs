@@ -97,6 +97,7 @@ impl Catalog {
     pub fn health_issues(&self, limit: u32) -> Attention {
         let limit = usize::try_from(limit).unwrap_or(PAGE_MAX).min(PAGE_MAX);
         let tree = self.tree();
+        let links = self.rack_links(&tree);
         let mut attention = Attention::healthy(self.me());
         let mut hosts: Vec<_> = tree.names.iter().collect();
         hosts.sort_unstable_by_key(|(host, _)| *host);
@@ -111,7 +112,10 @@ impl Catalog {
             let troubles = [
                 (!led, &mut attention.without_leader),
                 (state.history.uncleared_unclean_election().is_some(), &mut attention.tainted),
-                (tree.is_below_floor(definition, state), &mut attention.below_min_isr),
+                (
+                    tree.is_below_floor(definition, state) || links.pause(definition, state),
+                    &mut attention.below_min_isr,
+                ),
                 (
                     state.isr.len() < usize::from(tree.replication_target(definition).0),
                     &mut attention.under_replicated,
@@ -160,7 +164,8 @@ fn condition(
 ) -> QueueCondition {
     let is_live = |incarnation: &BrokerLife| live.is_none_or(|live| live.contains(incarnation));
     let registered = tree.brokers.values().filter(|record| is_live(&record.incarnation));
-    let (replicas_wanted, min_isr_wanted) = tree.replication_target(definition);
+    let (replicas_wanted, _) = tree.replication_target(definition);
+    let min_isr_wanted = tree.min_isr_target(definition, state);
     let past = &state.history;
     QueueCondition {
         queue: summary(definition, state),

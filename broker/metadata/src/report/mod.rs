@@ -6,6 +6,7 @@ pub(super) mod explain;
 pub(super) mod inventory;
 pub(super) mod links;
 pub(super) mod listings;
+mod rack_links;
 mod racks;
 pub(super) mod rebalance;
 mod topology;

@@ -10,6 +10,7 @@ use bellwether_protocol::ids::{BrokerId, QueueId};
 use bellwether_shard::names::QueueKind;
 
 use super::conditions::{add_queue, live_records, queues_by_name};
+use super::rack_links::RackLinks;
 use crate::cache::Catalog;
 use crate::cache::tree::Tree;
 
@@ -65,6 +66,7 @@ impl Catalog {
 pub(super) fn add_rack_conditions(
     conditions: &mut BrokerConditions,
     tree: &Tree,
+    links: &RackLinks<'_>,
     only: Option<QueueId>,
     limit: usize,
 ) {
@@ -86,10 +88,10 @@ pub(super) fn add_rack_conditions(
                 add_queue(critical.entry(rack).or_default(), definition, limit);
             }
         }
-        if !racks.is_safe_now(tree, state) {
+        if !racks.is_safe_now(links, state) {
             add_queue(&mut conditions.racks.exposed_to_rack_loss, definition, limit);
         }
-        if tree.lacks_second_rack(definition, state) {
+        if links.pause(definition, state) {
             add_queue(&mut conditions.racks.below_min_racks, definition, limit);
         }
     }
@@ -125,9 +127,9 @@ impl<'a> LiveRacks<'a> {
 
     /// Whether `min_isr` live in-sync replicas would remain if any one rack were lost now. A
     /// broker without a rack could be in the lost one.
-    fn is_safe_now(&self, tree: &Tree, state: &QueueState) -> bool {
-        let in_sync = tree.live_in_sync(state).filter(|broker| self.0.contains_key(broker));
-        let in_sync: Vec<BrokerId> = in_sync.collect();
+    fn is_safe_now(&self, links: &RackLinks<'_>, state: &QueueState) -> bool {
+        let mut in_sync = links.reached_by_leader(state);
+        in_sync.retain(|broker| self.0.contains_key(broker));
         in_sync.len() > usize::from(state.min_isr)
             && self.needed_for(state.min_isr, &in_sync).is_empty()
     }

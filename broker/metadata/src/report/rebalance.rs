@@ -195,10 +195,12 @@ fn broker_views(tree: &Tree, given_up: &BTreeSet<BrokerId>) -> Vec<BrokerView> {
 fn queue_views(tree: &Tree) -> Vec<QueueView<'_>> {
     let view = |id: &QueueId| {
         let (definition, state, version) = tree.queue(*id)?;
-        let (wanted, min_isr) = tree.replication_target(definition);
+        let (wanted, _) = tree.replication_target(definition);
+        let of_fewer = definition.min_isr_of_fewer(state.replicas.len());
         Some(QueueView {
             wanted,
-            min_isr,
+            min_isr: tree.min_isr_target(definition, state),
+            lowers_min_isr: of_fewer.is_some(),
             needs_two_racks: definition.needs_two_racks(),
             pinned: definition.pinned(),
             version,

@@ -1,8 +1,9 @@
 //! The publisher's ports: leader lookup, and the connections to other brokers.
 
 use bellwether_protocol::error::{BrokerAddress, ErrorBody};
-use bellwether_protocol::ids::{BrokerLife, Epoch, QueueId};
+use bellwether_protocol::ids::{BrokerId, BrokerLife, Epoch, QueueId};
 use bellwether_protocol::names::RoutingKey;
+use bellwether_replication::RoundTrips;
 
 use crate::shard::input::{LiveBrokers, QueuePublish};
 
@@ -58,6 +59,11 @@ pub trait PeerPort: Send + Sync {
 
     /// Whether the connection to a broker is up.
     fn is_connected(&self, to: BrokerLife) -> bool;
+
+    /// The round trips to a broker in another rack, once they are measured.
+    fn round_trips(&self, _to: BrokerId) -> Option<RoundTrips> {
+        None
+    }
 
     /// Updates the set of live brokers.
     fn brokers(&self, live: &LiveBrokers);

@@ -28,6 +28,7 @@ use bellwether_protocol::publishing_ids::{Fence, PublisherName, PublishingIds};
 use bellwether_protocol::stream::{ReadTerms, ReaderAttached};
 use bellwether_protocol::topic_log::is_topic_log_id;
 use bellwether_queue::ClockOffsets;
+use bellwether_replication::RackRollout;
 use bellwether_replication::{ForceError, ForceRequest, Membership};
 use tokio::sync::oneshot;
 
@@ -270,6 +271,11 @@ impl LiveBrokers {
         let mut unready: Vec<BrokerId> = stalling.map(|record| record.incarnation.broker).collect();
         unready.sort_unstable();
         unready
+    }
+
+    #[must_use]
+    pub fn rack_rollout(&self) -> Option<Arc<RackRollout>> {
+        RackRollout::among(&self.brokers, &self.racks)
     }
 
     /// The brokers that are judged slow or are on probation, sorted by id.

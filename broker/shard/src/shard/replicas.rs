@@ -148,7 +148,7 @@ impl Shard {
         if live.membership != before.membership {
             self.for_each_queue(|queue, _| queue.log_mut().set_membership(&live.membership));
         }
-        if live.racks != before.racks {
+        if live.racks != before.racks || live.rack_rollout() != before.rack_rollout() {
             self.for_each_queue(|queue, ctx| {
                 queue.log_mut().update_rack_floor(ctx);
                 ctx.touch(queue.log().id());

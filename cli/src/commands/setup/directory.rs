@@ -58,6 +58,14 @@ impl Directory {
         if self.has(name) { Ok(()) } else { self.write(name, text) }
     }
 
+    pub fn remove(&self, name: &str) -> Result<(), Failure> {
+        let path = self.path(name);
+        if !self.has(name) {
+            return Ok(());
+        }
+        std::fs::remove_file(&path).map_err(|error| failed(&path, &error))
+    }
+
     pub fn write_pair(&self, name: &str, pair: &Pair) -> Result<(), Failure> {
         self.write(&format!("{name}.key"), &pair.key)?;
         self.write(&format!("{name}.crt"), &pair.certificate)

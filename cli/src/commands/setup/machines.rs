@@ -118,7 +118,7 @@ impl Machines {
         Ok(Machines { brokers: brokers.to_vec(), servers, layout })
     }
 
-    /// One line per directory, with its host and site. Adding a broker only appends to this text.
+    /// One line per directory, with its host and site.
     pub fn list(&self) -> String {
         let line = |role: &str, (id, Machine { host, site }): (u32, &Machine)| match site {
             Some(site) => format!("{role}-{id} {host}={site}\n"),
@@ -139,17 +139,30 @@ impl Machines {
         addresses(&self.servers, 2281) + "/bellwether"
     }
 
-    pub fn broker_config(&self, id: u32, broker: &Machine, login: &str) -> String {
+    pub fn default_replicas(&self) -> Option<i64> {
+        self.layout?.default_replicas()
+    }
+
+    pub fn broker_config(
+        &self,
+        id: u32,
+        broker: &Machine,
+        login: &str,
+        replicas: Option<i64>,
+    ) -> String {
         let Machine { host, site } = broker;
-        let layout = self.layout.zip(site.as_deref());
-        let for_site = layout.map(|(layout, site)| layout.settings(site)).unwrap_or_default();
+        let for_site = site.as_ref().map(|site| {
+            format!("\n# A confirm means two sites.\nrack = \"{site}\"\nmin-racks = 2\n")
+        });
+        let replicas = replicas.map(|count| format!("default-replicas = {count}\n"));
         include_str!("templates/bellwether.toml")
             .replace("{id}", &id.to_string())
             .replace("{listen}", &host.listen())
             .replace("{host}", &host.to_string())
             .replace("{zookeeper}", &self.ensemble())
             .replace("\"{login}\"", &toml::Value::from(login).to_string())
-            + &for_site
+            + &for_site.unwrap_or_default()
+            + &replicas.unwrap_or_default()
     }
 
     pub fn server_config(&self, host: &Host) -> String {

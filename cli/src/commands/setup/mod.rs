@@ -4,6 +4,7 @@
 //! A repeated run keeps the CAs, the passwords and the machines' configuration files.
 
 mod authorities;
+mod changes;
 mod directory;
 mod machines;
 mod sites;
@@ -13,6 +14,7 @@ mod tests;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use bellwether_management::operations::sites::similar_names_warning;
 use bellwether_tls::BrokerName;
 use clap::Args;
 use uuid::Uuid;
@@ -21,6 +23,7 @@ use super::certs::refused;
 use super::table::{print_line, print_warning};
 use crate::outcome::Failure;
 use authorities::{Authorities, random_password};
+use changes::Changes;
 use directory::Directory;
 use machines::{Host, Machines};
 use sites::Machine;
@@ -56,12 +59,19 @@ pub struct SetupArgs {
     /// Replace the certificates and keys of an earlier run with new ones from the same CAs
     #[arg(long)]
     renew: bool,
+    /// Former host of a lost ZooKeeper server, whose place in --zookeeper-servers a new one takes
+    #[arg(long, value_name = "HOST")]
+    replace_zookeeper_server: Option<Host>,
 }
 
 /// Writes the files, and says where they belong.
 pub fn run(args: &SetupArgs) -> Result<(), Failure> {
     let machines = Machines::new(&args.brokers, &args.zookeeper_servers)?;
-    write(args, &machines)?;
+    let changes = write(args, &machines)?;
+    let all = machines.brokers.iter().chain(&machines.servers);
+    if let Some(warning) = similar_names_warning(all.filter_map(|it| it.site.as_deref())) {
+        print_warning(&warning);
+    }
     if machines.brokers.len() < 3 || machines.servers.len() < 3 {
         print_warning(
             "surviving the loss of a machine takes three brokers and three ZooKeeper servers",
@@ -74,14 +84,17 @@ pub fn run(args: &SetupArgs) -> Result<(), Failure> {
          authority/ has the keys of the CAs. Keep it offline.\n\
          For the next steps, see \"Setting up a cluster\" or \"Growing a standalone broker\" in\n\
          docs/operate/deployment.md.",
-    )
+    )?;
+    changes.advice().try_for_each(print_line)
 }
 
-fn write(args: &SetupArgs, machines: &Machines) -> Result<(), Failure> {
+fn write(args: &SetupArgs, machines: &Machines) -> Result<Changes, Failure> {
     // The operator's settings must work from any working directory.
     let root = Directory::new(&std::path::absolute(&args.dir)?);
+    let changes = changes(args, &root, machines)?;
     let writer = Writer {
-        authorities: authorities(args, &root, machines)?,
+        authorities: authorities(args, &root)?,
+        default_replicas: changes::default_replicas(&root, machines)?,
         machines,
         validity: Duration::from_secs(u64::from(args.days) * 24 * 3600),
         renew: args.renew,
@@ -93,6 +106,7 @@ fn write(args: &SetupArgs, machines: &Machines) -> Result<(), Failure> {
             args.dir.display()
         )));
     }
+    changes.apply(&root, machines)?;
     root.write(MACHINES, &machines.list())?;
     for (id, Machine { host, .. }) in (1..).zip(&machines.servers) {
         writer.server(&root.child(&format!("zookeeper-{id}")), id, host)?;
@@ -105,28 +119,41 @@ fn write(args: &SetupArgs, machines: &Machines) -> Result<(), Failure> {
     if args.cluster_id.is_some() && !operator.has("admin.password") {
         operator.write(ADMIN_NAME, "cluster-admin\n")?;
     }
-    writer.operator(&operator)
+    writer.operator(&operator)?;
+    Ok(changes)
 }
 
-/// Creates the CAs in an empty directory, or opens those of an earlier run for the same machines.
-fn authorities(
-    args: &SetupArgs,
-    root: &Directory,
-    machines: &Machines,
-) -> Result<Authorities, Failure> {
+fn changes(args: &SetupArgs, root: &Directory, machines: &Machines) -> Result<Changes, Failure> {
+    let shown = args.dir.display();
+    let replace = args.replace_zookeeper_server.as_ref();
+    let mut changes = Changes::default();
+    if root.has(MACHINES) {
+        let earlier = root.read(MACHINES)?;
+        changes = Changes::since(&earlier, machines, replace).ok_or_else(|| {
+            Failure::usage(format!(
+                "{shown} was written for other machines ({}). Name the same --zookeeper-servers \
+                 and --brokers in the same order, with new brokers last. For a new server in the \
+                 place of a lost one, add --replace-zookeeper-server with the former host. For a \
+                 new cluster, use another --dir",
+                earlier.trim().replace('\n', ", ")
+            ))
+        })?;
+    }
+    match replace {
+        Some(host) if !changes.replaces_server() => Err(Failure::usage(format!(
+            "{shown} has no ZooKeeper server {host}; if it is already replaced, leave out \
+             --replace-zookeeper-server"
+        ))),
+        Some(_) | None => Ok(changes),
+    }
+}
+
+/// Creates the CAs in an empty directory, or opens those of an earlier run.
+fn authorities(args: &SetupArgs, root: &Directory) -> Result<Authorities, Failure> {
     let dir = root.child("authority");
     let shown = args.dir.display();
     if root.has(MACHINES) {
-        let earlier = root.read(MACHINES)?;
-        if machines.list().starts_with(&earlier) {
-            return Authorities::open(&dir);
-        }
-        return Err(Failure::usage(format!(
-            "{shown} was written for other machines ({}). Name the same --zookeeper-servers and \
-             --brokers in the same order, with new brokers last, or use another --dir for a new \
-             cluster",
-            earlier.trim().replace('\n', ", ")
-        )));
+        return Authorities::open(&dir);
     }
     if args.renew {
         return Err(Failure::usage(format!(
@@ -142,6 +169,7 @@ fn authorities(
 struct Writer<'a> {
     authorities: Authorities,
     machines: &'a Machines,
+    default_replicas: Option<i64>,
     validity: Duration,
     renew: bool,
 }
@@ -156,6 +184,7 @@ impl Writer<'_> {
         self.authorities.write_certificates(dir)?;
         dir.write_if_missing("myid", &format!("{id}\n"))?;
         dir.write_if_missing("zookeeper.service", &machines::server_unit())?;
+        dir.write_if_missing("sysctl.conf", include_str!("templates/sysctl.conf"))?;
         dir.write_if_missing("zoo.cfg", &self.machines.server_config(host))
     }
 
@@ -167,7 +196,10 @@ impl Writer<'_> {
             dir.write_pair("broker", &pair.map_err(refused)?)?;
         }
         self.authorities.write_certificates(dir)?;
-        dir.write_if_missing("bellwether.toml", &self.machines.broker_config(id, machine, login))
+        dir.write_if_missing(
+            "bellwether.toml",
+            &self.machines.broker_config(id, machine, login, self.default_replicas),
+        )
     }
 
     fn operator(&self, dir: &Directory) -> Result<(), Failure> {

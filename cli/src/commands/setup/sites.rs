@@ -67,13 +67,11 @@ impl Layout {
         }
     }
 
-    /// The end of the configuration file of a broker in `site`.
-    pub fn settings(self, site: &str) -> String {
-        let replicas = match self {
-            Layout::ThreeSites => "",
-            Layout::TwoSites => "default-replicas = 4\n",
-        };
-        format!("\n# A confirm means two sites.\nrack = \"{site}\"\nmin-racks = 2\n{replicas}")
+    pub fn default_replicas(self) -> Option<i64> {
+        match self {
+            Layout::ThreeSites => None,
+            Layout::TwoSites => Some(4),
+        }
     }
 }
 

@@ -21,8 +21,9 @@ fn setup(dir: &Path, brokers: &str, servers: &str, renew: bool) -> Result<(), Fa
         cluster_id: None,
         days: 30,
         renew,
+        replace_zookeeper_server: None,
     };
-    write(&args, &Machines::new(&args.brokers, &args.zookeeper_servers)?)
+    write(&args, &Machines::new(&args.brokers, &args.zookeeper_servers)?).map(drop)
 }
 
 fn assert_refused(outcome: Result<(), Failure>, cause: &str) {
@@ -56,7 +57,7 @@ fn the_first_configuration_in_the_guide_is_the_generated_one() {
     let shown = guide.split("```").find_map(|block| block.strip_prefix("toml\n")).unwrap();
     let brokers = hosts("mq1.example,mq2.example,mq3.example");
     let machines = Machines::new(&brokers, &[]).unwrap();
-    assert_eq!(shown, machines.broker_config(1, &brokers[0], "bellwether:A-RANDOM-PASSWORD"));
+    assert_eq!(shown, machines.broker_config(1, &brokers[0], "bellwether:A-RANDOM-PASSWORD", None));
 }
 
 #[test]
@@ -196,4 +197,27 @@ fn a_shell_reads_the_operators_settings_in_any_directory() {
     let mut shell = std::process::Command::new("sh");
     shell.args(["-c", r#". "$0/operator/env"; cat "$BELLWETHER_PASSWORD_FILE""#]).arg(&dir);
     assert_eq!(shell.output().unwrap().stdout, files(&dir)["operator/admin.password"].as_bytes());
+}
+
+#[test]
+fn existing_machines_get_their_sites_once() {
+    let temporary = tempfile::tempdir().unwrap();
+    let dir = temporary.path();
+    setup(dir, "a,b,c", "", false).unwrap();
+    let before = files(dir).remove("broker-2/bellwether.toml").unwrap();
+    for _ in 0..2 {
+        setup(dir, "a=x,b=y,c=z", "", false).unwrap();
+        assert_eq!(files(dir)["broker-2/bellwether.toml"], format!("rack = \"y\"\n{before}"));
+    }
+    assert_refused(setup(dir, "a=y,b=x,c=z", "", false), "other machines");
+}
+
+#[test]
+fn a_replacement_site_keeps_the_default_replicas() {
+    let temporary = tempfile::tempdir().unwrap();
+    let dir = temporary.path();
+    for brokers in ["a=x,b=x,c=y,d=y", "a=x,b=x,c=y,d=y,e=new,f=new"] {
+        setup(dir, brokers, "a=x,c=y,zk=z", false).unwrap();
+    }
+    assert!(files(dir)["broker-6/bellwether.toml"].ends_with("default-replicas = 4\n"));
 }

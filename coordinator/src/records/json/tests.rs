@@ -135,6 +135,7 @@ fn every_record_round_trips() {
         slow: Some("its syncs take 200 ms".to_owned()),
         clock_skew_ms: Some(-90_000),
         clock_disputed: true,
+        has_rack_floor: true,
         open_ports: vec![("listen".into(), "h:1".into())],
         stream_addresses: crate::records::StreamAddresses {
             plaintext: Some(("h".into(), 5552)),

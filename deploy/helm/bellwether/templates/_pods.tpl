@@ -1,6 +1,6 @@
 {{/* The parts that several pods share. */}}
 
-{{/* Takes the root and the image's user id. */}}
+{{/* Takes the root, optionally kernel settings, and the image's user id. */}}
 {{- define "bellwether.pod" -}}
 {{- $values := (first .).Values -}}
 automountServiceAccountToken: false
@@ -14,6 +14,14 @@ securityContext:
   fsGroup: {{ last . }}
   {{- end }}
   fsGroupChangePolicy: OnRootMismatch
+  {{- range $settings := initial (rest .) }}
+  {{- with $settings }}
+  sysctls:
+    {{- range $name, $value := . }}
+    - { name: net.ipv4.{{ $name }}, value: {{ quote $value }} }
+    {{- end }}
+  {{- end }}
+  {{- end }}
   seccompProfile: { type: RuntimeDefault }
 {{- range $key, $value := pick $values "imagePullSecrets" "nodeSelector" "tolerations" "priorityClassName" }}
 {{- if $value }}

@@ -56,6 +56,15 @@ metadata:
 spec:
   {{- toYaml $alerts | nindent 2 }}
 {{- end }}
+{{- if .Values.monitoring.rabbitmqMetrics }}
+---
+apiVersion: monitoring.coreos.com/v1
+kind: PrometheusRule
+{{- $metadata := include "bellwether.monitoringMetadata" . | fromYaml }}
+metadata: {{ set $metadata "name" (print $metadata.name "-rabbitmq") | toJson }}
+spec:
+  {{- .Files.Get "files/rabbitmq-metrics.yml" | replace `job="bellwether"` (printf "job=%q" $job) | fromYaml | toYaml | nindent 2 }}
+{{- end }}
 {{- if .Values.monitoring.dashboard }}
 ---
 apiVersion: v1

@@ -23,7 +23,9 @@ spec:
     metadata:
       {{- include "bellwether.podMetadata" (list . .Values.zookeeper "zookeeper") | nindent 6 }}
     spec:
-      {{- include "bellwether.pod" (list . 1000) | nindent 6 }}
+      {{- /* Votes must not wait in a connection that is stalled, or that a firewall has forgotten. */}}
+      {{- $tcp := dict "tcp_retries2" 6 "tcp_keepalive_time" 30 "tcp_keepalive_intvl" 5 "tcp_keepalive_probes" 4 }}
+      {{- include "bellwether.pod" (list . (and .Values.zookeeper.tcpSysctls $tcp) 1000) | nindent 6 }}
       {{- include "bellwether.placement" (list . "zookeeper") | nindent 6 }}
       containers:
         - name: zookeeper

@@ -75,6 +75,39 @@ async fn secure_cluster_of_the_guide_starts_and_is_rebuilt_with_its_passwords() 
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn lost_zookeeper_server_is_replaced_by_one_with_another_address() -> Result<()> {
+    let [replace, server, broker] = &blocks("Replacing a ZooKeeper server")[..] else {
+        panic!("the guide has other steps")
+    };
+    let usual = blocks("Setting up a cluster");
+    let site = Site::new()?;
+    site.shell(&usual[0]).await?;
+    site.relocate()?;
+    let mut servers = site.install(&usual[1]).await?;
+    let mut brokers = site.install(&usual[2]).await?;
+    await_ready(&brokers, &servers).await?;
+    site.shell(&usual[3]).await?;
+    servers.remove(0);
+    site.await_status("2 of 3 servers serving; unknown (no answer): 127.0.0.1:").await?;
+
+    fs::remove_dir_all(site.root(1).join("var/lib/zookeeper/version-2"))?;
+    site.shell(&replace.replace("zk4.example", "127.0.0.4")).await?;
+    site.relocate()?;
+    site.run_on(1, &usual[1], &mut servers).await?;
+    for id in 2..=3 {
+        servers.rotate_left(1);
+        site.run_on(id, server, &mut servers).await?;
+        site.await_status("2 of 3 servers serving").await?;
+    }
+    for id in 1..=3 {
+        brokers.rotate_left(1);
+        site.run_on(id, broker, &mut brokers).await?;
+        site.await_status("The cluster is healthy").await?;
+    }
+    site.await_status("3 of 3 servers serving").await
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn standalone_broker_grows_into_the_secure_cluster_without_logging_an_error() -> Result<()> {
     let [setup, restart, rebuild] = &blocks("Growing a standalone broker")[..] else {
         panic!("the guide has other steps")
@@ -247,7 +280,11 @@ impl Site {
             for name in [format!("broker-{id}/bellwether.toml"), format!("zookeeper-{id}/zoo.cfg")]
             {
                 let file = generated.join(name);
-                fs::write(&file, self.on_machine(id, &self.with_free_ports(&file)?))?;
+                let text = self.with_free_ports(&file)?;
+                let is_relocated = text.contains("/machine-");
+                if !is_relocated {
+                    fs::write(&file, self.on_machine(id, &text))?;
+                }
             }
         }
         let file = generated.join("operator/env");
@@ -278,6 +315,12 @@ impl Site {
                     service.terminate()?;
                     ensure!(service.end(TIMEOUT).await?.success(), "{}", service.tail());
                 }
+                ["systemctl", "restart", unit] => {
+                    let mut service = services.pop().context("nothing is running")?;
+                    service.terminate()?;
+                    service.end(TIMEOUT).await?;
+                    services.push(self.start(id, unit)?);
+                }
                 ["install", ..] => {
                     let line = line.replace("-g zookeeper", "").replace("-g bellwether", "");
                     let line = self.on_machine(id, &line.replace("-1/", &format!("-{id}/")));
@@ -287,6 +330,15 @@ impl Site {
             }
         }
         Ok(())
+    }
+
+    async fn await_status(&self, text: &str) -> Result<()> {
+        eventually(text, TIMEOUT, async || {
+            let status = self.operate("bellwether cluster status").await?;
+            ensure!(status.contains(text), "{status}");
+            Ok(())
+        })
+        .await
     }
 
     /// Waits until a broker has logged `text`, and returns its whole log.

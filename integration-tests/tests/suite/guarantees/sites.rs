@@ -121,10 +121,23 @@ async fn two_sites_lose_nothing_and_pause_until_the_floor_is_lifted() {
     let mut fixture = Fixture::start(Layout::Two).await;
     fixture.lose_the_leaders_site_and_then_cut_off_the_next().await;
 
-    // A leadership that is on its way back would wait for ZooKeeper's own election.
-    fixture.lead_from(2).await;
     let without_brokers = 2;
     fixture.sites.destroy(&mut fixture.scenario.cluster, without_brokers).unwrap();
     fixture.go_on_without(without_brokers).await;
+    fixture.finish().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn failed_link_between_two_sites_is_reported() {
+    let mut fixture = Fixture::start(Layout::Two).await;
+    let sites = fixture.sites;
+    let crosses = |from, to| {
+        matches!((from, to), (Station::Broker(_), Station::Broker(_)))
+            && sites.site_of(from) != sites.site_of(to)
+    };
+    fixture.scenario.cluster.network().unwrap().change_between(crosses, |lane| lane.held = true);
+    wait_for_status(&fixture.scenario, "stop the brokers of one rack", true).await;
+    sites.restore(&mut fixture.scenario.cluster).await.unwrap();
+    wait_for_status(&fixture.scenario, SURVIVES, true).await;
     fixture.finish().await;
 }

@@ -48,6 +48,31 @@ record! {
         /// lost now. Empty if no broker has a rack.
         exposed_to_rack_loss: Troubled,
     }
+    added {
+        /// The links from the answering broker to the other racks with live brokers.
+        links: Vec<RackLink>,
+        /// Each configured ZooKeeper address and whether it serves, or `None` if it does not say.
+        /// Empty in an answer about one queue, or with a limit of 0.
+        coordinator_servers: Vec<(String, Option<bool>)>,
+    }
+}
+
+record! {
+    /// The network between two racks, as one broker sees it.
+    RackLink {
+        /// That broker's rack.
+        from: String,
+        /// The other rack.
+        to: String,
+    }
+    with_defaults {
+        /// Whether it is connected to any broker there.
+        is_reachable: bool,
+        /// The shortest round trip of the last five to ten minutes.
+        round_trip_us: Option<u32>,
+        /// The shortest round trip since the brokers started.
+        best_round_trip_us: Option<u32>,
+    }
 }
 
 record! {

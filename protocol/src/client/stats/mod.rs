@@ -70,7 +70,7 @@ pub use clients::{
 };
 pub(super) use codec::{put_stats_request, put_stats_response};
 pub(super) use codec::{take_stats_request, take_stats_response};
-pub use conditions::{BrokerCondition, BrokerConditions, OpenPort, RackConditions};
+pub use conditions::{BrokerCondition, BrokerConditions, OpenPort, RackConditions, RackLink};
 pub use limits::LimitUse;
 pub use links::{LinkActivity, LinkEnd, LinkKind, LinkState, LinkStats};
 pub use overview::{

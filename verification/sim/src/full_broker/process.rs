@@ -468,6 +468,11 @@ impl FullBroker {
         }
     }
 
+    pub(crate) fn change_racks(&mut self, racks: Racks) {
+        self.racks = Some(racks);
+        self.brokers_changed();
+    }
+
     fn brokers_changed(&mut self) {
         let known: BTreeSet<_> = self
             .named
@@ -554,6 +559,7 @@ fn record_of(incarnation: BrokerLife, disk_stalls: bool) -> BrokerRecord {
         slow: None,
         clock_skew_ms: None,
         clock_disputed: false,
+        has_rack_floor: false,
         open_ports: Vec::new(),
         stream_addresses: Default::default(),
         import_problems: Vec::new(),

@@ -5,8 +5,8 @@ use std::time::Instant;
 
 use async_trait::async_trait;
 use bellwether_coordinator::coordinator::{
-    ConnectError, Connector, Coordinator, Document, Path, ReadError, SessionEvent, SessionInfo,
-    Version, Write, WriteError,
+    ConnectError, Connector, Coordinator, Document, Path, ReadError, ServerStates, SessionEvent,
+    SessionInfo, Version, Write, WriteError,
 };
 use bellwether_shard::telemetry::metrics::{Histogram, Metrics};
 use tokio::sync::mpsc;
@@ -52,6 +52,10 @@ impl<T> Timed<T> {
 
 #[async_trait]
 impl Connector for Timed<Arc<dyn Connector>> {
+    async fn server_states(&self) -> ServerStates {
+        self.inner.server_states().await
+    }
+
     async fn connect(&self) -> Result<Arc<dyn Coordinator>, ConnectError> {
         let inner = self.inner.connect().await?;
         Ok(Arc::new(Timed::new(inner, self.metrics.clone())))

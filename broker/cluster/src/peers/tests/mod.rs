@@ -256,6 +256,7 @@ fn record(broker: u32, address: SocketAddr) -> BrokerRecord {
         slow: None,
         clock_skew_ms: None,
         clock_disputed: false,
+        has_rack_floor: false,
         open_ports: Vec::new(),
         stream_addresses: Default::default(),
         import_problems: Vec::new(),

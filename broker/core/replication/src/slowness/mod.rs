@@ -25,6 +25,7 @@ use std::time::{Duration, Instant};
 
 use bellwether_protocol::peer::PeerDelay;
 
+pub use distance::RoundTrips;
 pub use judge::{Circumstances, Judge, SlownessLimits};
 pub use observer::Observer;
 pub use stall_watch::{DiskWaits, StallCause, StallWatch, WatchedPeer};

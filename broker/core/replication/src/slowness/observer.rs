@@ -6,7 +6,7 @@ use std::time::Instant;
 use bellwether_protocol::ids::BrokerId;
 use bellwether_protocol::peer::{DelayComparison, PeerDelay};
 
-use super::distance::Distance;
+use super::distance::{Distance, RoundTrips};
 use super::{WINDOW, total};
 
 /// Samples kept per peer. After a pause, the replies to many probes arrive at once.
@@ -27,6 +27,12 @@ impl Observer {
         for peer in peers {
             self.distances.entry(*peer).or_default();
         }
+    }
+
+    /// `None` unless `peer` is in another rack, and has replied.
+    #[must_use]
+    pub fn round_trips(&self, peer: BrokerId) -> Option<RoundTrips> {
+        self.distances.get(&peer)?.round_trips()
     }
 
     /// Records a probe reply that arrived at `now`.

@@ -408,6 +408,10 @@ impl Fixture {
         &self.replica
     }
 
+    pub fn machine_mut(&mut self) -> &mut Replica {
+        &mut self.replica
+    }
+
     pub fn effects(&self) -> &[Effect] {
         &self.effects
     }

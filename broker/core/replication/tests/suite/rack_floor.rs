@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use bellwether_protocol::ids::{BrokerId, Epoch, Offset};
-use bellwether_replication::{CasOutcome, Event};
+use bellwether_replication::{CasOutcome, Event, RackRollout};
 
 use crate::fixture::*;
 
@@ -142,4 +142,33 @@ fn a_leader_of_four_is_cut_off_although_its_neighbor_follows() {
     one.handle(Event::InboundDown { peer: incarnation(3) });
     assert!(one.machine().is_cut_off(one.now()));
     assert_eq!(Vec::from_iter(one.machine().lost_members(one.now())), [member(3)]);
+}
+
+/// Only `restarted` has a rack and the floor.
+fn begin_rollout(fixture: &mut Fixture, restarted: u32) {
+    let unchanged = (1..=3).filter(|id| *id != restarted).map(BrokerId).collect();
+    let racks = [(BrokerId(restarted), Some("a"))].into_iter().collect();
+    let rollout = RackRollout { with_floor: vec![BrokerId(restarted)], unchanged, racks };
+    fixture.machine_mut().set_rack_rollout(Some(rollout.into()));
+}
+
+#[test]
+fn a_leader_that_is_ahead_of_a_rollout_resigns() {
+    let mut one = Fixture::leader_of_three();
+    begin_rollout(&mut one, 1);
+    one.set_rack_floor("a??");
+    one.advance(Duration::from_secs(1));
+    assert_eq!(one.cas().expect("it resigns").1.leader, None);
+}
+
+#[test]
+fn a_member_that_is_ahead_of_a_rollout_lets_the_others_campaign_first() {
+    let mut two = Fixture::follower_of_three(2);
+    begin_rollout(&mut two, 2);
+    two.handle(Event::SessionExpired { incarnation: incarnation(1) });
+    two.advance(Duration::from_secs(1));
+    assert_eq!(two.cas(), None);
+    two.advance(Duration::from_secs(3));
+    two.positions_agree(&[3]);
+    assert!(two.cas().is_some());
 }

@@ -213,6 +213,7 @@ impl ReplicatedLog {
     pub fn update_rack_floor(&mut self, ctx: &ShardContext) {
         let racks = self.definition.needs_two_racks().then_some(&ctx.brokers.racks);
         self.replica.set_rack_floor(racks);
+        self.replica.set_rack_rollout(ctx.brokers.rack_rollout());
     }
 
     pub fn set_unready_brokers(&mut self, brokers: &[BrokerId]) {
