@@ -59,7 +59,7 @@ pub fn main() -> ExitCode {
     let ended = runtime.block_on(run(understood));
     // Do not wait for blocked threads, such as one reading standard input.
     runtime.shutdown_background();
-    report(ended)
+    ended.unwrap_or_else(|failure| report(Err(failure)))
 }
 
 /// Prints the help, or a usage error, which can quote arguments and environment variables.
@@ -76,7 +76,7 @@ fn exit_with(error: &clap::Error) -> ExitCode {
     report(std::io::stdout().write_all(redacted.as_bytes()).map_err(Failure::from))
 }
 
-async fn run(understood: ParsedArgs) -> Result<(), Failure> {
+async fn run(understood: ParsedArgs) -> Result<ExitCode, Failure> {
     let ParsedArgs { command, matches, file, arguments, mut warnings } = understood;
     let depends_on_speed = matches!(
         command,
@@ -90,7 +90,7 @@ async fn run(understood: ParsedArgs) -> Result<(), Failure> {
     if !matches!(command, Command::Serve(_)) {
         warnings.iter().for_each(|warning| print_warning(warning));
     }
-    match command {
+    let ended = match command {
         Command::Serve(args) => {
             let matches = matches
                 .subcommand_matches("serve")
@@ -98,7 +98,7 @@ async fn run(understood: ParsedArgs) -> Result<(), Failure> {
             serve::run(*args, matches, &file, arguments, &warnings).await
         }
         Command::Demo(args) => local::demo::run(args).await,
-        Command::Dev(args) => local::dev::run(args).await,
+        Command::Dev(args) => return local::dev::run(args).await,
         Command::Publish(args) => commands::publish::run(args).await,
         Command::Consume(args) => commands::consume::run(args).await,
         Command::Stream(args) => commands::stream::run(args).await,
@@ -132,5 +132,6 @@ async fn run(understood: ParsedArgs) -> Result<(), Failure> {
         Command::Bench(args) => commands::bench::run(args).await,
         Command::Completions(args) => manual::completions(&args, CommandLine::command()),
         Command::Man(args) => manual::man(&args, args::definition()),
-    }
+    };
+    ended.map(|()| ExitCode::SUCCESS)
 }

@@ -25,6 +25,10 @@ impl Caller {
         Caller { identity: Arc::new(identity), peer, pool, left: CancellationToken::new() }
     }
 
+    pub(crate) fn admits_guest(&self) -> bool {
+        self.pool.gateway().admits_guest()
+    }
+
     /// A guard to hold while the HTTP client waits for the response.
     pub(crate) fn waiting(&self) -> DropGuard {
         self.left.clone().drop_guard()

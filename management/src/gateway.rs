@@ -13,6 +13,11 @@ use bytes::Bytes;
 /// Logins and clients for HTTP callers.
 #[async_trait]
 pub trait Gateway: Send + Sync {
+    /// Whether this is a development cluster, which has a built-in guest.
+    fn admits_guest(&self) -> bool {
+        false
+    }
+
     /// Checks a password, or a token with any `user`. It is called for every request that has one.
     async fn login(&self, user: &str, password: &str, peer: Peer) -> Result<Identity, LoginError>;
 

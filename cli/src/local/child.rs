@@ -45,6 +45,14 @@ pub struct BrokerSpec {
 }
 
 impl BrokerSpec {
+    pub fn amqp_url(&self) -> Option<String> {
+        self.amqp_listen.as_ref().map(|address| format!("amqp://guest:guest@{address}"))
+    }
+
+    pub fn http_url(&self) -> Option<String> {
+        self.http_listen.as_ref().map(|address| format!("http://{address}"))
+    }
+
     /// The URL of one of `protocols`.
     pub fn url(&self, protocol: PortProtocol) -> Option<String> {
         let (_, address) = self.protocols.iter().find(|(open, _)| *open == protocol)?;
@@ -111,7 +119,8 @@ impl BrokerProcess {
 
     /// Sends SIGTERM, then SIGKILL if the broker does not exit in time.
     pub async fn stop(&mut self) {
-        self.terminate();
+        self.signal(Signal::TERM);
+        self.signal(Signal::CONT);
         // Allow time for the handover, closing files and closing the coordinator session.
         if timeout(DRAIN_TIMEOUT + Duration::from_secs(4), self.child.wait()).await.is_err()
             && let Err(error) = self.child.kill().await
@@ -120,10 +129,8 @@ impl BrokerProcess {
         }
     }
 
-    fn terminate(&self) {
-        let pid = self.child.id().and_then(|id| i32::try_from(id).ok()).and_then(Pid::from_raw);
-        // Ignore the error: the process may have exited already.
-        let _gone = pid.map(|pid| kill_process(pid, Signal::TERM));
+    pub fn signal(&self, signal: Signal) {
+        send_signal(&self.child, signal);
     }
 
     /// Waits for the process to exit and returns its status as text.
@@ -133,6 +140,12 @@ impl BrokerProcess {
             Err(error) => error.to_string(),
         }
     }
+}
+
+pub fn send_signal(child: &Child, signal: Signal) {
+    let pid = child.id().and_then(|id| i32::try_from(id).ok()).and_then(Pid::from_raw);
+    // Ignore the error: the process may have exited already.
+    let _gone = pid.map(|pid| kill_process(pid, signal));
 }
 
 fn command(spec: &BrokerSpec, log: File) -> std::io::Result<Command> {

@@ -55,9 +55,9 @@ pub async fn run(args: DemoArgs) -> Result<(), Failure> {
         counted(u64::from(args.brokers), "broker", "brokers")
     ))?;
     let began = Instant::now();
-    with_cluster(args.brokers, &args.local, OptionalPorts::DISABLED, async |cluster| {
+    with_cluster(args.brokers, &args.local, OptionalPorts::DISABLED, async |cluster, signals| {
         console.print(&format!("Ready after {:.1} s.", began.elapsed().as_secs_f64()))?;
-        run_scenario(cluster, &args, &console).await
+        signals.interruptible(run_scenario(cluster, &args, &console)).await
     })
     .await
 }

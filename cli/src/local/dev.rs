@@ -1,16 +1,19 @@
 //! `bellwether dev`: runs a local development cluster until interrupted, restarting any broker that
 //! exits.
 
+use std::ffi::OsString;
 use std::io::Write as _;
 use std::path::Path;
+use std::process::ExitCode;
 
 use bellwether_cluster::config::PortProtocol;
 use bellwether_shard::names::shell_quote::quote_for_shell;
 use clap::Args;
 use serde_json::json;
 
+use super::chaos::ChaosArgs;
 use super::ports::{OptionalPorts, Ports, first_port_in_use};
-use super::{LocalArgs, LocalCluster, with_cluster};
+use super::{LocalArgs, LocalCluster, test_run, with_cluster};
 use crate::outcome::Failure;
 
 /// The default first port. It matches the default of `--connect`, so client commands need no flags.
@@ -46,16 +49,23 @@ pub struct DevArgs {
     /// [default: disabled]
     #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(0..=65_500))]
     pub stream_base_port: Option<u16>,
-    /// Print the brokers as one line of JSON, and again after each restart
+    /// Print the brokers as one line of JSON, and again after each restart; also each fault
+    /// and the summary
     #[arg(long)]
     pub json: bool,
     #[command(flatten)]
     pub local: LocalArgs,
+    #[command(flatten)]
+    pub chaos: ChaosArgs,
+    /// Run this with the cluster's addresses in AMQP_URL, AMQP_URLS and BELLWETHER_CONNECT, then
+    /// stop the cluster and exit with its status
+    #[arg(last = true, value_name = "COMMAND")]
+    pub command: Vec<OsString>,
 }
 
-/// Runs the cluster until a signal arrives.
-pub async fn run(args: DevArgs) -> Result<(), Failure> {
-    let mut local = args.local;
+/// Runs the cluster until a signal arrives, or its command or its faults end.
+pub async fn run(args: DevArgs) -> Result<ExitCode, Failure> {
+    let mut local = args.local.clone();
     let last_port = BASE_PORT + 3 * args.brokers - 1;
     let mut elsewhere = None;
     match local.base_port {
@@ -81,20 +91,24 @@ pub async fn run(args: DevArgs) -> Result<(), Failure> {
         many => eprintln!("Starting {many} brokers …"),
     }
     let kept = local.data.clone();
-    let ended = with_cluster(args.brokers, &local, ports, async |cluster| {
-        match args.json {
-            true => print_json(cluster)?,
-            false => print_banner(cluster, kept.as_deref())?,
+    let ended = with_cluster(args.brokers, &local, ports, async |cluster, signals| {
+        if args.json {
+            print_json(cluster)?;
+        } else if args.command.is_empty() {
+            print_banner(cluster, kept.as_deref())?;
         }
-        supervise(cluster, args.json).await
+        if args.chaos.chaos || !args.command.is_empty() {
+            return test_run::run(&args, cluster, signals).await;
+        }
+        signals.interruptible(supervise(cluster, args.json, std::future::pending())).await
     });
     match ended.await {
         // A signal is the normal way to exit.
-        Err(Failure::Interrupted) => {
+        Err(Failure::Interrupted) if args.command.is_empty() => {
             eprintln!("Stopped.");
-            Ok(())
+            Ok(ExitCode::SUCCESS)
         }
-        ended => ended,
+        ended => ended.map(ExitCode::from),
     }
 }
 
@@ -109,10 +123,19 @@ fn port_fallback_notice(taken: u16, last: u16) -> String {
 }
 
 /// Restarts brokers that exit, as a service manager would, so that users can kill one and watch it
-/// recover.
-async fn supervise(cluster: &mut LocalCluster, json: bool) -> Result<(), Failure> {
+/// recover. Returns the output of `until`.
+pub(super) async fn supervise<T>(
+    cluster: &mut LocalCluster,
+    json: bool,
+    until: impl Future<Output = T>,
+) -> Result<T, Failure> {
+    let mut until = std::pin::pin!(until);
     loop {
-        let (id, how) = cluster.wait_for_any_exit().await;
+        let (id, how) = tokio::select! {
+            biased;
+            exited = cluster.wait_for_any_exit() => exited,
+            output = &mut until => return Ok(output),
+        };
         eprintln!("Broker {id} exited ({how}); restarting it …");
         cluster.restart(id).await?;
         let pid =
@@ -124,14 +147,14 @@ async fn supervise(cluster: &mut LocalCluster, json: bool) -> Result<(), Failure
     }
 }
 
-fn print_json(cluster: &LocalCluster) -> Result<(), Failure> {
+pub(super) fn print_json(cluster: &LocalCluster) -> Result<(), Failure> {
     let brokers = cluster.brokers().map(|(spec, pid)| {
         json!({
             "id": spec.id,
             "pid": pid,
             "address": spec.listen,
-            "amqp_url": spec.amqp_listen.as_ref().map(|at| format!("amqp://guest:guest@{at}")),
-            "http_url": spec.http_listen.as_ref().map(|at| format!("http://{at}")),
+            "amqp_url": spec.amqp_url(),
+            "http_url": spec.http_url(),
             "mqtt_url": spec.url(PortProtocol::Mqtt),
             "stomp_url": spec.url(PortProtocol::Stomp),
             "websocket_url": spec.url(PortProtocol::WebSocket),
@@ -140,8 +163,12 @@ fn print_json(cluster: &LocalCluster) -> Result<(), Failure> {
             "log": spec.log.to_string_lossy(),
         })
     });
+    print_json_line(&json!({ "brokers": brokers.collect::<Vec<_>>() }))
+}
+
+pub(super) fn print_json_line(value: &serde_json::Value) -> Result<(), Failure> {
     let mut out = std::io::stdout().lock();
-    writeln!(out, "{}", json!({ "brokers": brokers.collect::<Vec<_>>() }))?;
+    writeln!(out, "{value}")?;
     Ok(out.flush()?)
 }
 

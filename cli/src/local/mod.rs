@@ -1,12 +1,15 @@
 //! Local cluster for `dev` and `demo`. Each broker is a child process of this binary with its own
 //! directory and loopback ports. The embedded coordinator runs in this process.
 
+mod chaos;
 pub mod child;
 mod counters;
 mod data_dir;
 pub mod demo;
 pub mod dev;
+mod observed;
 mod ports;
+mod test_run;
 mod tracker;
 
 use std::path::{Path, PathBuf};
@@ -54,22 +57,19 @@ struct LocalBroker {
 }
 
 /// Starts `count` brokers and runs `work`. Then stops them and removes temporary data, even if
-/// `work` fails or a signal interrupts it.
-pub async fn with_cluster(
+/// `work` fails. It must end at a signal.
+pub async fn with_cluster<T>(
     count: u16,
     args: &LocalArgs,
     ports: OptionalPorts,
-    work: impl AsyncFnOnce(&mut LocalCluster) -> Result<(), Failure>,
-) -> Result<(), Failure> {
+    work: impl AsyncFnOnce(&mut LocalCluster, &mut Signals) -> Result<T, Failure>,
+) -> Result<T, Failure> {
     let mut signals = Signals::catch()?;
     let dir = DataDir::open(args.data.as_deref())?;
     let mut cluster = LocalCluster::prepare(count, args, ports, dir.path()).await?;
-    let worked = tokio::select! {
-        worked = async {
-            cluster.start().await?;
-            work(&mut cluster).await
-        } => worked,
-        () = signals.next() => Err(Failure::Interrupted),
+    let worked = match signals.interruptible(cluster.start()).await {
+        Ok(()) => work(&mut cluster, &mut signals).await,
+        Err(failure) => Err(failure),
     };
     tokio::select! {
         () = cluster.stop() => (),
@@ -78,7 +78,8 @@ pub async fn with_cluster(
         () = signals.next() => (),
     }
     drop(cluster);
-    worked.and(dir.close().await)
+    let closed = dir.close().await;
+    worked.and_then(|result| closed.map(|()| result))
 }
 
 impl LocalCluster {
@@ -137,6 +138,12 @@ impl LocalCluster {
             let pid = process.as_ref()?.pid()?;
             Some((spec.id, pid, spec.listen.as_str(), spec.admin_listen.as_str()))
         })
+    }
+
+    fn process(&mut self, id: u32) -> Result<&mut BrokerProcess, Failure> {
+        let broker = self.brokers.iter_mut().find(|broker| broker.spec.id == id);
+        let process = broker.and_then(|broker| broker.process.as_mut());
+        process.ok_or_else(|| Failure::NotDone(format!("broker {id} is not running")))
     }
 
     /// Kills broker `id` with SIGKILL.

@@ -100,6 +100,10 @@ struct BrokerGateway {
 
 #[async_trait]
 impl Gateway for BrokerGateway {
+    fn admits_guest(&self) -> bool {
+        self.broker.admits_guest
+    }
+
     async fn login(&self, user: &str, password: &str, peer: Peer) -> Result<Identity, LoginError> {
         let logged_in = self.broker.log_in(user, password, http_peer(peer)).await;
         let (name, user) = logged_in.map_err(login_error)?;

@@ -11,6 +11,7 @@ mod definitions;
 mod exchanges;
 mod feature_flags;
 mod figures;
+mod guest;
 mod health;
 mod input;
 mod limits;

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use super::input::{Fields, Segments, missing};
 use super::listing::Listing;
-use super::{Answer, Route, Status, Written, merge, put_status, scope};
+use super::{Answer, Route, Status, Written, guest, merge, put_status, scope};
 use crate::{ApiError, Caller, Tag};
 
 const USER: &str = "/api/users/{name}";
@@ -81,7 +81,10 @@ fn to_json(account: &Account) -> Value {
 
 async fn list(caller: Caller, listing: Listing) -> Written {
     let client = administrator(&caller).await?;
-    listing.all(with_secrets(|secrets| client.accounts(secrets)).await?.iter().map(to_json))
+    let mut all = with_secrets(|secrets| client.accounts(secrets)).await?;
+    all.extend(guest::account(&caller, &client, None).await?);
+    all.sort_by(|one, other| one.user.cmp(&other.user));
+    listing.all(all.iter().map(to_json))
 }
 
 async fn list_without_grants(caller: Caller, listing: Listing) -> Written {
@@ -93,6 +96,7 @@ async fn list_without_grants(caller: Caller, listing: Listing) -> Written {
 async fn show(caller: Caller, path: Segments, listing: Listing) -> Answer {
     let (client, name) = (administrator(&caller).await?, UserName::new(path.get("name"))?);
     let account = with_secrets(|secrets| client.account(&name, secrets)).await?;
+    let account = account.or(guest::account(&caller, &client, Some(&name)).await?);
     listing.one(to_json(&account.ok_or_else(ApiError::not_found)?))
 }
 
@@ -142,9 +146,13 @@ pub(super) async fn named_accounts(
     path: &Segments,
 ) -> Result<(Vec<Account>, Option<VirtualHost>), ApiError> {
     let (client, host) = (administrator(caller).await?, scope::optional_host(caller, path).await?);
-    let accounts = match path.optional("name").map(UserName::new).transpose()? {
-        Some(name) => vec![client.account(&name, false).await?.ok_or_else(ApiError::not_found)?],
-        None => client.accounts(false).await?,
+    let name = path.optional("name").map(UserName::new).transpose()?;
+    let guest = guest::account(caller, &client, name.as_ref()).await?;
+    let accounts = match name {
+        Some(name) => {
+            vec![client.account(&name, false).await?.or(guest).ok_or_else(ApiError::not_found)?]
+        }
+        None => client.accounts(false).await?.into_iter().chain(guest).collect(),
     };
     Ok((accounts, host))
 }
@@ -172,7 +180,13 @@ async fn put_grant(caller: Caller, path: Segments, body: Fields) -> Status {
     let (name, host) = (UserName::new(path.get("name"))?, VirtualHost::new(path.get("vhost"))?);
     let unknown = || ApiError::bad_request("vhost_or_user_not_found");
     client.find_virtual_host(&host).await?.ok_or_else(unknown)?;
-    match client.put(Put::Grant(name, grant::parse(host, body.json())?)).await {
+    let grant = grant::parse(host, body.json())?;
+    match guest::account(&caller, &client, Some(&name)).await? {
+        Some(guest) if guest.grants.contains(&grant) => return Ok(StatusCode::NO_CONTENT),
+        Some(guest) => guest::store(&client, guest).await?,
+        None => {}
+    }
+    match client.put(Put::Grant(name, grant)).await {
         Err(ManageError::NoSuchUser { .. }) => Err(unknown()),
         outcome => Ok(put_status(outcome? == PutOutcome::Created)),
     }
@@ -181,6 +195,10 @@ async fn put_grant(caller: Caller, path: Segments, body: Fields) -> Status {
 async fn delete_grant(caller: Caller, path: Segments) -> Status {
     grants(&caller, &path).await?.pop().ok_or_else(ApiError::not_found)?;
     let (name, host) = (UserName::new(path.get("name"))?, VirtualHost::new(path.get("vhost"))?);
-    caller.any_client().await?.set_permissions(&name, &host, None).await?;
+    let client = caller.any_client().await?;
+    if let Some(guest) = guest::account(&caller, &client, Some(&name)).await? {
+        guest::store(&client, guest).await?;
+    }
+    client.set_permissions(&name, &host, None).await?;
     Ok(StatusCode::NO_CONTENT)
 }

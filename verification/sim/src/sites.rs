@@ -115,8 +115,8 @@ impl World {
         let rack = RACK_NAMES[(sites.rack_of(node) + 1) % sites.distances_us.len()];
         let mut racks = sites.racks.clone();
         racks.set(broker, Some(rack));
-        let mut states = self.in_flight.iter().map(|cas| &cas.state).chain([self.ensemble.state()]);
-        let keeps_floor = states.all(|state| {
+        let in_flight = self.in_flight.iter().map(|cas| &cas.state);
+        let keeps_floor = in_flight.chain([self.ensemble.state()]).all(|state| {
             racks.span_two(state.isr.iter().map(|member| member.broker))
                 && racks.span_two(state.replicas.iter().copied())
         });

@@ -1,12 +1,13 @@
 //! A run against an existing cluster, with load, the checker and only the requested faults. Even
 //! when interrupted, it heals its faults, drains and checks its messages, and deletes its queues.
 
+use std::fmt;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, ensure};
-use bellwether_client::{BrokerId, Drain};
+use anyhow::{Context, Result, bail, ensure};
+use bellwether_client::{BrokerId, Client, ClusterStatus, Drain};
 use bellwether_integration_tests::checker::Violation;
 use bellwether_integration_tests::driver::Driver;
 use bellwether_integration_tests::eventually::eventually;
@@ -18,16 +19,21 @@ use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
 use tokio_util::sync::CancellationToken;
 
-use crate::command::{self, Environment};
+use crate::command::{self, HealGuard};
 use crate::leaders::Leaders;
 use crate::options::Options;
 use crate::own::make;
 use crate::progress::Faults;
+use crate::report::Failover;
 use crate::scenario::Scenario;
 use crate::summary::{Summary, report_aborted};
+use crate::target::{Target, Terms};
 
 /// After a fault has ended, flows that do not resume within this time are stuck (G10).
 const FLOWING_WITHIN: Duration = Duration::from_secs(60);
+const RECOVERED_WITHIN: Duration = Duration::from_secs(600);
+/// A shorter freeze would end before a failover.
+const COMMAND_LASTS_MIN: Duration = Duration::from_secs(5);
 /// Replicas per queue, if there are enough brokers.
 const REPLICAS: u8 = 3;
 
@@ -43,13 +49,15 @@ pub async fn run(
     let brokers = driver.client().cluster_status().await?.brokers.len();
     let replicas =
         options.attach.replicas.unwrap_or(REPLICAS.min(brokers.try_into().unwrap_or(REPLICAS)));
+    let prefix = format!("chaos-{seed}");
+    check_unused(driver.client(), &prefix).await?;
     let dir = make(dir)?;
     println!("seed {seed}, {} minutes, attached to {brokers} brokers", options.minutes);
     println!("evidence in {}", dir.display());
+    announce(driver.client(), &hooks, &prefix).await?;
 
     let recorder = Arc::new(Recorder::new(Some(&dir.join("history.txt")))?);
     // Scheduled messages and groups would raise the cluster's metadata format for good.
-    let prefix = format!("chaos-{seed}");
     let scenario = Scenario {
         prefix,
         seed,
@@ -74,9 +82,18 @@ pub async fn run(
     let judged = async {
         flows(&recorder).await.context("before any fault")?;
         let addresses = &options.attach.attach;
-        let faults = Attached { driver: &driver, addresses, recorder: &recorder, interrupted }
-            .inject(&hooks, options, seed)
-            .await?;
+        let at_start = driver.client().cluster_status().await?;
+        let queues = scenario.permanent_queues();
+        let faults = Attached {
+            at_start,
+            queues,
+            driver: &driver,
+            addresses,
+            recorder: &recorder,
+            interrupted,
+        }
+        .inject(&hooks, options, seed)
+        .await?;
 
         println!("{:6.1} s  draining", begun.elapsed().as_secs_f64());
         anyhow::Ok((faults, load.finish().await?))
@@ -90,6 +107,9 @@ pub async fn run(
         scenario.delete(&driver).await.context("deleting the queues of this run")?;
     } else {
         println!("the queues {}-… are left as they are", scenario.prefix);
+    }
+    if faults.failovers.iter().all(|it| it.leader_changes == 0) {
+        println!("NO FAILOVER WAS TESTED: no fault has changed a leader");
     }
     let kept = !clean || options.keep;
     let summary = Summary {
@@ -108,6 +128,32 @@ pub async fn run(
         std::fs::remove_dir_all(&dir)?;
     }
     Ok(clean)
+}
+
+/// The run consumes from its queues and deletes them, so none may be somebody else's.
+async fn check_unused(client: &Client, prefix: &str) -> Result<()> {
+    let queues = client.queues().await?.into_iter().map(|it| it.name.to_string());
+    let exchanges = client.exchanges().await?.into_iter().map(|it| it.name.to_string());
+    match queues.chain(exchanges).find(|name| name.starts_with(&format!("{prefix}-"))) {
+        Some(name) => bail!("{name:?} exists already, and is left alone; use another --seed"),
+        None => Ok(()),
+    }
+}
+
+async fn announce(client: &Client, hooks: &[Hook], prefix: &str) -> Result<()> {
+    println!("creates, loads and deletes queues and exchanges named {prefix}-…");
+    if hooks.is_empty() {
+        println!("injects NO FAULT; to test a failover, add --faults drain or --fault-command");
+        return Ok(());
+    }
+    for hook in hooks {
+        println!("will run: {hook}");
+    }
+    for target in Target::all(client).await? {
+        println!("may hit: {target}");
+    }
+    println!("all queues and clients of a broker fail over with it; Ctrl-C heals and ends the run");
+    Ok(())
 }
 
 /// A fault that this run may inject.
@@ -131,7 +177,18 @@ impl Hook {
     }
 }
 
+impl fmt::Display for Hook {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Hook::Drain => f.write_str("drain"),
+            Hook::Command(line) => f.write_str(line),
+        }
+    }
+}
+
 struct Attached<'a> {
+    at_start: ClusterStatus,
+    queues: Vec<String>,
     driver: &'a Driver,
     addresses: &'a [String],
     recorder: &'a Recorder,
@@ -150,32 +207,70 @@ impl Attached<'_> {
             };
             self.rest(Duration::from_millis(random.random_range(1_000..=4_000))).await;
             let lasts = Duration::from_millis(random.random_range(1_000..=8_000));
-            let begun = faults.begin(self.recorder, &self.description(hook));
+            let Some(before) = self.interrupted.run_until_cancelled(self.recovered()).await else {
+                break;
+            };
+            let before = before?;
+            let draw = random.random();
+            let target = before.target(self.driver.client(), draw).await?;
+            let description = format!("{hook} on {target}");
+            let mut begun = faults.begin(self.recorder, &description);
             self.recorder.watch();
-            self.execute(hook, lasts, &mut random).await?;
+            self.execute(hook, &target, lasts, draw).await?;
             self.recorder.healed();
             if let Err(error) = flows(self.recorder).await {
-                let what = format!("after {}: {error:#}", self.description(hook));
+                let what = format!("after {description}: {error:#}");
                 self.recorder.broken(Violation::Stuck { queue: "all".to_owned(), what });
             }
+            let gaps = self.recorder.gaps();
+            let failover = Failover {
+                fault: hook.to_string(),
+                broker: target.id,
+                leader_changes: before.ended_on(target.id, &self.recovered().await?),
+                confirm_pause_ms: gaps.confirms.as_millis() as u64,
+                delivery_pause_ms: gaps.deliveries.as_millis() as u64,
+            };
+            println!("{:10}{failover}", "");
+            begun.description = format!("{description}: {failover}");
+            faults.failovers.push(failover);
             let name = match hook {
                 Hook::Drain => "drain",
                 Hook::Command(_) => "command",
             };
-            faults.end(self.recorder, begun, name.to_owned(), self.recorder.gaps());
+            faults.end(self.recorder, begun, name.to_owned(), gaps);
         }
         Ok(faults)
     }
 
-    async fn execute(&self, hook: &Hook, lasts: Duration, random: &mut StdRng) -> Result<()> {
+    /// A fault must not meet the last one's effects, on the operator's own queues either.
+    async fn recovered(&self) -> Result<Terms> {
+        let client = self.driver.client();
+        eventually("all brokers and replicas to be back", RECOVERED_WITHIN, async || {
+            let status = client.cluster_status().await?;
+            ensure!(status.brokers.len() >= self.at_start.brokers.len(), "a broker is not live");
+            let is_replicated =
+                status.queues_under_replicated <= self.at_start.queues_under_replicated;
+            ensure!(is_replicated, "queues are under-replicated");
+            Terms::of(client, &self.queues).await
+        })
+        .await
+    }
+
+    async fn execute(
+        &self,
+        hook: &Hook,
+        target: &Target,
+        lasts: Duration,
+        draw: u32,
+    ) -> Result<()> {
         match hook {
             Hook::Drain => {
-                let client = self.driver.client();
-                let mut brokers = client.cluster_status().await?.brokers;
+                let (client, id) = (self.driver.client(), BrokerId(target.id));
+                let brokers = client.cluster_status().await?.brokers;
                 // Leave alone any broker that is already being drained.
-                brokers.retain(|broker| broker.drain.is_none());
-                let Some(broker) = brokers.choose(random) else { return Ok(()) };
-                let id: BrokerId = broker.address.broker;
+                if brokers.iter().any(|it| it.address.broker == id && it.drain.is_some()) {
+                    return Ok(());
+                }
                 client.drain(id, Some(Drain::Leaderships)).await?;
                 self.rest(lasts).await;
                 eventually("the drain to be cancelled", FLOWING_WITHIN, async || {
@@ -184,25 +279,14 @@ impl Attached<'_> {
                 .await
             }
             Hook::Command(line) => {
-                let environment: Environment = vec![
-                    ("CHAOS_DRAW".to_owned(), random.random::<u32>().to_string()),
-                    ("CHAOS_CLIENTS".to_owned(), self.addresses.join(",")),
-                ];
-                let begun = command::call(line, "begin", &environment).await;
-                if begun.is_ok() {
-                    self.rest(lasts).await;
-                }
-                // Heal even if `begin` failed halfway.
-                command::call(line, "heal", &environment).await?;
-                begun
+                let mut environment = target.environment();
+                environment.push(("CHAOS_DRAW".to_owned(), draw.to_string()));
+                environment.push(("CHAOS_CLIENTS".to_owned(), self.addresses.join(",")));
+                let guard = HealGuard::new(line, &environment);
+                command::call(line, "begin", &environment).await?;
+                self.rest(lasts.max(COMMAND_LASTS_MIN)).await;
+                guard.heal().await
             }
-        }
-    }
-
-    fn description(&self, hook: &Hook) -> String {
-        match hook {
-            Hook::Drain => "drain".to_owned(),
-            Hook::Command(command) => command.clone(),
         }
     }
 

@@ -12,6 +12,7 @@ mod progress;
 mod report;
 mod scenario;
 mod summary;
+mod target;
 
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;

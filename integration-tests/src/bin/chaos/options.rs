@@ -197,7 +197,8 @@ impl AttachArgs {
 
     fn tls(&self) -> Option<TlsOptions> {
         let mut options = TlsOptions::new();
-        if let Some(ca) = &self.tls_ca {
+        let from_environment = std::env::var_os("BELLWETHER_CONNECT_TLS_CA").map(PathBuf::from);
+        if let Some(ca) = self.tls_ca.as_ref().or(from_environment.as_ref()) {
             options = options.ca_file(ca);
         }
         if let Some(crl) = &self.tls_crl {
@@ -216,7 +217,8 @@ impl AttachArgs {
         let Some(user) = &self.user else {
             return Ok(if self.external { Login::Certificate } else { Login::Nobody });
         };
-        let password = match &self.password_file {
+        let from_environment = std::env::var_os("BELLWETHER_PASSWORD_FILE").map(PathBuf::from);
+        let password = match self.password_file.as_ref().or(from_environment.as_ref()) {
             Some(file) => {
                 let text = std::fs::read_to_string(file)
                     .with_context(|| format!("reading {}", file.display()))?;

@@ -6,7 +6,7 @@ use bellwether_integration_tests::faults::FaultKind;
 use bellwether_integration_tests::recorder::{Gaps, Recorder};
 
 use crate::page::Band;
-use crate::report::Table;
+use crate::report::{Failover, Table};
 
 /// The run stops injecting faults after this many violations, because more would add nothing.
 const VIOLATIONS_ENOUGH: u64 = 1_000;
@@ -20,6 +20,7 @@ pub struct Faults {
     printed: usize,
     pub table: Table,
     pub bands: Vec<Band>,
+    pub failovers: Vec<Failover>,
     /// The requested kinds of fault whose turn has not come.
     pub never_ran: Vec<FaultKind>,
 }
@@ -34,6 +35,7 @@ impl Faults {
             printed: 0,
             table: Table::default(),
             bands: Vec::new(),
+            failovers: Vec::new(),
         }
     }
 

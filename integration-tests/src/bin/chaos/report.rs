@@ -10,6 +10,8 @@ use bellwether_integration_tests::gaps::median_and_worst;
 use bellwether_integration_tests::recorder::Gaps;
 use serde::Serialize;
 
+use crate::progress::Faults;
+
 /// The gaps for each fault kind or pair of overlapping kinds.
 #[derive(Debug, Default)]
 pub struct Table {
@@ -91,6 +93,28 @@ impl fmt::Display for Table {
     }
 }
 
+/// The effect of one fault on an attached cluster.
+#[derive(Debug, Serialize)]
+pub struct Failover {
+    pub fault: String,
+    pub broker: u32,
+    /// Of the run's queues that the broker led.
+    pub leader_changes: usize,
+    pub confirm_pause_ms: u64,
+    pub delivery_pause_ms: u64,
+}
+
+impl fmt::Display for Failover {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.leader_changes {
+            0 => write!(f, "no leader changed")?,
+            queues => write!(f, "the leader changed for {queues} of the test's queues")?,
+        }
+        let (confirms, deliveries) = (self.confirm_pause_ms, self.delivery_pause_ms);
+        write!(f, "; confirms paused for {confirms} ms, deliveries for {deliveries} ms")
+    }
+}
+
 /// The final JSON line.
 #[derive(Debug, Serialize)]
 pub struct Report<'a> {
@@ -98,6 +122,8 @@ pub struct Report<'a> {
     seed: u64,
     seconds: u64,
     faults: Vec<Row>,
+    /// Only with `--attach`.
+    failovers: &'a [Failover],
     #[serde(flatten)]
     verdict: &'a Verdict,
     /// The directory with the history, logs and data, if it was kept.
@@ -108,7 +134,7 @@ impl<'a> Report<'a> {
     pub fn new(
         seed: u64,
         took: Duration,
-        table: &Table,
+        faults: &'a Faults,
         verdict: &'a Verdict,
         kept: Option<&'a Path>,
     ) -> Report<'a> {
@@ -116,7 +142,8 @@ impl<'a> Report<'a> {
             ok: verdict.is_clean(),
             seed,
             seconds: took.as_secs(),
-            faults: table.rows(),
+            faults: faults.table.rows(),
+            failovers: &faults.failovers,
             verdict,
             kept,
         }

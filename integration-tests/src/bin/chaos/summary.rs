@@ -51,13 +51,8 @@ impl Summary {
                 .with_context(|| format!("writing {}", file.display()))?;
             println!("page: {}", file.display());
         }
-        let report = Report::new(
-            self.seed,
-            self.took,
-            &self.faults.table,
-            &self.verdict,
-            self.kept.as_deref(),
-        );
+        let report =
+            Report::new(self.seed, self.took, &self.faults, &self.verdict, self.kept.as_deref());
         println!("{}", serde_json::to_string(&report)?);
         Ok(())
     }

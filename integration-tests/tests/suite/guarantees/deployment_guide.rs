@@ -18,6 +18,7 @@ use serde_json::{Value, json};
 
 const GUIDE: &str = include_str!("../../../../docs/operate/deployment.md");
 const RUNBOOKS: &str = include_str!("../../../../docs/runbooks.md");
+const FAILOVER: &str = include_str!("../../../../docs/use/test-a-failover.md");
 const BROKER_UNIT: &str = include_str!("../../../../deploy/systemd/bellwether.service");
 const PORTS: [u16; 7] = [7400, 7410, 5671, 15671, 2281, 2888, 3888];
 const TIMEOUT: Duration = Duration::from_secs(120);
@@ -80,13 +81,7 @@ async fn lost_zookeeper_server_is_replaced_by_one_with_another_address() -> Resu
         panic!("the guide has other steps")
     };
     let usual = blocks("Setting up a cluster");
-    let site = Site::new()?;
-    site.shell(&usual[0]).await?;
-    site.relocate()?;
-    let mut servers = site.install(&usual[1]).await?;
-    let mut brokers = site.install(&usual[2]).await?;
-    await_ready(&brokers, &servers).await?;
-    site.shell(&usual[3]).await?;
+    let (site, mut servers, mut brokers) = start_cluster().await?;
     servers.remove(0);
     site.await_status("2 of 3 servers serving; unknown (no answer): 127.0.0.1:").await?;
 
@@ -105,6 +100,35 @@ async fn lost_zookeeper_server_is_replaced_by_one_with_another_address() -> Resu
         site.await_status("The cluster is healthy").await?;
     }
     site.await_status("3 of 3 servers serving").await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn attached_chaos_kills_a_leader_of_the_secure_cluster_over_ssh() -> Result<()> {
+    let (site, _servers, mut brokers) = start_cluster().await?;
+    let dir = site.dir.path();
+    let faults = concat!(env!("CARGO_MANIFEST_DIR"), "/faults");
+    std::os::unix::fs::symlink(format!("{faults}/stand-in.sh"), dir.join("ssh"))?;
+    for (id, broker) in (1..).zip(&brokers) {
+        fs::write(dir.join(format!("{id}.pid")), broker.pid().to_string())?;
+    }
+    let script = blocks("Your cluster")[0]
+        .replace("integration-tests/chaos.sh", env!("CARGO_BIN_EXE_chaos"))
+        .replace("integration-tests/faults", faults)
+        .replace("--minutes 2", "--minutes 0.05 --seed 1 --rate 10");
+    let script = format!("export STAND_IN_DIR=$PWD PATH=$PWD:$PATH\n{script}");
+    let systemd = async {
+        let id = eventually("the start of a unit", TIMEOUT, async || {
+            (1..=3).find(|id| dir.join(format!("{id}.start")).exists()).context("none so far")
+        })
+        .await?;
+        brokers.push(site.start(id, "bellwether")?);
+        Ok(id)
+    };
+    let (output, killed) = tokio::try_join!(site.shell(&script), systemd)?;
+    let report: Value = serde_json::from_str(output.lines().last().context("no report")?)?;
+    let failover = &report["failovers"][0];
+    ensure!(failover["broker"] == killed && failover["leader_changes"] != 0, "{output}");
+    Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -163,9 +187,22 @@ async fn start_standalone(site: &Site) -> Result<(Process, String)> {
     Ok((broker, status["cluster"].as_str().context("no cluster id")?.to_owned()))
 }
 
+/// The guide's cluster with its administrator. Also returns the servers and the brokers.
+async fn start_cluster() -> Result<(Site, Vec<Process>, Vec<Process>)> {
+    let steps = blocks("Setting up a cluster");
+    let site = Site::new()?;
+    site.shell(&steps[0]).await?;
+    site.relocate()?;
+    let servers = site.install(&steps[1]).await?;
+    let brokers = site.install(&steps[2]).await?;
+    await_ready(&brokers, &servers).await?;
+    site.shell(&steps[3]).await?;
+    Ok((site, servers, brokers))
+}
+
 /// The shell blocks between `heading` and the next heading, with loopback addresses as hosts.
 fn blocks(heading: &str) -> Vec<String> {
-    let pages = [GUIDE, RUNBOOKS].concat();
+    let pages = [GUIDE, RUNBOOKS, FAILOVER].concat();
     let (_, rest) = pages.split_once(&format!("## {heading}\n")).expect("no such heading");
     let section = rest.split("\n##").next().unwrap_or_default();
     let blocks = section.split("```").filter_map(|block| block.strip_prefix("sh\n"));

@@ -93,6 +93,7 @@ impl PublishState {
             flushed: None,
             enabling: None,
             awaited_delay_queue: false,
+            awaited_topic_log: false,
             bytes_open: 0,
             frames: Vec::new(),
             meter: RateMeter::default(),
