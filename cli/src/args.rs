@@ -35,6 +35,7 @@ use crate::commands::tenant_limits::TenantLimitArgs;
 use crate::commands::top::TopArgs;
 use crate::commands::user::UserArgs;
 use crate::commands::vhost::VhostArgs;
+use crate::connect_url;
 use crate::local::demo::DemoArgs;
 use crate::local::dev::DevArgs;
 use crate::manual::{CompletionsArgs, ManArgs};
@@ -180,6 +181,12 @@ fn parse_layers(
         .mut_subcommand("serve", |serve| layers::beneath(serve, beneath.iter()));
     let matches = command.clone().try_get_matches_from(arguments);
     let mut matches = matches.map_err(|error| help::suggest_nested(error, &command))?;
+    let url = connect_url::given(&matches).map_err(|error| {
+        clap::Error::raw(clap::error::ErrorKind::ValueValidation, format!("--connect: {error}\n"))
+    })?;
+    if let Some(url) = url {
+        matches = connect_url::beneath(command.clone(), &url).try_get_matches_from(arguments)?;
+    }
     let mut file = FileLayer::empty();
     let config = matches
         .subcommand_matches("serve")

@@ -5,6 +5,7 @@
 
 mod args;
 mod commands;
+mod connect_url;
 #[cfg(test)]
 mod deployment;
 #[cfg(test)]

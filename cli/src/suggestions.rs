@@ -5,6 +5,7 @@
 
 use std::sync::OnceLock;
 
+use bellwether_net::mask_credentials;
 use bellwether_shard::names::shell_quote::flag_for_shell;
 use clap::ArgMatches;
 use clap::parser::ValueSource;
@@ -110,6 +111,7 @@ fn typed(matches: &ArgMatches, name: &str) -> Option<String> {
     Some(match (SWITCHES.contains(&name), value.as_str()) {
         (true, "true") => format!("--{name}"),
         (true, _) => format!("--{name}={value}"),
+        (false, _) if name == "connect" => flag_for_shell(name, &mask_credentials(&value)),
         (false, _) => flag_for_shell(name, &value),
     })
 }

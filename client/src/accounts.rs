@@ -13,6 +13,7 @@ use bellwether_protocol::secret::Secret;
 use crate::client::Client;
 use crate::error::{CallError, ManageError, unexpected};
 
+/// # Administration: virtual hosts and accounts
 impl Client {
     /// Creates or updates a user, a grant, a virtual host or a policy. Idempotent. Requires an
     /// administrator, or for a policy a policymaker.

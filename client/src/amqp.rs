@@ -10,6 +10,7 @@ use bellwether_protocol::names::{ExchangeName, QueueName};
 use crate::client::{Client, expect_done};
 use crate::error::{DeclareError, QueryError, unexpected};
 
+/// # Administration: AMQP declarations
 impl Client {
     /// Lists the exchanges and queues that were declared over AMQP, except ephemeral queues.
     /// Requires the administrator or monitoring tag.

@@ -6,6 +6,7 @@ use bellwether_protocol::names::QueueName;
 use crate::client::Client;
 use crate::error::{PlaceError, QueryError, unexpected};
 
+/// # Administration: balancing
 impl Client {
     /// Returns each broker's load, the replica moves under way and what obstructs others. `preview`
     /// adds the planned moves. Changes nothing, and needs the monitoring tag.

@@ -177,6 +177,7 @@ struct BrowseBound {
     until: Offset,
 }
 
+/// # Administration: browsing
 impl Client {
     /// Creates a browser, which reads a queue's messages without consuming them.
     ///

@@ -64,6 +64,7 @@ pub struct Described {
     pub counts: QueueCounts,
 }
 
+/// # Connecting, declaring, publishing and consuming
 impl Client {
     /// Connects to any of the bootstrap `brokers`, each given as `host:port`, and discovers the
     /// rest of the cluster from it.

@@ -30,6 +30,7 @@ pub(crate) struct Config {
     pub(crate) dialer: Option<Arc<dyn Dialer>>,
     /// Shared by all of the client's connections.
     pub(crate) received: crate::received::Received,
+    pub(crate) monitor: Arc<crate::monitor::Monitor>,
 }
 
 impl Config {

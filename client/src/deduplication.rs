@@ -72,6 +72,7 @@ impl Message {
     }
 }
 
+/// # Deduplication
 impl Client {
     /// Creates a queue that confirms and drops duplicates. Succeeds if it exists with the same options.
     ///

@@ -18,6 +18,7 @@ pub enum DryRunAnswer {
     Unsupported,
 }
 
+/// # Administration: dry runs
 impl Client {
     /// Asks whether a broker would refuse `operation` from this user. Changes nothing.
     ///

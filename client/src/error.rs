@@ -108,6 +108,18 @@ macro_rules! operation_error {
                     $name::Unknown { .. } => Outcome::Unknown,
                 }
             }
+
+            /// Whether the same call may succeed later. If the [`outcome`](Self::outcome) is
+            /// unknown, it may then take effect twice.
+            #[must_use]
+            pub fn is_worth_retrying(&self) -> bool {
+                match self {
+                    $($name::$variant { .. } => $(ErrorCode::$code.is_worth_retrying())||+,)*
+                    $name::Refused { code, .. } => code.is_worth_retrying(),
+                    $name::Unavailable { .. } | $name::Unknown { .. } => true,
+                    $name::InvalidName(_) | $name::Closed => false,
+                }
+            }
         }
 
         impl From<CallError> for $name {
@@ -395,6 +407,12 @@ impl From<SettleError> for MoveFailure {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum ConnectError {
+    /// A URL or an environment variable is invalid.
+    #[error("{message}")]
+    InvalidSetting {
+        /// What is wrong. It quotes no value.
+        message: String,
+    },
     /// The list of addresses is empty.
     #[error("no broker address was given; name at least one as host:port")]
     NoAddress,

@@ -40,6 +40,7 @@ pub struct Group {
     pub retry_at_ms: Option<u64>,
 }
 
+/// # Administration: message groups
 impl Client {
     /// Creates a queue that delivers each group's messages one at a time and in order. Succeeds if
     /// it exists with the same grouping.

@@ -1,29 +1,26 @@
 //! The Rust client for Bellwether, a highly available message broker.
 //!
-//! [`Client`] connects to any broker in a cluster and discovers the others. [`Producer`] publishes
-//! messages, [`Consumer`] is a stream of [`Delivery`]s, and [`Worker`] runs a handler for each of
-//! them. All of them handle failover automatically: they find the new leader and resend whatever
-//! was unconfirmed. Brokers deduplicate resent messages. Delivery to consumers is at-least-once.
+//! | To | Use |
+//! |---|---|
+//! | Connect | [`Client::from_env`], [`Client::connect_url`], [`ClientBuilder`] |
+//! | Declare queues and exchanges | [`Client::declare`], [`Client::declare_exchange`], [`Client::bind`] |
+//! | Publish | [`Client::producer`], then a [`Producer`] and its clones |
+//! | Build a message | [`Message`], [`Message::json`] |
+//! | Handle messages | [`Client::consumer`], then a [`Worker`] or a stream of [`Delivery`]s |
+//! | Make a request | [`Client::request`], [`Delivery::reply`] |
+//! | Read a stream | [`Client::reader`] |
+//! | Check its health | [`Client::state`], [`Client::events`], [`Client::counters`], [spans](#tracing) |
+//! | Test without a cluster | [`Delivery::mock`] |
+//! | Shut down | [`Worker::until`], then [`Client::close`] |
 //!
-//! Every operation has one of three outcomes:
-//!
-//! - *done*: it succeeded.
-//! - *not done*: it failed and definitely had no effect.
-//! - *unknown*: the connection or the leader was lost partway, so it may have taken effect.
-//!
-//! An error's `outcome()` method distinguishes the last two. Dropping a future makes its outcome
-//! unknown, unless the method says that it is cancel safe.
-//!
-//! Connections, producers and consumers have background tasks on the Tokio runtime that started
-//! them. If it shuts down, the producers and consumers fail with that cause, and the client
-//! connects again on the runtime of its next call.
+//! Tools for operators find their types in [`admin`] and [`stats`].
 //!
 //! ```no_run
 //! use bellwether_client::{Client, Verdict};
 //!
 //! # #[tokio::main(flavor = "current_thread")]
 //! # async fn main() -> Result<(), Box<dyn std::error::Error>> {
-//! let client = Client::connect(["127.0.0.1:7400", "127.0.0.1:7401", "127.0.0.1:7402"]).await?;
+//! let client = Client::connect_url("bellwether://localhost:7400,localhost:7401").await?;
 //! client.declare("orders").await?;
 //!
 //! let producer = client.producer().to_queue("orders").start().await?;
@@ -40,21 +37,59 @@
 //! client.close().await?;
 //! # Ok(()) }
 //! ```
+//!
+//! # Failover and errors
+//!
+//! The client discovers all brokers from any one. Producers and consumers find each new leader, and
+//! resend whatever was unconfirmed. Brokers deduplicate resent messages. Delivery to consumers is
+//! at-least-once.
+//!
+//! Every operation has one of three outcomes:
+//!
+//! - *done*: it succeeded.
+//! - *not done*: it failed and definitely had no effect.
+//! - *unknown*: the connection or the leader was lost partway, so it may have taken effect.
+//!
+//! An error's `outcome()` method distinguishes the last two, and `is_worth_retrying()` says
+//! whether a retry can help. Dropping a future makes its outcome unknown, unless the method says
+//! that it is cancel safe.
+//!
+//! Connections, producers and consumers have background tasks on the Tokio runtime that started
+//! them. If it shuts down, the producers and consumers fail with that cause, and the client
+//! connects again on the runtime of its next call.
+//!
+//! # Tracing
+//!
+//! The filter `bellwether_client::messaging=debug` turns on two `tracing` spans, with
+//! OpenTelemetry's messaging attributes. `send` lasts as long as a message's [`Receipt`], and
+//! `process` surrounds each call of a [`Worker`]'s handler. Both record the header `traceparent`.
+//! Set it with [`Message::with_header`], and read it with [`Delivery::text_header`].
+//!
+//! # Integration tests
+//!
+//! `bellwether dev -- cargo test` runs the tests beside a local cluster, which [`Client::from_env`]
+//! finds. `bellwether dev --chaos -- cargo test` adds failovers.
 #![warn(missing_docs)]
 
+// Rustdoc lists the methods of `Client` in this order, so those for applications come first.
+mod client;
+mod deduplication;
+mod monitor;
+#[doc(hidden)]
+pub mod settings;
+mod stream;
+
 mod accounts;
-mod admin;
+pub mod admin;
 mod amqp;
 mod backoff;
 #[doc(hidden)]
 pub mod backup;
 mod balance;
 mod browse;
-mod client;
 mod cluster;
 mod config;
 mod consumer;
-mod deduplication;
 #[doc(hidden)]
 pub mod dialer;
 mod dry_run;
@@ -66,6 +101,7 @@ mod link;
 mod lock;
 mod login;
 mod message;
+mod operations;
 pub(crate) mod owned_queue;
 mod parameters;
 mod pause;
@@ -77,13 +113,14 @@ mod received;
 #[doc(hidden)]
 pub mod recovery;
 mod removal;
+mod retrying;
 mod rpc;
 mod runtime;
 mod scheduled;
 mod search;
 mod sessions;
+mod spans;
 pub mod stats;
-mod stream;
 mod tls;
 mod token;
 mod topology;
@@ -91,72 +128,42 @@ mod typed;
 mod upgrade;
 mod users;
 
+// Released programs import these from the root.
+#[doc(hidden)]
+pub use admin::*;
 pub use bellwether_protocol::arguments::{
     Argument, Arguments, InvalidArguments, MatchMode, Real, X_MATCH,
 };
-pub use bellwether_protocol::client::SalvageReport;
 pub use bellwether_protocol::client::{
-    AbsentBroker, AffectedQueues, AmqpDeclaration, Attention, Backlog, Binding, BrokerStatus,
-    ClusterStatus, CommittedNote, CopyHealth, CopyRole, CopyStatus, DeadLetters, Destination,
-    Drain, DryRun, ElectionReport, ExchangeKind, ExchangeOptions, ExchangeSummary, FollowerHealth,
-    HealthReport, Lifetime, LiveBroker, MoveKind, MoveProgress, Moved, Number, NumberOf, Overflow,
-    Permissions, PlannedMove, Policy, PolicyOptions, QueueClass, QueueCondition, QueueCounts,
-    QueueLimits, QueueOptions, QueueSummary, QuotaKind, QuotaUsage, Recover, ReplicaDetail,
-    ReplicaRole, ReplicaStatus, Resigned, RetryDelays, StoppedCopy, StoppedReplica, Stuck,
-    StuckQueues, TaintCleared, TaintNote, Troubled, UserSummary, UserTag, Withheld,
+    Binding, DeadLetters, Destination, ExchangeKind, ExchangeOptions, Lifetime, Overflow,
+    QueueClass, QueueCounts, QueueLimits, QueueOptions, QueueSummary, RetryDelays, Withheld,
 };
-pub use bellwether_protocol::client::{
-    Account, AccountUpdate, ApplyTo, Component, Grant, Parameter, PolicyDetails, Put, PutOutcome,
-    TopicPermission, VirtualHostOptions, VirtualHostSummary, limit, tag,
-};
-pub use bellwether_protocol::client::{
-    BalanceReport, BrokerUsage, MoveDetail, Placement, PlacementChange,
-};
-pub use bellwether_protocol::client::{Basis, InvalidBasis};
-pub use bellwether_protocol::client::{
-    CursorSummary, RetainedMessage, ScheduledMessage, ScheduledPage, SessionSummary, StreamReport,
-    TopicPage, TopicQuery, TopicTotals,
-};
-pub use bellwether_protocol::client::{ExchangeDetails, TopologyQuery};
-pub use bellwether_protocol::error::BrokerAddress;
 pub use bellwether_protocol::groups::{GroupBy, InvalidGroupBy};
-pub use bellwether_protocol::headers::{HeaderValue, Headers};
-pub use bellwether_protocol::ids::{
-    BrokerId, BrokerIncarnation, BrokerLife, ClusterId, Epoch, Incarnation, Member, Offset,
-    QueueId, StoreId,
-};
-pub use bellwether_protocol::names::{
-    CursorName, ExchangeName, ParameterName, PolicyName, QueueName, RoutingKey, UserName,
-    VirtualHost,
-};
+pub use bellwether_protocol::headers::{HeaderValue, Headers, InvalidHeaders};
+pub use bellwether_protocol::ids::BrokerId;
+pub use bellwether_protocol::names::{ExchangeName, QueueName, RoutingKey, VirtualHost};
 pub use bellwether_protocol::partitions::{Partition, PartitionedStream};
-pub use bellwether_protocol::scram::{Credentials, InvalidPassword, Password};
-pub use bellwether_protocol::secret::{HashAlgorithm, InvalidSecret, PasswordHash, Secret};
 pub use bellwether_protocol::stream::{InvalidPosition, StreamPosition};
-pub use browse::{BrowsedMessage, Browser};
+#[doc(no_inline)]
+pub use bytes::Bytes;
 pub use client::{Client, ClientBuilder, Declared, Described, EphemeralQueue};
 pub use consumer::{
-    Consumer, ConsumerBuilder, Delivery, Mover, Puller, Settled, Verdict, Worker, WorkerSummary,
+    Consumer, ConsumerBuilder, Delivery, MockOutcome, Puller, Settled, Verdict, Worker,
+    WorkerSummary,
 };
 pub use deduplication::Deduplication;
-pub use dry_run::DryRunAnswer;
 pub use error::{
-    BindError, ConnectError, ConsumeError, DeclareError, DeleteError, DrainError, ErrorCode,
-    FlushError, InvalidName, ManageError, MoveError, MoveFailure, Outcome, PauseError, PlaceError,
-    PolicyError, ProducerError, PublishError, PurgeError, QueryError, RecoverError, SettingError,
-    SettleError, UpgradeError, UserError,
+    BindError, ConnectError, ConsumeError, DeclareError, DeleteError, ErrorCode, FlushError,
+    InvalidName, Outcome, ProducerError, PublishError, PurgeError, QueryError, SettleError,
 };
-pub use groups::{Group, Groups};
 pub use message::{InvalidMessage, Message};
+pub use monitor::{ConnectionState, Counters, Event, Events};
 pub use producer::{Confirmation, Producer, ProducerBuilder, Receipt};
 pub use properties::MessageProperties;
 pub use rpc::{CORRELATION_ID, REPLY_TO, Reply, ReplyError, RequestError};
-pub use scheduled::Selection;
-pub use search::{MessageFilter, Search, SearchPage};
 pub use stream::{
     PartitionMessage, PartitionedProducer, PartitionedReader, ReadError, Reader, ReaderBuilder,
     StreamMessage, StreamOptions,
 };
 pub use tls::TlsOptions;
 pub use typed::{DecodeError, EncodeError, JSON, MSGPACK};
-pub use upgrade::FinalizedUpgrade;

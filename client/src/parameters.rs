@@ -9,6 +9,7 @@ use crate::accounts::unexpected_account;
 use crate::client::Client;
 use crate::error::ManageError;
 
+/// # Administration: links and parameters
 impl Client {
     /// Lists the parameters of links, sorted by component and name. `secrets` asks for the
     /// passwords, which only an administrator gets, over TLS or loopback. For anyone else they stay

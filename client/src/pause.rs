@@ -6,6 +6,7 @@ use bellwether_protocol::names::QueueName;
 use crate::client::Client;
 use crate::error::{CallError, PauseError, explain_old_leader, unexpected};
 
+/// # Administration: pausing queues
 impl Client {
     /// Stops a queue's deliveries on every protocol until [`Client::resume`], also across restarts
     /// and failovers. Publishes go on, and consumers keep the messages that they were assigned.

@@ -6,6 +6,7 @@ use bellwether_protocol::names::PolicyName;
 use crate::client::{Client, expect_done};
 use crate::error::{PolicyError, QueryError, unexpected};
 
+/// # Administration: policies
 impl Client {
     /// Creates a policy, or replaces the one with the same name. Requires an administrator. It
     /// takes effect on matching queues and exchanges shortly afterwards.

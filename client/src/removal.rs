@@ -10,6 +10,7 @@ use crate::client::Client;
 use crate::error::{CallError, PurgeError, QueryError, explain_old_leader, unexpected};
 use crate::scheduled::partly_done;
 
+/// # Administration: removing messages
 impl Client {
     /// Removes the messages that a [`Search`](crate::Search) with this `basis` found at `offsets`,
     /// and returns their number. Skips those that a consumer holds or that are gone. A removed

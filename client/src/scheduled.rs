@@ -22,6 +22,7 @@ pub enum Selection {
     Offsets(Vec<Offset>),
 }
 
+/// # Administration: scheduled messages
 impl Client {
     /// Counts a queue's scheduled messages, and lists the `limit` earliest that follow `after`. A
     /// page holds at most 1,000. [`Client::peek`] reads one of them.

@@ -67,6 +67,7 @@ pub struct Search {
     until: u64,
 }
 
+/// # Administration: searching
 impl Client {
     /// Creates a search of a queue or a stream.
     ///

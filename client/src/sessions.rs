@@ -18,6 +18,7 @@ use crate::error::{ManageError, unexpected};
 /// How often an export or an import starts again after its broker was lost.
 const RESTARTS_MAX: u32 = 3;
 
+/// # Administration: MQTT sessions
 impl Client {
     /// Counts the sessions and retained messages of every virtual host that has a topic log.
     /// Requires the monitoring tag.

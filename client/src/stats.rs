@@ -34,6 +34,7 @@ use bellwether_protocol::names::{QueueName, VirtualHost};
 use crate::client::Client;
 use crate::error::{CallError, QueryError, unexpected};
 
+/// # Administration: statistics
 impl Client {
     /// Lists queues with their counts and rates, which are up to a second old. The query, not the
     /// client's virtual host, selects the virtual hosts.

@@ -15,6 +15,7 @@ use bellwether_protocol::names::{ExchangeName, QueueName};
 use crate::client::Client;
 use crate::error::{CallError, QueryError, unexpected};
 
+/// # Administration: listing exchanges and bindings
 impl Client {
     /// Lists all exchanges in the virtual host, sorted by name.
     ///

@@ -21,6 +21,7 @@ pub struct FinalizedUpgrade {
     pub format: u32,
 }
 
+/// # Administration: upgrades
 impl Client {
     /// Raises the cluster's metadata format to the newest one that its brokers support. Older
     /// brokers can then no longer join, so the cluster cannot be downgraded. Idempotent. Needs the

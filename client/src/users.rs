@@ -7,6 +7,7 @@ use bellwether_protocol::scram::{Credentials, Password};
 use crate::client::Client;
 use crate::error::{CallError, QueryError, UserError, unexpected};
 
+/// # Administration: users
 impl Client {
     /// Creates a user with no permissions. The password is never sent: the broker receives only
     /// SCRAM credentials that can verify it.

@@ -2,12 +2,13 @@
 //! files.
 
 use std::sync::Arc;
-use std::time::{SystemTime, UNIX_EPOCH};
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::client::verify_server_cert_signed_by_trust_anchor;
 use rustls::client::{Resumption, WebPkiServerVerifier};
 use rustls::crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signature};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::server::ParsedCertificate;
 use rustls::server::{NoServerSessionStorage, VerifierBuilderError, WebPkiClientVerifier};
 use rustls::{
     CertificateError, ClientConfig, DigitallySignedStruct, Error, InconsistentKeys, RootCertStore,
@@ -159,8 +160,15 @@ pub fn system_roots() -> Result<RootCertStore, TlsError> {
 /// Rejects an expired certificate at load time, since every client would refuse it. On a reload,
 /// the previous certificate stays in use.
 fn refuse_expired(material: &Material) -> Result<(), TlsError> {
-    let now = SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs());
-    if material.info.not_after < i64::try_from(now).unwrap_or(i64::MAX) {
+    // The dates are checked before the issuer, so no root is needed.
+    let verified = ParsedCertificate::try_from(&material.chain[0]).and_then(|certificate| {
+        let (roots, now) = (RootCertStore::empty(), UnixTime::now());
+        verify_server_cert_signed_by_trust_anchor(&certificate, &roots, &[], now, &[])
+    });
+    if let Err(rustls::Error::InvalidCertificate(
+        CertificateError::Expired | CertificateError::ExpiredContext { .. },
+    )) = verified
+    {
         return Err(TlsError::Expired { path: material.files.certificate.clone() });
     }
     Ok(())

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use rustls::RootCertStore;
 use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer};
 
+#[cfg(feature = "inspect")]
 use crate::certificate::{CertificateInfo, NotABroker};
 use crate::pem;
 
@@ -42,6 +43,7 @@ pub enum TlsError {
     #[error("the key in {} is not the key of the certificate in {}", key.display(), certificate.display())]
     KeyOfAnother { certificate: PathBuf, key: PathBuf },
     #[error("the certificate in {}: {why}", path.display())]
+    #[cfg(feature = "inspect")]
     NotABroker { path: PathBuf, why: NotABroker },
     #[error(
         "this system has no trusted CA certificates ({0}): specify the CA that signed the broker's certificate"
@@ -77,6 +79,7 @@ pub struct Material {
     pub ca: RootCertStore,
     /// Empty if there is no CRL file.
     pub revocations: Revocations,
+    #[cfg(feature = "inspect")]
     pub info: CertificateInfo,
 }
 
@@ -136,9 +139,9 @@ impl Files {
 
     pub(crate) fn parse(&self, bytes: &Bytes) -> Result<Material, TlsError> {
         let chain = certificates(&self.certificate, &bytes.certificate)?;
-        let path = self.certificate.clone();
-        let info =
-            CertificateInfo::of(&chain[0]).map_err(|why| TlsError::BadCertificate { path, why })?;
+        #[cfg(feature = "inspect")]
+        let info = CertificateInfo::of(&chain[0])
+            .map_err(|why| TlsError::BadCertificate { path: self.certificate.clone(), why })?;
         let key = pem::first(&bytes.key)
             .map_err(|why| TlsError::NoKey { path: self.key.clone(), why: why.to_owned() })?;
         let ca = match (&self.ca, &bytes.ca) {
@@ -149,7 +152,15 @@ impl Files {
             (Some(path), Some(bytes)) => lists(path, bytes)?,
             _ => Revocations::default(),
         };
-        Ok(Material { files: self.clone(), chain, key, ca, revocations, info })
+        Ok(Material {
+            files: self.clone(),
+            chain,
+            key,
+            ca,
+            revocations,
+            #[cfg(feature = "inspect")]
+            info,
+        })
     }
 }
 

@@ -4,6 +4,7 @@
 //! *Invariant:* no other crate chooses cryptography. All configurations use [`provider`], with TLS
 //! 1.2 and 1.3 only.
 
+#[cfg(feature = "inspect")]
 mod certificate;
 mod configs;
 #[cfg(feature = "make")]
@@ -15,12 +16,14 @@ mod loopback;
 #[cfg(feature = "make")]
 pub mod make;
 mod pem;
+#[cfg(feature = "inspect")]
 mod reload;
 
 use std::sync::Arc;
 
 use rustls::crypto::CryptoProvider;
 
+#[cfg(feature = "inspect")]
 pub use certificate::{
     BrokerName, CertificateIdentity, CertificateInfo, IdentitySource, NotABroker,
 };
@@ -31,6 +34,7 @@ pub use files::{Files, Material, Revocations, TlsError, revocations, roots};
 pub use handshake_errors::{Side, explain};
 #[cfg(feature = "make")]
 pub use loopback::Loopback;
+#[cfg(feature = "inspect")]
 pub use reload::{ReloadOutcome, Reloadable, Reloading};
 
 pub use rustls;

@@ -73,6 +73,7 @@ use bellwether_net::mask_credentials;
 use bellwether_protocol::names::VirtualHost;
 use clap::Args;
 
+use crate::connect_url;
 use crate::outcome::Failure;
 use crate::values::DurationArg;
 use login::LoginArgs;
@@ -85,7 +86,8 @@ pub const VHOST_VARIABLE: &str = "BELLWETHER_VHOST";
 #[derive(Args, Clone, Debug)]
 #[command(next_help_heading = "Connection and output")]
 pub struct ClientArgs {
-    /// Bootstrap brokers; one reachable broker is enough
+    /// Bootstrap brokers; one reachable broker is enough. Or a URL:
+    /// `bellwether[s]://USER:PASSWORD@HOST,…/VHOST`
     #[arg(
         long,
         global = true,
@@ -123,10 +125,20 @@ impl ClientArgs {
         Ok(client)
     }
 
+    /// The bootstrap brokers, also if a URL names them.
+    pub fn addresses(&self) -> Vec<String> {
+        // An invalid URL was refused with the command line.
+        let url = connect_url::parse(&self.connect).ok().flatten().unwrap_or_default();
+        match url.get("connect") {
+            Some(brokers) => brokers.split(',').map(str::to_owned).collect(),
+            None => self.connect.clone(),
+        }
+    }
+
     /// The client's settings. May ask for the password.
     pub fn builder(&self) -> Result<bellwether_client::ClientBuilder, Failure> {
         // Check the whole list, because a comma in a password splits it over several addresses.
-        let addresses = self.connect.join(",");
+        let addresses = self.addresses().join(",");
         if addresses.contains('@') {
             return Err(Failure::usage(format!(
                 "--connect {} is not HOST:PORT; log in with --user and --password-file",
@@ -143,6 +155,14 @@ impl ClientArgs {
         };
         let builder = self.login.with_token(builder)?;
         let builder = if self.login.send_password { builder.send_password() } else { builder };
+        let url = connect_url::parse(&self.connect).map_err(Failure::usage)?.unwrap_or_default();
+        if let (Some(user), Some(password)) = (url.get("user"), url.get("password"))
+            && self.login.user.as_ref().is_some_and(|chosen| chosen.as_str() == user)
+            && self.login.password_file.is_none()
+            && !self.login.external
+        {
+            return Ok(builder.login(user, password));
+        }
         Ok(match self.login.credentials()? {
             Some((user, password)) => builder.login(user, password),
             None if self.login.external => builder.login_by_certificate(),
@@ -155,18 +175,18 @@ impl ClientArgs {
         &self,
         builder: bellwether_client::ClientBuilder,
     ) -> Result<Client, Failure> {
-        builder.connect(&self.connect).await.map_err(|error| self.connect_failure(error))
+        builder.connect(self.addresses()).await.map_err(|error| self.connect_failure(error))
     }
 
     /// Like [`ClientArgs::client`], but also for a user that has only a RabbitMQ password hash,
     /// which SCRAM cannot use. After a refusal it sends the password, over TLS or loopback only.
     pub async fn client_of_imported_user(&self) -> Result<Client, Failure> {
         let builder = self.builder()?;
-        let connected = match builder.clone().connect(&self.connect).await {
+        let connected = match builder.clone().connect(self.addresses()).await {
             Err(refusal @ ConnectError::Refused { code: ErrorCode::LoginRefused, .. })
                 if self.login.user.is_some() && !self.login.send_password =>
             {
-                match builder.send_password().connect(&self.connect).await {
+                match builder.send_password().connect(self.addresses()).await {
                     // The broker does not take the password on this connection.
                     Err(ConnectError::Refused { code: ErrorCode::LoginRequired, .. }) => {
                         Err(refusal)

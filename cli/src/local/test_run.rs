@@ -35,7 +35,7 @@ pub async fn run(
     cluster: &mut LocalCluster,
     signals: &mut Signals,
 ) -> Result<u8, Failure> {
-    let client = Client::builder(cluster.addresses()).name(OBSERVER).connect().await?;
+    let client = Client::builder().name(OBSERVER).connect(cluster.addresses()).await?;
     let command = start_command(&args.command, cluster)?;
     let has_command = command.is_some();
     let observed = RefCell::default();

@@ -47,7 +47,7 @@ pub struct ClientBuilder {
     virtual_host: String,
     deadline: Duration,
     heartbeat: Duration,
-    tls: Option<TlsOptions>,
+    pub(crate) tls: Option<TlsOptions>,
     login: Option<LoginMethod>,
     sends_password: bool,
 }
@@ -245,6 +245,7 @@ impl ClientBuilder {
         Ok(Config {
             dialer: None,
             received: Default::default(),
+            monitor: Arc::default(),
             resolver: Resolver::default(),
             login,
             name: self.name,

@@ -36,6 +36,7 @@ pub struct EphemeralQueue {
     own: Arc<OwnedQueue>,
 }
 
+/// # Ephemeral queues
 impl Client {
     /// Declares an [`EphemeralQueue`] with a name that the broker chooses.
     ///

@@ -12,6 +12,7 @@ use crate::owned_queue::OwnedQueue;
 use crate::producer::{Producer, ProducerBuilder};
 use crate::rpc::{CORRELATION_ID, REPLY_TO, Reply, ReplyQueue, RequestError};
 
+/// # Requests
 impl Client {
     /// Publishes a request to `queue` and waits up to `deadline` for the reply. The queue's
     /// consumer responds with [`Delivery::reply`](crate::Delivery::reply).

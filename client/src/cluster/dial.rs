@@ -11,6 +11,7 @@ use tokio::task::AbortHandle;
 
 use super::Cluster;
 use crate::link::{ConnectFailure, Link, connect};
+use crate::monitor::Event;
 
 /// The time limit for connecting, and again for completing the handshake.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -105,6 +106,7 @@ impl Cluster {
             }
             _ => {
                 links.insert(link.broker(), Arc::clone(&link));
+                self.config.monitor.report(Event::Connected { broker: link.broker() });
                 link
             }
         }

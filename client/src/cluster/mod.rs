@@ -14,6 +14,7 @@ use bellwether_protocol::error::BrokerAddress;
 use bellwether_protocol::ids::BrokerId;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
+use tokio::task::JoinHandle;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 pub(crate) use endpoints::{ConsumerEndpoint, ProducerEndpoint};
@@ -23,6 +24,7 @@ use crate::config::Config;
 use crate::error::FlushError;
 use crate::link::Link;
 use crate::lock::Locked;
+use crate::monitor::ConnectionState;
 use addresses::Addresses;
 use dial::{DialResult, PendingDials, unreached};
 use endpoints::Endpoints;
@@ -44,6 +46,7 @@ pub(crate) struct Cluster {
     links: Locked<HashMap<BrokerId, Arc<Link>>>,
     dialing: Locked<PendingDials>,
     endpoints: Locked<Endpoints>,
+    reconnecting: Locked<Option<JoinHandle<()>>>,
     closing: CancellationToken,
     /// Closes the connections when the last handle to this client is dropped.
     _closes: DropGuard,
@@ -59,6 +62,7 @@ impl Cluster {
             links: Locked::default(),
             dialing: Locked::default(),
             endpoints: Locked::default(),
+            reconnecting: Locked::default(),
             _closes: closing.clone().drop_guard(),
             closing,
         })
@@ -75,6 +79,35 @@ impl Cluster {
     /// Resolves when the client is closed.
     pub(crate) async fn closed(&self) {
         self.closing.cancelled().await;
+    }
+
+    pub(crate) fn closing(&self) -> CancellationToken {
+        self.closing.clone()
+    }
+
+    pub(crate) fn state(self: &Arc<Self>) -> ConnectionState {
+        if self.closing.is_cancelled() {
+            return ConnectionState::Closed;
+        }
+        match self.any_live(None) {
+            Some(_) if self.config.monitor.is_blocked() => ConnectionState::Blocked,
+            Some(_) => ConnectionState::Connected,
+            None => {
+                self.reconnect_in_background();
+                ConnectionState::Reconnecting
+            }
+        }
+    }
+
+    fn reconnect_in_background(self: &Arc<Self>) {
+        let mut task = self.reconnecting.lock();
+        if task.as_ref().is_none_or(JoinHandle::is_finished)
+            && let Ok(runtime) = tokio::runtime::Handle::try_current()
+        {
+            let cluster = Arc::clone(self);
+            // Each attempt logs its own failure.
+            *task = Some(runtime.spawn(async move { drop(cluster.connect_any(None).await) }));
+        }
     }
 
     /// Closes the producers and consumers, then the connections.

@@ -16,6 +16,7 @@ use bytes::Bytes;
 use tokio::time::Sleep;
 
 use super::inbox::Inbox;
+use super::mock::MockOutcome;
 use super::settles::Ticket;
 use super::unsettled::Generation;
 use crate::cluster::Cluster;
@@ -36,6 +37,7 @@ pub(crate) struct RunMetadata {
     pub(super) routing_key: RoutingKey,
     /// The run's first offset and its messages, if any of them has a TTL or a priority.
     pub(super) with_properties: Option<(Offset, MessageBlock)>,
+    pub(super) mock: Option<MockOutcome>,
 }
 
 /// A delivered message, held until it is settled: acknowledged, rejected or requeued. Dropping it
@@ -117,6 +119,10 @@ impl Delivery {
     fn ttl_and_priority(&self) -> Properties {
         let Some((first, run)) = &self.origin.with_properties else { return Properties::default() };
         run.properties().nth((self.offset.0 - first.0) as usize).unwrap_or_default()
+    }
+
+    pub(crate) fn mock_outcome(&self) -> Option<&MockOutcome> {
+        self.origin.mock.as_ref()
     }
 
     pub(crate) fn rpc(&self) -> Option<&(Arc<dyn Responder>, Arc<Cluster>)> {
@@ -205,12 +211,19 @@ impl Delivery {
     /// # Errors
     /// Returns [`SettleError::Stale`] if the message was already requeued or settled.
     pub async fn extend(&self, time: Duration) -> Result<(), SettleError> {
+        if self.origin.mock.is_some() {
+            return Ok(());
+        }
         self.origin.inbox.extend(vec![self.key()], time).await
     }
 
     pub(super) fn settle(&self, settlement: Settlement) -> Settled {
         self.settled.store(true, Ordering::Relaxed);
         let inbox = Arc::clone(&self.origin.inbox);
+        if let Some(mock) = &self.origin.mock {
+            mock.record(settlement);
+            return Settled::new(inbox, None, 0);
+        }
         match inbox.settle(self.origin.serial, settlement, self.offset) {
             Some(ticket) => Settled::new(inbox, Some(ticket), 0),
             None => Settled::new(inbox, None, 1),
@@ -237,7 +250,10 @@ impl Delivery {
 impl Drop for Delivery {
     fn drop(&mut self) {
         if !*self.settled.get_mut() {
-            self.origin.inbox.requeue_dropped(self.origin.serial, self.offset);
+            match &self.origin.mock {
+                Some(mock) => mock.record(Settlement::Return),
+                None => self.origin.inbox.requeue_dropped(self.origin.serial, self.offset),
+            }
         }
     }
 }

@@ -148,6 +148,7 @@ impl Driver {
             let (link, attached) = self.request_attach(at).await?;
             let attached = self.inbox.on_attached(attached);
             if attached == AttachOutcome::Done {
+                self.cluster.config.monitor.note_leader(&self.queue, link.broker());
                 return Ok(link);
             }
             if let Some((link, consumer)) = self.inbox.detach("attached elsewhere") {

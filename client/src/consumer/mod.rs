@@ -4,6 +4,7 @@ mod delivery;
 mod disposition;
 mod driver;
 mod inbox;
+mod mock;
 mod mover;
 mod pace;
 mod puller;
@@ -23,6 +24,7 @@ use bellwether_protocol::names::QueueName;
 use futures::Stream;
 
 pub use delivery::{Delivery, Settled};
+pub use mock::MockOutcome;
 pub use mover::Mover;
 pub use puller::Puller;
 pub(crate) use responder::Responder;

@@ -14,11 +14,13 @@ use bellwether_protocol::client::Settlement;
 use futures::StreamExt as _;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
+use tracing::Instrument as _;
 
 use super::{Consumer, Delivery, Settled};
 use crate::error::{ConsumeError, SettleError};
 use crate::producer::as_own_sender;
 use crate::runtime::Yielder;
+use crate::spans;
 
 /// With this many settles unconfirmed, a worker starts no more handlers.
 const UNCONFIRMED_MAX: usize = 65_536;
@@ -174,7 +176,9 @@ impl<'a> Worker<'a> {
                 next = consumer.next(), if ended.is_none() && has_room => match next {
                     Some(Ok(delivery)) => {
                         let delivery = Arc::new(delivery);
-                        running.push(with_delivery(handler(Arc::clone(&delivery)), delivery));
+                        let span = spans::of_handler(&consumer.queue, &delivery);
+                        let verdict = span.in_scope(|| handler(Arc::clone(&delivery)));
+                        running.push(with_delivery(verdict.instrument(span), delivery));
                     }
                     Some(Err(error)) => ended = Some(Err(error)),
                     None => ended = Some(Ok(())),

@@ -127,7 +127,7 @@ where
     R: AsyncRead + Unpin + Send + 'static,
     W: AsyncWrite + Unpin + Send + 'static,
 {
-    let link = Arc::new(Link::new(address.to_owned(), welcome, config.received.clone()));
+    let link = Arc::new(Link::new(address.to_owned(), welcome, config));
     let reading = reader::run(Arc::clone(&link), read_half, arrived, config.heartbeat);
     let aborted = Arc::clone(&link);
     spawn_guarded(reading, move |cause| {
@@ -180,6 +180,7 @@ mod tests {
             login: None,
             dialer: None,
             received: Default::default(),
+            monitor: Arc::default(),
             name: "test".to_owned(),
             virtual_host: VirtualHost::new("/").unwrap(),
             deadline: TIMEOUT,

@@ -14,7 +14,7 @@ use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use bellwether_protocol::client::{BrokerFrame, ClientFrame, Welcome};
+use bellwether_protocol::client::{BrokerFrame, ClientFrame, Deliver, Welcome};
 use bellwether_protocol::error::{BrokerAddress, ErrorBody};
 use bellwether_protocol::ids::{BrokerId, ConsumerHandle, ProducerHandle};
 use tokio_util::sync::CancellationToken;
@@ -24,13 +24,17 @@ pub(crate) use handlers::{ConsumerHandler, ProducerHandler};
 pub(crate) use outbox::{FrameSource, Lane};
 pub(crate) use requests::Answer;
 
+use crate::config::Config;
 use crate::lock::Locked;
+use crate::monitor::{Event, Monitor};
 use crate::received::Received;
 use outbox::Outbox;
 use requests::Requests;
 
 /// Runs of this size or more stay in the read buffer, of which they fill at least a quarter.
 const SHARED_BYTES_MIN: usize = reader::READ_BYTES / 4;
+
+const CLOSED_BY_CLIENT: &str = "this client closed it";
 
 /// Identifies a connection within this process. Never reused, so that events from a lost connection
 /// cannot be attributed to its replacement.
@@ -56,6 +60,7 @@ pub(crate) struct Link {
     closed: CancellationToken,
     why: OnceLock<String>,
     received: Received,
+    pub(crate) monitor: Arc<Monitor>,
 }
 
 /// Maps handles to the recipients of incoming frames. Bounded by the application's producers and
@@ -78,7 +83,7 @@ fn next_free(last: u32, is_in_use: impl Fn(u32) -> bool) -> u32 {
 }
 
 impl Link {
-    fn new(address: String, welcome: Welcome, received: Received) -> Link {
+    fn new(address: String, welcome: Welcome, config: &Config) -> Link {
         Link {
             id: LinkId::next(),
             address,
@@ -88,7 +93,8 @@ impl Link {
             requests: Requests::default(),
             closed: CancellationToken::new(),
             why: OnceLock::new(),
-            received,
+            received: config.received.clone(),
+            monitor: Arc::clone(&config.monitor),
         }
     }
 
@@ -130,10 +136,14 @@ impl Link {
 
     /// Closes the connection immediately and notifies everything that waits on it.
     pub(crate) fn fail(&self, why: impl Into<String>) {
-        if self.why.set(why.into()).is_ok() {
+        let is_first = self.why.set(why.into()).is_ok();
+        if is_first {
             tracing::debug!(broker.address = %self.address, why = %self.close_reason(), "connection closed");
         }
         self.closed.cancel();
+        if is_first && self.why.get().is_some_and(|why| why != CLOSED_BY_CLIENT) {
+            self.monitor.report(Event::Lost { broker: self.broker(), reason: self.close_reason() });
+        }
         self.requests.lost();
         // Break the reference cycle: routes hold producers and consumers, which hold this link.
         let routes = std::mem::take(&mut *self.routes.lock());
@@ -234,6 +244,7 @@ impl Link {
                 }
                 if let Some(inbox) = self.inbox(deliver.consumer) {
                     self.received.add_ids(&deliver);
+                    self.count(&deliver);
                     inbox.on_deliver(self.id, deliver)?;
                 }
             }
@@ -274,6 +285,15 @@ impl Link {
             }
         }
         Ok(())
+    }
+
+    fn count(&self, deliver: &Deliver) {
+        let mut counters = self.monitor.counters.lock();
+        for run in &deliver.runs {
+            let messages = u64::from(run.messages.count());
+            counters.received += messages;
+            counters.redelivered += if run.redelivered { messages } else { 0 };
+        }
     }
 
     fn pipe(&self, handle: ProducerHandle) -> Option<Arc<dyn ProducerHandler>> {

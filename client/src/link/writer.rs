@@ -56,7 +56,7 @@ impl<W: AsyncWrite + Unpin> Writer<W> {
             }
         };
         match done {
-            Ok(()) => link.fail("this client closed it"),
+            Ok(()) => link.fail(super::CLOSED_BY_CLIENT),
             Err(error) => link.fail(error.to_string()),
         }
     }

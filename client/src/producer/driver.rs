@@ -278,6 +278,7 @@ impl Driver {
                 break;
             };
             let leader = found.link.broker();
+            self.cluster.config.monitor.note_leader(&queue, leader);
             let has_led_before = self.leader.replace(leader) == Some(leader);
             if !matches!(at, Target::Avoiding(it) if it == leader) {
                 return Target::Broker(found.link.broker_address());

@@ -20,16 +20,17 @@ enum Scope {
     Producer,
     Task(Option<task::Id>),
     Handler(u64),
+    Handle(u64),
     Future(Sender),
 }
 
 impl Scope {
     fn all_of(sender: Sender) -> impl Iterator<Item = Scope> {
         let handler = (sender.handler != 0).then_some(Scope::Handler(sender.handler));
-        [Scope::Producer, Scope::Task(sender.task)]
+        [Scope::Producer, Scope::Handle(sender.handle), Scope::Task(sender.task)]
             .into_iter()
             .chain(handler)
-            .chain([Scope::Future(sender)])
+            .chain([Scope::Future(sender.on_any_handle())])
     }
 }
 
@@ -171,7 +172,7 @@ impl Failures {
             }
         }
         let of_child = self.children.take_for(sender);
-        let scopes = [Scope::Future(sender), Scope::Task(sender.task)];
+        let scopes = [Scope::Future(sender.on_any_handle()), Scope::Task(sender.task)];
         let own = scopes.iter().find_map(|scope| self.unflushed.get(scope));
         if let Some(error) = own.map(|own| &own.first).or(of_child.as_ref()) {
             self.branches.note_report(caller, error);
@@ -188,7 +189,7 @@ impl Failures {
         let (mut newest_task, mut newest_handler) = earlier.unwrap_or_default();
         for scope in self.unflushed.keys() {
             match scope {
-                Scope::Producer => {}
+                Scope::Producer | Scope::Handle(_) => {}
                 Scope::Task(task) => newest_task = newest_task.max(*task),
                 Scope::Handler(handler) => newest_handler = newest_handler.max(*handler),
                 Scope::Future(sender) => {
@@ -269,7 +270,7 @@ mod tests {
             failures.record(seq, sender, false, error());
             senders.push(sender);
         }
-        assert!(failures.unflushed.len() <= SCOPES_MAX + 2);
+        assert!(failures.unflushed.len() <= SCOPES_MAX + 3);
         for sender in senders {
             assert!(flush(&mut failures, sender).is_some());
             assert_eq!(flush(&mut failures, sender), None);
@@ -325,5 +326,26 @@ mod tests {
             let succeeds = |branch| failures.flush(Caller { sender: task, branch }, 1).is_ok();
             assert_eq!([3, 4, 3, 4].map(succeeds), [false, false, true, true]);
         }
+    }
+
+    #[test]
+    fn each_clone_fails_one_flush_although_their_callers_look_alike() {
+        let [one, other] = [1, 2].map(|handle| Sender { handle, ..Sender::default() });
+        let mut failures = Failures::default();
+        failures.record(1, one, false, error());
+        failures.record(2, other, false, error());
+        let reported = [one, other, one, other].map(|sender| flush(&mut failures, sender));
+        assert_eq!(reported, [Some(2), Some(1), None, None]);
+    }
+
+    #[tokio::test]
+    async fn as_many_unordered_futures_fail_as_there_are_failed_children() {
+        let task = new_task().await;
+        let mut failures = Failures::default();
+        for seq in [1, 2] {
+            failures.record(seq, new_task().await, false, error());
+        }
+        let fails = |waker| flush(&mut failures, Sender { waker, ..task }).is_some();
+        assert_eq!([1, 1, 2, 2, 3].map(fails), [true, false, true, false, false]);
     }
 }

@@ -17,6 +17,7 @@ mod window;
 
 use std::borrow::Cow;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use bellwether_protocol::client::Withheld;
@@ -31,6 +32,7 @@ use crate::error::{FlushError, ProducerError, PublishError};
 use crate::message::Message;
 use crate::received::Received;
 use crate::runtime::{FOREVER, spawn_guarded, yield_to_client};
+use crate::spans;
 use driver::{Driver, random_name};
 use pipe::{Offer, ProducerCore};
 use sender::Caller;
@@ -179,12 +181,9 @@ impl ProducerBuilder {
             Some((name, next)) => (ProducerName::new(name)?, next),
             None => (random_name(&self.cluster.config.name), 1),
         };
-        let pipe = Arc::new(ProducerCore::new(
-            Window::new(self.limits, Seq(next)),
-            self.deadline,
-            self.fail_fast,
-            mandatory,
-        ));
+        let mut window = Window::new(self.limits, Seq(next));
+        window.monitor = Arc::clone(&self.cluster.config.monitor);
+        let pipe = Arc::new(ProducerCore::new(window, self.deadline, self.fail_fast, mandatory));
         let home = match address.exchange.is_default() {
             true => QueueName::new(address.routing_key.as_str()).ok(),
             false => None,
@@ -206,7 +205,8 @@ impl ProducerBuilder {
         let aborted = Arc::clone(&pipe);
         spawn_guarded(driver.run(link), move |cause| aborted.abandon(cause));
         let received = self.cluster.config.received.clone();
-        Ok(Producer { pipe, address, name, message_bytes_max, received })
+        let handles = Arc::new(Handles { open: AtomicU64::new(1), last: AtomicU64::new(0) });
+        Ok(Producer { pipe, handles, handle: 0, address, name, message_bytes_max, received })
     }
 }
 
@@ -214,8 +214,8 @@ impl ProducerBuilder {
 /// it is sent. After a lost connection or a failover, the producer resends all unconfirmed
 /// messages, in order, to any available broker.
 ///
-/// Share it between tasks with an `Arc`. Messages that it has accepted are still sent after it is
-/// dropped.
+/// Cloning is cheap, and the clones share one window and one order. The producer closes with its
+/// last clone. Messages that it has accepted are still sent after that.
 ///
 /// ```no_run
 /// # async fn example(client: bellwether_client::Client) -> Result<(), Box<dyn std::error::Error>> {
@@ -227,10 +227,20 @@ impl ProducerBuilder {
 #[derive(Debug)]
 pub struct Producer {
     pipe: Arc<ProducerCore>,
+    handles: Arc<Handles>,
+    /// The number of this clone.
+    handle: u64,
     address: Address,
     name: ProducerName,
     message_bytes_max: usize,
     received: Received,
+}
+
+/// Counts the clones of a producer.
+#[derive(Debug)]
+struct Handles {
+    open: AtomicU64,
+    last: AtomicU64,
 }
 
 impl Producer {
@@ -260,10 +270,11 @@ impl Producer {
         }
         // Yield, so that a sender that never fills the window does not starve the writer task.
         tokio::task::coop::consume_budget().await;
-        let (caller, began) = (Caller::current().await, Instant::now());
+        let (caller, began) = (Caller::current().await.on_handle(self.handle), Instant::now());
         let mut call = SendCall { caller, began, now: began };
         let is_retry = self.received.prepare_retry(&mut message);
         let address = self.address_of(&message);
+        let span = spans::of_send(&address.exchange, &address.routing_key, &message);
         let mut may_yield = true;
         loop {
             if let Some(expires) = expires {
@@ -272,7 +283,7 @@ impl Producer {
             match self.pipe.offer(&address, &message, is_retry, (call, may_yield))? {
                 Offer::Accepted(seq) => {
                     let by_name = address.exchange.is_default();
-                    return Ok(Receipt::new(Arc::clone(&self.pipe), seq, by_name));
+                    return Ok(Receipt::new(Arc::clone(&self.pipe), seq, by_name, span));
                 }
                 Offer::Full => self.pipe.wait_for_capacity(&address, bytes, call).await?,
                 Offer::YieldFirst => yield_to_client().await,
@@ -316,18 +327,23 @@ impl Producer {
     /// of a `join!` or `join_all` that awaits this future directly, without boxing it. A task also
     /// fails one flush for what the tasks that it has spawned have left unseen. In doubt, the flush
     /// fails: if several places send, each place that flushes may report the same failure once.
+    ///
+    /// A clone always reports the failures of its own messages too. Give one to each of a task's
+    /// boxed futures, such as `#[async_trait]` calls, which otherwise count as one caller.
     pub async fn flush(&self) -> Result<(), FlushError> {
-        self.pipe.flush().await
+        self.pipe.flush(self.handle).await
     }
 
-    /// Flushes and closes the producer. Cancel safe: its messages are still sent, and
+    /// Flushes and drops this clone. Cancel safe: its messages are still sent, and
     /// [`Client::close`](crate::Client::close) reports their failures.
     ///
     /// # Errors
     /// See [`Producer::flush`].
     pub async fn close(self) -> Result<(), FlushError> {
-        self.pipe.close("it was closed by the application");
-        self.pipe.flush().await
+        if self.handles.open.load(Ordering::Acquire) == 1 {
+            self.pipe.close("it was closed by the application");
+        }
+        self.pipe.flush(self.handle).await
     }
 
     /// The reason the broker is withholding publish credit (backpressure), if it has reported one.
@@ -388,8 +404,25 @@ impl Producer {
     }
 }
 
+impl Clone for Producer {
+    fn clone(&self) -> Producer {
+        self.handles.open.fetch_add(1, Ordering::Relaxed);
+        Producer {
+            pipe: Arc::clone(&self.pipe),
+            handles: Arc::clone(&self.handles),
+            handle: self.handles.last.fetch_add(1, Ordering::Relaxed) + 1,
+            address: self.address.clone(),
+            name: self.name.clone(),
+            message_bytes_max: self.message_bytes_max,
+            received: self.received.clone(),
+        }
+    }
+}
+
 impl Drop for Producer {
     fn drop(&mut self) {
-        self.pipe.close("it was dropped by the application");
+        if self.handles.open.fetch_sub(1, Ordering::AcqRel) == 1 {
+            self.pipe.close("it was dropped by the application");
+        }
     }
 }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use bellwether_protocol::ids::Seq;
+use tracing::Span;
 
 use super::pipe::ProducerCore;
 use crate::error::PublishError;
@@ -26,6 +27,8 @@ pub struct Receipt {
     by_name: bool,
     /// Whether dropping the receipt cancels the message.
     cancels_on_drop: bool,
+    /// Ends with the receipt.
+    _span: Option<Box<Span>>,
 }
 
 /// What became of a confirmed message. Returned by [`Receipt::confirmation`].
@@ -41,8 +44,21 @@ pub struct Confirmation {
 }
 
 impl Receipt {
-    pub(super) fn new(pipe: Arc<ProducerCore>, seq: Seq, by_name: bool) -> Receipt {
-        Receipt { pipe, seq, resolved: false, is_duplicate: false, by_name, cancels_on_drop: false }
+    pub(super) fn new(
+        pipe: Arc<ProducerCore>,
+        seq: Seq,
+        by_name: bool,
+        span: Option<Box<Span>>,
+    ) -> Receipt {
+        Receipt {
+            pipe,
+            seq,
+            resolved: false,
+            is_duplicate: false,
+            by_name,
+            cancels_on_drop: false,
+            _span: span,
+        }
     }
 
     /// Makes dropping the receipt cancel the message, if it has not been sent yet.

@@ -2,7 +2,7 @@
 //! same `join!`, or a task that the caller has spawned. Neither relation is visible, so every caller
 //! that may have it fails one flush.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 
 use tokio::task;
@@ -65,8 +65,18 @@ pub(super) struct Children {
     last_number: u64,
     /// No later handler can be a parent.
     newest_handler: u64,
-    /// For each parent, `last_number` at its last flush.
-    reported_up_to: HashMap<(Option<task::Id>, u64), u64>,
+    /// By task and handler.
+    parents: HashMap<(Option<task::Id>, u64), Parent>,
+}
+
+#[derive(Debug, Default)]
+struct Parent {
+    /// `last_number` at its last flush.
+    reported_up_to: u64,
+    error: Option<Arc<PublishError>>,
+    /// Each failed child may belong to another of its futures, which `told` names by their wakers.
+    reports_left: usize,
+    told: HashSet<usize>,
 }
 
 #[derive(Debug)]
@@ -92,20 +102,27 @@ impl Children {
         if let Some(task) = parent.task {
             self.unseen.remove(&task);
         }
-        let key = (parent.task, parent.handler);
-        let reported = self.reported_up_to.get(&key).copied().unwrap_or(0);
-        if reported == self.last_number || parent.handler > self.newest_handler {
+        if self.unseen.is_empty() || parent.handler > self.newest_handler {
             return None;
         }
-        let younger = self.unseen.iter().rev().take_while(|(task, _)| Some(**task) > parent.task);
-        let found = younger.map(|(_, unseen)| unseen).find(|unseen| unseen.number > reported);
-        if found.is_none() && reported == 0 {
+        if self.parents.len() >= ENTRIES_MAX {
+            self.parents.clear();
+        }
+        let known = self.parents.entry((parent.task, parent.handler)).or_default();
+        let reported = std::mem::replace(&mut known.reported_up_to, self.last_number);
+        if reported < self.last_number {
+            let younger =
+                self.unseen.iter().rev().take_while(|(task, _)| Some(**task) > parent.task);
+            for (_, unseen) in younger.filter(|(_, unseen)| unseen.number > reported) {
+                known.error = Some(Arc::clone(&unseen.error));
+                known.reports_left = ENTRIES_MAX.min(known.reports_left + 1);
+                known.told.clear();
+            }
+        }
+        if known.reports_left == 0 || !known.told.insert(parent.waker) {
             return None;
         }
-        if self.reported_up_to.len() >= ENTRIES_MAX {
-            self.reported_up_to.clear();
-        }
-        self.reported_up_to.insert(key, self.last_number);
-        found.map(|unseen| Arc::clone(&unseen.error))
+        known.reports_left -= 1;
+        known.error.clone()
     }
 }

@@ -32,6 +32,14 @@ pub(crate) struct Sender {
     /// 0 outside a worker.
     pub(super) handler: u64,
     pub(super) waker: usize,
+    /// Which clone of the producer it uses. The original has 0.
+    pub(super) handle: u64,
+}
+
+impl Sender {
+    pub(super) fn on_any_handle(self) -> Sender {
+        Sender { handle: 0, ..self }
+    }
 }
 
 /// One call of `send` or `flush`.
@@ -44,6 +52,11 @@ pub(crate) struct Caller {
 }
 
 impl Caller {
+    pub(super) fn on_handle(mut self, handle: u64) -> Caller {
+        self.sender.handle = handle;
+        self
+    }
+
     /// Never waits.
     pub(crate) async fn current() -> Caller {
         // It is borrowed across the await, so it lies inside the future.

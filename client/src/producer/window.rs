@@ -5,6 +5,7 @@
 //! polls by sequence number: a resolved message that is not among the failures is confirmed.
 
 use std::collections::{HashSet, VecDeque};
+use std::sync::Arc;
 use std::task::{Poll, Waker};
 use std::time::{Duration, Instant};
 
@@ -20,6 +21,7 @@ use super::route_history::{AddressId, RouteHistory};
 use super::sender::Caller;
 use super::slot::Slot;
 use crate::error::PublishError;
+use crate::monitor::Monitor;
 
 /// Limits on unconfirmed messages.
 #[derive(Clone, Copy, Debug)]
@@ -104,6 +106,7 @@ pub(crate) struct Window {
     /// The index of the first batch not fully sent on this attachment.
     unsent: usize,
     pub(super) failures: Failures,
+    pub(super) monitor: Arc<Monitor>,
     /// The messages that a queue has dropped by their keys, while their receipts are held.
     duplicates: HashSet<u64>,
     /// Whether the client may have received the ids of the messages in `open`, and of the next one.
@@ -135,6 +138,7 @@ impl Window {
             open: None,
             unsent: 0,
             failures: Failures::default(),
+            monitor: Arc::default(),
             duplicates: HashSet::new(),
             is_retrying: false,
             routes: RouteHistory::default(),
@@ -268,6 +272,7 @@ impl Window {
         open.block.push_scheduled(headers, body, properties, schedule);
         open.last_began = open.last_began.max(began);
         self.failures.note_send(caller);
+        self.monitor.count_sent();
         let slot = Slot::new(address_id, caller.sender, bytes);
         if let Some(reserve) = &mut self.reserve {
             reserve.add(&slot);
@@ -453,6 +458,7 @@ impl Window {
         outcome: &PublishOutcome,
         wake: &mut Vec<Waker>,
     ) {
+        let (unresolved_before, failed_before) = (self.unresolved, self.failures.total());
         let mut at = self.batches.partition_point(|batch| batch.end() <= range.first.0);
         while let Some(batch) = self.batches.get_mut(at).filter(|batch| batch.first <= range.last.0)
         {
@@ -484,6 +490,10 @@ impl Window {
             }
             at += 1;
         }
+        let failed = self.failures.total() - failed_before;
+        let mut counters = self.monitor.counters.lock();
+        counters.failed += failed;
+        counters.confirmed += (unresolved_before - self.unresolved) as u64 - failed;
     }
 
     fn remove_batch(&mut self, at: usize) {

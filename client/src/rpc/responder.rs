@@ -65,7 +65,9 @@ impl Delivery {
         self.text_header(REPLY_TO)
     }
 
-    fn text_header(&self, header: &str) -> Option<String> {
+    /// The value of a header, if it is text, such as `traceparent`.
+    #[must_use]
+    pub fn text_header(&self, header: &str) -> Option<String> {
         match self.headers().ok()?.0.remove(header) {
             Some(HeaderValue::Text(text)) => Some(text),
             _ => None,
@@ -102,6 +104,10 @@ impl Delivery {
         let id = self.headers().map_err(InvalidMessage::from)?.0.remove(CORRELATION_ID);
         if let Some(id @ (HeaderValue::Text(_) | HeaderValue::Binary(_))) = id {
             message = message.with_header_value(CORRELATION_ID.to_owned(), id)?;
+        }
+        if let Some(mock) = self.mock_outcome() {
+            mock.record_reply(message);
+            return Ok(());
         }
         let Some((calls, cluster)) = self.rpc() else { return Err(ReplyError::NotAsked) };
         let producer = calls.reply_producer(cluster).await?;

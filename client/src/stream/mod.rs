@@ -72,6 +72,7 @@ impl StreamOptions {
     }
 }
 
+/// # Streams
 impl Client {
     /// Creates a stream: a queue whose messages stay until their retention ends, whoever has read
     /// them. Succeeds if it exists with the same retention. Publish to it as to any queue.

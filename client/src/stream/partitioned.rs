@@ -25,6 +25,7 @@ use crate::runtime::Yielder;
 /// After this many messages of one partition, the others get their turn.
 const STREAK_MAX: u32 = 64;
 
+/// # Partitioned streams
 impl Client {
     /// Creates the streams `NAME-0` to `NAME-(partitions - 1)` and their exchange. `options` apply
     /// to each partition. Succeeds if they exist with the same retention.

@@ -1,11 +1,15 @@
 //! The application's handle to a reader of a stream.
 
+use std::future::poll_fn;
+use std::pin::Pin;
 use std::sync::Arc;
+use std::task::{Context, Poll, ready};
 
 use bellwether_protocol::ids::{Offset, OffsetRange};
 use bellwether_protocol::names::{CursorName, QueueName};
 use bellwether_protocol::partitions::{GroupMember, next_rank};
 use bellwether_protocol::stream::{ReadTerms, StreamFilter, StreamPosition};
+use futures::Stream;
 
 use super::driver::Driver;
 use super::state::{Item, Shared};
@@ -130,6 +134,8 @@ impl ReaderBuilder {
             has_cursor,
             start_offset: 0,
             run: None,
+            waiting: None,
+            has_ended: false,
             yielder: Yielder::default(),
             received: cluster.config.received.clone(),
         };
@@ -165,9 +171,14 @@ pub struct Reader {
     start_offset: u64,
     /// The rest of the current run, and the generation that it belongs to.
     run: Option<(u64, Box<dyn Iterator<Item = StreamMessage> + Send + Sync>)>,
+    waiting: Option<NextItem>,
+    /// As a `Stream`, it has returned its final error.
+    has_ended: bool,
     yielder: Yielder,
     received: Received,
 }
+
+type NextItem = Pin<Box<dyn Future<Output = Result<(u64, Item), ConsumeError>> + Send + Sync>>;
 
 impl Reader {
     /// The stream that it reads.
@@ -198,38 +209,49 @@ impl Reader {
     }
 
     pub(super) async fn read(&mut self) -> Result<StreamMessage, ReadError> {
+        poll_fn(|context| self.poll_read(context)).await
+    }
+
+    fn poll_read(&mut self, context: &mut Context<'_>) -> Poll<Result<StreamMessage, ReadError>> {
         loop {
-            // A reader that has lost its cursor to a standby must not go on with what it has.
-            if let Some((generation, messages)) = &mut self.run
-                && let Some(mut message) = messages.next()
-                && (!self.has_cursor || self.shared.hand_out(*generation, Offset(message.offset())))
-            {
-                message.generation = *generation;
-                if let Some(headers) = message.encoded_headers() {
-                    // A stream keeps the message, so the reader does not hold it.
-                    drop(self.received.add_marks(headers));
-                }
-                return Ok(message);
+            if let Some(message) = self.next_of_run() {
+                return Poll::Ready(Ok(message));
             }
             self.run = None;
-            match self.shared.next_item().await? {
+            let waiting = self.waiting.get_or_insert_with(|| {
+                let shared = Arc::clone(&self.shared);
+                Box::pin(async move { shared.next_item().await })
+            });
+            let item = ready!(waiting.as_mut().poll(context));
+            self.waiting = None;
+            match item? {
                 (_, Item::Missed(OffsetRange { first, end })) => {
-                    return Err(ReadError::Overtaken { first: first.0, end: end.0 });
+                    return Poll::Ready(Err(ReadError::Overtaken { first: first.0, end: end.0 }));
                 }
                 (generation, Item::Run(run)) => {
                     if !self.has_cursor {
-                        self.shared.ack(
-                            generation,
-                            OffsetRange::new(
-                                run.first,
-                                run.first.plus(run.messages.count().into()),
-                            ),
-                        );
+                        let end = run.first.plus(run.messages.count().into());
+                        self.shared.ack(generation, OffsetRange::new(run.first, end));
                     }
                     self.run = Some((generation, Box::new(messages_of(run))));
                 }
             }
         }
+    }
+
+    fn next_of_run(&mut self) -> Option<StreamMessage> {
+        let (generation, messages) = self.run.as_mut()?;
+        let mut message = messages.next()?;
+        // A reader that has lost its cursor to a standby must not go on with what it has.
+        if self.has_cursor && !self.shared.hand_out(*generation, Offset(message.offset())) {
+            return None;
+        }
+        message.generation = *generation;
+        if let Some(headers) = message.encoded_headers() {
+            // A stream keeps the message, so the reader does not hold it.
+            drop(self.received.add_marks(headers));
+        }
+        Some(message)
     }
 
     /// Acknowledges a message, in any order. The cursor stores that shortly afterwards, unless more
@@ -257,6 +279,22 @@ impl Reader {
     /// As for [`Reader::flush`].
     pub async fn close(self) -> Result<(), ConsumeError> {
         self.flush().await
+    }
+}
+
+/// Yields what [`Reader::next`] returns, and ends after [`ReadError::Ended`].
+impl Stream for Reader {
+    type Item = Result<StreamMessage, ReadError>;
+
+    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Self::Item>> {
+        if self.has_ended {
+            return Poll::Ready(None);
+        }
+        ready!(self.yielder.poll_yield(context));
+        let read = ready!(self.poll_read(context));
+        self.yielder.note_message();
+        self.has_ended = matches!(read, Err(ReadError::Ended(_)));
+        Poll::Ready(Some(read))
     }
 }
 

@@ -75,7 +75,7 @@ impl Cluster for Connections<'_> {
             return Ok(self.default_host.clone());
         }
         let builder = self.builder.clone().virtual_host(host.as_str());
-        builder.connect(&self.args.connect).await.map_err(|error| error.to_string())
+        builder.connect(self.args.addresses()).await.map_err(|error| error.to_string())
     }
 }
 

@@ -166,8 +166,16 @@ fn a_given_cluster_id_is_used_and_cannot_change() {
         let cluster_id = Some(Uuid::from_u128(id));
         let brokers = hosts("a");
         let zookeeper_servers = Vec::new();
-        let args = SetupArgs { brokers, zookeeper_servers, cluster_id, dir, days: 1, renew: false };
-        write(&args, &Machines::new(&args.brokers, &[])?)
+        let args = SetupArgs {
+            replace_zookeeper_server: None,
+            brokers,
+            zookeeper_servers,
+            cluster_id,
+            dir,
+            days: 1,
+            renew: false,
+        };
+        write(&args, &Machines::new(&args.brokers, &[])?).map(drop)
     };
     with_id(7).unwrap();
     assert_refused(with_id(8), &format!("written for cluster {}", Uuid::from_u128(7)));

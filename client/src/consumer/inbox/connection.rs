@@ -66,6 +66,7 @@ impl Inbox {
             expires_at: request_expiry(&run),
             messages: run.messages.iter().collect::<Vec<Message>>().into_iter(),
             origin: Arc::new(RunMetadata {
+                mock: None,
                 inbox: Arc::clone(self),
                 serial: generation,
                 epoch,

@@ -117,8 +117,8 @@ impl ProducerCore {
     }
 
     /// Waits until everything that was sent before this call is resolved, and reports failures.
-    pub(in crate::producer) async fn flush(&self) -> Result<(), FlushError> {
-        let caller = Caller::current().await;
+    pub(in crate::producer) async fn flush(&self, handle: u64) -> Result<(), FlushError> {
+        let caller = Caller::current().await.on_handle(handle);
         let failed_before = self.state.lock().window.failures.total();
         self.resolved().await;
         self.state.lock().window.failures.flush(caller, failed_before)

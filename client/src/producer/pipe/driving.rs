@@ -110,7 +110,7 @@ impl ProducerCore {
         if gone.link.is_closed() {
             state.stall_reason = gone.link.close_reason();
         }
-        Some((gone.link, gone.handle))
+        Some((Arc::clone(&gone.link), gone.handle))
     }
 
     /// Records why attaching is failing, for the errors of messages that expire meanwhile.

@@ -22,6 +22,7 @@ pub(super) use application::Offer;
 use super::window::{Credit, Window};
 use crate::link::{FrameSource, Lane, Link, LinkId};
 use crate::lock::Locked;
+use crate::monitor::Event;
 
 /// The size of a publish frame without its messages, in bytes: numeric fields and two names of up
 /// to 255 bytes.
@@ -127,6 +128,14 @@ impl Flow {
     }
 }
 
+impl Drop for Attachment {
+    fn drop(&mut self) {
+        if self.withheld.is_some() {
+            self.link.monitor.report(Event::Unblocked { broker: self.link.broker() });
+        }
+    }
+}
+
 impl Attachment {
     /// Records whether credit is withheld, and logs each transition.
     fn set_withheld(&mut self, withheld: Option<Withheld>) {
@@ -134,6 +143,9 @@ impl Attachment {
         let address = self.link.address();
         match (before, withheld) {
             (None, Some(why)) => {
+                self.link
+                    .monitor
+                    .report(Event::Blocked { broker: self.link.broker(), reason: why });
                 tracing::warn!(
                     broker.address = address,
                     ?why,
@@ -141,6 +153,7 @@ impl Attachment {
                 );
             }
             (Some(_), None) => {
+                self.link.monitor.report(Event::Unblocked { broker: self.link.broker() });
                 tracing::info!(
                     broker.address = address,
                     "the broker resumed granting publish credit"

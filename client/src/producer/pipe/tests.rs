@@ -50,7 +50,7 @@ fn a_cancel_on_drop_receipt_withdraws_its_message_without_a_failure() {
     };
     assert_eq!(offer(&pipe, &address), Offer::Accepted(Seq(1)));
     assert_eq!(offer(&pipe, &address), Offer::Full);
-    drop(Receipt::new(Arc::clone(&pipe), Seq(1), true).cancel_on_drop());
+    drop(Receipt::new(Arc::clone(&pipe), Seq(1), true, None).cancel_on_drop());
     assert_eq!(pipe.stall_reason(), None, "no message is left to send");
     assert_eq!(offer(&pipe, &address), Offer::Accepted(Seq(2)));
     assert_eq!(pipe.with_window(|window| window.failures.total()), 0);

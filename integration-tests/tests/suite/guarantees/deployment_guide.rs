@@ -109,7 +109,7 @@ async fn attached_chaos_kills_a_leader_of_the_secure_cluster_over_ssh() -> Resul
     let faults = concat!(env!("CARGO_MANIFEST_DIR"), "/faults");
     std::os::unix::fs::symlink(format!("{faults}/stand-in.sh"), dir.join("ssh"))?;
     for (id, broker) in (1..).zip(&brokers) {
-        fs::write(dir.join(format!("{id}.pid")), broker.pid().to_string())?;
+        fs::write(dir.join(format!("{id}.pid")), broker.id().to_string())?;
     }
     let script = blocks("Your cluster")[0]
         .replace("integration-tests/chaos.sh", env!("CARGO_BIN_EXE_chaos"))

@@ -6,6 +6,7 @@ mod bad_input;
 mod chaos_attach;
 mod cli;
 mod client_api;
+mod client_examples;
 mod consumer_selection;
 mod corruption;
 mod dead_letters;

@@ -1,0 +1,61 @@
+//! `tracing` spans for publishing and handling, with OpenTelemetry's messaging names.
+
+use bellwether_protocol::headers::{HeaderValue, find_header};
+use bellwether_protocol::names::{ExchangeName, QueueName, RoutingKey};
+use bytes::Bytes;
+use tracing::{Level, Span, debug_span, span_enabled};
+
+use crate::{Delivery, Message};
+
+const TARGET: &str = "bellwether_client::messaging";
+const SYSTEM: &str = "bellwether";
+
+/// Boxed, because every receipt has room for it.
+#[inline]
+pub(crate) fn of_send(
+    exchange: &ExchangeName,
+    key: &RoutingKey,
+    message: &Message,
+) -> Option<Box<Span>> {
+    span_enabled!(target: TARGET, Level::DEBUG).then(|| Box::new(new_send(exchange, key, message)))
+}
+
+fn new_send(exchange: &ExchangeName, key: &RoutingKey, message: &Message) -> Span {
+    let destination = if exchange.is_default() { key.as_str() } else { exchange.as_str() };
+    debug_span!(
+        target: TARGET,
+        "send",
+        otel.name = format!("send {destination}"),
+        otel.kind = "producer",
+        messaging.system = SYSTEM,
+        messaging.operation.name = "send",
+        "messaging.operation.type" = "send",
+        messaging.destination.name = destination,
+        messaging.bellwether.destination.routing_key = key.as_str(),
+        messaging.message.body.size = message.body.len(),
+        traceparent = traceparent(message.headers.as_ref()),
+    )
+}
+
+pub(crate) fn of_handler(queue: &QueueName, delivery: &Delivery) -> Span {
+    debug_span!(
+        target: TARGET,
+        "process",
+        otel.name = format!("process {queue}"),
+        otel.kind = "consumer",
+        messaging.system = SYSTEM,
+        messaging.operation.name = "process",
+        "messaging.operation.type" = "process",
+        messaging.destination.name = queue.as_str(),
+        messaging.bellwether.offset = delivery.offset(),
+        messaging.message.body.size = delivery.body().len(),
+        traceparent = traceparent(delivery.encoded_headers()),
+    )
+}
+
+fn traceparent(headers: Option<&Bytes>) -> Option<String> {
+    match find_header(headers?, "traceparent")? {
+        HeaderValue::Text(text) => Some(text),
+        _ => None,
+    }
+}
