@@ -70,10 +70,14 @@ impl Signals {
 
     /// Waits for any of the three signals. Client commands treat each as a request to stop.
     pub async fn next(&mut self) {
+        self.next_kind().await;
+    }
+
+    pub async fn next_kind(&mut self) -> SignalKind {
         tokio::select! {
-            _ = self.terminate.recv() => (),
-            _ = self.interrupt.recv() => (),
-            _ = self.hangup.recv() => (),
+            _ = self.terminate.recv() => SignalKind::terminate(),
+            _ = self.interrupt.recv() => SignalKind::interrupt(),
+            _ = self.hangup.recv() => SignalKind::hangup(),
         }
     }
 }

@@ -28,9 +28,15 @@ pub use bellwether_protocol::client::{
     UserSummary, UserTag, VirtualHostOptions, VirtualHostSummary, limit, tag,
 };
 pub use bellwether_protocol::error::BrokerAddress;
+pub use bellwether_protocol::error::ErrorBody;
+pub use bellwether_protocol::frame::{FrameError, Problem};
 pub use bellwether_protocol::ids::{
     BrokerIncarnation, BrokerLife, ClusterId, Epoch, Incarnation, Member, Offset, QueueId, StoreId,
 };
+pub use bellwether_protocol::ids::{ConsumerHandle, OffsetRange};
 pub use bellwether_protocol::names::{CursorName, ParameterName, PolicyName, UserName};
 pub use bellwether_protocol::scram::{Credentials, InvalidPassword, Password};
+pub use bellwether_protocol::scram::{SaltedPassword, ScramError};
 pub use bellwether_protocol::secret::{HashAlgorithm, InvalidSecret, PasswordHash, Secret};
+#[doc(no_inline)]
+pub use uuid::Uuid;

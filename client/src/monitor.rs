@@ -66,7 +66,8 @@ pub enum Event {
         /// The broker.
         broker: BrokerId,
     },
-    /// A consumer, or a producer with one queue, has found a new leader.
+    /// A consumer has found a new leader. A producer need not notice one, because any broker
+    /// forwards its messages.
     #[non_exhaustive]
     LeaderChanged {
         /// The queue.

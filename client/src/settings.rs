@@ -242,7 +242,7 @@ fn with_port(host: &str) -> Result<String, ConnectError> {
         Some((name, port)) if !port.ends_with(']') => (name, port.parse().ok()),
         Some(_) | None => (host.trim(), Some(DEFAULT_PORT)),
     };
-    let is_name = !name.is_empty() && name.contains(':') == name.starts_with('[');
+    let is_name = !name.is_empty() && name.contains([':', '[']) == name.ends_with(']');
     match port {
         Some(port) if is_name => Ok(format!("{name}:{port}")),
         Some(_) | None => {

@@ -20,8 +20,8 @@ pub use bellwether_protocol::client::stats::{
     BlockedTransfer, BrokerCondition, BrokerConditions, BrokerFacts, BrokerStats, ChannelStats,
     Churn, ClientProtocol, ClientQuery, ClientSort, ConnectionStats, ConsumerStats,
     CoordinatorSession, DeduplicationStats, ExchangeStats, HISTORY_POINTS_MAX, HISTORY_STEP_MS,
-    HistoryPoint, LimitUse, LinkActivity, LinkEnd, LinkKind, LinkState, LinkStats, Meter,
-    NameFilter, OpenPort, Overview, Page, QueueActivity, QueueDetail, QueueQuery, QueueSort,
+    HistoryPoint, IgnoredOption, LimitUse, LinkActivity, LinkEnd, LinkKind, LinkState, LinkStats,
+    Meter, NameFilter, OpenPort, Overview, Page, QueueActivity, QueueDetail, QueueQuery, QueueSort,
     QueueState, QueueStats, RackConditions, RackLink, Rate, Rates, ReplicaLag, SessionLinkStats,
     StreamPublisherStats, StreamSubscriptionStats, Totals, Traffic, VirtualHostStats,
 };

@@ -1,7 +1,7 @@
 #!/bin/sh
 # Kills or freezes a broker of the Helm chart: chaos.sh --attach ... --fault-command
-# 'kubernetes.sh kill'. STATEFULSET and NAMESPACE name the release, if it is not bellwether in the
-# current namespace.
+# 'kubernetes.sh kill'. STATEFULSET and NAMESPACE name the brokers' StatefulSet, such as
+# prod-bellwether. The default is bellwether in the current namespace.
 #
 # A container's first process ignores these signals from inside, and deleting its pod stops it
 # gracefully. So a privileged pod on its node sends them, from HELPER_IMAGE in HELPER_NAMESPACE.

@@ -1,6 +1,7 @@
 #!/bin/sh
 # Kills or freezes a broker under systemd: chaos.sh --attach ... --fault-command 'ssh.sh kill'.
 # It needs ssh and sudo without a password. UNIT names another unit than bellwether.
+# The packaged unit restarts a killed broker after a second.
 set -eu
 
 systemctl_there() {

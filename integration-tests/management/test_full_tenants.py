@@ -242,7 +242,7 @@ class ThreeBrokers(FullTenantTest):
         self.fill_delayed_exchange()
         self.main.queue_bind("shipping", "later")
         soon = {"x-delay": 1}
-        self.cli("operator-policy", "set", "cap", "^amq", "--max-length=1")
+        self.cli("operator-policy", "set", "cap", ".*later", "--max-length=1")
         with self.connect() as leaving:
             leaving.channel().basic_publish("later", "", "result", pika.BasicProperties(headers=soon))
         self.wait_for("shipping", 1)

@@ -55,9 +55,11 @@ fn every_flag_on_a_feature_page_exists() {
     let is_flag_character = |letter: char| letter.is_ascii_alphanumeric() || letter == '-';
     for page in pages().iter().filter(|page| page.path.starts_with("docs/use")) {
         let spans = page.prose.split('`').skip(1).step_by(2);
-        let own_spans = spans.filter(|span| !span.starts_with("cargo "));
+        let is_of_other_program =
+            |span: &str| span.starts_with("cargo ") || span.starts_with("chaos.sh ");
+        let own_spans = spans.filter(|span| !is_of_other_program(span));
         let words = own_spans.flat_map(|span| span.split(|letter| !is_flag_character(letter)));
-        for name in words.filter_map(|word| word.strip_prefix("--")) {
+        for name in words.filter_map(|word| word.strip_prefix("--")).filter(|it| !it.is_empty()) {
             assert!(flags.contains(name), "{}: no command has --{name}", page.path.display());
         }
     }

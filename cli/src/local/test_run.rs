@@ -10,6 +10,7 @@ use bellwether_client::Client;
 use bellwether_cluster::config::PortProtocol;
 use rustix::process::Signal;
 use tokio::process::{Child, Command};
+use tokio::signal::unix::SignalKind;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
@@ -26,7 +27,7 @@ const SAMPLE_INTERVAL: Duration = Duration::from_millis(500);
 /// The brokers' statistics are up to a second old.
 const STATISTICS_AGE: Duration = Duration::from_millis(1_200);
 const LAST_SAMPLE_TIMEOUT: Duration = Duration::from_secs(15);
-/// How long the command may take to end after SIGTERM.
+/// How long the command may take to end after a signal.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Returns the command's exit code, or 0 without one.
@@ -99,8 +100,11 @@ async fn wait_for_end(command: Option<Child>, signals: &mut Signals) -> Result<u
     };
     tokio::select! {
         _ = command.wait() => {}
-        () = signals.next() => {
-            send_signal(&command, Signal::TERM);
+        kind = signals.next_kind() => {
+            // Ctrl-C has reached the command too, and a second signal would abort its clean-up.
+            if kind != SignalKind::interrupt() {
+                send_signal(&command, Signal::TERM);
+            }
             if timeout(STOP_TIMEOUT, command.wait()).await.is_err() {
                 command.kill().await?;
             }

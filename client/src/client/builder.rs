@@ -273,7 +273,12 @@ fn validate_address(address: &str) -> Result<String, ConnectError> {
         {
             Ok(address.to_owned())
         }
-        _ => Err(ConnectError::InvalidAddress { address: mask_credentials(address) }),
+        _ => {
+            // A URL's parameters may hold a password too.
+            let mut address = mask_credentials(address);
+            address.truncate(address.find('?').unwrap_or(address.len()));
+            Err(ConnectError::InvalidAddress { address })
+        }
     }
 }
 

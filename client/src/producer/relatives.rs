@@ -74,9 +74,9 @@ struct Parent {
     /// `last_number` at its last flush.
     reported_up_to: u64,
     error: Option<Arc<PublishError>>,
-    /// Each failed child may belong to another of its futures, which `told` names by their wakers.
+    /// Each failed child may belong to another of its futures or clones.
     reports_left: usize,
-    told: HashSet<usize>,
+    told: HashSet<Sender>,
 }
 
 #[derive(Debug)]
@@ -113,13 +113,17 @@ impl Children {
         if reported < self.last_number {
             let younger =
                 self.unseen.iter().rev().take_while(|(task, _)| Some(**task) > parent.task);
-            for (_, unseen) in younger.filter(|(_, unseen)| unseen.number > reported) {
-                known.error = Some(Arc::clone(&unseen.error));
-                known.reports_left = ENTRIES_MAX.min(known.reports_left + 1);
+            let mut new = younger.map(|(_, unseen)| unseen).filter(|it| it.number > reported);
+            if let Some(newest) = new.next() {
+                // Counting thousands at each task's flush would take too long.
+                let others = new.take(BRANCHES_MAX).count();
+                let children = if others < BRANCHES_MAX { others + 1 } else { self.unseen.len() };
+                known.error = Some(Arc::clone(&newest.error));
+                known.reports_left = ENTRIES_MAX.min(known.reports_left + children);
                 known.told.clear();
             }
         }
-        if known.reports_left == 0 || !known.told.insert(parent.waker) {
+        if known.reports_left == 0 || !known.told.insert(parent) {
             return None;
         }
         known.reports_left -= 1;

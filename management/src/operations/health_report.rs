@@ -20,10 +20,11 @@ impl HealthReport {
     /// Each issue names at most `named` queues.
     pub async fn gather(client: &Client, named: u32) -> Result<HealthReport, QueryError> {
         let status: ClusterStatus = client.cluster_status().await?;
-        let (answers, stuck, conditions, transfers, leftovers, overruns, tenants, moves, balance) = tokio::join!(
+        // It may wait for a silent ZooKeeper server, which must not use up the others' time.
+        let conditions = Conditions::query(client, None, named).await?;
+        let (answers, stuck, transfers, leftovers, overruns, tenants, moves, balance) = tokio::join!(
             query_brokers(client, &status, named),
             blocked_moves::query(client, None),
-            Conditions::query(client, None, named),
             BlockedTransfers::query(client, &status),
             ClusterLeftovers::for_status(client, &status),
             IndexOverruns::query(client, &status, named),
@@ -39,7 +40,7 @@ impl HealthReport {
         );
         let mut stuck = blocked_moves::lines(&stuck?, &status, None);
         stuck.extend(balance.iter().flat_map(|report| report.obstacles.iter().cloned()));
-        let mut view = HealthView::new(&status, &answers, stuck).with_conditions(conditions?);
+        let mut view = HealthView::new(&status, &answers, stuck).with_conditions(conditions);
         (view.transfers, view.leftovers, view.overruns) = (transfers, leftovers, overruns);
         let (of_links, of_sessions, of_limits) = tenants;
         view.near_limits = of_limits.near.len();

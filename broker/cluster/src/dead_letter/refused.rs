@@ -7,11 +7,14 @@ use bellwether_log::RemovalReason;
 use bellwether_protocol::ids::{Offset, QueueId};
 use bellwether_protocol::message::MessageBlock;
 use bellwether_protocol::names::{ExchangeName, RoutingKey};
+use bellwether_protocol::topic_log::is_topic_log_id;
 use bellwether_shard::cluster_time::ClusterTime;
 use bellwether_shard::shard::dead_letter_port::{DeadLetterRoute, DeadMessages, SourceQueue};
+use bellwether_topics::Address;
 
 use super::batches::with_deaths;
 use super::router::route;
+use super::subscribers::address;
 use crate::metadata::{Catalog, now_ms};
 
 /// Dead letters with their address and their target queues, of which there is at least one.
@@ -20,6 +23,8 @@ pub struct Refused {
     pub routing_key: RoutingKey,
     pub queues: Vec<QueueId>,
     pub messages: MessageBlock,
+    /// For each message, its `CC` keys for a topic log.
+    pub addresses: Vec<Option<Address>>,
 }
 
 /// The dead letters for `messages`, which were published to `address` and which `queue` refused.
@@ -51,11 +56,15 @@ pub fn dead_letter_refused(
         for (count, route) in route(catalog, &source, &dead) {
             let run = DeadMessages { messages: dead.messages.split_to(count), ..dead.clone() };
             let DeadLetterRoute::To(queues) = route else { continue };
+            let needs_addresses =
+                queues.iter().copied().any(is_topic_log_id) && catalog.allows_topic_log_v2();
+            let address_of = |one| needs_addresses.then(|| address(&one)).flatten();
             refused.extend(with_deaths(&source, &run, time_ms).into_iter().map(|messages| {
                 Refused {
                     exchange: source.exchange.clone(),
                     routing_key: source.routing_key.as_ref().unwrap_or(&run.routing_key).clone(),
                     queues: queues.clone(),
+                    addresses: messages.iter().map(address_of).collect(),
                     messages,
                 }
             }));

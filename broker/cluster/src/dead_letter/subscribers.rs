@@ -38,7 +38,7 @@ pub(super) fn with_addresses(mut batch: OutgoingBatch) -> Vec<OutgoingBatch> {
     batches
 }
 
-fn address(message: &Message) -> Option<Address> {
+pub(super) fn address(message: &Message) -> Option<Address> {
     let keys = cc_keys(&Headers::decode(message.headers.as_ref()?).ok()?)?;
     Some(Address { topic: None, extra_keys: keys.iter().map(ToString::to_string).collect() })
 }

@@ -126,7 +126,7 @@ impl Replica {
     /// The ISR members that could be elected. A frozen or stalled follower does not count, even if
     /// connected. Deferred subscribers count, because no follower is answered until the epoch start
     /// is synced.
-    fn possible_successors(&self, now: Instant) -> Vec<Member> {
+    pub(crate) fn possible_successors(&self, now: Instant) -> Vec<Member> {
         let Role::Leader(leading) = &self.role else { return Vec::new() };
         let follows = leading
             .followers

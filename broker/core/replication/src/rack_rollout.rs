@@ -9,7 +9,7 @@ use std::time::Instant;
 
 use bellwether_coordinator::racks::Racks;
 use bellwether_coordinator::records::BrokerRecord;
-use bellwether_protocol::ids::BrokerId;
+use bellwether_protocol::ids::{BrokerId, Member};
 
 use crate::{Effect, Replica, Role};
 
@@ -63,7 +63,8 @@ impl Replica {
 
     /// A handover would have to commit first.
     pub(crate) fn resign_if_ahead_of_rollout(&mut self, now: Instant, effects: &mut Vec<Effect>) {
-        if self.leads_ahead_of_rollout() && self.has_possible_successor(now) {
+        let could_commit = |member: &Member| !self.is_ahead_of_rollout(member.broker);
+        if self.leads_ahead_of_rollout() && self.possible_successors(now).iter().any(could_commit) {
             self.step_down(now, REASON, effects);
         }
     }

@@ -43,6 +43,10 @@ impl Leaders for Ports<'_> {
         )
     }
 
+    fn is_stopping(&self) -> bool {
+        self.service.is_about_to_stop()
+    }
+
     fn send(&self, attempt: Dispatch) -> bool {
         let Service { catalog, shards, peers, .. } = self.service;
         let leader = attempt.to.incarnation;

@@ -139,6 +139,11 @@ impl Service {
         Some(Address { topic: None, extra_keys: keys.iter().map(ToString::to_string).collect() })
     }
 
+    /// Whether any shared publisher holds messages at an operator's cap.
+    pub(super) fn holds_at_caps(&self) -> bool {
+        lock(&self.publishers).values().any(|it| lock(&it.state).outbound.is_capped())
+    }
+
     /// Whether a queue has no space for messages, as far as this broker knows.
     pub fn lacks_space(&self, host: &VirtualHost, queue: QueueId) -> bool {
         let publisher = lock(&self.publishers).get(host).cloned();

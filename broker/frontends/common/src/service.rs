@@ -229,18 +229,23 @@ impl Service {
     pub async fn store_waiting_publishes(&self) {
         self.is_about_to_stop.store(true, Ordering::Relaxed);
         let metrics = &self.metrics;
-        if metrics.producers_withheld.get() == 0 {
+        let has_waiting = || metrics.producers_withheld.get() > 0 || self.holds_at_caps();
+        if !has_waiting() {
             return;
         }
         let mut idle_checks = 0;
         for _ in 0..STORE_CHECKS_MAX {
             tokio::time::sleep(STORE_CHECK_INTERVAL).await;
-            let is_idle =
-                metrics.producers_withheld.get() == 0 && metrics.publish_bytes_in_flight.get() == 0;
+            let is_idle = !has_waiting() && metrics.publish_bytes_in_flight.get() == 0;
             idle_checks = if is_idle { idle_checks + 1 } else { 0 };
             if idle_checks == STORE_IDLE_CHECKS {
                 return;
             }
+        }
+        if has_waiting() {
+            tracing::warn!(
+                "stopping while publishers are blocked; their last publishes are not stored"
+            );
         }
     }
 

@@ -30,6 +30,10 @@ const PLAIN: Class = Class { lookup: None, needs_catalog: false, is_for_relays: 
 /// This match has no wildcard, so that a new request does not compile until it has a class.
 pub(super) fn classify(request: &Request) -> Class {
     match request {
+        // It asks ZooKeeper's servers.
+        Request::BrokerConditions { queue: None, limit: 1.. } => {
+            lookup(Source::Coordinator).needing_catalog()
+        }
         Request::ListExchanges
         | Request::DescribeExchanges
         | Request::ScanExchanges { .. }

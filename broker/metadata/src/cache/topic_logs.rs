@@ -9,10 +9,12 @@ use bellwether_coordinator::records::{
 };
 use bellwether_protocol::delayed_exchange::delay_queue_of;
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
+use bellwether_protocol::hidden_headers::asks_to_retain;
 use bellwether_protocol::ids::{BrokerId, Epoch, QueueId};
 use bellwether_protocol::names::{ExchangeName, RoutingKey, VirtualHost};
 use bellwether_protocol::topic_log::{EXCHANGE, exchange_name, is_topic_log_id, queue_name};
 use bellwether_shard::publish::Leadership;
+use bytes::Bytes;
 
 use super::Catalog;
 use super::exchange_types::is_delayed;
@@ -105,6 +107,17 @@ impl Catalog {
 
     pub fn set_topic_subscribers(&self, subscribers: Weak<dyn TopicSubscribers>) {
         self.shared.topic_subscribers.get_or_init(|| subscribers);
+    }
+
+    /// Like [`Catalog::reaches_nobody`] for all `keys`. A request to retain needs no subscriber.
+    pub fn is_unwanted<'a>(
+        &self,
+        queues: &[QueueId],
+        keys: impl IntoIterator<Item = &'a RoutingKey>,
+        headers: Option<&Bytes>,
+    ) -> bool {
+        keys.into_iter().all(|key| self.reaches_nobody(queues, key))
+            && (queues.is_empty() || !headers.is_some_and(asks_to_retain))
     }
 
     /// Whether a message that is routed to these queues would reach neither a queue nor a subscriber.

@@ -70,7 +70,8 @@ pub(super) fn add_rack_conditions(
     only: Option<QueueId>,
     limit: usize,
 ) {
-    let is_kept = live_records(tree).into_values().all(keeps_rack_floor);
+    let is_kept =
+        live_records(tree).into_values().all(keeps_rack_floor) && !tree.is_in_rack_rollout();
     conditions.racks.min_racks = if is_kept { tree.replication_settings().min_racks } else { 1 };
     let racks = LiveRacks::of(tree);
     if racks.0.is_empty() && conditions.racks.min_racks == 1 {

@@ -29,6 +29,7 @@ impl Changes {
             return None;
         }
         let replaced_at = servers.iter().position(|server| Some(&server.host) == replace);
+        let replaced_at = replaced_at.filter(|at| servers[*at] != machines.servers[*at]);
         let before = servers.iter().chain(&brokers);
         let now = machines.servers.iter().chain(&machines.brokers);
         let mut names_sites = false;

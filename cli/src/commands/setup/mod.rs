@@ -141,8 +141,8 @@ fn changes(args: &SetupArgs, root: &Directory, machines: &Machines) -> Result<Ch
     }
     match replace {
         Some(host) if !changes.replaces_server() => Err(Failure::usage(format!(
-            "{shown} has no ZooKeeper server {host}; if it is already replaced, leave out \
-             --replace-zookeeper-server"
+            "--zookeeper-servers puts no new server in the place of {host} in {shown}; name one, or \
+             leave out --replace-zookeeper-server"
         ))),
         Some(_) | None => Ok(changes),
     }
@@ -185,7 +185,19 @@ impl Writer<'_> {
         dir.write_if_missing("myid", &format!("{id}\n"))?;
         dir.write_if_missing("zookeeper.service", &machines::server_unit())?;
         dir.write_if_missing("sysctl.conf", include_str!("templates/sysctl.conf"))?;
-        dir.write_if_missing("zoo.cfg", &self.machines.server_config(host))
+        dir.write_if_missing("zoo.cfg", &self.machines.server_config(host))?;
+        // The files of an earlier release are kept like any other.
+        for (file, setting) in
+            [("zoo.cfg", "tcpKeepAlive"), ("zookeeper.service", "maxNotificationInterval")]
+        {
+            if !dir.read(file)?.contains(setting) {
+                print_warning(&format!(
+                    "zookeeper-{id}/{file} lacks {setting}, without which elections can stall; \
+                     delete the file and repeat this command, or see docs/operate/sites.md"
+                ));
+            }
+        }
+        Ok(())
     }
 
     fn broker(&self, dir: &Directory, id: u32, machine: &Machine) -> Result<(), Failure> {

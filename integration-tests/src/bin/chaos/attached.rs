@@ -34,6 +34,8 @@ const FLOWING_WITHIN: Duration = Duration::from_secs(60);
 const RECOVERED_WITHIN: Duration = Duration::from_secs(600);
 /// A shorter freeze would end before a failover.
 const COMMAND_LASTS_MIN: Duration = Duration::from_secs(5);
+/// The default of `--rate`.
+const FULL_RATE: usize = 200;
 /// Replicas per queue, if there are enough brokers.
 const REPLICAS: u8 = 3;
 
@@ -74,7 +76,11 @@ pub async fn run(
         streams: None,
     };
     scenario.declare(&driver).await?;
-    let producers = scenario.producers(options.rate, options.size);
+    let mut producers = scenario.producers(options.rate, options.size);
+    // The large messages are most of the load, so they must shrink with the rate.
+    for (large, _) in producers.iter_mut().filter(|(spec, _)| spec.bytes > options.size) {
+        large.bytes = large.bytes * FULL_RATE.min(options.rate as usize) / FULL_RATE;
+    }
     let load = Load::start(&reach, Arc::clone(&recorder), &scenario.queues(), producers).await?;
     let load = scenario.background(load, (options.rate, options.size), reach.is_plain()).await?;
     let leaders = Leaders::watch(reach, scenario.queue_names(), Arc::clone(&recorder));

@@ -112,9 +112,9 @@ async fn attached_chaos_kills_a_leader_of_the_secure_cluster_over_ssh() -> Resul
         fs::write(dir.join(format!("{id}.pid")), broker.id().to_string())?;
     }
     let script = blocks("Your cluster")[0]
-        .replace("integration-tests/chaos.sh", env!("CARGO_BIN_EXE_chaos"))
+        .replace("integration-tests/chaos.sh", concat!("exec ", env!("CARGO_BIN_EXE_chaos")))
         .replace("integration-tests/faults", faults)
-        .replace("--minutes 2", "--minutes 0.05 --seed 1 --rate 10");
+        .replace("--minutes 2", "--minutes 0.05 --seed 1 --rate 5");
     let script = format!("export STAND_IN_DIR=$PWD PATH=$PWD:$PATH\n{script}");
     let systemd = async {
         let id = eventually("the start of a unit", TIMEOUT, async || {

@@ -157,15 +157,13 @@ impl LinkChannel {
         &mut self,
         channel: ChannelId,
         route: &Route,
+        is_unwanted: bool,
         needs_queue: bool,
         cx: &mut Context,
     ) -> bool {
         // Without the coordinator the cache may lack a binding, and a drop cannot be undone (G19).
         let catalog = &cx.client.service.catalog;
-        if catalog.reaches_nobody(&route.queues, &route.routing_key)
-            && (needs_queue || !catalog.is_up_to_date())
-            && !self.is_halted
-        {
+        if is_unwanted && (needs_queue || !catalog.is_up_to_date()) && !self.is_halted {
             let Route { exchange, routing_key, .. } = route;
             let reason = format!("exchange '{exchange}' routes key '{routing_key}' to no queue");
             cx.send(channel, &Method::LinkRefused { reason, is_stale: false });

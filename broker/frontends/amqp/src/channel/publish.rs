@@ -20,6 +20,7 @@ use crate::connection::Context;
 use bellwether_frontends_common::errors::{exception, precondition, refused};
 use bellwether_frontends_common::outbound::{Message, Receipt, Route};
 use bellwether_frontends_common::senders::Settling;
+use bellwether_frontends_common::topology::is_retain_request;
 
 /// The class and method of `basic.publish`.
 const PUBLISH: (u16, u16) = (60, 40);
@@ -267,10 +268,13 @@ impl Channel {
             return Ok(());
         }
         let Imported { headers, user_id, .. } = &properties.imported;
-        let topology = &cx.client.service.topology;
-        if topology.cannot_retain_yet(&cx.client.host, &address.route.exchange, headers.as_ref()) {
-            self.await_topic_log(&address, payload, cx);
-            return Ok(());
+        if is_retain_request(&address.route.exchange, headers.as_ref()) {
+            // The topic log may have been bound since the method's frame.
+            address = address.routed_anew();
+            if !cx.client.service.topology.is_topic_log_bound(&cx.client.host) {
+                self.await_topic_log(address, payload, cx);
+                return Ok(());
+            }
         }
         let mut route = address.route_message(&properties.imported, &mut cx.client)?;
         let outline = MessageOutline {
@@ -293,8 +297,8 @@ impl Channel {
     }
 
     #[cold]
-    fn await_topic_log(&mut self, address: &Address, header: Bytes, cx: &mut Context) {
-        self.incoming.expected = Expected::Header(address.routed_anew());
+    fn await_topic_log(&mut self, address: Arc<Address>, header: Bytes, cx: &mut Context) {
+        self.incoming.expected = Expected::Header(address);
         let client = cx.client.clone();
         self.retry_after(Frame::Header { channel: 0, payload: header }, cx, async move {
             client.service.topology.prepare_to_retain(&client.host).await.map_err(exception)
@@ -428,23 +432,21 @@ impl Channel {
         let Imported { headers, properties, extra_keys, .. } = &publish.properties.imported;
         let tag = self.confirms.add();
         let needs_queue = publish.address.mandatory || publish.address.is_uncertain;
+        let route = &publish.route;
+        let address = cx.client.service.address_for_keys(route, extra_keys);
+        let extra_keys = extra_keys.iter().filter(|_| address.is_some());
+        let keys = std::iter::once(&route.routing_key).chain(extra_keys);
+        let is_unwanted = (publish.address.mandatory || self.link.is_some())
+            && cx.client.service.catalog.is_unwanted(&route.queues, keys, headers.as_ref());
         if let Some(link) = &mut self.link
-            && link.refuses(self.id, &publish.route, needs_queue, cx)
+            && link.refuses(self.id, route, is_unwanted, needs_queue, cx)
         {
             return self.finish_one(tag, false);
         }
         let stamp = self.link.as_mut().and_then(|link| link.next_stamp());
         cx.published.count(body);
         self.meters.published.add(cx.now, 1);
-        let catalog = &cx.client.service.catalog;
-        let route = &publish.route;
-        let address = cx.client.service.address_for_keys(route, extra_keys);
-        let reaches_nobody = |key| catalog.reaches_nobody(&route.queues, key);
-        if route.queues.is_empty()
-            || (publish.address.mandatory
-                && reaches_nobody(&route.routing_key)
-                && (address.is_none() || extra_keys.iter().all(reaches_nobody)))
-        {
+        if route.queues.is_empty() || (publish.address.mandatory && is_unwanted) {
             cx.exchange_counts.add(&route.exchange, 1, 0, needs_queue);
             return self.drop_unroutable(publish, body, tag, cx);
         }

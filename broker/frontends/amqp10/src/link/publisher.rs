@@ -218,10 +218,10 @@ impl Publisher {
         };
         let Imported { headers, properties, body, extra_keys, user_id, .. } = &imported;
         let service = &cx.connection.client.service;
-        let mut keys = std::iter::once(&route.routing_key).chain(extra_keys);
+        let keys = std::iter::once(&route.routing_key).chain(extra_keys);
         // The topic log takes every message of its exchange, even if nobody subscribes.
         if arrived.delivery.is_some()
-            && keys.all(|key| service.catalog.reaches_nobody(&route.queues, key))
+            && service.catalog.is_unwanted(&route.queues, keys, headers.as_ref())
         {
             Arc::make_mut(&mut route).queues.clear();
         }

@@ -35,7 +35,7 @@ impl Outbound {
         // The receipts name the refused batch in place of a channel.
         let owner = ChannelId { number: 0, opening: batch.first.0 };
         for refused in leaders.dead_letters(queue, &batch.route, &batch.messages) {
-            let Refused { exchange, routing_key, queues, messages } = refused;
+            let Refused { exchange, routing_key, queues, messages, addresses } = refused;
             let outbound = self.dead_letters.get_or_insert_with(|| {
                 let mut outbound = Box::new(Outbound::new(Arc::clone(&self.pool)));
                 outbound.last_token = DEAD_LETTER_TOKENS;
@@ -43,14 +43,23 @@ impl Outbound {
             });
             let route =
                 Arc::new(Route::new(AddressPermit::OF_BROKER, exchange, routing_key, queues));
-            for (one, properties) in messages.iter().zip(messages.properties()) {
+            for ((one, properties), address) in
+                messages.iter().zip(messages.properties()).zip(addresses)
+            {
                 let message = Message {
                     headers: one.headers.as_deref(),
                     properties,
                     body: &one.body,
                     permit: MessagePermit::OF_BROKER,
                 };
-                outbound.publish(now, (owner, None), &route, &message);
+                outbound.publish_addressed(
+                    now,
+                    (owner, None),
+                    &route,
+                    &message,
+                    None,
+                    address.as_ref(),
+                );
                 pending.unanswered += 1;
             }
         }

@@ -58,6 +58,10 @@ pub trait Leaders {
     fn rejects_overflow(&self, queue: QueueId) -> bool;
     /// The dead letters for messages that the queue has refused at its length limit.
     fn dead_letters(&self, queue: QueueId, route: &Route, messages: &MessageBlock) -> Vec<Refused>;
+    /// Whether this broker is about to stop.
+    fn is_stopping(&self) -> bool {
+        false
+    }
     /// Sends an attempt. Returns `false` if the leader cannot be reached now.
     fn send(&self, attempt: Dispatch) -> bool;
 }
@@ -312,7 +316,7 @@ impl Outbound {
             self.attempts.remove(&token);
         }
         let Some(to) = leader else { return };
-        let cannot_wait = lane.cannot_wait();
+        let cannot_wait = lane.cannot_wait() || leaders.is_stopping();
         while let Some((batch, previous)) = lane.next(now) {
             self.last_token += 1;
             let name = batch.stamp.map_or_else(|| producer.name.clone(), |it| it.producer.name());

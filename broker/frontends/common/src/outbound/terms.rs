@@ -32,7 +32,7 @@ impl Terms {
         if self.delays_acks {
             Arc::make_mut(&mut sender).delays_acks = true;
         }
-        if cannot_wait {
+        if cannot_wait && self.waits {
             Arc::make_mut(&mut sender).cannot_wait = true;
         }
         Some(sender)

@@ -31,6 +31,7 @@ pub use partitions::{PartitionedDeclaration, Partitions};
 use service::COORDINATOR_WAIT;
 pub use service::{NewQueue, Topology};
 use tokio::time::Instant;
+pub use topic_log::is_retain_request;
 
 use super::Service;
 use super::errors::{exception, refused};

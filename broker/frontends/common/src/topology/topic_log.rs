@@ -53,8 +53,7 @@ impl Topology {
         exchange: &ExchangeName,
         headers: Option<&Bytes>,
     ) -> bool {
-        headers.is_some_and(|headers| exchange.as_str() == EXCHANGE && asks_to_retain(headers))
-            && !self.is_topic_log_bound(host)
+        is_retain_request(exchange, headers) && !self.is_topic_log_bound(host)
     }
 
     /// Makes [`Topology::cannot_retain_yet`] false.
@@ -77,6 +76,12 @@ impl Client {
         }
         Ok(())
     }
+}
+
+#[inline]
+#[must_use]
+pub fn is_retain_request(exchange: &ExchangeName, headers: Option<&Bytes>) -> bool {
+    headers.is_some_and(|headers| exchange.as_str() == EXCHANGE && asks_to_retain(headers))
 }
 
 fn binding() -> Binding {

@@ -168,7 +168,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
         let routes = &mut self.publishing.routes;
         match routes.route(catalog.routing_version(), exchange, routing_key, look_up)? {
             CachedRoute::To(targets)
-                if publish.mandatory && catalog.reaches_nobody(&targets.queues, routing_key) =>
+                if publish.mandatory
+                    && subscribers::is_unwanted(catalog, &targets, routing_key, publish) =>
             {
                 Ok(CachedRoute::To(Arc::new(Targets::none())))
             }
@@ -244,7 +245,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
                     for (_, to) in
                         runs.iter_mut().filter(|(_, to)| publish.mandatory && !to.queues.is_empty())
                     {
-                        if catalog.reaches_nobody(&to.queues, routing_key) {
+                        if subscribers::is_unwanted(catalog, to, routing_key, publish) {
                             *to = Targets::none();
                         }
                     }

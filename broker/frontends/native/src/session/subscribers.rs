@@ -6,7 +6,7 @@ use bellwether_protocol::client::Publish;
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::QueueId;
 use bellwether_protocol::message::MessageBlock;
-use bellwether_protocol::names::VirtualHost;
+use bellwether_protocol::names::{RoutingKey, VirtualHost};
 use bellwether_protocol::topic_log::is_topic_log_id;
 use bellwether_routing::Targets;
 use bellwether_shard::publish::CachedRoute;
@@ -20,6 +20,18 @@ pub(super) fn may_reach(catalog: &Catalog, host: &VirtualHost, route: &CachedRou
         CachedRoute::To(targets) | CachedRoute::InRuns(targets, _) => has_topic_log(targets),
         CachedRoute::ByHeaders => catalog.topic_log(host).is_some(),
     }
+}
+
+/// Whether any of the messages would reach no queue and no subscriber, and is not to be retained.
+pub(super) fn is_unwanted(
+    catalog: &Catalog,
+    to: &Targets,
+    key: &RoutingKey,
+    publish: &Publish,
+) -> bool {
+    let mut messages = publish.messages.iter();
+    catalog.reaches_nobody(&to.queues, key)
+        && messages.any(|message| catalog.is_unwanted(&to.queues, [key], message.headers.as_ref()))
 }
 
 /// Whether these messages must wait for the creation of the delay queue.

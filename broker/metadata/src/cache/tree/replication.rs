@@ -27,6 +27,12 @@ impl Tree {
         self.policies.replication
     }
 
+    /// Whether a live broker has yet to be restarted with a rack and the floor.
+    pub fn is_in_rack_rollout(&self) -> bool {
+        self.replication_layers.cluster_min_racks.is_none()
+            && self.brokers.values().any(|it| it.rack.is_none() && !it.has_rack_floor)
+    }
+
     /// Applies the settings of this broker's configuration.
     pub fn configure_replication(&mut self, settings: ReplicationSettings, changes: &mut Changes) {
         self.replication_layers.configured = settings;

@@ -28,8 +28,12 @@ impl Machine {
         while self.index.bytes > wanted.max(connected_bytes + bytes_max / 2)
             && let Some(Reverse((_, id))) = offline.pop()
         {
+            // The total in the snapshots leaves out shared messages, and all releases must agree on it.
+            let entries = self.state.sessions[&id].backlog.entries.iter();
+            let own = entries.filter(|it| it.group.is_none() && !it.is_received).count();
+            self.state.dropped += own as u64;
             for _ in 0..self.count_messages_ending_with(&BTreeSet::from([id])) {
-                self.count_drop();
+                self.effects.push(Effect::Count(Count::Dropped));
             }
             self.effects.push(Effect::Count(Count::SessionEvicted));
             self.end_session(id);
