@@ -14,7 +14,7 @@ import pika
 import yaml
 from container import REPOSITORY, set_up_network
 from control_plane import NODES, ControlPlane, wait_until
-from release import NAME, Release
+from release import CHART, NAME, Release
 from sandbox import build_image, set_up_bridge
 from steady_publisher import SteadyPublisher
 from test_render import VARIANTS, of_kind, pod_templates, render, run

@@ -211,6 +211,21 @@ class Policies(LossTest):
         self.cli("restore FILE")
         self.expect_nothing_dropped()
 
+    def test_an_import_never_leaves_an_exchange_without_its_alternate(self):
+        def alternate(name, pattern):
+            return {"name": name, "pattern": pattern, "definition": {"alternate-exchange": "amq.fanout"}}
+
+        for exchange in ("shop", "billing"):
+            self.channel.exchange_declare(exchange)
+        self.expect(204, self.load(alternate("a", "shop|billing")))
+        self.expect(204, self.load(alternate("a", "billing"), alternate("b", "shop")))
+        self.assertIn(b"in exchange billing", self.load(alternate("a", "shop"), alternate("b", "billing")).body)
+
+    def test_a_new_queue_is_not_bound_under_a_limit_that_will_not_apply(self):
+        self.expect(204, self.load(policy("all", "", 0, 20)))
+        exception = policy("long", "orders|new", 9, 99, dead_letter_exchange="amq.fanout")
+        self.assertIn(b"in queue new", self.load(exception, queues=[{"name": "new", "durable": True}]).body)
+
     def test_an_imported_limit_finds_the_route_of_its_dead_letters(self):
         limit = policy("short", "orders", 0, 1, dead_letter_exchange="", dead_letter_routing_key="dead")
         self.expect(204, self.load(limit, queues=[{"name": "dead", "durable": True}]))

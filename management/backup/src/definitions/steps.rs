@@ -68,7 +68,8 @@ impl Steps {
         }
         let policies = steps.0.extract_if(after_bindings.., |(step, _)| is_policy_step(step));
         let policies = policies.map(|(step, _)| step).collect();
-        let sorted = safe_order(client, policies).await?;
+        let topology = Vec::from_iter(steps.restoring());
+        let sorted = safe_order(client, policies, &topology).await?;
         for (at, policies) in
             [(after_bindings, sorted.after_bindings), (before_queues, sorted.before_topology)]
         {

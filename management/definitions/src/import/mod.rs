@@ -156,7 +156,8 @@ impl Planner {
         let checkable = if plan.needs_access { &steps[..without_topology] } else { &steps };
         self.checks.ask_broker(&client, checkable).await?;
         plan.policies.extend(plan.parameters.extract_if(.., |step| is_policy_step(step)));
-        let sorted = safe_order(&client, plan.policies).await?;
+        let declarations = Vec::from_iter(plan.declarations.iter().flatten());
+        let sorted = safe_order(&client, plan.policies, &declarations).await?;
         plan.puts.extend(sorted.before_topology);
         plan.policies = sorted.after_bindings;
         Ok(plan)

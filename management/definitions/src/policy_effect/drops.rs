@@ -1,9 +1,12 @@
 //! The options with which a queue drops messages, under a given set of policies.
 
-use bellwether_amqp::options::{PolicySettings, QueueType, Settings, cap, key, resolve};
+use bellwether_amqp::options::{
+    DEDUPLICATION_KEYS, PolicySettings, QueueType, Settings, cap, key, resolve,
+};
 use bellwether_client::Overflow;
 use bellwether_client::stats::{QueueActivity, QueueStats};
 use bellwether_protocol::stream::interval_ms;
+use serde_json::Value;
 
 use super::rule::type_of;
 use super::{Rule, winner};
@@ -19,7 +22,8 @@ pub struct DropLimits {
     ttl_ms: u64,
     deliveries: u64,
     unused_ms: u64,
-    deduplicates: bool,
+    /// Its options, if the queue deduplicates.
+    deduplication: Option<[Option<Value>; DEDUPLICATION_KEYS.len()]>,
     pub has_dead_letter_exchange: bool,
     /// That exchange, and the routing key.
     dead_letter_route: [Option<String>; 2],
@@ -43,6 +47,7 @@ impl DropLimits {
 
         let limit = |key| settings.count(key).unwrap_or(UNLIMITED);
         let drops = kind == QueueType::Stream || settings.limits().overflow == Overflow::DropHead;
+        let deduplicates = settings.flag(key::DEDUPLICATION) || settings.has(key::DEDUPLICATE_BY);
         DropLimits {
             messages: if drops { limit(key::MAX_LENGTH) } else { UNLIMITED },
             bytes: if drops { limit(key::MAX_BYTES) } else { UNLIMITED },
@@ -50,7 +55,10 @@ impl DropLimits {
             ttl_ms: limit(key::MESSAGE_TTL),
             deliveries: limit(key::DELIVERY_LIMIT),
             unused_ms: limit(key::EXPIRES),
-            deduplicates: settings.flag(key::DEDUPLICATION) || settings.has(key::DEDUPLICATE_BY),
+            deduplication: deduplicates.then(|| {
+                let mut options = settings.to_json();
+                DEDUPLICATION_KEYS.map(|key| options.remove(key))
+            }),
             has_dead_letter_exchange: settings.has(key::DEAD_LETTER_EXCHANGE),
             dead_letter_route: [key::DEAD_LETTER_EXCHANGE, key::DEAD_LETTER_KEY]
                 .map(|key| settings.text(key).map(str::to_owned)),
@@ -95,14 +103,20 @@ impl DropLimits {
 
     /// Whether these limits drop only what `old` or `new` would drop too.
     pub(super) fn is_between(&self, old: &DropLimits, new: &DropLimits) -> bool {
+        let has_known_route = self.has_dead_letter_exchange
+            && [old, new].iter().any(|side| side.dead_letter_route == self.dead_letter_route);
         let keeps_dead_letters =
-            |side: &DropLimits| self.has_dead_letter_exchange || !side.has_dead_letter_exchange;
+            |side: &DropLimits| has_known_route || !side.has_dead_letter_exchange;
         let is_covered = |(at, limit): (usize, u64)| {
             let covers = |side: &DropLimits| limit >= side.all()[at] && keeps_dead_letters(side);
             covers(old) || covers(new)
         };
         self.all().into_iter().enumerate().all(is_covered)
-            && (!self.deduplicates || old.deduplicates || new.deduplicates)
+            && [&None, &old.deduplication, &new.deduplication].contains(&&self.deduplication)
+    }
+
+    pub(super) fn is_stricter_than(&self, other: &DropLimits) -> bool {
+        self.all().into_iter().zip(other.all()).any(|(own, others)| own < others)
     }
 
     fn all(&self) -> [u64; 6] {

@@ -4,9 +4,12 @@
 use std::collections::BTreeSet;
 
 use bellwether_client::stats::QueueStats;
-use bellwether_client::{Client, Component, ErrorCode, ManageError, Put, QueryError};
+use bellwether_client::{
+    Client, Component, ErrorCode, ExchangeSummary, ManageError, Put, QueryError,
+};
+use serde_json::Value;
 
-use super::{DropLimits, ReadError, Rule, Situation, with_rule};
+use super::{DropLimits, ReadError, Rule, Situation, winner, with_rule};
 use crate::steps::{Operation, Step};
 use crate::{Error, Invalid, parameter};
 
@@ -40,11 +43,15 @@ pub fn is_policy_step(step: &Step) -> bool {
     rule_of(step).is_some()
 }
 
-/// Sorts steps that set policies and operator policies.
+/// Sorts steps that set policies and operator policies. `topology` may declare new queues.
 ///
 /// # Errors
 /// No order is safe, or the cluster did not answer.
-pub async fn safe_order(client: &Client, steps: Vec<Step>) -> Result<PolicySteps, Error> {
+pub async fn safe_order(
+    client: &Client,
+    steps: Vec<Step>,
+    topology: &[&Step],
+) -> Result<PolicySteps, Error> {
     if steps.is_empty() {
         return Ok(PolicySteps::default());
     }
@@ -65,16 +72,24 @@ pub async fn safe_order(client: &Client, steps: Vec<Step>) -> Result<PolicySteps
         ) => Situation { rules: Vec::new(), queues: Vec::new() },
         Err(error) => return Err(Error::Unreadable(error.to_string())),
     };
-    sort_for_queues(&situation, pending)
+    let mut exchanges = Vec::new();
+    if situation.rules.iter().any(Rule::sets_alternate_exchange) {
+        exchanges = client.exchanges().await.map_err(|it| Error::Unreadable(it.to_string()))?;
+        exchanges.retain(|it| it.options.alternate.is_none());
+    }
+    sort(&situation, &exchanges, &planned_queues(&situation, topology), pending)
         .map_err(|why| Error::Refused(format!("vhost {:?}: {why}", client.virtual_host())))
 }
 
-fn sort_for_queues(
+fn sort(
     situation: &Situation,
+    exchanges: &[ExchangeSummary],
+    planned: &[QueueStats],
     mut pending: Vec<(Rule, Step)>,
 ) -> Result<PolicySteps, String> {
     let affected = affected_queues(situation, &pending);
     let mut rules = situation.rules.clone();
+    let last = pending.iter().fold(rules.clone(), |rules, (rule, _)| with_rule(&rules, rule));
     let mut sorted = PolicySteps::default();
     while let Some((first, _)) = pending.first() {
         let harmed_by = |rule: &Rule| {
@@ -85,21 +100,27 @@ fn sort_for_queues(
                     rule.matches(queue) || replaced.is_some_and(|it| it.matches(queue));
                 may_change && !DropLimits::of(queue, &between).is_between(old, new)
             };
-            affected.iter().find(is_harmed)
+            let queue = affected.iter().find(is_harmed);
+            queue.map(|it| format!("queue {}", it.queue.summary.name)).or_else(|| {
+                let mut all = exchanges.iter();
+                let harmed =
+                    all.find(|it| loses_alternate(it, [&situation.rules, &between, &last]));
+                harmed.map(|it| format!("exchange {}", it.name))
+            })
         };
         let Some(mut at) = pending.iter().position(|(rule, _)| harmed_by(rule).is_none()) else {
-            let queue = &harmed_by(first).expect("every step harms a queue").queue.summary.name;
-            return Err(format!(
-                "nothing was changed, because in any order the policies could drop messages that \
-                 both the old and the new ones keep. {} {} would do so in queue {queue}. Give that \
-                 queue a temporary policy with a higher priority, and try again",
-                first.noun(),
-                first.name,
-            ));
+            return Err(refusal(first, &harmed_by(first).expect("every step does harm")));
         };
         let is_early = sorted.after_bindings.is_empty()
             && !needs_bindings(&pending[at].0, &rules, situation, &affected);
         if !is_early {
+            // From here on, the new queues are bound.
+            let lacks_exception = |queue: &&QueueStats| {
+                DropLimits::of(queue, &rules).is_stricter_than(&DropLimits::of(queue, &last))
+            };
+            if let Some(queue) = planned.iter().find(lacks_exception) {
+                return Err(refusal(&pending[at].0, &format!("queue {}", queue.summary.name)));
+            }
             let safe =
                 pending.iter().enumerate().filter(|(_, (rule, _))| harmed_by(rule).is_none());
             let earliest = safe.min_by_key(|(_, (rule, _))| turn_of(rule, &rules, &affected));
@@ -114,6 +135,40 @@ fn sort_for_queues(
         }
     }
     Ok(sorted)
+}
+
+fn refusal(rule: &Rule, harmed: &str) -> String {
+    format!(
+        "nothing was changed, because in any order the policies could drop messages that both the \
+         old and the new ones keep. Setting {} {} would do so in {harmed}. Give that a temporary \
+         policy with a higher priority, and try again",
+        rule.noun(),
+        rule.name,
+    )
+}
+
+/// Whether it has an alternate exchange in the first state and the last, and neither in between.
+fn loses_alternate(exchange: &ExchangeSummary, states: [&[Rule]; 3]) -> bool {
+    let [old, between, new] = states.map(|rules| {
+        winner(rules, false, |it| it.matches_exchange(exchange.name.as_str()))?.alternate.as_ref()
+    });
+    old.is_some() && new.is_some() && between != old && between != new
+}
+
+/// The queues that `topology` declares. They borrow the fields that no policy reads from an existing
+/// queue, without which no policy waits for a dead-letter route.
+fn planned_queues(situation: &Situation, topology: &[&Step]) -> Vec<QueueStats> {
+    let planned = |step: &&Step| {
+        let Operation::Queue { name, options, amqp } = &step.operation else { return None };
+        let arguments = amqp.as_ref().and_then(|it| it.arguments.parse::<Value>().ok());
+        let mut queue = situation.queues.first()?.clone();
+        queue.summary.name = name.clone();
+        queue.declared = options.clone();
+        queue.amqp.clone_from(amqp);
+        queue.queue_type = arguments.and_then(|it| Some(it["x-queue-type"].as_str()?.to_owned()));
+        Some(queue)
+    };
+    topology.iter().filter_map(planned).collect()
 }
 
 /// Whether setting `rule` may send messages on a route that the same file creates.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bellwether_amqp::options::{PolicySettings, QueueType, integer, read_operator_definition};
 use bellwether_client::stats::QueueStats;
-use bellwether_client::{ApplyTo, PolicyDetails};
+use bellwether_client::{ApplyTo, ExchangeName, PolicyDetails};
 use bellwether_coordinator::users::Pattern;
 use serde_json::Value;
 
@@ -21,6 +21,7 @@ pub struct Rule {
     for_exchanges: bool,
     pub(super) settings: PolicySettings,
     keys: Vec<String>,
+    pub(super) alternate: Option<ExchangeName>,
     pub is_operators: bool,
 }
 
@@ -39,6 +40,7 @@ impl Rule {
             },
             settings: PolicySettings::of(details),
             keys: policy::definition(details).keys().cloned().collect(),
+            alternate: native.options.alternate.clone(),
             is_operators: false,
         })
     }
@@ -55,6 +57,7 @@ impl Rule {
             for_exchanges: false,
             settings: PolicySettings::of_definition(&definition),
             keys: definition.keys().cloned().collect(),
+            alternate: None,
             is_operators: true,
         })
     }
