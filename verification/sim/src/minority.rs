@@ -19,6 +19,8 @@ pub const PROGRESS_WITHIN_US: u64 = 15 * SECOND_US;
 
 const SECOND_US: u64 = 1_000_000;
 const WARM_UP_US: u64 = 2 * SECOND_US;
+/// From the last registration to a serving leader.
+const FIRST_ELECTION_US: u64 = SECOND_US;
 const FAULT_US: u64 = PROGRESS_WITHIN_US + 3 * SECOND_US;
 const STEP_US: u64 = 50_000;
 
@@ -131,8 +133,12 @@ impl MinorityHistory {
             world.ensemble_changed();
         }
         world.run_without_faults(WARM_UP_US);
-        // The first leader may still be waiting for a broker that starts late.
-        while world.serving().is_none() && world.schedule.now_us() < 2 * WARM_UP_US {
+        // A simulated broker can take 2.4 s to register, and the first election may need it.
+        let mut deadline_us = WARM_UP_US + FIRST_ELECTION_US;
+        while world.serving().is_none() && world.schedule.now_us() < deadline_us {
+            if world.nodes.iter().any(|node| node.incarnation.is_none()) {
+                deadline_us += STEP_US;
+            }
             world.run_without_faults(STEP_US);
         }
 
@@ -316,5 +322,12 @@ mod tests {
         let history = histories(MinorityFault::BlackHole, true).next().unwrap();
         let history = MinorityHistory { watches_stalls: false, ..history };
         assert_eq!(history.run().map_err(|violation| violation.guarantee), Err("G18"));
+    }
+
+    #[test]
+    fn first_election_follows_a_registration_after_the_warm_up() {
+        for seed in [2_985, 3_643] {
+            assert_eq!(MinorityHistory::of(seed, false).unwrap().run(), Ok(()));
+        }
     }
 }
