@@ -27,12 +27,14 @@ pub(crate) struct PasswordLogin {
     password: Password,
     /// The message for SASL PLAIN, if the application allows that mechanism.
     plain: Option<LoginData>,
-    derived: Arc<tokio::sync::Mutex<Option<Derived>>>,
+    derived: KeyCache,
 }
+
+pub(crate) type KeyCache = Arc<tokio::sync::Mutex<Option<Derived>>>;
 
 /// The key cached for the last salt. A user's salt changes only with the password.
 #[derive(Debug)]
-struct Derived {
+pub(crate) struct Derived {
     salt: Vec<u8>,
     iterations: u32,
     salted: SaltedPassword,
@@ -41,6 +43,11 @@ struct Derived {
 impl PasswordLogin {
     pub(crate) fn new(user: UserName, password: Password) -> PasswordLogin {
         PasswordLogin { user, password, plain: None, derived: Arc::default() }
+    }
+
+    /// Shares the key with other logins, which must have the same password.
+    pub(crate) fn with_cache(self, derived: KeyCache) -> PasswordLogin {
+        PasswordLogin { derived, ..self }
     }
 
     /// Allows PLAIN. A RabbitMQ hash is of the password as it was `typed`, not of its normalized

@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use bellwether_client::{
-    AmqpDeclaration, Client, ConsumeError, Consumer, Delivery, ExchangeKind, Message,
-    Outcome as Answer, Producer, ProducerBuilder, PublishError, Puller, QueueOptions, Receipt,
-    SettleError, Settled, TlsOptions,
+    AmqpDeclaration, Client, ClientBuilder, ConsumeError, Consumer, Delivery, ExchangeKind,
+    Message, Outcome as Answer, Producer, ProducerBuilder, PublishError, Puller, QueueOptions,
+    Receipt, SettleError, Settled, TlsOptions,
 };
 use bellwether_protocol::delayed_exchange::{DELAYED_TYPE, DELAYED_TYPE_ARGUMENT};
 use bellwether_protocol::hash_exchange::TYPE_ARGUMENT;
@@ -39,8 +39,8 @@ pub struct Reach {
 pub enum Login {
     #[default]
     Nobody,
-    /// A user and the password.
-    Password(String, String),
+    /// A user, and a builder with its password. A run's many clients then share one derived key.
+    Password(String, Box<ClientBuilder>),
     /// The user that the certificate names.
     Certificate,
 }
@@ -112,14 +112,14 @@ impl QueueView {
 impl Driver {
     /// Connects to whichever of the brokers answers.
     pub async fn connect(reach: &Reach, name: &str) -> Result<Driver> {
-        let mut builder = Client::builder().name(name).deadline(DEADLINE);
+        let builder = match &reach.login {
+            Login::Nobody => Client::builder(),
+            Login::Password(_, builder) => ClientBuilder::clone(builder),
+            Login::Certificate => Client::builder().login_by_certificate(),
+        };
+        let mut builder = builder.name(name).deadline(DEADLINE);
         if let Some(tls) = &reach.tls {
             builder = builder.tls(tls.clone());
-        }
-        match &reach.login {
-            Login::Nobody => {}
-            Login::Password(user, password) => builder = builder.login(user, password),
-            Login::Certificate => builder = builder.login_by_certificate(),
         }
         if let Some(name) = &reach.virtual_host {
             builder = builder.virtual_host(name.as_str());

@@ -16,7 +16,7 @@ use super::Client;
 use crate::config::Config;
 use crate::dialer::{self, Dialer};
 use crate::error::ConnectError;
-use crate::login::{Login, PasswordLogin};
+use crate::login::{KeyCache, Login, PasswordLogin};
 use crate::runtime::FOREVER;
 use crate::tls::TlsOptions;
 use crate::token::{Callback, TokenLogin};
@@ -55,7 +55,8 @@ pub struct ClientBuilder {
 /// The configured login, not yet validated.
 #[derive(Clone)]
 enum LoginMethod {
-    Password(String, String),
+    /// The clones of a builder derive the key once.
+    Password(String, String, KeyCache),
     Certificate,
     Token(String),
     TokenFrom(Callback),
@@ -79,7 +80,7 @@ impl LoginMethod {
     /// The user name for debug output, without the password.
     fn display_name(&self) -> &str {
         match self {
-            LoginMethod::Password(user, _) => user,
+            LoginMethod::Password(user, ..) => user,
             LoginMethod::Certificate => "(from the certificate)",
             LoginMethod::Token(_) | LoginMethod::TokenFrom(_) => "(from the token)",
         }
@@ -142,7 +143,7 @@ impl ClientBuilder {
     /// it holds the user's credentials. Default: no login.
     #[must_use]
     pub fn login(mut self, user: impl Into<String>, password: impl Into<String>) -> Self {
-        self.login = Some(LoginMethod::Password(user.into(), password.into()));
+        self.login = Some(LoginMethod::Password(user.into(), password.into(), KeyCache::default()));
         self
     }
 
@@ -223,8 +224,9 @@ impl ClientBuilder {
 
     async fn into_config(self) -> Result<Config, ConnectError> {
         let login = match self.login {
-            Some(LoginMethod::Password(user, password)) => {
-                let login = PasswordLogin::new(UserName::new(user)?, Password::new(&password)?);
+            Some(LoginMethod::Password(user, password, cache)) => {
+                let login = PasswordLogin::new(UserName::new(user)?, Password::new(&password)?)
+                    .with_cache(cache);
                 let login = if self.sends_password { login.with_plain(&password) } else { login };
                 Some(Login::Password(login))
             }

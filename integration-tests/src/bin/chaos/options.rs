@@ -231,7 +231,10 @@ impl AttachArgs {
                 ),
             },
         };
-        Ok(Login::Password(user.clone(), password))
+        Ok(Login::Password(
+            user.clone(),
+            Box::new(bellwether_client::Client::builder().login(user, password)),
+        ))
     }
 }
 
