@@ -88,6 +88,21 @@ class LinkBehavior(LinkTest):
         self.publish("new", "first")
         self.wait_for("new.out", ["first"])
 
+    def test_a_replaced_stream_is_read_whole_although_its_last_message_recurs(self) -> None:
+        self.declare("nightly", queue_type="stream")
+        keys = {"src_predeclared": True, "reconnect_delay": 1}
+        self.shovel("nightly", src_queue="nightly", dest_queue="nightly.out", **keys)
+        self.link("nightly")
+        for body in ("old", "end"):
+            self.publish("nightly", body)
+        self.wait_for("nightly.out", ["old", "end"])
+        self.expect(204, self.http.delete("/api/queues/%2F/nightly"))
+        eventually("it misses it", lambda: "no queue" in self.link("nightly", "down")["reason"])
+        self.declare("nightly", queue_type="stream")
+        for body in ("new", "end"):
+            self.publish("nightly", body)
+        self.wait_for("nightly.out", ["old", "end", "new", "end"])
+
     def test_a_user_id_needs_an_administrator_or_an_impersonator(self) -> None:
         for tag in ("administrator", "impersonator", "policymaker"):
             self.cluster.add_user(tag, "snowdrop", tag)

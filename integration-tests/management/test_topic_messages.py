@@ -108,6 +108,26 @@ class TopicMessages(BackupTest):
         client._wait(lambda: delivery.settled)
         self.assertEqual(self.retained("target"), b"21")
 
+    def test_a_message_is_retained_through_other_exchanges_before_the_first_subscription(self):
+        self.channel.exchange_declare("plant", arguments={"alternate-exchange": "amq.fanout"})
+        self.channel.exchange_bind("amq.topic", "amq.fanout")
+        self.channel.exchange_bind("plant", "amq.fanout")
+        self.publish("plant", "target", "21", headers={"x-mqtt-retain": True})
+        self.assertEqual(self.retained("target"), b"21")
+
+    def test_a_dead_letter_follows_its_bcc_keys_and_does_not_show_them(self):
+        self.declare("work", message_ttl=1, dead_letter_exchange="amq.topic")
+        self.declare("audit", "amq.topic", "secret")
+        device = self.mqtt("device", "secret")
+        self.publish("", "work", "forged", headers={"x-amqp-sections-bcc": ["secret"]})
+        self.publish("", "work", "copied", headers={"BCC": ["secret"]})
+        self.assertEqual(device.receive().payload, b"copied")
+        _, properties, body = next(self.channel.consume("audit", inactivity_timeout=60))
+        self.assertEqual(body, b"copied")
+        self.assertNotIn("secret", repr(properties.headers))
+        self.disconnect()
+        self.assertNotIn("secret", repr(self.cli("get audit --wait 60s")))
+
     def test_a_dead_letter_reaches_the_subscribers_of_its_cc_keys(self):
         self.declare("work", message_ttl=1, dead_letter_exchange="amq.topic")
         device = self.mqtt("device", "copy")

@@ -18,6 +18,9 @@ pub const ENVELOPE: &str = "x-amqp-properties";
 /// whose name starts with this.
 pub const SECTIONS: &str = "x-amqp-sections";
 
+/// The reserved header that lists a message's `BCC` keys, which route its dead letter.
+pub const BLIND_KEYS: &str = "x-amqp-sections-bcc";
+
 /// The header that names the reply queue.
 pub const REPLY_TO: &str = "reply-to";
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, timeout};
 
-use crate::{Host, Progress, StoreError};
+use crate::{Bookmark, Host, Progress, StoreError};
 
 /// How often a stream's position is stored. The next runner repeats what was copied since.
 const POSITION_INTERVAL: Duration = Duration::from_secs(5);
@@ -27,6 +27,15 @@ impl Ledger {
             self.stored = Some(self.progress);
         }
         Ok(())
+    }
+
+    /// A deleted stream's successor may have an equal message at the position, so it is read from
+    /// its start (G19). A shovel with a count would spend that count on any repeats.
+    pub fn forget_stream(&mut self) {
+        if let Progress { remaining: None, bookmark: Some(bookmark) } = &mut self.progress {
+            *bookmark = Bookmark::default();
+            self.tried_at = None;
+        }
     }
 
     pub fn is_due(&self) -> bool {

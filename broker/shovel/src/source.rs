@@ -52,6 +52,8 @@ pub(crate) struct Source {
     /// It is a stream with a cursor for the shovel, which has stored no position yet.
     lacks_bookmark: bool,
     has_reported_gap: bool,
+    /// The broker has cancelled the consumer, as it does when the queue is deleted.
+    pub was_cancelled: bool,
 }
 
 impl Source {
@@ -90,6 +92,7 @@ impl Source {
             read_to: None,
             lacks_bookmark: false,
             has_reported_gap: false,
+            was_cancelled: false,
         })
     }
 
@@ -320,6 +323,7 @@ impl Source {
                 return Ok(None);
             }
             Method::BasicCancel { .. } => {
+                self.was_cancelled = true;
                 return Err(AmqpError::Lost("the consumer was cancelled".to_owned()));
             }
             _ if self.unanswered == 0 => return Err(AmqpError::unexpected(&method)),

@@ -1,7 +1,7 @@
 //! How dead-lettering changes a message: its routing keys and its headers. The router and the
 //! forwarder share these rules, so that a dead letter is routed by the headers it arrives with.
 
-use bellwether_protocol::amqp_properties::{Envelope, Property, PropertyList};
+use bellwether_protocol::amqp_properties::{BLIND_KEYS, Envelope, Property, PropertyList};
 use bellwether_protocol::headers::{HeaderValue, Headers};
 use bellwether_protocol::hidden_headers;
 use bellwether_protocol::names::RoutingKey;
@@ -29,7 +29,8 @@ impl<'a> Departure<'a> {
     /// `x-death` holds only the earlier ones, which is what cycle detection needs.
     pub fn for_routing(&self, mut headers: Headers) -> (Vec<RoutingKey>, Headers) {
         let Departure { source, dead } = self;
-        let own_keys = self.prepare(&mut headers);
+        let mut own_keys = self.prepare(&mut headers);
+        own_keys.extend(listed_keys(&headers, BLIND_KEYS).unwrap_or_default());
         match source.is_delay_queue {
             true if source.is_exchange_cache => {}
             true => end_delay(&mut headers),
@@ -69,7 +70,7 @@ impl<'a> Departure<'a> {
     }
 
     /// Removes the headers that no longer apply. Returns the keys with which the message reached
-    /// the source queue.
+    /// the source queue, except those of `BCC`.
     fn prepare(&self, headers: &mut Headers) -> Vec<RoutingKey> {
         if self.source.restarts_history
             && !self.source.is_delay_queue
@@ -81,19 +82,27 @@ impl<'a> Departure<'a> {
             hidden_headers::end_effects(headers);
         }
         let mut keys = vec![self.dead.routing_key.clone()];
-        if let Some(copies) = cc_keys(headers) {
+        if let Some(copies) = listed_keys(headers, CC) {
             keys.extend(copies);
             if self.source.routing_key.is_some() {
                 headers.0.remove(CC);
             }
         }
+        if self.source.routing_key.is_some() {
+            headers.0.remove(BLIND_KEYS);
+        }
         keys
     }
 }
 
+/// The keys of `CC` and `BCC`.
+pub(super) fn extra_keys(headers: &Headers) -> Vec<RoutingKey> {
+    [CC, BLIND_KEYS].into_iter().filter_map(|name| listed_keys(headers, name)).flatten().collect()
+}
+
 /// `None` for a message from a native client, in which `CC` is an ordinary header.
-pub(super) fn cc_keys(headers: &Headers) -> Option<Vec<RoutingKey>> {
-    let HeaderValue::List(copies) = headers.0.get(CC)? else { return None };
+fn listed_keys(headers: &Headers, name: &str) -> Option<Vec<RoutingKey>> {
+    let HeaderValue::List(copies) = headers.0.get(name)? else { return None };
     amqp_property(headers, Property::Headers)?;
     let keys = copies.iter().filter_map(|key| match key {
         HeaderValue::Text(key) => RoutingKey::new(key).ok(),

@@ -1,5 +1,5 @@
-//! Transfers to topic subscribers. A topic log matches a message's `CC` keys only if they come in
-//! an [`Address`].
+//! Transfers to topic subscribers. A topic log matches a message's `CC` and `BCC` keys only if
+//! they come in an [`Address`].
 
 use bellwether_protocol::headers::Headers;
 use bellwether_protocol::ids::Seq;
@@ -8,9 +8,9 @@ use bellwether_protocol::topic_log::is_topic_log_id;
 use bellwether_topics::Address;
 
 use super::batches::OutgoingBatch;
-use super::departure::cc_keys;
+use super::departure::extra_keys;
 
-/// If the batch has `CC` keys for a topic log, gives that log its own copy of each message.
+/// If the batch has such keys for a topic log, gives that log its own copy of each message.
 pub(super) fn with_addresses(mut batch: OutgoingBatch) -> Vec<OutgoingBatch> {
     let log_at = batch.queues.iter().position(|queue| is_topic_log_id(*queue));
     let has_keys = |_: &usize| batch.messages.iter().any(|message| address(&message).is_some());
@@ -39,6 +39,9 @@ pub(super) fn with_addresses(mut batch: OutgoingBatch) -> Vec<OutgoingBatch> {
 }
 
 pub(super) fn address(message: &Message) -> Option<Address> {
-    let keys = cc_keys(&Headers::decode(message.headers.as_ref()?).ok()?)?;
+    let keys = extra_keys(&Headers::decode(message.headers.as_ref()?).ok()?);
+    if keys.is_empty() {
+        return None;
+    }
     Some(Address { topic: None, extra_keys: keys.iter().map(ToString::to_string).collect() })
 }

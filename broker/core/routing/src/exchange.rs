@@ -53,6 +53,16 @@ impl Exchange {
         &self.bindings
     }
 
+    /// The exchanges that are bound to this one, and its alternate exchange.
+    pub fn successors(&self) -> impl Iterator<Item = &ExchangeName> {
+        // Bindings of exchanges sort after those of queues.
+        let bound = self.bindings.values().rev().map_while(|target| match target {
+            Target::Exchange(name) => Some(name),
+            Target::Queue(_) => None,
+        });
+        bound.chain(self.options().and_then(|options| options.alternate.as_ref()))
+    }
+
     /// A hash of the exchange and its bindings. See [`crate::Targets::stamp`].
     pub fn stamp(&self) -> u64 {
         self.stamp

@@ -164,6 +164,22 @@ impl RoutingTable {
         self.hosts.get(host)?.exchanges.get(name)?.options()
     }
 
+    /// Whether a message for the exchange `from` may pass the exchange `to`, with any key.
+    #[must_use]
+    pub fn leads_to(&self, host: &VirtualHost, from: &ExchangeName, to: &str) -> bool {
+        let mut visited = BTreeSet::new();
+        let mut to_visit = Vec::new();
+        let mut at = from;
+        while at.as_str() != to {
+            let exchange = self.hosts.get(host).and_then(|host| host.exchanges.get(at));
+            let successors = exchange.into_iter().flat_map(Exchange::successors);
+            to_visit.extend(successors.filter(|name| visited.insert(*name)));
+            let Some(next) = to_visit.pop() else { return false };
+            at = next;
+        }
+        true
+    }
+
     /// The bindings whose source is `exchange`, sorted.
     pub fn bindings_from(
         &self,

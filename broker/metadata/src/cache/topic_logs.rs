@@ -30,6 +30,11 @@ impl Catalog {
         self.queue_named(host, &queue_name()).filter(|queue| is_topic_log_id(*queue))
     }
 
+    /// Whether a message for this exchange may reach `amq.topic`.
+    pub fn leads_to_topics(&self, host: &VirtualHost, exchange: &ExchangeName) -> bool {
+        self.shared.tree().routing.leads_to(host, exchange, EXCHANGE)
+    }
+
     pub fn topic_logs(&self) -> Vec<(VirtualHost, QueueId)> {
         let tree = self.shared.tree();
         let name = queue_name();

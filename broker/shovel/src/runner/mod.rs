@@ -250,6 +250,9 @@ impl Runner<'_> {
             let has_more = was_unreadable || source.connection.is_receiving();
             let held = source.intake.unacked() + u64::from(has_more);
             source.release_acks();
+            if source.was_cancelled {
+                self.ledger.forget_stream();
+            }
             if source.counts_deliveries() {
                 self.prefetch.lost(held, source.intake.acked() > 0);
             }

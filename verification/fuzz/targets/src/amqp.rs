@@ -124,6 +124,7 @@ fn properties(encoded: &Bytes) {
     };
     if let Some(headers) = &mut sent.headers {
         headers.remove("BCC");
+        headers.remove(bellwether_protocol::amqp_properties::BLIND_KEYS);
     }
     assert_same(&delivered(0), &sent);
     let headers = delivered(3).headers.expect("a redelivery has headers");

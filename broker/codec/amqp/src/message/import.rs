@@ -1,8 +1,10 @@
 //! Import: turns the properties of a published AMQP message into a native message's headers,
 //! priority and TTL.
 
-use bellwether_protocol::amqp_properties::{ENVELOPE_OVERHEAD_MAX, Envelope, SECTIONS, split_map};
-use bellwether_protocol::headers::HeaderValue;
+use bellwether_protocol::amqp_properties::{
+    BLIND_KEYS, ENVELOPE_OVERHEAD_MAX, Envelope, SECTIONS, split_map,
+};
+use bellwether_protocol::headers::{HeaderValue, Headers};
 use bellwether_protocol::message::{HEADERS_BYTES_MAX, Properties, TTL_MS_MAX};
 use bellwether_protocol::names::RoutingKey;
 use bytes::{Bytes, BytesMut};
@@ -18,6 +20,9 @@ const COPY_BYTES_STEPS: [u16; 4] = [u16::MAX, 4096, 256, 0];
 /// Header bytes that copies leave free, so that dead-lettering can add `x-death`.
 const X_DEATH_RESERVE_BYTES: usize = 4096;
 
+/// Larger properties may leave no room for their `BCC` keys beside the envelope and the copies.
+const BLIND_KEYS_PROPERTIES_BYTES_MAX: usize = 24 * 1024;
+
 /// A published message's properties in native form.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Imported {
@@ -28,7 +33,7 @@ pub struct Imported {
     pub user_id: Option<Bytes>,
     /// The routing keys in the `CC` and `BCC` headers. They may repeat.
     pub extra_keys: Vec<RoutingKey>,
-    /// Some of them are from `BCC`, which is not stored.
+    /// Some of them are from `BCC`.
     pub has_blind_keys: bool,
     /// The `reply-to` property was [`DIRECT_REPLY_TO`].
     pub direct_reply: bool,
@@ -62,8 +67,11 @@ fn convert(
     direct_reply_address: Option<&str>,
 ) -> Result<Imported, Exception> {
     let native = native_properties(&decoded)?;
-    let sections = take_sections(&mut decoded);
-    let mut edited = sections.is_some();
+    let mut hidden = Headers::default();
+    if let Some(sections) = take_sections(&mut decoded) {
+        hidden.0.insert(SECTIONS.to_owned(), HeaderValue::Binary(sections));
+    }
+    let mut edited = !hidden.0.is_empty();
     let mut extra_keys = Vec::new();
     let mut visible_keys = 0;
     if let Some(table) = &mut decoded.headers {
@@ -71,6 +79,15 @@ fn convert(
         visible_keys = extra_keys.len();
         collect_keys(table, "BCC", &mut extra_keys)?;
         edited |= table.remove("BCC").is_some();
+        // No permission was checked for keys under this name.
+        edited |= table.remove(BLIND_KEYS).is_some();
+    }
+    let blind_keys = &extra_keys[visible_keys..];
+    if !blind_keys.is_empty()
+        && encoded.is_some_and(|it| it.len() <= BLIND_KEYS_PROPERTIES_BYTES_MAX)
+    {
+        let keys = blind_keys.iter().map(|key| HeaderValue::Text(key.to_string()));
+        hidden.0.insert(BLIND_KEYS.to_owned(), HeaderValue::List(keys.collect()));
     }
     let direct_reply = decoded.reply_to.as_deref() == Some(DIRECT_REPLY_TO.as_bytes());
     if let Some(address) = direct_reply_address.filter(|_| direct_reply) {
@@ -78,11 +95,11 @@ fn convert(
         edited = true;
     }
     let headers = if let Some(encoded) = encoded.filter(|_| !edited) {
-        native_headers(encoded, &decoded, native, None)?
+        native_headers(encoded, &decoded, native, &hidden)?
     } else {
         let mut encoded = BytesMut::with_capacity(encoded.map_or(256, Bytes::len));
         decoded.encode(&mut encoded);
-        native_headers(&encoded, &decoded, native, sections.as_ref())?
+        native_headers(&encoded, &decoded, native, &hidden)?
     };
     Ok(Imported {
         headers: Some(headers),
@@ -122,12 +139,12 @@ fn collect_keys(table: &Table, name: &str, keys: &mut Vec<RoutingKey>) -> Result
     Ok(())
 }
 
-/// Encodes the envelope, the AMQP 1.0 sections and as many copies as fit.
+/// Encodes the envelope, the hidden headers and as many copies as fit.
 fn native_headers(
     encoded: &[u8],
     decoded: &BasicProperties,
     native: Properties,
-    sections: Option<&Bytes>,
+    hidden: &Headers,
 ) -> Result<Bytes, Exception> {
     let seal = |copy_bytes_max, count, entries: &[u8]| {
         let checksum = checksum(entries, native);
@@ -136,8 +153,8 @@ fn native_headers(
     let used = ENVELOPE_OVERHEAD_MAX + encoded.len();
     for copy_bytes_max in COPY_BYTES_STEPS.into_iter().filter(|_| used < HEADERS_BYTES_MAX) {
         let mut copies = copies(decoded, copy_bytes_max);
-        if let Some(sections) = sections {
-            copies.0.insert(SECTIONS.to_owned(), HeaderValue::Binary(sections.clone()));
+        for (name, value) in &hidden.0 {
+            copies.0.insert(name.clone(), value.clone());
         }
         if copies.0.is_empty() {
             return Ok(seal(copy_bytes_max, 0, &[]));

@@ -218,14 +218,15 @@ fn x_death_times_are_milliseconds_natively_and_timestamps_in_amqp() {
 }
 
 #[test]
-fn cc_and_bcc_give_routing_keys_and_bcc_is_not_stored() {
+fn cc_and_bcc_give_routing_keys_and_bcc_is_not_delivered() {
     let cc = Field::Array(vec![Field::text("a"), Field::I8(1)]);
     let sent =
         with_headers([("BCC", Field::Array(vec![Field::text("secret")])), ("CC", cc.clone())]);
     let imported = import(&encoded(&sent), None).unwrap();
     let keys: Vec<_> = imported.extra_keys.iter().map(|key| key.as_str()).collect();
     assert_eq!(keys, ["a", "secret"]);
-    assert!(!imported.headers.as_ref().unwrap().windows(6).any(|bytes| bytes == b"secret"));
+    let redelivered = exported(imported.headers.as_ref(), imported.properties, 1);
+    assert!(!redelivered.windows(6).any(|bytes| bytes == b"secret"));
     let found = exported(imported.headers.as_ref(), imported.properties, 0);
     assert_eq!(found, encoded(&with_headers([("CC", cc)])));
 }

@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use bellwether_amqp::{BasicProperties, Field, Table};
 use bellwether_protocol::amqp_properties::SHORT_STRING_BYTES_MAX;
 use bellwether_protocol::delayed_exchange::DELAY_HEADER;
+use bellwether_protocol::hidden_headers::MQTT_RETAIN;
 use bytes::Bytes;
 
 use super::values::{field_of, seconds, urn};
@@ -70,7 +71,7 @@ fn headers(metadata: &Metadata) -> Table {
     let mut table = Table::default();
     for (name, value) in unusual_ids.chain(annotated).chain(application_properties.named()) {
         if name.len() <= SHORT_STRING_BYTES_MAX
-            && !is_reserved(name)
+            && (name == MQTT_RETAIN || !is_reserved(name))
             && seen.insert(name)
             && let Some(field) = field_of(value)
         {

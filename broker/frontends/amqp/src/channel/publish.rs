@@ -271,7 +271,12 @@ impl Channel {
         if is_retain_request(&address.route.exchange, headers.as_ref()) {
             // The topic log may have been bound since the method's frame.
             address = address.routed_anew();
-            if !cx.client.service.topology.is_topic_log_bound(&cx.client.host) {
+            let topology = &cx.client.service.topology;
+            if topology.cannot_retain_yet(
+                &cx.client.host,
+                &address.route.exchange,
+                headers.as_ref(),
+            ) {
                 self.await_topic_log(address, payload, cx);
                 return Ok(());
             }

@@ -10,7 +10,7 @@ use bellwether_protocol::hidden_headers::asks_to_retain;
 use bellwether_protocol::ids::QueueId;
 use bellwether_protocol::names::{ExchangeName, RoutingKey, VirtualHost};
 use bellwether_protocol::stream::{QUEUE_TYPE_ARGUMENT, STREAM_TYPE};
-use bellwether_protocol::topic_log::{EXCHANGE, exchange_name, is_topic_log_id, queue_name};
+use bellwether_protocol::topic_log::{exchange_name, is_topic_log_id, queue_name};
 use bytes::Bytes;
 
 use super::{Client, Topology};
@@ -53,7 +53,9 @@ impl Topology {
         exchange: &ExchangeName,
         headers: Option<&Bytes>,
     ) -> bool {
-        is_retain_request(exchange, headers) && !self.is_topic_log_bound(host)
+        is_retain_request(exchange, headers)
+            && self.declarations.catalog().leads_to_topics(host, exchange)
+            && !self.is_topic_log_bound(host)
     }
 
     /// Makes [`Topology::cannot_retain_yet`] false.
@@ -81,7 +83,7 @@ impl Client {
 #[inline]
 #[must_use]
 pub fn is_retain_request(exchange: &ExchangeName, headers: Option<&Bytes>) -> bool {
-    headers.is_some_and(|headers| exchange.as_str() == EXCHANGE && asks_to_retain(headers))
+    headers.is_some_and(|headers| !exchange.is_default() && asks_to_retain(headers))
 }
 
 fn binding() -> Binding {

@@ -14,7 +14,6 @@ use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::hidden_headers::mark_as_copies;
 use bellwether_protocol::ids::{Offset, QueueId};
 use bellwether_protocol::names::ExchangeName;
-use bellwether_protocol::topic_log;
 use bellwether_routing::Targets;
 use bellwether_shard::names::ephemeral;
 use bellwether_shard::publish::{
@@ -345,7 +344,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
     pub(super) fn awaits_topic_log(&self, publish: &Publish) -> bool {
         let (exchange, _) = self.publisher.address_of(publish);
         let topology = &self.service.topology;
-        exchange.as_str() == topic_log::EXCHANGE
+        !exchange.is_default()
+            && self.service.catalog.leads_to_topics(&self.host, exchange)
             && publish.messages.iter().any(|message| {
                 topology.cannot_retain_yet(&self.host, exchange, message.headers.as_ref())
             })
