@@ -45,10 +45,14 @@ fi
 [ $# -eq 0 ] || exec python3 -m unittest "$@"
 
 # Prints a module's output in one piece, so that concurrent modules do not mix their lines.
+# A module that hangs is interrupted, and its traceback shows where.
 run_module() {
     local output status=0
-    output="$(python3 -m unittest "$1" 2>&1)" || status=1
-    printf '%s\n%s\n\n' "$1" "$output"
+    output="$(mktemp)"
+    timeout --foreground --signal=INT --kill-after=30 15m python3 -m unittest "$1" >"$output" 2>&1 ||
+        status=1
+    printf '%s\n%s\n\n' "$1" "$(cat "$output")"
+    rm "$output"
     return "$status"
 }
 export -f run_module

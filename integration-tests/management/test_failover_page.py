@@ -48,7 +48,7 @@ class Dev(unittest.TestCase):
         directory = Path(self.enterContext(tempfile.TemporaryDirectory()))
         (directory / "app.py").write_text(block("python"))
         words = shlex.split(block("sh").replace("python3", sys.executable))[2:]
-        dev = self.dev(*words, cwd=directory, env=os.environ | {"RUN_SECONDS": "15"})
+        dev = self.dev("--seed=2", *words, cwd=directory, env=os.environ | {"RUN_SECONDS": "15"})
         output, _ = dev.communicate(timeout=4 * TIMEOUT_SECONDS)
         self.assertEqual(dev.returncode, 0, output)
         self.assertIn("received all", output)

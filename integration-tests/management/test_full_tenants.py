@@ -55,6 +55,12 @@ class FullTenantTest(TenantTest):
 
         return eventually("the connection is blocked", is_blocked)[0]
 
+    def abort(self, connection):
+        """An orderly close would wait behind the blocked publishes."""
+        connection._impl._transport._sock.shutdown(socket.SHUT_RDWR)
+        with self.assertRaises(pika.exceptions.StreamLostError):
+            connection.sleep(TIMEOUT_SECONDS)
+
     def wait_for(self, queue, count):
         eventually(f"{queue} has {count}", lambda: depth(self.main, queue) == count)
 
@@ -110,9 +116,7 @@ class OneBroker(FullTenantTest):
                 stomp.send("SEND", {"destination": "/amq/queue/shipping"}, body)
                 amqp.basic_publish("", "shipping", body)
             eventually("both wait", lambda: self.outage().count(" -> ") == 2)
-        amqp.connection._impl._transport._sock.shutdown(socket.SHUT_RDWR)
-        with self.assertRaises(pika.exceptions.StreamLostError):
-            amqp.connection.sleep(TIMEOUT_SECONDS)
+        self.abort(amqp.connection)
         with self.device("sensor") as sensor:
             sensor.publish("readings", "21", 0)
         self.wait_for("shipping", 5)
@@ -243,8 +247,9 @@ class ThreeBrokers(FullTenantTest):
         self.main.queue_bind("shipping", "later")
         soon = {"x-delay": 1}
         self.cli("operator-policy", "set", "cap", ".*later", "--max-length=1")
-        with self.connect() as leaving:
-            leaving.channel().basic_publish("later", "", "result", pika.BasicProperties(headers=soon))
+        leaving = self.connect()
+        leaving.channel().basic_publish("later", "", "result", pika.BasicProperties(headers=soon))
+        self.abort(leaving)
         self.wait_for("shipping", 1)
         self.wait_for("shipping", self.stop_while_blocked("later", "shipping", soon))
 

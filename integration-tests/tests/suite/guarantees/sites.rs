@@ -80,9 +80,13 @@ impl Fixture {
     async fn expect_pause(&mut self, lost_site: usize) {
         let operator = self.sites.driver_outside(&mut self.scenario.cluster, lost_site).await;
         let operator = operator.unwrap();
+        let survivors = self.sites.brokers() as usize / 2;
         let reports_pause = async || {
             let conditions = operator.client().broker_conditions(None, 10).await?;
             anyhow::ensure!(conditions.racks.below_min_racks.count == 2, "{conditions:?}");
+            // Leaders report the pause before the lost site's registrations end.
+            let live = operator.client().cluster_status().await?.brokers.len();
+            anyhow::ensure!(live == survivors, "{live} brokers are live");
             Ok(())
         };
         eventually("the pause", TIMEOUT, reports_pause).await.unwrap();
