@@ -29,6 +29,13 @@ class Accounts(ClusterTest):
         self.expect(204, self.http.post("/api/users/bulk-delete", {"users": ["hashed", "absent"]}))
         self.expect(404, self.http.delete(path))
 
+    def test_a_user_with_scram_keys_is_copied_under_rabbitmqs_algorithm(self):
+        self.user("original", "management")
+        shown = self.expect(200, self.http.get("/api/users/original"))
+        self.assertEqual(shown["hashing_algorithm"], "rabbit_password_hashing_sha256")
+        self.expect(201, self.http.put("/api/users/twin", {**shown, "name": "twin"}))
+        self.expect(200, self.http.as_user("twin", PASSWORD).get("/api/whoami"))
+
     def test_permissions_keep_the_meaning_of_their_patterns(self):
         app = self.user("app", "management", configure="^app", write="amq", read="")
         path = "/api/permissions/%2F/app"

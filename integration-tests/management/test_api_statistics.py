@@ -46,6 +46,19 @@ class Statistics(ClusterTest):
         eventually("the list has the lengths", listed)
         eventually("the rates show", has_rates)
 
+    def test_a_listed_queue_has_its_memory_and_the_rates_of_its_lengths(self):
+        self.expect(201, self.http.put(f"{QUEUES}/growing"))
+
+        def growing():
+            publish(self.http, "growing", 1)
+            rows = self.http.get(f"{KEDA_LIST}%5Egrowing").json.get("items", [])
+            return next((row for row in rows if row["messages_details"]["rate"] > 0), None)
+
+        row = eventually("the queue grows", growing)
+        self.assertEqual(row["messages_ready_details"], row["messages_details"])
+        self.assertEqual(row["messages_unacknowledged_details"], {"rate": 0})
+        self.assertGreater(row["memory"], 0)
+
     def test_rates_show_who_publishes_to_which_exchange(self):
         channel, idle = self.connect().channel(), self.connect().channel()
         channel.exchange.declare("metered", "fanout")

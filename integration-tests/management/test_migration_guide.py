@@ -70,7 +70,7 @@ class MigrationGuide(ClusterTest):
 
         text = GUIDE.read_text().replace("rabbit-1", amqp_address(source))
         blocks = re.findall(r"```sh\n(.*?)\s*```", text.replace("=...", f"={PASSWORD}"), re.DOTALL)
-        copy, check, follow, _, _, federate, unlink, back = (block.strip() for block in blocks)
+        copy, check, _, _, follow, _, federate, unlink, back = (block.strip() for block in blocks)
         passwords = check.splitlines()[0]
         self.finish(self.start(RABBITMQCTL + copy))
         self.assertIn("jobs", self.finish(self.start(check)))

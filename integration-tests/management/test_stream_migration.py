@@ -195,7 +195,7 @@ class FromBellwether(ClusterTest):
         old, new = self.old, self.new
         text = GUIDE.read_text().replace("rabbit-1", f"127.0.0.1:{old.amqp_port}")
         blocks = re.findall(r"```sh\n(.*?)\s*```", text.replace("=...", f"={PASSWORD}"), re.DOTALL)
-        copy, check, follow, list_names, finish = (block.strip() for block in blocks[:5])
+        copy, check, list_names, streams, follow, finish = (block.strip() for block in blocks[:6])
         passwords = check.splitlines()[0] + "\n"
         self.write_audit_entry()
         asyncio.run(old.publish(range(1, 31)))
@@ -203,6 +203,9 @@ class FromBellwether(ClusterTest):
 
         self.finish(self.start(copy))
         self.assertIn("stored offsets", self.finish(self.start(check)))
+        self.assertIn("is 3 in Bellwether.", self.finish(self.start(passwords + streams)))
+        # This group stays at the source until the end, so its offsets are carried over again.
+        finish += " --stored-offset billing"
         following = self.start(f"{passwords}exec {follow}")
         has_stopped, published = threading.Event(), []
         numbers = itertools.takewhile(
@@ -274,6 +277,29 @@ class FromBellwether(ClusterTest):
         output = self.migrate("--queue small --stored-offset billing", code=1)
         self.assertIn("its retention has removed the oldest", output)
         self.assertIn("messages that its consumer has not read", output)
+
+    def test_copies_keep_their_offsets_after_the_sources_retention(self):
+        self.expect(204, self.cluster.broker(1).http.post("/api/definitions", SHOP))
+        limits = {"x-max-length-bytes": 1_000_000, "x-stream-max-segment-size-bytes": 200_000}
+        self.old.declare("trimmed", limits)
+        self.new.declare("trimmed")
+        self.old.append("trimmed", [b"%100000d" % number for number in range(60)])
+        eventually("retention", lambda: asyncio.run(self.old.read("trimmed", 1))[0][0] > 0)
+        output = self.migrate("--queue trimmed --saved-offset 58")
+        self.assertIn("58 at the source, is 58 in Bellwether.", output)
+        self.assertNotIn("has removed the oldest", output)
+        ((offset, message),) = asyncio.run(self.new.read("trimmed", 1, 59))
+        self.assertEqual((offset, int(rstream.amqp_decoder(message).body)), (59, 59))
+
+    def test_shifted_offsets_and_repeats_are_reported(self):
+        self.declare_on_both_sides("mixed", {})
+        self.old.append("mixed", [b"0", b"1"])
+        self.assertNotIn("other offsets", self.migrate("--queue mixed"))
+        self.new.append("mixed", [b"new"])
+        self.old.append("mixed", [b"2", b"3", b"4"])
+        output = self.migrate("--queue mixed --saved-offset 3")
+        self.assertIn("4 is now 5", output)
+        self.assertIn("is 1 in Bellwether; its consumer will repeat 2 messages", output)
 
     def write_audit_entry(self):
         """A dead letter, which both brokers give a history."""

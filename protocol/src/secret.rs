@@ -191,6 +191,10 @@ impl Secret {
         let hash = match algorithm {
             _ if hash.is_empty() => return Ok(Secret::default()),
             Some(SCRAM_ALGORITHM) => return import_scram(hash).map(Secret::from),
+            // The HTTP API shows SCRAM-SHA-256 keys under this name. They are longer than any hash.
+            Some(name) if name == Sha256.name() && import_scram(hash).is_ok() => {
+                return import_scram(hash).map(Secret::from);
+            }
             Some(name) => PasswordHash::parse(HashAlgorithm::parse(name)?, hash),
             None => PasswordHash::parse(Md5, hash)
                 .or_else(|_| PasswordHash::parse(Sha512, hash))

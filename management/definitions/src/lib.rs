@@ -32,5 +32,5 @@ pub use exchange::Exchange;
 pub use export::{Export, export_cluster, export_virtual_host};
 pub use import::{Existing, Import, Login};
 pub use json::{Difference, Invalid, table};
-pub use queue::Queue;
+pub use queue::{Queue, is_mqtt_session};
 pub use report::{Action, Change, Kind, Note, Object, Report};

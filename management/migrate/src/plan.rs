@@ -7,11 +7,12 @@ use bellwether_client::{
     Backlog, Client, Destination, DryRun, DryRunAnswer, ProducerError, QueryError, QueueName,
     QueueSummary,
 };
+use bellwether_definitions::is_mqtt_session;
 use bellwether_protocol::delayed_exchange::DELAY_QUEUE_PREFIX;
 use futures::{StreamExt, TryStreamExt};
 
 use crate::source::{CONNECTION_NAME, Connection, Source, SourceCounts, SourceError};
-use crate::stream::{self, Lineage, StreamOptions, StreamPlan, TrackedKind};
+use crate::stream::{self, Lineage, StreamOptions, StreamPlan, Tracked, TrackedKind};
 use crate::target::Problem;
 
 /// Target queues that are checked at once.
@@ -102,7 +103,8 @@ pub async fn plan(
     let targets = client.queues().await?.into_iter().map(|queue| (queue.name.clone(), queue));
     let targets: BTreeMap<QueueName, QueueSummary> = targets.collect();
     let namesake = |name: &QueueName| Mapping { source: name.clone(), target: name.clone() };
-    let stays = |name: &&QueueName| is_excluded(name) || is_delay_queue(name);
+    let stays =
+        |name: &&QueueName| is_excluded(name) || is_delay_queue(name) || is_mqtt_session(name);
     let (mappings, left): (Vec<Mapping>, Vec<&QueueName>) = match named {
         [] => (
             targets.keys().filter(|name| !stays(name)).map(namesake).collect(),
@@ -158,6 +160,9 @@ async fn plan_streams(
     options: &StreamOptions,
 ) -> Result<(), Problem> {
     let has_streams = queues.iter().any(&is_stream);
+    if !has_streams && !options.saved_offsets.is_empty() {
+        return Err(Problem::Fatal("--saved-offset needs a stream, and none is selected".into()));
+    }
     let port = match has_streams {
         true => stream::find_port(source, options.port, cluster_name).await?,
         false => None,
@@ -165,7 +170,8 @@ async fn plan_streams(
     for queue in queues.iter_mut().filter(|queue| is_stream(queue)) {
         let lineage = Lineage::of(source.virtual_host(), &queue.source, &queue.target);
         let filter_property = options.filter_property.clone();
-        let (tracked, accepts_gaps) = (Vec::new(), options.port == Some(0));
+        let tracked = options.saved_offsets.iter().copied().map(Tracked::saved_offset).collect();
+        let accepts_gaps = options.port == Some(0);
         queue.stream = Some(StreamPlan { port, tracked, accepts_gaps, filter_property, lineage });
     }
     if options.consumers.is_empty() && options.publishers.is_empty() {
@@ -197,10 +203,13 @@ fn is_delay_queue(name: &QueueName) -> bool {
     name.as_str().starts_with(DELAY_QUEUE_PREFIX)
 }
 
-/// The reason for leaving a delay queue or an excluded queue at the source.
+/// The reason for leaving a delay queue, an MQTT session or an excluded queue at the source.
 async fn why_left(connection: &mut Connection, name: &QueueName) -> Result<String, SourceError> {
     if is_delay_queue(name) {
         return Ok("the messages that wait in a delayed exchange cannot be moved".to_owned());
+    }
+    if is_mqtt_session(name) {
+        return Ok("it is an MQTT session, whose device would not read this queue".to_owned());
     }
     match connection.counts(name.as_str()).await {
         Ok(counts) => Ok(format!("it is excluded, with {} waiting at the source", counts.messages)),
@@ -355,11 +364,17 @@ impl QueuePlan {
         self.stream.as_ref()?.filter_property.as_deref()
     }
 
+    /// What the operator must know about the target after a run.
+    pub(crate) async fn warnings(&self, client: &Client) -> Vec<String> {
+        let Some(plan) = &self.stream else {
+            return Vec::from_iter(self.overflow_warning(client).await);
+        };
+        let found = stream::warnings(client, &self.target, plan.lineage).await;
+        found.unwrap_or_else(|error| vec![format!("cannot check stream {}: {error}", self.target)])
+    }
+
     /// Reports messages that the target has dropped since the plan, as other publishers can cause.
-    pub(crate) async fn overflow_warning(&self, client: &Client) -> Option<String> {
-        if self.is_stream() {
-            return stream::retention_warning(client, &self.target).await;
-        }
+    async fn overflow_warning(&self, client: &Client) -> Option<String> {
         let (name, before) = (&self.target, self.dropped_before?);
         match client.describe(name).await.map(|now| now.counts.dropped.saturating_sub(before)) {
             Ok(0) => None,

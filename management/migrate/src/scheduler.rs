@@ -52,7 +52,7 @@ pub async fn run(
     let job = |(index, queue)| Job::new(index, queue, NativeTarget::new(client, queue));
     run_jobs(&context, plan.queues.iter().enumerate().map(job).collect()).await;
     for (index, queue) in plan.queues.iter().enumerate() {
-        if let Some(warning) = queue.overflow_warning(client).await {
+        for warning in queue.warnings(client).await {
             progress.warn(&warning);
         }
         let Some(stream) = &queue.stream else { continue };

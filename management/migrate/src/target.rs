@@ -10,7 +10,7 @@ use bellwether_protocol::message::HEADERS_ALLOWANCE_BYTES;
 use crate::convert::Converted;
 use crate::plan::QueuePlan;
 use crate::source::SourceError;
-use crate::stream::{Copied, StreamPlan};
+use crate::stream::{Copied, StreamPlan, begin_at};
 
 /// In effect no deadline. If one message timed out, later ones would overtake it.
 const NO_DEADLINE: Duration = Duration::from_secs(10 * 365 * 24 * 60 * 60);
@@ -137,6 +137,15 @@ impl Target for NativeTarget<'_> {
     }
 
     async fn send(&mut self, message: Converted) -> Result<Receipt, String> {
+        if self.next_sequence == 1
+            && let Some(copied) = self.copied.as_mut().filter(|copied| copied.is_target_unused())
+            && let Some(first) = message.source_offset().filter(|first| *first > 0)
+        {
+            let has_skipped = begin_at(self.client, &self.queue.target, first).await;
+            if has_skipped.map_err(|error| error.to_string())? {
+                copied.skip_to(first);
+            }
+        }
         let producer = self.producer.as_ref().expect("a transfer attaches before it sends");
         let message = message.into_message().map_err(|error| error.to_string())?;
         let receipt = producer.send(message).await.map_err(|error| error.to_string())?;

@@ -3,7 +3,8 @@
 
 use bellwether_client::QueryError;
 use bellwether_client::stats::{
-    HISTORY_POINTS_MAX, HISTORY_STEP_MS, HistoryPoint, Meter, Rate, Rates, Totals, Traffic,
+    HISTORY_POINTS_MAX, HISTORY_STEP_MS, HistoryPoint, Meter, QueueActivity, Rate, Rates, Totals,
+    Traffic,
 };
 use serde_json::{Value, json};
 
@@ -161,6 +162,17 @@ pub(super) fn counts(ready: u64, unacked: u64) -> [(&'static str, u64); 3] {
         ("messages_ready", ready),
         ("messages_unacknowledged", unacked),
     ]
+}
+
+/// The details of the three lengths without samples, for a row of a list.
+pub(super) fn write_length_rates(activity: &QueueActivity, out: &mut Object<'_>) {
+    let Some(earlier) = activity.earlier else { return };
+    let rate = |now: u64, before: u64| (now as f64 - before as f64) / seconds(0, earlier.age_ms);
+    let ready = rate(activity.due(), earlier.due);
+    let unacked = rate(activity.unacked, earlier.unacked);
+    out.object("messages_details", |out| out.field("rate", ready + unacked));
+    out.object("messages_ready_details", |out| out.field("rate", ready));
+    out.object("messages_unacknowledged_details", |out| out.field("rate", unacked));
 }
 
 /// The `message_stats` of a connection, channel or exchange, without the figures that are unknown.

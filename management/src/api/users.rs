@@ -72,6 +72,10 @@ where
 /// A hash that is withheld is left out, because an empty one means that there is no password.
 fn to_json(account: &Account) -> Value {
     let mut shown = user::to_json(account);
+    // Typed clients accept only RabbitMQ's algorithms, of which this is nearest to SCRAM-SHA-256.
+    if account.secret.as_ref().is_some_and(|secret| secret.hash.is_none()) {
+        shown["hashing_algorithm"] = HashAlgorithm::Sha256.name().into();
+    }
     let is_withheld = account.has_password && account.secret.is_none();
     if let Some(fields) = shown.as_object_mut().filter(|_| is_withheld) {
         fields.retain(|name, _| name != "password_hash" && name != "hashing_algorithm");

@@ -8,7 +8,8 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::{Duration, Instant};
 
 use bellwether_protocol::client::stats::{
-    Churn, HISTORY_STEP_MS, HistoryPoint, HostReport, Meter, QueueActivity, Rate, Traffic,
+    Churn, EarlierLengths, HISTORY_STEP_MS, HistoryPoint, HostReport, Meter, QueueActivity, Rate,
+    Traffic,
 };
 use bellwether_protocol::ids::QueueId;
 use bellwether_protocol::names::VirtualHost;
@@ -43,6 +44,8 @@ pub(super) struct Tracker {
 struct Tracked {
     term: Instant,
     traffic: LastTwo<Traffic>,
+    /// The due and the unacked messages.
+    lengths: Option<LastTwo<(u64, u64)>>,
     /// The time of the first tick and of the last, or `None` before the first.
     ticks: Option<(u64, u64)>,
     series: Series,
@@ -97,6 +100,12 @@ impl Tracker {
         let before = self.tracked(sample).map(|queue| queue.traffic[tick]).unwrap_or_default();
         let mut activity = sample.activity;
         activity.rates = activity.traffic.since(before).rates(elapsed);
+        let lengths = self.tracked(sample).and_then(|queue| queue.lengths);
+        let earlier = activity.earlier.insert(EarlierLengths::default());
+        earlier.age_ms = elapsed.as_millis() as u64;
+        // A backlog that a new leader has taken over is no growth.
+        let present = (sample.activity.due(), sample.activity.unacked);
+        (earlier.due, earlier.unacked) = lengths.map_or(present, |lengths| lengths[tick]);
         if let Some(head) = self.head(sample) {
             activity.oldest_at_ms = head.oldest_at_ms(sample);
             if sample.lacks_sizes {
@@ -220,7 +229,7 @@ impl Tracker {
 impl Tracked {
     fn new(term: Instant) -> Tracked {
         let (traffic, series) = Default::default();
-        Tracked { term, traffic, ticks: None, series, head: None }
+        Tracked { term, traffic, lengths: None, ticks: None, series, head: None }
     }
 
     fn tick(&mut self, at_ms: u64, elapsed: Duration, activity: &QueueActivity) -> HistoryPoint {
@@ -228,6 +237,8 @@ impl Tracked {
         (point.ready, point.unacked) = (activity.due(), activity.unacked);
         point.rates = activity.traffic.since(self.traffic[1]).rates(elapsed);
         self.traffic = [self.traffic[1], activity.traffic];
+        let lengths = (point.ready, point.unacked);
+        self.lengths = Some([self.lengths.map_or(lengths, |[_, last]| last), lengths]);
         self.ticks = Some((self.ticks.map_or(at_ms, |(first, _)| first), at_ms));
         self.series.push(point);
         point

@@ -5,14 +5,12 @@ use bellwether_amqp::{Exception, Method, Table};
 use bellwether_protocol::names::QueueName;
 use bellwether_stomp::{Destination, QueueOptions, TOPIC_EXCHANGE};
 use bellwether_topics::Filter;
-use sha2::{Digest, Sha256};
 
 use bellwether_frontends_common::errors::{exchange_name, not_found, queue_name, routing_key};
 use bellwether_frontends_common::generated_name;
 use bellwether_frontends_common::topology::Client;
 
-/// RabbitMQ's prefix for the queue of a subscription, which imported permissions may name.
-const QUEUE_PREFIX: &str = "stomp-subscription-";
+use super::durable::{self, QUEUE_PREFIX};
 
 /// How a subscription gets its messages.
 pub(super) enum Plan {
@@ -25,6 +23,7 @@ pub(super) enum Plan {
 pub(super) fn plan(
     (destination, id): (&Destination, &str),
     mut options: QueueOptions,
+    client: &Client,
     is_session_queue: impl Fn(&str) -> bool,
 ) -> Result<(Plan, Reads), Exception> {
     let of_queue = |name| queue_name(name).map(|name| Reads { queue: Some(name), binding: None });
@@ -43,7 +42,10 @@ pub(super) fn plan(
     let binding = Some((exchange_name(exchange)?, routing_key(key)?));
     let name = match (options.name.take(), *options.durable.get_or_insert(false)) {
         (Some(name), _) => name,
-        (None, true) => durable_name([exchange, key, id]),
+        (None, true) => durable::name([exchange, key, id], |name| {
+            let catalog = &client.service.catalog;
+            queue_name(name).is_ok_and(|name| catalog.queue_named(&client.host, &name).is_some())
+        }),
         (None, false) if exchange == TOPIC_EXCHANGE && options.arguments.is_empty() => {
             return Ok((Plan::Topic(Filter::Pattern(key.clone())), Reads { queue: None, binding }));
         }
@@ -56,12 +58,6 @@ pub(super) fn plan(
     options.auto_delete.get_or_insert(true);
     let name = queue_name(&name)?;
     Ok((Plan::Queue(name.clone(), Some(options)), Reads { queue: Some(name), binding }))
-}
-
-/// Clients find their queues by this name, so it must never change.
-fn durable_name(parts: [&str; 3]) -> String {
-    let digest = format!("{:x}", Sha256::digest(parts.join("\0")));
-    format!("{QUEUE_PREFIX}{digest:.32}")
 }
 
 /// Declares and binds the queue of a subscription.
@@ -125,15 +121,4 @@ pub(super) async fn delete(client: Client, name: QueueName) -> Result<(), Except
     let queue = name.to_string();
     let delete = Method::QueueDelete { queue, if_unused: false, if_empty: false, nowait: false };
     client.execute(delete).await.map(drop)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_durable_subscription_keeps_its_queue_name_across_releases() {
-        let name = durable_name(["amq.topic", "news", "s"]);
-        assert_eq!(name, "stomp-subscription-94af738a42d63615681a7e24cc1a35d6");
-    }
 }

@@ -12,6 +12,7 @@
 
 mod consumer;
 mod declare;
+mod durable;
 mod feeds;
 mod handshake;
 mod receipts;

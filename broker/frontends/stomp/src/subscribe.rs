@@ -25,10 +25,12 @@ impl Session {
         let (text, id) = (frame.required("destination")?, frame.header("id"));
         let (destination, options) = (Destination::parse(text)?, ConsumerOptions::of(frame)?);
         let name = id.unwrap_or(text);
-        let (plan, reads) =
-            declare::plan((&destination, name), QueueOptions::of(frame)?, |queue| {
-                self.is_session_queue(queue)
-            })?;
+        let (plan, reads) = declare::plan(
+            (&destination, name),
+            QueueOptions::of(frame)?,
+            &self.connection.client,
+            |queue| self.is_session_queue(queue),
+        )?;
         let id = id.map(checked_id).transpose()?;
         self.connection.client.admission.consume(&reads).map_err(refused)?;
         let slot = self.subscriptions.new_slot(name, &self.connection)?;

@@ -148,6 +148,8 @@ fn leader_sample(queue: &LocalQueue, ctx: &ShardContext) -> Option<LeaderSample>
     activity.delayed = counts.delayed;
     activity.outranked = log.machine().outranked();
     activity.deduplication = deduplication_stats(log);
+    let index_bytes = log.machine().index_bytes() + ctx.logs.index_bytes(log.id());
+    activity.memory_bytes = Some(index_bytes + activity.deduplication.map_or(0, |keys| keys.bytes));
     activity.dead_letters_waiting = counts.dead_letters_waiting;
     activity.consumers = queue.consumer_count();
     // The state machine knows the sizes only if a work queue has a byte limit.

@@ -8,6 +8,7 @@ use bellwether_client::{
 use bellwether_coordinator::users::Pattern;
 use bellwether_definitions::{pattern, policy};
 use bellwether_management::operations::policy_preview::Rule;
+use bellwether_shard::names::QueueKind;
 use clap::Args;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Value, json};
@@ -117,6 +118,24 @@ impl ShovelArgs {
             {
                 print_warning(&format!("there is no exchange {name}, so the shovel waits for it"));
             }
+        }
+        self.warn_of_skipped_messages(client).await
+    }
+
+    async fn warn_of_skipped_messages(&self, client: &Client) -> Result<(), Failure> {
+        let Some(name) = self.from_queue.as_ref().filter(|_| self.from.is_empty()) else {
+            return Ok(());
+        };
+        let has_start = self.common.set.iter().any(|it| it.contains("x-stream-offset"));
+        let queues = client.queues().await?;
+        if !has_start
+            && queues.iter().any(|it| it.name.as_str() == name && QueueKind::of(it.id).is_stream())
+        {
+            print_warning(&format!(
+                "{name} is a stream, so a new shovel copies only later messages; for earlier ones, \
+                 define it under another name with --set \
+                 'src-consumer-args={{\"x-stream-offset\":\"first\"}}'"
+            ));
         }
         Ok(())
     }

@@ -28,7 +28,8 @@ use streams::{StreamArgs, Tracking};
 const REFRESH_INTERVAL: Duration = Duration::from_millis(100);
 
 const UNLISTED_NOTICE: &str = "note: AMQP cannot list queues, so a queue that exists only at the \
-    source is neither moved nor named here; compare with `rabbitmqctl list_queues`";
+    source is neither moved nor named here; compare with `rabbitmqctl list_queues`. MQTT sessions \
+    and retained messages stay at the source";
 
 /// Flags of `migrate`.
 #[derive(Args, Debug)]

@@ -4,6 +4,8 @@ use bellwether_migrate::{Carried, Plan, QueuePlan, QueueProgress, StreamOptions,
 use clap::Args;
 use serde_json::{Value, json};
 
+use crate::commands::table::counted;
+
 #[derive(Args, Debug)]
 #[command(next_help_heading = "Streams")]
 pub struct StreamArgs {
@@ -14,6 +16,9 @@ pub struct StreamArgs {
     /// Carry over this consumer's stored offset in each stream; repeatable
     #[arg(long = "stored-offset", value_name = "NAME", conflicts_with = "follow")]
     consumers: Vec<String>,
+    /// Translate the last offset that a reader has read and saved itself; repeatable
+    #[arg(long = "saved-offset", value_name = "OFFSET", conflicts_with_all = ["follow", "dry_run"])]
+    saved_offsets: Vec<u64>,
     /// Carry over this publisher's last publishing id in each stream; repeatable
     #[arg(long = "publisher", value_name = "NAME", conflicts_with = "follow")]
     publishers: Vec<String>,
@@ -35,6 +40,7 @@ impl StreamArgs {
             port: self.from_stream_port,
             filter_property: self.filter_property.clone(),
             consumers: self.consumers.clone(),
+            saved_offsets: self.saved_offsets.clone(),
             publishers: self.publishers.clone(),
         }
     }
@@ -52,8 +58,8 @@ impl StreamArgs {
             true => "publishing ids; --publisher NAME carries one over",
             false => "the publishing ids of other names",
         };
-        let times = "offsets and storage times: a copy gets new ones, and the header \
-                     x-source-offset has its old offset";
+        let times = "storage times, and the offsets after a gap or a new message: a warning says \
+                     if any have changed, and the header x-source-offset has the old ones";
         let filters = "the filter values of stream clients: such a copy passes every filter of \
                        the stream protocol and no other; --filter-property NAME sets them";
         let properties = "AMQP 1.0 properties: over AMQP 0-9-1, subject and to vanish, numeric \
@@ -85,7 +91,7 @@ impl<'a> Tracking<'a> {
     }
 
     pub fn is_finished(&self) -> bool {
-        matches!(self.carried, Some(Carried::As(_) | Carried::Kept(_)))
+        matches!(self.carried, Some(Carried::As(_) | Carried::Repeating { .. } | Carried::Kept(_)))
     }
 
     pub fn line(&self) -> String {
@@ -93,6 +99,11 @@ impl<'a> Tracking<'a> {
         let outcome = match self.carried {
             None => "has yet to be carried over".to_owned(),
             Some(Carried::As(now)) => format!("is {now} in Bellwether"),
+            Some(Carried::Repeating { offset, messages }) => format!(
+                "is {offset} in Bellwether; its consumer will repeat {}, because new messages \
+                 precede their copies",
+                counted(*messages, "message", "messages")
+            ),
             Some(Carried::Kept(why) | Carried::Failed(why)) => {
                 format!("is not carried over: {why}")
             }
@@ -104,13 +115,20 @@ impl<'a> Tracking<'a> {
         let Tracked { kind, name, value } = self.tracked;
         let (state, target, reason) = match self.carried {
             None => ("pending", None, None),
-            Some(Carried::As(now)) => ("carried", Some(now), None),
+            Some(Carried::As(now) | Carried::Repeating { offset: now, .. }) => {
+                ("carried", Some(now), None)
+            }
             Some(Carried::Kept(why)) => ("kept", None, Some(why)),
             Some(Carried::Failed(why)) => ("failed", None, Some(why)),
         };
+        let repeats = match self.carried {
+            Some(Carried::Repeating { messages, .. }) => Some(*messages),
+            Some(Carried::As(_)) => Some(0),
+            Some(Carried::Kept(_) | Carried::Failed(_)) | None => None,
+        };
         json!({
             "stream": self.queue.source.as_str(), "kind": kind.to_string(), "name": name,
-            "source": value, "target": target, "state": state, "reason": reason,
+            "source": value, "target": target, "state": state, "reason": reason, "repeats": repeats,
         })
     }
 }

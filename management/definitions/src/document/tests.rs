@@ -168,3 +168,12 @@ fn short_text_cannot_take_unbounded_memory() {
     assert!(error(r#"{"a":0},"#, OBJECTS_MAX).contains("JSON objects; split it"));
     assert!(error("0,", 2 * PROBLEMS_MAX).ends_with("and at least 980 more"));
 }
+
+#[test]
+fn the_queue_of_an_mqtt_session_is_named_and_left_out() {
+    let names = ["mqtt-subscription-valve-7qos1", "mqtt-subscription-audit"];
+    let file = json!({ "queues": names.map(|name| json!({ "name": name, "vhost": "/" })) });
+    let document = parse(&file, None).unwrap();
+    assert_eq!(queues(&document), ["/ mqtt-subscription-audit"]);
+    assert!(document.notes.iter().any(|note| note.object.name == names[0]));
+}

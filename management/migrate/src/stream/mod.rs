@@ -6,6 +6,7 @@
 
 mod connection;
 mod copy;
+mod offsets;
 mod position;
 mod tracking;
 
@@ -15,7 +16,8 @@ use bellwether_protocol::stream::{QUEUE_TYPE_ARGUMENT, STREAM_TYPE};
 
 pub(crate) use connection::find_port;
 pub(crate) use copy::copy_turn;
-pub(crate) use position::{Copied, Lineage, retention_warning};
+pub(crate) use offsets::{begin_at, warnings};
+pub(crate) use position::{Copied, Lineage};
 pub use tracking::{Carried, Tracked, TrackedKind};
 pub(crate) use tracking::{carry_over, read_tracking};
 
@@ -35,6 +37,8 @@ pub struct StreamOptions {
     pub filter_property: Option<String>,
     /// The consumers whose stored offsets are carried over.
     pub consumers: Vec<String>,
+    /// Offsets of the source that readers have saved themselves, to translate.
+    pub saved_offsets: Vec<u64>,
     /// The publishers whose last publishing ids are carried over.
     pub publishers: Vec<String>,
 }

@@ -30,9 +30,10 @@ pub(crate) struct Lineage(u64);
 
 /// What identifies a copy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Mark {
-    source_offset: u64,
-    number: u64,
+pub(super) struct Mark {
+    pub offset: u64,
+    pub source_offset: u64,
+    pub number: u64,
     body_hash: u64,
 }
 
@@ -80,7 +81,12 @@ impl Lineage {
             // Release 0.1.5 copied only into a stream without other messages.
             None => message.offset(),
         };
-        Some(Mark { source_offset, number, body_hash: hash_of(message.body()) })
+        Some(Mark {
+            offset: message.offset(),
+            source_offset,
+            number,
+            body_hash: hash_of(message.body()),
+        })
     }
 
     fn number_in(self, header: &str) -> Option<u64> {
@@ -120,6 +126,16 @@ impl Copied {
         })
     }
 
+    /// Whether the target has never had a message.
+    pub fn is_target_unused(self) -> bool {
+        self.searched_end == 0
+    }
+
+    /// Notes that the unused target now begins at `first`, which is not the work of its retention.
+    pub fn skip_to(&mut self, first: u64) {
+        self.searched_end = first;
+    }
+
     /// Whether the last copy, if it was found, has another body than `body`.
     pub fn last_differs_from(self, body: &[u8]) -> bool {
         self.last_body_hash.is_some_and(|hash| hash != hash_of(body))
@@ -153,7 +169,7 @@ impl Copied {
 }
 
 impl Copies<'_> {
-    async fn last_from(&self, floor: u64) -> Result<Option<Mark>, Problem> {
+    pub async fn last_from(&self, floor: u64) -> Result<Option<Mark>, Problem> {
         let (mut end, mut step) = (self.report.end, 1);
         while end > floor {
             let start = end.saturating_sub(step).max(floor);
@@ -178,7 +194,7 @@ impl Copies<'_> {
         Ok(last)
     }
 
-    async fn mark_at(&self, offset: u64) -> Result<Option<Mark>, Problem> {
+    pub async fn mark_at(&self, offset: u64) -> Result<Option<Mark>, Problem> {
         let message = self.client.peek(self.stream, Offset(offset)).await?;
         Ok(message.and_then(|message| self.lineage.mark_of(&message)))
     }
@@ -201,6 +217,24 @@ impl Copies<'_> {
         Ok(low)
     }
 
+    /// The copies from the offset `start` on that were at or before `source_offset`.
+    pub async fn count_read(&self, start: u64, source_offset: u64) -> Result<u64, Problem> {
+        let mut browser = self.client.browse(self.stream)?.starting_at(start);
+        let mut count = 0;
+        while browser.next_offset() < self.report.end
+            && let Some(page) = browser.next_page().await?
+        {
+            for mark in page.iter().filter_map(|message| self.lineage.mark_of(message)) {
+                // A consumer that has read nothing has stored -1.
+                if mark.source_offset >= source_offset.wrapping_add(1) {
+                    return Ok(count);
+                }
+                count += 1;
+            }
+        }
+        Ok(count)
+    }
+
     /// Whether retention may have removed copies that come after `source_offset`.
     pub async fn has_removed_unread(&self, source_offset: u64) -> Result<bool, Problem> {
         if self.report.first == 0 {
@@ -208,24 +242,14 @@ impl Copies<'_> {
         }
         let first = self.mark_at(self.report.first).await?;
         // A consumer that has read nothing has stored -1.
-        Ok(first.is_none_or(|first| first.source_offset > source_offset.wrapping_add(1)))
+        Ok(first.is_none_or(|first| {
+            first.number > 0 && first.source_offset > source_offset.wrapping_add(1)
+        }))
     }
 
     /// Whether some publisher has moved to the target.
     pub async fn has_other_messages(&self) -> Result<bool, Problem> {
         Ok(self.first_unread(u64::MAX).await? < self.report.end)
-    }
-}
-
-/// Says if retention has removed the start of a target stream.
-pub(crate) async fn retention_warning(client: &Client, stream: &QueueName) -> Option<String> {
-    match client.describe_stream(stream).await.map(|report| report.first) {
-        Ok(0) => None,
-        Ok(count) => Some(format!(
-            "stream {stream}: its retention has removed the oldest {count} messages, which the \
-             source may still have. {MORE_ROOM}"
-        )),
-        Err(error) => Some(format!("cannot check stream {stream} for removed messages: {error}")),
     }
 }
 

@@ -23,6 +23,8 @@ use crate::target::Problem;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TrackedKind {
     StoredOffset,
+    /// An offset that a reader keeps outside the broker. It is only translated.
+    SavedOffset,
     PublishingId,
 }
 
@@ -30,6 +32,7 @@ impl fmt::Display for TrackedKind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             TrackedKind::StoredOffset => "stored offset",
+            TrackedKind::SavedOffset => "saved offset",
             TrackedKind::PublishingId => "publishing id",
         })
     }
@@ -43,11 +46,22 @@ pub struct Tracked {
     pub value: u64,
 }
 
+impl Tracked {
+    pub(crate) fn saved_offset(value: u64) -> Tracked {
+        Tracked { kind: TrackedKind::SavedOffset, name: "a reader".to_owned(), value }
+    }
+}
+
 /// What became of a [`Tracked`] value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Carried {
     /// The target has this stored offset or publishing id.
     As(u64),
+    /// From this offset, the consumer gets some messages that it has read at the source.
+    Repeating {
+        offset: u64,
+        messages: u64,
+    },
     /// The target's value stays, for this reason.
     Kept(String),
     Failed(String),
@@ -83,6 +97,7 @@ async fn read(
     let (name, stream) = (name.to_owned(), stream.to_owned());
     let request = match kind {
         TrackedKind::StoredOffset => Request::QueryOffset { name, stream },
+        TrackedKind::SavedOffset => return Ok(None),
         TrackedKind::PublishingId => Request::QuerySequence { name, stream },
     };
     match connection.call(request).await? {
@@ -106,6 +121,7 @@ pub(crate) async fn carry_over(
             Copies { client, stream: &queue.target, lineage: plan.lineage, report: &report };
         match kind {
             TrackedKind::StoredOffset => carry_offset(&copies, name, *value).await,
+            TrackedKind::SavedOffset => translate(&copies, *value).await,
             TrackedKind::PublishingId => carry_id(&copies, name, *value).await,
         }
     };
@@ -129,9 +145,7 @@ async fn carry_offset(copies: &Copies<'_>, name: &str, stored: u64) -> Result<Ca
             )));
         }
         _ if copies.has_removed_unread(stored).await? => {
-            return Ok(Carried::Failed(format!(
-                "retention has removed messages that its consumer has not read. {MORE_ROOM}"
-            )));
+            return Ok(removed_unread());
         }
         _ => {
             let reset =
@@ -139,11 +153,34 @@ async fn carry_offset(copies: &Copies<'_>, name: &str, stored: u64) -> Result<Ca
             reset.await.map_err(|error| Problem::Fatal(error.to_string()))?;
         }
     }
-    // A consumer that finds no stored offset may start at the end, and skip its backlog.
-    let why = "its consumer must read from the first message, which no stored offset can express; \
-               make it start at `first` when it finds none";
-    let unread = || Carried::Failed(why.to_owned());
-    Ok(next.checked_sub(1).map_or_else(unread, Carried::As))
+    continuing_at(copies, next, stored).await
+}
+
+async fn translate(copies: &Copies<'_>, saved: u64) -> Result<Carried, Problem> {
+    if copies.has_removed_unread(saved).await? {
+        return Ok(removed_unread());
+    }
+    continuing_at(copies, copies.first_unread(saved).await?, saved).await
+}
+
+fn removed_unread() -> Carried {
+    Carried::Failed(format!(
+        "retention has removed messages that its consumer has not read. {MORE_ROOM}"
+    ))
+}
+
+/// The outcome for a consumer that continues at `next`, and has read the source up to `read`.
+async fn continuing_at(copies: &Copies<'_>, next: u64, read: u64) -> Result<Carried, Problem> {
+    let messages = copies.count_read(next, read).await?;
+    Ok(match next.checked_sub(1) {
+        Some(offset) if messages == 0 => Carried::As(offset),
+        Some(offset) => Carried::Repeating { offset, messages },
+        // A consumer that finds no stored offset may start at the end, and skip its backlog.
+        None => Carried::Failed(format!(
+            "its consumer must read from the first message, which no stored offset can express; \
+             make it start at `first` when it finds none. Messages that it will repeat: {messages}"
+        )),
+    })
 }
 
 /// A publisher that has moved may have begun its ids afresh. A higher last id would then make the

@@ -9,7 +9,7 @@ use bellwether_definitions::{Queue, policy};
 use bellwether_protocol::stream::QUEUE_TYPE_ARGUMENT;
 use serde_json::{Value, json};
 
-use crate::api::figures::{History, counts, write_message_stats};
+use crate::api::figures::{History, counts, write_length_rates, write_message_stats};
 use crate::api::input::Parameters;
 use crate::api::nodes::{node_name, node_names};
 use crate::api::writer::{self, Object};
@@ -118,6 +118,12 @@ impl Presenter {
     ) {
         let QueueActivity { traffic, rates, oldest_at_ms, .. } = *activity;
         let (ready_bytes, utilisation) = (ready_bytes(activity), utilisation(activity));
+        if history.is_none() {
+            write_length_rates(activity, out);
+        }
+        if let Some(bytes) = activity.memory_bytes {
+            out.field("memory", bytes);
+        }
         out.field("consumers", activity.consumers);
         out.field("consumer_utilisation", utilisation);
         out.field("consumer_capacity", utilisation);
@@ -228,7 +234,8 @@ pub(super) fn example() -> Value {
         policy: None,
     };
     let mut queue = QueueStats::new(VirtualHost::default(), summary);
-    (queue.state, queue.activity) = (QueueState::Running, Some(QueueActivity::default()));
+    queue.state = QueueState::Running;
+    queue.activity.get_or_insert_default().memory_bytes = Some(0);
     let presenter = Presenter { has_stats: true, has_lengths: true, ..Presenter::default() };
     writer::example(&queue, |queue, out| presenter.queue(queue, Some(History::default()), out))
 }

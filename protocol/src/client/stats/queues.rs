@@ -121,6 +121,23 @@ record! {
         outranked: u64,
         /// Set if the queue deduplicates by key.
         deduplication: Option<DeduplicationStats>,
+        /// The estimated memory of its indexes and keys on the leader. Older leaders send none.
+        memory_bytes: Option<u64>,
+        /// The lengths at the start of the time that `rates` cover. Older leaders send none.
+        earlier: Option<EarlierLengths>,
+    }
+}
+
+record! {
+    /// A queue's lengths a few seconds ago.
+    #[derive(Copy, Default)]
+    EarlierLengths {
+        /// How long ago, in milliseconds.
+        age_ms: u64,
+        /// See [`QueueActivity::due`].
+        due: u64,
+        /// Messages held by consumers.
+        unacked: u64,
     }
 }
 
