@@ -48,7 +48,14 @@ pub async fn run(
     let hooks = Hook::all(options)?;
     let reach = options.attach.reach()?;
     let driver = Driver::connect(&reach, "chaos").await.context("connecting to your cluster")?;
-    let brokers = driver.client().cluster_status().await?.brokers.len();
+    let status = driver.client().cluster_status().await?;
+    let brokers = status.brokers.len();
+    let is_safe = status.queues_under_replicated == 0 || options.fault_command.is_empty();
+    ensure!(
+        is_safe || options.attach.allow_degraded,
+        "queues are already under-replicated, so a fault could stop them; repair the cluster, or \
+         add --allow-degraded"
+    );
     let replicas =
         options.attach.replicas.unwrap_or(REPLICAS.min(brokers.try_into().unwrap_or(REPLICAS)));
     let prefix = format!("chaos-{seed}");
@@ -101,18 +108,21 @@ pub async fn run(
         .inject(&hooks, options, seed)
         .await?;
 
-        println!("{:6.1} s  draining", begun.elapsed().as_secs_f64());
+        println!("{:6.1} s  consuming the rest", begun.elapsed().as_secs_f64());
         anyhow::Ok((faults, load.finish().await?))
     };
     let (faults, verdict) = match judged.await {
         Ok(judged) => judged,
-        Err(error) => return report_aborted(error, &recorder, &dir),
+        Err(error) => {
+            name_leftovers(&scenario);
+            return report_aborted(error, &recorder, &dir);
+        }
     };
     let clean = verdict.is_clean();
     if clean {
         scenario.delete(&driver).await.context("deleting the queues of this run")?;
     } else {
-        println!("the queues {}-… are left as they are", scenario.prefix);
+        name_leftovers(&scenario);
     }
     if faults.failovers.iter().all(|it| it.leader_changes == 0) {
         println!("NO FAILOVER WAS TESTED: no fault has changed a leader");
@@ -136,6 +146,10 @@ pub async fn run(
     Ok(clean)
 }
 
+fn name_leftovers(scenario: &Scenario) {
+    println!("the queues, exchanges and policies {}-… are left for you to delete", scenario.prefix);
+}
+
 /// The run consumes from its queues and deletes them, so none may be somebody else's.
 async fn check_unused(client: &Client, prefix: &str) -> Result<()> {
     let queues = client.queues().await?.into_iter().map(|it| it.name.to_string());
@@ -147,7 +161,7 @@ async fn check_unused(client: &Client, prefix: &str) -> Result<()> {
 }
 
 async fn announce(client: &Client, hooks: &[Hook], prefix: &str) -> Result<()> {
-    println!("creates, loads and deletes queues and exchanges named {prefix}-…");
+    println!("creates, loads and deletes queues, exchanges and policies named {prefix}-…");
     if hooks.is_empty() {
         println!("injects NO FAULT; to test a failover, add --faults drain or --fault-command");
         return Ok(());

@@ -71,9 +71,15 @@ impl<'a> HealGuard<'a> {
         HealGuard { line, environment, healed: false }
     }
 
+    /// Tries twice, because Ctrl-C also ends a command that is running.
     pub async fn heal(mut self) -> Result<()> {
+        let mut outcome = call(self.line, "heal", self.environment).await;
+        if let Err(error) = &outcome {
+            eprintln!("{error:#}; trying again");
+            outcome = call(self.line, "heal", self.environment).await;
+        }
         self.healed = true;
-        call(self.line, "heal", self.environment).await
+        outcome.context("the fault may still be in effect")
     }
 
     fn heal_now(&self) -> Result<()> {
@@ -134,5 +140,14 @@ mod tests {
         drop(HealGuard::new(line, &environment));
         assert_eq!(std::fs::read_to_string(&log).unwrap(), "begin\nheal\nheal\n");
         assert!(call("false", "begin", &environment).await.is_err());
+    }
+
+    #[tokio::test]
+    async fn heal_that_a_signal_has_ended_is_repeated() {
+        let dir = tempfile::tempdir().unwrap();
+        let environment = vec![("WHERE".to_owned(), dir.path().display().to_string())];
+        let line = r#"cd "$WHERE"; mkdir first && kill $$; touch"#;
+        HealGuard::new(line, &environment).heal().await.unwrap();
+        assert!(dir.path().join("heal").exists());
     }
 }

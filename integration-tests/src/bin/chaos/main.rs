@@ -19,6 +19,7 @@ use std::process::ExitCode;
 
 use anyhow::{Context, Result};
 use clap::Parser;
+use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 
 use options::Options;
@@ -60,25 +61,38 @@ async fn on_own_cluster(options: &Options, seed: u64, dir: &Path) -> Result<Opti
     }
 }
 
-/// Runs on an existing cluster. The first interrupt ends the run cleanly, and a second aborts it.
+/// Runs on an existing cluster. The first signal ends the run cleanly, and a second aborts it.
 async fn attached(options: &Options, seed: u64, dir: &Path) -> Result<Option<bool>> {
+    let mut interrupt = signal(SignalKind::interrupt())?;
+    let mut terminate = signal(SignalKind::terminate())?;
+    let mut hangup = signal(SignalKind::hangup())?;
+    let mut next_signal = async || {
+        tokio::select! {
+            _ = interrupt.recv() => {}
+            _ = terminate.recv() => {}
+            _ = hangup.recv() => {}
+        }
+    };
     let interrupted = CancellationToken::new();
     let run = attached::run(options, seed, dir, interrupted.clone());
     tokio::pin!(run);
     tokio::select! {
         ended = &mut run => return ended.map(Some).with_context(|| failed(dir)),
-        pressed = tokio::signal::ctrl_c() => pressed?,
+        () = next_signal() => {}
     }
     eprintln!(
-        "interrupted: healing and draining first; interrupt again to exit without cleaning up"
+        "interrupted: healing and checking first; interrupt again to exit without cleaning up"
     );
     interrupted.cancel();
     tokio::select! {
         ended = &mut run => ended.map(Some).with_context(|| failed(dir)),
-        pressed = tokio::signal::ctrl_c() => pressed.map(|()| None).map_err(Into::into),
+        () = next_signal() => Ok(None),
     }
 }
 
 fn failed(dir: &Path) -> String {
+    if !dir.exists() {
+        return "the run failed".to_owned();
+    }
     format!("the run failed; its files are in {}", dir.display())
 }

@@ -15,7 +15,8 @@ use clap::{Args, Parser, ValueEnum};
 ///
 /// chaos.sh uses the light build of `cargo demo`, or the optimized build with --release.
 ///
-/// Exit codes: 0 no violation; 2 violation found, evidence kept; 1 the run failed; 130 interrupted.
+/// Exit codes: 0 no violation; 2 violation found, evidence kept; 1 the run failed; 130 interrupted
+/// before a verdict.
 #[derive(Debug, Parser)]
 #[command(name = "chaos")]
 pub struct Options {
@@ -152,6 +153,9 @@ pub struct AttachArgs {
     /// Replicas per queue [default: 3, or the number of live brokers if lower]
     #[arg(long, value_name = "N", requires = "attach")]
     pub replicas: Option<u8>,
+    /// Run fault commands although queues are already under-replicated
+    #[arg(long, requires = "attach")]
+    pub allow_degraded: bool,
     /// Use TLS. Each --tls-* option implies this
     #[arg(long, requires = "attach")]
     tls: bool,
