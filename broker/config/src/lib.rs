@@ -250,7 +250,7 @@ pub struct Limits {
     pub handshake_bytes_max: u64,
     /// Concurrent client connections. Each costs buffers and a file descriptor. Default: 12,000.
     pub connections_max: usize,
-    /// Producers per connection. Default: 256.
+    /// Producers per connection. Default: 1,024.
     pub producers_per_connection_max: usize,
     /// Consumers per connection. Default: 1,024.
     pub consumers_per_connection_max: usize,

@@ -431,8 +431,8 @@ pub struct Replica {
     subscription_number: u64,
     /// When to repeat a metadata refresh that is still unanswered.
     reread_after: Option<Instant>,
-    /// Unix time in milliseconds, as last set. Used only for the election history, never for
-    /// decisions.
+    /// Unix time in milliseconds, as last set. It dates the election history, and is a lower bound
+    /// for a standalone broker's epoch.
     wall_ms: u64,
     /// The highest high watermark received from a leader. The local log may end below it.
     known_committed: Offset,
