@@ -94,7 +94,11 @@ impl Import {
         let found = client.virtual_hosts().await?;
         let found: BTreeMap<_, _> = found.iter().map(|host| (&host.name, host)).collect();
         let skipped = hosts.values().flat_map(|host| &host.skipped);
-        let skipped_queues = skipped.filter(|end| end.queue().is_some()).count();
+        // No application declares or reads the queue of an MQTT session.
+        let skipped_queues = skipped
+            .filter_map(|end| end.queue())
+            .filter(|name| !crate::is_mqtt_session(name))
+            .count();
         let mut plans = Vec::new();
         for (name, host) in hosts {
             let present = found.get(&name).copied();
