@@ -170,6 +170,18 @@ class Marks(LossTest):
         load()
         self.assertEqual((self.depth("jobs"), self.bodies("jobs", 1)), (1, ["purged"]))
 
+    def test_headers_that_routing_cannot_see_are_refused(self):
+        self.channel.exchange_declare("later", "x-delayed-message", arguments={"x-delayed-type": "direct"})
+        many = {f"h{number}": "x" * 200 for number in range(170)}
+        copied = {"x-delay": 10, "CC": [f"{number:036}" for number in range(850)]}
+        for exchange, headers in (("amq.headers", many), ("later", copied)):
+            channel = self.channel.connection.channel()
+            channel.confirm_delivery()
+            properties = pika.BasicProperties(headers=headers)
+            channel.basic_publish("amq.direct", "a", "job", properties)
+            with self.assertRaisesRegex(pika.exceptions.ChannelClosedByBroker, "30 KiB"):
+                channel.basic_publish(exchange, "a", "job", properties)
+
     def test_bcc_keys_of_a_delayed_message_are_refused(self):
         self.channel.exchange_declare("later", "x-delayed-message", arguments={"x-delayed-type": "direct"})
         with self.assertRaisesRegex(pika.exceptions.ChannelClosedByBroker, "BCC"):

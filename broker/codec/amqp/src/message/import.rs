@@ -4,7 +4,7 @@
 use bellwether_protocol::amqp_properties::{
     BLIND_KEYS, ENVELOPE_OVERHEAD_MAX, Envelope, SECTIONS, split_map,
 };
-use bellwether_protocol::headers::{HeaderValue, Headers};
+use bellwether_protocol::headers::{HeaderValue, Headers, find_header};
 use bellwether_protocol::message::{HEADERS_BYTES_MAX, Properties, TTL_MS_MAX};
 use bellwether_protocol::names::RoutingKey;
 use bytes::{Bytes, BytesMut};
@@ -37,6 +37,19 @@ pub struct Imported {
     pub has_blind_keys: bool,
     /// The `reply-to` property was [`DIRECT_REPLY_TO`].
     pub direct_reply: bool,
+}
+
+impl Imported {
+    /// Whether the headers are so large that routing sees none of them, or not `CC`.
+    #[must_use]
+    pub fn hides_routing_headers(&self) -> bool {
+        let Some(headers) = &self.headers else { return false };
+        match Envelope::split(headers).map(|(envelope, _)| envelope.copy_bytes_max) {
+            None | Some(u16::MAX) => false,
+            Some(0) => true,
+            Some(_) => !self.extra_keys.is_empty() && find_header(headers, "CC").is_none(),
+        }
+    }
 }
 
 /// Converts property flags and values, and removes the `BCC` header.

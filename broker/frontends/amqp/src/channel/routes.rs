@@ -204,6 +204,11 @@ impl Address {
         if !self.by_headers && message.extra_keys.is_empty() {
             return Ok(Arc::clone(&self.route));
         }
+        if self.by_headers && message.hides_routing_headers() {
+            let text = "this route depends on headers, and the message has more than about 30 KiB \
+                        of them; move large values to the body";
+            return Err(precondition(text));
+        }
         let Route { exchange, routing_key, .. } = &*self.route;
         let keys: Vec<_> =
             std::iter::once(routing_key).chain(&message.extra_keys).cloned().collect();
