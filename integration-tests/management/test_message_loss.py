@@ -328,3 +328,14 @@ class AcrossBrokers(LossTest):
         eventually("all are in sync", lambda: len(self.cli("queue describe events")["in_sync"]) == 3)
         self.cli(f"queue move events --leader {self.cli('queue describe events')['leader'] % 3 + 1}")
         self.expect_replay()
+
+    def test_an_unbind_waits_for_the_confirmed_messages_of_a_deduplicating_exchange(self):
+        self.channel.exchange_declare("once", "x-message-deduplication", arguments={"x-cache-size": 999})
+        self.declare("audit", "once", "")
+        self.declare("work")
+        for turn in range(1, 11):
+            self.channel.queue_bind("work", "once", "")
+            for number in range(10):
+                self.publish("once", "", "job", headers={"x-deduplication-header": f"{turn}.{number}"})
+            self.channel.queue_unbind("work", "once", "")
+            self.assertEqual(self.depth("work"), 10 * turn)

@@ -68,6 +68,7 @@ pub(super) fn classify(request: &Request) -> Class {
         Request::Relay(_)
         | Request::ReadRemnant(_)
         | Request::ReportLoad { .. }
+        | Request::DescribeQueue { .. }
         | Request::Pull { .. }
         | Request::DetachConsumer { .. } => PLAIN.for_relays(),
         Request::DeclareExchange { .. }
@@ -76,7 +77,6 @@ pub(super) fn classify(request: &Request) -> Class {
         | Request::DeleteQueue { .. }
         | Request::PurgeQueue { .. }
         | Request::PauseQueue { .. }
-        | Request::DescribeQueue { .. }
         | Request::DeclareExclusive
         | Request::DeclareEphemeral { .. }
         | Request::DeleteEphemeral { .. }

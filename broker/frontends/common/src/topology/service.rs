@@ -30,7 +30,7 @@ const FLUSH_TIMEOUT: Duration = Duration::from_secs(1);
 pub struct Topology {
     pub(super) declarations: Declarations,
     /// `None` for a broker that reaches no others, as in tests.
-    relay: Option<Relay>,
+    pub(super) relay: Option<Relay>,
     /// How long a write is repeated while the coordinator is unreachable.
     retry_time: Duration,
 }
@@ -116,6 +116,7 @@ impl Topology {
             relay.flush_others().await;
         }
         self.flush_deferred().await;
+        self.await_pending_routes(host, name).await;
         let unless = if if_unused { Unless::Used } else { Unless::Nothing };
         self.retry(|| self.declarations.delete_exchange(host, name, unless)).await?;
         self.propagate().await;
@@ -212,6 +213,7 @@ impl Topology {
 
     pub async fn unbind(&self, host: &VirtualHost, bindings: &[Binding]) -> Result<(), ErrorBody> {
         for binding in bindings {
+            self.await_pending_routes(host, &binding.exchange).await;
             self.retry(|| self.declarations.unbind(host, binding)).await?;
         }
         self.propagate().await;
