@@ -10,6 +10,7 @@ use bytes::Bytes;
 
 use crate::Queue;
 use crate::keys::{Entry, PUBLISHERS_MAX};
+use crate::ranges::merged;
 use crate::state::gaps;
 
 /// Maximum entries of a page. They take 48 KiB, which fits into a frame at any message size limit.
@@ -90,7 +91,13 @@ impl Queue {
     /// Like [`Queue::give_up_keys`], for a purge. Messages that have left before it keep their keys.
     #[must_use]
     pub fn give_up_purged_keys(&self, below: Offset, held: &[OffsetRange]) -> Vec<KeyRecord> {
-        let purged = gaps(held, below).into_iter().flat_map(|gap| self.state.unsettled.runs(gap));
+        // A removal that is not committed yet, such as an expiry, also precedes the purge (G26).
+        let mut spared = held.to_vec();
+        if let Some(tail) = self.key_tail() {
+            spared.extend(tail.leaving());
+        }
+        let purged =
+            gaps(&merged(spared), below).into_iter().flat_map(|gap| self.state.unsettled.runs(gap));
         self.give_up_keys(&purged.collect::<Vec<_>>())
     }
 

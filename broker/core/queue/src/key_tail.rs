@@ -55,6 +55,10 @@ impl KeyTail {
         self.leaving.has(offset)
     }
 
+    pub fn leaving(&self) -> impl Iterator<Item = OffsetRange> {
+        self.leaving.iter()
+    }
+
     pub fn mark_leaving(&mut self, ranges: &[OffsetRange], state: &State) {
         for range in ranges {
             self.leaving.extend(state.unsettled.runs(*range));

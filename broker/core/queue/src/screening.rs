@@ -300,7 +300,7 @@ impl Queue {
                 && self.serving.as_ref().is_some_and(|it| !it.consumers().is_in_flight(offset))
     }
 
-    fn key_tail(&self) -> Option<&KeyTail> {
+    pub(crate) fn key_tail(&self) -> Option<&KeyTail> {
         self.serving.as_ref()?.keys.as_deref()
     }
 }

@@ -224,6 +224,8 @@ fn regression_seeds_violate_no_guarantee() {
     // Slow reads complete after the log was truncated.
     run_and_check(80_300_166, Liveness);
     run_and_check(80_340_243, Safety);
+    // A purge must not free the key of a message whose removal is appended but not committed.
+    run_and_check(5_500_000_003, Safety);
 }
 
 /// Correct but rare histories, in which the checker must not report a violation.
