@@ -2,6 +2,8 @@
 //! halfway, and some disks stay small for good. Nobody frees space on such a disk, so the cluster
 //! recovers only if the broker does (G10, G18).
 
+use bellwether_protocol::ids::BrokerId;
+
 use crate::counts::Fault;
 use crate::nodes::Node;
 use crate::running::Running;
@@ -17,6 +19,12 @@ pub fn is_used(seed: u64) -> bool {
 }
 
 impl World {
+    /// The replicas whose disks are not small for good. G27 pauses a queue that has them in one rack.
+    pub(crate) fn replicas_with_capacity(&self) -> Vec<BrokerId> {
+        let replicas = self.ensemble.state().replicas.iter().copied();
+        replicas.filter(|broker| !is_limited(&self.nodes[broker.0 as usize - 1])).collect()
+    }
+
     /// Sometimes takes away the free space of `node` for good, in place of another fault. Returns
     /// whether it did.
     pub(crate) fn maybe_fill_for_good(&mut self, node: usize) -> bool {
@@ -27,6 +35,11 @@ impl World {
         // G10 requires capacity for `min_isr` replicas. Without it no removal can commit.
         let spare_replicas = self.shape.brokers - usize::from(self.ensemble.state().min_isr);
         if self.nodes.iter().filter(|other| is_limited(other)).count() >= spare_replicas {
+            return false;
+        }
+        let mut others = self.replicas_with_capacity();
+        others.retain(|broker| broker.0 as usize != node + 1);
+        if !self.keeps_rack_floor(&others) {
             return false;
         }
         let it = &mut self.nodes[node];

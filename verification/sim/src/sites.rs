@@ -110,6 +110,7 @@ impl World {
 
     /// Restarts a broker in another rack, unless that would leave the queue in one.
     fn move_to_next_rack(&mut self, node: usize, lasts_us: u64) -> bool {
+        let with_capacity = self.replicas_with_capacity();
         let Some(sites) = &mut self.sites else { return false };
         let broker = BrokerId(node as u32 + 1);
         let rack = RACK_NAMES[(sites.rack_of(node) + 1) % sites.distances_us.len()];
@@ -120,7 +121,7 @@ impl World {
             racks.span_two(state.isr.iter().map(|member| member.broker))
                 && racks.span_two(state.replicas.iter().copied())
         });
-        if !keeps_floor {
+        if !keeps_floor || !racks.span_two(with_capacity) {
             return false;
         }
         sites.racks = racks.clone();
