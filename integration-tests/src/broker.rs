@@ -553,7 +553,8 @@ impl Broker {
                 continue;
             }
             let stored = std::fs::read(&path)?;
-            let found = stored.windows(text.len()).position(|window| window == text);
+            // Unoptimized code takes seconds for one segment, which uses up its caller's deadlines.
+            let found = memchr::memmem::find(&stored, text);
             if let Some(at) = found {
                 return Ok(Some((path, at as u64)));
             }
