@@ -39,6 +39,9 @@ use outcome::{Failure, report};
 const LIGHT_BUILD: &str = "this light build is not optimized; for production and benchmarks, use \
     `cargo build --release`";
 
+/// The blocking threads for files and key derivations, which is tokio's default.
+const FILE_THREADS_MAX: usize = 512;
+
 /// Parses the command line, runs the command and returns its exit code.
 #[must_use]
 pub fn main() -> ExitCode {
@@ -51,7 +54,9 @@ pub fn main() -> ExitCode {
         // This also handles `--help` and `--version`, which print to standard output and succeed.
         Err(error) => return exit_with(&error),
     };
-    let runtime = match tokio::runtime::Builder::new_multi_thread().enable_all().build() {
+    let mut builder = tokio::runtime::Builder::new_multi_thread();
+    builder.max_blocking_threads(FILE_THREADS_MAX + bellwether_identity::BLOCKED_THREADS_MAX);
+    let runtime = match builder.enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => {
             return report(Err(Failure::not_done(format!("cannot start the runtime: {error}"))));

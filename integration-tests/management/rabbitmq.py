@@ -21,15 +21,20 @@ def free_ports(count: int) -> list[int]:
 
 
 class RabbitMq:
-    def __init__(self) -> None:
+    def __init__(self, *plugins: str, config: str = "") -> None:
+        """`plugins` are named without `rabbitmq_`, and `config` is added to rabbitmq.conf."""
         self._directory = tempfile.TemporaryDirectory()
         home = Path(self._directory.name)
-        self.amqp_port, self.stream_port, epmd_port, distribution_port = free_ports(4)
-        (home / "plugins").write_text("[rabbitmq_stream].")
+        self.amqp_port, self.stream_port, epmd_port, distribution_port, *others = free_ports(6)
+        self.mqtt_port, self.stomp_port = others
+        names = ",".join(f"rabbitmq_{name}" for name in ("stream", "mqtt", "stomp", *plugins))
+        (home / "plugins").write_text(f"[{names}].")
         (home / "rabbitmq.conf").write_text(
             f"listeners.tcp.1 = 127.0.0.1:{self.amqp_port}\n"
+            f"mqtt.listeners.tcp.1 = 127.0.0.1:{self.mqtt_port}\n"
+            f"stomp.listeners.tcp.1 = 127.0.0.1:{self.stomp_port}\n"
             f"stream.listeners.tcp.1 = 127.0.0.1:{self.stream_port}\n"
-            "stream.advertised_host = 127.0.0.1\n"
+            f"stream.advertised_host = 127.0.0.1\n{config}"
         )
         # The variables that the server and its tools need.
         self.environment = {

@@ -61,7 +61,9 @@ impl Admission {
         if is_redirect {
             return refusal;
         }
-        if refusal.rule == Rule::Permission {
+        if refusal.error.code == ErrorCode::LoginUnavailable {
+            self.metrics().identity_provider_failures.increment();
+        } else if refusal.rule == Rule::Permission {
             self.metrics().access_refused.increment();
         }
         let connection = &*self.connection;

@@ -37,6 +37,14 @@ impl Admission {
         self.permit("subscribe to", exchange, self.rights().may_subscribe(exchange, key))
     }
 
+    /// Admits a subscription that has no queue. A login service is asked about the one that it
+    /// would have in RabbitMQ, which `name` derives from the MQTT client id.
+    pub fn subscription_queue(&self, name: impl FnOnce(&str) -> String) -> Result<(), Refusal> {
+        let Some(service) = self.rights().service() else { return Ok(()) };
+        let name = name(service.client_id().unwrap_or_default());
+        self.permit("consume from", &name, self.rights().may_use_subscription_queue(&name))
+    }
+
     /// Admits one more of `what`, of which the connection has `count`. The limit on consumers also
     /// applies to exclusive queues and reply queues, because each is likely to have one.
     pub fn one_more(&self, what: &'static str, count: usize) -> Result<(), Refusal> {

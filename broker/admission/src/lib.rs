@@ -9,6 +9,7 @@
 //!   so no refusal concerns a stored message (G4) or blocks a drain.
 //! - Permissions are checked first, so that a refusal does not reveal what exists.
 //! - The layer only decides. It reads the metadata, and changes none of it.
+//! - A check may block while a login service answers, so its caller holds no shared lock.
 
 mod audit;
 mod audit_event;
@@ -113,6 +114,7 @@ impl AdmissionLayer {
             owned: Mutex::default(),
             audit_limiter: AuditLimiter::default(),
         };
+        let access = access.with_catalog(self.declarations.catalog());
         Admission { access, connection: Arc::new(connection) }
     }
 }

@@ -103,9 +103,11 @@ impl Admission {
     }
 
     /// Whether that query fences the stream's publishers, which a mere reader must not do.
-    #[must_use]
-    pub fn may_fence(&self, stream: &QueueName) -> bool {
-        self.rights().may_write(ResourceKind::Queue, stream.as_str()).is_ok()
+    pub fn may_fence(&self, stream: &QueueName) -> Result<bool, Refusal> {
+        match self.rights().may_write(ResourceKind::Queue, stream.as_str()) {
+            Err(error) if error.code == ErrorCode::AccessRefused => Ok(false),
+            checked => self.permit("publish to", stream, checked).map(|()| true),
+        }
     }
 
     /// Admits one more producer on a connection that has `count`.

@@ -8,7 +8,7 @@ use async_trait::async_trait;
 use bellwether_protocol::names::UserName;
 use tokio::time::Instant;
 
-use crate::Grants;
+use crate::{Grants, ServiceUser};
 
 /// The longest wait for a turn at a busy provider. Most clients have given up by then.
 pub const LOGIN_WAIT_MAX: Duration = Duration::from_secs(15);
@@ -26,12 +26,32 @@ pub trait Provider: Send + Sync {
     /// Verifies a password or token. It returns within [`LOGIN_WAIT_MAX`] plus the provider's
     /// timeout, and the caller may drop the future at any time.
     async fn authenticate(&self, user: &str, secret: &str) -> Result<Identity, LoginError>;
+
+    /// Like [`Provider::authenticate`]. Only the login service uses the context.
+    async fn authenticate_in(
+        &self,
+        _context: LoginContext<'_>,
+        user: &str,
+        secret: &str,
+    ) -> Result<Identity, LoginError> {
+        self.authenticate(user, secret).await
+    }
+}
+
+/// What some protocols know at the login, besides the credentials.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct LoginContext<'a> {
+    pub vhost: Option<&'a str>,
+    pub client_id: Option<&'a str>,
+    /// The user name is that of a verified client certificate, and there is no password.
+    pub has_certificate: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub enum ProviderKind {
     OAuth,
     Ldap,
+    Service,
 }
 
 impl ProviderKind {
@@ -41,6 +61,7 @@ impl ProviderKind {
         match self {
             ProviderKind::OAuth => "oauth",
             ProviderKind::Ldap => "ldap",
+            ProviderKind::Service => "login-service",
         }
     }
 }
@@ -59,6 +80,8 @@ pub struct Identity {
     /// The token's `sub` claim, or the DN of the directory entry. Unlike the name, it is unique.
     pub subject: String,
     pub grants: Arc<Grants>,
+    /// Set if a login service decides the permissions. `grants` then has only the tags.
+    pub service: Option<Arc<ServiceUser>>,
     /// When access ends, unless a newer identity has replaced this one.
     pub expires_at: SystemTime,
     /// When to verify the same credentials again, so that a change in the directory takes effect.

@@ -4,7 +4,9 @@ use std::fmt;
 use std::path::Path;
 use std::sync::Arc;
 
-use crate::{InvalidSettings, Ldap, OAuth, Provider, ProviderKind, Settings, is_token};
+use crate::{
+    InvalidSettings, Ldap, LoginService, OAuth, Provider, ProviderKind, Settings, is_token,
+};
 
 /// A broker's identity providers. Clones share their keys and caches, and compare as equal.
 #[derive(Clone, Default)]
@@ -30,6 +32,15 @@ impl Providers {
             let ldap = Ldap::open(settings, directory).map_err(invalid(ProviderKind::Ldap))?;
             providers.all.push(providers.ldap.insert(Arc::new(ldap)).clone());
         }
+        if let Some(settings) = &settings.login_service {
+            let service = match providers.ldap {
+                Some(_) => {
+                    Err("cannot be used with [ldap], because both check passwords".to_owned())
+                }
+                None => LoginService::open(settings, directory),
+            };
+            providers.all.push(Arc::new(service.map_err(invalid(ProviderKind::Service))?));
+        }
         Ok(providers)
     }
 
@@ -44,10 +55,16 @@ impl Providers {
         self.all.is_empty()
     }
 
-    /// The provider that verifies `secret`. A token is never sent to the directory.
+    /// The provider that verifies `secret`. A token is never sent to the directory. Without OAuth,
+    /// the login service gets it as a password.
     #[must_use]
     pub fn for_secret(&self, secret: &str) -> Option<&dyn Provider> {
         let kind = if is_token(secret) { ProviderKind::OAuth } else { ProviderKind::Ldap };
+        self.of_kind(kind).or_else(|| self.of_kind(ProviderKind::Service))
+    }
+
+    #[must_use]
+    pub fn of_kind(&self, kind: ProviderKind) -> Option<&dyn Provider> {
         Some(self.all.iter().find(|provider| provider.kind() == kind)?.as_ref())
     }
 

@@ -1,5 +1,5 @@
-//! The `[oauth]` and `[ldap]` sections of the configuration file. docs/reference/login-settings.md
-//! describes each key.
+//! The providers' sections of the configuration file. docs/reference/login-settings.md describes
+//! each key.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -21,10 +21,12 @@ const SECRET_FILE_BYTES_MAX: u64 = 4_096;
 pub struct Settings {
     pub(crate) oauth: Option<OAuthSettings>,
     pub(crate) ldap: Option<LdapSettings>,
+    #[serde(rename = "login-service")]
+    pub(crate) login_service: Option<ServiceSettings>,
 }
 
 impl Settings {
-    pub const SECTIONS: [&str; 2] = ["oauth", "ldap"];
+    pub const SECTIONS: [&str; 3] = ["oauth", "ldap", "login-service"];
     /// The keys whose values must never be shown.
     pub const SECRETS: [&str; 2] = ["ui-client-secret", "bind-password"];
 
@@ -35,6 +37,15 @@ impl Settings {
     /// may hold a password, so show only its message and position.
     pub fn parse(text: &str) -> Result<Settings, toml::de::Error> {
         toml::from_str(text)
+    }
+
+    /// Takes `text` as the keys of `[login-service]`, unless that section is set.
+    ///
+    /// # Errors
+    /// As for [`Settings::parse`].
+    pub fn default_login_service(&mut self, text: &str) -> Result<(), toml::de::Error> {
+        self.login_service.get_or_insert(toml::from_str(text)?);
+        Ok(())
     }
 }
 
@@ -102,6 +113,22 @@ pub(crate) struct LdapSettings {
     pub groups: Option<BTreeMap<String, Words>>,
     #[serde(default)]
     pub stored_permissions: bool,
+}
+
+#[derive(Clone, Debug, Deserialize, PartialEq, Eq)]
+#[serde(deny_unknown_fields, rename_all = "kebab-case", expecting = "the section [login-service]")]
+pub(crate) struct ServiceSettings {
+    pub user_path: String,
+    pub vhost_path: String,
+    pub resource_path: String,
+    pub topic_path: Option<String>,
+    pub http_method: Option<String>,
+    #[serde(default)]
+    pub plaintext: bool,
+    pub tls_ca: Option<PathBuf>,
+    pub timeout: Option<String>,
+    pub cache_ttl: Option<String>,
+    pub outage_grace: Option<String>,
 }
 
 /// A list of strings, or one string with spaces between them as in `rabbitmq.conf`.

@@ -1,9 +1,12 @@
 //! `bellwether explain-login`: asks the identity providers of a config file what a broker would ask
 //! them. It needs no broker, so it also helps when nobody can log in.
 
+use std::net::Ipv4Addr;
 use std::path::PathBuf;
 
-use bellwether_identity::{Explanation, LoginError, Provider, ProviderKind, Providers};
+use bellwether_identity::{
+    Explanation, LoginContext, LoginError, Provider, ProviderKind, Providers,
+};
 use clap::{ArgGroup, Args};
 use serde_json::{Value, json};
 
@@ -13,9 +16,9 @@ use crate::outcome::Failure;
 use crate::serve::layers::FileLayer;
 
 #[derive(Args, Debug)]
-#[command(group(ArgGroup::new("who").required(true).args(["token_file", "directory_user"])))]
+#[command(group(ArgGroup::new("who").required(true).args(["token_file", "directory_user", "service_user"])))]
 pub struct ExplainLoginArgs {
-    /// The broker's config file, with an oauth or ldap section
+    /// The broker's config file, with an oauth, ldap or login-service section
     #[arg(long, value_name = "FILE", env = "BELLWETHER_CONFIG")]
     config: PathBuf,
     /// File with an OAuth 2 access token; use - for standard input
@@ -24,8 +27,16 @@ pub struct ExplainLoginArgs {
     /// User to look up in the LDAP directory
     #[arg(long, value_name = "NAME")]
     directory_user: Option<String>,
-    /// Also check the directory user's password, the first line of this file; use - for standard
-    /// input
+    /// User to log in at the login service
+    #[arg(long, value_name = "NAME", requires = "password_file")]
+    service_user: Option<String>,
+    /// Virtual host to ask the login service about
+    #[arg(long, value_name = "NAME", default_value = "/")]
+    vhost: String,
+    /// MQTT client id to send to the login service
+    #[arg(long, value_name = "ID", requires = "service_user")]
+    client_id: Option<String>,
+    /// The user's password, the first line of this file; use - for standard input
     #[arg(long, value_name = "FILE", conflicts_with = "token_file")]
     password_file: Option<PathBuf>,
     /// Print JSON
@@ -56,10 +67,37 @@ async fn ask(
         let oauth = providers.oauth().ok_or_else(|| missing(ProviderKind::OAuth))?;
         return Ok(oauth.explain(&token::read(file).map_err(Failure::usage)?).await);
     }
-    let ldap = providers.ldap().ok_or_else(|| missing(ProviderKind::Ldap))?;
     let password = args.password_file.as_deref().map(login::read).transpose()?;
+    if let Some(user) = &args.service_user {
+        let kind = ProviderKind::Service;
+        let service = providers.of_kind(kind).ok_or_else(|| missing(kind))?;
+        return Ok(ask_service(args, service, user, password.as_deref().unwrap_or_default()).await);
+    }
+    let ldap = providers.ldap().ok_or_else(|| missing(ProviderKind::Ldap))?;
     let user = args.directory_user.as_deref().unwrap_or_default();
     Ok(ldap.explain(user, password.as_deref()).await)
+}
+
+/// Asks what a broker asks for a connection from loopback.
+async fn ask_service(
+    args: &ExplainLoginArgs,
+    provider: &dyn Provider,
+    user: &str,
+    password: &str,
+) -> Result<Explanation, LoginError> {
+    let vhost = args.vhost.as_str();
+    let client_id = args.client_id.as_deref();
+    let context =
+        LoginContext { vhost: client_id.and(Some(vhost)), client_id, has_certificate: false };
+    let identity = provider.authenticate_in(context, user, password).await?;
+    let service = identity.service.as_ref().expect("the provider is a login service");
+    service.enter(vhost, Some(Ipv4Addr::LOCALHOST.into())).await?;
+    if !service.has_vhost(vhost) {
+        let why = format!("the login service allows the user, but not in virtual host {vhost}");
+        return Err(LoginError::Refused(why));
+    }
+    let used = vec![format!("the login service, which allows virtual host {vhost}")];
+    Ok(Explanation { identity, used, ignored: Vec::new() })
 }
 
 fn report(
@@ -70,7 +108,10 @@ fn report(
     let grants = &found.identity.grants;
     let may_be_stored = args.directory_user.is_some()
         && providers.ldap().is_some_and(Provider::uses_stored_permissions);
-    let has_rights = may_be_stored || !grants.scopes().is_empty() || !grants.tags().is_empty();
+    let has_rights = may_be_stored
+        || args.service_user.is_some()
+        || !grants.scopes().is_empty()
+        || !grants.tags().is_empty();
     match args.json {
         true => print_json(&to_json(found, if has_rights { "accepted" } else { "no_rights" }))?,
         false => print_table(&to_table(found))?,
@@ -89,7 +130,7 @@ fn report(
 
 fn expiry(found: &Explanation) -> Option<String> {
     let time = humantime::format_rfc3339_seconds(found.identity.expires_at);
-    found.identity.recheck_at.is_none().then(|| time.to_string())
+    (found.identity.provider == ProviderKind::OAuth).then(|| time.to_string())
 }
 
 fn to_json(found: &Explanation, outcome: &str) -> Value {

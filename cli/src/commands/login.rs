@@ -29,7 +29,7 @@ pub struct LoginArgs {
     #[arg(long, global = true, env = "BELLWETHER_EXTERNAL", value_name = "BOOL", default_value = "false",
           default_missing_value = "true", num_args = 0..=1, require_equals = true, hide_possible_values = true)]
     pub external: bool,
-    /// Send the password itself, over TLS or loopback only. Users of an LDAP directory need this
+    /// Send the password itself, over TLS or loopback only. LDAP and login services need this
     #[arg(long, global = true, env = "BELLWETHER_SEND_PASSWORD", value_name = "BOOL", default_value = "false",
           default_missing_value = "true", num_args = 0..=1, require_equals = true, hide_possible_values = true)]
     pub send_password: bool,

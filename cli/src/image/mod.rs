@@ -7,6 +7,7 @@
 mod conf;
 mod discovery;
 mod given;
+mod login_service;
 mod owner;
 mod ports;
 mod protocols;
@@ -27,6 +28,7 @@ use tracing::warn;
 use crate::args::{self, Command, CommandLine, ParsedArgs};
 use crate::commands::table::print_warning;
 use crate::outcome::Failure;
+use crate::serve::identity::LOGIN_SERVICE_VARIABLE;
 use crate::serve::{layers, logs};
 use given::Given;
 
@@ -49,6 +51,8 @@ const PLAINTEXT_SETTINGS: [&str; 7] = [
 #[derive(Default)]
 struct Plan {
     settings: BTreeMap<&'static str, String>,
+    /// The keys of `[login-service]`, as TOML.
+    login_service: Option<String>,
     warnings: Vec<String>,
 }
 
@@ -89,6 +93,7 @@ pub fn enter(command_line: &[OsString]) -> Result<(), Failure> {
         let given = Given::new(matches, &file, ports::is_dual_stack());
         let mut plan = plan(&given, &variables()).map_err(Failure::usage)?;
         process.envs(plan.settings.iter().map(|(key, value)| (layers::variable_of(key), value)));
+        process.envs(plan.login_service.iter().map(|keys| (LOGIN_SERVICE_VARIABLE, keys)));
         if !serve.print_config {
             let data = plan.settings.get("data").map_or(serve.settings.data.as_path(), Path::new);
             plan.warnings.extend(owner::prepare(data, &mut process).map_err(Failure::usage)?);

@@ -31,7 +31,13 @@ pub fn read(
         if exists(&path)? {
             let name = path.to_string_lossy();
             let text = read_file(&path)?;
-            let warning = ignore(&name, &text)?;
+            let mut unapplied = text.clone();
+            if path.ends_with("enabled_plugins") {
+                for plugin in super::login_service::PLUGINS {
+                    unapplied = unapplied.replace(plugin, "");
+                }
+            }
+            let warning = ignore(&name, &unapplied)?;
             match protocols::enabled(&name, &text) {
                 ports if path.ends_with("enabled_plugins") && !ports.is_empty() => {
                     entries.extend(ports)

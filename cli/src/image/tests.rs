@@ -147,3 +147,18 @@ fn discovery_counts_as_a_single_node_only_if_it_can_find_no_other() {
         assert_eq!(discovery::is_single_node(&entries, &variables, "mq1.lan"), is_single, "{keys}");
     }
 }
+
+#[test]
+fn the_http_backend_becomes_a_login_service() {
+    let paths =
+        ["user", "vhost", "resource"].map(|it| format!("auth_http.{it}_path = http://a/\n"));
+    let cache =
+        "auth_backends.1 = cache\nauth_cache.cached_backend = http\nauth_cache.cache_ttl = 5000";
+    let keys = translated(&(paths.concat() + cache)).unwrap().login_service.unwrap();
+    assert!(keys.contains(r#"cache-ttl = "5000ms""#) && keys.contains(r#""get""#), "{keys}");
+    bellwether_identity::Settings::default().default_login_service(&keys).unwrap();
+    assert!(translated(&paths.concat()).unwrap().login_service.is_none());
+    assert!(error("auth_backends.1 = http").contains("auth_http.user_path"));
+    assert!(error("auth_http.ssl_options.verify = verify_none").contains("cannot apply"));
+    assert!(error("auth_backends.1.authn = http").contains("cannot apply"));
+}

@@ -9,6 +9,7 @@ use std::net::{IpAddr, SocketAddr};
 use super::Plan;
 use super::conf::Entry;
 use super::given::Given;
+use super::login_service::LoginService;
 use super::ports::{PROMETHEUS_PORT, admin_listen};
 use super::protocols::Protocols;
 
@@ -45,6 +46,7 @@ pub fn apply(entries: &[Entry], given: &Given, plan: &mut Plan) -> Result<(), St
         http: SocketAddr::new(given.any_address(), HTTP_PORT),
         prometheus: SocketAddr::new(given.any_address(), PROMETHEUS_PORT),
         protocols: Protocols::default(),
+        login_service: LoginService::default(),
     };
     let refused: Vec<String> = ordered
         .into_iter()
@@ -54,6 +56,7 @@ pub fn apply(entries: &[Entry], given: &Given, plan: &mut Plan) -> Result<(), St
         return Err(refused.join("\n"));
     }
     translator.plan.settings.extend(translator.protocols.settings(given.any_address())?);
+    translator.login_service.add_to(translator.plan)?;
     translator.complete_first_user()
 }
 
@@ -90,11 +93,14 @@ struct Translator<'a> {
     http: SocketAddr,
     prometheus: SocketAddr,
     protocols: Protocols,
+    login_service: LoginService,
 }
 
 impl Translator<'_> {
     fn apply(&mut self, entry: &Entry) -> Result<(), &'static str> {
-        if self.protocols.take(entry, self.given.any_address())? {
+        if self.protocols.take(entry, self.given.any_address())?
+            || self.login_service.take(entry)?
+        {
             return Ok(());
         }
         let key: Vec<&str> = entry.key.split('.').collect();

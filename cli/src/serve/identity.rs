@@ -1,5 +1,5 @@
-//! The config file's `[oauth]` and `[ldap]` sections. They hold lists and tables, so they have no
-//! flags or environment variables.
+//! The config file's sections for identity providers. They hold lists and tables, so they have no
+//! flags.
 
 use std::path::{Path, PathBuf};
 
@@ -7,6 +7,9 @@ use bellwether_identity::{Providers, Settings};
 
 use crate::outcome::Failure;
 use crate::secrets::{redact, toml_error};
+
+/// The keys of `[login-service]`, as the image's entry point has translated them.
+pub const LOGIN_SERVICE_VARIABLE: &str = "BELLWETHER_TRANSLATED_AUTH_HTTP";
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct IdentitySections {
@@ -54,7 +57,12 @@ impl IdentitySections {
 
     /// Checks the sections and reads the files that they name.
     pub fn open(&self) -> Result<Providers, Failure> {
-        Providers::open(&self.settings, self.path.parent().unwrap_or(Path::new("")))
+        let mut settings = self.settings.clone();
+        if let Ok(keys) = std::env::var(LOGIN_SERVICE_VARIABLE) {
+            let added = settings.default_login_service(&keys);
+            added.map_err(|error| Failure::usage(format!("auth_http: {}", error.message())))?;
+        }
+        Providers::open(&settings, self.path.parent().unwrap_or(Path::new("")))
             .map_err(|error| Failure::usage(format!("{}: {error}", self.path.display())))
     }
 }

@@ -157,7 +157,7 @@ fn as_text(value: &toml::Value) -> Result<String, (&'static str, &'static str)> 
         toml::Value::Array(_) => Err(("list", "")),
         toml::Value::Table(_) => Err((
             "section",
-            "; all keys belong at the top level, except those of [oauth] and [ldap]",
+            "; all keys belong at the top level, except those of [oauth], [ldap] and [login-service]",
         )),
     }
 }
@@ -294,7 +294,7 @@ mod tests {
         assert_eq!(
             refused("[limits]\nconnections-max = 5"),
             "b.toml: \"limits\" is a section; it must be a string, a number or true/false; all \
-             keys belong at the top level, except those of [oauth] and [ldap]"
+             keys belong at the top level, except those of [oauth], [ldap] and [login-service]"
         );
         assert!(refused("listen = [\"a\"]").contains("\"listen\" is a list"));
         assert!(refused("id = ").contains("is not TOML"));

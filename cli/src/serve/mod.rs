@@ -5,7 +5,7 @@ pub mod addresses;
 pub mod coordination;
 pub mod disk_defaults;
 mod gateway;
-mod identity;
+pub mod identity;
 pub mod layers;
 mod log_filter;
 mod log_targets;

@@ -114,7 +114,9 @@ impl Reconfigurer {
             understood.warnings.iter().for_each(|warning| warn!("{warning}"));
         }
         if self.identity.as_ref().is_some_and(|running| *running != understood.file.identity) {
-            warn!("[oauth] or [ldap] has changed, which takes effect only after a restart");
+            warn!(
+                "[oauth], [ldap] or [login-service] has changed, which takes effect only after a restart"
+            );
         }
         if next != *running {
             self.config.send_replace(Arc::new(next));

@@ -27,6 +27,7 @@ use bellwether_shard::telemetry::log_rate_limit::SharedLogRateLimiter;
 use bellwether_tls::CertificateIdentity;
 pub use delegation::Delegation;
 pub use guest::remote_guest_refusal;
+pub use outside::LoginSource;
 pub use password::PasswordError;
 use password_cache::PasswordCache;
 pub use refused_name::loggable_name;

@@ -10,6 +10,7 @@ use bellwether_amqp::{Exception, ReplyCode};
 use bellwether_cluster::auth::{Access, LoginProof, Origin};
 use bellwether_cluster::config::{BrokerConfig, PortProtocol};
 use bellwether_cluster::stats::CountedConnection;
+use bellwether_identity::LoginContext;
 use bellwether_protocol::client::stats::ConnectionStats;
 use bellwether_protocol::names::{UserName, VirtualHost};
 use bellwether_shard::telemetry::memory::{MemoryCharge, Pool, Uploader};
@@ -160,7 +161,8 @@ impl Arrival {
     }
 
     pub fn authenticator(&self) -> Authenticator<'_> {
-        Authenticator { gate: &self.port.gate, origin: &self.origin, config: &self.config }
+        let context = LoginContext::default();
+        Authenticator { gate: &self.port.gate, origin: &self.origin, config: &self.config, context }
     }
 
     /// Checks a user name and a password or token. Without them, the user is the one in the client's
@@ -174,7 +176,9 @@ impl Arrival {
         // A client may repeat its certificate's name, as in MQTT's `VHOST:USER`.
         let certified = self.origin.certificate.as_ref().map(|it| (it.name.as_str(), ""));
         let credentials = credentials.filter(|given| Some(*given) != certified);
-        let authenticated = self.authenticate(credentials).await?;
+        let context =
+            LoginContext { vhost: Some(host.as_str()), client_id, has_certificate: false };
+        let authenticated = self.authenticate_in(context, credentials).await?;
         self.admit(authenticated, host, client_id).await
     }
 
@@ -183,12 +187,20 @@ impl Arrival {
         &mut self,
         credentials: Option<(&str, &str)>,
     ) -> Result<Authenticated, Refusal> {
+        self.authenticate_in(LoginContext::default(), credentials).await
+    }
+
+    async fn authenticate_in(
+        &mut self,
+        context: LoginContext<'_>,
+        credentials: Option<(&str, &str)>,
+    ) -> Result<Authenticated, Refusal> {
         let gate = &self.port.gate;
         let service = &self.service;
         let started = Instant::now();
         // Read first, so that a change during the login is noticed.
         let users_version = service.catalog.users_version();
-        let logins = Authenticator { gate, origin: &self.origin, config: &self.config };
+        let logins = Authenticator { gate, origin: &self.origin, config: &self.config, context };
         let (identity, mechanism) = match credentials {
             Some((name, password)) => {
                 logins.check_encrypted(self.port.protocol)?;
@@ -198,7 +210,13 @@ impl Arrival {
                 };
                 (checked?, "PLAIN")
             }
-            None => self.without_credentials(&logins)?,
+            // A browser lends its certificate and its place in the network to any page that it visits.
+            None if self.is_unknown_page => {
+                let text = "a web page needs a password, unless it is in websocket-allowed-origins";
+                return Err(RefusalKind::NotAuthorized.because(text));
+            }
+            None if self.origin.certificate.is_some() => (logins.certificate().await?, "EXTERNAL"),
+            None => (self.anonymous(&logins)?, "ANONYMOUS"),
         };
         // The time that the broker took is not the client's.
         self.deadline += started.elapsed();
@@ -214,7 +232,8 @@ impl Arrival {
     ) -> Result<Admitted, Refusal> {
         let gate = &self.port.gate;
         let started = Instant::now();
-        self.authenticator().check_vhost(&identity, &host)?;
+        let logins = self.authenticator();
+        logins.check_vhost(&identity, &host).await?;
         self.service.admit(&host).await.map_err(admission_refusal)?;
         let Identity { name, user, proof } = identity;
         let access = Access::with_client_id(user, host.clone(), client_id.map(Arc::from));
@@ -258,21 +277,8 @@ impl Arrival {
         Connection::new(self, admitted, stats)
     }
 
-    /// The identity and the mechanism's name.
-    fn without_credentials(
-        &self,
-        logins: &Authenticator<'_>,
-    ) -> Result<(Identity, &'static str), Refusal> {
+    fn anonymous(&self, logins: &Authenticator<'_>) -> Result<Identity, Refusal> {
         let refusal = |text: String| Err(RefusalKind::NotAuthorized.because(text));
-        // A browser lends its certificate and its place in the network to any page that it visits.
-        if self.is_unknown_page {
-            return refusal(
-                "a web page needs a password, unless it is in websocket-allowed-origins".into(),
-            );
-        }
-        if self.origin.certificate.is_some() {
-            return Ok((logins.certificate()?, "EXTERNAL"));
-        }
         let key = self.protocol.key();
         let protocols = &self.config.protocols;
         let options = match self.protocol {
@@ -291,7 +297,7 @@ impl Arrival {
             return refusal(format!("{key}-anonymous-user is no user that may log in from here"));
         };
         // Like a login by certificate, it does not depend on the password.
-        Ok((Identity { name, user: Some(user), proof: LoginProof::Certificate }, "ANONYMOUS"))
+        Ok(Identity { name, user: Some(user), proof: LoginProof::Certificate })
     }
 }
 

@@ -5,10 +5,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bellwether_cluster::auth::{
-    LoginProof, Origin, PasswordError, User, Users, loggable_name, remote_guest_refusal,
+    LoginProof, LoginSource, Origin, PasswordError, User, Users, loggable_name,
+    remote_guest_refusal,
 };
 use bellwether_cluster::config::{BrokerConfig, PortProtocol};
-use bellwether_identity::{LOGIN_WAIT_MAX, is_token};
+use bellwether_identity::{LOGIN_WAIT_MAX, LoginContext, is_token};
 use bellwether_protocol::names::{UserName, VirtualHost};
 use tracing::warn;
 
@@ -83,6 +84,7 @@ pub struct Authenticator<'a> {
     pub gate: &'a Gate,
     pub origin: &'a Origin,
     pub config: &'a BrokerConfig,
+    pub context: LoginContext<'a>,
 }
 
 impl Authenticator<'_> {
@@ -116,7 +118,17 @@ impl Authenticator<'_> {
 
     /// Completes a login. Call it before looking `host` up, so that the reply does not reveal which
     /// virtual hosts exist.
-    pub fn check_vhost(&self, identity: &Identity, host: &VirtualHost) -> Result<(), Refusal> {
+    pub async fn check_vhost(
+        &self,
+        identity: &Identity,
+        host: &VirtualHost,
+    ) -> Result<(), Refusal> {
+        if let Some(user) = &identity.user
+            && let Err(error) = user.ask_for_vhost(host, self.origin.address).await
+        {
+            self.gate.metrics.identity_provider_failures.increment();
+            return Err(RefusalKind::Unavailable.because(error.message));
+        }
         if let Some(user) = &identity.user
             && !user.may_open_vhost(host)
         {
@@ -141,15 +153,15 @@ impl Authenticator<'_> {
             return Ok(Identity { name: guest, user: None, proof: LoginProof::password(password) });
         }
         let login = &self.gate.login;
-        let address = self.origin.address;
+        let source = LoginSource { address: self.origin.address, context: self.context };
         let checked =
-            login.authenticate_within(LOGIN_WAIT_MAX, &users, address, name, password).await;
+            login.authenticate_within(LOGIN_WAIT_MAX, &users, source, name, password).await;
         let user = checked.map_err(|error| self.password_refusal(name, error))?;
         let proof = login.proof(&user, password);
         Ok(Identity::of(user, proof))
     }
 
-    /// Whether [`Authenticator::certificate`] would succeed.
+    /// Whether the client's certificate names a stored user.
     pub fn has_certificate_user(&self) -> bool {
         let Some(certificate) = &self.origin.certificate else { return false };
         let (Ok(users), Ok(name)) = (self.users(), UserName::new(&certificate.name)) else {
@@ -159,7 +171,7 @@ impl Authenticator<'_> {
     }
 
     /// Takes the user from the client's certificate.
-    pub fn certificate(&self) -> Result<Identity, Refusal> {
+    pub async fn certificate(&self) -> Result<Identity, Refusal> {
         let users = self.users()?;
         let Some(certificate) = &self.origin.certificate else {
             let text = "EXTERNAL takes the user from a client certificate, but none was presented";
@@ -170,6 +182,12 @@ impl Authenticator<'_> {
             && let Some(user) = users.for_login(name, self.origin.address)
         {
             return Ok(Identity::of(Arc::clone(user), LoginProof::Certificate));
+        }
+        let is_stored = name.as_ref().is_some_and(|name| users.get(name).is_some());
+        if !is_stored && self.gate.login.has_login_service() {
+            let context = LoginContext { has_certificate: true, ..self.context };
+            let certified = Authenticator { context, ..*self };
+            return Box::pin(certified.password(&certificate.name, "")).await;
         }
         Err(self.refuse(name.as_ref(), "the client certificate names no known user"))
     }

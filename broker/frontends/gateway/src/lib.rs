@@ -163,7 +163,10 @@ impl Gateway {
             }
         };
         match checked {
-            Ok(user) => Ok((user.name.clone(), Some(user))),
+            Ok(user) => {
+                self.ask_for_vhosts(&user, peer).await?;
+                Ok((user.name.clone(), Some(user)))
+            }
             Err(PasswordError::Refused) => Err(self.refuse(valid_name.as_ref(), peer)),
             Err(error @ (PasswordError::Invalid(_) | PasswordError::Throttled)) => {
                 self.metrics.logins_failed.increment();

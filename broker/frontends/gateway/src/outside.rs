@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bellwether_cluster::auth::{Delegation, Outside, PasswordError, User};
 use bellwether_identity::{self as identity, OAuth, Permission, SignIn};
-use bellwether_protocol::client::{LoginStart, Permissions};
+use bellwether_protocol::client::{LoginStart, Permissions, tag};
 use bellwether_protocol::ids::BrokerId;
 use bellwether_protocol::names::VirtualHost;
 use tokio::time::Instant;
@@ -74,14 +74,35 @@ impl Gateway {
     #[must_use]
     pub fn permissions(&self, user: &User) -> Vec<(VirtualHost, Permissions)> {
         let Some(outside) = user.outside() else { return user.summary().permissions };
+        // A login service has no patterns. It decides each request when that is made.
+        let pattern = |permission, host: &VirtualHost| match user.service() {
+            Some(_) => ".*".to_owned(),
+            None => outside.identity.grants.pattern(permission, host.as_str()),
+        };
         let in_host = |host: &VirtualHost| {
             let [configure, write, read] =
                 [Permission::Configure, Permission::Write, Permission::Read]
-                    .map(|permission| outside.identity.grants.pattern(permission, host.as_str()));
+                    .map(|permission| pattern(permission, host));
             (host.clone(), Permissions { configure, write, read })
         };
         let hosts = self.catalog.virtual_host_names();
         hosts.iter().filter(|host| user.is_member_of(host)).map(in_host).collect()
+    }
+
+    /// Asks a login service about every virtual host, because listings span them.
+    pub(crate) async fn ask_for_vhosts(
+        &self,
+        user: &User,
+        peer: HttpPeer,
+    ) -> Result<(), LoginError> {
+        if user.service().is_none() || !user.has_any_tag(&tag::HTTP) {
+            return Ok(());
+        }
+        for host in self.catalog.virtual_host_names() {
+            let asked = user.ask_for_vhost(&host, Some(peer.login_address())).await;
+            asked.map_err(|error| LoginError::Unavailable(error.message))?;
+        }
+        Ok(())
     }
 
     /// Whether the web UI may sign in through the OAuth issuer.

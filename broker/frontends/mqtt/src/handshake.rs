@@ -77,13 +77,20 @@ async fn admit(
     let (host, admitted) = log_in(arrival, connect).await?;
     let rights = admitted.admission.rights();
     let user = rights.user_name().map(ToString::to_string).unwrap_or_default();
-    let will = will(server, connect, arrival, &user)?;
+    let mut will = will(server, connect, arrival, &user)?;
     if let Some(will) = &will {
         admitted.admission.message(super::outline(&will.content), &[]).map_err(of_admission)?;
     }
     let will_key = will.as_ref().map(|will| will.content.whole_key());
-    let permissions = Permissions::new(&admitted.admission, &server.exchange, will_key);
-    permissions.check_will()?;
+    let mut permissions = Permissions::new(&admitted.admission, &server.exchange, will_key);
+    match permissions.check_will() {
+        // RabbitMQ accepts such a client, and drops its will.
+        Err(error) if error.reason == Reason::NotAuthorized && permissions.has_login_service() => {
+            permissions.forget_will();
+            will = None;
+        }
+        checked => checked?,
+    }
     let request = bellwether_topics::Connect {
         client_id: connect.client_id.to_string(),
         user,

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use bellwether_admission::Admission;
 use bellwether_cluster::auth::{ResourceKind, Rights, Users};
-use bellwether_mqtt::{Error, topic};
+use bellwether_mqtt::{Error, Reason, topic};
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::names::{ExchangeName, RoutingKey};
 use bellwether_topics::{ForeignSession, Message};
@@ -77,12 +77,17 @@ impl Permissions {
     }
 
     pub fn has_permitted_will(&self) -> bool {
-        self.will.is_some() && self.check_will().is_ok()
+        self.will.is_some() && (self.has_login_service() || self.check_will().is_ok())
     }
 
-    /// Adds a filter if it is permitted. Returns whether it is new.
+    /// Adds a filter if it is permitted. Returns whether it is new. The session has the filter
+    /// already, and an outage of the login service must not take it away.
     pub fn add(&mut self, filter: &str) -> Result<bool, Error> {
-        self.check_filter(filter)?;
+        if let Err(error) = self.check_filter(filter)
+            && error.reason != Reason::ServerBusy
+        {
+            return Err(error);
+        }
         if filter.contains('.') {
             self.dotted.insert(filter.to_owned());
         }
@@ -96,6 +101,15 @@ impl Permissions {
 
     /// A session may still hold messages from a subscription that has lost its permission.
     pub fn may_receive(&self, message: &Message) -> bool {
+        self.reads_every_topic || self.has_login_service() || self.may_read(message)
+    }
+
+    /// Such a service decides about a will or a subscription, and not again about its messages.
+    pub fn has_login_service(&self) -> bool {
+        self.admission.rights().service().is_some()
+    }
+
+    fn may_read(&self, message: &Message) -> bool {
         if self.reads_every_topic {
             return true;
         }
@@ -125,6 +139,12 @@ impl Permissions {
 
     fn has_filter_for(&self, topic: &str) -> bool {
         self.filters.iter().any(|filter| topic::matches(filter, topic))
+    }
+
+    pub fn check_new_subscription(&self, filter: &str, qos: u8) -> Result<(), Error> {
+        let queue = |client_id: &str| format!("mqtt-subscription-{client_id}qos{}", qos.min(1));
+        self.admission.subscription_queue(queue).map_err(of_admission)?;
+        self.check_filter(filter)
     }
 
     pub fn check_filter(&self, filter: &str) -> Result<(), Error> {
@@ -166,7 +186,7 @@ impl Claimant for Permissions {
     }
 
     fn claim_message(&self, client_id: &str, message: &Message) -> Result<(), ErrorBody> {
-        if self.may_receive(message) {
+        if self.may_read(message) {
             return Ok(());
         }
         self.check_takeover(client_id, &[message.content.whole_key()], None)

@@ -40,6 +40,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
             let text = "the user no longer has permission in this virtual host";
             return Err(ErrorBody::not_done(ErrorCode::AccessRefused, text));
         }
+        // A login service's write permissions have expired. It is asked about a consumer only once.
+        if now.service().is_some() {
+            self.admission.replace_user(now);
+            return Ok(());
+        }
         if Arc::ptr_eq(&now, &before) {
             return Ok(());
         }

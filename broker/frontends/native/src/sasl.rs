@@ -67,6 +67,10 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Authenticator<'a, S> {
         };
         let users = self.service.catalog.users().map_err(HandshakeError::Rejected)?;
         let admitted = self.run_mechanism(&users, start).await?;
+        if let Some(user) = &admitted.user {
+            let asked = user.ask_for_vhost(&hello.virtual_host, self.origin.address).await;
+            asked.map_err(HandshakeError::Rejected)?;
+        }
         if let Some(user) =
             admitted.user.as_ref().filter(|user| !user.may_access_vhost(&hello.virtual_host))
         {

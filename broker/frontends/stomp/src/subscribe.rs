@@ -12,10 +12,12 @@ use futures::FutureExt;
 
 use super::consumer::Consumer;
 use super::declare::{self, Plan};
+use super::durable::QUEUE_PREFIX;
 use super::session::{Session, Stop};
 use super::subscription::{Source, Subscription};
 use super::{Operation, Slot, checked_id};
 use bellwether_frontends_common::errors::{precondition, refused};
+use bellwether_frontends_common::generated_name;
 
 /// Attempts to declare a queue and attach to it. An auto-delete queue can end in between.
 const ATTACH_ATTEMPTS_MAX: usize = 4;
@@ -33,6 +35,10 @@ impl Session {
         )?;
         let id = id.map(checked_id).transpose()?;
         self.connection.client.admission.consume(&reads).map_err(refused)?;
+        if reads.queue.is_none() {
+            let queue = |_: &str| generated_name(QUEUE_PREFIX);
+            self.connection.client.admission.subscription_queue(queue).map_err(refused)?;
+        }
         let slot = self.subscriptions.new_slot(name, &self.connection)?;
         let (source, started) = match plan {
             Plan::Topic(filter) => {

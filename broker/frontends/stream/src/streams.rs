@@ -112,7 +112,7 @@ pub async fn last_id(client: Client, name: String, stream: String) -> Result<Ans
         return Ok(Answer::Number(0));
     }
     let (relay, name) = (&client.service.relay, PublisherName::of(&name));
-    let last = match client.admission.may_fence(&stream.name) {
+    let last = match client.admission.may_fence(&stream.name)? {
         true => relay.fence_and_last_id(&client.host, stream.id, name).await?,
         false => relay.last_publishing_id(&client.host, stream.id, name).await?,
     };

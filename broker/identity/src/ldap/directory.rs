@@ -104,6 +104,7 @@ impl Directory {
         let groups = self.schema.find_groups(session, &subject).await?;
         let mapped = self.scopes.map(&name, groups);
         let identity = Identity {
+            service: None,
             provider: ProviderKind::Ldap,
             name,
             subject,

@@ -74,6 +74,7 @@ impl ClaimMapping {
             }
         }
         let identity = Identity {
+            service: None,
             provider: ProviderKind::OAuth,
             name,
             subject,

@@ -1,18 +1,15 @@
 //! One HTTP request to the issuer. Redirects are not followed, and the caller sets the timeout.
 
-use std::error::Error;
-
 use bytes::Bytes;
-use http_body_util::{BodyExt as _, Full, Limited};
+use http_body_util::Full;
 use hyper::header::{ACCEPT, CONTENT_TYPE, HOST, ORIGIN, USER_AGENT};
 use hyper::{Request, StatusCode};
-use hyper_util::rt::TokioIo;
 use serde_json::Value;
 use tokio::time::timeout;
-use tokio_util::task::AbortOnDropHandle;
 use url::{Position, Url};
 
-use crate::network::{Network, Socket};
+use crate::http::{HttpConnection, HttpError};
+use crate::network::Network;
 use crate::{LoginError, ProviderKind};
 
 const RESPONSE_BYTES_MAX: usize = 1 << 20;
@@ -61,15 +58,7 @@ async fn exchange(
     network: &Network,
     url: &Url,
     form: Option<Form>,
-) -> Result<(StatusCode, Bytes), Box<dyn Error + Send + Sync>> {
-    let uses_tls = url.scheme() != "http";
-    let socket = network.connect(url, if uses_tls { 443 } else { 80 }).await?;
-    let socket: Box<dyn Socket> =
-        if uses_tls { network.secure(url, socket).await? } else { Box::new(socket) };
-    let (mut sender, connection) =
-        hyper::client::conn::http1::handshake(TokioIo::new(socket)).await?;
-    // An error of the connection also fails the request.
-    let _connection = AbortOnDropHandle::new(tokio::spawn(connection));
+) -> Result<(StatusCode, Bytes), HttpError> {
     let target = &url[Position::BeforePath..Position::AfterQuery];
     let mut request = match form {
         Some(_) => Request::post(target).header(CONTENT_TYPE, "application/x-www-form-urlencoded"),
@@ -83,6 +72,5 @@ async fn exchange(
         .header(ACCEPT, "application/json")
         .header(USER_AGENT, "bellwether")
         .body(Full::new(Bytes::from(form.map(|form| form.body).unwrap_or_default())))?;
-    let (head, body) = sender.send_request(request).await?.into_parts();
-    Ok((head.status, Limited::new(body, RESPONSE_BYTES_MAX).collect().await?.to_bytes()))
+    HttpConnection::open(network, url).await?.send(request, RESPONSE_BYTES_MAX).await
 }

@@ -76,6 +76,12 @@ impl Catalog {
         Some((record.options.clone(), record.amqp.clone()))
     }
 
+    /// How a stored exchange routes.
+    #[must_use]
+    pub fn exchange_kind(&self, host: &VirtualHost, name: &ExchangeName) -> Option<ExchangeKind> {
+        self.tree().routing.options(host, name).map(|options| options.kind)
+    }
+
     /// Whether the binding exists, together with its source and its destination.
     #[must_use]
     pub fn has_binding(&self, host: &VirtualHost, binding: &Binding) -> bool {

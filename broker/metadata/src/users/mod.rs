@@ -23,7 +23,7 @@ use tracing::warn;
 
 pub(crate) use self::changes::log_user_changes;
 pub use self::deletions::{Deletions, being_deleted};
-pub use self::outside::{Outside, OutsideCredentials};
+pub use self::outside::{Outside, OutsideCredentials, service_unavailable};
 pub(crate) use self::pattern_cache::PatternCache;
 
 /// One user. The `Arc` stays the same until the user changes.
@@ -147,6 +147,9 @@ impl User {
 
     /// Whether the user has permissions in a virtual host, even if they match no name.
     pub fn is_member_of(&self, host: &VirtualHost) -> bool {
+        if let Some(service) = self.service() {
+            return service.has_vhost(host.as_str());
+        }
         match self.outside() {
             Some(outside) => outside.identity.grants.has_vhost(host.as_str()),
             None => self.permitted.contains_key(host),

@@ -1,12 +1,14 @@
 //! An outside user, and the names that keep it apart from stored users.
 
 use std::fmt;
+use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, SystemTime};
 
-use bellwether_identity::{Identity, ProviderKind};
-use bellwether_protocol::names::UserName;
+use bellwether_identity::{Identity, LoginError, ProviderKind, ServiceUser};
+use bellwether_protocol::error::{ErrorBody, ErrorCode};
+use bellwether_protocol::names::{UserName, VirtualHost};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use zeroize::Zeroize;
@@ -69,6 +71,21 @@ impl User {
         User::with_outside(stored.name.clone(), outside)
     }
 
+    /// Set if a login service decides the user's permissions.
+    pub fn service(&self) -> Option<&ServiceUser> {
+        self.outside()?.identity.service.as_deref()
+    }
+
+    /// Asks the login service, if the user has one, so that [`User::is_member_of`] knows.
+    pub async fn ask_for_vhost(
+        &self,
+        host: &VirtualHost,
+        from: Option<IpAddr>,
+    ) -> Result<(), ErrorBody> {
+        let Some(service) = self.service() else { return Ok(()) };
+        Box::pin(service.enter(host.as_str(), from)).await.map_err(service_unavailable)
+    }
+
     /// Checks that no stored user has one of this outside user's names.
     pub(super) fn check_distinct_from(&self, users: &Users) -> Result<(), String> {
         match users.get(&self.name).or_else(|| users.get(self.principal())) {
@@ -89,6 +106,7 @@ impl Outside {
         match self.identity.provider {
             ProviderKind::OAuth => "its rights come from the scopes of its token",
             ProviderKind::Ldap => "its rights come from its groups in the directory",
+            ProviderKind::Service => "its rights come from the login service",
         }
     }
 
@@ -104,6 +122,7 @@ impl Outside {
             // RabbitMQ's clients look for the first two words.
             ProviderKind::OAuth => "credential expired; renew the token in time, or log in again",
             ProviderKind::Ldap => "the directory has been unavailable for too long; log in again",
+            ProviderKind::Service => "the login has expired; log in again",
         }
     }
 
@@ -139,6 +158,11 @@ impl Drop for OutsideCredentials {
     fn drop(&mut self) {
         self.secret.zeroize();
     }
+}
+
+/// The temporary error for a permission that the login service has not decided.
+pub fn service_unavailable(error: LoginError) -> ErrorBody {
+    ErrorBody::not_done(ErrorCode::LoginUnavailable, error.to_string())
 }
 
 /// `provider:name`, or `provider:name#digest` where the name alone may be another user's too. At

@@ -19,7 +19,8 @@ edit the settings' doc comments. -->
 
 Every setting has three forms: the config file key `session-timeout-ms` is also the flag
 `--session-timeout-ms` and the environment variable `BELLWETHER_SESSION_TIMEOUT_MS`.
-The sections `[oauth]` and `[ldap]` exist only in the file; [Login settings](login-settings.md) lists
+The sections `[oauth]`, `[ldap]` and `[login-service]` exist only in the file;
+[Login settings](login-settings.md) lists
 their keys.
 
 The order of precedence, highest first, is: flags, environment, config file, cluster-wide settings,

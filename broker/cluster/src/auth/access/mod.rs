@@ -5,6 +5,7 @@
 mod dry_run;
 mod outside;
 mod rabbitmq;
+mod service;
 mod sessions;
 mod statistics;
 mod subscribe;
@@ -102,13 +103,14 @@ impl<'a> Resource<'a> {
 }
 
 /// A user's permissions in one virtual host.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub struct Rights {
     /// `None` for an anonymous client where login is optional. It has full access.
     user: Option<Arc<User>>,
     host: VirtualHost,
     /// What `{client_id}` stands for in topic permissions. Only MQTT clients have one.
     client_id: Option<Arc<str>>,
+    exchange_types: Option<service::ExchangeTypes>,
 }
 
 impl Rights {
@@ -548,7 +550,7 @@ impl Access {
         host: VirtualHost,
         client_id: Option<Arc<str>>,
     ) -> Access {
-        Access::from(Arc::new(Rights { user, host, client_id }))
+        Access::from(Arc::new(Rights { user, host, client_id, exchange_types: None }))
     }
 
     #[must_use]
@@ -563,8 +565,7 @@ impl Access {
 
     /// Replaces the user after its record has changed, and clears the cache.
     pub fn replace(&mut self, user: Arc<User>) {
-        let Rights { host, client_id, .. } = &*self.rights;
-        *self = Access::with_client_id(Some(user), host.clone(), client_id.clone());
+        *self = Access::from(Arc::new(Rights { user: Some(user), ..Rights::clone(&self.rights) }));
     }
 
     /// Checks that the user may publish to an address.

@@ -5,6 +5,7 @@ use bellwether_protocol::error::{ErrorBody, ErrorCode};
 
 use super::{Operation, Resource, Rights};
 use crate::auth::Outside;
+use crate::auth::users::service_unavailable;
 
 impl From<Operation> for Permission {
     fn from(operation: Operation) -> Permission {
@@ -27,12 +28,16 @@ pub(super) fn check(
     host: &str,
     resource: Resource<'_>,
 ) -> Result<(), ErrorBody> {
-    if user.identity.grants.permits(operation.into(), host, resource.name()) {
+    let kind = resource.kind();
+    let name = resource.name();
+    let verdict = match &user.identity.service {
+        Some(service) => service.permits(operation.into(), host, kind, name),
+        None => Ok(user.identity.grants.permits(operation.into(), host, name)),
+    };
+    if verdict.map_err(service_unavailable)? {
         return Ok(());
     }
     let operation = operation.name();
-    let kind = resource.kind();
-    let name = resource.name();
     Err(refusal(user, &format!("{operation} {kind} {name} in virtual host {host}")))
 }
 
@@ -43,7 +48,11 @@ pub(super) fn check_key(
     exchange: &str,
     key: &str,
 ) -> Result<(), ErrorBody> {
-    if user.identity.grants.permits_key(operation.into(), host, exchange, key) {
+    let verdict = match &user.identity.service {
+        Some(service) => service.permits_key(operation.into(), host, exchange, key),
+        None => Ok(user.identity.grants.permits_key(operation.into(), host, exchange, key)),
+    };
+    if verdict.map_err(service_unavailable)? {
         return Ok(());
     }
     let verb = operation.name();

@@ -36,7 +36,8 @@ impl Rights {
     /// Publishing through the default exchange needs write permission on the queue. In RabbitMQ
     /// that only allows binding the queue, and publishing needs it on `amq.default`.
     pub(super) fn may_publish_to_queue(&self, queue: &str) -> Result<(), ErrorBody> {
-        if let Some(outside) = self.outside().filter(|_| !reply::is_reserved(queue)) {
+        let checks_key = self.service().is_none() && !reply::is_reserved(queue);
+        if let Some(outside) = self.outside().filter(|_| checks_key) {
             outside::check_key(
                 outside,
                 Operation::Write,

@@ -27,14 +27,14 @@ impl Rights {
         will_key: Option<&RoutingKey>,
     ) -> Result<(), ErrorBody> {
         let exchange = ExchangeName::new(topic_log::EXCHANGE).expect("a valid exchange name");
-        let may = |operation| {
-            self.check_permission(operation, Resource::Exchange(exchange.as_str())).is_ok()
-        };
-        let may_use_topics = may(Operation::Read) || may(Operation::Write);
-        let may_read_all = read_keys.iter().all(|key| self.may_subscribe(&exchange, key).is_ok());
-        let may_publish_will = will_key.is_none_or(|key| self.may_publish(&exchange, key).is_ok());
-        if may_use_topics && may_read_all && may_publish_will {
-            return Ok(());
+        let may =
+            |operation| self.check_permission(operation, Resource::Exchange(exchange.as_str()));
+        let checked = may(Operation::Read)
+            .or_else(|_| may(Operation::Write))
+            .and_then(|()| read_keys.iter().try_for_each(|key| self.may_subscribe(&exchange, key)))
+            .and_then(|()| will_key.map_or(Ok(()), |key| self.may_publish(&exchange, key)));
+        if !checked.as_ref().is_err_and(|error| error.code == ErrorCode::AccessRefused) {
+            return checked;
         }
         let text = format!(
             "another user's session has this client id, and taking it needs permission on \

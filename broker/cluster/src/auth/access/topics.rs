@@ -14,6 +14,7 @@ impl Rights {
     #[must_use]
     pub fn depends_on_key(&self, exchange: &ExchangeName) -> bool {
         exchange.is_default()
+            || (self.service().is_some() && self.may_be_topic_exchange(exchange))
             || self.outside().is_some_and(|outside| {
                 outside.identity.grants.restricts_keys(self.host_name(), exchange.as_str())
             })
@@ -27,6 +28,9 @@ impl Rights {
         key: &RoutingKey,
     ) -> Result<(), ErrorBody> {
         let Some(user) = &self.user else { return Ok(()) };
+        if user.service().is_some() && !self.may_be_topic_exchange(exchange) {
+            return Ok(());
+        }
         if let Some(outside) = user.outside() {
             return outside::check_key(
                 outside,

@@ -17,8 +17,6 @@ impl Rights {
             Some(_) => before,
             None => users.get(&before.name)?,
         };
-        let host = self.host.clone();
-        let client_id = self.client_id.clone();
-        Some(Rights { user: Some(Arc::clone(user)), host, client_id })
+        Some(Rights { user: Some(Arc::clone(user)), ..self.clone() })
     }
 }

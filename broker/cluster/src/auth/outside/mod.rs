@@ -14,7 +14,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bellwether_identity::{
-    LOOK_UPS_MAX, LoginError, ProviderKind, Providers, TOKEN_BYTES_MAX, is_token,
+    LOOK_UPS_MAX, LoginContext, LoginError, ProviderKind, Providers, TOKEN_BYTES_MAX, is_token,
 };
 use bellwether_protocol::names::UserName;
 use bellwether_shard::telemetry::metrics::Metrics;
@@ -51,6 +51,19 @@ pub struct OutsideLogins {
     metrics: Arc<Metrics>,
 }
 
+/// Where a login comes from.
+#[derive(Clone, Copy)]
+pub struct LoginSource<'a> {
+    pub address: Option<IpAddr>,
+    pub context: LoginContext<'a>,
+}
+
+impl From<Option<IpAddr>> for LoginSource<'_> {
+    fn from(address: Option<IpAddr>) -> Self {
+        LoginSource { address, context: LoginContext::default() }
+    }
+}
+
 impl Login {
     /// Also admits the users of `providers`.
     #[must_use]
@@ -69,9 +82,13 @@ impl Login {
         self.outside.providers.for_secret(SAMPLE_PASSWORD).is_some()
     }
 
+    pub fn has_login_service(&self) -> bool {
+        self.outside.providers.of_kind(ProviderKind::Service).is_some()
+    }
+
     /// The size limit for a frame that may hold a token, given the limit for other frames.
     pub fn frame_bytes_max(&self, usual: usize) -> usize {
-        let accepts_tokens = self.outside.providers.oauth().is_some();
+        let accepts_tokens = self.outside.providers.oauth().is_some() || self.has_login_service();
         if accepts_tokens { usual.max(TOKEN_FRAME_BYTES) } else { usual }
     }
 
@@ -84,7 +101,7 @@ impl Login {
         name: &str,
         secret: &str,
     ) -> Result<Arc<User>, PasswordError> {
-        self.authenticate_within(self.outside.timeout, users, address, name, secret).await
+        self.authenticate_within(self.outside.timeout, users, address.into(), name, secret).await
     }
 
     /// Like [`Login::authenticate`], and waits up to `limit` for a provider. It is for ports that do
@@ -93,15 +110,15 @@ impl Login {
         &self,
         limit: Duration,
         users: &Users,
-        address: Option<IpAddr>,
+        source: LoginSource<'_>,
         name: &str,
         secret: &str,
     ) -> Result<Arc<User>, PasswordError> {
         let deadline = Instant::now() + limit;
-        let has_provider = self.outside.providers.for_secret(secret).is_some();
-        if has_provider && is_token(secret) {
+        let provider = self.outside.providers.for_secret(secret).map(|provider| provider.kind());
+        if provider == Some(ProviderKind::OAuth) {
             // Nobody can guess a signature, so tokens bypass the throttle.
-            return self.ask_provider(users, address, "", secret, deadline).await;
+            return self.ask_provider(users, source, "", secret, deadline).await;
         }
         let Ok(name) = UserName::new(name) else {
             if is_token(secret) {
@@ -109,11 +126,10 @@ impl Login {
             }
             return Err(PasswordError::Refused);
         };
-        let is_for_directory = has_provider && !users.has_password(&name);
-        if is_for_directory {
-            self.check_directory_password(users, address, &name, secret, deadline).await
+        if let Some(kind) = provider.filter(|_| !users.has_password(&name)) {
+            self.check_outside_password(kind, users, source, &name, secret, deadline).await
         } else {
-            self.check_password(users, address, &name, secret).await
+            self.check_password(users, source.address, &name, secret).await
         }
     }
 
@@ -137,6 +153,11 @@ impl Login {
             let why = "only a login through an identity provider can be renewed";
             return Err(PasswordError::Invalid(why.to_owned()));
         };
+        // A login service's logins do not expire, so there is nothing to renew.
+        if before.service().is_some() {
+            let same = old.updated(old.identity.clone());
+            return Ok(Arc::new(User::with_outside(before.name.clone(), same)));
+        }
         let user = self.authenticate(users, address, &old.credentials.name, secret).await?;
         let has_same_identity =
             user.outside_login().is_some_and(|new| new.identity.is_same_user(&old.identity));
@@ -148,29 +169,33 @@ impl Login {
         Ok(user)
     }
 
-    /// Asks the directory, under the same throttle as the logins of stored users.
-    async fn check_directory_password(
+    /// Asks the directory or the login service, under the same throttle as stored users.
+    async fn check_outside_password(
         &self,
+        kind: ProviderKind,
         users: &Users,
-        address: Option<IpAddr>,
+        source: LoginSource<'_>,
         name: &UserName,
         password: &str,
         deadline: Instant,
     ) -> Result<Arc<User>, PasswordError> {
+        let LoginSource { address, context } = source;
         let key = throttle_key(name);
         let Ok(_turn) = timeout_at(deadline, self.outside.turns.acquire(address)).await else {
-            let kind = ProviderKind::Ldap;
             return Err(self.report_provider_error(kind, address, &too_slow(kind)));
         };
         // From here on, `_turn` counts the attempt as in progress.
         drop(self.begin_attempt(address, &key).await.ok_or(PasswordError::Throttled)?);
-        let guess = self.passwords.guess_id(&key, &[], password);
+        // A login service may deny one device, and allow another that has the same password.
+        let device = [context.vhost, context.client_id].map(|it| it.unwrap_or_default().as_bytes());
+        let scope: &[&[u8]] = if kind == ProviderKind::Service { &device } else { &[] };
+        let guess = self.passwords.guess_id(&key, scope, password);
         if !self.throttle().may_ask_directory(std::time::Instant::now(), address, guess) {
             return Err(PasswordError::Throttled);
         }
         // An attempt that is cancelled before the directory answers counts as a failure.
         let mut verdict = Verdict { login: self, address, user: &key, failed: true };
-        let checked = self.ask_provider(users, address, name.as_str(), password, deadline).await;
+        let checked = self.ask_provider(users, source, name.as_str(), password, deadline).await;
         verdict.failed = false;
         if matches!(checked, Err(PasswordError::Refused)) {
             verdict.record_wrong(guess);
@@ -188,7 +213,7 @@ impl Login {
     async fn ask_provider(
         &self,
         users: &Users,
-        address: Option<IpAddr>,
+        LoginSource { address, context }: LoginSource<'_>,
         name: &str,
         secret: &str,
         deadline: Instant,
@@ -197,7 +222,7 @@ impl Login {
             return Err(PasswordError::Refused);
         };
         let kind = provider.kind();
-        let answer = timeout_at(deadline, provider.authenticate(name, secret)).await;
+        let answer = timeout_at(deadline, provider.authenticate_in(context, name, secret)).await;
         let identity = match answer.unwrap_or_else(|_| Err(too_slow(kind))) {
             Ok(identity) => identity,
             Err(error) => return Err(self.report_provider_error(kind, address, &error)),

@@ -69,6 +69,7 @@ impl Provider for Directory {
 
 fn identity(provider: ProviderKind, name: &str, subject: &str, scope: &str) -> Identity {
     Identity {
+        service: None,
         provider,
         name: UserName::new(name).unwrap(),
         subject: subject.to_owned(),
@@ -173,7 +174,8 @@ async fn a_hung_directory_delays_no_stored_user() {
 async fn a_fleet_behind_one_address_waits_for_a_slow_directory() {
     let (login, _) = start(Answer::Slow);
     let users = stored("admin");
-    let attempt = |_| login.authenticate_within(LOGIN_WAIT_MAX, &users, HERE, "ann", "secret");
+    let attempt =
+        |_| login.authenticate_within(LOGIN_WAIT_MAX, &users, HERE.into(), "ann", "secret");
     for result in futures::future::join_all((0..400).map(attempt)).await {
         result.unwrap();
     }

@@ -79,6 +79,10 @@ async fn follow(
     mut user: Arc<User>,
     state: &watch::Sender<State>,
 ) -> String {
+    while let Some(service) = user.service() {
+        service.write_permissions_expired().await;
+        state.send_modify(|_same_user| {});
+    }
     while let Some(before) = user.outside_login() {
         let rechecked = tokio::select! {
             () = expiry(before) => return before.expiry_reason().to_owned(),

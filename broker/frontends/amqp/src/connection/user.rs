@@ -47,6 +47,10 @@ impl Connection {
     async fn reauthorize(&mut self) -> Result<(), Exception> {
         match self.login.reauthorize(&mut self.cx.client).await {
             Ok(Reauthorized::SameRights) => Ok(()),
+            Ok(Reauthorized::ExpiredAnswers) => {
+                self.cx.routes.clear();
+                Ok(())
+            }
             Ok(Reauthorized::NewRights) => self.apply_new_rights(),
             Err(ReauthorizeError::Withdrawn(text)) => Err(forced(text)),
             Err(ReauthorizeError::Unavailable(error)) => Err(exception(error)),

@@ -15,7 +15,7 @@ use super::negotiation::{self, AUTHENTICATION_FAILURE_CLOSE, Tuning};
 use super::sasl::{self, LoginError};
 use super::wire::{Failure, Wire};
 use super::{Opened, Port};
-use bellwether_frontends_common::login::{Authenticator, Identity, LOGIN_TIMEOUT};
+use bellwether_frontends_common::login::{Authenticator, Identity, LOGIN_TIMEOUT, RefusalKind};
 
 /// One connection's handshake.
 pub(super) struct Handshake<'a> {
@@ -111,7 +111,12 @@ impl Handshake<'_> {
     }
 
     fn logins(&self) -> Authenticator<'_> {
-        Authenticator { gate: &self.port.gate, origin: &self.origin, config: &self.config }
+        Authenticator {
+            gate: &self.port.gate,
+            origin: &self.origin,
+            config: &self.config,
+            context: Default::default(),
+        }
     }
 
     async fn log_in(&mut self, start: &StartOk) -> Result<Identity, Failure> {
@@ -146,8 +151,13 @@ impl Handshake<'_> {
         let host = VirtualHost::new(&name).map_err(|error| {
             Failure::close(ReplyCode::NotAllowed, format!("vhost not found: {error}"))
         })?;
-        let permitted = self.logins().check_vhost(identity, &host);
-        permitted.map_err(|refusal| Failure::close(ReplyCode::NotAllowed, refusal.text))?;
+        let logins = self.logins();
+        if let Err(refusal) = logins.check_vhost(identity, &host).await {
+            let is_temporary = refusal.kind == RefusalKind::Unavailable;
+            let code =
+                if is_temporary { ReplyCode::ConnectionForced } else { ReplyCode::NotAllowed };
+            return Err(Failure::close(code, refusal.text));
+        }
         self.port.sessions.admit(&host).await?;
         Ok(host)
     }

@@ -35,7 +35,7 @@ pub(super) async fn authenticate(
     let credentials = match mechanism {
         "PLAIN" => parse_plain(response),
         "AMQPLAIN" => parse_amqplain(response),
-        "EXTERNAL" => return Ok(logins.certificate()?),
+        "EXTERNAL" => return Ok(logins.certificate().await?),
         _ => {
             let offered = mechanisms(logins.origin);
             let text = format!("unknown login mechanism {mechanism:?}; use one of {offered}");

@@ -316,6 +316,10 @@ impl Connection {
     async fn apply_user_changes(&mut self) -> Result<Event, Ending> {
         match self.saved.reauthorize(&mut self.client).await {
             Ok(Reauthorized::SameRights) => Ok(Event::Progress),
+            Ok(Reauthorized::ExpiredAnswers) => {
+                self.publishing.last_route = None;
+                Ok(Event::Progress)
+            }
             Ok(Reauthorized::NewRights) => {
                 self.publishing.last_route = None;
                 Ok(Event::RightsChanged)

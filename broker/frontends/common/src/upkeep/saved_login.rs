@@ -25,6 +25,8 @@ pub struct SavedLogin {
 #[derive(Debug, PartialEq, Eq)]
 pub enum Reauthorized {
     SameRights,
+    /// The caller must drop its cached routes, so that the login service is asked again.
+    ExpiredAnswers,
     /// The caller must drop its cached routes, and check its consumers against the new rights.
     NewRights,
 }
@@ -129,6 +131,10 @@ impl SavedLogin {
             return Err(ReauthorizeError::Withdrawn(text.to_owned()));
         }
         self.state = State::valid(proof);
+        if user.service().is_some() {
+            client.admission.replace_user(user);
+            return Ok(Reauthorized::ExpiredAnswers);
+        }
         if client.admission.user().is_some_and(|before| Arc::ptr_eq(&user, before)) {
             return Ok(Reauthorized::SameRights);
         }

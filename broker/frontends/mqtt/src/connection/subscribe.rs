@@ -76,7 +76,7 @@ impl Connection {
             Change::Unsubscribe(id, filters) => return Owed::Unsuback(id, filters),
         };
         let check = |(filter, mut options): (String, SubscriptionOptions)| {
-            self.permissions.check_filter(&filter)?;
+            self.permissions.check_new_subscription(&filter, options.max_qos as u8)?;
             // A bridge would send its own messages back, and must know which ones to retain.
             if self.requests.is_bridge {
                 options.no_local = !filter.starts_with("$share/");
@@ -104,6 +104,8 @@ impl Connection {
                     granted.push(Ok(subscription.qos));
                 }
                 Ok(_) => granted.push(Err(Reason::QuotaExceeded)),
+                // A client would take a failure in the SUBACK as final.
+                Err(error) if error.reason == Reason::ServerBusy => return Err(error),
                 Err(error) => {
                     granted.push(Err(error.reason));
                     refusal.get_or_insert(error);

@@ -34,6 +34,7 @@ pub(crate) async fn authenticate(
             return Err(PasswordError::Refused.into());
         }
         let user = service.login.authenticate(&users, origin.address, name, secret).await?;
+        user.ask_for_vhost(host, origin.address).await?;
         if !user.may_access_vhost(host) {
             return Err(no_access(service, &user, host));
         }

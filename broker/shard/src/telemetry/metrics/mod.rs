@@ -363,8 +363,11 @@ metrics! {
         "Connections closed because their token expired, or the directory no longer confirmed \
          their user.";
     Counter identity_provider_failures "bellwether_identity_provider_failures_total"
-        "Logins and rechecks that failed because the OAuth issuer or the LDAP directory was down \
-         or slow.";
+        "Logins and checks that failed because the OAuth issuer, the LDAP directory or the login \
+         service was down or slow.";
+    Counter events_dropped "bellwether_events_dropped_total"
+        "Events for amq.rabbitmq.event that were dropped because too many were waiting, or that a \
+         bound queue refused.";
     Counter access_refused "bellwether_access_refused_total"
         "Requests, publishes and consumers refused for lack of a permission.";
     Gauge producers "bellwether_producers" "Attached producers.";

@@ -1,0 +1,61 @@
+//! What a login service is asked beyond the usual checks, so that it decides as it did for RabbitMQ.
+
+use std::fmt;
+use std::sync::Arc;
+
+use bellwether_amqp::STANDARD_EXCHANGES;
+use bellwether_identity::ServiceUser;
+use bellwether_metadata::Catalog;
+use bellwether_protocol::client::ExchangeKind;
+use bellwether_protocol::error::ErrorBody;
+use bellwether_protocol::names::ExchangeName;
+
+use super::{Access, Operation, Resource, Rights};
+
+/// Where the types of exchanges are looked up.
+#[derive(Clone)]
+pub(super) struct ExchangeTypes(Catalog);
+
+impl Access {
+    /// Lets the checks of a login service's user tell topic exchanges from others.
+    #[must_use]
+    pub fn with_catalog(self, catalog: &Catalog) -> Access {
+        if self.rights.service().is_none() {
+            return self;
+        }
+        let exchange_types = Some(ExchangeTypes(catalog.clone()));
+        Access::from(Arc::new(Rights { exchange_types, ..Rights::clone(&self.rights) }))
+    }
+}
+
+impl Rights {
+    pub fn service(&self) -> Option<&ServiceUser> {
+        self.user()?.service()
+    }
+
+    /// Asks about the queue that RabbitMQ would declare for an MQTT or STOMP subscription.
+    ///
+    /// # Errors
+    /// The service denies it, or is unavailable.
+    pub fn may_use_subscription_queue(&self, name: &str) -> Result<(), ErrorBody> {
+        for operation in [Operation::Configure, Operation::Write, Operation::Read] {
+            self.check_permission(operation, Resource::Queue(name))?;
+        }
+        Ok(())
+    }
+
+    /// A login service decides the routing keys of topic exchanges only. An exchange that this
+    /// broker does not know yet may be one.
+    pub(super) fn may_be_topic_exchange(&self, exchange: &ExchangeName) -> bool {
+        let types = self.exchange_types.as_ref();
+        let stored = types.and_then(|types| types.0.exchange_kind(&self.host, exchange));
+        let built_in = || STANDARD_EXCHANGES.iter().find(|one| one.0 == exchange.as_str());
+        stored.or_else(|| Some(built_in()?.1)).is_none_or(|kind| kind == ExchangeKind::Topic)
+    }
+}
+
+impl fmt::Debug for ExchangeTypes {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("ExchangeTypes")
+    }
+}

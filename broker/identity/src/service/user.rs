@@ -1,0 +1,166 @@
+//! One login at the login service, and the questions about its permissions.
+
+use std::collections::BTreeSet;
+use std::fmt;
+use std::net::IpAddr;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use tokio::sync::Notify;
+use tokio::time::{Instant, sleep, timeout_at};
+
+use super::answers::Answers;
+use super::client::{Endpoint, Question};
+use crate::{LoginError, Permission};
+
+/// The shortest time between two reports that write permissions have expired.
+const EXPIRY_INTERVAL_MIN: Duration = Duration::from_secs(1);
+
+pub struct ServiceUser {
+    answers: Arc<Answers>,
+    name: String,
+    /// As the service gave them, including those that only it understands.
+    tags: String,
+    client_id: Option<String>,
+    state: Mutex<State>,
+    expiry_changed: Notify,
+}
+
+#[derive(Default)]
+struct State {
+    /// The virtual hosts that this login has entered.
+    vhosts: BTreeSet<String>,
+    /// When the first of the write permissions expires that the connection may have cached.
+    writes_expire_at: Option<Instant>,
+}
+
+impl ServiceUser {
+    pub(super) fn new(
+        answers: Arc<Answers>,
+        name: &str,
+        tags: String,
+        client_id: Option<&str>,
+    ) -> ServiceUser {
+        ServiceUser {
+            answers,
+            name: name.to_owned(),
+            tags,
+            client_id: client_id.map(str::to_owned),
+            state: Mutex::default(),
+            expiry_changed: Notify::new(),
+        }
+    }
+
+    /// Asks for access to a virtual host. [`ServiceUser::has_vhost`] then has the verdict.
+    ///
+    /// # Errors
+    /// The service is unavailable.
+    pub async fn enter(&self, vhost: &str, from: Option<IpAddr>) -> Result<(), LoginError> {
+        let ip = from.map(|ip| ip.to_canonical().to_string()).unwrap_or_default();
+        let question = self
+            .question(Endpoint::Vhost, vhost)
+            .with("ip", ip.as_str())
+            .with("client_id", self.client_id());
+        if self.answers.get(question).await.is_allowed()? {
+            self.state().vhosts.insert(vhost.to_owned());
+        }
+        Ok(())
+    }
+
+    pub fn has_vhost(&self, vhost: &str) -> bool {
+        self.state().vhosts.contains(vhost)
+    }
+
+    /// The MQTT client id.
+    pub fn client_id(&self) -> Option<&str> {
+        self.client_id.as_deref()
+    }
+
+    /// `kind` is `queue` or `exchange`. This blocks unless the answer is cached.
+    ///
+    /// # Errors
+    /// The service is unavailable.
+    pub fn permits(
+        &self,
+        permission: Permission,
+        vhost: &str,
+        kind: &str,
+        name: &str,
+    ) -> Result<bool, LoginError> {
+        let question = self
+            .question(Endpoint::Resource, vhost)
+            .with("resource", kind)
+            .with("name", name)
+            .with("client_id", self.client_id());
+        Ok(self.has_vhost(vhost) && self.decide(permission, question)?)
+    }
+
+    /// Like [`ServiceUser::permits`], for a routing key of a topic exchange.
+    ///
+    /// # Errors
+    /// The service is unavailable.
+    pub fn permits_key(
+        &self,
+        permission: Permission,
+        vhost: &str,
+        exchange: &str,
+        key: &str,
+    ) -> Result<bool, LoginError> {
+        let question = self
+            .question(Endpoint::Topic, vhost)
+            .with("resource", "topic")
+            .with("name", exchange)
+            .with("routing_key", key)
+            .with("variable_map.client_id", self.client_id())
+            .with("variable_map.username", self.name.as_str())
+            .with("variable_map.vhost", vhost);
+        self.decide(permission, question)
+    }
+
+    /// Resolves when the connection must forget the addresses that it may publish to. It never does
+    /// for an idle connection, which therefore costs the service nothing.
+    pub async fn write_permissions_expired(&self) {
+        sleep(EXPIRY_INTERVAL_MIN).await;
+        loop {
+            let expiry = self.state().writes_expire_at;
+            let changed = self.expiry_changed.notified();
+            let Some(expiry) = expiry else {
+                changed.await;
+                continue;
+            };
+            if timeout_at(expiry, changed).await.is_err() {
+                self.state().writes_expire_at = None;
+                return;
+            }
+        }
+    }
+
+    fn question(&self, endpoint: Endpoint, vhost: &str) -> Question {
+        Question::new(endpoint)
+            .with("username", self.name.as_str())
+            .with("vhost", vhost)
+            .with("tags", self.tags.as_str())
+    }
+
+    fn decide(&self, permission: Permission, question: Question) -> Result<bool, LoginError> {
+        let answer = self.answers.get_blocking(question.with("permission", permission.name()));
+        let is_allowed = answer.is_allowed()?;
+        let mut state = self.state();
+        let expires_first = state.writes_expire_at.is_none_or(|at| answer.expires_at < at);
+        if is_allowed && permission == Permission::Write && expires_first {
+            state.writes_expire_at = Some(answer.expires_at);
+            self.expiry_changed.notify_one();
+        }
+        Ok(is_allowed)
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl fmt::Debug for ServiceUser {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("ServiceUser").field("name", &self.name).finish_non_exhaustive()
+    }
+}

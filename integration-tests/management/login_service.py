@@ -1,0 +1,61 @@
+"""A login service as RabbitMQ's HTTP backend expects it. It denies what has "secret" in a name."""
+
+import threading
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from urllib.parse import parse_qsl, urlsplit
+
+PASSWORD = "sesame & co"
+KINDS = ("user", "vhost", "resource", "topic")
+
+
+class LoginService(ThreadingHTTPServer):
+    def __init__(self) -> None:
+        super().__init__(("127.0.0.1", 0), Handler)
+        self.requests: list[tuple[str, dict[str, str]]] = []
+        self.denied = {"secret"}
+        # The kinds of request that get status 503.
+        self.failing: set[str] = set()
+        # A request with "slow" in a name waits for this.
+        self.released = threading.Event()
+        threading.Thread(target=self.serve_forever, daemon=True).start()
+
+    def url(self, kind: str) -> str:
+        return f"http://127.0.0.1:{self.server_port}/{kind}"
+
+    def close(self) -> None:
+        self.released.set()
+        self.shutdown()
+        self.server_close()
+
+    def decide(self, kind: str, parameters: dict[str, str]) -> str:
+        self.requests.append((kind, parameters))
+        if kind == "user":
+            return "allow management fleet" if parameters.get("password") == PASSWORD else "deny"
+        names = " ".join(parameters.get(key, "") for key in ("vhost", "name", "routing_key"))
+        if "slow" in names:
+            self.released.wait()
+        is_denied = parameters["username"] == "stranger" or any(it in names for it in self.denied)
+        return "deny" if is_denied else "allow"
+
+
+class Handler(BaseHTTPRequestHandler):
+    protocol_version = "HTTP/1.1"
+    disable_nagle_algorithm = True
+    server: LoginService
+
+    def do_GET(self) -> None:
+        self.answer(urlsplit(self.path).query)
+
+    def do_POST(self) -> None:
+        self.answer(self.rfile.read(int(self.headers["Content-Length"])).decode())
+
+    def answer(self, query: str) -> None:
+        kind = urlsplit(self.path).path[1:]
+        body = self.server.decide(kind, dict(parse_qsl(query, keep_blank_values=True))).encode()
+        self.send_response(503 if kind in self.server.failing else 200)
+        self.send_header("Content-Length", str(len(body)))
+        self.end_headers()
+        self.wfile.write(body)
+
+    def log_message(self, format: str, *args: object) -> None:
+        """Keeps the tests' output clean."""
