@@ -24,8 +24,7 @@ pub fn is_reserved(name: &str) -> bool {
 /// The options of a built-in exchange.
 #[must_use]
 pub fn built_in_exchange(name: &ExchangeName) -> Option<ExchangeOptions> {
-    let (_, kind, internal) = STANDARD_EXCHANGES.into_iter().find(|one| one.0 == name.as_str())?;
-    Some(ExchangeOptions { internal, ..kind.into() })
+    bellwether_amqp::built_in_exchange(name.as_str())
 }
 
 /// The first built-in exchanges that an older release has stored with another type.

@@ -4,6 +4,7 @@
 use std::fmt::Display;
 
 use bellwether_cluster::auth::ResourceKind;
+use bellwether_cluster::metadata::events::ACTOR;
 use bellwether_protocol::client::{
     AmqpDeclaration, AmqpRequest, AttachConsumerWith, BacklogRequest, Binding, Browse, Destination,
     DryRun, ExchangeOptions, QueueOptions, Request,
@@ -54,7 +55,8 @@ impl AdmittedRequest {
         F: Future<Output = Result<T, ErrorBody>>,
     {
         let event = audit_event_for(&self.request);
-        let result = execute(self.request).await;
+        let actor = self.admission.rights().user().map(|user| user.name.clone());
+        let result = ACTOR.scope(actor, execute(self.request)).await;
         if let Some(event) = event {
             self.admission.log_outcome(&event, result.as_ref().err());
         }

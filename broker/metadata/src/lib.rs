@@ -1,7 +1,8 @@
-//! Cluster metadata, in five layers. Each imports only the ones before it.
+//! Cluster metadata, in six layers. Each imports only the ones before it.
 //!
 //! - `copy`: the durable copy of the tree, from which a lost coordinator is rebuilt.
 //! - `users`: the snapshot of the users and their compiled permissions.
+//! - `events`: the events that wait for the event exchange.
 //! - `cache`: the [`Catalog`], a watched, read-only cache of the coordinator's tree (brokers,
 //!   queues and their leaders, exchanges and bindings). It feeds the shards, the peer connections
 //!   and the publishers.
@@ -17,6 +18,7 @@
 mod cache;
 pub mod copy;
 mod declare;
+pub mod events;
 mod report;
 pub mod session;
 #[cfg(any(test, feature = "test-support"))]
@@ -26,6 +28,7 @@ mod tests;
 pub mod users;
 
 pub use cache::effective::declared_options;
+pub use cache::event_exchange::EVENT_ADDRESS;
 pub use cache::exchange_types::{declared_type, routing_type};
 pub use cache::route_lease::RouteLease;
 pub use cache::routing::KeyCheck;

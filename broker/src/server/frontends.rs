@@ -99,7 +99,9 @@ fn start_statistics(
         links,
         catalog: cluster.catalog(),
         shards: Arc::new(cluster.shards.clone()),
-        registry: Arc::new(statistics::registry(&process.config)),
+        registry: Arc::new(
+            statistics::registry(&process.config).with_events(cluster.catalog().events()),
+        ),
         metrics: process.metrics.clone(),
         health: process.health.clone(),
         config: process.live.config.clone(),
@@ -131,6 +133,7 @@ fn start_sessions(
         metrics: process.metrics.clone(),
     };
     let sessions = common::Service::new(parts, process.stop.child_token());
+    process.spawn_until_stop(sessions.publish_events());
 
     let peers = cluster.peers.clone();
     let has_connections = move || peers.has_connections();

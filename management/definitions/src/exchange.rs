@@ -71,10 +71,11 @@ impl Exchange {
         })
     }
 
-    /// The standard exchange of this name.
+    /// The standard exchange of this name, or the event exchange.
     #[must_use]
     pub fn standard(name: &str) -> Option<Exchange> {
-        Exchange::all_standard().find(|exchange| exchange.name.as_str() == name)
+        let options = bellwether_amqp::built_in_exchange(name)?;
+        Some(Exchange::existing(ExchangeName::new(name).ok()?, options, None))
     }
 
     /// How it routes, if it is a hash exchange. An invalid type has no effect, as in the broker.

@@ -12,21 +12,17 @@ use super::lock;
 #[derive(Clone, Default)]
 pub(super) struct ConsumerIndex(Arc<Mutex<BTreeMap<(QueueName, u64), u32>>>);
 
-/// One connection's access to the index.
-pub struct ConnectionConsumers {
-    index: ConsumerIndex,
-    connection: u64,
-}
-
 /// Keeps a consumer in the index until it is dropped.
-pub struct IndexedConsumer {
+pub(super) struct IndexEntry {
     index: ConsumerIndex,
     key: (QueueName, u64),
 }
 
 impl ConsumerIndex {
-    pub fn of_connection(&self, connection: u64) -> ConnectionConsumers {
-        ConnectionConsumers { index: self.clone(), connection }
+    pub fn add(&self, queue: &QueueName, connection: u64) -> IndexEntry {
+        let key = (queue.clone(), connection);
+        *lock(&self.0).entry(key.clone()).or_default() += 1;
+        IndexEntry { index: self.clone(), key }
     }
 
     /// The ids of the connections that consume a queue of this name, in ascending order, each with
@@ -37,16 +33,13 @@ impl ConsumerIndex {
     }
 }
 
-impl ConnectionConsumers {
-    #[must_use]
-    pub fn add(&self, queue: &QueueName) -> IndexedConsumer {
-        let key = (queue.clone(), self.connection);
-        *lock(&self.index.0).entry(key.clone()).or_default() += 1;
-        IndexedConsumer { index: self.index.clone(), key }
+impl IndexEntry {
+    pub fn queue(&self) -> &QueueName {
+        &self.key.0
     }
 }
 
-impl Drop for IndexedConsumer {
+impl Drop for IndexEntry {
     fn drop(&mut self) {
         let mut counts = lock(&self.index.0);
         match counts.get_mut(&self.key) {
@@ -64,8 +57,8 @@ mod tests {
     fn a_connection_is_indexed_until_its_last_consumer_of_the_queue_ends() {
         let index = ConsumerIndex::default();
         let [orders, other] = ["orders", "other"].map(|name| QueueName::new(name).unwrap());
-        let _elsewhere = index.of_connection(1).add(&other);
-        let [first, second] = [(); 2].map(|()| index.of_connection(2).add(&orders));
+        let _elsewhere = index.add(&other, 1);
+        let [first, second] = [(); 2].map(|()| index.add(&orders, 2));
         assert_eq!(index.connections(&orders), [(2, 2)]);
         drop(first);
         assert_eq!(index.connections(&orders), [(2, 1)]);

@@ -48,13 +48,13 @@ use bellwether_protocol::names::VirtualHost;
 use bellwether_shard::publish::ShardPort;
 use bellwether_shard::telemetry::health::Health;
 use bellwether_shard::telemetry::metrics::Metrics;
-pub use consumer_index::{ConnectionConsumers, IndexedConsumer};
 pub use counts::{ClientCounts, CountedConnection, LimitReached, Tenant};
 use day_history::DayHistory;
 pub use links::LinkDirectory;
 pub use meters::{ByteMeters, ClientMeters, ExchangeCounts, RateMeter};
 use peers::Peers;
 use queue_days::QueueDays;
+pub use registry::events::{ConnectionConsumers, ConsumerOutline, IndexedConsumer, login_failure};
 pub use registry::{
     Command, Inspection, ListedConnection, Registration, Registry, ShedOffer, TARGETS_MAX,
 };

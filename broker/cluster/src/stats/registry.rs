@@ -1,13 +1,15 @@
 //! The registry of this broker's client connections. It holds what is fixed at login. Everything
 //! else stays with the connection's task, which describes itself when it is asked.
 
+pub(super) mod events;
 mod offer;
 
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex};
 
+use bellwether_metadata::events::Events;
 use bellwether_protocol::client::stats::{
     ChannelStats, Churn, ClientKind, ConnectionStats, ConsumerStats, StreamPublisherStats,
 };
@@ -19,7 +21,8 @@ use bellwether_shard::telemetry::metrics::Counter;
 pub use offer::ShedOffer;
 use tokio::sync::oneshot;
 
-use super::consumer_index::{ConnectionConsumers, ConsumerIndex};
+use self::events::ConnectionConsumers;
+use super::consumer_index::ConsumerIndex;
 use super::meters::{ByteMeters, ClientMeters, ExchangeMeters};
 use super::{lock, now_ms};
 use crate::auth::Origin;
@@ -67,6 +70,7 @@ pub struct Registry {
     shares_host: bool,
     table: Mutex<Table>,
     consumers: ConsumerIndex,
+    events: Arc<Events>,
     /// What all connections, listed or not, have published.
     pub exchanges: ExchangeMeters,
     connections_closed: Counter,
@@ -113,6 +117,8 @@ pub(super) struct Census {
 pub struct Registration {
     registry: Arc<Registry>,
     entry: Arc<Entry>,
+    /// The numbers of the open AMQP 0-9-1 channels.
+    channel_numbers: BTreeSet<u16>,
 }
 
 impl Registry {
@@ -124,11 +130,17 @@ impl Registry {
             shares_host,
             table,
             consumers: ConsumerIndex::default(),
+            events: Arc::default(),
             exchanges: ExchangeMeters::default(),
             connections_closed,
             channels_opened,
             channels_closed,
         }
+    }
+
+    #[must_use]
+    pub fn with_events(self, events: &Arc<Events>) -> Registry {
+        Registry { events: Arc::clone(events), ..self }
     }
 
     /// Starts the description of a new connection. `None` for one without a socket of its own,
@@ -173,7 +185,12 @@ impl Registry {
             mailbox,
         });
         table.by_id.insert(id, Arc::clone(&entry));
-        Registration { registry: Arc::clone(self), entry }
+        drop(table);
+        if entry.stats.user.is_some() {
+            self.events.report(|| entry.login_event());
+        }
+        self.events.report(|| entry.connection_event("connection.created"));
+        Registration { registry: Arc::clone(self), entry, channel_numbers: BTreeSet::new() }
     }
 
     /// The connections from id `from` on, oldest first.
@@ -291,7 +308,7 @@ impl Registration {
     /// Where the connection must add each consumer that it lists.
     #[must_use]
     pub fn consumers(&self) -> ConnectionConsumers {
-        self.registry.consumers.of_connection(self.entry.id)
+        ConnectionConsumers { registry: Arc::clone(&self.registry), entry: Arc::clone(&self.entry) }
     }
 
     /// Lists the connection as a publisher of these queues.
@@ -315,6 +332,19 @@ impl Registration {
     pub fn channel_closed(&self) {
         self.entry.channels.fetch_sub(1, Ordering::Relaxed);
         self.registry.channels_closed.increment();
+    }
+
+    /// Like [`Registration::channel_opened`], with the event that an AMQP 0-9-1 channel has.
+    pub fn amqp_channel_opened(&mut self, number: u16) {
+        self.channel_opened();
+        self.channel_numbers.insert(number);
+        self.registry.events.report(|| self.entry.channel_event("channel.created", number));
+    }
+
+    pub fn amqp_channel_closed(&mut self, number: u16) {
+        self.channel_closed();
+        self.channel_numbers.remove(&number);
+        self.registry.events.report(|| self.entry.channel_event("channel.closed", number));
     }
 
     /// A row for one of the connection's channels, with the connection's fields filled in.
@@ -345,6 +375,10 @@ impl Registration {
 impl Drop for Registration {
     fn drop(&mut self) {
         self.registry.remove(self.entry.id);
+        while let Some(&number) = self.channel_numbers.first() {
+            self.amqp_channel_closed(number);
+        }
+        self.registry.events.report(|| self.entry.connection_event("connection.closed"));
         self.registry.connections_closed.increment();
         self.registry.channels_closed.add(self.entry.channels().into());
         // A listing that still holds the entry must not keep the connection's state alive.

@@ -16,10 +16,11 @@ mod table;
 mod wire;
 
 pub use arguments::{
-    ARGUMENTS_JSON_BYTES_MAX, STANDARD_EXCHANGES, arguments_json, binding_arguments, binding_hops,
-    check_not_reading, consumer_priority, consumer_timeout_ms, downstream_of, exchange_arguments,
-    exchange_cache, exchange_options, field_json, hash_exchange, is_deduplicating, is_delayed,
-    queue_options, read_terms, routing_arguments, table_of,
+    ARGUMENTS_JSON_BYTES_MAX, EVENT_EXCHANGE, STANDARD_EXCHANGES, arguments_json,
+    binding_arguments, binding_hops, built_in_exchange, check_not_reading, consumer_priority,
+    consumer_timeout_ms, downstream_of, exchange_arguments, exchange_cache, exchange_options,
+    field_json, hash_exchange, is_deduplicating, is_delayed, queue_options, read_terms,
+    routing_arguments, table_of,
 };
 pub use exception::{Exception, ReplyCode};
 pub use frame::{

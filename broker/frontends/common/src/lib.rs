@@ -21,6 +21,7 @@ mod command_order;
 mod connection;
 pub mod consuming;
 pub mod errors;
+mod event_publisher;
 mod full_host;
 mod inbox;
 pub mod leaders;

@@ -9,6 +9,7 @@ use bellwether_cluster::auth::{
     remote_guest_refusal,
 };
 use bellwether_cluster::config::{BrokerConfig, PortProtocol};
+use bellwether_cluster::stats::login_failure;
 use bellwether_identity::{LOGIN_WAIT_MAX, LoginContext, is_token};
 use bellwether_protocol::names::{UserName, VirtualHost};
 use tracing::warn;
@@ -200,6 +201,8 @@ impl Authenticator<'_> {
             let user = user.map(|user| loggable_name(user.as_str()));
             warn!(user, from = ?self.origin.address, times, hint, "login failed");
         }
+        let name = user.map_or("", UserName::as_str);
+        self.gate.catalog.events().report(|| login_failure(name, self.origin, why));
         let text = format!("Login was refused: {}", hint.unwrap_or(why));
         RefusalKind::Credentials.because(text)
     }

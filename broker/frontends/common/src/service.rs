@@ -19,6 +19,7 @@ use bellwether_shard::retry_floors::RetryFloors;
 use bellwether_shard::telemetry::log_rate_limit::SharedLogRateLimiter;
 use bellwether_shard::telemetry::metrics::Metrics;
 use bellwether_shard::telemetry::traces::Traces;
+use futures::future::BoxFuture;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tokio_util::task::task_tracker::TaskTrackerToken;
@@ -82,6 +83,8 @@ pub struct Service {
     /// The brokers that reach the coordinator, but that this broker cannot reach.
     partitioned: ArcSwap<Vec<BrokerLife>>,
     connections: TaskTracker,
+    /// The task that publishes events, and what stops it.
+    event_publisher: (TaskTracker, CancellationToken),
     error_log: SharedLogRateLimiter,
     refusal_log: SharedLogRateLimiter,
 }
@@ -112,6 +115,7 @@ impl Service {
             is_about_to_stop: AtomicBool::new(false),
             partitioned: ArcSwap::default(),
             connections: TaskTracker::new(),
+            event_publisher: Default::default(),
             error_log: SharedLogRateLimiter::default(),
             refusal_log: SharedLogRateLimiter::default(),
         })
@@ -221,7 +225,17 @@ impl Service {
                 "some client connections did not close in time"
             );
         }
+        let (task, stop) = &self.event_publisher;
+        stop.cancel();
+        task.close();
+        task.wait().await;
         self.closed.cancel();
+    }
+
+    /// Publishes events until the connections have closed.
+    pub fn publish_events(self: &Arc<Self>) -> BoxFuture<'static, ()> {
+        let (task, stop) = &self.event_publisher;
+        Box::pin(task.track_future(super::event_publisher::run(Arc::clone(self), stop.clone())))
     }
 
     /// Lets the publishes that wait at a tenant's limit be stored before the broker stops. Their

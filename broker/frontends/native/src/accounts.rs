@@ -235,7 +235,7 @@ async fn delete_queues(
     };
     let delete = |(name, id): (QueueName, QueueId)| async move {
         let result = match &service.relay {
-            Some(relay) => relay.delete(host, id, false, false).await.map(drop),
+            Some(_) => service.topology.delete_by_id(host, id, false, false).await.map(drop),
             None => super::relay::delete(service, host, id, false, false).await.map(drop),
         };
         result.map_err(|error| format!("queue {name} cannot be deleted: {}", error.message))

@@ -4,6 +4,7 @@
 use std::sync::Arc;
 
 use bellwether_admission::Admission;
+use bellwether_cluster::stats::ConsumerOutline;
 use bellwether_coordinator::records::FEATURE_LEVEL_AMQP;
 use bellwether_protocol::client::{AttachConsumerWith, ConsumerHistory, ConsumerTerms, Response};
 use bellwether_protocol::error::{ErrorBody, ErrorCode, Outcome};
@@ -126,7 +127,9 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
         let outlet = ClientConsumer::new(key, handle, queue, terms, id, outbox, service);
         outlet.set_held(Some(HeldDeliveries::new(self.host.clone(), Arc::clone(&self.overshoot))));
         if let Some(registration) = &self.registration {
-            outlet.set_indexed(Some(registration.consumers().add(&outlet.queue_name)));
+            let tag = format!("consumer-{}", handle.0);
+            let outline = ConsumerOutline { tag, prefetch, ..ConsumerOutline::default() };
+            outlet.set_indexed(Some(registration.consumers().add(&outlet.queue_name, outline)));
         }
         self.consumers.insert(handle, Arc::clone(&outlet));
         Ok(outlet)

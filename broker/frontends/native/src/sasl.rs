@@ -8,6 +8,7 @@ use std::time::Duration;
 use bellwether_cluster::auth::{
     Attempt, LoginProof, Origin, PasswordError, User, Users, being_deleted, loggable_name,
 };
+use bellwether_cluster::stats::login_failure;
 use bellwether_identity::is_token;
 use bellwether_protocol::FrameCodec;
 use bellwether_protocol::client::{
@@ -219,6 +220,8 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Authenticator<'a, S> {
     }
 
     fn reject(&self, user: &str) -> HandshakeError {
+        let failure = || login_failure(user, self.origin, &PasswordError::Refused.to_string());
+        self.service.catalog.events().report(failure);
         self.service.metrics.logins_failed.increment();
         if let Some(times) = self.service.login.login_failure_log.record() {
             let user = loggable_name(user);

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bellwether_admission::Reads;
 use bellwether_amqp::{BasicProperties, Exception, message};
 use bellwether_cluster::relay::Taken;
-use bellwether_cluster::stats::IndexedConsumer;
+use bellwether_cluster::stats::{ConsumerOutline, IndexedConsumer};
 use bellwether_protocol::client::{RequeueCause, Settlement};
 use bellwether_protocol::message::Properties;
 use bellwether_shard::names::QueueKind;
@@ -82,7 +82,13 @@ impl Subscription {
     /// Adds its consumer, if it has one, to those that are listed for the queue.
     pub fn listed(mut self, connection: &Connection) -> Subscription {
         if let (Some(consumer), Some(registration)) = (self.consumer(), connection.registration()) {
-            self.indexed = Some(registration.consumers().add(&consumer.name));
+            let outline = ConsumerOutline {
+                tag: self.name().to_owned(),
+                prefetch: consumer.prefetch.unwrap_or(0),
+                no_ack: self.ack == AckMode::Auto,
+                ..ConsumerOutline::default()
+            };
+            self.indexed = Some(registration.consumers().add(&consumer.name, outline));
         }
         self
     }

@@ -2,7 +2,7 @@
 
 use std::collections::VecDeque;
 
-use bellwether_cluster::stats::{IndexedConsumer, Inspection};
+use bellwether_cluster::stats::{ConsumerOutline, IndexedConsumer, Inspection};
 use bellwether_frontends_common::Connection;
 use bellwether_protocol::client::stats::ClientKind;
 use bellwether_protocol::error::ErrorCode;
@@ -46,7 +46,9 @@ impl Subscriptions {
 
     pub fn insert(&mut self, id: u8, subscription: Box<Subscription>, connection: &Connection) {
         let name = &subscription.stream().name;
-        let indexed = connection.registration().map(|listed| listed.consumers().add(name));
+        let tag = format!("stream.subid-{id}");
+        let outline = ConsumerOutline { tag, no_ack: true, ..ConsumerOutline::default() };
+        let indexed = connection.registration().map(|listed| listed.consumers().add(name, outline));
         self.slots.push_back(Slot { id, subscription, _indexed: indexed });
     }
 

@@ -178,6 +178,7 @@ pub(super) fn publish(shared: &Shared, changes: &Changes) {
     if changes.routing {
         let version = shared.tree().routing_version;
         shared.routing_version.fetch_max(version, Ordering::AcqRel);
+        shared.note_event_bindings();
     }
     if changes.routing || changes.leaders || changes.brokers {
         shared.notify_changed();

@@ -6,6 +6,7 @@ mod added_binding;
 mod announced;
 mod binding_identity;
 pub(super) mod effective;
+pub(super) mod event_exchange;
 pub(super) mod exchange_types;
 mod features;
 mod federation;
@@ -49,6 +50,7 @@ use tokio::sync::{Notify, mpsc, oneshot, watch};
 use self::own_deletes::OwnDeletes;
 use self::tree::Tree;
 use crate::copy::MetadataCopy;
+use crate::events::Events;
 use crate::session::IncarnationSession;
 use crate::users::{Users, VerifiedPassword};
 
@@ -90,6 +92,7 @@ struct Shared {
     /// Lock-free copy of the tree's routing version.
     routing_version: AtomicU64,
     route_lease: RouteLease,
+    events: Arc<Events>,
     incarnations: watch::Receiver<Option<IncarnationSession>>,
     shards: Arc<dyn ShardPort>,
     peers: Arc<dyn PeerPort>,
@@ -141,6 +144,7 @@ impl Catalog {
             up_to_date: AtomicBool::new(false),
             routing_version: AtomicU64::new(0),
             route_lease: RouteLease::new(std::time::Instant::now()),
+            events: Arc::default(),
             incarnations,
             shards,
             peers,

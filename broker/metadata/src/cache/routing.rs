@@ -336,7 +336,7 @@ impl Catalog {
 }
 
 /// A message whose retries keep its first route, as AMQP publishes and dead letters do.
-fn routed_once(headers: &Headers) -> routing::Message<'_> {
+pub(super) fn routed_once(headers: &Headers) -> routing::Message<'_> {
     routing::Message { headers, seed: rand::random(), skips_caches: false }
 }
 

@@ -181,9 +181,11 @@ impl Declarations {
         let (host, name) = (&definition.virtual_host, &definition.name);
         let (result_tx, decided) = oneshot::channel();
         let tombstone = tombstone(queue, host, name);
-        tokio::spawn(self.begin_delete(tombstone, DeleteCondition::AutoDelete, result_tx));
+        let events = self.catalog.queue_deletion_events(queue);
+        tokio::spawn(self.clone().begin_delete(tombstone, DeleteCondition::AutoDelete, result_tx));
         match decided.await {
             Ok(Ok(())) => {
+                self.catalog.events().report_all(events);
                 tracing::info!(queue = %name, virtual_host = %host, "deleted an unused queue");
             }
             Ok(Err(error)) => {

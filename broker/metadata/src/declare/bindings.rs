@@ -191,6 +191,9 @@ impl Declarations {
             writes.push(Write::Check { path: source_path, version: source_version });
         }
         let is_done = self.write_change(change, writes, &end, is_cached).await?;
+        if is_done {
+            self.catalog.report_binding(change.host, change.binding, change.wanted);
+        }
         if is_done && is_deferred {
             self.rewrite_source(change.host, &change.binding.exchange, deadline).await?;
         }

@@ -114,6 +114,7 @@ impl Declarations {
             match self.writer.decide(writes, deadline, is_there).await? {
                 Decision::Done => {
                     self.catalog.refresh_paths(written, deadline).await;
+                    self.catalog.report_new_exchange(host, name, &record);
                     // If the response was lost, another client's write may be the one that applied.
                     let found = self.catalog.find_exchange(host, name);
                     let written = (record.options, record.amqp);

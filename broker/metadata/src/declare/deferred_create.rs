@@ -30,6 +30,7 @@ use super::quotas::QuotaReservation;
 use crate::cache::quota_usage::ObjectKind;
 use crate::cache::refresh::{REQUEST_TIMEOUT, RETRY_DELAY};
 use crate::cache::tree::{document_paths, only_binding};
+use crate::events::ACTOR;
 
 /// How long a create waits for the queue's first use.
 const CREATE_DELAY: Duration = Duration::from_millis(10);
@@ -142,15 +143,17 @@ impl Declarations {
         let create =
             DeferredCreate { definition: Arc::clone(&definition), start: Some(start), ended };
         self.state.deferred_creates.lock().insert(id, create);
+        self.catalog.report_new_queue(&definition, &[self.catalog.me()]);
+        let actor = ACTOR.try_with(Clone::clone).unwrap_or_default();
         let (declarations, queue) = (self.clone(), Arc::clone(&definition));
-        tokio::spawn(async move {
+        tokio::spawn(ACTOR.scope(actor, async move {
             let binding = tokio::time::timeout(CREATE_DELAY, started).await;
             if !declarations.try_first_write(&queue, binding.ok().and_then(Result::ok)).await {
                 declarations.create_until_decided(&queue).await;
             }
             declarations.state.deferred_creates.lock().remove(&id);
             drop((quota, paths, end));
-        });
+        }));
         Ok(definition)
     }
 
@@ -158,7 +161,7 @@ impl Declarations {
     /// whether the queue is then in the cache.
     async fn try_first_write(&self, queue: &QueueDefinition, binding: Option<Binding>) -> bool {
         let deadline = Instant::now() + REQUEST_TIMEOUT;
-        let first = match binding {
+        let first = match binding.clone() {
             Some(binding) => self.first_binding(queue, binding, deadline).await,
             None => None,
         };
@@ -173,7 +176,11 @@ impl Declarations {
             return false;
         }
         deletes.committed();
-        self.catalog.cache_own_write(created, deadline).await
+        let is_cached = self.catalog.cache_own_write(created, deadline).await;
+        if let Some(binding) = binding.filter(|_| first.is_some()) {
+            self.catalog.report_binding(&queue.virtual_host, &binding, true);
+        }
+        is_cached
     }
 
     /// `None` if the binding needs the ordinary bind, which also reports why it is refused.

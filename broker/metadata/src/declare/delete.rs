@@ -125,7 +125,7 @@ impl Declarations {
             Ok(_) if QueueKind::of(queue).is_ephemeral() => {
                 let deleted = match self.try_defer_delete(queue).await {
                     true => Ok(()),
-                    false => self.delete_ephemeral(queue).await,
+                    false => self.delete_ephemeral_unreported(queue).await,
                 };
                 let _gone = result_tx.send(deleted);
             }

@@ -71,14 +71,27 @@ impl Declarations {
     /// The queue is not an ephemeral queue of this broker, or the coordinator is unreachable. In
     /// the latter case the delete continues in the background.
     pub async fn delete_ephemeral(&self, id: QueueId) -> Result<(), ErrorBody> {
+        if !self.state.ephemeral_deletes.contains(id)
+            && let Some(definition) = self.own_ephemeral(id)
+        {
+            self.catalog.events().report_all(self.catalog.deletion_events_of(&definition));
+        }
+        self.delete_ephemeral_unreported(id).await
+    }
+
+    fn own_ephemeral(&self, id: QueueId) -> Option<Arc<QueueDefinition>> {
+        // In this order, because a deferred create enters the cache before it ends.
+        let deferred = self.state.deferred_creates.definition(id);
+        deferred.or_else(|| self.catalog.tree().as_declared(id).cloned())
+    }
+
+    /// Leaves the events to the broker that has received the request.
+    pub(super) async fn delete_ephemeral_unreported(&self, id: QueueId) -> Result<(), ErrorBody> {
         if !QueueKind::of(id).is_ephemeral() || ephemeral::broker(id) != self.catalog.me() {
             let text = format!("queue {id} is not an exclusive queue of this broker");
             return Err(ErrorBody::not_done(ErrorCode::NotAllowed, text));
         }
-        // In this order, because a deferred create enters the cache before it ends.
-        let deferred = self.state.deferred_creates.definition(id);
-        let definition = deferred.or_else(|| self.catalog.tree().as_declared(id).cloned());
-        let Some(definition) = definition else { return Ok(()) };
+        let Some(definition) = self.own_ephemeral(id) else { return Ok(()) };
         let ended = self.start_ephemeral_delete(definition);
         if self.wait_for_write(&ended, Instant::now() + REQUEST_TIMEOUT).await {
             return Ok(());
@@ -143,6 +156,7 @@ impl Declarations {
             return Err(unavailable());
         }
         debug!(queue = %definition.name, queue.id = %definition.queue, "ephemeral queue declared");
+        self.catalog.report_new_queue(&definition, &[self.catalog.me()]);
         undo.definition = None;
         Ok(Some(definition))
     }

@@ -122,7 +122,10 @@ impl Declarations {
             };
             match self.writer.decide(writes, deadline, is_there).await? {
                 // Another client may have created it. The next round compares the options.
-                Decision::Done | Decision::Refused { conflict: Conflict::Exists, .. } => {}
+                Decision::Refused { conflict: Conflict::Exists, .. } => {}
+                Decision::Done => {
+                    self.catalog.report_new_exchange(host, name, &options.clone().into())
+                }
                 Decision::Refused { index: 0, .. } => {
                     self.create_parents_in(at_start, std::slice::from_ref(&path), deadline).await?;
                 }
@@ -201,7 +204,9 @@ impl Declarations {
                 let path = path.clone();
                 async move { Ok(session.read(&path).await?.is_none()) }
             };
+            let events = self.catalog.exchange_deletion_events(host, name);
             if self.writer.decide(writes, deadline, is_gone).await? == Decision::Done {
+                self.catalog.events().report_all(events);
                 self.catalog.refresh_paths(touched, deadline).await;
                 if let Err(error) = self.remove_late_bindings(host, name, deadline).await {
                     warn!(

@@ -14,6 +14,7 @@ use bellwether_protocol::client::{
 };
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::names::{ExchangeName, PolicyName, VirtualHost};
+use serde_json::json;
 use tokio::time::Instant;
 use tracing::info;
 
@@ -22,6 +23,8 @@ use super::virtual_host_deletion::HostAtStart;
 use super::writes::Decision;
 use super::{Declarations, auto_delete, deduplication, exchanges, queue_limits};
 use crate::cache::refresh::REQUEST_TIMEOUT;
+use crate::events::Event;
+use crate::report::changes::policy_set;
 
 /// Longest source of a policy, in bytes. All policies of a virtual host share one document.
 const SOURCE_BYTES_MAX: usize = 4_096;
@@ -80,6 +83,16 @@ enum Change {
 }
 
 impl Change {
+    fn to_event(&self, host: &VirtualHost) -> Event {
+        match self {
+            Change::Set(details) => policy_set(host, details),
+            Change::Delete(name) => Event::change(
+                "policy.cleared",
+                json!({"name": name.as_str(), "vhost": host.as_str()}),
+            ),
+        }
+    }
+
     fn to_write(&self, path: Path, present: Option<&Document>) -> NextWrite {
         let mut record = read(present).map_err(|error| exchanges::unreadable(&error))?;
         let name = match self {
@@ -213,7 +226,12 @@ impl Declarations {
     ) -> Result<PutOutcome, ErrorBody> {
         let path = &paths::policies(at_start.host);
         let to_write = |present: Option<&Document>| change.to_write(path.clone(), present);
-        self.change_host_document(at_start, path, &to_write, dry_run, deadline).await
+        let outcome =
+            self.change_host_document(at_start, path, &to_write, dry_run, deadline).await?;
+        if !dry_run && outcome != PutOutcome::Unchanged {
+            self.catalog.events().report(|| change.to_event(at_start.host));
+        }
+        Ok(outcome)
     }
 
     /// Changes a document that belongs to a virtual host, and retries if another broker was faster.

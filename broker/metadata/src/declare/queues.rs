@@ -166,6 +166,7 @@ impl Declarations {
             );
             let written = vec![paths::queue(id), paths::queue_state(id), name_path];
             self.catalog.refresh_paths(written, deadline).await;
+            self.catalog.report_new_queue(&definition, &plan.state.replicas);
         }
         Ok(decision)
     }

@@ -74,6 +74,7 @@ impl Declarations {
                 Err(error) => return Err(refused(error)),
             };
             self.allow_user_features(change, &write, dry_run, deadline).await?;
+            let events = self.catalog.user_events(user, present.as_ref(), &write);
             let mut writes = vec![write];
             writes.extend(hosts.iter().flat_map(|host| host.checks()));
             if keep_administrator && change.removes_administrator(present.as_ref()) {
@@ -85,7 +86,11 @@ impl Declarations {
                 let step = change.step(user, session.read(path).await?.as_ref());
                 Ok(step.map_or_else(|error| is_gone(&error), |write| write.is_none()))
             };
-            if dry_run || self.writer.decide(writes, deadline, done).await? == Decision::Done {
+            if dry_run {
+                break outcome;
+            }
+            if self.writer.decide(writes, deadline, done).await? == Decision::Done {
+                self.catalog.events().report_all(events);
                 break outcome;
             }
             for host in &hosts {

@@ -153,9 +153,12 @@ impl Declarations {
         };
         for _ in 0..RACES_MAX {
             let mark = vec![create(marker, Bytes::new())];
-            if self.catalog.read_with_retry(deadline, is_marked).await?
-                || self.writer.decide(mark, deadline, is_marked).await? == Decision::Done
+            let was_marked = self.catalog.read_with_retry(deadline, is_marked).await?;
+            if was_marked || self.writer.decide(mark, deadline, is_marked).await? == Decision::Done
             {
+                if !was_marked {
+                    self.catalog.report_vhost("vhost.deleted", host);
+                }
                 self.catalog.refresh_paths(vec![marker.clone()], deadline).await;
                 return Ok(true);
             }

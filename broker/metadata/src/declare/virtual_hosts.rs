@@ -69,6 +69,9 @@ impl Declarations {
                 }
             }
             self.catalog.refresh_paths(vec![path.clone()], deadline).await;
+            if !dry_run && outcome == PutOutcome::Created {
+                self.catalog.report_vhost("vhost.created", host);
+            }
             return Ok(outcome);
         }
         Err(raced())

@@ -1,6 +1,7 @@
 //! Operator reports: listings, cluster status, queue diagnostics and rebalancing plans. They only
 //! read, so they are methods of the catalog or of a view that borrows it.
 
+pub(crate) mod changes;
 mod conditions;
 pub(super) mod explain;
 pub(super) mod inventory;

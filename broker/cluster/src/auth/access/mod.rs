@@ -19,8 +19,8 @@ use std::sync::Arc;
 use bellwether_coordinator::users::Pattern;
 use bellwether_protocol::client::stats::StatsRequest;
 use bellwether_protocol::client::{
-    AmqpRequest, AttachConsumerWith, Browse, DeadLetters, Destination, ExchangeKind,
-    ExchangeOptions, LeftoversRequest, RecoveryRequest, Request, UserTag, tag,
+    AmqpRequest, AttachConsumerWith, Browse, DeadLetters, Destination, LeftoversRequest,
+    RecoveryRequest, Request, UserTag, tag,
 };
 use bellwether_protocol::delayed_exchange::exchange_of_delay_queue;
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
@@ -486,12 +486,9 @@ fn creates_standard_exchange(request: &AmqpRequest) -> bool {
     let AmqpRequest::DeclareExchange { exchange, options, declaration } = request else {
         return false;
     };
-    let is_this = |(name, kind, internal): (&str, ExchangeKind, bool)| {
-        name == exchange.as_str() && *options == ExchangeOptions { internal, ..kind.into() }
-    };
     declaration.durable
         && declaration.arguments == "{}"
-        && bellwether_amqp::STANDARD_EXCHANGES.into_iter().any(is_this)
+        && bellwether_amqp::built_in_exchange(exchange.as_str()).as_ref() == Some(options)
 }
 
 /// The command that also permits `wanted` on `name`. It repeats the user's present patterns, because

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::sync::Arc;
 
-use bellwether_amqp::STANDARD_EXCHANGES;
+use bellwether_amqp::built_in_exchange;
 use bellwether_identity::ServiceUser;
 use bellwether_metadata::Catalog;
 use bellwether_protocol::client::ExchangeKind;
@@ -49,8 +49,8 @@ impl Rights {
     pub(super) fn may_be_topic_exchange(&self, exchange: &ExchangeName) -> bool {
         let types = self.exchange_types.as_ref();
         let stored = types.and_then(|types| types.0.exchange_kind(&self.host, exchange));
-        let built_in = || STANDARD_EXCHANGES.iter().find(|one| one.0 == exchange.as_str());
-        stored.or_else(|| Some(built_in()?.1)).is_none_or(|kind| kind == ExchangeKind::Topic)
+        let built_in = || Some(built_in_exchange(exchange.as_str())?.kind);
+        stored.or_else(built_in).is_none_or(|kind| kind == ExchangeKind::Topic)
     }
 }
 

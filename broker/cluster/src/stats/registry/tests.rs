@@ -57,7 +57,7 @@ fn a_page_of_a_queues_consumers_selects_only_the_connections_that_hold_it() {
     let registry = registry();
     let open = [(); 4].map(|()| connect(&registry).0);
     let queue = QueueName::new("orders").unwrap();
-    let _consumers = [1, 1, 2, 3, 3].map(|at| open[at].consumers().add(&queue));
+    let _consumers = [1, 1, 2, 3, 3].map(|at| open[at].consumers().add(&queue, Default::default()));
     let mut query = ClientQuery::default();
     query.queue = Some(queue);
     let mut selected = select(&registry, ClientKind::Consumers, &query);

@@ -23,7 +23,8 @@ pub use self::json::{ARGUMENTS_JSON_BYTES_MAX, arguments_json, field_json, table
 pub use self::queue::queue_options;
 pub use self::reader::{check_not_reading, read_terms};
 pub use self::routing::{
-    STANDARD_EXCHANGES, binding_arguments, exchange_options, routing_arguments,
+    EVENT_EXCHANGE, STANDARD_EXCHANGES, binding_arguments, built_in_exchange, exchange_options,
+    routing_arguments,
 };
 use crate::{Exception, Field, ReplyCode, Table};
 

@@ -24,6 +24,18 @@ pub const STANDARD_EXCHANGES: [(&str, ExchangeKind, bool); 6] = [
     ("amq.rabbitmq.trace", ExchangeKind::Topic, true),
 ];
 
+/// Only the default virtual host has it, and lists it from its first use.
+pub const EVENT_EXCHANGE: (&str, ExchangeKind, bool) =
+    ("amq.rabbitmq.event", ExchangeKind::Topic, true);
+
+/// The options of a standard exchange or of the event exchange.
+#[must_use]
+pub fn built_in_exchange(name: &str) -> Option<ExchangeOptions> {
+    let mut all = STANDARD_EXCHANGES.into_iter().chain([EVENT_EXCHANGE]);
+    let (_, kind, internal) = all.find(|(known, ..)| *known == name)?;
+    Some(ExchangeOptions { internal, ..kind.into() })
+}
+
 /// The argument that stands for those that a binding cannot hold, such as tables. It is their
 /// checksum, so they still tell bindings apart.
 const CHECKSUM: &str = "x-bellwether-checksum";

@@ -6,6 +6,7 @@ use bellwether_amqp::{
     consumer_timeout_ms, read_terms,
 };
 use bellwether_cluster::relay::SubscribeOptions;
+use bellwether_cluster::stats::ConsumerOutline;
 use bellwether_protocol::client::{RequeueCause, Settlement};
 use bellwether_protocol::names::QueueName;
 use bellwether_shard::names::reply;
@@ -99,8 +100,15 @@ impl Channel {
             cx.send(self.id, &Method::BasicConsumeOk { consumer_tag: tag.clone() });
         }
         consumer.refresh_timeout(&cx.client.service.catalog);
-        if let (Role::Active(_), Some(index)) = (&consumer.role, &cx.consumer_index) {
-            consumer.indexed = Some(index.add(&consumer.queue_name).into());
+        if let (Role::Active(tag), Some(index)) = (&consumer.role, &cx.consumer_index) {
+            let outline = ConsumerOutline {
+                tag: tag.clone(),
+                channel: self.id.number,
+                prefetch: consumer.prefetch.into(),
+                no_ack: consumer.no_ack,
+                exclusive: consumer.exclusive,
+            };
+            consumer.indexed = Some(index.add(&consumer.queue_name, outline).into());
         }
         self.consumers.add(consumer);
     }

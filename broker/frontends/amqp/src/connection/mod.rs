@@ -437,8 +437,8 @@ impl Connection {
         if let Entry::Vacant(unused) = self.channels.entry(number) {
             self.cx.client.admission.open_channel(&mut self.counted).map_err(refused)?;
             self.cx.client.service.metrics.amqp_channels.add(1);
-            if let Some(registration) = &self.registration {
-                registration.channel_opened();
+            if let Some(registration) = &mut self.registration {
+                registration.amqp_channel_opened(number);
             }
             unused.insert(Box::new(Channel::new(self.cx.new_channel_id(number))));
         }
@@ -529,8 +529,8 @@ impl Connection {
                 self.channels.remove(&number);
                 self.counted.remove_channel();
                 self.cx.client.service.metrics.amqp_channels.subtract(1);
-                if let Some(registration) = &self.registration {
-                    registration.channel_closed();
+                if let Some(registration) = &mut self.registration {
+                    registration.amqp_channel_closed(number);
                 }
             }
         }

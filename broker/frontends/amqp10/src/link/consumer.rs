@@ -10,7 +10,7 @@ use bellwether_amqp10::condition::{NOT_IMPLEMENTED, RESOURCE_DELETED, RESOURCE_L
 use bellwether_amqp10::message::{self, Delivery, Stored};
 use bellwether_amqp10::{DeliveryState, Error, Flow, Map};
 use bellwether_cluster::relay::Taken;
-use bellwether_cluster::stats::IndexedConsumer;
+use bellwether_cluster::stats::{ConsumerOutline, IndexedConsumer};
 use bellwether_protocol::client::{RequeueCause, Settlement};
 use bellwether_protocol::error::ErrorCode;
 use bellwether_protocol::message::Entry;
@@ -54,10 +54,23 @@ pub(crate) struct Consumer {
 }
 
 impl Consumer {
-    pub fn new(slot: Slot, source: Source, outflow: Outflow, connection: &Connection) -> Consumer {
+    pub fn new(
+        slot: Slot,
+        name: &str,
+        source: Source,
+        outflow: Outflow,
+        connection: &Connection,
+    ) -> Consumer {
         let listed = connection.registration().filter(|_| !QueueKind::of(source.queue).is_reply());
+        let outline = ConsumerOutline {
+            tag: format!("{name:.255}"),
+            channel: slot.channel,
+            no_ack: outflow.is_settled(),
+            ..ConsumerOutline::default()
+        };
         Consumer {
-            _indexed: listed.map(|registration| registration.consumers().add(&source.name)),
+            _indexed: listed
+                .map(|registration| registration.consumers().add(&source.name, outline)),
             source,
             outflow,
             slot,

@@ -254,9 +254,13 @@ impl Link {
         self.temporary = opened.temporary;
         self.state = match opened.node {
             Node::Target(target) => State::Publisher(Publisher::new(self.id, target, inflow())),
-            Node::Source(source) => {
-                State::Consumer(Consumer::new(self.id.slot(), source, outflow(), connection))
-            }
+            Node::Source(source) => State::Consumer(Consumer::new(
+                self.id.slot(),
+                &self.name,
+                source,
+                outflow(),
+                connection,
+            )),
             Node::Management(Role::Sender) => {
                 State::Requests(Requests::new(self.id.slot(), inflow()))
             }

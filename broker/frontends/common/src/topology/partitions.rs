@@ -106,7 +106,9 @@ impl<'a> Partitions<'a> {
             }
             let mut deletes = Vec::new();
             for (id, admitted) in streams {
-                deletes.push(admitted.execute(move |_| relay.delete(host, id, false, false)));
+                deletes.push(
+                    admitted.execute(move |_| self.topology.delete_by_id(host, id, false, false)),
+                );
             }
             while !deletes.is_empty() {
                 let together = deletes.split_off(deletes.len().saturating_sub(DELETES_AT_ONCE));
@@ -245,7 +247,7 @@ impl<'a> Partitions<'a> {
         }
         let remove = async {
             for stream in &created.streams {
-                self.topology.relay()?.delete(self.host(), *stream, true, true).await?;
+                self.topology.delete_by_id(self.host(), *stream, true, true).await?;
             }
             match created.exchange {
                 true => {

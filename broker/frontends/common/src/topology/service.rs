@@ -10,11 +10,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bellwether_admission::{Admission, OwnedQueue, built_in_exchange};
-use bellwether_cluster::metadata::{Catalog, Declarations, Unless};
+use bellwether_cluster::metadata::{Catalog, Declarations, EVENT_ADDRESS, Unless};
 use bellwether_cluster::relay::Relay;
 use bellwether_coordinator::records::{AmqpDeclaration, QueueDefinition};
 use bellwether_protocol::client::{Binding, ExchangeOptions, QueueOptions, Response};
 use bellwether_protocol::error::{ErrorBody, ErrorCode, Outcome};
+use bellwether_protocol::ids::QueueId;
 use bellwether_protocol::names::{ExchangeName, QueueName, VirtualHost};
 use futures::TryFutureExt;
 use tokio::time::Instant;
@@ -94,6 +95,11 @@ impl Topology {
         name: &ExchangeName,
     ) -> Result<(), ErrorBody> {
         let Some(options) = built_in_exchange(name) else { return Ok(()) };
+        let (event_host, event_exchange) = &*EVENT_ADDRESS;
+        if name == event_exchange && host != event_host {
+            let text = format!("exchange {name} exists only in virtual host {event_host}");
+            return Err(ErrorBody::not_done(ErrorCode::NoSuchExchange, text));
+        }
         let durable = AmqpDeclaration { durable: true, ..AmqpDeclaration::default() };
         let create =
             || self.declarations.create_exchange(host, name, options.clone(), durable.clone());
@@ -180,7 +186,7 @@ impl Topology {
         if_unused: bool,
         if_empty: bool,
     ) -> Result<u64, ErrorBody> {
-        let delete = self.relay()?.delete(&queue.virtual_host, queue.queue, if_unused, if_empty);
+        let delete = self.delete_by_id(&queue.virtual_host, queue.queue, if_unused, if_empty);
         let messages = match delete.await {
             Err(error) if error.code == ErrorCode::NoSuchQueue => 0,
             deleted => deleted?,
@@ -192,6 +198,20 @@ impl Topology {
         Ok(messages)
     }
 
+    /// The deletion itself, and its events.
+    pub async fn delete_by_id(
+        &self,
+        host: &VirtualHost,
+        queue: QueueId,
+        if_unused: bool,
+        if_empty: bool,
+    ) -> Result<u64, ErrorBody> {
+        let events = self.catalog().queue_deletion_events(queue);
+        let messages = self.relay()?.delete(host, queue, if_unused, if_empty).await?;
+        self.catalog().events().report_all(events);
+        Ok(messages)
+    }
+
     /// Deletes a queue that this broker leads, or that has stopped.
     pub async fn delete_led_queue(
         &self,
@@ -200,7 +220,10 @@ impl Topology {
         if_unused: bool,
         if_empty: bool,
     ) -> Result<(), ErrorBody> {
+        let catalog = self.catalog();
+        let events = catalog.queue_named(host, name).map(|id| catalog.queue_deletion_events(id));
         self.declarations.delete_queue(host, name, if_unused, if_empty).await?;
+        catalog.events().report_all(events.unwrap_or_default());
         self.propagate().await;
         Ok(())
     }
