@@ -5,8 +5,8 @@ use std::time::Duration;
 use std::ops::Range;
 
 use bellwether_protocol::client::{
-    Request, Response, RetainedMessage, SessionSummary, SessionsRequest, SessionsResponse,
-    SnapshotPart, TopicPage, TopicQuery, TopicTotals,
+    MovedMessage, Request, Response, RetainedMessage, SessionSummary, SessionsRequest,
+    SessionsResponse, SnapshotPart, TopicPage, TopicQuery, TopicTotals,
 };
 use bellwether_protocol::error::ErrorCode;
 use bytes::Bytes;
@@ -189,6 +189,15 @@ impl Client {
                 }
             }
         }
+    }
+
+    /// Stores a message in a session that was imported from RabbitMQ, as `bellwether migrate` does.
+    /// A retry after a lost connection may store it twice. Requires an administrator.
+    ///
+    /// # Errors
+    /// Returns [`ManageError`], also if the session has ended or is full.
+    pub async fn append_to_session(&self, message: MovedMessage) -> Result<(), ManageError> {
+        self.call_sessions(SessionsRequest::Append(message), &mut Target::Anywhere).await.map(drop)
     }
 
     /// Joins the broker's pages, which may be short or empty.

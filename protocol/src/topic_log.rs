@@ -6,6 +6,15 @@ use uuid::Uuid;
 use crate::ids::QueueId;
 use crate::names::{ExchangeName, QueueName};
 
+/// The start of the names of the queues in which RabbitMQ keeps MQTT sessions.
+pub const SESSION_QUEUE_PREFIX: &str = "mqtt-subscription-";
+
+/// The queue in which RabbitMQ keeps a client's messages for subscriptions of this QoS.
+#[must_use]
+pub fn session_queue(client_id: &str, qos: u8) -> String {
+    format!("{SESSION_QUEUE_PREFIX}{client_id}qos{}", qos.min(1))
+}
+
 /// The stream's name in every virtual host.
 pub const QUEUE: &str = "amq.bellwether.topics";
 

@@ -241,6 +241,7 @@ fn sessions_event(request: &SessionsRequest) -> Option<AuditEvent> {
         | SessionsRequest::Retained(_)
         | SessionsRequest::DeleteOffline { dry_run: true, .. }
         | SessionsRequest::Export { .. }
+        | SessionsRequest::Append(_)
         | SessionsRequest::Import(_) => return None,
     };
     let with = with.map(|text| format!("{text:.255}")).map(|text| format!("{text:?}"));

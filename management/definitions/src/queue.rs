@@ -28,13 +28,6 @@ pub struct Queue {
     pub options: QueueOptions,
 }
 
-/// Whether RabbitMQ keeps an MQTT session in the queue of this name.
-#[must_use]
-pub fn is_mqtt_session(name: &QueueName) -> bool {
-    let rest = name.as_str().strip_prefix("mqtt-subscription-");
-    rest.is_some_and(|rest| rest.ends_with("qos0") || rest.ends_with("qos1"))
-}
-
 impl Queue {
     /// Reads `durable`, `auto_delete`, `type` and `arguments`.
     ///

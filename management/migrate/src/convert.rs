@@ -6,6 +6,7 @@ use bellwether_amqp10::Value;
 use bellwether_amqp10::message::copy::{Origin, X_EXCHANGE, X_ROUTING_KEY};
 use bellwether_amqp10::message::{self as amqp10, verbatim};
 use bellwether_client::{HeaderValue, InvalidMessage, Message};
+use bellwether_protocol::client::{GAP_ROUTING_KEY, PLACEHOLDER_EXCHANGE};
 use bellwether_protocol::headers::find_header;
 use bellwether_protocol::message::{Properties, size_limit_needed};
 use bellwether_protocol::names::NAME_BYTES_MAX;
@@ -88,6 +89,14 @@ pub(crate) fn convert_stored(
     let exchange = annotation(X_EXCHANGE).unwrap_or_default().to_owned();
     let routing_key = annotation(X_ROUTING_KEY).unwrap_or(queue.target.as_str()).to_owned();
     Ok(Converted { exchange, routing_key, headers, properties, body })
+}
+
+/// The message that holds an offset without a message at the source. Readers skip it.
+pub(crate) fn placeholder(origin: &Origin) -> Converted {
+    let amqp10::Imported { headers, properties, body, .. } =
+        verbatim::import_copy(Bytes::new(), "", origin);
+    let exchange = PLACEHOLDER_EXCHANGE.to_owned();
+    Converted { exchange, routing_key: GAP_ROUTING_KEY.to_owned(), headers, properties, body }
 }
 
 fn is_filter_value(text: &str) -> bool {

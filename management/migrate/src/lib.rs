@@ -12,6 +12,7 @@ mod job;
 mod plan;
 mod progress;
 mod scheduler;
+mod sessions;
 mod source;
 mod stream;
 mod target;

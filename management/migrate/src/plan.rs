@@ -4,13 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bellwether_amqp::{Field, ReplyCode};
 use bellwether_client::{
-    Backlog, Client, Destination, DryRun, DryRunAnswer, ProducerError, QueryError, QueueName,
-    QueueSummary,
+    Backlog, Client, Destination, DryRun, DryRunAnswer, ManageError, ProducerError, QueryError,
+    QueueName, QueueSummary,
 };
-use bellwether_definitions::is_mqtt_session;
+use bellwether_definitions::{is_mqtt_session, persistent_client_ids};
 use bellwether_protocol::delayed_exchange::DELAY_QUEUE_PREFIX;
 use futures::{StreamExt, TryStreamExt};
 
+use crate::sessions;
 use crate::source::{CONNECTION_NAME, Connection, Source, SourceCounts, SourceError};
 use crate::stream::{self, Lineage, StreamOptions, StreamPlan, Tracked, TrackedKind};
 use crate::target::Problem;
@@ -43,6 +44,8 @@ pub struct QueuePlan {
     pub consumers: u32,
     /// Set if both sides are streams.
     pub stream: Option<StreamPlan>,
+    /// The client id, if the target is an MQTT session.
+    pub session: Option<String>,
     /// The source is auto-delete, or presumably so because the target is.
     pub(crate) auto_delete: bool,
     /// The target's byte limit counts only bodies.
@@ -76,6 +79,8 @@ pub enum PlanError {
     Query(#[from] QueryError),
     #[error(transparent)]
     Producer(#[from] ProducerError),
+    #[error("cannot list the MQTT sessions: {0}")]
+    Sessions(#[from] ManageError),
 }
 
 /// Bellwether's queues, and for those with an AMQP declaration whether they are streams.
@@ -105,13 +110,14 @@ pub async fn plan(
     let namesake = |name: &QueueName| Mapping { source: name.clone(), target: name.clone() };
     let stays =
         |name: &&QueueName| is_excluded(name) || is_delay_queue(name) || is_mqtt_session(name);
-    let (mappings, left): (Vec<Mapping>, Vec<&QueueName>) = match named {
+    let (mut mappings, left): (Vec<Mapping>, Vec<&QueueName>) = match named {
         [] => (
             targets.keys().filter(|name| !stays(name)).map(namesake).collect(),
             targets.keys().filter(stays).collect(),
         ),
         named => (named.to_vec(), Vec::new()),
     };
+    let client_ids = select_sessions(client, named, &mut mappings, &is_excluded).await?;
     let declarations = client.amqp_declarations().await?.into_iter();
     let declared: BTreeMap<QueueName, bool> = declarations
         .filter_map(|(name, how)| {
@@ -130,6 +136,9 @@ pub async fn plan(
                 .await?;
         for name in left {
             plan.skipped.push((name.clone(), why_left(&mut connection, name).await?));
+        }
+        for client_id in &client_ids {
+            sessions::add_to_plan(&mut connection, client_id, &mut plan).await?;
         }
         Ok::<_, PlanError>((plan, refusals))
     }
@@ -150,6 +159,27 @@ pub async fn plan(
         .await
         .map_err(|problem| PlanError::Streams(problem.to_string()))?;
     Ok(plan)
+}
+
+/// The client ids of the MQTT sessions to fill. It removes their queues from `mappings`.
+async fn select_sessions(
+    client: &Client,
+    named: &[Mapping],
+    mappings: &mut Vec<Mapping>,
+    is_excluded: impl Fn(&QueueName) -> bool,
+) -> Result<BTreeSet<String>, ManageError> {
+    if !named.is_empty() && !named.iter().any(|it| is_mqtt_session(&it.target)) {
+        return Ok(BTreeSet::new());
+    }
+    let mut client_ids = persistent_client_ids(client).await?;
+    client_ids.retain(|client_id| {
+        let Some(queue) = sessions::queue_of(client_id, 1) else { return false };
+        if named.is_empty() {
+            return !is_excluded(&queue);
+        }
+        mappings.extract_if(.., |it| it.source == queue && it.target == queue).count() > 0
+    });
+    Ok(client_ids)
 }
 
 /// Chooses how the streams are read, and reads the values of the named consumers and publishers.
@@ -209,7 +239,10 @@ async fn why_left(connection: &mut Connection, name: &QueueName) -> Result<Strin
         return Ok("the messages that wait in a delayed exchange cannot be moved".to_owned());
     }
     if is_mqtt_session(name) {
-        return Ok("it is an MQTT session, whose device would not read this queue".to_owned());
+        return Ok(
+            "no MQTT device reads this queue here; delete it, and import the definitions again"
+                .to_owned(),
+        );
     }
     match connection.counts(name.as_str()).await {
         Ok(counts) => Ok(format!("it is excluded, with {} waiting at the source", counts.messages)),
@@ -254,17 +287,9 @@ async fn find_sources(
         match find_source(connection, source.as_str(), summary.lifetime.auto_delete, is_stream)
             .await?
         {
-            Found::Queue { counts: SourceCounts { messages: waiting, consumers }, auto_delete } => {
-                plan.queues.push(QueuePlan {
-                    source,
-                    target,
-                    waiting,
-                    consumers,
-                    auto_delete,
-                    stream: None,
-                    counts_bodies_only: false,
-                    dropped_before: None,
-                });
+            Found::Queue { counts, auto_delete } => {
+                plan.queues
+                    .push(QueuePlan { auto_delete, ..QueuePlan::new(source, target, counts) });
             }
             Found::Unmovable(why) if may_skip => plan.skipped.push((source, why.to_owned())),
             Found::Unmovable(why) => refusals.push(format!("queue {source}: {why}")),
@@ -320,7 +345,7 @@ async fn check_targets(
     queues: &mut [QueuePlan],
     (targets, declared): Targets<'_>,
 ) -> Result<Vec<String>, QueryError> {
-    let checks = queues.iter_mut().map(|queue| {
+    let checks = queues.iter_mut().filter(|queue| queue.session.is_none()).map(|queue| {
         queue.counts_bodies_only = declared.contains_key(&queue.target);
         let summary = &targets[&queue.target];
         let is_stream = declared.get(&queue.target) == Some(&true);
@@ -356,6 +381,20 @@ async fn check_target(
 }
 
 impl QueuePlan {
+    pub(crate) fn new(source: QueueName, target: QueueName, counts: SourceCounts) -> QueuePlan {
+        QueuePlan {
+            source,
+            target,
+            waiting: counts.messages,
+            consumers: counts.consumers,
+            stream: None,
+            session: None,
+            auto_delete: false,
+            counts_bodies_only: false,
+            dropped_before: None,
+        }
+    }
+
     pub(crate) fn is_stream(&self) -> bool {
         self.stream.is_some()
     }

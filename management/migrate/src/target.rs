@@ -6,6 +6,7 @@ use bellwether_client::{
     Client, Described, Overflow, Producer, ProducerError, PublishError, QueryError, Receipt,
 };
 use bellwether_protocol::message::HEADERS_ALLOWANCE_BYTES;
+use futures::future::{Either, Ready, ready};
 
 use crate::convert::Converted;
 use crate::plan::QueuePlan;
@@ -78,7 +79,7 @@ impl<'a> NativeTarget<'a> {
 }
 
 impl Target for NativeTarget<'_> {
-    type Confirm = Receipt;
+    type Confirm = Either<Receipt, Ready<Result<(), PublishError>>>;
 
     async fn attach(&mut self) -> Result<usize, Problem> {
         if let Some(StreamPlan { lineage, .. }) = self.queue.stream {
@@ -117,6 +118,10 @@ impl Target for NativeTarget<'_> {
     }
 
     async fn room(&self) -> Result<Room, Problem> {
+        // A full session refuses a message.
+        if self.queue.session.is_some() {
+            return Ok(Room::UNLIMITED);
+        }
         let Described { queue, counts } = self.client.describe(&self.queue.target).await?;
         let limits = queue.limits;
         let drops_head = match limits.overflow {
@@ -136,7 +141,11 @@ impl Target for NativeTarget<'_> {
         })
     }
 
-    async fn send(&mut self, message: Converted) -> Result<Receipt, String> {
+    async fn send(&mut self, message: Converted) -> Result<Self::Confirm, String> {
+        if let Some(client_id) = &self.queue.session {
+            crate::sessions::append(self.client, client_id, message).await?;
+            return Ok(Either::Right(ready(Ok(()))));
+        }
         if self.next_sequence == 1
             && let Some(copied) = self.copied.as_mut().filter(|copied| copied.is_target_unused())
             && let Some(first) = message.source_offset().filter(|first| *first > 0)
@@ -150,7 +159,7 @@ impl Target for NativeTarget<'_> {
         let message = message.into_message().map_err(|error| error.to_string())?;
         let receipt = producer.send(message).await.map_err(|error| error.to_string())?;
         self.next_sequence = receipt.sequence() + 1;
-        Ok(receipt)
+        Ok(Either::Left(receipt))
     }
 
     fn stall_reason(&self) -> Option<String> {

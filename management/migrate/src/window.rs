@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 
 use bellwether_client::PublishError;
+use bellwether_protocol::client::PLACEHOLDER_EXCHANGE;
 use futures::FutureExt;
 
 use crate::convert::Converted;
@@ -16,6 +17,7 @@ const WINDOW_BYTES_MAX: usize = 8 * 1024 * 1024;
 pub(crate) struct Entry {
     pub tag: u64,
     pub redelivered: bool,
+    pub is_placeholder: bool,
     pub body_bytes: usize,
     size: usize,
 }
@@ -58,7 +60,9 @@ impl<T: Target> Window<T> {
     pub fn push(&mut self, tag: u64, redelivered: bool, message: Converted) {
         let (body_bytes, size) = (message.body.len(), message.size());
         self.bytes += size;
-        self.unsent.push_back((Entry { tag, redelivered, body_bytes, size }, message));
+        let is_placeholder = message.exchange == PLACEHOLDER_EXCHANGE;
+        self.unsent
+            .push_back((Entry { tag, redelivered, is_placeholder, body_bytes, size }, message));
     }
 
     /// Sends what fits. After an error, which concerns the first unsent message, none is left.

@@ -96,12 +96,12 @@ pub use response::{
     RetryDelays, Stuck, StuckQueues,
 };
 pub use salvage::{
-    DAMAGED_LOG, PLACEHOLDER_EXCHANGE, RemnantChunk, RemnantPart, RemnantRequest, SalvageReport,
-    SalvageRequest,
+    DAMAGED_LOG, GAP_ROUTING_KEY, PLACEHOLDER_EXCHANGE, RemnantChunk, RemnantPart, RemnantRequest,
+    SalvageReport, SalvageRequest,
 };
 pub use sessions::{
-    RetainedMessage, SessionSummary, SessionsRequest, SessionsResponse, SnapshotPart, TopicPage,
-    TopicQuery, TopicTotals,
+    MovedMessage, RetainedMessage, SessionSummary, SessionsRequest, SessionsResponse, SnapshotPart,
+    TopicPage, TopicQuery, TopicTotals,
 };
 pub use topology::{ExchangeDetails, Scanned, TopologyQuery};
 pub use wire::{CLAIM_MESSAGES_MAX, SETTLE_RANGES_MAX};

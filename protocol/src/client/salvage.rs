@@ -19,6 +19,9 @@ pub const DAMAGED_LOG: &str = "its log on this broker is damaged";
 /// key is the first epoch after the salvage. Readers skip them.
 pub const PLACEHOLDER_EXCHANGE: &str = "amq.bellwether.lost";
 
+/// The routing key of a placeholder for an offset that never had a message, which `migrate` copies.
+pub const GAP_ROUTING_KEY: &str = "gap";
+
 impl CopyStatus {
     /// Whether the replica's log is corrupt, so that a salvage can start on its broker.
     #[must_use]

@@ -44,6 +44,23 @@ pub enum SessionsRequest {
         /// Only counts the sessions.
         dry_run: bool,
     },
+    /// Stores a message in one session that was imported from RabbitMQ. Answered with `Changed`.
+    Append(MovedMessage),
+}
+
+/// A message that has waited for an MQTT session in RabbitMQ.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct MovedMessage {
+    /// The session's client id.
+    pub client_id: String,
+    /// The message's topic.
+    pub topic: String,
+    /// The encoded native headers.
+    pub headers: Option<Bytes>,
+    /// Its TTL in milliseconds.
+    pub ttl_ms: Option<u64>,
+    /// Its body.
+    pub body: Bytes,
 }
 
 /// The response to a [`SessionsRequest`].
@@ -188,6 +205,7 @@ impl<T> Default for TopicPage<T> {
     }
 }
 
+wire_struct!(MovedMessage { client_id, topic, headers, ttl_ms, body });
 wire_struct!(TopicQuery { filter, after, limit });
 wire_struct!(SnapshotPart { id, total, offset, bytes });
 
@@ -201,6 +219,7 @@ impl Wire for SessionsRequest {
             SessionsRequest::DeleteRetained(filter) => put_variant(out, 5, &[filter]),
             SessionsRequest::Export { id, offset } => put_variant(out, 6, &[id, offset]),
             SessionsRequest::Import(part) => put_variant(out, 7, &[part]),
+            SessionsRequest::Append(message) => put_variant(out, 9, &[message]),
             SessionsRequest::DeleteOffline { filter, offline_ms, dry_run } => {
                 put_variant(out, 8, &[filter, offline_ms, dry_run]);
             }
@@ -225,6 +244,7 @@ impl Wire for SessionsRequest {
                 offline_ms: items.next("DeleteOffline.offline_ms")?,
                 dry_run: items.next("DeleteOffline.dry_run")?,
             },
+            9 => SessionsRequest::Append(items.next("Append.message")?),
             operation => return Err(unknown("sessions operation", operation)),
         };
         items.end()?;

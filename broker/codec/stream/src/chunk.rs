@@ -12,6 +12,8 @@ use crate::wire::{RawFrame, SIZE_BYTES, Wire, put, put_sized, read};
 use crate::{Entry, Error, key};
 
 const MAGIC_AND_TYPE: u16 = 0x5000;
+/// RabbitMQ's chunks of stored offsets, which it sends only if asked. Each takes one offset.
+const TRACKING_TYPES: [u16; 2] = [0x5001, 0x5002];
 /// Clients make no use of the epoch, and failovers are hidden from them.
 const EPOCH: u64 = 1;
 
@@ -108,6 +110,10 @@ impl Chunk {
         let first_offset = read(input)?;
         let (checksum, size): (u32, u32) = read(input)?;
         let _unused: u64 = read(input)?;
+        let header = ChunkHeader { subscription, committed, time_ms, first_offset };
+        if TRACKING_TYPES.contains(&magic) {
+            return Ok(Chunk { header, messages: Vec::new() });
+        }
         input.truncate(size as usize);
         if magic != MAGIC_AND_TYPE || checksum != crc32fast::hash(input) {
             return Err(Error::malformed("a chunk has the wrong type or checksum"));
@@ -119,7 +125,6 @@ impl Chunk {
                 Entry::Batch(batch) => messages.extend(batch.unpack()?),
             }
         }
-        let header = ChunkHeader { subscription, committed, time_ms, first_offset };
         Ok(Chunk { header, messages })
     }
 }

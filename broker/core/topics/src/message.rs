@@ -7,6 +7,7 @@ use bellwether_protocol::amqp_properties::{ENVELOPE, Envelope, Property, Propert
 use bellwether_protocol::headers::{HeaderValue, Headers, find_header};
 use bellwether_protocol::message::Properties;
 use bellwether_protocol::names::{ExchangeName, RoutingKey};
+use bellwether_protocol::topic_log::SESSION_QUEUE_PREFIX;
 use bytes::Bytes;
 use serde::de::Error;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
@@ -85,7 +86,13 @@ impl Content {
             return Some(topic.to_owned());
         }
         let HeaderValue::Text(topic) = self.header(headers::TOPIC)? else { return None };
-        (topic.replace('/', ".") == self.routing_key.as_str()).then_some(topic)
+        (self.is_moved() || topic.replace('/', ".") == self.routing_key.as_str()).then_some(topic)
+    }
+
+    /// Whether it is addressed to the queue that a session had in RabbitMQ.
+    #[must_use]
+    pub fn is_moved(&self) -> bool {
+        self.exchange.is_default() && self.routing_key.as_str().starts_with(SESSION_QUEUE_PREFIX)
     }
 
     /// Whether its publisher chose a topic. Otherwise each dot of its key may stand for `.` or `/`.

@@ -8,7 +8,8 @@ use bellwether_cluster::auth::{ResourceKind, Rights, Users};
 use bellwether_mqtt::{Error, Reason, topic};
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::names::{ExchangeName, RoutingKey};
-use bellwether_topics::{ForeignSession, Message};
+use bellwether_protocol::topic_log::session_queue;
+use bellwether_topics::{Filter, ForeignSession, Message};
 
 use super::errors::of_admission;
 use bellwether_frontends_topics::Claimant;
@@ -119,7 +120,7 @@ impl Permissions {
             self.admission.rights().may_subscribe(&self.exchange, &key).is_ok()
                 || self.filters.iter().any(|it| topic::spelled_as(it, key.as_str()).is_some())
         };
-        std::iter::once(content.whole_key()).chain(extra_keys).any(may_read)
+        std::iter::once(read_key(message)).chain(extra_keys).any(may_read)
             || self.has_filter_for(&message.topic)
     }
 
@@ -142,7 +143,7 @@ impl Permissions {
     }
 
     pub fn check_new_subscription(&self, filter: &str, qos: u8) -> Result<(), Error> {
-        let queue = |client_id: &str| format!("mqtt-subscription-{client_id}qos{}", qos.min(1));
+        let queue = |client_id: &str| session_queue(client_id, qos);
         self.admission.subscription_queue(queue).map_err(of_admission)?;
         self.check_filter(filter)
     }
@@ -169,7 +170,7 @@ impl Claimant for Permissions {
         session: &ForeignSession,
     ) -> Result<(), ErrorBody> {
         let mut keys = Vec::new();
-        for filter in &session.filters {
+        for filter in session.filters.iter().filter(|it| matches!(it, Filter::Mqtt(_))) {
             // Only an edited backup can hold a filter without a key.
             let key = topic::binding_key(filter.as_str());
             keys.push(
@@ -189,8 +190,15 @@ impl Claimant for Permissions {
         if self.may_read(message) {
             return Ok(());
         }
-        self.check_takeover(client_id, &[message.content.whole_key()], None)
+        self.check_takeover(client_id, &[read_key(message)], None)
     }
+}
+
+/// The key that a reader needs the permission for. A moved message's own key names its session.
+fn read_key(message: &Message) -> RoutingKey {
+    let of_topic = || RoutingKey::for_matching(&message.topic.replace('/', ".")).ok();
+    let moved = if message.content.is_moved() { of_topic() } else { None };
+    moved.unwrap_or_else(|| message.content.whole_key())
 }
 
 fn reads_every_topic(rights: &Rights, exchange: &ExchangeName) -> bool {

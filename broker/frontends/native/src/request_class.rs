@@ -165,6 +165,7 @@ fn of_sessions(request: &SessionsRequest) -> Class {
         | SessionsRequest::DeleteOffline { .. }
         | SessionsRequest::DeleteRetained(_)
         | SessionsRequest::Export { .. }
+        | SessionsRequest::Append(_)
         | SessionsRequest::Import(_) => PLAIN,
     }
 }

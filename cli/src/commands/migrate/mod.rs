@@ -28,8 +28,8 @@ use streams::{StreamArgs, Tracking};
 const REFRESH_INTERVAL: Duration = Duration::from_millis(100);
 
 const UNLISTED_NOTICE: &str = "note: AMQP cannot list queues, so a queue that exists only at the \
-    source is neither moved nor named here; compare with `rabbitmqctl list_queues`. MQTT sessions \
-    and retained messages stay at the source";
+    source is neither moved nor named here; compare with `rabbitmqctl list_queues`. Retained \
+    messages, and MQTT sessions that were not imported, stay at the source";
 
 /// Flags of `migrate`.
 #[derive(Args, Debug)]
@@ -172,6 +172,7 @@ fn refusal(error: PlanError) -> Failure {
         | PlanError::Streams(_)
         | PlanError::Source(_)
         | PlanError::Query(_)
+        | PlanError::Sessions(_)
         | PlanError::Producer(_) => Failure::NotDone(format!("nothing was moved: {error}")),
     }
 }

@@ -58,7 +58,7 @@ impl StreamArgs {
             true => "publishing ids; --publisher NAME carries one over",
             false => "the publishing ids of other names",
         };
-        let times = "storage times, and the offsets after a gap or a new message: a warning says \
+        let times = "storage times, and the offsets after a new message: a warning says \
                      if any have changed, and the header x-source-offset has the old ones";
         let filters = "the filter values of stream clients: such a copy passes every filter of \
                        the stream protocol and no other; --filter-property NAME sets them";

@@ -20,6 +20,7 @@ use serde_json::Value;
 use self::sections::{SECTIONS, Section, Target};
 use crate::json::{Fields, Invalid, expected};
 use crate::report::{Kind, Note, Object, bulleted};
+use crate::sessions::Session;
 use crate::user::User;
 use crate::{Exchange, Queue, text, vhost};
 
@@ -63,6 +64,8 @@ pub(crate) struct Host {
     pub policies: BTreeMap<PolicyName, PolicyDetails>,
     pub exchanges: BTreeMap<ExchangeName, Exchange>,
     pub queues: BTreeMap<QueueName, Queue>,
+    /// MQTT sessions, by client id. Their subscriptions are among the `bindings`.
+    pub sessions: BTreeMap<String, Session>,
     pub bindings: Vec<BindingRow>,
     pub parameters: BTreeMap<(Component, ParameterName), Value>,
     /// The queues and exchanges that are left out, so that their bindings are too.

@@ -170,10 +170,10 @@ fn short_text_cannot_take_unbounded_memory() {
 }
 
 #[test]
-fn the_queue_of_an_mqtt_session_is_named_and_left_out() {
+fn the_queue_of_an_mqtt_session_becomes_a_session() {
     let names = ["mqtt-subscription-valve-7qos1", "mqtt-subscription-audit"];
     let file = json!({ "queues": names.map(|name| json!({ "name": name, "vhost": "/" })) });
     let document = parse(&file, None).unwrap();
     assert_eq!(queues(&document), ["/ mqtt-subscription-audit"]);
-    assert!(document.notes.iter().any(|note| note.object.name == names[0]));
+    assert!(document.hosts.values().any(|host| host.sessions.contains_key("valve-7")));
 }

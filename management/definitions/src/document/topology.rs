@@ -8,13 +8,11 @@ use bellwether_protocol::hash_exchange::HashExchange;
 
 use super::{BindingRow, RESERVED_PREFIX, Reader, Row, insert_once};
 use crate::json::Invalid;
-use crate::queue::is_mqtt_session;
 use crate::report::Object;
+use crate::sessions::{Session, client_and_qos};
 use crate::{Exchange, Queue, policy, vhost};
 
 const RESERVED: &str = "only the broker creates names that begin with amq.";
-const MQTT_SESSION: &str = "this MQTT session stays in RabbitMQ with its messages; its device must \
-    collect them there, and then subscribe here";
 
 impl Reader {
     pub(super) fn read_virtual_host(&mut self, row: Row<'_>) -> Result<(), Invalid> {
@@ -66,13 +64,12 @@ impl Reader {
         let why = match kind {
             _ if name.as_str().starts_with(RESERVED_PREFIX) => RESERVED,
             Some("rabbit_mqtt_qos0_queue") => "an MQTT session needs no queue here",
-            // No device would read this queue, and it would keep a copy of all later traffic.
-            _ if is_mqtt_session(&name) => {
-                self.host(&row.host).skipped.insert(Destination::Queue(name));
-                self.note(row.object.remark(MQTT_SESSION));
-                return Ok(());
-            }
             _ => {
+                if let Some((client_id, _)) = client_and_qos(&name) {
+                    let session = Session::of_queue(arguments);
+                    self.host(&row.host).sessions.insert(client_id.to_owned(), session);
+                    return Ok(());
+                }
                 let queue = Queue::parse(name.as_str(), &row.host, row.value)?;
                 if arguments["x-overflow"] == "reject-publish-dlx" {
                     self.note(row.object.remark("reject-publish-dlx acts as reject-publish"));

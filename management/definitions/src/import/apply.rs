@@ -67,6 +67,10 @@ impl Run<'_> {
             self.chain(&client, &host.policies, Retry::Never).await?;
         }
         for host in &plan.hosts {
+            if !host.sessions.is_empty() {
+                crate::sessions::import(&cluster.client(&host.name).await?, &host.sessions).await?;
+                self.done.fetch_add(host.sessions.len(), Ordering::Relaxed);
+            }
             if !host.parameters.is_empty() {
                 self.chain(&cluster.client(&host.name).await?, &host.parameters, Retry::Never)
                     .await?;

@@ -54,6 +54,7 @@ impl Planner {
             policies,
             declarations,
             bindings,
+            sessions: BTreeMap::new(),
             parameters: Vec::new(),
             needs_access,
         }

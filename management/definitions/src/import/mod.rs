@@ -9,6 +9,7 @@ mod apply;
 mod cluster_name;
 mod host;
 mod parameters;
+mod sessions;
 
 use std::collections::BTreeMap;
 
@@ -19,6 +20,7 @@ use crate::cluster::{Cluster, Error, Snapshot};
 use crate::document::Host;
 use crate::policy_effect::{is_policy_step, safe_order};
 use crate::report::{Action, Change, Object, Report, bulleted};
+use crate::sessions::Session;
 use crate::steps::{Checks, Operation, Step};
 
 const TOO_OLD: &str = "the broker is too old to check the changes; upgrade all brokers";
@@ -63,6 +65,8 @@ struct HostPlan {
     puts: Vec<Step>,
     declarations: Stage,
     bindings: Stage,
+    /// MQTT sessions, by client id.
+    sessions: BTreeMap<String, Session>,
     /// Those that must find the routes of their dead letters.
     policies: Vec<Step>,
     /// They follow the topology of all virtual hosts, because a shovel declares missing queues.
@@ -94,11 +98,7 @@ impl Import {
         let found = client.virtual_hosts().await?;
         let found: BTreeMap<_, _> = found.iter().map(|host| (&host.name, host)).collect();
         let skipped = hosts.values().flat_map(|host| &host.skipped);
-        // No application declares or reads the queue of an MQTT session.
-        let skipped_queues = skipped
-            .filter_map(|end| end.queue())
-            .filter(|name| !crate::is_mqtt_session(name))
-            .count();
+        let skipped_queues = skipped.filter_map(|end| end.queue()).count();
         let mut plans = Vec::new();
         for (name, host) in hosts {
             let present = found.get(&name).copied();
@@ -149,7 +149,8 @@ impl Planner {
         let client = connect(cluster, &name).await?;
         let found = Snapshot::read(&client).await?;
         let parameters = std::mem::take(&mut host.parameters);
-        let mut plan = self.plan_host(name, host, present, &found);
+        let sessions = self.plan_sessions(&client, &mut host).await?;
+        let mut plan = HostPlan { sessions, ..self.plan_host(name, host, present, &found) };
         plan.parameters = self.plan_parameters(&client, parameters).await?;
         self.plan_queue_limit(&client, &mut plan, &found).await?;
         let topology = plan.declarations.iter().chain(&plan.bindings).flatten();

@@ -71,7 +71,8 @@ impl StreamConnection {
             stream: stream.to_owned(),
             start: Some(start),
             credit: 1,
-            properties: Vec::new(),
+            // The chunks of stored offsets too, so that the stream's last chunk always arrives.
+            properties: vec![("chunk_selector".to_owned(), "all".to_owned())],
         };
         let mut connection = StreamConnection::open(source, &source.url().host, port).await?;
         let (mut code, _) = connection.call(request.clone()).await?;

@@ -2,8 +2,7 @@
 //!
 //! The subscription starts at the last copied message, so a source that no longer has it, or has
 //! another message there, is noticed. The turn ends at the chunk that was the newest when the turn
-//! began. That chunk may hold only stored offsets and is then never delivered, so a silent source
-//! has reached its end too.
+//! began. A source that does not deliver that chunk has stalled, and the turn fails.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -15,11 +14,11 @@ use tokio::time::{Instant, MissedTickBehavior};
 
 use super::connection::{ANSWER_TIMEOUT, SUBSCRIPTION, StreamConnection, check, lost, unanswered};
 use super::{Copied, END_SILENCE};
-use crate::convert::convert_stored;
+use crate::convert::{convert_stored, placeholder};
 use crate::job::{Context, Job};
 use crate::target::{Problem, Room, Target};
 use crate::transfer::{STALL_WARNING, TURN};
-use crate::window::Window;
+use crate::window::{Entry, Window};
 
 /// How often the source is asked for the stream's end, and timers are checked.
 const TICK: Duration = Duration::from_millis(250);
@@ -37,6 +36,10 @@ struct Copier<'t, 'a, T: Target> {
     bytes_max: usize,
     /// The rest of the last chunk, with the messages' offsets.
     unsent: VecDeque<(u64, Bytes)>,
+    /// The source offset after the last copy.
+    gap_start: Option<u64>,
+    /// Whether placeholders can keep the offsets of both sides equal.
+    fills_gaps: bool,
     /// The copies that this turn has made.
     count: u64,
     /// The offset after the last chunk, or 0 before the first.
@@ -72,6 +75,8 @@ pub(crate) async fn copy_turn<T: Target>(
         copied,
         bytes_max,
         unsent: VecDeque::new(),
+        gap_start: copied.last.map(|last| last + 1),
+        fills_gaps: copied.keeps_offsets(),
         count: 0,
         received_end: 0,
         goal: None,
@@ -104,7 +109,7 @@ impl<T: Target> Copier<'_, '_, T> {
                 biased;
                 confirmed = self.window.confirmed() => {
                     let refused = |error| Problem::Fatal(format!("Bellwether refused: {error}"));
-                    self.count_confirm(confirmed.map_err(refused)?.body_bytes);
+                    self.count_confirm(confirmed.map_err(refused)?);
                     Ok(())
                 }
                 frame = self.connection.next(), if !is_over => {
@@ -126,13 +131,16 @@ impl<T: Target> Copier<'_, '_, T> {
         while !self.is_interrupted()
             && self.window.has_bytes_left()
             && self.window.len() < UNCONFIRMED_MAX
-            && let Some((offset, payload)) = self.unsent.pop_front()
+            && let Some((offset, payload)) = self.take_next()
         {
             let stopped = |why: String| {
                 Problem::Fatal(format!("the message at offset {offset} cannot be copied: {why}"))
             };
             let origin = self.copied.origin(self.count, offset);
-            let message = convert_stored(payload, self.job.queue, &origin, self.bytes_max);
+            let message = match payload {
+                Some(payload) => convert_stored(payload, self.job.queue, &origin, self.bytes_max),
+                None => Ok(placeholder(&origin)),
+            };
             self.window.push(offset, false, message.map_err(stopped)?);
             self.window.send(&mut self.job.target).await.map_err(stopped)?;
             self.count += 1;
@@ -143,6 +151,17 @@ impl<T: Target> Copier<'_, '_, T> {
             self.has_credit = true;
         }
         Ok(())
+    }
+
+    /// The next offset to copy, with its message unless it is in a gap.
+    fn take_next(&mut self) -> Option<(u64, Option<Bytes>)> {
+        let (next_message, _) = self.unsent.front()?;
+        let next = match self.gap_start.filter(|start| self.fills_gaps && start < next_message) {
+            Some(offset) => (offset, None),
+            None => self.unsent.pop_front().map(|(offset, payload)| (offset, Some(payload)))?,
+        };
+        self.gap_start = Some(next.0 + 1);
+        Some(next)
     }
 
     fn handle_frame(&mut self, frame: ServerFrame) -> Result<(), Problem> {
@@ -177,6 +196,7 @@ impl<T: Target> Copier<'_, '_, T> {
     fn handle_chunk(&mut self, Chunk { header, messages }: Chunk) {
         let next = self.copied.last.map_or(0, |last| last + 1);
         if self.received_end == 0 && next > 0 && header.first_offset > next {
+            self.fills_gaps = false;
             self.context.progress.warn(&format!(
                 "stream {}: the source no longer has the offsets {next} to {}; any messages there \
                  were removed before they were copied",
@@ -184,7 +204,8 @@ impl<T: Target> Copier<'_, '_, T> {
                 header.first_offset - 1
             ));
         }
-        self.received_end = header.first_offset + messages.len() as u64;
+        // A chunk without messages holds stored offsets, and takes one offset itself.
+        self.received_end = header.first_offset + messages.len().max(1) as u64;
         let numbered = (header.first_offset..).zip(messages);
         self.unsent.extend(numbered.filter(|(offset, _)| *offset >= next));
         (self.has_credit, self.silent_answers) = (false, 0);
@@ -196,13 +217,31 @@ impl<T: Target> Copier<'_, '_, T> {
             return Err(Problem::Fatal("the source does not tell the stream's end".to_owned()));
         };
         // An empty stream has -1.
-        self.source_end = u64::try_from(newest_chunk.saturating_add(1)).unwrap_or(0);
+        let end = u64::try_from(newest_chunk.saturating_add(1)).unwrap_or(0);
+        // Retention may have left nothing to deliver.
+        let end = if figure("first_chunk_id").is_some_and(|first| first < 0 || first > newest_chunk)
+        {
+            0
+        } else {
+            end
+        };
+        // Only a wait for a committed chunk counts as silence.
+        if self.received_end >= self.source_end && end > self.source_end {
+            self.silent_answers = 0;
+        }
+        self.source_end = end;
         self.goal.get_or_insert(self.source_end);
         self.awaited_since = None;
         self.silent_answers += u32::from(self.has_credit);
         let lacks_last = |last: &u64| self.received_end.max(self.source_end) <= *last;
         match self.copied.last.filter(lacks_last) {
             Some(last) if self.is_silent() => Err(Copied::ends_before(last)),
+            None if self.is_silent() && self.received_end < self.source_end => {
+                let end = self.source_end - 1;
+                Err(Problem::Transient(format!(
+                    "the source has committed offset {end}, but does not deliver it"
+                )))
+            }
             _ => Ok(()),
         }
     }
@@ -219,11 +258,13 @@ impl<T: Target> Copier<'_, '_, T> {
         }
     }
 
-    fn count_confirm(&mut self, body_bytes: usize) {
-        let mut progress = self.job.progress(self.context);
-        progress.moved += 1;
-        progress.redelivered += u64::from(self.copied.may_repeat);
-        progress.bytes += body_bytes as u64;
+    fn count_confirm(&mut self, confirmed: Entry) {
+        if !confirmed.is_placeholder {
+            let mut progress = self.job.progress(self.context);
+            progress.moved += 1;
+            progress.redelivered += u64::from(self.copied.may_repeat);
+            progress.bytes += confirmed.body_bytes as u64;
+        }
         self.progressed_at = Instant::now();
         self.context.progress.clear_warning();
     }
@@ -255,7 +296,7 @@ impl<T: Target> Copier<'_, '_, T> {
     fn is_at_end(&self) -> bool {
         let past_last = self.copied.last.map_or(0, |last| last + 1);
         let is_reached = self.goal.is_some_and(|goal| self.received_end >= goal.max(past_last));
-        self.unsent.is_empty() && (is_reached || self.is_silent())
+        self.unsent.is_empty() && is_reached
     }
 
     fn is_interrupted(&self) -> bool {
@@ -269,7 +310,7 @@ impl<T: Target> Copier<'_, '_, T> {
     }
 
     fn update_progress(&self) {
-        let is_caught_up = self.is_silent() || self.is_at_end() && !self.context.options.follow;
+        let is_caught_up = self.is_at_end() && !self.context.options.follow;
         let past_last = self.copied.last.map_or(0, |last| last + 1);
         let unread = match is_caught_up {
             true => 0,

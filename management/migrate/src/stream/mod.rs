@@ -24,7 +24,7 @@ pub(crate) use tracking::{carry_over, read_tracking};
 /// The consumer argument that names a position, and the header that holds a delivery's offset.
 pub(crate) const STREAM_OFFSET: &str = "x-stream-offset";
 
-/// Neither protocol announces a stream's end. A source that answers, but has delivered nothing for
+/// AMQP 0-9-1 does not tell a stream's end. A source that answers, but has delivered nothing for
 /// this long, has reached it.
 pub(crate) const END_SILENCE: Duration = Duration::from_secs(3);
 

@@ -1,5 +1,6 @@
 //! The offsets of copies. They keep the source's offsets where they can, because AMQP readers save
-//! their own positions. A gap at the source, or another message in the target, shifts later copies.
+//! their own positions. Placeholders fill the source's gaps. Another message in the target shifts
+//! later copies.
 
 use bellwether_client::backup::QueueBackup;
 use bellwether_client::{Client, QueryError, QueueName};

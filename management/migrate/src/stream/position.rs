@@ -8,6 +8,7 @@ use std::hash::{DefaultHasher, Hasher};
 use bellwether_amqp::{Field, Table};
 use bellwether_amqp10::message::copy::Origin;
 use bellwether_client::{BrowsedMessage, Client, HeaderValue, QueueName, StreamReport};
+use bellwether_protocol::client::PLACEHOLDER_EXCHANGE;
 use bellwether_protocol::headers::find_header;
 use bellwether_protocol::ids::Offset;
 use bellwether_protocol::publishing_ids::PublisherName;
@@ -131,6 +132,11 @@ impl Copied {
         self.searched_end == 0
     }
 
+    /// Whether the next copy can still get the offset that it has at the source.
+    pub fn keeps_offsets(self) -> bool {
+        self.searched_end == self.last.map_or(0, |last| last + 1)
+    }
+
     /// Notes that the unused target now begins at `first`, which is not the work of its retention.
     pub fn skip_to(&mut self, first: u64) {
         self.searched_end = first;
@@ -224,7 +230,8 @@ impl Copies<'_> {
         while browser.next_offset() < self.report.end
             && let Some(page) = browser.next_page().await?
         {
-            for mark in page.iter().filter_map(|message| self.lineage.mark_of(message)) {
+            let messages = page.iter().filter(|it| it.exchange() != PLACEHOLDER_EXCHANGE);
+            for mark in messages.filter_map(|message| self.lineage.mark_of(message)) {
                 // A consumer that has read nothing has stored -1.
                 if mark.source_offset >= source_offset.wrapping_add(1) {
                     return Ok(count);

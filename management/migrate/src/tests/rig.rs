@@ -48,6 +48,7 @@ impl Rig {
             consumers: 0,
             auto_delete: false,
             stream: None,
+            session: None,
             counts_bodies_only: false,
             dropped_before: None,
         };

@@ -1,13 +1,13 @@
 //! Requests for sessions and retained messages, and their results.
 
 use bellwether_protocol::client::{
-    Request, Response, RetainedMessage, SessionSummary, SessionsRequest, SessionsResponse,
-    SnapshotPart, TopicPage, TopicQuery, TopicTotals,
+    MovedMessage, Request, Response, RetainedMessage, SessionSummary, SessionsRequest,
+    SessionsResponse, SnapshotPart, TopicPage, TopicQuery, TopicTotals,
 };
 
 use super::*;
 
-pub fn requests() -> [(&'static str, Request); 8] {
+pub fn requests() -> [(&'static str, Request); 9] {
     let query = || TopicQuery { filter: "f".to_owned(), after: "a".to_owned(), limit: 9 };
     let requests = [
         ("SessionsTotals", SessionsRequest::Totals),
@@ -21,6 +21,16 @@ pub fn requests() -> [(&'static str, Request); 8] {
         ),
         ("SessionsExport", SessionsRequest::Export { id: 7, offset: 2 }),
         ("SessionsImport", SessionsRequest::Import(part())),
+        (
+            "SessionsAppend",
+            SessionsRequest::Append(MovedMessage {
+                client_id: "c".to_owned(),
+                topic: "t".to_owned(),
+                headers: None,
+                ttl_ms: Some(9),
+                body: "b".into(),
+            }),
+        ),
     ];
     requests.map(|(label, request)| (label, Request::Sessions(Box::new(request))))
 }

@@ -60,7 +60,9 @@ impl Rights {
             SessionsRequest::DeleteSession(_) | SessionsRequest::DeleteOffline { .. } => {
                 self.require_administrator("delete sessions")
             }
-            SessionsRequest::Export { .. } | SessionsRequest::Import(_) => {
+            SessionsRequest::Export { .. }
+            | SessionsRequest::Append(_)
+            | SessionsRequest::Import(_) => {
                 self.require_administrator("back up or restore sessions")
             }
         }

@@ -84,6 +84,7 @@ fn needs(request: &Request) -> Needs {
             SessionsRequest::Retained(_) => Patterns(["", "", "amq.topic"]),
             SessionsRequest::DeleteRetained(_) => Patterns(["", "amq.topic", "amq.topic"]),
             SessionsRequest::DeleteSession(_)
+            | SessionsRequest::Append(_)
             | SessionsRequest::DeleteOffline { .. }
             | SessionsRequest::Export { .. }
             | SessionsRequest::Import(_) => Administrator,

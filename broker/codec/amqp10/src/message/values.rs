@@ -35,6 +35,7 @@ pub(crate) fn field_of(value: &Value) -> Option<Field> {
         Value::Char(value) => Field::text(&value.to_string()),
         Value::Timestamp(ms) => Field::Timestamp(seconds(*ms)),
         Value::Uuid(bytes) => Field::text(&urn(*bytes)),
+        Value::Binary(bytes) if is_long_text(bytes) => Field::LongString(bytes.clone()),
         Value::Binary(bytes) => Field::Bytes(bytes.clone()),
         Value::String(text) | Value::Symbol(text) => Field::text(text),
         Value::List(values) | Value::Array(values) => {
@@ -43,6 +44,12 @@ pub(crate) fn field_of(value: &Value) -> Option<Field> {
         Value::Map(map) => Field::Table(table_of(map)),
         Value::Described(described) => return field_of(&described.value),
     })
+}
+
+/// RabbitMQ stores a text header of this size in a stream as binary, and converts it back.
+fn is_long_text(bytes: &[u8]) -> bool {
+    const SCANNED_BYTES_MAX: usize = 4096;
+    bytes.len() > SCANNED_BYTES_MAX && str::from_utf8(bytes).is_ok()
 }
 
 pub fn value_of(field: &Field) -> Value {

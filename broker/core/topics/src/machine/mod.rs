@@ -4,6 +4,7 @@ mod deliveries;
 mod disk;
 mod eviction;
 mod imports;
+mod moved;
 mod nodes;
 mod offline;
 mod quota;

@@ -92,7 +92,6 @@ impl<'a> Partitions<'a> {
     pub fn delete(self, name: &'a ExchangeName) -> BoxFuture<'a, Result<(), ErrorBody>> {
         Box::pin(async move {
             let host = self.host();
-            let relay = self.topology.relay()?;
             let exchange = self
                 .admission
                 .request(Request::DeleteExchange { exchange: name.clone(), if_unused: false })?;

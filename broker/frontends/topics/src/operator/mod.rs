@@ -3,6 +3,7 @@
 
 mod export;
 mod import;
+mod moved;
 mod pages;
 mod replay;
 mod transfers;
@@ -119,6 +120,10 @@ impl TopicOperator {
             SessionsRequest::Export { id, offset } => {
                 let part = self.export(host, id, offset, bytes_max).await;
                 part.map(SessionsResponse::Exported).map_err(not_done)
+            }
+            SessionsRequest::Append(message) => {
+                moved::append(self.working_log(host).await?, message).await?;
+                Ok(SessionsResponse::Changed(1))
             }
             SessionsRequest::Import(part) => self.import(host, part, bytes_max).await,
         }

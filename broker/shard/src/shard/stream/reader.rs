@@ -4,7 +4,9 @@ use std::sync::Arc;
 
 use bellwether_journal::ReadResult;
 use bellwether_log::{Batch, Cursor};
-use bellwether_protocol::client::{DeliveredRun, Flow, PLACEHOLDER_EXCHANGE, Settlement};
+use bellwether_protocol::client::{
+    DeliveredRun, Flow, GAP_ROUTING_KEY, PLACEHOLDER_EXCHANGE, Settlement,
+};
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::{Epoch, Offset, OffsetRange};
 use bellwether_protocol::names::CursorName;
@@ -394,6 +396,7 @@ impl Reader {
             let is_lost =
                 run.exchange.as_str() == PLACEHOLDER_EXCHANGE && !is_topic_log_id(log.id());
             let passed = match is_lost {
+                true if run.routing_key.as_str() == GAP_ROUTING_KEY => count,
                 // The reader must get the earlier messages before it learns of the loss.
                 true if !runs.is_empty() => break,
                 true => self.report_lost(count),

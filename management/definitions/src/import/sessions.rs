@@ -1,0 +1,55 @@
+//! Planning the MQTT sessions of one virtual host.
+
+use std::collections::BTreeMap;
+
+use bellwether_client::Client;
+use bellwether_protocol::topic_log::EXCHANGE;
+
+use super::Planner;
+use crate::cluster::Error;
+use crate::document::Host;
+use crate::report::{Action, Change, Kind, Object};
+use crate::sessions::{Session, client_and_qos, persistent_client_ids};
+
+const NOT_MOVED: &str = "`bellwether migrate` moves the messages of its MQTT sessions; retained \
+    messages stay in RabbitMQ, so publish them again";
+
+impl Planner {
+    /// Takes the sessions and their bindings out of `host`, and returns those that the cluster lacks.
+    pub(super) async fn plan_sessions(
+        &mut self,
+        client: &Client,
+        host: &mut Host,
+    ) -> Result<BTreeMap<String, Session>, Error> {
+        let mut sessions = std::mem::take(&mut host.sessions);
+        if sessions.is_empty() {
+            return Ok(sessions);
+        }
+        for row in std::mem::take(&mut host.bindings) {
+            let owner = row.destination.queue().and_then(client_and_qos);
+            let Some((session, qos)) =
+                owner.and_then(|(id, qos)| Some((sessions.get_mut(id)?, qos)))
+            else {
+                host.bindings.push(row);
+                continue;
+            };
+            let subscribed = match row.source.as_str() {
+                EXCHANGE => session.subscribe(&row.body, qos),
+                _ => Err("an MQTT session can subscribe only to amq.topic"),
+            };
+            self.report.notes.extend(subscribed.err().map(|why| row.object.skipped(why)));
+        }
+        for present in persistent_client_ids(client).await? {
+            if sessions.remove(&present).is_some() {
+                self.report.unchanged += 1;
+            }
+        }
+        let name = client.virtual_host();
+        for client_id in sessions.keys() {
+            let object = Object::new(Kind::Other("MQTT session"), Some(name), client_id);
+            self.report.changes.push(Change { action: Action::Create, object, detail: None });
+        }
+        self.report.notes.push(Object::new(Kind::VirtualHost, None, name).remark(NOT_MOVED));
+        Ok(sessions)
+    }
+}
