@@ -19,13 +19,13 @@ pub use bellwether_protocol::client::{
     Backlog, BalanceReport, Basis, BrokerStatus, BrokerUsage, ClusterStatus, CommittedNote,
     Component, CopyHealth, CopyRole, CopyStatus, CursorSummary, Drain, DryRun, ElectionReport,
     ExchangeDetails, ExchangeSummary, FollowerHealth, Grant, HealthReport, InvalidBasis,
-    LiveBroker, MoveDetail, MoveKind, MoveProgress, Moved, Number, NumberOf, Parameter,
-    Permissions, Placement, PlacementChange, PlannedMove, Policy, PolicyDetails, PolicyOptions,
-    Put, PutOutcome, QueueCondition, QuotaKind, QuotaUsage, Recover, ReplicaDetail, ReplicaRole,
-    ReplicaStatus, Resigned, RetainedMessage, SalvageReport, ScheduledMessage, ScheduledPage,
-    SessionSummary, StoppedCopy, StoppedReplica, StreamReport, Stuck, StuckQueues, TaintCleared,
-    TaintNote, TopicPage, TopicPermission, TopicQuery, TopicTotals, TopologyQuery, Troubled,
-    UserSummary, UserTag, VirtualHostOptions, VirtualHostSummary, limit, tag,
+    LiveBroker, MoveDetail, MoveKind, MoveProgress, Moved, MovedMessage, Number, NumberOf,
+    Parameter, Permissions, Placement, PlacementChange, PlannedMove, Policy, PolicyDetails,
+    PolicyOptions, Put, PutOutcome, QueueCondition, QuotaKind, QuotaUsage, Recover, ReplicaDetail,
+    ReplicaRole, ReplicaStatus, Resigned, RetainedMessage, SalvageReport, ScheduledMessage,
+    ScheduledPage, SessionSummary, StoppedCopy, StoppedReplica, StreamReport, Stuck, StuckQueues,
+    TaintCleared, TaintNote, TopicPage, TopicPermission, TopicQuery, TopicTotals, TopologyQuery,
+    Troubled, UserSummary, UserTag, VirtualHostOptions, VirtualHostSummary, limit, tag,
 };
 pub use bellwether_protocol::error::BrokerAddress;
 pub use bellwether_protocol::error::ErrorBody;

@@ -329,7 +329,7 @@ class AcrossBrokers(LossTest):
         self.cli(f"queue move events --leader {self.cli('queue describe events')['leader'] % 3 + 1}")
         self.expect_replay()
 
-    def test_an_unbind_waits_for_the_confirmed_messages_of_a_deduplicating_exchange(self):
+    def test_an_unbind_overtakes_no_confirmed_message_of_a_deduplicating_exchange(self):
         self.channel.exchange_declare("once", "x-message-deduplication", arguments={"x-cache-size": 999})
         self.declare("audit", "once", "")
         self.declare("work")

@@ -5,7 +5,7 @@ use std::pin::pin;
 use std::time::Duration;
 
 use bellwether_protocol::client::{
-    Browsed, QueueCounts, RelayCounts, RelayRequest, Request, Response,
+    Browsed, RelayCounts, RelayRequest, Request, Response,
 };
 use bellwether_protocol::error::{ErrorBody, ErrorCode, Outcome};
 use bellwether_protocol::ids::{BrokerLife, OffsetRange, QueueId};
@@ -46,22 +46,6 @@ impl Relay {
         touch: bool,
     ) -> Result<RelayCounts, ErrorBody> {
         self.request_counts(host, queue, touch, true).await
-    }
-
-    /// A queue's counters since its creation.
-    ///
-    /// # Errors
-    /// As for [`Relay::counts`].
-    pub async fn totals(
-        &self,
-        host: &VirtualHost,
-        (id, name): (QueueId, &QueueName),
-    ) -> Result<QueueCounts, ErrorBody> {
-        let request = Box::new(Request::DescribeQueue { queue: name.clone() });
-        match self.call_leader(host, id, request).await? {
-            Response::Queue { counts, .. } => Ok(*counts),
-            other => Err(retry::unexpected_response(&other)),
-        }
     }
 
     /// Reads the first messages in a range of offsets, up to about 1 MiB.

@@ -3,7 +3,7 @@
 //! the targets that have fallen behind.
 
 use bellwether_log::{Enqueue, Record, RemovalReason, Transfer, TransferRun};
-use bellwether_protocol::ids::{OffsetRange, POSITION_MAX, QueueId, Seq};
+use bellwether_protocol::ids::{Offset, OffsetRange, POSITION_MAX, QueueId, Seq};
 
 use crate::offset_set::OffsetSet;
 use crate::{Guard, Queue};
@@ -12,7 +12,44 @@ use crate::{Guard, Queue};
 /// the clock until the year 2109, and then simply count up.
 const SEQS_PER_MS: u64 = 1 << 20;
 
+/// A point in a delay queue's work: the messages below `offset` that are due before `due_ms`.
+#[derive(Clone, Copy, Debug)]
+pub struct RoutingPoint {
+    offset: Offset,
+    due_ms: u64,
+}
+
+impl RoutingPoint {
+    #[must_use]
+    pub fn covers(self, other: RoutingPoint) -> bool {
+        self.offset >= other.offset && self.due_ms >= other.due_ms
+    }
+}
+
 impl Queue {
+    /// The point that covers the applied messages without a delay. Such a message is due 1 ms after
+    /// its record's time.
+    #[must_use]
+    pub fn undelayed_messages(&self) -> RoutingPoint {
+        RoutingPoint { offset: self.state.applied, due_ms: self.state.time_ms.saturating_add(2) }
+    }
+
+    /// The point up to which every message is in its targets or their backlogs, or is kept as
+    /// unroutable. `None` while a new leader cannot tell.
+    #[must_use]
+    pub fn routed_messages(&self) -> Option<RoutingPoint> {
+        let index = &self.state.index;
+        let serving = self.serving.as_ref().filter(|_| index.missing_from().is_none())?;
+        let dead = &self.state.dead_letters;
+        let waiting = dead.next_batch(serving.transfers.unroutable());
+        let in_transfer = dead.current().into_iter().flat_map(|transfer| &transfer.runs);
+        let lowest = waiting.iter().chain(in_transfer).map(|letter| letter.run.first).min();
+        Some(RoutingPoint {
+            offset: lowest.unwrap_or(self.state.applied),
+            due_ms: index.due_times.first().unwrap_or(u64::MAX),
+        })
+    }
+
     /// Whether the queue has dead letters.
     #[must_use]
     pub fn has_dead_letters(&self) -> bool {

@@ -152,6 +152,7 @@ pub use backlog_sizes::Measuring;
 pub use browse::{BROWSE_RUNS_MAX, BrowsedRun};
 pub use checkpoint::{CHECKPOINT_VERSION, RestoreError, checkpoint_version};
 pub use clock_offsets::ClockOffsets;
+pub use dead_letter_transfer::RoutingPoint;
 pub use dead_letters::TRANSFER_MESSAGES_MAX;
 pub use deduplication::Admission;
 pub use expiry::EXPIRE_RUNS_MAX;

@@ -4,7 +4,6 @@ use std::time::Instant;
 
 use bellwether_protocol::client::Overflow;
 use bellwether_protocol::deduplication::DeduplicateBy;
-use bellwether_protocol::delayed_exchange::DELAY_QUEUE_PREFIX;
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::groups::check_group_key;
 use bellwether_protocol::headers::Headers;
@@ -83,30 +82,6 @@ impl Catalog {
                 messages: one.messages.min(other.messages),
                 bytes: one.bytes.min(other.bytes),
             })
-    }
-
-    /// The queues of the deduplicating exchanges whose messages have yet to pass `exchange`.
-    #[must_use]
-    pub fn caches_before(
-        &self,
-        host: &VirtualHost,
-        exchange: &ExchangeName,
-    ) -> Vec<(QueueId, QueueName)> {
-        let tree = self.shared.tree();
-        let first = QueueName::new(DELAY_QUEUE_PREFIX).expect("the name is valid");
-        let mut caches = Vec::new();
-        for (name, id) in
-            tree.names.get(host).into_iter().flat_map(|all| all.range(first.clone()..))
-        {
-            let Some(owner) = name.as_str().strip_prefix(DELAY_QUEUE_PREFIX) else { break };
-            if tree.queue(*id).is_some_and(|(queue, ..)| queue.behavior.is_exchange_cache)
-                && let Ok(owner) = ExchangeName::new(owner)
-                && tree.routing.leads_to(host, &owner, exchange.as_str())
-            {
-                caches.push((*id, name.clone()));
-            }
-        }
-        caches
     }
 
     /// Those of `queues` that need to know a message's publisher, and what for.

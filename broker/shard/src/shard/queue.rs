@@ -227,6 +227,7 @@ impl LocalQueue {
         self.apply_committed(ctx);
         let indexed = self.log.continue_indexing(ctx);
         self.stop_on_fault(ctx, indexed);
+        self.log.confirm_routed(ctx);
         self.serve(ctx, |service, log, ctx| {
             ctx.waves.committed(log.id(), log.machine().applied());
             service.process_waiting(log, ctx);

@@ -218,13 +218,10 @@ impl<T: Target> Copier<'_, '_, T> {
         };
         // An empty stream has -1.
         let end = u64::try_from(newest_chunk.saturating_add(1)).unwrap_or(0);
-        // Retention may have left nothing to deliver.
-        let end = if figure("first_chunk_id").is_some_and(|first| first < 0 || first > newest_chunk)
-        {
-            0
-        } else {
-            end
-        };
+        // Retention has left nothing to deliver.
+        if figure("first_chunk_id").is_some_and(|first| first < 0) {
+            self.received_end = self.received_end.max(end);
+        }
         // Only a wait for a committed chunk counts as silence.
         if self.received_end >= self.source_end && end > self.source_end {
             self.silent_answers = 0;

@@ -11,7 +11,12 @@ impl Rights {
     #[must_use]
     pub fn in_host(&self, host: &VirtualHost) -> Option<Rights> {
         let has_access = self.user.as_ref().is_none_or(|user| user.may_access_vhost(host));
-        has_access.then(|| Rights { user: self.user.clone(), host: host.clone(), client_id: None })
+        has_access.then(|| Rights {
+            user: self.user.clone(),
+            host: host.clone(),
+            client_id: None,
+            exchange_types: None,
+        })
     }
 
     /// Whether the user may see the brokers and every user's connections.

@@ -7,7 +7,6 @@ mod bindings;
 mod equivalence;
 mod exchanges;
 mod partitions;
-mod pending_routes;
 mod queues;
 mod service;
 mod streams;

@@ -122,7 +122,6 @@ impl Topology {
             relay.flush_others().await;
         }
         self.flush_deferred().await;
-        self.await_pending_routes(host, name).await;
         let unless = if if_unused { Unless::Used } else { Unless::Nothing };
         self.retry(|| self.declarations.delete_exchange(host, name, unless)).await?;
         self.propagate().await;
@@ -236,7 +235,6 @@ impl Topology {
 
     pub async fn unbind(&self, host: &VirtualHost, bindings: &[Binding]) -> Result<(), ErrorBody> {
         for binding in bindings {
-            self.await_pending_routes(host, &binding.exchange).await;
             self.retry(|| self.declarations.unbind(host, binding)).await?;
         }
         self.propagate().await;

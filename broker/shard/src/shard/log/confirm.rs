@@ -1,5 +1,8 @@
 //! Confirms: the requests whose records are appended but not committed. Each is answered when its
 //! record is committed and applied (guarantees G1 and G3), or with an unknown outcome (G11).
+//!
+//! A deduplicating exchange also routes a message before it confirms it. The removal of a route
+//! could otherwise overtake a confirmed message (G1).
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -8,6 +11,7 @@ use bellwether_protocol::client::{BacklogResponse, BackupResponse};
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::Offset;
 use bellwether_protocol::names::QueueName;
+use bellwether_queue::RoutingPoint;
 use tokio::sync::oneshot;
 
 use super::ReplicatedLog;
@@ -58,8 +62,16 @@ impl Waiter {
 pub(super) struct CommitWaits {
     /// In log order, each with the offset up to which the log must be committed.
     waiting: VecDeque<(Offset, Waiter)>,
+    /// The committed publishes to a deduplicating exchange, oldest first.
+    unrouted: VecDeque<Unrouted>,
     /// The message counts of committed purges, for their waiters.
     purged: VecDeque<u64>,
+}
+
+struct Unrouted {
+    point: RoutingPoint,
+    origin: Arc<dyn PublishOrigin>,
+    token: u64,
 }
 
 impl CommitWaits {
@@ -71,12 +83,13 @@ impl CommitWaits {
     pub fn release_spare_capacity(&mut self) {
         if self.waiting.is_empty() {
             self.waiting.shrink_to_fit();
+            self.unrouted.shrink_to_fit();
         }
     }
 
     /// Whether any client still waits for an answer.
     pub fn has_clients(&self) -> bool {
-        self.waiting.iter().any(|(_, waiter)| !waiter.is_abandoned())
+        !self.unrouted.is_empty() || self.waiting.iter().any(|(_, waiter)| !waiter.is_abandoned())
     }
 
     pub fn purged(&mut self, messages: u64) {
@@ -96,16 +109,14 @@ impl CommitWaits {
         why: &str,
     ) -> Vec<UnknownSettle> {
         let mut settles = Vec::new();
+        for Unrouted { origin, token, .. } in self.unrouted.drain(..) {
+            ctx.outcome(&origin, token, Err(unconfirmed(name, why)));
+        }
         for (end, waiter) in std::mem::take(&mut self.waiting) {
             ctx.guards.held(Guard::UnknownAfterLeadership);
             match waiter {
                 Waiter::Publish { origin, token } => {
-                    let text = format!(
-                        "queue {name}: {why} after the message was appended; it may be stored. \
-                         Send it again with the same sequence number"
-                    );
-                    let error = ErrorBody::unknown(ErrorCode::Unconfirmed, text);
-                    ctx.outcome(&origin, token, Err(error));
+                    ctx.outcome(&origin, token, Err(unconfirmed(name, why)));
                 }
                 Waiter::Settle(settle) => {
                     let text =
@@ -162,11 +173,15 @@ impl ReplicatedLog {
             return settles;
         }
         let Some(term) = &mut self.term else { return settles };
-        let CommitWaits { waiting, purged } = &mut term.waits;
+        let CommitWaits { waiting, unrouted, purged } = &mut term.waits;
         while waiting.front().is_some_and(|(end, _)| *end <= committed)
             && let Some((_, waiter)) = waiting.pop_front()
         {
             match waiter {
+                Waiter::Publish { origin, token } if self.definition.behavior.is_exchange_cache => {
+                    let point = self.machine.undelayed_messages();
+                    unrouted.push_back(Unrouted { point, origin, token });
+                }
                 Waiter::Publish { origin, token } => ctx.outcome(&origin, token, Ok(())),
                 Waiter::Settle(settle) => settles.push(settle),
                 Waiter::Backup { response, reply } => send_reply(reply, Ok(*response)),
@@ -181,4 +196,31 @@ impl ReplicatedLog {
         }
         settles
     }
+
+    /// Confirms the publishes that a deduplicating exchange has routed.
+    pub fn confirm_routed(&mut self, ctx: &mut ShardContext) {
+        if self.term.as_ref().is_none_or(|term| term.waits.unrouted.is_empty())
+            || self.is_deleting()
+        {
+            return;
+        }
+        // A restore publishes while it pauses routing, and a backup must not block publishers.
+        let is_paused = self.is_paused();
+        let routed = self.machine.routed_messages();
+        let Some(term) = &mut self.term else { return };
+        let is_done =
+            |it: &&Unrouted| is_paused || routed.is_some_and(|routed| routed.covers(it.point));
+        let done = term.waits.unrouted.iter().take_while(is_done).count();
+        for Unrouted { origin, token, .. } in term.waits.unrouted.drain(..done) {
+            ctx.outcome(&origin, token, Ok(()));
+        }
+    }
+}
+
+fn unconfirmed(name: &QueueName, why: &str) -> ErrorBody {
+    let text = format!(
+        "queue {name}: {why} after the message was appended; it may be stored. Send it again with \
+         the same sequence number"
+    );
+    ErrorBody::unknown(ErrorCode::Unconfirmed, text)
 }
