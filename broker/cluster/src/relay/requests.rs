@@ -4,12 +4,10 @@
 use std::pin::pin;
 use std::time::Duration;
 
-use bellwether_protocol::client::{
-    Browsed, RelayCounts, RelayRequest, Request, Response,
-};
+use bellwether_protocol::client::{Browsed, RelayCounts, RelayRequest, Request, Response};
 use bellwether_protocol::error::{ErrorBody, ErrorCode, Outcome};
 use bellwether_protocol::ids::{BrokerLife, OffsetRange, QueueId};
-use bellwether_protocol::names::{QueueName, VirtualHost};
+use bellwether_protocol::names::VirtualHost;
 use bellwether_protocol::publishing_ids::PublisherName;
 use bellwether_shard::names::QueueKind;
 use bellwether_shard::publish::Leadership;
