@@ -14,6 +14,8 @@ use bellwether_shard::shard::input::{
 };
 use bellwether_shard::telemetry::metrics::Metrics;
 use bytes::BytesMut;
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt, StreamExt};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::sync::mpsc;
 use tokio_util::codec::Decoder;
@@ -158,11 +160,7 @@ impl PeerConnection {
         let end = tokio::select! {
             end = reader.run(inbox) => end,
             end = self.write(shared, &mut write_half, &mut is_mid_write) => end,
-            () = self.request_lease_grants(shared) => ConnectionEnd::Closed,
-            () = shared.probes.keep_probing(self.peer, &self.outbox), if is_acceptor => ConnectionEnd::Closed,
-            () = shared.incarnation_ended(self.local) => ConnectionEnd::Closed,
-            () = self.cancel.cancelled() => ConnectionEnd::Closed,
-            () = shared.shutdown.cancelled() => ConnectionEnd::Closed,
+            () = self.keep_up(shared) => ConnectionEnd::Closed,
         };
         // End the lease first: nothing may be delivered on a grant from an unreachable peer.
         self.lease_grants.end();
@@ -180,6 +178,21 @@ impl PeerConnection {
             tracing::error!(peer = %self.peer, "the task that dispatches a peer's frames panicked");
         }
         end
+    }
+
+    /// Requests leases and sends probes until the connection must close. The set polls only what was
+    /// woken, so a frame costs none of these a poll.
+    async fn keep_up(&self, shared: &Shared) {
+        let mut duties = FuturesUnordered::from_iter([
+            self.request_lease_grants(shared).boxed(),
+            shared.incarnation_ended(self.local).boxed(),
+            self.cancel.cancelled().boxed(),
+            shared.shutdown.cancelled().boxed(),
+        ]);
+        if self.side == Side::Accepted {
+            duties.push(shared.probes.keep_probing(self.peer, &self.outbox).boxed());
+        }
+        duties.next().await;
     }
 
     async fn write<W: AsyncWrite + Unpin>(

@@ -61,7 +61,6 @@ impl ShardTask {
                 () = self.shutdown.cancelled(), if !has_leftovers => break,
                 () = tokio::task::yield_now(), if has_leftovers || self.shard.has_more_work() => {}
             }
-            batch_inputs_after_settles(&mut self.mailbox, &mut inputs).await;
             let others = std::iter::from_fn(|| self.completions.try_recv().ok());
             let answers = answer.into_iter().chain(others);
             let count = split_turn(&mut inputs);
@@ -110,23 +109,6 @@ fn pause_after_tick(took: Duration, due_in: Duration) -> Duration {
     (took * TICK_PAUSE_FACTOR).clamp(TICK.min(due_in).saturating_sub(took), IDLE_TICK)
 }
 
-/// If the turn has only settles, yields once so that connections can submit what they have already
-/// received, and adds that to `inputs`. It never sleeps.
-// A commit sends a delivery and a confirm together, so the settle and the next publish arrive
-// together. Separate turns would wake the followers twice and delay the publish.
-async fn batch_inputs_after_settles(
-    mailbox: &mut mpsc::Receiver<ShardInput>,
-    inputs: &mut Vec<ShardInput>,
-) {
-    let is_settle = |input: &ShardInput| matches!(input, ShardInput::Settle(_));
-    if inputs.is_empty() || !inputs.iter().all(is_settle) {
-        return;
-    }
-    tokio::task::yield_now().await;
-    let room = TURN_INPUTS_MAX - inputs.len();
-    inputs.extend(std::iter::from_fn(|| mailbox.try_recv().ok()).take(room));
-}
-
 #[cfg(test)]
 mod tests {
     use bellwether_protocol::client::Settlement;
@@ -134,28 +116,6 @@ mod tests {
 
     use super::*;
     use crate::shard::input::{ConsumerKey, ConsumerSettle};
-
-    /// Starts a turn with `first` while a connection is about to submit `coming` inputs. Returns
-    /// the number of inputs in the turn and the number left in the mailbox.
-    async fn turn_of(first: ShardInput, coming: usize) -> (usize, usize) {
-        let (sender, mut mailbox) = mpsc::channel(coming);
-        let connection = tokio::spawn(async move {
-            for place in sender.reserve_many(coming).await.unwrap() {
-                place.send(ShardInput::Publish(Vec::new()));
-            }
-        });
-        let mut inputs = vec![first];
-        batch_inputs_after_settles(&mut mailbox, &mut inputs).await;
-        connection.await.unwrap();
-        (inputs.len(), mailbox.len())
-    }
-
-    #[tokio::test]
-    async fn settle_shares_its_turn_with_following_inputs_up_to_the_limit() {
-        let settle = || ShardInput::Settle(Vec::new());
-        assert_eq!(turn_of(settle(), 1).await, (2, 0));
-        assert_eq!(turn_of(settle(), TURN_INPUTS_MAX).await, (TURN_INPUTS_MAX, 1));
-    }
 
     #[test]
     fn slow_ticks_leave_time_for_the_mailbox() {
@@ -171,11 +131,6 @@ mod tests {
         assert_eq!(pause_after_tick(ms(1), ms(7)), ms(6));
         assert_eq!(pause_after_tick(ms(1), ms(2)), ms(4));
         assert_eq!(pause_after_tick(ms(1), ms(300)), TICK - ms(1));
-    }
-
-    #[tokio::test]
-    async fn publish_does_not_wait_for_more_inputs() {
-        assert_eq!(turn_of(ShardInput::Publish(Vec::new()), 1).await, (1, 1));
     }
 
     #[test]

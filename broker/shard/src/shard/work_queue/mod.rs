@@ -3,6 +3,7 @@
 //! Each feature is a type with private fields in a module of its own, and its methods borrow only
 //! the log and the other features that they need. `service/` owns them and runs them in order.
 
+mod ack_delay;
 mod attach;
 mod attributes;
 mod auto_delete;

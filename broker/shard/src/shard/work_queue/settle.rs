@@ -5,6 +5,7 @@
 //! later unclean election could bring its record back.
 
 use std::collections::BTreeMap;
+use std::time::Instant;
 
 use bellwether_coordinator::records::FEATURE_LEVEL_DEAD_LETTERS;
 use bellwether_log::{Record, SettleKind};
@@ -16,6 +17,7 @@ use bellwether_protocol::ids::{Offset, OffsetRange};
 use bellwether_queue::merged;
 use bytes::Bytes;
 
+use super::ack_delay::AckDelay;
 use super::consumers::Consumers;
 use super::requeue::{append_outcomes, requeue_time_ms};
 use crate::shard::context::ShardContext;
@@ -29,6 +31,7 @@ pub(super) struct Settles {
     batch: SettleBatch,
     /// The end of the last record of settles.
     end: Offset,
+    delay: AckDelay,
 }
 
 /// The settled ranges, by kind of settlement.
@@ -96,9 +99,10 @@ impl Settles {
     }
 
     /// Appends the batch, unless it has only acks that can share a later record: with the next
-    /// wave, or once the previous settles are committed. An ack frees its prefetch at once, whereas
-    /// a requeued message cannot be delivered until its commit.
+    /// wave or publish, or once the previous settles are committed. An ack frees its prefetch at
+    /// once, whereas a requeued message cannot be delivered until its commit.
     pub fn append_or_hold(&mut self, log: &mut ReplicatedLog, ctx: &mut ShardContext) {
+        let has_published = self.delay.note_turn(ctx.now, log.counters().published_messages);
         let SettleBatch { acks, rejects, requeues, .. } = &self.batch;
         let are_acks = !acks.is_empty() && rejects.is_empty() && requeues.is_empty();
         if !are_acks || log.replica().leader_epoch().is_none() {
@@ -106,8 +110,16 @@ impl Settles {
         } else if ctx.waves.is_holding() {
             ctx.waves.hold_acks(log.id());
         } else if self.end <= log.replica().log().high_watermark {
-            self.append(log, ctx);
+            let is_delayed = !has_published && self.delay.try_delay(log.machine().retained());
+            if !is_delayed {
+                self.append(log, ctx);
+            }
         }
+    }
+
+    /// When the delayed acks must be appended.
+    pub fn next_at(&self) -> Option<Instant> {
+        self.delay.deadline().filter(|_| !self.batch.acks.is_empty())
     }
 
     /// Appends the batch as one record per kind of settlement, across all consumers and frames.

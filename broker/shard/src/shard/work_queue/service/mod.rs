@@ -221,6 +221,7 @@ impl Service for WorkQueue {
             self.expiry.next_at(log),
             self.releases.next_at(),
             self.removal_at,
+            self.settles.next_at(),
             self.dead_letters.next_at(log),
             self.usage.due_at(log, self.users()),
             Consumers::overdue_at(log),
