@@ -136,7 +136,8 @@ lint_workflows() {
 
 move_from_rabbitmq() {
     bench/install.sh "$target/tools" rabbitmq || return
-    RABBITMQ_PREFIX="$target/tools/rabbitmq" integration-tests/management/run.sh test_stream_migration
+    RABBITMQ_PREFIX="$target/tools/rabbitmq" integration-tests/management/run.sh \
+        test_stream_migration test_login_service test_events
 }
 
 upgrade_from_previous_release() {

@@ -2,6 +2,7 @@
 
 import base64
 import hashlib
+import json
 import os
 import re
 import signal
@@ -11,6 +12,7 @@ from urllib.parse import urlsplit
 
 import pika
 from harness import TIMEOUT_SECONDS, Cluster, ClusterTest, binary, eventually, stop
+from mqtt_client import MqttClient
 
 GUIDE = Path(__file__).parents[2] / "docs/start/migrating.md"
 PASSWORD = "crocus"
@@ -22,6 +24,15 @@ DEFINITIONS = {
         {"user": "admin", "vhost": "shop", "configure": ".*", "write": ".*", "read": ".*"}
     ],
     "queues": [{"name": name, "vhost": "shop", "durable": True} for name in ("jobs", "kept")],
+}
+# RabbitMQ keeps an MQTT session as a queue with bindings.
+SESSION = "mqtt-subscription-pumpqos1"
+SUBSCRIPTION = {
+    "vhost": "shop",
+    "source": "amq.topic",
+    "routing_key": "commands.*",
+    "destination": SESSION,
+    "destination_type": "queue",
 }
 RABBITMQCTL = 'rabbitmqctl() { [ "$1" = export_definitions ] && cp exported.json "$2"; }\n'
 
@@ -64,8 +75,14 @@ class MigrationGuide(ClusterTest):
         self.addCleanup(source.close)
         self.expect(204, source.broker(1).http.post("/api/definitions", DEFINITIONS))
         exported = source.broker(1).http.as_user("admin", PASSWORD).get("/api/definitions")
-        (self.cluster.path / "exported.json").write_bytes(exported.body)
+        definitions = json.loads(exported.body)
+        definitions["queues"].append({"name": SESSION, "vhost": "shop", "durable": True})
+        definitions["bindings"].append(SUBSCRIPTION)
+        (self.cluster.path / "exported.json").write_text(json.dumps(definitions))
         old = self.channel(source)
+        old.queue_declare(SESSION, durable=True)
+        old.queue_bind(SESSION, "amq.topic", "commands.*")
+        old.basic_publish("amq.topic", "commands.open", "", pika.BasicProperties(delivery_mode=2))
         old.basic_publish("", "jobs", "waiting")
 
         text = GUIDE.read_text().replace("rabbit-1", amqp_address(source))
@@ -95,6 +112,14 @@ class MigrationGuide(ClusterTest):
         self.assertIsNone(new.basic_get("kept")[0])
         self.finish(self.start(once))
         self.assertEqual(new.basic_get("kept")[2], b"excluded")
+
+        device = MqttClient(self.cluster.broker(1).mqtt_url, "pump", True, ("shop:admin", PASSWORD))
+        self.addCleanup(device.close)
+        self.assertTrue(device.session_present)
+        self.assertEqual(device.receive().topic, "commands/open")
+        new.basic_publish("amq.topic", "commands.close", "")
+        # The interrupted move may have repeated the first command.
+        eventually("it is still subscribed", lambda: device.receive().topic == "commands/close")
 
         (self.cluster.path / "rabbit.password").write_text(PASSWORD)
         login = f"{passwords}\n{federate.splitlines()[0]}\n"

@@ -1,0 +1,146 @@
+"""HTTP logins. With RABBITMQ_PREFIX, a real RabbitMQ must pass the tests of `SameAsRabbitMq` too."""
+
+import unittest
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
+
+import pika
+import rabbitmq
+from harness import TIMEOUT_SECONDS, eventually
+from login_service import KINDS, PASSWORD, LoginService
+from mqtt_client import MqttClient
+from server import Server
+from stomp_client import StompClient, StompError
+
+ANN = ("ann", PASSWORD)
+REFUSED_LOGINS = [("ann", "wrong"), ("stranger", PASSWORD)]
+COMMON = {"username": "ann", "vhost": "/", "tags": "management fleet"}
+VARIABLES = {"variable_map.username": "ann", "variable_map.vhost": "/"}
+
+
+class ServiceTest(unittest.TestCase):
+    settings = ""
+
+    @classmethod
+    def setUpClass(cls):
+        cls.service = cls.enterClassContext(closing(LoginService()))
+        cls.amqp_port, cls.mqtt_port, cls.stomp_port = cls.start_broker()
+
+    @classmethod
+    def start_broker(cls):
+        paths = "".join(f'{kind}-path = "{cls.service.url(kind)}"\n' for kind in KINDS)
+        config = f"[login-service]\nplaintext = true\n{paths}{cls.settings}"
+        server = Server(listeners=["mqtt", "stomp"], admin=("admin", "crocus"), config=config)
+        cls.server = cls.enterClassContext(server)
+        return map(server.port, ["amqp", "mqtt", "stomp"])
+
+    def amqp(self, login=ANN):
+        credentials = pika.PlainCredentials(*login)
+        address = pika.ConnectionParameters("127.0.0.1", self.amqp_port, credentials=credentials)
+        channel = self.enterContext(pika.BlockingConnection(address)).channel()
+        channel.confirm_delivery()
+        return channel
+
+    def mqtt(self, client_id, login=ANN):
+        client = MqttClient(f"mqtt://127.0.0.1:{self.mqtt_port}", client_id, True, login)
+        return self.enterContext(closing(client))
+
+    def stomp(self, login=ANN):
+        client = StompClient(f"stomp://127.0.0.1:{self.stomp_port}", login)
+        return self.enterContext(closing(client))
+
+
+class SameAsRabbitMq(ServiceTest):
+    def assert_asked(self, resource, name, permission, **others):
+        request = {**COMMON, "resource": resource, "name": name, "permission": permission, **others}
+        kind = "topic" if resource == "topic" else "resource"
+        self.assertIn((kind, request), self.service.requests)
+
+    def test_amqp(self):
+        channel = self.amqp()
+        channel.queue_declare("jobs", durable=True)
+        channel.queue_bind("jobs", "amq.topic", "a.#")
+        channel.basic_publish("amq.topic", "a.b", "first")
+        channel.basic_publish("", "jobs", "second")
+        self.assertEqual(channel.basic_get("jobs", True)[2], b"first")
+        self.assertIn(("user", {"username": "ann", "password": PASSWORD}), self.service.requests)
+        self.assertIn(("vhost", {**COMMON, "ip": "127.0.0.1"}), self.service.requests)
+        for permission in ("configure", "write", "read"):
+            self.assert_asked("queue", "jobs", permission)
+        self.assert_asked("exchange", "amq.default", "write")
+        self.assert_asked("topic", "amq.topic", "read", routing_key="a.#", **VARIABLES)
+        self.assert_asked("topic", "amq.topic", "write", routing_key="a.b", **VARIABLES)
+        with self.assertRaisesRegex(pika.exceptions.ChannelClosedByBroker, "403"):
+            channel.queue_declare("secret", durable=True)
+        with self.assertRaisesRegex(pika.exceptions.ChannelClosedByBroker, "403"):
+            self.amqp().basic_publish("amq.topic", "a.secret", "")
+        for login, code in zip(REFUSED_LOGINS, ["403", "530"], strict=True):
+            with self.assertRaisesRegex(pika.exceptions.AMQPConnectionError, code):
+                self.amqp(login)
+
+    def test_mqtt(self):
+        device = self.mqtt("pump")
+        device.subscribe("m/+")
+        self.assertTrue(device.publish("m/1", "on"))
+        self.assertEqual(device.receive().payload, b"on")
+        login = {"username": "ann", "password": PASSWORD, "vhost": "/", "client_id": "pump"}
+        self.assertIn(("user", login), self.service.requests)
+        self.assert_asked("queue", "mqtt-subscription-pumpqos1", "configure", client_id="pump")
+        self.assert_asked("exchange", "amq.topic", "write", client_id="pump")
+        variables = {**VARIABLES, "variable_map.client_id": "pump"}
+        self.assert_asked("topic", "amq.topic", "read", routing_key="m.*", **variables)
+        self.assert_asked("topic", "amq.topic", "write", routing_key="m.1", **variables)
+        self.assertFalse(device.try_subscribe("secret/#"))
+        for login, code in zip(REFUSED_LOGINS, ["0x86", "0x87"], strict=True):
+            with self.assertRaisesRegex(ConnectionError, code):
+                self.mqtt("other", login)
+
+    def test_stomp(self):
+        client = self.stomp()
+        client.subscribe("/topic/s.*")
+        client.publish("/topic/s.1", b"news")
+        self.assertEqual(client.receive().body, b"news")
+        self.assert_asked("topic", "amq.topic", "read", routing_key="s.*", **VARIABLES)
+        self.assert_asked("topic", "amq.topic", "write", routing_key="s.1", **VARIABLES)
+        self.assertRaises(StompError, client.publish, "/topic/secret", b"news")
+        for login in REFUSED_LOGINS:
+            self.assertRaises(StompError, self.stomp, login)
+
+
+@unittest.skipUnless(rabbitmq.PREFIX, "RABBITMQ_PREFIX is not set")
+class OnRabbitMq(SameAsRabbitMq):
+    @classmethod
+    def start_broker(cls):
+        paths = "".join(f"auth_http.{kind}_path = {cls.service.url(kind)}\n" for kind in KINDS)
+        server = rabbitmq.RabbitMq("auth_backend_http", config=f"auth_backends.1 = http\n{paths}")
+        cls.addClassCleanup(server.close)
+        return server.amqp_port, server.mqtt_port, server.stomp_port
+
+
+class TroubledService(ServiceTest):
+    settings = 'http-method = "get"\ntimeout = "60s"'
+
+    def test_an_outage_is_temporary_and_spares_what_was_allowed(self):
+        device = self.mqtt("valve")
+        device.subscribe("v")
+        self.assertTrue(device.publish("v", "before"))
+        self.service.failing.update(KINDS)
+        self.addCleanup(self.service.failing.clear)
+        with self.assertRaisesRegex(ConnectionError, "0x88"):
+            self.mqtt("late")
+        self.assertTrue(device.publish("v", "during"))
+        self.assertEqual([device.receive().payload for _ in range(2)], [b"before", b"during"])
+        self.assertNotIn("sesame", self.server.log.read_text())
+
+    def test_a_slow_answer_delays_only_its_connection(self):
+        def slow_requests():
+            return [it for _, it in self.service.requests if "slow" in it.get("name", "")]
+
+        with ThreadPoolExecutor(8) as pool:
+            waiting = [pool.submit(self.amqp().queue_declare, f"slow-{n}") for n in range(8)]
+            eventually("all wait for the service", lambda: len(slow_requests()) == 8)
+            self.amqp().queue_declare("quick")
+            self.assertFalse(any(it.done() for it in waiting))
+            self.service.released.set()
+            for declaration in waiting:
+                declaration.result(TIMEOUT_SECONDS)
