@@ -65,7 +65,7 @@ impl StallContext {
     fn update_disk_full(&self) {
         let full = self.metrics.disk_full.get() > 0;
         self.disk_status
-            .send_if_modified(|ailing| std::mem::replace(&mut ailing.full, full) != full);
+            .send_if_modified(|status| std::mem::replace(&mut status.full, full) != full);
     }
 
     async fn handle_event(&self, event: StallStatus, busy: Option<Duration>, limit: Duration) {
@@ -81,14 +81,14 @@ impl StallContext {
                 self.metrics.disk_stalled.set(1);
                 self.metrics.disk_stalls.increment();
                 self.health.raise(trouble);
-                self.disk_status.send_modify(|ailing| ailing.stalls = true);
+                self.disk_status.send_modify(|status| status.stalls = true);
             }
             StallStatus::StillStalled | StallStatus::Recovering => {}
             StallStatus::Healthy => {
                 info!("the disk has recovered: accepting leaderships again");
                 self.metrics.disk_stalled.set(0);
                 self.health.clear(&trouble);
-                self.disk_status.send_modify(|ailing| ailing.stalls = false);
+                self.disk_status.send_modify(|status| status.stalls = false);
             }
         }
         for shard in self.shards.all() {

@@ -308,8 +308,8 @@ impl Window {
                 continue;
             };
             let first = batch.first + u64::from(from);
-            let is_told = !batch.address.exchange.is_default();
-            let (count, route) = match is_told {
+            let reports_route = !batch.address.exchange.is_default();
+            let (count, route) = match reports_route {
                 true => with_one_route(&batch.slots[from as usize..(from + count) as usize]),
                 false => (count, None),
             };
@@ -327,7 +327,7 @@ impl Window {
             for slot in slots {
                 resent |= slot.may_be_stored();
                 slot.in_flight = slot.in_flight.saturating_add(1);
-                if is_told {
+                if reports_route {
                     slot.expect_route(expected_route);
                 }
             }
@@ -397,7 +397,7 @@ impl Window {
     /// unknown. Returns the messages with no other attempt in flight, which must be resent or
     /// failed.
     pub(crate) fn attempts_failed(&mut self, range: SeqRange, doubt: bool) -> Vec<SeqRange> {
-        let mut bare: Vec<SeqRange> = Vec::new();
+        let mut not_in_flight: Vec<SeqRange> = Vec::new();
         for (seq, slot) in sealed_slots(&mut self.batches, range) {
             if slot.resolved || slot.in_flight == 0 {
                 continue;
@@ -406,13 +406,13 @@ impl Window {
             slot.in_doubt |= doubt;
             // An attempt that failed before routing gets no route report.
             slot.unreported = slot.unreported.min(slot.in_flight);
-            match bare.last_mut() {
+            match not_in_flight.last_mut() {
                 _ if slot.in_flight > 0 => {}
                 Some(run) if run.last.0 + 1 == seq => run.last = Seq(seq),
-                _ => bare.push(SeqRange { first: Seq(seq), last: Seq(seq) }),
+                _ => not_in_flight.push(SeqRange { first: Seq(seq), last: Seq(seq) }),
             }
         }
-        bare
+        not_in_flight
     }
 
     /// Records that `range` was routed to `queues` queues by the bindings that `stamp` identifies.
@@ -465,8 +465,9 @@ impl Window {
             for index in batch.indexes(range) {
                 let slot = &mut batch.slots[index];
                 // Ignore a confirm for a message that cannot have been stored.
-                let lie = matches!(outcome, PublishOutcome::Confirmed) && !slot.may_be_stored();
-                if slot.resolved || lie {
+                let is_false_confirm =
+                    matches!(outcome, PublishOutcome::Confirmed) && !slot.may_be_stored();
+                if slot.resolved || is_false_confirm {
                     continue;
                 }
                 slot.resolved = true;

@@ -91,7 +91,7 @@ impl Process {
         let Some(leader) = self.leader.take() else { return };
         self.machine.stop_leading();
         if !leader.waiting.is_empty() {
-            self.guarded(Guard::UnknownAfterLeadership);
+            self.guarded(Guard::UncommittedReportedAsUnknown);
         }
         for (_, client, waiter) in leader.waiting {
             let unknown = |code| ErrorBody::unknown(code, "the leadership was lost");
@@ -138,7 +138,7 @@ impl Process {
             }
             Request::Attach { consumer, .. } if !serves || !self.may_deliver() => {
                 if serves {
-                    self.guarded(Guard::ConsumerAttachedLater);
+                    self.guarded(Guard::AttachWaitsForLease);
                 }
                 self.reply(client, Reply::Closed { consumer });
             }
@@ -232,11 +232,11 @@ impl Process {
             return Err(not_leader());
         }
         if disk.is_low() {
-            self.guarded(Guard::PublishWithoutRoomRefused);
+            self.guarded(Guard::PublishToFullDiskRefused);
             return Err(ErrorBody::not_done(ErrorCode::DiskFull, "the disk is nearly full"));
         }
         if self.replica.lacks_min_isr(self.now) {
-            self.guarded(Guard::PublishBelowFloorRefused);
+            self.guarded(Guard::PublishBelowMinIsrRefused);
             return Err(ErrorBody::not_done(ErrorCode::NotEnoughReplicas, "too few in-sync"));
         }
         let Publish { token, producer, previous, chained, first, resent, ids } = publish;
@@ -367,7 +367,7 @@ impl Process {
         if !in_time || !leased {
             if self.machine.wants_dispatch() {
                 self.guarded(if in_time {
-                    Guard::DeliveryWithoutLease
+                    Guard::DeliveryRequiresLease
                 } else {
                     Guard::DeliveryBeforeOldLeaseEnds
                 });

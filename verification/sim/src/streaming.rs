@@ -24,7 +24,7 @@ impl Process {
     ) {
         match frame {
             PeerFrame::Append(_) | PeerFrame::EpochEnd { .. } if self.installing => {
-                self.guarded(Guard::NothingWhileInstalling);
+                self.guarded(Guard::SnapshotInstallBlocksWrites);
             }
             PeerFrame::Subscribe(subscriptions) => {
                 for subscription in subscriptions {

@@ -67,7 +67,7 @@ impl Attempt {
                 resent: false,
                 age_ms: None,
                 is_retry: None,
-                unsure: false,
+                may_be_rerouted: false,
                 exchange: batch.exchange.clone(),
                 routing_key: batch.routing_key.clone(),
                 messages,

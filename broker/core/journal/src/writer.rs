@@ -348,9 +348,10 @@ impl Writer {
         group.count_bytes(&self.shared.metrics);
         self.report_writable_bytes();
         self.shared.metrics.waiting_bytes.fetch_sub(group.cost, Relaxed);
-        let told = placed.into_iter().enumerate().filter(|(_, positions)| !positions.is_empty());
+        let to_notify =
+            placed.into_iter().enumerate().filter(|(_, positions)| !positions.is_empty());
         let outcome = |positions| Completion::Durable { segment: Arc::clone(segment), positions };
-        self.shared.notify_shards(told.map(|(shard, positions)| (shard, outcome(positions))));
+        self.shared.notify_shards(to_notify.map(|(shard, positions)| (shard, outcome(positions))));
         self.list_progress(Some(&group));
     }
 

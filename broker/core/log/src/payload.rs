@@ -131,10 +131,10 @@ pub(crate) fn length(record: &Record) -> usize {
         Record::Remove { ranges, .. } | Record::DeadLetter { ranges, .. } => {
             REMOVE_FIXED_BYTES + ranges_length(ranges)
         }
-        Record::Transfer(post) => {
+        Record::Transfer(transfer) => {
             let routes =
-                post.routes.iter().map(|route| ROUTE_FIXED_BYTES + route.len() * QUEUE_BYTES);
-            TRANSFER_FIXED_BYTES + routes.sum::<usize>() + post.runs.len() * TRANSFER_RUN_BYTES
+                transfer.routes.iter().map(|route| ROUTE_FIXED_BYTES + route.len() * QUEUE_BYTES);
+            TRANSFER_FIXED_BYTES + routes.sum::<usize>() + transfer.runs.len() * TRANSFER_RUN_BYTES
         }
         Record::CompleteTransfer { reroute } => ranges_length(reroute),
         Record::TransferProgress { targets, .. } => progress::length(targets),
@@ -211,7 +211,7 @@ pub(crate) fn encode(record: &Record, out: &mut BytesMut) {
             out.put_u8(*why as u8);
             encode_ranges(ranges, out);
         }
-        Record::Transfer(post) => encode_transfer(post, out),
+        Record::Transfer(transfer) => encode_transfer(transfer, out),
         Record::CompleteTransfer { reroute } => encode_ranges(reroute, out),
         Record::TransferProgress { completes, targets } => {
             progress::encode(*completes, targets, out)
@@ -235,8 +235,8 @@ pub(crate) fn encode(record: &Record, out: &mut BytesMut) {
     }
 }
 
-fn encode_transfer(post: &Transfer, out: &mut BytesMut) {
-    let Transfer { first, time_ms, routes, runs } = post;
+fn encode_transfer(transfer: &Transfer, out: &mut BytesMut) {
+    let Transfer { first, time_ms, routes, runs } = transfer;
     out.put_u64(first.0);
     out.put_u64(*time_ms);
     out.put_u32(routes.len() as u32);

@@ -541,7 +541,7 @@ impl Record {
             Record::Purge { .. } => RecordKind::Purge,
             Record::Remove { .. } => RecordKind::Remove,
             Record::DeadLetter { .. } => RecordKind::DeadLetter,
-            Record::Transfer(post) if post.is_move() => RecordKind::Move,
+            Record::Transfer(transfer) if transfer.is_move() => RecordKind::Move,
             Record::Transfer(_) => RecordKind::Transfer,
             Record::CompleteTransfer { .. } => RecordKind::CompleteTransfer,
             Record::TransferProgress { .. } => RecordKind::TransferProgress,

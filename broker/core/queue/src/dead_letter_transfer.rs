@@ -91,7 +91,7 @@ impl Queue {
     pub fn mark_unroutable(&mut self, run: OffsetRange) {
         if let Some(serving) = &mut self.serving {
             serving.transfers.mark_unroutable(run);
-            self.guards.held(Guard::LetterWithoutWay);
+            self.guards.held(Guard::UnroutableDeadLetterKept);
         }
     }
 
@@ -138,8 +138,9 @@ impl Queue {
     /// The number of messages for a target in its backlog and in the current transfer.
     #[must_use]
     pub fn messages_for(&self, target: QueueId) -> u64 {
-        let share = |post: &Transfer| -> u64 {
-            let own = post.runs.iter().filter(|letter| post.route_of(letter).contains(&target));
+        let share = |transfer: &Transfer| -> u64 {
+            let own =
+                transfer.runs.iter().filter(|letter| transfer.route_of(letter).contains(&target));
             own.map(|letter| letter.run.count()).sum()
         };
         self.backlog_len(target) + self.state.dead_letters.current().map_or(0, share)

@@ -117,24 +117,24 @@ impl DeadLetters {
     }
 
     /// Starts a transfer.
-    pub fn transfer(&mut self, base: Offset, post: &Transfer) -> Result<(), BrokenInvariant> {
+    pub fn transfer(&mut self, base: Offset, transfer: &Transfer) -> Result<(), BrokenInvariant> {
         let broken = |what: &str| Err(BrokenInvariant { what: what.to_owned(), at: base });
         if self.transfer.is_some() {
             return broken("a dead-letter transfer starts while another is in progress");
         }
-        if post.first < self.next_seq || post.first == Seq(0) {
+        if transfer.first < self.next_seq || transfer.first == Seq(0) {
             return broken("a dead-letter transfer reuses sequence numbers");
         }
-        for letter in post.runs.iter().filter(|letter| letter.why != RemovalReason::Moved) {
+        for letter in transfer.runs.iter().filter(|letter| letter.why != RemovalReason::Moved) {
             let waiting = &mut self.waiting[reason_index(letter.why)];
             if waiting.remove(letter.run) != letter.run.count() {
                 return broken("a transfer includes a message that is not dead-lettered");
             }
         }
-        let moved = post.runs.iter().filter(|letter| letter.why == RemovalReason::Moved);
+        let moved = transfer.runs.iter().filter(|letter| letter.why == RemovalReason::Moved);
         self.count += moved.map(|letter| letter.run.count()).sum::<u64>();
-        self.next_seq = Seq(post.first.0.saturating_add(post.count()));
-        self.transfer = Some(post.clone());
+        self.next_seq = Seq(transfer.first.0.saturating_add(transfer.count()));
+        self.transfer = Some(transfer.clone());
         Ok(())
     }
 
@@ -146,13 +146,14 @@ impl DeadLetters {
         back: &[OffsetRange],
         gone: &mut Vec<OffsetRange>,
     ) -> Result<TransferOutcome, BrokenInvariant> {
-        let post = self.take_transfer(base)?;
+        let transfer = self.take_transfer(base)?;
         let mut outcome = TransferOutcome::default();
-        for letter in &post.runs {
+        for letter in &transfer.runs {
             let covers = |range: &OffsetRange| {
                 range.first <= letter.run.first && letter.run.end <= range.end
             };
-            let end = if back.iter().any(covers) { End::Orphaned } else { End::of(&post, letter) };
+            let end =
+                if back.iter().any(covers) { End::Orphaned } else { End::of(&transfer, letter) };
             self.end(letter.run, letter.why, end, (gone, &mut outcome));
         }
         Ok(outcome)
@@ -168,9 +169,9 @@ impl DeadLetters {
     ) -> Result<TransferOutcome, BrokenInvariant> {
         let mut outcome = TransferOutcome::default();
         if completes {
-            let post = self.take_transfer(base)?;
-            for letter in self.backlogs.add(&post, targets) {
-                self.end(letter.run, letter.why, End::of(&post, &letter), (gone, &mut outcome));
+            let transfer = self.take_transfer(base)?;
+            for letter in self.backlogs.add(&transfer, targets) {
+                self.end(letter.run, letter.why, End::of(&transfer, &letter), (gone, &mut outcome));
             }
         }
         for progress in targets {
@@ -185,7 +186,7 @@ impl DeadLetters {
 
     /// Ends the current transfer as if no target had stored anything.
     pub fn recall_transfer(&mut self) -> TransferOutcome {
-        let runs = self.transfer.take().map_or(Vec::new(), |post| post.runs);
+        let runs = self.transfer.take().map_or(Vec::new(), |transfer| transfer.runs);
         self.recall(runs.iter().map(|letter| (letter.run, letter.why)))
     }
 
@@ -249,16 +250,16 @@ impl DeadLetters {
     /// The dead letters within `range`, and all of the current transfer, without moved messages.
     pub fn unmoved(&self, range: OffsetRange) -> impl Iterator<Item = OffsetRange> + '_ {
         let sets = self.waiting.iter().chain([self.backlogs.dead_letters()]);
-        let letters = self.transfer.iter().flat_map(|post| &post.runs);
-        let posted = letters.filter(|letter| letter.why != RemovalReason::Moved);
-        sets.flat_map(move |set| set.runs(range)).chain(posted.map(|letter| letter.run))
+        let letters = self.transfer.iter().flat_map(|transfer| &transfer.runs);
+        let in_transfer = letters.filter(|letter| letter.why != RemovalReason::Moved);
+        sets.flat_map(move |set| set.runs(range)).chain(in_transfer.map(|letter| letter.run))
     }
 
     /// The moved messages in the current transfer and the backlogs.
     pub fn moved(&self) -> impl Iterator<Item = OffsetRange> + '_ {
-        let letters = self.transfer.iter().flat_map(|post| &post.runs);
-        let posted = letters.filter(|letter| letter.why == RemovalReason::Moved);
-        posted.map(|letter| letter.run).chain(self.backlogs.moved().iter())
+        let letters = self.transfer.iter().flat_map(|transfer| &transfer.runs);
+        let in_transfer = letters.filter(|letter| letter.why == RemovalReason::Moved);
+        in_transfer.map(|letter| letter.run).chain(self.backlogs.moved().iter())
     }
 
     /// The messages outside the current transfer.
@@ -272,12 +273,12 @@ impl DeadLetters {
             return Vec::new();
         }
         let waiting = self.sets().flat_map(|set| set.runs(range));
-        let posted = self.transfer.iter().flat_map(|post| &post.runs);
-        let posted = posted.map(|letter| {
+        let in_transfer = self.transfer.iter().flat_map(|transfer| &transfer.runs);
+        let in_transfer = in_transfer.map(|letter| {
             let first = letter.run.first.max(range.first);
             OffsetRange::new(first, letter.run.end.min(range.end).max(first))
         });
-        merged(waiting.chain(posted).filter(|run| run.count() > 0).collect())
+        merged(waiting.chain(in_transfer).filter(|run| run.count() > 0).collect())
     }
 
     /// The dead letters for the next transfer, skipping the `unroutable` ones.
@@ -321,11 +322,16 @@ impl DeadLetters {
     /// limit.
     fn is_valid(&self) -> bool {
         let waiting = self.sets().flat_map(OffsetSet::iter);
-        let posted = self.transfer.iter().flat_map(|post| &post.runs).map(|letter| letter.run);
-        let mut runs: Vec<OffsetRange> = waiting.chain(posted).collect();
+        let in_transfer =
+            self.transfer.iter().flat_map(|transfer| &transfer.runs).map(|letter| letter.run);
+        let mut runs: Vec<OffsetRange> = waiting.chain(in_transfer).collect();
         runs.sort_unstable();
         let is_apart = runs.windows(2).all(|two| two[0].end <= two[1].first);
-        is_apart && self.transfer.as_ref().is_none_or(|post| post.count() <= TRANSFER_MESSAGES_MAX)
+        is_apart
+            && self
+                .transfer
+                .as_ref()
+                .is_none_or(|transfer| transfer.count() <= TRANSFER_MESSAGES_MAX)
     }
 
     /// All runs, in order.
@@ -346,8 +352,8 @@ enum End {
 
 impl End {
     /// The end of a run that none of its targets lacks.
-    fn of(post: &Transfer, letter: &TransferRun) -> End {
-        if post.route_of(letter).is_empty() { End::Discarded } else { End::Stored }
+    fn of(transfer: &Transfer, letter: &TransferRun) -> End {
+        if transfer.route_of(letter).is_empty() { End::Discarded } else { End::Stored }
     }
 }
 

@@ -42,14 +42,14 @@ impl Queue {
     ) -> Admission {
         if count == 0 {
             let message = "a publish must carry at least one message";
-            self.guards.held(Guard::UnsoundPublishRefused);
+            self.guards.held(Guard::InvalidPublishRefused);
             return refused(ErrorCode::InvalidOption, message.to_owned());
         }
         let Some(producer) = producer else { return Admission::Append { skip: 0 } };
         let last_sent = first.0.checked_add(u64::from(count)).map(|end| end - 1);
         let (Some(last_sent), false) = (last_sent, first == Seq(0)) else {
             let message = "a producer's sequence numbers must be between 1 and 2^64 - 2";
-            self.guards.held(Guard::UnsoundPublishRefused);
+            self.guards.held(Guard::InvalidPublishRefused);
             return refused(ErrorCode::InvalidOption, message.to_owned());
         };
         let known = self.last_sequence(producer);
@@ -58,7 +58,7 @@ impl Queue {
             self.count_retry(producer, last);
         }
         if last_sent <= last.0 {
-            self.guards.held(Guard::RetryRecognised);
+            self.guards.held(Guard::RetryDeduplicated);
             return Admission::Duplicate;
         }
         // Accepting these would leave a gap that a retry could never fill: the earlier messages
@@ -68,7 +68,7 @@ impl Queue {
                 "message {first} of producer {producer:?} arrived before message {previous}, which \
                  is not stored; resend from the lowest unconfirmed sequence number"
             );
-            self.guards.held(Guard::OvertakingRefused);
+            self.guards.held(Guard::OutOfOrderPublishRefused);
             return refused(ErrorCode::OutOfSequence, message);
         }
         if known.is_none() && resent && self.state.producers.has_forgotten() {
@@ -76,18 +76,18 @@ impl Queue {
                 "producer {producer:?} is unknown to this queue or has been forgotten, so the \
                  queue cannot tell whether message {first} is already stored"
             );
-            self.guards.held(Guard::ForgottenProducerRefused);
+            self.guards.held(Guard::EvictedProducerRefused);
             return refused(ErrorCode::ProducerForgotten, message);
         }
         if known.is_none() && self.state.producers.is_fenced(producer, first) {
             let message = format!(
                 "message {first} of producer {producer:?} arrived after its broker had finished with it"
             );
-            self.guards.held(Guard::ForgottenProducerRefused);
+            self.guards.held(Guard::EvictedProducerRefused);
             return refused(ErrorCode::ProducerForgotten, message);
         }
         if first <= last {
-            self.guards.held(Guard::PartOfRetrySkipped);
+            self.guards.held(Guard::PartialRetryDeduplicated);
         }
         // The cast is safe: the value is less than `count`.
         Admission::Append { skip: (last.0 + 1).saturating_sub(first.0) as u32 }
@@ -144,9 +144,9 @@ impl Queue {
     /// Counts whether the retry was recognised from uncommitted or from restored state.
     fn count_retry(&mut self, producer: &ProducerName, last: Seq) {
         if self.state.producers.last_seq(producer) != Some(last) {
-            self.guards.held(Guard::UncommittedRetryRecognised);
+            self.guards.held(Guard::UncommittedRetryDeduplicated);
         } else if self.state.producers.last_offset(producer) < Some(self.restored) {
-            self.guards.held(Guard::RestoredRetryRecognised);
+            self.guards.held(Guard::RestoredRetryDeduplicated);
         }
     }
 

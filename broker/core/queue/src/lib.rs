@@ -392,7 +392,7 @@ impl Queue {
             return Vec::new();
         }
         if serving.dispatcher.is_standby(key) && serving.dispatcher.is_handing_over() {
-            self.guards.held(Guard::HandedOverInOrder);
+            self.guards.held(Guard::RequeueBeforeNextActiveConsumer);
         }
         self.requeue(ranges, now_ms)
     }
@@ -454,7 +454,7 @@ impl Queue {
     pub fn pause(&mut self, key: u64) {
         if let Some(serving) = &mut self.serving {
             serving.dispatcher.set_paused(key, true);
-            self.guards.held(Guard::PausedGetsNothing);
+            self.guards.held(Guard::FullOutboxPausesDelivery);
         }
     }
 
@@ -480,7 +480,7 @@ impl Queue {
         ranges: &[OffsetRange],
     ) -> Result<Vec<OffsetRange>, ErrorBody> {
         let Some(serving) = self.serving.as_mut().filter(|serving| serving.epoch == epoch) else {
-            self.guards.held(Guard::OldSettleRefused);
+            self.guards.held(Guard::StaleEpochSettleRefused);
             let message = format!(
                 "the messages were delivered in epoch {epoch}, which is over; unsettled messages will be redelivered"
             );
@@ -508,7 +508,7 @@ impl Queue {
             .as_ref()
             .map_or(Vec::new(), |serving| serving.consumers().in_flight_ranges());
         if !held.is_empty() {
-            self.guards.held(Guard::PurgeSparesWhatIsOut);
+            self.guards.held(Guard::PurgeSparesUnacked);
         }
         // Spare messages that are being moved, because they may come back before the purge is
         // committed.
@@ -560,7 +560,7 @@ impl Queue {
     #[must_use]
     pub fn dead_letter_backlog(&mut self, for_dead_letters: bool) -> Option<String> {
         let full = self.serving.as_ref()?.dead_letter_backlog(&self.state, for_dead_letters)?;
-        self.guards.held(Guard::FullRefuses);
+        self.guards.held(Guard::FullQueueRefusesPublish);
         Some(full)
     }
 
@@ -577,7 +577,7 @@ impl Queue {
     pub fn overflow(&mut self, for_dead_letters: bool, after_dispatch: bool) -> Option<String> {
         let full =
             self.serving.as_ref()?.overflow(&self.state, for_dead_letters, after_dispatch)?;
-        self.guards.held(Guard::FullRefuses);
+        self.guards.held(Guard::FullQueueRefusesPublish);
         Some(full)
     }
 
@@ -602,7 +602,7 @@ impl Queue {
         let Some(serving) = &mut self.serving else { return Vec::new() };
         let recalled = serving.revoke_expired(key, run);
         if !recalled.is_empty() {
-            self.guards.held(Guard::ExpiredRecalled);
+            self.guards.held(Guard::ExpiredDispatchRevoked);
         }
         recalled
     }

@@ -101,7 +101,7 @@ impl Waiting {
     pub fn retry_due(&mut self, now_ms: u64, state: &State, guards: &mut Guards) {
         for run in self.delayed.take_due(now_ms) {
             self.make_ready(run, state);
-            guards.held(Guard::TriedAgainLater);
+            guards.held(Guard::RedeliveryWaitsForRetryDelay);
         }
     }
 

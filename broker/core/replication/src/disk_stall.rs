@@ -73,10 +73,10 @@ impl Replica {
             return self.maybe_start_election(now, effects);
         }
         if self.has_possible_successor(now) {
-            self.guards.held(Guard::StallsAndResigns);
+            self.guards.held(Guard::StalledLeaderResigns);
             self.step_down(now, REASON_STALLED, effects);
         } else if let Role::Leader(_) = self.role {
-            self.guards.held(Guard::StallsAndStays);
+            self.guards.held(Guard::StalledLeaderWithoutSuccessorStays);
         }
     }
 

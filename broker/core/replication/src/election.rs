@@ -120,15 +120,19 @@ impl Replica {
         if !is_electable(&seen.state, me) {
             let is_mine = seen.state.isr.iter().any(|member| member.broker == me.broker);
             return Some(if is_mine {
-                Guard::OtherStoreStandsNot
+                Guard::ReplacedDiskCannotCampaign
             } else {
-                Guard::OutsideIsrStandsNot
+                Guard::CampaignRequiresIsr
             });
         }
         if !self.connected {
-            return Some(Guard::DisconnectedStandsNot);
+            return Some(Guard::CampaignRequiresSession);
         }
-        Some(if self.metadata_synced { Guard::LeavesItToOthers } else { Guard::UnreadStandsNot })
+        Some(if self.metadata_synced {
+            Guard::StalledMemberCampaignsLast
+        } else {
+            Guard::CampaignRequiresSyncedRead
+        })
     }
 
     pub(crate) fn maybe_start_election(&mut self, now: Instant, effects: &mut Vec<Effect>) {
@@ -231,9 +235,9 @@ impl Replica {
         if now >= due {
             self.become_candidate(now, clearance, effects);
         } else if now < candidacy.since + reply_wait {
-            self.guards.held(Guard::ListensBeforeStanding);
+            self.guards.held(Guard::CampaignWaitsForPositions);
         } else {
-            self.guards.held(Guard::StandsInTurn);
+            self.guards.held(Guard::CampaignInRankOrder);
         }
     }
 
@@ -315,10 +319,10 @@ impl Replica {
         if let Role::Follower(following) = &self.role {
             effects.push(Effect::Unsubscribe { leader: following.leader, epoch: following.epoch });
             followed_since = (following.epoch == old_epoch).then_some(following.since);
-            self.guards.held(Guard::SilentBeforeAsking);
+            self.guards.held(Guard::FenceBeforeElectionCas);
         }
         if proposal.isr.iter().any(|member| Some(member.broker) == leader) {
-            self.guards.held(Guard::KeepsDeadAboveFloor);
+            self.guards.held(Guard::ElectionKeepsMinIsr);
         }
         self.fence_epoch(now, old_epoch);
         let is_lost =
@@ -386,7 +390,7 @@ impl Replica {
             // find out.
             CasOutcome::Refused => {
                 candidate.resend_at = None;
-                self.guards.held(Guard::RefusedIsReadAgain);
+                self.guards.held(Guard::RereadAfterRefusedCas);
                 self.refresh_metadata(now, effects);
             }
             CasOutcome::Undecided | CasOutcome::NotSent => {
@@ -401,7 +405,7 @@ impl Replica {
         if connected && candidate.resend_at.is_some_and(|at| now >= at) {
             candidate.resend_at = None;
             let again = candidate.cas();
-            self.guards.held(Guard::UndecidedIsSentAgain);
+            self.guards.held(Guard::ResendUndecidedCas);
             effects.push(again);
         }
     }

@@ -163,7 +163,7 @@ impl Replica {
                 Admit::Drop
             }
             _ => {
-                self.guards.held(Guard::StreamOfOtherDropped);
+                self.guards.held(Guard::NonLeaderBatchDropped);
                 Admit::Drop
             }
         }
@@ -261,7 +261,7 @@ impl Replica {
             }
             // The leader's broker has a new incarnation, so the followed one is gone.
             Role::Follower(f) if f.leader.broker == peer.broker && f.leader != peer => {
-                self.guards.held(Guard::ReincarnationDoubted);
+                self.guards.held(Guard::RereadAfterLeaderRestart);
                 self.refresh_metadata(now, effects);
             }
             _ => {}
@@ -292,14 +292,14 @@ impl Replica {
         effects: &mut Vec<Effect>,
     ) {
         if self.phase_with(from, epoch) != Some(Phase::AwaitingEpochEnd) {
-            return self.guards.held(Guard::UnaskedEpochEndIgnored);
+            return self.guards.held(Guard::UnrequestedEpochEndIgnored);
         }
         let keep = self.end_to_keep(last_epoch, end);
         if keep > self.log.high_watermark {
             self.guards.held(Guard::KeepsAboveHighWatermark);
         }
         if keep < self.log.end {
-            self.guards.held(Guard::CutsWhereLogsPart);
+            self.guards.held(Guard::TruncateAtDivergence);
             if self.truncate_log(keep, effects) {
                 // The leader starts streaming once a subscription shows a matching log.
                 self.subscribe(now, effects);
@@ -331,13 +331,13 @@ impl Replica {
     /// replica stops instead, or is superseded.
     fn truncate_log(&mut self, to: Offset, effects: &mut Vec<Effect>) -> bool {
         if let Some(why) = self.reason_to_set_aside(to) {
-            self.guards.held(Guard::SupersededKeptAside);
+            self.guards.held(Guard::SupersededLogSetAside);
             self.set_phase(Phase::Waiting { retry_at: None });
             effects.push(Effect::Superseded { from: to, why });
             return false;
         }
         if to < self.log.high_watermark {
-            self.guards.held(Guard::CutBelowCommittedRefused);
+            self.guards.held(Guard::CommittedNeverTruncated);
             self.stop(
                 format!(
                     "the leader's log ends at {to}, below offset {}, which is committed here: this \
@@ -383,7 +383,7 @@ impl Replica {
     /// Reports the durable offset to the leader, but only once the logs agree.
     fn report_durable(&mut self, effects: &mut Vec<Effect>) {
         if self.log_health == LogHealth::CorruptInUse {
-            return self.guards.held(Guard::DamagedReportsNothing);
+            return self.guards.held(Guard::CorruptLogNotReportedDurable);
         }
         if let Role::Follower(f) = &self.role
             && f.phase == Phase::Replicating
@@ -481,7 +481,7 @@ impl Replica {
         effects: &mut Vec<Effect>,
     ) {
         let Some(phase) = self.phase_with(from, epoch) else {
-            return self.guards.held(Guard::OldCommittedIgnored);
+            return self.guards.held(Guard::StaleHighWatermarkIgnored);
         };
         self.known_committed = self.known_committed.max(high_watermark);
         if let Role::Follower(following) = &mut self.role
@@ -492,7 +492,7 @@ impl Replica {
             self.verify_if_caught_up();
         }
         if phase != Phase::Replicating {
-            return self.guards.held(Guard::CommittedWaitsForAgreement);
+            return self.guards.held(Guard::HighWatermarkWaitsForAgreement);
         }
         if high_watermark > self.log.end {
             self.guards.held(Guard::HighWatermarkBounded);

@@ -149,15 +149,15 @@ impl Replica {
         {
             leading.handover = Handover::Inactive;
             leading.next_move_at = now + self.timing.rebalance_delay;
-            self.guards.held(Guard::MoveGivenUp);
+            self.guards.held(Guard::LeadershipMoveTimesOut);
             effects.push(Effect::LeaseChanged);
             return effects.push(Effect::MoveAborted);
         }
         let all_committed = self.log.high_watermark == self.log.end && leading.serves;
         if !all_committed {
-            self.guards.held(Guard::HandOverWaitsForCommits);
+            self.guards.held(Guard::HandoverWaitsForCommits);
         } else if now < leading.deliver_from {
-            self.guards.held(Guard::HandOverWaitsOutLease);
+            self.guards.held(Guard::HandoverWaitsForLeaseExpiry);
         }
         if !all_committed || !self.connected || now < leading.deliver_from {
             return;
@@ -174,7 +174,7 @@ impl Replica {
         let end = self.log.end;
         let eligible = || leading.followers.iter().filter(|one| leading.is_eligible_successor(one));
         if eligible().any(|follower| follower.durable != Some(end)) {
-            self.guards.held(Guard::SuccessorHoldsEverything);
+            self.guards.held(Guard::SuccessorRequiresFullLog);
         }
         let is_wanted = |broker: BrokerId| match leading.handover {
             Handover::Moving { to, .. } => broker == to,
@@ -188,7 +188,7 @@ impl Replica {
                 self.successor_rank(now, incarnation.broker, replicas)
             })?;
         if eligible().any(|follower| self.unready.contains(&follower.member.broker)) {
-            self.guards.held(Guard::UnreadyPassedOver);
+            self.guards.held(Guard::UnreadySuccessorSkipped);
         }
         Some(successor)
     }
@@ -238,7 +238,7 @@ impl Replica {
             resend_at: None,
             is_handover: true,
         });
-        self.guards.held(Guard::HandOverSilences);
+        self.guards.held(Guard::HandoverStopsDelivery);
         effects.push(Effect::LeaseChanged);
         effects.push(Effect::Cas { version: seen.version, state: proposal });
     }

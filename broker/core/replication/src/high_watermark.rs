@@ -104,12 +104,12 @@ impl Replica {
         let pending_len =
             leading.pending.as_ref().map_or(usize::MAX, |pending| pending.proposal.isr.len());
         if leading.committed_isr.len().min(pending_len) < leading.min_isr {
-            return self.guards.held(Guard::NothingCommitsBelowFloor);
+            return self.guards.held(Guard::CommitRequiresMinIsr);
         }
         let pending_isr = leading.pending.as_ref().map(|pending| &pending.proposal.isr);
         let spans_racks = |isr: &Vec<Member>| self.rack_floor.allows(isr);
         if !spans_racks(&leading.committed_isr) || !pending_isr.is_none_or(spans_racks) {
-            return self.guards.held(Guard::NothingCommitsBelowFloor);
+            return self.guards.held(Guard::CommitRequiresMinIsr);
         }
         let me = self.identity.member;
         let mut end = self.log.durable;
@@ -148,7 +148,7 @@ impl Replica {
                 .push(Effect::Serve { epoch: leading.epoch, deliver_from: leading.deliver_from });
             effects.push(Effect::LeaseChanged);
         } else if !leading.serves {
-            self.guards.held(Guard::ServesPastEpochStart);
+            self.guards.held(Guard::ServeAfterEpochStartCommit);
         }
     }
 }

@@ -95,10 +95,10 @@ pub(crate) fn triggered_guards(
     let outside =
         members.iter().any(|m| stays(m) && !m.failed && !replicas.contains(&m.member.broker));
     [
-        kept.then_some(Guard::ShrinkBelowFloorRefused),
-        (joins && leaves).then_some(Guard::SwapsWhoCannotLeave),
-        outside.then_some(Guard::StaysUntilMoveIsWhole),
-        joins.then_some(Guard::JoinCountsBeforeSent),
+        kept.then_some(Guard::ShrinkBelowMinIsrRefused),
+        (joins && leaves).then_some(Guard::SwapFailedMemberAtMinIsr),
+        outside.then_some(Guard::ShrinkWaitsForFullIsr),
+        joins.then_some(Guard::JoiningMemberCountsBeforeCas),
     ]
 }
 

@@ -42,7 +42,7 @@ impl Replica {
             if !one.in_sync
                 && follower.keeps_pace(now, &self.timing)
                 && self.isr_join_blocker(leading, follower)
-                    == Some(Guard::BehindHighWatermarkJoinsNot)
+                    == Some(Guard::JoinRequiresHighWatermark)
             {
                 one.eligible = true;
                 candidates.push(one.member);

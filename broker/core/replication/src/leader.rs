@@ -222,10 +222,10 @@ impl Replica {
         let forgotten_grants_end = self.identity.started + self.timing.lease_grant;
         let known_dead = self.known_dead_members(&state);
         if old_lease_end.is_some_and(|end| end > now) {
-            self.guards.held(Guard::WaitsOutOldLease);
+            self.guards.held(Guard::DeliveryWaitsForLeaseExpiry);
         }
         if forgotten_grants_end > now {
-            self.guards.held(Guard::WaitsAfterRestart);
+            self.guards.held(Guard::LeaseWaitAfterRestart);
         }
         self.leave_role(now, effects);
         self.candidacy = None;
@@ -401,18 +401,18 @@ impl Replica {
     ) -> Option<Guard> {
         let state = self.metadata.as_ref().map(|seen| &seen.state);
         if !state.is_some_and(|state| state.replicas.contains(&follower.member.broker)) {
-            return Some(Guard::OutsideReplicasJoinsNot);
+            return Some(Guard::JoinRequiresReplicaSet);
         }
         if state.is_some_and(|state| state.given_up.contains(&follower.member)) {
-            return Some(Guard::GivenUpJoinsNot);
+            return Some(Guard::AbandonedLogCannotJoin);
         }
         if follower.durable.is_none_or(|end| end < self.log.high_watermark) {
-            return Some(Guard::BehindHighWatermarkJoinsNot);
+            return Some(Guard::JoinRequiresHighWatermark);
         }
         follower
             .durable
             .is_some_and(|end| end <= leading.start)
-            .then_some(Guard::BeforeEpochStartJoinsNot)
+            .then_some(Guard::JoinRequiresEpochStart)
     }
 
     pub(crate) fn maybe_change_isr(&mut self, now: Instant, effects: &mut Vec<Effect>) {
@@ -428,9 +428,9 @@ impl Replica {
         let Role::Leader(leading) = &mut self.role else { return };
         let Some(seen) = &self.metadata else { return };
         if leading.pending.is_some() {
-            self.guards.held(Guard::OneChangeAtATime);
+            self.guards.held(Guard::OneIsrChangeAtATime);
         } else if !self.connected {
-            self.guards.held(Guard::NoChangeDisconnected);
+            self.guards.held(Guard::IsrChangeRequiresSession);
         }
         if leading.pending.is_some()
             || self.is_shutting_down
@@ -499,7 +499,7 @@ impl Replica {
         if leading.pending.as_ref().is_some_and(|pending| seen.version > pending.version) {
             leading.pending = None;
         } else if leading.pending.is_some() {
-            self.guards.held(Guard::OldVersionLeavesChangeOpen);
+            self.guards.held(Guard::IsrCasStaysUndecided);
         }
         if leading.committed_isr != seen.state.isr {
             let brokers = |isr: &[Member]| isr.iter().map(|member| member.broker).collect();
@@ -542,7 +542,7 @@ impl Replica {
             }
             CasOutcome::Refused => {
                 pending.resend_at = None;
-                self.guards.held(Guard::RefusedIsReadAgain);
+                self.guards.held(Guard::RereadAfterRefusedCas);
                 self.refresh_metadata(now, effects);
             }
             CasOutcome::Undecided | CasOutcome::NotSent => {
@@ -559,7 +559,7 @@ impl Replica {
             && pending.resend_at.is_some_and(|at| now >= at)
         {
             pending.resend_at = None;
-            self.guards.held(Guard::UndecidedIsSentAgain);
+            self.guards.held(Guard::ResendUndecidedCas);
             effects.extend(leading.pending_cas());
         }
         self.answer_deferred_subscriptions(now, effects);
@@ -574,7 +574,7 @@ impl Replica {
     /// received.
     pub(crate) fn handle_pause(&mut self, now: Instant) {
         let Role::Leader(leading) = &mut self.role else { return };
-        self.guards.held(Guard::PauseForgivesSilence);
+        self.guards.held(Guard::ProcessPauseIsNotLag);
         for follower in &mut leading.followers {
             follower.caught_up_at = now;
         }

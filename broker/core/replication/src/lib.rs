@@ -914,7 +914,7 @@ impl Replica {
             | Role::Leader(_)
             | Role::Follower(_)
             | Role::Removing(_)
-            | Role::Stopped { .. } => self.guards.held(Guard::LateAnswerIgnored),
+            | Role::Stopped { .. } => self.guards.held(Guard::StaleCasOutcomeIgnored),
         }
     }
 
@@ -928,7 +928,7 @@ impl Replica {
             Role::Idle | Role::Follower(_) | Role::Stopped { .. } => {}
         }
         if effects.len() > before {
-            self.guards.held(Guard::UndecidedIsSentAgain);
+            self.guards.held(Guard::ResendUndecidedCas);
         }
     }
 }

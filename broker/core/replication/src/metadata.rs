@@ -25,7 +25,7 @@ impl Replica {
                 return self.guards.held(Guard::OlderStateIgnored);
             }
             if state.epoch < seen.state.epoch {
-                self.guards.held(Guard::OlderEpochStops);
+                self.guards.held(Guard::EpochRegressionStopsReplica);
                 return self.stop(
                     format!(
                         "the coordinator holds epoch {} although epoch {} was seen: it was \
@@ -40,10 +40,10 @@ impl Replica {
         if let Some(last) = self.log.epochs.last().filter(|last| *last > state.epoch) {
             // A lagging server can return an old state. Only a synced read proves a rollback.
             if !synced {
-                self.guards.held(Guard::StaleStateDoubted);
+                self.guards.held(Guard::StaleStateIsReread);
                 return self.refresh_metadata(now, effects);
             }
-            self.guards.held(Guard::OlderEpochStops);
+            self.guards.held(Guard::EpochRegressionStopsReplica);
             return self.stop(
                 format!(
                     "the coordinator holds epoch {} although the log here has epoch {last}: it was \
@@ -60,7 +60,7 @@ impl Replica {
             self.abandoned_election = None;
             if state.epoch == epoch && self.fenced_epoch == Some(epoch) {
                 self.fenced_epoch = before;
-                self.guards.held(Guard::AnswersAgainInNextSession);
+                self.guards.held(Guard::UnfenceInNewSession);
             }
         }
         if state.history.forced_epoch() > self.last_forced_epoch() {
@@ -75,7 +75,7 @@ impl Replica {
             self.apply_resignation_metadata(now, effects);
             self.maybe_start_removal(now, effects);
         } else if self.incarnation.is_some() {
-            self.guards.held(Guard::UnreadTakesNoRole);
+            self.guards.held(Guard::RoleRequiresSyncedRead);
             self.refresh_metadata(now, effects);
         }
     }
@@ -97,14 +97,14 @@ impl Replica {
             Role::Candidate(standing) => {
                 if seen.version <= standing.version {
                     // The CAS may still apply, so reading the old version decides nothing.
-                    return self.guards.held(Guard::OldVersionDecidesNothing);
+                    return self.guards.held(Guard::ElectionCasStaysUndecided);
                 }
                 if epoch == standing.old_epoch {
                     // The CAS lost and the old epoch continues, so unfence it.
                     let before = standing.fenced_before;
                     self.fenced_epoch = before;
                     self.role = Role::Idle;
-                    self.guards.held(Guard::AnswersAgainOnceDecided);
+                    self.guards.held(Guard::UnfenceAfterLostElection);
                 }
             }
             Role::Follower(following)
@@ -113,7 +113,7 @@ impl Replica {
                 return self.maybe_start_election(now, effects);
             }
             Role::Removing(parting) if seen.version <= parting.version => {
-                return self.guards.held(Guard::UndecidedPartingWaits);
+                return self.guards.held(Guard::RemovalCasStaysUndecided);
             }
             Role::Idle | Role::Follower(_) | Role::Leader(_) | Role::Removing(_) => {}
         }
@@ -134,25 +134,25 @@ impl Replica {
         match state.leader {
             Some(leader) if leader == incarnation => {
                 if self.is_named_for_lost_log(state) {
-                    self.guards.held(Guard::NamedForLostLogResigns);
+                    self.guards.held(Guard::LeaderWithDiscardedLogResigns);
                     let store = self.identity.member.store;
                     let why = "its log on this broker is corrupt, and it was named as leader before that was known";
                     return self.discard_log(now, store, why.to_owned(), effects);
                 }
                 if !state.isr.contains(&self.identity.member) {
-                    self.guards.held(Guard::NamedOutOfSyncStops);
+                    self.guards.held(Guard::LeaderOutsideIsrStops);
                     let why = "the coordinator names this broker as leader, but its replica is not in the ISR";
                     return self.stop(why.to_owned(), effects);
                 }
                 if !self.is_unfenced(state.epoch) || self.log.epochs.last() == Some(state.epoch) {
                     // This broker led the epoch before, in this or an earlier incarnation. An epoch
                     // is never resumed.
-                    self.guards.held(Guard::LedOnce);
+                    self.guards.held(Guard::EpochNeverLedTwice);
                     self.leave_role(now, effects);
                     return self.maybe_start_election(now, effects);
                 }
                 if self.decline_if_stalled(now, won, effects) {
-                    return self.guards.held(Guard::StallsAndDeclines);
+                    return self.guards.held(Guard::StalledBrokerDeclinesLeadership);
                 }
                 // A leader hands over only to a follower that holds its whole log.
                 self.is_verified |= !won;
@@ -169,7 +169,7 @@ impl Replica {
             }
             Some(_) | None => {
                 if state.leader.is_some_and(|leader| leader.broker != incarnation.broker) {
-                    self.guards.held(Guard::StoppedEpochNotFollowed);
+                    self.guards.held(Guard::FencedEpochNotFollowed);
                 }
                 self.leave_role(now, effects);
                 self.maybe_start_election(now, effects);

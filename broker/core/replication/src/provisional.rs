@@ -124,7 +124,7 @@ impl Replica {
             provisional.status = VoucherStatus::Vouched;
         }
         if leading.awaits_voucher() {
-            self.guards.held(Guard::UnvouchedLeaderAnswersNobody);
+            self.guards.held(Guard::UnverifiedLeaderDefersFollowers);
         }
         !leading.awaits_voucher()
     }

@@ -125,9 +125,9 @@ impl Replica {
     pub(crate) fn maybe_start_rebuild(&mut self, now: Instant, effects: &mut Vec<Effect>) {
         let LogHealth::Discarded(store) = self.log_health else { return };
         if self.is_resignation_pending() {
-            return self.guards.held(Guard::DamagedWaitsToBeUnnamed);
+            return self.guards.held(Guard::RebuildWaitsForLeaderChange);
         }
-        self.guards.held(Guard::DamagedBeginsAnew);
+        self.guards.held(Guard::CorruptReplicaRejoinsEmpty);
         self.log_health = LogHealth::AwaitingSnapshot;
         self.rebuilt = true;
         // The new member has acknowledged nothing.

@@ -60,7 +60,7 @@ impl Replica {
         let fully_replicated = state.replicas.iter().all(in_sync);
         let follows = matches!(self.role, Role::Follower(_));
         if !counts && !fully_replicated && follows {
-            self.guards.held(Guard::PartsOnlyWhenWhole);
+            self.guards.held(Guard::RemovalWaitsForFullIsr);
         }
         if counts
             || !fully_replicated
@@ -82,7 +82,7 @@ impl Replica {
         let removal = RemovalState { version: seen.version, proposal, resend_at: None };
         self.leave_role(now, effects);
         effects.push(removal.cas());
-        self.guards.held(Guard::GivesUpBeforeDropping);
+        self.guards.held(Guard::RemovalRecordedBeforeLogDeletion);
         self.role = Role::Removing(Box::new(removal));
     }
 
@@ -101,7 +101,7 @@ impl Replica {
             // The version changed. Read the state to decide what to do.
             CasOutcome::Refused => {
                 removal.resend_at = None;
-                self.guards.held(Guard::RefusedIsReadAgain);
+                self.guards.held(Guard::RereadAfterRefusedCas);
                 self.refresh_metadata(now, effects);
             }
             CasOutcome::Undecided | CasOutcome::NotSent => {
@@ -116,7 +116,7 @@ impl Replica {
         if connected && removal.resend_at.is_some_and(|at| now >= at) {
             removal.resend_at = None;
             let again = removal.cas();
-            self.guards.held(Guard::UndecidedIsSentAgain);
+            self.guards.held(Guard::ResendUndecidedCas);
             effects.push(again);
         }
     }

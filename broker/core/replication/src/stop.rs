@@ -57,7 +57,7 @@ impl Replica {
                 let (epoch, seen) = (subscription.epoch, self.highest_epoch());
                 effects.push(Effect::SendNotLeading { to: from, epoch, seen });
             }
-            _ => self.guards.held(Guard::StoppedTakesNoPart),
+            _ => self.guards.held(Guard::StoppedReplicaIgnoresEvents),
         }
         self.resign(now, effects);
         self.maybe_start_rebuild(now, effects);
@@ -69,7 +69,7 @@ impl Replica {
     pub(crate) fn resign(&mut self, now: Instant, effects: &mut Vec<Effect>) {
         let waits = |until: Option<Instant>| until.is_some_and(|at| now < at);
         if waits(self.deliver_from) && self.is_resignation_pending() {
-            self.guards.held(Guard::ResignationWaitsOutLease);
+            self.guards.held(Guard::ResignationWaitsForLeaseExpiry);
         }
         if !self.is_resignation_pending()
             || !self.connected

@@ -24,7 +24,7 @@ impl Replica {
                 self.guards.held(Guard::HigherEpochStopsLeader);
                 self.leave_role(now, effects);
             }
-            self.guards.held(Guard::EarlySubscriptionKept);
+            self.guards.held(Guard::EarlySubscriptionDeferred);
             self.defer_subscription(from, subscription);
             return self.refresh_metadata(now, effects);
         }
@@ -102,7 +102,7 @@ impl Replica {
         if was_known || follower.owed.is_none() {
             return false;
         }
-        self.guards.held(Guard::ForgetfulFollowerFails);
+        self.guards.held(Guard::FollowerWithLostDataFails);
         let broker = member.broker;
         effects.push(Effect::Warn(Warning::FollowerLostData { broker, end, acknowledged }));
         true
@@ -145,7 +145,7 @@ impl Replica {
         for follower in &mut leading.followers {
             if follower.member.broker == member.broker && follower.member != member {
                 // The broker now has a different store, so the old member is gone.
-                self.guards.held(Guard::OtherStoreIsAnotherMember);
+                self.guards.held(Guard::ReplacedDiskIsNewMember);
                 follower.dead = true;
                 // A rebuilt replica keeps its incarnation: its messages now refer to the new
                 // member.

@@ -239,12 +239,12 @@ impl Replica {
 
     pub(crate) fn reject_force(&mut self, why: ForceError, effects: &mut Vec<Effect>) {
         self.guards.held(match &why {
-            ForceError::Changed { .. } => Guard::OrderOutdated,
-            ForceError::InSync(_) => Guard::OrderAgainstInSync,
-            ForceError::NoReply(_) => Guard::OrderAgainstSilence,
-            ForceError::LeaderAlive(_) => Guard::OrderAgainstLeader,
-            ForceError::NotNeeded { .. } => Guard::OrderNotNeeded,
-            ForceError::Unusable { .. } => Guard::OrderUnusable,
+            ForceError::Changed { .. } => Guard::ForceRequiresCurrentPreview,
+            ForceError::InSync(_) => Guard::ForceRefusedWithUsableIsr,
+            ForceError::NoReply(_) => Guard::ForceRequiresAllReplies,
+            ForceError::LeaderAlive(_) => Guard::ForceRefusedWithLiveLeader,
+            ForceError::NotNeeded { .. } => Guard::ForceRefusedWithoutNeed,
+            ForceError::Unusable { .. } => Guard::ForceRequiresUsableReplica,
         });
         effects.push(Effect::ForceResult(Err(why)));
     }

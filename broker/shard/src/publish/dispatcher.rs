@@ -97,7 +97,7 @@ impl Dispatch {
             first: self.first,
             resent: self.resent,
             age_ms: self.age_ms,
-            unsure: self.unsure,
+            may_be_rerouted: self.may_be_rerouted,
             exchange: self.exchange,
             routing_key: self.routing_key,
             messages: self.messages,

@@ -46,7 +46,7 @@ pub struct Dispatch {
     /// See [`bellwether_protocol::peer::Forward::age_ms`].
     pub age_ms: Option<u64>,
     /// See [`bellwether_protocol::peer::Forward::unsure`].
-    pub unsure: bool,
+    pub may_be_rerouted: bool,
     pub exchange: ExchangeName,
     pub routing_key: RoutingKey,
     pub messages: MessageBlock,
@@ -68,7 +68,7 @@ pub(super) struct Part {
     pub resent: bool,
     /// The maximum time from the first send to `received_at`, if known.
     age_ms: Option<u64>,
-    unsure: bool,
+    may_be_rerouted: bool,
     is_retry: Option<bool>,
     pub exchange: ExchangeName,
     pub routing_key: RoutingKey,
@@ -90,14 +90,20 @@ struct Attempt {
 }
 
 impl Part {
-    pub fn new(entry: u64, pass: u64, frame: &Publish, unsure: bool, received_at: Instant) -> Part {
+    pub fn new(
+        entry: u64,
+        pass: u64,
+        frame: &Publish,
+        may_be_rerouted: bool,
+        received_at: Instant,
+    ) -> Part {
         Part {
             entry,
             pass,
             first: frame.first,
             resent: frame.resent,
             age_ms: if frame.resent { frame.age_ms } else { Some(0) },
-            unsure,
+            may_be_rerouted,
             is_retry: frame.is_retry,
             exchange: frame.exchange.clone(),
             routing_key: frame.routing_key.clone(),
@@ -445,7 +451,7 @@ impl Lane {
             first: part.first,
             resent: part.resent || part.maybe_stored,
             age_ms: part.age_ms(now).filter(|_| part.resent || part.maybe_stored),
-            unsure: part.unsure,
+            may_be_rerouted: part.may_be_rerouted,
             exchange: part.exchange.clone(),
             routing_key: part.routing_key.clone(),
             messages: part.messages.clone(),

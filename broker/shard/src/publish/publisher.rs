@@ -350,9 +350,9 @@ impl Publisher {
         }
         // An earlier send under other bindings may have gone to other queues. In that case a queue
         // that has later sequence numbers does not necessarily have this message.
-        let unsure =
+        let may_be_rerouted =
             reports_route && frame.route.map_or(frame.resent, |before| before != targets.stamp);
-        self.fan_out(now, id, frame, targets, unsure);
+        self.fan_out(now, id, frame, targets, may_be_rerouted);
     }
 
     /// Reports the route of these messages. This precedes their outcome.
@@ -385,7 +385,14 @@ impl Publisher {
         self.finish(now, id);
     }
 
-    fn fan_out(&mut self, now: Instant, id: u64, frame: Publish, to: &Targets, unsure: bool) {
+    fn fan_out(
+        &mut self,
+        now: Instant,
+        id: u64,
+        frame: Publish,
+        to: &Targets,
+        may_be_rerouted: bool,
+    ) {
         self.entries.get_mut(&id).expect("the caller inserted the entry").waiting = to.queues.len();
         let producer = frame.producer;
         let by_name = frame.exchange.is_default() && to.queues.len() == 1;
@@ -396,7 +403,7 @@ impl Publisher {
             }
             let Producer { name, pass, gap, import_address, .. } =
                 self.producers.get(&producer).expect("the producer has a frame in flight");
-            let part = Part::new(id, *pass, &frame, unsure, now);
+            let part = Part::new(id, *pass, &frame, may_be_rerouted, now);
             // An importer's frames keep their original routing keys, which do not name its queue.
             let imported = import_address.as_ref().map(|(_, queue)| queue);
             let queue_name = imported.or(by_name.then_some(&frame.routing_key));

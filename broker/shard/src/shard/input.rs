@@ -337,7 +337,7 @@ pub struct QueuePublish {
     /// See [`bellwether_protocol::peer::Forward::age_ms`].
     pub age_ms: Option<u64>,
     /// See [`bellwether_protocol::peer::Forward::unsure`].
-    pub unsure: bool,
+    pub may_be_rerouted: bool,
     pub exchange: ExchangeName,
     pub routing_key: RoutingKey,
     pub messages: MessageBlock,

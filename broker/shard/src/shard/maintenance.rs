@@ -285,7 +285,7 @@ impl Shard {
         match intact {
             Some(queue) => {
                 tracing::warn!(queue = %queue.log().name(), what, "a queue's state on disk is damaged; rewriting it");
-                self.context.guards.held(Guard::RegisterWrittenAgain);
+                self.context.guards.held(Guard::CorruptCheckpointRewritten);
                 self.write_checkpoint(id);
             }
             None => self.with_queue(id, |queue, ctx| queue.on_log_corrupt(ctx, what)),
@@ -305,7 +305,7 @@ impl Shard {
             let Some(queue) = self.queues.get(&need.queue) else { continue };
             let kept = self.context.logs.checkpointed(need.queue).map(|(at, _)| at);
             if kept > before.map(|(at, _)| at) {
-                self.context.guards.held(Guard::CheckpointBeforeCleaning);
+                self.context.guards.held(Guard::CheckpointBeforeCompaction);
             }
             // Keep everything not known to be settled. During a snapshot install, the journal may
             // already hold the new log.
@@ -325,7 +325,7 @@ impl Shard {
                     is_long_lived,
                 });
             } else {
-                self.context.guards.held(Guard::UnknownKeptByCleaner);
+                self.context.guards.held(Guard::CompactionKeepsUnsettled);
             }
         }
         live

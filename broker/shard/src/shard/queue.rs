@@ -306,7 +306,7 @@ impl LocalQueue {
     /// Retries a read that hit corruption. The messages may have been settled or purged since. The
     /// log's own reads are retried at the end of the turn.
     pub fn retry_read(&mut self, ctx: &mut ShardContext, purpose: &ReadPurpose) {
-        ctx.guards.held(Guard::DamagedTriedAgain);
+        ctx.guards.held(Guard::UnreadableRecordsRetried);
         if self.redeem_ticket(purpose) {
             self.serve(ctx, |service, log, ctx| service.on_read(log, ctx, purpose, None));
         }

@@ -61,14 +61,14 @@ impl ProducerCore {
         }
         state.stall_reason.clone_from(&error.message);
         let doubt = error.outcome == Outcome::Unknown;
-        let bare = state.window.attempts_failed(range, doubt);
-        if bare.is_empty() {
+        let not_in_flight = state.window.attempts_failed(range, doubt);
+        if not_in_flight.is_empty() {
             return;
         }
         let remedy = RetryAction::of(error, self.fail_fast);
         if matches!(remedy, RetryAction::Fail | RetryAction::ReplaceName) {
             let outcome = PublishOutcome::Refused(PublishError::refused(error));
-            for run in bare {
+            for run in not_in_flight {
                 state.window.resolve(run, &outcome, &mut wake);
             }
         }

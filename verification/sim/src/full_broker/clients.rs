@@ -266,7 +266,7 @@ impl FullBroker {
             chained,
             first,
             resent,
-            unsure: false,
+            may_be_rerouted: false,
             created_at: self.now,
             age_ms: None,
             exchange: ExchangeName::default(),

@@ -91,7 +91,7 @@ fn publish_of(origin: &Arc<Origin>, token: u64, bytes: usize) -> QueuePublish {
         chained: false,
         first: Seq(token),
         resent: false,
-        unsure: false,
+        may_be_rerouted: false,
         created_at: Instant::now(),
         age_ms: None,
         exchange: ExchangeName::default(),
@@ -147,21 +147,21 @@ async fn outcome_of_a_forwarded_publish_reaches_its_origin() {
 }
 
 /// Message 5 was unroutable and message 6 was stored. A binding is added, and 5 is resent through a
-/// broker that does not lead the queue. Without the `unsure` flag, the leader would confirm 5 as a
+/// broker that does not lead the queue. Without the `may_be_rerouted` flag, the leader would confirm 5 as a
 /// duplicate and never store it (guarantee G1).
 #[tokio::test]
 async fn forwarded_publish_keeps_its_unsure_flag() {
     let (follower, mut leader, _) = follower_and_leader().await;
     let origin = Arc::new(Origin::default());
-    for (token, unsure) in [(6, false), (5, true)] {
-        let publish = QueuePublish { unsure, ..publish_of(&origin, token, 100) };
+    for (token, may_be_rerouted) in [(6, false), (5, true)] {
+        let publish = QueuePublish { may_be_rerouted, ..publish_of(&origin, token, 100) };
         assert!(follower.peers.forward(incarnation_of(1, 1), publish).is_ok());
         let arrived = leader.next_input(|_, input| match input {
             ShardInput::Publish(publishes) => Some(publishes),
             _ => None,
         });
         let arrived = arrived.await;
-        assert_eq!((arrived[0].first, arrived[0].unsure), (Seq(token), unsure));
+        assert_eq!((arrived[0].first, arrived[0].may_be_rerouted), (Seq(token), may_be_rerouted));
     }
 }
 

@@ -167,10 +167,10 @@ impl Consumers {
         self.held += consumer.held.insert(run);
         if let Some(granted) = &mut consumer.terms.granted {
             *granted -= run.count();
-            guards.held(Guard::PulledAlone);
+            guards.held(Guard::PullLimitsDelivery);
         }
         if consumer.capacity() == 0 {
-            guards.held(Guard::PrefetchBounds);
+            guards.held(Guard::PrefetchLimitsDelivery);
         }
         if let Some(ticket) = consumer.ticket.take() {
             self.round_robin.leave(ticket);

@@ -70,7 +70,7 @@ impl Queue {
         let Some(serving) = &mut self.serving else { return Vec::new() };
         let taken = serving.revoke_timed_out(now_ms);
         if !taken.is_empty() {
-            self.guards.held(Guard::OverdueTakenBack);
+            self.guards.held(Guard::RevokeAfterAckTimeout);
         }
         taken
     }

@@ -56,10 +56,10 @@ impl Queue {
         }
         let count = |runs: &[OffsetRange]| runs.iter().map(|run| run.count()).sum::<u64>();
         if !settled.is_empty() {
-            self.guards.held(Guard::ClaimOfSettledTold);
+            self.guards.held(Guard::ClaimReportsSettled);
         }
         if count(&held) + count(&settled) < named {
-            self.guards.held(Guard::ClaimOfOthersRefused);
+            self.guards.held(Guard::ConflictingClaimRefused);
         }
         Ok(Claimed { held: merged(held), settled })
     }
@@ -84,7 +84,7 @@ impl Queue {
         expect_ascending(ranges)?;
         let named = ranges.iter().fold(0_u64, |sum, range| sum.saturating_add(range.count()));
         if named > CLAIM_MESSAGES_MAX {
-            self.guards.held(Guard::UnsoundClaimRefused);
+            self.guards.held(Guard::OversizedClaimRefused);
             let message = format!(
                 "the claim names {named} messages, but a queue has at most {CLAIM_MESSAGES_MAX} in \
                  flight: claim only messages that were delivered and are not settled"

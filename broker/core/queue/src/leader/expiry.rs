@@ -42,7 +42,7 @@ impl LeaderState {
             guards.held(Guard::ExpiredNotDelivered);
         }
         if self.expiry.expired_in_flight().runs(range).next().is_some() {
-            guards.held(Guard::ExpiresWhenItComesBack);
+            guards.held(Guard::ExpireOnRequeue);
         }
     }
 

@@ -43,8 +43,9 @@ pub fn recall_current(state: &mut State) -> u64 {
 pub fn recall_if_lost(state: &mut State, lost: &OffsetSet) -> u64 {
     let current = state.dead_letters.current();
     let backlogs = state.dead_letters.backlogs();
-    let posted = current.into_iter().flat_map(|transfer| &transfer.runs).map(|letter| letter.run);
-    let runs = posted.chain(backlogs.runs().map(|(_, deferred)| deferred.run));
+    let in_transfer =
+        current.into_iter().flat_map(|transfer| &transfer.runs).map(|letter| letter.run);
+    let runs = in_transfer.chain(backlogs.runs().map(|(_, deferred)| deferred.run));
     let lost_messages: u64 = runs.map(|run| lost.count_in(run)).sum();
     let deferred = backlogs.dead_letters().len() + backlogs.moved().len();
     if lost_messages == 0 {

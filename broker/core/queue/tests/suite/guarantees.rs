@@ -287,7 +287,7 @@ fn retry_of_an_evicted_producer_is_refused_instead_of_stored_twice() {
     let Admission::Refused(error) = queue.sends("old", 1, 1, Sent::Again) else { panic!() };
     assert_eq!(error.code, ErrorCode::ProducerForgotten);
     let guards = queue.queue.take_guards();
-    assert_eq!(guards.times(bellwether_queue::Guard::ForgottenProducerRefused), 1);
+    assert_eq!(guards.times(bellwether_queue::Guard::EvictedProducerRefused), 1);
     assert_eq!(
         queue.sends("old", 2, 1, Sent::New),
         Admission::Append { skip: 0 },
@@ -565,7 +565,7 @@ fn oversized_claim_is_refused_and_claim_of_undelivered_messages_is_empty() {
         assert_eq!(error.code, ErrorCode::InvalidOption, "{error:?}");
     }
     let guards = queue.queue.take_guards();
-    assert_eq!(guards.times(bellwether_queue::Guard::UnsoundClaimRefused), 2);
+    assert_eq!(guards.times(bellwether_queue::Guard::OversizedClaimRefused), 2);
     assert_eq!(claim(&mut queue, IN_FLIGHT_MAX + 10, IN_FLIGHT_MAX + 12).unwrap().held, []);
     assert_eq!(claim(&mut queue, IN_FLIGHT_MAX - 3, IN_FLIGHT_MAX - 1).unwrap().held.len(), 1);
 }

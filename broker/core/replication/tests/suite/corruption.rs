@@ -135,7 +135,7 @@ fn one_of_two_simultaneously_corrupt_replicas_is_kept() {
         !two.effects().iter().any(reports),
         "a report would make the leader rely on the corrupt log"
     );
-    assert_eq!(two.guard_count(bellwether_replication::Guard::DamagedReportsNothing), 1);
+    assert_eq!(two.guard_count(bellwether_replication::Guard::CorruptLogNotReportedDurable), 1);
     one.handle(Event::LogCorrupt);
     assert!(one.is_last_replica());
 }
@@ -254,7 +254,7 @@ fn a_replica_elected_after_losing_its_log_resigns() {
     );
     two.take_effects();
     two.reads_state(campaign.1.clone(), 1);
-    assert_eq!(two.guard_count(bellwether_replication::Guard::NamedForLostLogResigns), 1);
+    assert_eq!(two.guard_count(bellwether_replication::Guard::LeaderWithDiscardedLogResigns), 1);
     assert_eq!((two.leads(), two.cas()), (None, None), "the old leader may still be delivering");
     two.advance(Duration::from_millis(400));
     let resigns = two.cas().expect("no other replica may campaign until broker 2 resigns");

@@ -41,7 +41,7 @@ fn a_replica_named_leader_outside_the_isr_stops() {
     let mut three = Fixture::follower(3, &[1, 2, 3]);
     three.reads_state(state(2, Some(3), &[1, 2]), 1);
     assert!(three.stopped().expect("the replica stops with a reason").contains("not in the ISR"));
-    assert_eq!(three.guard_count(Guard::NamedOutOfSyncStops), 1);
+    assert_eq!(three.guard_count(Guard::LeaderOutsideIsrStops), 1);
 }
 
 /// The follower has just resubscribed, so its earlier reports no longer describe its log (G1).
@@ -53,7 +53,7 @@ fn leadership_is_not_handed_to_a_follower_that_has_not_reported() {
     one.take_effects();
     one.handle(Event::HandOver);
     assert_eq!(one.cas(), None);
-    assert!(one.guard_count(Guard::SuccessorHoldsEverything) > 0);
+    assert!(one.guard_count(Guard::SuccessorRequiresFullLog) > 0);
     one.durable_at(2, 1);
     assert_eq!(one.cas().expect("the leader hands over").1.leader, Some(incarnation(2)));
 }

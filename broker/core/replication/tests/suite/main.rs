@@ -123,7 +123,7 @@ fn the_isr_never_shrinks_below_min_isr_and_publishes_are_refused_instead() {
 fn with_fewer_members_than_min_isr_nothing_is_committed_until_another_one_joins() {
     let mut one = Fixture::fresh_leader_with_isr(&[1]);
     one.durable_here();
-    assert!(one.guard_count(Guard::NothingCommitsBelowFloor) > 0);
+    assert!(one.guard_count(Guard::CommitRequiresMinIsr) > 0);
     assert_eq!((one.high_watermark(), one.serves()), (Offset(0), None));
     one.follower_joins(2, None, 0);
     one.durable_at(2, 1);
@@ -271,7 +271,7 @@ fn a_log_is_never_truncated_below_the_high_watermark() {
     three.epoch_ends(2, 2, Some(1), 5);
     assert!(three.stopped().is_some());
     assert!(!three.effects().iter().any(|e| matches!(e, Effect::Truncate { .. })));
-    assert_eq!(three.guard_count(Guard::CutBelowCommittedRefused), 1);
+    assert_eq!(three.guard_count(Guard::CommittedNeverTruncated), 1);
 }
 
 #[test]
@@ -289,7 +289,7 @@ fn a_coordinator_restored_to_an_older_state_stops_the_queue() {
     three.restart_with_log(&[(1, 0), (5, 4)], 8, 2);
     three.reads_state(state(3, Some(2), &[2, 3]), 9);
     assert!(three.stopped().expect("the replica stops with a reason").contains("restored"));
-    assert_eq!(three.guard_count(Guard::OlderEpochStops), 1);
+    assert_eq!(three.guard_count(Guard::EpochRegressionStopsReplica), 1);
 }
 
 /// A lagging coordinator server may show a restarted broker a state older than its log. That must

@@ -314,7 +314,7 @@ fn a_live_but_silent_member_blocks_the_request() {
     three.advance(Duration::from_secs(60));
     assert_eq!(refused(&three), ForceError::NoReply(incarnation(2)));
     assert!(refused(&three).to_string().contains("stop that broker permanently"));
-    assert_eq!(three.guard_count(bellwether_replication::Guard::OrderAgainstSilence), 1);
+    assert_eq!(three.guard_count(bellwether_replication::Guard::ForceRequiresAllReplies), 1);
     // The operator has stopped broker 2, so its registration is gone and no reply is needed.
     three.take_effects();
     three.handle(Event::ForceLeader(request()));

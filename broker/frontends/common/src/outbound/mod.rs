@@ -336,7 +336,7 @@ impl Outbound {
                 // newer ones. Only a link may have sent its messages long before.
                 resent: batch.stamp.is_some_and(|stamp| stamp.resent && !is_reported()),
                 age_ms: None,
-                unsure: false,
+                may_be_rerouted: false,
                 exchange: exchange.clone(),
                 routing_key: batch.route.routing_key.clone(),
                 messages: messages.clone(),

@@ -179,7 +179,7 @@ fn deferred_failures_are_not_reexamined_on_every_answer() {
 
 /// Message 5 is lost on its way to one queue, and message 6 is stored in another. The binding for 5
 /// then moves to that other queue, and the client reconnects and resends both. That queue has a
-/// higher sequence number, so it would confirm 5 as a duplicate without storing it. The `unsure`
+/// higher sequence number, so it would confirm 5 as a duplicate without storing it. The `may_be_rerouted`
 /// flag tells it that the message may be new.
 ///
 /// The same applies if the first queue refused message 5. The message is then known not to be
@@ -188,7 +188,7 @@ fn deferred_failures_are_not_reexamined_on_every_answer() {
 fn resend_through_changed_bindings_is_marked_unsure() {
     let again = |route| Publish { resent: true, route, ..frame(5, 1) };
     let refused = |route| Publish { resent: false, ..again(route) };
-    for (publish, unsure) in [
+    for (publish, may_be_rerouted) in [
         (frame(5, 1), false),
         (again(Some(7)), false),
         (again(Some(6)), true),
@@ -200,14 +200,14 @@ fn resend_through_changed_bindings_is_marked_unsure() {
         let mut world = World::named();
         world.publisher.publish(world.now, publish, Ok(&by(7, &[ORDERS])));
         world.dispatch();
-        assert_eq!(world.sent[0].unsure, unsure);
+        assert_eq!(world.sent[0].may_be_rerouted, may_be_rerouted);
     }
     let mut world = World::named();
     let to_queue = Publish { exchange: ExchangeName::default(), ..again(None) };
     world.publisher.publish(world.now, to_queue, Ok(&by(0, &[ORDERS])));
     world.dispatch();
     assert!(
-        !world.sent[0].unsure,
+        !world.sent[0].may_be_rerouted,
         "the default exchange always routes to the same queue or its successor"
     );
 }

@@ -54,7 +54,7 @@ impl ReplicatedLog {
         self.observe_time(ctx);
         // No progress was made, and retrying would loop forever.
         if self.machine.applied() == before && before < high_watermark {
-            ctx.guards.held(Guard::PartCommittedStops);
+            ctx.guards.held(Guard::MidBatchCommitStopsReplica);
             let why = format!(
                 "the leader reported a high watermark of {high_watermark}, which is inside the batch \
                  that holds offset {before}: a correct leader never does that"

@@ -113,7 +113,7 @@ impl CommitWaits {
             ctx.outcome(&origin, token, Err(unconfirmed(name, why)));
         }
         for (end, waiter) in std::mem::take(&mut self.waiting) {
-            ctx.guards.held(Guard::UnknownAfterLeadership);
+            ctx.guards.held(Guard::UncommittedReportedAsUnknown);
             match waiter {
                 Waiter::Publish { origin, token } => {
                     ctx.outcome(&origin, token, Err(unconfirmed(name, why)));

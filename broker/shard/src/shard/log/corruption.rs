@@ -57,7 +57,7 @@ impl ReplicatedLog {
     #[must_use]
     pub fn report_corruption(&self, ctx: &mut ShardContext) -> Option<Event> {
         if self.is_being_replaced() || self.is_retained_corrupt() {
-            ctx.guards.held(Guard::DamageOfReplacedIgnored);
+            ctx.guards.held(Guard::ReplacedLogCorruptionIgnored);
             return None;
         }
         ctx.environment.metrics.damaged_copies.increment();
@@ -90,7 +90,7 @@ impl ReplicatedLog {
     }
 
     fn abandon_corrupt_log(&mut self, ctx: &mut ShardContext, what: &str) -> Option<Event> {
-        ctx.guards.held(Guard::DamagedGivenUp);
+        ctx.guards.held(Guard::CorruptLogAbandoned);
         tracing::error!(
             queue = %self.definition.name, queue.id = %self.id, what,
             "a queue's log on this broker is damaged; it is fetched again from another replica, \
@@ -112,7 +112,7 @@ impl ReplicatedLog {
         ctx: &mut ShardContext,
         what: &str,
     ) -> Option<Event> {
-        ctx.guards.held(Guard::SupersededGivenUp);
+        ctx.guards.held(Guard::SupersededLogQuarantined);
         let why = format!(
             "its log on this broker has been superseded: {what}. It is fetched again from the \
              leader; nothing of it is deleted until then"
@@ -170,7 +170,7 @@ impl ReplicatedLog {
     #[must_use]
     pub fn abandon_retained_log(&mut self, ctx: &mut ShardContext) -> Option<Event> {
         let what = self.corruption.retained.as_ref()?.what.clone();
-        ctx.guards.held(Guard::KeptGivenUpLater);
+        ctx.guards.held(Guard::RetainedCorruptLogAbandoned);
         self.abandon_corrupt_log(ctx, &what)
     }
 

@@ -74,7 +74,7 @@ impl ReplicatedLog {
             && let Some(term) = &mut self.term
         {
             if let DeleteBlocker::PendingMoves = blocker {
-                ctx.guards.held(Guard::MovedNotDeleted);
+                ctx.guards.held(Guard::DeletionWaitsForMove);
             }
             term.deletion.held = Some((request, ctx.now + DELETE_WAIT_MAX));
             return;

@@ -24,7 +24,7 @@ impl ReplicatedLog {
         run: AppendRun,
     ) -> Option<Event> {
         if self.is_installing() {
-            ctx.guards.held(Guard::NothingWhileInstalling);
+            ctx.guards.held(Guard::SnapshotInstallBlocksWrites);
             return None;
         }
         let mut bytes = run.batches;
@@ -51,7 +51,7 @@ impl ReplicatedLog {
                     let (epoch, base) = (batch.epoch(), batch.base());
                     let epochs = ctx.logs.epochs(self.id);
                     if let Err(invalid) = batch.validate_append(self.id, run.epoch, end, epochs) {
-                        ctx.guards.held(Guard::UnsoundBatchStops);
+                        ctx.guards.held(Guard::InvalidBatchStopsReplica);
                         return Some(invalid_batch_event(from, base, &invalid));
                     }
                     let end = batch.end();
@@ -84,7 +84,7 @@ impl ReplicatedLog {
                 "a follower reported a durable offset inside a batch; ignoring the follower until \
                  it subscribes again"
             );
-            ctx.guards.held(Guard::PartReportRefused);
+            ctx.guards.held(Guard::MidBatchReportIgnored);
             return Event::Unsubscribe { from, epoch };
         }
         Event::Durable { from, epoch, end }

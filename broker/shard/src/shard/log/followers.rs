@@ -88,7 +88,7 @@ impl ReplicatedLog {
                 peer = %to, queue = %self.definition.name, %from,
                 "a follower's log ends inside one of the leader's batches; not streaming to it"
             );
-            ctx.guards.held(Guard::PartSubscriptionRefused);
+            ctx.guards.held(Guard::MidBatchSubscriptionRefused);
             return Some(Event::Unsubscribe { from: to, epoch });
         }
         if prefers_snapshot {
@@ -209,7 +209,7 @@ impl ReplicatedLog {
                 }
                 ReadResult::Gone => {
                     term.followers.streams.remove(&to);
-                    ctx.guards.held(Guard::GoneNeedsSnapshot);
+                    ctx.guards.held(Guard::CompactedRecordsNeedSnapshot);
                     ctx.send_to_follower(to, PeerFrame::SnapshotNeeded { queue: self.id, epoch });
                     return;
                 }

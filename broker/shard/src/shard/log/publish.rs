@@ -106,10 +106,10 @@ impl ReplicatedLog {
             && let Some(error) = self.refusal_of(&publish, error)
         {
             ctx.guards.held(match error.code {
-                ErrorCode::NotEnoughReplicas => Guard::PublishBelowFloorRefused,
-                ErrorCode::DiskFull => Guard::PublishWithoutRoomRefused,
+                ErrorCode::NotEnoughReplicas => Guard::PublishBelowMinIsrRefused,
+                ErrorCode::DiskFull => Guard::PublishToFullDiskRefused,
                 ErrorCode::QueueFull => Guard::PublishWithoutMemoryRefused,
-                _ => Guard::PublishElsewhereRefused,
+                _ => Guard::PublishToNonLeaderRefused,
             });
             let error = retried_for_amqp(error, publish.producer.as_ref());
             return ctx.outcome(&publish.origin, publish.token, Err(error));
@@ -182,7 +182,7 @@ impl ReplicatedLog {
             }
             // The first send may have been routed elsewhere. Confirming it as a duplicate because
             // this queue has later sequence numbers could confirm a message that is stored nowhere.
-            Admission::Duplicate | Admission::Append { skip: 1.. } if publish.unsure => {
+            Admission::Duplicate | Admission::Append { skip: 1.. } if publish.may_be_rerouted => {
                 return ctx.outcome(&publish.origin, publish.token, Err(rerouted_error(&publish)));
             }
             // A duplicate is confirmed once everything appended so far is committed.
@@ -203,16 +203,16 @@ impl ReplicatedLog {
         self.confirm_at_commit(ctx, end, waiter, joined);
     }
 
-    /// Asks the queue which of the messages it already has. Clears `publish.unsure` if the answer
+    /// Asks the queue which of the messages it already has. Clears `publish.may_be_rerouted` if the answer
     /// is certain whatever route the first send took.
     fn deduplicate(&mut self, publish: &mut QueuePublish) -> Admission {
         let count = publish.messages.count();
         // The queue certainly has the last message that it stored for a producer, by any route.
-        if publish.unsure
+        if publish.may_be_rerouted
             && count == 1
             && let Some(producer) = &publish.producer
         {
-            publish.unsure = self.machine.last_sequence(producer) != Some(publish.first);
+            publish.may_be_rerouted = self.machine.last_sequence(producer) != Some(publish.first);
         }
         let may_be_forgotten = publish.resent && self.machine.may_have_forgotten(publish.age_ms);
         self.machine.admit(

@@ -77,11 +77,11 @@ async fn pause_outlasts_a_failover_and_ends_without_renewals() {
         queue.pass(50_000).await;
         assert_eq!(queue.step(BackupStep::Renew(5)).await, Ok(BackupResponse::Done));
     }
-    assert_eq!(queue.world.posted(), 0);
+    assert_eq!(queue.world.transfers_sent(), 0);
 
     queue.pass(61_000).await;
     assert_eq!(queue.step(BackupStep::Renew(5)).await, Err(ErrorCode::Stale));
-    assert_eq!(queue.world.posted(), 1);
+    assert_eq!(queue.world.transfers_sent(), 1);
 }
 
 /// The message could otherwise leave this queue after the backup has read its target.

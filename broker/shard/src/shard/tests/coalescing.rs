@@ -23,7 +23,7 @@ pub(super) fn message(number: u8) -> QueuePublish {
         chained: false,
         first: Seq(number.into()),
         resent: false,
-        unsure: false,
+        may_be_rerouted: false,
         created_at: Instant::now(),
         age_ms: None,
         exchange: ExchangeName::default(),

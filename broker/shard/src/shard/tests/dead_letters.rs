@@ -117,7 +117,7 @@ impl World {
     }
 
     pub(super) async fn next_request(&mut self) -> TransferRequest {
-        self.in_time(|world| world.posted() == 1).await;
+        self.in_time(|world| world.transfers_sent() == 1).await;
         self.mail.taken().unwrap()
     }
 
@@ -125,7 +125,7 @@ impl World {
         self.shard.handle_input(ShardInput::TransferFinished { queue: QUEUE, carried });
     }
 
-    pub(super) fn posted(&self) -> usize {
+    pub(super) fn transfers_sent(&self) -> usize {
         self.mail.letters.lock().unwrap().len()
     }
 }
@@ -147,7 +147,7 @@ async fn dead_letter_whose_route_is_not_known_yet_holds_up_later_ones() {
         world.in_time(|world| world.dead() == (waiting, 0)).await;
     }
     let unroutable = world.shard.queues[&QUEUE].log().machine().unroutable_count();
-    assert_eq!((world.posted(), unroutable), (0, 0));
+    assert_eq!((world.transfers_sent(), unroutable), (0, 0));
 
     world.mail.unknown.store(0, Ordering::Relaxed);
     assert_eq!(first_offsets(&world.next_request().await)[0], first);
@@ -158,7 +158,7 @@ async fn dead_letter_whose_route_is_not_known_yet_holds_up_later_ones() {
 async fn dead_letters_are_transferred_once_and_removed_when_delivered() {
     let mut world = World::with_dead(3).await;
     world.mail.bound.store(1, Ordering::Relaxed);
-    world.in_time(|world| world.posted() == 1).await;
+    world.in_time(|world| world.transfers_sent() == 1).await;
     let letters = world.mail.letters.lock().unwrap().pop().unwrap();
     assert_eq!((letters.parts[0].count(), letters.source.exchange.as_str()), (3, "lost"));
     assert_eq!(world.dead(), (3, 0));
@@ -171,7 +171,7 @@ async fn dead_letters_are_transferred_once_and_removed_when_delivered() {
     world.shard.handle_input(delivered(Epoch(9), first));
     world.shard.handle_input(delivered(epoch, Seq(first.0 + 1)));
     world.shard.end_turn();
-    assert_eq!((world.dead(), world.posted()), ((3, 0), 0));
+    assert_eq!((world.dead(), world.transfers_sent()), ((3, 0), 0));
     // The answer may come twice.
     world.shard.handle_input(delivered(epoch, first));
     world.shard.handle_input(delivered(epoch, first));
@@ -185,9 +185,9 @@ async fn dead_letters_are_transferred_once_and_removed_when_delivered() {
 async fn unroutable_dead_letters_are_kept_until_a_binding_exists() {
     let mut world = World::with_dead(2).await;
     world.in_time(|world| world.shard.queues[&QUEUE].log().machine().unroutable_count() == 2).await;
-    assert_eq!((world.dead(), world.posted()), ((2, 0), 0));
+    assert_eq!((world.dead(), world.transfers_sent()), ((2, 0), 0));
     world.mail.bound.store(1, Ordering::Relaxed);
-    world.in_time(|world| world.posted() == 1).await;
+    world.in_time(|world| world.transfers_sent() == 1).await;
 }
 
 /// A disk read may complete after its transfer was replaced by another. Messages missing from that
@@ -201,8 +201,8 @@ async fn transfer_is_submitted_in_full_or_not_at_all() {
     world.with_work_queue(|queue, log, ctx| {
         queue.on_read(log, ctx, &ReadPurpose::Transfer { ticket: 0 }, Some(&[])).unwrap();
     });
-    assert_eq!(world.posted(), 0);
-    world.in_time(|world| world.posted() == 1).await;
+    assert_eq!(world.transfers_sent(), 0);
+    world.in_time(|world| world.transfers_sent() == 1).await;
     let letters = world.mail.letters.lock().unwrap();
     assert_eq!(letters[0].batches.iter().map(|batch| batch.count()).sum::<u32>(), 3);
 }
@@ -212,15 +212,15 @@ async fn transfer_is_submitted_in_full_or_not_at_all() {
 async fn rejected_transfer_is_retried_with_the_same_sequence_numbers() {
     let mut world = World::with_dead(3).await;
     world.mail.bound.store(1, Ordering::Relaxed);
-    world.in_time(|world| world.posted() == 1).await;
+    world.in_time(|world| world.transfers_sent() == 1).await;
     let refused = world.mail.letters.lock().unwrap().pop().unwrap();
     let obstacle = Obstacle::Failed(ErrorBody::not_done(ErrorCode::QueueFull, "it is full"));
     let target = refused.parts[0].routes[0][0];
     let carried = refused.result(vec![Unfinished { target, next: Seq(0), obstacle }]);
     world.shard.handle_input(ShardInput::TransferFinished { queue: QUEUE, carried });
     world.shard.end_turn();
-    assert_eq!((world.dead(), world.posted()), ((3, 0), 0), "the retry should be delayed");
-    world.in_time(|world| world.posted() == 1).await;
+    assert_eq!((world.dead(), world.transfers_sent()), ((3, 0), 0), "the retry should be delayed");
+    world.in_time(|world| world.transfers_sent() == 1).await;
     assert_eq!(world.mail.letters.lock().unwrap()[0].parts, refused.parts);
     assert_eq!(world.mail.taken().unwrap().backlog, None);
 }
@@ -266,7 +266,7 @@ async fn dead_letters_split_between_cache_and_disk_are_sent() {
         let sent = |world: &World| world.mail.letters.lock().unwrap().pop();
         let mut letters = 0;
         while letters < 60 {
-            world.in_time(|world| world.posted() == 1).await;
+            world.in_time(|world| world.transfers_sent() == 1).await;
             let request = sent(&world).unwrap();
             let transfer = &request.parts[0];
             let batches = &request.batches;
@@ -329,7 +329,7 @@ async fn newly_routable_dead_letters_are_sent_although_a_later_one_is_unroutable
     world.detaches();
     world.until(|world| aside(world) == 1_002).await;
     world.shard.turn(looked + Duration::from_secs(2), WakeReason::Tick, [], []);
-    world.in_time(|world| world.posted() == 1).await;
+    world.in_time(|world| world.transfers_sent() == 1).await;
 }
 
 /// A policy may reach the shard after it has already checked the bindings that came with it.
@@ -339,7 +339,7 @@ async fn unroutable_dead_letters_are_sent_when_the_dead_letter_exchange_changes(
     world.in_time(|world| world.shard.queues[&QUEUE].log().machine().unroutable_count() == 2).await;
     world.dead_letters.exchange = Some(ExchangeName::new("found").unwrap());
     world.reads(state(Some(1), &[1]), 0);
-    world.in_time(|world| world.posted() == 1).await;
+    world.in_time(|world| world.transfers_sent() == 1).await;
 }
 
 #[tokio::test]
@@ -348,7 +348,7 @@ async fn amqp_queue_drops_and_counts_unroutable_dead_letters() {
     world.amqp = Some(AmqpDeclaration::default());
     let mut world = world.with_dead_letters().await;
     world.takes(&[Some(1); 2]).await.unwrap();
-    world.in_time(|world| world.posted() == 1).await;
+    world.in_time(|world| world.transfers_sent() == 1).await;
     let request = world.mail.taken().unwrap();
     let transfer = &request.parts[0];
     assert_eq!((transfer.count(), &transfer.routes), (2, &vec![Vec::new()]));
@@ -393,7 +393,7 @@ async fn amqp_queue_with_at_least_once_keeps_unroutable_dead_letters() {
     let mut world = world.with_dead_letters().await;
     world.takes(&[Some(1); 2]).await.unwrap();
     world.in_time(|world| world.shard.queues[&QUEUE].log().machine().unroutable_count() == 2).await;
-    assert_eq!((world.dead(), world.posted()), ((2, 0), 0));
+    assert_eq!((world.dead(), world.transfers_sent()), ((2, 0), 0));
 }
 
 /// The lost leader may have used every number up to the present.

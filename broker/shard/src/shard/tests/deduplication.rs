@@ -28,16 +28,16 @@ impl World {
         &mut self,
         first: u64,
         count: usize,
-        unsure: bool,
+        may_be_rerouted: bool,
     ) -> Result<(), ErrorBody> {
-        self.outcome_of(first, count, unsure, |_| {}).await
+        self.outcome_of(first, count, may_be_rerouted, |_| {}).await
     }
 
     async fn outcome_of(
         &mut self,
         first: u64,
         count: usize,
-        unsure: bool,
+        may_be_rerouted: bool,
         adjust: impl FnOnce(&mut QueuePublish),
     ) -> Result<(), ErrorBody> {
         let heard = Arc::new(Outcomes::default());
@@ -49,8 +49,8 @@ impl World {
             previous: Seq(first - 1),
             chained: false,
             first: Seq(first),
-            resent: unsure,
-            unsure,
+            resent: may_be_rerouted,
+            may_be_rerouted,
             created_at: Instant::now(),
             age_ms: None,
             exchange: ExchangeName::new("events").unwrap(),

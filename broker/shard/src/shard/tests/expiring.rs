@@ -50,7 +50,7 @@ impl World {
             chained: false,
             first: Seq(0),
             resent: false,
-            unsure: false,
+            may_be_rerouted: false,
             created_at: Instant::now(),
             age_ms: None,
             exchange: ExchangeName::default(),

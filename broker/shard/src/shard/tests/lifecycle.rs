@@ -132,7 +132,7 @@ async fn shard_detects_a_process_pause_before_handling_any_event() {
     let mut forgives = |at: Instant, woken| {
         world.shard.turn(at, woken, [], []);
         let guards = world.shard.queues.get_mut(&QUEUE).unwrap().log_mut().take_guards().0;
-        guards.times(bellwether_replication::Guard::PauseForgivesSilence)
+        guards.times(bellwether_replication::Guard::ProcessPauseIsNotLag)
     };
     assert_eq!(forgives(began, WakeReason::Tick), 0);
     let later = began + Duration::from_secs(5);

@@ -372,7 +372,7 @@ async fn settles_behind_a_pending_move_wait_for_it() {
     let consumer = world.attaches_with(moves);
     consumer.sent();
     world.settles(1, Settlement::Move, (1, 2));
-    world.in_time(|world| world.posted() == 1).await;
+    world.in_time(|world| world.transfers_sent() == 1).await;
     world.until(|_| consumer.has_received(&ConsumerEvent::Settled(1))).await;
     world.settles(2, Settlement::Move, (2, 4));
     world.settles(3, Settlement::Ack, (4, 5));
@@ -385,7 +385,7 @@ async fn settles_behind_a_pending_move_wait_for_it() {
     assert_eq!((letters.parts[0].count(), &letters.parts[0].routes), (1, &vec![vec![MOVE_TARGET]]));
     world.finish_transfer(&letters);
     world.until(|_| consumer.has_received(&ConsumerEvent::Settled(3))).await;
-    world.in_time(|world| world.posted() == 1).await;
+    world.in_time(|world| world.transfers_sent() == 1).await;
     let letters = world.take_transfer();
     assert_eq!(letters.parts[0].count(), 2);
     let counts = |world: &World| world.shard.queues[&QUEUE].log().machine().counts();
@@ -428,7 +428,7 @@ async fn timely_settle_is_not_revoked_while_it_waits_behind_a_move() {
     let terms = ConsumerTerms { ack_timeout_ms: 600_000, moves: true, ..ConsumerTerms::default() };
     let consumer = world.attaches_with(terms);
     world.settles(1, Settlement::Move, (1, 2));
-    world.in_time(|world| world.posted() == 1).await;
+    world.in_time(|world| world.transfers_sent() == 1).await;
     world.until(|_| consumer.has_received(&ConsumerEvent::Settled(1))).await;
     consumer.sent();
     world.settles(2, Settlement::Move, (2, 3));
@@ -463,7 +463,7 @@ async fn queue_is_not_deleted_while_a_move_from_it_is_pending() {
     let moves = ConsumerTerms { moves: true, ..ConsumerTerms::default() };
     let consumer = world.attaches_with(moves);
     world.settles(1, Settlement::Move, (1, 3));
-    world.in_time(|world| world.posted() == 1).await;
+    world.in_time(|world| world.transfers_sent() == 1).await;
     world.until(|_| consumer.has_received(&ConsumerEvent::Settled(1))).await;
     let mut first = world.deletes();
     world.shard.context.begin(Instant::now() + Duration::from_secs(20));

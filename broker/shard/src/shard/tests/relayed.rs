@@ -152,7 +152,7 @@ impl Served {
             chained: false,
             first: Seq(0),
             resent: false,
-            unsure: false,
+            may_be_rerouted: false,
             created_at: self.now,
             age_ms: None,
             exchange: ExchangeName::default(),

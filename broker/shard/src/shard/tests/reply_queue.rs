@@ -72,7 +72,7 @@ impl ExclusiveFixture {
             chained: false,
             first: Seq(first),
             resent: false,
-            unsure: false,
+            may_be_rerouted: false,
             created_at: Instant::now(),
             age_ms: None,
             exchange: ExchangeName::default(),

@@ -74,7 +74,7 @@ async fn a_batch_that_arrives_while_a_snapshot_is_installed_is_dropped() {
     world.streamed(&[batch(EPOCH, 0, &epoch_start())], 1);
     assert!(world.fetches(of_an_empty_queue()));
     world.streamed(&[batch(EPOCH, 1, &messages(4))], 1);
-    assert_eq!(world.shard.context.guards.times(Guard::NothingWhileInstalling), 1);
+    assert_eq!(world.shard.context.guards.times(Guard::SnapshotInstallBlocksWrites), 1);
     assert_eq!(world.end(), Offset(1));
 }
 
@@ -257,7 +257,7 @@ async fn replica_ahead_of_an_unclean_leader_is_rebuilt_as_a_new_member() {
     let last_epoch = Some(EPOCH);
     let answer = PeerFrame::EpochEnd { queue: QUEUE, epoch, last_epoch, end, number };
     world.hears(Side::Dialed, answer);
-    assert_eq!(world.shard.context.guards.times(Guard::SupersededGivenUp), 1);
+    assert_eq!(world.shard.context.guards.times(Guard::SupersededLogQuarantined), 1);
     let replica = world.shard.queues[&QUEUE].log().replica();
     assert!(replica.awaits_snapshot());
     assert_ne!(replica.member(), member(1));

@@ -50,7 +50,7 @@ async fn refusal(
         first: Seq(1),
         resent: false,
         age_ms: None,
-        unsure: false,
+        may_be_rerouted: false,
         exchange: exchange.parse().unwrap(),
         routing_key: "".parse().unwrap(),
         messages: MessageBlock::from_messages([(None, Bytes::from(vec![0; MIB - 1024]))]),

@@ -140,7 +140,7 @@ impl AttachHandler<'_> {
         // A consumer may settle its claim immediately. A deposed leader must have stopped
         // delivering by then, or it could deliver a message settled here (guarantee G3).
         if !log.is_serving() || ctx.now < log.term().deliver_from() {
-            ctx.guards.held(Guard::ConsumerAttachedLater);
+            ctx.guards.held(Guard::AttachWaitsForLease);
             return true;
         }
         // A relay whose connection broke is back before the requeue of its messages has committed.

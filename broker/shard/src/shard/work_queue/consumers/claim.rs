@@ -73,7 +73,7 @@ fn grant_claim(
     let Some(claim) = attach.claim.as_deref() else { return Ok(attached) };
     // After an unclean leader election, the same offset may hold a different message.
     if claim.queue != queue || claim.epoch < log.replica().last_forced_epoch() {
-        ctx.guards.held(Guard::ClaimOfForcedAwayIgnored);
+        ctx.guards.held(Guard::ClaimBeforeUncleanElectionIgnored);
         return Ok(attached);
     }
     let ranges = valid_claim_ranges(claim, ctx.logs.epochs(queue));

@@ -35,7 +35,7 @@ impl Consumers {
         if waits || !log.term().lease().is_valid(ctx.now) {
             ctx.guards.held(match waits {
                 true => Guard::DeliveryWaitsForClaims,
-                false => Guard::DeliveryWithoutLease,
+                false => Guard::DeliveryRequiresLease,
             });
             return Ok(());
         }
