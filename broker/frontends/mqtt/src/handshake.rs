@@ -176,14 +176,14 @@ async fn join(
     // A session from RabbitMQ also subscribes to its former queue, which is not a topic.
     subscriptions.retain(|subscription| matches!(subscription.filter, Filter::Mqtt(_)));
     let mut sys = SysTopics::new(server.started_at);
-    for subscription in &subscriptions {
-        if permissions.check_filter(subscription.filter.as_str()).is_ok() {
-            sys.subscribe(subscription, RetainHandling::Never);
+    let mut revoked = Vec::new();
+    for subscription in subscriptions {
+        if permissions.add(subscription.filter.as_str()).is_ok() {
+            sys.subscribe(&subscription, RetainHandling::Never);
+        } else {
+            revoked.push(subscription.filter);
         }
     }
-    let revoked: Vec<_> = (subscriptions.into_iter().map(|subscription| subscription.filter))
-        .filter(|filter| permissions.add(filter.as_str()).is_err())
-        .collect();
     if !revoked.is_empty() {
         session.unsubscribe(revoked).await?;
     }

@@ -30,7 +30,10 @@ impl Rights {
         let may =
             |operation| self.check_permission(operation, Resource::Exchange(exchange.as_str()));
         let checked = may(Operation::Read)
-            .or_else(|_| may(Operation::Write))
+            .or_else(|error| match error.code {
+                ErrorCode::AccessRefused => may(Operation::Write),
+                _ => Err(error),
+            })
             .and_then(|()| read_keys.iter().try_for_each(|key| self.may_subscribe(&exchange, key)))
             .and_then(|()| will_key.map_or(Ok(()), |key| self.may_publish(&exchange, key)));
         if !checked.as_ref().is_err_and(|error| error.code == ErrorCode::AccessRefused) {
