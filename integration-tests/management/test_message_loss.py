@@ -11,6 +11,7 @@ import pika
 from amqp10_client import Amqp10Client
 from backup_setup import BackupTest
 from harness import eventually
+from mqtt_client import MqttClient
 from stomp_client import StompClient
 from stream_client import Key, StreamClient, StreamError, string
 
@@ -328,6 +329,16 @@ class AcrossBrokers(LossTest):
         eventually("all are in sync", lambda: len(self.cli("queue describe events")["in_sync"]) == 3)
         self.cli(f"queue move events --leader {self.cli('queue describe events')['leader'] % 3 + 1}")
         self.expect_replay()
+
+    def test_a_message_is_retained_behind_a_deduplicating_exchange(self):
+        device = MqttClient(self.cluster.broker(1).mqtt_url, "late")
+        self.addCleanup(device.close)
+        device.subscribe("other")
+        self.channel.exchange_declare("state", "x-message-deduplication", arguments={"x-cache-size": 9})
+        self.channel.exchange_bind("amq.topic", "state", "")
+        self.publish("state", "door", "open", headers={"x-deduplication-header": "1", "x-mqtt-retain": True})
+        device.subscribe("door")
+        self.assertEqual(device.receive().payload, b"open")
 
     def test_an_unbind_overtakes_no_confirmed_message_of_a_deduplicating_exchange(self):
         self.channel.exchange_declare("once", "x-message-deduplication", arguments={"x-cache-size": 999})

@@ -34,20 +34,26 @@ impl Queue {
         RoutingPoint { offset: self.state.applied, due_ms: self.state.time_ms.saturating_add(2) }
     }
 
-    /// The point up to which every message is in its targets or their backlogs, or is kept as
-    /// unroutable. `None` while a new leader cannot tell.
+    /// The point up to which every message has entered a transfer, or is kept as unroutable. It is
+    /// reached under load too, because nothing is released while a routable message waits.
+    /// `None` while a new leader cannot tell.
     #[must_use]
     pub fn routed_messages(&self) -> Option<RoutingPoint> {
         let index = &self.state.index;
         let serving = self.serving.as_ref().filter(|_| index.missing_from().is_none())?;
         let dead = &self.state.dead_letters;
         let waiting = dead.next_batch(serving.transfers.unroutable());
-        let in_transfer = dead.current().into_iter().flat_map(|transfer| &transfer.runs);
-        let lowest = waiting.iter().chain(in_transfer).map(|letter| letter.run.first).min();
+        let lowest = waiting.iter().map(|letter| letter.run.first).min();
         Some(RoutingPoint {
             offset: lowest.unwrap_or(self.state.applied),
             due_ms: index.due_times.first().unwrap_or(u64::MAX),
         })
+    }
+
+    /// The first sequence number of the transfer in progress.
+    #[must_use]
+    pub fn current_transfer_start(&self) -> Option<Seq> {
+        self.state.dead_letters.current().map(|transfer| transfer.first)
     }
 
     /// Whether the queue has dead letters.

@@ -152,6 +152,8 @@ impl Catalog {
             let route = log.map_or(without_target, |log| DeadLetterRoute::To(vec![log]));
             return vec![route; letters.len()];
         }
+        // Like any publish to a topic, it needs no subscriber, and may be retained.
+        let is_publish = sender.is_exchange_cache && self.is_up_to_date();
         let tree = self.shared.tree();
         let route = |(keys, headers): &(Vec<RoutingKey>, Headers)| {
             let (host, exchange) = (&sender.virtual_host, &sender.exchange);
@@ -163,7 +165,7 @@ impl Catalog {
                 return DeadLetterRoute::NotKnownYet;
             }
             // This broker may lack the newest subscription, so a drop is left to the topic log.
-            let may_wait = matches!(without_target, DeadLetterRoute::Unroutable);
+            let may_wait = matches!(without_target, DeadLetterRoute::Unroutable) && !is_publish;
             let is_wanted = |it: &Targets| {
                 let has_receiver = || keys.iter().any(|key| !self.reaches_nobody(&it.queues, key));
                 !it.queues.is_empty() && (!may_wait || has_receiver())

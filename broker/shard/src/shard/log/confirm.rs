@@ -9,7 +9,7 @@ use std::sync::Arc;
 
 use bellwether_protocol::client::{BacklogResponse, BackupResponse};
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
-use bellwether_protocol::ids::Offset;
+use bellwether_protocol::ids::{Offset, Seq};
 use bellwether_protocol::names::QueueName;
 use bellwether_queue::RoutingPoint;
 use tokio::sync::oneshot;
@@ -70,6 +70,8 @@ pub(super) struct CommitWaits {
 
 struct Unrouted {
     point: RoutingPoint,
+    /// The transfer that was in progress when routing reached `point`. It must end too.
+    last_transfer: Option<Seq>,
     origin: Arc<dyn PublishOrigin>,
     token: u64,
 }
@@ -180,7 +182,7 @@ impl ReplicatedLog {
             match waiter {
                 Waiter::Publish { origin, token } if self.definition.behavior.is_exchange_cache => {
                     let point = self.machine.undelayed_messages();
-                    unrouted.push_back(Unrouted { point, origin, token });
+                    unrouted.push_back(Unrouted { point, last_transfer: None, origin, token });
                 }
                 Waiter::Publish { origin, token } => ctx.outcome(&origin, token, Ok(())),
                 Waiter::Settle(settle) => settles.push(settle),
@@ -208,9 +210,19 @@ impl ReplicatedLog {
         let is_paused = self.is_paused();
         let routed = self.machine.routed_messages();
         let Some(term) = &mut self.term else { return };
-        let is_done =
-            |it: &&Unrouted| is_paused || routed.is_some_and(|routed| routed.covers(it.point));
-        let done = term.waits.unrouted.iter().take_while(is_done).count();
+        let transfer = self.machine.current_transfer_start();
+        let mut done = 0;
+        for publish in &mut term.waits.unrouted {
+            let is_routed = publish.last_transfer.is_some()
+                || routed.is_some_and(|routed| routed.covers(publish.point));
+            if !is_routed && !is_paused {
+                break;
+            }
+            publish.last_transfer = publish.last_transfer.or(transfer);
+            if is_paused || transfer.is_none() || publish.last_transfer != transfer {
+                done += 1;
+            }
+        }
         for Unrouted { origin, token, .. } in term.waits.unrouted.drain(..done) {
             ctx.outcome(&origin, token, Ok(()));
         }
