@@ -110,11 +110,11 @@ impl Replica {
             return None;
         };
         let me = self.identity.member;
-        let reason = seen.state.leader.is_none_or(|leader| {
+        let needs_leader = seen.state.leader.is_none_or(|leader| {
             leader != incarnation
                 && (leader.broker == incarnation.broker || self.has_departed(leader))
         });
-        if !reason || !matches!(self.role, Role::Idle | Role::Follower(_)) {
+        if !needs_leader || !matches!(self.role, Role::Idle | Role::Follower(_)) {
             return None;
         }
         if !is_electable(&seen.state, me) {
@@ -274,75 +274,102 @@ impl Replica {
             .count()
     }
 
+    /// Fences the old epoch, and then asks the coordinator for the next one.
     fn become_candidate(
         &mut self,
         now: Instant,
         clearance: (Clearance, Loss),
         effects: &mut Vec<Effect>,
     ) {
-        let (Some(seen), Some(incarnation)) = (self.metadata.clone(), self.incarnation) else {
-            return;
-        };
-        let old_epoch = seen.state.epoch;
-        let after_resignation = seen.state.leader.is_none();
-        let me = self.identity.member;
-        let leader =
-            seen.state.leader.map(|leader| leader.broker).filter(|leader| *leader != me.broker);
-        // An unverified candidate keeps the whole ISR, because any member may hold what it lacks.
-        // So does a complete one, because the members that it would keep may have stopped too.
+        let Some(seen) = self.metadata.clone() else { return };
         let is_complete = matches!(clearance, (Clearance::Complete, _));
-        let dropped = leader.filter(|_| self.is_verified && !is_complete);
-        let dropped = dropped.filter(|leader| self.spans_racks_without(&seen.state, *leader));
-        let joined = is_complete.then(|| with_complete_member(&seen.state, me));
-        let before = joined.as_ref().unwrap_or(&seen.state);
-        let Ok(mut proposal) =
-            elected(before, incarnation, me, |member| Some(member.broker) == dropped)
-        else {
-            return;
-        };
-        // A reverted state would repeat an epoch, and hide the loss from readers and links (G24).
-        if self.membership.is_standalone && !self.is_verified && !is_complete {
-            proposal.epoch = proposal.epoch.max(Epoch(self.wall_ms / 1_000));
-        }
+        let Some(mut proposal) = self.propose_next_epoch(&seen.state, is_complete) else { return };
         self.record_clearance(&mut proposal, clearance, effects);
-        let noticed = self.candidacy.as_ref().map_or(now, |candidacy| candidacy.noticed);
-        let proposal = with_election_recorded(
-            &seen.state,
-            proposal,
-            self.election_context(now, self.trigger(&seen.state), noticed),
-        );
+        let proposal = self.with_election_history(now, &seen.state, proposal);
+
         let fenced_before = self.fenced_epoch;
-        // Fence before sending the CAS: stop acknowledging and granting leases first. In the other
-        // order, the old leader could use this member's acknowledgement to confirm records that the
-        // new leader's log will lack.
-        let mut followed_since = None;
-        if let Role::Follower(following) = &self.role {
-            effects.push(Effect::Unsubscribe { leader: following.leader, epoch: following.epoch });
-            followed_since = (following.epoch == old_epoch).then_some(following.since);
-            self.guards.held(Guard::FenceBeforeElectionCas);
-        }
-        if proposal.isr.iter().any(|member| Some(member.broker) == leader) {
-            self.guards.held(Guard::ElectionKeepsMinIsr);
-        }
-        self.fence_epoch(now, old_epoch);
-        let is_lost =
-            |leader: &BrokerId| self.is_leader_outvoted() || self.awaits_reply_of(*leader);
-        let unreachable_leader = leader.filter(is_lost);
-        self.candidacy = None;
-        self.comparison = None;
+        let followed_since = self.fence_old_leader(now, seen.state.epoch, effects);
         let candidate = CandidateState {
-            old_epoch,
+            old_epoch: seen.state.epoch,
             version: seen.version,
             proposal,
             fenced_before,
             followed_since,
             resend_at: None,
-            after_resignation,
-            unreachable_leader,
+            after_resignation: seen.state.leader.is_none(),
+            unreachable_leader: self.unreachable_old_leader(&seen.state),
             is_complete,
         };
         effects.push(candidate.cas());
         self.role = Role::Candidate(candidate);
+        self.candidacy = None;
+        self.comparison = None;
+    }
+
+    /// The state in which this member leads, or `None` if it is not electable.
+    fn propose_next_epoch(&mut self, state: &QueueState, is_complete: bool) -> Option<QueueState> {
+        let me = self.identity.member;
+        let joined = is_complete.then(|| with_complete_member(state, me));
+        let before = joined.as_ref().unwrap_or(state);
+        let dropped = self.member_to_drop(state, is_complete);
+        let mut proposal =
+            elected(before, self.incarnation?, me, |member| Some(member.broker) == dropped).ok()?;
+        // A reverted state would repeat an epoch, and hide the loss from readers and links (G24).
+        if self.membership.is_standalone && !self.is_verified && !is_complete {
+            proposal.epoch = proposal.epoch.max(Epoch(self.wall_ms / 1_000));
+        }
+        if proposal.isr.iter().any(|member| Some(member.broker) == self.old_leader(state)) {
+            self.guards.held(Guard::ElectionKeepsMinIsr);
+        }
+        Some(proposal)
+    }
+
+    /// The old leader, if the election may remove it from the ISR.
+    fn member_to_drop(&self, state: &QueueState, is_complete: bool) -> Option<BrokerId> {
+        // An unverified candidate keeps the whole ISR, because any member may hold what it lacks.
+        // So does a complete one, because the members that it would keep may have stopped too.
+        if !self.is_verified || is_complete {
+            return None;
+        }
+        self.old_leader(state).filter(|leader| self.spans_racks_without(state, *leader))
+    }
+
+    /// The leader that `state` names, unless it ran on this broker.
+    fn old_leader(&self, state: &QueueState) -> Option<BrokerId> {
+        let leader = state.leader?.broker;
+        (leader != self.identity.member.broker).then_some(leader)
+    }
+
+    fn unreachable_old_leader(&self, state: &QueueState) -> Option<BrokerId> {
+        let leader = self.old_leader(state)?;
+        (self.is_leader_outvoted() || self.awaits_reply_of(leader)).then_some(leader)
+    }
+
+    fn with_election_history(
+        &self,
+        now: Instant,
+        before: &QueueState,
+        proposal: QueueState,
+    ) -> QueueState {
+        let noticed = self.candidacy.as_ref().map_or(now, |candidacy| candidacy.noticed);
+        let context = self.election_context(now, self.trigger(before), noticed);
+        with_election_recorded(before, proposal, context)
+    }
+
+    /// Stops acknowledging `epoch` and granting leases. This must precede the CAS: the old leader
+    /// could otherwise use this member's acknowledgement to confirm records that the new leader's
+    /// log will lack (G1). Returns since when this member has followed that epoch.
+    fn fence_old_leader(
+        &mut self,
+        now: Instant,
+        epoch: Epoch,
+        effects: &mut Vec<Effect>,
+    ) -> Option<Instant> {
+        self.fence_epoch(now, epoch);
+        let Role::Follower(following) = &self.role else { return None };
+        effects.push(Effect::Unsubscribe { leader: following.leader, epoch: following.epoch });
+        self.guards.held(Guard::FenceBeforeElectionCas);
+        (following.epoch == epoch).then_some(following.since)
     }
 
     fn trigger(&self, state: &QueueState) -> Trigger {

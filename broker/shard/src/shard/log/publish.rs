@@ -143,68 +143,92 @@ impl ReplicatedLog {
         if let Err(error) = self.check_source(ctx, publish.producer.as_ref()) {
             return ctx.outcome(&publish.origin, publish.token, Err(error));
         }
-        let count = publish.messages.count();
         let admission = self.deduplicate(&mut publish);
         if let Admission::Append { skip } = admission
             && let Err(error) = self.check_due_times(ctx, &publish.messages, skip)
         {
             return ctx.outcome(&publish.origin, publish.token, Err(error));
         }
-        // Check the length limit only for new messages. A message that was, or may have been,
-        // confirmed must not be rejected.
-        let capacity = match admission {
-            Admission::Append { skip: 0 } => self.check_capacity(ctx, &publish),
-            _ => Ok(()),
-        };
-        // A duplicate needs no space.
-        if capacity.is_err() && self.has_only_duplicates(ctx, &publish) {
-            let end = self.enqueue(ctx, &publish, 0);
-            let waiter = Waiter::Publish { origin: publish.origin, token: publish.token };
-            return self.confirm_at_commit(ctx, end, waiter, Vec::new());
+        let count = publish.messages.count();
+        match admission {
+            Admission::Refused(error) => self.refuse_or_dead_letter(ctx, publish, error),
+            Admission::Append { skip: 0 } => self.append_new(ctx, publish, following),
+            Admission::Append { skip: stored @ 1.. } => self.complete_resend(ctx, publish, stored),
+            Admission::Duplicate => self.complete_resend(ctx, publish, count),
         }
-        // Messages that the previous leader's consumers hold still count toward the limit (G13).
-        if capacity.is_err() && self.is_taking_over() {
-            return self.hold_or_reject_publish(ctx, publish);
-        }
-        let admission = match capacity {
-            Ok(()) => admission,
-            Err(error) => Admission::Refused(error),
-        };
-        let mut joined = Vec::new();
-        let end = match admission {
-            Admission::Refused(error) if self.dead_letters_refusal(&publish, &error) => {
-                let mut enqueue = self.enqueue_record(ctx, &publish, 0);
-                enqueue.mark_refused();
-                self.append_enqueue(ctx, enqueue)
-            }
-            Admission::Refused(error) => {
-                return ctx.outcome(&publish.origin, publish.token, Err(error));
-            }
-            // The first send may have been routed elsewhere. Confirming it as a duplicate because
-            // this queue has later sequence numbers could confirm a message that is stored nowhere.
-            Admission::Duplicate | Admission::Append { skip: 1.. } if publish.may_be_rerouted => {
-                return ctx.outcome(&publish.origin, publish.token, Err(rerouted_error(&publish)));
-            }
-            // A duplicate is confirmed once everything appended so far is committed.
-            Admission::Duplicate => {
-                ctx.environment.metrics.duplicate_messages.add(u64::from(count));
-                ctx.logs.end(self.id)
-            }
-            Admission::Append { skip: 0 } if self.rules.may_coalesce(self) => {
-                joined = coalesce(&mut publish, following, ctx.brokers.keyed_records);
-                self.enqueue(ctx, &publish, 0)
-            }
-            Admission::Append { skip } => {
-                ctx.environment.metrics.duplicate_messages.add(u64::from(skip));
-                self.enqueue(ctx, &publish, skip)
-            }
-        };
-        let waiter = Waiter::Publish { origin: publish.origin, token: publish.token };
-        self.confirm_at_commit(ctx, end, waiter, joined);
     }
 
-    /// Asks the queue which of the messages it already has. Clears `publish.may_be_rerouted` if the answer
-    /// is certain whatever route the first send took.
+    /// Handles a publish of which nothing is stored. Only such a publish meets the length limit,
+    /// because a message that may have been confirmed must not be rejected.
+    fn append_new(
+        &mut self,
+        ctx: &mut ShardContext,
+        mut publish: QueuePublish,
+        following: &mut FollowingPublishes,
+    ) {
+        if let Err(error) = self.check_capacity(ctx, &publish) {
+            return self.publish_to_full_queue(ctx, publish, error);
+        }
+        let joined = match self.rules.may_coalesce(self) {
+            true => coalesce(&mut publish, following, ctx.brokers.keyed_records),
+            false => Vec::new(),
+        };
+        let end = self.enqueue(ctx, &publish, 0);
+        self.confirm_at_commit(ctx, end, publish, joined);
+    }
+
+    fn publish_to_full_queue(
+        &mut self,
+        ctx: &mut ShardContext,
+        publish: QueuePublish,
+        error: ErrorBody,
+    ) {
+        if self.has_only_duplicates(ctx, &publish) {
+            // Messages that repeat a deduplication key need no space.
+            let end = self.enqueue(ctx, &publish, 0);
+            self.confirm_at_commit(ctx, end, publish, Vec::new());
+        } else if self.is_taking_over() {
+            // Messages that the previous leader's consumers hold still count toward the limit (G13).
+            self.hold_or_reject_publish(ctx, publish);
+        } else {
+            self.refuse_or_dead_letter(ctx, publish, error);
+        }
+    }
+
+    /// Handles a resend whose first `stored` messages are in the log, and appends the others.
+    fn complete_resend(&mut self, ctx: &mut ShardContext, publish: QueuePublish, stored: u32) {
+        // The first send may have been routed elsewhere. Confirming it as a duplicate because this
+        // queue has later sequence numbers could confirm a message that is stored nowhere.
+        if publish.may_be_rerouted {
+            return ctx.outcome(&publish.origin, publish.token, Err(rerouted_error(&publish)));
+        }
+        ctx.environment.metrics.duplicate_messages.add(u64::from(stored));
+        let end = if stored < publish.messages.count() {
+            self.enqueue(ctx, &publish, stored)
+        } else {
+            // The original may be uncommitted, so the confirm waits for the whole log.
+            ctx.logs.end(self.id)
+        };
+        self.confirm_at_commit(ctx, end, publish, Vec::new());
+    }
+
+    fn refuse_or_dead_letter(
+        &mut self,
+        ctx: &mut ShardContext,
+        publish: QueuePublish,
+        error: ErrorBody,
+    ) {
+        if !self.dead_letters_refusal(&publish, &error) {
+            return ctx.outcome(&publish.origin, publish.token, Err(error));
+        }
+        let mut enqueue = self.enqueue_record(ctx, &publish, 0);
+        enqueue.mark_refused();
+        let end = self.append_enqueue(ctx, enqueue);
+        self.confirm_at_commit(ctx, end, publish, Vec::new());
+    }
+
+    /// Asks the queue which of the messages it already has. Clears `publish.may_be_rerouted` if
+    /// the answer is certain whatever route the first send took.
     fn deduplicate(&mut self, publish: &mut QueuePublish) -> Admission {
         let count = publish.messages.count();
         // The queue certainly has the last message that it stored for a producer, by any route.
@@ -230,9 +254,10 @@ impl ReplicatedLog {
         &mut self,
         ctx: &mut ShardContext,
         end: Offset,
-        first: Waiter,
+        publish: QueuePublish,
         joined: Vec<Waiter>,
     ) {
+        let first = Waiter::Publish { origin: publish.origin, token: publish.token };
         let publishes = 1 + joined.len();
         for waiter in std::iter::once(first).chain(joined) {
             self.wait_for_commit(ctx, end, waiter);
