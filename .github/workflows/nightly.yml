@@ -13,6 +13,13 @@ jobs:
   full:
     uses: ./.github/workflows/full.yml
 
+  dependencies:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 15
+    steps:
+      - uses: actions/checkout@v5
+      - uses: EmbarkStudios/cargo-deny-action@v2
+
   search:
     name: ${{ matrix.name }}
     strategy:
