@@ -225,6 +225,7 @@ mod follower;
 mod guard;
 mod handover;
 mod high_watermark;
+mod invariants;
 mod isr;
 mod joining;
 mod leader;
@@ -524,6 +525,13 @@ impl Replica {
 
     /// Handles one event and appends the resulting effects.
     pub fn step(&mut self, now: Instant, event: Event, effects: &mut Vec<Effect>) {
+        self.handle_event(now, event, effects);
+        if cfg!(debug_assertions) {
+            self.assert_invariants();
+        }
+    }
+
+    fn handle_event(&mut self, now: Instant, event: Event, effects: &mut Vec<Effect>) {
         if let Role::Stopped { .. } = self.role {
             return self.step_stopped(now, event, effects);
         }

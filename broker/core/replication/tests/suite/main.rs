@@ -2,6 +2,7 @@
 //! scenario that would break a guarantee without it.
 
 mod boundaries;
+mod cluster;
 mod corruption;
 mod elections;
 mod fixture;
@@ -20,6 +21,7 @@ mod small_recoveries;
 mod stall_watch;
 mod stalls;
 mod streams;
+mod traces;
 mod unclean_election;
 mod verification;
 

@@ -7,7 +7,7 @@ use bellwether_coordinator::records::QueueState;
 use bellwether_protocol::ids::{BrokerId, BrokerLife, Incarnation, Offset};
 use bellwether_replication::Event;
 
-use super::cluster::{Cluster, Log, messages};
+use crate::cluster::{Cluster, Log, messages};
 use crate::fixture::state;
 
 const LONGER_LOG_WAIT: Duration = Duration::from_secs(5);

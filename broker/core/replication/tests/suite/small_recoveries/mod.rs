@@ -3,7 +3,6 @@
 //!
 //! The checks compare message numbers, and share no code with the recovery rule.
 
-mod cluster;
 mod complete;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -12,8 +11,8 @@ use std::time::Duration;
 use bellwether_coordinator::records::QueueState;
 use bellwether_protocol::ids::{BrokerId, BrokerLife, Incarnation, Offset};
 use bellwether_replication::Event;
-use cluster::{Cluster, Log, messages};
 
+use crate::cluster::{Cluster, Log, messages};
 use crate::fixture::state;
 
 const REPLACE_AFTER: Duration = Duration::from_secs(600);

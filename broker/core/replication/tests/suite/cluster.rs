@@ -7,6 +7,7 @@ use bellwether_coordinator::coordinator::Version;
 use bellwether_coordinator::records::{Committed, QueueState};
 use bellwether_log::EpochHistory;
 use bellwether_protocol::ids::{BrokerId, BrokerLife, Epoch, Incarnation, Offset, StoreId};
+use bellwether_protocol::peer::Position;
 use bellwether_replication::{
     Admit, CasOutcome, Effect, Event, ForceRequest, Identity, LogContents, LogState, Membership,
     Replica, Timing,
@@ -29,9 +30,16 @@ pub fn messages(log: &[(Epoch, Option<u64>)]) -> BTreeSet<u64> {
 pub struct Node {
     pub replica: Replica,
     pub log: Log,
-    life: BrokerLife,
+    pub life: BrokerLife,
     /// The followers that it streams to.
     streams: BTreeSet<u32>,
+}
+
+/// Something that a broker did.
+pub enum Step {
+    Effect(Effect),
+    Position(Position),
+    Record(Offset, (Epoch, Option<u64>)),
 }
 
 pub struct Cluster {
@@ -40,9 +48,14 @@ pub struct Cluster {
     pub nodes: BTreeMap<u32, Node>,
     /// The messages in set-aside files.
     pub set_aside: BTreeSet<u64>,
+    /// The brokers that reach neither their peers nor the coordinator, but keep their sessions.
+    pub isolated: BTreeSet<u32>,
+    /// Recorded only if it is set.
+    pub steps: Option<Vec<(u32, Step)>>,
     version: Version,
     now: Instant,
-    incarnation: Incarnation,
+    /// That of the brokers that start next.
+    pub incarnation: Incarnation,
     stores: u128,
     inbox: VecDeque<(u32, Event)>,
 }
@@ -53,6 +66,8 @@ impl Cluster {
             state,
             nodes: BTreeMap::new(),
             set_aside: BTreeSet::new(),
+            isolated: BTreeSet::new(),
+            steps: None,
             version: Version(0),
             now: Instant::now(),
             incarnation,
@@ -173,7 +188,9 @@ impl Cluster {
     }
 
     fn perform(&mut self, broker: u32, effect: Effect) {
+        self.record(broker, || Step::Effect(effect.clone()));
         match effect {
+            Effect::Cas { .. } if self.isolated.contains(&broker) => {}
             Effect::ReadState => self.read_state(broker),
             Effect::Cas { version, state } => self.cas(broker, version, state),
             Effect::RequestPositions { brokers } => self.ask_positions(broker, &brokers),
@@ -190,13 +207,29 @@ impl Cluster {
             Effect::StopLeading { .. } => self.node(broker).streams.clear(),
             other => {
                 let frame = frame_of(self.nodes[&broker].life, &other);
-                let to_live = frame.filter(|(to, _)| to.incarnation == self.incarnation);
+                let to_live = frame.filter(|(to, _)| {
+                    self.nodes.get(&to.broker.0).is_some_and(|node| node.life == *to)
+                        && self.are_connected(broker, to.broker.0)
+                });
                 self.inbox.extend(to_live.map(|(to, event)| (to.broker.0, event)));
             }
         }
     }
 
-    fn read_state(&mut self, broker: u32) {
+    fn record(&mut self, broker: u32, step: impl FnOnce() -> Step) {
+        if let Some(steps) = &mut self.steps {
+            steps.push((broker, step()));
+        }
+    }
+
+    fn are_connected(&self, one: u32, other: u32) -> bool {
+        !self.isolated.contains(&one) && !self.isolated.contains(&other)
+    }
+
+    pub fn read_state(&mut self, broker: u32) {
+        if self.isolated.contains(&broker) {
+            return;
+        }
         let state = Event::State { state: self.state.clone(), version: self.version, synced: true };
         self.inbox.push_back((broker, state));
         if let Some(incarnation) = self.state.leader.filter(|_| self.leader().is_none()) {
@@ -218,21 +251,29 @@ impl Cluster {
     }
 
     fn ask_positions(&mut self, asker: u32, brokers: &[BrokerId]) {
-        for node in brokers.iter().filter_map(|broker| self.nodes.get(&broker.0)) {
+        for BrokerId(broker) in brokers.iter().copied() {
+            let Some(node) = self.nodes.get(&broker).filter(|_| self.are_connected(asker, broker))
+            else {
+                continue;
+            };
             let answer = match node.replica.position() {
                 Ok(position) => Event::Position { from: node.life, position },
                 Err(without) => Event::NoPosition { from: node.life, without },
             };
+            if let Event::Position { position, .. } = answer {
+                self.record(broker, || Step::Position(position));
+            }
             self.inbox.push_back((asker, answer));
         }
     }
 
-    fn append(&mut self, broker: u32, record: (Epoch, Option<u64>)) {
+    pub fn append(&mut self, broker: u32, record: (Epoch, Option<u64>)) {
         let now = self.now;
         let node = self.node(broker);
         node.log.push(record);
         let end = Offset(node.log.len() as u64);
         node.replica.record_appended(now, end);
+        self.record(broker, || Step::Record(Offset(end.0 - 1), record));
         self.inbox.push_back((broker, Event::LocalDurable { end }));
     }
 
@@ -259,11 +300,17 @@ impl Cluster {
         let log = log.clone();
         let end = Offset(log.len() as u64);
         for broker in streams.clone() {
+            if !self.are_connected(leader, broker) {
+                continue;
+            }
             let Some(node) = self.nodes.get_mut(&broker) else { continue };
             let Admit::From(base) = node.replica.admit(self.now, from, epoch, Offset(0)) else {
                 continue;
             };
             for (offset, record) in (base.0..).map(Offset).zip(&log[base.0 as usize..]) {
+                if let Some(steps) = &mut self.steps {
+                    steps.push((broker, Step::Record(offset, *record)));
+                }
                 node.log.push(*record);
                 node.replica.record_replicated(&[(record.0, offset)], offset.plus(1));
             }
