@@ -23,7 +23,7 @@ pub const ACTOR_HEADER: &str = "user_who_performed_action";
 const INTERNAL_USER: &str = "rmq-internal";
 
 tokio::task_local! {
-    /// The user whose request this task is executing.
+    /// The user whose request this task is executing. `None` in a cluster without users.
     pub static ACTOR: Option<UserName>;
 }
 
@@ -57,8 +57,8 @@ impl Event {
     /// A change by the [`ACTOR`].
     #[must_use]
     pub fn change(routing_key: &'static str, mut headers: Value) -> Event {
-        let actor = ACTOR.try_with(Clone::clone).unwrap_or_default();
-        headers[ACTOR_HEADER] = actor.as_ref().map_or(INTERNAL_USER, UserName::as_str).into();
+        let actor = ACTOR.try_with(|user| user.as_ref().map_or("guest", UserName::as_str).into());
+        headers[ACTOR_HEADER] = actor.unwrap_or_else(|_| INTERNAL_USER.into());
         Event::new(routing_key, headers)
     }
 }
