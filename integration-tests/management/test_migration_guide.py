@@ -120,6 +120,10 @@ class MigrationGuide(ClusterTest):
         new.basic_publish("amq.topic", "commands.close", "")
         # The interrupted move may have repeated the first command.
         eventually("it is still subscribed", lambda: device.receive().topic == "commands/close")
+        definitions["bindings"].append({**SUBSCRIPTION, "routing_key": "added.later"})
+        (self.cluster.path / "exported.json").write_text(json.dumps(definitions))
+        again = self.start(f"{passwords}\nexport BELLWETHER_USER=admin\n{RABBITMQCTL}{copy}")
+        self.assertIn("added/later", again.communicate(timeout=TIMEOUT_SECONDS)[0])
 
         (self.cluster.path / "rabbit.password").write_text(PASSWORD)
         login = f"{passwords}\n{federate.splitlines()[0]}\n"

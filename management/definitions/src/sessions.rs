@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bellwether_client::{Client, ManageError, QueueName, TopicQuery};
+use bellwether_client::{Client, ManageError, QueueName, SessionSummary, TopicQuery};
 use bellwether_protocol::topic_log::SESSION_QUEUE_PREFIX;
 use bellwether_topics::{Filter, Machine, NodeId, Subscription, export};
 use serde_json::Value;
@@ -21,6 +21,13 @@ impl Session {
         let expiry_s = arguments["x-expires"].as_u64().map(|ms| ms.div_ceil(1000).max(1));
         let expiry_s = expiry_s.and_then(|seconds| seconds.try_into().ok()).unwrap_or(u32::MAX);
         Session { expiry_s, subscriptions: Vec::new() }
+    }
+
+    /// The filters that `present` does not list.
+    pub fn filters_missing_from(&self, present: &SessionSummary) -> Vec<&str> {
+        let listed = Vec::from_iter(present.filters.iter().map(|(it, _)| it.replace('.', "/")));
+        let filters = self.subscriptions.iter().map(|it| it.filter.as_str());
+        filters.filter(|filter| !listed.iter().any(|it| it == filter)).collect()
     }
 
     pub fn subscribe(&mut self, binding: &Value, qos: u8) -> Result<(), &'static str> {
@@ -60,15 +67,21 @@ pub(crate) fn client_and_qos(queue: &QueueName) -> Option<(&str, u8)> {
 /// # Errors
 /// They cannot be listed.
 pub async fn persistent_client_ids(client: &Client) -> Result<BTreeSet<String>, ManageError> {
-    let mut ids = BTreeSet::new();
+    Ok(persistent_sessions(client).await?.into_iter().map(|it| it.client_id).collect())
+}
+
+pub(crate) async fn persistent_sessions(
+    client: &Client,
+) -> Result<Vec<SessionSummary>, ManageError> {
+    let mut sessions = Vec::new();
     let mut next = Some(String::new());
     while let Some(after) = next {
         let query = TopicQuery { filter: String::new(), after, limit: PAGE_SESSIONS };
         let page = client.sessions(query).await?;
-        ids.extend(page.items.into_iter().filter(|it| it.is_persistent).map(|it| it.client_id));
+        sessions.extend(page.items.into_iter().filter(|it| it.is_persistent));
         next = page.next;
     }
-    Ok(ids)
+    Ok(sessions)
 }
 
 /// Adds the sessions that the virtual host lacks, all or none.

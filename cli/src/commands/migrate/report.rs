@@ -89,6 +89,9 @@ pub fn print_summary(
     print_skipped(plan)?;
     print_streams(plan, queues, stays_behind)?;
     let duplicates = match redelivered {
+        0 if plan.queues.iter().any(|queue| queue.session.is_some()) => {
+            "Only an MQTT session can have got duplicates, and only if a broker stopped.".to_owned()
+        }
         0 => "None was redelivered by the source, so this run added no duplicates.".to_owned(),
         count => format!("The source redelivered {}, which may be duplicates.", grouped(count)),
     };

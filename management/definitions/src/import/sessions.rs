@@ -9,7 +9,7 @@ use super::Planner;
 use crate::cluster::Error;
 use crate::document::Host;
 use crate::report::{Action, Change, Kind, Object};
-use crate::sessions::{Session, client_and_qos, persistent_client_ids};
+use crate::sessions::{Session, client_and_qos, persistent_sessions};
 
 const NOT_MOVED: &str = "`bellwether migrate` moves the messages of its MQTT sessions; retained \
     messages stay in RabbitMQ, so publish them again";
@@ -39,14 +39,22 @@ impl Planner {
             };
             self.report.notes.extend(subscribed.err().map(|why| row.object.skipped(why)));
         }
-        for present in persistent_client_ids(client).await? {
-            if sessions.remove(&present).is_some() {
-                self.report.unchanged += 1;
-            }
-        }
         let name = client.virtual_host();
+        let object_of = |id: &str| Object::new(Kind::Other("MQTT session"), Some(name), id);
+        for present in persistent_sessions(client).await? {
+            let Some(wanted) = sessions.remove(&present.client_id) else { continue };
+            let missing = wanted.filters_missing_from(&present);
+            if missing.is_empty() {
+                self.report.unchanged += 1;
+                continue;
+            }
+            self.report.notes.push(object_of(&present.client_id).skipped(format!(
+                "it exists, and does not list the subscriptions {missing:?}; its device must \
+                 subscribe again"
+            )));
+        }
         for client_id in sessions.keys() {
-            let object = Object::new(Kind::Other("MQTT session"), Some(name), client_id);
+            let object = object_of(client_id);
             self.report.changes.push(Change { action: Action::Create, object, detail: None });
         }
         self.report.notes.push(Object::new(Kind::VirtualHost, None, name).remark(NOT_MOVED));

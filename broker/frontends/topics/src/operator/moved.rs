@@ -14,7 +14,7 @@ use bellwether_topics::{Content, Machine, headers};
 use crate::{TopicLog, compaction};
 
 const NO_SESSION: &str = "no session with this client id was imported from RabbitMQ, or it has \
-    expired or had a clean start since";
+    expired or had a clean start since; leave its queue out with --exclude";
 const FULL: &str = "the MQTT session has no room; wait for its device, or raise the limits that \
     `bellwether session totals` shows, mqtt-session-messages-max or mqtt-session-bytes-max";
 
