@@ -68,13 +68,13 @@ fn describe_effect(effect: &Effect) -> Option<String> {
             format!("-> {}: where does your log end?", names.join(", "))
         }
         Effect::Stream { to, from } => format!("streams to {} from {from}", to.broker),
-        Effect::StopStream { to } => format!("stops streaming to {}", to.broker),
         Effect::Truncate { to } => format!("truncates its log at {to}"),
         Effect::HighWatermark { end } => format!("commits up to {end}"),
         Effect::Lead { epoch } => format!("leads epoch {epoch}"),
         Effect::Serve { .. } => "serves clients".to_owned(),
         Effect::StopLeading { epoch } => format!("stops leading epoch {epoch}"),
         Effect::ReadState
+        | Effect::StopStream { .. }
         | Effect::AppendEpochStart { .. }
         | Effect::LeaseChanged
         | Effect::IsrChanged { .. } => return None,
