@@ -99,7 +99,7 @@ pub enum Command {
     Request(RequestArgs),
     /// Manage users and permissions
     User(UserArgs),
-    /// Show the rights of a token, an LDAP user or a login service's user, or why it is refused
+    /// Show the rights of a token, LDAP or HTTP login, or why it is refused
     ExplainLogin(ExplainLoginArgs),
     /// List, add and delete virtual hosts
     Vhost(VhostArgs),

@@ -331,7 +331,7 @@ class AcrossBrokers(LossTest):
         self.expect_replay()
 
     def test_a_message_is_retained_behind_a_deduplicating_exchange(self):
-        device = MqttClient(self.cluster.broker(1).mqtt_url, "late")
+        device = MqttClient(self.cluster.broker(1).mqtt_url, "late", login=(f"{self.vhost}:guest", "guest"))
         self.addCleanup(device.close)
         device.subscribe("other")
         self.channel.exchange_declare("state", "x-message-deduplication", arguments={"x-cache-size": 9})

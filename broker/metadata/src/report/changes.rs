@@ -15,7 +15,7 @@ use bellwether_protocol::topic_log::is_topic_log;
 use serde_json::{Value, json};
 
 use crate::cache::Catalog;
-use crate::declared_type;
+use crate::cache::exchange_types::declared_type;
 use crate::events::{Event, erlang_table, node_name};
 
 impl Catalog {
