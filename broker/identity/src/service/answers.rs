@@ -110,7 +110,7 @@ impl Answers {
             None => (Answer::refusal(Outcome::Failed), self.client.timeout() + REFUSAL_LIFETIME),
         };
         let Ok(_thread) = self.blocked_threads.try_acquire() else { return fallback };
-        let (sender, receiver) = mpsc::channel();
+        let (sender, receiver) = mpsc::sync_channel(1);
         let answers = Arc::clone(self);
         tokio::spawn(async move {
             let _stopped_waiting = sender.send(answers.fetch(key, question).await);
