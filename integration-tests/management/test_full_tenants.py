@@ -247,10 +247,18 @@ class ThreeBrokers(FullTenantTest):
         self.main.queue_bind("shipping", "later")
         soon = {"x-delay": 1}
         self.cli("operator-policy", "set", "cap", ".*later", "--max-length=1")
-        leaving = self.connect()
-        leaving.channel().basic_publish("later", "", "result", pika.BasicProperties(headers=soon))
-        self.abort(leaving)
-        self.wait_for("shipping", 1)
+        leaving = self.connect().channel()
+        sent = []
+
+        def publish():
+            leaving.basic_publish("later", "", "result", pika.BasicProperties(headers=soon))
+            sent.append(True)
+
+        self.wait_until_blocked(leaving, publish)
+        # The broker has stopped reading, so this one is still in the socket at its end.
+        publish()
+        self.abort(leaving.connection)
+        self.wait_for("shipping", len(sent))
         self.wait_for("shipping", self.stop_while_blocked("later", "shipping", soon))
 
     def test_a_worker_that_adds_more_than_it_removes_is_blocked_and_loses_nothing(self):

@@ -141,7 +141,7 @@ impl Service {
 
     /// Whether any shared publisher holds messages at an operator's cap.
     pub(super) fn holds_at_caps(&self) -> bool {
-        lock(&self.publishers).values().any(|it| lock(&it.state).outbound.is_capped())
+        lock(&self.publishers).values().any(|it| it.is_capped())
     }
 
     /// Whether a queue has no space for messages, as far as this broker knows.
@@ -153,6 +153,11 @@ impl Service {
 }
 
 impl Publisher {
+    /// Whether it holds messages at an operator's cap.
+    pub(crate) fn is_capped(&self) -> bool {
+        lock(&self.state).outbound.is_capped()
+    }
+
     /// The publisher of `host`, which is started if necessary.
     pub fn of(service: &Arc<Service>, host: &VirtualHost) -> Arc<Publisher> {
         let start = || {

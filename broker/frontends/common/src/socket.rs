@@ -36,6 +36,8 @@ pub struct Socket {
     read_bytes: usize,
     /// TLS may hold written bytes until a flush.
     needs_flush: bool,
+    /// [`Socket::read_ahead_to_end`] has added input that no [`Transfer::Read`] has reported.
+    has_read_ahead: bool,
     /// Writing has failed. The input is still read, because it may hold the last publishes.
     pub is_broken: bool,
     /// The bytes that the stream has accepted.
@@ -52,6 +54,7 @@ impl Socket {
             input,
             read_bytes: READ_BYTES_IDLE,
             needs_flush: false,
+            has_read_ahead: false,
             is_broken: false,
             written: 0,
             meters: ByteMeters::default(),
@@ -77,7 +80,13 @@ impl Socket {
                 return Poll::Ready(Transfer::Wrote(std::mem::take(output).len()));
             }
         }
-        if reads { self.poll_read(task) } else { Poll::Pending }
+        if !reads {
+            return Poll::Pending;
+        }
+        if std::mem::take(&mut self.has_read_ahead) {
+            return Poll::Ready(Transfer::Read { filled: false });
+        }
+        self.poll_read(task)
     }
 
     fn poll_write(
@@ -133,7 +142,9 @@ impl Socket {
         while self.input.len() < READ_BYTES_MAX {
             match self.poll_read(&mut task) {
                 Poll::Ready(Transfer::Ended) => return true,
-                Poll::Ready(Transfer::Read { .. } | Transfer::Wrote(_)) => {}
+                Poll::Ready(Transfer::Read { .. } | Transfer::Wrote(_)) => {
+                    self.has_read_ahead = true
+                }
                 Poll::Pending => break,
             }
         }

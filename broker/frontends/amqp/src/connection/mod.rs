@@ -234,8 +234,8 @@ impl Connection {
         self.cx.client.check_ending(&self.socket);
         if self.waiting_publish.is_some() {
             self.handle_input()?;
-            self.check_departure()?;
         }
+        self.check_departure()?;
         self.advance()?;
         self.check_evicted()?;
         let reads = self.may_read();
@@ -251,8 +251,10 @@ impl Connection {
         }
     }
 
+    /// A connection that waits at a tenant's limit is not read, so its end must be looked for.
     fn check_departure(&mut self) -> Result<(), Ending> {
-        if !self.waits_for_room || self.lacks_input_memory() {
+        let waits_at_limit = self.waits_for_room || self.cx.outbound.is_capped();
+        if !waits_at_limit || self.lacks_input_memory() {
             return Ok(());
         }
         let must_end = match self.cx.link_overshoot {

@@ -103,7 +103,10 @@ impl Connection {
 
     /// For a protocol that reads nothing while a publish waits: see [`Client::check_departure`].
     pub fn check_departure(&mut self) -> Result<(), Ending> {
-        let must_end = self.publishing.waits_for_room
+        let Publishing { waits_for_room, holder_at_caps, publisher, .. } = &self.publishing;
+        let may_wait_at_cap =
+            holder_at_caps.is_some() && publisher.as_ref().is_some_and(|it| it.is_capped());
+        let must_end = (*waits_for_room || may_wait_at_cap)
             && !self.client.service.metrics.memory.is_full(Pool::Connections)
             && self.client.check_departure(&mut self.socket);
         if must_end { Err(Ending::Disconnected) } else { Ok(()) }
