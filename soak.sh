@@ -34,10 +34,10 @@ JOURNAL_SEEDS="$from..$((from + 200))" cargo test --quiet -p bellwether-journal 
 
 echo "==> Random topologies from seed $seed on"
 cargo build --quiet --release -p bellwether-cli
-integration-tests/management/run.sh --topologies --seed "$seed" --minutes $((minutes / 6))
+integration-tests/end-to-end/run.sh --topologies --seed "$seed" --minutes $((minutes / 6))
 
 echo "==> Ageing: quiet traffic, then churn"
-integration-tests/management/run.sh --ageing --quiet-minutes $((minutes / 6)) --churn-rounds $((minutes + 12))
+integration-tests/end-to-end/run.sh --ageing --quiet-minutes $((minutes / 6)) --churn-rounds $((minutes + 12))
 
 runs=0
 while [ $SECONDS -lt $until ]; do

@@ -108,7 +108,7 @@ run_lanes() {
     trap 'kill_tree "$process_lane"' EXIT
     RUST_TEST_THREADS="$cores" run_lane other || status=1
     RUST_TEST_THREADS="$cores" run_lane simulator --exact "${short_simulations[@]/#/--skip=}" || status=1
-    integration-tests/management/run.sh || status=1
+    integration-tests/end-to-end/run.sh || status=1
     wait "$process_lane" || status=1
     trap - EXIT
     cat "$log"
@@ -136,7 +136,7 @@ lint_workflows() {
 
 move_from_rabbitmq() {
     bench/install.sh "$target/tools" rabbitmq || return
-    RABBITMQ_PREFIX="$target/tools/rabbitmq" integration-tests/management/run.sh \
+    RABBITMQ_PREFIX="$target/tools/rabbitmq" integration-tests/end-to-end/run.sh \
         test_stream_migration test_login_service test_events
 }
 
@@ -272,8 +272,8 @@ if [ "$tier" = full ]; then
     step "Trimming a topic log, and wills in a long outage" "${tests[@]}" --quiet -- --ignored \
         mqtt::topic_log:: mqtt::wills::
     step "MQTT backlogs of gigabytes" "${tests[@]}" --quiet -- --ignored mqtt::backlogs::three
-    step "A day of history" env SLOW_TESTS=1 integration-tests/management/run.sh test_day_history
-    step "Tasks after churn" env SLOW_TESTS=1 integration-tests/management/run.sh test_churn
+    step "A day of history" env SLOW_TESTS=1 integration-tests/end-to-end/run.sh test_day_history
+    step "Tasks after churn" env SLOW_TESTS=1 integration-tests/end-to-end/run.sh test_churn
     if command -v micromamba >/dev/null; then
         step "Moving from a real RabbitMQ" move_from_rabbitmq
     else

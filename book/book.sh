@@ -52,7 +52,7 @@ case "${1:-serve}" in
     test)
         install_mdbook
         build
-        BOOK="$output" PYTHONPATH=integration-tests/management python3 book/test_book.py
+        BOOK="$output" PYTHONPATH=integration-tests/end-to-end python3 book/test_book.py
         ;;
     --help | -h) sed -n '2,/^set /s/^# \{0,1\}//p' book/book.sh ;;
     *)

@@ -1,4 +1,4 @@
-//! STOMP on real brokers. The tests of the protocol itself are in integration-tests/management.
+//! STOMP on real brokers. The tests of the protocol itself are in integration-tests/end-to-end.
 
 use anyhow::Result;
 use bellwether_integration_tests::cluster::{Cluster, Setup};

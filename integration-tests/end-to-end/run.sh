@@ -9,7 +9,7 @@ cd "$(dirname "${BASH_SOURCE[0]}")/../.."
 target="$(realpath -m "${CARGO_TARGET_DIR:-target}")"
 BELLWETHER_BIN="$(realpath "${BELLWETHER_BIN:-$target/release/bellwether}")"
 export BELLWETHER_BIN
-cd integration-tests/management
+cd integration-tests/end-to-end
 
 tools="$target/management-tools"
 if ! cmp --silent requirements.txt "$tools/requirements.txt"; then
