@@ -6,9 +6,10 @@ use std::time::{Duration, Instant};
 use bellwether_protocol::ids::SeqRange;
 use bellwether_protocol::message::{MessageBlock, MessageBlockBuilder};
 
+use super::outcome::PublishOutcome;
 use super::route_history::{AddressId, RouteHistory};
 use super::slot::Slot;
-use super::window::Address;
+use super::window::{Address, SendCall};
 
 /// The maximum bytes in a batch, which is sent as one frame. A larger message is sent alone.
 const BATCH_BYTES_MAX: usize = 64 * 1024;
@@ -60,6 +61,31 @@ impl Batch {
         start..index(range.last.0.saturating_add(1)).max(start)
     }
 
+    /// Resolves the unresolved messages in `range`, and passes each to `on_resolved` with its
+    /// sequence number.
+    pub fn resolve(
+        &mut self,
+        range: SeqRange,
+        outcome: &PublishOutcome,
+        mut on_resolved: impl FnMut(u64, &mut Slot),
+    ) {
+        for index in self.indexes(range) {
+            let slot = &mut self.slots[index];
+            // Ignore a confirm for a message that cannot have been stored.
+            let is_false_confirm =
+                matches!(outcome, PublishOutcome::Confirmed) && !slot.may_be_stored();
+            if slot.resolved || is_false_confirm {
+                continue;
+            }
+            slot.resolved = true;
+            self.unresolved -= 1;
+            on_resolved(self.first + index as u64, slot);
+        }
+        while self.unresolved > 0 && self.slots[self.lowest].resolved {
+            self.lowest += 1;
+        }
+    }
+
     /// The start index and length of the first run of unresolved, unsent messages.
     pub fn unsent_run(&self) -> Option<(u32, u32)> {
         let count = self.block.count();
@@ -90,6 +116,32 @@ impl std::fmt::Debug for OpenBatch {
 }
 
 impl OpenBatch {
+    /// An empty batch for the message of `call`, with space for `capacity` messages.
+    pub fn new(
+        first: u64,
+        (address, address_id): (Address, AddressId),
+        capacity: usize,
+        call: SendCall,
+        is_retry: bool,
+    ) -> OpenBatch {
+        OpenBatch {
+            first,
+            address,
+            address_id,
+            block: MessageBlock::builder(),
+            slots: Vec::with_capacity(capacity),
+            opened: call.now,
+            first_began: call.began,
+            last_began: call.began,
+            is_retry,
+        }
+    }
+
+    /// Whether a message with a TTL may still join.
+    pub fn accepts_ttl(&self, now: Instant) -> bool {
+        now.saturating_duration_since(self.opened) <= TTL_BATCH_SPAN_MAX
+    }
+
     /// Whether a message of `bytes` bytes with this address fits.
     pub fn has_room(&self, address: &Address, bytes: usize) -> bool {
         self.block.len() + bytes <= BATCH_BYTES_MAX

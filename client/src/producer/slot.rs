@@ -88,6 +88,14 @@ impl Slot {
         Some(self.assumed_route()).filter(|route| *route != ROUTE_UNREPORTED)
     }
 
+    /// Records the failure of one attempt. `doubt` means that its outcome is unknown.
+    pub fn attempt_failed(&mut self, doubt: bool) {
+        self.in_flight -= 1;
+        self.in_doubt |= doubt;
+        // An attempt that failed before routing gets no route report.
+        self.unreported = self.unreported.min(self.in_flight);
+    }
+
     /// Handles the end of an attachment, whose unanswered attempts stay in doubt.
     pub fn detached(&mut self) {
         self.in_doubt |= self.in_flight > 0;

@@ -1,27 +1,44 @@
 //! The send window: a state machine that batches, sends, resends and resolves one producer's
 //! unconfirmed messages. It has no I/O, clock or tasks.
 //!
-//! A message occupies one small slot until its batch is resolved, and nothing afterwards. A receipt
-//! polls by sequence number: a resolved message that is not among the failures is confirmed.
+//! A message takes these steps:
+//!
+//! 1. [`Window::push`] gives it a sequence number and a *slot* in the *open* batch.
+//! 2. The batch is *sealed* when it is full, or when the connection can send it.
+//! 3. [`Window::next_chunk`] sends it. Each send is an *attempt*.
+//! 4. [`Window::resolve`] confirms or fails it. A batch is freed with its last unresolved message.
+//!
+//! An *attachment* is the producer's time on one connection. When it ends, or when an attempt fails
+//! for a transient reason, the window *rewinds* and sends all unresolved messages again, in order.
+//! A broker reports each attempt's *route* as a stamp of its bindings. A resend names that stamp,
+//! so that the broker notices if it now goes to other queues.
+//!
+//! *Invariant:* a message fails as "not done" only if none of its attempts may be stored (G11).
+
+mod capacity;
+mod chunk;
+mod receipts;
 
 use std::collections::{HashSet, VecDeque};
 use std::sync::Arc;
-use std::task::{Poll, Waker};
+use std::task::Waker;
 use std::time::{Duration, Instant};
 
 use bellwether_protocol::ids::{Seq, SeqRange};
-use bellwether_protocol::message::{MessageBlock, Properties, Schedule};
+use bellwether_protocol::message::{Properties, Schedule};
 use bellwether_protocol::names::{ExchangeName, RoutingKey};
 
-use super::batch::{Batch, MESSAGE_OVERHEAD_BYTES, OpenBatch, TTL_BATCH_SPAN_MAX};
+use super::batch::{Batch, MESSAGE_OVERHEAD_BYTES, OpenBatch};
 use super::failures::Failures;
 use super::outcome::{PublishOutcome, failure};
-use super::reserve::{Reserve, STALL_TIME, Usage};
+use super::reserve::Reserve;
 use super::route_history::{AddressId, RouteHistory};
 use super::sender::Caller;
 use super::slot::Slot;
 use crate::error::PublishError;
 use crate::monitor::Monitor;
+use capacity::Destinations;
+pub(crate) use chunk::{Chunk, Credit};
 
 /// Limits on unconfirmed messages.
 #[derive(Clone, Copy, Debug)]
@@ -46,52 +63,6 @@ pub(crate) struct SendCall {
     pub(crate) now: Instant,
 }
 
-/// The publish credit available from a broker.
-#[derive(Clone, Copy, Debug, Default)]
-pub(crate) struct Credit {
-    pub(crate) messages: u64,
-    /// A frame that starts within this credit may exceed it. Otherwise a message larger than the
-    /// broker's window could never be sent.
-    pub(crate) bytes: u64,
-    /// The largest message block that one frame may carry.
-    pub(crate) frame_bytes: u64,
-}
-
-/// A part of the window to send in one frame.
-#[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Chunk {
-    pub(crate) first: Seq,
-    pub(crate) resent: bool,
-    pub(crate) address: Address,
-    pub(crate) messages: MessageBlock,
-    /// See [`bellwether_protocol::client::Publish::route`].
-    pub(crate) route: Option<u64>,
-    /// See [`bellwether_protocol::client::Publish::expected_route`].
-    pub(crate) expected_route: Option<u64>,
-    /// See [`bellwether_protocol::client::Publish::is_retry`].
-    pub(crate) is_retry: bool,
-    /// When the chunk's batch was opened.
-    opened: Instant,
-}
-
-impl Chunk {
-    /// See [`bellwether_protocol::client::Publish::age_ms`]. Reads the clock only for a resend.
-    pub(crate) fn age_ms(&self, now: impl Fn() -> Instant) -> Option<u64> {
-        let age = self.resent.then(|| now().saturating_duration_since(self.opened))?;
-        u64::try_from(age.as_millis()).ok()
-    }
-
-    /// See [`bellwether_protocol::client::Publish::waited_ms`]. Reads the clock only if a message
-    /// has properties.
-    pub(crate) fn waited_ms(&self, now: impl Fn() -> Instant) -> u64 {
-        if self.messages.is_plain() {
-            return 0;
-        }
-        let held = now().saturating_duration_since(self.opened);
-        u64::try_from(held.saturating_sub(TTL_BATCH_SPAN_MAX).as_millis()).unwrap_or(u64::MAX)
-    }
-}
-
 #[derive(Debug)]
 pub(crate) struct Window {
     limits: WindowLimits,
@@ -109,22 +80,15 @@ pub(crate) struct Window {
     pub(super) monitor: Arc<Monitor>,
     /// The messages that a queue has dropped by their keys, while their receipts are held.
     duplicates: HashSet<u64>,
-    /// Whether the client may have received the ids of the messages in `open`, and of the next one.
+    /// Whether the application is publishing messages again that it has received. A deduplicating
+    /// queue must store those. Applies to `open` and to the next message.
     is_retrying: bool,
     routes: RouteHistory,
-    /// Whether the broker accepts keyed blocks.
+    /// Whether the broker accepts frames whose messages have different routing keys.
     mixes_keys: bool,
     destinations: Destinations,
     /// Kept only while the window is stalled.
     reserve: Option<Reserve>,
-}
-
-/// The addresses that the producer has used.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Destinations {
-    None,
-    One(AddressId),
-    Several,
 }
 
 impl Window {
@@ -161,77 +125,6 @@ impl Window {
         }
     }
 
-    /// Records that a queue has dropped these messages by their keys.
-    pub(crate) fn mark_duplicates(&mut self, ranges: &[SeqRange]) {
-        for range in ranges {
-            for seq in
-                range.first.0.max(self.lowest())..range.last.0.saturating_add(1).min(self.next)
-            {
-                if self.slot(Seq(seq)).is_some_and(|slot| slot.receipt && !slot.resolved) {
-                    self.duplicates.insert(seq);
-                }
-            }
-        }
-    }
-
-    /// Whether a queue has dropped the message by its key. This is returned only once.
-    pub(crate) fn take_duplicate(&mut self, seq: Seq) -> bool {
-        !self.duplicates.is_empty() && self.duplicates.remove(&seq.0)
-    }
-
-    /// Whether a message of `bytes` bytes fits. An empty window accepts any message.
-    pub(crate) fn has_capacity(&self, bytes: usize) -> bool {
-        let used = self.usage();
-        used.messages == 0
-            || (used.messages < self.limits.messages
-                && used.bytes + bytes + MESSAGE_OVERHEAD_BYTES <= self.limits.bytes)
-    }
-
-    /// Whether a message for `address` fits into the window or, if that is stalled, its reserve.
-    pub(crate) fn admits(&mut self, address: &Address, bytes: usize, now: Instant) -> bool {
-        if self.has_capacity(bytes) {
-            return true;
-        }
-        if self.stalls_at().is_none_or(|at| now < at) {
-            self.reserve = None;
-            return false;
-        }
-        let (to, used) = (self.routes.id_of(address), self.usage());
-        if self.destinations == Destinations::One(to) {
-            return false;
-        }
-        let reserve = self.reserve.get_or_insert_with(|| {
-            let sealed = self.batches.iter().flat_map(|batch| &batch.slots);
-            let slots = sealed.chain(self.open.iter().flat_map(|open| &open.slots));
-            let mut reserve = Reserve::default();
-            for slot in slots.filter(|slot| !slot.resolved) {
-                reserve.add(slot);
-            }
-            reserve
-        });
-        reserve.admits(to, bytes + MESSAGE_OVERHEAD_BYTES, used, self.limits)
-    }
-
-    /// When the window counts as stalled, unless its oldest message is resolved first.
-    pub(crate) fn stalls_at(&self) -> Option<Instant> {
-        let oldest = self.batches.front().map(|batch| batch.opened);
-        oldest.or(self.open_since()).map(|opened| opened + STALL_TIME)
-    }
-
-    /// Since when the batch that is being filled has waited for the connection's writer.
-    pub(crate) fn open_since(&self) -> Option<Instant> {
-        self.open.as_ref().map(|open| open.opened)
-    }
-
-    pub(crate) fn has_several_destinations(&self) -> bool {
-        self.destinations == Destinations::Several
-    }
-
-    fn usage(&self) -> Usage {
-        let gathered = self.open.as_ref().map_or(0, |open| open.block.len());
-        Usage { messages: self.unresolved, bytes: self.bytes + gathered }
-    }
-
     /// Adds a message and assigns its sequence number.
     pub(crate) fn push(
         &mut self,
@@ -239,53 +132,54 @@ impl Window {
         headers: Option<&[u8]>,
         body: &[u8],
         (properties, schedule): (Properties, Option<Schedule>),
-        SendCall { caller, began, now }: SendCall,
+        call: SendCall,
     ) -> Seq {
         let bytes = headers.map_or(0, <[u8]>::len) + body.len() + MESSAGE_OVERHEAD_BYTES;
-        let expires = properties.ttl_ms.is_some();
-        let same = self.open.as_ref().filter(|open| open.address == *address);
-        let address_id = same.map_or_else(|| self.routes.id_of(address), |open| open.address_id);
-        let may_mix =
-            |open: &OpenBatch| self.mixes_keys && open.may_share_route(address_id, &self.routes);
-        if self.open.as_ref().is_some_and(|open| {
-            (expires && now.saturating_duration_since(open.opened) > TTL_BATCH_SPAN_MAX)
-                || !open.shares_deadline(began)
-                || !open.has_room(address, bytes)
-                || !(same.is_some() || may_mix(open))
-        }) {
-            self.seal();
-        }
+        let address_id =
+            self.seal_unless_it_fits(address, bytes, properties.ttl_ms.is_some(), call);
         let seq = self.next;
-        let open = self.open.get_or_insert_with(|| OpenBatch {
-            first: seq,
-            address: address.clone(),
-            address_id,
-            block: MessageBlock::builder(),
+        let open = self.open.get_or_insert_with(|| {
             // Batches of one load have similar sizes.
-            slots: Vec::with_capacity(self.batches.back().map_or(1, |last| last.slots.len())),
-            opened: now,
-            first_began: began,
-            last_began: began,
-            is_retry: self.is_retrying,
+            let capacity = self.batches.back().map_or(1, |last| last.slots.len());
+            OpenBatch::new(seq, (address.clone(), address_id), capacity, call, self.is_retrying)
         });
         open.block.push_key(&open.address.routing_key, &address.routing_key);
         open.block.push_scheduled(headers, body, properties, schedule);
-        open.last_began = open.last_began.max(began);
-        self.failures.note_send(caller);
+        open.last_began = open.last_began.max(call.began);
+        self.failures.note_send(call.caller);
         self.monitor.count_sent();
-        let slot = Slot::new(address_id, caller.sender, bytes);
+        let slot = Slot::new(address_id, call.caller.sender, bytes);
         if let Some(reserve) = &mut self.reserve {
             reserve.add(&slot);
         }
         open.slots.push(slot);
-        self.destinations = match self.destinations {
-            Destinations::None => Destinations::One(address_id),
-            Destinations::One(only) if only == address_id => Destinations::One(only),
-            Destinations::One(_) | Destinations::Several => Destinations::Several,
-        };
+        self.destinations.add(address_id);
         self.unresolved += 1;
         self.next += 1;
         Seq(seq)
+    }
+
+    /// Seals the open batch if the next message cannot join it. Returns the id of `address`.
+    fn seal_unless_it_fits(
+        &mut self,
+        address: &Address,
+        bytes: usize,
+        has_ttl: bool,
+        call: SendCall,
+    ) -> AddressId {
+        let Some(open) = &self.open else { return self.routes.id_of(address) };
+        let is_same_address = open.address == *address;
+        let id = if is_same_address { open.address_id } else { self.routes.id_of(address) };
+        let may_share_frame =
+            is_same_address || (self.mixes_keys && open.may_share_route(id, &self.routes));
+        let fits = may_share_frame
+            && open.has_room(address, bytes)
+            && open.shares_deadline(call.began)
+            && (!has_ttl || open.accepts_ttl(call.now));
+        if !fits {
+            self.seal();
+        }
+        id
     }
 
     /// Seals the open batch.
@@ -302,51 +196,17 @@ impl Window {
                 self.seal();
             }
             let batch = self.batches.get_mut(self.unsent)?;
-            let Some((from, count)) = batch.unsent_run() else {
+            let Some(run) = batch.unsent_run() else {
+                // The rest of this batch is resolved already.
                 batch.sent = batch.block.count();
                 self.unsent += 1;
                 continue;
             };
-            let first = batch.first + u64::from(from);
-            let reports_route = !batch.address.exchange.is_default();
-            let (count, route) = match reports_route {
-                true => with_one_route(&batch.slots[from as usize..(from + count) as usize]),
-                false => (count, None),
-            };
-            let mut messages = fitting(&batch.block, from, count, credit)?;
-            let mut address = batch.address.clone();
-            // The batch was filled while the producer was attached to a newer broker.
-            if messages.is_keyed() && !self.mixes_keys {
-                (address.routing_key, messages) = messages.split_by_key(&address.routing_key)?;
-            }
-            batch.sent = from + messages.count();
-            let slots = &mut batch.slots[from as usize..batch.sent as usize];
-            let addresses = slots.iter().map(|slot| slot.address);
-            let expected_route = self.routes.common_stamp(addresses, batch.opened);
-            let mut resent = false;
-            for slot in slots {
-                resent |= slot.may_be_stored();
-                slot.in_flight = slot.in_flight.saturating_add(1);
-                if reports_route {
-                    slot.expect_route(expected_route);
-                }
-            }
-            let opened = batch.opened;
-            let first = Seq(first);
-            let piece = Chunk {
-                first,
-                resent,
-                address,
-                messages,
-                route,
-                expected_route,
-                is_retry: batch.is_retry,
-                opened,
-            };
+            let chunk = batch.take_chunk(run, credit, &self.routes, self.mixes_keys)?;
             if batch.sent == batch.block.count() {
                 self.unsent += 1;
             }
-            return Some(piece);
+            return Some(chunk);
         }
     }
 
@@ -402,12 +262,11 @@ impl Window {
             if slot.resolved || slot.in_flight == 0 {
                 continue;
             }
-            slot.in_flight -= 1;
-            slot.in_doubt |= doubt;
-            // An attempt that failed before routing gets no route report.
-            slot.unreported = slot.unreported.min(slot.in_flight);
+            slot.attempt_failed(doubt);
+            if slot.in_flight > 0 {
+                continue;
+            }
             match not_in_flight.last_mut() {
-                _ if slot.in_flight > 0 => {}
                 Some(run) if run.last.0 + 1 == seq => run.last = Seq(seq),
                 _ => not_in_flight.push(SeqRange { first: Seq(seq), last: Seq(seq) }),
             }
@@ -423,13 +282,17 @@ impl Window {
             return;
         }
         let at = self.batches.partition_point(|batch| batch.end() <= first);
-        let opened = self.batches.get(at).filter(|batch| batch.first < end).map(|one| one.opened);
-        let mut recorded = None;
+        let first_batch = self.batches.get(at).filter(|batch| batch.first < end);
+        let opened = first_batch.map(|batch| batch.opened);
+        let mut last_address = None;
         for (_, slot) in sealed_slots(&mut self.batches, SeqRange { first: Seq(first), ..range }) {
             slot.record_route(stamp);
-            if let Some(opened) = opened.filter(|_| recorded != Some(slot.address)) {
+            // The next messages to this address will expect the same route.
+            if let Some(opened) = opened
+                && last_address != Some(slot.address)
+            {
                 self.routes.record_stamp(slot.address, stamp, opened);
-                recorded = Some(slot.address);
+                last_address = Some(slot.address);
             }
         }
         self.routes.record_queue_count(first, end - 1, queues);
@@ -446,11 +309,6 @@ impl Window {
         slots.any(|slot| !slot.resolved && slot.in_flight > 0)
     }
 
-    /// The queue count for the last send of a message, if still recorded.
-    pub(crate) fn queues_of(&self, seq: Seq) -> Option<u32> {
-        self.routes.queues_of(seq)
-    }
-
     /// Applies an outcome to the unresolved messages in `range`.
     pub(crate) fn resolve(
         &mut self,
@@ -462,34 +320,21 @@ impl Window {
         let mut at = self.batches.partition_point(|batch| batch.end() <= range.first.0);
         while let Some(batch) = self.batches.get_mut(at).filter(|batch| batch.first <= range.last.0)
         {
-            for index in batch.indexes(range) {
-                let slot = &mut batch.slots[index];
-                // Ignore a confirm for a message that cannot have been stored.
-                let is_false_confirm =
-                    matches!(outcome, PublishOutcome::Confirmed) && !slot.may_be_stored();
-                if slot.resolved || is_false_confirm {
-                    continue;
-                }
-                slot.resolved = true;
-                batch.unresolved -= 1;
+            batch.resolve(range, outcome, |seq, slot| {
                 self.unresolved -= 1;
                 wake.extend(slot.waker.take());
                 if let Some(reserve) = &mut self.reserve {
                     reserve.remove(slot);
                 }
                 if let Some(error) = failure(outcome, slot.may_be_stored()) {
-                    let seq = batch.first + index as u64;
                     self.failures.record(seq, slot.sender, slot.receipt, error);
                 }
-            }
+            });
             if batch.unresolved == 0 {
                 self.remove_batch(at);
-                continue;
+            } else {
+                at += 1;
             }
-            while batch.slots[batch.lowest].resolved {
-                batch.lowest += 1;
-            }
-            at += 1;
         }
         let failed = self.failures.total() - failed_before;
         let mut counters = self.monitor.counters.lock();
@@ -499,7 +344,9 @@ impl Window {
 
     fn remove_batch(&mut self, at: usize) {
         self.bytes -= self.batches.remove(at).map_or(0, |batch| batch.block.len());
-        self.unsent -= usize::from(at < self.unsent);
+        if at < self.unsent {
+            self.unsent -= 1;
+        }
         if self.unresolved == 0 {
             self.reserve = None;
         }
@@ -510,7 +357,7 @@ impl Window {
         &mut self,
         now: Instant,
         timeout: Duration,
-        last: &str,
+        last_error: &str,
         wake: &mut Vec<Waker>,
     ) -> Option<Instant> {
         if self.open.as_ref().is_some_and(|open| open.last_began + timeout <= now) {
@@ -521,7 +368,7 @@ impl Window {
         let range_of =
             |batch: &Batch| SeqRange { first: Seq(batch.first), last: Seq(batch.end() - 1) };
         for range in expired.map(range_of).collect::<Vec<_>>() {
-            let outcome = PublishOutcome::Expired { waited: timeout, last: last.to_owned() };
+            let outcome = PublishOutcome::Expired { waited: timeout, last: last_error.to_owned() };
             self.resolve(range, &outcome, wake);
         }
         let sealed = self.batches.iter().map(|batch| batch.last_began);
@@ -565,47 +412,6 @@ impl Window {
             self.resolve(SeqRange { first: seq, last: seq }, &outcome, wake);
         }
     }
-
-    /// Polls a message's outcome, registering `waker` if it is pending. A failure is returned only
-    /// once.
-    pub(crate) fn poll(&mut self, seq: Seq, waker: &Waker) -> Poll<Result<(), PublishError>> {
-        if let Some(error) = self.failures.take(seq.0) {
-            return Poll::Ready(Err(error));
-        }
-        match self.slot(seq) {
-            Some(slot) if !slot.resolved => {
-                if slot.waker.as_ref().is_none_or(|known| !known.will_wake(waker)) {
-                    slot.waker = Some(waker.clone());
-                }
-                Poll::Pending
-            }
-            _ => Poll::Ready(Ok(())),
-        }
-    }
-
-    /// Records that the message's receipt was dropped.
-    pub(crate) fn receipt_dropped(&mut self, seq: Seq) {
-        self.take_duplicate(seq);
-        match self.slot(seq) {
-            Some(slot) if !slot.resolved => {
-                slot.receipt = false;
-                slot.waker = None;
-            }
-            _ => self.failures.receipt_dropped(seq.0),
-        }
-    }
-
-    fn slot(&mut self, seq: Seq) -> Option<&mut Slot> {
-        if let Some(open) = self.open.as_mut().filter(|open| open.first <= seq.0) {
-            return open.slots.get_mut((seq.0 - open.first) as usize);
-        }
-        if self.batches.front().is_none_or(|batch| seq.0 < batch.first) {
-            return None;
-        }
-        let at = self.batches.partition_point(|batch| batch.end() <= seq.0);
-        let batch = self.batches.get_mut(at)?;
-        batch.slots.get_mut(seq.0.checked_sub(batch.first)? as usize)
-    }
 }
 
 const ALL: SeqRange = SeqRange { first: Seq(0), last: Seq(u64::MAX) };
@@ -621,40 +427,6 @@ fn sealed_slots(
         let indexes = batch.indexes(range);
         (batch.first + indexes.start as u64..).zip(&mut batch.slots[indexes])
     })
-}
-
-/// The length of the leading run of messages with the same earlier route, and that route.
-fn with_one_route(slots: &[Slot]) -> (u32, Option<u64>) {
-    let mut routes = slots.iter().map(Slot::route_before);
-    let Some(first) = routes.next() else { return (0, None) };
-    let others = routes.take_while(|route| *route == first).count();
-    (1 + others as u32, first)
-}
-
-/// Slices as many of the `count` messages at `from` as the credit allows. Returns `None` if none
-/// fit.
-fn fitting(block: &MessageBlock, from: u32, count: u32, credit: Credit) -> Option<MessageBlock> {
-    let count = u32::try_from(credit.messages).unwrap_or(u32::MAX).min(count);
-    let fits = |count: u32, bytes: u64| {
-        Some(block.slice(from, count)).filter(|piece| piece.len() as u64 <= bytes)
-    };
-    if count == 0 || credit.bytes == 0 {
-        return None;
-    }
-    let keys = block.encoded_keys().map_or(0, |keys| keys.len() as u64);
-    let bytes = credit.bytes.min(credit.frame_bytes.saturating_sub(keys));
-    if let Some(all) = fits(count, bytes) {
-        return Some(all);
-    }
-    let (mut enough, mut too_many) = (0, count);
-    while too_many - enough > 1 {
-        let middle = enough + (too_many - enough) / 2;
-        if fits(middle, bytes).is_some() { enough = middle } else { too_many = middle }
-    }
-    match enough {
-        0 => fits(1, credit.frame_bytes),
-        enough => fits(enough, bytes),
-    }
 }
 
 #[cfg(test)]

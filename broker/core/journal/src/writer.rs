@@ -1,11 +1,23 @@
 //! The journal thread and its group commit loop: collects the shards' entries, writes them as one
 //! group, syncs it with one fdatasync and notifies the shards. Between groups it maintains the
 //! segments.
+//!
+//! One round of [`Writer::serve`]:
+//!
+//! 1. Wait for work from the shards.
+//! 2. Write one *group*: their entries in order, and a few copies for the running compaction.
+//! 3. Sync it, and write a *sync marker* behind it. Recovery takes damage before a marker for
+//!    corruption, and damage after the last marker for a torn write.
+//! 4. Tell the shards, and then the *manifest*, a separate file that lists what must be on disk.
+//! 5. Once a second, run the maintenance of `writer/maintenance.rs`.
+//!
+//! *Invariant:* a shard hears that an entry is durable only after the sync of step 3 (G1).
 
 mod compactor;
 mod corruption;
 mod group_commit;
 mod linger;
+mod maintenance;
 mod segments;
 
 #[cfg(any(test, feature = "simulation"))]
@@ -21,18 +33,18 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering::Relaxed;
 use std::time::{Duration, Instant};
 
-use tracing::{error, info, warn};
+use tracing::error;
 
+use crate::JournalConfig;
 use crate::format::{EntryHeader, EntryKind, SegmentSeq, Stamp};
 use crate::index::Location;
 use crate::metadata_index::{MetadataIndex, MetadataRef};
 use crate::segment::Segment;
 use crate::shared::{Completion, Copied, CopyItem, Entry, Shared, Work};
-use crate::{DiskLevel, JournalConfig};
-use compactor::{CompactionState, Compactor};
+use compactor::Compactor;
 use group_commit::{Group, Origin};
 use linger::SettleLinger;
-use segments::{Preparer, release_surplus};
+use segments::Preparer;
 
 /// Maximum payload bytes per group, which the last entry may exceed. Bounds the duration of one
 /// fdatasync, and so the wait of the next message.
@@ -128,38 +140,21 @@ impl Writer {
         self.shared.metrics.mark_busy();
         self.maintain()?;
         let mut linger = SettleLinger::default();
-        let mut idle_wait = TICK;
+        let mut wait_max = TICK;
         let mut last_work = Instant::now();
         loop {
-            let busy = !self.queue.is_empty() || self.compactor.has_copies();
-            let (mut work, mut stopping) = self.shared.take_work(Duration::ZERO);
-            let stalled = busy && self.segments.stalled;
-            if work.is_empty() && !stopping && (!busy || stalled) {
-                self.segments.write_sync_marker()?;
-                self.shared.metrics.mark_idle();
-                (work, stopping) = self.shared.take_work(idle_wait);
-            }
-            if !work.is_empty() && !busy && !stopping {
-                linger.wait(&self.shared, &mut work);
-            }
-            self.shared.metrics.mark_busy();
-            if !work.is_empty() || busy || stopping {
+            let (work, stopping) = self.wait_for_work(wait_max, &mut linger)?;
+            if !work.is_empty() || self.has_backlog() || stopping {
                 last_work = Instant::now();
             }
-            let idle = last_work.elapsed() >= TICK;
-            idle_wait = if idle && self.prepare()? { Duration::ZERO } else { TICK };
+            // An idle journal prepares its next segment, one step in each round.
+            let is_preparing = last_work.elapsed() >= TICK && self.prepare()?;
+            wait_max = if is_preparing { Duration::ZERO } else { TICK };
+
             self.now = Instant::now();
             // A request that arrives after this round's sync needs a sync of its own.
             let wants_probe = self.shared.take_probe_request();
-            let written = self.write_some(work)?;
-            let wrote = written.is_some();
-            if let Some(written) = written {
-                let only_settles = written.group.headers.iter().all(EntryHeader::is_settle);
-                self.sync(written)?;
-                if only_settles {
-                    linger.settles_synced(&self.shared);
-                }
-            }
+            let wrote = self.commit_group(work, &mut linger)?;
             if wants_probe && !wrote {
                 self.probe()?;
             }
@@ -172,6 +167,45 @@ impl Writer {
         }
     }
 
+    /// Whether earlier rounds have left entries or compaction copies to write.
+    fn has_backlog(&self) -> bool {
+        !self.queue.is_empty() || self.compactor.has_copies()
+    }
+
+    /// Returns the shards' new work, and whether the journal is stopping. Waits only if there is
+    /// nothing that could be written now.
+    fn wait_for_work(
+        &mut self,
+        wait_max: Duration,
+        linger: &mut SettleLinger,
+    ) -> io::Result<(Vec<Work>, bool)> {
+        let has_backlog = self.has_backlog();
+        let can_write_backlog = has_backlog && !self.segments.stalled;
+        let (mut work, mut stopping) = self.shared.take_work(Duration::ZERO);
+        if work.is_empty() && !stopping && !can_write_backlog {
+            self.segments.write_sync_marker()?;
+            self.shared.metrics.mark_idle();
+            (work, stopping) = self.shared.take_work(wait_max);
+        }
+        if !work.is_empty() && !has_backlog && !stopping {
+            // Acks alone may wait briefly for a publish to share their sync.
+            linger.wait(&self.shared, &mut work);
+        }
+        self.shared.metrics.mark_busy();
+        Ok((work, stopping))
+    }
+
+    /// Writes and syncs one group. Returns whether there was one.
+    fn commit_group(&mut self, work: Vec<Work>, linger: &mut SettleLinger) -> io::Result<bool> {
+        let Some(written) = self.write_some(work)? else { return Ok(false) };
+        let only_settles = written.group.headers.iter().all(EntryHeader::is_settle);
+        self.sync(written)?;
+        if only_settles {
+            linger.settles_synced(&self.shared);
+        }
+        Ok(true)
+    }
+
     /// Syncs a final sync marker, and tells the manifest that nothing follows it.
     fn close(&mut self) -> io::Result<()> {
         self.segments.close()?;
@@ -181,7 +215,7 @@ impl Writer {
 
     /// Tells the manifest about the segments, and about a `group` that has become durable. Call it only
     /// when all writes are synced.
-    fn list_progress(&mut self, group: Option<&Group>) {
+    fn update_manifest(&mut self, group: Option<&Group>) {
         self.shared.manifest.add(self.now, self.segments.has_newly_sealed(), |changes| {
             self.segments.list_progress(changes);
             for (header, payload) in group.into_iter().flat_map(Group::submitted) {
@@ -204,13 +238,6 @@ impl Writer {
         self.preparer.step(&mut self.segments, &self.shared)
     }
 
-    fn maintenance_due(&self) -> bool {
-        self.now.saturating_duration_since(self.last_maintenance) >= TICK
-            || self.segments.changed
-            || (self.shared.level() == DiskLevel::Ok
-                && self.segments.has_long_entry_list(self.shared.entry_list_bytes_max))
-    }
-
     /// The first half of a round: queues `work` and writes one group, if anything is waiting.
     fn write_some(&mut self, work: Vec<Work>) -> io::Result<Option<Written>> {
         for one in work {
@@ -230,7 +257,11 @@ impl Writer {
         // corruption of this group would look like a torn write.
         self.segments.write_sync_marker()?;
         self.complete_group(&self.segments.active(), group, &positions);
-        self.advance_compaction()
+        self.advance_compaction()?;
+        if cfg!(debug_assertions) {
+            self.segments.assert_invariants();
+        }
+        Ok(())
     }
 
     fn accept(&mut self, work: Work) -> io::Result<()> {
@@ -352,112 +383,7 @@ impl Writer {
             placed.into_iter().enumerate().filter(|(_, positions)| !positions.is_empty());
         let outcome = |positions| Completion::Durable { segment: Arc::clone(segment), positions };
         self.shared.notify_shards(to_notify.map(|(shard, positions)| (shard, outcome(positions))));
-        self.list_progress(Some(&group));
-    }
-
-    /// Writes one group of the copies that wait for the cold segment. Without a cold segment they
-    /// go to the active one.
-    fn write_cold_copies(&mut self) -> io::Result<()> {
-        let Some(payload) = self.compactor.next_cold_bytes() else {
-            return Ok(());
-        };
-        let Some(mut group) = self.segments.cold_group(payload)? else {
-            self.compactor.redirect_cold_copies();
-            return Ok(());
-        };
-        self.compactor.add_cold_copies_to(&mut group);
-        let began = Instant::now();
-        let (segment, positions, bytes) = self.segments.write_cold(&group)?;
-        self.shared.metrics.record_sync(began.elapsed(), group.len() as u64, bytes);
-        self.complete_group(&segment, group, &positions);
-        Ok(())
-    }
-
-    /// Writes cold copies, and tells the shards to release the compacted segment once everything
-    /// has been copied out of it. Call it only when the active segment is synced.
-    fn advance_compaction(&mut self) -> io::Result<()> {
-        self.write_cold_copies()?;
-        if let Some((segment, by_shard, targets)) = self.compactor.finish(&self.metadata) {
-            let outcome = |copies| Completion::Moved { segment, targets: targets.clone(), copies };
-            self.shared.notify_shards(by_shard.into_iter().map(outcome).enumerate());
-            self.list_progress(None);
-            self.shared.manifest.add(self.now, true, |changes| changes.unlist_segment(segment));
-        }
-        Ok(())
-    }
-
-    /// Refills the spare segments, updates the disk level, and starts a compaction if one is
-    /// needed.
-    fn maintain(&mut self) -> io::Result<()> {
-        self.last_maintenance = self.now;
-        self.segments.changed = false;
-        self.segments.disk_low_bytes = self.shared.disk_low_bytes.load(Relaxed);
-        self.compactor.dead_bytes_max = self.shared.dead_bytes_max.load(Relaxed);
-        release_surplus(&mut self.segments, &self.shared)?;
-        let level = self.segments.refill()?;
-        self.report_writable_bytes();
-        if self.shared.set_level(level) {
-            let free = self.segments.free_bytes;
-            match level {
-                DiskLevel::Ok => info!(free, "the disk has free space again"),
-                DiskLevel::Low => warn!(
-                    free,
-                    "the disk is nearly full: publishes are refused until space is freed, except \
-                     to queues of class vital"
-                ),
-                DiskLevel::Critical | DiskLevel::Full => warn!(
-                    ?level,
-                    free, "the disk is nearly full: publishes are refused until space is freed"
-                ),
-                DiskLevel::Starved => warn!(
-                    free,
-                    "publishes are refused until there is a file descriptor for the journal: raise \
-                     the limit of open files, or close connections"
-                ),
-            }
-            let shards = 0..self.shared.shards();
-            self.shared.notify_shards(shards.map(|shard| (shard, Completion::Disk(level))));
-        }
-        if level == DiskLevel::Ok {
-            self.segments.seal_long_entry_lists(self.shared.entry_list_bytes_max)?;
-        } else {
-            self.segments.seal_cold()?;
-        }
-        if level == DiskLevel::Ok
-            && self.metadata.has_many_short_lived_logs(self.segments.active().seq)
-        {
-            // Only a sealed segment can be compacted. If the roll fails, a later round retries.
-            self.segments.roll()?;
-        }
-        self.list_progress(None);
-        self.segments.count_checkpoints(&self.metadata);
-        self.segments.report(&self.shared.metrics);
-        if self.shared.scrub.is_on() {
-            self.shared.scrub.set_targets(self.segments.scrub_targets());
-        }
-        self.start_compaction(level);
-        Ok(())
-    }
-
-    fn start_compaction(&mut self, mut level: DiskLevel) {
-        if self.shared.is_space_wanted.load(Relaxed) {
-            level = level.max(DiskLevel::Low);
-        }
-        let has_corrupt_logs = self.shared.corrupt_logs.load(Relaxed) > 0;
-        if matches!(self.compactor.state, CompactionState::Idle)
-            && let Some(segment) = self
-                .compactor
-                .choose_segment(self.now, &self.segments, level, has_corrupt_logs)
-                .or_else(|| self.compactor.choose_short_lived(&self.segments, &self.metadata))
-        {
-            self.compactor.start_planning(segment.seq, self.shared.shards());
-            let shards = 0..self.shared.shards();
-            let outcome = |shard| (shard, Completion::Compact { segment: Arc::clone(&segment) });
-            self.shared.notify_shards(shards.map(outcome));
-        }
-        if matches!(self.compactor.state, CompactionState::Idle) {
-            self.shared.is_space_wanted.store(false, Relaxed);
-        }
+        self.update_manifest(Some(&group));
     }
 
     fn discard_until_stopped(&mut self) {

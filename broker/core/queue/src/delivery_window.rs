@@ -7,6 +7,8 @@
 //! *Invariant:* a fresh message that was delivered is among the first `W` fresh messages of its
 //! priority, for the `W` of the last committed batch and of every later one.
 //!
+//! With a backlog of a million messages and a `W` of 64, a new leader thus marks the first 64.
+//!
 //! A message's place only moves forward, so it is enough to check the invariant at dispatch and
 //! when the window shrinks. The leader keeps the window at twice its demand, so dispatch waits for
 //! a commit only if the demand more than doubles without a publish.
@@ -18,6 +20,8 @@
 //! Demand is the messages that consumers hold, plus those whose removal is not yet committed, plus
 //! unused prefetch up to 8,192. The window follows its peak during the last two to three seconds of
 //! writes, rounded up to a multiple of 32.
+
+mod takeover;
 
 use bellwether_log::DeliveryWindow;
 use bellwether_protocol::ids::{Offset, OffsetRange};
@@ -45,17 +49,13 @@ pub(crate) struct Window {
     inherited: OffsetSet,
     /// Unsettled messages that became ready again without a requeue, and so may lie ahead of
     /// delivered ones.
-    released: OffsetSet,
+    overtaken: OffsetSet,
 }
 
 impl Window {
     pub fn new(state: &State, is_grouped: bool) -> Window {
         let size = state.window.messages();
-        let (mut inherited, released) = match is_grouped {
-            true => (maybe_delivered_in_groups(state), OffsetSet::default()),
-            false => split_by_seal(maybe_delivered(state), state),
-        };
-        inherited.extend(state.backup.redelivered.iter());
+        let (inherited, overtaken) = takeover::delivered_and_overtaken(state, is_grouped);
         Window {
             appended: size,
             limit: size,
@@ -63,7 +63,7 @@ impl Window {
             peak: 0,
             reviewed_ms: None,
             inherited,
-            released,
+            overtaken,
         }
     }
 
@@ -103,7 +103,7 @@ impl Window {
     }
 
     pub fn on_released(&mut self, run: OffsetRange) {
-        self.released.insert(run);
+        self.overtaken.insert(run);
     }
 
     /// Marks messages as redelivered without counting a requeue.
@@ -112,25 +112,46 @@ impl Window {
     }
 
     pub fn on_removed(&mut self, gone: &[OffsetRange]) {
-        for set in [&mut self.inherited, &mut self.released] {
+        for set in [&mut self.inherited, &mut self.overtaken] {
             if !set.is_empty() {
-                gone.iter().for_each(|run| _ = set.remove(*run));
+                for run in gone {
+                    set.remove(*run);
+                }
             }
         }
     }
 
-    /// The window for the batch at `base`. `out` counts the messages in flight or being removed.
-    pub fn next(&mut self, base: Offset, demand: u64, out: u64, now_ms: u64) -> DeliveryWindow {
-        let since = self.reviewed_ms.map_or(u64::MAX, |at| now_ms.saturating_sub(at));
+    /// The window for the batch at `base`. `outstanding` counts the messages in flight or being
+    /// removed.
+    pub fn next(
+        &mut self,
+        base: Offset,
+        demand: u64,
+        outstanding: u64,
+        now_ms: u64,
+    ) -> DeliveryWindow {
+        let since_review_ms = self.reviewed_ms.map_or(u64::MAX, |at| now_ms.saturating_sub(at));
         // A peak from before an idle period says nothing about the present.
-        self.peak = if since < 2 * SHRINK_INTERVAL_MS { self.peak.max(demand) } else { demand };
+        let was_idle = since_review_ms >= 2 * SHRINK_INTERVAL_MS;
+        self.peak = if was_idle { demand } else { self.peak.max(demand) };
         let mut size = self.appended.max(2 * demand);
-        if since >= SHRINK_INTERVAL_MS {
-            // Every fresh message at or ahead of a delivered one is in one of these three.
-            let needed = out + self.inherited.len() + self.released.len();
-            size = size.min(needed.max(2 * self.peak));
-            (self.peak, self.reviewed_ms) = (demand, Some(now_ms));
+        if since_review_ms >= SHRINK_INTERVAL_MS {
+            size = size.min(self.shrunk_size(outstanding));
+            self.peak = demand;
+            self.reviewed_ms = Some(now_ms);
         }
+        self.append(base, size)
+    }
+
+    /// Twice the peak demand, unless the invariant needs more.
+    fn shrunk_size(&self, outstanding: u64) -> u64 {
+        // Every fresh message at or ahead of a delivered one is in one of these three.
+        let needed = outstanding + self.inherited.len() + self.overtaken.len();
+        needed.max(2 * self.peak)
+    }
+
+    /// A smaller window limits dispatch at once, and a larger one only when it is committed.
+    fn append(&mut self, base: Offset, size: u64) -> DeliveryWindow {
         let window = DeliveryWindow::covering(size);
         if window.messages() < self.appended {
             self.limit = self.limit.min(window.messages());
@@ -138,67 +159,5 @@ impl Window {
         }
         self.appended = window.messages();
         window
-    }
-}
-
-/// Splits the messages within the window into those that were delivered, and the undelivered ones
-/// ahead of them. Without a seal, all count as delivered.
-fn split_by_seal(within: OffsetSet, state: &State) -> (OffsetSet, OffsetSet) {
-    let Some(delivered) = state.consumers.as_ref().and_then(|last| last.delivered.as_ref()) else {
-        return (within, OffsetSet::default());
-    };
-    let (mut inherited, mut ahead) = (OffsetSet::default(), OffsetSet::default());
-    let mut end = Offset(0);
-    for run in delivered.iter().flat_map(|range| within.runs(*range)) {
-        within.runs(OffsetRange::new(end, run.first)).for_each(|gap| _ = ahead.insert(gap));
-        inherited.insert(run);
-        end = run.end;
-    }
-    (inherited, ahead)
-}
-
-/// The messages within the committed window: the first fresh ones of each priority.
-fn maybe_delivered(state: &State) -> OffsetSet {
-    // An unclean election may have lost a release, too.
-    if state.window == DeliveryWindow::UNBOUNDED {
-        return state.unsettled.clone();
-    }
-    let in_order =
-        |messages: &OffsetSet| messages.without(&state.scheduled).without(&state.released);
-    if state.window.messages() >= state.unsettled.len() {
-        return state.unsettled.without(&state.scheduled);
-    }
-    let mut marked = state.released.clone();
-    let mut unprioritized = in_order(&state.unsettled);
-    for (_, messages) in state.priorities.iter() {
-        unprioritized = unprioritized.without(messages);
-        mark_first_fresh(&in_order(messages), state, &mut marked);
-    }
-    mark_first_fresh(&unprioritized, state, &mut marked);
-    marked
-}
-
-/// The messages of a grouped queue that an earlier leader may have delivered.
-fn maybe_delivered_in_groups(state: &State) -> OffsetSet {
-    // Without a `Consumers` record, an unclean election may have lost acks and releases.
-    let Some(last) = &state.consumers else { return state.unsettled.clone() };
-    let deliverable =
-        state.unsettled.without(&state.scheduled).without(state.index.groups.behind());
-    match &last.delivered {
-        Some(delivered) => delivered.iter().flat_map(|range| deliverable.runs(*range)).collect(),
-        None => deliverable,
-    }
-}
-
-fn mark_first_fresh(messages: &OffsetSet, state: &State, marked: &mut OffsetSet) {
-    let mut left = state.window.messages();
-    for run in messages.iter() {
-        for (part, _) in state.requeue_counts.counts_in(&[run]).filter(|(_, count)| *count == 0) {
-            let end = part.first.plus(left.min(part.count()));
-            left -= marked.insert(OffsetRange::new(part.first, end));
-            if left == 0 {
-                return;
-            }
-        }
     }
 }

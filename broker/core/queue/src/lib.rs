@@ -110,6 +110,7 @@ mod index;
 mod index_memory;
 mod index_rebuild;
 mod inspect;
+mod invariants;
 mod key_backup;
 mod key_tail;
 mod keys;
@@ -260,6 +261,9 @@ impl Queue {
         let moved: Option<OffsetSet> =
             ends_transfer.then(|| self.state.dead_letters.moved().collect());
         self.state.apply(base, record, &mut gone)?;
+        if cfg!(debug_assertions) {
+            self.state.assert_invariants();
+        }
         if self.state.backup.import.is_some()
             && let Some(run) = self.continue_import(base, record)
             && let Some(serving) = &mut self.serving

@@ -28,6 +28,10 @@ impl MemberHealth {
     pub(crate) fn is_healthy(&self) -> bool {
         self.in_sync && !self.failed
     }
+
+    fn may_join(&self) -> bool {
+        self.eligible && !self.in_sync
+    }
 }
 
 /// The next ISR to propose, or `None` if the current one cannot be improved.
@@ -46,39 +50,69 @@ pub fn next_isr(
     min_isr: usize,
     replicas: &[BrokerId],
 ) -> Option<Vec<Member>> {
-    let is_well = |broker: &BrokerId| {
-        me.broker == *broker || members.iter().any(|m| m.member.broker == *broker && m.is_healthy())
-    };
-    let fully_replicated = replicas.len() >= min_isr && replicas.iter().all(is_well);
-    let stays = |m: &MemberHealth| {
-        m.is_healthy() && (!fully_replicated || replicas.contains(&m.member.broker))
-    };
-    let committed: Vec<Member> =
-        std::iter::once(me).chain(members.iter().filter(|m| m.in_sync).map(|m| m.member)).collect();
-    let healthy: Vec<Member> =
-        std::iter::once(me).chain(members.iter().filter(|m| stays(m)).map(|m| m.member)).collect();
+    let committed = leader_and(me, members, |m| m.in_sync);
+    let fully_replicated = is_fully_replicated(me, members, min_isr, replicas);
+    let is_surplus = |m: &MemberHealth| fully_replicated && !replicas.contains(&m.member.broker);
+    let mut next = leader_and(me, members, |m| m.is_healthy() && !is_surplus(m));
 
-    let mut next = healthy.clone();
-    if healthy.len() == committed.len() {
-        let joining = members.iter().find(|m| m.eligible && !m.in_sync);
+    let nobody_leaves = next.len() == committed.len();
+    if nobody_leaves {
+        let joining = members.iter().find(|m| m.may_join());
         next.extend(joining.map(|m| m.member));
-    } else if healthy.len() < min_isr {
-        // Swapping one lagging follower for another would repeat for as long as both lag.
-        let replacements = members.iter().filter(|m| m.eligible && !m.in_sync && !m.failed);
-        next.extend(replacements.map(|m| m.member));
-        for gone in members.iter().filter(|m| m.in_sync && m.failed).map(|m| m.member) {
-            let replaced = next.iter().any(|member| member.broker == gone.broker);
-            if next.len() < min_isr && !replaced {
-                next.push(gone);
-            }
-        }
+    } else if next.len() < min_isr {
+        refill_to_min_isr(&mut next, members, min_isr);
     }
-    let rank =
-        |member: &Member| replicas.iter().position(|b| *b == member.broker).unwrap_or(usize::MAX);
-    next.sort_by_key(rank);
+    sort_like_replica_set(&mut next, replicas);
+
     let changed =
         next.len() != committed.len() || next.iter().any(|member| !committed.contains(member));
-    (changed && next.len() >= min_isr.min(committed.len())).then_some(next)
+    // An ISR that is below `min_isr` already may still change, but not shrink.
+    let is_large_enough = next.len() >= min_isr.min(committed.len());
+    (changed && is_large_enough).then_some(next)
+}
+
+/// The leader, and the followers that `selects` accepts.
+fn leader_and(
+    me: Member,
+    members: &[MemberHealth],
+    selects: impl Fn(&MemberHealth) -> bool,
+) -> Vec<Member> {
+    let followers = members.iter().filter(|m| selects(m)).map(|m| m.member);
+    std::iter::once(me).chain(followers).collect()
+}
+
+/// Whether every broker of the replica set is a healthy member of the ISR.
+fn is_fully_replicated(
+    me: Member,
+    members: &[MemberHealth],
+    min_isr: usize,
+    replicas: &[BrokerId],
+) -> bool {
+    let is_healthy = |broker: &BrokerId| {
+        me.broker == *broker || members.iter().any(|m| m.member.broker == *broker && m.is_healthy())
+    };
+    replicas.len() >= min_isr && replicas.iter().all(is_healthy)
+}
+
+/// Adds the replicas that can replace failed members, and then failed members until `min_isr`.
+fn refill_to_min_isr(next: &mut Vec<Member>, members: &[MemberHealth], min_isr: usize) {
+    // Swapping one lagging follower for another would repeat for as long as both lag.
+    let replacements = members.iter().filter(|m| m.may_join() && !m.failed);
+    next.extend(replacements.map(|m| m.member));
+    for failed in members.iter().filter(|m| m.in_sync && m.failed).map(|m| m.member) {
+        // A broker with a new disk is a new member, and must not count twice.
+        let has_new_disk = next.iter().any(|member| member.broker == failed.broker);
+        if next.len() < min_isr && !has_new_disk {
+            next.push(failed);
+        }
+    }
+}
+
+/// Members outside the replica set come last.
+fn sort_like_replica_set(isr: &mut [Member], replicas: &[BrokerId]) {
+    isr.sort_by_key(|member| {
+        replicas.iter().position(|broker| *broker == member.broker).unwrap_or(usize::MAX)
+    });
 }
 
 /// The guards that influenced the result of [`next_isr`].

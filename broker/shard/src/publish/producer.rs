@@ -1,12 +1,13 @@
 //! Per-producer state on a connection: credit, the client's current pass, and any sequence gap.
 
-use bellwether_protocol::client::Publish;
+use bellwether_protocol::client::{BrokerFrame, Publish, Withheld};
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
-use bellwether_protocol::ids::{Seq, SeqRange};
+use bellwether_protocol::ids::{ProducerHandle, Seq, SeqRange};
 use bellwether_protocol::names::{ExchangeName, ProducerName, RoutingKey};
 use bellwether_routing::Targets;
 
-use super::credit::Credit;
+use super::credit::{Credit, Grant};
+use super::publisher::CreditPolicy;
 use super::sequence_gap::SequenceGap;
 
 /// A producer attached on this connection.
@@ -86,6 +87,30 @@ impl Producer {
     fn track_pass(&mut self, frame: &Publish) {
         self.pass += u64::from(frame.first <= self.last);
         self.last = range(frame).last;
+    }
+
+    /// The frame that grants more credit, or says that a memory shortage has begun or ended.
+    pub fn credit_frame(
+        &mut self,
+        handle: ProducerHandle,
+        policy: CreditPolicy,
+    ) -> Option<BrokerFrame> {
+        let may_grant = match policy {
+            CreditPolicy::Unrestricted => true,
+            // An idle producer holds no memory, and without credit nothing would ever wake it.
+            CreditPolicy::WhenIdle => self.in_flight == 0,
+            CreditPolicy::Stopped => false,
+        };
+        let withheld = (policy == CreditPolicy::Stopped).then_some(Withheld::Memory);
+        let must_notify = self.notified_withheld != withheld.is_some();
+        self.notified_withheld = withheld.is_some();
+        let new_grant = if may_grant { self.credit.grant() } else { None };
+        let Grant { messages, bytes } = match new_grant {
+            Some(grant) => grant,
+            None if must_notify => self.credit.granted(),
+            None => return None,
+        };
+        Some(BrokerFrame::PublishCredit { producer: handle, messages, bytes, withheld })
     }
 
     /// Whether `error` only makes the client resend under new bindings, which is routine.

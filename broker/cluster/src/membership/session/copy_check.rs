@@ -1,4 +1,14 @@
-//! Judges a tree by this broker's metadata copy, and takes part in a rebuild while the broker waits.
+//! Detects that ZooKeeper has lost data. Each broker keeps a copy of the metadata on its disk, and
+//! compares ZooKeeper's tree with that copy before it registers:
+//!
+//! | The tree | The broker |
+//! |---|---|
+//! | Has all that the broker has written | Joins |
+//! | Lacks such a write (*outdated*) | Sets the *mark*, which stops all brokers, and waits |
+//! | Is not the one that the broker has used since (*stray*) | Waits alone, for `cluster rejoin` |
+//!
+//! `cluster rebuild` writes a new *generation* of the tree from the waiting brokers' reports. Each
+//! of them first stores a *fence*, after which it refuses all older generations.
 //!
 //! Only a starting broker waits. A rebuild resets every document's version, and needs logs that do
 //! not change, so a running broker restarts first.
@@ -9,7 +19,7 @@ use std::sync::{Arc, OnceLock};
 use bellwether_coordinator::coordinator::{Coordinator, WriteError};
 use bellwether_coordinator::rebuild::RebuildError;
 use bellwether_coordinator::rebuild::copy::Position;
-use bellwether_coordinator::rebuild::generation::Mark;
+use bellwether_coordinator::rebuild::generation::{Head, Mark};
 use bellwether_coordinator::rebuild::report::{LogReport, Report, Upload};
 use bellwether_coordinator::rebuild::superseded::{self, Superseded};
 use bellwether_coordinator::rebuild::verdict::{Evidence, Verdict};
@@ -45,6 +55,7 @@ impl CopyCheck {
         has_logs: bool,
         detected: Option<StateLoss>,
     ) -> Result<Option<StateLoss>, RegisterError> {
+        // Repeats if the copy or the tree has changed since the evidence was read.
         loop {
             let me = self.copy.member();
             let position = self.copy.position();
@@ -54,9 +65,9 @@ impl CopyCheck {
                 // Joining reports this.
                 return Ok(None);
             }
-            let verdict = match evidence.verdict(has_logs) {
-                Verdict::Join => detected.map_or(Verdict::Join, Verdict::Wait),
-                verdict => verdict,
+            let verdict = match (evidence.verdict(has_logs), detected) {
+                (Verdict::Join, Some(loss)) => Verdict::Wait(loss),
+                (verdict, _) => verdict,
             };
             if verdict == Verdict::Wait(StateLoss::Outdated) {
                 error!(
@@ -69,17 +80,20 @@ impl CopyCheck {
                 if verdict == Verdict::Wait(StateLoss::Stray) && self.rejoin(session).await? {
                     continue;
                 }
-                return self.act(session, starting, &evidence, verdict).await;
+                return self.join_or_wait(session, starting, &evidence, verdict).await;
             }
-            let found = head.generation.map(|(generation, _)| generation);
-            let is_other_generation = self.copy.generation().is_some_and(|own| Some(own) != found);
-            if verdict != Verdict::Join || is_other_generation {
+            if verdict != Verdict::Join || self.is_other_generation(head) {
                 return Err(RegisterError::Restart);
             }
             if self.copy.join(session, head).await? {
                 return Ok(None);
             }
         }
+    }
+
+    fn is_other_generation(&self, head: &Head) -> bool {
+        let found = head.generation.map(|(generation, _)| generation);
+        self.copy.generation().is_some_and(|own| Some(own) != found)
     }
 
     /// Removes the report of a broker that no longer waits.
@@ -99,7 +113,8 @@ impl CopyCheck {
         Ok(true)
     }
 
-    async fn act(
+    /// Carries out the verdict on a starting broker.
+    async fn join_or_wait(
         &self,
         session: &dyn Coordinator,
         starting: &Starting,
@@ -114,14 +129,14 @@ impl CopyCheck {
             }
             Verdict::LeftOut => Err(RegisterError::LeftOut),
             Verdict::Wait(loss) => {
-                self.take_part(session, starting, evidence).await?;
+                self.serve_rebuild(session, starting, evidence).await?;
                 Ok(Some(loss))
             }
         }
     }
 
     /// Uploads the report and stores the fence, each once the operator's command asks for it.
-    async fn take_part(
+    async fn serve_rebuild(
         &self,
         session: &dyn Coordinator,
         starting: &Starting,
@@ -129,6 +144,7 @@ impl CopyCheck {
     ) -> Result<(), RegisterError> {
         let me = self.copy.member();
         let mark = evidence.head.mark.as_ref().map(|(mark, _)| mark);
+        // The rebuild must know which copies hold writes to the outdated tree.
         if let Some(position) = self.copy.position()
             && mark.is_some()
             && evidence.has_own_writes()
@@ -141,14 +157,26 @@ impl CopyCheck {
             Report { broker: me.broker.0, store: me.store.0, copy, logs: (starting.logs)() }
         };
         upload.answer(session, report).await?;
-        let Some(mark) = mark else { return Ok(()) };
-        if !mark.brokers.contains(&me.broker.0) {
-            return Ok(());
+        match mark {
+            Some(mark) if mark.brokers.contains(&me.broker.0) => {
+                self.store_fence(session, mark, &upload).await
+            }
+            Some(_) | None => Ok(()),
         }
+    }
+
+    /// Stores and confirms the fence, once the rebuild has chosen its generation.
+    async fn store_fence(
+        &self,
+        session: &dyn Coordinator,
+        mark: &Mark,
+        upload: &Upload,
+    ) -> Result<(), RegisterError> {
         let Some(next) = mark.next else { return Ok(()) };
         let without_copy = Position { lineage: next.lineage, ..Position::default() };
         let position = self.copy.position().unwrap_or(without_copy);
-        if position.lineage == next.lineage && position.fenced_below <= next.number {
+        let is_fenced_by_later_rebuild = position.fenced_below > next.number;
+        if position.lineage == next.lineage && !is_fenced_by_later_rebuild {
             self.store(Position { fenced_below: next.number, ..position }).await?;
             upload.confirm_fence(session, next.number).await?;
         }

@@ -10,6 +10,7 @@
 
 mod cold;
 mod entry_lists;
+mod invariants;
 mod preparer;
 mod reserve;
 

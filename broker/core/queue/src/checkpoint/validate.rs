@@ -18,7 +18,7 @@ pub(super) fn validate(state: &State) -> Result<(), RestoreError> {
     if !state.unsettled.lies_within(below) {
         return Err(RestoreError::Contradiction("messages beyond the applied offset"));
     }
-    if accounted_messages(state) != Some(state.enqueued) {
+    if state.accounted_messages() != Some(state.enqueued) {
         return Err(RestoreError::Contradiction("its counts do not add up"));
     }
     let dead = state.dead_letters.all();
@@ -52,19 +52,4 @@ pub(super) fn validate(state: &State) -> Result<(), RestoreError> {
         return Err(RestoreError::Contradiction("keys beyond the applied offset"));
     }
     Ok(())
-}
-
-/// The number of messages that the queue keeps or has removed (guarantee G9). `None` on overflow.
-fn accounted_messages(state: &State) -> Option<u64> {
-    let counts = [
-        state.settled,
-        state.purged,
-        state.expired,
-        state.undeliverable,
-        state.dropped,
-        state.dead_lettered,
-        state.dead_letters.count(),
-        state.unsettled.len(),
-    ];
-    counts.into_iter().try_fold(0, u64::checked_add)
 }

@@ -21,8 +21,9 @@ impl Queue {
             Record::Release { ranges } => ranges.iter().map(|range| range.count()).sum(),
             _ => 0,
         };
-        let (demand, out) = (serving.demand(&self.state, arriving), serving.out());
-        serving.window.next(base, demand, out, now_ms)
+        let demand = serving.demand(&self.state, arriving);
+        let outstanding = serving.outstanding();
+        serving.window.next(base, demand, outstanding, now_ms)
     }
 
     /// See [`Queue::apply_header`].
@@ -74,18 +75,18 @@ impl LeaderState {
         if self.consumer_log.is_sealed() {
             return 0;
         }
-        self.window.limit().saturating_sub(self.out())
+        self.window.limit().saturating_sub(self.outstanding())
     }
 
     /// The unsettled messages that are neither ready nor delayed. Every fresh message ahead of the
     /// next one to dispatch, and of its priority, is among them.
-    fn out(&self) -> u64 {
+    fn outstanding(&self) -> u64 {
         self.consumers().in_flight() + self.purging + self.expiry.due()
     }
 
     /// The window that would let the consumers have all they have capacity for.
     fn demand(&self, state: &State, arriving: u64) -> u64 {
         let supply = self.ready(state) + self.length.uncommitted() + arriving;
-        self.out() + supply.min(self.consumers().capacity()).min(CAPACITY_COUNTED_MAX)
+        self.outstanding() + supply.min(self.consumers().capacity()).min(CAPACITY_COUNTED_MAX)
     }
 }

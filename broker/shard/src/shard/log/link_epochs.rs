@@ -1,5 +1,9 @@
 //! The epochs in the ids of a link's messages. A restarted leader may reuse offsets without knowing
 //! it, but an offset and the epoch that stored it identify one message on every replica (G19, G24).
+//!
+//! Offsets can be reused only from the first *unverified* epoch on, whose leader could not prove
+//! that its log was complete. All earlier epochs count as epoch 0, so that their ids never change.
+//! If epochs 1, 2 and 3 start at 0, 10 and 25, and 3 is unverified, links get `[(0, 0), (3, 25)]`.
 
 use bellwether_protocol::ids::{Epoch, Offset};
 use bellwether_protocol::topic_log::is_topic_log_id;
@@ -13,9 +17,13 @@ impl ReplicatedLog {
     /// epochs, which includes every cluster with a broker that could not read them.
     pub fn link_epochs(&self, ctx: &ShardContext) -> Option<Vec<(Epoch, Offset)>> {
         let (state, _) = self.replica.state()?;
-        let since = state.history.first_unverified_epoch.filter(|_| !is_topic_log_id(self.id))?;
+        if is_topic_log_id(self.id) {
+            return None;
+        }
+        let since = state.history.first_unverified_epoch?;
         let starts = ctx.logs.epochs(self.id).starts();
         if QueueKind::of(self.id).is_stream() {
+            // A stream's readers count only messages, and its log counts other records too.
             return Some(delivered_starts(starts, since, |at| self.machine.to_stream_offset(at)));
         }
         Some(delivered_starts(starts, since, |at| at))
@@ -28,20 +36,21 @@ fn delivered_starts(
     since: Epoch,
     to_delivered: impl Fn(Offset) -> Offset,
 ) -> Vec<(Epoch, Offset)> {
-    let first = to_delivered(Offset(0));
-    let mut first_epoch = Epoch(0);
-    let mut delivered = Vec::new();
+    // `to_delivered` maps all trimmed offsets to this one.
+    let oldest_offset = to_delivered(Offset(0));
+    let mut oldest_epoch = Epoch(0);
+    let mut newest_first = Vec::new();
     for &(epoch, start) in starts.iter().rev().take_while(|(epoch, _)| *epoch >= since) {
         let start = to_delivered(start);
-        if start == first {
-            first_epoch = epoch;
+        let holds_oldest_message = start == oldest_offset;
+        if holds_oldest_message {
+            oldest_epoch = epoch;
             break;
         }
-        delivered.push((epoch, start));
+        newest_first.push((epoch, start));
     }
-    delivered.push((first_epoch, first));
-    delivered.reverse();
-    delivered
+    newest_first.push((oldest_epoch, oldest_offset));
+    newest_first.into_iter().rev().collect()
 }
 
 #[cfg(test)]
