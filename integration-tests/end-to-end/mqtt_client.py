@@ -62,6 +62,7 @@ class MqttClient:
         self.paho.on_message = lambda _c, _u, message: self.messages.append(message)
         self.paho.on_publish = lambda _c, _u, mid, reason, _p: self._answer(mid, reason.value)
         self.paho.on_subscribe = lambda _c, _u, mid, given, _p: self._answer(mid, given[0].value)
+        self.paho.on_unsubscribe = self.paho.on_subscribe
         properties = Properties(PacketTypes.CONNECT)
         properties.SessionExpiryInterval = SESSION_EXPIRY_SECONDS if persistent else 0
         if receive_maximum:
@@ -84,6 +85,10 @@ class MqttClient:
 
     def try_subscribe(self, topic_filter: str, qos: int = 1) -> bool:
         return self._succeeds(self.paho.subscribe(topic_filter, qos)[1])
+
+    def unsubscribe(self, topic_filter: str) -> None:
+        if not self._succeeds(self.paho.unsubscribe(topic_filter)[1]):
+            raise AssertionError(f"the subscription to {topic_filter} was not removed")
 
     def publish(
         self,

@@ -123,7 +123,15 @@ class MigrationGuide(ClusterTest):
         definitions["bindings"].append({**SUBSCRIPTION, "routing_key": "added.later"})
         (self.cluster.path / "exported.json").write_text(json.dumps(definitions))
         again = self.start(f"{passwords}\nexport BELLWETHER_USER=admin\n{RABBITMQCTL}{copy}")
-        self.assertIn("added/later", again.communicate(timeout=TIMEOUT_SECONDS)[0])
+        self.assertIn("pump", again.communicate(timeout=TIMEOUT_SECONDS)[0])
+        device.publish("added.later", "")
+        eventually("it has the new filter", lambda: device.receive().topic == "added.later")
+        for topic_filter in ("added.later", "commands/+"):
+            device.unsubscribe(topic_filter)
+        device.subscribe("last")
+        for topic in ("added.later", "commands/open", "last"):
+            device.publish(topic, "")
+        self.assertEqual(device.receive().topic, "last")
 
         (self.cluster.path / "rabbit.password").write_text(PASSWORD)
         login = f"{passwords}\n{federate.splitlines()[0]}\n"

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bellwether_client::{Client, ManageError, QueueName, SessionSummary, TopicQuery};
-use bellwether_protocol::topic_log::SESSION_QUEUE_PREFIX;
+use bellwether_protocol::topic_log::{SESSION_QUEUE_PREFIX, session_queue};
 use bellwether_topics::{Filter, Machine, NodeId, Subscription, export};
 use serde_json::Value;
 
@@ -23,16 +23,20 @@ impl Session {
         Session { expiry_s, subscriptions: Vec::new() }
     }
 
-    /// The filters that `present` does not list.
-    pub fn filters_missing_from(&self, present: &SessionSummary) -> Vec<&str> {
-        let listed = Vec::from_iter(present.filters.iter().map(|(it, _)| it.replace('.', "/")));
-        let filters = self.subscriptions.iter().map(|it| it.filter.as_str());
-        filters.filter(|filter| !listed.iter().any(|it| it == filter)).collect()
+    /// Whether `present` lists all that an import would give it.
+    pub fn is_listed_in(&self, present: &SessionSummary) -> bool {
+        let queue = session_queue(&present.client_id, 1);
+        let listed = present.filters.iter().map(|(text, _)| text);
+        let filters =
+            BTreeSet::from_iter(listed.clone().map(|it| Filter::Mqtt(it.clone()).as_moved()));
+        listed.into_iter().any(|text| *text == queue)
+            && self.subscriptions.iter().all(|it| filters.contains(&it.filter))
     }
 
     pub fn subscribe(&mut self, binding: &Value, qos: u8) -> Result<(), &'static str> {
         let key = binding["routing_key"].as_str().unwrap_or_default();
-        let filter = Filter::Mqtt(filter_of(key).ok_or("its key is not an MQTT topic filter")?);
+        let filter =
+            Filter::Mqtt(filter_of(key).ok_or("its key is not an MQTT topic filter")?).as_moved();
         let options = &binding["arguments"]["x-mqtt-subscription-opts"];
         let same = self.subscriptions.extract_if(.., |other| other.filter == filter);
         let qos = same.map(|other| other.qos).fold(qos, u8::max);
@@ -84,7 +88,7 @@ pub(crate) async fn persistent_sessions(
     Ok(sessions)
 }
 
-/// Adds the sessions that the virtual host lacks, all or none.
+/// Adds the sessions and subscriptions that the virtual host lacks, all or none.
 pub(crate) async fn import(
     client: &Client,
     sessions: &BTreeMap<String, Session>,
@@ -101,8 +105,7 @@ fn filter_of(key: &str) -> Option<String> {
     if key.is_empty() || fixed.contains(['#', '+', '\0']) {
         return None;
     }
-    let levels = key.split('.').map(|word| if word == "*" { "+" } else { word });
-    Some(Vec::from_iter(levels).join("/"))
+    Filter::Pattern(key.to_owned()).to_mqtt()
 }
 
 #[cfg(test)]

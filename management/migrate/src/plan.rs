@@ -381,6 +381,12 @@ async fn check_target(
 }
 
 impl QueuePlan {
+    /// Whether it is read with `basic.get`. The end of a consumer would delete an auto-delete queue
+    /// with its remaining messages, and a waiting consumer would compete with a session's device.
+    pub(crate) fn is_polled(&self) -> bool {
+        self.auto_delete || self.session.is_some()
+    }
+
     pub(crate) fn new(source: QueueName, target: QueueName, counts: SourceCounts) -> QueuePlan {
         QueuePlan {
             source,

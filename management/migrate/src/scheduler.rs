@@ -164,7 +164,14 @@ async fn prepare<T: Target>(
         return Err(Problem::Transient(why.to_owned()));
     }
     job.stale_consumer = None;
-    let stays = context.options.follow && !context.is_contended() && !job.queue.auto_delete;
+    // Its device is still connected to the source, and would not get what is moved.
+    if job.queue.session.is_some() && counts.consumers > 0 {
+        return match context.options.follow {
+            true => Ok(None),
+            false => Err(Problem::Fatal("its device is still connected to the source".to_owned())),
+        };
+    }
+    let stays = context.options.follow && !context.is_contended() && !job.queue.is_polled();
     // RabbitMQ updates the count of a stream only every few seconds.
     if counts.messages == 0 && !stays && !job.queue.is_stream() {
         return Ok(None);

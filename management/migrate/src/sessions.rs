@@ -57,9 +57,14 @@ pub(crate) async fn append(
     client_id: &str,
     message: Converted,
 ) -> Result<(), String> {
+    // MQTT has no empty topic. Only the filter `#` matches the empty key, and it matches `/` too.
+    let topic = match message.routing_key.as_str() {
+        "" => "/".to_owned(),
+        key => key.replace('.', "/"),
+    };
     let moved = MovedMessage {
         client_id: client_id.to_owned(),
-        topic: message.routing_key.replace('.', "/"),
+        topic,
         headers: message.headers,
         ttl_ms: message.properties.ttl_ms,
         body: message.body,

@@ -100,7 +100,7 @@ impl<'t, 'a, T: Target> Transfer<'t, 'a, T> {
     }
 
     pub async fn run(mut self) -> Result<(), Problem> {
-        if !self.job.queue.auto_delete {
+        if !self.job.queue.is_polled() {
             let (queue, prefetch) = (self.job.queue.source.as_str(), self.context.options.window);
             let arguments =
                 self.job.target.copied().map_or_else(Table::default, Copied::consumer_arguments);
@@ -121,7 +121,10 @@ impl<'t, 'a, T: Target> Transfer<'t, 'a, T> {
         let mut ticks = tokio::time::interval(TICK);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
+            let taken = self.window.len();
             if let Err(why) = self.window.send(&mut self.job.target).await {
+                // The unsent messages return to the source.
+                self.ready += (taken - self.window.len()) as u64;
                 self.stop_at_message(&why);
             }
             self.send_request();
@@ -150,8 +153,7 @@ impl<'t, 'a, T: Target> Transfer<'t, 'a, T> {
             return;
         }
         let queue = self.job.queue;
-        // The end of a consumer would delete an auto-delete queue with its remaining messages.
-        match (self.intake, queue.auto_delete) {
+        match (self.intake, queue.is_polled()) {
             (Intake::Open, true) if self.window.len() < self.context.options.window.into() => {
                 let queue = queue.source.to_string();
                 self.connection.send(&Method::BasicGet { queue, no_ack: false });
@@ -213,7 +215,7 @@ impl<'t, 'a, T: Target> Transfer<'t, 'a, T> {
 
     fn handle_delivery(&mut self, delivery: Delivery) {
         // With `basic.get`, the delivery is the reply.
-        self.awaits_reply &= !self.job.queue.auto_delete;
+        self.awaits_reply &= !self.job.queue.is_polled();
         // The ack of a later message would cover the one that could not be moved.
         if self.problem.is_some() {
             return;

@@ -101,8 +101,17 @@ impl FilterTree {
     }
 
     pub fn has_match(&self, key: &str, dots: Dots) -> bool {
+        self.options_of_key(key, dots).next().is_some()
+    }
+
+    /// The options of the subscriptions that a routing key matches, some of them twice.
+    pub fn options_of_key(
+        &self,
+        key: &str,
+        dots: Dots,
+    ) -> impl Iterator<Item = &Options> + use<'_> {
         let levels = [self.patterns.walk(key_words(key), "*"), self.mqtt_levels_of_key(key, dots)];
-        levels.iter().flatten().any(|level| !level.targets.is_empty())
+        levels.into_iter().flatten().flat_map(|level| level.targets.values())
     }
 
     fn mqtt_levels_of_key(&self, key: &str, dots: Dots) -> Vec<&Level> {

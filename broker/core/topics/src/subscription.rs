@@ -59,6 +59,31 @@ impl Filter {
         text
     }
 
+    /// The filter as a session from RabbitMQ has it. RabbitMQ stores both `.` and `/` as a dot, so
+    /// an MQTT filter with either becomes a pattern, which matches both.
+    #[must_use]
+    pub fn as_moved(&self) -> Filter {
+        match self {
+            Filter::Mqtt(text) if text.contains(['.', '/']) => {
+                Filter::Pattern(text.replace('/', ".").replace('+', "*"))
+            }
+            Filter::Mqtt(_) | Filter::Pattern(_) | Filter::Queue(_) => self.clone(),
+        }
+    }
+
+    /// The MQTT filter that needs the same permissions. `None` for a queue.
+    #[must_use]
+    pub fn to_mqtt(&self) -> Option<String> {
+        match self {
+            Filter::Mqtt(text) => Some(text.clone()),
+            Filter::Pattern(key) => {
+                let levels = key.split('.').map(|word| if word == "*" { "+" } else { word });
+                Some(Vec::from_iter(levels).join("/"))
+            }
+            Filter::Queue(_) => None,
+        }
+    }
+
     /// For a shared subscription, the topic filter that follows the share name.
     pub(crate) fn shared(&self) -> Option<&str> {
         let Filter::Mqtt(text) = self else { return None };

@@ -10,7 +10,7 @@ use bellwether_mqtt::{Accepted, Connect, Encoder, Error, Reason, decode_connect,
 use bellwether_protocol::client::stats::{ClientProtocol, ConnectionStats};
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::names::VirtualHost;
-use bellwether_topics::{Filter, Resumed, RetainHandling, Will};
+use bellwether_topics::{Filter, Resumed, RetainHandling, Subscription, Will};
 use bytes::BytesMut;
 use tokio::sync::Notify;
 
@@ -172,14 +172,16 @@ async fn join(
     let (log, wake) = (server.topics.open(host).await?, Arc::new(Notify::new()));
     let client_id = request.client_id.clone();
     let (session, resumed) = log.connect(request, &permissions, Arc::clone(&wake)).await?;
-    let Resumed { is_present, mut subscriptions, received } = resumed;
-    // A session from RabbitMQ also subscribes to its former queue, which is not a topic.
-    subscriptions.retain(|subscription| matches!(subscription.filter, Filter::Mqtt(_)));
+    let Resumed { is_present, subscriptions, received } = resumed;
     let mut sys = SysTopics::new(server.started_at);
     let mut revoked = Vec::new();
     for subscription in subscriptions {
-        if permissions.add(subscription.filter.as_str()).is_ok() {
-            sys.subscribe(&subscription, RetainHandling::Never);
+        // A session from RabbitMQ also subscribes to its former queue, which is not a topic.
+        let Some(text) = subscription.filter.to_mqtt() else { continue };
+        if permissions.add(&text).is_ok() {
+            permissions.note_if_moved(&subscription.filter);
+            let filter = Filter::Mqtt(text);
+            sys.subscribe(&Subscription { filter, ..subscription }, RetainHandling::Never);
         } else {
             revoked.push(subscription.filter);
         }

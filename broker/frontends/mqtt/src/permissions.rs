@@ -23,6 +23,8 @@ pub(super) struct Permissions {
     filters: BTreeSet<String>,
     /// Those of them with a dot.
     dotted: BTreeSet<String>,
+    /// The patterns that an import from RabbitMQ has made of some of them.
+    moved: BTreeSet<Filter>,
     reads_every_topic: bool,
 }
 
@@ -38,6 +40,7 @@ impl Permissions {
             will,
             filters: BTreeSet::new(),
             dotted: BTreeSet::new(),
+            moved: BTreeSet::new(),
             reads_every_topic: reads_every_topic(admission.rights(), exchange),
         }
     }
@@ -55,8 +58,8 @@ impl Permissions {
     pub fn update(&mut self, admission: &Admission) -> Result<(), Error> {
         self.admission = admission.clone();
         self.reads_every_topic = reads_every_topic(admission.rights(), &self.exchange);
-        self.check_will()?;
-        self.filters.iter().try_for_each(|filter| self.check_filter(filter))
+        unless_outage(self.check_will())?;
+        self.filters.iter().try_for_each(|filter| unless_outage(self.check_filter(filter)))
     }
 
     pub fn check_will(&self) -> Result<(), Error> {
@@ -81,18 +84,31 @@ impl Permissions {
         self.will.is_some() && (self.has_login_service() || self.check_will().is_ok())
     }
 
-    /// Adds a filter if it is permitted. Returns whether it is new. The session has the filter
-    /// already, and an outage of the login service must not take it away.
+    /// Adds a filter if it is permitted. Returns whether it is new.
     pub fn add(&mut self, filter: &str) -> Result<bool, Error> {
-        if let Err(error) = self.check_filter(filter)
-            && error.reason != Reason::ServerBusy
-        {
-            return Err(error);
-        }
+        unless_outage(self.check_filter(filter))?;
         if filter.contains('.') {
             self.dotted.insert(filter.to_owned());
         }
         Ok(self.filters.insert(filter.to_owned()))
+    }
+
+    pub fn note_if_moved(&mut self, filter: &Filter) {
+        if matches!(filter, Filter::Pattern(_)) {
+            self.moved.insert(filter.clone());
+        }
+    }
+
+    pub fn has_moved(&self, pattern: &Filter) -> bool {
+        self.moved.contains(pattern)
+    }
+
+    /// Removes the pattern that stands for `filter`. Returns whether there was one.
+    pub fn remove_moved(&mut self, filter: &Filter) -> bool {
+        let pattern = self.moved.take(&filter.as_moved());
+        let Some(text) = pattern.and_then(|it| it.to_mqtt()) else { return false };
+        self.remove(&text);
+        true
     }
 
     pub fn remove(&mut self, filter: &str) {
@@ -170,7 +186,7 @@ impl Claimant for Permissions {
         session: &ForeignSession,
     ) -> Result<(), ErrorBody> {
         let mut keys = Vec::new();
-        for filter in session.filters.iter().filter(|it| matches!(it, Filter::Mqtt(_))) {
+        for filter in session.filters.iter().filter_map(Filter::to_mqtt) {
             // Only an edited backup can hold a filter without a key.
             let key = topic::binding_key(filter.as_str());
             keys.push(
@@ -178,7 +194,7 @@ impl Claimant for Permissions {
             );
         }
         self.check_takeover(client_id, &keys, session.will_key.as_ref())?;
-        self.filters.extend(session.filters.iter().map(|filter| filter.as_str().to_owned()));
+        self.filters.extend(session.filters.iter().filter_map(Filter::to_mqtt));
         Ok(())
     }
 
@@ -191,6 +207,14 @@ impl Claimant for Permissions {
             return Ok(());
         }
         self.check_takeover(client_id, &[read_key(message)], None)
+    }
+}
+
+/// An outage of the login service must not take away what a session has already.
+fn unless_outage(checked: Result<(), Error>) -> Result<(), Error> {
+    match checked {
+        Err(error) if error.reason == Reason::ServerBusy => Ok(()),
+        checked => checked,
     }
 }
 

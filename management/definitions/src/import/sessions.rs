@@ -1,6 +1,6 @@
 //! Planning the MQTT sessions of one virtual host.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bellwether_client::Client;
 use bellwether_protocol::topic_log::EXCHANGE;
@@ -15,7 +15,7 @@ const NOT_MOVED: &str = "`bellwether migrate` moves the messages of its MQTT ses
     messages stay in RabbitMQ, so publish them again";
 
 impl Planner {
-    /// Takes the sessions and their bindings out of `host`, and returns those that the cluster lacks.
+    /// Takes the sessions and their bindings out of `host`, and returns those that must change.
     pub(super) async fn plan_sessions(
         &mut self,
         client: &Client,
@@ -41,21 +41,20 @@ impl Planner {
         }
         let name = client.virtual_host();
         let object_of = |id: &str| Object::new(Kind::Other("MQTT session"), Some(name), id);
+        let mut existing = BTreeSet::new();
         for present in persistent_sessions(client).await? {
-            let Some(wanted) = sessions.remove(&present.client_id) else { continue };
-            let missing = wanted.filters_missing_from(&present);
-            if missing.is_empty() {
+            if sessions.get(&present.client_id).is_some_and(|it| it.is_listed_in(&present)) {
+                sessions.remove(&present.client_id);
                 self.report.unchanged += 1;
-                continue;
             }
-            self.report.notes.push(object_of(&present.client_id).skipped(format!(
-                "it exists, and does not list the subscriptions {missing:?}; its device must \
-                 subscribe again"
-            )));
+            existing.insert(present.client_id);
         }
         for client_id in sessions.keys() {
-            let object = object_of(client_id);
-            self.report.changes.push(Change { action: Action::Create, object, detail: None });
+            let (action, detail) = match existing.contains(client_id) {
+                true => (Action::Update, Some("gains the subscriptions that it lacks".to_owned())),
+                false => (Action::Create, None),
+            };
+            self.report.changes.push(Change { action, object: object_of(client_id), detail });
         }
         self.report.notes.push(Object::new(Kind::VirtualHost, None, name).remark(NOT_MOVED));
         Ok(sessions)

@@ -46,6 +46,12 @@ pub(super) fn from_amqp(amqp: &BasicProperties) -> PublishProperties {
     }
     let Some(headers) = &amqp.headers else { return properties };
     properties.response_topic = response_topic(headers);
+    // RabbitMQ puts correlation data here if it is long, or not text.
+    if let Some(Field::LongString(data)) = headers.get("x-correlation-id")
+        && u16::try_from(data.len()).is_ok()
+    {
+        properties.correlation_data.get_or_insert_with(|| data.clone());
+    }
     for (name, value) in &headers.0 {
         if !is_reserved(name)
             && let Some(name) = text(name.as_bytes())

@@ -94,7 +94,10 @@ impl Machine {
         };
         let matched = subscriptions.iter().map(|(_, options)| *options);
         let wanted = matched.filter(|options| !(options.no_local && is_own()));
-        if let Some(terms) = terms(published, wanted) {
+        if let Some(mut terms) = terms(published, wanted) {
+            if message.content.is_moved() {
+                terms.ids = self.ids_of_moved(id, message);
+            }
             self.deliver(id, published, terms, None);
         }
     }

@@ -83,11 +83,15 @@ impl Machine {
         }
     }
 
-    /// Keeps the persistent sessions and retained messages that `target` lacks. It leaves the index
-    /// out of date.
+    /// Keeps the persistent sessions and retained messages that `target` lacks. A move from
+    /// RabbitMQ also keeps the subscriptions that a session lacks. It leaves the index out of date.
     fn keep_missing(&mut self, target: &Machine) {
+        let is_move = self.is_built_for_move();
         self.state.sessions.retain(|_, session| {
-            session.expiry_s > 0 && !target.index.by_client_id.contains_key(&session.client_id)
+            match target.index.by_client_id.get(&session.client_id) {
+                Some(id) => is_move && target.keep_new_subscriptions(*id, session),
+                None => session.expiry_s > 0,
+            }
         });
         for (topic, _) in target.retained.all() {
             self.retained.remove(&mut self.state.store, topic);
@@ -123,6 +127,12 @@ impl Machine {
         }
         let added = (sessions.len() + saved.retained.count()) as u64;
         for mut session in sessions.into_values() {
+            if let Some(&id) = self.index.by_client_id.get(&session.client_id) {
+                for subscription in session.subscriptions {
+                    self.add_subscription(id, subscription);
+                }
+                continue;
+            }
             session.disconnected_ms = to_local_time(session.disconnected_ms);
             self.adopt(session, &copies);
         }

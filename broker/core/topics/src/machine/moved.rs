@@ -2,12 +2,15 @@
 //! the name of the queue that it had there. A message for that name reaches this session alone, and
 //! carries its topic in a header.
 
+use std::collections::BTreeSet;
+
 use bellwether_protocol::topic_log::session_queue;
 
 use super::Machine;
+use crate::filter_tree::{FilterTree, Target};
 use crate::limits::Size;
 use crate::session::{Session, SessionId};
-use crate::{Filter, Subscription};
+use crate::{Filter, Ids, Message, Subscription};
 
 impl Machine {
     /// Adds a disconnected session to a state that is built for an import. It has no user, so its
@@ -27,12 +30,45 @@ impl Machine {
         self.add_session(id, Box::new(session));
     }
 
+    /// Whether [`Machine::add_moved_session`] has built this state. One from a log has a time.
+    #[must_use]
+    pub fn is_built_for_move(&self) -> bool {
+        self.state.now_ms == 0 && self.state.sessions.values().any(|session| is_moved(session))
+    }
+
+    /// Reduces a moved session to the subscriptions that the session `id` lacks. Returns whether
+    /// there are any to add.
+    pub(super) fn keep_new_subscriptions(&self, id: SessionId, moved: &mut Session) -> bool {
+        let present = &self.state.sessions[&id];
+        let filters: BTreeSet<_> =
+            present.subscriptions.iter().map(|it| it.filter.as_moved()).collect();
+        let is_new = |it: &Subscription| !filters.contains(&it.filter);
+        let has_new = moved.subscriptions.iter().any(is_new);
+        // The queue stays, because it marks the session as moved.
+        moved.subscriptions.retain(|it| is_new(it) || matches!(it.filter, Filter::Queue(_)));
+        has_new && present.is_persistent
+    }
+
+    /// The identifiers of the subscriptions for which RabbitMQ has queued a moved message.
+    pub(super) fn ids_of_moved(&self, id: SessionId, message: &Message) -> Ids {
+        let mut filters = FilterTree::default();
+        for subscription in &self.state.sessions[&id].subscriptions {
+            if subscription.id.is_some() {
+                filters.insert(&subscription.filter, Target::Session(id), subscription.options());
+            }
+        }
+        let ids: BTreeSet<_> = filters
+            .options_of_key(&message.topic.replace('/', "."), self.dots())
+            .filter_map(|it| it.id)
+            .collect();
+        ids.into_iter().collect()
+    }
+
     /// The number of messages that a moved session has dropped. `None` if there is no such session.
     #[must_use]
     pub fn drops_of_moved_session(&self, client_id: &str) -> Option<u64> {
         let session = &self.state.sessions[self.index.by_client_id.get(client_id)?];
-        let filter = queue_filter(client_id);
-        session.subscriptions.iter().any(|it| it.filter == filter).then_some(session.dropped)
+        is_moved(session).then_some(session.dropped)
     }
 
     /// Whether a message fits without trimming any backlog.
@@ -40,6 +76,10 @@ impl Machine {
     pub fn has_room_for(&self, bytes: u64) -> bool {
         self.admit_import(Size { memory: bytes, disk: bytes }, 0)
     }
+}
+
+fn is_moved(session: &Session) -> bool {
+    session.position(&queue_filter(&session.client_id)).is_ok()
 }
 
 fn queue_filter(client_id: &str) -> Filter {

@@ -6,6 +6,7 @@ mod formats;
 mod golden;
 mod limits;
 mod matching;
+mod moved;
 mod packet_ids;
 mod quota;
 mod scans;

@@ -50,7 +50,11 @@ impl Owed {
 impl Connection {
     pub(super) fn change_subscriptions(&mut self, changes: Vec<Change>) {
         let owed: Vec<_> = changes.into_iter().map(|change| self.check_change(change)).collect();
-        let changes = owed.iter().filter_map(Owed::filter_change).collect();
+        let mut changes: Vec<_> = owed.iter().filter_map(Owed::filter_change).collect();
+        let patterns: Vec<_> = changes.iter().flat_map(|it| self.replaced_patterns(it)).collect();
+        if !patterns.is_empty() {
+            changes.push(FilterChange::Unsubscribe(patterns));
+        }
         let session = Arc::clone(&self.session);
         self.requests.awaits_suback = owed.iter().any(|it| matches!(it, Owed::Suback(..)));
         self.start(async move { session.change(changes).await }, move |this, results| {
@@ -68,6 +72,21 @@ impl Connection {
             this.deliver();
             Ok(())
         });
+    }
+
+    /// The patterns of a session from RabbitMQ that end with `change`. An import may have added one
+    /// since the client connected, so an UNSUBSCRIBE names all that the session could have.
+    fn replaced_patterns(&self, change: &FilterChange) -> Vec<Filter> {
+        match change {
+            FilterChange::Subscribe(wanted) => {
+                let patterns = wanted.iter().map(|(it, _)| it.filter.as_moved());
+                patterns.filter(|pattern| self.permissions.has_moved(pattern)).collect()
+            }
+            FilterChange::Unsubscribe(filters) => {
+                let moved = filters.iter().map(Filter::as_moved);
+                moved.filter(|it| matches!(it, Filter::Pattern(_))).collect()
+            }
+        }
     }
 
     fn check_change(&self, change: Change) -> Owed {
@@ -99,6 +118,7 @@ impl Connection {
         for one in checked {
             match one {
                 Ok((subscription, retained)) if stored.next() == Some(true) => {
+                    self.permissions.remove_moved(&subscription.filter);
                     self.permissions.add(subscription.filter.as_str())?;
                     self.sys.subscribe(&subscription, retained);
                     granted.push(Ok(subscription.qos));
@@ -117,12 +137,13 @@ impl Connection {
     }
 
     fn unsubscribed(&mut self, id: u16, filters: &[String], existed: impl Iterator<Item = bool>) {
-        let existed: Vec<_> = existed.take(filters.len()).collect();
-        self.encoder.unsuback(&mut self.transport.output, id, &existed);
-        for filter in filters {
+        let mut existed: Vec<_> = existed.take(filters.len()).collect();
+        for (filter, existed) in filters.iter().zip(&mut existed) {
+            *existed |= self.permissions.remove_moved(&Filter::Mqtt(filter.clone()));
             self.permissions.remove(filter);
             self.sys.unsubscribe(filter);
         }
+        self.encoder.unsuback(&mut self.transport.output, id, &existed);
     }
 }
 

@@ -104,6 +104,9 @@ impl Import {
                         run `bellwether cluster finalize-upgrade`";
             return Err(ErrorBody::not_done(ErrorCode::NotAllowed, text));
         }
+        if saved.is_built_for_move() {
+            super::moved::check_versions(&self.log)?;
+        }
         let missing = hub.read_paused(|machine| saved.missing_from(machine)).await?;
         let missing = missing.map(Box::new).map_err(invalid)?;
         if !hub.machine().budget_takes_import(&missing, &hub.account.sharing()) {

@@ -14,7 +14,7 @@ use bellwether_topics::{Content, Machine, headers};
 use crate::{TopicLog, compaction};
 
 const NO_SESSION: &str = "no session with this client id was imported from RabbitMQ, or it has \
-    expired or had a clean start since; leave its queue out with --exclude";
+    expired or had a clean start since; import the definitions again, or use --exclude";
 const FULL: &str = "the MQTT session has no room; wait for its device, or raise the limits that \
     `bellwether session totals` shows, mqtt-session-messages-max or mqtt-session-bytes-max";
 
@@ -36,8 +36,9 @@ pub(super) async fn append(log: Option<TopicLog>, message: MovedMessage) -> Resu
     Ok(())
 }
 
-/// A broker of release 0.1.6 would deliver the message under the queue's name.
-fn check_versions(log: &TopicLog) -> Result<(), ErrorBody> {
+/// A broker of release 0.1.6 would deliver a message under the queue's name, and would add no
+/// subscription to an existing session.
+pub(super) fn check_versions(log: &TopicLog) -> Result<(), ErrorBody> {
     let brokers = log.hub.service.catalog.live_brokers();
     if brokers.windows(2).all(|pair| pair[0].version == pair[1].version) {
         return Ok(());
@@ -48,7 +49,7 @@ fn check_versions(log: &TopicLog) -> Result<(), ErrorBody> {
 
 fn content_of(message: &MovedMessage) -> Result<Content, ErrorBody> {
     let topic = RoutingKey::new(&message.topic).map_err(invalid)?;
-    if topic.as_str().is_empty() || topic.as_str().contains(['+', '#']) {
+    if topic.as_str().is_empty() {
         return Err(invalid(format!("{:?} is not an MQTT topic", message.topic)));
     }
     let decoded = message.headers.as_ref().map(Headers::decode).transpose();

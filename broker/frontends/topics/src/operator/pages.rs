@@ -149,8 +149,11 @@ fn summary(machine: &Machine, session: &SessionInfo, expiry_max_ms: Option<u64>)
     row.expires_ms = unix_ms(machine, session.expires_ms.into_iter().chain(latest_ms).min());
     row.subscriptions = session.subscriptions.len() as u32;
     let listed = session.subscriptions.iter().take(FILTERS_MAX);
-    row.filters =
-        listed.map(|it| (format!("{:.FILTER_CHARS_MAX$}", it.filter.as_str()), it.qos)).collect();
+    for subscription in listed {
+        let filter = &subscription.filter;
+        let text = filter.to_mqtt().unwrap_or_else(|| filter.as_str().to_owned());
+        row.filters.push((format!("{text:.FILTER_CHARS_MAX$}"), subscription.qos));
+    }
     row.pending = session.pending;
     row.pending_bytes = session.pending_bytes;
     row.dropped = session.dropped;
