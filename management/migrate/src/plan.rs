@@ -307,9 +307,14 @@ async fn find_source(
 ) -> Result<Found, SourceError> {
     let inspected = async {
         let counts = connection.counts(queue).await?;
-        let auto_delete = is_target_auto_delete
-            || (connection.server.is_rabbitmq() && connection.is_auto_delete(queue).await?);
-        let may_be_stream = (connection.server.has_streams() || is_target_stream) && !auto_delete;
+        let declared = match is_target_auto_delete {
+            true => Some(true),
+            false => connection.is_auto_delete(queue).await?,
+        };
+        let may_be_stream =
+            (connection.server.has_streams() || is_target_stream) && declared != Some(true);
+        // In doubt, a queue is read in the way that cannot delete it.
+        let auto_delete = declared.unwrap_or(!is_target_stream);
         Ok(match (may_be_stream && is_stream(connection, queue).await?, is_target_stream) {
             (true, false) => Found::Unmovable("it is a stream, and its target is not"),
             (false, true) => Found::Unmovable("its target is a stream, and it is not"),

@@ -17,6 +17,10 @@ pub(super) const BACKUP: u8 = 59;
 
 /// The holder of every restore's pause. A backup chooses any other number.
 pub const RESTORE_HOLDER: u64 = 0;
+
+/// The holders whose pauses let a deduplicating exchange route, and so confirm. Its messages then
+/// wait in their targets' backlogs. Export it only under a further pause with another holder.
+pub const ROUTING_HOLDERS: std::ops::Range<u64> = (1 << 32)..(1 << 33);
 /// How long a backup's pause lasts without a renewal.
 pub const BACKUP_LEASE: Duration = Duration::from_secs(60);
 /// How long a restore's pause lasts without a renewal: long enough to repeat the command.

@@ -47,7 +47,7 @@ pub use backlog::{
 };
 pub use backup::{
     BACKUP_LEASE, BackupRequest, BackupResponse, BackupStep, KeyPosition, QueueOutline,
-    RESTORE_HOLDER, RESTORE_LEASE, SavedCursor,
+    RESTORE_HOLDER, RESTORE_LEASE, ROUTING_HOLDERS, SavedCursor,
 };
 pub use balance::{
     BalanceReport, BrokerUsage, LoadReport, MoveDetail, Placement, PlacementChange, ReplicaLoad,

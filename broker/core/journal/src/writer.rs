@@ -9,7 +9,7 @@
 //! 3. Sync it, and write a *sync marker* behind it. Recovery takes damage before a marker for
 //!    corruption, and damage after the last marker for a torn write.
 //! 4. Tell the shards, and then the *manifest*, a separate file that lists what must be on disk.
-//! 5. Once a second, run the maintenance of `writer/maintenance.rs`.
+//! 5. Once a second, or when segments change, run the maintenance of `writer/maintenance.rs`.
 //!
 //! *Invariant:* a shard hears that an entry is durable only after the sync of step 3 (G1).
 
@@ -197,9 +197,9 @@ impl Writer {
 
     /// Writes and syncs one group. Returns whether there was one.
     fn commit_group(&mut self, work: Vec<Work>, linger: &mut SettleLinger) -> io::Result<bool> {
-        let Some(written) = self.write_some(work)? else { return Ok(false) };
+        let Some(written) = self.accept_and_write(work)? else { return Ok(false) };
         let only_settles = written.group.headers.iter().all(EntryHeader::is_settle);
-        self.sync(written)?;
+        self.sync_and_notify(written)?;
         if only_settles {
             linger.settles_synced(&self.shared);
         }
@@ -239,7 +239,7 @@ impl Writer {
     }
 
     /// The first half of a round: queues `work` and writes one group, if anything is waiting.
-    fn write_some(&mut self, work: Vec<Work>) -> io::Result<Option<Written>> {
+    fn accept_and_write(&mut self, work: Vec<Work>) -> io::Result<Option<Written>> {
         for one in work {
             self.accept(one)?;
         }
@@ -247,7 +247,7 @@ impl Writer {
     }
 
     /// The second half of a round: syncs the group and notifies the shards.
-    fn sync(&mut self, written: Written) -> io::Result<()> {
+    fn sync_and_notify(&mut self, written: Written) -> io::Result<()> {
         let Written { group, positions, bytes, write_time } = written;
         let began = Instant::now();
         self.segments.sync()?;

@@ -37,7 +37,7 @@ impl Queue {
             let window = self.serving.as_ref().map(|serving| &serving.window);
             let maybe_delivered;
             (maybe_delivered, run.end) =
-                window.map_or((true, run.end), |one| one.is_inherited(run));
+                window.map_or((true, run.end), |one| one.is_redelivered(run));
             (left, at) = (left - run.count(), run.end);
             shown.push(BrowsedRun { run, redelivered: maybe_delivered || returns > 0, returns });
         }

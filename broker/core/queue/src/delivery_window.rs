@@ -13,6 +13,16 @@
 //! when the window shrinks. The leader keeps the window at twice its demand, so dispatch waits for
 //! a commit only if the demand more than doubles without a publish.
 //!
+//! A successor's log may end at any batch from the last committed one on, so dispatch obeys the
+//! smallest window among those. That is the *limit*:
+//!
+//! | Step | Limit |
+//! |---|---|
+//! | A batch with `W` = 128 is committed | 128 |
+//! | One with 64 is appended | 64, because a successor may have it |
+//! | One with 256 is appended | 64, because a successor may lack it |
+//! | That one is committed | 256 |
+//!
 //! Two kinds of message are delivered out of offset order, so the window does not cover them. A new
 //! leader marks every scheduled message that was released, and in a grouped queue every message that
 //! is not behind another of its group.
@@ -46,7 +56,7 @@ pub(crate) struct Window {
     reviewed_ms: Option<u64>,
     /// Unsettled messages that an earlier leader may have delivered, or that were recalled after
     /// later ones had overtaken them. Both are marked as redelivered.
-    inherited: OffsetSet,
+    redelivered: OffsetSet,
     /// Unsettled messages that became ready again without a requeue, and so may lie ahead of
     /// delivered ones.
     overtaken: OffsetSet,
@@ -55,14 +65,14 @@ pub(crate) struct Window {
 impl Window {
     pub fn new(state: &State, is_grouped: bool) -> Window {
         let size = state.window.messages();
-        let (inherited, overtaken) = takeover::delivered_and_overtaken(state, is_grouped);
+        let (redelivered, overtaken) = takeover::delivered_and_overtaken(state, is_grouped);
         Window {
             appended: size,
             limit: size,
             shrunk_at: Offset(0),
             peak: 0,
             reviewed_ms: None,
-            inherited,
+            redelivered,
             overtaken,
         }
     }
@@ -83,36 +93,31 @@ impl Window {
         }
     }
 
-    pub fn inherited(&self) -> impl Iterator<Item = OffsetRange> + '_ {
-        self.inherited.iter()
+    pub fn redelivered(&self) -> &OffsetSet {
+        &self.redelivered
     }
 
-    /// A copy of the marked messages.
-    pub fn marked(&self) -> OffsetSet {
-        self.inherited.clone()
-    }
-
-    /// Whether an earlier leader may have delivered the first message of `run`, and the end of the
+    /// Whether the first message of `run` is marked as redelivered, and the end of the
     /// messages for which the answer is the same.
-    pub fn is_inherited(&self, run: OffsetRange) -> (bool, Offset) {
-        match self.inherited.next_run(run, run.count()) {
+    pub fn is_redelivered(&self, run: OffsetRange) -> (bool, Offset) {
+        match self.redelivered.next_run(run, run.count()) {
             Some(marked) if marked.first == run.first => (true, marked.end),
             Some(marked) => (false, marked.first),
             None => (false, run.end),
         }
     }
 
-    pub fn on_released(&mut self, run: OffsetRange) {
+    pub fn on_returned_without_requeue(&mut self, run: OffsetRange) {
         self.overtaken.insert(run);
     }
 
     /// Marks messages as redelivered without counting a requeue.
     pub fn mark(&mut self, run: OffsetRange) {
-        self.inherited.insert(run);
+        self.redelivered.insert(run);
     }
 
     pub fn on_removed(&mut self, gone: &[OffsetRange]) {
-        for set in [&mut self.inherited, &mut self.overtaken] {
+        for set in [&mut self.redelivered, &mut self.overtaken] {
             if !set.is_empty() {
                 for run in gone {
                     set.remove(*run);
@@ -145,8 +150,9 @@ impl Window {
 
     /// Twice the peak demand, unless the invariant needs more.
     fn shrunk_size(&self, outstanding: u64) -> u64 {
-        // Every fresh message at or ahead of a delivered one is in one of these three.
-        let needed = outstanding + self.inherited.len() + self.overtaken.len();
+        // The window must reach the last delivered message. Dispatch goes in order, so each fresh
+        // message up to there is still out, is marked, or has become ready again since.
+        let needed = outstanding + self.redelivered.len() + self.overtaken.len();
         needed.max(2 * self.peak)
     }
 

@@ -30,7 +30,7 @@ impl Queue {
         let Some(serving) = &self.serving else {
             return self.export_with(within, &self.state.backup.redelivered);
         };
-        let mut delivered = serving.window.marked();
+        let mut delivered = serving.window.redelivered().clone();
         delivered.extend(serving.consumers().in_flight_ranges());
         self.export_with(within, &delivered)
     }

@@ -1,23 +1,25 @@
 //! What holds for a queue after every record. Builds with debug assertions check it, so no check
 //! may visit each message. `checkpoint/validate.rs` does that when a checkpoint is loaded.
 
+use bellwether_protocol::ids::{Offset, OffsetRange};
+
 use crate::state::State;
 
 impl State {
     pub fn assert_invariants(&self) {
+        let unapplied = OffsetRange::new(self.applied, Offset(u64::MAX));
         assert_eq!(
             self.accounted_messages(),
             Some(self.enqueued),
             "every message is kept, or was removed for exactly one reason (G9)"
         );
-        assert!(self.enqueued <= self.applied.0, "every message has an offset of its own");
         assert!(
-            self.unsettled.first() < Some(self.applied),
+            self.unsettled.next_run(unapplied, 1).is_none(),
             "only committed messages are in the queue"
         );
         assert!(
             self.scheduled.len() + self.released.len() <= self.unsettled.len(),
-            "a removed message keeps no schedule"
+            "there are no more schedules than messages"
         );
     }
 

@@ -155,7 +155,7 @@ impl LeaderState {
 
     /// Returns acquired or recalled messages to their previous state, ready or delayed.
     pub fn release(&mut self, taken: OffsetRange, state: &State) {
-        self.window.on_released(taken);
+        self.window.on_returned_without_requeue(taken);
         self.dispatcher.end_flight(taken);
         for run in state.delays.parts(taken) {
             match state.delays.at(run.first).0 {

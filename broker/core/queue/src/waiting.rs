@@ -175,7 +175,7 @@ impl Waiting {
         let (returns, same_until) = state.requeue_counts.at(run.first);
         run.end = run.end.min(same_until);
         let maybe_delivered;
-        (maybe_delivered, run.end) = window.is_inherited(run);
+        (maybe_delivered, run.end) = window.is_redelivered(run);
         if came_back {
             self.requeued.remove(run);
         } else {

@@ -5,6 +5,10 @@
 //! positions. `become_candidate` then fences the old epoch and sends a compare-and-set (CAS) to the
 //! coordinator, which decides the winner.
 //!
+//! A member is *verified* if its log is known to hold all that it has acknowledged, and *complete*
+//! if it holds all that was confirmed before an orderly shutdown. Its [`Clearance`] says why it may
+//! lead.
+//!
 //! An ended session counts as evidence only if the member, on one session and after a sync, first
 //! reads the state that names the leader and then finds the leader's znode gone.
 //!
@@ -45,7 +49,7 @@ pub(crate) struct CandidateState {
     /// The version the CAS names.
     pub version: Version,
     pub proposal: QueueState,
-    /// The previous `fenced_epoch`, restored if the CAS loses.
+    /// The previous `fenced_epoch`, restored if the CAS loses and the old epoch goes on.
     pub fenced_before: Option<Epoch>,
     /// When it began to follow the old leader, until its last lease grant is recorded.
     pub followed_since: Option<Instant>,
@@ -315,6 +319,7 @@ impl Replica {
         let mut proposal =
             elected(before, self.incarnation?, me, |member| Some(member.broker) == dropped).ok()?;
         // A reverted state would repeat an epoch, and hide the loss from readers and links (G24).
+        // The Unix time in seconds exceeds the epochs that the lost state held.
         if self.membership.is_standalone && !self.is_verified && !is_complete {
             proposal.epoch = proposal.epoch.max(Epoch(self.wall_ms / 1_000));
         }
@@ -356,7 +361,8 @@ impl Replica {
         with_election_recorded(before, proposal, context)
     }
 
-    /// Stops acknowledging `epoch` and granting leases. This must precede the CAS: the old leader
+    /// Ends the leases, and bars this member from following `epoch` again. The caller then leaves the
+    /// follower role, which ends its acknowledgements. Both must precede the CAS: the old leader
     /// could otherwise use this member's acknowledgement to confirm records that the new leader's
     /// log will lack (G1). Returns since when this member has followed that epoch.
     fn fence_old_leader(

@@ -115,7 +115,7 @@ fn sort_like_replica_set(isr: &mut [Member], replicas: &[BrokerId]) {
     });
 }
 
-/// The guards that influenced the result of [`next_isr`].
+/// The guards that influenced the result of [`next_isr`]. They are counted, and enforce nothing.
 pub(crate) fn triggered_guards(
     members: &[MemberHealth],
     next: Option<&[Member]>,

@@ -9,9 +9,9 @@
 //!    in order, and sends each to the queue's leader. Each send is an *attempt*, with a token.
 //! 4. `apply_outcome` records each part's outcome, and `finish` answers the frame after the last.
 //!
-//! A queue drops a sequence number below its producer's last one as a duplicate. A failed frame
-//! therefore leaves a *sequence gap*: later frames are refused until the client has rewound, which
-//! begins a new *pass* over its messages (G1, G7).
+//! A queue drops a sequence number up to its producer's last one as a duplicate. A failed frame
+//! that will be resent therefore leaves a *sequence gap*: later frames are refused until the client
+//! has rewound, which begins a new *pass* over its messages (G1, G7).
 
 mod pending_frame;
 mod producers;
@@ -81,7 +81,7 @@ pub struct Publisher {
     part_outcomes: Vec<PartOutcome>,
     /// Outcomes that must wait for another frame to be answered, keyed by that frame's id.
     deferred: FxHashMap<u64, Vec<PartOutcome>>,
-    /// For the client, except confirms and credit, which each producer collects.
+    /// For the client, except the confirms and credit that attached producers collect.
     frames: Vec<BrokerFrame>,
     counters: PublishCounters,
     traced: Vec<TracedPublish>,
@@ -302,7 +302,9 @@ impl Publisher {
             // An importer's frames keep their original routing keys, which do not name its queue.
             let imported = import_address.as_ref().map(|(_, queue)| queue);
             let queue_name = imported.or(by_name.then_some(&frame.routing_key));
-            let answer = self.lanes.push(lane, name, gap, name.as_ref().and(queue_name), part);
+            // Only a named producer resends, and may then find a new queue under this name.
+            let resent_to = queue_name.filter(|_| name.is_some());
+            let answer = self.lanes.push(lane, name, gap, resent_to, part);
             self.part_outcomes.extend(answer);
         }
         self.apply_outcomes(now);

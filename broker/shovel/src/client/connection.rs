@@ -78,13 +78,14 @@ impl Connection {
         Ok(())
     }
 
-    /// Whether RabbitMQ says that a queue is auto-delete. It does not without the configure
+    /// Whether a queue is auto-delete. `None` if the broker does not say, as without the configure
     /// permission.
     ///
-    /// It refuses a redeclare by naming the first difference, and compares `durable`, then
+    /// RabbitMQ refuses a redeclare by naming the first difference, and compares `durable`, then
     /// `auto_delete`, then the arguments. The invalid argument keeps it from creating a queue that
-    /// has just been deleted.
-    pub async fn is_auto_delete(&mut self, queue: &str) -> Result<bool, AmqpError> {
+    /// has just been deleted. Other brokers would refuse that argument without comparing.
+    pub async fn is_auto_delete(&mut self, queue: &str) -> Result<Option<bool>, AmqpError> {
+        let invalid = self.server.is_rabbitmq().then(|| ("x-expires", Field::text("never")));
         for durable in [true, false] {
             self.open_channel().await?;
             let redeclare = Method::QueueDeclare {
@@ -94,19 +95,20 @@ impl Connection {
                 exclusive: false,
                 auto_delete: false,
                 nowait: false,
-                arguments: [("x-expires", Field::text("never"))].into_iter().collect(),
+                arguments: invalid.clone().into_iter().collect(),
             };
             let text = match self.call(&redeclare).await {
-                Ok(_) => break,
+                Ok(_) => return Ok(Some(false)),
                 Err(AmqpError::ChannelClosed { text, .. }) => text,
                 Err(error) => return Err(error),
             };
             match text.strip_prefix("PRECONDITION_FAILED - inequivalent arg ") {
                 Some(rest) if rest.starts_with("'durable'") => {}
-                rest => return Ok(rest.is_some_and(|rest| rest.starts_with("'auto_delete'"))),
+                Some(rest) => return Ok(Some(rest.starts_with("'auto_delete'"))),
+                None => return Ok(None),
             }
         }
-        Ok(false)
+        Ok(None)
     }
 
     /// Reads a queue's counts, and opens the channel if necessary.

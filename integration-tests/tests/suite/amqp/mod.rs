@@ -6,6 +6,7 @@ mod accounts;
 mod bad_input;
 mod consumers;
 mod declarations;
+mod deduplicating_exchange;
 mod exclusive;
 mod failover;
 mod interop;

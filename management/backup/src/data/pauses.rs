@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bellwether_client::backup::QueueBackup;
 use bellwether_client::{ErrorCode, QueryError, QueueName};
-use bellwether_protocol::client::{BACKUP_LEASE, RESTORE_HOLDER};
+use bellwether_protocol::client::{BACKUP_LEASE, RESTORE_HOLDER, ROUTING_HOLDERS};
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use tokio::sync::Mutex;
 use tokio::task::JoinHandle;
@@ -26,7 +26,12 @@ pub struct Pauses {
 
 impl Pauses {
     pub fn for_backup() -> Pauses {
-        Pauses::new(rand::random::<u64>().max(RESTORE_HOLDER + 1))
+        Pauses::new(rand::random_range(ROUTING_HOLDERS))
+    }
+
+    /// Also stops the routing of a deduplicating exchange, whose publishers then wait.
+    pub fn for_export() -> Pauses {
+        Pauses::new(rand::random_range(ROUTING_HOLDERS.end..u64::MAX))
     }
 
     pub fn for_restore() -> Pauses {

@@ -7,6 +7,7 @@ use std::time::Duration;
 use bellwether_client::backup::QueueBackup;
 use bellwether_client::{Client, QueryError, QueueName, QueueSummary};
 use bellwether_protocol::client::BACKUP_LEASE;
+use bellwether_protocol::delayed_exchange::exchange_of_delay_queue;
 use bellwether_shard::names::QueueKind;
 use futures::future::join_all;
 use uuid::Uuid;
@@ -16,7 +17,7 @@ use super::pauses::{CONCURRENCY, Pauses, why_unsupported};
 use super::unreadable::{Unreadable, is_silence};
 use super::write::{BackupWriter, Turn};
 use super::{browse, export, now_ms};
-use crate::{Console, Failure, Interrupts, Selection};
+use crate::{Console, Failure, Interrupts, Meter, Selection};
 
 /// How often the queues are listed again to find those that were declared meanwhile.
 const RELISTINGS_MAX: usize = 3;
@@ -43,6 +44,21 @@ impl Saved {
     }
 }
 
+struct BackupPauses {
+    /// Of all queues, for the whole backup.
+    transfers: Pauses,
+    /// Of an exchange's queue, while it is read.
+    routing: Pauses,
+}
+
+impl BackupPauses {
+    /// Returns the queues that have not answered.
+    async fn end(&self) -> Result<Vec<QueueName>, Failure> {
+        let (routing, transfers) = tokio::join!(self.routing.end(), self.transfers.end());
+        Ok([routing?, transfers?].concat())
+    }
+}
+
 /// Writes the selected queues to `file`. Each pattern must match some queue.
 pub async fn save(
     client: &Client,
@@ -51,7 +67,7 @@ pub async fn save(
     console: &dyn Console,
     interrupts: &mut dyn Interrupts,
 ) -> Result<Saved, Failure> {
-    let pauses = Pauses::for_backup();
+    let pauses = BackupPauses { transfers: Pauses::for_backup(), routing: Pauses::for_export() };
     // Dropping the writer deletes the partial file.
     let saved = interrupts.interruptible(write(client, file, selection, &pauses, console)).await;
     let timeout = if saved.is_ok() { BACKUP_LEASE } else { CLEANUP_TIMEOUT };
@@ -70,7 +86,7 @@ async fn write(
     client: &Client,
     file: &Path,
     selection: &Selection,
-    pauses: &Pauses,
+    BackupPauses { transfers: pauses, routing }: &BackupPauses,
     console: &dyn Console,
 ) -> Result<Saved, Failure> {
     let mut queues = selected_queues(client, selection).await?;
@@ -97,6 +113,9 @@ async fn write(
         let turn = match unsupported {
             _ if unreadable.contains(&queue.name) => Turn::Stopped,
             Some(_) => browse::save(client, &queue.name, &mut part, &mut *meter).await?,
+            None if exchange_of_delay_queue(queue.name.as_str()).is_some() => {
+                save_exchange(client, &queue, routing, &mut part, &mut *meter).await?
+            }
             None => export::save(client, &queue, &mut part, &mut *meter).await?,
         };
         match turn {
@@ -131,6 +150,27 @@ async fn write(
         tokio::task::block_in_place(|| part.finish())?;
     }
     Ok(saved)
+}
+
+/// Saves an exchange's queue. A message that was routed between two of its pages would be in neither.
+async fn save_exchange(
+    client: &Client,
+    queue: &QueueSummary,
+    routing: &Pauses,
+    part: &mut BackupWriter,
+    meter: &mut dyn Meter,
+) -> Result<Turn, Failure> {
+    if !routing.add(vec![QueueBackup::new(client, queue)]).await?.is_empty() {
+        return Ok(Turn::Silent);
+    }
+    let turn = export::save(client, queue, part, meter).await?;
+    if matches!(turn, Turn::Saved(_)) {
+        // The check of the other pause reports a queue that no longer answers.
+        routing.check().await?;
+        routing.end().await?;
+    }
+    routing.forget(|name| *name == queue.name).await;
+    Ok(turn)
 }
 
 /// The selected queues, except ephemeral queues, which end with their connection and

@@ -210,8 +210,9 @@ async fn is_auto_delete(differences: &[&str]) -> bool {
         }
         script
     };
-    let probe =
-        async { source.connect_as("test").await.unwrap().is_auto_delete("q").await.unwrap() };
+    let probe = async {
+        source.connect_as("test").await.unwrap().is_auto_delete("q").await.unwrap().unwrap()
+    };
     tokio::join!(probe, script).0
 }
 

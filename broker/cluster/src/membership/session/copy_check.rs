@@ -3,12 +3,15 @@
 //!
 //! | The tree | The broker |
 //! |---|---|
-//! | Has all that the broker has written | Joins |
+//! | Has all that the broker has written | Joins, unless another check or broker has found a loss |
 //! | Lacks such a write (*outdated*) | Sets the *mark*, which stops all brokers, and waits |
-//! | Is not the one that the broker has used since (*stray*) | Waits alone, for `cluster rejoin` |
+//! | Went on while the broker used a fork of it (*stray*) | Waits alone, for `cluster rejoin` |
+//! | Was rebuilt without the broker's logs (*left out*) | Refuses to start |
 //!
 //! `cluster rebuild` writes a new *generation* of the tree from the waiting brokers' reports. Each
-//! of them first stores a *fence*, after which it refuses all older generations.
+//! of them first stores a *fence*, after which it refuses all older generations. A tree and its
+//! rebuilds share a *lineage*. A copy's *position* is its lineage, generation, count of writes and
+//! fence. A rebuild lists the logs that conflict with it as *superseded*, and these are replaced.
 //!
 //! Only a starting broker waits. A rebuild resets every document's version, and needs logs that do
 //! not change, so a running broker restarts first.
@@ -45,9 +48,16 @@ pub struct Starting {
     pub superseded: Arc<OnceLock<Superseded>>,
 }
 
+enum Next {
+    Register,
+    Wait(StateLoss),
+    /// The copy or the tree has changed since the evidence was read.
+    CheckAgain,
+}
+
 impl CopyCheck {
-    /// Returns why the broker must wait, if it must. `detected` is what was found without the copy.
-    /// The session must have synced.
+    /// Returns the loss for which the broker must wait, if there is one. `detected` is what was found
+    /// without the copy. The session must have synced.
     pub(super) async fn check(
         &self,
         session: &dyn Coordinator,
@@ -55,14 +65,12 @@ impl CopyCheck {
         has_logs: bool,
         detected: Option<StateLoss>,
     ) -> Result<Option<StateLoss>, RegisterError> {
-        // Repeats if the copy or the tree has changed since the evidence was read.
         loop {
             let me = self.copy.member();
             let position = self.copy.position();
             let evidence = Evidence::read(session, me, position, self.copy.history()).await?;
-            let head = &evidence.head;
-            if head.cluster.as_ref().is_some_and(|found| found.cluster != cluster) {
-                // Joining reports this.
+            if evidence.head.cluster.as_ref().is_some_and(|found| found.cluster != cluster) {
+                // Another cluster's tree has lost nothing. The registration refuses it next.
                 return Ok(None);
             }
             let verdict = match (evidence.verdict(has_logs), detected) {
@@ -70,25 +78,57 @@ impl CopyCheck {
                 (verdict, _) => verdict,
             };
             if verdict == Verdict::Wait(StateLoss::Outdated) {
-                error!(
-                    "the coordinator lacks writes that this broker has made, or was replaced: \
-                     stopping all brokers that use it until `bellwether cluster rebuild` has run"
-                );
-                head.set_mark(session, &Mark::default()).await?;
+                stop_all_brokers(session, &evidence.head).await?;
             }
-            if let Some(starting) = &self.starting {
-                if verdict == Verdict::Wait(StateLoss::Stray) && self.rejoin(session).await? {
-                    continue;
+            let next = match &self.starting {
+                Some(starting) => {
+                    self.check_starting(session, starting, &evidence, verdict).await?
                 }
-                return self.join_or_wait(session, starting, &evidence, verdict).await;
-            }
-            if verdict != Verdict::Join || self.is_other_generation(head) {
-                return Err(RegisterError::Restart);
-            }
-            if self.copy.join(session, head).await? {
-                return Ok(None);
+                None => self.check_running(session, &evidence.head, verdict).await?,
+            };
+            match next {
+                Next::Register => return Ok(None),
+                Next::Wait(loss) => return Ok(Some(loss)),
+                Next::CheckAgain => {}
             }
         }
+    }
+
+    async fn check_starting(
+        &self,
+        session: &dyn Coordinator,
+        starting: &Starting,
+        evidence: &Evidence,
+        verdict: Verdict,
+    ) -> Result<Next, RegisterError> {
+        match verdict {
+            Verdict::Join => {
+                let superseded = superseded::read(session).await?;
+                starting.superseded.get_or_init(|| superseded);
+                Ok(Next::Register)
+            }
+            Verdict::LeftOut => Err(RegisterError::LeftOut),
+            Verdict::Wait(loss) => {
+                if loss == StateLoss::Stray && self.rejoin(session).await? {
+                    return Ok(Next::CheckAgain);
+                }
+                self.serve_rebuild(session, starting, evidence).await?;
+                Ok(Next::Wait(loss))
+            }
+        }
+    }
+
+    async fn check_running(
+        &self,
+        session: &dyn Coordinator,
+        head: &Head,
+        verdict: Verdict,
+    ) -> Result<Next, RegisterError> {
+        if verdict != Verdict::Join || self.is_other_generation(head) {
+            return Err(RegisterError::Restart);
+        }
+        let has_joined = self.copy.join(session, head).await?;
+        Ok(if has_joined { Next::Register } else { Next::CheckAgain })
     }
 
     fn is_other_generation(&self, head: &Head) -> bool {
@@ -111,28 +151,6 @@ impl CopyCheck {
             "`bellwether cluster rejoin` has run: this broker gives up what it did on the other copy of the coordinator"
         );
         Ok(true)
-    }
-
-    /// Carries out the verdict on a starting broker.
-    async fn join_or_wait(
-        &self,
-        session: &dyn Coordinator,
-        starting: &Starting,
-        evidence: &Evidence,
-        verdict: Verdict,
-    ) -> Result<Option<StateLoss>, RegisterError> {
-        match verdict {
-            Verdict::Join => {
-                let superseded = superseded::read(session).await?;
-                starting.superseded.get_or_init(|| superseded);
-                Ok(None)
-            }
-            Verdict::LeftOut => Err(RegisterError::LeftOut),
-            Verdict::Wait(loss) => {
-                self.serve_rebuild(session, starting, evidence).await?;
-                Ok(Some(loss))
-            }
-        }
     }
 
     /// Uploads the report and stores the fence, each once the operator's command asks for it.
@@ -187,6 +205,15 @@ impl CopyCheck {
         self.copy.set_position(position);
         self.copy.save().await.map_err(not_saved)
     }
+}
+
+async fn stop_all_brokers(session: &dyn Coordinator, head: &Head) -> Result<(), RegisterError> {
+    error!(
+        "the coordinator lacks writes that this broker has made, or was replaced: stopping all \
+         brokers that use it until `bellwether cluster rebuild` has run"
+    );
+    head.set_mark(session, &Mark::default()).await?;
+    Ok(())
 }
 
 fn not_saved(error: std::io::Error) -> RegisterError {

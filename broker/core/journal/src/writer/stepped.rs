@@ -56,7 +56,7 @@ impl SteppedJournal {
             self.writer.maintain()?;
         }
         let (work, _) = self.writer.shared.take_work(Duration::ZERO);
-        let written = self.writer.write_some(work)?;
+        let written = self.writer.accept_and_write(work)?;
         if written.is_none() {
             self.writer.segments.write_sync_marker()?;
             self.manifest.write_if_due(now)?;
@@ -68,7 +68,7 @@ impl SteppedJournal {
     /// failed.
     pub fn finish_sync(&mut self) {
         if let Some(written) = self.written.take() {
-            let synced = self.writer.sync(written);
+            let synced = self.writer.sync_and_notify(written);
             let listed = synced.and_then(|()| self.manifest.write_if_due(self.writer.now));
             self.or_fail(listed);
         }

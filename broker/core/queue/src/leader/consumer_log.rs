@@ -62,8 +62,9 @@ impl LeaderState {
 
     /// Ranges that cover every delivered message without a committed requeue.
     fn delivered_ranges(&self) -> Vec<OffsetRange> {
-        let mut ranges =
-            merged(self.window.inherited().chain(self.consumers().in_flight_ranges()).collect());
+        let mut ranges = merged(
+            self.window.redelivered().iter().chain(self.consumers().in_flight_ranges()).collect(),
+        );
         if let Some(end) = ranges.last().map(|last| last.end) {
             ranges.truncate(DELIVERED_RANGES_MAX);
             ranges.last_mut().into_iter().for_each(|last| last.end = end);

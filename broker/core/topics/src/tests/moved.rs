@@ -1,5 +1,7 @@
 //! Sessions that move over from RabbitMQ.
 
+use bellwether_protocol::names::{ExchangeName, RoutingKey};
+
 use super::*;
 
 fn import_moved(node: &mut Node, filters: &[&str]) -> Answer {

@@ -10,7 +10,7 @@ use std::time::Instant;
 use bellwether_log::{BackupRecord, Cursor, Record};
 use bellwether_protocol::client::{
     BACKUP_LEASE, BackupResponse, BackupStep, QueueOutline, RESTORE_HOLDER, RESTORE_LEASE,
-    SavedCursor,
+    ROUTING_HOLDERS, SavedCursor,
 };
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::{Offset, OffsetRange};
@@ -45,6 +45,14 @@ impl ReplicatedLog {
     pub fn is_paused(&self) -> bool {
         !self.machine.pauses().is_empty()
             || self.term.as_ref().is_some_and(|term| !term.pauses.0.is_empty())
+    }
+
+    /// Whether a pause also keeps waiting messages from being routed.
+    pub fn is_routing_paused(&self) -> bool {
+        let appended = self.term.iter().flat_map(|term| term.pauses.0.keys());
+        let mut holders = self.machine.pauses().iter().chain(appended);
+        let may_route = self.definition.behavior.is_exchange_cache;
+        holders.any(|holder| !may_route || !ROUTING_HOLDERS.contains(holder))
     }
 
     pub fn is_restoring(&self) -> bool {
@@ -152,7 +160,11 @@ impl ReplicatedLog {
 
     fn begin_pause(&mut self, ctx: &mut ShardContext, holder: u64) -> Result<(), ErrorBody> {
         let leases = self.leases();
-        if leases.len() >= PAUSES_MAX && holder != RESTORE_HOLDER && !leases.contains_key(&holder) {
+        // One backup may hold a pause of each kind.
+        let is_alike =
+            |other: &&u64| ROUTING_HOLDERS.contains(other) == ROUTING_HOLDERS.contains(&holder);
+        let backups = leases.keys().filter(is_alike).count();
+        if backups >= PAUSES_MAX && holder != RESTORE_HOLDER && !leases.contains_key(&holder) {
             let text = format!(
                 "queue {} has {PAUSES_MAX} backups running, the limit; wait for one to end",
                 self.name()

@@ -206,8 +206,6 @@ impl ReplicatedLog {
         {
             return;
         }
-        // A restore publishes while it pauses routing, and a backup must not block publishers.
-        let is_paused = self.is_paused();
         let routed = self.machine.routed_messages();
         let Some(term) = &mut self.term else { return };
         let transfer = self.machine.current_transfer_start();
@@ -215,11 +213,11 @@ impl ReplicatedLog {
         for publish in &mut term.waits.unrouted {
             let is_routed = publish.last_transfer.is_some()
                 || routed.is_some_and(|routed| routed.covers(publish.point));
-            if !is_routed && !is_paused {
+            if !is_routed {
                 break;
             }
             publish.last_transfer = publish.last_transfer.or(transfer);
-            if is_paused || transfer.is_none() || publish.last_transfer != transfer {
+            if transfer.is_none() || publish.last_transfer != transfer {
                 done += 1;
             }
         }

@@ -1,8 +1,9 @@
 //! The epochs in the ids of a link's messages. A restarted leader may reuse offsets without knowing
 //! it, but an offset and the epoch that stored it identify one message on every replica (G19, G24).
 //!
-//! Offsets can be reused only from the first *unverified* epoch on, whose leader could not prove
-//! that its log was complete. All earlier epochs count as epoch 0, so that their ids never change.
+//! A link (a shovel or federation) sends those ids so that its target can drop duplicates. They
+//! have epochs from the first recorded *unverified* epoch on, whose leader could not prove that its
+//! log was complete. All earlier epochs count as epoch 0, so that their ids never change.
 //! If epochs 1, 2 and 3 start at 0, 10 and 25, and 3 is unverified, links get `[(0, 0), (3, 25)]`.
 
 use bellwether_protocol::ids::{Epoch, Offset};
@@ -13,7 +14,7 @@ use crate::names::QueueKind;
 use crate::shard::context::ShardContext;
 
 impl ReplicatedLog {
-    /// Each epoch with its first offset, as deliveries count offsets. `None` while ids have no
+    /// Each epoch with its first offset, as consumers see offsets. `None` while ids have no
     /// epochs, which includes every cluster with a broker that could not read them.
     pub fn link_epochs(&self, ctx: &ShardContext) -> Option<Vec<(Epoch, Offset)>> {
         let (state, _) = self.replica.state()?;

@@ -103,7 +103,7 @@ impl ReplicatedLog {
             return self.hold_or_reject_publish(ctx, publish);
         }
         if let Err(error) = self.check_accepts(ctx, &publish)
-            && let Some(error) = self.refusal_of(&publish, error)
+            && let Some(error) = self.refusal_unless_duplicate(&publish, error)
         {
             ctx.guards.held(match error.code {
                 ErrorCode::NotEnoughReplicas => Guard::PublishBelowMinIsrRefused,
@@ -438,9 +438,13 @@ impl ReplicatedLog {
         Ok(())
     }
 
-    /// Adapts a refusal to a resend: "not done" must not be said of a message that is stored (G11).
+    /// Adapts a lack of space to a resend, whose messages may be stored already (G11).
     /// `None` means that the whole publish is a duplicate, which needs no space.
-    fn refusal_of(&self, publish: &QueuePublish, error: ErrorBody) -> Option<ErrorBody> {
+    fn refusal_unless_duplicate(
+        &self,
+        publish: &QueuePublish,
+        error: ErrorBody,
+    ) -> Option<ErrorBody> {
         let lacks_space = matches!(error.code, ErrorCode::DiskFull | ErrorCode::QueueFull);
         let last = publish.producer.as_ref().and_then(|name| self.machine.last_sequence(name));
         match last.filter(|last| lacks_space && publish.first <= *last) {
@@ -466,10 +470,10 @@ impl ReplicatedLog {
             *broker != self.replica.member().broker
                 && state.isr.iter().any(|member| member.broker == *broker)
         };
-        let spared = state.isr.len().saturating_sub(usize::from(state.min_isr));
+        let above_min_isr = state.isr.len().saturating_sub(usize::from(state.min_isr));
         let full = full.map(|record| record.incarnation.broker).filter(is_another_member);
         let is_needed = |(at, broker): &(usize, BrokerId)| {
-            *at >= spared || self.lacks_second_rack_with_space(ctx, *broker)
+            *at >= above_min_isr || self.lacks_second_rack_with_space(ctx, *broker)
         };
         full.enumerate().find(is_needed).map(|(_, broker)| broker)
     }

@@ -88,7 +88,8 @@ impl DeadLetters {
         if !log.is_open() {
             return None;
         }
-        let due = [self.retry_at, self.routing.next_at(), self.backlogs.next_at()];
+        let backlog_at = self.backlogs.next_at().filter(|_| !log.is_paused());
+        let due = [self.retry_at, self.routing.next_at(), backlog_at];
         let earliest = due.into_iter().flatten().min();
         self.paused_until.or(earliest)
     }
@@ -120,6 +121,9 @@ impl DeadLetters {
         }
         if !self.is_reading() && self.retry_at.is_none() {
             self.advance_current(log, ctx)?;
+        }
+        if log.is_paused() {
+            return Ok(());
         }
         self.backlogs.send(log, ctx)
     }
@@ -160,8 +164,9 @@ impl DeadLetters {
         let parts = std::slice::from_ref(transfer);
         let Some(mut request) = self.reader.request(log, ctx, parts)? else { return Ok(()) };
         // A target that got these messages first would take its backlog for duplicates (G7).
-        request.behind =
-            targets_of(transfer).filter(|id| log.machine().backlog_len(*id) > 0).collect();
+        // During a pause, all messages join the backlogs.
+        let must_wait = |id: &QueueId| log.is_paused() || log.machine().backlog_len(*id) > 0;
+        request.behind = targets_of(transfer).filter(must_wait).collect();
         if may_defer(log, ctx) {
             request.timeout = SILENT_TARGET_WAIT;
         }
@@ -249,7 +254,7 @@ impl DeadLetters {
 fn may_transfer(log: &ReplicatedLog, ctx: &ShardContext) -> bool {
     log.is_serving()
         && log.may_append()
-        && !log.is_paused()
+        && !log.is_routing_paused()
         && !log.is_isolated(ctx)
         && broker_below_feature_level(ctx, FEATURE_LEVEL_DEAD_LETTERS).is_none()
 }

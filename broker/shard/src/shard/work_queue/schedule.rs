@@ -35,7 +35,7 @@ impl Releases {
         self.next_at = None;
         // A delay queue that is being restored may still lack messages that are due earlier.
         if log.machine().next_release().is_none()
-            || log.definition().behavior.is_delay_queue && log.is_paused()
+            || log.definition().behavior.is_delay_queue && log.is_routing_paused()
         {
             return;
         }
