@@ -1,10 +1,12 @@
 """The event exchange. With RABBITMQ_PREFIX, a real RabbitMQ must send the same events."""
 
+import shutil
 import unittest
 
 import pika
 import rabbitmq
 from harness import ClusterTest, eventually
+from server import Server
 
 BINDING = {"source_name": "news", "destination_name": "jobs", "routing_key": "a.#", "vhost": "/"}
 CONSUMER = {"consumer_tag": "worker", "queue": "jobs", "vhost": "/"}
@@ -75,6 +77,13 @@ class Events(ClusterTest):
         self.expect(204, http.delete("/api/policies/%2F/short"))
         named = {"name": "short", "vhost": "/"}
         self.expect_events(listener, {"policy.set": named, "policy.cleared": named})
+
+    def test_a_disk_alarm_is_reported_while_it_lasts(self):
+        server = self.enterContext(Server(admin=("ann", "crocus-bulb")))
+        listener = self.listen(f"amqp://ann:crocus-bulb@127.0.0.1:{server.port('amqp')}")
+        above_free = int(shutil.disk_usage(server.path).free * 1.3) >> 20
+        server.cli("cluster", "config", "set", "disk-free-min", f"{above_free}MiB")
+        self.expect_events(listener, {"alarm.set": {"source": "disk"}})
 
     @unittest.skipUnless(rabbitmq.PREFIX, "RABBITMQ_PREFIX is not set")
     def test_rabbitmq_reports_the_same(self):

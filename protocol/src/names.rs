@@ -6,6 +6,9 @@ use std::sync::Arc;
 /// Longest name, in bytes of UTF-8, as in AMQP 0-9-1.
 pub const NAME_BYTES_MAX: usize = 255;
 
+/// The exchange to which brokers publish their events.
+pub const EVENT_EXCHANGE: &str = "amq.rabbitmq.event";
+
 /// Why a name is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidName {

@@ -46,6 +46,8 @@ pub(crate) struct Job<'a, T> {
     pub wasted_turns: u32,
     /// A stream was last seen copied to its end.
     pub is_at_end: bool,
+    /// See [`QueuePlan::is_polled`].
+    pub is_polled: bool,
     /// The consumer of a broken connection, which the source may not have removed yet.
     pub stale_consumer: Option<StaleConsumer>,
 }
@@ -84,6 +86,7 @@ impl<'a, T> Job<'a, T> {
             stalled_since: None,
             wasted_turns: 0,
             is_at_end: false,
+            is_polled: queue.is_polled(),
             stale_consumer: None,
         }
     }

@@ -154,7 +154,14 @@ async fn prepare<T: Target>(
     if job.is_at_end && !context.options.follow {
         return Ok(None);
     }
-    let counts = connection.counts(job.queue.source.as_str()).await?;
+    let counts = match connection.counts(job.queue.source.as_str()).await {
+        // The session has expired at the source, or has had a clean start.
+        Err(error) if job.queue.session.is_some() && error.is_missing_queue() => {
+            job.progress(context).waiting = 0;
+            return Ok(None);
+        }
+        counts => counts?,
+    };
     job.progress(context).waiting = counts.messages;
     // Its unacked messages come before the ready ones, and are missing from the count.
     let lingers =
@@ -171,7 +178,7 @@ async fn prepare<T: Target>(
             false => Err(Problem::Fatal("its device is still connected to the source".to_owned())),
         };
     }
-    let stays = context.options.follow && !context.is_contended() && !job.queue.is_polled();
+    let stays = context.options.follow && !context.is_contended() && !job.is_polled;
     // RabbitMQ updates the count of a stream only every few seconds.
     if counts.messages == 0 && !stays && !job.queue.is_stream() {
         return Ok(None);

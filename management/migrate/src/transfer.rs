@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use bellwether_amqp::{Method, Table};
+use bellwether_amqp::{Method, ReplyCode, Table};
 use bellwether_client::PublishError;
 use tokio::time::{Instant, MissedTickBehavior};
 
@@ -100,7 +100,7 @@ impl<'t, 'a, T: Target> Transfer<'t, 'a, T> {
     }
 
     pub async fn run(mut self) -> Result<(), Problem> {
-        if !self.job.queue.is_polled() {
+        if !self.job.is_polled {
             let (queue, prefetch) = (self.job.queue.source.as_str(), self.context.options.window);
             let arguments =
                 self.job.target.copied().map_or_else(Table::default, Copied::consumer_arguments);
@@ -153,7 +153,7 @@ impl<'t, 'a, T: Target> Transfer<'t, 'a, T> {
             return;
         }
         let queue = self.job.queue;
-        match (self.intake, queue.is_polled()) {
+        match (self.intake, self.job.is_polled) {
             (Intake::Open, true) if self.window.len() < self.context.options.window.into() => {
                 let queue = queue.source.to_string();
                 self.connection.send(&Method::BasicGet { queue, no_ack: false });
@@ -215,7 +215,7 @@ impl<'t, 'a, T: Target> Transfer<'t, 'a, T> {
 
     fn handle_delivery(&mut self, delivery: Delivery) {
         // With `basic.get`, the delivery is the reply.
-        self.awaits_reply &= !self.job.queue.is_polled();
+        self.awaits_reply &= !self.job.is_polled;
         // The ack of a later message would cover the one that could not be moved.
         if self.problem.is_some() {
             return;
@@ -361,6 +361,12 @@ impl<'t, 'a, T: Target> Transfer<'t, 'a, T> {
 
     /// Keeps waiting for the messages that were sent, which the source will deliver again.
     fn lose_source(&mut self, error: SourceError) {
+        // Only a quorum queue with a single active consumer says this, and none is auto-delete.
+        if error.is_refusal(ReplyCode::ResourceLocked) && std::mem::take(&mut self.job.is_polled) {
+            let why =
+                format!("queue {} refuses basic.get, and needs a consumer", self.job.queue.source);
+            self.problem.get_or_insert(Problem::Transient(why));
+        }
         let has_taken = !self.window.is_empty() || self.connection.is_receiving();
         self.job.wasted_turns += u32::from(has_taken && !self.job.queue.is_stream());
         self.window.discard_unsent();

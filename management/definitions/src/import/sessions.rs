@@ -51,7 +51,7 @@ impl Planner {
         }
         for client_id in sessions.keys() {
             let (action, detail) = match existing.contains(client_id) {
-                true => (Action::Update, Some("gains the subscriptions that it lacks".to_owned())),
+                true => (Action::Update, Some("gains any new subscriptions".to_owned())),
                 false => (Action::Create, None),
             };
             self.report.changes.push(Change { action, object: object_of(client_id), detail });

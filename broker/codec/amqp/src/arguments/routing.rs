@@ -26,7 +26,7 @@ pub const STANDARD_EXCHANGES: [(&str, ExchangeKind, bool); 6] = [
 
 /// Only the default virtual host has it, and lists it from its first use.
 pub const EVENT_EXCHANGE: (&str, ExchangeKind, bool) =
-    ("amq.rabbitmq.event", ExchangeKind::Topic, true);
+    (bellwether_protocol::names::EVENT_EXCHANGE, ExchangeKind::Topic, true);
 
 /// The options of a standard exchange or of the event exchange.
 #[must_use]

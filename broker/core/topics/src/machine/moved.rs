@@ -1,6 +1,7 @@
 //! Sessions that move over from RabbitMQ. Besides its topic filters, such a session subscribes to
 //! the name of the queue that it had there. A message for that name reaches this session alone, and
-//! carries its topic in a header.
+//! carries its topic in a header. That subscription's identifier is a checksum of the imported
+//! filters, so that the same import does not bring back a filter that the client has removed.
 
 use std::collections::BTreeSet;
 
@@ -10,15 +11,21 @@ use super::Machine;
 use crate::filter_tree::{FilterTree, Target};
 use crate::limits::Size;
 use crate::session::{Session, SessionId};
-use crate::{Filter, Ids, Message, Subscription};
+use crate::{Filter, Ids, Message, NameHash, Subscription};
+
+/// MQTT's limit.
+const SUBSCRIPTION_ID_MAX: u64 = 268_435_455;
 
 impl Machine {
     /// Adds a disconnected session to a state that is built for an import. It has no user, so its
     /// first client needs the permissions to take it over.
     pub fn add_moved_session(&mut self, client_id: &str, expiry_s: u32, filters: &[Subscription]) {
         let filter = queue_filter(client_id);
+        let texts: BTreeSet<_> = filters.iter().map(|it| it.filter.as_str()).collect();
+        let checksum = NameHash::of(&Vec::from_iter(texts).join("\0"));
+        let id = Some(1 + (checksum.0 % SUBSCRIPTION_ID_MAX) as u32);
         let queue =
-            Subscription { filter, qos: 1, no_local: false, retain_as_published: false, id: None };
+            Subscription { filter, qos: 1, no_local: false, retain_as_published: false, id };
         let session = Session {
             client_id: client_id.to_owned(),
             is_persistent: true,
@@ -40,6 +47,9 @@ impl Machine {
     /// there are any to add.
     pub(super) fn keep_new_subscriptions(&self, id: SessionId, moved: &mut Session) -> bool {
         let present = &self.state.sessions[&id];
+        if queue_subscription(present) == queue_subscription(moved) {
+            return false;
+        }
         let filters: BTreeSet<_> =
             present.subscriptions.iter().map(|it| it.filter.as_moved()).collect();
         let is_new = |it: &Subscription| !filters.contains(&it.filter);
@@ -79,7 +89,12 @@ impl Machine {
 }
 
 fn is_moved(session: &Session) -> bool {
-    session.position(&queue_filter(&session.client_id)).is_ok()
+    queue_subscription(session).is_some()
+}
+
+fn queue_subscription(session: &Session) -> Option<&Subscription> {
+    let at = session.position(&queue_filter(&session.client_id)).ok()?;
+    Some(&session.subscriptions[at])
 }
 
 fn queue_filter(client_id: &str) -> Filter {

@@ -50,3 +50,12 @@ fn an_import_adds_what_an_existing_session_lacks() {
     let found: Vec<_> = taken.iter().map(|it| (&*it.message.topic, it.ids.as_slice())).collect();
     assert_eq!(found, [("v1.0/before", &[][..]), ("later/mo.ved", &[2]), ("later/new", &[2])]);
 }
+
+#[test]
+fn the_same_import_does_not_undo_an_unsubscribe() {
+    let mut node = Node::new();
+    import_moved(&mut node, &["old", "kept"]);
+    let (id, _) = node.connect(persistent("pump"));
+    node.run(Command::Session(id, Step::Unsubscribe(vec![mqtt("old")])));
+    assert_eq!(import_moved(&mut node, &["old", "kept"]), Answer::Changed(0));
+}

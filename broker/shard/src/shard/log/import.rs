@@ -116,7 +116,7 @@ impl ReplicatedLog {
     }
 
     fn check_accepts_import(&self, ctx: &ShardContext) -> Result<(), ErrorBody> {
-        self.check_accepts_publishes(ctx)?;
+        self.check_accepts_publishes(ctx, self.definition.class)?;
         let name = self.name();
         // One wrong clock must not expire restored messages or make them due (G15).
         if ctx.clock.agreed().is_none() {

@@ -9,6 +9,7 @@ use bellwether_protocol::client::QueueClass;
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::{BrokerId, Offset, Seq};
 use bellwether_protocol::message::MessageBlock;
+use bellwether_protocol::names::EVENT_EXCHANGE;
 use bellwether_protocol::names::{ProducerName, RoutingKey};
 use bellwether_queue::{Admission, DEAD_LETTERS_MAX, LinkProducer};
 
@@ -373,9 +374,22 @@ impl ReplicatedLog {
         end
     }
 
+    /// The class that decides how full the disk may be. The event of a disk alarm must arrive during
+    /// the alarm, and so must the events ahead of it.
+    pub(super) fn class_of(&self, publish: &QueuePublish) -> QueueClass {
+        match publish.exchange.as_str() {
+            EVENT_EXCHANGE => QueueClass::Vital,
+            _ => self.definition.class,
+        }
+    }
+
     /// Checks that publishes are accepted. This runs *before* the append, so that "not done" is
     /// true.
-    pub(super) fn check_accepts_publishes(&self, ctx: &ShardContext) -> Result<(), ErrorBody> {
+    pub(super) fn check_accepts_publishes(
+        &self,
+        ctx: &ShardContext,
+        class: QueueClass,
+    ) -> Result<(), ErrorBody> {
         let name = &self.definition.name;
         if self.term.is_none() {
             return Err(self.not_leader(ctx));
@@ -414,8 +428,7 @@ impl ReplicatedLog {
         if self.overruns_index_memory() {
             return Err(self.index_memory.refusal(&self.definition));
         }
-        if self.is_disk_too_full(ctx) || !ctx.logs.has_space_for(0, Headroom::Ample) {
-            let class = self.definition.class;
+        if Self::is_disk_too_full(ctx, class) || !ctx.logs.has_space_for(0, Headroom::Ample) {
             return Err(ErrorBody::not_done(
                 ErrorCode::DiskFull,
                 format!(
@@ -425,7 +438,9 @@ impl ReplicatedLog {
                 ),
             ));
         }
-        if let Some(full) = self.required_full_follower(ctx) {
+        if class != QueueClass::Vital
+            && let Some(full) = self.required_full_follower(ctx)
+        {
             return Err(ErrorBody::not_done(
                 ErrorCode::DiskFull,
                 format!(
@@ -463,8 +478,7 @@ impl ReplicatedLog {
     /// would use up the space it reserves for settles, after which nothing could be committed or
     /// freed (guarantee G10). Queues of class `vital` accept that risk.
     fn required_full_follower(&self, ctx: &ShardContext) -> Option<BrokerId> {
-        let (state, _) =
-            self.replica.state().filter(|_| self.definition.class != QueueClass::Vital)?;
+        let (state, _) = self.replica.state()?;
         let full = ctx.brokers.brokers.iter().filter(|record| record.disk_full);
         let is_another_member = |broker: &BrokerId| {
             *broker != self.replica.member().broker
@@ -479,9 +493,9 @@ impl ReplicatedLog {
     }
 
     /// Whether the disk is too full for publishes to a queue of this class.
-    fn is_disk_too_full(&self, ctx: &ShardContext) -> bool {
+    fn is_disk_too_full(ctx: &ShardContext, class: QueueClass) -> bool {
         let level = ctx.logs.disk_level();
-        match self.definition.class {
+        match class {
             QueueClass::Bulk => ctx.logs.is_disk_filling(),
             QueueClass::Standard => level != DiskLevel::Ok,
             QueueClass::Vital => level >= DiskLevel::Critical,

@@ -120,6 +120,10 @@ impl ReplicatedLog {
         is_transfer: bool,
     ) -> Option<Stored> {
         let behavior = &self.definition.behavior;
+        // Its backlogs wait for a backup, and not for full targets.
+        if behavior.is_exchange_cache && self.is_paused() {
+            return None;
+        }
         let schedules = match behavior.is_delay_queue {
             true => !behavior.is_exchange_cache,
             false => has_schedules,

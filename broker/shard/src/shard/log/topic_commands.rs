@@ -26,7 +26,7 @@ impl ReplicatedLog {
         ctx: &ShardContext,
         publish: &QueuePublish,
     ) -> Result<(), ErrorBody> {
-        let result = self.check_accepts_publishes(ctx);
+        let result = self.check_accepts_publishes(ctx, self.class_of(publish));
         let is_command = self.is_topic_command(publish);
         let Some(term) = self.term.as_mut().filter(|_| is_topic_log_id(self.id)) else {
             return result;
