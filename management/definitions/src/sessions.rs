@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bellwether_client::{Client, ManageError, QueueName, SessionSummary, TopicQuery};
-use bellwether_protocol::topic_log::{SESSION_QUEUE_PREFIX, session_queue};
+use bellwether_protocol::topic_log::SESSION_QUEUE_PREFIX;
 use bellwether_topics::{Filter, Machine, NodeId, Subscription, export};
 use serde_json::Value;
 
@@ -21,16 +21,6 @@ impl Session {
         let expiry_s = arguments["x-expires"].as_u64().map(|ms| ms.div_ceil(1000).max(1));
         let expiry_s = expiry_s.and_then(|seconds| seconds.try_into().ok()).unwrap_or(u32::MAX);
         Session { expiry_s, subscriptions: Vec::new() }
-    }
-
-    /// Whether `present` lists all that an import would give it.
-    pub fn is_listed_in(&self, present: &SessionSummary) -> bool {
-        let queue = session_queue(&present.client_id, 1);
-        let listed = present.filters.iter().map(|(text, _)| text);
-        let filters =
-            BTreeSet::from_iter(listed.clone().map(|it| Filter::Mqtt(it.clone()).as_moved()));
-        listed.into_iter().any(|text| *text == queue)
-            && self.subscriptions.iter().all(|it| filters.contains(&it.filter))
     }
 
     pub fn subscribe(&mut self, binding: &Value, qos: u8) -> Result<(), &'static str> {
@@ -74,9 +64,7 @@ pub async fn persistent_client_ids(client: &Client) -> Result<BTreeSet<String>, 
     Ok(persistent_sessions(client).await?.into_iter().map(|it| it.client_id).collect())
 }
 
-pub(crate) async fn persistent_sessions(
-    client: &Client,
-) -> Result<Vec<SessionSummary>, ManageError> {
+async fn persistent_sessions(client: &Client) -> Result<Vec<SessionSummary>, ManageError> {
     let mut sessions = Vec::new();
     let mut next = Some(String::new());
     while let Some(after) = next {

@@ -28,7 +28,7 @@
 //! is not behind another of its group.
 //!
 //! Demand is the messages that consumers hold, plus those whose removal is not yet committed, plus
-//! unused prefetch up to 8,192. The window follows its peak during the last two to three seconds of
+//! unused prefetch up to 8,192. The window follows its peak during the last one to two seconds of
 //! writes, rounded up to a multiple of 32.
 
 mod takeover;
@@ -54,8 +54,8 @@ pub(crate) struct Window {
     /// The highest demand since `reviewed_ms`.
     peak: u64,
     reviewed_ms: Option<u64>,
-    /// Unsettled messages that an earlier leader may have delivered, or that were recalled after
-    /// later ones had overtaken them. Both are marked as redelivered.
+    /// Unsettled messages that an earlier leader may have delivered, or that were delivered and
+    /// came back without a counted requeue.
     redelivered: OffsetSet,
     /// Unsettled messages that became ready again without a requeue, and so may lie ahead of
     /// delivered ones.

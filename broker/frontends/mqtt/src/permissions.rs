@@ -131,6 +131,10 @@ impl Permissions {
             return true;
         }
         let content = &message.content;
+        // RabbitMQ has queued it for these filters, perhaps by a `BCC` key that it no longer has.
+        if content.is_moved() && !self.filters.is_empty() {
+            return true;
+        }
         let extra_keys = content.extra_keys().iter().filter_map(|key| RoutingKey::new(key).ok());
         let may_read = |key: RoutingKey| {
             self.admission.rights().may_subscribe(&self.exchange, &key).is_ok()
@@ -143,6 +147,10 @@ impl Permissions {
     /// The topic for a routing key that has matched a filter with dots. Client libraries
     /// discard a message whose topic matches none of their filters.
     pub fn respelled_topic(&self, message: &Message) -> Option<String> {
+        // MQTT has no empty topic. An imported pattern can match such a message by its `CC` key.
+        if message.topic.is_empty() {
+            return Some("/".to_owned());
+        }
         if self.dotted.is_empty() || message.content.has_exact_topic() {
             return None;
         }

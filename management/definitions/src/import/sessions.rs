@@ -1,6 +1,6 @@
 //! Planning the MQTT sessions of one virtual host.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use bellwether_client::Client;
 use bellwether_protocol::topic_log::EXCHANGE;
@@ -9,13 +9,13 @@ use super::Planner;
 use crate::cluster::Error;
 use crate::document::Host;
 use crate::report::{Action, Change, Kind, Object};
-use crate::sessions::{Session, client_and_qos, persistent_sessions};
+use crate::sessions::{Session, client_and_qos, persistent_client_ids};
 
 const NOT_MOVED: &str = "`bellwether migrate` moves the messages of its MQTT sessions; retained \
     messages stay in RabbitMQ, so publish them again";
 
 impl Planner {
-    /// Takes the sessions and their bindings out of `host`, and returns those that must change.
+    /// Takes the sessions and their bindings out of `host`, and returns them.
     pub(super) async fn plan_sessions(
         &mut self,
         client: &Client,
@@ -41,17 +41,10 @@ impl Planner {
         }
         let name = client.virtual_host();
         let object_of = |id: &str| Object::new(Kind::Other("MQTT session"), Some(name), id);
-        let mut existing = BTreeSet::new();
-        for present in persistent_sessions(client).await? {
-            if sessions.get(&present.client_id).is_some_and(|it| it.is_listed_in(&present)) {
-                sessions.remove(&present.client_id);
-                self.report.unchanged += 1;
-            }
-            existing.insert(present.client_id);
-        }
+        let existing = persistent_client_ids(client).await?;
         for client_id in sessions.keys() {
             let (action, detail) = match existing.contains(client_id) {
-                true => (Action::Update, Some("gains any new subscriptions".to_owned())),
+                true => (Action::Update, Some("its expiry, and any new subscriptions".to_owned())),
                 false => (Action::Create, None),
             };
             self.report.changes.push(Change { action, object: object_of(client_id), detail });

@@ -5,6 +5,7 @@
 //! |---|---|
 //! | Has all that the broker has written | Joins, unless another check or broker has found a loss |
 //! | Lacks such a write (*outdated*) | Sets the *mark*, which stops all brokers, and waits |
+//! | Is empty, replaced or marked | Waits |
 //! | Went on while the broker used a fork of it (*stray*) | Waits alone, for `cluster rejoin` |
 //! | Was rebuilt without the broker's logs (*left out*) | Refuses to start |
 //!

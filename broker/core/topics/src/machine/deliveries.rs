@@ -97,6 +97,7 @@ impl Machine {
         if let Some(mut terms) = terms(published, wanted) {
             if message.content.is_moved() {
                 terms.ids = self.ids_of_moved(id, message);
+                self.restart_expiry(id);
             }
             self.deliver(id, published, terms, None);
         }

@@ -131,6 +131,7 @@ impl Machine {
                 for subscription in session.subscriptions {
                     self.add_subscription(id, subscription);
                 }
+                self.restart_expiry(id);
                 continue;
             }
             session.disconnected_ms = to_local_time(session.disconnected_ms);

@@ -3,7 +3,7 @@
 //! carries its topic in a header. That subscription's identifier is a checksum of the imported
 //! filters, so that the same import does not bring back a filter that the client has removed.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bellwether_protocol::topic_log::session_queue;
 
@@ -21,7 +21,8 @@ impl Machine {
     /// first client needs the permissions to take it over.
     pub fn add_moved_session(&mut self, client_id: &str, expiry_s: u32, filters: &[Subscription]) {
         let filter = queue_filter(client_id);
-        let texts: BTreeSet<_> = filters.iter().map(|it| it.filter.as_str()).collect();
+        let texts: BTreeSet<_> =
+            filters.iter().map(|it| format!("{} {}", it.qos, it.filter.as_str())).collect();
         let checksum = NameHash::of(&Vec::from_iter(texts).join("\0"));
         let id = Some(1 + (checksum.0 % SUBSCRIPTION_ID_MAX) as u32);
         let queue =
@@ -43,20 +44,33 @@ impl Machine {
         self.state.now_ms == 0 && self.state.sessions.values().any(|session| is_moved(session))
     }
 
-    /// Reduces a moved session to the subscriptions that the session `id` lacks. Returns whether
-    /// there are any to add.
+    /// Reduces a moved session to the subscriptions that the session `id` should gain. Returns
+    /// whether that session can take them.
     pub(super) fn keep_new_subscriptions(&self, id: SessionId, moved: &mut Session) -> bool {
         let present = &self.state.sessions[&id];
-        if queue_subscription(present) == queue_subscription(moved) {
-            return false;
-        }
-        let filters: BTreeSet<_> =
-            present.subscriptions.iter().map(|it| it.filter.as_moved()).collect();
-        let is_new = |it: &Subscription| !filters.contains(&it.filter);
-        let has_new = moved.subscriptions.iter().any(is_new);
-        // The queue stays, because it marks the session as moved.
-        moved.subscriptions.retain(|it| is_new(it) || matches!(it.filter, Filter::Queue(_)));
-        has_new && present.is_persistent
+        let is_repeat = queue_subscription(present) == queue_subscription(moved);
+        let by_filter: BTreeMap<_, _> =
+            present.subscriptions.iter().map(|it| (it.filter.as_moved(), it)).collect();
+        let is_new = |wanted: &Subscription| match by_filter.get(&wanted.filter) {
+            // A filter that the client has spelled itself stays as it is.
+            Some(found) => found.filter == wanted.filter && found.qos < wanted.qos,
+            None => true,
+        };
+        moved
+            .subscriptions
+            .retain(|it| matches!(it.filter, Filter::Queue(_)) || (!is_repeat && is_new(it)));
+        present.is_persistent
+    }
+
+    /// RabbitMQ still has this session, so its client may have been connected there until now.
+    pub(super) fn restart_expiry(&mut self, id: SessionId) {
+        let now_ms = self.state.now_ms;
+        self.update(id, |session| {
+            // The delay of a will counts from the same time.
+            if session.connection.is_none() && session.will.is_none() {
+                session.disconnected_ms = now_ms;
+            }
+        });
     }
 
     /// The identifiers of the subscriptions for which RabbitMQ has queued a moved message.

@@ -13,6 +13,9 @@ use bellwether_topics::{Content, Machine, headers};
 
 use crate::{TopicLog, compaction};
 
+/// The releases that have MQTT, and cannot move its sessions.
+const OLDER_RELEASES: [&str; 4] = ["0.1.3", "0.1.4", "0.1.5", "0.1.6"];
+
 const NO_SESSION: &str = "no session with this client id was imported from RabbitMQ, or it has \
     expired or had a clean start since; import the definitions again, or use --exclude";
 const FULL: &str = "the MQTT session has no room; wait for its device, or raise the limits that \
@@ -40,10 +43,10 @@ pub(super) async fn append(log: Option<TopicLog>, message: MovedMessage) -> Resu
 /// subscription to an existing session.
 pub(super) fn check_versions(log: &TopicLog) -> Result<(), ErrorBody> {
     let brokers = log.hub.service.catalog.live_brokers();
-    if brokers.windows(2).all(|pair| pair[0].version == pair[1].version) {
+    if !brokers.iter().any(|broker| OLDER_RELEASES.contains(&broker.version.as_str())) {
         return Ok(());
     }
-    let text = "the brokers run different releases; finish the upgrade before moving sessions";
+    let text = "a broker is older than 0.1.7; finish the upgrade before moving sessions";
     Err(ErrorBody::not_done(ErrorCode::NotAllowed, text))
 }
 
