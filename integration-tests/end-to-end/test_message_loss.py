@@ -8,6 +8,7 @@ from contextlib import closing
 from urllib.parse import urlsplit
 
 import pika
+import proton
 from amqp10_client import Amqp10Client
 from backup_setup import BackupTest
 from harness import eventually
@@ -111,6 +112,19 @@ class Marks(LossTest):
         for _ in range(2):
             self.send("", "first", self.worker)
         self.assertEqual(self.depth("first"), 1)
+
+    def test_an_amqp_1_0_key_outranks_an_annotation_and_keeps_its_milliseconds(self):
+        self.declare("jobs", **FOR_AN_HOUR)
+        client = self.enterContext(closing(Amqp10Client(self.cluster.broker(1).amqp_url, self.vhost)))
+        keys = ["item-1", "item-2", proton.timestamp(1_050), proton.timestamp(1_100)]
+        for key in keys * 2:
+            inherited = {proton.symbol(KEY): "order"} if isinstance(key, str) else None
+            client.send(proton.Message("job", address="/queues/jobs", properties={KEY: key}, annotations=inherited))
+        self.assertEqual(self.depth("jobs"), len(keys))
+        link = client.receiver("/queues/jobs", len(keys))
+        for key in keys:
+            message = next(it for it in client.receive(link) if hasattr(it, "body"))
+            self.assertEqual(message.properties[KEY], key)
 
     def test_marks_survive_amqp_1_0_and_stomp(self):
         self.declare("jobs", **FOR_AN_HOUR)

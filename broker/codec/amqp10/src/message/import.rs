@@ -9,7 +9,7 @@ use bytes::Bytes;
 
 use super::reduce::{Reduction, reduced_original, remove_broker_annotations};
 use super::sections::{Header, Kind, Metadata, Sections};
-use super::to_basic::to_basic;
+use super::to_basic::to_basic_with_key;
 use super::{framing, original};
 use crate::{Error, Value, condition};
 
@@ -107,7 +107,7 @@ fn convert(sections: &Sections<'_>, body: Bytes) -> Result<Imported, Error> {
     let is_encoded = sections.data.is_none() && !body.is_empty();
     let exact = (size <= EXACT_BYTES_MAX).then(|| {
         let original = original::is_needed(sections).then(|| original::encode(sections));
-        store(to_basic(&metadata, is_encoded), original)
+        store(to_basic_with_key(&metadata, is_encoded), original)
     });
     let native = match exact {
         Some(Ok(native)) => native,
@@ -134,7 +134,7 @@ fn store_reduced(
     is_encoded: bool,
 ) -> Result<Native, Exception> {
     let attempt = |metadata: &Metadata, reduction| {
-        let basic = to_basic(metadata, is_encoded);
+        let basic = to_basic_with_key(metadata, is_encoded);
         let original = reduced_original(sections, metadata, &basic, reduction);
         store(basic, original)
     };

@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 
 use bellwether_amqp::{BasicProperties, Field, Table};
 use bellwether_protocol::amqp_properties::SHORT_STRING_BYTES_MAX;
+use bellwether_protocol::deduplication::KEY_HEADER;
 use bellwether_protocol::delayed_exchange::DELAY_HEADER;
 use bellwether_protocol::hidden_headers::MQTT_RETAIN;
 use bytes::Bytes;
@@ -46,6 +47,22 @@ pub(super) fn to_basic(metadata: &Metadata, is_encoded: bool) -> BasicProperties
         app_id: properties.group_id.as_ref().and_then(short),
         cluster_id: None,
     }
+}
+
+/// [`to_basic`] with the exact deduplication key of the application properties. The annotation of a
+/// reused message would hide that key, and a timestamp would lose its milliseconds.
+pub(super) fn to_basic_with_key(metadata: &Metadata, is_encoded: bool) -> BasicProperties {
+    let mut basic = to_basic(metadata, is_encoded);
+    let Some(headers) = &mut basic.headers else { return basic };
+    let key = match metadata.application_properties.get(KEY_HEADER) {
+        Some(Value::Timestamp(ms)) => Some(Field::I64(*ms)),
+        Some(key) if metadata.annotations.get(KEY_HEADER).is_some() => field_of(key),
+        Some(_) | None => None,
+    };
+    if let Some(key) = key {
+        headers.set(KEY_HEADER, key);
+    }
+    basic
 }
 
 fn headers(metadata: &Metadata) -> Table {
