@@ -354,6 +354,26 @@ class AcrossBrokers(LossTest):
         device.subscribe("door")
         self.assertEqual(device.receive().payload, b"open")
 
+    def test_an_unsubscribe_keeps_the_backlog_of_a_filter_that_is_still_permitted(self):
+        self.expect(201, self.http.put("/api/users/narrow", {"password": "crocus-bulb", "tags": ""}))
+        everything = {"configure": ".*", "write": ".*", "read": ".*"}
+        self.expect(201, self.http.put(f"/api/permissions/{self.vhost}/narrow", everything))
+        one_filter = {"exchange": "amq.topic", "write": ".*", "read": r"^u\.#$"}
+        self.expect(201, self.http.put(f"/api/topic-permissions/{self.vhost}/narrow", one_filter))
+        login = (f"{self.vhost}:narrow", "crocus-bulb")
+        url = self.cluster.broker(1).mqtt_url
+        device = self.enterContext(closing(MqttClient(url, "device", True, login, receive_maximum=1)))
+        device.subscribe("u/#")
+        bodies = [str(number).encode() for number in range(10)]
+        for body in bodies:
+            self.channel.basic_publish("amq.topic", "u.a", body)
+        device.unsubscribe("u/#")
+        self.assertEqual([device.receive().payload for _ in bodies], bodies)
+
+    def test_no_exchange_takes_the_name_of_placeholders(self):
+        refused = self.attempt("exchange declare amq.bellwether.lost --kind fanout")
+        self.assertIn("reserved", refused.stdout + refused.stderr)
+
     def test_an_unbind_overtakes_no_confirmed_message_of_a_deduplicating_exchange(self):
         self.channel.exchange_declare("once", "x-message-deduplication", arguments={"x-cache-size": 999})
         self.declare("audit", "once", "")

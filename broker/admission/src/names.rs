@@ -58,7 +58,9 @@ impl Admission {
             return Ok(());
         }
         let Some(built_in) = built_in_exchange(name) else {
-            let is_allowed = self.may_use_name(name.as_str());
+            // Streams and the topic log skip the messages that name the placeholders' exchange.
+            let is_allowed =
+                self.may_use_name(name.as_str()) && name.as_str() != client::PLACEHOLDER_EXCHANGE;
             return if is_allowed { Ok(()) } else { Err(reserved("exchange", name.as_str())) };
         };
         // The declaration itself reports malformed arguments.

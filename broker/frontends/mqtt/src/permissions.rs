@@ -1,7 +1,7 @@
 //! The permissions that a connection needs for longer than one packet: those for its subscriptions,
 //! their messages and its will.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
 
 use bellwether_admission::Admission;
 use bellwether_cluster::auth::{ResourceKind, Rights, Users};
@@ -14,6 +14,9 @@ use bellwether_topics::{Filter, ForeignSession, Message};
 use super::errors::of_admission;
 use bellwether_frontends_topics::Claimant;
 
+/// The most bytes of removed filters that a connection remembers.
+const FORMER_BYTES_MAX: usize = 16 * 1024;
+
 #[derive(Clone)]
 pub(super) struct Permissions {
     admission: Admission,
@@ -25,6 +28,8 @@ pub(super) struct Permissions {
     dotted: BTreeSet<String>,
     /// The patterns that an import from RabbitMQ has made of some of them.
     moved: BTreeSet<Filter>,
+    /// The last removed filters that are still permitted. The backlog may hold their messages.
+    former: VecDeque<String>,
     reads_every_topic: bool,
 }
 
@@ -41,6 +46,7 @@ impl Permissions {
             filters: BTreeSet::new(),
             dotted: BTreeSet::new(),
             moved: BTreeSet::new(),
+            former: VecDeque::new(),
             reads_every_topic: reads_every_topic(admission.rights(), exchange),
         }
     }
@@ -58,6 +64,8 @@ impl Permissions {
     pub fn update(&mut self, admission: &Admission) -> Result<(), Error> {
         self.admission = admission.clone();
         self.reads_every_topic = reads_every_topic(admission.rights(), &self.exchange);
+        let former = std::mem::take(&mut self.former).into_iter();
+        self.former = former.filter(|filter| self.check_filter(filter).is_ok()).collect();
         unless_outage(self.check_will())?;
         self.filters.iter().try_for_each(|filter| unless_outage(self.check_filter(filter)))
     }
@@ -112,8 +120,16 @@ impl Permissions {
     }
 
     pub fn remove(&mut self, filter: &str) {
-        self.filters.remove(filter);
         self.dotted.remove(filter);
+        let Some(removed) = self.filters.take(filter) else { return };
+        if self.reads_every_topic || self.has_login_service() || self.former.contains(&removed) {
+            return;
+        }
+        self.former.push_back(removed);
+        let bytes_of = |filter: &String| size_of::<String>() + filter.len();
+        while self.former.iter().map(bytes_of).sum::<usize>() > FORMER_BYTES_MAX {
+            self.former.pop_front();
+        }
     }
 
     /// A session may still hold messages from a subscription that has lost its permission.
@@ -138,7 +154,7 @@ impl Permissions {
         let extra_keys = content.extra_keys().iter().filter_map(|key| RoutingKey::new(key).ok());
         let may_read = |key: RoutingKey| {
             self.admission.rights().may_subscribe(&self.exchange, &key).is_ok()
-                || self.filters.iter().any(|it| topic::spelled_as(it, key.as_str()).is_some())
+                || self.permitted_filters().any(|it| topic::spelled_as(it, key.as_str()).is_some())
         };
         std::iter::once(read_key(message)).chain(extra_keys).any(may_read)
             || self.has_filter_for(&message.topic)
@@ -163,7 +179,11 @@ impl Permissions {
     }
 
     fn has_filter_for(&self, topic: &str) -> bool {
-        self.filters.iter().any(|filter| topic::matches(filter, topic))
+        self.permitted_filters().any(|filter| topic::matches(filter, topic))
+    }
+
+    fn permitted_filters(&self) -> impl Iterator<Item = &String> {
+        self.filters.iter().chain(&self.former)
     }
 
     pub fn check_new_subscription(&self, filter: &str, qos: u8) -> Result<(), Error> {
