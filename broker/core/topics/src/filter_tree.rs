@@ -101,6 +101,11 @@ impl FilterTree {
     }
 
     pub fn has_match(&self, key: &str, dots: Dots) -> bool {
+        // As in `matches`, no MQTT filter takes a key that is no valid topic.
+        if key.is_empty() || key.contains(['+', '#']) {
+            let levels = self.patterns.walk(key_words(key), "*");
+            return levels.iter().any(|level| !level.targets.is_empty());
+        }
         self.options_of_key(key, dots).next().is_some()
     }
 

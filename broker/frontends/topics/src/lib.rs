@@ -227,11 +227,11 @@ impl Hubs {
 }
 
 impl TopicSubscribers for Hubs {
-    fn may_exist(&self, queue: QueueId, key: &RoutingKey) -> bool {
-        let log = lock(&self.slots).get(&queue).and_then(|slot| slot.borrow().clone());
-        // A hub that is loading or behind may not have read a subscription yet.
-        let Some(log) = log else { return true };
-        log.is_behind() || log.hub.machine().has_subscribers(key)
+    fn matches(&self, queue: QueueId, key: &RoutingKey) -> Option<bool> {
+        let log = lock(&self.slots).get(&queue)?.borrow().clone()?;
+        let is_behind = log.is_behind();
+        let has_subscribers = log.hub.machine().has_subscribers(key);
+        (has_subscribers || !is_behind).then_some(has_subscribers)
     }
 }
 

@@ -173,6 +173,9 @@ impl Catalog {
             let Some(targets) = targets.ok().filter(is_wanted) else {
                 return without_target.clone();
             };
+            if may_wait && !keys.iter().any(|key| self.reaches_somebody(&targets.queues, key)) {
+                return DeadLetterRoute::NotKnownYet;
+            }
             let is_cycle = |id: &QueueId| {
                 let queue = tree.queue(*id);
                 queue.is_some_and(|(definition, ..)| is_cycle(headers, definition.name.as_str()))

@@ -21,8 +21,9 @@ use super::exchange_types::is_delayed;
 
 /// This broker's view of the MQTT and STOMP subscriptions.
 pub trait TopicSubscribers: Send + Sync {
-    /// Whether a subscription in this topic log may match the key. It must not read the catalog.
-    fn may_exist(&self, queue: QueueId, key: &RoutingKey) -> bool;
+    /// Whether a subscription in this topic log matches the key. It must not read the catalog.
+    /// `None` while this broker may not have read such a subscription yet.
+    fn matches(&self, queue: QueueId, key: &RoutingKey) -> Option<bool>;
 }
 
 impl Catalog {
@@ -127,9 +128,18 @@ impl Catalog {
 
     /// Whether a message that is routed to these queues would reach neither a queue nor a subscriber.
     pub fn reaches_nobody(&self, queues: &[QueueId], key: &RoutingKey) -> bool {
-        let subscribers = || self.shared.topic_subscribers.get()?.upgrade();
-        queues.iter().all(|queue| {
-            is_topic_log_id(*queue) && subscribers().is_some_and(|it| !it.may_exist(*queue, key))
-        })
+        queues.iter().all(|queue| self.has_receiver(*queue, key) == Some(false))
+    }
+
+    /// Whether it is certain to reach one. A sender that can keep its message waits for this (G1).
+    pub fn reaches_somebody(&self, queues: &[QueueId], key: &RoutingKey) -> bool {
+        queues.iter().any(|queue| self.has_receiver(*queue, key) == Some(true))
+    }
+
+    fn has_receiver(&self, queue: QueueId, key: &RoutingKey) -> Option<bool> {
+        if !is_topic_log_id(queue) {
+            return Some(true);
+        }
+        self.shared.topic_subscribers.get()?.upgrade()?.matches(queue, key)
     }
 }

@@ -82,13 +82,11 @@ async fn dead_letter_is_dropped_only_while_the_cache_is_complete_and_current() {
 async fn dead_letter_without_a_known_subscriber_goes_to_the_topic_log_unless_it_can_wait() {
     struct Nobody;
     impl TopicSubscribers for Nobody {
-        fn may_exist(&self, _: QueueId, _: &RoutingKey) -> bool {
-            false
+        fn matches(&self, _: QueueId, _: &RoutingKey) -> Option<bool> {
+            Some(false)
         }
     }
     let world = TestBroker::new().await;
-    let nobody = Arc::new(Nobody);
-    world.catalog.set_topic_subscribers(Arc::<Nobody>::downgrade(&nobody));
     let arguments = [(QUEUE_TYPE_ARGUMENT.to_owned(), STREAM_TYPE.into())].into_iter().collect();
     let stream = Some(AmqpDeclaration { arguments, durable: true, ..AmqpDeclaration::default() });
     let declarations = &world.declarations;
@@ -101,6 +99,10 @@ async fn dead_letter_without_a_known_subscriber_goes_to_the_topic_log_unless_it_
     declarations.create_exchange(&host, &exchange(to), kind, Default::default()).await.unwrap();
     declarations.bind(&host, &bound(to, topic_log::QUEUE, "#")).await.unwrap();
 
+    // After a restart, the subscriptions are not loaded yet.
+    assert_eq!(route_dead_letter(&world, to, false), DeadLetterRoute::NotKnownYet);
+    let nobody = Arc::new(Nobody);
+    world.catalog.set_topic_subscribers(Arc::<Nobody>::downgrade(&nobody));
     assert_eq!(route_dead_letter(&world, to, true), DeadLetterRoute::To(vec![log.queue]));
     assert_eq!(route_dead_letter(&world, to, false), DeadLetterRoute::Unroutable);
 }

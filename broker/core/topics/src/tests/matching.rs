@@ -142,3 +142,11 @@ fn copied_headers_neither_retain_a_message_nor_withhold_it_from_its_first_publis
     assert_eq!(node.topics(id), ["copy"]);
     assert!(node.machine.retained("#", "").map(|(topic, _)| topic).eq(["original"]));
 }
+
+#[test]
+fn a_key_that_is_no_topic_has_no_mqtt_subscriber() {
+    let mut node = Node::new();
+    node.subscriber(anonymous(), mqtt("#"));
+    let has_subscribers = |key: &str| node.machine.has_subscribers(&key.parse().unwrap());
+    assert_eq!(["sms.49", "sms.+49", ""].map(has_subscribers), [true, false, false]);
+}

@@ -10,6 +10,7 @@ use bellwether_amqp::message::{self, Imported};
 use bellwether_amqp::{ContentHeader, Exception, Frame, Method, ReplyCode, encode_content};
 use bellwether_cluster::relay::AwaitedPublish;
 use bellwether_cluster::stats::TARGETS_MAX;
+use bellwether_protocol::hidden_headers::asks_to_retain;
 use bellwether_protocol::ids::QueueId;
 use bellwether_shard::telemetry::memory::{Pool, SPARE_ENTRIES_MAX, Upload};
 use bytes::Bytes;
@@ -441,10 +442,16 @@ impl Channel {
         let address = cx.client.service.address_for_keys(route, extra_keys);
         let extra_keys = extra_keys.iter().filter(|_| address.is_some());
         let keys = std::iter::once(&route.routing_key).chain(extra_keys);
+        let catalog = &cx.client.service.catalog;
+        // A link keeps its message until this broker knows the topic's subscribers.
+        let link_must_keep = self.link.is_some()
+            && needs_queue
+            && !keys.clone().any(|key| catalog.reaches_somebody(&route.queues, key))
+            && !headers.as_ref().is_some_and(asks_to_retain);
         let is_unwanted = (publish.address.mandatory || self.link.is_some())
-            && cx.client.service.catalog.is_unwanted(&route.queues, keys, headers.as_ref());
+            && catalog.is_unwanted(&route.queues, keys, headers.as_ref());
         if let Some(link) = &mut self.link
-            && link.refuses(self.id, route, is_unwanted, needs_queue, cx)
+            && link.refuses(self.id, route, is_unwanted || link_must_keep, needs_queue, cx)
         {
             return self.finish_one(tag, false);
         }
