@@ -370,6 +370,18 @@ class AcrossBrokers(LossTest):
         device.unsubscribe("u/#")
         self.assertEqual([device.receive().payload for _ in bodies], bodies)
 
+    def test_a_kept_dead_letter_reaches_a_later_subscriber(self):
+        login = (f"{self.vhost}:guest", "guest")
+        device = self.enterContext(closing(MqttClient(self.cluster.broker(1).mqtt_url, "late", True, login)))
+        device.subscribe("early")
+        keeping = {"queue_type": "quorum", "overflow": "reject-publish", "dead_letter_strategy": "at-least-once"}
+        self.declare("dying", "amq.fanout", "", message_ttl=0, dead_letter_exchange="amq.topic", **keeping)
+        for key in ("late", "early"):
+            self.channel.basic_publish("amq.fanout", key, "")
+        self.assertEqual(device.receive().topic, "early")
+        device.subscribe("late")
+        self.assertEqual(device.receive().topic, "late")
+
     def test_no_exchange_takes_the_name_of_placeholders(self):
         refused = self.attempt("exchange declare amq.bellwether.lost --kind fanout")
         self.assertIn("reserved", refused.stdout + refused.stderr)

@@ -67,6 +67,23 @@ impl FilterTree {
 
     /// The matching subscriptions, sorted.
     pub fn matches(&self, message: &Message, dots: Dots) -> Vec<(Target, Options)> {
+        let levels = self.matching_levels(message, dots);
+        let targets = levels.iter().flat_map(|level| &level.targets);
+        let mut found: Vec<_> =
+            targets.map(|(target, options)| (target.clone(), *options)).collect();
+        found.sort();
+        if dots == Dots::AlsoSeparators && found.len() > 1 && !message.content.has_exact_topic() {
+            // One filter can match both as it is written and as a pattern.
+            found.dedup();
+        }
+        found
+    }
+
+    pub fn has_match(&self, message: &Message, dots: Dots) -> bool {
+        self.matching_levels(message, dots).iter().any(|level| !level.targets.is_empty())
+    }
+
+    fn matching_levels(&self, message: &Message, dots: Dots) -> Vec<&Level> {
         let content = &message.content;
         let key = content.whole_key();
         let key = key.as_str();
@@ -89,24 +106,7 @@ impl FilterTree {
             }
             dedup(&mut levels);
         }
-        let targets = levels.iter().flat_map(|level| &level.targets);
-        let mut found: Vec<_> =
-            targets.map(|(target, options)| (target.clone(), *options)).collect();
-        found.sort();
-        if dots == Dots::AlsoSeparators && found.len() > 1 && !content.has_exact_topic() {
-            // One filter can match both as it is written and as a pattern.
-            found.dedup();
-        }
-        found
-    }
-
-    pub fn has_match(&self, key: &str, dots: Dots) -> bool {
-        // As in `matches`, no MQTT filter takes a key that is no valid topic.
-        if key.is_empty() || key.contains(['+', '#']) {
-            let levels = self.patterns.walk(key_words(key), "*");
-            return levels.iter().any(|level| !level.targets.is_empty());
-        }
-        self.options_of_key(key, dots).next().is_some()
+        levels
     }
 
     /// The options of the subscriptions that a routing key matches, some of them twice.

@@ -30,6 +30,8 @@ pub(super) struct Permissions {
     moved: BTreeSet<Filter>,
     /// The last removed filters that are still permitted. The backlog may hold their messages.
     former: VecDeque<String>,
+    /// Set while it is checked whether the user may take a session from another.
+    claims_from_user: bool,
     reads_every_topic: bool,
 }
 
@@ -47,6 +49,7 @@ impl Permissions {
             dotted: BTreeSet::new(),
             moved: BTreeSet::new(),
             former: VecDeque::new(),
+            claims_from_user: false,
             reads_every_topic: reads_every_topic(admission.rights(), exchange),
         }
     }
@@ -148,7 +151,7 @@ impl Permissions {
         }
         let content = &message.content;
         // RabbitMQ has queued it for these filters, perhaps by a `BCC` key that it no longer has.
-        if content.is_moved() && !self.filters.is_empty() {
+        if content.is_moved() && !self.filters.is_empty() && !self.claims_from_user {
             return true;
         }
         let extra_keys = content.extra_keys().iter().filter_map(|key| RoutingKey::new(key).ok());
@@ -213,6 +216,7 @@ impl Claimant for Permissions {
         client_id: &str,
         session: &ForeignSession,
     ) -> Result<(), ErrorBody> {
+        self.claims_from_user = session.has_user;
         let mut keys = Vec::new();
         for filter in session.filters.iter().filter_map(Filter::to_mqtt) {
             // Only an edited backup can hold a filter without a key.

@@ -37,6 +37,7 @@ mod takeover;
 mod wills;
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -46,6 +47,7 @@ use bellwether_protocol::ids::QueueId;
 use bellwether_protocol::names::{RoutingKey, VirtualHost};
 use bellwether_shard::publish::{LeaderLookup, Leadership};
 use bellwether_topics::Totals;
+use bytes::Bytes;
 pub use commands::Commit;
 use discards::Discards;
 use hub::Hub;
@@ -80,6 +82,8 @@ struct Hubs {
     service: Arc<Service>,
     ledger: Arc<Ledger>,
     slots: Mutex<BTreeMap<QueueId, Slot>>,
+    /// The sum over all hubs, as the monitor last saw it.
+    subscriptions_added: AtomicU64,
     /// Lets one of a wave of first clients create the log.
     creating: tokio::sync::Mutex<()>,
     stop: CancellationToken,
@@ -92,6 +96,7 @@ impl Topics {
             ledger: limits::new_ledger(&service),
             service,
             slots: Mutex::default(),
+            subscriptions_added: AtomicU64::new(0),
             creating: tokio::sync::Mutex::default(),
             stop: stop.clone(),
         });
@@ -163,6 +168,18 @@ impl Hubs {
         logs
     }
 
+    fn count_subscriptions(&self) {
+        let mut added = 0;
+        for hub in self.loaded() {
+            // The monitor must not wait for a busy hub. Its next sweep counts again.
+            if hub.is_applying() {
+                return;
+            }
+            added += hub.machine().subscriptions_added();
+        }
+        self.subscriptions_added.store(added, Ordering::Relaxed);
+    }
+
     fn loaded(&self) -> Vec<Arc<Hub>> {
         let slots = lock(&self.slots);
         slots.values().filter_map(|slot| slot.borrow().clone()).map(|log| log.hub).collect()
@@ -227,11 +244,20 @@ impl Hubs {
 }
 
 impl TopicSubscribers for Hubs {
-    fn matches(&self, queue: QueueId, key: &RoutingKey) -> Option<bool> {
+    fn matches(
+        &self,
+        queue: QueueId,
+        keys: &[&RoutingKey],
+        headers: Option<&Bytes>,
+    ) -> Option<bool> {
         let log = lock(&self.slots).get(&queue)?.borrow().clone()?;
         let is_behind = log.is_behind();
-        let has_subscribers = log.hub.machine().has_subscribers(key);
+        let has_subscribers = log.hub.machine().has_subscribers(keys, headers);
         (has_subscribers || !is_behind).then_some(has_subscribers)
+    }
+
+    fn version(&self) -> u64 {
+        self.subscriptions_added.load(Ordering::Relaxed)
     }
 }
 

@@ -46,6 +46,7 @@ pub(super) async fn run(hubs: Arc<Hubs>) {
         let may_concern_some = hints != last_hints || is_partitioned;
         if concerns_all || may_concern_some || swept_at.elapsed() >= SWEEP_INTERVAL {
             logs = hubs.discover();
+            hubs.count_subscriptions();
             for hub in hubs.loaded() {
                 if concerns_all || has_work(&hub, is_pool_full) {
                     hub.activity.wake();

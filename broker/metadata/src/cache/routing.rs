@@ -17,6 +17,7 @@ use bellwether_shard::shard::dead_letter_port::{DeadLetterRoute, SourceQueue};
 use bytes::Bytes;
 
 use super::Catalog;
+use super::topic_logs::only_topic_log;
 
 /// Minimum number of publish runs needed to fill a reject-publish queue. The queue overshoots its
 /// limit by less than one run, and not at all if the limit is small.
@@ -166,15 +167,17 @@ impl Catalog {
             }
             // This broker may lack the newest subscription, so a drop is left to the topic log.
             let may_wait = matches!(without_target, DeadLetterRoute::Unroutable) && !is_publish;
-            let is_wanted = |it: &Targets| {
-                let has_receiver = || keys.iter().any(|key| !self.reaches_nobody(&it.queues, key));
-                !it.queues.is_empty() && (!may_wait || has_receiver())
-            };
-            let Some(targets) = targets.ok().filter(is_wanted) else {
+            let Some(targets) = targets.ok().filter(|it| !it.queues.is_empty()) else {
                 return without_target.clone();
             };
-            if may_wait && !keys.iter().any(|key| self.reaches_somebody(&targets.queues, key)) {
-                return DeadLetterRoute::NotKnownYet;
+            if may_wait && let Some(log) = only_topic_log(&targets.queues) {
+                // Without headers that can be encoded, its keys alone decide.
+                let encoded = headers.encode().ok();
+                match self.has_subscriber(log, &Vec::from_iter(keys), encoded.as_ref()) {
+                    Some(true) => {}
+                    Some(false) => return DeadLetterRoute::Unroutable,
+                    None => return DeadLetterRoute::NotKnownYet,
+                }
             }
             let is_cycle = |id: &QueueId| {
                 let queue = tree.queue(*id);

@@ -21,9 +21,17 @@ use super::exchange_types::is_delayed;
 
 /// This broker's view of the MQTT and STOMP subscriptions.
 pub trait TopicSubscribers: Send + Sync {
-    /// Whether a subscription in this topic log matches the key. It must not read the catalog.
+    /// Whether a subscription in this topic log matches a message. It must not read the catalog.
     /// `None` while this broker may not have read such a subscription yet.
-    fn matches(&self, queue: QueueId, key: &RoutingKey) -> Option<bool>;
+    fn matches(
+        &self,
+        queue: QueueId,
+        keys: &[&RoutingKey],
+        headers: Option<&Bytes>,
+    ) -> Option<bool>;
+
+    /// Changes soon after a subscription was added to any topic log.
+    fn version(&self) -> u64;
 }
 
 impl Catalog {
@@ -115,31 +123,59 @@ impl Catalog {
         self.shared.topic_subscribers.get_or_init(|| subscribers);
     }
 
-    /// Like [`Catalog::reaches_nobody`] for all `keys`. A request to retain needs no subscriber.
+    /// See [`TopicSubscribers::version`].
+    pub fn subscriptions_version(&self) -> u64 {
+        let subscribers = self.shared.topic_subscribers.get().and_then(Weak::upgrade);
+        subscribers.map_or(0, |subscribers| subscribers.version())
+    }
+
+    /// Whether a publish is certain to be unroutable: see [`Catalog::is_wanted`].
     pub fn is_unwanted<'a>(
         &self,
         queues: &[QueueId],
         keys: impl IntoIterator<Item = &'a RoutingKey>,
         headers: Option<&Bytes>,
     ) -> bool {
-        keys.into_iter().all(|key| self.reaches_nobody(queues, key))
-            && (queues.is_empty() || !headers.is_some_and(asks_to_retain))
+        self.is_wanted(queues, keys, headers) == Some(false)
     }
 
-    /// Whether a message that is routed to these queues would reach neither a queue nor a subscriber.
+    /// Like [`Catalog::is_unwanted`] for a message without headers.
     pub fn reaches_nobody(&self, queues: &[QueueId], key: &RoutingKey) -> bool {
-        queues.iter().all(|queue| self.has_receiver(*queue, key) == Some(false))
+        self.is_unwanted(queues, [key], None)
     }
 
-    /// Whether it is certain to reach one. A sender that can keep its message waits for this (G1).
-    pub fn reaches_somebody(&self, queues: &[QueueId], key: &RoutingKey) -> bool {
-        queues.iter().any(|queue| self.has_receiver(*queue, key) == Some(true))
-    }
-
-    fn has_receiver(&self, queue: QueueId, key: &RoutingKey) -> Option<bool> {
-        if !is_topic_log_id(queue) {
+    /// Whether a publish to these queues reaches a queue or a subscriber, or is retained. `None`
+    /// while this broker cannot tell. A sender that can keep its message then does (G1).
+    pub fn is_wanted<'a>(
+        &self,
+        queues: &[QueueId],
+        keys: impl IntoIterator<Item = &'a RoutingKey>,
+        headers: Option<&Bytes>,
+    ) -> Option<bool> {
+        let Some(log) = only_topic_log(queues) else { return Some(!queues.is_empty()) };
+        let keys = Vec::from_iter(keys);
+        let key = keys.first().map_or("", |key| key.as_str());
+        let is_topic = !key.is_empty() && !key.contains(['+', '#']);
+        if is_topic && headers.is_some_and(asks_to_retain) {
             return Some(true);
         }
-        self.shared.topic_subscribers.get()?.upgrade()?.matches(queue, key)
+        self.has_subscriber(log, &keys, headers)
+    }
+
+    pub(super) fn has_subscriber(
+        &self,
+        log: QueueId,
+        keys: &[&RoutingKey],
+        headers: Option<&Bytes>,
+    ) -> Option<bool> {
+        self.shared.topic_subscribers.get()?.upgrade()?.matches(log, keys, headers)
+    }
+}
+
+/// The topic log, if a route has no other queue.
+pub(super) fn only_topic_log(queues: &[QueueId]) -> Option<QueueId> {
+    match queues {
+        [queue] if is_topic_log_id(*queue) => Some(*queue),
+        _ => None,
     }
 }

@@ -82,8 +82,12 @@ async fn dead_letter_is_dropped_only_while_the_cache_is_complete_and_current() {
 async fn dead_letter_without_a_known_subscriber_goes_to_the_topic_log_unless_it_can_wait() {
     struct Nobody;
     impl TopicSubscribers for Nobody {
-        fn matches(&self, _: QueueId, _: &RoutingKey) -> Option<bool> {
+        fn matches(&self, _: QueueId, _: &[&RoutingKey], _: Option<&bytes::Bytes>) -> Option<bool> {
             Some(false)
+        }
+
+        fn version(&self) -> u64 {
+            0
         }
     }
     let world = TestBroker::new().await;

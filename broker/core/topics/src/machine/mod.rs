@@ -133,6 +133,7 @@ struct Index {
     filters: FilterTree,
     /// The subscriptions that change no state and deliver on another node. A publish skips them.
     remote_filters: FilterTree,
+    subscriptions_added: u64,
     anonymous: u64,
     subscriptions: u64,
     entries: u64,

@@ -4,11 +4,16 @@ use std::ops::Bound;
 use std::sync::Arc;
 
 use bellwether_protocol::ids::BrokerId;
+use bellwether_protocol::message::Properties;
 use bellwether_protocol::names::RoutingKey;
+use bellwether_protocol::topic_log::exchange_name;
+use bytes::Bytes;
 
 use super::Machine;
 use crate::store::MessageId;
-use crate::{ConnectionId, DelayedWill, Limits, Message, Published, Subscription};
+use crate::{
+    Address, ConnectionId, Content, DelayedWill, Limits, Message, Published, Subscription,
+};
 
 /// A session with a client id.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -148,12 +153,29 @@ impl Machine {
             .map(|(topic, it)| (topic, self.state.store.get(it.id)))
     }
 
-    /// Whether a subscription on any node matches a routing key of `amq.topic`.
+    /// Whether a subscription on any node matches a message of `amq.topic`. `keys` has its routing
+    /// key, and then those of `CC` and `BCC`.
     #[must_use]
-    pub fn has_subscribers(&self, key: &RoutingKey) -> bool {
-        let key = key.as_str();
-        self.index.filters.has_match(key, self.dots())
-            || self.index.remote_filters.has_match(key, self.dots())
+    pub fn has_subscribers(&self, keys: &[&RoutingKey], headers: Option<&Bytes>) -> bool {
+        let [key, extra_keys @ ..] = keys else { return false };
+        let extra_keys = extra_keys.iter().map(ToString::to_string).collect();
+        let content = Content {
+            exchange: exchange_name(),
+            routing_key: RoutingKey::clone(key),
+            headers: headers.cloned(),
+            properties: Properties::default(),
+            body: Bytes::new(),
+            address: Some(Address { topic: None, extra_keys }.into()),
+        };
+        let message = Message::new(content, 0);
+        self.index.filters.has_match(&message, self.dots())
+            || self.index.remote_filters.has_match(&message, self.dots())
+    }
+
+    /// How many subscriptions this node has loaded or added.
+    #[must_use]
+    pub fn subscriptions_added(&self) -> u64 {
+        self.index.subscriptions_added
     }
 
     /// A session's waiting messages that may match none of its subscriptions, with their sequence

@@ -84,6 +84,7 @@ impl Machine {
             Ok(at) => session.subscriptions[at] = subscription,
             Err(at) => {
                 self.index.subscriptions += 1;
+                self.index.subscriptions_added += 1;
                 self.index.bytes += subscription.bytes();
                 session.subscriptions.insert(at, subscription);
             }

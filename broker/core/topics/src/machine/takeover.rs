@@ -12,6 +12,8 @@ use crate::{Connect, Filter, NameHash};
 #[derive(Debug)]
 pub struct ForeignSession {
     pub filters: Vec<Filter>,
+    /// An imported session has none until its first client connects.
+    pub has_user: bool,
     pub will_key: Option<RoutingKey>,
     /// The hash for [`crate::Command::Adopt`], unless the log's rules lack that command.
     pub hash: Option<NameHash>,
@@ -28,6 +30,7 @@ impl Machine {
         }
         Some(ForeignSession {
             filters: session.subscriptions.iter().map(|it| it.filter.clone()).collect(),
+            has_user: !session.user.is_empty(),
             will_key: will_key(session),
             hash: self.checked_hash(session),
         })

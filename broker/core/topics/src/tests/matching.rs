@@ -60,7 +60,7 @@ fn patterns_match_as_in_a_topic_exchange() {
             node.append(message(&key, QOS_0));
             let ids: usize = node.take(id).iter().map(|it| it.ids.as_slice().len()).sum();
             assert_eq!(ids, usize::from(expected), "{pattern} {key}");
-            assert_eq!(other_node.has_subscribers(&key.parse().unwrap()), expected);
+            assert_eq!(other_node.has_subscribers(&[&key.parse().unwrap()], None), expected);
         }
     }
 }
@@ -89,7 +89,7 @@ fn routing_key_matches_dotted_filters_only_under_the_new_rules() {
         assert_eq!(node.take(id).len(), 0);
         node.append(Content { headers: None, ..message("a/b/c", QOS_1) });
         assert_eq!(node.take(id).len(), copies);
-        assert_eq!(node.machine.has_subscribers(&"a.b.c".parse().unwrap()), copies == 1);
+        assert_eq!(node.machine.has_subscribers(&[&"a.b.c".parse().unwrap()], None), copies == 1);
     }
 }
 
@@ -147,6 +147,17 @@ fn copied_headers_neither_retain_a_message_nor_withhold_it_from_its_first_publis
 fn a_key_that_is_no_topic_has_no_mqtt_subscriber() {
     let mut node = Node::new();
     node.subscriber(anonymous(), mqtt("#"));
-    let has_subscribers = |key: &str| node.machine.has_subscribers(&key.parse().unwrap());
+    let has_subscribers = |key: &str| node.machine.has_subscribers(&[&key.parse().unwrap()], None);
     assert_eq!(["sms.49", "sms.+49", ""].map(has_subscribers), [true, false, false]);
+}
+
+#[test]
+fn a_message_has_subscribers_only_if_it_would_be_delivered() {
+    let mut node = Node::new();
+    node.subscriber(anonymous(), mqtt("fw/+/+"));
+    let Content { routing_key, headers, .. } = message("fw/1.2", 1);
+    assert!(node.machine.has_subscribers(&[&routing_key], None));
+    assert!(!node.machine.has_subscribers(&[&routing_key], headers.as_ref()));
+    assert!(node.machine.has_subscribers(&[&"c".parse().unwrap(), &routing_key], None));
+    assert!(!node.machine.has_subscribers(&[&"c++".parse().unwrap(), &routing_key], None));
 }

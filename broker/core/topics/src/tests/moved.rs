@@ -51,7 +51,7 @@ fn an_import_adds_what_an_existing_session_lacks() {
     let (id, _) = node.connect(persistent("pump"));
     let taken = node.take(id);
     let found: Vec<_> = taken.iter().map(|it| (&*it.message.topic, it.ids.as_slice())).collect();
-    assert_eq!(found, [("v1.0/before", &[][..]), ("later/mo.ved", &[2]), ("later/new", &[2])]);
+    assert_eq!(found, [("v1.0/before", &[7][..]), ("later/mo.ved", &[2]), ("later/new", &[2])]);
 }
 
 #[test]

@@ -10,7 +10,6 @@ use bellwether_amqp::message::{self, Imported};
 use bellwether_amqp::{ContentHeader, Exception, Frame, Method, ReplyCode, encode_content};
 use bellwether_cluster::relay::AwaitedPublish;
 use bellwether_cluster::stats::TARGETS_MAX;
-use bellwether_protocol::hidden_headers::asks_to_retain;
 use bellwether_protocol::ids::QueueId;
 use bellwether_shard::telemetry::memory::{Pool, SPARE_ENTRIES_MAX, Upload};
 use bytes::Bytes;
@@ -442,14 +441,13 @@ impl Channel {
         let address = cx.client.service.address_for_keys(route, extra_keys);
         let extra_keys = extra_keys.iter().filter(|_| address.is_some());
         let keys = std::iter::once(&route.routing_key).chain(extra_keys);
-        let catalog = &cx.client.service.catalog;
+        let is_wanted = match publish.address.mandatory || self.link.is_some() {
+            true => cx.client.service.catalog.is_wanted(&route.queues, keys, headers.as_ref()),
+            false => Some(true),
+        };
+        let is_unwanted = is_wanted == Some(false);
         // A link keeps its message until this broker knows the topic's subscribers.
-        let link_must_keep = self.link.is_some()
-            && needs_queue
-            && !keys.clone().any(|key| catalog.reaches_somebody(&route.queues, key))
-            && !headers.as_ref().is_some_and(asks_to_retain);
-        let is_unwanted = (publish.address.mandatory || self.link.is_some())
-            && catalog.is_unwanted(&route.queues, keys, headers.as_ref());
+        let link_must_keep = needs_queue && is_wanted.is_none();
         if let Some(link) = &mut self.link
             && link.refuses(self.id, route, is_unwanted || link_must_keep, needs_queue, cx)
         {
