@@ -382,6 +382,16 @@ class AcrossBrokers(LossTest):
         device.subscribe("late")
         self.assertEqual(device.receive().topic, "late")
 
+    def test_a_mandatory_publish_is_judged_by_its_exact_topic(self):
+        login = (f"{self.vhost}:guest", "guest")
+        device = self.enterContext(closing(MqttClient(self.cluster.broker(1).mqtt_url, "fw", True, login)))
+        device.subscribe("fw/+/+")
+        for topic, is_routed in (("fw/1/2", True), ("fw/1.2", False)):
+            message = {"routing_key": "fw.1.2", "payload": "", "payload_encoding": "string"}
+            message["properties"] = {"headers": {"x-mqtt-topic": topic}}
+            answer = self.expect(200, self.http.post(f"/api/exchanges/{self.vhost}/amq.topic/publish", message))
+            self.assertEqual(answer["routed"], is_routed)
+
     def test_no_exchange_takes_the_name_of_placeholders(self):
         refused = self.attempt("exchange declare amq.bellwether.lost --kind fanout")
         self.assertIn("reserved", refused.stdout + refused.stderr)

@@ -5,7 +5,7 @@
 //! is held while the catalog is read.
 
 use std::convert::Infallible;
-use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, RwLock, RwLockReadGuard, RwLockWriteGuard};
 use std::time::{Duration, Instant};
 
@@ -48,6 +48,8 @@ pub(super) struct Hub {
     pub snapshots: Mutex<Snapshots>,
     /// Whether the log grows faster than this hub delivers.
     pub behind: watch::Sender<bool>,
+    /// [`Machine::subscriptions_added`] at the monitor's last sweep.
+    pub subscriptions_seen: AtomicU64,
     /// A node can collect one import at a time.
     pub importing: Arc<tokio::sync::Mutex<()>>,
     /// Limits the connections that read their messages from the log.
@@ -94,6 +96,7 @@ impl Hub {
             propagation: tokio::sync::Mutex::default(),
             snapshots: Mutex::default(),
             behind: watch::Sender::new(false),
+            subscriptions_seen: AtomicU64::new(0),
             importing: Arc::default(),
             readers: Semaphore::new(refill::READERS_MAX),
             account,

@@ -82,8 +82,8 @@ struct Hubs {
     service: Arc<Service>,
     ledger: Arc<Ledger>,
     slots: Mutex<BTreeMap<QueueId, Slot>>,
-    /// The sum over all hubs, as the monitor last saw it.
-    subscriptions_added: AtomicU64,
+    /// Rises when the monitor finds a new subscription in any hub.
+    subscriptions_version: AtomicU64,
     /// Lets one of a wave of first clients create the log.
     creating: tokio::sync::Mutex<()>,
     stop: CancellationToken,
@@ -96,7 +96,7 @@ impl Topics {
             ledger: limits::new_ledger(&service),
             service,
             slots: Mutex::default(),
-            subscriptions_added: AtomicU64::new(0),
+            subscriptions_version: AtomicU64::new(0),
             creating: tokio::sync::Mutex::default(),
             stop: stop.clone(),
         });
@@ -166,18 +166,6 @@ impl Hubs {
             logs.push(queue);
         }
         logs
-    }
-
-    fn count_subscriptions(&self) {
-        let mut added = 0;
-        for hub in self.loaded() {
-            // The monitor must not wait for a busy hub. Its next sweep counts again.
-            if hub.is_applying() {
-                return;
-            }
-            added += hub.machine().subscriptions_added();
-        }
-        self.subscriptions_added.store(added, Ordering::Relaxed);
     }
 
     fn loaded(&self) -> Vec<Arc<Hub>> {
@@ -257,7 +245,7 @@ impl TopicSubscribers for Hubs {
     }
 
     fn version(&self) -> u64 {
-        self.subscriptions_added.load(Ordering::Relaxed)
+        self.subscriptions_version.load(Ordering::Relaxed)
     }
 }
 

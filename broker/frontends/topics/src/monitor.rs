@@ -2,6 +2,7 @@
 //! topic log, and wakes a hub when something outside its log gives it work.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use bellwether_cluster::config::SessionLimits;
@@ -46,8 +47,11 @@ pub(super) async fn run(hubs: Arc<Hubs>) {
         let may_concern_some = hints != last_hints || is_partitioned;
         if concerns_all || may_concern_some || swept_at.elapsed() >= SWEEP_INTERVAL {
             logs = hubs.discover();
-            hubs.count_subscriptions();
             for hub in hubs.loaded() {
+                // A busy hub is asked at a later sweep.
+                if !hub.is_applying() && has_new_subscriptions(&hub) {
+                    hubs.subscriptions_version.fetch_add(1, Ordering::Relaxed);
+                }
                 if concerns_all || has_work(&hub, is_pool_full) {
                     hub.activity.wake();
                 }
@@ -58,6 +62,11 @@ pub(super) async fn run(hubs: Arc<Hubs>) {
         last_hints = hints;
         sleep(INTERVAL).await;
     }
+}
+
+fn has_new_subscriptions(hub: &Hub) -> bool {
+    let added = hub.machine().subscriptions_added();
+    hub.subscriptions_seen.swap(added, Ordering::Relaxed) != added
 }
 
 fn has_work(hub: &Hub, is_pool_full: bool) -> bool {

@@ -64,7 +64,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
             let look_up = || catalog.route_with_limit(host, exchange, &key);
             match self.publishing.routes.route(version, exchange, &key, look_up) {
                 Ok(CachedRoute::To(to))
-                    if frame.mandatory && catalog.reaches_nobody(&to.queues, &key) =>
+                    if frame.mandatory && super::subscribers::lacks_queue(&to) =>
                 {
                     None
                 }

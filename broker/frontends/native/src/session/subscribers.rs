@@ -30,8 +30,13 @@ pub(super) fn is_unwanted(
     publish: &Publish,
 ) -> bool {
     let mut messages = publish.messages.iter();
-    catalog.reaches_nobody(&to.queues, key)
+    lacks_queue(to)
         && messages.any(|message| catalog.is_unwanted(&to.queues, [key], message.headers.as_ref()))
+}
+
+/// Whether a route has no queue besides the topic log.
+pub(super) fn lacks_queue(to: &Targets) -> bool {
+    to.queues.iter().all(|queue| is_topic_log_id(*queue))
 }
 
 /// Whether these messages must wait for the creation of the delay queue.
