@@ -91,7 +91,7 @@ pub struct Counters {
     pub sent: u64,
     /// Those of them that were confirmed.
     pub confirmed: u64,
-    /// Those that have failed, or whose outcome is unknown.
+    /// Those that have failed or were cancelled, or whose outcome is unknown.
     pub failed: u64,
     /// Messages that have arrived for its consumers and readers, including prefetched ones.
     pub received: u64,

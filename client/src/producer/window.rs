@@ -253,16 +253,19 @@ impl Window {
         self.unresolved == 0
     }
 
-    /// Records one failed attempt for each message in `range`. `doubt` means that its outcome is
-    /// unknown. Returns the messages with no other attempt in flight, which must be resent or
-    /// failed.
-    pub(crate) fn attempts_failed(&mut self, range: SeqRange, doubt: bool) -> Vec<SeqRange> {
+    /// Records one failed attempt for each message in `range`. Returns the messages with no other
+    /// attempt in flight, which must be resent or failed.
+    pub(crate) fn attempts_failed(
+        &mut self,
+        range: SeqRange,
+        is_outcome_unknown: bool,
+    ) -> Vec<SeqRange> {
         let mut not_in_flight: Vec<SeqRange> = Vec::new();
         for (seq, slot) in sealed_slots(&mut self.batches, range) {
             if slot.resolved || slot.in_flight == 0 {
                 continue;
             }
-            slot.attempt_failed(doubt);
+            slot.attempt_failed(is_outcome_unknown);
             if slot.in_flight > 0 {
                 continue;
             }
@@ -316,7 +319,7 @@ impl Window {
         outcome: &PublishOutcome,
         wake: &mut Vec<Waker>,
     ) {
-        let (unresolved_before, failed_before) = (self.unresolved, self.failures.total());
+        let unresolved_before = self.unresolved;
         let mut at = self.batches.partition_point(|batch| batch.end() <= range.first.0);
         while let Some(batch) = self.batches.get_mut(at).filter(|batch| batch.first <= range.last.0)
         {
@@ -336,10 +339,15 @@ impl Window {
                 at += 1;
             }
         }
-        let failed = self.failures.total() - failed_before;
+        let resolved = (unresolved_before - self.unresolved) as u64;
         let mut counters = self.monitor.counters.lock();
-        counters.failed += failed;
-        counters.confirmed += (unresolved_before - self.unresolved) as u64 - failed;
+        match outcome {
+            PublishOutcome::Confirmed => counters.confirmed += resolved,
+            PublishOutcome::Cancelled
+            | PublishOutcome::Refused(_)
+            | PublishOutcome::Expired { .. }
+            | PublishOutcome::Abandoned { .. } => counters.failed += resolved,
+        }
     }
 
     fn remove_batch(&mut self, at: usize) {

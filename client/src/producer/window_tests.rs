@@ -65,6 +65,19 @@ fn an_empty_window_accepts_one_message_of_any_size() {
 }
 
 #[test]
+fn only_confirmed_messages_count_as_confirmed() {
+    let mut window = window(10);
+    for body in ["cancelled", "refused", "confirmed"] {
+        push(&mut window, body);
+    }
+    window.cancel(Seq(1), &mut Vec::new());
+    window.resolve(range(2, 2), &PublishOutcome::Refused(refusal()), &mut Vec::new());
+    window.resolve(range(1, 3), &PublishOutcome::Confirmed, &mut Vec::new());
+    let counters = *window.monitor.counters.lock();
+    assert_eq!((counters.confirmed, counters.failed), (1, 2));
+}
+
+#[test]
 fn a_confirmed_message_leaves_nothing_behind_even_if_its_receipt_is_kept() {
     let mut window = window(10_000);
     for _ in 0..10_000 {
