@@ -136,7 +136,7 @@ const ELSEWHERE: &[(&str, &str)] = &[
     ("shard ClaimBeforeUncleanElectionIgnored", "rare: tested in broker/shard/src/shard/tests"),
     ("shard UndeliveredRefused", "needs a faulty consumer: tested in broker/shard/src/shard/tests"),
     (
-        "shard DeletionWaitsForMove",
+        "shard DeletionWaitsForMessageTransfer",
         "no message moves are simulated: tested in broker/shard/src/shard/tests",
     ),
 ];

@@ -122,7 +122,8 @@ impl Process {
     pub(crate) fn request(&mut self, disk: &mut Disk, client: ClientId, request: Request) {
         let serves = self.leader.as_ref().is_some_and(|leader| leader.serves);
         let serves = serves && self.replica.leader_epoch().is_some();
-        let holds = self.replica.is_moving() && !matches!(request, Request::Attach { .. });
+        let holds =
+            self.replica.is_transferring_leadership() && !matches!(request, Request::Attach { .. });
         if holds {
             self.guarded(Guard::HeldBackDuringMove);
         }

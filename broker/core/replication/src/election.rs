@@ -7,7 +7,9 @@
 //!
 //! A member is *verified* if its log is known to hold all that it has acknowledged, and *complete*
 //! if it holds all that was confirmed before an orderly shutdown. Its [`Clearance`] says why it may
-//! lead.
+//! lead: `verification.rs` grants it at once to a verified member, and to a restarted one after a
+//! comparison of logs. A *sole survivor* has had nobody to compare with for `replace-after`. Its
+//! disk may have lost data unnoticed, so its election is recorded as such.
 //!
 //! An ended session counts as evidence only if the member, on one session and after a sync, first
 //! reads the state that names the leader and then finds the leader's znode gone.
@@ -108,7 +110,8 @@ impl Replica {
         }
     }
 
-    /// The first rule that keeps this member from campaigning, if the queue needs a leader.
+    /// The guard to count when the queue needs a leader and this member does not campaign. It
+    /// decides nothing. A shutdown and a pending snapshot count as a stalled disk.
     fn campaign_blocker(&self) -> Option<Guard> {
         let (Some(seen), Some(incarnation)) = (&self.metadata, self.incarnation) else {
             return None;
@@ -361,10 +364,11 @@ impl Replica {
         with_election_recorded(before, proposal, context)
     }
 
-    /// Ends the leases, and bars this member from following `epoch` again. The caller then leaves the
-    /// follower role, which ends its acknowledgements. Both must precede the CAS: the old leader
-    /// could otherwise use this member's acknowledgement to confirm records that the new leader's
-    /// log will lack (G1). Returns since when this member has followed that epoch.
+    /// Stops renewing the old leader's lease, and bars this member from following `epoch` again.
+    /// The caller then leaves the follower role, which ends its acknowledgements. Both must precede
+    /// the CAS: the old leader could otherwise use this member's acknowledgement to confirm records
+    /// that the new leader's log will lack (G1). Returns since when this member has followed that
+    /// epoch.
     fn fence_old_leader(
         &mut self,
         now: Instant,

@@ -18,7 +18,8 @@ bellwether_log::guards! {
         synced read in a new session",
     SessionEndStopsLeader: "the end of the session ends the leadership",
     // Elections.
-    CampaignRequiresIsr: "a replica outside the ISR does not campaign",
+    CampaignRequiresIsr: "a replica outside the ISR does not campaign, unless it holds all that \
+        was confirmed before an orderly shutdown",
     ReplacedDiskCannotCampaign: "a broker whose ISR member had a different store does not campaign",
     CampaignRequiresSession: "a member without a connected session does not campaign",
     CampaignRequiresSyncedRead: "a member does not campaign before a synced read in this incarnation",
@@ -27,11 +28,13 @@ bellwether_log::guards! {
     CampaignInRankOrder: "a member waits for members with longer logs, or with equal logs and earlier in the replica set",
     CampaignWaitsForPositions: "a member waits for the others to report their log ends",
     FenceBeforeElectionCas: "a candidate fences the old epoch before it sends its compare-and-set",
-    ElectionKeepsMinIsr: "a new leader keeps a dead member in the ISR rather than go below min_isr",
+    ElectionKeepsMinIsr: "a new leader keeps a dead member in the ISR rather than go below \
+        min_isr or two racks, or if its own log is unverified",
     EpochNeverLedTwice: "an epoch that was led or abandoned is never led again",
     FencedEpochNotFollowed: "a fenced epoch is not followed",
     // Unverified logs.
-    UnverifiedDoesNotCampaign: "a restarted member does not campaign until it is not behind another ISR member",
+    UnverifiedDoesNotCampaign: "a restarted member does not campaign before a comparison shows that \
+        it is not behind, or its wait for one times out",
     UnverifiedLeaderDefersFollowers: "an unverified leader answers no follower until an ISR member \
         that is not ahead has subscribed",
     UnverifiedLeaderResigns: "an unverified leader that has committed nothing resigns for an ISR \
@@ -66,7 +69,7 @@ bellwether_log::guards! {
     ReplacedDiskIsNewMember: "a broker with a different store is a new member, and the old member is gone",
     OldUnsubscribeIgnored: "an unsubscribe for another epoch is ignored",
     UnsubscribeEndsLease: "a follower's unsubscribe ends the leader's lease",
-    OldReportIgnored: "a durability report for another epoch is ignored",
+    StaleEpochReportIgnored: "a durability report for another epoch is ignored",
     UnsubscribedReportIgnored: "a durability report from an unsubscribed replica is ignored",
     ReportBeyondLogStops: "a durability report beyond the log end makes the leader stop and report it",
     ConfirmWaitsForMember: "a confirm waits for every ISR member",

@@ -120,7 +120,7 @@ impl Replica {
 
     /// Whether a leadership move is in progress. Client requests are held back until it is decided.
     #[must_use]
-    pub fn is_moving(&self) -> bool {
+    pub fn is_transferring_leadership(&self) -> bool {
         let Role::Leader(leading) = &self.role else { return false };
         matches!(leading.handover, Handover::Moving { .. })
     }

@@ -18,10 +18,10 @@ impl Replica {
     ) {
         let log_end = self.log.end;
         let Role::Leader(leading) = &mut self.role else {
-            return self.guards.held(Guard::OldReportIgnored);
+            return self.guards.held(Guard::StaleEpochReportIgnored);
         };
         if leading.epoch != epoch {
-            return self.guards.held(Guard::OldReportIgnored);
+            return self.guards.held(Guard::StaleEpochReportIgnored);
         }
         let Some(follower) = leading
             .followers

@@ -226,8 +226,11 @@ impl Publisher {
         }
         // An earlier send under other bindings may have gone to other queues. In that case a queue
         // that has later sequence numbers does not necessarily have this message.
-        let may_be_rerouted =
-            reports_route && frame.route.map_or(frame.resent, |before| before != targets.stamp);
+        let route_may_differ = match frame.route {
+            Some(earlier_stamp) => earlier_stamp != targets.stamp,
+            None => frame.resent,
+        };
+        let may_be_rerouted = reports_route && route_may_differ;
         self.fan_out(now, id, frame, targets, may_be_rerouted);
     }
 

@@ -129,8 +129,9 @@ impl Shard {
     /// Moves leaderships to their preferred brokers, at most `LEADER_MOVES_MAX` at a time.
     fn move_leaderships(&mut self) {
         // A queue whose leadership is moving is in both the ticking and the misplaced set.
-        let moving =
-            |id: &QueueId| self.queues.get(id).is_some_and(|q| q.log().replica().is_moving());
+        let moving = |id: &QueueId| {
+            self.queues.get(id).is_some_and(|q| q.log().replica().is_transferring_leadership())
+        };
         let is_slow = self.context.brokers.slow().contains(&self.context.environment.member.broker);
         let moves_max = if is_slow { SLOW_LEADER_MOVES_MAX } else { LEADER_MOVES_MAX };
         let mut moves = moves_max.saturating_sub(self.timers.count_moving(moving));
@@ -229,7 +230,7 @@ impl Shard {
                         "the journal failed: all replicas in this store are stopped; repair the \
                          storage and restart the broker"
                     );
-                    self.context.guards.held(Guard::FailedStoreStops);
+                    self.context.guards.held(Guard::FailedJournalStopsReplicas);
                     self.context.environment.metrics.journal_failed.set(1);
                     self.context.environment.health.raise(HealthIssue::StoreFailed(why.clone()));
                     self.for_each_queue(|queue, ctx| {

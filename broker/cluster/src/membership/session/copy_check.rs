@@ -1,21 +1,23 @@
-//! Detects that ZooKeeper has lost data. Each broker keeps a copy of the metadata on its disk, and
-//! compares ZooKeeper's tree with that copy before it registers:
+//! Detects that ZooKeeper has lost data. Each broker keeps a copy of the metadata on its disk.
+//! Before it registers, it compares ZooKeeper's tree with that copy. `Evidence::verdict` makes the
+//! comparison, and this file acts on the result:
 //!
-//! | The tree | The broker |
-//! |---|---|
-//! | Has all that the broker has written | Joins, unless another check or broker has found a loss |
-//! | Lacks such a write (*outdated*) | Sets the *mark*, which stops all brokers, and waits |
-//! | Is empty, replaced or marked | Waits |
-//! | Went on while the broker used a fork of it (*stray*) | Waits alone, for `cluster rejoin` |
-//! | Was rebuilt without the broker's logs (*left out*) | Refuses to start |
+//! | Verdict | The tree | A starting broker |
+//! |---|---|---|
+//! | `Join` | Has all that the broker has written | Registers |
+//! | `Outdated` | Lacks such a write | Writes the `Mark` znode, which stops all brokers, and waits |
+//! | `Empty`, `Replaced`, `Marked` | Is known to be lost | Waits for `cluster rebuild` |
+//! | `Stray`, `Diverged` | Went on while the broker used a fork of it | Waits alone |
+//! | `LeftOut` | Was rebuilt without the broker's logs | Refuses to start |
 //!
-//! `cluster rebuild` writes a new *generation* of the tree from the waiting brokers' reports. Each
-//! of them first stores a *fence*, after which it refuses all older generations. A tree and its
-//! rebuilds share a *lineage*. A copy's *position* is its lineage, generation, count of writes and
-//! fence. A rebuild lists the logs that conflict with it as *superseded*, and these are replaced.
+//! A running broker restarts on any verdict but `Join`, and after a rebuild. A rebuild resets every
+//! document's version, and needs logs that do not change.
 //!
-//! Only a starting broker waits. A rebuild resets every document's version, and needs logs that do
-//! not change, so a running broker restarts first.
+//! While it waits, a broker serves the operator's `cluster rebuild`, in two steps:
+//!
+//! 1. It uploads a report of its metadata copy and its logs. From all reports, the command builds
+//!    the tree's next *generation*, which is to the tree what an epoch is to a queue.
+//! 2. It stores that generation's number as a fence, and from then on refuses all older trees.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
@@ -45,7 +47,8 @@ pub struct CopyCheck {
 /// What a starting broker contributes to a rebuild, and learns from one.
 pub struct Starting {
     pub logs: Box<dyn Fn() -> BTreeMap<Uuid, LogReport> + Send + Sync>,
-    /// Set when the broker may join.
+    /// The logs that conflict with the last rebuild, and are replaced. Set when the broker may
+    /// join.
     pub superseded: Arc<OnceLock<Superseded>>,
 }
 
@@ -59,7 +62,7 @@ enum Next {
 impl CopyCheck {
     /// Returns the loss for which the broker must wait, if there is one. `detected` is what was found
     /// without the copy. The session must have synced.
-    pub(super) async fn check(
+    pub(super) async fn compare_and_act(
         &self,
         session: &dyn Coordinator,
         cluster: ClusterId,
@@ -192,6 +195,7 @@ impl CopyCheck {
         upload: &Upload,
     ) -> Result<(), RegisterError> {
         let Some(next) = mark.next else { return Ok(()) };
+        // A lineage identifies a tree and all its rebuilds.
         let without_copy = Position { lineage: next.lineage, ..Position::default() };
         let position = self.copy.position().unwrap_or(without_copy);
         let is_fenced_by_later_rebuild = position.fenced_below > next.number;

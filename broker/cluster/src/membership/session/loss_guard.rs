@@ -137,7 +137,7 @@ impl LossGuard {
         }
         let mut loss = state_loss::detect(session, cluster, self.broker, queues).await?;
         if let Some(copy) = &self.copy {
-            loss = copy.check(session, cluster, !queues.is_empty(), loss).await?;
+            loss = copy.compare_and_act(session, cluster, !queues.is_empty(), loss).await?;
             if loss.is_none() && *announced {
                 copy.withdraw(session).await?;
             }

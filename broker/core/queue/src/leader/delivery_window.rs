@@ -1,4 +1,16 @@
-//! Sizes the delivery window by the consumers' demand, and keeps dispatch within it.
+//! Sizes the delivery window by the consumers' demand, and keeps dispatch within it. Read
+//! `crate::delivery_window` first, which defines the window and its invariant.
+//!
+//! | Term | Meaning |
+//! |---|---|
+//! | *outstanding* | Messages that fill the window: held by consumers, or awaiting their removal |
+//! | *demand* | The outstanding messages, and the ready ones that consumers have prefetch for |
+//! | *purging* | Part of a purge or removal that is appended but not committed |
+//! | *held back* | Scheduled for later, or behind another message of its group |
+//! | *sealed* | The log lists exactly what was delivered, so nothing more may be delivered |
+//!
+//! The leader stamps a window on each record that it appends. Dispatch may use a wider window only
+//! once that record is committed. If no record is due, `widen_window` supplies an empty one.
 
 use bellwether_log::{DeliveryWindow, Record, SettleKind};
 use bellwether_protocol::ids::{Offset, OffsetRange};

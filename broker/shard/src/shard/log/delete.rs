@@ -74,7 +74,7 @@ impl ReplicatedLog {
             && let Some(term) = &mut self.term
         {
             if let DeleteBlocker::PendingMoves = blocker {
-                ctx.guards.held(Guard::DeletionWaitsForMove);
+                ctx.guards.held(Guard::DeletionWaitsForMessageTransfer);
             }
             term.deletion.held = Some((request, ctx.now + DELETE_WAIT_MAX));
             return;

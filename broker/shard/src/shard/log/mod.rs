@@ -7,6 +7,7 @@
 
 mod append;
 mod apply;
+mod availability;
 mod backup;
 pub mod browse;
 mod checkpoint;
@@ -16,9 +17,11 @@ mod confirm;
 mod corruption;
 mod delete;
 mod effects;
+mod enqueue;
 mod follower;
 mod follower_reads;
 mod followers;
+mod held_publishes;
 mod import;
 mod index_memory;
 mod isolation;
@@ -46,6 +49,7 @@ mod trace;
 use std::sync::Arc;
 use std::time::Instant;
 
+pub(super) use availability::retryable_for_amqp;
 use bellwether_coordinator::coordinator::Version;
 use bellwether_coordinator::records::{QueueDefinition, QueueState};
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
@@ -59,8 +63,9 @@ pub(super) use confirm::{SettleId, UnknownSettle, Waiter};
 use corruption::Corruption;
 pub(super) use delete::DeleteRequest;
 pub(super) use effects::FollowUp;
+pub(super) use enqueue::Arrival;
 use index_memory::IndexMemory;
-pub(super) use publish::{Arrival, PublishRules, retried_for_amqp};
+pub(super) use publish::PublishRules;
 use snapshot::SnapshotFetch;
 use space::SpaceShortage;
 use status::ElectionTrigger;

@@ -10,7 +10,7 @@ use bellwether_protocol::message::MessageBlock;
 use bellwether_protocol::publishing_ids::{Fence, PublisherName, PublishingIds};
 use bellwether_queue::{PUBLISHERS_MAX, Screened, Submission};
 
-use super::publish::SCHEDULED_RECORD_BYTES;
+use super::enqueue::SCHEDULED_RECORD_BYTES;
 use super::{ReplicatedLog, Waiter};
 use crate::shard::context::ShardContext;
 use crate::shard::input::QueuePublish;

@@ -9,7 +9,7 @@ use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::topic_log::is_topic_log_id;
 use bellwether_queue::OwnProducer;
 
-use super::{ReplicatedLog, retried_for_amqp};
+use super::{ReplicatedLog, retryable_for_amqp};
 use crate::shard::context::ShardContext;
 use crate::shard::input::QueuePublish;
 use crate::telemetry::metrics::limits::Stored;
@@ -146,7 +146,7 @@ fn refusal(text: String, publish: &QueuePublish, is_transfer: bool) -> ErrorBody
     let producer = publish.producer.as_ref();
     let full = ErrorBody::not_done(ErrorCode::QueueFull, text);
     if is_transfer {
-        return retried_for_amqp(full, producer);
+        return retryable_for_amqp(full, producer);
     }
     match producer.and_then(OwnProducer::of) {
         Some(_) if publish.ids.is_none() => ErrorBody { code: ErrorCode::LimitReached, ..full },

@@ -13,7 +13,7 @@ use super::backup::PauseLeases;
 use super::confirm::{CommitWaits, UnknownSettle};
 use super::delete::Deletion;
 use super::followers::Followers;
-use super::publish::HeldPublishes;
+use super::held_publishes::HeldPublishes;
 use super::takeover::Takeover;
 use super::trace::TracedMessages;
 use crate::shard::context::ShardContext;

@@ -30,7 +30,7 @@ use super::context::ShardContext;
 use super::feature_level::tracks_readers;
 use super::input::QueuePublish;
 use super::log::{
-    Arrival, NATIVE_WAIT_MAX, PublishRules, ReplicatedLog, TakeoverRules, retried_for_amqp,
+    Arrival, NATIVE_WAIT_MAX, PublishRules, ReplicatedLog, TakeoverRules, retryable_for_amqp,
 };
 use super::service::KindBehavior;
 
@@ -78,7 +78,7 @@ impl PublishRules for StreamRules {
             return Ok(());
         }
         let text = format!("stream {} is being restored; send again afterwards", log.name());
-        Err(retried_for_amqp(
+        Err(retryable_for_amqp(
             ErrorBody::not_done(ErrorCode::QueueFull, text),
             publish.producer.as_ref(),
         ))

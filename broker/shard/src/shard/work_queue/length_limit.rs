@@ -11,7 +11,7 @@ use bellwether_queue::LengthLimit;
 use crate::names::amqp_producer::is_amqp_producer;
 use crate::shard::context::ShardContext;
 use crate::shard::feature_level::broker_below_feature_level;
-use crate::shard::log::{ReplicatedLog, retried_for_amqp};
+use crate::shard::log::{ReplicatedLog, retryable_for_amqp};
 
 /// Converts a queue's limits to the state machine's length limit.
 pub(super) fn length_limit(limits: QueueLimits) -> LengthLimit {
@@ -60,7 +60,7 @@ pub(super) fn check_capacity(
         ErrorBody::not_done(ErrorCode::QueueFull, text)
     };
     if let Some(backlog) = full.or_else(|| log.machine_mut().dead_letter_backlog(for_letters)) {
-        return Err(retried_for_amqp(error(log, backlog), producer));
+        return Err(retryable_for_amqp(error(log, backlog), producer));
     }
     // RabbitMQ delivers before it counts, so a burst that the consumers can take is not refused.
     let after_dispatch = producer.is_some_and(is_amqp_producer)

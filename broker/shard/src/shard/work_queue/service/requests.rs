@@ -78,7 +78,7 @@ impl WorkQueue {
     ) {
         let key = settle.consumer;
         if !log.may_append() {
-            ctx.guards.held(Guard::SettleHeldDuringMove);
+            ctx.guards.held(Guard::SettleHeldDuringLeaderTransfer);
             let WorkQueue { held_settles, consumers, usage, .. } = self;
             return held_settles.hold(consumers, usage, ctx.now, settle, log.name());
         }
