@@ -18,6 +18,8 @@ from stream_client import Key, StreamClient, StreamError, string
 
 KEY = "x-deduplication-header"
 MARKS = "x-deduplication-marks"
+DEFAULT_DELIVERY_LIMIT = 20
+SUBSCRIPTIONS_MAX = 10_000
 FOR_AN_HOUR = {"message_deduplication": True, "cache_ttl": 3_600_000}
 
 
@@ -391,6 +393,43 @@ class AcrossBrokers(LossTest):
             message["properties"] = {"headers": {"x-mqtt-topic": topic}}
             answer = self.expect(200, self.http.post(f"/api/exchanges/{self.vhost}/amq.topic/publish", message))
             self.assertEqual(answer["routed"], is_routed)
+
+    def device(self, client_id):
+        login = (f"{self.vhost}:guest", "guest")
+        return self.enterContext(closing(MqttClient(self.cluster.broker(1).mqtt_url, client_id, True, login)))
+
+    def test_the_default_delivery_limit_keeps_a_dead_letter_for_a_later_subscriber(self):
+        device = self.device("late")
+        device.subscribe("other")
+        self.declare("poison", queue_type="quorum", dead_letter_exchange="amq.topic")
+        self.publish("", "poison", "job")
+        for method, properties, _ in self.channel.consume("poison"):
+            self.channel.basic_reject(method.delivery_tag, requeue=True)
+            if (properties.headers or {}).get("x-delivery-count") == DEFAULT_DELIVERY_LIMIT:
+                break
+        self.channel.cancel()
+        eventually("it is kept", lambda: "unroutable" in self.attempt("queue explain poison").stdout)
+        device.subscribe("poison")
+        self.assertEqual(device.receive().payload, b"job")
+
+    def test_a_refused_subscribe_keeps_the_imported_subscription(self):
+        queue = "mqtt-subscription-pumpqos1"
+        bound = {"source": "amq.topic", "destination": queue, "destination_type": "queue", "arguments": {}}
+        bindings = [bound | {"routing_key": f"valve.{number}"} for number in range(SUBSCRIPTIONS_MAX)]
+        definitions = {"queues": [{"name": queue, "durable": True}], "bindings": bindings}
+        self.expect(204, self.http.post(f"/api/definitions/{self.vhost}", definitions))
+        device = self.device("pump")
+        self.assertFalse(device.try_subscribe("valve/7"))
+        self.publish("amq.topic", "valve.7", "open", delivery_mode=2)
+        self.assertEqual(device.receive().payload, b"open")
+
+    def test_a_scheduled_retained_message_is_refused_without_its_delay_queue(self):
+        self.device("other").subscribe("other")
+        self.cli("limit set max-queues 1")
+        scheduled = "publish --exchange amq.topic --key door --delay 1s open"
+        refused = self.attempt(scheduled + ' --headers-json {"x-mqtt-retain":true}')
+        self.assertNotEqual(refused.returncode, 0)
+        self.cli(scheduled)
 
     def test_no_exchange_takes_the_name_of_placeholders(self):
         refused = self.attempt("exchange declare amq.bellwether.lost --kind fanout")

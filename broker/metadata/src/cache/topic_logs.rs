@@ -139,11 +139,6 @@ impl Catalog {
         self.is_wanted(queues, keys, headers) == Some(false)
     }
 
-    /// Like [`Catalog::is_unwanted`] for a message without headers.
-    pub fn reaches_nobody(&self, queues: &[QueueId], key: &RoutingKey) -> bool {
-        self.is_unwanted(queues, [key], None)
-    }
-
     /// Whether a publish to these queues reaches a queue or a subscriber, or is retained. `None`
     /// while this broker cannot tell. A sender that can keep its message then does (G1).
     pub fn is_wanted<'a>(

@@ -24,7 +24,7 @@ use super::claim::claimed_user;
 use super::copy::{self, Origin};
 use super::import::{EXACT_BYTES_MAX, store};
 use super::sections::{Kind, Sections, is_body, put_data_section};
-use super::to_basic::to_basic;
+use super::to_basic::{to_basic, to_basic_with_key};
 use super::{Delivery, Imported, Importer, Stored, original};
 
 const OPAQUE: &[u8] = &[0];
@@ -121,7 +121,7 @@ fn convert_verbatim(payload: &Bytes, added: Added<'_>) -> Option<Imported> {
     }
     original.put_slice(after);
     let metadata = sections.metadata().ok()?;
-    let mut basic = to_basic(&metadata, is_encoded);
+    let mut basic = to_basic_with_key(&metadata, is_encoded);
     if added.origin.is_some() {
         copy::convert_broker_annotations(&mut basic, &metadata.annotations);
     }
@@ -163,14 +163,18 @@ fn restore(stored: &Stored<'_>, original: &[u8], out: &mut BytesMut) -> Option<(
     let sections = Sections::split(message).ok()?;
     let is_encoded = sections.data.is_none() && !stored.body.is_empty();
     let metadata = sections.metadata().ok()?;
-    let published = to_basic(&metadata, is_encoded);
     let current = export_decoded(stored.headers, stored.properties);
-    let claimed = metadata.properties.user_id.filter(|user| !user.is_empty());
+    let claimed = metadata.properties.user_id.clone().filter(|user| !user.is_empty());
     if claimed != current.user_id || (is_encoded && !is_body(stored.body)) {
         return None;
     }
     let is_copy = copy::is_copy(&current);
-    if without_added(published, is_copy) != without_added(current, is_copy) {
+    let current = without_added(current, is_copy);
+    let is_current = |published| without_added(published, is_copy) == current;
+    // Releases before 0.1.7 stored the second form.
+    if !is_current(to_basic_with_key(&metadata, is_encoded))
+        && !is_current(to_basic(&metadata, is_encoded))
+    {
         return None;
     }
     let (before, after) = around_body(message, &sections);
@@ -274,6 +278,22 @@ mod tests {
                 assert_eq!(is_red, filter_value == "red", "{payload:?}");
             }
         }
+    }
+
+    #[test]
+    fn a_timestamp_key_keeps_its_milliseconds_and_older_messages_keep_their_bytes() {
+        let keyed: &[u8] = b"\0\x53\x74\xc1\x22\x02\xa1\x16x-deduplication-header\x83";
+        let payload = Bytes::from([keyed, &1_050_i64.to_be_bytes(), DATA].concat());
+        let imported = import(payload.clone(), "");
+        let headers = imported.headers.as_ref().unwrap();
+        let key = find_header(headers, "x-deduplication-header").unwrap().into_key().unwrap();
+        assert_eq!(&key[..], b"1050");
+        assert_eq!(written(export, &imported), payload);
+
+        let Some(HeaderValue::Binary(original)) = find_header(headers, SECTIONS) else { panic!() };
+        let metadata = Sections::split(&payload).unwrap().metadata().unwrap();
+        let older = store(to_basic(&metadata, false), Some(original)).unwrap();
+        assert_eq!(written(export, &Imported { headers: older.headers, ..imported }), payload);
     }
 
     #[test]

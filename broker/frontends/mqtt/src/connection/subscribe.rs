@@ -47,17 +47,36 @@ impl Owed {
     }
 }
 
+/// The patterns of a session from RabbitMQ that an UNSUBSCRIBE ends. An import may have added one
+/// since the client connected, so these are all that the session could have.
+fn unsubscribed_patterns(change: &FilterChange) -> Vec<Filter> {
+    let FilterChange::Unsubscribe(filters) = change else { return Vec::new() };
+    let moved = filters.iter().map(Filter::as_moved);
+    moved.filter(|it| matches!(it, Filter::Pattern(_))).collect()
+}
+
 impl Connection {
     pub(super) fn change_subscriptions(&mut self, changes: Vec<Change>) {
         let owed: Vec<_> = changes.into_iter().map(|change| self.check_change(change)).collect();
         let mut changes: Vec<_> = owed.iter().filter_map(Owed::filter_change).collect();
-        let patterns: Vec<_> = changes.iter().flat_map(|it| self.replaced_patterns(it)).collect();
+        let replaced: Vec<_> = changes.iter().flat_map(|it| self.replaced_patterns(it)).collect();
+        let patterns: Vec<_> = changes.iter().flat_map(unsubscribed_patterns).collect();
         if !patterns.is_empty() {
             changes.push(FilterChange::Unsubscribe(patterns));
         }
         let session = Arc::clone(&self.session);
         self.requests.awaits_suback = owed.iter().any(|it| matches!(it, Owed::Suback(..)));
-        self.start(async move { session.change(changes).await }, move |this, results| {
+        let operation = async move {
+            let results = session.change(changes).await?;
+            // A pattern whose replacement was refused stays, or the device would have neither.
+            let stored = replaced.into_iter().zip(&results).filter(|(_, is_stored)| **is_stored);
+            let ended: Vec<_> = stored.filter_map(|(pattern, _)| pattern).collect();
+            if !ended.is_empty() {
+                session.unsubscribe(ended).await?;
+            }
+            Ok(results)
+        };
+        self.start(operation, move |this, results| {
             let results = &mut results.map_err(of_broker)?.into_iter();
             for answer in owed {
                 match answer {
@@ -74,18 +93,14 @@ impl Connection {
         });
     }
 
-    /// The patterns of a session from RabbitMQ that end with `change`. An import may have added one
-    /// since the client connected, so an UNSUBSCRIBE names all that the session could have.
-    fn replaced_patterns(&self, change: &FilterChange) -> Vec<Filter> {
+    /// For each filter of `change`, the pattern of a session from RabbitMQ that it replaces.
+    fn replaced_patterns(&self, change: &FilterChange) -> Vec<Option<Filter>> {
         match change {
             FilterChange::Subscribe(wanted) => {
                 let patterns = wanted.iter().map(|(it, _)| it.filter.as_moved());
-                patterns.filter(|pattern| self.permissions.has_moved(pattern)).collect()
+                patterns.map(|it| self.permissions.has_moved(&it).then_some(it)).collect()
             }
-            FilterChange::Unsubscribe(filters) => {
-                let moved = filters.iter().map(Filter::as_moved);
-                moved.filter(|it| matches!(it, Filter::Pattern(_))).collect()
-            }
+            FilterChange::Unsubscribe(filters) => vec![None; filters.len()],
         }
     }
 

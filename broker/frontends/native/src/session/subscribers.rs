@@ -65,9 +65,17 @@ pub(super) fn delay(
     replace_topic_log(&publish.messages, runs, |log| match &found {
         Ok(queue) => Ok(Some(*queue)),
         // An application that schedules only for its queues goes on working.
-        Err(_) if catalog.reaches_nobody(&[log], &publish.routing_key) => Ok(None),
+        Err(_) if reaches_nobody(catalog, log, publish) => Ok(None),
         Err(error) => Err(error.clone()),
     })
+}
+
+/// Whether the topic log would neither deliver nor retain any of the scheduled messages.
+fn reaches_nobody(catalog: &Catalog, log: QueueId, publish: &Publish) -> bool {
+    let Publish { messages, routing_key, .. } = publish;
+    let mut scheduled = messages.iter().zip(messages.schedules()).filter(|(_, at)| at.is_some());
+    scheduled
+        .all(|(message, _)| catalog.is_unwanted(&[log], [routing_key], message.headers.as_ref()))
 }
 
 pub(super) fn not_created(what: &str) -> ErrorBody {

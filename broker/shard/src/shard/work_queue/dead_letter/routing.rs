@@ -80,6 +80,7 @@ impl Routing {
     ) -> Result<(), Fault> {
         let Some(exchange) = log.definition().dead_letters.exchange.clone() else { return Ok(()) };
         let source = &SourceQueue::of(log.definition(), exchange);
+        let keeping_source = &SourceQueue { drops_unroutable: false, ..source.clone() };
         let version = ctx.environment.dead_letters.routing_version();
         // A headers exchange may route by an annotation.
         let mut batches = batches.to_vec();
@@ -91,7 +92,9 @@ impl Routing {
         let (mut queues, mut aside) = (0, 0);
         'dead: for dead in &dead {
             let mut first = dead.first;
-            for (count, route) in ctx.environment.dead_letters.routes(source, dead) {
+            let may_drop = was_asked_for(log.definition(), dead.reason);
+            let sender = if may_drop { source } else { keeping_source };
+            for (count, route) in ctx.environment.dead_letters.routes(sender, dead) {
                 let run = OffsetRange::new(first, first.plus(u64::from(count)));
                 first = run.end;
                 let (route, dropped) = match route {
@@ -103,7 +106,7 @@ impl Routing {
                         break 'dead;
                     }
                     DeadLetterRoute::Cycle => (Vec::new(), Some(Removal::DeadLetterCycle)),
-                    DeadLetterRoute::Dropped if was_asked_for(log.definition(), dead.reason) => {
+                    DeadLetterRoute::Dropped if may_drop => {
                         (Vec::new(), Some(Removal::UnroutableDeadLetter))
                     }
                     DeadLetterRoute::To(_)
