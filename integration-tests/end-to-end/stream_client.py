@@ -83,8 +83,9 @@ class StreamClient:
     def store_offset(self, name: str, stream: str, offset: int) -> None:
         self._send(Key.STORE_OFFSET, string(name) + string(stream) + offset.to_bytes(8))
 
-    def publish(self, publisher: int, message: bytes) -> None:
-        self._send(Key.PUBLISH, bytes([publisher]) + listed(bytes(8) + sized(message)))
+    def publish(self, publisher: int, message: bytes, publishing_id: int = 0) -> None:
+        entry = publishing_id.to_bytes(8) + sized(message)
+        self._send(Key.PUBLISH, bytes([publisher]) + listed(entry))
         self._expect(Key.CONFIRM)
 
     def subscribe(self, subscription: int, stream: str, credit: int = 100) -> None:

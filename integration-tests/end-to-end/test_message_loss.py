@@ -321,6 +321,23 @@ class AcrossBrokers(LossTest):
         self.cli("stream reset-cursor events billing --to first")
         self.expect_replay()
 
+    def test_a_restore_keeps_the_last_id_of_a_live_publisher(self):
+        def publish(name, publishing_id):
+            with closing(StreamClient(urlsplit(self.cluster.broker(1).stream_url).netloc)) as client:
+                client.log_in("guest", "guest", self.vhost)
+                client.declare_publisher(0, "events", name)
+                client.publish(0, b"event", publishing_id)
+
+        self.declare("events", queue_type="stream")
+        for name in ("live", "stopped"):
+            publish(name, 1_000)
+        self.back_up_and_lose()
+        publish("live", 1)
+        self.cli("restore --data FILE --append")
+        for name in ("live", "stopped"):
+            publish(name, 2)
+        self.assertEqual(self.depth("events"), 4)
+
     def expect_replay(self):
         clients = [StreamClient(urlsplit(it.stream_url).netloc) for it in self.cluster.brokers[:2]]
         for client in clients:

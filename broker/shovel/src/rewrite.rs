@@ -6,14 +6,14 @@
 use std::time::UNIX_EPOCH;
 
 use bellwether_amqp::{BasicProperties, Exception, Field, Table};
-use bellwether_protocol::amqp_properties::SECTIONS;
+use bellwether_protocol::amqp_properties::{Property, PropertyList, SECTIONS};
 use bellwether_protocol::federation::{Downstream, RECEIVED_FROM};
 use bellwether_protocol::hidden_headers::REMOVED_BY_LINKS;
 use bytes::{Bytes, BytesMut};
 
 use crate::client::Delivery;
 use crate::dial::Context;
-use crate::{Kind, Link, Shovel, ShovelSource, ShovelTarget, Uri};
+use crate::{AckMode, Kind, Link, Shovel, ShovelSource, ShovelTarget, Uri};
 
 /// The headers that a quorum queue adds to a redelivery. They describe deliveries at the source,
 /// often those of an interrupted link.
@@ -25,13 +25,16 @@ const SHOVELLED: &str = "x-shovelled";
 /// The start of an encoded `CC` header: the name's length, the name, and the type tag of an array.
 const ENCODED_CC: &[u8] = b"\x02CCA";
 
+/// The `delivery-mode` of a message that survives a restart.
+const PERSISTENT: u8 = 2;
+
 pub(crate) struct Rewrite {
     /// This link's entry in `x-shovelled` or `x-received-from`.
     hop: Table,
     /// Set for a federated exchange.
     downstream: Option<Downstream>,
-    /// Whether an AMQP 1.0 message keeps its original sections.
-    keeps_sections: bool,
+    /// Whether the target is a Bellwether cluster.
+    targets_bellwether: bool,
 }
 
 /// Removes the headers that a source adds to a redelivery.
@@ -51,6 +54,17 @@ fn remove_hidden(message: &mut Delivery, name: &str) -> Result<(), Exception> {
     Ok(())
 }
 
+/// Bellwether stores a message without a `delivery-mode` durably. RabbitMQ would confirm it as
+/// transient, and discard it at its next restart (G19).
+fn make_persistent_by_default(message: &mut Delivery) {
+    if let Some(mut properties) = PropertyList::parse(&message.properties)
+        && properties.get(Property::DeliveryMode).is_none()
+    {
+        properties.set(Property::DeliveryMode, Some(&[PERSISTENT]));
+        message.properties = properties.encode().into();
+    }
+}
+
 impl Rewrite {
     /// `upstream` is the name of the source's cluster.
     pub fn new(
@@ -58,18 +72,18 @@ impl Rewrite {
         source: &Uri,
         target: &Uri,
         upstream: &str,
-        keeps_sections: bool,
+        targets_bellwether: bool,
     ) -> Rewrite {
         match &cx.link.kind {
             Kind::Shovel(shovel) => Rewrite {
                 hop: shovel_hop(cx, shovel, source, target),
                 downstream: None,
-                keeps_sections,
+                targets_bellwether,
             },
             Kind::Queue(queue) => {
                 let mut hop = federation_hop(cx.link, source, upstream);
                 hop.set("queue", Field::text(&queue.upstream_queue));
-                Rewrite { hop, downstream: None, keeps_sections }
+                Rewrite { hop, downstream: None, targets_bellwether }
             }
             Kind::Exchange(exchange) => {
                 let mut hop = federation_hop(cx.link, source, upstream);
@@ -79,16 +93,19 @@ impl Rewrite {
                     cluster: cx.cluster.clone(),
                     virtual_host: Some(cx.link.virtual_host.clone()),
                 };
-                Rewrite { hop, downstream: Some(downstream), keeps_sections }
+                Rewrite { hop, downstream: Some(downstream), targets_bellwether }
             }
         }
     }
 
     /// Turns a delivery into its publish. Returns `false` if it must not cross this link.
     pub fn apply(&self, link: &Link, message: &mut Delivery) -> Result<bool, Exception> {
-        if !self.keeps_sections {
+        if !self.targets_bellwether {
             // Only Bellwether can use the original of an AMQP 1.0 message.
             remove_hidden(message, SECTIONS)?;
+            if link.ack_mode == AckMode::OnConfirm {
+                make_persistent_by_default(message);
+            }
         }
         if message.redelivered {
             message.properties = without_redelivery_headers(message.properties.clone())?;

@@ -62,7 +62,7 @@ impl Source {
         cx: &Context<'_>,
         source_uri: &Uri,
         target_uri: &Uri,
-        keeps_sections: bool,
+        targets_bellwether: bool,
     ) -> Result<Source, AmqpError> {
         let mut connection = cx.connect(source_uri).await?;
         let consumer = Consumer::of(cx);
@@ -72,7 +72,7 @@ impl Source {
         };
         let backlog = ensure_queue(&mut connection, &consumer.queue).await?;
         let upstream = connection.server.cluster_name().unwrap_or_default();
-        let rewrite = Rewrite::new(cx, source_uri, target_uri, upstream, keeps_sections);
+        let rewrite = Rewrite::new(cx, source_uri, target_uri, upstream, targets_bellwether);
         Ok(Source {
             rewrite,
             connection,

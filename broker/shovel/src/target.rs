@@ -60,8 +60,8 @@ impl Target {
         })
     }
 
-    /// Whether the server can use the original sections of an AMQP 1.0 message, in any ack mode.
-    pub fn keeps_sections(&self) -> bool {
+    /// Whether the server has Bellwether's extension for links, in any ack mode.
+    pub fn is_bellwether(&self) -> bool {
         self.connection.server.has_capability(LINK_CAPABILITY)
     }
 

@@ -141,8 +141,8 @@ impl Runner<'_> {
         }
         if self.source.is_none() && self.window.is_empty() {
             let is_native = self.target.as_ref().is_some_and(|target| target.is_native);
-            let keeps_sections = self.target.as_ref().is_some_and(Target::keeps_sections);
-            let opening = Source::open(self.cx, &from, &to, keeps_sections);
+            let targets_bellwether = self.target.as_ref().is_some_and(Target::is_bellwether);
+            let opening = Source::open(self.cx, &from, &to, targets_bellwether);
             let opened = keep_alive(&mut self.target, opening).await;
             let mut source = opened?.map_err(Failure::Source)?;
             self.resume(&mut source).await?;

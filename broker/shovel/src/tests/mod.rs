@@ -4,7 +4,7 @@ mod foreign;
 mod progress;
 mod rig;
 
-use bellwether_amqp::Method;
+use bellwether_amqp::{BasicProperties, ContentHeader, Frame, Method};
 
 use crate::{DeleteAfter, FederatedExchange, Kind, Link, LocalExchange, Progress, State};
 use rig::{Rig, shovel};
@@ -12,6 +12,21 @@ use rig::{Rig, shovel};
 fn federated_exchange() -> Link {
     let kind = Kind::Exchange(FederatedExchange { max_hops: 1, ..FederatedExchange::default() });
     Link { kind, ..shovel(DeleteAfter::Never) }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_message_without_a_delivery_mode_reaches_another_broker_as_persistent() {
+    Rig::run(&[], async |_, mut source, mut target| {
+        source.deliver(1, "durable", None).await;
+        let properties = loop {
+            if let Frame::Header { payload, .. } = target.frame().await {
+                let header = ContentHeader::decode(payload).unwrap();
+                break BasicProperties::decode(&header.properties).unwrap();
+            }
+        };
+        assert_eq!(properties.delivery_mode, Some(2));
+    })
+    .await;
 }
 
 /// Another runner may have copied a binding while this one waited for its turn.

@@ -6,9 +6,11 @@ use std::collections::BTreeMap;
 use bellwether_client::backup::QueueBackup;
 use bellwether_client::{Client, Offset, QueryError};
 use bellwether_protocol::saved::SavedPage;
+use bytes::Bytes;
 
 use super::contents::Contents;
 use super::format::QueueBegin;
+use super::live_publishers::LivePublishers;
 use super::preflight::Target;
 use super::progress::Progress;
 use super::read::{Part, Reader};
@@ -39,8 +41,9 @@ pub async fn import(
                 meter.add(page.count());
                 importer.send(page).await?;
             }
-            (Part::Keys(page), Some(Importer { queue, .. })) => {
-                queue.import_keys(page).await.map_err(|error| failed(queue, &error))?;
+            (Part::Keys(page), Some(importer)) => {
+                let sent = importer.send_keys(page).await;
+                sent.map_err(|error| failed(&importer.queue, &error))?;
             }
             (Part::Saved(_) | Part::Keys(_) | Part::Messages(_) | Part::QueueEnd(_), _) => {}
         }
@@ -57,6 +60,8 @@ struct Importer {
     stored: u64,
     /// The messages of the pages so far.
     read: u64,
+    /// Read before the first page of keys.
+    live_publishers: Option<LivePublishers>,
 }
 
 impl Importer {
@@ -82,7 +87,16 @@ impl Importer {
             page_bytes: target.page_bytes,
             stored,
             read: 0,
+            live_publishers: None,
         })
+    }
+
+    async fn send_keys(&mut self, page: Bytes) -> Result<(), QueryError> {
+        let live = match &mut self.live_publishers {
+            Some(live) => live,
+            unread => unread.insert(LivePublishers::of(&mut self.queue).await?),
+        };
+        self.queue.import_keys(live.leave_out(page)).await
     }
 
     async fn send(&mut self, mut page: SavedPage) -> Result<(), Failure> {

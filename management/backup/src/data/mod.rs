@@ -5,6 +5,7 @@ mod contents;
 mod export;
 mod format;
 mod import;
+mod live_publishers;
 mod outline;
 mod pauses;
 mod preflight;

@@ -9,10 +9,12 @@ use super::Planner;
 use crate::cluster::Error;
 use crate::document::Host;
 use crate::report::{Action, Change, Kind, Object};
-use crate::sessions::{Session, client_and_qos, persistent_client_ids};
+use crate::sessions::{Session, client_and_qos, persistent_client_ids, with_sparkplug_dot};
 
 const NOT_MOVED: &str = "`bellwether migrate` moves the messages of its MQTT sessions; retained \
     messages stay in RabbitMQ, so publish them again";
+const SPARKPLUG_KEY: &str = "its key matches no Sparkplug topic here; bind with a dot in place of \
+    the three underscores, as in spBv1.0";
 
 impl Planner {
     /// Takes the sessions and their bindings out of `host`, and returns them.
@@ -21,6 +23,7 @@ impl Planner {
         client: &Client,
         host: &mut Host,
     ) -> Result<BTreeMap<String, Session>, Error> {
+        self.note_sparkplug_bindings(host);
         let mut sessions = std::mem::take(&mut host.sessions);
         if sessions.is_empty() {
             return Ok(sessions);
@@ -51,5 +54,16 @@ impl Planner {
         }
         self.report.notes.push(Object::new(Kind::VirtualHost, None, name).remark(NOT_MOVED));
         Ok(sessions)
+    }
+
+    fn note_sparkplug_bindings(&mut self, host: &Host) {
+        for row in &host.bindings {
+            let is_of_session = row.destination.queue().and_then(client_and_qos).is_some();
+            let key = row.body["routing_key"].as_str().unwrap_or_default();
+            let topic = key.replace('.', "/");
+            if !is_of_session && with_sparkplug_dot(topic.clone()) != topic {
+                self.report.notes.push(row.object.clone().remark(SPARKPLUG_KEY));
+            }
+        }
     }
 }
