@@ -28,8 +28,8 @@
 //! is not behind another of its group.
 //!
 //! Demand is the messages that consumers hold, plus those whose removal is not yet committed, plus
-//! unused prefetch up to 8,192. The window follows its peak during the last one to two seconds of
-//! writes, rounded up to a multiple of 32.
+//! the ready messages that fit their unused prefetch, up to 8,192. The window is twice its peak
+//! during the last one to two seconds of writes, rounded up to a multiple of 32.
 
 mod takeover;
 

@@ -1,48 +1,47 @@
-//! Leader election. When the leader's session expires, its process dies, it resigns or a majority
-//! cannot reach it, the ISR members campaign in turn, longest log first.
+//! Leader election: how a replica takes over from a leader that has died, resigned or been cut off,
+//! without losing a confirmed message (G1) and without two leaders in one epoch (G2).
 //!
-//! An election starts in `maybe_start_election`, which asks the other members for their log
-//! positions. `become_candidate` then fences the old epoch and sends a compare-and-set (CAS) to the
-//! coordinator, which decides the winner.
+//! | Step | Where | What it ensures |
+//! |---|---|---|
+//! | 1. Is the leader gone, and may this replica lead? | `election/eligibility.rs` | Only a log that was given every confirmed message campaigns |
+//! | 2. Does its disk still hold that log? | `seek_clearance` | The same, after a restart |
+//! | 3. Wait for its turn | `election/ranking.rs` | Speed only: the longest log goes first |
+//! | 4. Fence the old epoch | `fence_old_leader` | The old leader commits nothing more |
+//! | 5. Compare-and-set (CAS) the queue's state | `become_candidate` | One winner for each epoch |
 //!
-//! A member is *verified* if its log is known to hold all that it has acknowledged, and *complete*
-//! if it holds all that was confirmed before an orderly shutdown. Its [`Clearance`] says why it may
-//! lead: `verification.rs` grants it at once to a verified member, and to a restarted one after a
-//! comparison of logs. A *sole survivor* has had nobody to compare with for `replace-after`. Its
-//! disk may have lost data unnoticed, so its election is recorded as such.
+//! A commit needs the acknowledgement of every ISR member. So any member has every confirmed
+//! message, and its fence alone stops the old leader, even if that is alive.
 //!
-//! An ended session counts as evidence only if the member, on one session and after a sync, first
-//! reads the state that names the leader and then finds the leader's znode gone.
+//! Step 2 yields a [`Clearance`]. Only the first occurs in an ordinary failover:
 //!
-//! While the outcome of the CAS is unknown, the candidate resends it; at most one attempt can
-//! apply. Reading the old version decides nothing, even after a sync, because the request may still
-//! be in flight. The fence is lifted only when the version has changed or the session has ended,
-//! and the state still shows the old epoch.
+//! | Clearance | The replica | Why its log is enough |
+//! |---|---|---|
+//! | `Verified` | Is in the ISR, and has caught up with a leader since its start | It has all that it acknowledged |
+//! | `Complete` | Has the log at which the leader shut down, in the ISR or not | That leader had stopped confirming (G25) |
+//! | `Compared` | Has restarted, and another ISR member is not ahead of it | Both disks would have to have lost data |
+//! | `OnlyMember`, `SoleSurvivor` | Has restarted, and has nobody to compare with | It may not be: a longer log that returns taints the queue (G22) |
+//!
+//! The fence stays while the outcome of the CAS is unknown. The candidate resends the CAS, and at
+//! most one attempt can apply. Reading the old version decides nothing, because the request may
+//! still be in flight. `metadata.rs` lifts the fence only once the CAS cannot apply, because the
+//! version has changed or the session has ended, and the state still has the old epoch.
+//!
+//! `guards.held` decides nothing. It counts that a rule has applied, for the tests.
 
-use std::time::{Duration, Instant};
+mod eligibility;
+mod history;
+mod ranking;
+
+use std::time::Instant;
 
 use bellwether_coordinator::coordinator::Version;
-use bellwether_coordinator::election::{
-    ElectionContext, elected, is_electable, with_complete_member, with_election_recorded,
-};
-use bellwether_coordinator::records::{QueueState, Trigger};
-use bellwether_coordinator::recovery::{Clearance, Loss, ReportedLog};
-use bellwether_protocol::ids::{BrokerId, BrokerLife, Epoch};
-use bellwether_protocol::peer::Position;
+use bellwether_coordinator::election::{elected, with_complete_member};
+use bellwether_coordinator::records::QueueState;
+use bellwether_coordinator::recovery::{Clearance, Loss};
+use bellwether_protocol::ids::{BrokerId, Epoch};
 
-use crate::evidence::rank_at;
 use crate::{CasOutcome, Effect, Guard, Replica, Role};
-
-/// Election stagger: the extra wait per rank for each queue that lost the same leader. The
-/// coordinator handles a few thousand elections per second, and campaigning out of turn wastes that
-/// capacity.
-const STAGGER_PER_QUEUE: Duration = Duration::from_micros(600);
-/// Maximum stagger, because higher-ranked members may be unable to campaign at all.
-const STAGGER_MAX: Duration = Duration::from_secs(3);
-
-/// Maximum part of the stagger spent waiting for a member that has not replied. It may be dead too,
-/// undetected so far.
-const STAGGER_REPLY_WAIT_MAX: Duration = Duration::from_secs(1);
+pub(crate) use ranking::Candidacy;
 
 /// A candidate: the old epoch is fenced and the election CAS is in flight.
 #[derive(Debug)]
@@ -71,77 +70,9 @@ impl CandidateState {
     }
 }
 
-/// A triggered election that is collecting the other members' log positions.
-#[derive(Debug)]
-pub(crate) struct Candidacy {
-    /// The version of the state that triggered the election.
-    version: Version,
-    since: Instant,
-    /// When the need for a new leader was first noticed.
-    noticed: Instant,
-    /// Brokers that were asked and have not replied.
-    awaiting_reply: Vec<BrokerId>,
-    /// The log positions reported so far.
-    positions: Vec<Position>,
-}
-
 impl Replica {
-    /// Whether the queue needs a leader and this member may campaign, ignoring disk health.
-    pub(crate) fn can_campaign(&self) -> bool {
-        let (Some(seen), Some(incarnation)) = (&self.metadata, self.incarnation) else {
-            return false;
-        };
-        let is_eligible = is_electable(&seen.state, self.identity.member)
-            || self.may_campaign_as_complete(&seen.state);
-        if !self.connected
-            || !self.metadata_synced
-            || !is_eligible
-            || self.is_shutting_down
-            || !matches!(self.role, Role::Idle | Role::Follower(_))
-        {
-            return false;
-        }
-        match seen.state.leader {
-            None => true,
-            // An earlier incarnation of this broker is gone, or the current one could not have
-            // begun.
-            Some(leader) if leader.broker == incarnation.broker => leader != incarnation,
-            Some(leader) => self.has_departed(leader) || self.is_leader_outvoted(),
-        }
-    }
-
-    /// The guard to count when the queue needs a leader and this member does not campaign. It
-    /// decides nothing. A shutdown and a pending snapshot count as a stalled disk.
-    fn campaign_blocker(&self) -> Option<Guard> {
-        let (Some(seen), Some(incarnation)) = (&self.metadata, self.incarnation) else {
-            return None;
-        };
-        let me = self.identity.member;
-        let needs_leader = seen.state.leader.is_none_or(|leader| {
-            leader != incarnation
-                && (leader.broker == incarnation.broker || self.has_departed(leader))
-        });
-        if !needs_leader || !matches!(self.role, Role::Idle | Role::Follower(_)) {
-            return None;
-        }
-        if !is_electable(&seen.state, me) {
-            let is_mine = seen.state.isr.iter().any(|member| member.broker == me.broker);
-            return Some(if is_mine {
-                Guard::ReplacedDiskCannotCampaign
-            } else {
-                Guard::CampaignRequiresIsr
-            });
-        }
-        if !self.connected {
-            return Some(Guard::CampaignRequiresSession);
-        }
-        Some(if self.metadata_synced {
-            Guard::StalledMemberCampaignsLast
-        } else {
-            Guard::CampaignRequiresSyncedRead
-        })
-    }
-
+    /// Runs steps 1 to 3, and the others once it is this replica's turn. Call it after any event
+    /// that could change their answers.
     pub(crate) fn maybe_start_election(&mut self, now: Instant, effects: &mut Vec<Effect>) {
         if self.defers_campaign(now) || !self.can_campaign() || self.awaits_snapshot() {
             self.candidacy = None;
@@ -155,130 +86,8 @@ impl Replica {
             self.candidacy = None;
             return;
         };
-        let Some(seen) = &self.metadata else { return };
-        let version = seen.version;
-        if self.candidacy.as_ref().is_none_or(|candidacy| candidacy.version != version) {
-            let others = self.other_members(&seen.state);
-            if !others.is_empty() {
-                effects.push(Effect::RequestPositions { brokers: others.clone() });
-            }
-            let noticed = self.candidacy.as_ref().map_or(now, |candidacy| candidacy.noticed);
-            let (awaiting_reply, positions) = (others, Vec::new());
-            self.candidacy =
-                Some(Candidacy { version, since: now, noticed, awaiting_reply, positions });
-        }
+        self.ask_for_positions(now, effects);
         self.campaign_when_due(now, clearance, effects);
-    }
-
-    /// The other members of the ISR that may be alive. After this broker's restart, the former
-    /// leader may have restarted too, and any replica may show that this log is short (G21).
-    fn other_members(&self, state: &QueueState) -> Vec<BrokerId> {
-        if !self.is_verified {
-            return self.other_replicas(state);
-        }
-        let leader = state.leader.map(|incarnation| incarnation.broker);
-        state
-            .isr
-            .iter()
-            .map(|member| member.broker)
-            .filter(|broker| *broker != self.identity.member.broker && Some(*broker) != leader)
-            .collect()
-    }
-
-    pub(crate) fn handle_position(
-        &mut self,
-        now: Instant,
-        from: BrokerLife,
-        position: Position,
-        effects: &mut Vec<Effect>,
-    ) {
-        let known = self.highest_epoch();
-        if position.seen > known {
-            self.refresh_metadata(now, effects);
-        }
-        self.force_handle_position(now, from, &position, effects);
-        self.record_reply(now, position.member, Some(&position));
-        if let Some(candidacy) = &mut self.candidacy {
-            candidacy.awaiting_reply.retain(|broker| *broker != position.member.broker);
-            candidacy.positions.retain(|heard| heard.member != position.member);
-            candidacy.positions.push(position);
-        }
-        if self.candidacy.is_some() || self.comparison.is_some() {
-            self.maybe_start_election(now, effects);
-        }
-    }
-
-    /// Sets the election stagger: `queues` queues, including this one, lost `leader` at once. It
-    /// delays only members that rank behind others.
-    pub fn set_election_stagger(&mut self, leader: BrokerLife, queues: usize) {
-        let queues = u32::try_from(queues).unwrap_or(u32::MAX);
-        self.election_stagger =
-            Some((leader, STAGGER_PER_QUEUE.saturating_mul(queues).min(STAGGER_MAX)));
-    }
-
-    /// Campaigns in rank order: after a wait for replies, the longest log goes at once and each
-    /// later rank one step after the previous.
-    fn campaign_when_due(
-        &mut self,
-        now: Instant,
-        clearance: (Clearance, Loss),
-        effects: &mut Vec<Effect>,
-    ) {
-        let (Some(candidacy), Some(seen)) = (&self.candidacy, &self.metadata) else { return };
-        let step = self.timing.election_step;
-        let stagger =
-            self.election_stagger.filter(|(leader, _)| seen.state.leader == Some(*leader));
-        let stagger = stagger.map_or(Duration::ZERO, |(_, longer)| longer);
-        // The longest wait for members that have not replied.
-        let reply_wait = if candidacy.awaiting_reply.is_empty() {
-            Duration::ZERO
-        } else if self.awaits_preferred_member(candidacy, &seen.state) {
-            2 * step + stagger.min(STAGGER_REPLY_WAIT_MAX)
-        } else {
-            step
-        };
-        let rank = u32::try_from(self.rank(candidacy, &seen.state)).unwrap_or(u32::MAX);
-        let due = candidacy.since + reply_wait + (step + stagger) * rank;
-        if now >= due {
-            self.become_candidate(now, clearance, effects);
-        } else if now < candidacy.since + reply_wait {
-            self.guards.held(Guard::CampaignWaitsForPositions);
-        } else {
-            self.guards.held(Guard::CampaignInRankOrder);
-        }
-    }
-
-    /// Whether a member that has not replied would rank first with an equally long log. When
-    /// thousands of queues ask at once, replies take longer than a step, and every member would
-    /// consider itself first.
-    fn awaits_preferred_member(&self, candidacy: &Candidacy, state: &QueueState) -> bool {
-        let mine = preference_rank(state, self.identity.member.broker);
-        let is_dead = |broker: BrokerId| {
-            let mut dead = self.departed.iter().chain(&self.suspected_dead);
-            dead.any(|incarnation| incarnation.broker == broker)
-        };
-        candidacy
-            .awaiting_reply
-            .iter()
-            .any(|one| preference_rank(state, *one) < mine && !is_dead(*one))
-    }
-
-    /// The number of members that replied and rank before this one: by longer log, then by replica
-    /// set order.
-    fn rank(&self, candidacy: &Candidacy, state: &QueueState) -> usize {
-        let me = self.identity.member;
-        let mine = self.log_rank();
-        candidacy
-            .positions
-            .iter()
-            .filter(|other| state.isr.contains(&other.member) && other.member != me)
-            .filter(|other| {
-                let theirs = rank_at(ReportedLog::from(*other).rank);
-                let earlier =
-                    preference_rank(state, other.member.broker) < preference_rank(state, me.broker);
-                theirs > mine || (theirs == mine && earlier)
-            })
-            .count()
     }
 
     /// Fences the old epoch, and then asks the coordinator for the next one.
@@ -322,7 +131,7 @@ impl Replica {
         let mut proposal =
             elected(before, self.incarnation?, me, |member| Some(member.broker) == dropped).ok()?;
         // A reverted state would repeat an epoch, and hide the loss from readers and links (G24).
-        // The Unix time in seconds exceeds the epochs that the lost state held.
+        // Unless the clock was set back, the Unix time in seconds exceeds the epochs that were lost.
         if self.membership.is_standalone && !self.is_verified && !is_complete {
             proposal.epoch = proposal.epoch.max(Epoch(self.wall_ms / 1_000));
         }
@@ -348,20 +157,10 @@ impl Replica {
         (leader != self.identity.member.broker).then_some(leader)
     }
 
+    /// The old leader, if it may be alive but cannot be asked for anything.
     fn unreachable_old_leader(&self, state: &QueueState) -> Option<BrokerId> {
         let leader = self.old_leader(state)?;
         (self.is_leader_outvoted() || self.awaits_reply_of(leader)).then_some(leader)
-    }
-
-    fn with_election_history(
-        &self,
-        now: Instant,
-        before: &QueueState,
-        proposal: QueueState,
-    ) -> QueueState {
-        let noticed = self.candidacy.as_ref().map_or(now, |candidacy| candidacy.noticed);
-        let context = self.election_context(now, self.trigger(before), noticed);
-        with_election_recorded(before, proposal, context)
     }
 
     /// Stops renewing the old leader's lease, and bars this member from following `epoch` again.
@@ -382,35 +181,7 @@ impl Replica {
         (following.epoch == epoch).then_some(following.since)
     }
 
-    fn trigger(&self, state: &QueueState) -> Trigger {
-        match state.leader {
-            None if self.last_forced_epoch() > state.epoch => Trigger::Forced,
-            None => Trigger::Resigned,
-            Some(leader) if self.suspected_dead.contains(&leader) => Trigger::ProcessGone,
-            Some(leader) if self.is_leader_outvoted() && !self.has_departed(leader) => {
-                Trigger::Unreachable
-            }
-            // Includes an earlier incarnation of this broker, whose session must have ended.
-            Some(_) => Trigger::SessionExpired,
-        }
-    }
-
-    /// The details to store in the election history. Built once per proposal, because a resent CAS
-    /// must be identical.
-    pub(crate) fn election_context(
-        &self,
-        now: Instant,
-        trigger: Trigger,
-        noticed: Instant,
-    ) -> ElectionContext {
-        let took = now.saturating_duration_since(noticed).as_millis();
-        ElectionContext {
-            trigger,
-            at_ms: self.wall_ms,
-            took_ms: u64::try_from(took).unwrap_or(u64::MAX),
-        }
-    }
-
+    /// Only success ends the candidacy here. After any other outcome the fence stays.
     pub(crate) fn handle_election_cas_outcome(
         &mut self,
         now: Instant,
@@ -436,6 +207,7 @@ impl Replica {
         }
     }
 
+    /// Resends an undecided CAS.
     pub(crate) fn candidate_tick(&mut self, now: Instant, effects: &mut Vec<Effect>) {
         let connected = self.connected;
         let Role::Candidate(candidate) = &mut self.role else { return };
@@ -446,10 +218,4 @@ impl Replica {
             effects.push(again);
         }
     }
-}
-
-/// The broker's index in the replica set. Brokers outside it, which may still be in the ISR, rank
-/// last.
-fn preference_rank(state: &QueueState, broker: BrokerId) -> usize {
-    state.replicas.iter().position(|one| *one == broker).unwrap_or(usize::MAX)
 }

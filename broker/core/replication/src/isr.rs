@@ -41,8 +41,8 @@ impl MemberHealth {
 /// commits below `min_isr` anyway, and dropping them would let one lost disk destroy the queue. If
 /// no member has to leave, one eligible replica joins.
 ///
-/// A member outside the replica set leaves only once the whole replica set is in sync, because
-/// until then it is one of the replicas that hold everything.
+/// A healthy member outside the replica set leaves only once the whole replica set is in sync,
+/// because until then it is one of the replicas that hold everything.
 #[must_use]
 pub fn next_isr(
     me: Member,

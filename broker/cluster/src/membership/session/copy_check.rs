@@ -166,7 +166,8 @@ impl CopyCheck {
     ) -> Result<(), RegisterError> {
         let me = self.copy.member();
         let mark = evidence.head.mark.as_ref().map(|(mark, _)| mark);
-        // The rebuild must know which copies hold writes to the outdated tree.
+        // The tree is marked, yet has all of this broker's writes: the broker went on with the
+        // outdated tree. The rebuild must know that its copy may conflict with the others.
         if let Some(position) = self.copy.position()
             && mark.is_some()
             && evidence.has_own_writes()
@@ -187,7 +188,9 @@ impl CopyCheck {
         }
     }
 
-    /// Stores and confirms the fence, once the rebuild has chosen its generation.
+    /// Stores and confirms the fence, once the rebuild has chosen its generation. It is on disk
+    /// before the confirmation, so this broker cannot return to the old tree after the rebuild has
+    /// relied on its report. A fence never moves back.
     async fn store_fence(
         &self,
         session: &dyn Coordinator,

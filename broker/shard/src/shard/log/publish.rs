@@ -8,9 +8,9 @@
 //! | 4. `append_new` | Does the queue's length limit allow them? | `publish_to_full_queue` |
 //! | 5. `confirm_at_commit` | Is their record committed (G1)? | Wait |
 //!
-//! *Invariants:* every publish gets one outcome. A refusal precedes any append, and is "not done"
-//! unless an earlier send may be stored (G11). Every confirm passes through step 5, also that of a
-//! duplicate.
+//! *Invariants:* every publish gets one outcome. A refusal precedes any append, so "not done" is
+//! true of this send (G11); the sender knows whether an earlier one is in doubt. Every confirm
+//! waits for a commit, also that of a duplicate.
 //!
 //! `availability.rs` has the reasons of step 1, `held_publishes.rs` the publishes that wait, and
 //! `enqueue.rs` the records. A shovel or federation link numbers its messages differently, so
@@ -40,8 +40,8 @@ pub(crate) trait PublishRules: Sync {
         publish: &QueuePublish,
     ) -> Result<(), ErrorBody>;
 
-    /// Rejects new messages if the queue is full. Not called for a partly stored publish, for which
-    /// "not done" would be false.
+    /// Rejects new messages if the queue is full. Not called for a client's partly stored publish,
+    /// which is completed instead. A link sends a refused publish again.
     fn check_capacity(
         &self,
         log: &mut ReplicatedLog,
