@@ -414,7 +414,8 @@ impl Client {
     /// Shuts down gracefully, for all clones. Consumers release the messages that the application
     /// was not handed. Pending publishes and settles are awaited, which takes at most one deadline.
     ///
-    /// Not cancel safe: dropping the future leaves the client partly closed, and loses the result.
+    /// Closes that overlap wait together, and get the same result. Not cancel safe: dropping the
+    /// future leaves the client partly closed. A clone's `close` finishes it, and has the result.
     ///
     /// # Errors
     /// Reports the failed messages that no receipt and no flush has reported, including those of

@@ -30,12 +30,14 @@ pub(crate) trait ConsumerEndpoint: Send + Sync {
 }
 
 /// Bounded by how many the application holds: dropped ones are pruned when another is added.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(super) struct Endpoints {
     producers: Vec<Arc<dyn ProducerEndpoint>>,
     consumers: Vec<Weak<dyn ConsumerEndpoint>>,
     /// The unseen failures of the pruned producers.
     unseen: Option<FlushError>,
+    /// Whether a close has returned them.
+    pub is_reported: bool,
 }
 
 impl Endpoints {
@@ -52,7 +54,7 @@ impl Endpoints {
     }
 
     /// Closes them all. Each message has its own deadline, and all consumers share `deadline`.
-    pub(super) async fn close(self, deadline: Duration) -> Result<(), FlushError> {
+    pub(super) async fn close(self, deadline: Duration) {
         let until = Instant::now() + deadline;
         let consumers: Vec<_> = self.consumers.iter().filter_map(Weak::upgrade).collect();
         // First, or a worker would start jobs whose results can no longer be published.
@@ -68,8 +70,14 @@ impl Endpoints {
         if timeout_at(until, finished).await.is_err() {
             tracing::warn!("client closed with unconfirmed settles");
         }
-        let unseen = self.producers.iter().map(|producer| producer.take_unseen());
-        unseen.fold(self.unseen, sum).map_or(Ok(()), Err)
+    }
+
+    /// The result of a close. Closes that overlap all get the same.
+    pub(super) fn report(&mut self) -> Result<(), FlushError> {
+        let unseen = self.producers.drain(..).map(|producer| producer.take_unseen());
+        self.unseen = unseen.fold(self.unseen.take(), sum);
+        self.is_reported = true;
+        self.unseen.clone().map_or(Ok(()), Err)
     }
 }
 

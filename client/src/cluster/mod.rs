@@ -112,14 +112,19 @@ impl Cluster {
 
     /// Closes the producers and consumers, then the connections.
     pub(crate) async fn close(&self) -> Result<(), FlushError> {
-        let endpoints = std::mem::take(&mut *self.endpoints.lock());
-        let flushed = endpoints.close(self.config.deadline).await;
+        // The list stays, so that another close waits for the same messages instead of cutting
+        // their connections.
+        let endpoints = self.endpoints.lock().clone();
+        if endpoints.is_reported {
+            return Ok(());
+        }
+        endpoints.close(self.config.deadline).await;
         self.closing.cancel();
         let links: Vec<Arc<Link>> = self.links.lock().drain().map(|(_, link)| link).collect();
         for link in &links {
             link.closed().await;
         }
-        flushed
+        self.endpoints.lock().report()
     }
 
     /// Removes closed connections and marks their addresses as suspect.

@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use bellwether_client::PublishError;
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
-use futures::future::join_all;
+use futures::FutureExt;
+use futures::future::{join, join_all};
 
 use crate::support::{brokers, client_builder, connected, consuming, producing, soon};
 
@@ -33,6 +34,25 @@ async fn close_reports_only_the_failures_that_nobody_has_seen() {
     let error = soon("the close", client.close()).await.unwrap_err();
     assert_eq!(error.failed, 1);
     assert!(matches!(error.first, PublishError::NoSuchQueue { .. }), "{error}");
+}
+
+#[tokio::test]
+async fn overlapping_and_repeated_closes_wait_for_the_same_messages() {
+    let [broker] = brokers().await;
+    let (client, mut session) = connected(&broker, client_builder()).await;
+    let (producer, handle) = producing(&mut session, client.producer()).await;
+    drop(producer.send("pending").await.unwrap());
+    session.publishes(1).await;
+    assert!(client.clone().close().now_or_never().is_none());
+
+    let closes = join_all([client.clone().close(), client.clone().close()]);
+    let answer = session.fail_publish(handle, 1, 1, no_queue());
+    let (results, ()) = soon("the closes", join(closes, answer)).await;
+    for result in results {
+        let error = result.unwrap_err();
+        assert!(matches!(error.first, PublishError::NoSuchQueue { .. }), "{error}");
+    }
+    soon("a later close", client.close()).await.unwrap();
 }
 
 /// One deadline for each consumer would exceed the limit of `soon`.
