@@ -7,7 +7,7 @@ use bellwether_protocol::message::{HEADERS_BYTES_MAX, Properties};
 use bellwether_protocol::names::RoutingKey;
 use bytes::Bytes;
 
-use super::reduce::{Reduction, reduced_original, remove_broker_annotations};
+use super::reduce::{LongBinaries, Reduction, reduced_original, remove_broker_annotations};
 use super::sections::{Header, Kind, Metadata, Sections};
 use super::to_basic::to_basic_with_key;
 use super::{framing, original};
@@ -47,6 +47,7 @@ pub struct Imported {
 #[derive(Debug, Default)]
 pub struct Importer {
     plain: Option<Box<Plain>>,
+    long_binaries: LongBinaries,
 }
 
 /// The conversion of the last message that had only a header and a body.
@@ -59,6 +60,11 @@ struct Plain {
 }
 
 impl Importer {
+    /// For messages from another broker's stream.
+    pub(super) fn of_copies() -> Importer {
+        Importer { plain: None, long_binaries: LongBinaries::AreText }
+    }
+
     /// # Errors
     /// If the message is malformed, or if the sections around its body are too large.
     pub fn import(&mut self, payload: &Bytes) -> Result<Imported, Error> {
@@ -66,11 +72,11 @@ impl Importer {
         if sections.body_kind == Some(Kind::Data) && sections.data.is_none() {
             let (body, framing) = framing::join(sections.body)?;
             let joined = Sections { data: Some(&body), framing: &framing, ..sections };
-            return convert(&joined, body.clone());
+            return convert(&joined, body.clone(), self.long_binaries);
         }
         let body = payload.slice_ref(sections.data.unwrap_or(sections.body));
         if original::is_needed(&sections) {
-            return convert(&sections, body);
+            return convert(&sections, body, self.long_binaries);
         }
         let header = sections.header()?;
         let is_encoded = sections.data.is_none();
@@ -86,7 +92,7 @@ impl Importer {
                 ..Imported::default()
             });
         }
-        let imported = convert(&sections, body)?;
+        let imported = convert(&sections, body, self.long_binaries)?;
         let headers = imported.headers.clone();
         self.plain =
             Some(Box::new(Plain { header, is_encoded, headers, properties: imported.properties }));
@@ -94,7 +100,11 @@ impl Importer {
     }
 }
 
-fn convert(sections: &Sections<'_>, body: Bytes) -> Result<Imported, Error> {
+fn convert(
+    sections: &Sections<'_>,
+    body: Bytes,
+    long_binaries: LongBinaries,
+) -> Result<Imported, Error> {
     let size = sections.metadata_bytes();
     if size > METADATA_BYTES_MAX {
         let text = format!(
@@ -111,7 +121,7 @@ fn convert(sections: &Sections<'_>, body: Bytes) -> Result<Imported, Error> {
     });
     let native = match exact {
         Some(Ok(native)) => native,
-        Some(Err(_)) | None => store_reduced(sections, &mut metadata, is_encoded)?,
+        Some(Err(_)) | None => store_reduced(sections, &mut metadata, is_encoded, long_binaries)?,
     };
     let jms_destination = metadata.annotations.get(JMS_DESTINATION).and_then(Value::as_integer);
     Ok(Imported {
@@ -132,9 +142,13 @@ fn store_reduced(
     sections: &Sections<'_>,
     metadata: &mut Metadata,
     is_encoded: bool,
+    long_binaries: LongBinaries,
 ) -> Result<Native, Exception> {
-    let attempt = |metadata: &Metadata, reduction| {
-        let basic = to_basic_with_key(metadata, is_encoded);
+    let attempt = |metadata: &mut Metadata, reduction| {
+        let mut basic = to_basic_with_key(metadata, is_encoded);
+        if reduction == Reduction::ApplicationProperties {
+            long_binaries.unify(metadata, &mut basic);
+        }
         let original = reduced_original(sections, metadata, &basic, reduction);
         store(basic, original)
     };

@@ -21,6 +21,37 @@ pub(super) enum Reduction {
     ApplicationProperties,
 }
 
+/// A long binary value that is UTF-8 converts to a text header, from which a delivery cannot
+/// restore its type. If there is space for only one of the two forms, this says which is kept.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) enum LongBinaries {
+    /// An AMQP 1.0 client has chosen the type.
+    #[default]
+    AreBinary,
+    /// RabbitMQ's streams store long text headers as binary.
+    AreText,
+}
+
+impl LongBinaries {
+    /// Gives each such value one type in `metadata` and in its conversion `basic`.
+    pub fn unify(self, metadata: &mut Metadata, basic: &mut BasicProperties) {
+        let Some(headers) = &mut basic.headers else { return };
+        let entries =
+            metadata.annotations.0.iter_mut().chain(&mut metadata.application_properties.0);
+        for (name, value) in entries {
+            let (Some(name), Value::Binary(bytes)) = (name.as_str(), &*value) else { continue };
+            let text = Field::LongString(bytes.clone());
+            if headers.get(name) != Some(&text) {
+                continue;
+            }
+            match self {
+                LongBinaries::AreBinary => headers.set(name, Field::Bytes(bytes.clone())),
+                LongBinaries::AreText => *value = value_of(&text),
+            }
+        }
+    }
+}
+
 /// Removes what a broker has added to an earlier delivery of the message.
 pub(super) fn remove_broker_annotations(annotations: &mut Map) {
     let names =

@@ -100,7 +100,8 @@ fn convert(payload: &Bytes, added: Added<'_>) -> Option<Imported> {
         return None;
     }
     convert_verbatim(payload, added).or_else(|| {
-        let imported = Importer::default().import(payload).ok()?;
+        let mut importer = added.origin.map_or_else(Importer::default, |_| Importer::of_copies());
+        let imported = importer.import(payload).ok()?;
         let headers = Some(added.merged_into(imported.headers.clone()?)?);
         Some(Imported { headers, ..imported })
     })
@@ -294,6 +295,23 @@ mod tests {
         let metadata = Sections::split(&payload).unwrap().metadata().unwrap();
         let older = store(to_basic(&metadata, false), Some(original)).unwrap();
         assert_eq!(written(export, &Imported { headers: older.headers, ..imported }), payload);
+    }
+
+    #[test]
+    fn a_binary_property_of_40_kb_is_a_header_and_in_a_copy_text() {
+        const BYTES: u32 = 40_000;
+        let value = Bytes::from(vec![b'x'; BYTES as usize]);
+        let entry = [b"\xa1\x03big\xb0", &BYTES.to_be_bytes()[..], &value].concat();
+        let size = (entry.len() as u32 + 4).to_be_bytes();
+        let payload = [b"\0\x53\x74\xd1", &size[..], &2_u32.to_be_bytes(), &entry, DATA].concat();
+        let origin = Origin { offset: 7, copy: "5@c0".to_owned() };
+        let published = (import(payload.clone().into(), ""), Field::Bytes(value.clone()));
+        let copied = (import_copy(payload.into(), "", &origin), Field::LongString(value));
+        for (imported, expected) in [published, copied] {
+            assert_eq!(imported.body, "body");
+            let basic = export_decoded(imported.headers.as_ref(), imported.properties);
+            assert!(basic.headers.unwrap().get("big") == Some(&expected));
+        }
     }
 
     #[test]
