@@ -1,6 +1,8 @@
 """The event exchange. With RABBITMQ_PREFIX, a real RabbitMQ must send the same events."""
 
+import os
 import shutil
+import signal
 import unittest
 
 import pika
@@ -68,6 +70,16 @@ class Events(ClusterTest):
         listener = self.listen(self.cluster.broker(1).amqp_url)
         run_application(self.cluster.broker(2).amqp_url)
         self.expect_events(listener, APPLICATION_EVENTS)
+
+    def test_a_stopping_broker_reports_the_consumer_and_the_queue_of_a_silent_client(self):
+        listener = self.listen(self.cluster.broker(1).amqp_url)
+        stopping = self.cluster.broker(3)
+        silent = connect(stopping.amqp_url).channel()
+        silent.queue_declare("replies", exclusive=True)
+        silent.basic_consume("replies", print)
+        os.kill(stopping.pid, signal.SIGTERM)
+        self.expect_events(listener, {"consumer.deleted": {"queue": "replies"}, "queue.deleted": {"name": "replies"}})
+        self.cluster.wait_for_restart(stopping)
 
     def test_policies_are_reported(self):
         listener = self.listen(self.cluster.broker(1).amqp_url)

@@ -232,6 +232,11 @@ impl Service {
         self.closed.cancel();
     }
 
+    /// Whether the broker is closing all connections because it stops.
+    pub fn is_shutting_down(&self) -> bool {
+        self.shutdown.is_cancelled()
+    }
+
     /// Publishes events until the connections have closed.
     pub fn publish_events(self: &Arc<Self>) -> BoxFuture<'static, ()> {
         let (task, stop) = &self.event_publisher;

@@ -109,6 +109,13 @@ impl Channel {
         consumer.reply_address = None;
     }
 
+    /// Removes the consumers from the registry, which reports their end.
+    pub fn unlist_consumers(&mut self) {
+        for consumer in self.consumers.by_slot.values_mut() {
+            consumer.indexed = None;
+        }
+    }
+
     /// The queues that push messages to this channel.
     pub fn consumed_queues(&self) -> impl Iterator<Item = QueueId> {
         let consumers = self.consumers.by_slot.values();

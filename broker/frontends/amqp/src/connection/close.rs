@@ -58,7 +58,15 @@ impl Connection {
                 tracing::debug!("an AMQP connection closes before its messages are requeued");
             }
             failure.connection_close().encode(0, &mut self.cx.output);
-            self.say_goodbye(CLOSE_TIMEOUT).await;
+            let client = self.cx.client.clone();
+            // A stopping broker may not wait for the client's answer. The exclusive queues would
+            // then end with its session, and no event would report that.
+            let early_deletes = async {
+                if client.service.is_shutting_down() {
+                    client.delete_owned_queues().await;
+                }
+            };
+            tokio::join!(self.say_goodbye(CLOSE_TIMEOUT), early_deletes);
         }
         self.socket.is_broken |= !matches!(ending, Ending::Requested);
         if self.socket.is_broken {

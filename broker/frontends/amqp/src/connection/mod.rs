@@ -218,6 +218,10 @@ impl Connection {
                 break ending;
             }
         };
+        // A stopping broker may not wait for the end of the close, so its events come first.
+        for channel in self.channels.values_mut() {
+            channel.unlist_consumers();
+        }
         self.registration = None;
         self.counted.release();
         // Boxed, so that an open connection does not carry the memory of its close.
