@@ -360,7 +360,7 @@ impl Window {
         }
     }
 
-    /// Fails the messages whose `send` began `timeout` or longer ago. Returns the next deadline.
+    /// Fails the batches whose last `send` began `timeout` or longer ago. Returns the next deadline.
     pub(crate) fn expire(
         &mut self,
         now: Instant,

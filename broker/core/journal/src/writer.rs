@@ -46,11 +46,11 @@ use group_commit::{Group, Origin};
 use linger::SettleLinger;
 use segments::Preparer;
 
-/// Maximum payload bytes per group, which the last entry may exceed. Bounds the duration of one
-/// fdatasync, and so the wait of the next message.
+/// Maximum payload bytes per group, which the last entry and compaction's copies may exceed. Bounds
+/// the duration of one fdatasync, and so the wait of the next message.
 const GROUP_BYTES_MAX: u64 = 8 * 1024 * 1024;
 
-/// Maximum entries per group. Bounds the size of its directory.
+/// Maximum entries per group, without compaction's copies. Bounds the size of its directory.
 const GROUP_ENTRIES_MAX: usize = 16 * 1024;
 
 /// Maintenance interval when nothing else wakes the thread. Segment preparation starts after one
@@ -172,8 +172,8 @@ impl Writer {
         !self.queue.is_empty() || self.compactor.has_copies()
     }
 
-    /// Returns the shards' new work, and whether the journal is stopping. Waits only if there is
-    /// nothing that could be written now.
+    /// Returns the shards' new work, and whether the journal is stopping. Waits if there is
+    /// nothing that could be written now, and briefly if there are only settles.
     fn wait_for_work(
         &mut self,
         wait_max: Duration,

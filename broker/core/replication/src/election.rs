@@ -6,11 +6,12 @@
 //! | 1. Is the leader gone, and may this replica lead? | `election/eligibility.rs` | Only a log that was given every confirmed message campaigns |
 //! | 2. Does its disk still hold that log? | `seek_clearance` | The same, after a restart |
 //! | 3. Wait for its turn | `election/ranking.rs` | Speed only: the longest log goes first |
-//! | 4. Fence the old epoch | `fence_old_leader` | The old leader commits nothing more |
+//! | 4. Fence the old epoch | `fence_old_leader` | The old leader commits nothing that this log lacks |
 //! | 5. Compare-and-set (CAS) the queue's state | `become_candidate` | One winner for each epoch |
 //!
 //! A commit needs the acknowledgement of every ISR member. So any member has every confirmed
-//! message, and its fence alone stops the old leader, even if that is alive.
+//! message, and its fence stops the old leader's commits, even if that is alive. To go on, the old
+//! leader must remove the member with a CAS of its own, and only one of the two can apply.
 //!
 //! Step 2 yields a [`Clearance`]. Only the first occurs in an ordinary failover:
 //!

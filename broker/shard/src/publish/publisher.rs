@@ -1,70 +1,50 @@
 //! The publisher state machine for one connection: accepts its producers' frames, fans each out to
-//! its queues, and confirms a frame once every queue has.
+//! its queues, and answers it. A frame holds consecutively numbered messages of one producer.
 //!
-//! A frame takes these steps:
+//! | Step | What happens |
+//! |---|---|
+//! | 1. `admit` | The frame is charged to its producer's credit, and validated |
+//! | 2. `accept` | It gets an id, and is *pending* until step 4 |
+//! | 3. `fan_out` | Each target queue gets a *part*. A *lane* sends one producer's parts to one queue, in order, and retries across failovers |
+//! | 4. `apply_outcome`, `finish` | The last part's outcome answers the frame |
 //!
-//! 1. `admit` charges it to its producer's credit, and validates it.
-//! 2. `accept` gives it an id. A frame without queues is answered at once.
-//! 3. `fan_out` makes one *part* for each queue. A *lane* holds one producer's parts for one queue,
-//!    in order, and sends each to the queue's leader. Each send is an *attempt*, with a token.
-//! 4. `apply_outcome` records each part's outcome, and `finish` answers the frame after the last.
+//! Three rules keep a confirm true (G1, durability) although clients resend (G7, deduplication):
 //!
-//! A queue drops a sequence number up to its producer's last one as a duplicate. A failed frame
-//! that will be resent therefore leaves a *sequence gap*: later frames are refused until the client
-//! has rewound, which begins a new *pass* over its messages (G1, G7).
+//! 1. **A frame is confirmed only if every part was committed.** `finish` alone confirms.
+//! 2. **Nothing overtakes a failed frame.** A queue remembers only each producer's highest sequence
+//!    number. If frame 5 failed and frame 6 were stored, the resend of 5 would be confirmed as a
+//!    duplicate and never stored. So the failure opens a *sequence gap*, which refuses 6. The gap
+//!    closes when the client starts again from its lowest unconfirmed message, in a new *pass*.
+//!    `reject` opens a gap for all of a producer's lanes. A lane opens its own when its queue fails.
+//! 3. **The client hears of the failure of 5 before the refusal of 6,** so that it resends from 5.
+//!    `apply_outcome` defers the refusal until then.
+//!
+//! The submodules drive the lanes, and collect the output and the statistics.
 
+mod lane_driver;
+mod output;
 mod pending_frame;
 mod producers;
+mod statistics;
 
 use std::collections::BTreeMap;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use bellwether_protocol::client::{BrokerFrame, Publish};
-use bellwether_protocol::error::{ErrorBody, ErrorCode, Outcome};
-use bellwether_protocol::ids::{ProducerHandle, Seq, SeqRange};
+use bellwether_protocol::error::{ErrorBody, ErrorCode};
+use bellwether_protocol::ids::{ProducerHandle, Seq};
 use bellwether_routing::Targets;
 use rustc_hash::FxHashMap;
 
-use super::lane::{Dispatch, Part, PartOutcome};
+use super::lane::{Part, PartOutcome};
 use super::lanes::Lanes;
-use super::ports::LeaderLookup;
 use super::producer::{Producer, check_route, range};
 use super::sequence_gap::SequenceGap;
 use super::{PublishLimits, confirms};
-use crate::telemetry::memory::SPARE_ENTRIES_MAX;
 use crate::telemetry::traces::Parent;
+pub use output::CreditPolicy;
 use pending_frame::PendingFrame;
-
-/// A completed frame with traced messages: its parent spans, arrival time and result.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct TracedPublish {
-    pub parents: Vec<Parent>,
-    pub received_at: Instant,
-    pub confirmed: bool,
-}
-
-/// Publish counters for the broker's metrics, accumulated since they were last taken.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct PublishCounters {
-    pub published_messages: u64,
-    pub published_bytes: u64,
-    pub confirmed_messages: u64,
-    pub refused_messages: u64,
-    pub unknown_messages: u64,
-    pub unroutable_messages: u64,
-    /// The latency of the most recent confirm.
-    pub confirm_latency: Option<Duration>,
-}
-
-/// Which producers are granted more credit.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum CreditPolicy {
-    Unrestricted,
-    /// Only producers with nothing in flight, because too much is unconfirmed.
-    WhenIdle,
-    /// None, because the broker is at its memory limit. The caller must poll again when that ends.
-    Stopped,
-}
+pub use statistics::{PublishCounters, TracedPublish};
 
 /// One connection's producers and their frames in flight. It has no clock, socket or task.
 #[derive(Debug)]
@@ -111,18 +91,6 @@ impl Publisher {
         }
     }
 
-    /// The number of accepted, unanswered frames.
-    #[must_use]
-    pub fn frames_in_flight(&self) -> usize {
-        self.pending.len()
-    }
-
-    /// The bytes of accepted, unanswered frames.
-    #[must_use]
-    pub fn bytes_in_flight(&self) -> u64 {
-        self.bytes_in_flight
-    }
-
     /// Accepts a frame. `routes` holds its target queues or the routing error.
     #[cfg(any(test, feature = "test-support"))]
     pub fn publish(&mut self, now: Instant, frame: Publish, routes: Result<&Targets, ErrorBody>) {
@@ -159,7 +127,8 @@ impl Publisher {
         let Some(validation) = self.admit(&frame) else { return };
         let routed = validation.and_then(|()| {
             let runs = route(&frame)?;
-            // Check every run first: none may be stored after one that is refused.
+            // Check every run first. A run on an unexpected route is sent again, so no later one
+            // may be stored before it.
             for (_, targets) in &runs {
                 check_route(&frame, targets)?;
             }
@@ -199,6 +168,7 @@ impl Publisher {
         Some(producer.check(frame, granted))
     }
 
+    /// Makes an admitted frame pending, and then rejects it, answers it as unroutable, or fans it out.
     fn accept(
         &mut self,
         now: Instant,
@@ -211,9 +181,9 @@ impl Publisher {
         let reports_route = producer.wants_routes && !frame.exchange.is_default();
         let id = self.next_id;
         self.next_id += 1;
-        let entry = PendingFrame::new(&frame, now, traced);
-        self.bytes_in_flight += entry.bytes;
-        self.pending.insert(id, entry);
+        let pending = PendingFrame::new(&frame, now, traced);
+        self.bytes_in_flight += pending.bytes;
+        self.pending.insert(id, pending);
         let targets = match routes {
             Ok(targets) => targets,
             Err(error) => return self.reject(now, id, error),
@@ -234,54 +204,35 @@ impl Publisher {
         self.fan_out(now, id, frame, targets, may_be_rerouted);
     }
 
-    /// Reports the route of these messages. This precedes their outcome.
-    fn report_route(&mut self, producer: ProducerHandle, range: SeqRange, targets: &Targets) {
-        let (queues, stamp) = (targets.queues.len() as u32, targets.stamp);
-        // Consecutive frames with the same route share one report.
-        if let Some(BrokerFrame::Routed {
-            producer: last_producer,
-            range: reported,
-            queues: last_queues,
-            stamp: last_stamp,
-        }) = self.frames.last_mut()
-            && (*last_producer, *last_queues, *last_stamp) == (producer, queues, stamp)
-            && reported.last.0.checked_add(1) == Some(range.first.0)
-        {
-            reported.last = range.last;
-            return;
-        }
-        self.frames.push(BrokerFrame::Routed { producer, range, queues, stamp });
-    }
-
     fn finish_unroutable(&mut self, now: Instant, id: u64, frame: &Publish) {
-        let entry = self.pending.get_mut(&id).expect("the caller inserted the entry");
+        let pending = self.pending.get_mut(&id).expect("the caller made the frame pending");
         if frame.mandatory {
             // Unlike other failures, this leaves no sequence gap: a resend would fail again, so the
             // client drops the message.
-            entry.failure = Some(unroutable(frame));
+            pending.failure = Some(unroutable(frame));
         } else {
-            self.counters.unroutable_messages += entry.messages;
+            self.counters.unroutable_messages += pending.messages;
         }
         self.finish(now, id);
     }
 
     /// Fails a frame before it has reached any lane.
     fn reject(&mut self, now: Instant, id: u64, error: ErrorBody) {
-        let entry = self.pending.get_mut(&id).expect("the caller inserted the entry");
+        let pending = self.pending.get_mut(&id).expect("the caller made the frame pending");
         let producer =
-            self.producers.get_mut(&entry.producer).expect("the producer has a frame in flight");
-        // Later frames must not be stored until this one is resent, or a queue would mistake the
-        // resend for a duplicate. An error caused by an existing gap does not create a new one.
+            self.producers.get_mut(&pending.producer).expect("the producer has a frame in flight");
+        // Rule 2. `OutOfSequence` is the refusal that an existing gap causes, and opens no new one.
         if producer.name.is_some() && error.code != ErrorCode::OutOfSequence {
-            producer.record_gap(SequenceGap::at(entry.range.first, producer.pass, id));
+            producer.record_gap(SequenceGap::at(pending.range.first, producer.pass, id));
         }
         if error.code == ErrorCode::Rerouted {
             producer.rerouted_pass = Some(producer.pass);
         }
-        entry.failure = Some(error);
+        pending.failure = Some(error);
         self.finish(now, id);
     }
 
+    /// Queues one part in the lane of each target queue. A lane with a gap refuses its part at once.
     fn fan_out(
         &mut self,
         now: Instant,
@@ -290,10 +241,10 @@ impl Publisher {
         to: &Targets,
         may_be_rerouted: bool,
     ) {
-        self.pending.get_mut(&id).expect("the caller inserted the entry").unanswered_queues =
+        self.pending.get_mut(&id).expect("the caller made the frame pending").unanswered_queues =
             to.queues.len();
         let producer = frame.producer;
-        let by_name = frame.exchange.is_default() && to.queues.len() == 1;
+        let is_addressed_by_name = frame.exchange.is_default() && to.queues.len() == 1;
         for queue in &to.queues {
             let lane = (producer, *queue);
             if self.lanes.needs_eviction_for(&lane) {
@@ -304,11 +255,11 @@ impl Publisher {
             let part = Part::new(id, *pass, &frame, may_be_rerouted, now);
             // An importer's frames keep their original routing keys, which do not name its queue.
             let imported = import_address.as_ref().map(|(_, queue)| queue);
-            let queue_name = imported.or(by_name.then_some(&frame.routing_key));
+            let queue_name = imported.or(is_addressed_by_name.then_some(&frame.routing_key));
             // Only a named producer resends, and may then find a new queue under this name.
             let resent_to = queue_name.filter(|_| name.is_some());
-            let answer = self.lanes.push(lane, name, gap, resent_to, part);
-            self.part_outcomes.extend(answer);
+            let refusal = self.lanes.push(lane, name, gap, resent_to, part);
+            self.part_outcomes.extend(refusal);
         }
         self.apply_outcomes(now);
     }
@@ -325,153 +276,59 @@ impl Publisher {
         self.apply_outcomes(now);
     }
 
-    /// Tells the client which messages of an attempt a queue has dropped by their keys.
-    pub fn handle_duplicates(&mut self, token: u64, ranges: Vec<SeqRange>) {
-        if let Some(entry) = self.lanes.entry_of(token).and_then(|id| self.pending.get(&id)) {
-            self.frames.push(BrokerFrame::Duplicates { producer: entry.producer, ranges });
-        }
-    }
-
-    /// Undoes an attempt that could not be sent. With `pause` it is retried after a backoff,
-    /// otherwise as soon as there is capacity.
-    pub fn cancel_attempt(&mut self, now: Instant, token: u64, pause: bool) {
-        self.lanes.cancel_attempt(now, token, pause);
-    }
-
-    /// Rechecks leaders after a catalog change.
-    pub fn recheck_leaders(&mut self) {
-        self.lanes.recheck_leaders();
-    }
-
-    /// Makes the next dispatch check the lanes' timers.
-    pub fn tick(&mut self) {
-        self.lanes.tick();
-    }
-
-    /// When [`Publisher::tick`] is next due.
-    #[must_use]
-    pub fn wake_at(&self) -> Option<Instant> {
-        self.lanes.wake_at()
-    }
-
-    /// Collects the attempts to send now, in order per leader.
-    pub fn dispatch(&mut self, now: Instant, leaders: &dyn LeaderLookup, out: &mut Vec<Dispatch>) {
-        self.lanes.dispatch(now, leaders, out, &mut self.part_outcomes);
-        self.apply_outcomes(now);
-    }
-
-    /// Gives up the capacity that earlier bursts have left, unless frames are in flight.
-    pub fn shrink(&mut self) {
-        if !self.pending.is_empty() {
-            return;
-        }
-        if self.lanes.count() > SPARE_ENTRIES_MAX {
-            self.evict_idle_lanes();
-        }
-        self.lanes.shrink();
-        self.pending.shrink_to_fit();
-        self.deferred.shrink_to_fit();
-        self.part_outcomes.shrink_to_fit();
-        self.frames.shrink_to_fit();
-    }
-
-    /// Evicts idle lanes. An evicted lane's sequence gap moves to its producer and then applies to
-    /// all its lanes.
-    fn evict_idle_lanes(&mut self) {
-        for (handle, gap) in self.lanes.evict_idle() {
-            if let Some(producer) = self.producers.get_mut(&handle) {
-                producer.record_gap(gap);
-            }
-        }
-    }
-
     /// Applies per-queue outcomes. A frame completes with its last one.
     fn apply_outcomes(&mut self, now: Instant) {
         while !self.part_outcomes.is_empty() {
-            let mut answers = std::mem::take(&mut self.part_outcomes);
-            for answer in answers.drain(..) {
-                self.apply_outcome(now, answer);
+            let mut outcomes = std::mem::take(&mut self.part_outcomes);
+            for outcome in outcomes.drain(..) {
+                self.apply_outcome(now, outcome);
             }
             // Reuse the buffer, unless deferred outcomes were released in the meantime.
             if self.part_outcomes.is_empty() {
-                self.part_outcomes = answers;
+                self.part_outcomes = outcomes;
             }
         }
     }
 
-    fn apply_outcome(&mut self, now: Instant, answer: PartOutcome) {
+    fn apply_outcome(&mut self, now: Instant, outcome: PartOutcome) {
         #[cfg(test)]
         (self.outcomes_examined += 1);
-        // The client must hear of a failure before it hears of the refusals that this has caused.
+        // Rule 3: a refusal that a gap has caused waits until the frames that left it are answered.
         let is_unanswered =
-            |cause: &u64| *cause != answer.entry && self.pending.contains_key(cause);
-        if let Some(cause) = answer.depends_on.iter().copied().find(is_unanswered) {
-            self.deferred.entry(cause).or_default().push(answer);
+            |cause: &u64| *cause != outcome.entry && self.pending.contains_key(cause);
+        if let Some(cause) = outcome.depends_on.iter().copied().find(is_unanswered) {
+            self.deferred.entry(cause).or_default().push(outcome);
             return;
         }
-        let Some(entry) = self.pending.get_mut(&answer.entry) else { return };
-        entry.record_answer(answer.result);
-        if entry.unanswered_queues == 0 {
-            self.finish(now, answer.entry);
+        let Some(pending) = self.pending.get_mut(&outcome.entry) else { return };
+        pending.record_answer(outcome.result);
+        if pending.unanswered_queues == 0 {
+            self.finish(now, outcome.entry);
         }
     }
 
     /// Answers a frame, returns its credit, and releases the outcomes that have waited for it.
     fn finish(&mut self, now: Instant, id: u64) {
-        let Some(mut entry) = self.pending.remove(&id) else { return };
+        let Some(mut pending) = self.pending.remove(&id) else { return };
         self.part_outcomes.extend(self.deferred.remove(&id).unwrap_or_default());
-        let count = entry.messages;
-        let producer =
-            self.producers.get_mut(&entry.producer).expect("the producer has a frame in flight");
+        let producer = self.producer(pending.producer);
         producer.in_flight -= 1;
-        producer.credit.complete(count, entry.bytes);
-        self.bytes_in_flight -= entry.bytes;
-        let failure = entry.take_failure();
-        if !entry.traced.is_empty() {
-            let (received_at, confirmed) = (entry.received_at, failure.is_none());
-            self.traced.push(TracedPublish { parents: entry.traced, received_at, confirmed });
-        }
+        producer.credit.complete(pending.messages, pending.bytes);
+        self.bytes_in_flight -= pending.bytes;
+        let failure = pending.take_failure();
+        self.record_statistics(now, &mut pending, failure.as_ref());
+        let (handle, range) = (pending.producer, pending.range);
         match failure {
-            None => {
-                self.counters.confirmed_messages += count;
-                self.counters.confirm_latency =
-                    Some(now.saturating_duration_since(entry.received_at));
-                confirms::add_range(&mut producer.confirmed, entry.range);
-            }
+            None => confirms::add_range(&mut self.producer(handle).confirmed, range),
             Some(error) => {
-                match error.outcome {
-                    Outcome::NotDone if producer.is_caused_by_rerouting(&error) => {}
-                    Outcome::NotDone => self.counters.refused_messages += count,
-                    Outcome::Unknown => self.counters.unknown_messages += count,
-                }
-                let (producer, range) = (entry.producer, entry.range);
-                self.frames.push(BrokerFrame::PublishFailed { producer, range, error });
+                self.frames.push(BrokerFrame::PublishFailed { producer: handle, range, error })
             }
         }
-        self.remove_if_detached(entry.producer);
+        self.remove_if_detached(handle);
     }
 
-    /// Collects the frames to send to the client: failures, confirms and credit.
-    pub fn frames(&mut self, grants: CreditPolicy, out: &mut Vec<BrokerFrame>) {
-        out.append(&mut self.frames);
-        for (handle, producer) in &mut self.producers {
-            if !producer.confirmed.is_empty() {
-                confirms::push_frame(*handle, std::mem::take(&mut producer.confirmed), out);
-            }
-            if let Some(credit) = producer.credit_frame(*handle, grants) {
-                out.push(credit);
-            }
-        }
-    }
-
-    /// Takes the traced frames completed since the last call.
-    pub fn take_traced(&mut self) -> Vec<TracedPublish> {
-        std::mem::take(&mut self.traced)
-    }
-
-    /// Takes the counters accumulated since the last call.
-    pub fn counters(&mut self) -> PublishCounters {
-        std::mem::take(&mut self.counters)
+    fn producer(&mut self, handle: ProducerHandle) -> &mut Producer {
+        self.producers.get_mut(&handle).expect("the producer has a frame in flight")
     }
 }
 
