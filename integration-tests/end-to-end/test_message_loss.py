@@ -429,6 +429,17 @@ class AcrossBrokers(LossTest):
         device.subscribe("poison")
         self.assertEqual(device.receive().payload, b"job")
 
+    def test_a_restored_delayed_message_is_retained_although_nobody_subscribes(self):
+        self.channel.exchange_declare("later", "x-delayed-message", durable=True, arguments={"x-delayed-type": "fanout"})
+        self.channel.exchange_bind("amq.topic", "later", "")
+        self.publish("later", "door", "open", headers={"x-delay": 3_600_000, "x-mqtt-retain": True})
+        self.cli("backup --sessions FILE.sessions")
+        self.back_up_and_lose()
+        self.cli("restore --sessions FILE.sessions")
+        self.cli("restore --data FILE")
+        self.cli("exchange release later --all")
+        eventually("it is retained", lambda: "door" in self.attempt("retained list").stdout)
+
     def test_a_refused_subscribe_keeps_the_imported_subscription(self):
         queue = "mqtt-subscription-pumpqos1"
         bound = {"source": "amq.topic", "destination": queue, "destination_type": "queue", "arguments": {}}

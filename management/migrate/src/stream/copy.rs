@@ -183,6 +183,10 @@ impl<T: Target> Copier<'_, '_, T> {
     fn check_last_copied(&self, Chunk { header, messages }: &Chunk) -> Result<(), Problem> {
         let Some(last) = self.copied.last else { return Ok(()) };
         let index = last.checked_sub(header.first_offset);
+        // A chunk without messages holds stored offsets, so a message was not copied from it.
+        if index == Some(0) && messages.is_empty() && self.copied.last_differs_from(&[]) {
+            return Err(Copied::differs_at(last));
+        }
         let Some(payload) = index.and_then(|index| messages.get(index as usize)) else {
             return Ok(());
         };

@@ -117,11 +117,12 @@ impl Copied {
             // Retention may have removed copies, whose numbers were below the end.
             (None, _) => (report.end, earlier.and_then(|earlier| earlier.last)),
         };
+        let earlier_hash = earlier.filter(|it| it.last == last).and_then(|it| it.last_body_hash);
         Ok(Copied {
             lineage,
             next_number,
             last,
-            last_body_hash: found.map(|mark| mark.body_hash),
+            last_body_hash: found.map(|mark| mark.body_hash).or(earlier_hash),
             may_repeat: last.is_none() && earlier.is_none() && report.first > 0,
             searched_end: report.end,
         })

@@ -72,10 +72,9 @@ impl Import {
         let hub = &self.log.hub;
         // The state may now exceed its quota, which would refuse the returning clients.
         quota::apply(hub).await?;
-        if self.log.totals().subscriptions > 0 {
-            hub.feed.ensure(&hub.service, &hub.host).await?;
-            barriers::propagate(hub).await?;
-        }
+        // Also without a subscription: a restored delayed message may have to be retained.
+        hub.feed.ensure(&hub.service, &hub.host).await?;
+        barriers::propagate(hub).await?;
         Ok(added)
     }
 
