@@ -253,8 +253,8 @@ impl Writer {
         self.segments.sync()?;
         self.shared.metrics.record_sync(began.elapsed(), group.len() as u64, bytes);
         self.shared.metrics.add_to_sync_totals(write_time + began.elapsed());
-        // Write the sync marker before notifying anyone. If the broker were killed in between,
-        // corruption of this group would look like a torn write.
+        // Write the sync marker before notifying anyone. In the other order, a kill in between
+        // would make later corruption of this confirmed group look like a torn write.
         self.segments.write_sync_marker()?;
         self.complete_group(&self.segments.active(), group, &positions);
         self.advance_compaction()?;

@@ -118,6 +118,7 @@ impl Replica {
             is_complete,
         };
         effects.push(candidate.cas());
+        // The other half of the fence: only a follower acknowledges. The CAS is sent after this step.
         self.role = Role::Candidate(candidate);
         self.candidacy = None;
         self.comparison = None;
@@ -166,9 +167,8 @@ impl Replica {
 
     /// Stops renewing the old leader's lease, and bars this member from following `epoch` again.
     /// The caller then leaves the follower role, which ends its acknowledgements. Both must precede
-    /// the CAS: the old leader could otherwise use this member's acknowledgement to confirm records
-    /// that the new leader's log will lack (G1). Returns since when this member has followed that
-    /// epoch.
+    /// the CAS: the old leader could otherwise use this member's acknowledgements to confirm
+    /// records after it was deposed (G2). Returns since when this member has followed that epoch.
     fn fence_old_leader(
         &mut self,
         now: Instant,

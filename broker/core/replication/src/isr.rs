@@ -188,7 +188,7 @@ mod tests {
     }
 
     #[test]
-    fn an_eligible_replica_joins_only_when_no_member_has_to_leave() {
+    fn an_eligible_replica_joins_an_isr_of_healthy_members() {
         let joins =
             [health(replica(2, 2), true, false, false), health(replica(3, 3), false, false, true)];
         assert_eq!(

@@ -62,7 +62,7 @@ pub struct Dispatch {
 /// A frame's messages, as routed to one queue.
 #[derive(Debug)]
 pub(super) struct Part {
-    pub entry: u64,
+    pub frame_id: u64,
     pass: u64,
     pub first: Seq,
     pub resent: bool,
@@ -91,14 +91,14 @@ struct Attempt {
 
 impl Part {
     pub fn new(
-        entry: u64,
+        frame_id: u64,
         pass: u64,
         frame: &Publish,
         may_be_rerouted: bool,
         received_at: Instant,
     ) -> Part {
         Part {
-            entry,
+            frame_id,
             pass,
             first: frame.first,
             resent: frame.resent,
@@ -137,14 +137,14 @@ impl Part {
         } else {
             error
         };
-        PartOutcome { entry: self.entry, result: Err(error), depends_on: Vec::new() }
+        PartOutcome { frame_id: self.frame_id, result: Err(error), depends_on: Vec::new() }
     }
 }
 
 /// The final outcome of one part.
 #[derive(Debug)]
 pub(super) struct PartOutcome {
-    pub entry: u64,
+    pub frame_id: u64,
     pub result: Result<(), ErrorBody>,
     /// Frames that must be answered first. A client that saw a rejection before its cause could
     /// resume after a batch that it does not know has failed.
@@ -234,7 +234,7 @@ impl Lane {
     /// client will resend.
     pub fn outstanding_gap(&self) -> Option<SequenceGap> {
         let open =
-            self.parts.front().map(|part| SequenceGap::at(part.first, self.pass, part.entry));
+            self.parts.front().map(|part| SequenceGap::at(part.first, self.pass, part.frame_id));
         open.into_iter().chain(self.gap.clone()).reduce(SequenceGap::merge)
     }
 
@@ -463,9 +463,9 @@ impl Lane {
     }
 
     /// The frame to which an attempt in flight belongs.
-    pub fn entry_of(&self, token: u64) -> Option<u64> {
+    pub fn frame_id_of(&self, token: u64) -> Option<u64> {
         let is_it = |part: &&Part| part.attempt.is_some_and(|attempt| attempt.token == token);
-        self.parts.iter().find(is_it).map(|part| part.entry)
+        self.parts.iter().find(is_it).map(|part| part.frame_id)
     }
 
     /// Undoes an attempt that was never sent.
@@ -504,7 +504,7 @@ impl Lane {
                 self.rejections = 0;
                 let part = self.remove(at);
                 answers.push(PartOutcome {
-                    entry: part.entry,
+                    frame_id: part.frame_id,
                     result: Ok(()),
                     depends_on: Vec::new(),
                 });
@@ -542,7 +542,7 @@ impl Lane {
             answers.push(part.fail(error));
             return;
         }
-        let broken = SequenceGap::at(part.first, self.pass, part.entry);
+        let broken = SequenceGap::at(part.first, self.pass, part.frame_id);
         answers.push(part.fail(error));
         self.record_gap(broken);
         // Parts in flight get their own outcome: the leader rejects them if necessary.

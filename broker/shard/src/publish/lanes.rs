@@ -189,8 +189,8 @@ impl Lanes {
     }
 
     /// The frame to which an attempt in flight belongs.
-    pub fn entry_of(&self, token: u64) -> Option<u64> {
-        self.lanes.get(lane_index(token))?.as_ref()?.entry_of(token)
+    pub fn frame_id_of(&self, token: u64) -> Option<u64> {
+        self.lanes.get(lane_index(token))?.as_ref()?.frame_id_of(token)
     }
 
     /// Undoes an attempt that could not be sent.

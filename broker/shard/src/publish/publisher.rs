@@ -16,6 +16,7 @@
 //!    duplicate and never stored. So the failure opens a *sequence gap*, which refuses 6. The gap
 //!    closes when the client starts again from its lowest unconfirmed message, in a new *pass*.
 //!    `reject` opens a gap for all of a producer's lanes. A lane opens its own when its queue fails.
+//!    What is never resent opens none: an anonymous producer's frame, or an unroutable one.
 //! 3. **The client hears of the failure of 5 before the refusal of 6,** so that it resends from 5.
 //!    `apply_outcome` defers the refusal until then.
 //!
@@ -179,20 +180,20 @@ impl Publisher {
         let producer = self.producers.get_mut(&frame.producer).expect("the frame was admitted");
         producer.in_flight += 1;
         let reports_route = producer.wants_routes && !frame.exchange.is_default();
-        let id = self.next_id;
+        let frame_id = self.next_id;
         self.next_id += 1;
         let pending = PendingFrame::new(&frame, now, traced);
         self.bytes_in_flight += pending.bytes;
-        self.pending.insert(id, pending);
+        self.pending.insert(frame_id, pending);
         let targets = match routes {
             Ok(targets) => targets,
-            Err(error) => return self.reject(now, id, error),
+            Err(error) => return self.reject(now, frame_id, error),
         };
         if reports_route {
             self.report_route(frame.producer, range(&frame), targets);
         }
         if targets.queues.is_empty() {
-            return self.finish_unroutable(now, id, &frame);
+            return self.finish_unroutable(now, frame_id, &frame);
         }
         // An earlier send under other bindings may have gone to other queues. In that case a queue
         // that has later sequence numbers does not necessarily have this message.
@@ -201,11 +202,11 @@ impl Publisher {
             None => frame.resent,
         };
         let may_be_rerouted = reports_route && route_may_differ;
-        self.fan_out(now, id, frame, targets, may_be_rerouted);
+        self.fan_out(now, frame_id, frame, targets, may_be_rerouted);
     }
 
-    fn finish_unroutable(&mut self, now: Instant, id: u64, frame: &Publish) {
-        let pending = self.pending.get_mut(&id).expect("the caller made the frame pending");
+    fn finish_unroutable(&mut self, now: Instant, frame_id: u64, frame: &Publish) {
+        let pending = self.pending.get_mut(&frame_id).expect("the caller made the frame pending");
         if frame.mandatory {
             // Unlike other failures, this leaves no sequence gap: a resend would fail again, so the
             // client drops the message.
@@ -213,36 +214,38 @@ impl Publisher {
         } else {
             self.counters.unroutable_messages += pending.messages;
         }
-        self.finish(now, id);
+        self.finish(now, frame_id);
     }
 
     /// Fails a frame before it has reached any lane.
-    fn reject(&mut self, now: Instant, id: u64, error: ErrorBody) {
-        let pending = self.pending.get_mut(&id).expect("the caller made the frame pending");
+    fn reject(&mut self, now: Instant, frame_id: u64, error: ErrorBody) {
+        let pending = self.pending.get_mut(&frame_id).expect("the caller made the frame pending");
         let producer =
             self.producers.get_mut(&pending.producer).expect("the producer has a frame in flight");
         // Rule 2. `OutOfSequence` is the refusal that an existing gap causes, and opens no new one.
         if producer.name.is_some() && error.code != ErrorCode::OutOfSequence {
-            producer.record_gap(SequenceGap::at(pending.range.first, producer.pass, id));
+            producer.record_gap(SequenceGap::at(pending.range.first, producer.pass, frame_id));
         }
         if error.code == ErrorCode::Rerouted {
             producer.rerouted_pass = Some(producer.pass);
         }
         pending.failure = Some(error);
-        self.finish(now, id);
+        self.finish(now, frame_id);
     }
 
     /// Queues one part in the lane of each target queue. A lane with a gap refuses its part at once.
     fn fan_out(
         &mut self,
         now: Instant,
-        id: u64,
+        frame_id: u64,
         frame: Publish,
         to: &Targets,
         may_be_rerouted: bool,
     ) {
-        self.pending.get_mut(&id).expect("the caller made the frame pending").unanswered_queues =
-            to.queues.len();
+        self.pending
+            .get_mut(&frame_id)
+            .expect("the caller made the frame pending")
+            .unanswered_queues = to.queues.len();
         let producer = frame.producer;
         let is_addressed_by_name = frame.exchange.is_default() && to.queues.len() == 1;
         for queue in &to.queues {
@@ -252,7 +255,7 @@ impl Publisher {
             }
             let Producer { name, pass, gap, import_address, .. } =
                 self.producers.get(&producer).expect("the producer has a frame in flight");
-            let part = Part::new(id, *pass, &frame, may_be_rerouted, now);
+            let part = Part::new(frame_id, *pass, &frame, may_be_rerouted, now);
             // An importer's frames keep their original routing keys, which do not name its queue.
             let imported = import_address.as_ref().map(|(_, queue)| queue);
             let queue_name = imported.or(is_addressed_by_name.then_some(&frame.routing_key));
@@ -294,23 +297,24 @@ impl Publisher {
         #[cfg(test)]
         (self.outcomes_examined += 1);
         // Rule 3: a refusal that a gap has caused waits until the frames that left it are answered.
-        let is_unanswered =
-            |cause: &u64| *cause != outcome.entry && self.pending.contains_key(cause);
-        if let Some(cause) = outcome.depends_on.iter().copied().find(is_unanswered) {
-            self.deferred.entry(cause).or_default().push(outcome);
+        let is_unanswered = |failed_id: &u64| {
+            *failed_id != outcome.frame_id && self.pending.contains_key(failed_id)
+        };
+        if let Some(failed_id) = outcome.depends_on.iter().copied().find(is_unanswered) {
+            self.deferred.entry(failed_id).or_default().push(outcome);
             return;
         }
-        let Some(pending) = self.pending.get_mut(&outcome.entry) else { return };
+        let Some(pending) = self.pending.get_mut(&outcome.frame_id) else { return };
         pending.record_answer(outcome.result);
         if pending.unanswered_queues == 0 {
-            self.finish(now, outcome.entry);
+            self.finish(now, outcome.frame_id);
         }
     }
 
     /// Answers a frame, returns its credit, and releases the outcomes that have waited for it.
-    fn finish(&mut self, now: Instant, id: u64) {
-        let Some(mut pending) = self.pending.remove(&id) else { return };
-        self.part_outcomes.extend(self.deferred.remove(&id).unwrap_or_default());
+    fn finish(&mut self, now: Instant, frame_id: u64) {
+        let Some(mut pending) = self.pending.remove(&frame_id) else { return };
+        self.part_outcomes.extend(self.deferred.remove(&frame_id).unwrap_or_default());
         let producer = self.producer(pending.producer);
         producer.in_flight -= 1;
         producer.credit.complete(pending.messages, pending.bytes);

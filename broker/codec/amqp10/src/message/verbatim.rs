@@ -287,8 +287,8 @@ mod tests {
         let payload = Bytes::from([keyed, &1_050_i64.to_be_bytes(), DATA].concat());
         let imported = import(payload.clone(), "");
         let headers = imported.headers.as_ref().unwrap();
-        let key = find_header(headers, "x-deduplication-header").unwrap().into_key().unwrap();
-        assert_eq!(&key[..], b"1050");
+        let basic = export_decoded(Some(headers), imported.properties);
+        assert_eq!(basic.headers.unwrap().get("x-deduplication-header"), Some(&Field::I64(1_050)));
         assert_eq!(written(export, &imported), payload);
 
         let Some(HeaderValue::Binary(original)) = find_header(headers, SECTIONS) else { panic!() };

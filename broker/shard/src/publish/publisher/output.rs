@@ -33,7 +33,7 @@ impl Publisher {
 
     /// Tells the client which messages of an attempt a queue has dropped by their keys.
     pub fn handle_duplicates(&mut self, token: u64, ranges: Vec<SeqRange>) {
-        if let Some(entry) = self.lanes.entry_of(token).and_then(|id| self.pending.get(&id)) {
+        if let Some(entry) = self.lanes.frame_id_of(token).and_then(|id| self.pending.get(&id)) {
             self.frames.push(BrokerFrame::Duplicates { producer: entry.producer, ranges });
         }
     }
