@@ -425,7 +425,7 @@ class AcrossBrokers(LossTest):
             if (properties.headers or {}).get("x-delivery-count") == DEFAULT_DELIVERY_LIMIT:
                 break
         self.channel.cancel()
-        eventually("it is kept", lambda: "unroutable" in self.attempt("queue explain poison").stdout)
+        eventually("it is kept", lambda: "1 dead letter is waiting" in self.attempt("queue explain poison").stdout)
         device.subscribe("poison")
         self.assertEqual(device.receive().payload, b"job")
 

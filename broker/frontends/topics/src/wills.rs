@@ -41,8 +41,8 @@ const REDUCE_WINDOWS_AT_BYTES: u64 = 4 * MIB;
 /// No lane sends while all lanes together have this many bytes in flight.
 const IN_FLIGHT_BYTES_MAX: u64 = 16 * MIB;
 
-/// How long a will waits after an operator's limit has refused it.
-const LIMIT_RETRY_INTERVAL: Duration = Duration::from_millis(500);
+/// How long a will waits after a temporary refusal.
+const REFUSAL_RETRY_INTERVAL: Duration = Duration::from_millis(500);
 
 #[derive(Default)]
 pub(super) struct Forwarder {
@@ -68,8 +68,8 @@ struct Sent {
     will_id: u64,
     queue: QueueId,
     bytes: u64,
-    /// An operator's limit has refused the will, so it must be sent again.
-    is_at_limit: bool,
+    /// An operator's limit or a stopped queue has refused the will, so it must be sent again.
+    must_retry: bool,
 }
 
 impl Forwarder {
@@ -146,18 +146,16 @@ impl Forwarder {
                     self.unanswered.remove(&will_id);
                     continue;
                 };
-                let sent = Sent { will_id, queue, bytes: will.content.bytes(), is_at_limit: false };
+                let sent = Sent { will_id, queue, bytes: will.content.bytes(), must_retry: false };
                 lane.bytes_in_flight += sent.bytes;
                 total_in_flight += sent.bytes;
-                let published = hub.publish(&will.content, vec![queue]);
+                let published = publish(hub, &will.content, queue);
                 let answer = async move {
-                    // Any other refusal is final, and the publisher has counted it.
-                    let is_at_limit =
-                        published.await.is_err_and(|error| error.code == ErrorCode::LimitReached);
-                    if is_at_limit {
-                        tokio::time::sleep(LIMIT_RETRY_INTERVAL).await;
+                    let must_retry = published.await.is_err_and(|error| is_temporary(&error));
+                    if must_retry {
+                        tokio::time::sleep(REFUSAL_RETRY_INTERVAL).await;
                     }
-                    Sent { is_at_limit, ..sent }
+                    Sent { must_retry, ..sent }
                 };
                 self.answers.push(answer.boxed());
             }
@@ -175,7 +173,7 @@ impl Forwarder {
     fn handle_answer(&mut self, hub: &Hub, sent: &Sent) {
         let lane = self.lanes.get_mut(&sent.queue).expect("a lane outlasts its wills in flight");
         lane.bytes_in_flight -= sent.bytes;
-        if sent.is_at_limit {
+        if sent.must_retry {
             let place = lane.unsent.partition_point(|id| *id < sent.will_id);
             return lane.unsent.insert(place, sent.will_id);
         }
@@ -215,6 +213,23 @@ impl Lane {
     fn is_idle(&self) -> bool {
         self.unsent.is_empty() && self.bytes_in_flight == 0
     }
+}
+
+/// Sends a will to one queue. A leader that refused its group key would refuse the whole batch, with
+/// the wills of other clients.
+fn publish(hub: &Hub, will: &Content, queue: QueueId) -> BoxFuture<'static, Result<(), ErrorBody>> {
+    if let Some(headers) = &will.headers
+        && let Err(error) = hub.service.catalog.check_group_keys(&[queue], headers)
+    {
+        hub.service.metrics.refused_messages.increment();
+        return std::future::ready(Err(error)).boxed();
+    }
+    hub.publish(will, vec![queue])
+}
+
+/// Whether a refused will is sent again (G20). Any other refusal is final, and has been counted.
+fn is_temporary(refusal: &ErrorBody) -> bool {
+    matches!(refusal.code, ErrorCode::LimitReached | ErrorCode::QueueStopped)
 }
 
 /// The queues that a will is routed to. The topic log is left out, because its subscribers got the
