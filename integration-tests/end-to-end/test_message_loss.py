@@ -4,6 +4,7 @@ import json
 import os
 import signal
 import struct
+import subprocess
 from contextlib import closing
 from urllib.parse import urlsplit
 
@@ -11,7 +12,7 @@ import pika
 import proton
 from amqp10_client import Amqp10Client
 from backup_setup import BackupTest
-from harness import eventually
+from harness import TIMEOUT_SECONDS, binary, eventually
 from mqtt_client import MqttClient
 from stomp_client import StompClient
 from stream_client import Key, StreamClient, StreamError, string
@@ -473,3 +474,27 @@ class AcrossBrokers(LossTest):
                 self.publish("once", "", "job", headers={"x-deduplication-header": f"{turn}.{number}"})
             self.channel.queue_unbind("work", "once", "")
             self.assertEqual(self.depth("work"), 10 * turn)
+
+
+class StoppedQueue(LossTest):
+    brokers = 3
+
+    def run_cli(self, line):
+        command = [binary(), *line.split(), "--vhost", self.vhost, "--connect", self.cluster.broker(1).address]
+        done = subprocess.run(command, capture_output=True, text=True, timeout=TIMEOUT_SECONDS)
+        return done.returncode == 0
+
+    def test_a_will_waits_for_a_queue_that_stops_while_it_is_on_its_way(self):
+        self.cli("queue declare wills --replicas 1")
+        self.cli("queue move wills --brokers 3")
+        self.channel.queue_bind("wills", "amq.topic", "gone")
+        url, login = self.cluster.broker(1).mqtt_url, (f"{self.vhost}:guest", "guest")
+        watcher = self.enterContext(closing(MqttClient(url, "watcher", login=login)))
+        watcher.subscribe("gone")
+        device = MqttClient(url, "pump", login=login, will="gone")
+        self.freeze(self.cluster.broker(3))
+        device.paho.socket().close()
+        self.assertEqual(watcher.receive().payload, b"pump")
+        for line in ("cluster retire 3 --no-wait", "recover wills --force --yes"):
+            eventually(f"`{line}` succeeds", lambda line=line: self.run_cli(line))
+        self.assertEqual(self.bodies("wills", 1), ["pump"])

@@ -70,6 +70,7 @@ fn only_confirmed_messages_count_as_confirmed() {
     for body in ["cancelled", "refused", "confirmed"] {
         push(&mut window, body);
     }
+    window.next_chunk(UNLIMITED).unwrap();
     window.cancel(Seq(1), &mut Vec::new());
     window.resolve(range(2, 2), &PublishOutcome::Refused(refusal()), &mut Vec::new());
     window.resolve(range(1, 3), &PublishOutcome::Confirmed, &mut Vec::new());
