@@ -1,6 +1,7 @@
 //! Consumers: a stream of deliveries from one queue that follows the queue's leader.
 
 mod delivery;
+mod delivery_order;
 mod disposition;
 mod driver;
 mod inbox;
@@ -269,7 +270,7 @@ impl Consumer {
     }
 
     /// Acknowledges `delivery` and every earlier unsettled delivery of this consumer (a cumulative
-    /// ack).
+    /// ack). Earlier means that the consumer has returned it before, whatever its offset.
     pub fn ack_up_to(&self, delivery: &Delivery) -> Settled {
         let (generation, offset) = delivery.key();
         let settle = || self.inbox.settle_up_to(generation, Settlement::Ack, offset);

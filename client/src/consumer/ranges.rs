@@ -106,18 +106,6 @@ impl Ranges {
         true
     }
 
-    /// Removes and returns all offsets below `end`.
-    pub(crate) fn take_below(&mut self, end: Offset) -> Vec<OffsetRange> {
-        let mut taken = Vec::new();
-        while let Some(range) = self.reaching(Offset(0)).filter(|range| range.first < end) {
-            let cut = range.end.min(end);
-            self.delete(range);
-            self.add(OffsetRange::new(cut, range.end));
-            taken.push(OffsetRange::new(range.first, cut));
-        }
-        taken
-    }
-
     /// The first range that ends at or above `end`.
     fn reaching(&self, end: Offset) -> Option<OffsetRange> {
         let last = self.last.filter(|last| last.end >= end)?;
@@ -178,7 +166,7 @@ mod tests {
         prop_oneof![
             4 => (0..60_u64, 1..6_u64).prop_map(|(first, count)| Step::Insert(first, count)),
             4 => (0..66_u64).prop_map(Step::Remove),
-            1 => (0..66_u64).prop_map(Step::TakeBelow),
+            1 => (1..66_u64).prop_map(Step::TakeBelow),
         ]
     }
 
@@ -197,7 +185,7 @@ mod tests {
                         prop_assert_eq!(ranges.remove(Offset(offset)), model.remove(&offset));
                     }
                     Step::TakeBelow(end) => {
-                        let taken = Ranges::from_iter(ranges.take_below(Offset(end)));
+                        let taken = ranges.take_out([OffsetRange::new(Offset(0), Offset(end))].into_iter());
                         let kept = model.split_off(&end);
                         prop_assert_eq!(offsets(&taken), std::mem::replace(&mut model, kept));
                     }

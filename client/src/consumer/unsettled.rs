@@ -3,6 +3,7 @@
 
 use bellwether_protocol::ids::{Offset, OffsetRange};
 
+use super::delivery_order::DeliveryOrder;
 use super::ranges::Ranges;
 use super::settles::single_offset;
 
@@ -20,6 +21,7 @@ pub(crate) struct UnsettledOffsets {
     /// Kept from earlier generations, in ascending order. No entry is empty, so the message count
     /// bounds the length.
     earlier: Vec<(Generation, Ranges)>,
+    order: DeliveryOrder,
 }
 
 impl UnsettledOffsets {
@@ -35,14 +37,19 @@ impl UnsettledOffsets {
     }
 
     /// Records a range handed to the application in the current generation.
-    pub(crate) fn insert(&mut self, range: OffsetRange) {
-        self.current.insert(range);
+    #[cfg(test)]
+    fn insert(&mut self, range: OffsetRange) {
+        self.insert_for(self.generation, range);
     }
 
     /// Records a range delivered in the given generation.
     pub(crate) fn insert_for(&mut self, generation: Generation, range: OffsetRange) {
+        if self.order.needs_pruning(self.count()) {
+            self.order.prune(self.all().collect());
+        }
+        self.order.push(range);
         if generation == self.generation {
-            return self.insert(range);
+            return self.current.insert(range);
         }
         match self.earlier.iter_mut().find(|(of, _)| *of == generation) {
             Some((_, ranges)) => ranges.insert(range),
@@ -85,8 +92,8 @@ impl UnsettledOffsets {
         came_with.is_some_and(|ranges| ranges.intersect(single_offset(offset)).next().is_some())
     }
 
-    /// Removes and returns all offsets up to and including `offset`, from any generation. Returns
-    /// nothing if `offset` is no longer held.
+    /// Removes and returns `offset` and all that were delivered before it, in any generation.
+    /// Returns nothing if `offset` is no longer held.
     pub(crate) fn take_up_to(
         &mut self,
         generation: Generation,
@@ -95,11 +102,11 @@ impl UnsettledOffsets {
         if !self.has(generation, offset) {
             return Vec::new();
         }
-        let end = offset.plus(1);
-        let mut taken = Ranges::default();
+        let mut taken: Ranges = self.all().collect();
+        taken.take_out(self.order.after(offset).iter());
         let earlier = self.earlier.iter_mut().map(|(_, ranges)| ranges);
-        for range in earlier.chain([&mut self.current]).flat_map(|ranges| ranges.take_below(end)) {
-            taken.insert(range);
+        for ranges in earlier.chain([&mut self.current]) {
+            ranges.take_out(taken.iter());
         }
         self.earlier.retain(|(_, ranges)| ranges.len() > 0);
         taken.into_vec()
@@ -182,6 +189,27 @@ mod tests {
         unsettled.insert_for(first, range(13, 14));
         assert!(unsettled.remove(first, Offset(13)));
         assert_eq!(unsettled.count(), 1);
+    }
+
+    #[test]
+    fn a_cumulative_settle_follows_the_order_of_delivery() {
+        // The second count makes the order prune itself.
+        for settled_between in [0, 1_000] {
+            let mut unsettled = UnsettledOffsets::default();
+            let generation = unsettled.generation();
+            for offset in [3, 20, 10] {
+                unsettled.insert(range(offset, offset + 1));
+            }
+            assert!(unsettled.remove(generation, Offset(3)), "it is requeued");
+            for offset in (0..settled_between).map(|number| 100 + 2 * number) {
+                unsettled.insert(range(offset, offset + 1));
+                assert!(unsettled.remove(generation, Offset(offset)));
+            }
+            unsettled.insert(range(3, 5));
+            let taken = unsettled.take_up_to(generation, Offset(10));
+            assert_eq!(taken, [range(10, 11), range(20, 21)]);
+            assert_eq!(unsettled.take_up_to(generation, Offset(3)), [range(3, 4)]);
+        }
     }
 
     #[test]

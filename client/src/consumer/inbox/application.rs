@@ -82,8 +82,8 @@ impl Inbox {
         }
     }
 
-    /// Settles every held offset up to and including `offset`. Returns `None` if that delivery is
-    /// stale.
+    /// Settles `offset` and the held offsets that were delivered before it. Returns `None` if that
+    /// delivery is stale.
     pub(in crate::consumer) fn settle_up_to(
         self: &Arc<Self>,
         generation: Generation,
