@@ -18,12 +18,21 @@ impl Connection {
                     self.encoder.ack(&mut self.transport.output, Ack::Pubrel, id)
                 }
                 Outgoing::Publish(delivery) => {
-                    // A skipped message counts as delivered (MQTT-3.1.2-25).
-                    if !self.write_delivery(&delivery) && delivery.qos > 0 {
-                        self.session.acknowledge(delivery.packet_id);
+                    if !self.write_delivery(&delivery) {
+                        self.skip(&delivery);
                     }
                 }
             }
+        }
+    }
+
+    /// A skipped message counts as delivered (MQTT-3.1.2-25). The client may have a QoS 2 resend
+    /// already. Without a PUBREL it would keep the packet id, and discard a later message with it.
+    fn skip(&self, delivery: &Delivery) {
+        if delivery.qos == 2 && delivery.dup {
+            self.session.received(delivery.packet_id);
+        } else if delivery.qos > 0 {
+            self.session.acknowledge(delivery.packet_id);
         }
     }
 
