@@ -384,6 +384,8 @@ class AcrossBrokers(LossTest):
         url = self.cluster.broker(1).mqtt_url
         device = self.enterContext(closing(MqttClient(url, "device", True, login, receive_maximum=1)))
         device.subscribe("u/#")
+        self.publish("amq.topic", "other", "by BCC", headers={"BCC": ["u/a"]})
+        self.assertEqual(device.receive().payload, b"by BCC")
         bodies = [str(number).encode() for number in range(10)]
         for body in bodies:
             self.channel.basic_publish("amq.topic", "u.a", body)

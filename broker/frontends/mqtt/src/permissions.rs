@@ -161,6 +161,7 @@ impl Permissions {
         };
         std::iter::once(read_key(message)).chain(extra_keys).any(may_read)
             || self.has_filter_for(&message.topic)
+            || content.extra_keys().iter().any(|key| self.has_filter_for(&key.replace('.', "/")))
     }
 
     /// The topic for a routing key that has matched a filter with dots. Client libraries
