@@ -37,6 +37,8 @@ impl Driver {
             () = self.shared.ended() => {}
             () = self.cluster.closed() => self.shared.end(ConsumeError::Closed),
         }
+        // An attach that was under way when the reader ended may have succeeded.
+        self.shared.detach();
     }
 
     /// Attaches, and returns the offset of the next message.

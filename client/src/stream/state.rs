@@ -180,18 +180,21 @@ impl Shared {
 
     /// Ends the attachment, if there is one, and tells its leader.
     pub fn detach(&self) {
-        let Some(Attachment { link, consumer, .. }) = self.state.lock().attachment.take() else {
-            return;
-        };
-        link.forget_consumer(consumer);
-        link.send_and_forget(Request::DetachConsumer { consumer });
+        let Some(attachment) = self.state.lock().attachment.take() else { return };
+        attachment.send_detach();
         self.losses.notify_waiters();
     }
 
     /// Ends the reader. The first error is kept.
     pub fn end(&self, error: ConsumeError) {
-        self.state.lock().ended.get_or_insert(error);
-        self.detach();
+        let mut state = self.state.lock();
+        state.ended.get_or_insert(error);
+        // A detach from here could overtake an attach that is under way, so the driver sends it.
+        let attached = state.attachment.take_if(|attachment| attachment.early.is_none());
+        drop(state);
+        if let Some(attachment) = attached {
+            attachment.send_detach();
+        }
         self.progress.notify_waiters();
         self.losses.notify_waiters();
     }
@@ -301,6 +304,13 @@ impl Shared {
         let is_lost = state.attachment.is_none();
         drop(state);
         if is_lost { &self.losses } else { &self.progress }.notify_waiters();
+    }
+}
+
+impl Attachment {
+    fn send_detach(self) {
+        self.link.forget_consumer(self.consumer);
+        self.link.send_and_forget(Request::DetachConsumer { consumer: self.consumer });
     }
 }
 

@@ -10,7 +10,7 @@ use bellwether_protocol::client::{AttachConsumerWith, ConsumerHistory, ConsumerT
 use bellwether_protocol::error::{ErrorBody, ErrorCode, Outcome};
 use bellwether_protocol::ids::{ConsumerHandle, OffsetRange, ProducerHandle, QueueId, RequestId};
 use bellwether_protocol::names::{ProducerName, QueueName, RoutingKey, VirtualHost};
-use bellwether_shard::shard::input::{AttachConsumer, ConsumerSink, ShardInput};
+use bellwether_shard::shard::input::{AttachConsumer, ConsumerKey, ConsumerSink, ShardInput};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::oneshot;
 
@@ -214,12 +214,11 @@ async fn attach(
 
 /// Waits for the shard's reply to an attach. The shard itself answers the client on success.
 pub(super) async fn await_attach(
-    service: &Service,
+    service: &Arc<Service>,
     outlet: &ClientConsumer,
     id: QueueId,
     attached: oneshot::Receiver<Result<(), ErrorBody>>,
 ) {
-    let (shard, consumer, terms) = (service.shards.shard_of(id), outlet.key, outlet.terms);
     let is_attached = match tokio::time::timeout(SHARD_REPLY_TIMEOUT, attached).await {
         Ok(Ok(Ok(()))) => true,
         Ok(Ok(Err(error))) => return outlet.fail_attach(service.catalog.with_leader(id, error)),
@@ -233,10 +232,19 @@ pub(super) async fn await_attach(
     // unavailable. A closed consumer that the queue still counts holds messages back.
     if outlet.is_closed() {
         // The consumer closed or timed out while it was being attached.
-        service.shards.send(shard, ShardInput::Detach { queue: id, consumer }).await;
+        detach_to_completion(Arc::clone(service), id, outlet.key).await;
     }
-    if is_attached && terms.stays() {
+    if is_attached && outlet.terms.stays() {
         service.declarations.record_consumer(id).await;
+    }
+}
+
+/// Sends a detach even if the connection ends, and aborts the caller, while the mailbox is full.
+async fn detach_to_completion(service: Arc<Service>, queue: QueueId, consumer: ConsumerKey) {
+    let detach =
+        async move { service.send_to(queue, ShardInput::Detach { queue, consumer }).await };
+    if let Err(error) = tokio::spawn(detach).await {
+        tracing::warn!(queue.id = %queue, %error, "could not detach a closed consumer");
     }
 }
 

@@ -215,6 +215,10 @@ impl PermitWaiter for ClientConsumer {
 }
 
 impl ConsumerSink for ClientConsumer {
+    fn is_closed(&self) -> bool {
+        ClientConsumer::is_closed(self)
+    }
+
     fn selector(&self) -> Option<Arc<dyn MessageSelector>> {
         self.selector.get().cloned()
     }

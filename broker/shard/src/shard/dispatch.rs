@@ -5,7 +5,7 @@ use bellwether_protocol::ids::QueueId;
 use bellwether_replication::Event;
 
 use super::context::ShardContext;
-use super::input::{QueuePublish, ShardInput};
+use super::input::{AttachConsumer, QueuePublish, ShardInput};
 use super::log::browse::Browser;
 use super::log::{DeleteRequest, ReplicatedLog};
 use super::queue::LocalQueue;
@@ -18,6 +18,12 @@ impl Shard {
     pub(super) fn handle_input(&mut self, input: ShardInput) {
         match input {
             ShardInput::Publish(publishes) => self.publish(publishes),
+            ShardInput::Attach(attach) if attach.sink.is_closed() => refuse_closed(attach),
+            ShardInput::AttachRelayed { attach, .. } | ShardInput::AttachReader { attach, .. }
+                if attach.sink.is_closed() =>
+            {
+                refuse_closed(*attach);
+            }
             ShardInput::Attach(attach) => self.request(attach.queue, Request::Attach(attach, None)),
             ShardInput::AttachRelayed { attach, exclusive, flow, link } => {
                 let relayed = Relayed::new(flow, attach.terms, exclusive).of_link(link);
@@ -290,6 +296,12 @@ impl Shard {
         let queue = self.queues.get(&queue).ok_or_else(no_replica_error)?;
         Browser::open(queue.log(), &self.context)
     }
+}
+
+/// No detach may follow this attach, so the consumer would hold its messages for ever (G10).
+fn refuse_closed(attach: AttachConsumer) {
+    let text = "the consumer was closed before it was attached";
+    send_reply(attach.reply, Err(ErrorBody::not_done(ErrorCode::Stale, text)));
 }
 
 pub(super) fn no_replica_error() -> ErrorBody {

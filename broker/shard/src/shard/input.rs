@@ -397,6 +397,12 @@ pub struct AttachConsumer {
 /// Receives a consumer's deliveries and settle outcomes. Never blocks: the shard pauses when
 /// [`ConsumerSink::deliver`] returns `false`.
 pub trait ConsumerSink: Send + Sync {
+    /// Whether its connection has closed the consumer. That is set before the detach is sent, so
+    /// the shard recognizes an attach that its own detach has overtaken.
+    fn is_closed(&self) -> bool {
+        false
+    }
+
     /// For a relayed consumer, the broker of its connection and its handle.
     fn relayed_by(&self) -> Option<(BrokerId, ConsumerHandle)> {
         None

@@ -305,3 +305,56 @@ async fn consumer_attaches_only_after_earlier_leases_have_expired() {
     assert!(is_attached());
     assert!(answered.try_recv().unwrap().is_ok());
 }
+
+/// A consumer that its connection has closed.
+struct Closed;
+
+impl ConsumerSink for Closed {
+    fn is_closed(&self) -> bool {
+        true
+    }
+    fn attached(&self, attached: ConsumerAttached) {
+        panic!("a closed consumer was attached: {attached:?}");
+    }
+    fn deliver(&self, _epoch: Epoch, _lease: Lease, _runs: Vec<DeliveredRun>) -> bool {
+        panic!("unexpected delivery to a closed consumer");
+    }
+    fn settled(&self, up_to: u64) {
+        panic!("unexpected settle confirmation up to {up_to}");
+    }
+    fn settle_failed(&self, number: u64, error: ErrorBody) {
+        panic!("unexpected failure of settle {number}: {error:?}");
+    }
+    fn closed(&self, error: ErrorBody) {
+        panic!("{error:?}");
+    }
+}
+
+/// A client sends an attach and a detach, and disconnects. No second detach follows, so that
+/// consumer would hold its messages for ever (guarantee G10).
+#[tokio::test]
+async fn attach_that_its_detach_has_overtaken_is_refused() {
+    let mut world = World::new();
+    world.reads(state(Some(1), &[1]), 0);
+    world.serves().await;
+    let deliver_from = world.shard.queues[&QUEUE].log().term().deliver_from();
+    world.shard.context.begin(deliver_from);
+    let consumer = ConsumerKey(1);
+    let (reply, mut answered) = oneshot::channel();
+    world.shard.handle_input(ShardInput::Detach { queue: QUEUE, consumer });
+    world.shard.handle_input(ShardInput::Attach(AttachConsumer {
+        history: None,
+        queue: QUEUE,
+        consumer,
+        prefetch: 1,
+        prefetch_bytes: 0,
+        claim: None,
+        priority: 0,
+        terms: bellwether_protocol::client::ConsumerTerms::default(),
+        sink: Arc::new(Closed),
+        reply,
+    }));
+    world.shard.end_turn();
+    let refusal = answered.try_recv().unwrap().unwrap_err();
+    assert_eq!(refusal.code, bellwether_protocol::error::ErrorCode::Stale);
+}
