@@ -7,6 +7,7 @@ use bellwether_protocol::names::{ExchangeName, ProducerName, RoutingKey};
 use bellwether_routing::Targets;
 
 use super::credit::{Credit, Grant};
+use super::lane::PartOutcome;
 use super::publisher::CreditPolicy;
 use super::sequence_gap::SequenceGap;
 
@@ -87,6 +88,53 @@ impl Producer {
     fn track_pass(&mut self, frame: &Publish) {
         self.pass += u64::from(frame.first <= self.last);
         self.last = range(frame).last;
+    }
+
+    /// The outcome of a frame that reaches no lane. Its failure leaves a gap, unless a gap has
+    /// caused it. An anonymous producer never resends, and so needs no gap.
+    pub fn refuse(&mut self, frame_id: u64, first: Seq, error: ErrorBody) -> PartOutcome {
+        let mut depends_on = Vec::new();
+        if error.code == ErrorCode::OutOfSequence {
+            depends_on.extend(self.gap.iter().flat_map(|gap| gap.causes_before(first)));
+        } else if self.name.is_some() {
+            self.record_gap(SequenceGap::at(first, self.pass, frame_id));
+        }
+        if error.code == ErrorCode::Rerouted {
+            self.rerouted_pass = Some(self.pass);
+        }
+        PartOutcome { frame_id, result: Err(error), depends_on }
+    }
+
+    /// Whether the client is told where `frame` goes. The default exchange has no bindings that
+    /// could change.
+    pub fn reports_route(&self, frame: &Publish) -> bool {
+        self.wants_routes && !frame.exchange.is_default()
+    }
+
+    /// Whether an earlier send of `frame`, under other bindings, may have gone to other queues. A
+    /// target that has later sequence numbers then does not necessarily have these messages.
+    pub fn may_be_rerouted(&self, frame: &Publish, targets: &Targets) -> bool {
+        let route_may_differ = match frame.route {
+            Some(earlier_stamp) => earlier_stamp != targets.stamp,
+            None => frame.resent,
+        };
+        self.reports_route(frame) && route_may_differ
+    }
+
+    /// The queue name to which a resend of `frame` would go. A new queue may have it by then.
+    pub fn resend_address<'a>(
+        &'a self,
+        frame: &'a Publish,
+        targets: &Targets,
+    ) -> Option<&'a RoutingKey> {
+        // An anonymous producer never resends.
+        self.name.as_ref()?;
+        // An importer's frames keep their original routing keys, which do not name its queue.
+        if let Some((_, queue_name)) = &self.import_address {
+            return Some(queue_name);
+        }
+        let names_queue = frame.exchange.is_default() && targets.queues.len() == 1;
+        names_queue.then_some(&frame.routing_key)
     }
 
     /// The frame that grants more credit, or says that a memory shortage has begun or ended.

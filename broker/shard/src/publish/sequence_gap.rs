@@ -1,5 +1,15 @@
-//! Sequence gaps: records that a producer's batch failed, in one lane or in all, and rejects the
-//! batches that follow it.
+//! Sequence gaps: a gap records that a named producer's frame has failed, and refuses the frames
+//! that follow it. A lane keeps the gap of a failure in its queue. A producer keeps the gap of a
+//! frame that reached no lane, and the gaps of evicted lanes.
+//!
+//! A *pass* is a run of ascending sequence numbers. A client starts the next pass when it resends
+//! from its lowest unconfirmed message. A gap refuses only the rest of its own pass:
+//!
+//! | Client sends | Pass | Result |
+//! |---|---|---|
+//! | 5 | 0 | It fails, and leaves a gap in pass 0 |
+//! | 6 | 0 | The gap refuses it with `OutOfSequence` |
+//! | 5, 6 | 1 | Both are stored |
 
 use std::cmp::Ordering;
 
@@ -46,11 +56,15 @@ impl SequenceGap {
     }
 
     pub fn reject_part(&self, part: Part) -> PartOutcome {
-        let error = self.error();
-        // Depend only on lower sequence numbers, so that two outcomes never wait for each other.
-        let lower = self.causes.iter().filter(|(failed, _)| *failed < part.first);
-        let depends_on = lower.map(|(_, entry)| *entry).collect();
-        PartOutcome { depends_on, ..part.fail(error) }
+        let depends_on = self.causes_before(part.first);
+        PartOutcome { depends_on, ..part.fail(self.error()) }
+    }
+
+    /// The ids of the failed frames that the refusal of `first` must follow. Only lower sequence
+    /// numbers count, so that two outcomes never wait for each other.
+    pub fn causes_before(&self, first: Seq) -> Vec<u64> {
+        let lower = self.causes.iter().filter(|(failed, _)| *failed < first);
+        lower.map(|(_, frame_id)| *frame_id).collect()
     }
 
     /// Combines two gaps. A gap from an earlier pass is obsolete.

@@ -578,6 +578,24 @@ fn sequence_gap_survives_a_lane_eviction_in_the_middle_of_a_frame() {
     assert_eq!(world.dispatch(), []);
 }
 
+/// The failed frame still waits for another queue when its lane's gap moves to the producer. The
+/// client must hear of that frame first, or it could resend from the refused one.
+#[test]
+fn refusal_follows_its_cause_after_a_lane_eviction() {
+    let mut world = World::named();
+    let others = (0..LANES_MAX as u128).map(|id| QueueId(uuid::Uuid::from_u128(10 + id)));
+    world.publish(1, 1, &[ORDERS, AUDIT]);
+    world.dispatch();
+    world.answer(ORDERS, 1, refused(ErrorCode::DiskFull));
+    world.publish(2, 1, &Vec::from_iter(others));
+    world.publish(3, 1, &[ORDERS]);
+    assert_eq!(world.failed(), []);
+    world.answer(AUDIT, 1, Ok(()));
+    let failed = world.failed();
+    assert_eq!(failed[0], (1, ErrorCode::DiskFull, Outcome::Unknown));
+    assert!(failed.contains(&(3, ErrorCode::OutOfSequence, Outcome::NotDone)), "{failed:?}");
+}
+
 /// Runs seeded random histories against a model of the leaders. Whatever fails, each queue's log
 /// must hold every confirmed message exactly once and in order.
 #[test]

@@ -33,7 +33,7 @@ impl Publisher {
 
     /// Collects the attempts to send now, in order per leader.
     pub fn dispatch(&mut self, now: Instant, leaders: &dyn LeaderLookup, out: &mut Vec<Dispatch>) {
-        self.lanes.dispatch(now, leaders, out, &mut self.part_outcomes);
+        self.lanes.dispatch(now, leaders, out, &mut self.outcomes.reported);
         self.apply_outcomes(now);
     }
 
@@ -47,8 +47,7 @@ impl Publisher {
         }
         self.lanes.shrink();
         self.pending.shrink_to_fit();
-        self.deferred.shrink_to_fit();
-        self.part_outcomes.shrink_to_fit();
+        self.outcomes.shrink();
         self.frames.shrink_to_fit();
     }
 

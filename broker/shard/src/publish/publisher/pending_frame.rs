@@ -19,20 +19,25 @@ pub(super) struct PendingFrame {
     pub unanswered_queues: usize,
     stored_somewhere: bool,
     /// The most severe error so far.
-    pub failure: Option<ErrorBody>,
+    failure: Option<ErrorBody>,
     /// Parent spans of the frame's traced messages.
     pub traced: Vec<Parent>,
 }
 
 impl PendingFrame {
-    pub fn new(frame: &Publish, received_at: Instant, traced: Vec<Parent>) -> PendingFrame {
+    pub fn new(
+        frame: &Publish,
+        parts: usize,
+        received_at: Instant,
+        traced: Vec<Parent>,
+    ) -> PendingFrame {
         PendingFrame {
             producer: frame.producer,
             range: range(frame),
             messages: u64::from(frame.messages.count()),
             bytes: frame.messages.len() as u64,
             received_at,
-            unanswered_queues: 0,
+            unanswered_queues: parts,
             stored_somewhere: false,
             failure: None,
             traced,

@@ -5,7 +5,7 @@ use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::ProducerHandle;
 use bellwether_protocol::names::{ExchangeName, ProducerName, RoutingKey};
 
-use super::{Publisher, no_such_producer};
+use super::Publisher;
 use crate::publish::confirms;
 use crate::publish::credit::Credit;
 use crate::publish::producer::Producer;
@@ -136,4 +136,9 @@ impl Publisher {
     pub fn withheld(&self) -> usize {
         self.producers.values().filter(|producer| producer.notified_withheld).count()
     }
+}
+
+pub(super) fn no_such_producer(handle: ProducerHandle) -> ErrorBody {
+    let text = format!("no producer with handle {} is attached on this connection", handle.0);
+    ErrorBody::not_done(ErrorCode::NoSuchProducer, text)
 }

@@ -42,6 +42,11 @@ impl Publisher {
         self.bytes_in_flight
     }
 
+    #[cfg(test)]
+    pub(in crate::publish) fn outcomes_examined(&self) -> u64 {
+        self.outcomes.examined
+    }
+
     /// Takes the traced frames completed since the last call.
     pub fn take_traced(&mut self) -> Vec<TracedPublish> {
         std::mem::take(&mut self.traced)

@@ -173,7 +173,7 @@ fn deferred_failures_are_not_reexamined_on_every_answer() {
     let failed = world.failed();
     assert_eq!(failed.len(), 1 + RUNS as usize / 2);
     assert_eq!(failed[0], (1, ErrorCode::DiskFull, Outcome::Unknown));
-    let looked = world.publisher.outcomes_examined;
+    let looked = world.publisher.outcomes_examined();
     assert!(looked <= 2 * u64::from(RUNS) + 2, "{looked} outcomes were examined");
 }
 
