@@ -11,6 +11,9 @@
 //! 4. Tell the shards, and then the *manifest*, a separate file that lists what must be on disk.
 //! 5. Once a second, or when segments change, run the maintenance of `writer/maintenance.rs`.
 //!
+//! A *settle* is a consumer's ack or reject. A *probe* is a sync without entries, which shows that
+//! the disk still responds.
+//!
 //! *Invariant:* a shard hears that an entry is durable only after the sync of step 3 (G1).
 
 mod compactor;

@@ -3,9 +3,9 @@
 //! | Step | Question | If not |
 //! |---|---|---|
 //! | 1. `check_leader` | Can this broker store messages now? | Refuse it, or hold it |
-//! | 2. `check_content` | Are the messages valid for this queue? | Refuse it |
+//! | 2. `check_content` | Are the messages valid for this queue, as are their source and due times? | Refuse it |
 //! | 3. `find_stored` | Are they all new, by their sequence numbers (G7)? | `complete_resend` |
-//! | 4. `append_new` | Does the queue's length limit allow them? | `publish_to_full_queue` |
+//! | 4. `append_new` | Do the queue's and the tenant's limits allow them? | `publish_to_full_queue` |
 //! | 5. `confirm_at_commit` | Is their record committed (G1)? | Wait |
 //!
 //! *Invariants:* every publish gets one outcome. A refusal precedes any append, so "not done" is
@@ -166,7 +166,10 @@ impl ReplicatedLog {
         if let Err(error) = self.check_capacity(ctx, &publish) {
             return self.publish_to_full_queue(ctx, publish, error);
         }
-        let joined = match self.rules.may_coalesce(self) {
+        // The publishes that join skip steps 3 and 4: `coalesce` takes only new ones, and a queue
+        // with a length limit allows none. They must not share an exemption from the tenant's caps.
+        let may_coalesce = self.rules.may_coalesce(self) && !self.may_clear_retained(&publish);
+        let joined = match may_coalesce {
             true => coalesce(&mut publish, following, ctx.brokers.keyed_records),
             false => Vec::new(),
         };

@@ -65,7 +65,7 @@ impl ReplicatedLog {
     }
 
     /// An empty message deletes a retained one, and so makes room.
-    fn may_clear_retained(&self, publish: &QueuePublish) -> bool {
+    pub(super) fn may_clear_retained(&self, publish: &QueuePublish) -> bool {
         is_topic_log_id(self.id)
             && publish
                 .messages
