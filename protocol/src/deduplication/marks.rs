@@ -16,7 +16,7 @@ use bytes::Bytes;
 use siphasher::sip::SipHasher13;
 
 use super::key::message_ids;
-use super::{DeduplicateBy, Deduplication};
+use super::{DeduplicateBy, Deduplication, may_have_marks};
 use crate::headers::{HeaderValue, find_header, with_text_header};
 use crate::ids::{Offset, QueueId};
 use crate::message::{HEADERS_ALLOWANCE_BYTES, MessageBlock};
@@ -26,6 +26,9 @@ pub const MARKS_HEADER: &str = "x-deduplication-marks";
 
 /// The most marks of one message. The oldest are evicted.
 const MARKS_MAX: usize = 16;
+
+/// Stands for the queue in a mark that counts in every queue.
+pub(super) const ANY_QUEUE: u32 = 0;
 
 const QUEUE_DIGITS: usize = 8;
 const KEY_DIGITS: usize = 16;
@@ -87,7 +90,9 @@ impl Marker {
         let mut marks = marks_in(headers);
         marks.retain(|mark| Some(mark.key) == key);
         let counts = |mark: &Mark| !mark.is_recalled || mark.offset >= Some(original);
-        if !has_room(headers) || marks.iter().any(|mark| mark.queue == self.queue && counts(mark)) {
+        let is_here =
+            |mark: &Mark| mark.queue == ANY_QUEUE || (mark.queue == self.queue && counts(mark));
+        if !has_room(headers) || marks.iter().any(is_here) {
             Marked::Here
         } else if marks.iter().any(|mark| mark.queue != self.queue) {
             Marked::Elsewhere
@@ -105,6 +110,25 @@ impl Marker {
             DeduplicateBy::MessageId => Some(hash("", &message_ids(headers).next()?)),
         }
     }
+}
+
+/// The encoded headers of a restored message with marks that count in every queue, if it has any.
+/// A queue that a restore has created has its former keys but a new id, and would take its own
+/// retries for duplicates.
+#[must_use]
+pub fn widen_marks(headers: &Bytes) -> Option<Bytes> {
+    if !may_have_marks(headers) {
+        return None;
+    }
+    let widen = |mark: Mark| Mark { queue: ANY_QUEUE, is_recalled: false, ..mark };
+    let marks = Vec::from_iter(marks_in(headers).into_iter().map(widen));
+    if marks.is_empty() { None } else { with_only(headers, &marks) }
+}
+
+/// Applies [`widen_marks`] to each message.
+#[must_use]
+pub fn widen_all_marks(messages: &MessageBlock) -> MessageBlock {
+    messages.with_headers(|_, headers| widen_marks(headers?))
 }
 
 /// If a queue has appended its marks to these encoded header entries: the others, and the marks.
@@ -149,6 +173,11 @@ pub(super) fn with_marks(headers: &Bytes, added: &[Mark]) -> Option<Bytes> {
     let mut marks = marks_in(headers);
     marks.retain(|old| !added.iter().any(|new| new.has_subject_of(old)));
     marks.extend(added);
+    with_only(headers, &marks)
+}
+
+/// `headers` with the newest of `marks` in place of their own.
+fn with_only(headers: &Bytes, marks: &[Mark]) -> Option<Bytes> {
     let mut text = String::with_capacity(2 * (QUEUE_DIGITS + KEY_DIGITS));
     for mark in &marks[marks.len().saturating_sub(MARKS_MAX)..] {
         write!(text, "{mark},").expect("a string takes any text");
@@ -226,6 +255,14 @@ pub(super) mod tests {
         assert_eq!(marker(2).judge(&marked, Offset(9)), Marked::Elsewhere);
         let other_key = with_text_header(&marked, KEY_HEADER, "18").unwrap();
         assert_eq!(marker(1).judge(&other_key, Offset(9)), Marked::No);
+    }
+
+    #[test]
+    fn widened_mark_counts_in_every_queue_for_its_key() {
+        let widened = widen_marks(&read_from(&marker(1), 3, keyed(17))).unwrap();
+        assert_eq!(marker(2).judge(&widened, Offset(9)), Marked::Here);
+        let other_key = with_text_header(&widened, KEY_HEADER, "18").unwrap();
+        assert_eq!(marker(2).judge(&other_key, Offset(9)), Marked::No);
     }
 
     #[test]

@@ -7,7 +7,7 @@ use std::sync::LazyLock;
 use bytes::Bytes;
 use memchr::memmem::Finder;
 
-use super::marks::{MARKS_HEADER, Mark, hash, marks_in, with_marks};
+use super::marks::{ANY_QUEUE, MARKS_HEADER, Mark, hash, marks_in, with_marks};
 use crate::headers::{HeaderValue, Headers};
 use crate::ids::Offset;
 
@@ -53,6 +53,10 @@ impl<D: Clone> ReceivedMarks<D> {
     /// Records the marks in the encoded headers of a delivery.
     pub fn add(&mut self, headers: &Bytes, delivery: &D) {
         for mark in marks_in(headers) {
+            // Such a mark counts against every later message, so its exemption must not spread.
+            if mark.queue == ANY_QUEUE && mark.is_recalled {
+                continue;
+            }
             let Some(offset) = mark.offset else { continue };
             let subject = (mark.key, mark.queue);
             let offset = self.entries.get(&subject).map_or(offset, |old| old.offset.max(offset));

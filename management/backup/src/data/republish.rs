@@ -5,6 +5,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use bellwether_client::{
     Client, ErrorCode, GroupBy, Message, ProducerBuilder, QueryError, QueueName,
 };
+use bellwether_protocol::deduplication::widen_marks;
 use bellwether_protocol::delayed_exchange::exchange_of_delay_queue;
 use bellwether_protocol::groups::GROUP_BY_ARGUMENT;
 use bellwether_protocol::message::TTL_MS_MAX;
@@ -43,7 +44,8 @@ impl Route {
     pub fn message(self, kept: &BackupMessage) -> Result<Message, Box<dyn std::error::Error>> {
         let mut message = Message::new(kept.body.clone());
         if let Some(headers) = &kept.headers {
-            message = message.with_encoded_headers(headers.clone())?;
+            let headers = widen_marks(headers).unwrap_or_else(|| headers.clone());
+            message = message.with_encoded_headers(headers)?;
         }
         if let Some(due_ms) = kept.due_ms {
             let due = UNIX_EPOCH.checked_add(Duration::from_millis(due_ms));

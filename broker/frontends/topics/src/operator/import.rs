@@ -4,10 +4,11 @@
 use std::sync::Arc;
 
 use bellwether_protocol::client::SnapshotPart;
+use bellwether_protocol::deduplication::widen_marks;
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::message::MESSAGE_BYTES_MAX;
 use bellwether_topics::export::{Decoder, Frame};
-use bellwether_topics::{Command, LogError, Machine, Part};
+use bellwether_topics::{Command, Content, LogError, Machine, Part};
 use bytes::Bytes;
 use futures::future::try_join_all;
 use tokio::sync::OwnedMutexGuard;
@@ -50,7 +51,8 @@ impl Import {
                 Frame::Message(id, content) => {
                     let needed = self.missing.as_ref().and_then(|missing| missing.message(id));
                     if needed.is_some_and(|it| it.place().is_some()) {
-                        let command = Command::Stage(id, compaction::carried(content)?);
+                        let content = compaction::carried(with_widened_marks(content))?;
+                        let command = Command::Stage(id, content);
                         commits.push(self.log.hub.commands.ask(&command));
                     }
                 }
@@ -130,4 +132,12 @@ impl Drop for Import {
 fn invalid(error: LogError) -> ErrorBody {
     let text = format!("the saved sessions are corrupt or from a newer release: {error}");
     ErrorBody::not_done(ErrorCode::InvalidOption, text)
+}
+
+/// A subscriber may publish the message again as a retry, into a queue that was restored too (G26).
+fn with_widened_marks(mut content: Content) -> Content {
+    if let Some(widened) = content.headers.as_ref().and_then(widen_marks) {
+        content.headers = Some(widened);
+    }
+    content
 }

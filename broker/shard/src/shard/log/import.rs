@@ -9,6 +9,7 @@ use bellwether_log::{
     RemovalReason,
 };
 use bellwether_protocol::client::RESTORE_HOLDER;
+use bellwether_protocol::deduplication::widen_all_marks;
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::{QueueId, Seq};
 use bellwether_protocol::names::{ProducerName, QueueName};
@@ -72,6 +73,7 @@ impl ReplicatedLog {
             if stays && self.key_settings(ctx).is_some() {
                 self.add_restored_keys(&mut enqueue);
             }
+            self.add_restore_as_origin(ctx, &mut enqueue);
             self.append_restored(ctx, &Record::Enqueue(enqueue));
         }
         Ok(stored + count)
@@ -186,6 +188,7 @@ impl ReplicatedLog {
     /// Priorities, groups and sizes follow from the messages. Only the times come from the backup.
     fn enqueue_of(&self, ctx: &ShardContext, run: SavedRun, time_ms: u64) -> Enqueue {
         let SavedRun { exchange, routing_key, messages, state, .. } = run;
+        let messages = widen_all_marks(&messages);
         let arrival = Arrival {
             time_ms,
             wall_ms: ctx.time_ms,

@@ -175,6 +175,15 @@ impl ReplicatedLog {
         }
     }
 
+    /// In a delay queue, makes a restored message arrive. The backup lacks its publisher, who may
+    /// have held the only other copy (G26).
+    pub(super) fn add_restore_as_origin(&self, ctx: &ShardContext, enqueue: &mut Enqueue) {
+        if self.definition.behavior.is_delay_queue && ctx.brokers.source_records {
+            let origin = Sender { role: Role::Restore, ..Sender::default() };
+            enqueue.screening.get_or_insert_default().origin = Some(origin);
+        }
+    }
+
     /// Gives restored messages the keys of their headers. None of them is dropped.
     pub(super) fn add_restored_keys(&mut self, enqueue: &mut Enqueue) {
         let sender = Sender { role: Role::Restore, ..Sender::default() };
