@@ -301,6 +301,33 @@ class FromBellwether(ClusterTest):
         self.assertIn("4 is now 5", output)
         self.assertIn("is 1 in Bellwether; its consumer will repeat 2 messages", output)
 
+    def deliveries(self, stream):
+        """The properties and bodies of all messages in Bellwether."""
+        with self.new.connect() as connection:
+            channel = connection.channel()
+            channel.basic_qos(prefetch_count=100)
+            for _, properties, body in channel.consume(stream, arguments={"x-stream-offset": "first"}):
+                yield properties, body
+                if body == b"end":
+                    return
+
+    def test_a_copy_that_is_published_again_hides_no_later_message(self):
+        for stream, flags in (("retried", ""), ("retried-amqp", "--from-stream-port 0")):
+            self.declare_on_both_sides(stream, {})
+            self.old.append(stream, [b"0", b"1"])
+            asyncio.run(self.old.bill(stream, 1))
+            self.old.append(stream, [b"2"])
+            self.migrate(f"--queue {stream} {flags}")
+            properties, body = next(self.deliveries(stream))
+            with self.new.connect() as connection:
+                channel = connection.channel()
+                channel.confirm_delivery()
+                channel.basic_publish("", stream, body, properties)
+            self.old.append(stream, [b"3", b"end"])
+            self.migrate(f"--queue {stream} {flags}")
+            bodies = [body for _, body in self.deliveries(stream)]
+            self.assertEqual(bodies, [b"0", b"1", b"2", b"0", b"3", b"end"])
+
     def write_audit_entry(self):
         """A dead letter, which both brokers give a history."""
         with self.old.connect() as connection:

@@ -23,6 +23,9 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(500);
 /// Each wasted turn counts against the source's delivery limit, which is 20 by default in RabbitMQ.
 const WASTED_TURNS_MAX: u32 = 5;
 
+/// A source with live publishers is never found empty twice.
+const RECHECKS_MAX: u32 = 10;
+
 /// How a turn ended.
 enum Turn {
     /// The source queue had no messages.
@@ -51,6 +54,9 @@ pub async fn run(
     let context = Context { source, options, progress, stop, unfinished: Cell::default() };
     let job = |(index, queue)| Job::new(index, queue, NativeTarget::new(client, queue));
     run_jobs(&context, plan.queues.iter().enumerate().map(job).collect()).await;
+    if !options.follow {
+        recheck_finished(&context, client, plan).await;
+    }
     for (index, queue) in plan.queues.iter().enumerate() {
         for warning in queue.warnings(client).await {
             progress.warn(&warning);
@@ -64,6 +70,29 @@ pub async fn run(
             };
             progress.queue(index).carried.push(carried);
         }
+    }
+}
+
+/// Moves what has reached a queue after it was done, such as a dead letter of a queue that was still
+/// being moved. One round can miss a message that changes its queue, so two in a row must be empty.
+async fn recheck_finished(context: &Context<'_>, client: &Client, plan: &Plan) {
+    let moved = || context.progress.queues().iter().map(|queue| queue.moved).sum::<u64>();
+    let mut empty_rounds = 0;
+    for _ in 0..RECHECKS_MAX {
+        if plan.queues.len() < 2 || empty_rounds == 2 || context.stop.is_cancelled() {
+            return;
+        }
+        let mut jobs = VecDeque::new();
+        for (index, queue) in plan.queues.iter().enumerate() {
+            let state = &mut context.progress.queue(index).state;
+            if *state == QueueState::Done && !queue.is_stream() && queue.session.is_none() {
+                *state = QueueState::Unfinished;
+                jobs.push_back(Job::new(index, queue, NativeTarget::new(client, queue)));
+            }
+        }
+        let moved_before = moved();
+        run_jobs(context, jobs).await;
+        empty_rounds = if moved() == moved_before { empty_rounds + 1 } else { 0 };
     }
 }
 

@@ -55,6 +55,11 @@ pub(crate) trait Target {
 
     async fn room(&self) -> Result<Room, Problem>;
 
+    /// Whether `message` may be sent only once all earlier ones are confirmed.
+    fn must_wait_before(&self, _message: &Converted) -> bool {
+        false
+    }
+
     /// Sends a message without waiting. An error says why it cannot be stored.
     async fn send(&mut self, message: Converted) -> Result<Self::Confirm, String>;
 
@@ -76,17 +81,9 @@ impl<'a> NativeTarget<'a> {
     pub fn new(client: &'a Client, queue: &'a QueuePlan) -> NativeTarget<'a> {
         NativeTarget { client, queue, producer: None, name: None, next_sequence: 1, copied: None }
     }
-}
 
-impl Target for NativeTarget<'_> {
-    type Confirm = Either<Receipt, Ready<Result<(), PublishError>>>;
-
-    async fn attach(&mut self) -> Result<usize, Problem> {
-        if let Some(StreamPlan { lineage, .. }) = self.queue.stream {
-            let stream = (&self.queue.target, lineage);
-            let copied = *self.copied.insert(Copied::find(self.client, stream, self.copied).await?);
-            (self.name, self.next_sequence) = (Some(lineage.producer()), copied.next_number + 1);
-        }
+    /// Returns the cluster's `message-bytes-max`.
+    async fn start_producer(&mut self) -> Result<usize, Problem> {
         // The caller's window is the limit, so the producer's never fills.
         let mut builder = self
             .client
@@ -107,6 +104,28 @@ impl Target for NativeTarget<'_> {
         })?;
         self.name = Some(producer.name().to_owned());
         Ok(self.producer.insert(producer).message_bytes_max() - HEADERS_ALLOWANCE_BYTES)
+    }
+
+    /// For a copy that follows a gap in the source's offsets, the producer that it needs.
+    fn other_producer_for(&self, message: &Converted) -> Option<String> {
+        let lineage = self.queue.stream.as_ref()?.lineage;
+        let name = lineage.producer(message.source_offset()?, self.next_sequence - 1);
+        (self.name.as_ref() != Some(&name)).then_some(name)
+    }
+}
+
+impl Target for NativeTarget<'_> {
+    type Confirm = Either<Receipt, Ready<Result<(), PublishError>>>;
+
+    async fn attach(&mut self) -> Result<usize, Problem> {
+        if let Some(StreamPlan { lineage, .. }) = self.queue.stream {
+            let stream = (&self.queue.target, lineage);
+            let copied = *self.copied.insert(Copied::find(self.client, stream, self.copied).await?);
+            let next_offset = copied.last.map_or(0, |last| last + 1);
+            self.name = Some(lineage.producer(next_offset, copied.next_number));
+            self.next_sequence = copied.next_number + 1;
+        }
+        self.start_producer().await
     }
 
     fn copied(&self) -> Option<Copied> {
@@ -141,6 +160,11 @@ impl Target for NativeTarget<'_> {
         })
     }
 
+    /// Two producers' messages have no order.
+    fn must_wait_before(&self, message: &Converted) -> bool {
+        self.other_producer_for(message).is_some()
+    }
+
     async fn send(&mut self, message: Converted) -> Result<Self::Confirm, String> {
         if let Some(client_id) = &self.queue.session {
             crate::sessions::append(self.client, client_id, message).await?;
@@ -154,6 +178,10 @@ impl Target for NativeTarget<'_> {
             if has_skipped.map_err(|error| error.to_string())? {
                 copied.skip_to(first);
             }
+        }
+        if let Some(name) = self.other_producer_for(&message) {
+            self.name = Some(name);
+            self.start_producer().await.map_err(|problem| problem.to_string())?;
         }
         let producer = self.producer.as_ref().expect("a transfer attaches before it sends");
         let message = message.into_message().map_err(|error| error.to_string())?;

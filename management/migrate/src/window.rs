@@ -25,7 +25,7 @@ pub(crate) struct Entry {
 /// Messages leave in the order in which they came, so an ack never covers an unconfirmed one.
 pub(crate) struct Window<T: Target> {
     sent: VecDeque<(Entry, T::Confirm)>,
-    /// Waiting for room in the target queue.
+    /// Waiting for room in the target queue, or for the earlier messages' confirms.
     unsent: VecDeque<(Entry, Converted)>,
     bytes: usize,
     pub room: Room,
@@ -67,7 +67,10 @@ impl<T: Target> Window<T> {
 
     /// Sends what fits. After an error, which concerns the first unsent message, none is left.
     pub async fn send(&mut self, target: &mut T) -> Result<(), String> {
-        while self.unsent.front().is_some_and(|(_, message)| self.room.take(message)) {
+        while let Some((_, next)) = self.unsent.front()
+            && (self.sent.is_empty() || !target.must_wait_before(next))
+            && self.room.take(next)
+        {
             let Some((entry, message)) = self.unsent.pop_front() else { break };
             match target.send(message).await {
                 Ok(confirm) => self.sent.push_back((entry, confirm)),

@@ -218,6 +218,30 @@ async fn a_length_limit_drops_nothing() -> Result<()> {
     Ok(())
 }
 
+/// The length limit holds the second queue up until the first, which is done, has a new message.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_message_that_reaches_a_finished_queue_is_moved_too() -> Result<()> {
+    const FINISHED: &str = "finished";
+    let mut clusters = Clusters::start(1, &[("x-max-length", Field::I32(3))]).await?;
+    let mut source = connect(&mut clusters.source, 1).await?;
+    let mut target = connect(&mut clusters.target, 1).await?;
+    source.declare_queue(FINISHED, Table::default()).await?;
+    target.declare_queue(FINISHED, Table::default()).await?;
+    let mut consumer = connect(&mut clusters.target, 1).await?;
+    consumer.consume(QUEUE, 1).await?;
+    clusters.fill(0..10).await?;
+    let running = clusters.spawn(&["--concurrency", "1", "--queue", FINISHED, "--queue", QUEUE])?;
+    clusters.until_moved(1).await?;
+    publish(&mut source, "", FINISHED, "dead letter").await?;
+    for _ in 0..10 {
+        let message = consumer.expect_message().await?;
+        consumer.ack_up_to(message.tag());
+    }
+    assert_eq!(finish(running).await?.expect(0, "")["moved"], 11);
+    assert_eq!(get(&mut target, FINISHED).await?.as_deref(), Some("dead letter"));
+    Ok(())
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_failed_check_moves_nothing_and_a_rename_moves_within_one_cluster() -> Result<()> {
     let mut cluster = Cluster::start_with(Setup { brokers: 1, ..setup() }).await?;

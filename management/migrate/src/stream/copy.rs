@@ -36,10 +36,9 @@ struct Copier<'t, 'a, T: Target> {
     bytes_max: usize,
     /// The rest of the last chunk, with the messages' offsets.
     unsent: VecDeque<(u64, Bytes)>,
-    /// The source offset after the last copy.
+    /// The source offset after the last copy. Placeholders fill a gap from there on, which keeps
+    /// the copies' numbers in step with the source's offsets.
     gap_start: Option<u64>,
-    /// Whether placeholders can keep the offsets of both sides equal.
-    fills_gaps: bool,
     /// The copies that this turn has made.
     count: u64,
     /// The offset after the last chunk, or 0 before the first.
@@ -76,7 +75,6 @@ pub(crate) async fn copy_turn<T: Target>(
         bytes_max,
         unsent: VecDeque::new(),
         gap_start: copied.last.map(|last| last + 1),
-        fills_gaps: copied.keeps_offsets(),
         count: 0,
         received_end: 0,
         goal: None,
@@ -156,7 +154,7 @@ impl<T: Target> Copier<'_, '_, T> {
     /// The next offset to copy, with its message unless it is in a gap.
     fn take_next(&mut self) -> Option<(u64, Option<Bytes>)> {
         let (next_message, _) = self.unsent.front()?;
-        let next = match self.gap_start.filter(|start| self.fills_gaps && start < next_message) {
+        let next = match self.gap_start.filter(|start| start < next_message) {
             Some(offset) => (offset, None),
             None => self.unsent.pop_front().map(|(offset, payload)| (offset, Some(payload)))?,
         };
@@ -200,7 +198,7 @@ impl<T: Target> Copier<'_, '_, T> {
     fn handle_chunk(&mut self, Chunk { header, messages }: Chunk) {
         let next = self.copied.last.map_or(0, |last| last + 1);
         if self.received_end == 0 && next > 0 && header.first_offset > next {
-            self.fills_gaps = false;
+            self.gap_start = None;
             self.context.progress.warn(&format!(
                 "stream {}: the source no longer has the offsets {next} to {}; any messages there \
                  were removed before they were copied",

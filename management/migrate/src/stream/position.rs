@@ -1,7 +1,9 @@
 //! Finds the copies in a target stream, which may also hold messages of publishers that have moved.
 //!
 //! Copies are numbered without gaps. A copy's number is its sequence number too, so a message of a
-//! killed run that is committed late is not stored twice.
+//! killed run that is committed late is not stored twice. The producer's name includes the *shift*,
+//! which is the source offset minus the number. Equal sequence numbers therefore always stand for
+//! the same source offset, wherever a run has resumed (guarantee G1).
 
 use std::hash::{DefaultHasher, Hasher};
 
@@ -66,9 +68,9 @@ impl Lineage {
         Lineage(PublisherName::of(&format!("{virtual_host}\0{source}\0{target}")).0 as u64)
     }
 
-    /// The name under which every run publishes these copies.
-    pub fn producer(self) -> String {
-        format!("bellwether-migrate-{:x}", self.0)
+    /// The name under which every run publishes the copy `number` of the message at `offset`.
+    pub fn producer(self, offset: u64, number: u64) -> String {
+        format!("bellwether-migrate-{:x}-{:x}", self.0, offset.wrapping_sub(number))
     }
 
     fn mark_of(self, message: &BrowsedMessage) -> Option<Mark> {
@@ -131,11 +133,6 @@ impl Copied {
     /// Whether the target has never had a message.
     pub fn is_target_unused(self) -> bool {
         self.searched_end == 0
-    }
-
-    /// Whether the next copy can still get the offset that it has at the source.
-    pub fn keeps_offsets(self) -> bool {
-        self.searched_end == self.last.map_or(0, |last| last + 1)
     }
 
     /// Notes that the unused target now begins at `first`, which is not the work of its retention.
