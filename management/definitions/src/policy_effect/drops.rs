@@ -27,6 +27,8 @@ pub struct DropLimits {
     pub has_dead_letter_exchange: bool,
     /// That exchange, and the routing key.
     dead_letter_route: [Option<String>; 2],
+    /// Whether a dead letter without a route waits for one.
+    is_at_least_once: bool,
 }
 
 impl DropLimits {
@@ -62,6 +64,7 @@ impl DropLimits {
             has_dead_letter_exchange: settings.has(key::DEAD_LETTER_EXCHANGE),
             dead_letter_route: [key::DEAD_LETTER_EXCHANGE, key::DEAD_LETTER_KEY]
                 .map(|key| settings.text(key).map(str::to_owned)),
+            is_at_least_once: settings.text(key::DEAD_LETTER_STRATEGY) == Some("at-least-once"),
         }
     }
 
@@ -105,8 +108,10 @@ impl DropLimits {
     pub(super) fn is_between(&self, old: &DropLimits, new: &DropLimits) -> bool {
         let has_known_route = self.has_dead_letter_exchange
             && [old, new].iter().any(|side| side.dead_letter_route == self.dead_letter_route);
-        let keeps_dead_letters =
-            |side: &DropLimits| has_known_route || !side.has_dead_letter_exchange;
+        let keeps_dead_letters = |side: &DropLimits| {
+            let is_as_safe = has_known_route && (self.is_at_least_once || !side.is_at_least_once);
+            is_as_safe || !side.has_dead_letter_exchange
+        };
         let is_covered = |(at, limit): (usize, u64)| {
             let covers = |side: &DropLimits| limit >= side.all()[at] && keeps_dead_letters(side);
             covers(old) || covers(new)
