@@ -89,6 +89,24 @@ class Marks(LossTest):
         self.channel.queue_purge("jobs")
         self.assertIn('"content"', json.dumps(self.cli("restore --data FILE")))
 
+    def test_a_delayed_and_a_parked_retry_are_stored_after_a_restore(self):
+        self.channel.exchange_declare("later", "x-delayed-message", durable=True, arguments={"x-delayed-type": "fanout"})
+        self.declare("jobs", "later", "", **FOR_AN_HOUR)
+        self.declare("parked")
+        self.send("", "jobs")
+        method, properties, _ = self.get("jobs")
+        self.send("later", "", **properties.headers, **{"x-delay": 3_600_000})
+        self.send("", "parked", **properties.headers)
+        self.worker.basic_ack(method.delivery_tag)
+        self.worker.close()
+        self.round_trip()
+        self.worker = self.other_channel()
+        self.send("", "jobs", **self.get("parked")[1].headers)
+        self.send("", "jobs")
+        self.assertEqual(self.depth("jobs"), 1)
+        self.cli("exchange release later --all")
+        eventually("the delayed retry is stored", lambda: self.depth("jobs") == 2)
+
     def test_a_rebuilt_retry_is_stored_by_any_route(self):
         self.channel.exchange_declare("later", "x-delayed-message", arguments={"x-delayed-type": "fanout"})
         self.cli("exchange declare once --kind x-message-deduplication --cache-size 100")
@@ -374,7 +392,7 @@ class AcrossBrokers(LossTest):
         device.subscribe("door")
         self.assertEqual(device.receive().payload, b"open")
 
-    def test_an_unsubscribe_keeps_the_backlog_of_a_filter_that_is_still_permitted(self):
+    def device_that_may_read_one_filter(self):
         self.expect(201, self.http.put("/api/users/narrow", {"password": "crocus-bulb", "tags": ""}))
         everything = {"configure": ".*", "write": ".*", "read": ".*"}
         self.expect(201, self.http.put(f"/api/permissions/{self.vhost}/narrow", everything))
@@ -382,7 +400,19 @@ class AcrossBrokers(LossTest):
         self.expect(201, self.http.put(f"/api/topic-permissions/{self.vhost}/narrow", one_filter))
         login = (f"{self.vhost}:narrow", "crocus-bulb")
         url = self.cluster.broker(1).mqtt_url
-        device = self.enterContext(closing(MqttClient(url, "device", True, login, receive_maximum=1)))
+        return self.enterContext(closing(MqttClient(url, "device", True, login, receive_maximum=1)))
+
+    def test_a_connected_device_gets_the_messages_of_a_filter_that_is_imported(self):
+        device = self.device_that_may_read_one_filter()
+        queue = "mqtt-subscription-deviceqos1"
+        binding = {"source": "amq.topic", "destination": queue, "destination_type": "queue", "routing_key": "u.#"}
+        definitions = {"queues": [{"name": queue, "durable": True}], "bindings": [binding]}
+        self.expect(204, self.http.post(f"/api/definitions/{self.vhost}", definitions))
+        self.publish("amq.topic", "u.a", "open", delivery_mode=2)
+        self.assertEqual(device.receive().payload, b"open")
+
+    def test_an_unsubscribe_keeps_the_backlog_of_a_filter_that_is_still_permitted(self):
+        device = self.device_that_may_read_one_filter()
         device.subscribe("u/#")
         self.publish("amq.topic", "other", "by BCC", headers={"BCC": ["u/a"]})
         self.assertEqual(device.receive().payload, b"by BCC")

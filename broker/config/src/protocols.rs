@@ -91,6 +91,8 @@ pub struct ProtocolsConfig {
     pub sessions: SessionLimits,
     /// How long an MQTT session may outlast its connection. Default: as long as its client asks.
     pub session_expiry_max: Option<Duration>,
+    /// Whether the Sparkplug namespace `spBv1.0` is `spBv1___0` in routing keys.
+    pub mqtt_sparkplug: bool,
 }
 
 impl ProtocolsConfig {

@@ -39,6 +39,7 @@ struct Plugin {
     vhost: Option<String>,
     default_user: Option<String>,
     refuses_anonymous: bool,
+    sparkplug: bool,
     advertised_host: Option<String>,
     advertised_port: Option<u16>,
 }
@@ -90,6 +91,9 @@ impl Protocols {
                 plugin.ip = Some(ip.parse().map_err(|_| "must be an IP address")?)
             }
             (["proxy_protocol"], on @ ("true" | "false")) => plugin.proxy_protocol = on == "true",
+            (["sparkplug"], on @ ("true" | "false")) if key[0] == "mqtt" => {
+                plugin.sparkplug = on == "true"
+            }
             (["vhost" | "default_vhost"], _) => plugin.vhost = Some(entry.value.clone()),
             (["advertised_host"], _) => plugin.advertised_host = Some(entry.value.clone()),
             (["advertised_port"], port) => {
@@ -127,6 +131,7 @@ impl Protocols {
             ("mqtt-listen", list(mqtt.addresses(any, 1883))),
             ("mqtt-proxy-protocol", flag(mqtt.proxy_protocol)),
             ("mqtt-vhost", mqtt.vhost.clone()),
+            ("mqtt-sparkplug", flag(mqtt.sparkplug)),
             ("mqtt-anonymous-user", anonymous.filter(|_| !mqtt.refuses_anonymous).cloned()),
             ("stomp-listen", list(stomp.addresses(any, 61613))),
             ("stomp-proxy-protocol", flag(stomp.proxy_protocol)),

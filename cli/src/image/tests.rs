@@ -48,6 +48,7 @@ fn keys_become_settings() {
         ("anonymous_login_user = device", "mqtt-anonymous-user", "device"),
         ("prometheus.tcp.port = 9419", "admin-listen", "0.0.0.0:7420,0.0.0.0:9419"),
         ("mqtt.vhost = a", "mqtt-vhost", "a"),
+        ("mqtt.sparkplug = true", "mqtt-sparkplug", "true"),
         ("stream.listeners.tcp.1 = 5552", "stream-listen", "0.0.0.0:5552"),
         ("stream.advertised_host = a\nstream.advertised_port = 1", "stream-advertise", "a:1"),
         ("proxy_protocol = True", "amqp-proxy-protocol", "true"),

@@ -35,4 +35,4 @@ pub use import::{Existing, Import, Login};
 pub use json::{Difference, Invalid, table};
 pub use queue::Queue;
 pub use report::{Action, Change, Kind, Note, Object, Report};
-pub use sessions::{is_mqtt_session, persistent_client_ids, with_sparkplug_dot};
+pub use sessions::{is_mqtt_session, persistent_client_ids};

@@ -47,21 +47,6 @@ pub fn is_mqtt_session(name: &QueueName) -> bool {
     client_and_qos(name).is_some()
 }
 
-/// Restores the dot of a Sparkplug namespace such as `spBv1.0`, for which RabbitMQ's keys have
-/// three underscores if `mqtt.sparkplug` is on. Other topics and filters stay as they are.
-#[must_use]
-pub fn with_sparkplug_dot(topic: String) -> String {
-    let is_number = |text: &str| !text.is_empty() && text.bytes().all(|it| it.is_ascii_digit());
-    let first_level = topic.split('/').next().unwrap_or_default();
-    let version = ["spAv", "spBv"].iter().find_map(|name| first_level.strip_prefix(name));
-    match version.and_then(|version| version.split_once("___")) {
-        Some((major, minor)) if is_number(major) && is_number(minor) => {
-            topic.replacen("___", ".", 1)
-        }
-        Some(_) | None => topic,
-    }
-}
-
 pub(crate) fn client_and_qos(queue: &QueueName) -> Option<(&str, u8)> {
     match queue.as_str().strip_prefix(SESSION_QUEUE_PREFIX)?.rsplit_once("qos")? {
         ("", _) => None,
@@ -108,7 +93,7 @@ fn filter_of(key: &str) -> Option<String> {
     if key.is_empty() || fixed.contains(['#', '+', '\0']) {
         return None;
     }
-    Filter::Pattern(key.to_owned()).to_mqtt().map(with_sparkplug_dot)
+    Filter::Pattern(key.to_owned()).to_mqtt()
 }
 
 #[cfg(test)]
@@ -120,11 +105,5 @@ mod tests {
         assert_eq!(filter_of(".a.*.#").as_deref(), Some("/a/+/#"));
         assert_eq!(filter_of("#").as_deref(), Some("#"));
         assert_eq!(["", "#.a", "a+"].map(filter_of), [None, None, None]);
-    }
-
-    #[test]
-    fn a_sparkplug_namespace_gets_its_dot_back() {
-        assert_eq!(filter_of("spBv1___0.a___b.#").as_deref(), Some("spBv1.0/a___b/#"));
-        assert_eq!(filter_of("spBv1___x.a").as_deref(), Some("spBv1___x/a"));
     }
 }

@@ -60,7 +60,7 @@ pub(crate) async fn append(
     // MQTT has no empty topic. Only the filter `#` matches the empty key, and it matches `/` too.
     let topic = match message.routing_key.as_str() {
         "" => "/".to_owned(),
-        key => bellwether_definitions::with_sparkplug_dot(key.replace('.', "/")),
+        key => key.replace('.', "/"),
     };
     let moved = MovedMessage {
         client_id: client_id.to_owned(),

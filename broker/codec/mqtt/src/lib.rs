@@ -12,6 +12,7 @@ mod error;
 mod fixed_header;
 pub mod message;
 mod packet;
+pub mod sparkplug;
 pub mod topic;
 mod varint;
 

@@ -6,7 +6,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bellwether_mqtt::message::Importer;
-use bellwether_mqtt::{Accepted, Connect, Encoder, Error, Reason, decode_connect, version_of};
+use bellwether_mqtt::{
+    Accepted, Connect, Encoder, Error, Reason, decode_connect, sparkplug, version_of,
+};
 use bellwether_protocol::client::stats::{ClientProtocol, ConnectionStats};
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::names::VirtualHost;
@@ -47,6 +49,7 @@ pub(super) async fn accept(server: &Server, mut arrival: Arrival) -> Option<Box<
         Err(error) => return refuse(arrival, encoder, error).await,
     };
     let session_expiry_s = shortened_expiry_s(&arrival, &connect);
+    let is_sparkplug = arrival.config.protocols.mqtt_sparkplug;
     let mut transport = arrival.open(admitted, |stats| describe(stats, &connect));
     // MQTT-3.1.2-22
     transport.set_silence_limit(Duration::from_millis(1500) * u32::from(connect.keep_alive_s));
@@ -57,7 +60,7 @@ pub(super) async fn accept(server: &Server, mut arrival: Arrival) -> Option<Box<
         packet_bytes_max: u32::try_from(transport.frame_bytes_max()).unwrap_or(u32::MAX),
     };
     encoder.accept(&mut transport.output, accepted);
-    Some(Box::new(Connection::new(transport, &connect, joined)))
+    Some(Box::new(Connection::new(transport, &connect, joined, is_sparkplug)))
 }
 
 async fn refuse<T>(arrival: Arrival, encoder: Encoder, error: Error) -> Option<T> {
@@ -73,6 +76,11 @@ async fn admit(
     connect: &mut Connect,
 ) -> Result<(Admitted, Joined), Error> {
     connect.check_supported()?;
+    if arrival.config.protocols.mqtt_sparkplug
+        && let Some(will) = &mut connect.will
+    {
+        sparkplug::escape_message(&mut will.message)?;
+    }
     assign_client_id(arrival, connect)?;
     let (host, admitted) = log_in(arrival, connect).await?;
     let rights = admitted.admission.rights();

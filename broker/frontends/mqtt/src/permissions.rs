@@ -12,7 +12,7 @@ use bellwether_protocol::topic_log::session_queue;
 use bellwether_topics::{Filter, ForeignSession, Message};
 
 use super::errors::of_admission;
-use bellwether_frontends_topics::Claimant;
+use bellwether_frontends_topics::{Claimant, Session};
 
 /// The most bytes of removed filters that a connection remembers.
 const FORMER_BYTES_MAX: usize = 16 * 1024;
@@ -102,6 +102,28 @@ impl Permissions {
             self.dotted.insert(filter.to_owned());
         }
         Ok(self.filters.insert(filter.to_owned()))
+    }
+
+    /// Adds the permitted filters that an import has given the session since it connected.
+    pub fn add_imported(&mut self, session: &Session) {
+        if self.reads_every_topic || self.has_login_service() {
+            return;
+        }
+        let is_unknown = |filter: &Filter| match filter {
+            Filter::Mqtt(text) => !self.filters.contains(text),
+            Filter::Pattern(_) => !self.moved.contains(filter),
+            Filter::Queue(_) => false,
+        };
+        for filter in session.filters(is_unknown) {
+            let Some(text) = filter.to_mqtt() else { continue };
+            // A refusal by `add` would be counted and logged, as if the client had asked.
+            let is_permitted = topic::binding_key(&text).is_ok_and(|key| {
+                self.admission.rights().may_subscribe(&self.exchange, &key).is_ok()
+            });
+            if is_permitted && self.add(&text).is_ok() {
+                self.note_if_moved(&filter);
+            }
+        }
     }
 
     pub fn note_if_moved(&mut self, filter: &Filter) {

@@ -50,6 +50,13 @@ impl Session {
         self.hub.machine().backlog_bytes(self.id)
     }
 
+    /// Its current filters for which `is_wanted` holds.
+    pub fn filters(&self, is_wanted: impl Fn(&Filter) -> bool) -> Vec<Filter> {
+        let machine = self.hub.machine();
+        let filters = machine.subscriptions_of(self.id).iter().map(|it| &it.filter);
+        filters.filter(|filter| is_wanted(filter)).cloned().collect()
+    }
+
     pub(super) fn open(
         hub: &Arc<Hub>,
         request: Connect,

@@ -48,6 +48,13 @@ pub struct ProtocolSettings {
     /// A client names another one by logging in as `VHOST:USER`.
     #[arg(long, value_name = "NAME", env = "BELLWETHER_MQTT_VHOST", default_value = "/")]
     pub mqtt_vhost: VirtualHost,
+    /// Write the Sparkplug namespace `spBv1.0` as `spBv1___0` in routing keys
+    ///
+    /// Set it if RabbitMQ had `mqtt.sparkplug`, on all brokers and before devices connect. Their
+    /// earlier subscriptions and retained messages keep the other spelling, and do not match.
+    #[arg(long, value_name = "BOOL", env = "BELLWETHER_MQTT_SPARKPLUG", default_value = "false",
+          default_missing_value = "true", num_args = 0..=1, require_equals = true, hide_possible_values = true)]
+    pub mqtt_sparkplug: bool,
     /// Maximum time for which an offline MQTT session is kept
     ///
     /// It also ends existing sessions, and those of MQTT 3, which otherwise never expire. Use the
@@ -183,6 +190,7 @@ impl ProtocolSettings {
             allowed_origins: self.websocket_allowed_origins.clone(),
             stomp_session_queues: self.stomp_session_queues.clone(),
             session_expiry_max: self.mqtt_session_expiry_max.0,
+            mqtt_sparkplug: self.mqtt_sparkplug,
             sessions: SessionLimits {
                 messages_max: self.mqtt_session_messages_max,
                 bytes_max: self.mqtt_session_bytes_max.0,

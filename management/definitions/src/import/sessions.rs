@@ -9,12 +9,12 @@ use super::Planner;
 use crate::cluster::Error;
 use crate::document::Host;
 use crate::report::{Action, Change, Kind, Object};
-use crate::sessions::{Session, client_and_qos, persistent_client_ids, with_sparkplug_dot};
+use crate::sessions::{Session, client_and_qos, persistent_client_ids};
 
 const NOT_MOVED: &str = "`bellwether migrate` moves the messages of its MQTT sessions; retained \
     messages stay in RabbitMQ, so publish them again";
-const SPARKPLUG_KEY: &str = "its key matches no Sparkplug topic here; bind with a dot in place of \
-    the three underscores, as in spBv1.0";
+const SPARKPLUG_KEY: &str = "its key comes from RabbitMQ's mqtt.sparkplug; it matches the topics \
+    of devices only if every broker has mqtt-sparkplug = true";
 
 impl Planner {
     /// Takes the sessions and their bindings out of `host`, and returns them.
@@ -56,14 +56,15 @@ impl Planner {
         Ok(sessions)
     }
 
+    /// One note stands for all of a virtual host's bindings.
     fn note_sparkplug_bindings(&mut self, host: &Host) {
-        for row in &host.bindings {
-            let is_of_session = row.destination.queue().and_then(client_and_qos).is_some();
-            let key = row.body["routing_key"].as_str().unwrap_or_default();
-            let topic = key.replace('.', "/");
-            if !is_of_session && with_sparkplug_dot(topic.clone()) != topic {
-                self.report.notes.push(row.object.clone().remark(SPARKPLUG_KEY));
-            }
-        }
+        let is_escaped = |key: &str| {
+            let namespace = key.split('.').next().unwrap_or_default();
+            ["spAv", "spBv"].iter().any(|name| namespace.starts_with(name))
+                && namespace.contains("___")
+        };
+        let mut bindings = host.bindings.iter();
+        let first = bindings.find(|row| row.body["routing_key"].as_str().is_some_and(is_escaped));
+        self.report.notes.extend(first.map(|row| row.object.clone().remark(SPARKPLUG_KEY)));
     }
 }

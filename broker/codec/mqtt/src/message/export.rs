@@ -6,26 +6,48 @@ use bellwether_amqp::{BasicProperties, Field};
 use bellwether_protocol::hidden_headers::is_from_mqtt_client;
 use bellwether_protocol::message::Properties;
 use bytes::{Bytes, BytesMut};
+use mqtt_proto::TopicName;
 use mqtt_proto::v5::{PacketType, PublishProperties, UserProperty};
 
 use super::visible::{from_amqp, visible};
 use super::{EXACT_PROPERTIES, encode};
 use crate::decode::forwarded;
+use crate::sparkplug;
 use crate::varint::CONTINUATION_BIT;
 
 /// The encoded properties, without their length, of a message with these native headers and
 /// properties. They are valid whatever the headers hold.
 pub fn export(headers: Option<&Bytes>, properties: Properties, body: &[u8]) -> Bytes {
+    encode_without_length(&mqtt_properties(headers, properties, body))
+}
+
+/// Like [`export`], with the dot of a [Sparkplug](sparkplug) namespace in the Response Topic.
+pub fn export_sparkplug(headers: Option<&Bytes>, properties: Properties, body: &[u8]) -> Bytes {
+    let mut exported = mqtt_properties(headers, properties, body);
+    if let Some(topic) = exported.response_topic.as_deref().and_then(sparkplug::unescaped) {
+        exported.response_topic = TopicName::try_from(topic.as_str()).ok();
+    }
+    encode_without_length(&exported)
+}
+
+fn mqtt_properties(
+    headers: Option<&Bytes>,
+    properties: Properties,
+    body: &[u8],
+) -> PublishProperties {
     let mut amqp = BytesMut::new();
     bellwether_amqp::message::export(headers, properties, 0, &mut amqp);
     // Exported properties always decode.
     let amqp = BasicProperties::decode(&amqp.freeze()).unwrap_or_default();
-    let mqtt_properties = match exact(&amqp) {
+    match exact(&amqp) {
         Some(exact) if is_from_mqtt_client(headers) => exact,
         Some(exact) => with_edits(exact, from_amqp(&amqp), body),
         None => from_amqp(&amqp),
-    };
-    let encoded = encode(&mqtt_properties);
+    }
+}
+
+fn encode_without_length(properties: &PublishProperties) -> Bytes {
+    let encoded = encode(properties);
     // The encoding starts with its length as a variable byte integer.
     let length_bytes = 1 + encoded.iter().take_while(|byte| **byte & CONTINUATION_BIT != 0).count();
     Bytes::copy_from_slice(&encoded[length_bytes..])

@@ -14,7 +14,7 @@ mod visible;
 use mqtt_proto::Encodable;
 use mqtt_proto::v5::PublishProperties;
 
-pub use self::export::export;
+pub use self::export::{export, export_sparkplug};
 pub use self::import::{Imported, Importer};
 
 /// The limit for a message's encoded properties. Native headers may hold them three times.

@@ -70,6 +70,13 @@ impl Machine {
         session.map_or(0, |id| self.state.sessions[id].backlog.bytes)
     }
 
+    /// The subscriptions of the session that has this connection of this node.
+    #[must_use]
+    pub fn subscriptions_of(&self, connection: ConnectionId) -> &[Subscription] {
+        let session = self.index.by_connection.get(&(self.node, connection));
+        session.map_or(&[], |id| &self.state.sessions[id].subscriptions)
+    }
+
     /// The offset of the next record.
     #[must_use]
     pub fn offset(&self) -> u64 {

@@ -1,8 +1,8 @@
 //! PUBLISH and PUBREL to a client. The session decides their order and packet ids.
 
-use bellwether_mqtt::message::export;
-use bellwether_mqtt::{Ack, Error, OutgoingPublish, Reason};
-use bellwether_topics::{Delivery, Outgoing};
+use bellwether_mqtt::message::{export, export_sparkplug};
+use bellwether_mqtt::{Ack, Error, OutgoingPublish, Reason, sparkplug};
+use bellwether_topics::{Delivery, Message, Outgoing};
 
 use super::Connection;
 
@@ -44,17 +44,29 @@ impl Connection {
         self.encoder.nack(&mut self.transport.output, Ack::Pubrel, id, unknown)
     }
 
+    fn may_receive(&mut self, message: &Message) -> bool {
+        if self.permissions.may_receive(message) {
+            return true;
+        }
+        self.permissions.add_imported(&self.session);
+        self.permissions.may_receive(message)
+    }
+
     /// Returns false if the message is not permitted, or too large for the client.
     fn write_delivery(&mut self, delivery: &Delivery) -> bool {
-        let (message, metrics) = (&*delivery.message, &self.transport.client.service.metrics);
-        if !self.permissions.may_receive(message) {
+        let message = &*delivery.message;
+        let is_permitted = self.may_receive(message);
+        let metrics = &self.transport.client.service.metrics;
+        if !is_permitted {
             metrics.access_refused.increment();
             return false;
         }
         let content = &message.content;
         let respelled = self.permissions.respelled_topic(message);
+        let topic = respelled.as_ref().unwrap_or(&message.topic);
+        let unescaped = if self.is_sparkplug { sparkplug::unescaped(topic) } else { None };
         let mut publish = OutgoingPublish {
-            topic: respelled.as_ref().unwrap_or(&message.topic),
+            topic: unescaped.as_ref().unwrap_or(topic),
             qos: delivery.qos,
             retain: delivery.retain,
             dup: delivery.dup,
@@ -66,6 +78,7 @@ impl Connection {
             let left_ms = message.expires_ms.map(|at_ms| at_ms.saturating_sub(self.log.now_ms()));
             publish.expiry_s = left_ms.map(|ms| ms.div_ceil(1000).try_into().unwrap_or(u32::MAX));
             publish.subscription_ids = delivery.ids.as_slice();
+            let export = if self.is_sparkplug { export_sparkplug } else { export };
             let encoded = message.encoded.get_or_init(|| {
                 export(content.headers.as_ref(), content.properties, &content.body)
             });

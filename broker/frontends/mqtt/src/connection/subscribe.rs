@@ -57,6 +57,10 @@ fn unsubscribed_patterns(change: &FilterChange) -> Vec<Filter> {
 
 impl Connection {
     pub(super) fn change_subscriptions(&mut self, changes: Vec<Change>) {
+        // The backlog of an imported filter stays permitted only if the filter is known at its end.
+        if changes.iter().any(|change| matches!(change, Change::Unsubscribe(..))) {
+            self.permissions.add_imported(&self.session);
+        }
         let owed: Vec<_> = changes.into_iter().map(|change| self.check_change(change)).collect();
         let mut changes: Vec<_> = owed.iter().filter_map(Owed::filter_change).collect();
         let replaced: Vec<_> = changes.iter().flat_map(|it| self.replaced_patterns(it)).collect();
