@@ -9,6 +9,7 @@ use bellwether_protocol::client::{RelayRequest, Request};
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::{BrokerId, BrokerLife};
 use futures::future::join_all;
+use tokio::sync::Notify;
 use tokio::time::{sleep, sleep_until, timeout};
 use tracing::{info, warn};
 
@@ -36,7 +37,11 @@ const GIVE_UP_AFTER: Duration = Duration::from_secs(2);
 
 /// When declarations were answered without other brokers.
 #[derive(Default)]
-pub(super) struct Skips(Mutex<SkipTimes>);
+pub(super) struct Skips {
+    times: Mutex<SkipTimes>,
+    /// Notified when this broker learns that it was skipped.
+    of_this_broker: Notify,
+}
 
 #[derive(Default)]
 struct SkipTimes {
@@ -59,7 +64,7 @@ impl Relay {
     pub async fn keep_route_lease(self, catalog: Catalog) {
         // From here on it expires, even if the broker stalls before its first sync.
         catalog.route_lease().renew(Instant::now());
-        tokio::join!(keep_syncing(&catalog), self.keep_asking_peers(&catalog));
+        tokio::join!(self.keep_syncing(&catalog), self.keep_asking_peers(&catalog));
     }
 
     /// Records that a declaration from `age` ago was answered without `brokers`.
@@ -69,6 +74,7 @@ impl Relay {
         self.inner.skips.add(brokers, declared_at);
         if brokers.contains(&catalog.me()) {
             catalog.route_lease().note_skipped(declared_at);
+            self.inner.skips.of_this_broker.notify_one();
         }
     }
 
@@ -102,6 +108,20 @@ impl Relay {
         let age_ms = declared_at.elapsed().as_millis() as u64;
         let request = RelayRequest::NoteSkipped { brokers, age_ms };
         self.ask_each(&cluster.other_brokers(), &request, PEER_TIMEOUT).await;
+    }
+
+    async fn keep_syncing(&self, catalog: &Catalog) {
+        loop {
+            let asked_at = Instant::now();
+            if !catalog.is_connected() || sync(catalog, asked_at).await.is_err() {
+                sleep(RETRY_DELAY).await;
+            } else if !catalog.route_lease().is_behind() {
+                tokio::select! {
+                    () = sleep_until((asked_at + SYNC_INTERVAL).into()) => {}
+                    () = self.inner.skips.of_this_broker.notified() => {}
+                }
+            }
+        }
     }
 
     async fn keep_asking_peers(&self, catalog: &Catalog) {
@@ -165,17 +185,17 @@ impl Relay {
     }
 }
 
-async fn keep_syncing(catalog: &Catalog) {
-    loop {
-        let asked_at = Instant::now();
-        let deadline = (asked_at + SYNC_TIMEOUT).into();
-        if catalog.is_connected() && catalog.catch_up(deadline).await.is_ok() {
-            catalog.route_lease().note_synced(asked_at);
-            sleep_until((asked_at + SYNC_INTERVAL).into()).await;
-        } else {
-            sleep(RETRY_DELAY).await;
-        }
+async fn sync(catalog: &Catalog, asked_at: Instant) -> Result<(), ErrorBody> {
+    let lease = catalog.route_lease();
+    let deadline = (asked_at + SYNC_TIMEOUT).into();
+    if lease.is_behind() {
+        catalog.catch_up_with_quorum(deadline).await?;
+        lease.note_synced_with_quorum(asked_at);
+    } else {
+        catalog.catch_up(deadline).await?;
+        lease.note_synced(asked_at);
     }
+    Ok(())
 }
 
 async fn wait_until_caught_up(catalog: &Catalog) {
@@ -196,6 +216,6 @@ impl Skips {
     }
 
     fn lock(&self) -> MutexGuard<'_, SkipTimes> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+        self.times.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }

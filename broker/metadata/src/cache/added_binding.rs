@@ -45,7 +45,7 @@ impl Catalog {
         let is_routed =
             self.is_up_to_date() && apply(&mut self.shared.tree_mut(), added, &mut changes);
         if !is_routed {
-            return self.catch_up(deadline).await;
+            return self.catch_up_with_quorum(deadline).await;
         }
         // The watcher may have applied the binding without having published it yet.
         publish(&self.shared, &Changes { routing: true, ..changes });

@@ -76,7 +76,7 @@ impl Catalog {
                 return Ok(());
             }
         }
-        self.catch_up(deadline).await
+        self.catch_up_with_quorum(deadline).await
     }
 
     /// `None` unless it describes a server-named queue of another broker.

@@ -118,6 +118,8 @@ enum Command {
     Announced(Box<announced::AnnouncedQueue>, oneshot::Sender<()>),
     /// Sync, apply every change committed so far, and reply.
     CatchUp(oneshot::Sender<()>),
+    /// The same, through a server that has a quorum.
+    CatchUpWithQuorum(oneshot::Sender<()>),
 }
 
 impl Catalog {

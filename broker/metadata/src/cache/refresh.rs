@@ -32,8 +32,22 @@ impl Catalog {
     /// Brings the cache up to date with everything committed before this call, unless the server
     /// follows a deposed ZooKeeper leader. A decision that must hold then needs a conditional write.
     pub async fn catch_up(&self, deadline: Instant) -> Result<(), ErrorBody> {
+        self.await_catch_up(Command::CatchUp, deadline).await
+    }
+
+    /// Like [`Catalog::catch_up`], but it fails on a deposed ZooKeeper leader, and costs as much as a
+    /// small write. Only this shows that the cache has a peer's declaration (G29).
+    pub async fn catch_up_with_quorum(&self, deadline: Instant) -> Result<(), ErrorBody> {
+        self.await_catch_up(Command::CatchUpWithQuorum, deadline).await
+    }
+
+    async fn await_catch_up(
+        &self,
+        command: fn(oneshot::Sender<()>) -> Command,
+        deadline: Instant,
+    ) -> Result<(), ErrorBody> {
         let (reply, done) = oneshot::channel();
-        self.shared.commands.send(Command::CatchUp(reply)).await.map_err(|_| unavailable())?;
+        self.shared.commands.send(command(reply)).await.map_err(|_| unavailable())?;
         match tokio::time::timeout_at(deadline, done).await {
             Ok(Ok(())) => Ok(()),
             Ok(Err(_)) | Err(_) => Err(unavailable()),

@@ -22,8 +22,10 @@ pub struct RouteLease {
 
 #[derive(Debug)]
 struct State {
-    /// The cache has everything that was committed before this.
+    /// The cache has everything that its ZooKeeper server knew to be committed before this.
     synced_at: Instant,
+    /// The same for a server that was shown to have a quorum.
+    quorum_synced_at: Instant,
     confirmed_at: Instant,
     /// A declaration that was committed by then has been answered without this broker.
     skipped_at: Option<Instant>,
@@ -32,7 +34,12 @@ struct State {
 impl RouteLease {
     #[must_use]
     pub fn new(now: Instant) -> RouteLease {
-        let state = Mutex::new(State { synced_at: now, confirmed_at: now, skipped_at: None });
+        let state = Mutex::new(State {
+            synced_at: now,
+            quorum_synced_at: now,
+            confirmed_at: now,
+            skipped_at: None,
+        });
         RouteLease { origin: now, valid_until_ms: AtomicU64::new(u64::MAX), state }
     }
 
@@ -75,6 +82,13 @@ impl RouteLease {
         });
     }
 
+    /// Like [`RouteLease::note_synced`], for a sync that a deposed ZooKeeper leader cannot answer.
+    /// Only such a sync ends a hold.
+    pub fn note_synced_with_quorum(&self, asked_at: Instant) {
+        self.note_synced(asked_at);
+        self.update(|state| state.quorum_synced_at = state.quorum_synced_at.max(asked_at));
+    }
+
     /// No peer is known to have been ahead at `asked_at`.
     pub fn renew(&self, asked_at: Instant) {
         self.update(|state| state.confirmed_at = state.confirmed_at.max(asked_at));
@@ -88,7 +102,7 @@ impl RouteLease {
     fn update(&self, change: impl FnOnce(&mut State)) {
         let mut state = self.lock();
         change(&mut state);
-        let is_behind = state.skipped_at > Some(state.synced_at);
+        let is_behind = state.skipped_at > Some(state.quorum_synced_at);
         let until_ms = if is_behind { 0 } else { self.to_ms(state.confirmed_at + ROUTE_LEASE) };
         self.valid_until_ms.store(until_ms, Ordering::Release);
     }
@@ -119,15 +133,16 @@ mod tests {
     }
 
     #[test]
-    fn only_a_later_sync_ends_the_hold_of_a_skipped_broker() {
+    fn only_a_later_sync_with_a_quorum_ends_the_hold_of_a_skipped_broker() {
         let start = Instant::now();
         let at = |seconds| start + Duration::from_secs(seconds);
         let lease = RouteLease::new(start);
         lease.note_skipped(at(2));
-        lease.note_synced(at(1));
+        lease.note_synced_with_quorum(at(1));
+        lease.note_synced(at(3));
         lease.renew(at(3));
         assert!(lease.is_behind() && !lease.is_valid(at(3)));
-        lease.note_synced(at(3));
+        lease.note_synced_with_quorum(at(3));
         lease.note_skipped(at(2));
         assert!(lease.is_valid(at(3)));
     }

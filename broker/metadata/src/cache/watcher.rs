@@ -50,6 +50,8 @@ pub(super) struct Watcher {
     needs_full_read: bool,
     /// Notified once everything committed before their request is in the cache.
     catching_up: Vec<oneshot::Sender<()>>,
+    /// How many of `catching_up` it takes to include all that need a quorum.
+    needing_quorum: usize,
     session_expired: bool,
     /// The configuration's settings that the cache has.
     configured_replication: Option<ReplicationSettings>,
@@ -69,6 +71,7 @@ impl Watcher {
             announced: AnnouncedQueues::default(),
             needs_full_read: true,
             catching_up: Vec::new(),
+            needing_quorum: 0,
             session_expired: false,
             configured_replication: None,
             waiting: Vec::new(),
@@ -93,6 +96,7 @@ impl Watcher {
             self.waiting.clear();
             self.own_writes.clear();
             self.catching_up.clear();
+            self.needing_quorum = 0;
             self.shared.notify_changed();
             if incarnations.changed().await.is_err() {
                 return;
@@ -213,6 +217,10 @@ impl Watcher {
             Command::Written(write, reply) => self.own_writes.push((write, reply)),
             Command::Announced(queue, reply) => self.announced.push(queue, reply),
             Command::CatchUp(reply) => self.catching_up.push(reply),
+            Command::CatchUpWithQuorum(reply) => {
+                self.catching_up.push(reply);
+                self.needing_quorum = self.catching_up.len();
+            }
         }
     }
 
@@ -230,9 +238,12 @@ impl Watcher {
         // Requests that arrive after this point need a later sync.
         let asked = self.catching_up.len();
         if asked > 0 {
-            // Every AMQP bind and cache miss waits for this, and nothing that is read here counts
-            // as synced.
-            session.sync_without_quorum().await?;
+            if self.needing_quorum > 0 {
+                session.sync().await?;
+            } else {
+                // Every cache miss waits for this, and nothing that is read here counts as synced.
+                session.sync_without_quorum().await?;
+            }
             // Events for earlier commits arrived before the sync response, but another task may
             // still be forwarding them.
             tokio::task::yield_now().await;
@@ -250,6 +261,7 @@ impl Watcher {
             // The requester may have timed out.
             let _gone = reply.send(());
         }
+        self.needing_quorum = self.needing_quorum.saturating_sub(asked);
         // After a gap in the watch, the cached source exchange may be long gone.
         if !self.needs_full_read && self.shared.up_to_date.load(Ordering::Acquire) {
             self.announced.answer(&self.shared.tree());

@@ -124,7 +124,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
             }
             // The catalog answers all catch-ups that are waiting with one coordinator sync.
             RelayRequest::CatchUp => self.answer_later(id, async move {
-                service.catalog.catch_up(Instant::now() + CATCH_UP_TIMEOUT).await?;
+                service.catalog.catch_up_with_quorum(Instant::now() + CATCH_UP_TIMEOUT).await?;
                 Ok(Response::Done)
             }),
             RelayRequest::Announce(announcement) => self.answer_later(id, async move {
