@@ -147,7 +147,7 @@ impl ClusterView for Catalog {
     }
 
     fn reaches_coordinator(&self, limit: Duration) -> BoxFuture<'_, bool> {
-        Box::pin(async move { self.catch_up(Instant::now() + limit).await.is_ok() })
+        Box::pin(async move { self.catch_up_with_quorum(Instant::now() + limit).await.is_ok() })
     }
 }
 

@@ -32,6 +32,9 @@ const PEER_TIMEOUT: Duration = Duration::from_millis(400);
 /// The pause between two rounds of requests.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
+/// The pause before a skip is reported again.
+const REPORT_INTERVAL: Duration = Duration::from_secs(1);
+
 /// After this long, a broker routes although some peers are silent, as it must during an outage.
 const GIVE_UP_AFTER: Duration = Duration::from_secs(2);
 
@@ -41,6 +44,8 @@ pub(super) struct Skips {
     times: Mutex<SkipTimes>,
     /// Notified when this broker learns that it was skipped.
     of_this_broker: Notify,
+    /// Notified when a skip may be unreported.
+    to_report: Notify,
 }
 
 #[derive(Default)]
@@ -49,6 +54,8 @@ struct SkipTimes {
     of_registered: HashMap<BrokerId, Instant>,
     /// Every declaration skips the brokers that are not registered.
     of_unregistered: Option<Instant>,
+    /// The skips by this broker's declarations that the skipped brokers have not heard of.
+    unreported: HashMap<BrokerId, Instant>,
 }
 
 /// What the peers say, from best to worst.
@@ -64,7 +71,11 @@ impl Relay {
     pub async fn keep_route_lease(self, catalog: Catalog) {
         // From here on it expires, even if the broker stalls before its first sync.
         catalog.route_lease().renew(Instant::now());
-        tokio::join!(self.keep_syncing(&catalog), self.keep_asking_peers(&catalog));
+        tokio::join!(
+            self.keep_syncing(&catalog),
+            self.keep_asking_peers(&catalog),
+            self.keep_reporting()
+        );
     }
 
     /// Records that a declaration from `age` ago was answered without `brokers`.
@@ -93,21 +104,54 @@ impl Relay {
         Ok(())
     }
 
-    /// Tells all brokers who has not confirmed a declaration, before that is answered.
+    /// Tells all brokers who has not confirmed a declaration, before that is answered. A report
+    /// that fails is repeated in the background.
     pub(super) async fn report_skipped(&self, brokers: Vec<BrokerId>, declared_at: Instant) {
-        let cluster = &self.inner.leaders.cluster;
-        if cluster.may_be_stale() {
+        let skips = &self.inner.skips;
+        let is_current = !self.inner.leaders.cluster.may_be_stale();
+        if is_current {
+            skips.lock().of_unregistered = Some(declared_at);
+        }
+        if brokers.is_empty() {
             return;
         }
-        self.inner.skips.lock().of_unregistered = Some(declared_at);
+        raise(&mut skips.lock().unreported, &brokers, declared_at);
+        if is_current {
+            self.send_report().await;
+        }
+        skips.to_report.notify_one();
+    }
+
+    pub(super) async fn keep_reporting(&self) {
+        let skips = &self.inner.skips;
+        loop {
+            skips.to_report.notified().await;
+            while !skips.lock().unreported.is_empty() {
+                sleep(REPORT_INTERVAL).await;
+                self.send_report().await;
+            }
+        }
+    }
+
+    /// Reports the unreported skips, and keeps those whose broker is registered and silent.
+    async fn send_report(&self) {
+        let (cluster, skips) = (&self.inner.leaders.cluster, &self.inner.skips);
+        let Some((brokers, declared_at)) = skips.unreported() else { return };
         // If the coordinator is down for all, nobody could catch up, and publishes must go on.
-        if brokers.is_empty() || !cluster.reaches_coordinator(PEER_TIMEOUT).await {
+        if !cluster.reaches_coordinator(PEER_TIMEOUT).await {
             return;
         }
-        self.inner.skips.add(&brokers, declared_at);
+        skips.add(&brokers, declared_at);
         let age_ms = declared_at.elapsed().as_millis() as u64;
-        let request = RelayRequest::NoteSkipped { brokers, age_ms };
-        self.ask_each(&cluster.other_brokers(), &request, PEER_TIMEOUT).await;
+        let request = &RelayRequest::NoteSkipped { brokers: brokers.clone(), age_ms };
+        let tell = |peer: BrokerLife| async move {
+            (self.ask_peer(peer, request).await == Answer::Silent).then_some(peer.broker)
+        };
+        let silent = join_all(cluster.other_brokers().into_iter().map(tell)).await;
+        skips.lock().unreported.retain(|broker, at| {
+            let is_in_report = brokers.contains(broker) && *at <= declared_at;
+            !is_in_report || silent.contains(&Some(*broker))
+        });
     }
 
     async fn keep_syncing(&self, catalog: &Catalog) {
@@ -206,13 +250,23 @@ async fn wait_until_caught_up(catalog: &Catalog) {
     info!("this broker has read the latest declarations, and routes publishes again");
 }
 
+/// Raises the time of each of `brokers` to `at`.
+fn raise(times: &mut HashMap<BrokerId, Instant>, brokers: &[BrokerId], at: Instant) {
+    for broker in brokers {
+        let latest = times.entry(*broker).or_insert(at);
+        *latest = at.max(*latest);
+    }
+}
+
 impl Skips {
     fn add(&self, brokers: &[BrokerId], declared_at: Instant) {
-        let mut skips = self.lock();
-        for broker in brokers {
-            let latest = skips.of_registered.entry(*broker).or_insert(declared_at);
-            *latest = declared_at.max(*latest);
-        }
+        raise(&mut self.lock().of_registered, brokers, declared_at);
+    }
+
+    /// The brokers that have yet to hear of a skip, and the time of the latest skip.
+    fn unreported(&self) -> Option<(Vec<BrokerId>, Instant)> {
+        let unreported = &self.lock().unreported;
+        Some((unreported.keys().copied().collect(), *unreported.values().max()?))
     }
 
     fn lock(&self) -> MutexGuard<'_, SkipTimes> {

@@ -139,9 +139,15 @@ async fn dispatch(
         }
         Request::CountObjects => Ok(Response::Counted(catalog.quota_usage())),
         Request::ListPolicies => Ok(Response::Policies(catalog.policies(host))),
-        Request::SetPolicy(policy) => declarations.set_policy(host, policy).await.map(done),
+        Request::SetPolicy(policy) => {
+            declarations.set_policy(host, policy).await?;
+            service.topology.propagate().await;
+            Ok(Response::Done)
+        }
         Request::DeletePolicy { policy } => {
-            declarations.delete_policy(host, &policy).await.map(done)
+            declarations.delete_policy(host, &policy).await?;
+            service.topology.propagate().await;
+            Ok(Response::Done)
         }
         Request::ListSettings => {
             let settings = declarations.cluster_settings().await?;

@@ -40,6 +40,7 @@ struct FakeCluster {
     versions: watch::Sender<u64>,
     dial_errors: Mutex<HashMap<BrokerLife, io::ErrorKind>>,
     dials: AtomicU32,
+    has_quorum: Mutex<bool>,
     dialled: mpsc::Sender<(BrokerLife, DuplexStream)>,
 }
 
@@ -66,6 +67,10 @@ impl ClusterView for FakeCluster {
 
     fn other_brokers(&self) -> Vec<BrokerLife> {
         vec![incarnation_of(2), incarnation_of(3)]
+    }
+
+    fn reaches_coordinator(&self, _limit: Duration) -> futures::future::BoxFuture<'_, bool> {
+        Box::pin(std::future::ready(*self.has_quorum.lock().unwrap()))
     }
 
     fn definitions_version(&self) -> u64 {
@@ -119,6 +124,7 @@ impl Fixture {
             versions: watch::Sender::new(0),
             dial_errors: Mutex::default(),
             dials: AtomicU32::new(0),
+            has_quorum: Mutex::new(false),
             dialled: sender,
         });
         let (metrics, shutdown) = (Arc::<Metrics>::default(), CancellationToken::new());
