@@ -20,8 +20,11 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a broker has to show that it reaches the coordinator.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Attempts per broker. A connection can break while its broker is healthy.
+/// Attempts per broker without a pause. A connection can break while its broker is healthy.
 const ATTEMPTS_MAX: u32 = 3;
+
+/// The longest pause between later attempts.
+const RETRY_DELAY: Duration = Duration::from_millis(200);
 
 impl Relay {
     /// Waits until every other live broker has loaded all committed declarations. Skips a broker
@@ -96,12 +99,11 @@ impl Relay {
             attempts += 1;
             match connection.closure() {
                 Some(Closure::Broken) if attempts < ATTEMPTS_MAX => {}
-                Some(Closure::Unreachable) if attempts < ATTEMPTS_MAX => {
-                    tokio::time::sleep(REDIAL_DELAY * 2).await;
+                // The broker may be alive, so it is not skipped before its route lease has ended.
+                Some(Closure::Unreachable | Closure::Broken) => {
+                    tokio::time::sleep(RETRY_DELAY.min(REDIAL_DELAY * 2 * attempts)).await;
                 }
-                Some(Closure::Refused | Closure::Unreachable | Closure::Broken) | None => {
-                    return Err(error.message);
-                }
+                Some(Closure::Refused) | None => return Err(error.message),
             }
         }
     }

@@ -108,17 +108,15 @@ impl Relay {
     /// that fails is repeated in the background.
     pub(super) async fn report_skipped(&self, brokers: Vec<BrokerId>, declared_at: Instant) {
         let skips = &self.inner.skips;
-        let is_current = !self.inner.leaders.cluster.may_be_stale();
-        if is_current {
-            skips.lock().of_unregistered = Some(declared_at);
+        if self.inner.leaders.cluster.may_be_stale() {
+            return;
         }
+        skips.lock().of_unregistered = Some(declared_at);
         if brokers.is_empty() {
             return;
         }
         raise(&mut skips.lock().unreported, &brokers, declared_at);
-        if is_current {
-            self.send_report().await;
-        }
+        self.send_report().await;
         skips.to_report.notify_one();
     }
 

@@ -135,6 +135,8 @@ async fn execute_put(
     dry_run: bool,
 ) -> Result<PutOutcome, ErrorBody> {
     let declarations = &service.declarations;
+    // The retry of a policy's write finds no change, but a broker may still route without it (G29).
+    let affects_routes = matches!(put, Put::Policy(_));
     let outcome = match put {
         Put::Account(update) => {
             let (user, keep_administrator) = (update.user.clone(), !update.force);
@@ -150,7 +152,7 @@ async fn execute_put(
         }
         Put::Policy(policy) => declarations.put_policy(host, policy, dry_run).await?,
     };
-    if !dry_run && outcome != PutOutcome::Unchanged {
+    if !dry_run && (affects_routes || outcome != PutOutcome::Unchanged) {
         service.topology.propagate().await;
     }
     Ok(outcome)

@@ -141,10 +141,11 @@ impl Session {
         self.receipt = frame.header("receipt").map(checked_id).transpose()?;
         let (command, is_deferred) = (frame.command, frame.header("transaction").is_some());
         let is_told = self.receipt.is_some() || command == Command::Send && is_deferred;
-        let publishes = command == Command::Send
-            || command == Command::Commit && !is_told && self.transactions.has_sends(&frame);
+        let commits_sends = command == Command::Commit && self.transactions.has_sends(&frame);
+        // A transaction's messages have their memory already, but are routed only now.
+        let commit_waits = commits_sends && !(is_told && self.connection.has_route_lease());
         self.connection.set_at_limit(if is_told { AtLimit::Refuse } else { AtLimit::Wait });
-        if publishes {
+        if command == Command::Send || commit_waits {
             self.until(|this| this.connection.may_publish()).await?;
         }
         match command {

@@ -97,8 +97,12 @@ impl Connection {
 
     /// Whether [`Connection::may_publish`] has held back a publish for another reason than memory.
     pub fn waits_for_room_or_routes(&self) -> bool {
-        self.publishing.waits_for_room
-            || !self.client.service.catalog.route_lease().is_valid(self.now)
+        self.publishing.waits_for_room || !self.has_route_lease()
+    }
+
+    /// Whether the bindings here include every answered declaration (G29).
+    pub fn has_route_lease(&self) -> bool {
+        self.client.service.catalog.route_lease().is_valid(self.now)
     }
 
     /// For a protocol that reads nothing while a publish waits: see [`Client::check_departure`].

@@ -75,6 +75,8 @@ impl<'a> Partitions<'a> {
                 return if self.is_declared(wanted)? { Ok(false) } else { Err(error) };
             }
             if self.is_declared(wanted)? {
+                // The earlier declaration may have ended before all brokers had its bindings.
+                self.topology.propagate().await;
                 return Ok(false);
             }
             self.require_support("partitioned streams").await?;
