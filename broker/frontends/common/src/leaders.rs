@@ -28,6 +28,10 @@ impl Leaders for Ports<'_> {
         self.service.catalog.stopped_error(queue)
     }
 
+    fn may_be_stale(&self) -> bool {
+        !self.service.catalog.is_up_to_date()
+    }
+
     fn rejects_overflow(&self, queue: QueueId) -> bool {
         let definition = self.service.catalog.effective_queue(queue);
         definition.is_some_and(|queue| queue.limits.overflow == Overflow::RejectPublish)

@@ -58,6 +58,10 @@ pub trait Leaders {
     fn rejects_overflow(&self, queue: QueueId) -> bool;
     /// The dead letters for messages that the queue has refused at its length limit.
     fn dead_letters(&self, queue: QueueId, route: &Route, messages: &MessageBlock) -> Vec<Refused>;
+    /// Whether a broker may have registered that this one does not know of.
+    fn may_be_stale(&self) -> bool {
+        false
+    }
     /// Whether this broker is about to stop.
     fn is_stopping(&self) -> bool {
         false
@@ -295,6 +299,11 @@ impl Outbound {
                 Leadership::Led(leader) => self.send_lane(now, *queue, Some(leader), leaders),
                 Leadership::Vacant => self.send_lane(now, *queue, None, leaders),
                 Leadership::Stopped => self.handle_stopped(now, *queue, leaders),
+                Leadership::Deleted
+                    if QueueKind::of(*queue).is_reply() && leaders.may_be_stale() =>
+                {
+                    self.refuse_replies(*queue);
+                }
                 Leadership::Deleted => self.drop_lane(*queue),
             }
             self.lanes.get(queue).is_some_and(Lane::has_unsent)
@@ -370,6 +379,17 @@ impl Outbound {
                 && !QueueKind::of(queue).is_reply();
             let refusal = || ErrorBody::not_done(ErrorCode::NoSuchQueue, "the queue was deleted");
             self.answer(queue, &batch, is_lost.then(refusal));
+        }
+    }
+
+    /// Refuses the replies for an unknown broker, which may be alive and have a caller that waits.
+    fn refuse_replies(&mut self, queue: QueueId) {
+        let Some((batches, tokens)) = self.lanes.get_mut(&queue).map(Lane::clear) else { return };
+        self.forget(tokens);
+        let text = "this broker cannot reach ZooKeeper, and does not know the reply queue's broker";
+        for batch in batches {
+            let error = ErrorBody::unknown(ErrorCode::CoordinatorUnavailable, text);
+            self.answer(queue, &batch, Some(error));
         }
     }
 

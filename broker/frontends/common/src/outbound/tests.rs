@@ -21,6 +21,7 @@ const CHANNEL: ChannelId = ChannelId { number: 1, opening: 1 };
 struct Cluster {
     epoch: Cell<u64>,
     deleted: Cell<bool>,
+    is_stale: bool,
     stopped: Cell<Option<QueueId>>,
     in_flight: RefCell<Vec<Dispatch>>,
     queues: FxHashMap<QueueId, (Queue, Vec<u8>)>,
@@ -38,6 +39,10 @@ impl Leaders for Cluster {
 
     fn stopped_error(&self, _queue: QueueId) -> ErrorBody {
         ErrorBody::not_done(ErrorCode::QueueStopped, "the queue has stopped")
+    }
+
+    fn may_be_stale(&self) -> bool {
+        self.is_stale
     }
 
     fn rejects_overflow(&self, _: QueueId) -> bool {
@@ -452,4 +457,16 @@ fn messages_of_one_publishing_id_share_a_batch_whatever_its_size() {
     let attempts = cluster.in_flight.take();
     let entries = attempts.iter().map(|it| it.ids.as_ref().map(|ids| ids.entries.clone()));
     assert_eq!(Vec::from_iter(entries), [Some(vec![(5, 1), (9, 3)]), Some(vec![(12, 1)]), None]);
+}
+
+#[test]
+fn a_reply_for_an_unknown_broker_is_confirmed_only_by_a_current_cache() {
+    let reply_queue = bellwether_shard::names::reply::id(BrokerId(2), &Default::default(), 1);
+    for is_stale in [false, true] {
+        let cluster = Cluster { deleted: Cell::new(true), is_stale, ..Cluster::default() };
+        let (mut outbound, now) = (Outbound::new(Arc::default()), Instant::now());
+        publish(&mut outbound, now, 1, &[reply_queue.0.as_u128()]);
+        outbound.dispatch(now, &cluster);
+        assert_eq!(finished(&mut outbound), [(1, !is_stale)]);
+    }
 }
