@@ -269,6 +269,16 @@ class Policies(LossTest):
         self.expect(204, self.load(alternate("a", "billing"), alternate("b", "shop")))
         self.assertIn(b"in exchange billing", self.load(alternate("a", "shop"), alternate("b", "billing")).body)
 
+    def test_an_import_never_interrupts_a_federation(self):
+        def federated(name, pattern):
+            return {"name": name, "pattern": pattern, "definition": {"federation-upstream": "west"}}
+
+        for exchange in ("shop", "billing"):
+            self.channel.exchange_declare(exchange)
+        self.expect(204, self.load(federated("a", "shop|billing")))
+        self.expect(204, self.load(federated("a", "billing"), federated("b", "shop")))
+        self.assertIn(b"in exchange billing", self.load(federated("a", "shop"), federated("b", "billing")).body)
+
     def test_a_new_queue_is_not_bound_under_a_limit_that_will_not_apply(self):
         self.expect(204, self.load(policy("all", "", 0, 20)))
         exception = policy("long", "orders|new", 9, 99, dead_letter_exchange="amq.fanout")

@@ -73,9 +73,8 @@ pub async fn safe_order(
         Err(error) => return Err(Error::Unreadable(error.to_string())),
     };
     let mut exchanges = Vec::new();
-    if situation.rules.iter().any(Rule::sets_alternate_exchange) {
+    if situation.rules.iter().any(|it| it.sets_alternate_exchange() || !it.upstreams.is_empty()) {
         exchanges = client.exchanges().await.map_err(|it| Error::Unreadable(it.to_string()))?;
-        exchanges.retain(|it| it.options.alternate.is_none());
     }
     sort(&situation, &exchanges, &planned_queues(&situation, topology), pending)
         .map_err(|why| Error::Refused(format!("vhost {:?}: {why}", client.virtual_host())))
@@ -103,8 +102,9 @@ fn sort(
             let queue = affected.iter().find(is_harmed);
             queue.map(|it| format!("queue {}", it.queue.summary.name)).or_else(|| {
                 let mut all = exchanges.iter();
+                let states = [&situation.rules[..], &between, &last];
                 let harmed =
-                    all.find(|it| loses_alternate(it, [&situation.rules, &between, &last]));
+                    all.find(|it| loses_alternate(it, states) || loses_upstreams(it, states));
                 harmed.map(|it| format!("exchange {}", it.name))
             })
         };
@@ -149,8 +149,22 @@ fn refusal(rule: &Rule, harmed: &str) -> String {
 
 /// Whether it has an alternate exchange in the first state and the last, and neither in between.
 fn loses_alternate(exchange: &ExchangeSummary, states: [&[Rule]; 3]) -> bool {
+    let has_its_own = exchange.options.alternate.is_some();
+    !has_its_own && is_lost_between(exchange, states, |rule| rule.alternate.as_ref())
+}
+
+/// The same for its federation, whose bindings at the upstream end with it.
+fn loses_upstreams(exchange: &ExchangeSummary, states: [&[Rule]; 3]) -> bool {
+    is_lost_between(exchange, states, |rule| Some(&rule.upstreams).filter(|it| !it.is_empty()))
+}
+
+fn is_lost_between<T: PartialEq>(
+    exchange: &ExchangeSummary,
+    states: [&[Rule]; 3],
+    option_of: impl Fn(&Rule) -> Option<&T>,
+) -> bool {
     let [old, between, new] = states.map(|rules| {
-        winner(rules, false, |it| it.matches_exchange(exchange.name.as_str()))?.alternate.as_ref()
+        option_of(winner(rules, false, |it| it.matches_exchange(exchange.name.as_str()))?)
     });
     old.is_some() && new.is_some() && between != old && between != new
 }

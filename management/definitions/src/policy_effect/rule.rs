@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::sync::Arc;
 
-use bellwether_amqp::options::{PolicySettings, QueueType, integer, read_operator_definition};
+use bellwether_amqp::options::{PolicySettings, QueueType, integer, key, read_operator_definition};
 use bellwether_client::stats::QueueStats;
 use bellwether_client::{ApplyTo, ExchangeName, PolicyDetails};
 use bellwether_coordinator::users::Pattern;
@@ -22,6 +22,8 @@ pub struct Rule {
     pub(super) settings: PolicySettings,
     keys: Vec<String>,
     pub(super) alternate: Option<ExchangeName>,
+    /// The keys and values that choose the upstreams of a federation.
+    pub(super) upstreams: Vec<(String, Value)>,
     pub is_operators: bool,
 }
 
@@ -29,6 +31,9 @@ impl Rule {
     pub fn of_policy(details: &PolicyDetails) -> Result<Rule, Invalid> {
         let PolicyDetails { policy: native, apply_to, .. } = details;
         let implied = native.options.concerns_queues().then_some(ApplyTo::Queues);
+        let definition = policy::definition(details);
+        let keys = definition.keys().cloned().collect();
+        let upstreams = definition.into_iter().filter(|(name, _)| name.starts_with(key::UPSTREAM));
         Ok(Rule {
             name: native.name.to_string(),
             pattern: compile(&native.pattern)?,
@@ -39,8 +44,9 @@ impl Rule {
                 None => native.options.concerns_exchanges(),
             },
             settings: PolicySettings::of(details),
-            keys: policy::definition(details).keys().cloned().collect(),
+            keys,
             alternate: native.options.alternate.clone(),
+            upstreams: upstreams.collect(),
             is_operators: false,
         })
     }
@@ -58,6 +64,7 @@ impl Rule {
             settings: PolicySettings::of_definition(&definition),
             keys: definition.keys().cloned().collect(),
             alternate: None,
+            upstreams: Vec::new(),
             is_operators: true,
         })
     }
