@@ -98,7 +98,7 @@ class Marks(LossTest):
         self.send("later", "", **properties.headers, **{"x-delay": 3_600_000})
         self.send("", "parked", **properties.headers)
         self.worker.basic_ack(method.delivery_tag)
-        self.worker.close()
+        self.worker.connection.close()
         self.round_trip()
         self.worker = self.other_channel()
         self.send("", "jobs", **self.get("parked")[1].headers)
@@ -106,6 +106,14 @@ class Marks(LossTest):
         self.assertEqual(self.depth("jobs"), 1)
         self.cli("exchange release later --all")
         eventually("the delayed retry is stored", lambda: self.depth("jobs") == 2)
+
+    def test_a_retry_is_stored_although_large_headers_hide_its_marks(self):
+        self.declare("jobs", **FOR_AN_HOUR)
+        self.send("", "jobs")
+        earlier = [f"{queue:024x}@1" for queue in range(1, 12)]
+        marks = ",".join([*earlier, self.get("jobs")[1].headers[MARKS]])
+        self.send("", "jobs", **{MARKS: marks}, **{f"h{number}": "x" * 300 for number in range(120)})
+        self.assertEqual(self.depth("jobs"), 1)
 
     def test_a_rebuilt_retry_is_stored_by_any_route(self):
         self.channel.exchange_declare("later", "x-delayed-message", arguments={"x-delayed-type": "fanout"})
@@ -391,6 +399,14 @@ class AcrossBrokers(LossTest):
         eventually("all are in sync", lambda: len(self.cli("queue describe events")["in_sync"]) == 3)
         self.cli(f"queue move events --leader {self.cli('queue describe events')['leader'] % 3 + 1}")
         self.expect_replay()
+
+    def test_a_filter_selects_a_message_whose_large_headers_hide_its_value(self):
+        self.declare("events", queue_type="stream")
+        large = {f"h{number}": "x" * 200 for number in range(200)}
+        self.publish("", "events", "other", headers={"x-stream-filter-value": "us"})
+        self.publish("", "events", "large", headers={"x-stream-filter-value": "eu"} | large)
+        ((_, _, body),) = self.receive("events", 1, stream_offset="first", stream_filter="eu")
+        self.assertEqual(body, b"large")
 
     def test_a_message_is_retained_behind_a_deduplicating_exchange(self):
         device = MqttClient(self.cluster.broker(1).mqtt_url, "late", login=(f"{self.vhost}:guest", "guest"))

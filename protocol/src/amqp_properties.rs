@@ -8,7 +8,7 @@
 
 use bytes::{BufMut, Bytes, BytesMut};
 
-use crate::headers::{HeaderValue, Headers};
+use crate::headers::{HeaderValue, Headers, find_header};
 use crate::wire::{put_bin_header, put_map, put_str};
 
 /// The name of the reserved header.
@@ -50,6 +50,21 @@ pub struct Envelope<'a> {
     pub checksum: u32,
     /// The property flags and values. They are not validated.
     pub properties: &'a [u8],
+}
+
+/// Whether the header `name`, which these encoded headers lack, may be in their envelope. Headers
+/// that are too large to store twice lose some or all of their copies.
+pub(crate) fn may_hide(headers: &Bytes, name: &str) -> bool {
+    /// Smaller headers keep all their copies.
+    const HIDING_BYTES_MIN: usize = 4 * 1024;
+    if headers.len() < HIDING_BYTES_MIN || find_header(headers, name).is_some() {
+        return false;
+    }
+    let Some(HeaderValue::Binary(value)) = find_header(headers, ENVELOPE) else { return false };
+    Envelope::parse(&value).is_some_and(|envelope| {
+        let has_name = memchr::memmem::find(envelope.properties, name.as_bytes()).is_some();
+        envelope.copy_bytes_max < u16::MAX && has_name
+    })
 }
 
 impl<'a> Envelope<'a> {

@@ -7,6 +7,7 @@ use std::str::FromStr;
 
 use bytes::{Bytes, BytesMut};
 
+use crate::amqp_properties::may_hide;
 use crate::error::{ErrorBody, ErrorCode};
 use crate::frame::{FrameError, Problem};
 use crate::headers::{HeaderValue, find_header};
@@ -164,6 +165,8 @@ impl StreamFilter {
             Some(HeaderValue::Text(text)) => is_wanted(text.as_bytes()),
             Some(HeaderValue::Binary(bytes)) => is_wanted(&bytes),
             Some(_) => self.match_unfiltered,
+            // A reader can discard a message that it does not want, but cannot notice a missing one.
+            None if headers.is_some_and(|headers| may_hide(headers, FILTER_VALUE_HEADER)) => true,
             None => {
                 let is_copy = |headers| find_header(headers, SOURCE_OFFSET_HEADER).is_some();
                 let wants_copies = is_wanted(UNKNOWN_FILTER_VALUE.as_bytes());

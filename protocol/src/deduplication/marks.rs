@@ -17,6 +17,7 @@ use siphasher::sip::SipHasher13;
 
 use super::key::message_ids;
 use super::{DeduplicateBy, Deduplication, may_have_marks};
+use crate::amqp_properties::may_hide;
 use crate::headers::{HeaderValue, find_header, with_text_header};
 use crate::ids::{Offset, QueueId};
 use crate::message::{HEADERS_ALLOWANCE_BYTES, MessageBlock};
@@ -92,7 +93,8 @@ impl Marker {
         let counts = |mark: &Mark| !mark.is_recalled || mark.offset >= Some(original);
         let is_here =
             |mark: &Mark| mark.queue == ANY_QUEUE || (mark.queue == self.queue && counts(mark));
-        if !has_room(headers) || marks.iter().any(is_here) {
+        let may_lack_marks = !has_room(headers) || may_hide(headers, MARKS_HEADER);
+        if may_lack_marks || marks.iter().any(is_here) {
             Marked::Here
         } else if marks.iter().any(|mark| mark.queue != self.queue) {
             Marked::Elsewhere
