@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use anyhow::{Result, bail};
+use anyhow::{Result, bail, ensure};
 use bellwether_protocol::client::{
     AttachConsumerWith, BrokerFrame, Claim, ClientFrame, ConsumerAttached, ConsumerTerms, Deliver,
     Request, Response, Settle, Settlement,
@@ -18,7 +18,7 @@ use bellwether_protocol::names::QueueName;
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom;
 use rand::{Rng, SeedableRng};
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::consume::{Choice, ConsumerSpec};
@@ -40,6 +40,8 @@ const PULLED_MAX: u32 = 65_535;
 const HOLDS_MS: std::ops::RangeInclusive<u64> = 10..=200;
 /// The retry delay after a failed attach. A new leader waits at most 2 s for claims.
 const RETRY_DELAY: Duration = Duration::from_millis(30);
+/// Like any client, it leaves a broker that has frozen. A shorter pause ends while it is attached.
+const SILENCE_MAX: Duration = Duration::from_secs(8);
 
 pub(super) async fn run(
     driver: Driver,
@@ -62,7 +64,7 @@ pub(super) async fn run(
     };
     while !stop.is_cancelled() {
         let attached = tokio::select! {
-            attached = raw_consumer.attach() => attached,
+            attached = timeout(SILENCE_MAX, raw_consumer.attach()) => attached.unwrap_or_else(|late| Err(late.into())),
             () = stop.cancelled() => break,
         };
         match attached {
@@ -282,7 +284,9 @@ impl RawConsumer {
             let messages = self.spec.prefetch;
             session.wire.begin(Request::Pull { consumer: HANDLE, messages, waits: true }).await?;
         }
-        if session.time_check.is_none() {
+        if let Some((_, sent_at)) = session.time_check {
+            ensure!(self.recorder.elapsed() < sent_at + SILENCE_MAX, "the broker is silent");
+        } else {
             // Any request that the broker answers at once would do.
             let sent_at = self.recorder.elapsed();
             let id = session.wire.begin(Request::CountObjects).await?;
