@@ -53,9 +53,10 @@ pub async fn run(
 ) {
     let context = Context { source, options, progress, stop, unfinished: Cell::default() };
     let job = |(index, queue)| Job::new(index, queue, NativeTarget::new(client, queue));
-    run_jobs(&context, plan.queues.iter().enumerate().map(job).collect()).await;
-    if !options.follow {
-        recheck_finished(&context, client, plan).await;
+    let finished = run_jobs(&context, plan.queues.iter().enumerate().map(job).collect()).await;
+    // Only a queue makes dead letters.
+    if plan.queues.len() > 1 && plan.queues.iter().any(|queue| !queue.is_stream()) {
+        recheck(&context, finished).await;
     }
     for (index, queue) in plan.queues.iter().enumerate() {
         for warning in queue.warnings(client).await {
@@ -75,37 +76,45 @@ pub async fn run(
 
 /// Moves what has reached a queue after it was done, such as a dead letter of a queue that was still
 /// being moved. One round can miss a message that changes its queue, so two in a row must be empty.
-async fn recheck_finished(context: &Context<'_>, client: &Client, plan: &Plan) {
+async fn recheck<T: Target>(context: &Context<'_>, mut finished: VecDeque<Job<'_, T>>) {
     let moved = || context.progress.queues().iter().map(|queue| queue.moved).sum::<u64>();
+    // A device that has woken up meanwhile would fail its session.
+    finished.retain(|job| job.queue.session.is_none());
     let mut empty_rounds = 0;
     for _ in 0..RECHECKS_MAX {
-        if plan.queues.len() < 2 || empty_rounds == 2 || context.stop.is_cancelled() {
+        if empty_rounds == 2 || context.stop.is_cancelled() {
             return;
         }
-        let mut jobs = VecDeque::new();
-        for (index, queue) in plan.queues.iter().enumerate() {
-            let state = &mut context.progress.queue(index).state;
-            if *state == QueueState::Done && !queue.is_stream() && queue.session.is_none() {
-                *state = QueueState::Unfinished;
-                jobs.push_back(Job::new(index, queue, NativeTarget::new(client, queue)));
-            }
+        for job in &mut finished {
+            job.progress(context).state = QueueState::Unfinished;
+            (job.is_at_end, job.stalled_since) = (false, None);
         }
         let moved_before = moved();
-        run_jobs(context, jobs).await;
+        finished = run_jobs(context, finished).await;
         empty_rounds = if moved() == moved_before { empty_rounds + 1 } else { 0 };
     }
 }
 
-pub(crate) async fn run_jobs<T: Target>(context: &Context<'_>, jobs: VecDeque<Job<'_, T>>) {
+/// Returns the jobs that are done.
+pub(crate) async fn run_jobs<'a, T: Target>(
+    context: &Context<'_>,
+    jobs: VecDeque<Job<'a, T>>,
+) -> VecDeque<Job<'a, T>> {
     context.unfinished.set(jobs.len());
     let workers = context.options.concurrency.min(jobs.len());
     let jobs = RefCell::new(jobs);
-    futures::future::join_all((0..workers).map(|_| work(context, &jobs))).await;
+    let done = futures::future::join_all((0..workers).map(|_| work(context, &jobs))).await;
+    done.into_iter().flatten().collect()
 }
 
-/// Ends when no job waits. Every unfinished job then has a worker of its own.
-async fn work<T: Target>(context: &Context<'_>, jobs: &RefCell<VecDeque<Job<'_, T>>>) {
+/// Ends when no job waits. Every unfinished job then has a worker of its own. Returns the jobs that
+/// this worker has completed.
+async fn work<'a, T: Target>(
+    context: &Context<'_>,
+    jobs: &RefCell<VecDeque<Job<'a, T>>>,
+) -> Vec<Job<'a, T>> {
     let mut connection = None;
+    let mut done = Vec::new();
     while !context.stop.is_cancelled() {
         let Some(mut job) = jobs.borrow_mut().pop_front() else { break };
         let (began, moved_before) = (Instant::now(), job.progress(context).moved);
@@ -125,14 +134,19 @@ async fn work<T: Target>(context: &Context<'_>, jobs: &RefCell<VecDeque<Job<'_, 
                 if let QueueState::Failed(why) = &state {
                     context.progress.warn(&format!("queue {} stopped: {why}", job.queue.source));
                 }
+                let is_done = state == QueueState::Done;
                 job.progress(context).state = state;
                 context.unfinished.set(context.unfinished.get() - 1);
+                if is_done {
+                    done.push(job);
+                }
             }
         }
     }
     if let Some(connection) = connection {
         connection.close().await;
     }
+    done
 }
 
 async fn take_turn<T: Target>(
