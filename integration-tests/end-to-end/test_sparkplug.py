@@ -54,6 +54,11 @@ class Sparkplug(unittest.TestCase):
             self.assertEqual(topics, ["spBv1.0/plant/NDATA", "spBv1.0/plant/NCMD"])
         self.assertEqual(self.get("history")[0].routing_key, "spBv1___0.plant.NDATA")
 
+    def test_a_broker_without_the_setting_refuses_such_a_session(self):
+        self.server = self.enterContext(Server(listeners=["mqtt"], admin=LOGIN))
+        with self.assertRaisesRegex(AssertionError, "start every broker with mqtt-sparkplug"):
+            self.import_bindings({"mqtt-subscription-hostqos1": "spBv1___0.#"})
+
     def test_a_will_and_a_response_topic_are_translated(self):
         self.channel.queue_declare("history", durable=True)
         self.channel.queue_bind("history", "amq.topic", "spBv1___0.#")

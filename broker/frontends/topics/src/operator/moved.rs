@@ -25,6 +25,7 @@ pub(super) async fn append(log: Option<TopicLog>, message: MovedMessage) -> Resu
     let no_session = || ErrorBody::not_done(ErrorCode::NotAllowed, NO_SESSION);
     let log = log.ok_or_else(no_session)?;
     check_versions(&log)?;
+    check_sparkplug(&log, &message.topic)?;
     let content = compaction::carried(content_of(&message)?)?;
     let drops = |machine: &Machine| machine.drops_of_moved_session(&message.client_id);
     let before = drops(&log.hub.machine()).ok_or_else(no_session)?;
@@ -47,6 +48,19 @@ pub(super) fn check_versions(log: &TopicLog) -> Result<(), ErrorBody> {
         return Ok(());
     }
     let text = "a broker is older than 0.1.7; finish the upgrade before moving sessions";
+    Err(ErrorBody::not_done(ErrorCode::NotAllowed, text))
+}
+
+/// Without the setting, no device would publish or recognize this topic or filter.
+pub(super) fn check_sparkplug(log: &TopicLog, topic: &str) -> Result<(), ErrorBody> {
+    let is_set = log.hub.service.catalog.broker_config().protocols.mqtt_sparkplug;
+    if is_set || bellwether_mqtt::sparkplug::unescaped(topic).is_none() {
+        return Ok(());
+    }
+    let text = format!(
+        "{topic:?} comes from RabbitMQ's mqtt.sparkplug; start every broker with mqtt-sparkplug = \
+         true, and try again"
+    );
     Err(ErrorBody::not_done(ErrorCode::NotAllowed, text))
 }
 
