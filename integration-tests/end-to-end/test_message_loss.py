@@ -406,7 +406,7 @@ class AcrossBrokers(LossTest):
         self.publish("", "events", "other", headers={"x-stream-filter-value": "us"})
         self.publish("", "events", "large", headers={"x-stream-filter-value": "eu"} | large)
         ((_, _, body),) = self.receive("events", 1, stream_offset="first", stream_filter="eu")
-        self.assertEqual(body, b"large")
+        self.assertEqual(body, "large")
 
     def test_a_message_is_retained_behind_a_deduplicating_exchange(self):
         device = MqttClient(self.cluster.broker(1).mqtt_url, "late", login=(f"{self.vhost}:guest", "guest"))
