@@ -215,6 +215,9 @@ impl LocalQueue {
             self.step(ctx, abandoned);
         }
         if let Some(service) = &mut self.service {
+            if self.log.has_restore_lapsed(ctx.now) {
+                service.abandon_restore(&mut self.log, ctx);
+            }
             self.log.end_lapsed_pauses(ctx);
             self.log.append_clock_offset(ctx);
             service.append_pending(&mut self.log, ctx);

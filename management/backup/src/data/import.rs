@@ -4,7 +4,8 @@
 use std::collections::BTreeMap;
 
 use bellwether_client::backup::QueueBackup;
-use bellwether_client::{Client, Offset, QueryError};
+use bellwether_client::{Client, Offset, QueryError, StreamPosition};
+use bellwether_protocol::client::SavedCursor;
 use bellwether_protocol::saved::SavedPage;
 use bytes::Bytes;
 
@@ -75,10 +76,15 @@ impl Importer {
         let restore = progress.import_id();
         let keeps_offsets = progress.queues[&begin.name].keeps_offsets;
         let stored = queue.imported(restore).await.map_err(|error| failed(&queue, &error))?;
-        if let Some(outline) = begin.outline.as_ref().filter(|_| keeps_offsets && stored == 0) {
+        if let Some(outline) = begin.outline.as_ref().filter(|_| keeps_offsets) {
             let first = Offset(outline.first.unwrap_or(0));
             let cursors = outline.saved_cursors()?;
-            queue.prepare_stream(first, cursors).await.map_err(|error| failed(&queue, &error))?;
+            if stored == 0 {
+                let prepared = queue.prepare_stream(first, cursors).await;
+                prepared.map_err(|error| failed(&queue, &error))?;
+            } else {
+                raise_cursors(client, &mut queue, first.plus(stored), cursors).await?;
+            }
         }
         Ok(Importer {
             queue,
@@ -117,6 +123,29 @@ impl Importer {
         }
         Ok(())
     }
+}
+
+/// A stream lowers its cursors to its end when a restore is not resumed in time. This sets them
+/// again, unless other messages have followed the restored ones, which end at `restored_end`.
+async fn raise_cursors(
+    client: &Client,
+    stream: &mut QueueBackup,
+    restored_end: Offset,
+    saved: Vec<SavedCursor>,
+) -> Result<(), Failure> {
+    let outline = stream.outline().await.map_err(|error| failed(stream, &error))?;
+    if outline.end != restored_end {
+        return Ok(());
+    }
+    let current: BTreeMap<_, _> = outline.cursors.iter().map(|it| (&it.name, it.offset)).collect();
+    for SavedCursor { name, offset, .. } in saved {
+        if offset > restored_end && current.get(&name) == Some(&restored_end) {
+            let position = StreamPosition::Offset(offset.0);
+            let reset = client.reset_cursor(stream.name().as_str(), name.as_str(), position).await;
+            reset.map_err(|error| Failure::NotDone(format!("queue {}: {error}", stream.name())))?;
+        }
+    }
+    Ok(())
 }
 
 fn failed(queue: &QueueBackup, error: &QueryError) -> Failure {

@@ -59,6 +59,12 @@ impl ReplicatedLog {
         self.term.as_ref().is_some_and(|term| term.pauses.0.contains_key(&RESTORE_HOLDER))
     }
 
+    /// Whether [`Self::end_lapsed_pauses`] is about to end the pause of an unfinished restore.
+    pub fn has_restore_lapsed(&self, now: Instant) -> bool {
+        let end = self.term.as_ref().and_then(|term| term.pauses.0.get(&RESTORE_HOLDER));
+        end.is_some_and(|end| *end <= now) && self.may_append()
+    }
+
     /// When [`Self::end_lapsed_pauses`] next has work.
     pub fn next_pause_end(&self) -> Option<Instant> {
         let earliest = *self.term.as_ref()?.pauses.0.values().min()?;

@@ -83,6 +83,11 @@ impl Entry {
         (self.stored.as_ref() != Some(&cursor)).then(|| self.stored.insert(cursor).clone())
     }
 
+    /// Whether it counts an offset from `end` on as finished.
+    fn is_beyond(&self, end: Offset) -> bool {
+        self.cursor.acked.last().map_or(self.cursor.offset, |range| range.end) > end
+    }
+
     fn is_in_use(&self) -> bool {
         self.cursor.is_held || self.readers() > 0
     }
@@ -408,6 +413,19 @@ impl Cursors {
             self.changed.insert(name);
         }
         Ok(())
+    }
+
+    pub fn is_any_beyond(&self, end: Offset) -> bool {
+        self.all.values().any(|entry| entry.is_beyond(end))
+    }
+
+    /// Makes every cursor forget the offsets from `end` on. The stream must have no readers.
+    pub fn lower_to(&mut self, end: Offset) {
+        for (name, entry) in self.all.iter_mut().filter(|(_, entry)| entry.is_beyond(end)) {
+            let cursor = Cursor { offset: entry.cursor.offset.min(end), ..Cursor::default() };
+            *entry = Entry::new(cursor, None);
+            self.changed.insert(name.clone());
+        }
     }
 
     /// A committed cursor with its readers.

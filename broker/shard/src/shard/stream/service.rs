@@ -88,6 +88,17 @@ impl Service for Stream {
         }
     }
 
+    /// The restored cursors would skip the new messages that take the missing offsets (G17).
+    fn abandon_restore(&mut self, log: &mut ReplicatedLog, ctx: &mut ShardContext) {
+        let end = log.machine().stream_offsets().end;
+        if self.cursors.is_any_beyond(end) {
+            // A reader that has attached meanwhile waits at its cursor, and must not resume there.
+            self.close_all(&log.not_leader(ctx));
+            self.cursors.lower_to(end);
+            self.cursors.store(log, ctx, &mut self.readers);
+        }
+    }
+
     /// A reader repeats its unconfirmed settles at the next leader, so they need no answer.
     fn stop(mut self: Box<Self>, _: &QueueName, _: Vec<UnknownSettle>, error: &ErrorBody) {
         self.close_all(error);

@@ -1,6 +1,8 @@
 //! Pauses and imports on a queue's leader.
 
-use bellwether_protocol::client::{BackupResponse, BackupStep, RESTORE_HOLDER, Settlement};
+use bellwether_protocol::client::{
+    BackupResponse, BackupStep, RESTORE_HOLDER, RESTORE_LEASE, SavedCursor, Settlement,
+};
 use bellwether_protocol::ids::Offset;
 use bellwether_protocol::message::MessageBlock;
 use bellwether_protocol::saved::{Departure, DepartureReason, SavedPage, SavedRun, SavedState};
@@ -145,6 +147,20 @@ async fn nothing_else_takes_the_offsets_of_a_stream_that_is_being_restored() {
     assert_eq!(stream.step(import(0, None)).await, Ok(BackupResponse::Imported(1)));
     assert_eq!(stream.step(prepare(60)).await, Err(ErrorCode::InUse));
     assert_eq!(stream.log().machine().stream_offsets().end, Offset(51));
+}
+
+/// Otherwise the cursor's reader would skip the new messages at the offsets 51 to 59 (G17).
+#[tokio::test]
+async fn cursor_goes_back_to_the_end_of_a_stream_whose_restore_is_abandoned() {
+    let mut stream = Served::restoring(QueueKind::Stream).await;
+    let name = bellwether_protocol::names::CursorName::new("billing").unwrap();
+    let cursors = vec![SavedCursor { name: name.clone(), offset: Offset(60), acked: Vec::new() }];
+    stream.step(BackupStep::PrepareStream { first: Offset(50), cursors }).await.unwrap();
+    stream.step(import(0, None)).await.unwrap();
+    assert_eq!(stream.log().machine().cursors()[&name].offset, Offset(60));
+    stream.pass(RESTORE_LEASE.as_millis() as u64 + 1_000).await;
+    assert!(!stream.log().is_restoring());
+    assert_eq!(stream.log().machine().cursors()[&name].offset, Offset(51));
 }
 
 #[tokio::test]
