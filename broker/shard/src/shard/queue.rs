@@ -216,7 +216,7 @@ impl LocalQueue {
         }
         if let Some(service) = &mut self.service {
             if self.log.has_restore_lapsed(ctx.now) {
-                service.abandon_restore(&mut self.log, ctx);
+                service.end_restore(&mut self.log, ctx);
             }
             self.log.end_lapsed_pauses(ctx);
             self.log.append_clock_offset(ctx);

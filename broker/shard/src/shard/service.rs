@@ -61,8 +61,8 @@ pub trait Service: Any + Send {
     fn resume(&mut self, log: &mut ReplicatedLog, ctx: &mut ShardContext);
     /// Appends what the successor of a planned handover needs.
     fn prepare_handover(&mut self, log: &mut ReplicatedLog, ctx: &mut ShardContext);
-    /// Appends what must precede the first publish after an unfinished restore.
-    fn abandon_restore(&mut self, _log: &mut ReplicatedLog, _ctx: &mut ShardContext) {}
+    /// Appends what must precede the first publish after a restore, which may be unfinished.
+    fn end_restore(&mut self, _log: &mut ReplicatedLog, _ctx: &mut ShardContext) {}
     /// The term has ended. Reports `unknown`, and ends every request and consumer with `error`.
     fn stop(self: Box<Self>, queue: &QueueName, unknown: Vec<UnknownSettle>, error: &ErrorBody);
     /// The log has a new definition. `was` is the previous one.

@@ -419,7 +419,8 @@ impl Cursors {
         self.all.values().any(|entry| entry.is_beyond(end))
     }
 
-    /// Makes every cursor forget the offsets from `end` on. The stream must have no readers.
+    /// Lowers the cursors that are beyond `end`, and forgets their acks behind a gap. The stream must
+    /// have no readers.
     pub fn lower_to(&mut self, end: Offset) {
         for (name, entry) in self.all.iter_mut().filter(|(_, entry)| entry.is_beyond(end)) {
             let cursor = Cursor { offset: entry.cursor.offset.min(end), ..Cursor::default() };

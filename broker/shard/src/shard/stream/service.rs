@@ -8,7 +8,8 @@ use bellwether_coordinator::coordinator::Version;
 use bellwether_coordinator::records::QueueDefinition;
 use bellwether_log::Batch;
 use bellwether_protocol::client::{
-    BacklogRequest, BacklogResponse, BackupResponse, BackupStep, RelayCounts, StreamReport,
+    BacklogRequest, BacklogResponse, BackupResponse, BackupStep, RESTORE_HOLDER, RelayCounts,
+    StreamReport,
 };
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::BrokerLife;
@@ -57,6 +58,16 @@ pub(super) struct Stream {
     has_unplaced_drains: bool,
 }
 
+/// Whether the next offsets go to other messages than those of the restore that set the cursors.
+fn ends_saved_offsets(step: &BackupStep) -> bool {
+    match step {
+        BackupStep::Resume(holder) => *holder == RESTORE_HOLDER,
+        // An empty page only asks for the progress.
+        BackupStep::Import { keeps_offsets, page, .. } => !keeps_offsets && page.count() > 0,
+        _ => false,
+    }
+}
+
 impl Service for Stream {
     fn start_serving(&mut self, log: &mut ReplicatedLog, ctx: &mut ShardContext) {
         let epoch = log.term().epoch();
@@ -88,8 +99,8 @@ impl Service for Stream {
         }
     }
 
-    /// The restored cursors would skip the new messages that take the missing offsets (G17).
-    fn abandon_restore(&mut self, log: &mut ReplicatedLog, ctx: &mut ShardContext) {
+    /// A restored cursor beyond the end would skip the new messages that take those offsets (G17).
+    fn end_restore(&mut self, log: &mut ReplicatedLog, ctx: &mut ShardContext) {
         let end = log.machine().stream_offsets().end;
         if self.cursors.is_any_beyond(end) {
             // A reader that has attached meanwhile waits at its cursor, and must not resume there.
@@ -169,7 +180,13 @@ impl Service for Stream {
                         prepare(log, ctx, (&mut self.cursors, &mut self.readers), first, cursors);
                     log.reply_to_backup(ctx, input.reply, done.map(|()| BackupResponse::Done));
                 }
-                _ => log.answer_backup(ctx, *input, true),
+                _ => {
+                    let may_end = log.is_restoring() && log.check_serves_backups(ctx).is_ok();
+                    if may_end && ends_saved_offsets(&input.step) {
+                        self.end_restore(log, ctx);
+                    }
+                    log.answer_backup(ctx, *input, true);
+                }
             },
             Request::Purge(_) => request.refuse(|| unsupported(log, WHY_NO_PURGE)),
             Request::Attach(..)

@@ -151,16 +151,23 @@ async fn nothing_else_takes_the_offsets_of_a_stream_that_is_being_restored() {
 
 /// Otherwise the cursor's reader would skip the new messages at the offsets 51 to 59 (G17).
 #[tokio::test]
-async fn cursor_goes_back_to_the_end_of_a_stream_whose_restore_is_abandoned() {
-    let mut stream = Served::restoring(QueueKind::Stream).await;
-    let name = bellwether_protocol::names::CursorName::new("billing").unwrap();
-    let cursors = vec![SavedCursor { name: name.clone(), offset: Offset(60), acked: Vec::new() }];
-    stream.step(BackupStep::PrepareStream { first: Offset(50), cursors }).await.unwrap();
-    stream.step(import(0, None)).await.unwrap();
-    assert_eq!(stream.log().machine().cursors()[&name].offset, Offset(60));
-    stream.pass(RESTORE_LEASE.as_millis() as u64 + 1_000).await;
-    assert!(!stream.log().is_restoring());
-    assert_eq!(stream.log().machine().cursors()[&name].offset, Offset(51));
+async fn cursor_goes_back_to_the_end_of_a_stream_whose_restore_is_unfinished() {
+    for lapses in [true, false] {
+        let mut stream = Served::restoring(QueueKind::Stream).await;
+        let name = bellwether_protocol::names::CursorName::new("billing").unwrap();
+        let cursors =
+            vec![SavedCursor { name: name.clone(), offset: Offset(60), acked: Vec::new() }];
+        stream.step(BackupStep::PrepareStream { first: Offset(50), cursors }).await.unwrap();
+        stream.step(import(0, None)).await.unwrap();
+        assert_eq!(stream.log().machine().cursors()[&name].offset, Offset(60));
+        if lapses {
+            stream.pass(RESTORE_LEASE.as_millis() as u64 + 1_000).await;
+        } else {
+            stream.step(BackupStep::Resume(RESTORE_HOLDER)).await.unwrap();
+        }
+        assert!(!stream.log().is_restoring());
+        assert_eq!(stream.log().machine().cursors()[&name].offset, Offset(51));
+    }
 }
 
 #[tokio::test]
