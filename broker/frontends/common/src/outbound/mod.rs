@@ -26,6 +26,7 @@ use bellwether_cluster::relay::AwaitedPublish;
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::{Offset, QueueId, Seq};
 use bellwether_protocol::message::{MessageBlock, Properties};
+use bellwether_protocol::topic_log::is_topic_log_id;
 use bellwether_shard::names::QueueKind;
 use bellwether_shard::publish::{Dispatch, LeaderTerm, Leadership};
 use bellwether_shard::retry_floors::Generation;
@@ -374,9 +375,11 @@ impl Outbound {
         let Some((batches, tokens)) = self.lanes.get_mut(&queue).map(Lane::clear) else { return };
         self.forget(tokens);
         for batch in batches {
-            let is_lost = self.serves_link()
-                && batch.route.queues.len() == 1
-                && !QueueKind::of(queue).is_reply();
+            // The topic log is on the route even if no subscriber wants the message.
+            let has_other_queue =
+                batch.route.queues.iter().any(|other| *other != queue && !is_topic_log_id(*other));
+            let is_lost =
+                self.serves_link() && !has_other_queue && !QueueKind::of(queue).is_reply();
             let refusal = || ErrorBody::not_done(ErrorCode::NoSuchQueue, "the queue was deleted");
             self.answer(queue, &batch, is_lost.then(refusal));
         }
