@@ -188,8 +188,9 @@ class FromBellwether(ClusterTest):
         return output
 
     def copies(self):
-        command = ("stream", "describe", "invoices", "--vhost", "shop", "--json")
-        return json.loads(self.cluster.cli(*command))["messages"]
+        """A stream's own count would include the placeholders of stored offsets."""
+        flags = ("--vhost", "shop", "--from", "first", "--json")
+        return sum(len(self.cluster.cli("stream", "read", name, *flags).splitlines()) for name in PARTITIONS)
 
     def test_the_group_continues_at_its_offsets_and_nothing_is_lost(self):
         old, new = self.old, self.new
@@ -285,11 +286,15 @@ class FromBellwether(ClusterTest):
         self.new.declare("trimmed")
         self.old.append("trimmed", [b"%100000d" % number for number in range(60)])
         eventually("retention", lambda: asyncio.run(self.old.read("trimmed", 1))[0][0] > 0)
-        output = self.migrate("--queue trimmed --saved-offset 58")
-        self.assertIn("58 at the source, is 58 in Bellwether.", output)
+        # RabbitMQ's own records take up offsets, so a message's offset is not its number.
+        originals = asyncio.run(self.old.read("trimmed", 3))
+        while int(rstream.amqp_decoder(originals[-1][1]).body) < 59:
+            originals = asyncio.run(self.old.read("trimmed", 3, originals[1][0]))
+        saved = originals[0][0]
+        output = self.migrate(f"--queue trimmed --saved-offset {saved}")
+        self.assertIn(f"{saved} at the source, is {saved} in Bellwether.", output)
         self.assertNotIn("has removed the oldest", output)
-        ((offset, message),) = asyncio.run(self.new.read("trimmed", 1, 59))
-        self.assertEqual((offset, int(rstream.amqp_decoder(message).body)), (59, 59))
+        self.assertEqual(asyncio.run(self.new.read("trimmed", 3, saved)), originals)
 
     def test_shifted_offsets_and_repeats_are_reported(self):
         self.declare_on_both_sides("mixed", {})
