@@ -518,6 +518,16 @@ class AcrossBrokers(LossTest):
         self.assertNotEqual(refused.returncode, 0)
         self.cli(scheduled)
 
+    def test_a_transaction_notices_a_deleted_queue_beside_the_topic_log(self):
+        self.device("other").subscribe("other")
+        self.declare("results", "amq.topic", "result")
+        worker = self.other_channel()
+        worker.tx_select()
+        worker.basic_publish("amq.topic", "result", "done")
+        worker.queue_delete("results")
+        with self.assertRaisesRegex(pika.exceptions.ChannelClosedByBroker, "has been deleted"):
+            worker.tx_commit()
+
     def test_no_exchange_takes_the_name_of_placeholders(self):
         refused = self.attempt("exchange declare amq.bellwether.lost --kind fanout")
         self.assertIn("reserved", refused.stdout + refused.stderr)

@@ -7,6 +7,7 @@ use bellwether_amqp::{Exception, Method};
 use bellwether_cluster::relay::Subscription;
 use bellwether_protocol::error::ErrorCode;
 use bellwether_protocol::ids::QueueId;
+use bellwether_protocol::topic_log::is_topic_log_id;
 use bellwether_shard::names::QueueKind;
 use bellwether_shard::publish::{LeaderLookup, Leadership};
 use bellwether_shard::telemetry::memory::{MemoryCharge, Pool};
@@ -141,8 +142,10 @@ impl Channel {
 /// A queue that ends with its connection takes its messages with it anyway.
 fn has_lost_its_queues(queues: &[QueueId], cx: &Context) -> bool {
     let catalog = &cx.client.service.catalog;
-    queues.iter().any(|queue| QueueKind::of(*queue).is_replicated())
-        && queues.iter().all(|queue| matches!(catalog.leader(*queue), Leadership::Deleted))
+    // The topic log is on the route even if no subscriber wants the message.
+    let bound = || queues.iter().copied().filter(|queue| !is_topic_log_id(*queue));
+    bound().any(|queue| QueueKind::of(queue).is_replicated())
+        && bound().all(|queue| matches!(catalog.leader(queue), Leadership::Deleted))
 }
 
 /// Whether a message that was acked or rejected may be delivered again (G3, G11).
