@@ -22,6 +22,8 @@ pub struct Receipt {
     pipe: Arc<ProducerCore>,
     seq: Seq,
     resolved: bool,
+    /// The window reports a failure only once, and would then report success.
+    failure: Option<Box<PublishError>>,
     is_duplicate: bool,
     /// The message goes to one queue through the default exchange.
     by_name: bool,
@@ -54,6 +56,7 @@ impl Receipt {
             pipe,
             seq,
             resolved: false,
+            failure: None,
             is_duplicate: false,
             by_name,
             cancels_on_drop: false,
@@ -117,11 +120,17 @@ impl Future for Receipt {
     type Output = Result<(), PublishError>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
+        if let Some(failure) = &self.failure {
+            return Poll::Ready(Err(PublishError::clone(failure)));
+        }
         let (polled, is_duplicate) = self.pipe.with_window(|window| {
             (window.poll(self.seq, context.waker()), window.take_duplicate(self.seq))
         });
         self.is_duplicate |= is_duplicate;
         self.resolved |= polled.is_ready();
+        if let Poll::Ready(Err(failure)) = &polled {
+            self.failure = Some(Box::new(failure.clone()));
+        }
         polled
     }
 }

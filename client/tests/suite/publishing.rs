@@ -419,14 +419,15 @@ async fn a_late_refusal_of_an_earlier_attempt_does_not_fail_the_resend() {
 async fn a_definite_refusal_reaches_its_receipt_and_no_other() {
     let [broker] = brokers().await;
     let mut fixture = attached(&broker).await;
-    let first = fixture.producer.send("1").await.unwrap();
+    let mut first = fixture.producer.send("1").await.unwrap();
     let second = fixture.producer.send("2").await.unwrap();
     fixture.session.publishes(2).await;
     let error = ErrorBody::not_done(ErrorCode::NoSuchQueue, "no queue \"orders\"");
     fixture.session.fail_publish(fixture.handle, 1, 1, error).await;
     fixture.session.confirm(fixture.handle, 2, 2).await;
-    let error = soon("the refusal", first).await.unwrap_err();
+    let error = soon("the refusal", &mut first).await.unwrap_err();
     assert!(matches!(error, PublishError::NoSuchQueue { .. }), "{error:?}");
+    assert_eq!(first.confirmation().await, Err(error.clone()));
     assert_eq!(error.outcome(), Outcome::NotDone);
     soon("the confirm", second).await.unwrap();
     let flushed = soon("a flush", fixture.producer.flush()).await.unwrap_err();
