@@ -245,10 +245,13 @@ class FromBellwether(ClusterTest):
         self.assertEqual(set(map(int, jobs.split())), set(range(1, last + 5)))
 
     def migrate(self, *flags, code=0):
+        return self.finish(self.start_migration(*flags), code)
+
+    def start_migration(self, *flags):
         source = f"amqp://admin@127.0.0.1:{self.old.amqp_port}/shop"
         passwords = f"export BELLWETHER_FROM_PASSWORD={PASSWORD} BELLWETHER_PASSWORD={PASSWORD}\n"
         command = f"bellwether migrate --from {source} --vhost shop --user admin {' '.join(flags)}"
-        return self.finish(self.start(passwords + command), code)
+        return self.start(passwords + command)
 
     def declare_on_both_sides(self, stream, target_arguments):
         self.expect(204, self.cluster.broker(1).http.post("/api/definitions", SHOP))
@@ -332,6 +335,28 @@ class FromBellwether(ClusterTest):
             self.migrate(f"--queue {stream} {flags}")
             bodies = [body for _, body in self.deliveries(stream)]
             self.assertEqual(bodies, [b"0", b"1", b"2", b"0", b"3", b"end"])
+
+    def test_a_message_that_reaches_a_finished_stream_is_copied_too(self):
+        self.declare_on_both_sides("early", {})
+        self.old.append("early", [b"0"])
+        with self.old.connect() as source, self.new.connect() as target:
+            source.channel().queue_declare("slow", durable=True)
+            self.old.append("slow", [b"job"] * 10)
+            # The length limit holds this queue up until the stream, which is done, has a new message.
+            worker = target.channel()
+            worker.queue_declare("slow", durable=True, arguments={"x-max-length": 3})
+            worker.basic_qos(prefetch_count=1)
+            tags = []
+            worker.basic_consume("slow", lambda _, method, *rest: tags.append(method.delivery_tag))
+            running = self.start_migration("--concurrency 1 --queue early --queue slow")
+            for number in range(10):
+                eventually("a job arrives", lambda: target.process_data_events(0.01) or tags)
+                if number == 0:
+                    self.old.append("early", [b"end"])
+                worker.basic_ack(tags.pop())
+            self.finish(running)
+        described = self.cluster.cli("stream", "describe", "early", "--vhost", "shop", "--json")
+        self.assertEqual(json.loads(described)["messages"], 2)
 
     def write_audit_entry(self):
         """A dead letter, which both brokers give a history."""
