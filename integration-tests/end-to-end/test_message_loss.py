@@ -420,6 +420,7 @@ class AcrossBrokers(LossTest):
 
     def device_that_may_read_one_filter(self):
         self.expect(201, self.http.put("/api/users/narrow", {"password": "crocus-bulb", "tags": ""}))
+        self.addCleanup(self.http.delete, "/api/users/narrow")
         everything = {"configure": ".*", "write": ".*", "read": ".*"}
         self.expect(201, self.http.put(f"/api/permissions/{self.vhost}/narrow", everything))
         one_filter = {"exchange": "amq.topic", "write": ".*", "read": r"^u\.#$"}
