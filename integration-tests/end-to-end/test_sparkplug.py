@@ -6,18 +6,21 @@ import unittest
 from contextlib import closing
 
 import pika
-from harness import eventually
+from harness import Cluster, eventually
 from mqtt_client import MqttClient
 from paho.mqtt.packettypes import PacketTypes
 from paho.mqtt.properties import Properties
-from server import Server
+from server import Server, coordinator_flag
 
 LOGIN = ("admin", "crocus-bulb")
 
 
 class Sparkplug(unittest.TestCase):
     def setUp(self):
-        self.server = self.enterContext(Server("--mqtt-sparkplug", listeners=["mqtt"], admin=LOGIN))
+        self.start("--mqtt-sparkplug")
+
+    def start(self, *flags):
+        self.server = self.enterContext(Server(*flags, listeners=["mqtt"], admin=LOGIN))
         address = pika.URLParameters(f"amqp://{':'.join(LOGIN)}@{self.server.addresses['amqp']}")
         self.channel = self.enterContext(pika.BlockingConnection(address)).channel()
         self.channel.confirm_delivery()
@@ -54,10 +57,44 @@ class Sparkplug(unittest.TestCase):
             self.assertEqual(topics, ["spBv1.0/plant/NDATA", "spBv1.0/plant/NCMD"])
         self.assertEqual(self.get("history")[0].routing_key, "spBv1___0.plant.NDATA")
 
-    def test_a_broker_without_the_setting_refuses_such_a_session(self):
-        self.server = self.enterContext(Server(listeners=["mqtt"], admin=LOGIN))
-        with self.assertRaisesRegex(AssertionError, "start every broker with mqtt-sparkplug"):
-            self.import_bindings({"mqtt-subscription-hostqos1": "spBv1___0.#"})
+    def test_imported_bindings_and_sessions_hear_devices_without_the_setting(self):
+        self.start()
+        self.import_bindings(dict.fromkeys(["mqtt-subscription-hostqos1", "history"], "spBv1___0.#"))
+        self.assertTrue(self.device("node").publish("spBv1.0/plant/NDATA", "reading"))
+        self.assertEqual(self.device("host").receive().topic, "spBv1.0/plant/NDATA")
+        self.assertEqual(self.get("history")[0].routing_key, "spBv1.0.plant.NDATA")
+
+    def test_a_command_reaches_its_device_by_every_route(self):
+        node = self.device("node")
+        properties = Properties(PacketTypes.SUBSCRIBE)
+        properties.SubscriptionIdentifier = 7
+        node.paho.subscribe("spBv1.0/plant/#", 1, properties=properties)
+        node.subscribe("spBv1.0/hall.1/#")
+        key = "spBv1___0.plant.NCMD"
+        expires = {"x-message-ttl": 1, "x-dead-letter-exchange": "amq.topic"}
+        self.channel.queue_declare(key, durable=True, arguments=expires)
+        self.channel.basic_publish("amq.topic", key, "mandatory", mandatory=True)
+        self.server.cli("publish", "--exchange=amq.topic", f"--key={key}", "native")
+        self.channel.basic_publish("", key, "dead letter")
+        for body in (b"mandatory", b"native", b"dead letter"):
+            got = node.receive()
+            self.assertEqual((got.topic, got.payload), ("spBv1.0/plant/NCMD", body))
+            self.assertEqual(got.properties.SubscriptionIdentifier, [7])
+        self.channel.basic_publish("amq.topic", "a", "", pika.BasicProperties(headers={"CC": [key]}))
+        self.assertEqual(node.receive().topic, "a")
+        self.channel.basic_publish("amq.topic", "spBv1___0.hall.1.NCMD", "")
+        self.assertEqual(node.receive().topic, "spBv1.0/hall.1/NCMD")
+
+    def test_a_burst_with_mixed_keys_keeps_its_order(self):
+        node = self.device("node")
+        node.subscribe("#")
+        topics = [f"{first}/{n}" for n in range(100) for first in ("other", "spBv1.0")]
+        channel = self.channel.connection.channel()
+        for topic in topics:
+            channel.basic_publish("amq.topic", topic.replace(".", "___").replace("/", "."), topic)
+        for topic in topics:
+            got = node.receive()
+            self.assertEqual((got.topic, got.payload.decode()), (topic, topic))
 
     def test_a_will_and_a_response_topic_are_translated(self):
         self.channel.queue_declare("history", durable=True)
@@ -73,3 +110,36 @@ class Sparkplug(unittest.TestCase):
         node.paho.socket().shutdown(socket.SHUT_WR)
         self.assertEqual(host.receive().topic, "spBv1.0/plant/NDEATH")
         host.unsubscribe("$share/hosts/spBv1.0/#")
+
+
+class ChangedSetting(unittest.TestCase):
+    def test_sessions_retained_messages_and_bindings_outlast_the_setting(self):
+        cluster = self.enterContext(closing(Cluster(brokers=1)))
+        broker = cluster.broker(1)
+
+        def device(client_id):
+            return self.enterContext(closing(MqttClient(broker.mqtt_url, client_id, True)))
+
+        address = pika.URLParameters(broker.amqp_url)
+        channel = self.enterContext(pika.BlockingConnection(address)).channel()
+        channel.confirm_delivery()
+        for key in ("spBv1.0.#", "spBv1___0.#"):
+            channel.queue_declare(key, durable=True)
+            channel.queue_bind(key, "amq.topic", key)
+        host, node = device("host"), device("node")
+        host.subscribe("spBv1.0/#")
+
+        def has_namespace(namespace):
+            self.assertTrue(node.publish("spBv1.0/STATE", namespace, qos=2, retain=True))
+            self.assertEqual(host.receive().topic, "spBv1.0/STATE")
+            got = [channel.basic_get(it, auto_ack=True)[0] for it in ("spBv1.0.#", "spBv1___0.#")]
+            return [it.routing_key for it in got] == [f"{namespace}.STATE"] * 2
+
+        self.assertTrue(has_namespace("spBv1.0"))
+        with Server(coordinator_flag(cluster), "--mqtt-sparkplug", broker_id=2):
+            eventually("the other broker follows", lambda: has_namespace("spBv1___0"))
+            late = device("late")
+            late.subscribe("spBv1.0/#")
+            channel.basic_publish("amq.topic", "spBv1___0.NCMD", "command")
+            self.assertEqual([late.receive().payload for _ in range(2)], [b"spBv1___0", b"command"])
+            self.assertEqual(host.receive().topic, "spBv1.0/NCMD")

@@ -26,6 +26,7 @@ pub mod reported_log;
 pub mod saved;
 pub mod scram;
 pub mod secret;
+pub mod sparkplug;
 pub mod stream;
 pub mod topic_log;
 mod wire;

@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bellwether_client::{Client, ManageError, QueueName, SessionSummary, TopicQuery};
+use bellwether_protocol::sparkplug;
 use bellwether_protocol::topic_log::SESSION_QUEUE_PREFIX;
 use bellwether_topics::{Filter, Machine, NodeId, Subscription, export};
 use serde_json::Value;
@@ -93,7 +94,8 @@ fn filter_of(key: &str) -> Option<String> {
     if key.is_empty() || fixed.contains(['#', '+', '\0']) {
         return None;
     }
-    Filter::Pattern(key.to_owned()).to_mqtt()
+    let filter = Filter::Pattern(key.to_owned()).to_mqtt()?;
+    Some(sparkplug::unescaped(&filter, '/').unwrap_or(filter))
 }
 
 #[cfg(test)]

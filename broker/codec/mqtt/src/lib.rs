@@ -12,7 +12,6 @@ mod error;
 mod fixed_header;
 pub mod message;
 mod packet;
-pub mod sparkplug;
 pub mod topic;
 mod varint;
 

@@ -70,7 +70,7 @@ pub fn spelled_as(filter: &str, key: &str) -> Option<String> {
     words.next().is_none().then_some(topic)
 }
 
-pub(crate) fn without_group(filter: &str) -> &str {
+fn without_group(filter: &str) -> &str {
     let shared = filter.strip_prefix("$share/").and_then(|rest| rest.split_once('/'));
     shared.map_or(filter, |(_group, filter)| filter)
 }

@@ -7,6 +7,7 @@ use bellwether_protocol::delayed_exchange::{DELAY_HEADER, delay_ms};
 use bellwether_protocol::federation::Downstream;
 use bellwether_protocol::hash_exchange::HashExchange;
 use bellwether_protocol::names::{ExchangeName, QueueName, RoutingKey};
+use bellwether_protocol::sparkplug;
 
 use crate::hashing::HashIndex;
 use crate::headers::HeadersIndex;
@@ -176,6 +177,31 @@ impl Exchange {
                         }
                     });
                 }
+            }
+        }
+    }
+
+    /// Calls `found` for the bindings that name a key's Sparkplug namespace in its other spelling,
+    /// so that a change of `mqtt-sparkplug` strands no queue. Without the setting, an escaped key is
+    /// an ordinary one, which must not get around a topic permission.
+    pub fn matches_other_namespace<'a>(
+        &'a self,
+        keys: &[RoutingKey],
+        escapes_sparkplug: bool,
+        mut found: impl FnMut(&'a Target),
+    ) {
+        let respell = |key: &RoutingKey| {
+            let dotted = sparkplug::unescaped(key.as_str(), '.').filter(|_| escapes_sparkplug);
+            dotted.or_else(|| sparkplug::escaped(key.as_str(), '.'))
+        };
+        for key in keys.iter().filter_map(respell) {
+            match &self.index {
+                Index::Topic(topics) => topics.matches_with_first_word(&key, &mut found),
+                Index::Direct(by_key) => {
+                    let targets = RoutingKey::new(&key).ok().and_then(|key| by_key.get(&key));
+                    targets.into_iter().flat_map(TargetCounts::iter).for_each(&mut found);
+                }
+                Index::None | Index::Fanout(_) | Index::Headers(_) | Index::Hash(_) => {}
             }
         }
     }

@@ -19,6 +19,8 @@ use crate::{Message, Route, RouteError, Target, Targets, queue_named};
 #[derive(Clone, Debug, Default)]
 pub struct RoutingTable {
     hosts: HashMap<VirtualHost, Host>,
+    /// Whether the keys of MQTT topics have escaped Sparkplug namespaces.
+    pub escapes_sparkplug: bool,
 }
 
 #[derive(Clone, Debug, Default)]
@@ -45,7 +47,8 @@ impl RoutingTable {
             return self.to_queue_named(host, key).map(Route::To);
         }
         let (host, start) = self.start(host, exchange)?;
-        let targets = walk(host, (exchange, start), slice::from_ref(key), None)?;
+        let targets =
+            walk(host, (exchange, start), slice::from_ref(key), self.escapes_sparkplug, None)?;
         Ok(targets.map_or(Route::ByHeaders, Route::To))
     }
 
@@ -64,7 +67,13 @@ impl RoutingTable {
             return self.to_queue_named(host, key);
         }
         let (host, start) = self.start(host, exchange)?;
-        let targets = walk(host, (exchange, start), slice::from_ref(key), Some(message.into()))?;
+        let targets = walk(
+            host,
+            (exchange, start),
+            slice::from_ref(key),
+            self.escapes_sparkplug,
+            Some(message.into()),
+        )?;
         Ok(targets.unwrap_or_default())
     }
 
@@ -87,7 +96,8 @@ impl RoutingTable {
             return Ok(Targets { queues, stamp: 0 });
         }
         let (host, start) = self.start(host, exchange)?;
-        Ok(walk(host, (exchange, start), keys, Some(message.into()))?.unwrap_or_default())
+        Ok(walk(host, (exchange, start), keys, self.escapes_sparkplug, Some(message.into()))?
+            .unwrap_or_default())
     }
 
     /// Routes one dead letter. Internal exchanges accept it, because it is not a client's publish.
@@ -107,7 +117,13 @@ impl RoutingTable {
         });
         match known {
             Some((host, start)) => {
-                let targets = walk(host, (exchange, start), keys, Some(message.into()))?;
+                let targets = walk(
+                    host,
+                    (exchange, start),
+                    keys,
+                    self.escapes_sparkplug,
+                    Some(message.into()),
+                )?;
                 Ok(targets.unwrap_or_default())
             }
             None => self.route_keys(host, exchange, keys, message),

@@ -134,10 +134,27 @@ impl TopicTrie {
     }
 
     /// Calls `found` for each target of a pattern that matches `key`, once per matching pattern.
-    pub fn matches<'a>(&'a self, key: &RoutingKey, mut found: impl FnMut(&'a Target)) {
+    pub fn matches<'a>(&'a self, key: &RoutingKey, found: impl FnMut(&'a Target)) {
+        self.matches_from(0, words(key), found);
+    }
+
+    /// Like [`TopicTrie::matches`], without the patterns that start with a wildcard.
+    pub fn matches_with_first_word<'a>(&'a self, key: &str, found: impl FnMut(&'a Target)) {
+        let mut words = key.split('.');
+        if let Some(start) = words.next().and_then(|first| self.nodes[0].words.get(first)) {
+            self.matches_from(*start, words, found);
+        }
+    }
+
+    fn matches_from<'a, 'k>(
+        &'a self,
+        start: NodeId,
+        words: impl Iterator<Item = &'k str>,
+        mut found: impl FnMut(&'a Target),
+    ) {
         let mut walk = Walk { topics: self, at: Vec::new(), hashes: HashSet::new() };
-        walk.reach(0);
-        for word in words(key) {
+        walk.reach(start);
+        for word in words {
             walk.step(word);
         }
         for node in walk.at {

@@ -23,6 +23,7 @@ pub(crate) fn walk<'a>(
     host: &'a Host,
     start: (&ExchangeName, &'a Exchange),
     keys: &[RoutingKey],
+    escapes_sparkplug: bool,
     message: Option<Message<'_>>,
 ) -> Result<Option<Targets>, RouteError> {
     let mut found = Targets::default();
@@ -44,7 +45,8 @@ pub(crate) fn walk<'a>(
             matched = true;
         } else if let Some(name) = at.cache_queue_for(message) {
             let checked = Message { skips_caches: true, ..message };
-            let beyond = walk(host, (at_name, at), keys, Some(checked))?.unwrap_or_default();
+            let beyond = walk(host, (at_name, at), keys, escapes_sparkplug, Some(checked))?
+                .unwrap_or_default();
             route_stamp ^= beyond.stamp.rotate_left(1);
             // An unroutable message must leave no key.
             if !beyond.queues.is_empty() {
@@ -52,14 +54,16 @@ pub(crate) fn walk<'a>(
             }
             matched = true;
         } else {
-            at.matches_any(keys, message, |target| {
+            let mut reach = |target: &'a Target| {
                 // A topic log gets every message, so it must not disable the alternate exchange.
                 matched |= !matches!(target, Target::Queue(queue) if is_topic_log_id(*queue));
                 match target {
                     Target::Queue(queue) => found.queues.push(*queue),
                     Target::Exchange(exchange) => to_visit.push(exchange),
                 }
-            });
+            };
+            at.matches_any(keys, message, &mut reach);
+            at.matches_other_namespace(keys, escapes_sparkplug, &mut reach);
         }
         if !matched {
             to_visit.extend(at.options().and_then(|options| options.alternate.as_ref()));

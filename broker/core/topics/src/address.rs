@@ -26,7 +26,7 @@ const KEY_BYTES: usize = 32;
 /// The part of a message's destination that its routing key lacks.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Address {
-    /// The MQTT topic, of which the routing key has only the start.
+    /// The MQTT topic, of which the routing key has only the start or another spelling.
     pub topic: Option<String>,
     /// The keys of `CC` and `BCC`.
     pub extra_keys: Vec<String>,
@@ -51,7 +51,7 @@ impl Address {
 }
 
 impl Content {
-    /// The key that bindings and permissions see. It may be too long to send.
+    /// The key that subscriptions see. It may be too long to send.
     #[must_use]
     pub fn whole_key(&self) -> RoutingKey {
         let key = self.long_topic().map(|topic| RoutingKey::for_matching(&topic.replace('/', ".")));
@@ -69,7 +69,8 @@ impl Content {
     }
 
     /// The message that a wrapped copy stands for. Any other message is unchanged.
-    pub(crate) fn unwrapped(mut self) -> Content {
+    #[must_use]
+    pub fn unwrapped(mut self) -> Content {
         if self.exchange.as_str() == topic_log::QUEUE
             && let Ok((prefix, body)) = postcard::take_from_bytes::<(u8, &str, Address)>(&self.body)
             && let (VERSION, exchange, address) = prefix

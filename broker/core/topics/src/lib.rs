@@ -136,6 +136,7 @@ mod retained;
 mod rules;
 mod session;
 mod snapshot;
+mod sparkplug;
 mod store;
 mod subscription;
 #[cfg(test)]

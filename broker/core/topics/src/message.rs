@@ -85,8 +85,13 @@ impl Content {
         if let Some(topic) = self.long_topic() {
             return Some(topic.to_owned());
         }
-        let HeaderValue::Text(topic) = self.header(headers::TOPIC)? else { return None };
+        let topic = self.topic_header()?;
         (self.is_moved() || topic.replace('/', ".") == self.routing_key.as_str()).then_some(topic)
+    }
+
+    pub(crate) fn topic_header(&self) -> Option<String> {
+        let HeaderValue::Text(topic) = self.header(headers::TOPIC)? else { return None };
+        Some(topic)
     }
 
     /// Whether it is addressed to the queue that a session had in RabbitMQ.

@@ -6,9 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bellwether_mqtt::message::Importer;
-use bellwether_mqtt::{
-    Accepted, Connect, Encoder, Error, Reason, decode_connect, sparkplug, version_of,
-};
+use bellwether_mqtt::{Accepted, Connect, Encoder, Error, Reason, decode_connect, version_of};
 use bellwether_protocol::client::stats::{ClientProtocol, ConnectionStats};
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::names::VirtualHost;
@@ -49,7 +47,6 @@ pub(super) async fn accept(server: &Server, mut arrival: Arrival) -> Option<Box<
         Err(error) => return refuse(arrival, encoder, error).await,
     };
     let session_expiry_s = shortened_expiry_s(&arrival, &connect);
-    let is_sparkplug = arrival.config.protocols.mqtt_sparkplug;
     let mut transport = arrival.open(admitted, |stats| describe(stats, &connect));
     // MQTT-3.1.2-22
     transport.set_silence_limit(Duration::from_millis(1500) * u32::from(connect.keep_alive_s));
@@ -60,7 +57,7 @@ pub(super) async fn accept(server: &Server, mut arrival: Arrival) -> Option<Box<
         packet_bytes_max: u32::try_from(transport.frame_bytes_max()).unwrap_or(u32::MAX),
     };
     encoder.accept(&mut transport.output, accepted);
-    Some(Box::new(Connection::new(transport, &connect, joined, is_sparkplug)))
+    Some(Box::new(Connection::new(transport, &connect, joined)))
 }
 
 async fn refuse<T>(arrival: Arrival, encoder: Encoder, error: Error) -> Option<T> {
@@ -76,11 +73,6 @@ async fn admit(
     connect: &mut Connect,
 ) -> Result<(Admitted, Joined), Error> {
     connect.check_supported()?;
-    if arrival.config.protocols.mqtt_sparkplug
-        && let Some(will) = &mut connect.will
-    {
-        sparkplug::escape_message(&mut will.message)?;
-    }
     assign_client_id(arrival, connect)?;
     let (host, admitted) = log_in(arrival, connect).await?;
     let rights = admitted.admission.rights();
@@ -89,8 +81,9 @@ async fn admit(
     if let Some(will) = &will {
         admitted.admission.message(super::outline(&will.content), &[]).map_err(of_admission)?;
     }
-    let will_key = will.as_ref().map(|will| will.content.whole_key());
-    let mut permissions = Permissions::new(&admitted.admission, &server.exchange, will_key);
+    let will_key = will.as_ref().map(|will| will.content.published_key());
+    let mut permissions =
+        Permissions::new(&arrival.service, &admitted.admission, &server.exchange, will_key);
     match permissions.check_will() {
         // RabbitMQ accepts such a client, and drops its will.
         Err(error) if error.reason == Reason::NotAuthorized && permissions.has_login_service() => {
@@ -165,8 +158,8 @@ fn will(
     user: &str,
 ) -> Result<Option<Will>, Error> {
     let Some(bellwether_mqtt::Will { message, delay_s }) = &connect.will else { return Ok(None) };
-    let imported = Importer::for_client(connect, user).import(message)?;
-    let content = content(&arrival.service, &server.exchange, imported, message.payload.clone())?;
+    let mut importer = Importer::for_client(connect, user);
+    let content = content(&arrival.service, &server.exchange, &mut importer, message)?;
     Ok(Some(Will { content, delay_s: *delay_s }))
 }
 

@@ -15,12 +15,12 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use bellwether_admission::MessageOutline;
-use bellwether_mqtt::message::Imported;
-use bellwether_mqtt::{Error, Reason};
+use bellwether_mqtt::message::{Imported, Importer};
+use bellwether_mqtt::{Error, Message, Reason};
 use bellwether_protocol::names::ExchangeName;
 use bellwether_protocol::topic_log::EXCHANGE;
 use bellwether_topics::Content;
-use bytes::{Bytes, BytesMut};
+use bytes::BytesMut;
 use futures::FutureExt;
 use futures::future::BoxFuture;
 
@@ -61,9 +61,11 @@ impl Protocol for Server {
 fn content(
     service: &Service,
     exchange: &ExchangeName,
-    imported: Imported,
-    body: Bytes,
+    importer: &mut Importer,
+    message: &Message,
 ) -> Result<Content, Error> {
+    let imported = importer.import_sparkplug(message, || service.catalog.escapes_sparkplug())?;
+    let body = message.payload.clone();
     let Imported { routing_key, headers, properties, address } = imported;
     if address.is_some() && !service.catalog.allows_topic_log_v2() {
         let text = "a topic may have 255 bytes until the cluster's upgrade is finished";

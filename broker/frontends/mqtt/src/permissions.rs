@@ -2,16 +2,19 @@
 //! their messages and its will.
 
 use std::collections::{BTreeSet, VecDeque};
+use std::sync::Arc;
 
 use bellwether_admission::Admission;
 use bellwether_cluster::auth::{ResourceKind, Rights, Users};
 use bellwether_mqtt::{Error, Reason, topic};
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::names::{ExchangeName, RoutingKey};
+use bellwether_protocol::sparkplug;
 use bellwether_protocol::topic_log::session_queue;
 use bellwether_topics::{Filter, ForeignSession, Message};
 
 use super::errors::of_admission;
+use bellwether_frontends_common::Service;
 use bellwether_frontends_topics::{Claimant, Session};
 
 /// The most bytes of removed filters that a connection remembers.
@@ -19,6 +22,7 @@ const FORMER_BYTES_MAX: usize = 16 * 1024;
 
 #[derive(Clone)]
 pub(super) struct Permissions {
+    service: Arc<Service>,
     admission: Admission,
     exchange: ExchangeName,
     will: Option<RoutingKey>,
@@ -37,11 +41,13 @@ pub(super) struct Permissions {
 
 impl Permissions {
     pub fn new(
+        service: &Arc<Service>,
         admission: &Admission,
         exchange: &ExchangeName,
         will: Option<RoutingKey>,
     ) -> Permissions {
         Permissions {
+            service: Arc::clone(service),
             admission: admission.clone(),
             exchange: exchange.clone(),
             will,
@@ -117,7 +123,7 @@ impl Permissions {
         for filter in session.filters(is_unknown) {
             let Some(text) = filter.to_mqtt() else { continue };
             // A refusal by `add` would be counted and logged, as if the client had asked.
-            let is_permitted = topic::binding_key(&text).is_ok_and(|key| {
+            let is_permitted = self.binding_key(&text).is_ok_and(|key| {
                 self.admission.rights().may_subscribe(&self.exchange, &key).is_ok()
             });
             if is_permitted && self.add(&text).is_ok() {
@@ -182,6 +188,9 @@ impl Permissions {
                 || self.permitted_filters().any(|it| topic::spelled_as(it, key.as_str()).is_some())
         };
         std::iter::once(read_key(message)).chain(extra_keys).any(may_read)
+            || self
+                .permitted_filters()
+                .any(|it| topic::spelled_as(it, content.whole_key().as_str()).is_some())
             || self.has_filter_for(&message.topic)
             || content.extra_keys().iter().any(|key| self.has_filter_for(&key.replace('.', "/")))
     }
@@ -193,10 +202,13 @@ impl Permissions {
         if message.topic.is_empty() {
             return Some("/".to_owned());
         }
-        if self.dotted.is_empty() || message.content.has_exact_topic() {
+        let content = &message.content;
+        let is_exact = || content.has_exact_topic() && !content.has_inferred_sparkplug_topic();
+        if self.dotted.is_empty() || is_exact() {
             return None;
         }
-        let key = message.content.routing_key.as_str();
+        let key = content.whole_key();
+        let key = key.as_str();
         let respelled = self.dotted.iter().find_map(|filter| topic::spelled_as(filter, key))?;
         let is_left_out = |filter: &String| {
             topic::matches(filter, &message.topic) && !topic::matches(filter, &respelled)
@@ -215,11 +227,35 @@ impl Permissions {
     pub fn check_new_subscription(&self, filter: &str, qos: u8) -> Result<(), Error> {
         let queue = |client_id: &str| session_queue(client_id, qos);
         self.admission.subscription_queue(queue).map_err(of_admission)?;
-        self.check_filter(filter)
+        self.admission.subscribe(&self.exchange, &self.binding_key(filter)?).map_err(of_admission)
     }
 
-    pub fn check_filter(&self, filter: &str) -> Result<(), Error> {
-        self.admission.subscribe(&self.exchange, &topic::binding_key(filter)?).map_err(of_admission)
+    /// A session keeps a Sparkplug filter that is permitted in either spelling, so that a change
+    /// of `mqtt-sparkplug` revokes nothing. A permission that also allows `#` has excluded the
+    /// filter on purpose.
+    fn check_filter(&self, filter: &str) -> Result<(), Error> {
+        let rights = self.admission.rights();
+        let permits = |key: &RoutingKey| rights.may_subscribe(&self.exchange, key).is_ok();
+        let key = self.binding_key(filter)?;
+        if let Some(other) = other_spelling(&key)
+            && !permits(&key)
+            && permits(&other)
+            && !permits(&topic::binding_key("#")?)
+        {
+            return Ok(());
+        }
+        self.admission.subscribe(&self.exchange, &key).map_err(of_admission)
+    }
+
+    /// The key that topic permissions see for a filter.
+    fn binding_key(&self, filter: &str) -> Result<RoutingKey, Error> {
+        let key = topic::binding_key(filter)?;
+        match sparkplug::escaped(key.as_str(), '.') {
+            Some(escaped) if self.service.catalog.escapes_sparkplug() => {
+                topic::binding_key(&escaped)
+            }
+            Some(_) | None => Ok(key),
+        }
     }
 
     fn check_takeover(
@@ -243,7 +279,7 @@ impl Claimant for Permissions {
         let mut keys = Vec::new();
         for filter in session.filters.iter().filter_map(Filter::to_mqtt) {
             // Only an edited backup can hold a filter without a key.
-            let key = topic::binding_key(filter.as_str());
+            let key = self.binding_key(filter.as_str());
             keys.push(
                 key.map_err(|error| ErrorBody::not_done(ErrorCode::AccessRefused, error.text))?,
             );
@@ -273,11 +309,17 @@ fn unless_outage(checked: Result<(), Error>) -> Result<(), Error> {
     }
 }
 
+fn other_spelling(key: &RoutingKey) -> Option<RoutingKey> {
+    let key = key.as_str();
+    let other = sparkplug::escaped(key, '.').or_else(|| sparkplug::unescaped(key, '.'))?;
+    RoutingKey::for_matching(&other).ok()
+}
+
 /// The key that a reader needs the permission for. A moved message's own key names its session.
 fn read_key(message: &Message) -> RoutingKey {
     let of_topic = || RoutingKey::for_matching(&message.topic.replace('/', ".")).ok();
     let moved = if message.content.is_moved() { of_topic() } else { None };
-    moved.unwrap_or_else(|| message.content.whole_key())
+    moved.unwrap_or_else(|| message.content.published_key())
 }
 
 fn reads_every_topic(rights: &Rights, exchange: &ExchangeName) -> bool {

@@ -136,7 +136,7 @@ impl Subscription {
                 let Some((id, message, redelivered)) = buffer.take() else { return Ok(false) };
                 let message = Arc::clone(message);
                 let Content { exchange, headers, properties, body, .. } = &message.content;
-                let routing_key = message.content.whole_key();
+                let routing_key = message.content.published_key();
                 let destination =
                     &destination_of(exchange.as_str(), routing_key.as_str(), &self.destination);
                 let properties = export(headers.as_ref(), *properties, 0);

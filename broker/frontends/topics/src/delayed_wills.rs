@@ -6,6 +6,7 @@ use std::sync::Arc;
 use bellwether_cluster::auth::{Access, User, Users};
 use bellwether_protocol::error::ErrorBody;
 use bellwether_protocol::names::{ExchangeName, RoutingKey, UserName, VirtualHost};
+use bellwether_protocol::sparkplug;
 use bellwether_protocol::topic_log::EXCHANGE;
 use bellwether_topics::{Command, DelayedWill};
 use futures::future::try_join_all;
@@ -28,7 +29,11 @@ pub(super) async fn recheck(hub: &Hub, checked: &mut Option<Arc<Users>>) -> Resu
     let users = catalog.users()?;
     let mut revocations = Vec::new();
     for will in wills {
-        if is_revoked(&will, &hub.host, checked.as_deref(), &users) {
+        let escaped = sparkplug::escaped(&will.routing_key, '.');
+        let key = escaped.filter(|_| catalog.escapes_sparkplug());
+        let routing_key = key.unwrap_or_else(|| will.routing_key.clone());
+        let published = DelayedWill { routing_key, ..will.clone() };
+        if is_revoked(&published, &hub.host, checked.as_deref(), &users) {
             let commit = hub.commands.ask(&Command::RevokeWill(Box::new(will)));
             revocations.push(commit);
         }
@@ -56,6 +61,6 @@ fn may_publish(user: &Arc<User>, host: &VirtualHost, will: &DelayedWill) -> bool
     let client_id = Arc::<str>::from(will.client_id.as_str());
     let access = Access::with_client_id(Some(Arc::clone(user)), host.clone(), Some(client_id));
     let exchange = ExchangeName::new(EXCHANGE).expect("the name is valid");
-    let key = RoutingKey::for_matching(&will.routing_key).expect("it came from a routing key");
-    access.rights().may_publish(&exchange, &key).is_ok()
+    RoutingKey::for_matching(&will.routing_key)
+        .is_ok_and(|key| access.rights().may_publish(&exchange, &key).is_ok())
 }

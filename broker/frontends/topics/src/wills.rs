@@ -235,7 +235,7 @@ fn is_temporary(refusal: &ErrorBody) -> bool {
 /// The queues that a will is routed to. The topic log is left out, because its subscribers got the
 /// will when the machine published it.
 fn queues_of(hub: &Hub, will: &Content) -> Result<Vec<QueueId>, ErrorBody> {
-    let keys = &[will.whole_key()];
+    let keys = &[will.published_key()];
     let headers = will.headers.as_ref();
     match hub.service.catalog.route_keys(&hub.host, &will.exchange, keys, headers) {
         Ok(targets) => {

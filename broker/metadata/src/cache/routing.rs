@@ -173,7 +173,8 @@ impl Catalog {
             if may_wait && let Some(log) = only_topic_log(&targets.queues) {
                 // Without headers that can be encoded, its keys alone decide.
                 let encoded = headers.encode().ok();
-                match self.has_subscriber(log, &Vec::from_iter(keys), encoded.as_ref()) {
+                let escapes = || tree.routing.escapes_sparkplug;
+                match self.has_subscriber(log, &Vec::from_iter(keys), encoded.as_ref(), escapes) {
                     Some(true) => {}
                     Some(false) => return DeadLetterRoute::Unroutable,
                     None => return DeadLetterRoute::NotKnownYet,

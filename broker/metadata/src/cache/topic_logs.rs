@@ -12,6 +12,7 @@ use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::hidden_headers::asks_to_retain;
 use bellwether_protocol::ids::{BrokerId, Epoch, QueueId};
 use bellwether_protocol::names::{ExchangeName, RoutingKey, VirtualHost};
+use bellwether_protocol::sparkplug;
 use bellwether_protocol::topic_log::{EXCHANGE, exchange_name, is_topic_log_id, queue_name};
 use bellwether_shard::publish::Leadership;
 use bytes::Bytes;
@@ -42,6 +43,11 @@ impl Catalog {
     /// Whether a message for this exchange may reach `amq.topic`.
     pub fn leads_to_topics(&self, host: &VirtualHost, exchange: &ExchangeName) -> bool {
         self.shared.tree().routing.leads_to(host, exchange, EXCHANGE)
+    }
+
+    /// Whether any live broker has `mqtt-sparkplug`.
+    pub fn escapes_sparkplug(&self) -> bool {
+        self.shared.tree().routing.escapes_sparkplug
     }
 
     pub fn topic_logs(&self) -> Vec<(VirtualHost, QueueId)> {
@@ -154,16 +160,24 @@ impl Catalog {
         if is_topic && headers.is_some_and(asks_to_retain) {
             return Some(true);
         }
-        self.has_subscriber(log, &keys, headers)
+        self.has_subscriber(log, &keys, headers, || self.escapes_sparkplug())
     }
 
+    /// The caller may hold the tree's lock.
     pub(super) fn has_subscriber(
         &self,
         log: QueueId,
         keys: &[&RoutingKey],
         headers: Option<&Bytes>,
+        escapes_sparkplug: impl FnOnce() -> bool,
     ) -> Option<bool> {
-        self.shared.topic_subscribers.get()?.upgrade()?.matches(log, keys, headers)
+        let subscribers = self.shared.topic_subscribers.get()?.upgrade()?;
+        let dotted = keys.iter().filter_map(|key| sparkplug::unescaped(key.as_str(), '.'));
+        let dotted: Vec<_> = dotted.filter_map(|key| RoutingKey::for_matching(&key).ok()).collect();
+        if dotted.is_empty() || !escapes_sparkplug() {
+            return subscribers.matches(log, keys, headers);
+        }
+        subscribers.matches(log, &Vec::from_iter(keys.iter().copied().chain(&dotted)), headers)
     }
 }
 

@@ -318,7 +318,7 @@ impl Tree {
         let Some(record) = record.map(Arc::new) else {
             changes.brokers |= self.brokers.remove(&incarnation).is_some();
             self.newest.retain(|_, newest| *newest != incarnation);
-            return;
+            return self.derive_sparkplug(changes);
         };
         let before = self.brokers.insert(incarnation, Arc::clone(&record));
         changes.brokers |= before.as_ref() != Some(&record);
@@ -327,6 +327,16 @@ impl Tree {
             self.last_addresses.insert(incarnation.broker, record.client_address.clone());
             self.racks.set(incarnation.broker, record.rack.as_deref());
             self.derive_states_of(incarnation, changes);
+            self.derive_sparkplug(changes);
+        }
+    }
+
+    /// Brokers that disagreed on `mqtt-sparkplug` would give one topic two routing keys.
+    fn derive_sparkplug(&mut self, changes: &mut Changes) {
+        let escapes = self.brokers.values().any(|record| record.escapes_sparkplug);
+        if !self.brokers.is_empty() && self.routing.escapes_sparkplug != escapes {
+            self.routing.escapes_sparkplug = escapes;
+            self.bump_routing_version(changes);
         }
     }
 

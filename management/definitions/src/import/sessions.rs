@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use bellwether_client::Client;
+use bellwether_protocol::sparkplug;
 use bellwether_protocol::topic_log::EXCHANGE;
 
 use super::Planner;
@@ -13,8 +14,8 @@ use crate::sessions::{Session, client_and_qos, persistent_client_ids};
 
 const NOT_MOVED: &str = "`bellwether migrate` moves the messages of its MQTT sessions; retained \
     messages stay in RabbitMQ, so publish them again";
-const SPARKPLUG_KEY: &str = "its key comes from RabbitMQ's mqtt.sparkplug; it matches the topics \
-    of devices only if every broker has mqtt-sparkplug = true";
+const SPARKPLUG_KEY: &str = "its key comes from RabbitMQ's mqtt.sparkplug; start every broker \
+    with mqtt-sparkplug = true, or messages with such keys will reach no device";
 
 impl Planner {
     /// Takes the sessions and their bindings out of `host`, and returns them.
@@ -58,11 +59,7 @@ impl Planner {
 
     /// One note stands for all of a virtual host's bindings.
     fn note_sparkplug_bindings(&mut self, host: &Host) {
-        let is_escaped = |key: &str| {
-            let namespace = key.split('.').next().unwrap_or_default();
-            ["spAv", "spBv"].iter().any(|name| namespace.starts_with(name))
-                && namespace.contains("___")
-        };
+        let is_escaped = |key: &str| sparkplug::unescaped(key, '.').is_some();
         let mut bindings = host.bindings.iter();
         let first = bindings.find(|row| row.body["routing_key"].as_str().is_some_and(is_escaped));
         self.report.notes.extend(first.map(|row| row.object.clone().remark(SPARKPLUG_KEY)));

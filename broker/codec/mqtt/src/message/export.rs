@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use bellwether_amqp::{BasicProperties, Field};
 use bellwether_protocol::hidden_headers::is_from_mqtt_client;
 use bellwether_protocol::message::Properties;
+use bellwether_protocol::sparkplug;
 use bytes::{Bytes, BytesMut};
 use mqtt_proto::TopicName;
 use mqtt_proto::v5::{PacketType, PublishProperties, UserProperty};
@@ -12,7 +13,6 @@ use mqtt_proto::v5::{PacketType, PublishProperties, UserProperty};
 use super::visible::{from_amqp, visible};
 use super::{EXACT_PROPERTIES, encode};
 use crate::decode::forwarded;
-use crate::sparkplug;
 use crate::varint::CONTINUATION_BIT;
 
 /// The encoded properties, without their length, of a message with these native headers and
@@ -22,9 +22,18 @@ pub fn export(headers: Option<&Bytes>, properties: Properties, body: &[u8]) -> B
 }
 
 /// Like [`export`], with the dot of a [Sparkplug](sparkplug) namespace in the Response Topic.
-pub fn export_sparkplug(headers: Option<&Bytes>, properties: Properties, body: &[u8]) -> Bytes {
+/// `escapes` is asked only if that topic has an escaped one.
+pub fn export_sparkplug(
+    headers: Option<&Bytes>,
+    properties: Properties,
+    body: &[u8],
+    escapes: impl FnOnce() -> bool,
+) -> Bytes {
     let mut exported = mqtt_properties(headers, properties, body);
-    if let Some(topic) = exported.response_topic.as_deref().and_then(sparkplug::unescaped) {
+    if let Some(topic) =
+        exported.response_topic.as_deref().and_then(|it| sparkplug::unescaped(it, '/'))
+        && escapes()
+    {
         exported.response_topic = TopicName::try_from(topic.as_str()).ok();
     }
     encode_without_length(&exported)

@@ -7,9 +7,11 @@ use bellwether_amqp::{BasicProperties, Field};
 use bellwether_protocol::amqp_properties::{Envelope, split_map};
 use bellwether_protocol::message::{Properties, TTL_MS_MAX};
 use bellwether_protocol::names::{NAME_BYTES_MAX, RoutingKey};
+use bellwether_protocol::sparkplug;
 use bellwether_topics::headers::{CLIENT_ID, MQTT_COPY_BYTES_MAX, OWNER, QOS, RETAIN, TOPIC};
 use bellwether_topics::{Address, NameHash};
 use bytes::{Bytes, BytesMut};
+use mqtt_proto::TopicName;
 use mqtt_proto::v5::PublishProperties;
 
 use super::visible::{from_amqp, visible};
@@ -20,13 +22,16 @@ use crate::{Connect, Error, Message, Reason, Version, topic};
 const TRANSIENT: u8 = 1;
 const PERSISTENT: u8 = 2;
 
+/// The address of an escaped topic holds it twice, and must not outgrow that of any other topic.
+const SPARKPLUG_TOPIC_BYTES_MAX: usize = 32_000;
+
 /// A message without its payload, in native form.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Imported {
     pub routing_key: RoutingKey,
     pub headers: Option<Bytes>,
     pub properties: Properties,
-    /// Holds a topic that is too long for the routing key.
+    /// Holds a topic that the routing key cannot.
     pub address: Option<Arc<Address>>,
 }
 
@@ -92,6 +97,38 @@ impl Importer {
             properties: native.properties,
             address: None,
         })
+    }
+
+    /// Like [`Importer::import`], with escaped [Sparkplug](sparkplug) namespaces in the routing key
+    /// and the Response Topic. `escapes` is asked only if the message has such a namespace.
+    pub fn import_sparkplug(
+        &mut self,
+        message: &Message,
+        escapes: impl FnOnce() -> bool,
+    ) -> Result<Imported, Error> {
+        let response = message.properties.as_ref().and_then(|it| it.response_topic.as_ref());
+        let response = response.and_then(|topic| sparkplug::escaped(topic, '/'));
+        let escaped = sparkplug::escaped(&message.topic, '/');
+        if (escaped.is_none() && response.is_none()) || !escapes() {
+            return self.import(message);
+        }
+        let mut message = message.clone();
+        if let Some((properties, response)) = message.properties.as_mut().zip(response) {
+            let invalid =
+                |error| Reason::TopicNameInvalid.because(format!("invalid topic: {error}"));
+            properties.response_topic =
+                Some(TopicName::try_from(response.as_str()).map_err(invalid)?);
+        }
+        let imported = self.import(&message)?;
+        let Some(escaped) = escaped else { return Ok(imported) };
+        if message.topic.len() > SPARKPLUG_TOPIC_BYTES_MAX {
+            let text = format!("a Sparkplug topic may have {SPARKPLUG_TOPIC_BYTES_MAX} bytes");
+            return Err(Reason::TopicNameInvalid.because(text));
+        }
+        let key = topic::routing_key(&escaped)?;
+        let topic = Some(message.topic.to_string());
+        let address = Address { topic, extra_keys: vec![key.as_str().to_owned()] };
+        Ok(Imported { routing_key: key.shortened(), address: Some(Arc::new(address)), ..imported })
     }
 
     /// A topic near 64 KiB gets no header, if that would displace those that subscribers need.

@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use bellwether_protocol::sparkplug;
 use bellwether_protocol::topic_log::session_queue;
 
 use super::Machine;
@@ -81,10 +82,10 @@ impl Machine {
                 filters.insert(&subscription.filter, Target::Session(id), subscription.options());
             }
         }
-        let ids: BTreeSet<_> = filters
-            .options_of_key(&message.topic.replace('/', "."), self.dots())
-            .filter_map(|it| it.id)
-            .collect();
+        let key = message.topic.replace('/', ".");
+        let keys = sparkplug::escaped(&key, '.').into_iter().chain([key]);
+        let matched = keys.flat_map(|key| filters.options_of_key(&key, self.dots()));
+        let ids: BTreeSet<_> = matched.filter_map(|it| it.id).collect();
         ids.into_iter().collect()
     }
 

@@ -1,7 +1,9 @@
 //! PUBLISH and PUBREL to a client. The session decides their order and packet ids.
 
-use bellwether_mqtt::message::{export, export_sparkplug};
-use bellwether_mqtt::{Ack, Error, OutgoingPublish, Reason, sparkplug};
+use std::borrow::Cow;
+
+use bellwether_mqtt::message::export_sparkplug;
+use bellwether_mqtt::{Ack, Error, OutgoingPublish, Reason};
 use bellwether_topics::{Delivery, Message, Outgoing};
 
 use super::Connection;
@@ -64,9 +66,9 @@ impl Connection {
         let content = &message.content;
         let respelled = self.permissions.respelled_topic(message);
         let topic = respelled.as_ref().unwrap_or(&message.topic);
-        let unescaped = if self.is_sparkplug { sparkplug::unescaped(topic) } else { None };
+        let ids = subscription_ids(delivery);
         let mut publish = OutgoingPublish {
-            topic: unescaped.as_ref().unwrap_or(topic),
+            topic,
             qos: delivery.qos,
             retain: delivery.retain,
             dup: delivery.dup,
@@ -77,10 +79,15 @@ impl Connection {
         if self.encoder.is_v5() {
             let left_ms = message.expires_ms.map(|at_ms| at_ms.saturating_sub(self.log.now_ms()));
             publish.expiry_s = left_ms.map(|ms| ms.div_ceil(1000).try_into().unwrap_or(u32::MAX));
-            publish.subscription_ids = delivery.ids.as_slice();
-            let export = if self.is_sparkplug { export_sparkplug } else { export };
+            publish.subscription_ids = &ids;
+            let escapes = || self.transport.client.service.catalog.escapes_sparkplug();
             let encoded = message.encoded.get_or_init(|| {
-                export(content.headers.as_ref(), content.properties, &content.body)
+                export_sparkplug(
+                    content.headers.as_ref(),
+                    content.properties,
+                    &content.body,
+                    escapes,
+                )
             });
             publish.properties = encoded;
         }
@@ -93,4 +100,14 @@ impl Connection {
         }
         fits
     }
+}
+
+/// One filter can match both the topic and an extra key, and a client would then call its handler
+/// twice.
+fn subscription_ids(delivery: &Delivery) -> Cow<'_, [u32]> {
+    let mut ids = Cow::from(delivery.ids.as_slice());
+    if ids.len() > 1 && !delivery.message.content.extra_keys().is_empty() {
+        ids.to_mut().dedup();
+    }
+    ids
 }

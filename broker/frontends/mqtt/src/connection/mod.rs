@@ -53,8 +53,6 @@ pub(super) struct Connection {
     wake_transport: Arc<dyn Fn() + Send + Sync>,
     encoder: Encoder,
     receive_max: u16,
-    /// Whether packets are translated by [`bellwether_mqtt::sparkplug`].
-    is_sparkplug: bool,
     log: TopicLog,
     /// Only `operation` shares it.
     session: Arc<Session>,
@@ -87,12 +85,7 @@ enum Close {
 }
 
 impl Connection {
-    pub fn new(
-        mut transport: common::Connection,
-        connect: &Connect,
-        joined: Joined,
-        is_sparkplug: bool,
-    ) -> Connection {
+    pub fn new(mut transport: common::Connection, connect: &Connect, joined: Joined) -> Connection {
         transport.hold_refused_publishes(connect.version != Version::V5);
         Connection {
             will_order: WillOrder::new(joined.earlier_wills, &mut transport),
@@ -101,7 +94,6 @@ impl Connection {
             transport,
             encoder: Encoder::for_client(connect),
             receive_max: connect.receive_max,
-            is_sparkplug,
             log: joined.log,
             session: Arc::new(joined.session),
             wake: joined.wake,

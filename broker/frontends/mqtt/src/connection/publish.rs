@@ -104,12 +104,12 @@ impl Connection {
             let text = "the virtual host has reached max-bytes";
             return self.answer(flags, Err(Reason::QuotaExceeded.because(text)));
         }
-        let content = match self.import(message) {
+        let content = match self.import(&message) {
             Ok(content) => content,
             Err(error) => return self.answer(flags, Err(error)),
         };
         let Content { exchange, headers, .. } = &content;
-        let key = content.whole_key();
+        let key = content.published_key();
         if let Some(route) = self.transport.route(exchange, &key, headers.as_ref()).transpose() {
             return self.routed(flags, content, route);
         }
@@ -120,16 +120,14 @@ impl Connection {
 
     /// An invalid message differs from the accepted one, and is then refused like any new one.
     fn has_content_of(&mut self, message: &Message, earlier: Unreleased) -> bool {
-        let Ok(imported) = self.importer.import(message) else { return false };
         let service = &self.transport.client.service;
-        content(service, self.permissions.exchange(), imported, message.payload.clone())
+        content(service, self.permissions.exchange(), &mut self.importer, message)
             .is_ok_and(|content| earlier.matches(&content))
     }
 
-    fn import(&mut self, message: Message) -> Result<Content, Error> {
-        let imported = self.importer.import(&message)?;
+    fn import(&mut self, message: &Message) -> Result<Content, Error> {
         let service = &self.transport.client.service;
-        let content = content(service, self.permissions.exchange(), imported, message.payload)?;
+        let content = content(service, self.permissions.exchange(), &mut self.importer, message)?;
         if message.retain && !self.log.may_retain(&content) {
             service.metrics.mqtt_retained_refused.increment();
             let text = "no space for this user's retained messages; delete some, or raise \

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use bellwether_mqtt::topic::{self, Aliases};
 use bellwether_mqtt::{
-    Ack, Connect, Error, Packet, Publish, Reason, decode, packet_bytes, publish_qos, sparkplug,
+    Ack, Connect, Error, Packet, Publish, Reason, decode, packet_bytes, publish_qos,
 };
 
 use super::subscribe::Change;
@@ -163,13 +163,10 @@ impl Connection {
         let (bytes_max, input) =
             (self.transport.frame_bytes_max(), &mut self.transport.socket.input);
         let before = input.len();
-        let Some(mut packet) = decode(input, self.encoder.version(), bytes_max)? else {
+        let Some(packet) = decode(input, self.encoder.version(), bytes_max)? else {
             return Ok(false);
         };
         let bytes = before - input.len() + size_of::<Request>();
-        if self.is_sparkplug {
-            sparkplug::escape_packet(&mut packet)?;
-        }
         let request = match self.must_defer(&packet) {
             true => Some(Request::Acknowledge(packet)),
             false => self.handle_at_once(packet)?,

@@ -107,10 +107,6 @@ impl Import {
         }
         if saved.is_built_for_move() {
             super::moved::check_versions(&self.log)?;
-            let subscriptions = saved.sessions("").flat_map(|session| session.subscriptions);
-            for filter in subscriptions.filter_map(|it| it.filter.to_mqtt()) {
-                super::moved::check_sparkplug(&self.log, &filter)?;
-            }
         }
         let missing = hub.read_paused(|machine| saved.missing_from(machine)).await?;
         let missing = missing.map(Box::new).map_err(invalid)?;

@@ -8,6 +8,7 @@ use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::headers::{HeaderValue, Headers};
 use bellwether_protocol::message::{Properties, TTL_MS_MAX};
 use bellwether_protocol::names::{ExchangeName, RoutingKey};
+use bellwether_protocol::sparkplug;
 use bellwether_protocol::topic_log::session_queue;
 use bellwether_topics::{Content, Machine, headers};
 
@@ -51,10 +52,9 @@ pub(super) fn check_versions(log: &TopicLog) -> Result<(), ErrorBody> {
     Err(ErrorBody::not_done(ErrorCode::NotAllowed, text))
 }
 
-/// Without the setting, no device would publish or recognize this topic or filter.
-pub(super) fn check_sparkplug(log: &TopicLog, topic: &str) -> Result<(), ErrorBody> {
-    let is_set = log.hub.service.catalog.broker_config().protocols.mqtt_sparkplug;
-    if is_set || bellwether_mqtt::sparkplug::unescaped(topic).is_none() {
+/// Without the setting, the applications' later messages would not reach the device.
+fn check_sparkplug(log: &TopicLog, topic: &str) -> Result<(), ErrorBody> {
+    if sparkplug::unescaped(topic, '/').is_none() || log.hub.service.catalog.escapes_sparkplug() {
         return Ok(());
     }
     let text = format!(
@@ -71,7 +71,8 @@ fn content_of(message: &MovedMessage) -> Result<Content, ErrorBody> {
     }
     let decoded = message.headers.as_ref().map(Headers::decode).transpose();
     let mut all = decoded.map_err(invalid)?.unwrap_or_default();
-    all.0.insert(headers::TOPIC.to_owned(), HeaderValue::Text(message.topic.clone()));
+    let topic = sparkplug::unescaped(&message.topic, '/').unwrap_or_else(|| message.topic.clone());
+    all.0.insert(headers::TOPIC.to_owned(), HeaderValue::Text(topic));
     // An offline session keeps nothing at QoS 0, although RabbitMQ's does.
     all.0.insert(headers::QOS.to_owned(), HeaderValue::UInt(1));
     Ok(Content {

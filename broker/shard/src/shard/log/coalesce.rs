@@ -30,6 +30,7 @@ pub(crate) fn coalesce(
     head: &mut QueuePublish,
     following: &mut FollowingPublishes,
     mix_keys: bool,
+    may_join: impl Fn(&QueuePublish) -> bool,
 ) -> Vec<Waiter> {
     // Sequence number 1 tells replicas that an expired producer has restarted, so it must appear in
     // the record unchanged.
@@ -39,7 +40,7 @@ pub(crate) fn coalesce(
     while let Some(next_last) = following.peek().and_then(last_seq)
         && let Some(next) = following.next_if(|next| {
             let fits = size.plus(head, next).fits(mix_keys);
-            fits && is_compatible(head, next) && follows(last, next)
+            fits && is_compatible(head, next) && follows(last, next) && may_join(next)
         })
     {
         (last, size) = (next_last, size.plus(head, &next));

@@ -7,7 +7,7 @@ use bellwether_protocol::ids::{Offset, Seq};
 use bellwether_protocol::message::MessageBlock;
 use bellwether_protocol::names::RoutingKey;
 
-use super::ReplicatedLog;
+use super::{ReplicatedLog, sparkplug};
 use crate::shard::context::ShardContext;
 use crate::shard::input::QueuePublish;
 
@@ -42,6 +42,9 @@ impl ReplicatedLog {
         }
         let mut enqueue = self.enqueue_record(ctx, publish, skip);
         self.add_origin(ctx, publish, &mut enqueue);
+        if sparkplug::needs_addresses(ctx, publish) {
+            return self.append_with_addresses(ctx, enqueue);
+        }
         if enqueue.attributes.len() > 1 && enqueue.has_due_times() {
             let count = enqueue.messages.count();
             let bytes = enqueue.messages.len();

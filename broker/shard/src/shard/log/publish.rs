@@ -26,7 +26,7 @@ use bellwether_queue::{Admission, DEAD_LETTERS_MAX, LinkProducer};
 use super::availability::retryable_for_amqp;
 use super::coalesce::{FollowingPublishes, coalesce};
 use super::enqueue::Arrival;
-use super::{ReplicatedLog, Waiter};
+use super::{ReplicatedLog, Waiter, sparkplug};
 use crate::shard::context::ShardContext;
 use crate::shard::input::QueuePublish;
 
@@ -112,6 +112,7 @@ impl ReplicatedLog {
         self.rules
             .check_messages(self, ctx, publish)
             .map_err(|error| retryable_for_amqp(error, publish.producer.as_ref()))?;
+        sparkplug::check_count(ctx, publish)?;
         match &publish.ids {
             Some(ids) => self.check_ids(ctx, ids, &publish.messages),
             None => Ok(()),
@@ -168,9 +169,12 @@ impl ReplicatedLog {
         }
         // The publishes that join skip steps 3 and 4: `coalesce` takes only new ones, and a queue
         // with a length limit allows none. They must not share an exemption from the tenant's caps.
-        let may_coalesce = self.rules.may_coalesce(self) && !self.may_clear_retained(&publish);
+        let may_join = |publish: &QueuePublish| !sparkplug::needs_addresses(ctx, publish);
+        let may_coalesce = self.rules.may_coalesce(self)
+            && !self.may_clear_retained(&publish)
+            && may_join(&publish);
         let joined = match may_coalesce {
-            true => coalesce(&mut publish, following, ctx.brokers.keyed_records),
+            true => coalesce(&mut publish, following, ctx.brokers.keyed_records, may_join),
             false => Vec::new(),
         };
         let end = self.enqueue(ctx, &publish, 0);

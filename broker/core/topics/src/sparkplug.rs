@@ -1,0 +1,50 @@
+//! Messages whose keys have an escaped [Sparkplug namespace](sparkplug). The state machine knows
+//! nothing of it. Such a message reaches the log with an [`Address`] that has its real topic, and
+//! the escaped key for the subscriptions that are binding patterns.
+
+use bellwether_protocol::names::RoutingKey;
+use bellwether_protocol::sparkplug;
+
+use crate::{Address, Content};
+
+impl Content {
+    /// The key that bindings and permissions see. It may be too long to send.
+    #[must_use]
+    pub fn published_key(&self) -> RoutingKey {
+        let whole = self.whole_key();
+        let is_escaped = sparkplug::unescaped(self.routing_key.as_str(), '.').is_some();
+        let escaped = sparkplug::escaped(whole.as_str(), '.').filter(|_| is_escaped);
+        escaped.and_then(|key| RoutingKey::for_matching(&key).ok()).unwrap_or(whole)
+    }
+
+    /// The address that this message needs in place of its own, if any of its keys is escaped.
+    #[must_use]
+    pub fn sparkplug_address(&self) -> Option<Address> {
+        if self.long_topic().is_some() || self.exchange.is_default() {
+            return None;
+        }
+        let key = self.routing_key.as_str();
+        let topic = sparkplug::unescaped(&key.replace('.', "/"), '/').map(|implied| {
+            let named = self.topic_header().filter(|named| has_escaped_key(named, key));
+            named.unwrap_or(implied)
+        });
+        let own_key = topic.is_some().then_some(key);
+        let keys = own_key.into_iter().chain(self.extra_keys().iter().map(String::as_str));
+        // Any further dot of a key may stand for a dot of a filter.
+        let dotted = keys.clone().filter_map(|key| sparkplug::unescaped(key, '.'));
+        let extra_keys: Vec<_> = keys.map(str::to_owned).chain(dotted).collect();
+        (extra_keys.len() > self.extra_keys().len()).then_some(Address { topic, extra_keys })
+    }
+
+    /// Whether the levels of its topic are only inferred from an escaped key.
+    #[must_use]
+    pub fn has_inferred_sparkplug_topic(&self) -> bool {
+        self.extra_keys().first().is_some_and(|key| key == self.routing_key.as_str())
+            && self.long_topic().is_some()
+            && self.topic_header().is_none()
+    }
+}
+
+fn has_escaped_key(topic: &str, key: &str) -> bool {
+    sparkplug::escaped(topic, '/').is_some_and(|topic| topic.replace('/', ".") == key)
+}
