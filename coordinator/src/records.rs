@@ -105,9 +105,6 @@ pub struct BrokerRecord {
     pub clock_disputed: bool,
     /// Whether it was started with `min-racks` 2. Older versions omit this.
     pub has_rack_floor: bool,
-    /// Whether it was started with `mqtt-sparkplug`, which then applies to all brokers. Older
-    /// versions omit this.
-    pub escapes_sparkplug: bool,
     /// The setting and address of each port that other machines can use without a login. Older
     /// versions omit this.
     pub open_ports: Vec<(String, String)>,

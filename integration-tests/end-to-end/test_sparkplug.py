@@ -6,7 +6,7 @@ import unittest
 from contextlib import closing
 
 import pika
-from harness import Cluster, eventually
+from harness import Cluster, Http, eventually
 from mqtt_client import MqttClient
 from paho.mqtt.packettypes import PacketTypes
 from paho.mqtt.properties import Properties
@@ -85,6 +85,19 @@ class Sparkplug(unittest.TestCase):
         self.channel.basic_publish("amq.topic", "spBv1___0.hall.1.NCMD", "")
         self.assertEqual(node.receive().topic, "spBv1.0/hall.1/NCMD")
 
+    def test_a_topic_permission_covers_both_spellings(self):
+        http = Http(f"http://{self.server.addresses['http']}").as_user(*LOGIN)
+        for namespace in ("spBv1___0", r"spBv1\.0"):
+            pattern = rf"^(?!{namespace}\.NCMD){namespace}\..*"
+            body = {"exchange": "amq.topic", "write": pattern, "read": pattern}
+            self.assertLess(http.put("/api/topic-permissions/%2F/admin", body).status, 300)
+            for key in ("spBv1___0", "spBv1.0"):
+                channel = self.channel.connection.channel()
+                channel.confirm_delivery()
+                channel.basic_publish("amq.topic", f"{key}.NDATA", "")
+                with self.assertRaisesRegex(pika.exceptions.ChannelClosedByBroker, "403"):
+                    channel.basic_publish("amq.topic", f"{key}.NCMD", "")
+
     def test_a_burst_with_mixed_keys_keeps_its_order(self):
         node = self.device("node")
         node.subscribe("#")
@@ -114,7 +127,7 @@ class Sparkplug(unittest.TestCase):
 
 class ChangedSetting(unittest.TestCase):
     def test_sessions_retained_messages_and_bindings_outlast_the_setting(self):
-        cluster = self.enterContext(closing(Cluster(brokers=1)))
+        cluster = self.enterContext(closing(Cluster()))
         broker = cluster.broker(1)
 
         def device(client_id):
@@ -136,10 +149,23 @@ class ChangedSetting(unittest.TestCase):
             return [it.routing_key for it in got] == [f"{namespace}.STATE"] * 2
 
         self.assertTrue(has_namespace("spBv1.0"))
-        with Server(coordinator_flag(cluster), "--mqtt-sparkplug", broker_id=2):
+        dying = self.enterContext(closing(MqttClient(broker.mqtt_url, "dying", will="spBv1.0/NDEATH")))
+        with Server(coordinator_flag(cluster), "--mqtt-sparkplug", broker_id=4):
             eventually("the other broker follows", lambda: has_namespace("spBv1___0"))
-            late = device("late")
-            late.subscribe("spBv1.0/#")
-            channel.basic_publish("amq.topic", "spBv1___0.NCMD", "command")
-            self.assertEqual([late.receive().payload for _ in range(2)], [b"spBv1___0", b"command"])
-            self.assertEqual(host.receive().topic, "spBv1.0/NCMD")
+        late = device("late")
+        late.subscribe("spBv1.0/#")
+        channel.basic_publish("amq.topic", "spBv1___0.NCMD", "command")
+        self.assertEqual([late.receive().payload for _ in range(2)], [b"spBv1___0", b"command"])
+        self.assertEqual(host.receive().topic, "spBv1.0/NCMD")
+
+        channel.queue_declare("deaths", durable=True)
+        channel.queue_bind("deaths", "amq.topic", "*.NDEATH")
+        dying.paho.socket().shutdown(socket.SHUT_WR)
+        eventually("the earlier will arrives", lambda: channel.basic_get("deaths")[0])
+
+        with self.assertRaisesRegex(AssertionError, "set it to false"):
+            cluster.cli("cluster", "config", "unset", "mqtt-sparkplug")
+        cluster.cli("cluster", "config", "set", "mqtt-sparkplug", "false")
+        channel.queue_delete("spBv1___0.#")
+        with self.assertRaises(pika.exceptions.UnroutableError):
+            channel.basic_publish("amq.topic", "spBv1___0.NCMD", "", mandatory=True)

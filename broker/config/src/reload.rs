@@ -8,9 +8,12 @@ use tokio::sync::watch;
 
 use crate::BrokerConfig;
 
-/// The one setting whose cluster-wide value overrides a broker's own. An operator must be able to
+/// A setting whose cluster-wide value overrides a broker's own. An operator must be able to
 /// lift the rack floor in one command (G27).
 pub const MIN_RACKS: &str = "min-racks";
+
+/// The other such setting. Brokers that disagreed on it would give one topic two routing keys.
+pub const MQTT_SPARKPLUG: &str = "mqtt-sparkplug";
 
 /// The configuration of a running broker.
 pub struct LiveConfig {
@@ -89,6 +92,7 @@ pub const RELOADABLE: &[ReloadableSetting] = reloadable! {
     "min-racks" Immediately replication.min_racks;
     "link-hosts" Immediately link_hosts;
     "websocket-allowed-origins" OnNewConnections protocols.allowed_origins;
+    "mqtt-sparkplug" Immediately protocols.mqtt_sparkplug;
     "mqtt-session-expiry-max" Immediately protocols.session_expiry_max;
     "mqtt-session-messages-max" Immediately protocols.sessions.messages_max;
     "mqtt-session-bytes-max" Immediately protocols.sessions.bytes_max;

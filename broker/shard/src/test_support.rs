@@ -24,7 +24,6 @@ pub fn record(incarnation: BrokerLife) -> BrokerRecord {
         clock_skew_ms: None,
         clock_disputed: false,
         has_rack_floor: false,
-        escapes_sparkplug: false,
         open_ports: Vec::new(),
         stream_addresses: Default::default(),
         import_problems: Vec::new(),

@@ -65,7 +65,6 @@ fn record(config: &BrokerConfig, store: StoreId, peer_tls: bool) -> BrokerRecord
         clock_skew_ms: None,
         clock_disputed: false,
         has_rack_floor: config.replication.min_racks > 1,
-        escapes_sparkplug: config.protocols.mqtt_sparkplug,
         open_ports: config.open_ports.clone(),
         stream_addresses: config.stream_addresses.clone(),
         import_problems: Vec::new(),

@@ -227,24 +227,11 @@ impl Permissions {
     pub fn check_new_subscription(&self, filter: &str, qos: u8) -> Result<(), Error> {
         let queue = |client_id: &str| session_queue(client_id, qos);
         self.admission.subscription_queue(queue).map_err(of_admission)?;
-        self.admission.subscribe(&self.exchange, &self.binding_key(filter)?).map_err(of_admission)
+        self.check_filter(filter)
     }
 
-    /// A session keeps a Sparkplug filter that is permitted in either spelling, so that a change
-    /// of `mqtt-sparkplug` revokes nothing. A permission that also allows `#` has excluded the
-    /// filter on purpose.
     fn check_filter(&self, filter: &str) -> Result<(), Error> {
-        let rights = self.admission.rights();
-        let permits = |key: &RoutingKey| rights.may_subscribe(&self.exchange, key).is_ok();
-        let key = self.binding_key(filter)?;
-        if let Some(other) = other_spelling(&key)
-            && !permits(&key)
-            && permits(&other)
-            && !permits(&topic::binding_key("#")?)
-        {
-            return Ok(());
-        }
-        self.admission.subscribe(&self.exchange, &key).map_err(of_admission)
+        self.admission.subscribe(&self.exchange, &self.binding_key(filter)?).map_err(of_admission)
     }
 
     /// The key that topic permissions see for a filter.
@@ -307,12 +294,6 @@ fn unless_outage(checked: Result<(), Error>) -> Result<(), Error> {
         Err(error) if error.reason == Reason::ServerBusy => Ok(()),
         checked => checked,
     }
-}
-
-fn other_spelling(key: &RoutingKey) -> Option<RoutingKey> {
-    let key = key.as_str();
-    let other = sparkplug::escaped(key, '.').or_else(|| sparkplug::unescaped(key, '.'))?;
-    RoutingKey::for_matching(&other).ok()
 }
 
 /// The key that a reader needs the permission for. A moved message's own key names its session.

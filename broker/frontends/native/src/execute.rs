@@ -3,6 +3,7 @@
 
 use bellwether_admission::{Admission, AdmittedRequest};
 use bellwether_cluster::auth::Rights;
+use bellwether_cluster::config::reload::MQTT_SPARKPLUG;
 use bellwether_cluster::metadata::Catalog;
 use bellwether_cluster::stats::Scan;
 use bellwether_coordinator::users::UserChange;
@@ -305,7 +306,15 @@ async fn change_setting(
             return Err(ErrorBody::not_done(ErrorCode::SettingRefused, why));
         }
     }
+    let changes_routes = key == MQTT_SPARKPLUG;
+    if changes_routes && value.is_none() && service.catalog.escapes_sparkplug() {
+        let text = "mqtt-sparkplug cannot be unset while it is on; set it to false";
+        return Err(ErrorBody::not_done(ErrorCode::SettingRefused, text));
+    }
     declarations.change_setting(key, value).await?;
+    if changes_routes {
+        service.topology.propagate().await;
+    }
     Ok(Response::Done)
 }
 

@@ -10,6 +10,8 @@ use std::time::Duration;
 
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::QueueId;
+use bellwether_protocol::names::RoutingKey;
+use bellwether_protocol::sparkplug;
 use bellwether_shard::publish::{LeaderLookup, Leadership};
 use bellwether_topics::{Command, Content, Message};
 use futures::future::BoxFuture;
@@ -235,7 +237,11 @@ fn is_temporary(refusal: &ErrorBody) -> bool {
 /// The queues that a will is routed to. The topic log is left out, because its subscribers got the
 /// will when the machine published it.
 fn queues_of(hub: &Hub, will: &Content) -> Result<Vec<QueueId>, ErrorBody> {
-    let keys = &[will.published_key()];
+    // The client may have connected before a change of `mqtt-sparkplug`.
+    let dotted = will.whole_key();
+    let escaped = sparkplug::escaped(dotted.as_str(), '.')
+        .filter(|_| hub.service.catalog.escapes_sparkplug());
+    let keys = &[escaped.and_then(|key| RoutingKey::for_matching(&key).ok()).unwrap_or(dotted)];
     let headers = will.headers.as_ref();
     match hub.service.catalog.route_keys(&hub.host, &will.exchange, keys, headers) {
         Ok(targets) => {

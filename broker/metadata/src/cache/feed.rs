@@ -170,6 +170,7 @@ fn live_brokers(tree: &Tree, has_all_queues: bool) -> LiveBrokers {
         membership,
         racks: tree.racks.clone(),
         has_all_queues,
+        escapes_sparkplug: tree.routing.escapes_sparkplug,
     }
 }
 

@@ -138,6 +138,7 @@ impl Catalog {
         let (changed, _) = watch::channel(0);
         let mut tree = Tree::default();
         tree.is_standalone = settings.borrow().standalone;
+        tree.routing.escapes_sparkplug = settings.borrow().protocols.mqtt_sparkplug;
         let shared = Arc::new(Shared {
             verified_passwords,
             users: ArcSwap::from_pointee(users::empty_users()),

@@ -45,7 +45,7 @@ impl Catalog {
         self.shared.tree().routing.leads_to(host, exchange, EXCHANGE)
     }
 
-    /// Whether any live broker has `mqtt-sparkplug`.
+    /// Whether the cluster has `mqtt-sparkplug`.
     pub fn escapes_sparkplug(&self) -> bool {
         self.shared.tree().routing.escapes_sparkplug
     }

@@ -5,6 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 
+use bellwether_config::reload::MQTT_SPARKPLUG;
 use bellwether_coordinator::coordinator::{Document, Path, Version};
 use bellwether_coordinator::paths::{self, PathKind};
 use bellwether_coordinator::racks::Racks;
@@ -85,6 +86,8 @@ pub(crate) struct Changes {
 #[derive(Debug, Default)]
 pub(crate) struct Tree {
     pub is_standalone: bool,
+    /// Whether the cluster-wide settings have a value for `mqtt-sparkplug`.
+    pub has_sparkplug_setting: bool,
     pub routing: RoutingTable,
     /// Incremented on every change to `routing`.
     pub routing_version: u64,
@@ -302,7 +305,9 @@ impl Tree {
                 changes.format |= self.format.set(record.map_or(0, |record| record.format));
             }
             PathKind::Settings => {
-                self.apply_settings(bytes.map(SettingsRecord::parse).transpose()?, changes);
+                let settings = bytes.map(SettingsRecord::parse).transpose()?;
+                self.apply_sparkplug(settings.as_ref(), changes);
+                self.apply_settings(settings, changes);
             }
             PathKind::BrokerId(_) => {}
         }
@@ -318,7 +323,7 @@ impl Tree {
         let Some(record) = record.map(Arc::new) else {
             changes.brokers |= self.brokers.remove(&incarnation).is_some();
             self.newest.retain(|_, newest| *newest != incarnation);
-            return self.derive_sparkplug(changes);
+            return;
         };
         let before = self.brokers.insert(incarnation, Arc::clone(&record));
         changes.brokers |= before.as_ref() != Some(&record);
@@ -327,16 +332,19 @@ impl Tree {
             self.last_addresses.insert(incarnation.broker, record.client_address.clone());
             self.racks.set(incarnation.broker, record.rack.as_deref());
             self.derive_states_of(incarnation, changes);
-            self.derive_sparkplug(changes);
         }
     }
 
-    /// Brokers that disagreed on `mqtt-sparkplug` would give one topic two routing keys.
-    fn derive_sparkplug(&mut self, changes: &mut Changes) {
-        let escapes = self.brokers.values().any(|record| record.escapes_sparkplug);
-        if !self.brokers.is_empty() && self.routing.escapes_sparkplug != escapes {
+    /// Without a cluster-wide value, the last one stays, and is stored again if it is `true`.
+    fn apply_sparkplug(&mut self, settings: Option<&SettingsRecord>, changes: &mut Changes) {
+        let value = settings.and_then(|record| record.settings.get(MQTT_SPARKPLUG)?.parse().ok());
+        self.has_sparkplug_setting = value.is_some();
+        if let Some(escapes) = value.filter(|it| *it != self.routing.escapes_sparkplug) {
+            tracing::info!(value = escapes, "applying the cluster's mqtt-sparkplug");
             self.routing.escapes_sparkplug = escapes;
             self.bump_routing_version(changes);
+            // The shards get it with the live brokers.
+            changes.brokers = true;
         }
     }
 

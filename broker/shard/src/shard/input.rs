@@ -260,6 +260,8 @@ pub struct LiveBrokers {
     pub racks: Racks,
     /// The shards have received every queue that existed when this process started.
     pub has_all_queues: bool,
+    /// The cluster's `mqtt-sparkplug`.
+    pub escapes_sparkplug: bool,
 }
 
 impl LiveBrokers {

@@ -50,8 +50,8 @@ pub struct ProtocolSettings {
     pub mqtt_vhost: VirtualHost,
     /// Write the Sparkplug namespace `spBv1.0` as `spBv1___0` in routing keys
     ///
-    /// Set it on all brokers if RabbitMQ had `mqtt.sparkplug`. It applies to the whole cluster while
-    /// any live broker has it.
+    /// Set it if RabbitMQ had `mqtt.sparkplug`. A broker that has it stores it for the whole
+    /// cluster, whose value then overrides each broker's own.
     #[arg(long, value_name = "BOOL", env = "BELLWETHER_MQTT_SPARKPLUG", default_value = "false",
           default_missing_value = "true", num_args = 0..=1, require_equals = true, hide_possible_values = true)]
     pub mqtt_sparkplug: bool,

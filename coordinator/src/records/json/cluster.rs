@@ -50,8 +50,6 @@ struct BrokerJson {
     clock_disputed: bool,
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     has_rack_floor: bool,
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
-    escapes_sparkplug: bool,
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     open_ports: Vec<(String, String)>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -132,7 +130,6 @@ impl From<&BrokerRecord> for BrokerJson {
             clock_skew_ms: record.clock_skew_ms,
             clock_disputed: record.clock_disputed,
             has_rack_floor: record.has_rack_floor,
-            escapes_sparkplug: record.escapes_sparkplug,
             open_ports: record.open_ports.clone(),
             stream: record.stream_addresses.plaintext.clone(),
             stream_tls: record.stream_addresses.tls.clone(),
@@ -170,7 +167,6 @@ impl TryFrom<BrokerJson> for BrokerRecord {
             clock_skew_ms: json.clock_skew_ms,
             clock_disputed: json.clock_disputed,
             has_rack_floor: json.has_rack_floor,
-            escapes_sparkplug: json.escapes_sparkplug,
             open_ports: json.open_ports,
             stream_addresses: StreamAddresses { plaintext: json.stream, tls: json.stream_tls },
             import_problems: json.import_problems,

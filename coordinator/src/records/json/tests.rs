@@ -136,7 +136,6 @@ fn every_record_round_trips() {
         clock_skew_ms: Some(-90_000),
         clock_disputed: true,
         has_rack_floor: true,
-        escapes_sparkplug: true,
         open_ports: vec![("listen".into(), "h:1".into())],
         stream_addresses: crate::records::StreamAddresses {
             plaintext: Some(("h".into(), 5552)),

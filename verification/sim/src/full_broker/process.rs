@@ -490,6 +490,7 @@ impl FullBroker {
             })
             .collect();
         self.mailbox.push_back(ShardInput::Brokers(Arc::new(LiveBrokers {
+            escapes_sparkplug: false,
             brokers,
             keyed_records: self.workload.has_groups(),
             consumer_records: true,
@@ -560,7 +561,6 @@ fn record_of(incarnation: BrokerLife, disk_stalls: bool) -> BrokerRecord {
         clock_skew_ms: None,
         clock_disputed: false,
         has_rack_floor: false,
-        escapes_sparkplug: false,
         open_ports: Vec::new(),
         stream_addresses: Default::default(),
         import_problems: Vec::new(),

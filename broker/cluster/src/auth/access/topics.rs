@@ -3,6 +3,7 @@
 use bellwether_coordinator::users::Pattern;
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::names::{ExchangeName, RoutingKey};
+use bellwether_protocol::sparkplug;
 
 use super::{Operation, Rights, outside};
 
@@ -57,9 +58,29 @@ impl Rights {
     }
 }
 
+/// Both spellings of a Sparkplug namespace reach the same queues and devices. A pattern that is
+/// written for one of them therefore sees every key in that one, whether it permits or excludes.
+fn in_spelling_of(pattern: &str, key: &str) -> Option<String> {
+    let (other, escaped) = match sparkplug::escaped(key, '.') {
+        Some(escaped) => (escaped.clone(), escaped),
+        None => (sparkplug::unescaped(key, '.')?, key.to_owned()),
+    };
+    let escaped_name = escaped.split('.').next()?;
+    let dotted_name = escaped_name.replace(sparkplug::ESCAPED_DOT, ".");
+    let literal = pattern.replace(['\\', '[', ']'], "");
+    let is_named = |key: &str| {
+        [escaped_name, &dotted_name]
+            .iter()
+            .any(|name| key.starts_with(name) && literal.contains(name))
+    };
+    (is_named(&other) && !is_named(key)).then_some(other)
+}
+
 /// Matches `key` with the client's id in place of the variable. An id with a separator or a wildcard
 /// is not expanded, because it would reach into the topics of other clients.
 fn permits(pattern: &Pattern, client_id: Option<&str>, key: &str) -> bool {
+    let respelled = in_spelling_of(pattern.as_str(), key);
+    let key = respelled.as_deref().unwrap_or(key);
     let is_one_level = |id: &&str| !id.is_empty() && !id.contains(['.', '/', '*', '#', '+']);
     let Some(id) = client_id.filter(is_one_level).filter(|_| pattern.as_str().contains(CLIENT_ID))
     else {

@@ -257,7 +257,6 @@ fn record(broker: u32, address: SocketAddr) -> BrokerRecord {
         clock_skew_ms: None,
         clock_disputed: false,
         has_rack_floor: false,
-        escapes_sparkplug: false,
         open_ports: Vec::new(),
         stream_addresses: Default::default(),
         import_problems: Vec::new(),

@@ -58,8 +58,8 @@ fn check_sparkplug(log: &TopicLog, topic: &str) -> Result<(), ErrorBody> {
         return Ok(());
     }
     let text = format!(
-        "{topic:?} comes from RabbitMQ's mqtt.sparkplug; start every broker with mqtt-sparkplug = \
-         true, and try again"
+        "{topic:?} comes from RabbitMQ's mqtt.sparkplug; run `bellwether cluster config set \
+         mqtt-sparkplug true`, and try again"
     );
     Err(ErrorBody::not_done(ErrorCode::NotAllowed, text))
 }

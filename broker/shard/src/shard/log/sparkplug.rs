@@ -20,7 +20,7 @@ use crate::shard::input::QueuePublish;
 /// records, so it must not be coalesced: a retry continues by its exact sequence numbers (G7).
 pub(super) fn needs_addresses(ctx: &ShardContext, publish: &QueuePublish) -> bool {
     is_topic_log_id(publish.queue)
-        && ctx.brokers.brokers.iter().any(|broker| broker.escapes_sparkplug)
+        && ctx.brokers.escapes_sparkplug
         && broker_below_feature_level(ctx, FEATURE_LEVEL_VERIFIED_LOGS).is_none()
         && contents(&publish.exchange, &publish.routing_key, &publish.messages)
             .any(|content| content.sparkplug_address().is_some())
