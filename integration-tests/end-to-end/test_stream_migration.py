@@ -410,3 +410,14 @@ class FromRabbitMq(FromBellwether):
 
         eventually("the definitions are imported", is_imported)
         return side, "", source.environment
+
+    def test_silence_before_the_last_offset_is_not_the_end(self):
+        # RabbitMQ counts a stored offset and never delivers it, just like a stalled replica's tail.
+        self.declare_on_both_sides("silent", {})
+        self.old.append("silent", [b"0", b"1"])
+        asyncio.run(self.old.bill("silent", 1))
+        with self.old.connect() as connection:
+            declare = connection.channel().queue_declare
+            eventually("a count", lambda: declare("silent", passive=True).method.message_count > 2)
+        del self.environment["BELLWETHER_FROM_STREAM_PORT"]
+        self.assertIn("has not delivered its offsets", self.migrate("--queue silent", code=1))

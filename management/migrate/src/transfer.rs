@@ -201,15 +201,28 @@ impl<'t, 'a, T: Target> Transfer<'t, 'a, T> {
                 self.problem.get_or_insert(Copied::ends_before(last));
                 self.close_intake();
             }
-            // A stored offset at the end looks the same, and a later run can still fill this gap.
-            if self.minds_gaps() && count > self.next_offset {
-                let stream = &self.job.queue.source;
-                let text = format!("stream {stream} ends with undelivered offsets, {GAP_ADVICE}");
-                self.context.progress.warn(&text);
+            if count > self.next_offset {
+                self.report_undelivered_end(count);
             }
             0
         } else {
             count.saturating_sub(before.next_number + self.delivered).max(1)
+        }
+    }
+
+    /// A stalled replica, compressed messages and a stored offset all look the same here.
+    fn report_undelivered_end(&mut self, count: u64) {
+        let text = format!(
+            "stream {} has not delivered its offsets from {} to {}",
+            self.job.queue.source,
+            self.next_offset,
+            count - 1
+        );
+        if self.minds_gaps() && !self.context.options.follow {
+            let advice = "If the source was only stalled, run the command again";
+            self.problem.get_or_insert(Problem::Fatal(format!("{text}, {GAP_ADVICE}. {advice}")));
+        } else {
+            self.context.progress.warn(&text);
         }
     }
 
@@ -262,11 +275,9 @@ impl<'t, 'a, T: Target> Transfer<'t, 'a, T> {
     /// RabbitMQ skips compressed batches over AMQP 0-9-1. A later run continues after the last
     /// copy, and so could not fill the gap.
     fn check_offset(&mut self, message: &Converted) -> Result<(), Problem> {
-        let Some(offset) = message.source_offset().filter(|_| self.minds_gaps()) else {
-            return Ok(());
-        };
+        let Some(offset) = message.source_offset() else { return Ok(()) };
         let expected = std::mem::replace(&mut self.next_offset, offset + 1);
-        if offset <= expected {
+        if offset <= expected || !self.minds_gaps() {
             return Ok(());
         }
         Err(Problem::Fatal(format!(
