@@ -464,7 +464,7 @@ groups:
           description: "Link {{ $labels.link }} to {{ $labels.target }} in virtual host {{ $labels.virtual_host }} has not been running for 5 minutes."
           runbook_url: docs/runbooks.md#bellwetherlinkstalled
       - alert: BellwetherTopicMessagesDropped
-        expr: 'sum by (reason) (increase(bellwether_topic_dropped_messages_total{job="bellwether",reason!="expired"}[10m])) > 0'
+        expr: 'sum by (reason) (increase(bellwether_topic_dropped_messages_total{job="bellwether",reason!="expired"}[10m])) > 0 or label_replace(sum(max by (virtual_host) (increase(bellwether_topic_state_dropped_messages_total{job="bellwether"}[10m]))), "reason", "session_full", "", "") > 0'
         for: 1m
         labels:
           severity: warning

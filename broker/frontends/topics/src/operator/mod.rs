@@ -19,6 +19,7 @@ use bellwether_protocol::error::{ErrorBody, ErrorCode, Outcome};
 use bellwether_protocol::names::VirtualHost;
 use bellwether_shard::telemetry::metrics::Metrics;
 use bellwether_shard::telemetry::metrics::limits::Stored;
+use bellwether_shard::telemetry::metrics::topics::TopicSample;
 use bellwether_topics::Machine;
 use bytes::Bytes;
 use export::Export;
@@ -57,7 +58,7 @@ impl TopicOperator {
     /// Keeps the gauges current.
     pub async fn keep_sampling(self: Arc<Self>, metrics: Arc<Metrics>) {
         loop {
-            metrics.topics.store(Arc::new(self.totals()));
+            metrics.topics.store(Arc::new(self.samples()));
             let stored = self.topics.totals().into_iter().map(|(host, totals)| {
                 (host, Stored { messages: totals.messages, bytes: totals.disk_bytes })
             });
@@ -130,11 +131,19 @@ impl TopicOperator {
     }
 
     fn totals(&self) -> Vec<TopicTotals> {
-        let mut hosts: Vec<_> = self.topics.totals().into_iter().map(pages::totals).collect();
-        hosts.sort_by(|one, other| one.virtual_host.cmp(&other.virtual_host));
+        self.samples().into_iter().map(|sample| sample.totals).collect()
+    }
+
+    fn samples(&self) -> Vec<TopicSample> {
+        let mut hosts = self.topics.totals();
+        hosts.sort_by(|(one, _), (other, _)| one.cmp(other));
         // The hub of a deleted log may still run beside its successor's.
-        hosts.dedup_by(|one, other| one.virtual_host == other.virtual_host);
-        hosts
+        hosts.dedup_by(|(one, _), (other, _)| one == other);
+        let samples = hosts.into_iter().map(|(host, totals)| TopicSample {
+            dropped: totals.dropped,
+            totals: pages::totals((host, totals)),
+        });
+        samples.collect()
     }
 
     /// Reads the current state. The result for a virtual host without a log is the default.
