@@ -2,6 +2,7 @@
 //! tell whether a message that reaches no other queue is unroutable.
 
 use std::sync::Weak;
+use std::time::Duration;
 
 use bellwether_coordinator::records::{
     BrokerRecord, FEATURE_LEVEL_RECOVERY_EVIDENCE, FEATURE_LEVEL_TOPIC_RULES_3,
@@ -143,6 +144,33 @@ impl Catalog {
         headers: Option<&Bytes>,
     ) -> bool {
         self.is_wanted(queues, keys, headers) == Some(false)
+    }
+
+    /// Whether a mandatory publish must wait until this broker has read the topic log, because it
+    /// would otherwise be confirmed without a subscriber and without a return. It does not wait for
+    /// a log that has stopped or is unreachable, whose publishes have their own errors.
+    pub fn awaits_subscribers(&self, queues: &[QueueId], key: &RoutingKey) -> bool {
+        let Some(log) = only_topic_log(queues) else { return false };
+        let is_read = self.shared.topic_subscribers.get().is_some_and(|it| it.strong_count() > 0);
+        if !is_read || self.is_wanted(queues, [key], None).is_some() {
+            return false;
+        }
+        let leadership = self.shared.tree().leader(log);
+        match leadership {
+            Leadership::Led(term) => {
+                term.incarnation.broker == self.me() || self.peers().is_connected(term.incarnation)
+            }
+            Leadership::Vacant => true,
+            Leadership::Stopped | Leadership::Deleted => false,
+        }
+    }
+
+    /// Waits for the end of [`Catalog::awaits_subscribers`].
+    pub async fn wait_for_subscribers(&self, queues: &[QueueId], key: &RoutingKey) {
+        const CHECK_INTERVAL: Duration = Duration::from_millis(20);
+        while self.awaits_subscribers(queues, key) {
+            tokio::time::sleep(CHECK_INTERVAL).await;
+        }
     }
 
     /// Whether a publish to these queues reaches a queue or a subscriber, or is retained. `None`

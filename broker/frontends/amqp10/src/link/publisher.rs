@@ -207,6 +207,10 @@ impl Publisher {
             Some(found) => Routed::Now(found?),
             None => routing::route(self.target.as_ref(), &imported, &mut cx.connection)?,
         };
+        let routed = match arrived.delivery {
+            Some(_) => routed.once_subscribers_are_known(&cx.connection.client),
+            None => routed,
+        };
         let mut route = match routed {
             Routed::Now(route) => route,
             Routed::Later(lookup) => {

@@ -27,6 +27,23 @@ pub(super) enum Routed {
     Later(Lookup),
 }
 
+impl Routed {
+    /// Postpones a route whose outcome depends on topic subscriptions that are still unread.
+    pub fn once_subscribers_are_known(self, client: &Client) -> Routed {
+        let catalog = &client.service.catalog;
+        match self {
+            Routed::Now(route) if catalog.awaits_subscribers(&route.queues, &route.routing_key) => {
+                let catalog = catalog.clone();
+                Routed::Later(Box::pin(async move {
+                    catalog.wait_for_subscribers(&route.queues, &route.routing_key).await;
+                    Ok(route)
+                }))
+            }
+            Routed::Now(_) | Routed::Later(_) => self,
+        }
+    }
+}
+
 /// An address to publish to.
 pub(super) struct Destination {
     pub exchange: ExchangeName,

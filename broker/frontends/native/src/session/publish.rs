@@ -168,6 +168,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
         match routes.route(catalog.routing_version(), exchange, routing_key, look_up)? {
             CachedRoute::To(targets)
                 if publish.mandatory
+                    && catalog.awaits_subscribers(&targets.queues, routing_key) =>
+            {
+                let text = "this broker has yet to read the topic subscriptions; try again shortly";
+                Err(ErrorBody::not_done(ErrorCode::NotLeader, text))
+            }
+            CachedRoute::To(targets)
+                if publish.mandatory
                     && subscribers::is_unwanted(catalog, &targets, routing_key, publish) =>
             {
                 Ok(CachedRoute::To(Arc::new(Targets::none())))
