@@ -5,6 +5,7 @@ import os
 import signal
 import struct
 import subprocess
+import unittest
 from contextlib import closing
 from urllib.parse import urlsplit
 
@@ -12,8 +13,9 @@ import pika
 import proton
 from amqp10_client import Amqp10Client
 from backup_setup import BackupTest
-from harness import TIMEOUT_SECONDS, binary, eventually
+from harness import TIMEOUT_SECONDS, Http, binary, eventually
 from mqtt_client import MqttClient
+from server import Server
 from stomp_client import StompClient
 from stream_client import Key, StreamClient, StreamError, string
 
@@ -358,6 +360,17 @@ class AcrossBrokers(LossTest):
         self.cli("stream reset-cursor events billing --to first")
         self.expect_replay()
 
+    def test_a_worker_continues_at_the_start_where_another_has_acked_nothing(self):
+        self.declare("events", queue_type="stream")
+        self.publish("", "events", "oldest")
+        channel = self.other_channel()
+        channel.basic_qos(prefetch_count=1)
+        terms = {"x-stream-cursor": "billing", "x-stream-offset": "first"}
+        reading = channel.consume("events", arguments=terms, inactivity_timeout=TIMEOUT_SECONDS)
+        self.assertEqual(next(reading)[2], b"oldest")
+        channel.close()
+        self.expect_replay()
+
     def test_a_restore_keeps_the_last_id_of_a_live_publisher(self):
         def publish(name, publishing_id):
             with closing(StreamClient(urlsplit(self.cluster.broker(1).stream_url).netloc)) as client:
@@ -567,3 +580,40 @@ class StoppedQueue(LossTest):
         for line in ("cluster retire 3 --no-wait", "recover wills --force --yes"):
             eventually(f"`{line}` succeeds", lambda line=line: self.run_cli(line))
         self.assertEqual(self.bodies("wills", 1), ["pump"])
+
+
+class RestartedTopicLog(unittest.TestCase):
+    def test_the_count_of_drops_outlasts_a_crash_of_the_leader(self):
+        login = ("admin", "crocus-bulb")
+        limit = "--mqtt-session-messages-max=2"
+        server = self.enterContext(Server(limit, listeners=["mqtt", "admin"], admin=login))
+        url = f"mqtt://{server.addresses['mqtt']}"
+        with closing(MqttClient(url, "sleeper", True, login)) as sleeper:
+            sleeper.subscribe("a")
+        with closing(MqttClient(url, "sender", False, login)) as sender:
+            for _ in range(5):
+                self.assertTrue(sender.publish("a", "command"))
+        server.kill()
+        server.restart()
+        metrics = Http(f"http://{server.addresses['admin']}")
+        line = b'bellwether_topic_state_dropped_messages_total{virtual_host="/"} 3\n'
+        eventually("the drops are counted", lambda: line in metrics.get("/metrics").body)
+
+    def test_a_mandatory_message_is_returned_while_the_log_loads(self):
+        login = ("admin", "crocus-bulb")
+        server = self.enterContext(Server(listeners=["mqtt"], admin=login))
+        with closing(MqttClient(f"mqtt://{server.addresses['mqtt']}", "a", True, login)) as device:
+            device.subscribe("wanted")
+        server.cli("publish", "--exchange=amq.topic", "--key=other", stdin="old\n" * 100_000)
+        server.restart()
+        address = pika.URLParameters(f"amqp://{':'.join(login)}@{server.addresses['amqp']}")
+        with pika.BlockingConnection(address) as connection:
+            channel = connection.channel()
+            channel.confirm_delivery()
+            with self.assertRaises(pika.exceptions.UnroutableError):
+                channel.basic_publish("amq.topic", "other", "", mandatory=True)
+        server.restart()
+        publish = ("publish", "--exchange=amq.topic", "--mandatory", "body")
+        self.assertRaisesRegex(AssertionError, "no binding", server.cli, *publish, "--key=other")
+        server.restart()
+        server.cli(*publish, "--key=wanted")

@@ -98,12 +98,14 @@ impl Entry {
 }
 
 impl Cursors {
-    /// The cursors that a new leader finds.
-    pub fn inherited(log: &ReplicatedLog) -> Cursors {
+    /// The cursors that a new leader finds at the cluster time `now_ms`.
+    pub fn inherited(log: &ReplicatedLog, now_ms: u64) -> Cursors {
         let stored = log.machine().cursors();
-        let all = stored
-            .iter()
-            .map(|(name, cursor)| (name.clone(), Entry::new(cursor.clone(), Some(cursor.clone()))));
+        let all = stored.iter().map(|(name, cursor)| {
+            // The log lacks the time of a reset, so it may follow any store from before this term.
+            let set_at_ms = if cursor.replays() { now_ms } else { 0 };
+            (name.clone(), Entry { set_at_ms, ..Entry::new(cursor.clone(), Some(cursor.clone())) })
+        });
         let is_any_held = stored.values().any(|cursor| cursor.is_held);
         let return_deadline = is_any_held.then(|| log.term().deliver_from() + NATIVE_WAIT_MAX);
         Cursors { all: all.collect(), return_deadline, ..Cursors::default() }
@@ -170,7 +172,7 @@ impl Cursors {
         let cursor = Cursor { offset, ..Cursor::default() };
         let entry = self.all.entry(name.clone()).or_insert_with(|| Entry {
             is_placeholder: true,
-            replays: false,
+            replays: offset == Offset(0) && !reader.chooses_offset(),
             ..Entry::new(cursor, None)
         });
         entry.is_placeholder &= reader.chooses_offset();

@@ -72,7 +72,7 @@ impl Service for Stream {
     fn start_serving(&mut self, log: &mut ReplicatedLog, ctx: &mut ShardContext) {
         let epoch = log.term().epoch();
         log.machine_mut().start_leading(epoch, LeaderOptions::DEFAULT);
-        self.cursors = Cursors::inherited(log);
+        self.cursors = Cursors::inherited(log, ctx.time_ms);
         log.process_held_publishes(ctx);
     }
 
