@@ -280,3 +280,40 @@ async fn deposed_leader_reports_an_appended_settle_as_unknown() {
     world.reads(QueueState { epoch: Epoch(2), ..state(Some(2), &[1, 2]) }, 1);
     assert_eq!(*consumer.0.lock().unwrap(), [(1, ErrorCode::Unsettled, Outcome::Unknown)]);
 }
+
+/// The move was never committed, so its target may have had later sequence numbers. It would
+/// confirm the messages as duplicates, and the source would then remove them (guarantee G7).
+#[tokio::test]
+async fn move_at_the_end_of_a_forced_log_returns_to_its_queue() {
+    use bellwether_log::{Record, RemovalReason, Transfer, TransferRun};
+
+    let run = OffsetRange::new(Offset(1), Offset(3));
+    let transfer = Record::Transfer(Transfer {
+        first: bellwether_protocol::ids::Seq(1),
+        time_ms: 1,
+        routes: vec![vec![QueueId(Uuid::from_u128(7))]],
+        runs: vec![TransferRun { run, why: RemovalReason::Moved, route: 0 }],
+    });
+    let mut world = World::follows();
+    let log = [
+        batch(EPOCH, 0, &epoch_start()),
+        batch(EPOCH, 1, &messages(4)),
+        batch(EPOCH, 5, &transfer),
+    ];
+    world.streamed(&log, 5);
+    let epoch = Epoch(EPOCH.0 + 2);
+    let mut forced = QueueState { epoch, ..state(Some(1), &[1]) };
+    forced.history.unclean_election = Some(UncleanElection {
+        epoch,
+        by: incarnation(1),
+        at_ms: 1,
+        end: Offset(6),
+        lost: 2,
+        maybe_more_lost: false,
+        cleared: None,
+    });
+    world.reads(forced, 1);
+    world.serves().await;
+    world.in_time(|world| world.shard.queues[&QUEUE].log().machine().counts().ready == 4).await;
+    assert_eq!(world.transfers_sent(), 0);
+}

@@ -22,7 +22,7 @@ use super::dead_letter::DeadLetters;
 use super::expiry::ExpiryTimers;
 use super::held_settles::{HeldSettle, HeldSettles, handover_error};
 use super::length_limit::{drop_oldest, drops_head};
-use super::message_move::PendingMoves;
+use super::message_move::{PendingMoves, recall_after_unclean_election};
 use super::options::leader_options;
 use super::schedule::Releases;
 use super::settle::Settles;
@@ -64,6 +64,7 @@ impl Service for WorkQueue {
         if let Some(start) = log.forced_epoch_start(ctx) {
             log.machine_mut().mark_held_back(start);
         }
+        recall_after_unclean_election(log, ctx);
         log.process_held_publishes(ctx);
         self.attach_handler().process_held(log, ctx);
     }
