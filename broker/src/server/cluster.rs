@@ -98,7 +98,7 @@ pub(super) fn start(
     process.spawn_until_stop(clock_watch::watch(time.clone(), catalog.clone(), metrics.clone()));
     process.spawn_until_stop(advance_retry_floors(retry_floors.clone(), catalog.clone()));
     process.spawn_until_stop(declarations.clone().keep_sharing_sparkplug());
-    let dialer = Dialer::new(config.id, peers.clone());
+    let dialer = Dialer::new(config.id, peers.clone(), config.timing.session_timeout);
     let relay = Relay::new(catalog.clone(), dialer.clone(), metrics.clone(), stop.clone());
     if !config.standalone {
         process.spawn_until_stop(relay.clone().keep_route_lease(catalog));

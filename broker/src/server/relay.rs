@@ -3,6 +3,7 @@
 
 use std::io;
 use std::sync::{Arc, OnceLock};
+use std::time::Duration;
 
 use async_trait::async_trait;
 use bellwether_cluster::listener::Duplex;
@@ -26,12 +27,13 @@ type Accept = Arc<dyn Fn(Box<dyn Duplex>, Option<DeliverySender>) + Send + Sync>
 pub(super) struct Dialer {
     me: BrokerId,
     peers: Arc<Peers>,
+    session_timeout: Duration,
     accept: OnceLock<Accept>,
 }
 
 impl Dialer {
-    pub fn new(me: BrokerId, peers: Arc<Peers>) -> Arc<Dialer> {
-        Arc::new(Dialer { me, peers, accept: OnceLock::new() })
+    pub fn new(me: BrokerId, peers: Arc<Peers>, session_timeout: Duration) -> Arc<Dialer> {
+        Arc::new(Dialer { me, peers, session_timeout, accept: OnceLock::new() })
     }
 
     /// Serves relay connections from now on. The returned service must be kept until `stop`: the
@@ -67,6 +69,10 @@ impl Dialer {
 impl RelayDialer for Dialer {
     fn origin(&self) -> Option<BrokerId> {
         Some(self.me)
+    }
+
+    fn is_running(&self, broker: BrokerLife) -> bool {
+        self.peers.is_running(broker, self.session_timeout)
     }
 
     async fn dial(&self, to: BrokerLife) -> io::Result<Box<dyn Duplex>> {

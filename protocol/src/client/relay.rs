@@ -131,6 +131,9 @@ pub enum RelayRequest {
         /// It was committed at least this long ago.
         age_ms: u64,
     },
+    /// Fails with `Stale` if the broker's cache lacks a binding. One of the default exchange stands
+    /// for its queue.
+    CheckBinding(Box<Binding>),
     /// Fails with `Stale` if a recent declaration was answered without a broker.
     CheckSkipped {
         /// The broker.

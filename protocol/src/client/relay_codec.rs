@@ -1,5 +1,5 @@
 //! Encoding of relay requests. They use the request kinds 66, 90 to 95, 107, 109, 111, 122 to
-//! 124, 198, 206, 220, 227 to 229 and 233 to 235.
+//! 124, 198, 206, 220, 227 to 229, 233 to 235 and 237.
 
 use bytes::BytesMut;
 
@@ -47,6 +47,7 @@ mod kind {
     pub(super) const NOTE_SKIPPED: u8 = 233;
     pub(super) const CHECK_SKIPPED: u8 = 234;
     pub(super) const EXPECT_REPLAY: u8 = 235;
+    pub(super) const CHECK_BINDING: u8 = 237;
 }
 
 pub(super) fn put_relay_request(out: &mut BytesMut, request: &RelayRequest) {
@@ -83,6 +84,7 @@ pub(super) fn put_relay_request(out: &mut BytesMut, request: &RelayRequest) {
         RelayRequest::ExpectReplay { queue, client, cursor } => {
             put_variant(out, kind::EXPECT_REPLAY, &[queue, client, cursor]);
         }
+        RelayRequest::CheckBinding(binding) => put_variant(out, kind::CHECK_BINDING, &[&**binding]),
         RelayRequest::CatchUp => put_variant(out, kind::CATCH_UP, &[]),
         RelayRequest::Flush => put_variant(out, kind::FLUSH, &[]),
         RelayRequest::Announce(new) => put_struct_variant(out, kind::ANNOUNCE, &**new),
@@ -188,6 +190,9 @@ pub(super) fn take_relay_request(
             client: items.next("ExpectReplay.client")?,
             cursor: items.next("ExpectReplay.cursor")?,
         },
+        kind::CHECK_BINDING => {
+            RelayRequest::CheckBinding(Box::new(items.next("CheckBinding.binding")?))
+        }
         kind::CATCH_UP => RelayRequest::CatchUp,
         kind::FLUSH => RelayRequest::Flush,
         kind::ANNOUNCE => RelayRequest::Announce(Box::new(items.fields()?)),

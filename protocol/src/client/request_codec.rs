@@ -301,7 +301,8 @@ impl Wire for Request {
             | 206
             | LAST_PUBLISHING_ID
             | 227..=229
-            | 233..=235) => Request::Relay(take_relay_request(&mut items, kind)?),
+            | 233..=235
+            | 237) => Request::Relay(take_relay_request(&mut items, kind)?),
             SCAN_BINDINGS => Request::ScanBindings {
                 query: items.next("ScanBindings.query")?,
                 after: items.next("ScanBindings.after")?,

@@ -91,6 +91,13 @@ impl Outages {
 }
 
 impl Peers {
+    /// Whether a broker that cannot be dialed is connected to this one, or only partitioned from it.
+    #[must_use]
+    pub fn is_running(&self, peer: BrokerLife, session_timeout: Duration) -> bool {
+        self.shared.connection(peer, Side::Accepted).is_some()
+            || self.partitioned(session_timeout).contains(&peer)
+    }
+
     /// The brokers that run but are partitioned from this one: they are still registered after a
     /// silence that the session of a dead or frozen broker would not have survived, or their
     /// connections keep failing through this broker's fault.

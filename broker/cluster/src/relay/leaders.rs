@@ -147,7 +147,9 @@ impl ClusterView for Catalog {
     }
 
     fn reaches_coordinator(&self, limit: Duration) -> BoxFuture<'_, bool> {
-        Box::pin(async move { self.catch_up_with_quorum(Instant::now() + limit).await.is_ok() })
+        Box::pin(async move {
+            self.is_connected() && self.catch_up_with_quorum(Instant::now() + limit).await.is_ok()
+        })
     }
 }
 

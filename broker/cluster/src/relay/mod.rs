@@ -21,6 +21,7 @@ mod leaders;
 pub mod local;
 mod membership;
 mod offsets;
+mod peer_bindings;
 mod propagate;
 mod replays;
 mod requests;
@@ -69,6 +70,11 @@ pub trait RelayDialer: Send + Sync {
         Ok((self.dial(to).await?, None))
     }
 
+    /// Whether a broker shows signs of life, so that a refused connection is a firewall's doing.
+    fn is_running(&self, _broker: BrokerLife) -> bool {
+        false
+    }
+
     /// The broker that dials. A connection tells it to the other end, for the statistics.
     fn origin(&self) -> Option<BrokerId> {
         None
@@ -89,6 +95,8 @@ struct Inner {
     publishers: fences::NamedPublishers,
     replays: replays::ExpectedReplays,
     skips: route_lease::Skips,
+    /// The last incarnation of this broker that it has announced to the others.
+    announced: tokio::sync::Mutex<Option<BrokerLife>>,
     stalls: stalls::Stalls,
     metrics: Arc<Metrics>,
     shutdown: CancellationToken,
@@ -149,6 +157,7 @@ impl Relay {
             publishers: fences::NamedPublishers::default(),
             replays: replays::ExpectedReplays::default(),
             skips: route_lease::Skips::default(),
+            announced: tokio::sync::Mutex::default(),
             stalls: stalls::Stalls::default(),
             metrics,
             shutdown,

@@ -28,13 +28,26 @@ const RETRY_DELAY: Duration = Duration::from_millis(200);
 
 impl Relay {
     /// Waits until every other live broker has loaded all committed declarations. Skips a broker
-    /// that refuses the connection or stays silent for 2 s, which then loses its route lease.
+    /// that is dead or stays silent for 2 s, which then loses its route lease.
     pub async fn propagate(&self) {
         self.propagate_with(&RelayRequest::CatchUp).await;
     }
 
-    /// Like [`Relay::propagate`], with a request that may load less and cost less.
-    pub async fn propagate_with(&self, request: &RelayRequest) {
+    /// Propagates this broker's registration, once for each incarnation. A broker that lacked it
+    /// would take this broker's reply queues for deleted, and drop their replies.
+    pub async fn propagate_registration(&self) {
+        let mut announced = self.inner.announced.lock().await;
+        let incarnation = self.inner.leaders.cluster.own_incarnation();
+        // Nobody could read the registration during an outage.
+        let is_due = *announced != incarnation && !self.inner.leaders.cluster.may_be_stale();
+        if is_due && self.propagate_with(&RelayRequest::CatchUp).await {
+            *announced = incarnation;
+        }
+    }
+
+    /// Like [`Relay::propagate`], with a request that may load less and cost less. Returns `false`
+    /// if a skipped broker could not be reported, because the coordinator is unreachable.
+    pub async fn propagate_with(&self, request: &RelayRequest) -> bool {
         let declared_at = Instant::now();
         let catch_up = |broker: BrokerLife| async move {
             let done = tokio::time::timeout(CATCH_UP_TIMEOUT, self.catch_up(broker, request)).await;
@@ -45,7 +58,7 @@ impl Relay {
         let others = self.inner.leaders.cluster.other_brokers();
         let results = join_all(others.into_iter().map(catch_up)).await;
         let (skipped, missed): (_, Vec<String>) = results.into_iter().flatten().unzip();
-        self.report_skipped(skipped, declared_at).await;
+        let is_reported = self.report_skipped(skipped, declared_at).await;
         if !missed.is_empty()
             && !self.inner.shutdown.is_cancelled()
             && let Some(declarations) = self.inner.missed_declarations.record()
@@ -56,6 +69,7 @@ impl Relay {
                 "not all brokers confirmed a declaration; they hold publishes until they load it"
             );
         }
+        is_reported
     }
 
     /// Checks that a broker without the coordinator may answer an unchanged redeclare from its
@@ -99,11 +113,14 @@ impl Relay {
             attempts += 1;
             match connection.closure() {
                 Some(Closure::Broken) if attempts < ATTEMPTS_MAX => {}
+                Some(Closure::Refused) if !self.inner.connections.is_running(broker) => {
+                    return Err(error.message);
+                }
                 // The broker may be alive, so it is not skipped before its route lease has ended.
-                Some(Closure::Unreachable | Closure::Broken) => {
+                Some(Closure::Refused | Closure::Unreachable | Closure::Broken) => {
                     tokio::time::sleep(RETRY_DELAY.min(REDIAL_DELAY * 2 * attempts)).await;
                 }
-                Some(Closure::Refused) | None => return Err(error.message),
+                None => return Err(error.message),
             }
         }
     }

@@ -27,7 +27,7 @@ const SYNC_TIMEOUT: Duration = Duration::from_secs(20);
 const ASK_PEERS_AFTER: Duration = Duration::from_secs(1);
 
 /// How long one request to a peer may take.
-const PEER_TIMEOUT: Duration = Duration::from_millis(400);
+pub(super) const PEER_TIMEOUT: Duration = Duration::from_millis(400);
 
 /// The pause between two rounds of requests.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
@@ -74,7 +74,8 @@ impl Relay {
         tokio::join!(
             self.keep_syncing(&catalog),
             self.keep_asking_peers(&catalog),
-            self.keep_reporting()
+            self.keep_reporting(),
+            catalog.keep_sending_lease_to_shards()
         );
     }
 
@@ -105,19 +106,25 @@ impl Relay {
     }
 
     /// Tells all brokers who has not confirmed a declaration, before that is answered. A report
-    /// that fails is repeated in the background.
-    pub(super) async fn report_skipped(&self, brokers: Vec<BrokerId>, declared_at: Instant) {
+    /// that fails is repeated in the background. Returns `false` if it waits for the coordinator.
+    pub(super) async fn report_skipped(
+        &self,
+        brokers: Vec<BrokerId>,
+        declared_at: Instant,
+    ) -> bool {
+        let cluster = &self.inner.leaders.cluster;
         let skips = &self.inner.skips;
-        if self.inner.leaders.cluster.may_be_stale() {
-            return;
+        if !cluster.may_be_stale() || cluster.reaches_coordinator(PEER_TIMEOUT).await {
+            let mut times = skips.lock();
+            times.of_unregistered = times.of_unregistered.max(Some(declared_at));
         }
-        skips.lock().of_unregistered = Some(declared_at);
         if brokers.is_empty() {
-            return;
+            return true;
         }
         raise(&mut skips.lock().unreported, &brokers, declared_at);
-        self.send_report().await;
+        let is_sent = self.send_report().await;
         skips.to_report.notify_one();
+        is_sent
     }
 
     pub(super) async fn keep_reporting(&self) {
@@ -131,13 +138,14 @@ impl Relay {
         }
     }
 
-    /// Reports the unreported skips, and keeps those whose broker is registered and silent.
-    async fn send_report(&self) {
+    /// Reports the unreported skips, and keeps those whose broker is registered and silent. Returns
+    /// `false` if the coordinator is unreachable.
+    async fn send_report(&self) -> bool {
         let (cluster, skips) = (&self.inner.leaders.cluster, &self.inner.skips);
-        let Some((brokers, declared_at)) = skips.unreported() else { return };
+        let Some((brokers, declared_at)) = skips.unreported() else { return true };
         // If the coordinator is down for all, nobody could catch up, and publishes must go on.
         if !cluster.reaches_coordinator(PEER_TIMEOUT).await {
-            return;
+            return false;
         }
         skips.add(&brokers, declared_at);
         let age_ms = declared_at.elapsed().as_millis() as u64;
@@ -150,6 +158,7 @@ impl Relay {
             let is_in_report = brokers.contains(broker) && *at <= declared_at;
             !is_in_report || silent.contains(&Some(*broker))
         });
+        true
     }
 
     async fn keep_syncing(&self, catalog: &Catalog) {

@@ -33,7 +33,8 @@ impl Uses {
 impl Client {
     /// Opens a reply queue on this broker. The caller must attach to it.
     pub async fn open_reply_queue(&self) -> Result<QueueId, Exception> {
-        let queue = self.service.catalog.new_reply_queue_id(&self.host).map_err(exception)?;
+        let queue =
+            self.service.topology.new_reply_queue_id(&self.host).await.map_err(exception)?;
         let shards = &self.service.shards;
         shards.send(shards.shard_of(queue), ShardInput::OpenReplyQueue { queue }).await;
         Ok(queue)

@@ -11,13 +11,14 @@
 use bellwether_coordinator::coordinator::{Document, Version};
 use bellwether_coordinator::paths;
 use bellwether_protocol::client::{AddedBinding, Binding, RelayRequest};
-use bellwether_protocol::error::ErrorBody;
+use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::names::VirtualHost;
 use bellwether_shard::names::QueueKind;
 use tokio::time::Instant;
 
 use super::Catalog;
 use super::feed::publish;
+use super::refresh::unavailable;
 use super::tree::{Changes, Tree, without_destination};
 
 impl Catalog {
@@ -29,6 +30,28 @@ impl Catalog {
         }
         let added = describe(&self.shared.tree(), host, binding);
         added.map_or(RelayRequest::CatchUp, |added| RelayRequest::AnnounceBinding(Box::new(added)))
+    }
+
+    /// Answers [`RelayRequest::CheckBinding`].
+    ///
+    /// # Errors
+    /// `Stale` if the cache lacks the binding. A broker that routes nothing until it has caught
+    /// up gives another code.
+    pub fn check_routes_by(&self, host: &VirtualHost, binding: &Binding) -> Result<(), ErrorBody> {
+        if !self.is_complete() || self.route_lease().is_behind() {
+            return Err(unavailable());
+        }
+        let is_known = match binding.destination.queue() {
+            Some(queue) if binding.exchange.is_default() => self.queue_named(host, queue).is_some(),
+            Some(_) | None => self.has_binding(host, binding),
+        };
+        if is_known {
+            return Ok(());
+        }
+        Err(ErrorBody::not_done(
+            ErrorCode::Stale,
+            format!("broker {} has not read the binding", self.me()),
+        ))
     }
 
     /// Returns once this broker routes by the added binding, or has loaded a later state.

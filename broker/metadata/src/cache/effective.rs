@@ -21,6 +21,7 @@ const OF_EARLIER_RELEASE: &str = "an earlier release declared the queue; to dedu
 pub(crate) struct Effective {
     pub settings: Settings,
     kind: QueueType,
+    declared_limits: QueueLimits,
     /// The native retry delays, which have no key.
     retries: Option<RetryDelays>,
     pub byte_limit_counts_backlog: bool,
@@ -61,6 +62,7 @@ impl Effective {
         Effective {
             settings,
             kind,
+            declared_limits: own.limits(),
             retries: declared.limits.retries.or(given),
             byte_limit_counts_backlog: false,
             operator_cap: None,
@@ -87,6 +89,8 @@ impl Effective {
 
     fn behavior(&self, declared: &QueueDefinition) -> QueueBehavior {
         let Effective { settings, kind, .. } = self;
+        let limits = settings.limits();
+        let own = self.declared_limits;
         let has_exchange = settings.has(key::DEAD_LETTER_EXCHANGE);
         let delay_max = settings.count(key::RETRY_MAX).or(settings.count(key::RETRY_MIN));
         let delay = |cause: &str| {
@@ -117,6 +121,8 @@ impl Effective {
             byte_limit_counts_backlog: self.byte_limit_counts_backlog,
             operator_cap: self.operator_cap,
             has_limited_host: false,
+            has_policy_ttl: limits.message_ttl_ms != own.message_ttl_ms,
+            has_policy_delivery_limit: limits.delivery_limit != own.delivery_limit,
             replication: declared.behavior.replication,
         }
     }

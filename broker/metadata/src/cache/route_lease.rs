@@ -8,6 +8,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
+use bellwether_shard::shard::input::ShardInput;
+use tokio::sync::Notify;
+
+use super::Catalog;
+
 /// How long a confirmation holds.
 const ROUTE_LEASE: Duration = Duration::from_millis(1_900);
 
@@ -18,6 +23,7 @@ pub struct RouteLease {
     /// In milliseconds from `origin`. Every publish reads it.
     valid_until_ms: AtomicU64,
     state: Mutex<State>,
+    changed: Notify,
 }
 
 #[derive(Debug)]
@@ -31,6 +37,21 @@ struct State {
     skipped_at: Option<Instant>,
 }
 
+impl Catalog {
+    /// Tells the shards of every change of the lease, until it is dropped. A renewal goes through
+    /// their mailboxes, so that it cannot overtake the definitions that it vouches for.
+    pub async fn keep_sending_lease_to_shards(&self) {
+        let lease = self.route_lease();
+        loop {
+            lease.changed.notified().await;
+            let until =
+                lease.origin + Duration::from_millis(lease.valid_until_ms.load(Ordering::Acquire));
+            let send = |shard| self.shards().send(shard, ShardInput::RouteLease { until });
+            futures::future::join_all((0..self.shards().shards()).map(send)).await;
+        }
+    }
+}
+
 impl RouteLease {
     #[must_use]
     pub fn new(now: Instant) -> RouteLease {
@@ -40,7 +61,12 @@ impl RouteLease {
             confirmed_at: now,
             skipped_at: None,
         });
-        RouteLease { origin: now, valid_until_ms: AtomicU64::new(u64::MAX), state }
+        RouteLease {
+            origin: now,
+            valid_until_ms: AtomicU64::new(u64::MAX),
+            state,
+            changed: Notify::new(),
+        }
     }
 
     #[inline]
@@ -105,6 +131,7 @@ impl RouteLease {
         let is_behind = state.skipped_at > Some(state.quorum_synced_at);
         let until_ms = if is_behind { 0 } else { self.to_ms(state.confirmed_at + ROUTE_LEASE) };
         self.valid_until_ms.store(until_ms, Ordering::Release);
+        self.changed.notify_one();
     }
 
     #[inline]

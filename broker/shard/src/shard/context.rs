@@ -70,6 +70,8 @@ pub(crate) struct ShardContext {
     pub connected: bool,
     /// Whether the coordinator is connected, or was until very recently.
     pub coordinator_reachable: bool,
+    /// The end of the route lease. A standalone broker needs none.
+    pub route_lease_until: Option<Instant>,
     /// This broker is about to stop.
     pub draining: bool,
     pub brokers: Arc<LiveBrokers>,
@@ -128,6 +130,7 @@ impl ShardContext {
             incarnation: None,
             connected: false,
             coordinator_reachable: true,
+            route_lease_until: None,
             draining: false,
             brokers: Arc::new(LiveBrokers::default()),
             late_grantors: Vec::new(),

@@ -30,6 +30,7 @@ mod log_bursts;
 pub mod log_check;
 pub mod mailbox;
 mod maintenance;
+mod outdated_limits;
 pub mod pacer;
 mod peer_events;
 mod pending_reads;

@@ -733,6 +733,14 @@ fn relay_requests() -> Vec<(&'static str, RelayRequest)> {
         ("SetFence", RelayRequest::SetFence { queue, fence: FENCE }),
         ("FlushOffsets", RelayRequest::FlushOffsets { queue }),
         ("NoteSkipped", RelayRequest::NoteSkipped { brokers: vec![BrokerId(2)], age_ms: 7 }),
+        (
+            "CheckBinding",
+            RelayRequest::CheckBinding(Box::new(Binding::of_queue(
+                name("e"),
+                name("q"),
+                name("k"),
+            ))),
+        ),
         ("CheckSkipped", RelayRequest::CheckSkipped { broker: BrokerId(2), within_ms: 7 }),
         (
             "ExpectReplay",

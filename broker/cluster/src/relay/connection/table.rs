@@ -42,6 +42,11 @@ impl RelayConnections {
         Arc::new(RelayConnections { dialer, metrics, open: Mutex::default(), shutdown, losses })
     }
 
+    /// See [`RelayDialer::is_running`].
+    pub fn is_running(&self, broker: BrokerLife) -> bool {
+        self.dialer.is_running(broker)
+    }
+
     /// The connection to `broker` for `host`, which may still be connecting.
     pub fn to(self: &Arc<Self>, broker: BrokerLife, host: &VirtualHost) -> Arc<RelayConnection> {
         let key = (broker, host.clone());

@@ -3,6 +3,7 @@
 mod connections;
 mod follower_reads;
 mod requests;
+mod skipped_brokers;
 mod subscriptions;
 
 use std::collections::HashMap;
@@ -41,6 +42,8 @@ struct FakeCluster {
     dial_errors: Mutex<HashMap<BrokerLife, io::ErrorKind>>,
     dials: AtomicU32,
     has_quorum: Mutex<bool>,
+    is_stale: Mutex<bool>,
+    behind_firewall: Mutex<Option<BrokerLife>>,
     dialled: mpsc::Sender<(BrokerLife, DuplexStream)>,
 }
 
@@ -73,6 +76,10 @@ impl ClusterView for FakeCluster {
         Box::pin(std::future::ready(*self.has_quorum.lock().unwrap()))
     }
 
+    fn may_be_stale(&self) -> bool {
+        *self.is_stale.lock().unwrap()
+    }
+
     fn definitions_version(&self) -> u64 {
         0
     }
@@ -93,6 +100,10 @@ impl ClusterView for FakeCluster {
 
 #[async_trait]
 impl RelayDialer for FakeCluster {
+    fn is_running(&self, broker: BrokerLife) -> bool {
+        *self.behind_firewall.lock().unwrap() == Some(broker)
+    }
+
     async fn dial(&self, to: BrokerLife) -> io::Result<Box<dyn Duplex>> {
         self.dials.fetch_add(1, Ordering::Relaxed);
         if let Some(kind) = self.dial_errors.lock().unwrap().get(&to) {
@@ -123,6 +134,8 @@ impl Fixture {
             read_follower: Mutex::default(),
             versions: watch::Sender::new(0),
             dial_errors: Mutex::default(),
+            is_stale: Mutex::default(),
+            behind_firewall: Mutex::default(),
             dials: AtomicU32::new(0),
             has_quorum: Mutex::new(false),
             dialled: sender,

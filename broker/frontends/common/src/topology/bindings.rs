@@ -77,9 +77,10 @@ impl Client {
         }
         // The client that created the binding may still be waiting for the other brokers.
         if catalog.is_connected() {
-            topology.propagate_binding(&self.host, &binding).await;
+            topology.propagate_binding(&self.host, &binding).await.map_err(exception)
+        } else {
+            topology.check_peers_have(&self.host, &binding).await.map_err(exception)
         }
-        Ok(())
     }
 
     /// As in RabbitMQ, it is no error if the binding or either of its ends does not exist.

@@ -186,13 +186,15 @@ impl Client {
         while Instant::now() < deadline {
             let is_written = self.catch_up_on_queues(server_named).await;
             let is_certain =
-                match key.map(|key| catalog.route(&self.host, &Default::default(), key)) {
-                    Some(Ok(_)) => true,
-                    // Nobody can have declared the queue while the coordinator is down for everyone.
-                    Some(Err(error)) if error.code != ErrorCode::NoSuchQueue => {
-                        is_written && relay.check_coordinator_is_down().await.is_ok()
+                match key.map(|key| (key, catalog.route(&self.host, &Default::default(), key))) {
+                    Some((_, Ok(_))) => true,
+                    // While the coordinator is down for everyone, only a peer can know more.
+                    Some((key, Err(error))) if error.code != ErrorCode::NoSuchQueue => {
+                        is_written
+                            && relay.check_coordinator_is_down().await.is_ok()
+                            && !relay.peer_knows_queue(&self.host, key).await
                     }
-                    Some(Err(_)) | None => is_written,
+                    Some((_, Err(_))) | None => is_written,
                 };
             if is_certain {
                 return Ok(is_written);

@@ -229,8 +229,7 @@ impl Topology {
 
     pub async fn bind(&self, host: &VirtualHost, binding: &Binding) -> Result<(), ErrorBody> {
         self.declare(|| self.declarations.bind(host, binding)).await?;
-        self.propagate_binding(host, binding).await;
-        Ok(())
+        self.propagate_binding(host, binding).await
     }
 
     pub async fn unbind(&self, host: &VirtualHost, bindings: &[Binding]) -> Result<(), ErrorBody> {
@@ -249,10 +248,41 @@ impl Topology {
     }
 
     /// Waits until the other brokers route by a binding that this broker has in its catalog.
-    pub(super) async fn propagate_binding(&self, host: &VirtualHost, binding: &Binding) {
+    /// Fails if one of them lacks it and still routes, as it must while the coordinator is down.
+    pub(super) async fn propagate_binding(
+        &self,
+        host: &VirtualHost,
+        binding: &Binding,
+    ) -> Result<(), ErrorBody> {
+        let Some(relay) = &self.relay else { return Ok(()) };
+        let catalog = self.catalog();
+        let is_propagated = relay.propagate_with(&catalog.request_to_load(host, binding)).await;
+        if is_propagated { Ok(()) } else { self.check_peers_have(host, binding).await }
+    }
+
+    pub(super) async fn check_peers_have(
+        &self,
+        host: &VirtualHost,
+        binding: &Binding,
+    ) -> Result<(), ErrorBody> {
+        let Some(relay) = &self.relay else { return Ok(()) };
+        let catalog = self.catalog();
+        let check = || async {
+            // An unbind may have followed.
+            if !catalog.has_binding(host, binding) {
+                return Ok(());
+            }
+            relay.check_peers_have(host, binding).await
+        };
+        Box::pin(self.retry(check)).await
+    }
+
+    /// Allocates the id of a reply queue on this broker, to which every other broker can route.
+    pub async fn new_reply_queue_id(&self, host: &VirtualHost) -> Result<QueueId, ErrorBody> {
         if let Some(relay) = &self.relay {
-            relay.propagate_with(&self.catalog().request_to_load(host, binding)).await;
+            Box::pin(relay.propagate_registration()).await;
         }
+        self.catalog().new_reply_queue_id(host)
     }
 
     /// Writes this broker's deferred creates and deletes, which the next change may depend on.

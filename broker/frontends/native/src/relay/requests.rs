@@ -101,6 +101,10 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
                 }
                 Ok(Response::Done)
             }),
+            RelayRequest::CheckBinding(binding) => {
+                let checked = service.catalog.check_routes_by(&self.host, &binding);
+                self.answer_later(id, async move { checked.map(|()| Response::Done) });
+            }
             RelayRequest::ExpectReplay { queue, client, cursor } => {
                 if let Some(relay) = &service.relay {
                     relay.expect_replay(queue, client, cursor);

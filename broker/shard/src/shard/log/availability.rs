@@ -33,6 +33,22 @@ impl ReplicatedLog {
         Err(retryable_for_amqp(error, publish.producer.as_ref()))
     }
 
+    /// A message keeps the deadline that it is stored with, so an outdated TTL could not be undone
+    /// (G29). Publishers send it again.
+    pub(super) fn check_ttl_is_current(&self, ctx: &ShardContext) -> Result<(), ErrorBody> {
+        let definition = &self.definition;
+        let may_drop =
+            definition.behavior.has_policy_ttl && definition.dead_letters.exchange.is_none();
+        if !may_drop || !ctx.limits_may_be_outdated() {
+            return Ok(());
+        }
+        let text = format!(
+            "the leader of queue {} may have missed a change of its TTL; try again shortly",
+            self.definition.name
+        );
+        Err(ErrorBody::not_done(ErrorCode::NotLeader, text))
+    }
+
     /// The class that decides how full the disk may be. The event of a disk alarm must arrive during
     /// the alarm, and so must the events ahead of it.
     pub(super) fn class_of(&self, publish: &QueuePublish) -> QueueClass {

@@ -42,6 +42,8 @@ pub(super) struct Retention {
     size_check_at: Option<Instant>,
     /// The stream was within its size limit when it ended at this stream offset.
     size_checked_to: Offset,
+    /// Replaces the other deadlines while the limits may be outdated.
+    paused_until: Option<Instant>,
 }
 
 impl Retention {
@@ -52,7 +54,8 @@ impl Retention {
 
     /// Appends a `Trim` record if one is due.
     pub fn trim(&mut self, log: &mut ReplicatedLog, ctx: &mut ShardContext) -> Result<(), Fault> {
-        if !self.may_trim(log) {
+        self.paused_until = ctx.removals_wait_until().filter(|_| !is_topic_log_id(log.id()));
+        if self.paused_until.is_some() || !self.may_trim(log) {
             return Ok(());
         }
         self.check_age(log, ctx)?;
@@ -74,7 +77,8 @@ impl Retention {
         let has_grown = self.size_checked_to != log.machine().stream_offsets().end;
         let size_at = self.size_check_at.filter(|_| has_grown);
         let age_at = self.age_check_at.filter(|_| self.seek.is_none());
-        size_at.into_iter().chain(age_at).min().filter(|_| self.may_trim(log))
+        let earliest = size_at.into_iter().chain(age_at).min();
+        self.paused_until.or(earliest).filter(|_| self.may_trim(log))
     }
 
     pub fn redeem_ticket(&mut self, ticket: u64) -> bool {

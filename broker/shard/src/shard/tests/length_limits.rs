@@ -10,7 +10,7 @@ use super::expiring::Outcomes;
 use super::*;
 
 impl World {
-    async fn limited_to(limits: QueueLimits) -> World {
+    pub(super) async fn limited_to(limits: QueueLimits) -> World {
         let mut world = World::new();
         world.limits = limits;
         world.reads(state(Some(1), &[1]), 0);

@@ -25,6 +25,7 @@ mod late_completions;
 mod leader_changes;
 mod length_limits;
 mod lifecycle;
+mod outdated_limits;
 mod priorities;
 mod pulls;
 mod random_frames;
@@ -197,6 +198,8 @@ struct World {
     /// This field and those down to `amqp` go into the queue definition that `reads_of` builds.
     dead_letters: DeadLetters,
     limits: QueueLimits,
+    /// Whether the limits come from a policy.
+    has_policy: bool,
     lifetime: Lifetime,
     used: bool,
     amqp: Option<AmqpDeclaration>,
@@ -310,6 +313,7 @@ impl World {
         let thread = Some(thread);
         let (lifetime, used, declared) = (Lifetime::default(), false, Version(0));
         World {
+            has_policy: false,
             shard,
             clock,
             sent,
@@ -357,6 +361,8 @@ impl World {
             paused: false,
             placement: None,
             behavior: bellwether_coordinator::records::QueueBehavior {
+                has_policy_ttl: self.has_policy,
+                has_policy_delivery_limit: self.has_policy,
                 group_by: self
                     .has_argument("x-group-by")
                     .then_some(bellwether_protocol::groups::GroupBy::RoutingKey),

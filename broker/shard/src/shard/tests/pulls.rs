@@ -610,3 +610,23 @@ async fn a_reject_is_not_confirmed_when_only_the_ack_of_its_turn_is_committed() 
     world.has_everything(connection);
     assert!(consumer.has_received(&ConsumerEvent::Settled(2)));
 }
+
+#[tokio::test]
+async fn delivery_limit_waits_for_the_route_lease() {
+    let mut world = World::with_messages(1).await;
+    world.limits.delivery_limit = Some(1);
+    world.has_policy = true;
+    world.reads(state(Some(1), &[1]), 0);
+    let consumer = world.attaches_with(ConsumerTerms::default());
+    let removed = |world: &World| world.shard.queues[&QUEUE].log().machine().counts().undeliverable;
+    outdated_limits::end_lease(&mut world);
+    for number in 1..=3 {
+        consumer.sent();
+        world.settles(number, Settlement::Return, (1, 2));
+        world.in_time(|_| consumer.has_received(&ConsumerEvent::Given(1, 2))).await;
+    }
+    assert_eq!(removed(&world), 0);
+    outdated_limits::renew_lease(&mut world);
+    world.settles(4, Settlement::Return, (1, 2));
+    world.in_time(|world| removed(world) == 1).await;
+}

@@ -443,3 +443,30 @@ async fn group_that_stores_no_offset_leaves_no_cursor() {
     stream.leave_group(1).await;
     assert_eq!(stream.only_cursor(), None);
 }
+
+#[tokio::test]
+async fn late_store_undoes_no_reset_to_the_start_after_a_failover() {
+    const LONG_AGO: Option<u64> = Some(1);
+    let mut stream = Served::stream(4, true).await;
+    assert_eq!(stream.set_cursor("billing", 0), None);
+    stream.run_for(2_000).await;
+    stream.fail_over().await;
+    stream.all_relays_answer().await;
+    assert_eq!(stream.store_sent_at(3, LONG_AGO).await, Ok(Some(0)));
+    assert_eq!(stream.store(1).await, Ok(Some(1)));
+}
+
+#[tokio::test]
+async fn retention_waits_for_the_route_lease() {
+    let limited = |world: &mut World| world.limits.max_bytes = Some(1);
+    let mut stream = Served::with_id(STREAM, limited).await;
+    let first = |world: &World| world.shard.queues[&STREAM].log().machine().stream_offsets().first;
+    super::outdated_limits::end_lease(&mut stream.world);
+    for _ in 0..3 {
+        stream.fill(2).await;
+        stream.run_for(1_000).await;
+    }
+    assert_eq!(first(&stream.world), Offset(0));
+    super::outdated_limits::renew_lease(&mut stream.world);
+    stream.world.in_time(|world| first(world) > Offset(0)).await;
+}

@@ -70,9 +70,12 @@ impl ExpiryTimers {
         }
         let Some(record) = log.machine().remove_expired() else { return };
         self.removed_at = Some(ctx.now);
+        let dies = matches!(record, Record::DeadLetter { .. });
+        if !dies && ctx.limits_may_be_outdated() {
+            return;
+        }
         // An older broker could not read a dead-letter record. Expired messages are not delivered
         // either way.
-        let dies = matches!(record, Record::DeadLetter { .. });
         if !dies || broker_below_feature_level(ctx, FEATURE_LEVEL_DEAD_LETTERS).is_none() {
             log.append(ctx, &record);
         }

@@ -48,7 +48,7 @@ pub struct WorkQueue {
     dead_letters: DeadLetters,
     usage: UsageTracker,
     backlog: BacklogReader,
-    /// When the leader may dispatch, while a removal waits for that.
+    /// When to check a removal again that waits for the first dispatch or the route lease.
     removal_at: Option<Instant>,
 }
 
@@ -189,11 +189,16 @@ impl Service for WorkQueue {
             self.expiry.expire(log, ctx);
         }
         self.backlog.advance(log, ctx)?;
-        if drops_head(log.definition()) && self.consumers.deliver_before_removal(log, ctx)? {
+        let waits_until = ctx.removals_wait_until();
+        if drops_head(log.definition())
+            && waits_until.is_none()
+            && self.consumers.deliver_before_removal(log, ctx)?
+        {
             drop_oldest(log, ctx);
         }
         let may_remove = log.machine().has_immediate() || drops_head(log.definition());
-        self.removal_at = Some(log.term().deliver_from()).filter(|at| may_remove && ctx.now < *at);
+        let removal_at = Some(log.term().deliver_from()).max(waits_until);
+        self.removal_at = removal_at.filter(|at| may_remove && ctx.now < *at);
         self.dead_letters.transfer(log, ctx)?;
         self.releases.release_due(log, ctx);
         self.usage.delete_if_unused(log, ctx, self.users());

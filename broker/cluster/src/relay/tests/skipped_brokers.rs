@@ -1,0 +1,86 @@
+//! Declarations that another broker has missed (guarantee G29).
+
+use bellwether_protocol::client::Binding;
+use bellwether_protocol::error::Outcome;
+
+use super::*;
+
+fn with_refused_dials() -> Fixture {
+    let fixture = Fixture::new();
+    fixture.fail_dials(2, io::ErrorKind::ConnectionRefused);
+    fixture.fail_dials(3, io::ErrorKind::ConnectionRefused);
+    fixture
+}
+
+#[tokio::test(start_paused = true)]
+async fn running_broker_that_refuses_connections_is_awaited_for_its_whole_lease() {
+    let fixture = with_refused_dials();
+    *fixture.cluster.behind_firewall.lock().unwrap() = Some(incarnation_of(3));
+    let started = Instant::now();
+    fixture.relay.propagate().await;
+    assert_eq!(started.elapsed().as_secs(), 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn broker_that_is_rereading_the_coordinator_records_whom_it_skips() {
+    const UNREGISTERED: BrokerId = BrokerId(9);
+    let fixture = with_refused_dials();
+    *fixture.cluster.is_stale.lock().unwrap() = true;
+    let is_recorded = |broker| fixture.relay.check_not_skipped(broker, TEST_TIMEOUT).is_err();
+    assert!(!fixture.relay.propagate_with(&RelayRequest::CatchUp).await);
+    assert!(!is_recorded(BrokerId(3)) && !is_recorded(UNREGISTERED));
+    *fixture.cluster.has_quorum.lock().unwrap() = true;
+    assert!(fixture.relay.propagate_with(&RelayRequest::CatchUp).await);
+    assert!(is_recorded(BrokerId(3)) && is_recorded(UNREGISTERED));
+}
+
+#[tokio::test(start_paused = true)]
+async fn registration_is_propagated_once() {
+    let mut fixture = Fixture::new();
+    let first = fixture.spawn(|relay| async move { relay.propagate_registration().await });
+    let mut peers = [fixture.accept(2).await, fixture.accept(3).await];
+    for peer in &mut peers {
+        assert!(!first.is_finished());
+        assert_eq!(peer.answer(Response::Done).await, Request::Relay(RelayRequest::CatchUp));
+    }
+    first.await.unwrap();
+    let started = Instant::now();
+    fixture.relay.propagate_registration().await;
+    assert_eq!(started.elapsed(), Duration::ZERO);
+}
+
+#[tokio::test(start_paused = true)]
+async fn binding_is_in_doubt_only_if_a_peer_routes_without_it() {
+    for (code, outcome) in
+        [(ErrorCode::Stale, Some(Outcome::Unknown)), (ErrorCode::CoordinatorUnavailable, None)]
+    {
+        let mut fixture = Fixture::new();
+        fixture.fail_dials(3, io::ErrorKind::TimedOut);
+        let binding = Binding::of_queue(
+            "events".parse().unwrap(),
+            "billing".parse().unwrap(),
+            "paid".parse().unwrap(),
+        );
+        let checked =
+            fixture.spawn(|relay| async move { relay.check_peers_have(&host(), &binding).await });
+        let mut peer = fixture.accept(2).await;
+        peer.refuse(code).await;
+        assert_eq!(checked.await.unwrap().err().map(|error| error.outcome), outcome);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn queue_exists_if_any_peer_knows_it() {
+    let mut fixture = Fixture::new();
+    fixture.fail_dials(3, io::ErrorKind::TimedOut);
+    let ask = |relay: Relay| async move {
+        relay.peer_knows_queue(&host(), &"billing".parse().unwrap()).await
+    };
+    let asked = fixture.spawn(ask);
+    let mut peer = fixture.accept(2).await;
+    peer.refuse(ErrorCode::Stale).await;
+    assert!(!asked.await.unwrap());
+    let asked = fixture.spawn(ask);
+    peer.answer(Response::Done).await;
+    assert!(asked.await.unwrap());
+}
