@@ -87,7 +87,7 @@ class Sparkplug(unittest.TestCase):
 
     def test_a_topic_permission_covers_both_spellings(self):
         http = Http(f"http://{self.server.addresses['http']}").as_user(*LOGIN)
-        for namespace in ("spBv1___0", r"spBv1\.0"):
+        for namespace in ("spBv1___0", r"spBv1\.0", r"sp[AB]v\d+\.\d+", "[^.]+"):
             pattern = rf"^(?!{namespace}\.NCMD){namespace}\..*"
             body = {"exchange": "amq.topic", "write": pattern, "read": pattern}
             self.assertLess(http.put("/api/topic-permissions/%2F/admin", body).status, 300)
@@ -97,6 +97,12 @@ class Sparkplug(unittest.TestCase):
                 channel.basic_publish("amq.topic", f"{key}.NDATA", "")
                 with self.assertRaisesRegex(pika.exceptions.ChannelClosedByBroker, "403"):
                     channel.basic_publish("amq.topic", f"{key}.NCMD", "")
+
+    def test_a_dotted_key_has_the_same_topic(self):
+        node = self.device("node")
+        node.subscribe("+/plant/#")
+        self.channel.basic_publish("amq.topic", "spBv1.0.plant.NCMD", "", mandatory=True)
+        self.assertEqual(node.receive().topic, "spBv1.0/plant/NCMD")
 
     def test_a_burst_with_mixed_keys_keeps_its_order(self):
         node = self.device("node")
@@ -161,7 +167,8 @@ class ChangedSetting(unittest.TestCase):
         channel.queue_declare("deaths", durable=True)
         channel.queue_bind("deaths", "amq.topic", "*.NDEATH")
         dying.paho.socket().shutdown(socket.SHUT_WR)
-        eventually("the earlier will arrives", lambda: channel.basic_get("deaths")[0])
+        will = eventually("the earlier will arrives", lambda: channel.basic_get("deaths")[0])
+        self.assertEqual(will.routing_key, "spBv1___0.NDEATH")
 
         with self.assertRaisesRegex(AssertionError, "set it to false"):
             cluster.cli("cluster", "config", "unset", "mqtt-sparkplug")

@@ -18,6 +18,12 @@ pub fn unescaped(text: &str, separator: char) -> Option<String> {
     respelled(text, separator, ESCAPED_DOT, ".")
 }
 
+/// A routing key with its namespace in the other spelling.
+#[must_use]
+pub fn other_spelling(key: &str) -> Option<String> {
+    unescaped(key, '.').or_else(|| escaped(key, '.'))
+}
+
 fn respelled(text: &str, separator: char, from: &str, to: &str) -> Option<String> {
     let is_number = |text: &str| !text.is_empty() && text.bytes().all(|it| it.is_ascii_digit());
     let version = text.strip_prefix("spAv").or_else(|| text.strip_prefix("spBv"))?;

@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use bellwether_client::{BrokerId, Client, ClusterStatus, Drain, DrainError};
-use bellwether_cluster::config::reload::MIN_RACKS;
+use bellwether_cluster::config::reload::{MIN_RACKS, MQTT_SPARKPLUG};
 use clap::{Args, Subcommand};
 use serde_json::json;
 
@@ -214,7 +214,7 @@ async fn configure(client: &Client, json: bool, command: ConfigCommand) -> Resul
             }
             client.change_setting(&key, Some(&value)).await?;
             warnings.iter().for_each(|warning| print_warning(warning));
-            let effect = if key == MIN_RACKS {
+            let effect = if key == MIN_RACKS || key == MQTT_SPARKPLUG {
                 "it applies to every broker"
             } else {
                 "it applies to every broker that does not override it in its config file, \

@@ -17,26 +17,28 @@ impl Content {
         escaped.and_then(|key| RoutingKey::for_matching(&key).ok()).unwrap_or(whole)
     }
 
-    /// The address that this message needs in place of its own, if any of its keys is escaped.
+    /// The address that this message needs in place of its own, if a key has a namespace.
     #[must_use]
     pub fn sparkplug_address(&self) -> Option<Address> {
         if self.long_topic().is_some() || self.exchange.is_default() {
             return None;
         }
         let key = self.routing_key.as_str();
-        let topic = sparkplug::unescaped(&key.replace('.', "/"), '/').map(|implied| {
+        let escaped = sparkplug::escaped(key, '.').filter(|_| !self.has_exact_topic());
+        let escaped = escaped.as_deref().unwrap_or(key);
+        let topic = sparkplug::unescaped(&escaped.replace('.', "/"), '/').map(|implied| {
             let named = self.topic_header().filter(|named| has_escaped_key(named, key));
             named.unwrap_or(implied)
         });
         let own_key = topic.is_some().then_some(key);
         let keys = own_key.into_iter().chain(self.extra_keys().iter().map(String::as_str));
         // Any further dot of a key may stand for a dot of a filter.
-        let dotted = keys.clone().filter_map(|key| sparkplug::unescaped(key, '.'));
-        let extra_keys: Vec<_> = keys.map(str::to_owned).chain(dotted).collect();
+        let respelled = keys.clone().filter_map(sparkplug::other_spelling);
+        let extra_keys: Vec<_> = keys.map(str::to_owned).chain(respelled).collect();
         (extra_keys.len() > self.extra_keys().len()).then_some(Address { topic, extra_keys })
     }
 
-    /// Whether the levels of its topic are only inferred from an escaped key.
+    /// Whether the levels of its topic are only inferred from a key with a namespace.
     #[must_use]
     pub fn has_inferred_sparkplug_topic(&self) -> bool {
         self.extra_keys().first().is_some_and(|key| key == self.routing_key.as_str())

@@ -82,8 +82,7 @@ async fn admit(
         admitted.admission.message(super::outline(&will.content), &[]).map_err(of_admission)?;
     }
     let will_key = will.as_ref().map(|will| will.content.published_key());
-    let mut permissions =
-        Permissions::new(&arrival.service, &admitted.admission, &server.exchange, will_key);
+    let mut permissions = Permissions::new(&admitted.admission, &server.exchange, will_key);
     match permissions.check_will() {
         // RabbitMQ accepts such a client, and drops its will.
         Err(error) if error.reason == Reason::NotAuthorized && permissions.has_login_service() => {

@@ -2,19 +2,16 @@
 //! their messages and its will.
 
 use std::collections::{BTreeSet, VecDeque};
-use std::sync::Arc;
 
 use bellwether_admission::Admission;
 use bellwether_cluster::auth::{ResourceKind, Rights, Users};
 use bellwether_mqtt::{Error, Reason, topic};
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::names::{ExchangeName, RoutingKey};
-use bellwether_protocol::sparkplug;
 use bellwether_protocol::topic_log::session_queue;
 use bellwether_topics::{Filter, ForeignSession, Message};
 
 use super::errors::of_admission;
-use bellwether_frontends_common::Service;
 use bellwether_frontends_topics::{Claimant, Session};
 
 /// The most bytes of removed filters that a connection remembers.
@@ -22,7 +19,6 @@ const FORMER_BYTES_MAX: usize = 16 * 1024;
 
 #[derive(Clone)]
 pub(super) struct Permissions {
-    service: Arc<Service>,
     admission: Admission,
     exchange: ExchangeName,
     will: Option<RoutingKey>,
@@ -41,13 +37,11 @@ pub(super) struct Permissions {
 
 impl Permissions {
     pub fn new(
-        service: &Arc<Service>,
         admission: &Admission,
         exchange: &ExchangeName,
         will: Option<RoutingKey>,
     ) -> Permissions {
         Permissions {
-            service: Arc::clone(service),
             admission: admission.clone(),
             exchange: exchange.clone(),
             will,
@@ -123,7 +117,7 @@ impl Permissions {
         for filter in session.filters(is_unknown) {
             let Some(text) = filter.to_mqtt() else { continue };
             // A refusal by `add` would be counted and logged, as if the client had asked.
-            let is_permitted = self.binding_key(&text).is_ok_and(|key| {
+            let is_permitted = topic::binding_key(&text).is_ok_and(|key| {
                 self.admission.rights().may_subscribe(&self.exchange, &key).is_ok()
             });
             if is_permitted && self.add(&text).is_ok() {
@@ -231,18 +225,7 @@ impl Permissions {
     }
 
     fn check_filter(&self, filter: &str) -> Result<(), Error> {
-        self.admission.subscribe(&self.exchange, &self.binding_key(filter)?).map_err(of_admission)
-    }
-
-    /// The key that topic permissions see for a filter.
-    fn binding_key(&self, filter: &str) -> Result<RoutingKey, Error> {
-        let key = topic::binding_key(filter)?;
-        match sparkplug::escaped(key.as_str(), '.') {
-            Some(escaped) if self.service.catalog.escapes_sparkplug() => {
-                topic::binding_key(&escaped)
-            }
-            Some(_) | None => Ok(key),
-        }
+        self.admission.subscribe(&self.exchange, &topic::binding_key(filter)?).map_err(of_admission)
     }
 
     fn check_takeover(
@@ -266,7 +249,7 @@ impl Claimant for Permissions {
         let mut keys = Vec::new();
         for filter in session.filters.iter().filter_map(Filter::to_mqtt) {
             // Only an edited backup can hold a filter without a key.
-            let key = self.binding_key(filter.as_str());
+            let key = topic::binding_key(filter.as_str());
             keys.push(
                 key.map_err(|error| ErrorBody::not_done(ErrorCode::AccessRefused, error.text))?,
             );

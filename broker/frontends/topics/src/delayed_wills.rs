@@ -5,8 +5,7 @@ use std::sync::Arc;
 
 use bellwether_cluster::auth::{Access, User, Users};
 use bellwether_protocol::error::ErrorBody;
-use bellwether_protocol::names::{ExchangeName, RoutingKey, UserName, VirtualHost};
-use bellwether_protocol::sparkplug;
+use bellwether_protocol::names::{ExchangeName, RoutingKey, UserName};
 use bellwether_protocol::topic_log::EXCHANGE;
 use bellwether_topics::{Command, DelayedWill};
 use futures::future::try_join_all;
@@ -29,11 +28,7 @@ pub(super) async fn recheck(hub: &Hub, checked: &mut Option<Arc<Users>>) -> Resu
     let users = catalog.users()?;
     let mut revocations = Vec::new();
     for will in wills {
-        let escaped = sparkplug::escaped(&will.routing_key, '.');
-        let key = escaped.filter(|_| catalog.escapes_sparkplug());
-        let routing_key = key.unwrap_or_else(|| will.routing_key.clone());
-        let published = DelayedWill { routing_key, ..will.clone() };
-        if is_revoked(&published, &hub.host, checked.as_deref(), &users) {
+        if is_revoked(&will, hub, checked.as_deref(), &users) {
             let commit = hub.commands.ask(&Command::RevokeWill(Box::new(will)));
             revocations.push(commit);
         }
@@ -45,7 +40,7 @@ pub(super) async fn recheck(hub: &Hub, checked: &mut Option<Arc<Users>>) -> Resu
 }
 
 /// Whether the will's user was deleted, or has lost the permission for it since `before`.
-fn is_revoked(will: &DelayedWill, host: &VirtualHost, before: Option<&Users>, now: &Users) -> bool {
+fn is_revoked(will: &DelayedWill, hub: &Hub, before: Option<&Users>, now: &Users) -> bool {
     // The guest of a development cluster has no name, and has full access.
     let Ok(name) = UserName::new(&will.user) else { return false };
     let earlier = before.and_then(|users| users.get(&name));
@@ -54,13 +49,14 @@ fn is_revoked(will: &DelayedWill, host: &VirtualHost, before: Option<&Users>, no
         return earlier.is_some() || !will.has_outside_user();
     };
     let is_unchanged = earlier.is_some_and(|earlier| Arc::ptr_eq(earlier, user));
-    !is_unchanged && !may_publish(user, host, will)
+    !is_unchanged && !may_publish(user, hub, will)
 }
 
-fn may_publish(user: &Arc<User>, host: &VirtualHost, will: &DelayedWill) -> bool {
+fn may_publish(user: &Arc<User>, hub: &Hub, will: &DelayedWill) -> bool {
     let client_id = Arc::<str>::from(will.client_id.as_str());
-    let access = Access::with_client_id(Some(Arc::clone(user)), host.clone(), Some(client_id));
+    let access = Access::with_client_id(Some(Arc::clone(user)), hub.host.clone(), Some(client_id))
+        .with_catalog(&hub.service.catalog);
     let exchange = ExchangeName::new(EXCHANGE).expect("the name is valid");
-    RoutingKey::for_matching(&will.routing_key)
-        .is_ok_and(|key| access.rights().may_publish(&exchange, &key).is_ok())
+    let key = RoutingKey::for_matching(&will.routing_key).expect("it came from a routing key");
+    access.rights().may_publish(&exchange, &key).is_ok()
 }

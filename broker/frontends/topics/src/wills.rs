@@ -226,7 +226,16 @@ fn publish(hub: &Hub, will: &Content, queue: QueueId) -> BoxFuture<'static, Resu
         hub.service.metrics.refused_messages.increment();
         return std::future::ready(Err(error)).boxed();
     }
-    hub.publish(will, vec![queue])
+    let routing_key = current_key(hub, will).shortened();
+    hub.publish(&Content { routing_key, ..will.clone() }, vec![queue])
+}
+
+/// The client may have connected before a change of `mqtt-sparkplug`.
+fn current_key(hub: &Hub, will: &Content) -> RoutingKey {
+    let dotted = will.whole_key();
+    let escaped = sparkplug::escaped(dotted.as_str(), '.')
+        .filter(|_| hub.service.catalog.escapes_sparkplug());
+    escaped.and_then(|key| RoutingKey::for_matching(&key).ok()).unwrap_or(dotted)
 }
 
 /// Whether a refused will is sent again (G20). Any other refusal is final, and has been counted.
@@ -237,11 +246,7 @@ fn is_temporary(refusal: &ErrorBody) -> bool {
 /// The queues that a will is routed to. The topic log is left out, because its subscribers got the
 /// will when the machine published it.
 fn queues_of(hub: &Hub, will: &Content) -> Result<Vec<QueueId>, ErrorBody> {
-    // The client may have connected before a change of `mqtt-sparkplug`.
-    let dotted = will.whole_key();
-    let escaped = sparkplug::escaped(dotted.as_str(), '.')
-        .filter(|_| hub.service.catalog.escapes_sparkplug());
-    let keys = &[escaped.and_then(|key| RoutingKey::for_matching(&key).ok()).unwrap_or(dotted)];
+    let keys = &[current_key(hub, will)];
     let headers = will.headers.as_ref();
     match hub.service.catalog.route_keys(&hub.host, &will.exchange, keys, headers) {
         Ok(targets) => {

@@ -110,7 +110,7 @@ pub struct Rights {
     host: VirtualHost,
     /// What `{client_id}` stands for in topic permissions. Only MQTT clients have one.
     client_id: Option<Arc<str>>,
-    exchange_types: Option<service::ExchangeTypes>,
+    catalog: Option<service::CatalogHandle>,
 }
 
 impl Rights {
@@ -547,7 +547,7 @@ impl Access {
         host: VirtualHost,
         client_id: Option<Arc<str>>,
     ) -> Access {
-        Access::from(Arc::new(Rights { user, host, client_id, exchange_types: None }))
+        Access::from(Arc::new(Rights { user, host, client_id, catalog: None }))
     }
 
     #[must_use]

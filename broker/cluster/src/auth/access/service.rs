@@ -12,19 +12,19 @@ use bellwether_protocol::names::ExchangeName;
 
 use super::{Access, Operation, Resource, Rights};
 
-/// Where the types of exchanges are looked up.
+/// Where the types of exchanges and `mqtt-sparkplug` are looked up.
 #[derive(Clone)]
-pub(super) struct ExchangeTypes(Catalog);
+pub(super) struct CatalogHandle(pub Catalog);
 
 impl Access {
-    /// Lets the checks of a login service's user tell topic exchanges from others.
+    /// Lets the checks tell topic exchanges from others, and spell keys as the cluster does.
     #[must_use]
     pub fn with_catalog(self, catalog: &Catalog) -> Access {
-        if self.rights.service().is_none() {
+        if self.rights.user().is_none() {
             return self;
         }
-        let exchange_types = Some(ExchangeTypes(catalog.clone()));
-        Access::from(Arc::new(Rights { exchange_types, ..Rights::clone(&self.rights) }))
+        let catalog = Some(CatalogHandle(catalog.clone()));
+        Access::from(Arc::new(Rights { catalog, ..Rights::clone(&self.rights) }))
     }
 }
 
@@ -47,15 +47,15 @@ impl Rights {
     /// A login service decides the routing keys of topic exchanges only. An exchange that this
     /// broker does not know yet may be one.
     pub(super) fn may_be_topic_exchange(&self, exchange: &ExchangeName) -> bool {
-        let types = self.exchange_types.as_ref();
+        let types = self.catalog.as_ref();
         let stored = types.and_then(|types| types.0.exchange_kind(&self.host, exchange));
         let built_in = || Some(built_in_exchange(exchange.as_str())?.kind);
         stored.or_else(built_in).is_none_or(|kind| kind == ExchangeKind::Topic)
     }
 }
 
-impl fmt::Debug for ExchangeTypes {
+impl fmt::Debug for CatalogHandle {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("ExchangeTypes")
+        f.write_str("CatalogHandle")
     }
 }

@@ -15,7 +15,7 @@ impl Rights {
             user: self.user.clone(),
             host: host.clone(),
             client_id: None,
-            exchange_types: None,
+            catalog: None,
         })
     }
 

@@ -32,18 +32,22 @@ impl Rights {
         if user.service().is_some() && !self.may_be_topic_exchange(exchange) {
             return Ok(());
         }
+        // Both spellings reach the same devices, so the dotted one must get around no rule.
+        let escapes = || self.catalog.as_ref().is_some_and(|it| it.0.escapes_sparkplug());
+        let escaped = sparkplug::escaped(key.as_str(), '.').filter(|_| escapes());
+        let key = escaped.as_deref().unwrap_or(key.as_str());
         if let Some(outside) = user.outside() {
             return outside::check_key(
                 outside,
                 operation,
                 self.host_name(),
                 exchange.as_str(),
-                key.as_str(),
+                key,
             );
         }
         let Some(keys) = user.topics(&self.host, exchange) else { return Ok(()) };
         let client_id = self.client_id.as_deref();
-        if operation.of(keys).is_some_and(|pattern| permits(pattern, client_id, key.as_str())) {
+        if operation.of(keys).is_some_and(|pattern| permits(pattern, client_id, key)) {
             return Ok(());
         }
         let text = format!(
@@ -51,29 +55,24 @@ impl Rights {
              administrator can change its topic permissions in the HTTP API",
             user.name,
             operation.name(),
-            key.as_str(),
+            key,
             self.host,
         );
         Err(ErrorBody::not_done(ErrorCode::AccessRefused, text))
     }
 }
 
-/// Both spellings of a Sparkplug namespace reach the same queues and devices. A pattern that is
-/// written for one of them therefore sees every key in that one, whether it permits or excludes.
+/// A Sparkplug key in its other spelling, if `pattern` is written for that one alone. A change of
+/// `mqtt-sparkplug` then neither revokes nor widens the permission.
 fn in_spelling_of(pattern: &str, key: &str) -> Option<String> {
-    let (other, escaped) = match sparkplug::escaped(key, '.') {
-        Some(escaped) => (escaped.clone(), escaped),
-        None => (sparkplug::unescaped(key, '.')?, key.to_owned()),
-    };
-    let escaped_name = escaped.split('.').next()?;
-    let dotted_name = escaped_name.replace(sparkplug::ESCAPED_DOT, ".");
-    let literal = pattern.replace(['\\', '[', ']'], "");
-    let is_named = |key: &str| {
-        [escaped_name, &dotted_name]
-            .iter()
-            .any(|name| key.starts_with(name) && literal.contains(name))
-    };
-    (is_named(&other) && !is_named(key)).then_some(other)
+    let other = sparkplug::other_spelling(key)?;
+    let is_escaped = sparkplug::unescaped(key, '.').is_some();
+    // Such as `v1\.0`, `v1[.]0` and `v\d+\.\d+`.
+    let plain = pattern.replace(r"\d", "0").replace("0-9", "0").replace(['\\', '[', ']', '+'], "");
+    let plain = plain.replace(|it: char| it.is_ascii_digit(), "0");
+    let names_dotted = plain.contains("sp") && plain.contains("v0.0");
+    let names_escaped = plain.contains("v0___0");
+    (names_dotted != names_escaped && names_escaped != is_escaped).then_some(other)
 }
 
 /// Matches `key` with the client's id in place of the variable. An id with a separator or a wildcard

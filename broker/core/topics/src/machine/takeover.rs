@@ -31,7 +31,7 @@ impl Machine {
         Some(ForeignSession {
             filters: session.subscriptions.iter().map(|it| it.filter.clone()).collect(),
             has_user: !session.user.is_empty(),
-            will_key: session.will.as_ref().map(|will| will.content.published_key()),
+            will_key: will_key(session),
             hash: self.checked_hash(session),
         })
     }
