@@ -582,7 +582,7 @@ class StoppedQueue(LossTest):
         self.assertEqual(self.bodies("wills", 1), ["pump"])
 
 
-class RestartedTopicLog(unittest.TestCase):
+class TopicLog(unittest.TestCase):
     def test_the_count_of_drops_outlasts_a_crash_of_the_leader(self):
         login = ("admin", "crocus-bulb")
         limit = "--mqtt-session-messages-max=2"
@@ -617,3 +617,24 @@ class RestartedTopicLog(unittest.TestCase):
         self.assertRaisesRegex(AssertionError, "no binding", server.cli, *publish, "--key=other")
         server.restart()
         server.cli(*publish, "--key=wanted")
+
+    def test_a_raised_limit_applies_when_its_command_returns(self):
+        login = ("admin", "crocus-bulb")
+        server = self.enterContext(Server(listeners=["mqtt"], admin=login))
+        url = f"mqtt://{server.addresses['mqtt']}"
+        sender = self.enterContext(closing(MqttClient(url, "sender", False, login)))
+        setting = "cluster config set mqtt-session-messages-max"
+        changes = [
+            (f"{setting} 1", f"{setting} 1000"),
+            ("operator-policy set cap .* --max-length 1", "operator-policy delete cap"),
+        ]
+        for topic, (lower, lift) in zip(("a", "b"), changes, strict=True):
+            with closing(MqttClient(url, topic, True, login)) as sleeper:
+                sleeper.subscribe(topic)
+            for command, bodies in ((lower, ["kept", "dropped"]), (lift, ["next", "last"])):
+                server.cli(*command.split())
+                for body in bodies:
+                    self.assertTrue(sender.publish(topic, body))
+            with closing(MqttClient(url, topic, True, login)) as sleeper:
+                got = [sleeper.receive().payload for _ in range(3)]
+            self.assertEqual(got, [b"kept", b"next", b"last"], lower)

@@ -91,7 +91,7 @@ pub(super) async fn execute(
         AccountRequest::PutParameter { parameter, dry_run } if !parameter.component.is_link() => {
             let outcome =
                 service.declarations.put_limit_parameter(host, &parameter, dry_run).await?;
-            propagated(service, outcome, dry_run).await
+            propagated(service, parameter.component, outcome, dry_run).await
         }
         AccountRequest::PutParameter { parameter, dry_run } => {
             let change = links::admit(catalog, host, rights, &parameter)?;
@@ -166,12 +166,21 @@ async fn change_parameter(
     dry_run: bool,
 ) -> Result<AccountResponse, ErrorBody> {
     let outcome = service.declarations.change_parameter(host, key, change, dry_run).await?;
-    Ok(propagated(service, outcome, dry_run).await)
+    let (component, _) = key;
+    Ok(propagated(service, component, outcome, dry_run).await)
 }
 
-async fn propagated(service: &Service, outcome: PutOutcome, dry_run: bool) -> AccountResponse {
+async fn propagated(
+    service: &Service,
+    component: Component,
+    outcome: PutOutcome,
+    dry_run: bool,
+) -> AccountResponse {
     if !dry_run && outcome != PutOutcome::Unchanged {
         service.topology.propagate().await;
+        if component == Component::OperatorPolicy {
+            service.catalog.await_session_limits().await;
+        }
     }
     AccountResponse::Outcome(outcome)
 }

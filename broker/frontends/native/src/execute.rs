@@ -311,7 +311,13 @@ async fn change_setting(
         let text = "mqtt-sparkplug cannot be unset while it is on; set it to false";
         return Err(ErrorBody::not_done(ErrorCode::SettingRefused, text));
     }
+    let concerns_sessions = key.starts_with("mqtt-") && !changes_routes;
+    let config = service.catalog.broker_config();
     declarations.change_setting(key, value).await?;
+    if concerns_sessions {
+        service.catalog.await_reload(&config).await;
+        service.catalog.await_session_limits().await;
+    }
     if changes_routes {
         service.topology.propagate().await;
     }

@@ -73,7 +73,11 @@ impl Ledger {
 
     /// Whether the sum may still lack large logs.
     pub fn is_starting(&self) -> bool {
-        self.sum().unread > 0 && self.started_at.elapsed() < STARTUP_MAX
+        self.sum().unread > 0 && self.is_within_startup()
+    }
+
+    pub fn is_within_startup(&self) -> bool {
+        self.started_at.elapsed() < STARTUP_MAX
     }
 
     /// The memory for one log's unsent messages. The logs that have some split one default limit

@@ -50,6 +50,7 @@ use bellwether_topics::Totals;
 use bytes::Bytes;
 pub use commands::Commit;
 use discards::Discards;
+use futures::future::{BoxFuture, join_all};
 use hub::Hub;
 use ledger::{Account, Ledger};
 pub use log::TopicLog;
@@ -242,6 +243,17 @@ impl TopicSubscribers for Hubs {
         let is_behind = log.is_behind();
         let has_subscribers = log.hub.machine().has_subscribers(keys, headers);
         (has_subscribers || !is_behind).then_some(has_subscribers)
+    }
+
+    fn is_starting(&self, queue: QueueId) -> bool {
+        let is_loaded = |slot: &Slot| slot.borrow().as_ref().is_some_and(|log| !log.is_behind());
+        self.ledger.is_within_startup() && !lock(&self.slots).get(&queue).is_some_and(is_loaded)
+    }
+
+    fn await_limits(&self) -> BoxFuture<'_, ()> {
+        Box::pin(async move {
+            join_all(self.loaded().iter().map(|hub| limits::await_settings(hub))).await;
+        })
     }
 
     fn version(&self) -> u64 {

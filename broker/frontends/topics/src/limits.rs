@@ -17,7 +17,7 @@ use bellwether_frontends_common::Service;
 /// By default, messages take one part in this many of the disk. The log can be twice their size.
 const DISK_DIVISOR: u64 = 4;
 
-/// How long an import waits for changed settings to reach the state, and how often it checks.
+/// How long a request waits for changed settings to reach the state, and how often it checks.
 const UPDATE_TIMEOUT: Duration = Duration::from_secs(3);
 const CHECK_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -49,7 +49,7 @@ pub(super) async fn upgrade(hub: &Hub) -> Result<(), ErrorBody> {
     Ok(())
 }
 
-/// Gives the steward time to apply the settings, which a restore may just have raised.
+/// Gives the steward time to apply the settings, which an operator may just have raised.
 pub(super) async fn await_settings(hub: &Hub) {
     let deadline = Instant::now() + UPDATE_TIMEOUT;
     hub.service.catalog.try_catch_up(UPDATE_TIMEOUT).await;

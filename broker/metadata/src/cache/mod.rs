@@ -216,6 +216,16 @@ impl Catalog {
         self.shared.settings.borrow().clone()
     }
 
+    /// Waits briefly for a configuration that replaces `earlier`. An overridden setting causes none.
+    pub async fn await_reload(&self, earlier: &Arc<BrokerConfig>) {
+        const TIMEOUT: std::time::Duration = std::time::Duration::from_secs(1);
+        let mut settings = self.shared.settings.clone();
+        let reloaded = settings.wait_for(|config| !Arc::ptr_eq(config, earlier));
+        if tokio::time::timeout(TIMEOUT, reloaded).await.is_err() {
+            tracing::debug!("a changed setting has not changed this broker's configuration");
+        }
+    }
+
     /// The cluster's id.
     #[must_use]
     pub fn cluster(&self) -> ClusterId {

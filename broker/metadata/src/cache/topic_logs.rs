@@ -17,6 +17,7 @@ use bellwether_protocol::sparkplug;
 use bellwether_protocol::topic_log::{EXCHANGE, exchange_name, is_topic_log_id, queue_name};
 use bellwether_shard::publish::Leadership;
 use bytes::Bytes;
+use futures::future::BoxFuture;
 
 use super::Catalog;
 use super::exchange_types::is_delayed;
@@ -34,6 +35,16 @@ pub trait TopicSubscribers: Send + Sync {
 
     /// Changes soon after a subscription was added to any topic log.
     fn version(&self) -> u64;
+
+    /// Whether a starting broker has yet to load this topic log. That ends after a fixed time.
+    fn is_starting(&self, _queue: QueueId) -> bool {
+        false
+    }
+
+    /// Waits, for a few seconds at most, until the topic logs have the current session limits.
+    fn await_limits(&self) -> BoxFuture<'_, ()> {
+        Box::pin(std::future::ready(()))
+    }
 }
 
 impl Catalog {
@@ -146,29 +157,26 @@ impl Catalog {
         self.is_wanted(queues, keys, headers) == Some(false)
     }
 
-    /// Whether a mandatory publish must wait until this broker has read the topic log, because it
-    /// would otherwise be confirmed without a subscriber and without a return. It does not wait for
-    /// a log that has stopped or is unreachable, whose publishes have their own errors.
-    pub fn awaits_subscribers(&self, queues: &[QueueId], key: &RoutingKey) -> bool {
-        let Some(log) = only_topic_log(queues) else { return false };
-        let is_read = self.shared.topic_subscribers.get().is_some_and(|it| it.strong_count() > 0);
-        if !is_read || self.is_wanted(queues, [key], None).is_some() {
-            return false;
-        }
-        let leadership = self.shared.tree().leader(log);
-        match leadership {
-            Leadership::Led(term) => {
-                term.incarnation.broker == self.me() || self.peers().is_connected(term.incarnation)
-            }
-            Leadership::Vacant => true,
-            Leadership::Stopped | Leadership::Deleted => false,
+    /// See [`TopicSubscribers::await_limits`].
+    pub async fn await_session_limits(&self) {
+        if let Some(subscribers) = self.shared.topic_subscribers.get().and_then(Weak::upgrade) {
+            subscribers.await_limits().await;
         }
     }
 
+    /// Whether a mandatory publish must wait until this starting broker has loaded the topic log. It
+    /// could otherwise be confirmed without a subscriber and without a return.
+    pub fn awaits_subscribers(&self, queues: &[QueueId]) -> bool {
+        let Some(log) = only_topic_log(queues) else { return false };
+        let subscribers = self.shared.topic_subscribers.get().and_then(Weak::upgrade);
+        subscribers.is_some_and(|it| it.is_starting(log))
+            && self.shared.tree().leader(log) != Leadership::Stopped
+    }
+
     /// Waits for the end of [`Catalog::awaits_subscribers`].
-    pub async fn wait_for_subscribers(&self, queues: &[QueueId], key: &RoutingKey) {
+    pub async fn wait_for_subscribers(&self, queues: &[QueueId]) {
         const CHECK_INTERVAL: Duration = Duration::from_millis(20);
-        while self.awaits_subscribers(queues, key) {
+        while self.awaits_subscribers(queues) {
             tokio::time::sleep(CHECK_INTERVAL).await;
         }
     }
@@ -200,12 +208,12 @@ impl Catalog {
         escapes_sparkplug: impl FnOnce() -> bool,
     ) -> Option<bool> {
         let subscribers = self.shared.topic_subscribers.get()?.upgrade()?;
-        let dotted = keys.iter().filter_map(|key| sparkplug::unescaped(key.as_str(), '.'));
-        let dotted: Vec<_> = dotted.filter_map(|key| RoutingKey::for_matching(&key).ok()).collect();
-        if dotted.is_empty() || !escapes_sparkplug() {
+        let others = keys.iter().filter_map(|key| sparkplug::other_spelling(key.as_str()));
+        let others: Vec<_> = others.filter_map(|key| RoutingKey::for_matching(&key).ok()).collect();
+        if others.is_empty() || !escapes_sparkplug() {
             return subscribers.matches(log, keys, headers);
         }
-        subscribers.matches(log, &Vec::from_iter(keys.iter().copied().chain(&dotted)), headers)
+        subscribers.matches(log, &Vec::from_iter(keys.iter().copied().chain(&others)), headers)
     }
 }
 

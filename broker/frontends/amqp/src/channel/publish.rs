@@ -205,11 +205,8 @@ impl Channel {
         let caught_up = self.is_caught_up.then_some(&self.flushed);
         match cx.routes.look_up(&payload, caught_up, &mut cx.client)? {
             Lookup::Found(address) => {
-                let route = &address.route;
                 let catalog = &cx.client.service.catalog;
-                if address.mandatory
-                    && catalog.awaits_subscribers(&route.queues, &route.routing_key)
-                {
+                if address.mandatory && catalog.awaits_subscribers(&address.route.queues) {
                     self.retry_after(frame(payload), cx, check_memory_later());
                 } else {
                     self.incoming.expected = Expected::Header(address);

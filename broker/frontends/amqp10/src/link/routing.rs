@@ -32,10 +32,10 @@ impl Routed {
     pub fn once_subscribers_are_known(self, client: &Client) -> Routed {
         let catalog = &client.service.catalog;
         match self {
-            Routed::Now(route) if catalog.awaits_subscribers(&route.queues, &route.routing_key) => {
+            Routed::Now(route) if catalog.awaits_subscribers(&route.queues) => {
                 let catalog = catalog.clone();
                 Routed::Later(Box::pin(async move {
-                    catalog.wait_for_subscribers(&route.queues, &route.routing_key).await;
+                    catalog.wait_for_subscribers(&route.queues).await;
                     Ok(route)
                 }))
             }

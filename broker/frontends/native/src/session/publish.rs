@@ -167,8 +167,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
         let routes = &mut self.publishing.routes;
         match routes.route(catalog.routing_version(), exchange, routing_key, look_up)? {
             CachedRoute::To(targets)
-                if publish.mandatory
-                    && catalog.awaits_subscribers(&targets.queues, routing_key) =>
+                if publish.mandatory && catalog.awaits_subscribers(&targets.queues) =>
             {
                 let text = "this broker has yet to read the topic subscriptions; try again shortly";
                 Err(ErrorBody::not_done(ErrorCode::NotLeader, text))

@@ -138,6 +138,12 @@ impl UsageTracker {
         if ctx.draining || self.due_at(log, users).is_none_or(|at| ctx.now < at) {
             return;
         }
+        if log.definition().lifetime.expires_ms.is_some()
+            && let Some(until) = ctx.removals_wait_until()
+        {
+            self.not_before = until;
+            return;
+        }
         self.not_before = ctx.now + DELETE_RETRY_DELAY;
         ctx.background_io.delete_unused(log.id());
     }
