@@ -251,6 +251,17 @@ impl DeadLetters {
     }
 }
 
+/// Recalls an inherited transfer if this leader was forced. It may never have been committed, and a
+/// target that has had later ones would take it for a duplicate (G7).
+pub(super) fn recall_after_unclean_election(log: &mut ReplicatedLog, ctx: &mut ShardContext) {
+    if log.replica().last_forced_epoch() != log.term().epoch() || !log.may_append() {
+        return;
+    }
+    let Some(transfer) = log.machine().current_transfer() else { return };
+    let reroute = merged(transfer.runs.iter().map(|letter| letter.run).collect());
+    log.append(ctx, &Record::CompleteTransfer { reroute });
+}
+
 fn may_transfer(log: &ReplicatedLog, ctx: &ShardContext) -> bool {
     log.is_serving()
         && log.may_append()

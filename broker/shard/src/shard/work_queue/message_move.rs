@@ -5,11 +5,11 @@
 use std::collections::{BTreeSet, VecDeque};
 
 use bellwether_coordinator::records::FEATURE_LEVEL_MOVES;
-use bellwether_log::{Record, RemovalReason, TransferRun};
+use bellwether_log::{RemovalReason, TransferRun};
 use bellwether_protocol::client::{MOVE_MESSAGES_MAX, Settlement};
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::{Offset, OffsetRange, QueueId};
-use bellwether_queue::{TRANSFER_MESSAGES_MAX, merged};
+use bellwether_queue::TRANSFER_MESSAGES_MAX;
 
 use super::consumers::Consumers;
 use super::settle::Settles;
@@ -155,17 +155,6 @@ impl PendingMoves {
             log.wait_for_commit(ctx, end, Waiter::Settle(settle));
         }
     }
-}
-
-/// Returns an inherited move's messages to the queue if this leader was forced. The move may never
-/// have been committed, and a target that has had later ones would take it for a duplicate (G7).
-pub(super) fn recall_after_unclean_election(log: &mut ReplicatedLog, ctx: &mut ShardContext) {
-    if log.replica().last_forced_epoch() != log.term().epoch() || !log.may_append() {
-        return;
-    }
-    let Some(transfer) = log.machine().current_transfer().filter(|it| it.is_move()) else { return };
-    let reroute = merged(transfer.runs.iter().map(|moved| moved.run).collect());
-    log.append(ctx, &Record::CompleteTransfer { reroute });
 }
 
 /// The moves collected for one transfer.
