@@ -104,6 +104,12 @@ class Sparkplug(unittest.TestCase):
         self.channel.basic_publish("amq.topic", "spBv1.0.plant.NCMD", "", mandatory=True)
         self.assertEqual(node.receive().topic, "spBv1.0/plant/NCMD")
 
+    def test_a_message_from_before_the_setting_reaches_an_imported_filter(self):
+        self.import_bindings({"mqtt-subscription-anyqos1": "*.plant.#"})
+        exact = pika.BasicProperties(headers={"x-mqtt-topic": "spBv1.0/plant/a.b"})
+        self.channel.basic_publish("amq.topic", "spBv1.0.plant.a.b", "", exact, mandatory=True)
+        self.assertEqual(self.device("any").receive().topic, "spBv1.0/plant/a.b")
+
     def test_a_burst_with_mixed_keys_keeps_its_order(self):
         node = self.device("node")
         node.subscribe("#")

@@ -30,11 +30,12 @@ impl Content {
             let named = self.topic_header().filter(|named| has_escaped_key(named, key));
             named.unwrap_or(implied)
         });
-        let own_key = topic.is_some().then_some(key);
-        let keys = own_key.into_iter().chain(self.extra_keys().iter().map(String::as_str));
+        let given = self.extra_keys().iter().map(String::as_str);
+        // A topic displaces the routing key, which binding patterns must still see.
+        let kept = topic.is_some().then_some(key).into_iter().chain(given.clone());
         // Any further dot of a key may stand for a dot of a filter.
-        let respelled = keys.clone().filter_map(sparkplug::other_spelling);
-        let extra_keys: Vec<_> = keys.map(str::to_owned).chain(respelled).collect();
+        let respelled = std::iter::once(key).chain(given).filter_map(sparkplug::other_spelling);
+        let extra_keys: Vec<_> = kept.map(str::to_owned).chain(respelled).collect();
         (extra_keys.len() > self.extra_keys().len()).then_some(Address { topic, extra_keys })
     }
 
