@@ -29,6 +29,9 @@ const ASK_PEERS_AFTER: Duration = Duration::from_secs(1);
 /// How long one request to a peer may take.
 pub(super) const PEER_TIMEOUT: Duration = Duration::from_millis(400);
 
+/// How long a declaration waits for a quorum before it takes the coordinator for down.
+const QUORUM_TIMEOUT: Duration = Duration::from_secs(2);
+
 /// The pause between two rounds of requests.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
@@ -114,7 +117,7 @@ impl Relay {
     ) -> bool {
         let cluster = &self.inner.leaders.cluster;
         let skips = &self.inner.skips;
-        if !cluster.may_be_stale() || cluster.reaches_coordinator(PEER_TIMEOUT).await {
+        if !cluster.may_be_stale() || cluster.reaches_coordinator(QUORUM_TIMEOUT).await {
             let mut times = skips.lock();
             times.of_unregistered = times.of_unregistered.max(Some(declared_at));
         }
@@ -122,7 +125,7 @@ impl Relay {
             return true;
         }
         raise(&mut skips.lock().unreported, &brokers, declared_at);
-        let is_sent = self.send_report().await;
+        let is_sent = self.send_report(QUORUM_TIMEOUT).await;
         skips.to_report.notify_one();
         is_sent
     }
@@ -133,18 +136,18 @@ impl Relay {
             skips.to_report.notified().await;
             while !skips.lock().unreported.is_empty() {
                 sleep(REPORT_INTERVAL).await;
-                self.send_report().await;
+                self.send_report(SYNC_TIMEOUT).await;
             }
         }
     }
 
     /// Reports the unreported skips, and keeps those whose broker is registered and silent. Returns
     /// `false` if the coordinator is unreachable.
-    async fn send_report(&self) -> bool {
+    async fn send_report(&self, quorum_timeout: Duration) -> bool {
         let (cluster, skips) = (&self.inner.leaders.cluster, &self.inner.skips);
         let Some((brokers, declared_at)) = skips.unreported() else { return true };
         // If the coordinator is down for all, nobody could catch up, and publishes must go on.
-        if !cluster.reaches_coordinator(PEER_TIMEOUT).await {
+        if !cluster.reaches_coordinator(quorum_timeout).await {
             return false;
         }
         skips.add(&brokers, declared_at);

@@ -36,14 +36,9 @@ impl Feed {
 
     async fn bind(&self, service: &Service, host: &VirtualHost) -> Result<(), ErrorBody> {
         self.is_propagated.store(false, Ordering::Release);
-        if !service.topology.is_topic_log_bound(host) {
-            // MQTT and STOMP sessions answer at once if the coordinator is unreachable.
-            let topology = Topology::new(service.declarations.clone(), Some(service.relay.clone()));
-            topology.bind_topic_log(host).await?;
-        } else if service.catalog.is_connected() {
-            // The binding's creator may still be waiting for the other brokers.
-            service.topology.propagate().await;
-        }
+        // MQTT and STOMP sessions answer at once if the coordinator is unreachable.
+        let topology = Topology::new(service.declarations.clone(), Some(service.relay.clone()));
+        topology.bind_topic_log(host).await?;
         self.is_propagated.store(true, Ordering::Release);
         Ok(())
     }

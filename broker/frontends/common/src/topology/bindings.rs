@@ -75,12 +75,7 @@ impl Client {
                 .await
                 .map_err(exception);
         }
-        // The client that created the binding may still be waiting for the other brokers.
-        if catalog.is_connected() {
-            topology.propagate_binding(&self.host, &binding).await.map_err(exception)
-        } else {
-            topology.check_peers_have(&self.host, &binding).await.map_err(exception)
-        }
+        topology.confirm_binding(&self.host, &binding).await.map_err(exception)
     }
 
     /// As in RabbitMQ, it is no error if the binding or either of its ends does not exist.

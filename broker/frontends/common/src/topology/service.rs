@@ -260,6 +260,20 @@ impl Topology {
         if is_propagated { Ok(()) } else { self.check_peers_have(host, binding).await }
     }
 
+    /// Like [`Topology::propagate_binding`], for a binding that existed already. Its creator may
+    /// still be waiting for the other brokers, or may have failed to reach them.
+    pub(super) async fn confirm_binding(
+        &self,
+        host: &VirtualHost,
+        binding: &Binding,
+    ) -> Result<(), ErrorBody> {
+        if self.catalog().is_connected() {
+            self.propagate_binding(host, binding).await
+        } else {
+            self.check_peers_have(host, binding).await
+        }
+    }
+
     pub(super) async fn check_peers_have(
         &self,
         host: &VirtualHost,

@@ -36,10 +36,7 @@ impl ReplicatedLog {
     /// A message keeps the deadline that it is stored with, so an outdated TTL could not be undone
     /// (G29). Publishers send it again.
     pub(super) fn check_ttl_is_current(&self, ctx: &ShardContext) -> Result<(), ErrorBody> {
-        let definition = &self.definition;
-        let may_drop =
-            definition.behavior.has_policy_ttl && definition.dead_letters.exchange.is_none();
-        if !may_drop || !ctx.limits_may_be_outdated() {
+        if !self.definition.behavior.has_policy_ttl || !ctx.limits_may_be_outdated() {
             return Ok(());
         }
         let text = format!(
