@@ -87,7 +87,7 @@ class Sparkplug(unittest.TestCase):
 
     def test_a_topic_permission_covers_both_spellings(self):
         http = Http(f"http://{self.server.addresses['http']}").as_user(*LOGIN)
-        for namespace in ("spBv1___0", r"spBv1\.0", r"sp[AB]v\d+\.\d+", "[^.]+"):
+        for namespace in ("spBv1___0", r"spBv1\.0", r"sp[AB]v\d*\.(?:0|1)", "[^.]+"):
             pattern = rf"^(?!{namespace}\.NCMD){namespace}\..*"
             body = {"exchange": "amq.topic", "write": pattern, "read": pattern}
             self.assertLess(http.put("/api/topic-permissions/%2F/admin", body).status, 300)
@@ -109,6 +109,12 @@ class Sparkplug(unittest.TestCase):
         exact = pika.BasicProperties(headers={"x-mqtt-topic": "spBv1.0/plant/a.b"})
         self.channel.basic_publish("amq.topic", "spBv1.0.plant.a.b", "", exact, mandatory=True)
         self.assertEqual(self.device("any").receive().topic, "spBv1.0/plant/a.b")
+
+    def test_a_similar_topic_stays_as_it_is(self):
+        node = self.device("node")
+        self.assertTrue(node.publish("spBv1___0/a", "state", retain=True))
+        node.subscribe("#")
+        self.assertEqual(node.receive().topic, "spBv1___0/a")
 
     def test_a_burst_with_mixed_keys_keeps_its_order(self):
         node = self.device("node")

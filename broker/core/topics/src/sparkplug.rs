@@ -24,6 +24,13 @@ impl Content {
             return None;
         }
         let key = self.routing_key.as_str();
+        // An MQTT topic such as `spBv1/0/a` only shares its key with a Sparkplug topic.
+        let is_lookalike = sparkplug::other_spelling(key).is_some()
+            && self.has_exact_topic()
+            && self.topic_header().is_none_or(|topic| sparkplug::escaped(&topic, '/').is_none());
+        if is_lookalike {
+            return None;
+        }
         let escaped = sparkplug::escaped(key, '.').filter(|_| !self.has_exact_topic());
         let escaped = escaped.as_deref().unwrap_or(key);
         let topic = sparkplug::unescaped(&escaped.replace('.', "/"), '/').map(|implied| {

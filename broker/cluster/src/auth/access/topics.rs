@@ -67,14 +67,12 @@ impl Rights {
 fn in_spelling_of(pattern: &str, key: &str) -> Option<String> {
     let other = sparkplug::other_spelling(key)?;
     let is_escaped = sparkplug::unescaped(key, '.').is_some();
-    // Such as `v1\.0`, `v1[.]0` and `v\d+\.\d+`.
-    let plain = pattern
-        .replace(r"\d", "0")
-        .replace("0-9", "0")
-        .replace(['\\', '[', ']', '(', ')', '+'], "");
-    let plain = plain.replace(|it: char| it.is_ascii_digit(), "0");
-    let names_dotted = plain.contains("sp") && plain.contains("v0.0");
-    let names_escaped = plain.contains("v0___0");
+    // Reduces forms such as `v1\.`, `v1[.]` and `v\d+\.` to `v0\.`.
+    let plain = pattern.replace(r"\d", "0").replace("[0-9]", "0").replace("[.]", r"\.");
+    let plain =
+        plain.replace(|it: char| it.is_ascii_digit(), "0").replace(['(', ')', '+', '*'], "");
+    let names_dotted = plain.contains("sp") && (plain.contains(r"v0\.") || plain.contains("v0.0"));
+    let names_escaped = plain.contains("v0___");
     (names_dotted != names_escaped && names_escaped != is_escaped).then_some(other)
 }
 
