@@ -1,6 +1,8 @@
 //! Keys and publishing ids in backups. A page is the payload of the record that restores it, with
 //! Unix times in place of log times.
 
+use std::collections::BTreeMap;
+
 use bellwether_log::{KeyRecord, MessageKey};
 use bellwether_protocol::client::KeyPosition;
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
@@ -15,6 +17,9 @@ use crate::state::gaps;
 
 /// Maximum entries of a page. They take 48 KiB, which fits into a frame at any message size limit.
 const PAGE_ENTRIES_MAX: usize = 2048;
+
+/// A backup converts the times of keys and of messages separately, so they can differ slightly.
+const CLOCK_MARGIN_MS: u64 = 1_000;
 
 impl Queue {
     /// A page of the committed keys in the window or of the publishing ids, and where the next one
@@ -83,8 +88,13 @@ impl Queue {
     pub fn give_up_keys(&self, removed: &[OffsetRange]) -> Vec<KeyRecord> {
         let table = self.state.keys.as_ref().filter(|table| table.window().follows_messages);
         let Some(table) = table else { return Vec::new() };
-        let entries = removed.iter().flat_map(|run| table.window_at(*run));
-        let keys: Vec<_> = entries.map(|entry| (entry.key, KeyRecord::GIVEN_UP_MS)).collect();
+        let mut entries: Vec<_> = removed.iter().flat_map(|run| table.window_at(*run)).collect();
+        let messages: u64 = removed.iter().map(|run| run.count()).sum();
+        if (entries.len() as u64) < messages {
+            entries.extend(self.restored_keys());
+        }
+        let keys: Vec<_> =
+            entries.iter().map(|entry| (entry.key, KeyRecord::GIVEN_UP_MS)).collect();
         keys.chunks(PAGE_ENTRIES_MAX).map(|page| KeyRecord::RestoredKeys(page.to_vec())).collect()
     }
 
@@ -99,6 +109,26 @@ impl Queue {
         let purged =
             gaps(&merged(spared), below).into_iter().flat_map(|gap| self.state.unsettled.runs(gap));
         self.give_up_keys(&purged.collect::<Vec<_>>())
+    }
+
+    /// The keys that may belong to restored messages. A backup lacks the publishers, so nothing
+    /// ties a key by message id to its message. Freeing all risks a duplicate, but no loss (G26).
+    fn restored_keys(&self) -> impl Iterator<Item = Entry> {
+        let backup = &self.state.backup;
+        let table = self.state.keys.iter().filter(|_| !backup.restores.is_empty());
+        let all = OffsetRange::new(Offset(0), self.state.applied);
+        let times = KeyRecord::GIVEN_UP_MS + 1
+            ..=backup.last_restored.time_ms.saturating_add(CLOCK_MARGIN_MS);
+        let mut found = BTreeMap::new();
+        // The newest entry of a key decides.
+        for entry in table.flat_map(|table| table.window_at(all)) {
+            if !entry.is_queued() && times.contains(&entry.time_ms()) {
+                found.insert(entry.key.0, entry);
+            } else {
+                found.remove(&entry.key.0);
+            }
+        }
+        found.into_values()
     }
 
     fn export_ids(&self, from: KeyPosition) -> (Bytes, Option<KeyPosition>) {
