@@ -377,6 +377,8 @@ pub struct QueueBehavior {
     pub has_policy_ttl: bool,
     /// The same for the delivery limit.
     pub has_policy_delivery_limit: bool,
+    /// The same for the deduplication.
+    pub has_policy_deduplication: bool,
     pub operator_cap: Option<OperatorCap>,
     pub replication: ReplicationSettings,
 }

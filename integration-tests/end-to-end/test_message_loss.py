@@ -216,23 +216,6 @@ class Marks(LossTest):
         load()
         self.assertEqual((self.depth("jobs"), self.bodies("jobs", 1)), (1, ["purged"]))
 
-    def test_a_purge_frees_the_message_ids_of_restored_messages(self):
-        self.declare("loads", deduplicate_by="message-id", **FOR_AN_HOUR)
-
-        def load():
-            for number in range(3):
-                properties = pika.BasicProperties(message_id=str(number))
-                self.channel.basic_publish("", "loads", "row", properties)
-            self.assertEqual(self.depth("loads"), 3)
-
-        load()
-        self.back_up_and_lose()
-        self.cli("restore --data FILE")
-        load()
-        self.channel.queue_purge("loads")
-        load()
-        load()
-
     def test_headers_that_routing_cannot_see_are_refused(self):
         self.channel.exchange_declare("later", "x-delayed-message", arguments={"x-delayed-type": "direct"})
         many = {f"h{number}": "x" * 200 for number in range(170)}
@@ -387,6 +370,23 @@ class AcrossBrokers(LossTest):
         self.assertEqual(next(reading)[2], b"oldest")
         channel.close()
         self.expect_replay()
+
+    def test_a_purge_frees_the_message_ids_of_restored_messages(self):
+        self.declare("loads", deduplicate_by="message-id", **FOR_AN_HOUR)
+
+        def load():
+            for number in range(3):
+                properties = pika.BasicProperties(message_id=str(number))
+                self.channel.basic_publish("", "loads", "row", properties)
+            self.assertEqual(self.depth("loads"), 3)
+
+        load()
+        self.back_up_and_lose()
+        self.cli("restore --data FILE")
+        load()
+        self.channel.queue_purge("loads")
+        load()
+        load()
 
     def test_a_restore_keeps_the_last_id_of_a_live_publisher(self):
         def publish(name, publishing_id):

@@ -115,6 +115,9 @@ class Sparkplug(unittest.TestCase):
         self.assertTrue(node.publish("spBv1___0/a", "state", retain=True))
         node.subscribe("#")
         self.assertEqual(node.receive().topic, "spBv1___0/a")
+        self.import_bindings({"wills": "*.*.a"})
+        self.device("dying", will="spBv1/0/a").paho.socket().shutdown(socket.SHUT_WR)
+        self.assertEqual(self.get("wills")[0].routing_key, "spBv1.0.a")
 
     def test_a_burst_with_mixed_keys_keeps_its_order(self):
         node = self.device("node")

@@ -232,10 +232,11 @@ fn publish(hub: &Hub, will: &Content, queue: QueueId) -> BoxFuture<'static, Resu
 
 /// The client may have connected before a change of `mqtt-sparkplug`.
 fn current_key(hub: &Hub, will: &Content) -> RoutingKey {
-    let dotted = will.whole_key();
-    let escaped = sparkplug::escaped(dotted.as_str(), '.')
-        .filter(|_| hub.service.catalog.escapes_sparkplug());
-    escaped.and_then(|key| RoutingKey::for_matching(&key).ok()).unwrap_or(dotted)
+    let topic = Message::new(will.clone(), 0).topic;
+    let escaped =
+        sparkplug::escaped(&topic, '/').filter(|_| hub.service.catalog.escapes_sparkplug());
+    let key = escaped.and_then(|topic| RoutingKey::for_matching(&topic.replace('/', ".")).ok());
+    key.unwrap_or_else(|| will.whole_key())
 }
 
 /// Whether a refused will is sent again (G20). Any other refusal is final, and has been counted.

@@ -22,6 +22,7 @@ pub(crate) struct Effective {
     pub settings: Settings,
     kind: QueueType,
     declared_limits: QueueLimits,
+    declared_deduplication: Option<Deduplication>,
     /// The native retry delays, which have no key.
     retries: Option<RetryDelays>,
     pub byte_limit_counts_backlog: bool,
@@ -63,6 +64,7 @@ impl Effective {
             settings,
             kind,
             declared_limits: own.limits(),
+            declared_deduplication: own.deduplication(),
             retries: declared.limits.retries.or(given),
             byte_limit_counts_backlog: false,
             operator_cap: None,
@@ -121,6 +123,9 @@ impl Effective {
             byte_limit_counts_backlog: self.byte_limit_counts_backlog,
             operator_cap: self.operator_cap,
             has_limited_host: false,
+            has_policy_deduplication: settings
+                .deduplication()
+                .is_some_and(|it| self.declared_deduplication != Some(it)),
             has_policy_ttl: limits.message_ttl_ms != own.message_ttl_ms,
             has_policy_delivery_limit: limits.delivery_limit != own.delivery_limit,
             replication: declared.behavior.replication,

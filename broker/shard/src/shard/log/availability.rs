@@ -8,7 +8,7 @@ use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::BrokerId;
 use bellwether_protocol::names::{EVENT_EXCHANGE, ProducerName};
 
-use super::ReplicatedLog;
+use super::{ReplicatedLog, sparkplug};
 use crate::names::amqp_producer::is_amqp_producer;
 use crate::shard::context::ShardContext;
 use crate::shard::guard::Guard;
@@ -33,14 +33,23 @@ impl ReplicatedLog {
         Err(retryable_for_amqp(error, publish.producer.as_ref()))
     }
 
-    /// A message keeps the deadline that it is stored with, so an outdated TTL could not be undone
-    /// (G29). Publishers send it again.
-    pub(super) fn check_ttl_is_current(&self, ctx: &ShardContext) -> Result<(), ErrorBody> {
-        if !self.definition.behavior.has_policy_ttl || !ctx.limits_may_be_outdated() {
+    /// An outdated deadline, topic or verdict on a duplicate could not be undone (G29). Publishers
+    /// send the message again.
+    pub(super) fn check_rules_are_current(
+        &self,
+        ctx: &ShardContext,
+        publish: &QueuePublish,
+    ) -> Result<(), ErrorBody> {
+        if !ctx.limits_may_be_outdated() {
+            return Ok(());
+        }
+        let behavior = &self.definition.behavior;
+        let depends_on_policy = behavior.has_policy_ttl || behavior.has_policy_deduplication;
+        if !depends_on_policy && !sparkplug::may_lack_setting(ctx, publish) {
             return Ok(());
         }
         let text = format!(
-            "the leader of queue {} may have missed a change of its TTL; try again shortly",
+            "the leader of queue {} may have missed a new policy or setting; try again shortly",
             self.definition.name
         );
         Err(ErrorBody::not_done(ErrorCode::NotLeader, text))

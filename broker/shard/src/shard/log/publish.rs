@@ -101,7 +101,7 @@ impl ReplicatedLog {
             return Ok(Readiness::NotYet);
         }
         self.check_available(ctx, publish)?;
-        self.check_ttl_is_current(ctx)?;
+        self.check_rules_are_current(ctx, publish)?;
         Ok(if self.must_hold_publishes() { Readiness::NotYet } else { Readiness::Ready })
     }
 
