@@ -48,11 +48,16 @@ impl ReplicatedLog {
         if !depends_on_policy && !sparkplug::may_lack_setting(ctx, publish) {
             return Ok(());
         }
+        Err(self.outdated_rules_error())
+    }
+
+    /// A refusal that every publisher retries.
+    pub(super) fn outdated_rules_error(&self) -> ErrorBody {
         let text = format!(
             "the leader of queue {} may have missed a new policy or setting; try again shortly",
             self.definition.name
         );
-        Err(ErrorBody::not_done(ErrorCode::NotLeader, text))
+        ErrorBody::not_done(ErrorCode::NotLeader, text)
     }
 
     /// The class that decides how full the disk may be. The event of a disk alarm must arrive during

@@ -62,7 +62,7 @@ impl ConsumerSink for RecordingConsumer {
 }
 
 impl World {
-    async fn leading(keyed_records: bool) -> World {
+    pub(super) async fn leading(keyed_records: bool) -> World {
         let mut world = leader(QueueLimits::default()).await;
         let brokers = vec![crate::test_support::record(incarnation(1))];
         let live = Arc::new(LiveBrokers {

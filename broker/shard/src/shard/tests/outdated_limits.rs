@@ -1,8 +1,11 @@
 //! A leader without the route lease removes nothing for a limit (guarantee G29).
 
-use bellwether_protocol::client::QueueCounts;
+use bellwether_protocol::client::{Overflow, QueueCounts};
+use bellwether_protocol::topic_log;
 
+use super::coalescing::message;
 use super::*;
+use crate::shard::input::QueuePublish;
 
 pub(super) fn end_lease(world: &mut World) {
     let until = world.shard.context.now.min(Instant::now());
@@ -50,4 +53,33 @@ async fn no_message_is_stored_with_a_ttl_that_may_be_outdated() {
     assert_eq!((refused.code, refused.outcome), (ErrorCode::NotLeader, Outcome::NotDone));
     renew_lease(&mut world);
     world.takes(&[None]).await.unwrap();
+}
+
+#[tokio::test]
+async fn full_queue_rejects_nothing_for_good_without_the_lease() {
+    let overflow = Overflow::RejectPublish;
+    let limits = QueueLimits { max_length: Some(1), overflow, ..QueueLimits::default() };
+    let mut world = World::limited_to(limits).await;
+    end_lease(&mut world);
+    world.takes(&[None]).await.unwrap();
+    assert_eq!(world.takes(&[None]).await.unwrap_err().code, ErrorCode::NotLeader);
+    renew_lease(&mut world);
+    assert_eq!(world.takes(&[None]).await.unwrap_err().code, ErrorCode::QueueFull);
+}
+
+#[tokio::test]
+async fn sparkplug_key_waits_for_the_lease_also_behind_another_publish() {
+    let mut world = World::leading(true).await;
+    let log = topic_log::id(1);
+    world.reads_of(log, state(Some(1), &[1]), 0);
+    world.until(|it| it.shard.queues[&log].log().replica().serving_epoch().is_some()).await;
+    end_lease(&mut world);
+    let publish = |number, key: &str| QueuePublish {
+        queue: log,
+        exchange: topic_log::exchange_name(),
+        routing_key: key.parse().unwrap(),
+        ..message(number)
+    };
+    let both = [publish(10, "a.b"), publish(20, "spBv1___0.plant.DCMD.pump")];
+    assert_eq!(world.publish_for_rejections(both).await, [(20, ErrorCode::NotLeader)]);
 }
