@@ -95,8 +95,7 @@ struct Inner {
     publishers: fences::NamedPublishers,
     replays: replays::ExpectedReplays,
     skips: route_lease::Skips,
-    /// The last incarnation of this broker that it has announced to the others.
-    announced: tokio::sync::Mutex<Option<BrokerLife>>,
+    announced: tokio::sync::Mutex<propagate::Announcement>,
     stalls: stalls::Stalls,
     metrics: Arc<Metrics>,
     shutdown: CancellationToken,

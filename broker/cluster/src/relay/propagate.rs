@@ -26,6 +26,15 @@ const ATTEMPTS_MAX: u32 = 3;
 /// The longest pause between later attempts.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 
+/// How far this broker's registration has been propagated.
+#[derive(Default)]
+pub(super) struct Announcement {
+    /// The last incarnation that the other brokers have read.
+    incarnation: Option<BrokerLife>,
+    /// When an attempt last failed. The callers that waited for it make none of their own.
+    failed_at: Option<tokio::time::Instant>,
+}
+
 impl Relay {
     /// Waits until every other live broker has loaded all committed declarations. Skips a broker
     /// that is dead or stays silent for 2 s, which then loses its route lease.
@@ -36,12 +45,19 @@ impl Relay {
     /// Propagates this broker's registration, once for each incarnation. A broker that lacked it
     /// would take this broker's reply queues for deleted, and drop their replies.
     pub async fn propagate_registration(&self) {
+        let asked_at = tokio::time::Instant::now();
         let mut announced = self.inner.announced.lock().await;
-        let incarnation = self.inner.leaders.cluster.own_incarnation();
+        let cluster = &self.inner.leaders.cluster;
+        let incarnation = cluster.own_incarnation();
         // Nobody could read the registration during an outage.
-        let is_due = *announced != incarnation && !self.inner.leaders.cluster.may_be_stale();
-        if is_due && self.propagate_with(&RelayRequest::CatchUp).await {
-            *announced = incarnation;
+        let is_outage = cluster.may_be_stale() || announced.failed_at > Some(asked_at);
+        if announced.incarnation == incarnation || is_outage {
+            return;
+        }
+        if self.propagate_with(&RelayRequest::CatchUp).await {
+            announced.incarnation = incarnation;
+        } else {
+            announced.failed_at = Some(tokio::time::Instant::now());
         }
     }
 

@@ -2,10 +2,12 @@
 
 use std::time::Duration;
 
+use bellwether_client::ExchangeKind;
 use bellwether_integration_tests::eventually::eventually;
 
 use super::scenario::{Scenario, TIMEOUT, print_gaps};
 
+const CONNECTED: &str = "bellwether_coordinator_connected";
 const SESSIONS: &str = "bellwether_coordinator_sessions_total";
 /// Longer than the session timeout, and than a ZooKeeper client library's own expiry timer.
 const OUTAGE: Duration = Duration::from_secs(6);
@@ -61,4 +63,32 @@ async fn broker_started_before_the_ensemble_logs_that_it_waits_and_becomes_ready
     logged.await.unwrap();
     scenario.cluster.ensemble().start_all().await.unwrap();
     scenario.cluster.broker(3).ready().await.unwrap();
+}
+
+/// A skipped broker holds its publishes until it has read ZooKeeper (G29).
+#[tokio::test(flavor = "multi_thread")]
+async fn redeclaration_during_an_outage_skips_no_broker() {
+    let mut scenario = Scenario::on_own_ensemble(1).await;
+    scenario.queue("orders").await;
+    let client = scenario.driver.client().clone();
+    let declare = async || {
+        client.declare_exchange("shop", ExchangeKind::Direct).await.unwrap();
+        client.bind("shop", "orders", "paid").await.unwrap();
+    };
+    declare().await;
+    scenario.cluster.ensemble().kill_all().unwrap();
+    for broker in scenario.cluster.brokers() {
+        let noticed = eventually("the broker to notice the outage", TIMEOUT, async || {
+            anyhow::ensure!(broker.metric(CONNECTED).await? == 0.0);
+            Ok(())
+        });
+        noticed.await.unwrap();
+    }
+    let mut skips = || {
+        let logs = scenario.cluster.brokers().iter().map(|broker| broker.logged().unwrap());
+        logs.map(|log| log.matches("not all brokers confirmed").count()).sum::<usize>()
+    };
+    let before = skips();
+    declare().await;
+    assert_eq!(skips(), before);
 }

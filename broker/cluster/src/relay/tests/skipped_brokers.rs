@@ -50,6 +50,17 @@ async fn registration_is_propagated_once() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn reply_queues_share_a_failed_attempt_to_propagate_the_registration() {
+    let fixture = with_refused_dials();
+    *fixture.cluster.behind_firewall.lock().unwrap() = Some(incarnation_of(3));
+    let started = Instant::now();
+    futures::future::join_all((0..10).map(|_| fixture.relay.propagate_registration())).await;
+    assert_eq!(started.elapsed().as_secs(), 2);
+    fixture.relay.propagate_registration().await;
+    assert_eq!(started.elapsed().as_secs(), 4, "a later reply queue tries again");
+}
+
+#[tokio::test(start_paused = true)]
 async fn binding_is_in_doubt_only_if_a_peer_routes_without_it() {
     for (code, outcome) in
         [(ErrorCode::Stale, Some(Outcome::Unknown)), (ErrorCode::CoordinatorUnavailable, None)]

@@ -47,6 +47,14 @@ pub struct NewQueue<'a> {
     pub is_server_named: bool,
 }
 
+/// Where the answer to a declaration came from.
+enum Source {
+    Coordinator,
+    /// The coordinator is down for all. Propagating would report every other broker as skipped,
+    /// and each would then hold its publishes when the outage ends.
+    Cache,
+}
+
 impl Topology {
     /// A service that tries each write once, for clients that retry by themselves.
     #[must_use]
@@ -67,8 +75,10 @@ impl Topology {
         name: &ExchangeName,
         options: ExchangeOptions,
     ) -> Result<(), ErrorBody> {
-        self.declare(|| self.declarations.declare_exchange(host, name, options.clone())).await?;
-        self.propagate().await;
+        let declaration = || self.declarations.declare_exchange(host, name, options.clone());
+        if let ((), Source::Coordinator) = self.declare(declaration).await? {
+            self.propagate().await;
+        }
         Ok(())
     }
 
@@ -135,7 +145,7 @@ impl Topology {
         name: &QueueName,
         options: QueueOptions,
     ) -> Result<Response, ErrorBody> {
-        let response =
+        let (response, _) =
             self.declare(|| self.declarations.declare_queue(host, name, options.clone())).await?;
         if matches!(response, Response::Declared { created: true, .. }) {
             // Another broker may still route the name to a queue that has ended.
@@ -228,8 +238,10 @@ impl Topology {
     }
 
     pub async fn bind(&self, host: &VirtualHost, binding: &Binding) -> Result<(), ErrorBody> {
-        self.declare(|| self.declarations.bind(host, binding)).await?;
-        self.propagate_binding(host, binding).await
+        match self.declare(|| self.declarations.bind(host, binding)).await? {
+            ((), Source::Coordinator) => self.propagate_binding(host, binding).await,
+            ((), Source::Cache) => self.check_peers_have(host, binding).await,
+        }
     }
 
     pub async fn unbind(&self, host: &VirtualHost, bindings: &[Binding]) -> Result<(), ErrorBody> {
@@ -337,23 +349,23 @@ impl Topology {
 
     /// Makes a declaration. Without the coordinator it can only succeed from the cache, and that
     /// answer stands only if the other brokers cannot have changed anything (guarantee G11).
-    async fn declare<T, F>(&self, declaration: impl Fn() -> F) -> Result<T, ErrorBody>
+    async fn declare<T, F>(&self, declaration: impl Fn() -> F) -> Result<(T, Source), ErrorBody>
     where
         F: Future<Output = Result<T, ErrorBody>>,
     {
         let attempt = || async {
             let was_connected = self.catalog().is_connected();
             let answer = declaration().await?;
-            let outcome = match (was_connected, self.catalog().is_connected()) {
-                (true, true) => return Ok(answer),
-                (false, false) => Outcome::NotDone,
-                (true, false) | (false, true) => Outcome::Unknown,
+            let (outcome, source) = match (was_connected, self.catalog().is_connected()) {
+                (true, true) => return Ok((answer, Source::Coordinator)),
+                (false, false) => (Outcome::NotDone, Source::Cache),
+                (true, false) | (false, true) => (Outcome::Unknown, Source::Coordinator),
             };
             if let Some(relay) = &self.relay {
                 let checked = relay.check_coordinator_is_down().await;
                 checked.map_err(|error| ErrorBody { outcome, ..error })?;
             }
-            Ok(answer)
+            Ok((answer, source))
         };
         self.retry(attempt).await
     }
