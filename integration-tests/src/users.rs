@@ -20,6 +20,14 @@ pub async fn run_as(
     Ok((output.status.success(), String::from_utf8_lossy(&said).into_owned()))
 }
 
+/// Runs a command through one broker, without a login. Fails if the command does.
+pub async fn run_through(address: &str, line: &str) -> Result<()> {
+    let mut command = Command::new(binary::bellwether()?);
+    let output = command.args(line.split(' ')).args(["--connect", address]).output().await?;
+    ensure!(output.status.success(), "{line}: {}", String::from_utf8_lossy(&output.stderr));
+    Ok(())
+}
+
 /// Runs `bellwether user` with these arguments and returns its output. A password is passed on
 /// stdin.
 pub async fn user(arguments: &[&str], password: Option<&str>) -> Result<String> {

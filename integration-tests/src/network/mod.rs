@@ -82,6 +82,14 @@ impl Network {
         self.links.retain(|(from, to, _)| *from != gone && *to != gone);
     }
 
+    /// Holds or releases all traffic between `broker` and ZooKeeper.
+    pub fn hold_zookeeper(&self, broker: u32, held: bool) {
+        let is_server = |other| matches!(other, Station::Server(_));
+        for direction in [Direction::Out, Direction::In] {
+            self.change(broker, is_server, direction, |lane| lane.held = held);
+        }
+    }
+
     /// Changes one direction of every link between `broker` and the processes that `others`
     /// selects, whichever side connects.
     pub fn change(

@@ -5,6 +5,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use bellwether_cluster::metadata::Catalog;
 use bellwether_mqtt::message::Importer;
 use bellwether_mqtt::{Accepted, Connect, Encoder, Error, Reason, decode_connect, version_of};
 use bellwether_protocol::client::stats::{ClientProtocol, ConnectionStats};
@@ -74,6 +75,7 @@ async fn admit(
 ) -> Result<(Admitted, Joined), Error> {
     connect.check_supported()?;
     assign_client_id(arrival, connect)?;
+    let users_version = arrival.service.catalog.users_version();
     let (host, admitted) = log_in(arrival, connect).await?;
     let rights = admitted.admission.rights();
     let user = rights.user_name().map(ToString::to_string).unwrap_or_default();
@@ -98,7 +100,10 @@ async fn admit(
         expiry_s: connect.session_expiry_s,
         will,
     };
-    match tokio::time::timeout(SESSION_TIMEOUT, join(server, &host, request, permissions)).await {
+    let catalog = &arrival.service.catalog;
+    let may_revoke = || check_login_is_current(catalog, users_version);
+    let joining = join(server, &host, request, permissions, may_revoke);
+    match tokio::time::timeout(SESSION_TIMEOUT, joining).await {
         Ok(Ok(joined)) => Ok((admitted, joined)),
         Ok(Err(error)) if error.code == ErrorCode::LimitReached => {
             Err(Reason::QuotaExceeded.because(error.message))
@@ -168,6 +173,7 @@ async fn join(
     host: &VirtualHost,
     request: bellwether_topics::Connect,
     mut permissions: Permissions,
+    may_revoke: impl FnOnce() -> Result<(), ErrorBody>,
 ) -> Result<Joined, ErrorBody> {
     let (log, wake) = (server.topics.open(host).await?, Arc::new(Notify::new()));
     let client_id = request.client_id.clone();
@@ -187,10 +193,21 @@ async fn join(
         }
     }
     if !revoked.is_empty() {
+        may_revoke()?;
         session.unsubscribe(revoked).await?;
     }
     let earlier_wills = log.unforwarded_wills(&client_id)?;
     Ok(Joined { earlier_wills, sys, log, session, wake, permissions, is_present, received })
+}
+
+/// Checks that a login at `users_version` lacks no permission that has been granted (G29).
+fn check_login_is_current(catalog: &Catalog, users_version: u64) -> Result<(), ErrorBody> {
+    catalog.check_users_are_current()?;
+    if catalog.users_version() == users_version {
+        return Ok(());
+    }
+    let text = "the users have changed during this login; try again";
+    Err(ErrorBody::not_done(ErrorCode::LoginUnavailable, text))
 }
 
 fn describe(stats: &mut ConnectionStats, connect: &Connect) {

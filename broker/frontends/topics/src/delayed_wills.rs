@@ -25,10 +25,12 @@ pub(super) async fn recheck(hub: &Hub, checked: &mut Option<Arc<Users>>) -> Resu
     }
     let wills: Vec<_> = hub.machine().delayed_wills().collect();
     // The users are read after the wills, so that no will is checked against older permissions.
+    let are_current = catalog.check_users_are_current();
     let users = catalog.users()?;
     let mut revocations = Vec::new();
     for will in wills {
         if is_revoked(&will, hub, checked.as_deref(), &users) {
+            are_current.clone()?;
             let commit = hub.commands.ask(&Command::RevokeWill(Box::new(will)));
             revocations.push(commit);
         }

@@ -172,6 +172,20 @@ impl Catalog {
         self.shared.users.load().version
     }
 
+    /// Checks that a permission which the cached users lack has not been granted meanwhile. Whatever
+    /// is removed for a missing permission depends on this (G29).
+    ///
+    /// # Errors
+    /// This broker may have missed a change of the users.
+    pub fn check_users_are_current(&self) -> Result<(), ErrorBody> {
+        if self.is_up_to_date() && self.route_lease().is_valid(std::time::Instant::now()) {
+            return Ok(());
+        }
+        let text = "this broker may lack a new permission, because it has not read ZooKeeper \
+                    lately; try again, or use another broker";
+        Err(ErrorBody::not_done(ErrorCode::CoordinatorUnavailable, text))
+    }
+
     /// Whether the deletion of a virtual host has begun and not finished.
     #[must_use]
     pub fn is_being_deleted(&self, host: &VirtualHost) -> bool {

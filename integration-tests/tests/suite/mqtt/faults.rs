@@ -1,13 +1,16 @@
 //! MQTT with a queue that is down, and without ZooKeeper (G20).
 
+use std::time::Duration;
+
 use anyhow::Result;
 use bellwether_amqp::{Field, Table};
-use bellwether_integration_tests::amqp;
+use bellwether_integration_tests::amqp::{self, Endpoint};
 use bellwether_integration_tests::cluster::{Cluster, Setup};
-use bellwether_integration_tests::mqtt::{Connect, Publish};
+use bellwether_integration_tests::mqtt::{Connect, Connection, Publish};
+use bellwether_integration_tests::users::run_through;
 use bellwether_protocol::topic_log::{EXCHANGE, QUEUE};
 
-use super::{client, open, start, subscriber, with_will};
+use super::{client, open, refused, start, subscriber, with_will};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn wills_reach_their_queues_although_a_broker_dies_with_one_of_them() -> Result<()> {
@@ -61,6 +64,34 @@ async fn sessions_retained_messages_and_wills_work_without_zookeeper() -> Result
     for reader in [&mut early, &mut late, &mut subscriber(&mut cluster, 2, "data").await?] {
         assert_eq!(reader.receive().await?.payload, "during");
     }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn broker_that_has_missed_a_permission_removes_nothing_from_a_session() -> Result<()> {
+    const SERVER_UNAVAILABLE: u8 = 3;
+    let mut setup = Setup { network: true, ..super::setup() };
+    setup.options.session_timeout = Duration::from_secs(20);
+    let mut cluster = Cluster::start_with(setup).await?;
+    cluster.add_amqp_user("pump", "pump-secret", "nothing").await?;
+    let [current, outdated] = [1, 3].map(|id| {
+        Endpoint::new(&cluster.broker(id).mqtt_endpoint().address, "pump", "pump-secret")
+    });
+    let mut writer = client(&mut cluster, 1).await?;
+    subscriber(&mut cluster, 3, "other").await?;
+
+    cluster.network()?.hold_zookeeper(3, true);
+    run_through(&cluster.broker(1).address(), "user permit pump --read .*").await?;
+    let connect = Connect::persistent("pump");
+    let mut pump = Connection::open(&current, &connect).await?;
+    pump.subscribe("commands", 1).await?;
+    pump.disconnect().await?;
+    writer.publish(Publish::new("commands", "start", 1)).await?;
+    assert_eq!(refused(Connection::open(&outdated, &connect).await), SERVER_UNAVAILABLE);
+
+    cluster.network()?.hold_zookeeper(3, false);
+    let mut pump = Connection::open(&current, &connect).await?;
+    assert_eq!(pump.receive().await?.payload, "start");
     Ok(())
 }
 

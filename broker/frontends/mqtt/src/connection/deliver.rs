@@ -10,7 +10,7 @@ use super::Connection;
 
 impl Connection {
     /// Fills the output, within the client's Receive Maximum.
-    pub(super) fn deliver(&mut self) {
+    pub(super) fn deliver(&mut self) -> Result<(), Error> {
         self.sys.write(&self.log, self.encoder, &mut self.transport);
         while !self.transport.is_output_full()
             && let Some(next) = self.session.next(self.receive_max)
@@ -20,12 +20,15 @@ impl Connection {
                     self.encoder.ack(&mut self.transport.output, Ack::Pubrel, id)
                 }
                 Outgoing::Publish(delivery) => {
-                    if !self.write_delivery(&delivery) {
+                    let is_written =
+                        self.is_permitted(&delivery)? && self.write_delivery(&delivery);
+                    if !is_written {
                         self.skip(&delivery);
                     }
                 }
             }
         }
+        Ok(())
     }
 
     /// A skipped message counts as delivered (MQTT-3.1.2-25). The client may have a QoS 2 resend
@@ -46,6 +49,20 @@ impl Connection {
         self.encoder.nack(&mut self.transport.output, Ack::Pubrel, id, unknown)
     }
 
+    /// Fails if the permission may only be unknown here. The session then keeps the message (G29).
+    fn is_permitted(&mut self, delivery: &Delivery) -> Result<bool, Error> {
+        if self.may_receive(&delivery.message) {
+            return Ok(true);
+        }
+        let service = &self.transport.client.service;
+        if delivery.qos > 0 {
+            let checked = service.catalog.check_users_are_current();
+            checked.map_err(|error| Reason::ServerBusy.because(error.message))?;
+        }
+        service.metrics.access_refused.increment();
+        Ok(false)
+    }
+
     fn may_receive(&mut self, message: &Message) -> bool {
         if self.permissions.may_receive(message) {
             return true;
@@ -54,15 +71,9 @@ impl Connection {
         self.permissions.may_receive(message)
     }
 
-    /// Returns false if the message is not permitted, or too large for the client.
+    /// Returns false if the message is too large for the client.
     fn write_delivery(&mut self, delivery: &Delivery) -> bool {
         let message = &*delivery.message;
-        let is_permitted = self.may_receive(message);
-        let metrics = &self.transport.client.service.metrics;
-        if !is_permitted {
-            metrics.access_refused.increment();
-            return false;
-        }
         let content = &message.content;
         let respelled = self.permissions.respelled_topic(message);
         let topic = respelled.as_ref().unwrap_or(&message.topic);
@@ -96,7 +107,7 @@ impl Connection {
             self.transport.client.note_topic_delivery(content.headers.as_ref());
             self.transport.meters.delivered.add(self.transport.now, 1);
         } else {
-            metrics.topic_dropped_too_large.increment();
+            self.transport.client.service.metrics.topic_dropped_too_large.increment();
         }
         fits
     }

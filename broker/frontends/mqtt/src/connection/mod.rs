@@ -196,7 +196,7 @@ impl Connection {
             Some(close) => return Err(close.clone()),
             // Deliveries pause, so that a SUBACK precedes the subscription's messages.
             None if self.requests.awaits_suback => {}
-            None => self.deliver(),
+            None => self.deliver()?,
         }
         Ok(())
     }

@@ -92,8 +92,7 @@ impl Connection {
             }
             this.requests.awaits_suback = false;
             // Otherwise a series of SUBSCRIBEs would pause the deliveries until its end.
-            this.deliver();
-            Ok(())
+            this.deliver()
         });
     }
 
