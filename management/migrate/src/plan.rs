@@ -19,6 +19,9 @@ use crate::target::Problem;
 /// Target queues that are checked at once.
 const CONCURRENT_CHECKS: usize = 16;
 
+/// The start of the `cluster_name` that Bellwether announces over AMQP.
+const CLUSTER_PREFIX: &str = "bellwether-";
+
 /// A source queue, and the queue to move its messages to.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Mapping {
@@ -32,6 +35,8 @@ pub struct Plan {
     pub queues: Vec<QueuePlan>,
     /// Queues that were not named, and are excluded or cannot be moved, each with the reason.
     pub skipped: Vec<(QueueName, String)>,
+    /// The source is a Bellwether cluster, whose queues can hold messages that AMQP does not count.
+    pub is_from_bellwether: bool,
 }
 
 #[derive(Clone, Debug)]
@@ -124,7 +129,7 @@ pub async fn plan(
             Some((Destination::queue(&name)?.clone(), stream::is_declared_by(&how.arguments)))
         })
         .collect();
-    let own_name = format!("bellwether-{}", client.cluster_id().await?);
+    let own_name = format!("{CLUSTER_PREFIX}{}", client.cluster_id().await?);
     let mut connection = source.connect_as(CONNECTION_NAME).await?;
     let is_same_place = connection.server.cluster_name() == Some(&own_name)
         && source.virtual_host() == client.virtual_host().as_str();
@@ -145,6 +150,8 @@ pub async fn plan(
     .await;
     connection.close().await;
     let (mut plan, mut refusals) = found?;
+    plan.is_from_bellwether =
+        cluster_name.as_ref().is_some_and(|it| it.starts_with(CLUSTER_PREFIX));
     refusals.extend(check_targets(client, &mut plan.queues, (&targets, &declared)).await?);
     if !refusals.is_empty() {
         return Err(PlanError::Refused(refusals));

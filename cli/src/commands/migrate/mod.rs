@@ -31,6 +31,9 @@ const UNLISTED_NOTICE: &str = "note: AMQP cannot list queues, so a queue that ex
     source is neither moved nor named here; compare with `rabbitmqctl list_queues`. Retained \
     messages, and MQTT sessions that were not imported, stay at the source";
 
+const UNCOUNTED_WARNING: &str = "scheduled messages and pending dead letters stay in the source's \
+    queues, and are not counted here; check `bellwether queue describe` there before you retire it";
+
 /// Flags of `migrate`.
 #[derive(Args, Debug)]
 #[command(
@@ -101,6 +104,9 @@ pub async fn run(mut args: MigrateArgs, matches: &ArgMatches) -> Result<(), Fail
     }
     if mappings.is_empty() {
         print_notice(UNLISTED_NOTICE);
+    }
+    if plan.is_from_bellwether {
+        print_warning(UNCOUNTED_WARNING);
     }
     report::warn_about_consumers(&plan);
     let stays_behind = args.streams.stays_behind(&plan);

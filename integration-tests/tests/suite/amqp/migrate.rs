@@ -147,7 +147,8 @@ async fn a_moved_message_keeps_its_properties_and_address_and_is_not_routed_agai
     let body = vec![7; 300_000];
     old.publish_confirmed(&Route::new("events", "eu.new"), &properties, &body).await?;
 
-    assert_eq!(clusters.migrate(&["--dry-run"]).await?.expect(0, "")["waiting"], 2);
+    let preview = clusters.migrate(&["--dry-run"]).await?;
+    assert_eq!(preview.expect(0, "scheduled messages and pending dead letters stay")["waiting"], 2);
     let ended = clusters.migrate(&[]).await?;
     let summary = ended.expect(0, "");
     assert_eq!((&summary["moved"], &summary["redelivered"]), (&2.into(), &0.into()));

@@ -56,7 +56,7 @@ impl Rig {
         let stall_timeout = Duration::from_secs(600);
         Rig {
             options: Options { follow: false, window: 10, concurrency: 1, stall_timeout },
-            plan: Plan { queues: queues.iter().map(queue).collect(), skipped: Vec::new() },
+            plan: Plan { queues: queues.iter().map(queue).collect(), ..Plan::default() },
             heartbeat_seconds: 600,
             stop: CancellationToken::new(),
             room: Cell::new(u64::MAX),
