@@ -2,11 +2,13 @@
 
 import json
 import os
+import re
 import signal
 import struct
 import subprocess
 import unittest
 from contextlib import closing
+from pathlib import Path
 from urllib.parse import urlsplit
 
 import pika
@@ -298,6 +300,19 @@ class Policies(LossTest):
         limit = policy("short", "orders", 0, 1, dead_letter_exchange="", dead_letter_routing_key="dead")
         self.expect(204, self.load(limit, queues=[{"name": "dead", "durable": True}]))
         self.wait_for("dead", ready=9)
+
+    def test_a_new_wait_queue_has_its_ttl_before_anything_feeds_it(self):
+        feeds = policy("feeds", "orders", 0, 99, dead_letter_exchange="", dead_letter_routing_key="wait")
+        del feeds["definition"]["max-length"]
+        waits = policy("waits", "wait", 0, 99, message_ttl=1, dead_letter_exchange="")
+        self.expect(204, self.load(feeds, waits, queues=[{"name": "wait", "durable": True}]))
+        log = Path(self.cluster.broker(1).log)
+
+        def audited():
+            names = re.findall(r"(feeds|waits) for", log.read_text())
+            return len(names) >= 2 and names
+
+        self.assertEqual(eventually("both policies are audited", audited)[0], "waits")
 
     def test_imported_dead_letters_find_the_new_limits_of_their_targets(self):
         def forwards(name, source, target):

@@ -111,8 +111,19 @@ fn sort(
         let Some(mut at) = pending.iter().position(|(rule, _)| harmed_by(rule).is_none()) else {
             return Err(refusal(first, &harmed_by(first).expect("every step does harm")));
         };
-        let is_early = sorted.after_bindings.is_empty()
-            && !needs_bindings(&pending[at].0, &rules, situation, &affected);
+        let may_be_early = |rule: &Rule| {
+            sorted.after_bindings.is_empty() && !needs_bindings(rule, &rules, situation, &affected)
+        };
+        if !may_be_early(&pending[at].0) {
+            // A message that reached a new wait queue before its TTL would stay there.
+            let overtakes = |(rule, _): &(Rule, Step)| {
+                may_be_early(rule)
+                    && completes_new_queues(rule, (&rules, &last), planned)
+                    && harmed_by(rule).is_none()
+            };
+            at = pending.iter().position(overtakes).unwrap_or(at);
+        }
+        let is_early = may_be_early(&pending[at].0);
         if !is_early {
             // From here on, the new queues are bound.
             let lacks_exception = |queue: &&QueueStats| {
@@ -183,6 +194,20 @@ fn planned_queues(situation: &Situation, topology: &[&Step]) -> Vec<QueueStats> 
         Some(queue)
     };
     topology.iter().filter_map(planned).collect()
+}
+
+/// Whether setting `rule` changes some of the `planned` queues, and gives those their `last` limits.
+fn completes_new_queues(
+    rule: &Rule,
+    (rules, last): (&[Rule], &[Rule]),
+    planned: &[QueueStats],
+) -> bool {
+    let next = with_rule(rules, rule);
+    let is_changed =
+        |queue: &&QueueStats| DropLimits::of(queue, &next) != DropLimits::of(queue, rules);
+    let changed: Vec<_> = planned.iter().filter(|it| rule.matches(it)).filter(is_changed).collect();
+    !changed.is_empty()
+        && changed.iter().all(|queue| DropLimits::of(queue, &next) == DropLimits::of(queue, last))
 }
 
 /// Whether setting `rule` may send messages on a route that the same file creates.
