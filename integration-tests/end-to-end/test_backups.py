@@ -182,6 +182,20 @@ class Queues(BackupTest):
         refused = self.attempt(f"restore --data FILE.wait {login}", "secret")
         self.assertIn("must be imported with their routing keys", refused.stderr)
 
+    def test_a_partial_restore_keeps_the_ttl_that_ends_a_wait(self):
+        self.cluster.add_user("retrier", "secret", pattern=None)
+        restore = "restore --data FILE --user retrier --password-file - --queue"
+        self.declare("wait", dead_letter_exchange="", dead_letter_routing_key="jobs")
+        self.declare("keyed", dead_letter_exchange="amq.topic")
+        for queue in ("wait", "keyed"):
+            self.publish("", queue, "retry", expiration="3600000")
+        self.back_up_and_lose()
+        self.cli("user permit retrier --read .* --write .*")
+        self.cli(f"{restore} wait", "secret")
+        [(_, properties, _)] = self.receive("wait", 1)
+        self.assertEqual(properties.expiration, "3600000")
+        self.assertIn("with their routing keys", self.attempt(f"{restore} keyed", "secret").stderr)
+
 
 class Streams(BackupTest):
     brokers = 3

@@ -31,6 +31,8 @@ pub struct SavedQueue {
     pub leaving: Volume,
     /// The messages whose TTL or retention has ended.
     pub expired: u64,
+    /// Whether any message has a TTL of its own.
+    pub has_ttls: bool,
     pub size_limit_needed: u64,
     /// Why the first message that cannot be published is invalid.
     pub invalid: Option<String>,
@@ -141,6 +143,7 @@ impl SavedQueue {
     fn add_message(&mut self, message: &BackupMessage, now_ms: u64) {
         let is_ready = message.due_ms.is_none_or(|due_ms| due_ms <= now_ms);
         self.add(message.size() as usize, message.body.len(), is_ready, false);
+        self.has_ttls |= message.ttl_ms.is_some();
         if let Err(error) = Route::Publish.message(message) {
             self.invalid.get_or_insert(format!("offset {}: {error}", message.offset));
         }
@@ -153,6 +156,7 @@ impl SavedQueue {
             self.expired += run.count();
         }
         let is_ready = run.state.due_ms.is_none_or(|due_ms| due_ms <= now_ms);
+        self.has_ttls |= run.messages.properties().any(|asked| asked.ttl_ms.is_some());
         for message in run.messages.iter() {
             self.add(message.size(), message.body.len(), is_ready, run.state.departure.is_some());
         }

@@ -213,7 +213,7 @@ impl Preflight<'_> {
         if saved.end.messages == 0 || self.progress.imports {
             return Ok(Route::Publish);
         }
-        let route = Route::of(self.client, name).await?;
+        let route = Route::of(self.client, name, saved.has_ttls).await?;
         if route == Route::Import {
             let started = route.producer(self.client, name.as_str()).start().await;
             let importer = started.map_err(|error| {

@@ -27,9 +27,10 @@ pub enum Route {
 
 impl Route {
     /// Delay queues and wait queues route by the original routing key, and others may group by it.
-    pub async fn of(client: &Client, queue: &QueueName) -> Result<Route, Failure> {
+    /// With `has_ttls`, some messages have a TTL of their own.
+    pub async fn of(client: &Client, queue: &QueueName, has_ttls: bool) -> Result<Route, Failure> {
         let needs_keys = exchange_of_delay_queue(queue.as_str()).is_some()
-            || uses_routing_keys(client, queue).await?;
+            || uses_routing_keys(client, queue, has_ttls).await?;
         Ok(if needs_keys { Route::Import } else { Route::Publish })
     }
 
@@ -83,13 +84,18 @@ pub fn without_state(page: &SavedPage, queue: &str) -> Vec<BackupMessage> {
             headers: message.headers,
             body: message.body,
             due_ms,
-            ttl_ms: due_ms.and(properties.ttl_ms),
+            // Without it, a message would never leave its wait queue.
+            ttl_ms: properties.ttl_ms,
         }));
     }
     all
 }
 
-async fn uses_routing_keys(client: &Client, queue: &QueueName) -> Result<bool, Failure> {
+async fn uses_routing_keys(
+    client: &Client,
+    queue: &QueueName,
+    has_ttls: bool,
+) -> Result<bool, Failure> {
     let stats = match client.queue_detail(queue).await {
         Ok(detail) => detail.stats,
         // A broker without statistics has no importers either.
@@ -102,7 +108,8 @@ async fn uses_routing_keys(client: &Client, queue: &QueueName) -> Result<bool, F
     };
     let options = parse(stats.effective)?;
     let has = |key: &str| !options[key].is_null();
-    if has("message-ttl") && has("dead-letter-exchange") && !has("dead-letter-routing-key") {
+    let expires = has_ttls || has("message-ttl");
+    if expires && has("dead-letter-exchange") && !has("dead-letter-routing-key") {
         return Ok(true);
     }
     let arguments = parse(stats.amqp.map(|declaration| declaration.arguments))?;

@@ -19,9 +19,9 @@ use super::verify::{Verdict, verify};
 use crate::{Failure, Interrupts, RestoreOptions};
 
 const NOT_KEPT: &str = "the messages are republished, and may move between queues before all \
-    are restored. They lose their exchange, routing key, timestamp, priority, TTL and requeue \
-    count, pending dead letters become ordinary messages, and streams lose their offsets and cursors. \
-    Deduplication forgets the messages that had left";
+    are restored. They lose their exchange, routing key, timestamp, priority and requeue \
+    count, their TTL restarts, pending dead letters become ordinary messages, and streams lose their \
+    offsets and cursors. Deduplication forgets the messages that had left";
 
 /// A restore that has passed its checks.
 pub struct Restore<'a> {
