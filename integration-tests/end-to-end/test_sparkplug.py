@@ -98,6 +98,25 @@ class Sparkplug(unittest.TestCase):
                 with self.assertRaisesRegex(pika.exceptions.ChannelClosedByBroker, "403"):
                     channel.basic_publish("amq.topic", f"{key}.NCMD", "")
 
+    def test_a_permission_that_depends_on_the_spelling_stops_a_change(self):
+        http = Http(f"http://{self.server.addresses['http']}").as_user(*LOGIN)
+        body = {"exchange": "amq.topic", "write": ".*", "read": r"^[^.]+\.plant\."}
+        self.assertLess(http.put("/api/topic-permissions/%2F/admin", body).status, 300)
+        host = self.device("host")
+        host.subscribe("spBv1.0/plant/#")
+        change = ("cluster", "config", "set", "mqtt-sparkplug")
+        self.server.cli(*change, "true", "--force")
+        self.server.cli(*change, "true")
+        with self.assertRaisesRegex(AssertionError, "mqtt-sparkplug = yes: allowed"):
+            self.server.cli(*change, "yes")
+        with self.assertRaisesRegex(AssertionError, "admin for amq.topic in /"):
+            self.server.cli(*change, "false")
+        self.assertTrue(self.device("node").publish("spBv1.0/plant/NDATA", "reading"))
+        self.assertEqual(host.receive().payload, b"reading")
+        self.server.cli(*change, "false", "--force")
+        with self.assertRaisesRegex(ConnectionError, "connection ended"):
+            host.receive()
+
     def test_a_dotted_key_has_the_same_topic(self):
         node = self.device("node")
         node.subscribe("+/plant/#")

@@ -128,7 +128,8 @@ enum ConfigCommand {
         key: String,
         /// Value, as in the config file
         value: String,
-        /// Lift min-racks although another rack is registered but unreachable
+        /// Lift min-racks although another rack is registered but unreachable, or change
+        /// mqtt-sparkplug although topic permissions may depend on it
         #[arg(long)]
         force: bool,
     },
@@ -209,10 +210,15 @@ async fn configure(client: &Client, json: bool, command: ConfigCommand) -> Resul
                 super::rack_warnings::check_lift(client).await?;
             }
             let mut settings = client.settings().await?.into_iter();
-            if let Some((_, old)) = settings.find(|(one, old)| *one == key && *old != value) {
-                super::table::print_notice(&format!("note: this replaces {key} = {old}"));
+            let old = settings.find_map(|(one, old)| (one == key).then_some(old));
+            let is_switched = value.parse() == Ok(old.as_deref() != Some("true"));
+            if key == MQTT_SPARKPLUG && is_switched && !force {
+                super::sparkplug_check::check_permissions(client).await?;
             }
             client.change_setting(&key, Some(&value)).await?;
+            if let Some(old) = old.filter(|old| *old != value) {
+                super::table::print_notice(&format!("note: this replaces {key} = {old}"));
+            }
             warnings.iter().for_each(|warning| print_warning(warning));
             let effect = if key == MIN_RACKS || key == MQTT_SPARKPLUG {
                 "it applies to every broker"

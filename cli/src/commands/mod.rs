@@ -56,6 +56,7 @@ mod search;
 pub mod session;
 pub mod set_aside;
 pub mod setup;
+mod sparkplug_check;
 pub mod stats;
 pub mod stream;
 pub mod table;

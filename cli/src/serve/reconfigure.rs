@@ -266,7 +266,7 @@ fn setting_error_message(error: &clap::Error) -> String {
     else {
         return args::clap_error_message(error);
     };
-    let key = flag.trim_start_matches("--").split([' ', '=']).next().unwrap_or(flag);
+    let key = flag.trim_start_matches("--").split([' ', '=', '[']).next().unwrap_or(flag);
     let why = match (error.get(ContextKind::ValidValue), std::error::Error::source(error)) {
         (Some(ContextValue::Strings(allowed)), _) if !allowed.is_empty() => {
             format!("allowed values are {}", allowed.join(", "))

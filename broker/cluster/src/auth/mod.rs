@@ -18,7 +18,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-pub use access::{Access, ResourceKind, Rights};
+pub use access::{Access, ResourceKind, Rights, names_sparkplug_namespace};
 pub use bellwether_metadata::users::{
     self, Deletions, Outside, OutsideCredentials, User, Users, VerifiedPassword, being_deleted,
 };

@@ -342,6 +342,7 @@ impl Tree {
         if let Some(escapes) = value.filter(|it| *it != self.routing.escapes_sparkplug) {
             tracing::info!(value = escapes, "applying the cluster's mqtt-sparkplug");
             self.routing.escapes_sparkplug = escapes;
+            self.users.recheck_topic_permissions();
             self.bump_routing_version(changes);
             // The shards get it with the live brokers.
             changes.brokers = true;

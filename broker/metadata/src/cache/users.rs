@@ -100,6 +100,15 @@ impl UserEntries {
         Ok(())
     }
 
+    /// Makes the connections of users with topic permissions check their rights again.
+    pub fn recheck_topic_permissions(&mut self) {
+        for user in self.by_name.values_mut().filter(|user| !user.record.topics.is_empty()) {
+            let (name, record) = (user.name.clone(), user.record.clone());
+            *user = Arc::new(User::with_patterns(name, record, &mut self.patterns));
+            self.version += 1;
+        }
+    }
+
     /// Applies the marker of a virtual host's deletion, or its absence.
     pub fn apply_deletion(&mut self, host: VirtualHost, running: bool) {
         self.version += u64::from(self.deletions.set_running(host, running, self.version + 1));

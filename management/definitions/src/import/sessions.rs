@@ -14,8 +14,9 @@ use crate::sessions::{Session, client_and_qos, persistent_client_ids};
 
 const NOT_MOVED: &str = "`bellwether migrate` moves the messages of its MQTT sessions; retained \
     messages stay in RabbitMQ, so publish them again";
-const SPARKPLUG_KEY: &str = "its key comes from RabbitMQ's mqtt.sparkplug; run `bellwether \
-    cluster config set mqtt-sparkplug true`, or messages with such keys will reach no device";
+const SPARKPLUG_KEY: &str = "its key comes from RabbitMQ's mqtt.sparkplug, and reaches devices \
+    only with mqtt-sparkplug; unless that is on, run `bellwether cluster config set mqtt-sparkplug \
+    true`";
 
 impl Planner {
     /// Takes the sessions and their bindings out of `host`, and returns them.

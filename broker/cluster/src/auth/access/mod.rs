@@ -30,6 +30,7 @@ use bellwether_shard::names::reply;
 use bellwether_shard::names::shell_quote::{flag_for_shell, quote_for_shell, vhost_flag};
 
 use self::rabbitmq::DEFAULT_EXCHANGE;
+pub use self::topics::names_sparkplug_namespace;
 use super::User;
 use bellwether_shard::telemetry::memory::free_if_large;
 

@@ -62,18 +62,30 @@ impl Rights {
     }
 }
 
+/// Whether a topic permission names the Sparkplug namespace, and so applies to both its spellings.
+#[must_use]
+pub fn names_sparkplug_namespace(pattern: &str) -> bool {
+    let (names_dotted, names_escaped) = named_spellings(pattern);
+    names_dotted || names_escaped
+}
+
 /// A Sparkplug key in its other spelling, if `pattern` is written for that one alone. A change of
 /// `mqtt-sparkplug` then neither revokes nor widens the permission.
 fn in_spelling_of(pattern: &str, key: &str) -> Option<String> {
     let other = sparkplug::other_spelling(key)?;
     let is_escaped = sparkplug::unescaped(key, '.').is_some();
+    let (names_dotted, names_escaped) = named_spellings(pattern);
+    (names_dotted != names_escaped && names_escaped != is_escaped).then_some(other)
+}
+
+/// Whether `pattern` has the namespace with a dot, and whether it has the escaped one.
+fn named_spellings(pattern: &str) -> (bool, bool) {
     // Reduces forms such as `v1\.`, `v1[.]` and `v\d+\.` to `v0\.`.
     let plain = pattern.replace(r"\d", "0").replace("[0-9]", "0").replace("[.]", r"\.");
     let plain =
         plain.replace(|it: char| it.is_ascii_digit(), "0").replace(['(', ')', '+', '*'], "");
     let names_dotted = plain.contains("sp") && (plain.contains(r"v0\.") || plain.contains("v0.0"));
-    let names_escaped = plain.contains("v0___");
-    (names_dotted != names_escaped && names_escaped != is_escaped).then_some(other)
+    (names_dotted, plain.contains("v0___"))
 }
 
 /// Matches `key` with the client's id in place of the variable. An id with a separator or a wildcard
