@@ -375,8 +375,6 @@ pub struct QueueBehavior {
     pub has_limited_host: bool,
     /// The message TTL is not the declared one, so another policy can lift it.
     pub has_policy_ttl: bool,
-    /// The same for the delivery limit.
-    pub has_policy_delivery_limit: bool,
     /// The same for the deduplication.
     pub has_policy_deduplication: bool,
     pub operator_cap: Option<OperatorCap>,

@@ -127,7 +127,6 @@ impl Effective {
                 .deduplication()
                 .is_some_and(|it| self.declared_deduplication != Some(it)),
             has_policy_ttl: limits.message_ttl_ms != own.message_ttl_ms,
-            has_policy_delivery_limit: limits.delivery_limit != own.delivery_limit,
             replication: declared.behavior.replication,
         }
     }

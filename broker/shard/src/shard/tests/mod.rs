@@ -362,7 +362,6 @@ impl World {
             placement: None,
             behavior: bellwether_coordinator::records::QueueBehavior {
                 has_policy_ttl: self.has_policy,
-                has_policy_delivery_limit: self.has_policy,
                 group_by: self
                     .has_argument("x-group-by")
                     .then_some(bellwether_protocol::groups::GroupBy::RoutingKey),

@@ -615,7 +615,6 @@ async fn a_reject_is_not_confirmed_when_only_the_ack_of_its_turn_is_committed() 
 async fn delivery_limit_waits_for_the_route_lease() {
     let mut world = World::with_messages(1).await;
     world.limits.delivery_limit = Some(1);
-    world.has_policy = true;
     world.reads(state(Some(1), &[1]), 0);
     let consumer = world.attaches_with(ConsumerTerms::default());
     let removed = |world: &World| world.shard.queues[&QUEUE].log().machine().counts().undeliverable;
@@ -629,4 +628,18 @@ async fn delivery_limit_waits_for_the_route_lease() {
     outdated_limits::renew_lease(&mut world);
     world.settles(4, Settlement::Return, (1, 2));
     world.in_time(|world| removed(world) == 1).await;
+}
+
+#[tokio::test]
+async fn reject_waits_for_the_route_lease_with_the_requests_behind_it() {
+    let mut world = World::with_messages(2).await;
+    let consumer = world.attaches_with(ConsumerTerms::default());
+    let end = world.end();
+    outdated_limits::end_lease(&mut world);
+    world.settles(1, Settlement::Reject, (1, 2));
+    world.settles(2, Settlement::Ack, (2, 3));
+    assert_eq!(world.end(), end);
+    outdated_limits::renew_lease(&mut world);
+    world.in_time(|_| consumer.has_received(&ConsumerEvent::Settled(2))).await;
+    assert_eq!(world.shard.queues[&QUEUE].log().machine().counts().settled, 2);
 }

@@ -32,7 +32,7 @@ pub(super) fn append_outcomes(
 /// Returns the record to append in place of a requeue record from the state machine. It falls
 /// back to a plain requeue if a live broker could not read the record. It also does so on an
 /// isolated leader, whose consumers are detached through no fault of the messages, and instead of a
-/// drop for a policy's delivery limit that may be outdated.
+/// drop that a missed policy may have turned into a dead letter, or lifted.
 pub(crate) fn finalize_requeue(log: &ReplicatedLog, ctx: &ShardContext, record: Record) -> Record {
     let why = RemovalReason::Undeliverable;
     let ranges = match record {
@@ -54,9 +54,8 @@ pub(crate) fn finalize_requeue(log: &ReplicatedLog, ctx: &ShardContext, record: 
         }
         other => return other,
     };
-    let may_be_lifted =
-        log.definition().behavior.has_policy_delivery_limit && ctx.limits_may_be_outdated();
-    if broker_without_limits(ctx).is_some() || log.is_isolated(ctx) || may_be_lifted {
+    if broker_without_limits(ctx).is_some() || log.is_isolated(ctx) || ctx.limits_may_be_outdated()
+    {
         return Record::Requeue { ranges };
     }
     Record::Remove { why, ranges }
