@@ -57,6 +57,7 @@ pub use probes::{Probes, Verdict};
 use reachability::Outages;
 use relay::RelayHandler;
 pub use relay::RelayStream;
+pub(crate) use relay::Replaced;
 use rustc_hash::FxHashMap;
 use tokio::net::TcpListener;
 use tokio::sync::{Semaphore, watch};

@@ -16,6 +16,14 @@ use crate::listener::Duplex;
 /// A connection between two brokers that carries the client protocol.
 pub type RelayStream = Box<dyn Duplex>;
 
+/// The cause of a refused dial that another registered incarnation has answered.
+#[derive(Debug, thiserror::Error)]
+#[error("broker {new} answered instead of {old}")]
+pub(crate) struct Replaced {
+    pub old: BrokerLife,
+    pub new: BrokerLife,
+}
+
 pub(super) type RelayHandler = Box<dyn Fn(RelayStream) + Send + Sync>;
 
 impl Peers {
@@ -37,7 +45,11 @@ impl Peers {
         let text = match (theirs.life == to, theirs.ready) {
             (true, true) => return Ok(into_stream(framed)),
             (true, false) => format!("broker {to} is still starting"),
-            (false, _) => format!("broker {} answered instead of {to}", theirs.life),
+            (false, false) => format!("broker {} is starting instead of {to}", theirs.life),
+            (false, true) => {
+                let replaced = Replaced { old: to, new: theirs.life };
+                return Err(io::Error::new(ErrorKind::ConnectionRefused, replaced));
+            }
         };
         Err(io::Error::new(ErrorKind::ConnectionRefused, text))
     }

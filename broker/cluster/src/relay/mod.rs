@@ -96,6 +96,8 @@ struct Inner {
     replays: replays::ExpectedReplays,
     skips: route_lease::Skips,
     announced: tokio::sync::Mutex<propagate::Announcement>,
+    /// When the peers last showed that the coordinator is down for all.
+    outage_seen_at: std::sync::Mutex<Option<tokio::time::Instant>>,
     stalls: stalls::Stalls,
     metrics: Arc<Metrics>,
     shutdown: CancellationToken,
@@ -157,6 +159,7 @@ impl Relay {
             replays: replays::ExpectedReplays::default(),
             skips: route_lease::Skips::default(),
             announced: tokio::sync::Mutex::default(),
+            outage_seen_at: std::sync::Mutex::default(),
             stalls: stalls::Stalls::default(),
             metrics,
             shutdown,

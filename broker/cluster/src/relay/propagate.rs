@@ -1,6 +1,7 @@
 //! Makes a declaration visible on every broker before it is answered, so that a publish through any
 //! of them is routed by it.
 
+use std::sync::PoisonError;
 use std::time::{Duration, Instant};
 
 use bellwether_protocol::client::{RelayRequest, Request};
@@ -19,6 +20,10 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How long a broker has to show that it reaches the coordinator.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// How long the peers' word that the coordinator is down is reused. A deletion that a peer makes
+/// meanwhile waits longer than this for a broker that cannot read it.
+const OUTAGE_VERDICT_TTL: Duration = Duration::from_secs(1);
 
 /// Attempts per broker without a pause. A connection can break while its broker is healthy.
 const ATTEMPTS_MAX: u32 = 3;
@@ -95,6 +100,11 @@ impl Relay {
     /// # Errors
     /// Another broker reaches the coordinator, or no other broker can be asked.
     pub async fn check_coordinator_is_down(&self) -> Result<(), ErrorBody> {
+        // An application redeclares its whole topology, and each probe takes a second.
+        let verdict = || self.inner.outage_seen_at.lock().unwrap_or_else(PoisonError::into_inner);
+        if verdict().is_some_and(|at| at.elapsed() < OUTAGE_VERDICT_TTL) {
+            return Ok(());
+        }
         let probe = |broker: BrokerLife| async move {
             let connection = self.inner.connections.to(broker, &VirtualHost::default());
             let call = connection.call(Request::Relay(RelayRequest::CatchUp));
@@ -110,6 +120,7 @@ impl Relay {
                 break;
             }
         }
+        *verdict() = is_down.then(tokio::time::Instant::now);
         let text = "this broker is cut off from the coordinator, so its metadata may be out of \
                     date; use another broker";
         is_down
@@ -136,7 +147,7 @@ impl Relay {
                 Some(Closure::Refused | Closure::Unreachable | Closure::Broken) => {
                     tokio::time::sleep(RETRY_DELAY.min(REDIAL_DELAY * 2 * attempts)).await;
                 }
-                None => return Err(error.message),
+                Some(Closure::Replaced) | None => return Err(error.message),
             }
         }
     }

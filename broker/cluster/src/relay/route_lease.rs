@@ -232,6 +232,8 @@ impl Relay {
             Ok(Err(_)) => match connection.closure() {
                 // It is dead, or too old to know the request.
                 Some(Closure::Refused) | None => Answer::NotAhead,
+                // It has registered since the last read, and its predecessor's skips are forgotten.
+                Some(Closure::Replaced) => Answer::Ahead,
                 Some(Closure::Unreachable | Closure::Broken) => Answer::Silent,
             },
             Err(_) => Answer::Silent,

@@ -36,6 +36,8 @@ pub(super) trait RelayConsumer: Send + Sync {
 pub(super) enum Closure {
     /// The broker refused the connection, so it is not running.
     Refused,
+    /// A later incarnation has answered, which this broker has yet to read about.
+    Replaced,
     /// The connection or the handshake failed in another way. Nothing was sent.
     Unreachable,
     /// The connection had been established.

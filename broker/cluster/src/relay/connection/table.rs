@@ -15,6 +15,7 @@ use tracing::{debug, warn};
 
 use super::socket::Socket;
 use super::{Closure, RelayConnection};
+use crate::peers::Replaced;
 use crate::relay::{RelayDialer, retry};
 
 /// A connection that could not connect stays in the table for this long and fails its callers at
@@ -65,7 +66,7 @@ impl RelayConnections {
         let served = self.shutdown.run_until_cancelled(self.serve(&key, &connection)).await;
         let (closure, error) = served.unwrap_or_else(|| (Closure::Broken, retry::shutting_down()));
         match closure {
-            Closure::Refused | Closure::Unreachable => {
+            Closure::Refused | Closure::Replaced | Closure::Unreachable => {
                 connection.close(closure, &error);
                 tokio::time::sleep(REDIAL_DELAY).await;
                 self.open().remove(&key);
@@ -86,7 +87,9 @@ impl RelayConnections {
             Ok(socket) => socket,
             Err(error) => {
                 debug!(broker.id = %broker, %error, "could not open a relay connection");
+                let is_replaced = error.get_ref().is_some_and(|cause| cause.is::<Replaced>());
                 let closure = match error.kind() {
+                    _ if is_replaced => Closure::Replaced,
                     io::ErrorKind::ConnectionRefused => Closure::Refused,
                     _ => Closure::Unreachable,
                 };
