@@ -4,6 +4,7 @@
 use bellwether_client::{Client, TopicPermission};
 use bellwether_cluster::auth::names_sparkplug_namespace;
 
+use super::table::print_warning;
 use crate::outcome::Failure;
 
 /// The most permissions that the error names.
@@ -11,6 +12,10 @@ const NAMED_MAX: usize = 10;
 
 /// RabbitMQ's usual patterns for every key and for none.
 const FOR_ALL_OR_NONE: [&str; 5] = [".*", "^.*", "^.*$", "", "^$"];
+
+const UNCHECKED_WARNING: &str = "routing keys switch between spBv1.0 and spBv1___0. If OAuth 2, \
+    LDAP or a login service limits topics, its rules must allow the new spelling, or devices lose \
+    their subscriptions when they reconnect";
 
 /// Fails if a stored topic permission may treat the two spellings of a key differently.
 pub async fn check_permissions(client: &Client) -> Result<(), Failure> {
@@ -22,6 +27,7 @@ pub async fn check_permissions(client: &Client) -> Result<(), Failure> {
         }
     }
     if affected.is_empty() {
+        print_warning(UNCHECKED_WARNING);
         return Ok(());
     }
     if affected.len() > NAMED_MAX {
