@@ -21,8 +21,8 @@ const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a broker has to show that it reaches the coordinator.
 const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// How long the peers' word that the coordinator is down is reused. A deletion that a peer makes
-/// meanwhile waits longer than this for a broker that cannot read it.
+/// How long the peers' word that the coordinator is down is reused. A client's deletion through
+/// a peer waits longer than this for a broker that cannot read it. An auto-delete does not.
 const OUTAGE_VERDICT_TTL: Duration = Duration::from_secs(1);
 
 /// Attempts per broker without a pause. A connection can break while its broker is healthy.

@@ -631,7 +631,7 @@ async fn delivery_limit_waits_for_the_route_lease() {
 }
 
 #[tokio::test]
-async fn reject_waits_for_the_route_lease_with_the_requests_behind_it() {
+async fn reject_waits_for_the_route_lease_with_the_settles_behind_it() {
     let mut world = World::with_messages(2).await;
     let consumer = world.attaches_with(ConsumerTerms::default());
     let end = world.end();

@@ -1,21 +1,16 @@
-//! Settles and detaches that wait while a leadership move or a delete is undecided. They also wait
-//! behind a reject that would drop its message, while the leader lacks the route lease: it may have
-//! missed a new dead-letter exchange (G29).
+//! Settles and detaches that wait while a leadership move or a delete is undecided.
 //!
 //! Beyond `HELD_SETTLES_MAX`, the consumer is closed and claims its messages again. Refusing one
 //! settle would not work, because settle confirms are cumulative.
 
 use std::time::Instant;
 
-use bellwether_protocol::client::Settlement;
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::names::QueueName;
 
 use super::auto_delete::UsageTracker;
 use super::consumers::Consumers;
-use crate::shard::context::ShardContext;
 use crate::shard::input::{ConsumerKey, ConsumerSettle};
-use crate::shard::log::ReplicatedLog;
 
 const HELD_SETTLES_MAX: usize = 4096;
 
@@ -34,10 +29,7 @@ pub(super) fn handover_error(queue: &QueueName) -> ErrorBody {
 
 /// The held requests, in order of arrival.
 #[derive(Default)]
-pub(super) struct HeldSettles {
-    requests: Vec<HeldSettle>,
-    awaits_lease: bool,
-}
+pub(super) struct HeldSettles(Vec<HeldSettle>);
 
 impl HeldSettles {
     /// Holds a settle until the leadership is decided. If too many are held, closes the consumer.
@@ -52,8 +44,8 @@ impl HeldSettles {
         if !consumers.is_staying(settle.consumer) {
             return;
         }
-        if self.requests.len() < HELD_SETTLES_MAX {
-            return self.requests.push(HeldSettle::Settle(settle));
+        if self.0.len() < HELD_SETTLES_MAX {
+            return self.0.push(HeldSettle::Settle(settle));
         }
         consumers.close(settle.consumer, handover_error(queue));
         usage.consumers_redirected(now);
@@ -63,43 +55,22 @@ impl HeldSettles {
     /// Holds a detach behind the consumer's held settles, at most once per consumer.
     pub fn hold_detach(&mut self, consumers: &mut Consumers, key: ConsumerKey) {
         if consumers.mark_detaching(key) {
-            self.requests.push(HeldSettle::Detach(key));
+            self.0.push(HeldSettle::Detach(key));
         }
     }
 
-    /// Whether a held reject waits for the route lease, and every later request with it.
-    pub fn awaits_lease(&self) -> bool {
-        self.awaits_lease
-    }
-
-    /// Begins that wait if `settle` needs it. Returns whether `settle` must be held for it.
-    pub fn waits_with(
-        &mut self,
-        log: &ReplicatedLog,
-        ctx: &ShardContext,
-        settle: &ConsumerSettle,
-    ) -> bool {
-        self.awaits_lease |= needs_lease(log, ctx, settle);
-        self.awaits_lease
-    }
-
     pub fn has_settles(&self) -> bool {
-        self.requests.iter().any(|held| matches!(held, HeldSettle::Settle(_)))
+        self.0.iter().any(|held| matches!(held, HeldSettle::Settle(_)))
     }
 
-    /// Takes all requests, or none while one of them needs the route lease.
-    pub fn take(&mut self, log: &ReplicatedLog, ctx: &ShardContext) -> Vec<HeldSettle> {
-        self.awaits_lease = self.requests.iter().any(|held| match held {
-            HeldSettle::Settle(settle) => needs_lease(log, ctx, settle),
-            HeldSettle::Detach(_) => false,
-        });
-        if self.awaits_lease { Vec::new() } else { std::mem::take(&mut self.requests) }
+    pub fn take(&mut self) -> Vec<HeldSettle> {
+        std::mem::take(&mut self.0)
     }
 
     /// Fails the settles. Keeps the detaches: if the leadership stays here, the messages of those
     /// consumers must still be requeued.
     pub fn refuse(&mut self, consumers: &Consumers, queue: &QueueName) {
-        self.requests.retain(|held| {
+        self.0.retain(|held| {
             let HeldSettle::Settle(settle) = held else { return true };
             consumers.fail_settle((settle.consumer, settle.number), handover_error(queue));
             false
@@ -107,18 +78,12 @@ impl HeldSettles {
     }
 }
 
-fn needs_lease(log: &ReplicatedLog, ctx: &ShardContext, settle: &ConsumerSettle) -> bool {
-    settle.settlement == Settlement::Reject
-        && ctx.limits_may_be_outdated()
-        && log.definition().dead_letters.exchange.is_none()
-}
-
 #[cfg(test)]
 mod tests {
     use std::sync::Arc;
     use std::sync::atomic::{AtomicU32, Ordering};
 
-    use bellwether_protocol::client::{ConsumerAttached, DeliveredRun};
+    use bellwether_protocol::client::{ConsumerAttached, DeliveredRun, Settlement};
     use bellwether_protocol::ids::{Epoch, Offset, OffsetRange, QueueId};
 
     use super::*;
@@ -193,7 +158,7 @@ mod tests {
                 None
             }
         };
-        let detached: Vec<u64> = held.requests.iter().filter_map(detached).collect();
-        assert_eq!((held.requests.len(), detached), (HELD_SETTLES_MAX + 2, vec![0, 1]));
+        let detached: Vec<u64> = held.0.iter().filter_map(detached).collect();
+        assert_eq!((held.0.len(), detached), (HELD_SETTLES_MAX + 2, vec![0, 1]));
     }
 }

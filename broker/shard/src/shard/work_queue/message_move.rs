@@ -1,6 +1,9 @@
 //! Moving messages to another queue with a `Move` settle. Moves use dead-letter transfers: the
 //! target and sequence numbers are logged before sending. Each message therefore arrives exactly
 //! once despite leader failures, and the client may disconnect once that record is committed.
+//!
+//! A reject that would drop its message waits here too, while the leader lacks the route lease: it
+//! may have missed a new dead-letter exchange (G29).
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -36,7 +39,7 @@ const SETTLES_MAX: usize = 8;
 // A settle is moved atomically, so it must fit into one transfer.
 const _: () = assert!(MOVE_MESSAGES_MAX <= TRANSFER_MESSAGES_MAX);
 
-/// Waiting move settles, and later settles of the same consumers. The consumers hold the messages
+/// Waiting moves and rejects, and later settles of the same consumers. The consumers hold the messages
 /// until the settle is processed.
 #[derive(Default)]
 pub(super) struct PendingMoves {
@@ -52,10 +55,11 @@ pub(super) struct PendingMoves {
 impl PendingMoves {
     /// Takes the oldest settle that need not wait. A move waits while its target lacks earlier
     /// moved messages, or a whole queue could end up in the backlog of a full target.
-    fn pop(&mut self, log: &ReplicatedLog) -> Option<ConsumerSettle> {
+    fn pop(&mut self, log: &ReplicatedLog, ctx: &ShardContext) -> Option<ConsumerSettle> {
         let mut blocked = BTreeSet::new();
         let at = self.waiting.iter().position(|settle| {
-            if settle.to.is_some_and(|to| log.machine().has_moves_waiting_for(to)) {
+            let awaits_target = settle.to.is_some_and(|to| log.machine().has_moves_waiting_for(to));
+            if awaits_target || awaits_lease(log, ctx, settle) {
                 blocked.insert(settle.consumer);
             }
             !blocked.contains(&settle.consumer)
@@ -88,9 +92,20 @@ impl PendingMoves {
         self.waiting.into_iter().map(|settle| (settle.consumer, settle.number))
     }
 
-    /// Whether a settle must wait: it is a move, or follows a waiting move of the same consumer.
-    pub fn must_defer(&self, settle: &ConsumerSettle) -> bool {
-        settle.settlement == Settlement::Move || self.consumers.contains(&settle.consumer)
+    pub fn is_empty(&self) -> bool {
+        self.waiting.is_empty()
+    }
+
+    /// Whether a settle must wait, by itself or behind another of the same consumer.
+    pub fn must_defer(
+        &self,
+        log: &ReplicatedLog,
+        ctx: &ShardContext,
+        settle: &ConsumerSettle,
+    ) -> bool {
+        settle.settlement == Settlement::Move
+            || awaits_lease(log, ctx, settle)
+            || self.consumers.contains(&settle.consumer)
     }
 
     /// Adds a settle to the waiting ones. Returns `false` if too many wait.
@@ -126,7 +141,7 @@ impl PendingMoves {
             return;
         }
         let mut batch = MoveBatch::default();
-        while let Some(settle) = self.pop(log) {
+        while let Some(settle) = self.pop(log, ctx) {
             let moves = settle.settlement == Settlement::Move;
             if moves && !batch.has_capacity_for(&settle) {
                 self.put_back(settle);
@@ -235,6 +250,12 @@ impl MoveBatch {
         let letter = |run| TransferRun { run, why: RemovalReason::Moved, route: route as u32 };
         self.letters.extend(ranges.into_iter().map(letter));
     }
+}
+
+fn awaits_lease(log: &ReplicatedLog, ctx: &ShardContext, settle: &ConsumerSettle) -> bool {
+    settle.settlement == Settlement::Reject
+        && ctx.limits_may_be_outdated()
+        && log.definition().dead_letters.exchange.is_none()
 }
 
 /// The number of messages in `ranges`. Saturates, because clients may send any ranges.

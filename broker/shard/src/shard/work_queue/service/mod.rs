@@ -95,7 +95,7 @@ impl Service for WorkQueue {
         if !log.may_append() {
             return;
         }
-        for held in self.held_settles.take(log, ctx) {
+        for held in self.held_settles.take() {
             match held {
                 HeldSettle::Settle(settle) => self.settle(log, ctx, settle),
                 HeldSettle::Detach(consumer) => self.detach(log, ctx, consumer),
@@ -164,9 +164,6 @@ impl Service for WorkQueue {
     }
 
     fn append_pending(&mut self, log: &mut ReplicatedLog, ctx: &mut ShardContext) {
-        if self.held_settles.awaits_lease() && !ctx.limits_may_be_outdated() {
-            self.resume(log, ctx);
-        }
         // A waiting read must see the settles that came before it, and a group waits for its ack.
         match self.barriers.is_empty() && log.definition().behavior.group_by.is_none() {
             true => self.settles.append_or_hold(log, ctx),
@@ -199,9 +196,8 @@ impl Service for WorkQueue {
         {
             drop_oldest(log, ctx);
         }
-        let may_remove = log.machine().has_immediate()
-            || drops_head(log.definition())
-            || self.held_settles.awaits_lease();
+        let may_remove =
+            log.machine().has_immediate() || drops_head(log.definition()) || !self.moves.is_empty();
         let removal_at = Some(log.term().deliver_from()).max(waits_until);
         self.removal_at = removal_at.filter(|at| may_remove && ctx.now < *at);
         self.dead_letters.transfer(log, ctx)?;

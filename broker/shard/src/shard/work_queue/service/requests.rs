@@ -82,11 +82,6 @@ impl WorkQueue {
             let WorkQueue { held_settles, consumers, usage, .. } = self;
             return held_settles.hold(consumers, usage, ctx.now, settle, log.name());
         }
-        if self.held_settles.waits_with(log, ctx, &settle) {
-            let WorkQueue { held_settles, consumers, usage, .. } = self;
-            held_settles.hold(consumers, usage, ctx.now, settle, log.name());
-            return ctx.touch(log.id());
-        }
         if let Err(error) = self.consumers.check_not_revoked(&settle) {
             return self.consumers.fail_settle((key, settle.number), error);
         }
@@ -94,7 +89,7 @@ impl WorkQueue {
             self.consumers.close(key, error);
             return self.detach(log, ctx, key);
         }
-        if !self.moves.must_defer(&settle) {
+        if !self.moves.must_defer(log, ctx, &settle) {
             return self.settles.add(log, ctx, &mut self.consumers, &settle);
         }
         if self.moves.defer(log, settle) {
@@ -116,7 +111,7 @@ impl WorkQueue {
         self.held_attaches.remove(key);
         self.moves.remove_consumer(key);
         self.barriers.remove_pull(key);
-        if self.holds_detaches(log) {
+        if !log.may_append() {
             return self.held_settles.hold_detach(&mut self.consumers, key);
         }
         let Some(departure) = self.consumers.remove(log, key) else { return };
@@ -138,15 +133,11 @@ impl WorkQueue {
         delivered: &[OffsetRange],
     ) {
         // Otherwise the detach is held, behind settles that still need their messages.
-        if !self.holds_detaches(log) {
+        if log.may_append() {
             self.consumers.recall_unsent(log, key);
             log.machine_mut().recall_except(key.0, delivered);
         }
         self.detach(log, ctx, key);
-    }
-
-    fn holds_detaches(&self, log: &ReplicatedLog) -> bool {
-        !log.may_append() || self.held_settles.awaits_lease()
     }
 
     /// Changes a relayed consumer's flow control. This appends nothing, so it need not wait for a
