@@ -643,3 +643,17 @@ async fn reject_waits_for_the_route_lease_with_the_settles_behind_it() {
     world.in_time(|_| consumer.has_received(&ConsumerEvent::Settled(2))).await;
     assert_eq!(world.shard.queues[&QUEUE].log().machine().counts().settled, 2);
 }
+
+#[tokio::test]
+async fn detach_keeps_the_ack_behind_a_waiting_reject_and_confirms_neither() {
+    let mut world = World::with_messages(2).await;
+    let consumer = world.attaches_with(ConsumerTerms::default());
+    outdated_limits::end_lease(&mut world);
+    world.settles(1, Settlement::Reject, (1, 2));
+    world.settles(2, Settlement::Ack, (2, 3));
+    world.shard.handle_input(ShardInput::Detach { queue: QUEUE, consumer: ConsumerKey(1) });
+    world.shard.end_turn();
+    let counts = |world: &World| world.shard.queues[&QUEUE].log().machine().counts();
+    world.in_time(|world| (counts(world).settled, counts(world).ready) == (1, 1)).await;
+    assert!(!consumer.has_received(&ConsumerEvent::Settled(2)));
+}

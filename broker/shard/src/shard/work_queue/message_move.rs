@@ -55,11 +55,17 @@ pub(super) struct PendingMoves {
 impl PendingMoves {
     /// Takes the oldest settle that need not wait. A move waits while its target lacks earlier
     /// moved messages, or a whole queue could end up in the backlog of a full target.
-    fn pop(&mut self, log: &ReplicatedLog, ctx: &ShardContext) -> Option<ConsumerSettle> {
+    fn pop(
+        &mut self,
+        log: &ReplicatedLog,
+        ctx: &ShardContext,
+        may_move: bool,
+    ) -> Option<ConsumerSettle> {
         let mut blocked = BTreeSet::new();
         let at = self.waiting.iter().position(|settle| {
             let awaits_target = settle.to.is_some_and(|to| log.machine().has_moves_waiting_for(to));
-            if awaits_target || awaits_lease(log, ctx, settle) {
+            let awaits_transfer = settle.settlement == Settlement::Move && !may_move;
+            if awaits_target || awaits_transfer || awaits_lease(log, ctx, settle) {
                 blocked.insert(settle.consumer);
             }
             !blocked.contains(&settle.consumer)
@@ -79,12 +85,16 @@ impl PendingMoves {
         self.waiting.push_front(settle);
     }
 
-    /// Drops the settles of a detached consumer, whose messages are requeued.
-    pub fn remove_consumer(&mut self, key: ConsumerKey) {
-        if self.consumers.remove(&key) {
-            self.waiting.retain(|settle| settle.consumer != key);
-            self.ranges = self.waiting.iter().map(|settle| settle.ranges.len()).sum();
+    /// Takes the settles of a departing consumer.
+    pub fn remove_consumer(&mut self, key: ConsumerKey) -> Vec<ConsumerSettle> {
+        if !self.consumers.remove(&key) {
+            return Vec::new();
         }
+        let (removed, others): (Vec<_>, Vec<_>) =
+            self.waiting.drain(..).partition(|settle| settle.consumer == key);
+        self.waiting = others.into();
+        self.ranges = self.waiting.iter().map(|settle| settle.ranges.len()).sum();
+        removed
     }
 
     /// The settles that were never processed.
@@ -121,27 +131,31 @@ impl PendingMoves {
         true
     }
 
-    /// Processes as many waiting move settles as fit into one transfer.
+    /// Processes the settles that need not wait, with as many moves as fit into one transfer. With
+    /// `is_reading`, dead letters are being read for the next transfer.
     pub fn process(
         &mut self,
         log: &mut ReplicatedLog,
         ctx: &mut ShardContext,
         consumers: &mut Consumers,
         settles: &mut Settles,
+        is_reading: bool,
     ) {
         if self.waiting.is_empty() || !log.is_serving() || !log.may_append() {
             return;
         }
-        if !log.machine().can_move() || log.is_isolated(ctx) || log.is_paused() {
+        if log.is_isolated(ctx) || log.is_paused() {
             return;
         }
-        if std::mem::take(&mut self.moved_last) && log.machine().has_dead_letters() {
+        let may_move = log.machine().can_move() && !is_reading;
+        if may_move && std::mem::take(&mut self.moved_last) && log.machine().has_dead_letters() {
             ctx.touch(log.id());
             ctx.has_more_work = true;
             return;
         }
+        let waiting_before = self.waiting.len();
         let mut batch = MoveBatch::default();
-        while let Some(settle) = self.pop(log, ctx) {
+        while let Some(settle) = self.pop(log, ctx, may_move) {
             let moves = settle.settlement == Settlement::Move;
             if moves && !batch.has_capacity_for(&settle) {
                 self.put_back(settle);
@@ -160,7 +174,10 @@ impl PendingMoves {
             let now_ms = log.led_for_ms(ctx.now);
             log.machine_mut().restart_ack_timer(settle.consumer.0, &settle.ranges, now_ms);
         }
-        self.moved_last = !batch.letters.is_empty();
+        if self.waiting.len() == waiting_before {
+            return;
+        }
+        self.moved_last |= !batch.letters.is_empty();
         let to_confirm = batch.append(log, ctx);
         // Append the settles that followed a move. Confirms are cumulative, so none is sent until
         // all are committed.

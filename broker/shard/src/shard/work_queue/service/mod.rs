@@ -173,10 +173,8 @@ impl Service for WorkQueue {
     }
 
     fn process_waiting(&mut self, log: &mut ReplicatedLog, ctx: &mut ShardContext) {
-        // A queue runs one transfer at a time, and dead letters are being read for the next.
-        if !self.dead_letters.is_reading() {
-            self.moves.process(log, ctx, &mut self.consumers, &mut self.settles);
-        }
+        let is_reading = self.dead_letters.is_reading();
+        self.moves.process(log, ctx, &mut self.consumers, &mut self.settles, is_reading);
         self.attach_handler().process_held(log, ctx);
     }
 

@@ -3,7 +3,9 @@
 
 use std::time::Instant;
 
-use bellwether_protocol::client::{BacklogRequest, BacklogResponse, BackupStep, Flow, RelayCounts};
+use bellwether_protocol::client::{
+    BacklogRequest, BacklogResponse, BackupStep, Flow, RelayCounts, Settlement,
+};
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::OffsetRange;
 
@@ -109,7 +111,7 @@ impl WorkQueue {
         key: ConsumerKey,
     ) {
         self.held_attaches.remove(key);
-        self.moves.remove_consumer(key);
+        self.finish_deferred(log, ctx, key);
         self.barriers.remove_pull(key);
         if !log.may_append() {
             return self.held_settles.hold_detach(&mut self.consumers, key);
@@ -134,10 +136,31 @@ impl WorkQueue {
     ) {
         // Otherwise the detach is held, behind settles that still need their messages.
         if log.may_append() {
+            self.finish_deferred(log, ctx, key);
             self.consumers.recall_unsent(log, key);
             log.machine_mut().recall_except(key.0, delivered);
         }
         self.detach(log, ctx, key);
+    }
+
+    /// Applies the deferred acks and requeues of a departing consumer. The messages of its deferred
+    /// moves and rejects are requeued with the rest. It must be removed in the same step, because a
+    /// cumulative confirm would cover those too (G3).
+    fn finish_deferred(
+        &mut self,
+        log: &mut ReplicatedLog,
+        ctx: &mut ShardContext,
+        key: ConsumerKey,
+    ) {
+        let deferred = self.moves.remove_consumer(key);
+        if !log.may_append() || self.consumers.check_link_may_settle(log, key).is_err() {
+            return;
+        }
+        for settle in deferred {
+            if matches!(settle.settlement, Settlement::Ack | Settlement::Return) {
+                self.settles.add(log, ctx, &mut self.consumers, &settle);
+            }
+        }
     }
 
     /// Changes a relayed consumer's flow control. This appends nothing, so it need not wait for a
