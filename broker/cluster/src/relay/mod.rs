@@ -27,6 +27,7 @@ mod replays;
 mod requests;
 mod retry;
 mod route_lease;
+mod skips;
 mod stalls;
 mod state;
 mod subscription;
@@ -94,7 +95,7 @@ struct Inner {
     offsets: offsets::PendingOffsets,
     publishers: fences::NamedPublishers,
     replays: replays::ExpectedReplays,
-    skips: route_lease::Skips,
+    skips: skips::Skips,
     announced: tokio::sync::Mutex<propagate::Announcement>,
     /// When the peers last showed that the coordinator is down for all.
     outage_seen_at: std::sync::Mutex<Option<tokio::time::Instant>>,
@@ -157,7 +158,7 @@ impl Relay {
             offsets: offsets::PendingOffsets::default(),
             publishers: fences::NamedPublishers::default(),
             replays: replays::ExpectedReplays::default(),
-            skips: route_lease::Skips::default(),
+            skips: skips::Skips::default(),
             announced: tokio::sync::Mutex::default(),
             outage_seen_at: std::sync::Mutex::default(),
             stalls: stalls::Stalls::default(),

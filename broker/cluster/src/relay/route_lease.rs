@@ -1,21 +1,18 @@
-//! Renews this broker's [`RouteLease`](crate::metadata::RouteLease) at the coordinator, or else at
-//! its peers. They remember which brokers a declaration has skipped.
+//! Renews this broker's [`RouteLease`] at the coordinator, or else at its peers. They remember
+//! which brokers a declaration has skipped.
 
-use std::collections::HashMap;
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use bellwether_protocol::client::{RelayRequest, Request};
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::{BrokerId, BrokerLife};
 use futures::future::join_all;
-use tokio::sync::Notify;
 use tokio::time::{sleep, sleep_until, timeout};
 use tracing::{info, warn};
 
 use super::Relay;
 use super::connection::Closure;
-use crate::metadata::Catalog;
+use crate::metadata::{Catalog, RouteLease};
 
 /// How often the coordinator is asked.
 const SYNC_INTERVAL: Duration = Duration::from_millis(750);
@@ -41,32 +38,22 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(1);
 /// After this long, a broker routes although some peers are silent, as it must during an outage.
 const GIVE_UP_AFTER: Duration = Duration::from_secs(2);
 
-/// When declarations were answered without other brokers.
-#[derive(Default)]
-pub(super) struct Skips {
-    times: Mutex<SkipTimes>,
-    /// Notified when this broker learns that it was skipped.
-    of_this_broker: Notify,
-    /// Notified when a skip may be unreported.
-    to_report: Notify,
-}
-
-#[derive(Default)]
-struct SkipTimes {
-    /// One entry for each broker id that the cluster has had.
-    of_registered: HashMap<BrokerId, Instant>,
-    /// Every declaration skips the brokers that are not registered.
-    of_unregistered: Option<Instant>,
-    /// The skips by this broker's declarations that the skipped brokers have not heard of.
-    unreported: HashMap<BrokerId, Instant>,
-}
-
 /// What the peers say, from best to worst.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Answer {
     NotAhead,
     Silent,
     Ahead,
+}
+
+/// What became of a report of skipped brokers.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Report {
+    Sent,
+    /// A skipped broker has not heard it, and may route under a lease that a peer has granted.
+    OutlastedByLease,
+    /// The coordinator is unreachable.
+    Postponed,
 }
 
 impl Relay {
@@ -83,29 +70,51 @@ impl Relay {
     }
 
     /// Records that a declaration from `age` ago was answered without `brokers`.
-    pub fn note_skipped(&self, catalog: &Catalog, brokers: &[BrokerId], age: Duration) {
+    ///
+    /// # Errors
+    /// One of them may still route under a lease that this broker has granted.
+    pub fn note_skipped(
+        &self,
+        catalog: &Catalog,
+        brokers: &[BrokerId],
+        age: Duration,
+    ) -> Result<(), ErrorBody> {
+        let skips = &self.inner.skips;
         let now = Instant::now();
         let declared_at = now.checked_sub(age).unwrap_or(now);
-        self.inner.skips.add(brokers, declared_at);
+        skips.add(brokers, declared_at);
         if brokers.contains(&catalog.me()) {
             catalog.route_lease().note_skipped(declared_at);
-            self.inner.skips.of_this_broker.notify_one();
+            skips.of_this_broker.notify_one();
         }
+        if skips.granted_for(|broker| brokers.contains(&broker)).is_zero() {
+            return Ok(());
+        }
+        Err(ErrorBody::not_done(ErrorCode::Stale, "a skipped broker still has a route lease"))
     }
 
+    /// Grants `broker` a route lease.
+    ///
     /// # Errors
-    /// A declaration of the last `within` was answered without `broker`.
+    /// A declaration of the last `within` was answered without it.
     pub fn check_not_skipped(&self, broker: BrokerId, within: Duration) -> Result<(), ErrorBody> {
-        let others = self.inner.leaders.cluster.other_brokers();
-        let is_registered = others.iter().any(|other| other.broker == broker);
-        let skips = self.inner.skips.lock();
-        let of_unregistered = skips.of_unregistered.filter(|_| !is_registered);
-        let latest = skips.of_registered.get(&broker).copied().max(of_unregistered);
-        if latest.is_some_and(|at| at.elapsed() <= within) {
-            let text = format!("a declaration was answered without broker {broker}");
-            return Err(ErrorBody::not_done(ErrorCode::Stale, text));
+        if self.inner.skips.try_grant(broker, self.is_registered(broker), within) {
+            return Ok(());
         }
-        Ok(())
+        let text = format!("a declaration was answered without broker {broker}");
+        Err(ErrorBody::not_done(ErrorCode::Stale, text))
+    }
+
+    /// Records that a declaration skips the brokers that are not registered, and waits for the end of
+    /// their leases. Such a broker may serve without knowing that its session has expired.
+    pub async fn skip_unregistered(&self, declared_at: Instant) {
+        let skips = &self.inner.skips;
+        skips.add_unregistered(declared_at);
+        let others = self.inner.leaders.cluster.other_brokers();
+        let left = skips.granted_for(|broker| others.iter().all(|other| other.broker != broker));
+        if !left.is_zero() {
+            sleep(left).await;
+        }
     }
 
     /// Tells all brokers who has not confirmed a declaration, before that is answered. A report
@@ -118,50 +127,55 @@ impl Relay {
         let cluster = &self.inner.leaders.cluster;
         let skips = &self.inner.skips;
         if !cluster.may_be_stale() || cluster.reaches_coordinator(QUORUM_TIMEOUT).await {
-            let mut times = skips.lock();
-            times.of_unregistered = times.of_unregistered.max(Some(declared_at));
+            self.skip_unregistered(declared_at).await;
         }
         if brokers.is_empty() {
             return true;
         }
-        raise(&mut skips.lock().unreported, &brokers, declared_at);
-        let is_sent = self.send_report(QUORUM_TIMEOUT).await;
+        skips.add_unreported(&brokers, declared_at);
+        let report = self.send_report(QUORUM_TIMEOUT).await;
         skips.to_report.notify_one();
-        is_sent
+        if report == Report::OutlastedByLease {
+            sleep(RouteLease::DURATION).await;
+        }
+        report != Report::Postponed
     }
 
     pub(super) async fn keep_reporting(&self) {
         let skips = &self.inner.skips;
         loop {
             skips.to_report.notified().await;
-            while !skips.lock().unreported.is_empty() {
+            while skips.unreported().is_some() {
                 sleep(REPORT_INTERVAL).await;
                 self.send_report(SYNC_TIMEOUT).await;
             }
         }
     }
 
-    /// Reports the unreported skips, and keeps those whose broker is registered and silent. Returns
-    /// `false` if the coordinator is unreachable.
-    async fn send_report(&self, quorum_timeout: Duration) -> bool {
+    /// Reports the unreported skips, and keeps those whose broker is registered and silent.
+    async fn send_report(&self, quorum_timeout: Duration) -> Report {
         let (cluster, skips) = (&self.inner.leaders.cluster, &self.inner.skips);
-        let Some((brokers, declared_at)) = skips.unreported() else { return true };
+        let Some((brokers, declared_at)) = skips.unreported() else { return Report::Sent };
         // If the coordinator is down for all, nobody could catch up, and publishes must go on.
         if !cluster.reaches_coordinator(quorum_timeout).await {
-            return false;
+            return Report::Postponed;
         }
         skips.add(&brokers, declared_at);
         let age_ms = declared_at.elapsed().as_millis() as u64;
         let request = &RelayRequest::NoteSkipped { brokers: brokers.clone(), age_ms };
-        let tell = |peer: BrokerLife| async move {
-            (self.ask_peer(peer, request).await == Answer::Silent).then_some(peer.broker)
-        };
-        let silent = join_all(cluster.other_brokers().into_iter().map(tell)).await;
-        skips.lock().unreported.retain(|broker, at| {
-            let is_in_report = brokers.contains(broker) && *at <= declared_at;
-            !is_in_report || silent.contains(&Some(*broker))
-        });
-        true
+        let tell =
+            |peer: BrokerLife| async move { (peer.broker, self.ask_peer(peer, request).await) };
+        let answers = join_all(cluster.other_brokers().into_iter().map(tell)).await;
+        let (silent, told): (Vec<_>, Vec<_>) =
+            brokers.iter().partition(|broker| answers.contains(&(**broker, Answer::Silent)));
+        skips.remove_reported(&told, declared_at);
+        let is_granted = answers.iter().any(|(_, answer)| *answer == Answer::Ahead)
+            || !skips.granted_for(|broker| silent.contains(&broker)).is_zero();
+        if is_granted && !silent.is_empty() { Report::OutlastedByLease } else { Report::Sent }
+    }
+
+    fn is_registered(&self, broker: BrokerId) -> bool {
+        self.inner.leaders.cluster.other_brokers().iter().any(|other| other.broker == broker)
     }
 
     async fn keep_syncing(&self, catalog: &Catalog) {
@@ -260,28 +274,4 @@ async fn wait_until_caught_up(catalog: &Catalog) {
         sleep(RETRY_DELAY).await;
     }
     info!("this broker has read the latest declarations, and routes publishes again");
-}
-
-/// Raises the time of each of `brokers` to `at`.
-fn raise(times: &mut HashMap<BrokerId, Instant>, brokers: &[BrokerId], at: Instant) {
-    for broker in brokers {
-        let latest = times.entry(*broker).or_insert(at);
-        *latest = at.max(*latest);
-    }
-}
-
-impl Skips {
-    fn add(&self, brokers: &[BrokerId], declared_at: Instant) {
-        raise(&mut self.lock().of_registered, brokers, declared_at);
-    }
-
-    /// The brokers that have yet to hear of a skip, and the time of the latest skip.
-    fn unreported(&self) -> Option<(Vec<BrokerId>, Instant)> {
-        let unreported = &self.lock().unreported;
-        Some((unreported.keys().copied().collect(), *unreported.values().max()?))
-    }
-
-    fn lock(&self) -> MutexGuard<'_, SkipTimes> {
-        self.times.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }

@@ -13,9 +13,6 @@ use tokio::sync::Notify;
 
 use super::Catalog;
 
-/// How long a confirmation holds.
-const ROUTE_LEASE: Duration = Duration::from_millis(1_900);
-
 /// It is valid for ever until it is first renewed, because a broker without peers needs none.
 #[derive(Debug)]
 pub struct RouteLease {
@@ -53,6 +50,9 @@ impl Catalog {
 }
 
 impl RouteLease {
+    /// How long a confirmation holds.
+    pub const DURATION: Duration = Duration::from_millis(1_900);
+
     #[must_use]
     pub fn new(now: Instant) -> RouteLease {
         let state = Mutex::new(State {
@@ -129,7 +129,7 @@ impl RouteLease {
         let mut state = self.lock();
         change(&mut state);
         let is_behind = state.skipped_at > Some(state.quorum_synced_at);
-        let until_ms = if is_behind { 0 } else { self.to_ms(state.confirmed_at + ROUTE_LEASE) };
+        let until_ms = if is_behind { 0 } else { self.to_ms(state.confirmed_at + Self::DURATION) };
         self.valid_until_ms.store(until_ms, Ordering::Release);
         self.changed.notify_one();
     }

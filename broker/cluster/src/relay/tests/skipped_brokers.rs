@@ -4,6 +4,7 @@ use bellwether_protocol::client::Binding;
 use bellwether_protocol::error::Outcome;
 
 use super::*;
+use crate::metadata::RouteLease;
 
 fn with_refused_dials() -> Fixture {
     let fixture = Fixture::new();
@@ -32,6 +33,32 @@ async fn broker_that_is_rereading_the_coordinator_records_whom_it_skips() {
     *fixture.cluster.has_quorum.lock().unwrap() = true;
     assert!(fixture.relay.propagate_with(&RelayRequest::CatchUp).await);
     assert!(is_recorded(BrokerId(3)) && is_recorded(UNREGISTERED));
+}
+
+#[tokio::test(start_paused = true)]
+async fn declaration_waits_for_the_lease_of_an_unregistered_broker() {
+    const UNREGISTERED: BrokerId = BrokerId(9);
+    let fixture = with_refused_dials();
+    let granted_at = std::time::Instant::now();
+    fixture.relay.check_not_skipped(UNREGISTERED, TEST_TIMEOUT).unwrap();
+    let started = Instant::now();
+    fixture.relay.propagate().await;
+    assert!(started.elapsed() + granted_at.elapsed() >= RouteLease::DURATION);
+    fixture.relay.check_not_skipped(UNREGISTERED, TEST_TIMEOUT).unwrap_err();
+}
+
+#[tokio::test(start_paused = true)]
+async fn declaration_waits_for_a_lease_that_a_peer_has_granted_to_a_silent_broker() {
+    let mut fixture = Fixture::new();
+    *fixture.cluster.has_quorum.lock().unwrap() = true;
+    fixture.fail_dials(3, io::ErrorKind::TimedOut);
+    let started = Instant::now();
+    let declared = fixture.spawn(|relay| async move { relay.propagate().await });
+    let mut peer = fixture.accept(2).await;
+    peer.answer(Response::Done).await;
+    peer.refuse(ErrorCode::Stale).await;
+    declared.await.unwrap();
+    assert!(started.elapsed() >= Duration::from_secs(2) + RouteLease::DURATION);
 }
 
 #[tokio::test(start_paused = true)]

@@ -91,7 +91,11 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
             }),
             RelayRequest::NoteSkipped { brokers, age_ms } => self.answer_later(id, async move {
                 if let Some(relay) = &service.relay {
-                    relay.note_skipped(&service.catalog, &brokers, Duration::from_millis(age_ms));
+                    relay.note_skipped(
+                        &service.catalog,
+                        &brokers,
+                        Duration::from_millis(age_ms),
+                    )?;
                 }
                 Ok(Response::Done)
             }),
@@ -129,17 +133,17 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
             // The catalog answers all catch-ups that are waiting with one coordinator sync.
             RelayRequest::CatchUp => self.answer_later(id, async move {
                 service.catalog.catch_up_with_quorum(Instant::now() + CATCH_UP_TIMEOUT).await?;
-                Ok(Response::Done)
+                confirm_declaration(&service).await
             }),
             RelayRequest::Announce(announcement) => self.answer_later(id, async move {
                 let deadline = Instant::now() + CATCH_UP_TIMEOUT;
                 service.catalog.load_announced(*announcement, deadline).await?;
-                Ok(Response::Done)
+                confirm_declaration(&service).await
             }),
             RelayRequest::AnnounceBinding(added) => self.answer_later(id, async move {
                 let deadline = Instant::now() + CATCH_UP_TIMEOUT;
                 service.catalog.load_added_binding(&added, deadline).await?;
-                Ok(Response::Done)
+                confirm_declaration(&service).await
             }),
             RelayRequest::Flush => self.answer_later(id, async move {
                 let is_written =
@@ -260,4 +264,12 @@ impl Service {
         let by_id = || QueueName::new(queue.0.to_string()).expect("a UUID is a valid name");
         self.catalog.queue_name(queue).unwrap_or_else(by_id)
     }
+}
+
+/// Confirms a peer's declaration, once no unregistered broker routes under a lease from this one.
+async fn confirm_declaration(service: &Service) -> Result<Response, ErrorBody> {
+    if let Some(relay) = &service.relay {
+        relay.skip_unregistered(std::time::Instant::now()).await;
+    }
+    Ok(Response::Done)
 }
