@@ -125,6 +125,14 @@ impl RouteLease {
         self.update(|state| state.skipped_at = state.skipped_at.max(Some(at)));
     }
 
+    /// Every declaration has skipped this broker while it was not registered, which its peers no
+    /// longer say once it is. A lease that was never renewed stays valid, as nothing would renew it.
+    pub(super) fn note_new_session(&self, at: Instant) {
+        if self.valid_until_ms.load(Ordering::Acquire) != u64::MAX {
+            self.note_skipped(at);
+        }
+    }
+
     fn update(&self, change: impl FnOnce(&mut State)) {
         let mut state = self.lock();
         change(&mut state);
@@ -157,6 +165,21 @@ mod tests {
         assert!(lease.is_valid(start) && !lease.is_valid(woke));
         lease.renew(woke);
         assert!(lease.is_valid(woke));
+    }
+
+    #[test]
+    fn new_session_ends_the_lease_of_a_broker_with_peers_until_it_has_synced() {
+        let start = Instant::now();
+        let at = |seconds| start + Duration::from_secs(seconds);
+        let lease = RouteLease::new(start);
+        lease.note_new_session(at(1));
+        assert!(lease.is_valid(at(1)), "a standalone broker needs no lease");
+        lease.renew(at(1));
+        lease.note_new_session(at(2));
+        lease.renew(at(2));
+        assert!(!lease.is_valid(at(2)));
+        lease.note_synced_with_quorum(at(3));
+        assert!(lease.is_valid(at(3)));
     }
 
     #[test]

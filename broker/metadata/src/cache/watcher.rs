@@ -87,6 +87,9 @@ impl Watcher {
                 .as_ref()
                 .map(|incarnation| Arc::clone(&incarnation.coordinator));
             if let Some(session) = session {
+                if self.shared.complete.load(Ordering::Acquire) {
+                    self.shared.route_lease.note_new_session(std::time::Instant::now());
+                }
                 self.watch_session(&session, &mut incarnations).await;
                 if self.shared.session().is_none_or(|now| !Arc::ptr_eq(&now, &session)) {
                     continue;
