@@ -79,6 +79,11 @@ impl Routing {
         batches: &[Batch],
     ) -> Result<(), Fault> {
         let Some(exchange) = log.definition().dead_letters.exchange.clone() else { return Ok(()) };
+        // The catalog may have its lease back before this shard has the new policy (G29).
+        if ctx.limits_may_be_outdated() {
+            self.waits_until = Some(ctx.now + UNKNOWN_ROUTE_DELAY);
+            return Ok(());
+        }
         let source = &SourceQueue::of(log.definition(), exchange);
         let keeping_source = &SourceQueue { drops_unroutable: false, ..source.clone() };
         let version = ctx.environment.dead_letters.routing_version();
