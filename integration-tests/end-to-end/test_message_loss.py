@@ -483,6 +483,21 @@ class AcrossBrokers(LossTest):
         self.publish("amq.topic", "u.a", "open", delivery_mode=2)
         self.assertEqual(device.receive().payload, b"open")
 
+    def test_an_empty_imported_session_does_not_hide_a_saved_one(self):
+        queue = "mqtt-subscription-sleeperqos1"
+        binding = {"source": "amq.topic", "destination": queue, "destination_type": "queue", "routing_key": "u.#"}
+        definitions = {"queues": [{"name": queue, "durable": True}], "bindings": [binding]}
+        self.expect(204, self.http.post(f"/api/definitions/{self.vhost}", definitions))
+        self.assertTrue(self.device("sender").publish("u/1", "command"))
+        self.cli("backup --sessions FILE")
+        self.cli("restore --sessions FILE")
+        self.cli("session delete sleeper")
+        self.expect(204, self.http.post(f"/api/definitions/{self.vhost}", definitions))
+        self.assertIn('such as "sleeper"', self.attempt("restore --sessions FILE").stderr)
+        self.cli("session delete sleeper")
+        self.cli("restore --sessions FILE")
+        self.assertEqual(self.device("sleeper").receive().payload, b"command")
+
     def test_an_unsubscribe_keeps_the_backlog_of_a_filter_that_is_still_permitted(self):
         device = self.device_that_may_read_one_filter()
         device.subscribe("u/#")

@@ -1,6 +1,7 @@
 //! An import in progress. It stages the export's messages in the log as they arrive, and adds the
 //! missing sessions and retained messages at the end, all or none.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bellwether_protocol::client::SnapshotPart;
@@ -8,7 +9,7 @@ use bellwether_protocol::deduplication::widen_marks;
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::message::MESSAGE_BYTES_MAX;
 use bellwether_topics::export::{Decoder, Frame};
-use bellwether_topics::{Command, Content, LogError, Machine, Part};
+use bellwether_topics::{Command, Content, Filter, LogError, Machine, Part, SessionInfo};
 use bytes::Bytes;
 use futures::future::try_join_all;
 use tokio::sync::OwnedMutexGuard;
@@ -108,8 +109,11 @@ impl Import {
         if saved.is_built_for_move() {
             super::moved::check_versions(&self.log)?;
         }
-        let missing = hub.read_paused(|machine| saved.missing_from(machine)).await?;
-        let missing = missing.map(Box::new).map_err(invalid)?;
+        let compare = move |machine: &Machine| {
+            check_none_is_hidden(&saved, machine)?;
+            saved.missing_from(machine).map(Box::new).map_err(invalid)
+        };
+        let missing = hub.read_paused(compare).await??;
         if !hub.machine().budget_takes_import(&missing, &hub.account.sharing()) {
             let text = "other virtual hosts leave too little space for the saved sessions; see \
                         `bellwether session totals`, and delete sessions or raise memory-limit or \
@@ -127,6 +131,29 @@ impl Drop for Import {
             hub.commands.tell(&Command::Unstage);
         }
     }
+}
+
+/// A restore skips the sessions that exist. An import of definitions, as at a broker's start, creates
+/// empty ones, which must not cost the saved sessions their messages and subscriptions.
+fn check_none_is_hidden(saved: &Machine, present: &Machine) -> Result<(), ErrorBody> {
+    let is_unused = |session: &SessionInfo| session.user.is_empty() && session.pending == 0;
+    let is_imported = |session: &SessionInfo| {
+        session.subscriptions.iter().any(|it| matches!(it.filter, Filter::Queue(_)))
+    };
+    let used: BTreeSet<_> =
+        saved.sessions("").filter(|it| !is_unused(it)).map(|it| it.client_id).collect();
+    let mut hiding = present.sessions("").filter(|it| {
+        is_unused(it) && is_imported(it) && it.broker.is_none() && used.contains(&it.client_id)
+    });
+    let Some(first) = hiding.next() else { return Ok(()) };
+    let text = format!(
+        "an import of definitions has created {} of the saved sessions without their messages, such \
+         as {:?}. Delete those with `bellwether session delete`, or all sessions of a new cluster \
+         with `bellwether session prune --offline-for 0s`, and restore again",
+        1 + hiding.count(),
+        first.client_id,
+    );
+    Err(ErrorBody::not_done(ErrorCode::NotAllowed, text))
 }
 
 fn invalid(error: LogError) -> ErrorBody {
