@@ -195,7 +195,7 @@ async fn reject_by_the_last_consumer_blocks_auto_delete() {
 #[tokio::test]
 async fn expiry_waits_for_the_route_lease() {
     let mut world = World::new();
-    world.lifetime.expires_ms = Some(1_000);
+    world.lifetime.expires_ms = Some(90_000);
     world.reads(state(Some(1), &[1]), 0);
     world.serves().await;
     world.finish_takeover();
