@@ -216,8 +216,7 @@ impl SubscriptionState {
         }
         // The inbox loses what the claim has no room for, so that is read again (G16).
         let claimed_end = self.claimed.last().map_or(Offset(0), |range| range.end);
-        if terms.cursor.is_none()
-            && let Some(progress) = &mut terms.progress
+        if let Some(progress) = &mut terms.progress
             && let Some(dropped) = self.inbox.offsets().find(|run| run.end > claimed_end)
         {
             progress.next = dropped.first.max(claimed_end);

@@ -1,4 +1,4 @@
-//! A reader without a cursor skips no message that its inbox loses (guarantee G16).
+//! A reader skips no message that its inbox loses (guarantee G16).
 
 use super::*;
 
@@ -42,12 +42,16 @@ fn untaken_messages_that_survive_an_unclean_election_are_read_again() {
 
 #[test]
 fn untaken_messages_beyond_the_largest_claim_are_read_again() {
-    let mut fixture = reader();
-    let first_unclaimed = 2 * SETTLE_RANGES_MAX as u64;
-    for offset in (0..first_unclaimed + 6).step_by(2) {
-        fixture.deliver(run(offset..offset + 1));
+    for cursor in [None, Some("billing".parse().unwrap())] {
+        let mut fixture = Fixture::new(PUSH);
+        let terms = ReadTerms { progress: Some(progress(1, 0)), cursor, ..ReadTerms::default() };
+        fixture.state.set_read_terms(Some(Box::new(terms)));
+        let first_unclaimed = 2 * SETTLE_RANGES_MAX as u64;
+        for offset in (0..first_unclaimed + 6).step_by(2) {
+            fixture.deliver(run(offset..offset + 1));
+        }
+        assert_eq!(reattach(&mut fixture).next, Offset(first_unclaimed));
     }
-    assert_eq!(reattach(&mut fixture).next, Offset(first_unclaimed));
 }
 
 #[test]
