@@ -201,9 +201,12 @@ impl SubscriptionState {
         self.read.as_ref()?;
         self.claimed = claim.map(|claim| claim.ranges.clone()).unwrap_or_default();
         // The leader takes what is not claimed for settled, and the cursor must not pass it.
-        let unclaimed = self.unsettled().get(self.claimed.len()).copied();
+        let claimed_end = self.claimed.last().map_or(Offset(0), |range| range.end);
+        let unclaimed = self.unsettled().into_iter().find(|range| range.end > claimed_end);
         let terms = self.read.as_mut()?;
-        unclaimed.into_iter().for_each(|range| terms.on_requeued(range.first));
+        if let Some(range) = unclaimed {
+            terms.on_requeued(range.first.max(claimed_end));
+        }
         let mut terms = terms.clone();
         let chooses_offset = terms.chooses_offset();
         if let Some(progress) = &mut terms.progress {
@@ -215,7 +218,6 @@ impl SubscriptionState {
             }
         }
         // The inbox loses what the claim has no room for, so that is read again (G16).
-        let claimed_end = self.claimed.last().map_or(Offset(0), |range| range.end);
         if let Some(progress) = &mut terms.progress
             && let Some(dropped) = self.inbox.offsets().find(|run| run.end > claimed_end)
         {

@@ -1,5 +1,7 @@
 //! A reader skips no message that its inbox loses (guarantee G16).
 
+use bellwether_protocol::client::CLAIM_MESSAGES_MAX;
+
 use super::*;
 
 /// A reader that has received nothing yet.
@@ -52,6 +54,19 @@ fn untaken_messages_beyond_the_largest_claim_are_read_again() {
         }
         assert_eq!(reattach(&mut fixture).next, Offset(first_unclaimed));
     }
+}
+
+#[test]
+fn cursor_does_not_pass_the_rest_of_a_range_that_the_claim_has_cut() {
+    let mut fixture = Fixture::new(PUSH);
+    let cursor = Some("billing".parse().unwrap());
+    let terms = ReadTerms { progress: Some(progress(1, 0)), cursor, ..ReadTerms::default() };
+    fixture.state.set_read_terms(Some(Box::new(terms)));
+    for first in (0..=CLAIM_MESSAGES_MAX).step_by(1024) {
+        fixture.deliver(run(first..first + 1024));
+        fixture.state.take(1024).unwrap();
+    }
+    assert_eq!(reattach(&mut fixture).requeued, Some(Offset(CLAIM_MESSAGES_MAX)));
 }
 
 #[test]
