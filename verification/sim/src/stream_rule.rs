@@ -148,7 +148,8 @@ impl StreamRule {
     pub fn has_rightful_reader(&self) -> bool {
         let Some(partition) = self.partition else { return true };
         let rightful = self.members.iter().cycle().nth(partition).copied();
-        self.cursors.values().all(|cursor| cursor.is_held && cursor.reader == rightful)
+        let is_rightful = |cursor: &Cursor| rightful.is_some_and(|id| cursor.was_read_by(id));
+        self.cursors.values().all(|cursor| cursor.is_held && is_rightful(cursor))
     }
 
     /// Whether no unclean election has followed the leader of `epoch`.
@@ -291,8 +292,10 @@ impl StreamRule {
         require("G17", repeated.is_none(), || {
             format!("reader {reader} receives {repeated:?}, whose ack cursor {name} has stored")
         })?;
-        let active = self.cursors.get(name).and_then(|cursor| cursor.reader);
-        require("G17", active == Some(*reader), || {
+        // A cursor at offset 0 stores its reader's id with a tag.
+        let cursor = self.cursors.get(name);
+        require("G17", cursor.is_some_and(|cursor| cursor.was_read_by(*reader)), || {
+            let active = cursor.and_then(|cursor| cursor.reader);
             format!("reader {reader} receives messages, but cursor {name} belongs to {active:?}")
         })
     }
