@@ -12,7 +12,8 @@ const HANDBOOK: &str = include_str!("../../../docs/runbooks.md");
 
 /// Labels that Prometheus adds to every series.
 const SCRAPED: [&str; 2] = ["job", "instance"];
-const FUNCTIONS: [&str; 12] = [
+const FUNCTIONS: [&str; 13] = [
+    "label_replace",
     "sum",
     "max",
     "count",
