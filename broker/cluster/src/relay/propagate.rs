@@ -18,8 +18,9 @@ use super::connection::{Closure, REDIAL_DELAY};
 /// How long a silent broker may delay a declaration.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How long a broker has to show that it reaches the coordinator.
-const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a broker has to show that it reaches the coordinator. One that does not says so after
+/// 2 s, and one that does may first wait for the end of a route lease that it has granted.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// How long the peers' word that the coordinator is down is reused. A client's deletion through
 /// a peer waits longer than this for a broker that cannot read it. An auto-delete does not.
@@ -100,7 +101,7 @@ impl Relay {
     /// # Errors
     /// Another broker reaches the coordinator, or no other broker can be asked.
     pub async fn check_coordinator_is_down(&self) -> Result<(), ErrorBody> {
-        // An application redeclares its whole topology, and each probe takes a second.
+        // An application redeclares its whole topology, and each probe takes 2 s.
         let verdict = || self.inner.outage_seen_at.lock().unwrap_or_else(PoisonError::into_inner);
         if verdict().is_some_and(|at| at.elapsed() < OUTAGE_VERDICT_TTL) {
             return Ok(());
