@@ -249,9 +249,16 @@ fn onward(cx: &Context<'_>, federated: &FederatedExchange, mut arguments: Table)
     // In these modes the argument would become a header to match.
     let mode = arguments.get("x-match").and_then(Field::as_str);
     if !mode.is_some_and(|mode| mode.ends_with("-with-x")) {
-        arguments.set(BOUND_FROM, Field::Array(vec![Field::Table(origin.into_iter().collect())]));
+        set_origin(&mut arguments, origin.into_iter().collect());
     }
     (hops > 0).then_some(arguments)
+}
+
+/// Puts the origin last. Bindings that differed only in its position would be one at the upstream,
+/// and the unbind of either would remove both.
+fn set_origin(arguments: &mut Table, origin: Table) {
+    arguments.remove(BOUND_FROM);
+    arguments.set(BOUND_FROM, Field::Array(vec![Field::Table(origin)]));
 }
 
 /// The exchange between the source exchange and the queue. Another broker may lack the type that
@@ -305,4 +312,19 @@ fn delete(cx: &Context<'_>, side: char) -> Method {
 
 pub(crate) fn unknown_exchange() -> AmqpError {
     AmqpError::Lost("this broker does not know the exchange's current bindings".to_owned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn own_and_forwarded_bindings_with_equal_arguments_are_one_binding() {
+        let mode = ("x-match", Field::text("all"));
+        let mut own = Table::from_iter([mode.clone()]);
+        let mut forwarded = Table::from_iter([(BOUND_FROM, Field::Array(Vec::new())), mode]);
+        set_origin(&mut own, Table::default());
+        set_origin(&mut forwarded, Table::default());
+        assert_eq!(format!("{own:?}"), format!("{forwarded:?}"));
+    }
 }
