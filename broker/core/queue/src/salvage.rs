@@ -150,10 +150,11 @@ impl Salvage {
         // Anything may have been delivered.
         self.queue.state.window = DeliveryWindow::UNBOUNDED;
         self.queue.state.consumers = None;
-        // Neither a key nor a publishing id may drop the resend of a lost message.
+        // No key, publishing id or restore's count may drop the resend of a lost message.
         self.queue.state.keys = None;
         if !lost.is_empty() || !self.gaps.is_empty() {
             self.queue.state.publishers = Default::default();
+            self.queue.state.backup.restores.clear();
         }
         let recalled = transfers::recall_if_lost(&mut self.queue.state, &lost);
         let unsure = messages.count_in(OffsetRange::new(Offset(0), self.unsure_below));

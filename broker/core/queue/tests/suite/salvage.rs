@@ -1,8 +1,8 @@
 //! Salvage: the replay of a log in which records are missing.
 
 use bellwether_log::{
-    Batch, Enqueue, GroupId, MessageAttributes, Record, RemovalReason, SettleKind, Transfer,
-    TransferRun,
+    BackupRecord, Batch, Enqueue, GroupId, Import, MessageAttributes, MessageState, Record,
+    RemovalReason, SettleKind, Transfer, TransferRun,
 };
 use bellwether_protocol::ids::{Epoch, Offset, OffsetRange, QueueId, Seq};
 use bellwether_protocol::message::MessageBlock;
@@ -156,4 +156,17 @@ fn stream_without_its_start_needs_no_placeholder_but_a_topic_log_gets_one() {
     let log = [(enqueue(50), Left::Nothing), (enqueue(2), Left::All)];
     assert_eq!(salvage(LogUse::Stream, &log).queue.stream_offsets(), range(52, 54));
     assert_eq!(salvage(LogUse::TopicLog, &log).queue.stream_offsets(), range(51, 54));
+}
+
+#[test]
+fn repeated_restore_skips_nothing_once_a_message_is_lost() {
+    const RESTORE: u64 = 9;
+    let states = [MessageState::Unsettled { returns: 0, retry_ms: None }].into();
+    let import = Import { restore: RESTORE, first_seq: Seq(1), states };
+    let import = Record::Backup(BackupRecord::Import(import));
+    let imported = |last: Left| {
+        let log = [(import.clone(), Left::All), (enqueue(2), Left::All), (enqueue(1), last)];
+        salvage(LogUse::WorkQueue, &log).queue.imported(RESTORE)
+    };
+    assert_eq!((imported(Left::All), imported(Left::DirectoryEntry)), (2, 0));
 }
