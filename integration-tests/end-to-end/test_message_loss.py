@@ -241,6 +241,19 @@ def policy(name, pattern, priority, length, **more):
     return {"name": name, "pattern": pattern, "priority": priority, "definition": definition}
 
 
+class Redrives(LossTest):
+    def test_a_message_regains_its_ttl_in_the_wait_queue_where_it_first_died(self):
+        self.declare("parked")
+        self.declare("jobs", dead_letter_exchange="", dead_letter_routing_key="parked")
+        self.declare("wait", dead_letter_exchange="", dead_letter_routing_key="jobs")
+        self.publish("", "wait", "job", expiration="50")
+        [(method, _, _)] = self.receive("jobs", 1, ack=False)
+        self.channel.basic_reject(method.delivery_tag, requeue=False)
+        self.wait_for("parked", ready=1)
+        self.cli("queue redrive parked --first")
+        self.assertEqual(self.bodies("jobs", 1), ["job"])
+
+
 class Policies(LossTest):
     def setUp(self):
         super().setUp()

@@ -9,14 +9,14 @@ use bellwether_protocol::ids::{OffsetRange, QueueId, Seq};
 use bellwether_protocol::message::{
     MESSAGE_BYTES_MAX, Message, MessageBlock, MessageBlockBuilder, Properties, size_limit_needed,
 };
-use bellwether_protocol::names::{ExchangeName, QueueName, RoutingKey};
+use bellwether_protocol::names::{ExchangeName, RoutingKey};
 use bellwether_shard::shard::dead_letter_port::{
     DeadMessages, SourceQueue, TransferRequest, extract_messages,
 };
 
 use super::delayed::with_ended_delays;
 use super::departure::Departure;
-use super::moved::restore_addresses;
+use super::moved::{MoveTarget, restore_addresses};
 
 /// Maximum size of an outgoing batch with more than one message. `x-death` makes messages larger,
 /// so one log batch may have to be split.
@@ -34,17 +34,17 @@ pub struct OutgoingBatch {
     pub sender: Option<Arc<Sender>>,
 }
 
-/// Builds all batches of the transfer, in order. `name_of` resolves the names of target queues.
+/// Builds all batches of the transfer, in order. `target_of` describes the target of a move.
 ///
 /// # Errors
 /// If a range covers a record that holds no messages.
 pub fn build_batches(
     letters: &TransferRequest,
-    name_of: impl Fn(QueueId) -> Option<QueueName>,
+    target_of: impl Fn(QueueId) -> Option<MoveTarget>,
 ) -> Result<Vec<OutgoingBatch>, String> {
     let mut built = Vec::new();
     for part in &letters.parts {
-        built.extend(build_part(letters, part, &name_of)?);
+        built.extend(build_part(letters, part, &target_of)?);
     }
     Ok(built)
 }
@@ -52,7 +52,7 @@ pub fn build_batches(
 fn build_part(
     TransferRequest { source, batches, marker, .. }: &TransferRequest,
     transfer: &Transfer,
-    name_of: impl Fn(QueueId) -> Option<QueueName>,
+    target_of: impl Fn(QueueId) -> Option<MoveTarget>,
 ) -> Result<Vec<OutgoingBatch>, String> {
     let numbers: Vec<_> = transfer.numbered_runs().map(|(first, _)| first.0).collect();
     let mut sheets = Vec::new();
@@ -64,7 +64,7 @@ fn build_part(
         let letter = &transfer.runs[dead.letter_index];
         let addressed = match dead.reason {
             RemovalReason::Moved => {
-                let queue = transfer.route_of(letter).first().and_then(|queue| name_of(*queue));
+                let queue = transfer.route_of(letter).first().and_then(|queue| target_of(*queue));
                 restore_addresses(&dead, queue.as_ref())
             }
             _ if source.is_delay_queue => {

@@ -7,7 +7,6 @@ use std::time::Instant;
 
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::QueueId;
-use bellwether_protocol::names::QueueName;
 use bellwether_routing::Targets;
 use bellwether_shard::publish::{Dispatch, PeerPort, RunLimit, ShardPort};
 use bellwether_shard::shard::dead_letter_port::TransferRequest;
@@ -15,6 +14,7 @@ use bellwether_shard::shard::input::{PublishOrigin, ShardInput};
 use tokio::sync::{Notify, mpsc};
 use tokio_util::sync::CancellationToken;
 
+use super::moved::MoveTarget;
 use super::transfers::{TargetLookup, Transfers};
 use crate::metadata::Catalog;
 
@@ -51,8 +51,10 @@ impl TargetLookup for Catalog {
         self.knows_deleted(queue)
     }
 
-    fn name_of(&self, queue: QueueId) -> Option<QueueName> {
-        self.queue_name(queue)
+    fn move_target(&self, queue: QueueId) -> Option<MoveTarget> {
+        let definition = self.effective_queue(queue)?;
+        let has_dead_letter_exchange = definition.dead_letters.exchange.is_some();
+        Some(MoveTarget { name: definition.name.clone(), has_dead_letter_exchange })
     }
 
     fn run_limit(&self, targets: &Targets) -> Option<RunLimit> {

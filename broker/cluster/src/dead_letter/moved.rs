@@ -1,12 +1,19 @@
 //! Addresses of moved messages. A moved message is sent unchanged, except that one returning to a
 //! queue it was dead-lettered from gets its original exchange and routing key back. Consumers then
-//! see what they saw the first time.
+//! see what they saw the first time. A wait queue needs the original TTL too.
 
-use bellwether_protocol::message::MessageBlock;
+use bellwether_protocol::message::{MessageBlock, TTL_MS_MAX};
 use bellwether_protocol::names::{ExchangeName, QueueName, RoutingKey};
 use bellwether_shard::shard::dead_letter_port::DeadMessages;
 
-use super::x_death::{headers, original_address};
+use super::x_death::{headers, original_address, waiting_time_ms};
+
+/// The queue to which messages are moved.
+pub struct MoveTarget {
+    pub name: QueueName,
+    /// Whether a message that expires there is passed on.
+    pub has_dead_letter_exchange: bool,
+}
 
 /// Messages that share an exchange and routing key.
 pub(super) type AddressedMessages = (ExchangeName, RoutingKey, MessageBlock);
@@ -14,21 +21,28 @@ pub(super) type AddressedMessages = (ExchangeName, RoutingKey, MessageBlock);
 /// Splits the messages, in order, by the address that they will have in `queue`.
 pub(super) fn restore_addresses(
     dead: &DeadMessages,
-    queue: Option<&QueueName>,
+    queue: Option<&MoveTarget>,
 ) -> Vec<AddressedMessages> {
     let own = (dead.exchange.clone(), dead.routing_key.clone());
     let Some(queue) = queue.filter(|_| dead.from_dead_lettering) else {
         return vec![(own.0, own.1, without_schedules(&dead.messages))];
     };
-    let (mut rest, mut counts) = (without_schedules(&dead.messages), Vec::new());
-    for message in dead.messages.iter() {
-        let address =
-            original_address(&headers(&message), queue.as_str()).unwrap_or_else(|| own.clone());
+    let name = queue.name.as_str();
+    let mut block = MessageBlock::builder();
+    let mut counts = Vec::new();
+    for (message, mut properties) in dead.messages.iter().zip(dead.messages.properties()) {
+        let decoded = headers(&message);
+        if queue.has_dead_letter_exchange && properties.ttl_ms.is_none() {
+            properties.ttl_ms = waiting_time_ms(&decoded, name).map(|ms| ms.clamp(1, TTL_MS_MAX));
+        }
+        block.push_with_properties(message.headers.as_deref(), &message.body, properties);
+        let address = original_address(&decoded, name).unwrap_or_else(|| own.clone());
         match counts.last_mut() {
             Some((count, same)) if *same == address => *count += 1,
             _ => counts.push((1, address)),
         }
     }
+    let mut rest = block.finish();
     let cut = |(count, (exchange, key))| (exchange, key, rest.split_to(count));
     counts.into_iter().map(cut).collect()
 }

@@ -23,6 +23,7 @@ use bellwether_shard::telemetry::memory::{MemoryCharge, Pool};
 use bellwether_shard::telemetry::metrics::Metrics;
 
 use super::batches::build_batches;
+use super::moved::MoveTarget;
 use super::transfers::{TargetLookup, Transfers};
 use super::x_death::{headers, is_cycle};
 
@@ -73,13 +74,17 @@ impl TargetLookup for FakeCatalog {
         self.deleted.contains(&queue)
     }
 
-    fn name_of(&self, queue: QueueId) -> Option<QueueName> {
-        (queue == JOBS).then(|| QueueName::new("jobs").unwrap())
+    fn move_target(&self, queue: QueueId) -> Option<MoveTarget> {
+        (queue == JOBS).then(jobs_target)
     }
 
     fn run_limit(&self, _targets: &Targets) -> Option<RunLimit> {
         None
     }
+}
+
+fn jobs_target() -> MoveTarget {
+    MoveTarget { name: QueueName::new("jobs").unwrap(), has_dead_letter_exchange: true }
 }
 
 fn led() -> Leadership {
@@ -377,9 +382,9 @@ fn moved_message_is_unchanged_and_regains_its_original_address_in_its_source_que
         request.parts[0].runs = vec![TransferRun { run, why: RemovalReason::Moved, route: 0 }];
         request
     };
-    let name_of = |queue| (queue == JOBS).then(|| QueueName::new("jobs").unwrap());
+    let target_of = |queue| (queue == JOBS).then(jobs_target);
     let address = |request: &TransferRequest| {
-        let batch = build_batches(request, name_of).unwrap().remove(0);
+        let batch = build_batches(request, target_of).unwrap().remove(0);
         assert_eq!(batch.messages, died.messages, "a move must not change the messages");
         (batch.exchange.to_string(), batch.routing_key.to_string())
     };

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::{QueueId, Seq};
-use bellwether_protocol::names::{ProducerName, QueueName};
+use bellwether_protocol::names::ProducerName;
 use bellwether_routing::Targets;
 use bellwether_shard::publish::{Dispatch, LeaderLookup, Leadership, RunLimit};
 use bellwether_shard::shard::dead_letter_port::{
@@ -17,6 +17,7 @@ use bellwether_shard::telemetry::memory::MemoryCharge;
 
 use super::attempt::Attempt;
 use super::batches::{OutgoingBatch, build_batches};
+use super::moved::MoveTarget;
 use super::subscribers::with_addresses;
 
 /// Maximum concurrent requests; others wait in the mailbox. Their memory pool bounds their size.
@@ -39,8 +40,8 @@ pub trait TargetLookup: LeaderLookup {
     /// Whether the catalog has seen the deletion of a queue that it lacks.
     fn saw_deletion(&self, queue: QueueId) -> bool;
 
-    /// The queue's name, if known.
-    fn name_of(&self, queue: QueueId) -> Option<QueueName>;
+    /// The queue as the target of a move, if it is known.
+    fn move_target(&self, queue: QueueId) -> Option<MoveTarget>;
 
     /// The limit on a single publish to these queues, if any.
     fn run_limit(&self, targets: &Targets) -> Option<RunLimit>;
@@ -88,7 +89,7 @@ impl Transfers {
         lookup: &dyn TargetLookup,
         request: TransferRequest,
     ) -> Result<Vec<Dispatch>, String> {
-        let mut batches = build_batches(&request, |queue| lookup.name_of(queue))?;
+        let mut batches = build_batches(&request, |queue| lookup.move_target(queue))?;
         if lookup.allows_addresses() {
             batches = batches.into_iter().flat_map(with_addresses).collect();
         }

@@ -18,6 +18,9 @@ const ROUTING_KEYS_BYTES_MAX: usize = 2048;
 
 const X_DEATH: &str = "x-death";
 
+/// Set in an entry if the message had a TTL of its own.
+const EXPIRATION: &str = "original-expiration";
+
 /// Set in an entry if a client published or moved the message since the entries behind it.
 const REPUBLISHED: &str = "republished";
 
@@ -150,6 +153,20 @@ pub fn original_address(headers: &Headers, queue: &str) -> Option<(ExchangeName,
     Some((exchange, RoutingKey::new(text(keys.first())?).ok()?))
 }
 
+/// The message's own TTL, if it expired in `queue` and has died elsewhere since. Such a queue is a
+/// stop on the message's way, like the wait queue of a retry.
+#[must_use]
+pub fn waiting_time_ms(headers: &Headers, queue: &str) -> Option<u64> {
+    let queue = text(queue);
+    let (index, death) =
+        deaths(headers).enumerate().find(|(_, death)| death.get("queue") == Some(&queue))?;
+    let has_expired = death.get("reason") == Some(&text(reason(RemovalReason::Expired)));
+    match death.get(EXPIRATION) {
+        Some(HeaderValue::Text(ms)) if has_expired && index > 0 => ms.parse().ok(),
+        _ => None,
+    }
+}
+
 /// Removes the history and its summary.
 pub fn clear_history(headers: &mut Headers) {
     for name in FIRST_DEATH.into_iter().chain(LAST_DEATH).chain([X_DEATH]) {
@@ -201,7 +218,6 @@ fn entry(
     death: &Death<'_>,
     mut before: BTreeMap<String, HeaderValue>,
 ) -> BTreeMap<String, HeaderValue> {
-    const EXPIRATION: &str = "original-expiration";
     let expiration = before.remove(EXPIRATION);
     let expiration = expiration.or(death.expiration_ms.map(|ms| HeaderValue::Text(ms.to_string())));
     let number = |name: &str| match before.get(name) {
@@ -295,6 +311,24 @@ mod tests {
         let headers = dies(headers, "later", RemovalReason::Expired, 40);
         assert_eq!(headers.0["x-first-death-reason"], text("rejected"));
         assert_eq!(headers.0["x-last-death-reason"], text("expired"));
+    }
+
+    #[test]
+    fn own_ttl_is_a_waiting_time_once_the_message_has_died_elsewhere() {
+        let death = Death {
+            queue: "later",
+            reason: RemovalReason::Expired,
+            exchange: "",
+            routing_keys: &[],
+            expiration_ms: Some(500),
+            time_ms: 1,
+            from_dead_lettering: false,
+        };
+        let expired = Headers::decode(&with_death(Headers::default(), &death).unwrap()).unwrap();
+        assert_eq!(waiting_time_ms(&expired, "later"), None);
+        let rejected = dies(expired, "jobs", RemovalReason::Rejected, 2);
+        assert_eq!(waiting_time_ms(&rejected, "later"), Some(500));
+        assert_eq!(waiting_time_ms(&rejected, "jobs"), None);
     }
 
     /// Delayed retry through a queue with a TTL is a common pattern and must keep working. A loop
