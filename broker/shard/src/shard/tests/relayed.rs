@@ -295,6 +295,24 @@ async fn cancelled_consumer_keeps_what_it_was_sent_and_releases_the_rest() {
     assert_eq!((second.take(), queue.counts()), (vec![2], (0, 1)));
 }
 
+/// G5: the message may have been on its way, or inside the consumer's broker.
+#[tokio::test]
+async fn lost_relay_connection_removes_no_message_at_its_delivery_limit() {
+    let mut queue = Served::new(|world| world.limits.delivery_limit = Some(1)).await;
+    queue.publish(1);
+    queue.commit().await;
+    for key in 1..=3 {
+        assert_eq!(queue.attach(key, PUSH, prefetch(1)).take(), [1]);
+        queue.detach(key);
+        queue.commit().await;
+    }
+    assert_eq!(queue.attach(4, PUSH, prefetch(1)).take(), [1]);
+    let delivered = vec![OffsetRange::new(Offset(1), Offset(2))];
+    queue.input(ShardInput::Close { queue: QUEUE, consumer: ConsumerKey(4), delivered });
+    queue.commit().await;
+    assert_eq!(queue.log().machine().counts().undeliverable, 1);
+}
+
 #[tokio::test]
 async fn second_runner_of_a_link_does_not_overtake_the_first() {
     let mut queue = Served::new(|_| {}).await;

@@ -29,6 +29,17 @@ pub(super) fn append_outcomes(
     end
 }
 
+/// Turns a removal at the delivery limit into a plain requeue.
+pub(super) fn without_removal(record: Record) -> Record {
+    match record {
+        Record::Remove { why: RemovalReason::Undeliverable, ranges }
+        | Record::DeadLetter { why: RemovalReason::Undeliverable, ranges } => {
+            Record::Requeue { ranges }
+        }
+        other => other,
+    }
+}
+
 /// Returns the record to append in place of a requeue record from the state machine. It falls
 /// back to a plain requeue if a live broker could not read the record. It also does so on an
 /// isolated leader, whose consumers are detached through no fault of the messages, and instead of a

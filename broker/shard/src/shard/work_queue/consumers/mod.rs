@@ -73,6 +73,10 @@ impl Consumers {
         self.attached.contains_key(&key)
     }
 
+    pub fn is_relayed(&self, key: ConsumerKey) -> bool {
+        self.attached.get(&key).is_some_and(|consumer| consumer.relayed.is_some())
+    }
+
     /// Whether the consumer is attached and has no held detach.
     pub fn is_staying(&self, key: ConsumerKey) -> bool {
         self.attached.get(&key).is_some_and(|consumer| !consumer.detaching)

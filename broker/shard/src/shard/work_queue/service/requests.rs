@@ -18,7 +18,7 @@ use crate::shard::log::{Fault, ReplicatedLog, Waiter};
 use crate::shard::request::{Reply, Request, send_reply};
 use crate::shard::work_queue::consumers::Departure;
 use crate::shard::work_queue::held_settles::handover_error;
-use crate::shard::work_queue::requeue::{append_outcomes, requeue_time_ms};
+use crate::shard::work_queue::requeue::{append_outcomes, requeue_time_ms, without_removal};
 use crate::shard::work_queue::{chosen, groups, schedule};
 
 impl WorkQueue {
@@ -104,11 +104,25 @@ impl WorkQueue {
         self.detach(log, ctx, key);
     }
 
+    /// Detaches a consumer. If it is relayed, its broker has not said what its client received.
     pub(super) fn detach(
         &mut self,
         log: &mut ReplicatedLog,
         ctx: &mut ShardContext,
         key: ConsumerKey,
+    ) {
+        let may_hold_unsent = self.consumers.is_relayed(key);
+        self.remove_consumer(log, ctx, key, may_hold_unsent);
+    }
+
+    /// With `may_hold_unsent`, no message leaves the queue for its delivery limit, because it may
+    /// never have reached a client (guarantee G5).
+    fn remove_consumer(
+        &mut self,
+        log: &mut ReplicatedLog,
+        ctx: &mut ShardContext,
+        key: ConsumerKey,
+        may_hold_unsent: bool,
     ) {
         self.held_attaches.remove(key);
         self.finish_deferred(log, ctx, key);
@@ -120,7 +134,10 @@ impl WorkQueue {
         log.uncount_return(key);
         self.note_departure(ctx.now, departure);
         let now_ms = requeue_time_ms(log, ctx);
-        let records = log.machine_mut().detach(key.0, now_ms);
+        let mut records = log.machine_mut().detach(key.0, now_ms);
+        if may_hold_unsent {
+            records = records.into_iter().map(without_removal).collect();
+        }
         append_outcomes(log, ctx, records);
         ctx.touch(log.id());
     }
@@ -140,7 +157,7 @@ impl WorkQueue {
             self.consumers.recall_unsent(log, key);
             log.machine_mut().recall_except(key.0, delivered);
         }
-        self.detach(log, ctx, key);
+        self.remove_consumer(log, ctx, key, false);
     }
 
     /// Applies the deferred acks and requeues of a departing consumer. The messages of its deferred
