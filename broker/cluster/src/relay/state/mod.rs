@@ -127,6 +127,8 @@ pub(super) struct SubscriptionState {
     /// What this attachment has delivered.
     received: Received,
     cancellation: Cancellation,
+    /// Its owner will take no more messages.
+    is_abandoned: bool,
     credit: Option<Credit>,
     inbox: Inbox,
     ids: Ids,
@@ -180,6 +182,7 @@ impl SubscriptionState {
             states_causes: false,
             received: Received::default(),
             cancellation: Cancellation::None,
+            is_abandoned: false,
             credit: options.uses_credit.then(Credit::default),
             inbox: Inbox::default(),
             ids: Ids::default(),
@@ -331,6 +334,7 @@ impl SubscriptionState {
             }
         }
         self.release_beyond_credit();
+        self.release_abandoned();
         self.step_down_if_done();
     }
 
@@ -511,6 +515,13 @@ impl SubscriptionState {
         if self.cancellation == Cancellation::None {
             self.cancellation = Cancellation::Requested;
         }
+    }
+
+    /// Cancels, and returns the inbox to the queue as soon as a leader has stopped sending.
+    pub fn abandon(&mut self) {
+        self.cancel();
+        self.is_abandoned = true;
+        self.release_abandoned();
     }
 
     /// Ends the subscription and forgets its messages. The first error is kept.
@@ -718,6 +729,12 @@ impl SubscriptionState {
     /// Returns the messages that crossed a withdrawal of credit, once no more can follow them.
     fn release_beyond_credit(&mut self) {
         if self.credit() == Some(0) && self.flow.messages_total <= Some(self.received.messages) {
+            self.release_inbox();
+        }
+    }
+
+    fn release_abandoned(&mut self) {
+        if self.is_abandoned && self.cancellation == Cancellation::Applied {
             self.release_inbox();
         }
     }

@@ -232,13 +232,14 @@ impl Subscription {
 
     /// Stops deliveries, and waits until the leader has stopped. What it sent before can still be
     /// taken, and taken messages can still be settled. After 60 s without a leader it returns
-    /// anyway; the next leader then sends nothing.
+    /// anyway; the next leader then sends nothing, and gets back what was not taken.
     pub async fn cancel(&self) {
         let shared = self.shared();
         shared.update(SubscriptionState::cancel);
         let applied = shared.wait(|state| state.is_cancelled().then_some(()));
         if timeout(REQUEST_TIMEOUT, applied).await.is_err() {
             debug!(queue.id = %shared.queue, "no leader confirmed a consumer's cancellation");
+            shared.update(SubscriptionState::abandon);
         }
     }
 

@@ -111,6 +111,20 @@ fn a_cancelled_subscription_attaches_again_only_to_keep_its_messages() {
     assert_eq!(fixture.output(), [settle_frame(1, 3, Ack, &[(0, 2)])]);
 }
 
+#[test]
+fn an_abandoned_subscription_returns_its_inbox_and_keeps_what_was_taken() {
+    let mut fixture = Fixture::holding(1);
+    fixture.state.set_states_causes(true);
+    fixture.deliver(run(1..3));
+    fixture.event(Event::Lost(ErrorBody::unknown(ErrorCode::NotLeader, "lost")));
+    fixture.state.abandon();
+    fixture.request();
+    fixture.accept(2, ranges(&[(0, 3)]));
+    let returned: Vec<_> = fixture.state.settling().collect();
+    assert_eq!(returned, [((Return, RequeueCause::Unsent), ranges(&[(1, 3)])[0])]);
+    assert_eq!((fixture.state.held(), fixture.state.has_messages()), (1, false));
+}
+
 /// G5: offset 2 is in transit when the prefetch is lowered, and must not overtake offset 1.
 #[test]
 fn the_inbox_is_released_only_after_the_leader_has_stopped_sending() {
