@@ -36,6 +36,12 @@ impl Link {
         })
     }
 
+    /// Whether `name` has the form of a link's [identity](Link::identity).
+    #[must_use]
+    pub fn is_identity(name: &str) -> bool {
+        name.starts_with("link: ") || name.starts_with("federation: ")
+    }
+
     /// The name and virtual host of each shovel of `cluster` that could have this identity. Names
     /// may contain the separators, so there can be several. A shortened identity gives none.
     #[must_use]

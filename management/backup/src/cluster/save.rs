@@ -1,19 +1,21 @@
 //! `backup --all`: writes every virtual host into a temporary directory, and renames that when it
 //! is complete.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
 use bellwether_client::Client;
 use bellwether_protocol::topic_log;
+use futures::future::join_all;
 use tempfile::TempDir;
 
 use super::{
     Connector, FORMAT, MANIFEST, Manifest, SavedHost, definitions_path, messages_path,
     sessions_path,
 };
-use crate::data::{self, already_exists, sync_parent_dir};
+use crate::data::{self, EarlyPause, already_exists, sync_parent_dir};
 use crate::definitions::ParameterJson;
 use crate::{Console, Failure, Interrupts, Selection, definitions, sessions, users};
 
@@ -52,36 +54,76 @@ pub async fn save(
         parameters.push(interrupts.interruptible(read).await?);
     }
 
-    let mut virtual_hosts = Vec::new();
+    let names: Vec<&str> = hosts.iter().map(|host| host.name.as_str()).collect();
+    let late_sources = late_sources(&names, &parameters);
+    let mut early_pauses = BTreeMap::new();
     let mut totals = Saved { virtual_hosts: hosts.len() as u64, users, ..Saved::default() };
-    for (index, (host, parameters)) in hosts.iter().zip(parameters).enumerate() {
-        let name = &host.name;
-        console.notice(&format!("saving virtual host {name} ({} of {})", index + 1, hosts.len()));
-        let client = interrupts.interruptible(connector.connect(host.name.as_str())).await?;
-        let saved =
-            save_host(&client, part.path(), index, parameters, console, interrupts, &mut totals)
-                .await?;
-        virtual_hosts.push(saved);
-    }
-    let manifest = Manifest { format: FORMAT, virtual_hosts };
+    let save_hosts = async {
+        for index in late_sources {
+            let client = interrupts.interruptible(connector.connect(names[index])).await?;
+            let pause = early_pauses.entry(index).or_insert_with(EarlyPause::new);
+            interrupts.interruptible(pause.begin(&client)).await?;
+        }
+        let mut saved = Vec::new();
+        for (index, (name, parameters)) in names.iter().zip(parameters).enumerate() {
+            console.notice(&format!(
+                "saving virtual host {name} ({} of {})",
+                index + 1,
+                names.len()
+            ));
+            let client = interrupts.interruptible(connector.connect(name)).await?;
+            let host = Host { index, parameters, early_pause: early_pauses.get(&index) };
+            saved.push(
+                save_host(&client, part.path(), host, console, interrupts, &mut totals).await?,
+            );
+            if let Some(pause) = early_pauses.remove(&index) {
+                pause.end(console).await;
+            }
+        }
+        Ok::<_, Failure>(saved)
+    };
+    let virtual_hosts = save_hosts.await;
+    join_all(early_pauses.into_values().map(|pause| pause.end(console))).await;
+    let manifest = Manifest { format: FORMAT, virtual_hosts: virtual_hosts? };
     finish(part, &manifest, dir)?;
     let stopped = manifest.stopped_queues().into_iter();
     totals.stopped = stopped.map(|(host, queue)| (host.to_owned(), queue.to_owned())).collect();
     Ok(totals)
 }
 
-/// Writes the files of the virtual host at `index` into `dir`, and returns its manifest entry.
+/// The indexes of the virtual hosts from which a link moves messages to an earlier one. A message
+/// that it moved between their turns would be in neither file.
+fn late_sources(hosts: &[&str], parameters: &[Vec<ParameterJson>]) -> BTreeSet<usize> {
+    let index_of = |name: &String| hosts.iter().position(|host| host == name);
+    let mut late = BTreeSet::new();
+    for (host, parameters) in hosts.iter().zip(parameters) {
+        for (sources, targets) in parameters.iter().map(|link| link.link_ends(host)) {
+            let Some(first_target) = targets.iter().filter_map(index_of).min() else { continue };
+            late.extend(sources.iter().filter_map(index_of).filter(|at| *at > first_target));
+        }
+    }
+    late
+}
+
+/// A virtual host at its turn.
+struct Host<'a> {
+    index: usize,
+    parameters: Vec<ParameterJson>,
+    early_pause: Option<&'a EarlyPause>,
+}
+
+/// Writes the files of a virtual host into `dir`, and returns its manifest entry.
 async fn save_host(
     client: &Client,
     dir: &Path,
-    index: usize,
-    parameters: Vec<ParameterJson>,
+    Host { index, parameters, early_pause }: Host<'_>,
     console: &dyn Console,
     interrupts: &mut dyn Interrupts,
     totals: &mut Saved,
 ) -> Result<SavedHost, Failure> {
     let path = messages_path(dir, index);
-    let mut saved = data::save(client, &path, &Selection::default(), console, interrupts).await?;
+    let all = Selection::default();
+    let mut saved = data::save_after(early_pause, client, &path, &all, console, interrupts).await?;
 
     // A message can move from a queue to a session, so this order cannot miss one.
     let path = sessions_path(dir, index);

@@ -7,6 +7,7 @@ use bellwether_protocol::ids::{OffsetRange, POSITION_MAX};
 use bellwether_shard::names::QueueKind;
 
 use super::format::QueueBegin;
+use super::link_cursors::LinkCursors;
 use super::outline::Outline;
 use super::write::{BackupWriter, Turn};
 use crate::{Failure, Meter};
@@ -14,6 +15,7 @@ use crate::{Failure, Meter};
 pub async fn save(
     client: &Client,
     summary: &QueueSummary,
+    link_cursors: &LinkCursors,
     part: &mut BackupWriter,
     meter: &mut dyn Meter,
 ) -> Result<Turn, Failure> {
@@ -24,10 +26,11 @@ pub async fn save(
         Ok(pages) => pages,
         Err(error) => return part.leave_out(name, &error),
     };
-    let outline = match queue.outline().await {
+    let mut outline = match queue.outline().await {
         Ok(outline) => outline,
         Err(error) => return part.leave_out(name, &error),
     };
+    link_cursors.rewind(*id, &mut outline);
     let end = outline.end;
     let outline = Some(Outline::of(outline, QueueKind::of(*id).is_stream()));
     part.queue(QueueBegin { name: name.to_string(), id: id.to_string(), until: end.0, outline })?;

@@ -2,9 +2,11 @@
 
 mod browse;
 mod contents;
+mod early_pause;
 mod export;
 mod format;
 mod import;
+mod link_cursors;
 mod live_publishers;
 mod outline;
 mod pauses;
@@ -22,12 +24,14 @@ mod verify;
 mod write;
 
 pub use contents::{Contents, SavedQueue};
+pub(crate) use early_pause::EarlyPause;
 pub use format::{End, QueueEnd};
 pub(crate) use preflight::check_existing_queues;
 pub(crate) use progress::Progress;
 pub use read::Reader;
 pub(crate) use read::is_data;
 pub use restore::Restore;
+pub(crate) use save::save_after;
 pub use save::{Saved, save};
 pub use verify::Verdict;
 pub(crate) use write::{already_exists, sync_parent_dir};

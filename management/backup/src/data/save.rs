@@ -12,7 +12,9 @@ use bellwether_shard::names::QueueKind;
 use futures::future::join_all;
 use uuid::Uuid;
 
+use super::early_pause::EarlyPause;
 use super::format::{Begin, QueueEnd};
+use super::link_cursors::LinkCursors;
 use super::pauses::{CONCURRENCY, Pauses, why_unsupported};
 use super::unreadable::{Unreadable, is_silence};
 use super::write::{BackupWriter, Turn};
@@ -22,7 +24,7 @@ use crate::{Console, Failure, Interrupts, Meter, Selection};
 /// How often the queues are listed again to find those that were declared meanwhile.
 const RELISTINGS_MAX: usize = 3;
 /// How long a backup that has failed or was interrupted tries to end its pauses.
-const CLEANUP_TIMEOUT: Duration = Duration::from_secs(5);
+pub(super) const CLEANUP_TIMEOUT: Duration = Duration::from_secs(5);
 
 const NOT_SAVED: &str = "the backup lacks pending dead letters, messages that move between queues \
     meanwhile, priorities, TTLs, retry delays and the cursors of streams";
@@ -67,26 +69,44 @@ pub async fn save(
     console: &dyn Console,
     interrupts: &mut dyn Interrupts,
 ) -> Result<Saved, Failure> {
+    save_after(None, client, file, selection, console, interrupts).await
+}
+
+/// Like [`save`]. It fails unless `early` has lasted until its own pause began.
+pub(crate) async fn save_after(
+    early: Option<&EarlyPause>,
+    client: &Client,
+    file: &Path,
+    selection: &Selection,
+    console: &dyn Console,
+    interrupts: &mut dyn Interrupts,
+) -> Result<Saved, Failure> {
     let pauses = BackupPauses { transfers: Pauses::for_backup(), routing: Pauses::for_export() };
     // Dropping the writer deletes the partial file.
-    let saved = interrupts.interruptible(write(client, file, selection, &pauses, console)).await;
+    let written = write(client, file, selection, (&pauses, early), console);
+    let saved = interrupts.interruptible(written).await;
     let timeout = if saved.is_ok() { BACKUP_LEASE } else { CLEANUP_TIMEOUT };
     if !matches!(
         tokio::time::timeout(timeout, interrupts.interruptible(pauses.end())).await,
         Ok(Ok(silent)) if silent.is_empty()
     ) {
-        console.warning(&format!(
-            "not every queue confirmed the end of its pause; its transfers resume within {BACKUP_LEASE:?}"
-        ));
+        warn_of_lasting_pause(console);
     }
     saved
+}
+
+pub(super) fn warn_of_lasting_pause(console: &dyn Console) {
+    console.warning(&format!(
+        "not every queue confirmed the end of its pause; its transfers resume within \
+         {BACKUP_LEASE:?}"
+    ));
 }
 
 async fn write(
     client: &Client,
     file: &Path,
     selection: &Selection,
-    BackupPauses { transfers: pauses, routing }: &BackupPauses,
+    (BackupPauses { transfers: pauses, routing }, early): (&BackupPauses, Option<&EarlyPause>),
     console: &dyn Console,
 ) -> Result<Saved, Failure> {
     let mut queues = selected_queues(client, selection).await?;
@@ -102,10 +122,14 @@ async fn write(
     };
     let mut part = BackupWriter::begin(file, begin)?;
     let mut unreadable = Unreadable::default();
-    let unsupported = probe(client, &queues, &mut unreadable).await?;
+    let mut link_cursors = early.map(|early| early.link_cursors.clone()).unwrap_or_default();
+    let unsupported = probe(client, &queues, &mut unreadable, &mut link_cursors).await?;
     match &unsupported {
         Some(why) => saved.warnings.push(format!("{NOT_SAVED}, because {why}")),
         None => queues = pause_all(client, selection, queues, pauses, &mut unreadable).await?,
+    }
+    if let Some(early) = early {
+        saved.warnings.extend(early.check(&queues, &unreadable).await?);
     }
     saved.warnings.iter().for_each(|warning| console.warning(warning));
     let mut meter = console.meter("read", None);
@@ -116,7 +140,7 @@ async fn write(
             None if exchange_of_delay_queue(queue.name.as_str()).is_some() => {
                 save_exchange(client, &queue, routing, &mut part, &mut *meter).await?
             }
-            None => export::save(client, &queue, &mut part, &mut *meter).await?,
+            None => export::save(client, &queue, &link_cursors, &mut part, &mut *meter).await?,
         };
         match turn {
             Turn::Saved(end) => saved.kept.push((queue.name, end)),
@@ -163,7 +187,7 @@ async fn save_exchange(
     if !routing.add(vec![QueueBackup::new(client, queue)]).await?.is_empty() {
         return Ok(Turn::Silent);
     }
-    let turn = export::save(client, queue, part, meter).await?;
+    let turn = export::save(client, queue, &LinkCursors::default(), part, meter).await?;
     if matches!(turn, Turn::Saved(_)) {
         // The check of the other pause reports a queue that no longer answers.
         routing.check().await?;
@@ -175,7 +199,7 @@ async fn save_exchange(
 
 /// The selected queues, except ephemeral queues, which end with their connection and
 /// so cannot be restored into.
-async fn selected_queues(
+pub(super) async fn selected_queues(
     client: &Client,
     selection: &Selection,
 ) -> Result<Vec<QueueSummary>, Failure> {
@@ -186,11 +210,12 @@ async fn selected_queues(
 }
 
 /// Why the cluster cannot save the state of queues, if it cannot. Also finds the unreadable queues,
-/// so that no pause lasts while the backup waits for them.
-async fn probe(
+/// so that no pause lasts while the backup waits for them, and the cursors of links.
+pub(super) async fn probe(
     client: &Client,
     queues: &[QueueSummary],
     unreadable: &mut Unreadable,
+    link_cursors: &mut LinkCursors,
 ) -> Result<Option<String>, Failure> {
     for some in queues.chunks(CONCURRENCY) {
         let mut asked = Vec::new();
@@ -200,7 +225,8 @@ async fn probe(
         let mut silent = Vec::new();
         for (queue, answer) in join_all(asked).await {
             match answer {
-                Ok(_) | Err(QueryError::NoSuchQueue { .. } | QueryError::QueueStopped { .. }) => {}
+                Ok(outline) => link_cursors.record(queue.id, outline),
+                Err(QueryError::NoSuchQueue { .. } | QueryError::QueueStopped { .. }) => {}
                 Err(error) if is_silence(&error) => silent.push(queue.name.clone()),
                 Err(error) => {
                     let failed = || Failure::NotDone(format!("queue {}: {error}", queue.name));
@@ -214,7 +240,7 @@ async fn probe(
 }
 
 /// Pauses `queues`, and any new queue that they may have transferred messages to until then.
-async fn pause_all(
+pub(super) async fn pause_all(
     client: &Client,
     selection: &Selection,
     mut queues: Vec<QueueSummary>,

@@ -4,6 +4,7 @@ use std::fmt;
 
 use bellwether_client::{Client, Component, Parameter, ParameterName, UserName};
 use bellwether_definitions::parameter;
+use bellwether_shovel::Uri;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
@@ -59,6 +60,30 @@ impl ParameterJson {
     /// Whether it holds limits or an operator policy, and so starts no link.
     pub fn is_limit(&self) -> bool {
         Component::from_name(&self.component).is_some_and(|component| !component.is_link())
+    }
+
+    /// The virtual hosts from which and to which a link of `host` may move messages. Addresses do
+    /// not count, because any of them may lead to this cluster.
+    pub fn link_ends(&self, host: &str) -> (Vec<String>, Vec<String>) {
+        match Component::from_name(&self.component) {
+            Some(Component::Shovel) => {
+                (self.hosts_in("src-uri", "/"), self.hosts_in("dest-uri", "/"))
+            }
+            Some(Component::Upstream) => {
+                let default = if self.uses_own_host { host } else { "/" };
+                (self.hosts_in("uri", default), vec![host.to_owned()])
+            }
+            _ => (Vec::new(), Vec::new()),
+        }
+    }
+
+    /// The virtual hosts of the URIs under `key`. A link with an invalid URI does not run.
+    fn hosts_in(&self, key: &str, default: &str) -> Vec<String> {
+        let value = &self.value[key];
+        let texts = value.as_array().map_or(std::slice::from_ref(value), Vec::as_slice);
+        let uris = texts.iter().filter_map(|text| text.as_str()?.parse::<Uri>().ok());
+        let named = |uri: &Uri| Some(uri.virtual_host()?.to_owned());
+        uris.filter_map(|uri| named(&uri.or_virtual_host(default))).collect()
     }
 
     fn of(one: &Parameter) -> Result<ParameterJson, Failure> {
