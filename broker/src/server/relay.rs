@@ -71,8 +71,8 @@ impl RelayDialer for Dialer {
         Some(self.me)
     }
 
-    fn is_running(&self, broker: BrokerLife) -> bool {
-        self.peers.is_running(broker, self.session_timeout)
+    fn may_be_running(&self, broker: BrokerLife) -> bool {
+        self.peers.may_be_running(broker, self.session_timeout)
     }
 
     async fn dial(&self, to: BrokerLife) -> io::Result<Box<dyn Duplex>> {

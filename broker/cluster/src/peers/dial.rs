@@ -95,6 +95,7 @@ pub(super) async fn keep_dialing(
                         shared.outages.record_silent_connection(theirs.life);
                     }
                     if matches!(end, ConnectionEnd::Reset) {
+                        shared.outages.record_reset(theirs.life);
                         shared.suspect(
                             broker,
                             Suspect { incarnation: theirs.life, store: theirs.store },

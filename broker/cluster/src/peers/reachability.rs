@@ -41,12 +41,23 @@ struct Outage {
     is_host_silent: bool,
     /// The connection ended by the idle timeout. Behind a proxy, dials do not show that.
     has_timed_out: bool,
+    /// The peer or its host ended the connection, as happens when a process dies.
+    was_reset: bool,
 }
 
 impl Outages {
     /// Records that the connection to `peer` ended by the idle timeout.
     pub fn record_silent_connection(&self, peer: BrokerLife) {
         self.lock().entry(peer).or_default().has_timed_out = true;
+    }
+
+    /// Records that `peer` or its host ended the connection.
+    pub fn record_reset(&self, peer: BrokerLife) {
+        self.lock().entry(peer).or_default().was_reset = true;
+    }
+
+    fn was_reset(&self, peer: BrokerLife) -> bool {
+        self.lock().get(&peer).is_some_and(|outage| outage.was_reset)
     }
 
     /// Records why a dial failed.
@@ -91,10 +102,12 @@ impl Outages {
 }
 
 impl Peers {
-    /// Whether a broker that cannot be dialed is connected to this one, or only partitioned from it.
+    /// Whether a broker that refuses connections may be behind a firewall. A refusal shows a death
+    /// only after a reset, and without any later sign of life.
     #[must_use]
-    pub fn is_running(&self, peer: BrokerLife, session_timeout: Duration) -> bool {
-        self.shared.connection(peer, Side::Accepted).is_some()
+    pub fn may_be_running(&self, peer: BrokerLife, session_timeout: Duration) -> bool {
+        !self.shared.outages.was_reset(peer)
+            || self.shared.connection(peer, Side::Accepted).is_some()
             || self.partitioned(session_timeout).contains(&peer)
     }
 
@@ -207,6 +220,19 @@ mod tests {
         assert_eq!(reporting(&outages, 15), [4, 9, 14]);
         assert_eq!(outages.count_check(Vec::new()), []);
         assert_eq!(reporting(&outages, 5), [4]);
+    }
+
+    #[test]
+    fn reset_counts_until_a_connection_is_up_and_a_timeout_is_none() {
+        let outages = Outages::default();
+        outages.record_silent_connection(PEER);
+        outages.record_failed_dial(PEER, &DialError::Refused);
+        assert!(!outages.was_reset(PEER));
+        outages.record_reset(PEER);
+        reporting(&outages, 10);
+        assert!(outages.was_reset(PEER));
+        outages.count_check(Vec::new());
+        assert!(!outages.was_reset(PEER));
     }
 
     #[test]

@@ -37,6 +37,7 @@ mod tests;
 
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::AtomicU64;
 
 use async_trait::async_trait;
 use bellwether_protocol::client::DeliveredRun;
@@ -71,8 +72,8 @@ pub trait RelayDialer: Send + Sync {
         Ok((self.dial(to).await?, None))
     }
 
-    /// Whether a broker shows signs of life, so that a refused connection is a firewall's doing.
-    fn is_running(&self, _broker: BrokerLife) -> bool {
+    /// Whether a refused connection may be a firewall's doing, and no sign of a death.
+    fn may_be_running(&self, _broker: BrokerLife) -> bool {
         false
     }
 
@@ -97,6 +98,8 @@ struct Inner {
     replays: replays::ExpectedReplays,
     skips: skips::Skips,
     announced: tokio::sync::Mutex<propagate::Announcement>,
+    /// The other brokers have loaded the cache up to this routing version, or were reported.
+    propagated_version: AtomicU64,
     /// When the peers last showed that the coordinator is down for all.
     outage_seen_at: std::sync::Mutex<Option<tokio::time::Instant>>,
     stalls: stalls::Stalls,
@@ -160,6 +163,7 @@ impl Relay {
             replays: replays::ExpectedReplays::default(),
             skips: skips::Skips::default(),
             announced: tokio::sync::Mutex::default(),
+            propagated_version: AtomicU64::new(0),
             outage_seen_at: std::sync::Mutex::default(),
             stalls: stalls::Stalls::default(),
             metrics,

@@ -2,6 +2,7 @@
 //! of them is routed by it.
 
 use std::sync::PoisonError;
+use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use bellwether_protocol::client::{RelayRequest, Request};
@@ -45,7 +46,20 @@ impl Relay {
     /// Waits until every other live broker has loaded all committed declarations. Skips a broker
     /// that is dead or stays silent for 2 s, which then loses its route lease.
     pub async fn propagate(&self) {
-        self.propagate_with(&RelayRequest::CatchUp).await;
+        self.propagate_up_to(u64::MAX).await;
+    }
+
+    /// Like [`Relay::propagate`], for what this broker had loaded at the routing version `version`.
+    /// It returns at once if an earlier call has covered that.
+    pub async fn propagate_up_to(&self, version: u64) {
+        let propagated = &self.inner.propagated_version;
+        if propagated.load(Ordering::Acquire) >= version {
+            return;
+        }
+        let loaded = self.inner.leaders.cluster.definitions_version();
+        if self.propagate_with(&RelayRequest::CatchUp).await {
+            propagated.fetch_max(loaded, Ordering::AcqRel);
+        }
     }
 
     /// Propagates this broker's registration, once for each incarnation. A broker that lacked it
@@ -141,7 +155,7 @@ impl Relay {
             attempts += 1;
             match connection.closure() {
                 Some(Closure::Broken) if attempts < ATTEMPTS_MAX => {}
-                Some(Closure::Refused) if !self.inner.connections.is_running(broker) => {
+                Some(Closure::Refused) if !self.inner.connections.may_be_running(broker) => {
                     return Err(error.message);
                 }
                 // The broker may be alive, so it is not skipped before its route lease has ended.

@@ -8,7 +8,7 @@ use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::{BrokerId, BrokerLife};
 use futures::future::join_all;
 use tokio::time::{sleep, sleep_until, timeout};
-use tracing::{info, warn};
+use tracing::{debug, info, warn};
 
 use super::Relay;
 use super::connection::Closure;
@@ -25,6 +25,16 @@ const ASK_PEERS_AFTER: Duration = Duration::from_secs(1);
 
 /// How long one request to a peer may take.
 pub(super) const PEER_TIMEOUT: Duration = Duration::from_millis(400);
+
+/// How long a peer's report is passed on. The peer must get its answer within [`PEER_TIMEOUT`].
+const FORWARD_TIMEOUT: Duration = Duration::from_millis(200);
+
+/// How long a deposed ZooKeeper leader is assumed to answer a sync. Its limit is `syncLimit` ticks.
+const DEPOSED_LEADER_TIME_MAX: Duration = Duration::from_secs(60);
+
+/// How many syncs after a registration or a hold need a quorum. The peers are asked about the skips
+/// since the last such sync, with some slack, so it must be well after the last skip.
+const QUORUM_SYNCS: u32 = 3;
 
 /// How long a declaration waits for a quorum before it takes the coordinator for down.
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(2);
@@ -69,11 +79,11 @@ impl Relay {
         );
     }
 
-    /// Records that a declaration from `age` ago was answered without `brokers`.
+    /// Records that a declaration from `age` ago was answered without `brokers`, and tells them.
     ///
     /// # Errors
     /// One of them may still route under a lease that this broker has granted.
-    pub fn note_skipped(
+    pub async fn note_skipped(
         &self,
         catalog: &Catalog,
         brokers: &[BrokerId],
@@ -87,10 +97,26 @@ impl Relay {
             catalog.route_lease().note_skipped(declared_at);
             skips.of_this_broker.notify_one();
         }
+        self.forward_skip(brokers, age).await;
         if skips.granted_for(|broker| brokers.contains(&broker)).is_zero() {
             return Ok(());
         }
         Err(ErrorBody::not_done(ErrorCode::Stale, "a skipped broker still has a route lease"))
+    }
+
+    /// Passes a report on to the skipped brokers, which its sender may not reach. A broker whose
+    /// ZooKeeper server answers would not ask. Each gets only its own id, so it forwards nothing.
+    pub(super) async fn forward_skip(&self, brokers: &[BrokerId], age: Duration) {
+        let tell = |peer: BrokerLife| async move {
+            let age_ms = age.as_millis() as u64;
+            let request = RelayRequest::NoteSkipped { brokers: vec![peer.broker], age_ms };
+            self.ask_peer(peer, &request).await
+        };
+        let mut skipped = self.inner.leaders.cluster.other_brokers();
+        skipped.retain(|peer| brokers.contains(&peer.broker));
+        if timeout(FORWARD_TIMEOUT, join_all(skipped.into_iter().map(tell))).await.is_err() {
+            debug!(?brokers, "a skipped broker is silent; the report will be repeated");
+        }
     }
 
     /// Grants `broker` a route lease.
@@ -179,11 +205,20 @@ impl Relay {
     }
 
     async fn keep_syncing(&self, catalog: &Catalog) {
+        let mut last_incarnation = None;
+        let mut quorum_syncs_due = 0;
         loop {
+            let incarnation = self.inner.leaders.cluster.own_incarnation();
+            if incarnation != last_incarnation || catalog.route_lease().is_behind() {
+                quorum_syncs_due = QUORUM_SYNCS;
+            }
+            last_incarnation = incarnation;
             let asked_at = Instant::now();
-            if !catalog.is_connected() || sync(catalog, asked_at).await.is_err() {
+            let needs_quorum = quorum_syncs_due > 0;
+            if !catalog.is_connected() || sync(catalog, asked_at, needs_quorum).await.is_err() {
                 sleep(RETRY_DELAY).await;
             } else if !catalog.route_lease().is_behind() {
+                quorum_syncs_due = quorum_syncs_due.saturating_sub(1);
                 tokio::select! {
                     () = sleep_until((asked_at + SYNC_INTERVAL).into()) => {}
                     () = self.inner.skips.of_this_broker.notified() => {}
@@ -228,7 +263,9 @@ impl Relay {
     }
 
     async fn ask_peers(&self, catalog: &Catalog) -> Answer {
-        let within = catalog.route_lease().synced_at().elapsed() + PEER_TIMEOUT;
+        let lease = catalog.route_lease();
+        let since_sync = lease.synced_at().elapsed() + DEPOSED_LEADER_TIME_MAX;
+        let within = since_sync.min(lease.quorum_synced_at().elapsed()) + PEER_TIMEOUT;
         let request = RelayRequest::CheckSkipped {
             broker: catalog.me(),
             within_ms: within.as_millis() as u64,
@@ -255,10 +292,10 @@ impl Relay {
     }
 }
 
-async fn sync(catalog: &Catalog, asked_at: Instant) -> Result<(), ErrorBody> {
+async fn sync(catalog: &Catalog, asked_at: Instant, needs_quorum: bool) -> Result<(), ErrorBody> {
     let lease = catalog.route_lease();
     let deadline = (asked_at + SYNC_TIMEOUT).into();
-    if lease.is_behind() {
+    if needs_quorum {
         catalog.catch_up_with_quorum(deadline).await?;
         lease.note_synced_with_quorum(asked_at);
     } else {

@@ -96,6 +96,11 @@ impl RouteLease {
     }
 
     #[must_use]
+    pub fn quorum_synced_at(&self) -> Instant {
+        self.lock().quorum_synced_at
+    }
+
+    #[must_use]
     pub fn confirmed_at(&self) -> Instant {
         self.lock().confirmed_at
     }

@@ -43,9 +43,9 @@ impl RelayConnections {
         Arc::new(RelayConnections { dialer, metrics, open: Mutex::default(), shutdown, losses })
     }
 
-    /// See [`RelayDialer::is_running`].
-    pub fn is_running(&self, broker: BrokerLife) -> bool {
-        self.dialer.is_running(broker)
+    /// See [`RelayDialer::may_be_running`].
+    pub fn may_be_running(&self, broker: BrokerLife) -> bool {
+        self.dialer.may_be_running(broker)
     }
 
     /// The connection to `broker` for `host`, which may still be connecting.

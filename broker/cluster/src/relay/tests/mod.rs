@@ -43,6 +43,7 @@ struct FakeCluster {
     dials: AtomicU32,
     has_quorum: Mutex<bool>,
     is_stale: Mutex<bool>,
+    definitions_version: Mutex<u64>,
     behind_firewall: Mutex<Option<BrokerLife>>,
     dialled: mpsc::Sender<(BrokerLife, DuplexStream)>,
 }
@@ -81,7 +82,7 @@ impl ClusterView for FakeCluster {
     }
 
     fn definitions_version(&self) -> u64 {
-        0
+        *self.definitions_version.lock().unwrap()
     }
 
     fn key_rules(&self, _queue: QueueId) -> Option<KeyRules> {
@@ -100,7 +101,7 @@ impl ClusterView for FakeCluster {
 
 #[async_trait]
 impl RelayDialer for FakeCluster {
-    fn is_running(&self, broker: BrokerLife) -> bool {
+    fn may_be_running(&self, broker: BrokerLife) -> bool {
         *self.behind_firewall.lock().unwrap() == Some(broker)
     }
 
@@ -135,6 +136,7 @@ impl Fixture {
             versions: watch::Sender::new(0),
             dial_errors: Mutex::default(),
             is_stale: Mutex::default(),
+            definitions_version: Mutex::default(),
             behind_firewall: Mutex::default(),
             dials: AtomicU32::new(0),
             has_quorum: Mutex::new(false),

@@ -140,3 +140,34 @@ async fn queue_exists_if_any_peer_knows_it() {
     peer.answer(Response::Done).await;
     assert!(asked.await.unwrap());
 }
+
+/// The declaring broker may not reach it, and on a deposed ZooKeeper leader it asks nobody.
+#[tokio::test(start_paused = true)]
+async fn report_is_passed_on_to_the_skipped_broker_with_only_its_own_id() {
+    const THIS_BROKER: BrokerId = BrokerId(1);
+    let mut fixture = Fixture::new();
+    let forwarded = fixture.spawn(|relay| async move {
+        relay.forward_skip(&[THIS_BROKER, BrokerId(3)], Duration::from_millis(7)).await;
+    });
+    let mut skipped = fixture.accept(3).await;
+    let report = RelayRequest::NoteSkipped { brokers: vec![BrokerId(3)], age_ms: 7 };
+    assert_eq!(skipped.answer(Response::Done).await, Request::Relay(report));
+    forwarded.await.unwrap();
+    fixture.relay.forward_skip(&[THIS_BROKER], Duration::ZERO).await;
+    assert_eq!(fixture.dials(), 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn redeclare_waits_until_one_propagation_has_covered_its_version() {
+    let fixture = with_refused_dials();
+    *fixture.cluster.behind_firewall.lock().unwrap() = Some(incarnation_of(3));
+    *fixture.cluster.definitions_version.lock().unwrap() = 5;
+    let waited = async |version| {
+        let started = Instant::now();
+        fixture.relay.propagate_up_to(version).await;
+        started.elapsed().as_secs()
+    };
+    assert_eq!((waited(4).await, waited(4).await), (2, 2), "no skip could be reported");
+    *fixture.cluster.has_quorum.lock().unwrap() = true;
+    assert_eq!((waited(4).await, waited(5).await, waited(6).await), (2, 0, 2));
+}

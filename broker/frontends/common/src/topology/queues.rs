@@ -43,16 +43,25 @@ impl Client {
         name: &QueueName,
         declare: Method,
     ) -> Result<(), Exception> {
-        let exists = || self.service.catalog.find_queue(&self.host, name).is_some();
-        if exists() {
-            return Ok(());
-        }
-        match self.execute(declare).await {
-            Err(error) if error.code != ReplyCode::InternalError => {
-                self.catch_up().await;
-                if exists() { Ok(()) } else { Err(error) }
-            }
-            result => result.map(drop),
+        let find = || self.service.catalog.find_queue(&self.host, name);
+        let queue = match find() {
+            Some(queue) => queue,
+            None => match self.execute(declare).await {
+                Err(error) if error.code != ReplyCode::InternalError => {
+                    self.catch_up().await;
+                    find().ok_or(error)?
+                }
+                result => return result.map(drop),
+            },
+        };
+        self.confirm_name(name, queue.queue).await;
+        Ok(())
+    }
+
+    /// Waits until no broker routes the name to an earlier queue. A generated name has had none.
+    async fn confirm_name(&self, name: &QueueName, queue: QueueId) {
+        if !is_reserved(name.as_str()) {
+            self.service.topology.confirm_queue(queue).await;
         }
     }
 
@@ -78,6 +87,7 @@ impl Client {
         };
         let counts = self.counts(queue, true).await?;
         let Some(counts) = counts else { return Err(self.no_queue(name.as_str())) };
+        self.confirm_name(&name, queue).await;
         Ok(declare_ok(name.as_str(), counts))
     }
 
@@ -146,7 +156,9 @@ impl Client {
             // Ask the leader before refusing. If an exclusive queue's broker has died, this waits
             // until its session has expired, and the client that came back gets the name again.
             if let Some(counts) = self.counts(queue.queue, same.is_ok()).await? {
-                return same.map(|()| declare_ok(name.as_str(), counts));
+                same?;
+                self.confirm_name(&name, queue.queue).await;
+                return Ok(declare_ok(name.as_str(), counts));
             }
         }
         Err(precondition(format!("queue '{name}' is deleted as fast as it is declared")))

@@ -150,6 +150,10 @@ impl Topology {
         if matches!(response, Response::Declared { created: true, .. }) {
             // Another broker may still route the name to a queue that has ended.
             self.propagate().await;
+        } else if let Some(queue) = self.catalog().queue_named(host, name) {
+            self.confirm_queue(queue).await;
+        } else {
+            self.propagate().await;
         }
         Ok(response)
     }
@@ -183,6 +187,8 @@ impl Topology {
         if may_be_new && !is_server_named {
             // Another broker may still route the name to a queue that has ended.
             self.propagate().await;
+        } else if !is_server_named {
+            self.confirm_queue(queue.queue).await;
         }
         Ok((queue, is_new))
     }
@@ -256,6 +262,24 @@ impl Topology {
     pub async fn propagate(&self) {
         if let Some(relay) = &self.relay {
             relay.propagate().await;
+        }
+    }
+
+    /// Like [`Topology::propagate`], for a queue that existed already. Its creator may still be
+    /// waiting for the other brokers, or may have failed to reach them.
+    pub(super) async fn confirm_queue(&self, queue: QueueId) {
+        self.confirm_version(self.catalog().queue_named_at(queue).unwrap_or(u64::MAX)).await;
+    }
+
+    /// The same for an exchange.
+    pub(super) async fn confirm_exchanges(&self) {
+        self.confirm_version(self.catalog().exchanges_changed_at()).await;
+    }
+
+    async fn confirm_version(&self, version: u64) {
+        // Without the coordinator, this broker could report no skip.
+        if let Some(relay) = self.relay.as_ref().filter(|_| self.catalog().is_connected()) {
+            Box::pin(relay.propagate_up_to(version)).await;
         }
     }
 

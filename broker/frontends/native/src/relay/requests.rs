@@ -91,11 +91,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
             }),
             RelayRequest::NoteSkipped { brokers, age_ms } => self.answer_later(id, async move {
                 if let Some(relay) = &service.relay {
-                    relay.note_skipped(
-                        &service.catalog,
-                        &brokers,
-                        Duration::from_millis(age_ms),
-                    )?;
+                    let age = Duration::from_millis(age_ms);
+                    relay.note_skipped(&service.catalog, &brokers, age).await?;
                 }
                 Ok(Response::Done)
             }),

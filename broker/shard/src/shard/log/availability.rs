@@ -3,12 +3,14 @@
 //! "not done" is true (G11).
 
 use bellwether_journal::{DiskLevel, Headroom};
+use bellwether_log::Attached;
 use bellwether_protocol::client::QueueClass;
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::BrokerId;
 use bellwether_protocol::names::{EVENT_EXCHANGE, ProducerName};
 
 use super::{ReplicatedLog, sparkplug};
+use crate::names::QueueKind;
 use crate::names::amqp_producer::is_amqp_producer;
 use crate::shard::context::ShardContext;
 use crate::shard::guard::Guard;
@@ -45,10 +47,29 @@ impl ReplicatedLog {
         }
         let behavior = &self.definition.behavior;
         let depends_on_policy = behavior.has_policy_ttl || behavior.has_policy_deduplication;
-        if !depends_on_policy && !sparkplug::may_lack_setting(ctx, publish) {
-            return Ok(());
+        if depends_on_policy
+            || self.may_be_wait_queue()
+            || sparkplug::may_lack_setting(ctx, publish)
+        {
+            return Err(self.outdated_rules_error());
         }
-        Err(self.outdated_rules_error())
+        Ok(())
+    }
+
+    /// Whether a missed policy may have given the queue a TTL that is its messages' only way out.
+    fn may_be_wait_queue(&self) -> bool {
+        let definition = &self.definition;
+        if definition.limits.message_ttl_ms.is_some() || definition.behavior.is_delay_queue {
+            return false;
+        }
+        match QueueKind::of(self.id) {
+            QueueKind::Durable => {
+                self.machine.logged_consumers().is_none_or(|logged| logged == Attached::default())
+            }
+            // It does not log its consumers.
+            QueueKind::Ephemeral => definition.dead_letters.exchange.is_some(),
+            QueueKind::Reply | QueueKind::Stream => false,
+        }
     }
 
     /// A refusal that every publisher retries.

@@ -17,6 +17,11 @@ pub(super) fn renew_lease(world: &mut World) {
     world.shard.handle_input(ShardInput::RouteLease { until });
 }
 
+/// A queue with these limits that is no wait queue, because it has a declared TTL.
+async fn with_declared_ttl(limits: QueueLimits) -> World {
+    World::limited_to(QueueLimits { message_ttl_ms: Some(3_600_000), ..limits }).await
+}
+
 fn counts(world: &World) -> QueueCounts {
     world.shard.queues[&QUEUE].log().machine().counts()
 }
@@ -31,7 +36,7 @@ async fn pass_ten_seconds(world: &mut World) {
 #[tokio::test]
 async fn length_limit_and_expiry_wait_for_the_lease() {
     let limits = QueueLimits { max_length: Some(2), ..QueueLimits::default() };
-    let mut world = World::limited_to(limits).await;
+    let mut world = with_declared_ttl(limits).await;
     end_lease(&mut world);
     world.takes(&[None, None, None, Some(5)]).await.unwrap();
     pass_ten_seconds(&mut world).await;
@@ -56,10 +61,20 @@ async fn no_message_is_stored_with_a_ttl_that_may_be_outdated() {
 }
 
 #[tokio::test]
+async fn queue_without_a_consumer_or_a_ttl_stores_nothing_without_the_lease() {
+    let mut world = World::limited_to(QueueLimits::default()).await;
+    end_lease(&mut world);
+    let refused = world.takes(&[None]).await.unwrap_err();
+    assert_eq!((refused.code, refused.outcome), (ErrorCode::NotLeader, Outcome::NotDone));
+    renew_lease(&mut world);
+    world.takes(&[None]).await.unwrap();
+}
+
+#[tokio::test]
 async fn full_queue_rejects_nothing_for_good_without_the_lease() {
     let overflow = Overflow::RejectPublish;
     let limits = QueueLimits { max_length: Some(1), overflow, ..QueueLimits::default() };
-    let mut world = World::limited_to(limits).await;
+    let mut world = with_declared_ttl(limits).await;
     end_lease(&mut world);
     world.takes(&[None]).await.unwrap();
     assert_eq!(world.takes(&[None]).await.unwrap_err().code, ErrorCode::NotLeader);
