@@ -47,6 +47,19 @@ async fn length_limit_and_expiry_wait_for_the_lease() {
 }
 
 #[tokio::test]
+async fn dead_letter_is_routed_only_with_the_lease() {
+    let mut world = World::new().with_dead_letters().await;
+    world.mail.bound.store(1, Relaxed);
+    world.takes(&[Some(5_000)]).await.unwrap();
+    end_lease(&mut world);
+    world.in_time(|world| counts(world).dead_letters_waiting == 1).await;
+    pass_ten_seconds(&mut world).await;
+    assert_eq!(world.transfers_sent(), 0);
+    renew_lease(&mut world);
+    world.next_request().await;
+}
+
+#[tokio::test]
 async fn no_message_is_stored_with_a_ttl_that_may_be_outdated() {
     let limits = QueueLimits { message_ttl_ms: Some(60_000), ..QueueLimits::default() };
     let mut world = World::limited_to(limits).await;
