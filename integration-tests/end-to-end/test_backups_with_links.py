@@ -1,7 +1,7 @@
 """Backups that are taken while a link moves messages between the saved queues."""
 
 import pika
-from harness import TIMEOUT_SECONDS, ClusterTest, eventually
+from harness import TIMEOUT_SECONDS, Cluster, ClusterTest, eventually
 
 JOBS = 3_000
 BALLAST = 40
@@ -75,3 +75,57 @@ class BusyLinks(ClusterTest):
 
     def test_a_message_that_moves_to_an_earlier_virtual_host_is_saved(self):
         self.back_up_and_restore("web", "archive")
+
+    def test_links_from_an_exchange_keep_their_backlogs_in_a_new_cluster(self):
+        self.cluster = Cluster(brokers=1)
+        self.addCleanup(self.cluster.close)
+        self.http = self.cluster.broker(1).http
+        targets = "shovelled", "federated"
+        self.fill("source", "unused", [])
+        for queue in targets:
+            self.fill("target", queue, [])
+        source, target = self.open_channel("source"), self.open_channel("target")
+        for channel in source, target:
+            channel.exchange_declare("events", "fanout", durable=True)
+        target.queue_bind("federated", "events")
+        shovel = {"src-uri": "amqp:///source", "src-exchange": "events"}
+        shovel |= {"dest-uri": "amqp:///target", "dest-queue": "shovelled"}
+        policy = {"pattern": "^events$", "definition": {"federation-upstream": "up"}}
+        for path, body in [
+            ("parameters/shovel/target/move", {"value": shovel}),
+            ("parameters/federation-upstream/target/up", {"value": {"uri": "amqp:///source"}}),
+            ("policies/target/federate", policy),
+        ]:
+            self.expect(201, self.http.put(f"/api/{path}", body))
+
+        def backlogs():
+            names = [queue["name"] for queue in self.http.get("/api/queues/source").json]
+            return [name for name in names if " -> " in name]
+
+        def both_receive():
+            source.basic_publish("events", "", "probe")
+            return all(self.depth("target", queue) for queue in targets)
+
+        def set_paused(command):
+            for name in backlogs():
+                self.cluster.cli("queue", command, name, "--vhost", "source")
+
+        eventually("both links run", both_receive)
+        set_paused("pause")
+        source.confirm_delivery()
+        source.basic_publish("events", "", "waiting")
+        backup = str(self.cluster.path / "all")
+        self.cluster.cli("backup", "--all", backup)
+
+        self.cluster = Cluster(brokers=1)
+        self.addCleanup(self.cluster.close)
+        self.http = self.cluster.broker(1).http
+        self.cluster.cli("restore", "--all", backup, "--replace")
+        set_paused("resume")
+        for queue in targets:
+            channel = self.open_channel("target")
+            for method, _, body in channel.consume(queue, inactivity_timeout=TIMEOUT_SECONDS):
+                self.assertIsNotNone(method, f"{queue} lacks the backlog")
+                if body == b"waiting":
+                    break
+        self.assertEqual(len(backlogs()), 2)

@@ -42,6 +42,15 @@ impl Link {
         name.starts_with("link: ") || name.starts_with("federation: ")
     }
 
+    /// The identity of the same link after it has moved from the cluster `from` to `to`. `None` for
+    /// any other name, and for a shortened identity.
+    #[must_use]
+    pub fn moved_identity(name: &str, from: &str, to: &str) -> Option<String> {
+        let is_complete = Link::is_identity(name) && name.len() <= NAME_BYTES_MAX;
+        let (link, target) = name.split_once(&format!(" -> {from}:")).filter(|_| is_complete)?;
+        Some(bounded(format!("{link} -> {to}:{target}")))
+    }
+
     /// The name and virtual host of each shovel of `cluster` that could have this identity. Names
     /// may contain the separators, so there can be several. A shortened identity gives none.
     #[must_use]

@@ -2,6 +2,7 @@
 //! index N of the manifest, the definitions `N.json`, the messages `N.backup` and the MQTT sessions
 //! `N.sessions`. The users and the settings are those in `0.json`.
 
+mod link_backlogs;
 mod restore;
 mod save;
 

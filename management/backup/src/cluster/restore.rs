@@ -6,7 +6,9 @@ use std::path::PathBuf;
 
 use bellwether_client::{Client, Put};
 
-use super::{Connector, Manifest, SavedHost, definitions_path, messages_path, sessions_path};
+use super::{
+    Connector, Manifest, SavedHost, definitions_path, link_backlogs, messages_path, sessions_path,
+};
 use crate::data::{self, Contents, Progress};
 use crate::definitions::{self, Definitions, Planned};
 use crate::{Failure, Interrupts, RestoreOptions, own_permissions, sessions, stopped};
@@ -38,11 +40,22 @@ impl<'a> Restore<'a> {
         is_dry_run: bool,
     ) -> Result<Restore<'a>, Failure> {
         let manifest = Manifest::read(options.path)?;
-        let (hosts, last) =
-            tokio::task::block_in_place(|| read(options, without_links, &manifest))?;
+        let (mut hosts, last) = tokio::task::block_in_place(|| read(options, &manifest))?;
         let warnings = Vec::from_iter(incomplete_warning(&manifest));
         for warning in &warnings {
             options.console.warning(warning);
+        }
+        let client = connector.connect(&last.virtual_host).await?;
+        let cluster_id = client.cluster_id().await?.to_string();
+        let links = hosts.iter().flat_map(|host| &host.definitions.parameters);
+        let source_queues = links.filter_map(definitions::ParameterJson::source_queue).collect();
+        for Host { definitions, messages, .. } in &mut hosts {
+            if let Some(messages) = messages {
+                link_backlogs::adopt(definitions, messages, &source_queues, &cluster_id);
+            }
+            if without_links {
+                definitions.parameters.retain(definitions::ParameterJson::is_limit);
+            }
         }
         let of_hosts = hosts.iter().map(|host| (&host.definitions, host.messages.as_ref()));
         for (wanted, messages) in of_hosts.chain([(&last, None)]) {
@@ -111,7 +124,6 @@ fn incomplete_warning(manifest: &Manifest) -> Option<String> {
 /// Validates every file. Returns the virtual hosts, and the definitions to restore after them.
 fn read(
     options: RestoreOptions<'_>,
-    without_links: bool,
     manifest: &Manifest,
 ) -> Result<(Vec<Host>, Definitions), Failure> {
     let mut hosts = Vec::new();
@@ -120,9 +132,6 @@ fn read(
         manifest.virtual_hosts.iter().enumerate()
     {
         let mut definitions = definitions::load(&definitions_path(options.path, index), name)?;
-        if without_links {
-            definitions.parameters.retain(definitions::ParameterJson::is_limit);
-        }
         let users = definitions.users.take();
         if index == 0 {
             last.virtual_host.clone_from(name);

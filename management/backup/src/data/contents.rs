@@ -1,8 +1,11 @@
 //! Validates a whole data backup before anything is restored, and sums up its queues.
 
 use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::BufReader;
 use std::path::{Path, PathBuf};
 
+use bellwether_client::QueueName;
 use bellwether_protocol::message::size_limit_needed;
 use bellwether_protocol::saved::SavedRun;
 
@@ -18,6 +21,8 @@ pub struct Contents {
     pub(super) file: PathBuf,
     pub(super) begin: Begin,
     pub queues: BTreeMap<String, SavedQueue>,
+    /// The names under which saved queues are restored, where those differ. `queues` has these.
+    pub(crate) new_names: BTreeMap<String, QueueName>,
 }
 
 #[derive(Debug, Default)]
@@ -126,7 +131,18 @@ impl Contents {
             Part::Keys(_) | Part::QueueEnd(_) => {}
         });
         checked.map_err(|why| in_file(format!("{why}. Nothing was published.")))?;
-        Ok(Contents { file: file.to_owned(), begin, queues })
+        Ok(Contents { file: file.to_owned(), begin, queues, new_names: BTreeMap::new() })
+    }
+
+    /// The id of the cluster that was saved.
+    pub(crate) fn cluster_id(&self) -> &str {
+        &self.begin.cluster
+    }
+
+    /// Reads the file again, with the queues' new names.
+    pub(super) fn reader(&self) -> Result<Reader<BufReader<File>>, Failure> {
+        let reader = Reader::open(&self.file).map_err(Failure::NotDone)?;
+        Ok(reader.with_new_names(self.new_names.clone()))
     }
 
     pub fn messages(&self) -> u64 {

@@ -14,7 +14,7 @@ use super::format::QueueBegin;
 use super::live_publishers::LivePublishers;
 use super::preflight::Target;
 use super::progress::Progress;
-use super::read::{Part, Reader};
+use super::read::Part;
 use crate::{Console, Failure};
 
 /// Imports what the paused `targets` lack.
@@ -26,7 +26,7 @@ pub async fn import(
     console: &dyn Console,
 ) -> Result<(), Failure> {
     let mut meter = console.meter("restored", Some(found.messages()));
-    let mut reader = Reader::open(&found.file).map_err(Failure::NotDone)?;
+    let mut reader = found.reader()?;
     let mut importer = None;
     while let Some(part) =
         tokio::task::block_in_place(|| reader.next()).map_err(Failure::NotDone)?

@@ -10,7 +10,7 @@ use super::contents::Contents;
 use super::format::BackupMessage;
 use super::preflight::Target;
 use super::progress::Progress;
-use super::read::{Part, Reader};
+use super::read::Part;
 use super::republish::{Route, without_state};
 use crate::{Failure, RestoreOptions};
 
@@ -35,7 +35,7 @@ pub async fn publish(
     progress: &mut Progress,
 ) -> Result<(), Failure> {
     let mut meter = options.console.meter("published", Some(found.messages()));
-    let mut reader = Reader::open(&found.file).map_err(Failure::NotDone)?;
+    let mut reader = found.reader()?;
     let mut queue: Option<QueuePublisher> = None;
     let changed = |why: String| {
         Failure::NotDone(format!(

@@ -1,10 +1,12 @@
 //! Data backup reader: validates each frame's checksum, the frame order and the recorded totals.
 //! Errors include the position in the file.
 
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::{BufReader, Read};
 use std::path::Path;
 
+use bellwether_client::QueueName;
 use bellwether_management::operations::text::hex;
 use bellwether_protocol::saved::SavedPage;
 use bytes::Bytes;
@@ -36,6 +38,7 @@ pub struct Reader<R> {
     queue: Option<Queue>,
     read: End,
     ended: bool,
+    new_names: BTreeMap<String, QueueName>,
 }
 
 /// State of the queue section being read.
@@ -96,13 +99,25 @@ impl<R: Read> Reader<R> {
             version: String::new(),
         };
         let at = PREFIX_BYTES as u64;
-        let mut reader =
-            Reader { input, at, begin, queue: None, read: End::default(), ended: false };
+        let mut reader = Reader {
+            input,
+            at,
+            begin,
+            queue: None,
+            read: End::default(),
+            ended: false,
+            new_names: BTreeMap::new(),
+        };
         match reader.entry()? {
             Entry::Begin(begin) => reader.begin = begin,
             _ => return Err(reader.corruption_message(at, "the file header is missing")),
         }
         Ok(reader)
+    }
+
+    /// Makes the parts name these queues by their new names.
+    pub(super) fn with_new_names(self, new_names: BTreeMap<String, QueueName>) -> Reader<R> {
+        Reader { new_names, ..self }
     }
 
     /// The file header.
@@ -120,7 +135,7 @@ impl<R: Read> Reader<R> {
         }
         let at = self.at;
         match self.entry()? {
-            Entry::Queue(begin) if self.queue.is_none() => {
+            Entry::Queue(mut begin) if self.queue.is_none() => {
                 let queue = Queue {
                     begin: begin.clone(),
                     read: QueueEnd::default(),
@@ -128,6 +143,9 @@ impl<R: Read> Reader<R> {
                     next_offset: 0,
                 };
                 self.queue = Some(queue);
+                if let Some(name) = self.new_names.get(&begin.name) {
+                    begin.name = name.to_string();
+                }
                 Ok(Some(Part::Queue(begin)))
             }
             Entry::Messages(messages, payload) => {
@@ -140,13 +158,19 @@ impl<R: Read> Reader<R> {
                 }
                 Ok(Some(Part::Messages(messages)))
             }
-            Entry::Saved(page, payload) => {
+            Entry::Saved(mut page, payload) => {
                 let Some(queue) = self.queue.as_mut().filter(|it| it.begin.outline.is_some())
                 else {
                     return Err(self.corruption_message(at, "a page outside a queue section"));
                 };
                 queue.sha256.update(&payload);
                 queue.read.add(&page);
+                let departures = page.0.iter_mut().flat_map(|run| &mut run.state.departure);
+                for target in departures.flat_map(|departure| &mut departure.targets) {
+                    if let Some(name) = self.new_names.get(target.as_str()) {
+                        target.clone_from(name);
+                    }
+                }
                 Ok(Some(Part::Saved(page)))
             }
             Entry::Keys(page) => {

@@ -15,7 +15,7 @@ use super::contents::Contents;
 use super::format::QueueEnd;
 use super::now_ms;
 use super::progress::{Progress, QueueProgress};
-use super::read::{Part, Reader};
+use super::read::Part;
 use crate::{Console, Failure};
 
 /// How a restored queue was verified.
@@ -57,7 +57,7 @@ pub async fn verify(
     progress: &Progress,
     console: &dyn Console,
 ) -> Result<BTreeMap<String, Verdict>, Failure> {
-    let mut reader = Reader::open(&found.file).map_err(Failure::NotDone)?;
+    let mut reader = found.reader()?;
     let (mut verdicts, mut comparing) = (BTreeMap::new(), None);
     let mut meter = console.meter("verified", Some(found.messages()));
     while let Some(part) =

@@ -77,6 +77,11 @@ impl ParameterJson {
         }
     }
 
+    /// The queue that it takes messages from, if it is a shovel that names one.
+    pub fn source_queue(&self) -> Option<String> {
+        self.value["src-queue"].as_str().map(str::to_owned)
+    }
+
     /// The virtual hosts of the URIs under `key`. A link with an invalid URI does not run.
     fn hosts_in(&self, key: &str, default: &str) -> Vec<String> {
         let value = &self.value[key];
