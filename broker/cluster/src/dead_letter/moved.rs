@@ -24,7 +24,9 @@ pub(super) fn restore_addresses(
     queue: Option<&MoveTarget>,
 ) -> Vec<AddressedMessages> {
     let own = (dead.exchange.clone(), dead.routing_key.clone());
-    let Some(queue) = queue.filter(|_| dead.from_dead_lettering) else {
+    let may_change =
+        |queue: &&MoveTarget| dead.from_dead_lettering || queue.has_dead_letter_exchange;
+    let Some(queue) = queue.filter(may_change) else {
         return vec![(own.0, own.1, without_schedules(&dead.messages))];
     };
     let name = queue.name.as_str();
@@ -33,10 +35,12 @@ pub(super) fn restore_addresses(
     for (message, mut properties) in dead.messages.iter().zip(dead.messages.properties()) {
         let decoded = headers(&message);
         if queue.has_dead_letter_exchange && properties.ttl_ms.is_none() {
-            properties.ttl_ms = waiting_time_ms(&decoded, name).map(|ms| ms.clamp(1, TTL_MS_MAX));
+            properties.ttl_ms = waiting_time_ms(&decoded, dead.from_dead_lettering, name)
+                .map(|ms| ms.clamp(1, TTL_MS_MAX));
         }
         block.push_with_properties(message.headers.as_deref(), &message.body, properties);
-        let address = original_address(&decoded, name).unwrap_or_else(|| own.clone());
+        let original = original_address(&decoded, name).filter(|_| dead.from_dead_lettering);
+        let address = original.unwrap_or_else(|| own.clone());
         match counts.last_mut() {
             Some((count, same)) if *same == address => *count += 1,
             _ => counts.push((1, address)),

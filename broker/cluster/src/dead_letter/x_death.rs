@@ -153,16 +153,17 @@ pub fn original_address(headers: &Headers, queue: &str) -> Option<(ExchangeName,
     Some((exchange, RoutingKey::new(text(keys.first())?).ok()?))
 }
 
-/// The message's own TTL, if it expired in `queue` and has died elsewhere since. Such a queue is a
-/// stop on the message's way, like the wait queue of a retry.
+/// The message's own TTL, if it expired in `queue` and has since died elsewhere or been republished
+/// by a client. Such a queue is a stop on the message's way, like the wait queue of a retry.
 #[must_use]
-pub fn waiting_time_ms(headers: &Headers, queue: &str) -> Option<u64> {
+pub fn waiting_time_ms(headers: &Headers, from_dead_lettering: bool, queue: &str) -> Option<u64> {
     let queue = text(queue);
     let (index, death) =
         deaths(headers).enumerate().find(|(_, death)| death.get("queue") == Some(&queue))?;
     let has_expired = death.get("reason") == Some(&text(reason(RemovalReason::Expired)));
-    match death.get(EXPIRATION) {
-        Some(HeaderValue::Text(ms)) if has_expired && index > 0 => ms.parse().ok(),
+    let has_gone_on = index > 0 || !from_dead_lettering || is_from_client(headers);
+    match death.get(EXPIRATION).filter(|_| has_expired && has_gone_on) {
+        Some(HeaderValue::Text(ms)) => ms.parse().ok(),
         _ => None,
     }
 }
@@ -314,7 +315,7 @@ mod tests {
     }
 
     #[test]
-    fn own_ttl_is_a_waiting_time_once_the_message_has_died_elsewhere() {
+    fn own_ttl_is_a_waiting_time_once_the_message_has_gone_on() {
         let death = Death {
             queue: "later",
             reason: RemovalReason::Expired,
@@ -325,10 +326,11 @@ mod tests {
             from_dead_lettering: false,
         };
         let expired = Headers::decode(&with_death(Headers::default(), &death).unwrap()).unwrap();
-        assert_eq!(waiting_time_ms(&expired, "later"), None);
+        assert_eq!(waiting_time_ms(&expired, true, "later"), None);
+        assert_eq!(waiting_time_ms(&expired, false, "later"), Some(500));
         let rejected = dies(expired, "jobs", RemovalReason::Rejected, 2);
-        assert_eq!(waiting_time_ms(&rejected, "later"), Some(500));
-        assert_eq!(waiting_time_ms(&rejected, "jobs"), None);
+        assert_eq!(waiting_time_ms(&rejected, true, "later"), Some(500));
+        assert_eq!(waiting_time_ms(&rejected, true, "jobs"), None);
     }
 
     /// Delayed retry through a queue with a TTL is a common pattern and must keep working. A loop
