@@ -129,6 +129,9 @@ impl Watcher {
                     debug!(%error, "failed to read from the coordinator; retrying");
                     // A full read resends any change that reached the cache but not the shards.
                     self.needs_full_read = true;
+                    // Requests keep arriving throughout an outage.
+                    self.catching_up.retain(|reply| !reply.is_closed());
+                    self.needing_quorum = self.needing_quorum.min(self.catching_up.len());
                     Some(Instant::now() + RETRY)
                 }
             };
