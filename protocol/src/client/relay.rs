@@ -105,6 +105,14 @@ pub enum RelayRequest {
         /// The unsettled offsets that were written to the client, ascending. May be empty.
         delivered: Vec<OffsetRange>,
     },
+    /// `Close` because the consumer's broker stops, so no message is removed at its delivery limit.
+    /// Older brokers read it as `Close`.
+    CloseForShutdown {
+        /// The consumer's handle.
+        consumer: ConsumerHandle,
+        /// As in `Close`.
+        delivered: Vec<OffsetRange>,
+    },
     /// `Attach` for a consumer that was attached before. Older brokers read it as `Attach`.
     Reattach(RelayAttach, ConsumerHistory),
     /// Sent by a new leader. Answered with `Done` once every consumer that the receiving broker

@@ -96,6 +96,9 @@ pub(super) fn put_relay_request(out: &mut BytesMut, request: &RelayRequest) {
         RelayRequest::Close { consumer, delivered } => {
             put_variant(out, kind::CLOSE, &[consumer, delivered]);
         }
+        RelayRequest::CloseForShutdown { consumer, delivered } => {
+            put_variant(out, kind::CLOSE, &[consumer, delivered, &true]);
+        }
         RelayRequest::Reattach(attach, history) => {
             let RelayAttach { consumer, queue, claim, priority, pulls, exclusive, flow } = attach;
             put_variant(
@@ -213,7 +216,10 @@ pub(super) fn take_relay_request(
             if !delivered.is_empty() {
                 check_ranges(&delivered).map_err(|error| error.at("RelayClose.delivered"))?;
             }
-            RelayRequest::Close { consumer, delivered }
+            match items.next_or_default("RelayClose.is_shutdown")? {
+                true => RelayRequest::CloseForShutdown { consumer, delivered },
+                false => RelayRequest::Close { consumer, delivered },
+            }
         }
         kind => return Err(unknown("request", kind)),
     })

@@ -21,6 +21,7 @@ mod leaders;
 pub mod local;
 mod membership;
 mod offsets;
+mod outage;
 mod peer_bindings;
 mod propagate;
 mod replays;
@@ -37,7 +38,7 @@ mod tests;
 
 use std::io;
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use async_trait::async_trait;
 use bellwether_protocol::client::DeliveredRun;
@@ -100,8 +101,9 @@ struct Inner {
     announced: tokio::sync::Mutex<propagate::Announcement>,
     /// The other brokers have loaded the cache up to this routing version, or were reported.
     propagated_version: AtomicU64,
-    /// When the peers last showed that the coordinator is down for all.
-    outage_seen_at: std::sync::Mutex<Option<tokio::time::Instant>>,
+    outage: outage::Outage,
+    /// This broker is closing its clients' connections, because it stops.
+    is_closing_clients: AtomicBool,
     stalls: stalls::Stalls,
     metrics: Arc<Metrics>,
     shutdown: CancellationToken,
@@ -148,6 +150,11 @@ impl Relay {
         Relay::start(Arc::new(catalog), dialer, metrics, shutdown)
     }
 
+    /// Tells the leaders of subscriptions that close from now on that no client has failed.
+    pub fn begin_shutdown(&self) {
+        self.inner.is_closing_clients.store(true, Ordering::Release);
+    }
+
     fn start(
         cluster: Arc<dyn ClusterView>,
         dialer: Arc<dyn RelayDialer>,
@@ -164,7 +171,8 @@ impl Relay {
             skips: skips::Skips::default(),
             announced: tokio::sync::Mutex::default(),
             propagated_version: AtomicU64::new(0),
-            outage_seen_at: std::sync::Mutex::default(),
+            outage: outage::Outage::default(),
+            is_closing_clients: AtomicBool::new(false),
             stalls: stalls::Stalls::default(),
             metrics,
             shutdown,

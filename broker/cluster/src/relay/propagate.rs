@@ -1,31 +1,19 @@
 //! Makes a declaration visible on every broker before it is answered, so that a publish through any
 //! of them is routed by it.
 
-use std::sync::PoisonError;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use bellwether_protocol::client::{RelayRequest, Request};
-use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::BrokerLife;
 use bellwether_protocol::names::VirtualHost;
-use futures::StreamExt;
 use futures::future::join_all;
-use futures::stream::FuturesUnordered;
 
 use super::Relay;
 use super::connection::{Closure, REDIAL_DELAY};
 
 /// How long a silent broker may delay a declaration.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
-
-/// How long a broker has to show that it reaches the coordinator. One that does not says so after
-/// 2 s, and one that does may first wait for the end of a route lease that it has granted.
-const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
-
-/// How long the peers' word that the coordinator is down is reused. A client's deletion through
-/// a peer waits longer than this for a broker that cannot read it. An auto-delete does not.
-const OUTAGE_VERDICT_TTL: Duration = Duration::from_secs(1);
 
 /// Attempts per broker without a pause. A connection can break while its broker is healthy.
 const ATTEMPTS_MAX: u32 = 3;
@@ -106,41 +94,6 @@ impl Relay {
             );
         }
         is_reported
-    }
-
-    /// Checks that a broker without the coordinator may answer an unchanged redeclare from its
-    /// cache. It may if the coordinator is down for the other brokers too. Otherwise they may have
-    /// deleted the object meanwhile, and the answer would be false (guarantee G11).
-    ///
-    /// # Errors
-    /// Another broker reaches the coordinator, or no other broker can be asked.
-    pub async fn check_coordinator_is_down(&self) -> Result<(), ErrorBody> {
-        // An application redeclares its whole topology, and each probe takes 2 s.
-        let verdict = || self.inner.outage_seen_at.lock().unwrap_or_else(PoisonError::into_inner);
-        if verdict().is_some_and(|at| at.elapsed() < OUTAGE_VERDICT_TTL) {
-            return Ok(());
-        }
-        let probe = |broker: BrokerLife| async move {
-            let connection = self.inner.connections.to(broker, &VirtualHost::default());
-            let call = connection.call(Request::Relay(RelayRequest::CatchUp));
-            let caught_up = matches!(tokio::time::timeout(PROBE_TIMEOUT, call).await, Ok(Ok(_)));
-            (caught_up, connection.closure().is_none())
-        };
-        let others = self.inner.leaders.cluster.other_brokers();
-        let mut probes: FuturesUnordered<_> = others.into_iter().map(probe).collect();
-        let mut is_down = probes.is_empty();
-        while let Some((caught_up, is_connected)) = probes.next().await {
-            is_down = !caught_up && (is_down || is_connected);
-            if caught_up {
-                break;
-            }
-        }
-        *verdict() = is_down.then(tokio::time::Instant::now);
-        let text = "this broker is cut off from the coordinator, so its metadata may be out of \
-                    date; use another broker";
-        is_down
-            .then_some(())
-            .ok_or_else(|| ErrorBody::not_done(ErrorCode::CoordinatorUnavailable, text))
     }
 
     /// Asks one broker to catch up. The error is the reason why it may not have.

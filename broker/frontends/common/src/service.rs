@@ -217,6 +217,7 @@ impl Service {
     /// Closes all connections, and waits briefly for their last publishes and acks. Call it while
     /// the rest of the broker still runs.
     pub async fn close_connections(&self) {
+        self.relay.begin_shutdown();
         self.shutdown.cancel();
         self.connections.close();
         if tokio::time::timeout(CLOSE_TIMEOUT, self.connections.wait()).await.is_err() {

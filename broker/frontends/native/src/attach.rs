@@ -8,9 +8,11 @@ use bellwether_cluster::stats::ConsumerOutline;
 use bellwether_coordinator::records::FEATURE_LEVEL_AMQP;
 use bellwether_protocol::client::{AttachConsumerWith, ConsumerHistory, ConsumerTerms, Response};
 use bellwether_protocol::error::{ErrorBody, ErrorCode, Outcome};
-use bellwether_protocol::ids::{ConsumerHandle, OffsetRange, ProducerHandle, QueueId, RequestId};
+use bellwether_protocol::ids::{ConsumerHandle, ProducerHandle, QueueId, RequestId};
 use bellwether_protocol::names::{ProducerName, QueueName, RoutingKey, VirtualHost};
-use bellwether_shard::shard::input::{AttachConsumer, ConsumerKey, ConsumerSink, ShardInput};
+use bellwether_shard::shard::input::{
+    AttachConsumer, Closing, ConsumerKey, ConsumerSink, ShardInput,
+};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::oneshot;
 
@@ -138,7 +140,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
     pub(super) async fn detach_consumer(
         &mut self,
         handle: ConsumerHandle,
-        delivered: Option<Vec<OffsetRange>>,
+        closing: Option<Closing>,
     ) -> Result<(), ErrorBody> {
         let outlet = self.consumers.remove(&handle).ok_or_else(|| no_such_consumer(handle))?;
         if !outlet.close() {
@@ -146,8 +148,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
             return Ok(());
         }
         if let Some(queue) = outlet.queue() {
-            let input = match delivered {
-                Some(delivered) => ShardInput::Close { queue, consumer: outlet.key, delivered },
+            let input = match closing {
+                Some(closing) => ShardInput::Close { queue, consumer: outlet.key, closing },
                 None => ShardInput::Detach { queue, consumer: outlet.key },
             };
             self.service.send_to(queue, input).await;

@@ -50,8 +50,8 @@ impl Shard {
             ShardInput::Detach { queue, consumer } => {
                 self.request(queue, Request::Detach(consumer))
             }
-            ShardInput::Close { queue, consumer, delivered } => {
-                self.request(queue, Request::Close { consumer, delivered });
+            ShardInput::Close { queue, consumer, closing } => {
+                self.request(queue, Request::Close { consumer, closing });
             }
             ShardInput::Settle(settles) => {
                 for settle in settles {

@@ -17,8 +17,8 @@ use bellwether_protocol::client::{
 use bellwether_protocol::deduplication::Sender;
 use bellwether_protocol::error::ErrorBody;
 use bellwether_protocol::ids::{
-    BrokerId, BrokerLife, ConsumerHandle, Epoch, Offset, OffsetRange, QueueId, Seq, SeqRange,
-    StoreId,
+    BrokerId, BrokerLife, ConsumerHandle, Epoch, Offset, OffsetRange, POSITION_MAX, QueueId, Seq,
+    SeqRange, StoreId,
 };
 use bellwether_protocol::message::{Message, MessageBlock, Properties};
 use bellwether_protocol::names::{ExchangeName, ProducerName, QueueName, RoutingKey};
@@ -75,7 +75,7 @@ pub enum ShardInput {
     /// Detaches a consumer and requeues its unsettled messages.
     Detach { queue: QueueId, consumer: ConsumerKey },
     /// Detaches a relayed consumer. Of its unsettled messages, only `delivered` count as requeued.
-    Close { queue: QueueId, consumer: ConsumerKey, delivered: Vec<OffsetRange> },
+    Close { queue: QueueId, consumer: ConsumerKey, closing: Closing },
     /// Settles from consumers.
     Settle(Vec<ConsumerSettle>),
     /// A pull consumer requests messages.
@@ -476,6 +476,24 @@ pub trait MessageSelector: Send + Sync {
 
 /// See [`ConsumerSink::reserve_read`].
 pub type ReadPermit = Box<dyn Send + Sync>;
+
+/// What a consumer's broker knows about its end.
+#[derive(Debug)]
+pub struct Closing {
+    /// The unsettled offsets that were written to the client, ascending.
+    pub delivered: Vec<OffsetRange>,
+    /// That broker has closed the client's connection, because it stops.
+    pub is_shutdown: bool,
+}
+
+impl Closing {
+    /// For a consumer that may have received all that it was sent.
+    #[must_use]
+    pub fn by_shutdown() -> Closing {
+        let all = OffsetRange::new(Offset(0), Offset(POSITION_MAX));
+        Closing { delivered: vec![all], is_shutdown: true }
+    }
+}
 
 /// A settle from one consumer.
 pub struct ConsumerSettle {

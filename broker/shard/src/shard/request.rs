@@ -3,14 +3,13 @@
 
 use bellwether_protocol::client::{BacklogRequest, BacklogResponse, Flow, RelayCounts};
 use bellwether_protocol::error::ErrorBody;
-use bellwether_protocol::ids::OffsetRange;
 use bellwether_protocol::stream::ReadTerms;
 use tokio::sync::oneshot;
 
 use super::dead_letter_port::TransferResult;
 use super::input::{
-    AttachConsumer, BackupInput, ConsumerExtend, ConsumerKey, ConsumerRelease, ConsumerSettle,
-    ConsumerTake,
+    AttachConsumer, BackupInput, Closing, ConsumerExtend, ConsumerKey, ConsumerRelease,
+    ConsumerSettle, ConsumerTake,
 };
 use super::relayed::Relayed;
 
@@ -34,7 +33,7 @@ pub enum Request {
     Detach(ConsumerKey),
     Close {
         consumer: ConsumerKey,
-        delivered: Vec<OffsetRange>,
+        closing: Closing,
     },
     Settle(ConsumerSettle),
     Pull {

@@ -759,6 +759,13 @@ fn relay_requests() -> Vec<(&'static str, RelayRequest)> {
             }),
         ),
         (
+            "RelayCloseForShutdown",
+            RelayRequest::CloseForShutdown {
+                consumer: ConsumerHandle(1),
+                delivered: vec![OffsetRange::new(Offset(4), Offset(6))],
+            },
+        ),
+        (
             "RelayClose",
             RelayRequest::Close {
                 consumer: ConsumerHandle(1),

@@ -9,8 +9,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use bellwether_protocol::client::{ConsumerHistory, RelayAttach, RelayRequest, Request, Response};
 use bellwether_protocol::error::{ErrorBody, ErrorCode, Outcome};
-use bellwether_protocol::ids::{ConsumerHandle, OffsetRange, RequestId};
+use bellwether_protocol::ids::{ConsumerHandle, RequestId};
 use bellwether_protocol::stream::ReadTerms;
+use bellwether_shard::shard::input::Closing;
 use rustc_hash::FxHashMap;
 pub(super) use table::{REDIAL_DELAY, RelayConnections};
 use tokio::sync::{Notify, oneshot};
@@ -132,13 +133,18 @@ impl RelayConnection {
         self.submit(Request::Relay(request), pending);
     }
 
-    /// Unregisters a consumer. Its leader requeues what it holds, and counts that only for
-    /// `delivered` if it is given.
-    pub fn detach(&self, consumer: ConsumerHandle, delivered: Option<Vec<OffsetRange>>) {
+    /// Unregisters a consumer. Its leader requeues what it holds, and counts that only for the
+    /// delivered messages if `closing` names them.
+    pub fn detach(&self, consumer: ConsumerHandle, closing: Option<Closing>) {
         let removed = self.state().consumers.remove(&consumer);
         if removed.is_some() {
-            let request = match delivered {
-                Some(delivered) => Request::Relay(RelayRequest::Close { consumer, delivered }),
+            let request = match closing {
+                Some(Closing { delivered, is_shutdown: false }) => {
+                    Request::Relay(RelayRequest::Close { consumer, delivered })
+                }
+                Some(Closing { delivered, is_shutdown: true }) => {
+                    Request::Relay(RelayRequest::CloseForShutdown { consumer, delivered })
+                }
                 None => Request::DetachConsumer { consumer },
             };
             self.submit(request, Pending::Detach);

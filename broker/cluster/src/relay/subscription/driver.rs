@@ -2,11 +2,13 @@
 //! the end. `replica_choice` diverts a stream's reader to followers.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::BrokerLife;
 use bellwether_shard::publish::Leadership;
+use bellwether_shard::shard::input::Closing;
 use tokio::time::{Instant, timeout};
 use tokio_util::sync::{CancellationToken, DropGuard};
 use tracing::{debug, warn};
@@ -39,7 +41,9 @@ pub(super) async fn run(shared: Arc<Shared>, closing: CancellationToken, _finish
         }
         error = keep_attached(&shared) => error,
     };
-    shared.detach(shared.read(SubscriptionState::delivered));
+    let is_shutdown = shared.relay.inner.is_closing_clients.load(Ordering::Acquire);
+    let delivered = shared.read(SubscriptionState::delivered);
+    shared.detach(delivered.map(|delivered| Closing { delivered, is_shutdown }));
     shared.end(error);
     shared.relay.inner.subscriptions.remove(&shared);
 }

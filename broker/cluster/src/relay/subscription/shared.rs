@@ -7,9 +7,10 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use bellwether_protocol::client::{ConsumerHistory, RequeueCause, Settlement};
 use bellwether_protocol::deduplication::may_have_marks;
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
-use bellwether_protocol::ids::{BrokerLife, ConsumerHandle, Epoch, OffsetRange, QueueId};
+use bellwether_protocol::ids::{BrokerLife, ConsumerHandle, Epoch, QueueId};
 use bellwether_protocol::names::VirtualHost;
 use bellwether_shard::names::QueueKind;
+use bellwether_shard::shard::input::Closing;
 use bellwether_shard::telemetry::held_bytes::HeldBytes;
 use bellwether_shard::telemetry::memory::{MemoryCharge, Pool};
 use bytes::Bytes;
@@ -279,12 +280,12 @@ impl Shared {
         attachment
     }
 
-    /// Leaves the current connection, if there is one. `delivered` is as for
+    /// Leaves the current connection, if there is one. `closing` is as for
     /// [`RelayConnection::detach`].
-    pub fn detach(&self, delivered: Option<Vec<OffsetRange>>) {
+    pub fn detach(&self, closing: Option<Closing>) {
         let route = self.lock().route.take();
         if let Some(route) = route {
-            route.connection.detach(route.consumer, delivered);
+            route.connection.detach(route.consumer, closing);
         }
     }
 

@@ -88,7 +88,7 @@ async fn reply_queues_share_a_failed_attempt_to_propagate_the_registration() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn redeclarations_share_the_proof_of_an_outage_for_a_second() {
+async fn redeclarations_share_the_proof_of_an_outage_while_it_lasts() {
     let mut fixture = Fixture::new();
     fixture.fail_dials(3, io::ErrorKind::ConnectionRefused);
     let check = |relay: Relay| async move { relay.check_coordinator_is_down().await };
@@ -96,10 +96,14 @@ async fn redeclarations_share_the_proof_of_an_outage_for_a_second() {
     let mut peer = fixture.accept(2).await;
     peer.refuse(ErrorCode::CoordinatorUnavailable).await;
     first.await.unwrap().unwrap();
-    let started = Instant::now();
-    fixture.relay.check_coordinator_is_down().await.unwrap();
-    assert_eq!(started.elapsed(), Duration::ZERO);
-    tokio::time::advance(Duration::from_secs(1)).await;
+    for _ in 0..30 {
+        peer.refuse(ErrorCode::CoordinatorUnavailable).await;
+        let started = Instant::now();
+        fixture.relay.check_coordinator_is_down().await.unwrap();
+        assert_eq!(started.elapsed(), Duration::ZERO);
+    }
+    peer.answer(Response::Done).await;
+    tokio::time::sleep(Duration::from_millis(1)).await;
     let later = fixture.spawn(check);
     peer.answer(Response::Done).await;
     later.await.unwrap().unwrap_err();

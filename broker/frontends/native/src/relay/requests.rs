@@ -13,7 +13,7 @@ use bellwether_protocol::names::QueueName;
 use bellwether_protocol::publishing_ids::{Fence, PublisherName};
 use bellwether_protocol::stream::ReadTerms;
 use bellwether_shard::names::{QueueKind, reply};
-use bellwether_shard::shard::input::{AttachConsumer, ConsumerSink, ShardInput};
+use bellwether_shard::shard::input::{AttachConsumer, Closing, ConsumerSink, ShardInput};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
@@ -57,7 +57,13 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
             RelayRequest::Requeue(requeue) => self.requeue(id, requeue, None),
             RelayRequest::Modify(requeue, change) => self.requeue(id, requeue, Some(change)),
             RelayRequest::Close { consumer, delivered } => {
-                let closed = self.detach_consumer(consumer, Some(delivered)).await;
+                let closing = Closing { delivered, is_shutdown: false };
+                let closed = self.detach_consumer(consumer, Some(closing)).await;
+                self.outbox.push(answer(id, closed.map(|()| Response::Done)));
+            }
+            RelayRequest::CloseForShutdown { consumer, delivered } => {
+                let closing = Closing { delivered, is_shutdown: true };
+                let closed = self.detach_consumer(consumer, Some(closing)).await;
                 self.outbox.push(answer(id, closed.map(|()| Response::Done)));
             }
             RelayRequest::Counts { queue, touch, committed } => {

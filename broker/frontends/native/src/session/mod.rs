@@ -28,7 +28,7 @@ use bellwether_protocol::ids::{ConsumerHandle, QueueId};
 use bellwether_protocol::names::VirtualHost;
 use bellwether_protocol::{CodecError, FrameCodec};
 use bellwether_shard::publish::{Dispatcher, Publisher};
-use bellwether_shard::shard::input::{ConsumerSettle, PublishOrigin, ShardInput};
+use bellwether_shard::shard::input::{Closing, ConsumerSettle, PublishOrigin, ShardInput};
 use bellwether_shard::telemetry::memory::Pool;
 use bellwether_shard::telemetry::memory::SHRINK_INTERVAL;
 use bellwether_shard::telemetry::memory::Uploader;
@@ -258,7 +258,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
         if matches!(end, CloseReason::LoggedOut(_)) {
             // Stop deliveries, but answer requests that were already authorized. Otherwise a user
             // who deletes itself or changes its own password would never get the response.
-            self.release_resources().await;
+            self.release_resources(shutdown.is_cancelled()).await;
             let answered = async { while self.requests.join_next().await.is_some() {} };
             if timeout(LAST_ANSWERS_TIMEOUT, answered).await.is_err() {
                 tracing::debug!("requests of a logged-out user were left unanswered");
@@ -266,7 +266,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
             self.requests.shutdown().await;
         } else {
             self.requests.shutdown().await;
-            self.release_resources().await;
+            self.release_resources(shutdown.is_cancelled()).await;
         }
         let reason = match end {
             CloseReason::Disconnected => None,
@@ -564,7 +564,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
     }
 
     /// Detaches the consumers, deletes the reply queues and releases this connection's gauges.
-    async fn release_resources(&mut self) {
+    async fn release_resources(&mut self, is_shutdown: bool) {
         self.send_settles().await;
         let metrics = &self.service.metrics;
         metrics.producers.subtract(self.publisher.attached() as u64);
@@ -573,10 +573,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
             outlet.close();
             if let Some(queue) = outlet.queue() {
                 let shard = self.service.shards.shard_of(queue);
-                self.service
-                    .shards
-                    .send(shard, ShardInput::Detach { queue, consumer: outlet.key })
-                    .await;
+                let consumer = outlet.key;
+                let input = match is_shutdown {
+                    true => ShardInput::Close { queue, consumer, closing: Closing::by_shutdown() },
+                    false => ShardInput::Detach { queue, consumer },
+                };
+                self.service.shards.send(shard, input).await;
             }
         }
         self.close_all_reply_queues().await;

@@ -6,7 +6,7 @@ use bellwether_protocol::message::{MessageBlock, Properties};
 use bellwether_protocol::names::{ExchangeName, RoutingKey};
 use bellwether_protocol::partitions::ReaderRole;
 
-use super::super::input::{ConsumerSettle, MessageSelector, QueuePublish};
+use super::super::input::{Closing, ConsumerSettle, MessageSelector, QueuePublish};
 use super::expiring::Outcomes;
 use super::*;
 
@@ -297,7 +297,7 @@ async fn cancelled_consumer_keeps_what_it_was_sent_and_releases_the_rest() {
 
 /// G5: the message may have been on its way, or inside the consumer's broker.
 #[tokio::test]
-async fn lost_relay_connection_removes_no_message_at_its_delivery_limit() {
+async fn lost_or_stopping_relay_removes_no_message_at_its_delivery_limit() {
     let mut queue = Served::new(|world| world.limits.delivery_limit = Some(1)).await;
     queue.publish(1);
     queue.commit().await;
@@ -306,10 +306,13 @@ async fn lost_relay_connection_removes_no_message_at_its_delivery_limit() {
         queue.detach(key);
         queue.commit().await;
     }
-    assert_eq!(queue.attach(4, PUSH, prefetch(1)).take(), [1]);
-    let delivered = vec![OffsetRange::new(Offset(1), Offset(2))];
-    queue.input(ShardInput::Close { queue: QUEUE, consumer: ConsumerKey(4), delivered });
-    queue.commit().await;
+    for (key, is_shutdown) in [(4, true), (5, false)] {
+        assert_eq!(queue.attach(key, PUSH, prefetch(1)).take(), [1]);
+        let delivered = vec![OffsetRange::new(Offset(1), Offset(2))];
+        let closing = Closing { delivered, is_shutdown };
+        queue.input(ShardInput::Close { queue: QUEUE, consumer: ConsumerKey(key), closing });
+        queue.commit().await;
+    }
     assert_eq!(queue.log().machine().counts().undeliverable, 1);
 }
 

@@ -7,13 +7,12 @@ use bellwether_protocol::client::{
     BacklogRequest, BacklogResponse, BackupStep, Flow, RelayCounts, Settlement,
 };
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
-use bellwether_protocol::ids::OffsetRange;
 
 use super::WorkQueue;
 use crate::names::QueueKind;
 use crate::shard::context::ShardContext;
 use crate::shard::guard::Guard;
-use crate::shard::input::{ConsumerKey, ConsumerSettle};
+use crate::shard::input::{Closing, ConsumerKey, ConsumerSettle};
 use crate::shard::log::{Fault, ReplicatedLog, Waiter};
 use crate::shard::request::{Reply, Request, send_reply};
 use crate::shard::work_queue::consumers::Departure;
@@ -44,7 +43,7 @@ impl WorkQueue {
                 self.request_counts(log, ctx, touch, committed, reply);
             }
             Request::Detach(consumer) => self.detach(log, ctx, consumer),
-            Request::Close { consumer, delivered } => self.close(log, ctx, consumer, &delivered),
+            Request::Close { consumer, closing } => self.close(log, ctx, consumer, &closing),
             Request::Settle(settle) => self.settle(log, ctx, settle),
             Request::Pull { consumer, messages, waits } => {
                 self.pull(log, ctx, consumer, messages, waits);
@@ -111,18 +110,18 @@ impl WorkQueue {
         ctx: &mut ShardContext,
         key: ConsumerKey,
     ) {
-        let may_hold_unsent = self.consumers.is_relayed(key);
-        self.remove_consumer(log, ctx, key, may_hold_unsent);
+        let is_blameless = self.consumers.is_relayed(key);
+        self.remove_consumer(log, ctx, key, is_blameless);
     }
 
-    /// With `may_hold_unsent`, no message leaves the queue for its delivery limit, because it may
-    /// never have reached a client (guarantee G5).
+    /// With `is_blameless`, the client is not known to have failed, so no message leaves the queue
+    /// for its delivery limit (guarantee G5).
     fn remove_consumer(
         &mut self,
         log: &mut ReplicatedLog,
         ctx: &mut ShardContext,
         key: ConsumerKey,
-        may_hold_unsent: bool,
+        is_blameless: bool,
     ) {
         self.held_attaches.remove(key);
         self.finish_deferred(log, ctx, key);
@@ -135,29 +134,29 @@ impl WorkQueue {
         self.note_departure(ctx.now, departure);
         let now_ms = requeue_time_ms(log, ctx);
         let mut records = log.machine_mut().detach(key.0, now_ms);
-        if may_hold_unsent {
+        if is_blameless {
             records = records.into_iter().map(without_removal).collect();
         }
         append_outcomes(log, ctx, records);
         ctx.touch(log.id());
     }
 
-    /// Detaches a relayed consumer whose client received only `delivered`. The other messages become
+    /// Detaches a relayed consumer whose client received only some messages. The others become
     /// ready in the same step, so they cannot overtake the requeued ones (guarantee G5).
     fn close(
         &mut self,
         log: &mut ReplicatedLog,
         ctx: &mut ShardContext,
         key: ConsumerKey,
-        delivered: &[OffsetRange],
+        closing: &Closing,
     ) {
         // Otherwise the detach is held, behind settles that still need their messages.
         if log.may_append() {
             self.finish_deferred(log, ctx, key);
             self.consumers.recall_unsent(log, key);
-            log.machine_mut().recall_except(key.0, delivered);
+            log.machine_mut().recall_except(key.0, &closing.delivered);
         }
-        self.remove_consumer(log, ctx, key, false);
+        self.remove_consumer(log, ctx, key, closing.is_shutdown);
     }
 
     /// Applies the deferred acks and requeues of a departing consumer. The messages of its deferred
