@@ -383,20 +383,18 @@ fn moved_message_is_unchanged_and_regains_its_original_address_in_its_source_que
         request
     };
     let target_of = |queue| (queue == JOBS).then(jobs_target);
-    let address = |request: &TransferRequest| {
+    let address_and_ttl = |request: &TransferRequest| {
         let batch = build_batches(request, target_of).unwrap().remove(0);
-        assert_eq!(batch.messages, died.messages, "a move must not change the messages");
-        (batch.exchange.to_string(), batch.routing_key.to_string())
+        assert!(batch.messages.iter().eq(died.messages.iter()), "a move changes no content");
+        let ttl_ms = batch.messages.properties().next().unwrap().ttl_ms;
+        (format!("{} {}", batch.exchange, batch.routing_key), ttl_ms)
     };
     let (dead_letter, client) =
         (ProducerName::of_dead_letters(JOBS), ProducerName::new("p").unwrap());
-    assert_eq!(
-        address(&moved(JOBS, dead_letter.clone())),
-        ("shop".to_owned(), "order.new".to_owned())
-    );
-    for other in [moved(AUDIT, dead_letter), moved(JOBS, client)] {
-        assert_eq!(address(&other), ("lost".to_owned(), "dead".to_owned()));
-    }
+    assert_eq!(address_and_ttl(&moved(JOBS, dead_letter.clone())), ("shop order.new".into(), None));
+    assert_eq!(address_and_ttl(&moved(AUDIT, dead_letter)), ("lost dead".into(), None));
+    // A client has received it after its expiry, so `jobs` was its wait queue.
+    assert_eq!(address_and_ttl(&moved(JOBS, client)), ("lost dead".into(), Some(5)));
     let mut world = World::new(&[GRAVEYARD]);
     world.start_transfer(moved(GRAVEYARD, ProducerName::new("p").unwrap()));
     let name = ProducerName::of_moved(JOBS);
