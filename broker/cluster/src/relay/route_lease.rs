@@ -246,7 +246,10 @@ impl Relay {
                 silent_since = None;
             }
             last_round = asked_at;
+            let was_loading = !catalog.is_complete();
             match self.ask_peers(catalog).await {
+                // The first read may include that declaration. The next round will tell.
+                Answer::Ahead if was_loading => {}
                 Answer::Ahead => lease.note_skipped(asked_at),
                 Answer::NotAhead => {
                     silent_since = None;

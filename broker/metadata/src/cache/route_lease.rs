@@ -131,11 +131,24 @@ impl RouteLease {
     }
 
     /// Every declaration has skipped this broker while it was not registered, which its peers no
-    /// longer say once it is. A lease that was never renewed stays valid, as nothing would renew it.
+    /// longer say once it is.
     pub(super) fn note_new_session(&self, at: Instant) {
-        if self.valid_until_ms.load(Ordering::Acquire) != u64::MAX {
+        if self.is_in_use() {
             self.note_skipped(at);
         }
+    }
+
+    /// The first full read, which began with a sync at `asked_at`, has ended. It includes the
+    /// declarations that skipped this broker's predecessor.
+    pub(super) fn note_first_read(&self, asked_at: Instant) {
+        if self.is_in_use() {
+            self.note_synced_with_quorum(asked_at);
+        }
+    }
+
+    /// A lease that was never renewed must stay valid, as nothing would renew it.
+    fn is_in_use(&self) -> bool {
+        self.valid_until_ms.load(Ordering::Acquire) != u64::MAX
     }
 
     fn update(&self, change: impl FnOnce(&mut State)) {
@@ -184,6 +197,20 @@ mod tests {
         lease.renew(at(2));
         assert!(!lease.is_valid(at(2)));
         lease.note_synced_with_quorum(at(3));
+        assert!(lease.is_valid(at(3)));
+    }
+
+    #[test]
+    fn first_read_covers_only_earlier_skips_and_starts_no_lease() {
+        let start = Instant::now();
+        let at = |seconds| start + Duration::from_secs(seconds);
+        let lease = RouteLease::new(start);
+        lease.note_first_read(at(1));
+        assert!(lease.is_valid(at(100)), "a standalone broker needs no lease");
+        lease.note_skipped(at(2));
+        lease.note_first_read(at(1));
+        assert!(lease.is_behind());
+        lease.note_first_read(at(3));
         assert!(lease.is_valid(at(3)));
     }
 

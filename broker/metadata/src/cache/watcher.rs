@@ -604,6 +604,18 @@ mod tests {
         panic!("the watcher is still reading changes");
     }
 
+    /// An outage may begin before the next sync, and the peers remember earlier skips (G29).
+    #[tokio::test]
+    async fn first_full_read_counts_as_a_sync_with_a_quorum() {
+        let world = TestBroker::without_watcher().await;
+        let ((_asks, commands), (_tells, mut events)) = (mpsc::channel(1), mpsc::channel(1));
+        let mut watcher = Watcher::new(Arc::clone(&world.catalog.shared), commands);
+        let (lease, skipped_at) = (world.catalog.route_lease(), std::time::Instant::now());
+        lease.renew(skipped_at);
+        watcher.catch_up(&world.session, &mut events).await.unwrap();
+        assert!(lease.quorum_synced_at() >= skipped_at);
+    }
+
     /// Events of different directories can arrive in any order.
     #[tokio::test]
     async fn raised_format_is_not_trusted_before_the_brokers_are_listed_again() {

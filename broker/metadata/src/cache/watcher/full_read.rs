@@ -3,6 +3,7 @@
 use std::collections::HashSet;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Instant;
 
 use bellwether_coordinator::coordinator::{Coordinator, Path, ReadError};
 use bellwether_coordinator::paths::{self, PathKind};
@@ -23,6 +24,7 @@ impl Watcher {
         events: &mut Events,
     ) -> Result<(), ReadError> {
         self.shared.tree_mut().updates.record_gap();
+        let asked_at = Instant::now();
         session.sync().await?;
         let mut listed = HashSet::new();
         // The format precedes the queues, because it decides what their elections record (G24).
@@ -79,6 +81,9 @@ impl Watcher {
         self.read_unlisted(session, events, &listed).await?;
         self.feed.finish_full_read();
         self.feed.send_live_brokers(&self.shared).await;
+        if !self.shared.complete.load(Ordering::Acquire) {
+            self.shared.route_lease.note_first_read(asked_at);
+        }
         self.shared.complete.store(true, Ordering::Release);
         // Wake the tasks that wait for the initial load, even if the cluster is empty.
         self.shared.notify_changed();
