@@ -119,6 +119,7 @@ upgrade_from_previous_release() {
     old="$(integration-tests/upgrade.sh --from "$previous_release" --build-only | tail -n 1)" || return
     BELLWETHER_OLD_BIN="$old" run_lane all --include-ignored guarantees::upgrade:: \
         --skip "$refusal" --skip "$finalize" \
+        amqp::outdated_brokers::upgraded_broker \
         mqtt::large_messages::largest_message_from_before \
         mqtt::backlogs::upgrade
 }

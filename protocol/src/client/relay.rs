@@ -142,8 +142,7 @@ pub enum RelayRequest {
     AttachLink(RelayAttach, Option<ConsumerHistory>, u64),
     /// Like `Requeue`, but it also annotates the messages, and may reject them instead.
     Modify(RelayRequeue, Modification),
-    /// Says that a declaration is answered without some brokers. Only 0.1.7 sends and uses it. Later
-    /// brokers answer `Done`.
+    /// Says that a declaration is answered without some brokers. Only 0.1.7 sends it.
     NoteSkipped {
         /// The brokers that have not confirmed it.
         brokers: Vec<BrokerId>,
@@ -153,7 +152,8 @@ pub enum RelayRequest {
     /// Fails with `Stale` if the broker's cache lacks a binding. One of the default exchange stands
     /// for its queue.
     CheckBinding(Box<Binding>),
-    /// Fails with `Stale` if a recent declaration was answered without a broker. Only 0.1.7 sends it.
+    /// Fails with `Stale` if a recent declaration was answered without a broker. Only 0.1.7 sends
+    /// it, or receives it.
     CheckSkipped {
         /// The broker.
         broker: BrokerId,

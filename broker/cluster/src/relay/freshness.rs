@@ -60,6 +60,15 @@ impl Relay {
         Err(ErrorBody::not_done(ErrorCode::Stale, text))
     }
 
+    /// Handles [`RelayRequest::NoteSkipped`]. The hold begins before the declaration is answered.
+    pub fn note_skipped(&self, catalog: &Catalog, brokers: &[BrokerId]) {
+        if brokers.contains(&catalog.me()) {
+            let mut freshness = self.freshness();
+            freshness.on_skipped(now());
+            catalog.routing_gate().open_until(freshness.routes_until());
+        }
+    }
+
     /// The brokers that run without a registration, and send their clients away.
     #[must_use]
     pub fn peers_left_behind(&self) -> Vec<BrokerId> {
@@ -100,19 +109,33 @@ impl Relay {
             Effect::AskPeer(peer) => {
                 let Some(from) = self.freshness().identity() else { return };
                 let request = RelayRequest::CheckPeer { from, role: self.freshness().role() };
-                if let Some((peer, Response::PeerReport(report))) =
-                    self.call_peer(peer, request, SILENT_PEER_WAIT).await
-                {
-                    self.freshness().on_report(now(), peer, asked_at, report);
+                match self.call_peer(peer, request, SILENT_PEER_WAIT).await {
+                    Some((peer, Ok(Response::PeerReport(report)))) => {
+                        self.freshness().on_report(now(), peer, asked_at, report);
+                    }
+                    Some((peer, _)) => self.ask_older_peer(peer, from.broker).await,
+                    None => {}
                 }
             }
             Effect::CatchUpPeer(peer) => {
-                let request = RelayRequest::CatchUp;
-                if let Some((peer, _)) = self.call_peer(peer, request, DECLARATION_WAIT_MAX).await {
+                let answer = self.call_peer(peer, RelayRequest::CatchUp, DECLARATION_WAIT_MAX);
+                if let Some((peer, Ok(_))) = answer.await {
                     self.freshness().on_peer_caught_up(peer, asked_at);
                 }
             }
         }
+    }
+
+    /// Asks a peer that does not know [`RelayRequest::CheckPeer`]. One of 0.1.6 knows neither.
+    async fn ask_older_peer(&self, peer: BrokerLife, broker: BrokerId) {
+        let Some(within) = self.freshness().outdated_for(now()) else { return };
+        let request = RelayRequest::CheckSkipped { broker, within_ms: within.as_millis() as u64 };
+        let has_skipped = match self.call_peer(peer, request, SILENT_PEER_WAIT).await {
+            Some((_, Ok(_))) => false,
+            Some((_, Err(error))) if error.code == ErrorCode::Stale => true,
+            Some((_, Err(_))) | None => return,
+        };
+        self.freshness().on_older_answer(now(), has_skipped);
     }
 
     /// Returns who answered, and the answer. A broker without the coordinator does not learn that a
@@ -122,15 +145,15 @@ impl Relay {
         mut peer: BrokerLife,
         request: RelayRequest,
         limit: Duration,
-    ) -> Option<(BrokerLife, Response)> {
+    ) -> Option<(BrokerLife, Result<Response, ErrorBody>)> {
         let call = async {
             loop {
                 let connection = self.inner.connections.to(peer, &VirtualHost::default());
                 let answer = connection.call(Request::Relay(request.clone())).await;
                 match (answer, connection.closure()) {
-                    (Ok(response), _) => return Some((peer, response)),
+                    (answer @ Ok(_), _) | (answer, None) => return Some((peer, answer)),
                     (Err(_), Some(Closure::Replaced(successor))) => peer = successor,
-                    (Err(error), _) => {
+                    (Err(error), Some(_)) => {
                         debug!(%peer, error = error.message, "a peer gave no answer");
                         return None;
                     }

@@ -55,6 +55,8 @@ pub struct Freshness {
     hold: Option<Hold>,
     /// Since when the cache has followed the coordinator without a break.
     current_since: Option<Instant>,
+    /// The last tick at which it has, outside a hold.
+    current_at: Instant,
     /// The last incarnation under which it has.
     identity: Option<BrokerLife>,
     /// While this broker is left behind, when a serving peer last answered.
@@ -120,6 +122,7 @@ impl Freshness {
             is_isolated: false,
             hold: None,
             current_since: None,
+            current_at: now,
             identity: None,
             left_behind: None,
             peers: Peers::default(),
@@ -198,6 +201,30 @@ impl Freshness {
         let is_expelled = report.is_unregistered && self.seen.session == SessionState::Disconnected;
         if report.role == BrokerRole::Serving && (is_expelled || self.left_behind.is_some()) {
             self.left_behind = Some(now);
+        }
+    }
+
+    /// A peer of 0.1.7 gives no report. While this broker lacks the coordinator, it asks such a peer
+    /// instead whether a declaration has skipped it within this time.
+    #[must_use]
+    pub fn outdated_for(&self, now: Instant) -> Option<Duration> {
+        let is_away = self.seen.session == SessionState::Disconnected || self.left_behind.is_some();
+        // A connection that hangs counts as current for a part of the session timeout.
+        is_away.then(|| now.saturating_duration_since(self.current_at) + self.seen.session_timeout)
+    }
+
+    /// A peer of 0.1.7 has answered that question. It counts a skip only if it has reached the
+    /// coordinator's quorum afterwards, and its declarations do not wait for the session's end.
+    pub fn on_older_answer(&mut self, now: Instant, has_skipped: bool) {
+        if self.left_behind.is_some() || has_skipped && self.outdated_for(now).is_some() {
+            self.left_behind = Some(now);
+        }
+    }
+
+    /// A peer of 0.1.7 is about to answer a declaration without this broker.
+    pub fn on_skipped(&mut self, now: Instant) {
+        if self.hold.is_none() {
+            self.begin_hold(now, HOLD_MAX - TICK);
         }
     }
 
@@ -300,6 +327,9 @@ impl Freshness {
         if is_current {
             self.current_since.get_or_insert(now);
             self.left_behind = None;
+        }
+        if is_current && self.hold.is_none() {
+            self.current_at = now;
         }
         if let Some(answered_at) = &mut self.left_behind
             && has_stalled

@@ -377,3 +377,30 @@ fn unregistered_peer_is_listed_as_left_behind_until_it_falls_silent() {
     broker.run(SESSION_TIMEOUT);
     assert_eq!(broker.freshness.peers_left_behind(), []);
 }
+
+#[test]
+fn broker_without_the_coordinator_is_left_behind_once_an_older_peer_has_skipped_it() {
+    let mut broker = Broker::disconnected();
+    broker.run(4 * SESSION_TIMEOUT);
+    assert!(broker.freshness.outdated_for(broker.now) > Some(5 * SESSION_TIMEOUT));
+    broker.freshness.on_older_answer(broker.now, false);
+    assert!(broker.routes(), "an outage for all sends no client away");
+
+    broker.freshness.on_older_answer(broker.now, true);
+    assert_eq!(broker.freshness.role(), BrokerRole::LeftBehind);
+    broker.run(RETURN_AFTER);
+    assert!(broker.routes(), "no peer answers any longer");
+}
+
+#[test]
+fn skip_by_an_older_peer_holds_a_connected_broker_only_briefly() {
+    let mut broker = Broker::new();
+    assert_eq!(broker.freshness.outdated_for(broker.now), None);
+    broker.freshness.on_skipped(broker.now);
+    assert!(!broker.routes());
+    broker.run(HOLD_MAX / 2);
+    broker.freshness.on_skipped(broker.now);
+    broker.freshness.on_older_answer(broker.now, true);
+    broker.run(HOLD_MAX / 2);
+    assert!(broker.routes());
+}

@@ -96,7 +96,12 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
                 }
                 Ok(Response::Done)
             }),
-            RelayRequest::NoteSkipped { .. } => self.answer_later(id, async { Ok(Response::Done) }),
+            RelayRequest::NoteSkipped { brokers, .. } => self.answer_later(id, async move {
+                if let Some(relay) = &service.relay {
+                    relay.note_skipped(&service.catalog, &brokers);
+                }
+                Ok(Response::Done)
+            }),
             RelayRequest::CheckSkipped { broker, within_ms } => self.answer_later(id, async move {
                 if let Some(relay) = &service.relay {
                     relay.check_not_skipped(broker, Duration::from_millis(within_ms))?;
