@@ -132,6 +132,11 @@ class Refusals(DefinitionsTest):
         self.expect(400, self.http.post("/api/definitions", b"{"))
         self.assertEqual(self.export(), before)
 
+    def test_only_restore_skips_the_binding_of_a_missing_queue(self):
+        document = {"bindings": [{"source": "amq.topic", "destination": "exclusive", "routing_key": "a"}]}
+        self.assertIn("queue exclusive is in neither", self.restore(document))
+        self.expect(400, self.http.post("/api/definitions", document))
+
     def test_a_queue_that_differs_refuses_the_import(self):
         self.restore({"queues": [{"name": "kept", "arguments": {"x-max-length": 1}}]})
         document = {"queues": [{"name": "kept"}, {"name": "other"}]}

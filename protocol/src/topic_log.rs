@@ -15,6 +15,17 @@ pub fn session_queue(client_id: &str, qos: u8) -> String {
     format!("{SESSION_QUEUE_PREFIX}{client_id}qos{}", qos.min(1))
 }
 
+/// The client id and the QoS for which [`session_queue`] gives this name.
+#[must_use]
+pub fn session_of_queue(queue: &str) -> Option<(&str, u8)> {
+    match queue.strip_prefix(SESSION_QUEUE_PREFIX)?.rsplit_once("qos")? {
+        ("", _) => None,
+        (client_id, "0") => Some((client_id, 0)),
+        (client_id, "1") => Some((client_id, 1)),
+        _ => None,
+    }
+}
+
 /// The stream's name in every virtual host.
 pub const QUEUE: &str = "amq.bellwether.topics";
 

@@ -79,6 +79,7 @@ pub(super) async fn run(
         let _ends_sessions = done.clone().drop_guard();
         let problems =
             initialize(LocalAccess { service, done }).await.map_err(BrokerError::Initialize)?;
+        process.metrics.definitions_problems.set(u64::from(!problems.is_empty()));
         process.condition.send_modify(|condition| condition.import_problems = problems);
     }
     if process.config.standalone

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bellwether_client::{Client, ManageError, QueueName, SessionSummary, TopicQuery};
 use bellwether_protocol::sparkplug;
-use bellwether_protocol::topic_log::SESSION_QUEUE_PREFIX;
+use bellwether_protocol::topic_log::session_of_queue;
 use bellwether_topics::{Filter, Machine, NodeId, Subscription, export};
 use serde_json::Value;
 
@@ -49,12 +49,7 @@ pub fn is_mqtt_session(name: &QueueName) -> bool {
 }
 
 pub(crate) fn client_and_qos(queue: &QueueName) -> Option<(&str, u8)> {
-    match queue.as_str().strip_prefix(SESSION_QUEUE_PREFIX)?.rsplit_once("qos")? {
-        ("", _) => None,
-        (client_id, "0") => Some((client_id, 0)),
-        (client_id, "1") => Some((client_id, 1)),
-        _ => None,
-    }
+    session_of_queue(queue.as_str())
 }
 
 /// The persistent sessions of the client's virtual host.

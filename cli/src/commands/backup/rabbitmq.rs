@@ -22,6 +22,7 @@ pub async fn restore(args: &RestoreArgs, file: &[u8]) -> Result<(), Failure> {
     if args.without_links {
         document.remove_links();
     }
+    document.skip_bindings_of_missing_queues();
     let cluster = Connections::open(&args.client).await?;
     let existing = if args.replace { Existing::Replace } else { Existing::Refuse };
     let plan = Import::plan(&cluster, document, existing, Login::Native).await?;

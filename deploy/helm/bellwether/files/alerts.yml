@@ -402,6 +402,15 @@ groups:
           summary: "An identity provider is down or slow"
           description: "{{ $labels.instance }} gets no answer from the OAuth issuer or the LDAP directory, and refuses logins that need one. Stored users are not affected."
           runbook_url: docs/runbooks.md#bellwetheridentityproviderdown
+      - alert: BellwetherDefinitionsNotImported
+        expr: 'bellwether_definitions_not_imported{job="bellwether"} > 0'
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "A broker has not imported its definitions file"
+          description: "{{ $labels.instance }} could not import all of its definitions file at its start. Messages for a missing queue are unroutable."
+          runbook_url: docs/runbooks.md#bellwetherdefinitionsnotimported
       - alert: BellwetherCertificateEnds
         expr: '(bellwether_tls_client_certificate_expires_timestamp_seconds{job="bellwether"} > 0) - time() < 7 * 86400 or (bellwether_tls_peer_certificate_expires_timestamp_seconds{job="bellwether"} > 0) - time() < 7 * 86400 or (bellwether_tls_coordinator_certificate_expires_timestamp_seconds{job="bellwether"} > 0) - time() < 7 * 86400'
         for: 0m

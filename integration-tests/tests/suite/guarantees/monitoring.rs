@@ -354,7 +354,7 @@ fn streams_and_scheduled_messages_need_no_consumer() {
 
 /// For each rule, the values that make it fire when substituted into a real page. A metric name may
 /// be followed by a substring of its labels.
-const ALERT_TRIGGERS: [(&str, &[(&str, &str)]); 57] = [
+const ALERT_TRIGGERS: [(&str, &[(&str, &str)]); 58] = [
     ("BrokerDown", &[("up", "0+0x180")]),
     ("QueueWithoutLeader", &[("bellwether_queues_without_leader", "2+0x180")]),
     ("QueueBelowMinIsr", &[("bellwether_queues_below_min_isr", "1+0x180")]),
@@ -394,6 +394,7 @@ const ALERT_TRIGGERS: [(&str, &[(&str, &str)]); 57] = [
     ("InSyncSetsFlap", &[("bellwether_isr_shrinks_total", "0+1x180")]),
     ("LeadershipsFlap", &[("bellwether_elections_won_total trigger=\"leader_lost\"", "0+1x180")]),
     ("CoordinatorOutOfReach", &[("bellwether_coordinator_connected", "0+0x180")]),
+    ("DefinitionsNotImported", &[("bellwether_definitions_not_imported", "1+0x180")]),
     ("BrokerLeftBehind", &[("bellwether_left_behind", "1+0x180")]),
     ("SessionsLost", &[("bellwether_coordinator_sessions_total", "1+1x180")]),
     (

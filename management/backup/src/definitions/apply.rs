@@ -25,7 +25,7 @@ pub async fn apply(
     console: &dyn Console,
 ) -> Result<(), Failure> {
     let mut retry = Retry::Never;
-    for (step, purpose) in Steps::of(plan, wanted, client).await?.0 {
+    for (step, purpose) in Steps::of(plan, wanted, client).await?.all {
         if let Some(warning) = step.apply(client, retry).await.map_err(failure)? {
             console.notice(&warning);
         }

@@ -27,6 +27,7 @@ pub async fn check(
     checks.problems =
         sort_by_dependency(&mut plan.settings, &found.settings, options.setting_rules);
     let steps = Steps::of(plan, wanted, client).await?;
+    plan.remarks.extend(steps.warnings.iter().cloned());
     let users = Vec::from_iter(plan.users.iter().filter_map(UserAction::step_to_check));
     let mut steps = Vec::from_iter(steps.restoring().chain(&users));
     checks.add_virtual_host(client.virtual_host(), &steps, present(found)?);

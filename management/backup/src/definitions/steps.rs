@@ -16,7 +16,11 @@ use crate::Failure;
 /// The steps in the order of their dependencies: settings first because they may raise quotas,
 /// bindings after both of their ends, and policies after the routes of their dead letters.
 #[derive(Default)]
-pub struct Steps(pub Vec<(Step, Purpose)>);
+pub struct Steps {
+    pub all: Vec<(Step, Purpose)>,
+    /// What the order of the policies could not avoid.
+    pub warnings: Vec<String>,
+}
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Purpose {
@@ -45,7 +49,7 @@ impl Steps {
             }
         }
         steps.add_exchanges(plan, wanted)?;
-        let before_queues = steps.0.len();
+        let before_queues = steps.all.len();
         for (name, options) in &plan.queues {
             let object = Object::new(Kind::Queue, None, name);
             steps.add(object, queue(name, options, wanted), Purpose::Restores)?;
@@ -56,7 +60,7 @@ impl Steps {
             let object = Object::binding(host, &bound.exchange, destination, &bound.routing_key);
             steps.add(object, bound.binding().map(Operation::Bind), Purpose::Restores)?;
         }
-        let after_bindings = steps.0.len();
+        let after_bindings = steps.all.len();
         for (name, saved) in &plan.policies {
             let object = Object::new(Kind::Policy, None, name);
             steps.add(object, policy(name, saved), Purpose::Restores)?;
@@ -66,21 +70,24 @@ impl Steps {
             let object = Object::new(Kind::Other(parameter.component.name()), None, &saved.name);
             steps.add(object, Ok(Operation::Parameter(parameter)), Purpose::Restores)?;
         }
-        let policies = steps.0.extract_if(after_bindings.., |(step, _)| is_policy_step(step));
+        let policies = steps.all.extract_if(after_bindings.., |(step, _)| is_policy_step(step));
         let policies = policies.map(|(step, _)| step).collect();
         let topology = Vec::from_iter(steps.restoring());
         let sorted = safe_order(client, policies, &topology).await?;
         for (at, policies) in
             [(after_bindings, sorted.after_bindings), (before_queues, sorted.before_topology)]
         {
-            steps.0.splice(at..at, policies.into_iter().map(|step| (step, Purpose::Restores)));
+            steps.all.splice(at..at, policies.into_iter().map(|step| (step, Purpose::Restores)));
+        }
+        for note in sorted.warnings {
+            steps.warnings.push(format!("warning: {}: {}", note.object, note.text));
         }
         steps.add_settings(&last)?;
         Ok(steps)
     }
 
     pub fn restoring(&self) -> impl Iterator<Item = &Step> {
-        self.0.iter().filter(|(_, purpose)| *purpose == Purpose::Restores).map(|(step, _)| step)
+        self.all.iter().filter(|(_, purpose)| *purpose == Purpose::Restores).map(|(step, _)| step)
     }
 
     fn add_settings(&mut self, settings: &[&Setting]) -> Result<(), Failure> {
@@ -119,7 +126,7 @@ impl Steps {
             Err(Failure::Usage(why)) => return Err(Failure::Usage(format!("{object}: {why}"))),
             operation => operation?,
         };
-        self.0.push((Step { object, operation }, purpose));
+        self.all.push((Step { object, operation }, purpose));
         Ok(())
     }
 }

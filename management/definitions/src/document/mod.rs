@@ -70,6 +70,8 @@ pub(crate) struct Host {
     pub parameters: BTreeMap<(Component, ParameterName), Value>,
     /// The queues and exchanges that are left out, so that their bindings are too.
     pub skipped: BTreeSet<Destination>,
+    /// A binding to a queue that exists nowhere is left out, instead of refusing the import.
+    pub skips_missing_queues: bool,
 }
 
 /// A binding. Its arguments depend on the type of its source, which may exist only in the cluster.
@@ -105,6 +107,14 @@ impl Document {
     /// file had the user.
     pub fn remove_user(&mut self, user: &UserName) -> bool {
         self.users.remove(user).is_some()
+    }
+
+    /// Leaves out the bindings whose queue is in neither the file nor the cluster. `rabbitmqctl`
+    /// exports the bindings of exclusive queues, but not those queues.
+    pub fn skip_bindings_of_missing_queues(&mut self) {
+        for host in self.hosts.values_mut() {
+            host.skips_missing_queues = true;
+        }
     }
 
     /// Reads a file. With `into`, only that virtual host is imported, without users and

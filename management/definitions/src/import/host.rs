@@ -203,12 +203,14 @@ impl Planner {
         };
         let (object, source) = (row.object.clone(), Destination::Exchange(row.source.clone()));
         if let Some(end) = [&source, &row.destination].into_iter().find(|end| !exists(end)) {
-            match host.skipped.contains(end) || end.name().starts_with(RESERVED_PREFIX) {
-                true => self.report.notes.push(object.skipped(format!("{end} is not imported"))),
-                false => self
-                    .checks
-                    .problems
-                    .push(format!("{object}: {end} is in neither the file nor the cluster")),
+            let missing = format!("{end} is in neither the file nor the cluster");
+            if host.skipped.contains(end) || end.name().starts_with(RESERVED_PREFIX) {
+                self.report.notes.push(object.skipped(format!("{end} is not imported")));
+            } else if host.skips_missing_queues && end.queue().is_some() {
+                let cause = "RabbitMQ exports the bindings of exclusive queues without the queues";
+                self.report.notes.push(object.skipped(format!("{missing}; {cause}")));
+            } else {
+                self.checks.problems.push(format!("{object}: {missing}"));
             }
             return None;
         }

@@ -165,6 +165,7 @@ impl Planner {
         let sorted = safe_order(&client, plan.policies, &declarations).await?;
         plan.puts.extend(sorted.before_topology);
         plan.policies = sorted.after_bindings;
+        self.report.notes.extend(sorted.warnings);
         Ok(plan)
     }
 

@@ -120,6 +120,13 @@ impl DropLimits {
             && [&None, &old.deduplication, &new.deduplication].contains(&&self.deduplication)
     }
 
+    /// Whether a change from `before` makes more dead letters, or sends them on another route.
+    pub(super) fn adds_dead_letters(&self, before: &DropLimits) -> bool {
+        let is_rerouted = self.dead_letter_route != before.dead_letter_route
+            || self.is_at_least_once != before.is_at_least_once;
+        self.has_dead_letter_exchange && (is_rerouted || self.is_stricter_than(before))
+    }
+
     pub(super) fn is_stricter_than(&self, other: &DropLimits) -> bool {
         self.all().into_iter().zip(other.all()).any(|(own, others)| own < others)
     }

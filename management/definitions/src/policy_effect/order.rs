@@ -1,6 +1,8 @@
 //! The order in which an import or a restore sets policies. Each takes effect at once, so no state
-//! in between may drop what the old and the new policies both keep. That also holds if it stops.
+//! in between should drop what the old and the new policies both keep. If every order has such a
+//! state, the order that risks the fewest stored messages is taken, with a warning.
 
+use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
 use bellwether_client::stats::QueueStats;
@@ -10,14 +12,37 @@ use bellwether_client::{
 use serde_json::Value;
 
 use super::{DropLimits, ReadError, Rule, Situation, winner, with_rule};
+use crate::report::Note;
 use crate::steps::{Operation, Step};
 use crate::{Error, Invalid, parameter};
 
-/// A queue that stands for all with the same declaration and the same matching policies.
+/// The fullest of the queues with the same declaration and the same matching policies.
 struct Affected<'a> {
     queue: &'a QueueStats,
     old: DropLimits,
     new: DropLimits,
+}
+
+/// Where a step may drop messages that the old and the new policies both keep.
+struct Harm {
+    /// How many messages are stored there.
+    messages: u64,
+    object: String,
+}
+
+impl Harm {
+    fn to_queue(queue: &QueueStats) -> Harm {
+        Harm { messages: stored_messages(queue), object: format!("queue {}", queue.summary.name) }
+    }
+
+    fn warning(&self) -> String {
+        format!(
+            "policies are set one at a time, so {} may for a moment drop messages that both the old \
+             and the new policies keep. To avoid that, first give it a temporary policy with a \
+             higher priority",
+            self.object
+        )
+    }
 }
 
 /// Dead letters are made last, when the policies of their targets are in place.
@@ -35,6 +60,8 @@ pub struct PolicySteps {
     pub before_topology: Vec<Step>,
     /// The first of them sends dead letters or unroutable messages on a route that may be new.
     pub after_bindings: Vec<Step>,
+    /// The steps that may drop messages until a later step is made.
+    pub warnings: Vec<Note>,
 }
 
 /// Whether the step sets a policy or an operator policy.
@@ -46,7 +73,7 @@ pub fn is_policy_step(step: &Step) -> bool {
 /// Sorts steps that set policies and operator policies. `topology` may declare new queues.
 ///
 /// # Errors
-/// No order is safe, or the cluster did not answer.
+/// A policy is invalid, or the cluster did not answer.
 pub async fn safe_order(
     client: &Client,
     steps: Vec<Step>,
@@ -76,8 +103,7 @@ pub async fn safe_order(
     if situation.rules.iter().any(|it| it.sets_alternate_exchange() || !it.upstreams.is_empty()) {
         exchanges = client.exchanges().await.map_err(|it| Error::Unreadable(it.to_string()))?;
     }
-    sort(&situation, &exchanges, &planned_queues(&situation, topology), pending)
-        .map_err(|why| Error::Refused(format!("vhost {:?}: {why}", client.virtual_host())))
+    Ok(sort(&situation, &exchanges, &planned_queues(&situation, topology), pending))
 }
 
 fn sort(
@@ -85,12 +111,12 @@ fn sort(
     exchanges: &[ExchangeSummary],
     planned: &[QueueStats],
     mut pending: Vec<(Rule, Step)>,
-) -> Result<PolicySteps, String> {
+) -> PolicySteps {
     let affected = affected_queues(situation, &pending);
     let mut rules = situation.rules.clone();
     let last = pending.iter().fold(rules.clone(), |rules, (rule, _)| with_rule(&rules, rule));
     let mut sorted = PolicySteps::default();
-    while let Some((first, _)) = pending.first() {
+    while !pending.is_empty() {
         let harmed_by = |rule: &Rule| {
             let between = with_rule(&rules, rule);
             let replaced = rules.iter().find(|old| rule.replaces(old));
@@ -100,17 +126,18 @@ fn sort(
                 may_change && !DropLimits::of(queue, &between).is_between(old, new)
             };
             let queue = affected.iter().find(is_harmed);
-            queue.map(|it| format!("queue {}", it.queue.summary.name)).or_else(|| {
+            queue.map(|it| Harm::to_queue(it.queue)).or_else(|| {
                 let mut all = exchanges.iter();
                 let states = [&situation.rules[..], &between, &last];
                 let harmed =
                     all.find(|it| loses_alternate(it, states) || loses_upstreams(it, states));
-                harmed.map(|it| format!("exchange {}", it.name))
+                harmed.map(|it| Harm { messages: 0, object: format!("exchange {}", it.name) })
             })
         };
-        let Some(mut at) = pending.iter().position(|(rule, _)| harmed_by(rule).is_none()) else {
-            return Err(refusal(first, &harmed_by(first).expect("every step does harm")));
-        };
+        let harm_of = |at: &usize| harmed_by(&pending[*at].0).map(|harm| harm.messages);
+        let harmless = (0..pending.len()).find(|at| harm_of(at).is_none());
+        let least_harmful = || (0..pending.len()).min_by_key(harm_of);
+        let mut at = harmless.or_else(least_harmful).expect("a step is pending");
         let may_be_early = |rule: &Rule| {
             sorted.after_bindings.is_empty() && !needs_bindings(rule, &rules, situation, &affected)
         };
@@ -125,19 +152,21 @@ fn sort(
         }
         let is_early = may_be_early(&pending[at].0);
         if !is_early {
-            // From here on, the new queues are bound.
-            let lacks_exception = |queue: &&QueueStats| {
-                DropLimits::of(queue, &rules).is_stricter_than(&DropLimits::of(queue, &last))
-            };
-            if let Some(queue) = planned.iter().find(lacks_exception) {
-                return Err(refusal(&pending[at].0, &format!("queue {}", queue.summary.name)));
-            }
             let safe =
                 pending.iter().enumerate().filter(|(_, (rule, _))| harmed_by(rule).is_none());
             let earliest = safe.min_by_key(|(_, (rule, _))| turn_of(rule, &rules, &affected));
             at = earliest.map_or(at, |(at, _)| at);
         }
+        // The new queues are bound before the first late step.
+        let is_first_late = !is_early && sorted.after_bindings.is_empty();
+        let lacks_exception = |queue: &&QueueStats| {
+            let limits = DropLimits::of(queue, &rules);
+            is_first_late && limits.is_stricter_than(&DropLimits::of(queue, &last))
+        };
+        let new_queue = planned.iter().find(lacks_exception).map(Harm::to_queue);
+        let harm = harmed_by(&pending[at].0).or(new_queue);
         let (rule, step) = pending.remove(at);
+        sorted.warnings.extend(harm.map(|harm| step.object.clone().remark(harm.warning())));
         rules = with_rule(&rules, &rule);
         if is_early {
             sorted.before_topology.push(step);
@@ -145,17 +174,7 @@ fn sort(
             sorted.after_bindings.push(step);
         }
     }
-    Ok(sorted)
-}
-
-fn refusal(rule: &Rule, harmed: &str) -> String {
-    format!(
-        "nothing was changed, because in any order the policies could drop messages that both the \
-         old and the new ones keep. Setting {} {} would do so in {harmed}. Give that a temporary \
-         policy with a higher priority, and try again",
-        rule.noun(),
-        rule.name,
-    )
+    sorted
 }
 
 /// Whether it has an alternate exchange in the first state and the last, and neither in between.
@@ -219,8 +238,8 @@ fn needs_bindings(
 ) -> bool {
     let may_replace_alternate =
         rule.sets_alternate_exchange() && situation.rules.iter().any(Rule::sets_alternate_exchange);
-    may_replace_alternate
-        || changes(rule, rules, affected).iter().any(|(_, after)| after.has_dead_letter_exchange)
+    let changes = changes(rule, rules, affected);
+    may_replace_alternate || changes.iter().any(|(before, after)| after.adds_dead_letters(before))
 }
 
 fn turn_of(rule: &Rule, rules: &[Rule], affected: &[Affected<'_>]) -> Turn {
@@ -266,7 +285,13 @@ fn affected_queues<'a>(situation: &'a Situation, pending: &[(Rule, Step)]) -> Ve
         old: DropLimits::of(queue, old),
         new: DropLimits::of(queue, &new),
     };
-    situation.queues.iter().filter(is_first_of_its_kind).map(with_limits).collect()
+    let mut queues = Vec::from_iter(&situation.queues);
+    queues.sort_by_key(|queue| Reverse(stored_messages(queue)));
+    queues.into_iter().filter(is_first_of_its_kind).map(with_limits).collect()
+}
+
+fn stored_messages(queue: &QueueStats) -> u64 {
+    queue.activity.map_or(0, |activity| activity.ready + activity.unacked)
 }
 
 fn rule_of(step: &Step) -> Option<Result<Rule, Invalid>> {

@@ -356,6 +356,8 @@ metrics! {
     Gauge coordinator_open "bellwether_coordinator_open"
         "1 while clients must log in but anyone who reaches ZooKeeper can change the users \
          (zookeeper-auth open).";
+    Gauge definitions_problems "bellwether_definitions_not_imported"
+        "1 if this broker could not import all of its --definitions file when it started.";
     Counter logins "bellwether_logins_total" "Successful client logins.";
     Counter logins_failed "bellwether_logins_failed_total"
         "Refused logins: wrong password, unknown user, or throttled after too many failures.";
