@@ -411,7 +411,7 @@ class FromRabbitMq(FromBellwether):
         eventually("the definitions are imported", is_imported)
         return side, "", source.environment
 
-    def test_silence_before_the_last_offset_is_not_the_end(self):
+    def test_a_stored_offset_at_the_end_is_only_a_warning(self):
         # RabbitMQ counts a stored offset and never delivers it, just like a stalled replica's tail.
         self.declare_on_both_sides("silent", {})
         self.old.append("silent", [b"0", b"1"])
@@ -420,4 +420,4 @@ class FromRabbitMq(FromBellwether):
             declare = connection.channel().queue_declare
             eventually("a count", lambda: declare("silent", passive=True).method.message_count > 2)
         del self.environment["BELLWETHER_FROM_STREAM_PORT"]
-        self.assertIn("has not delivered its offsets", self.migrate("--queue silent", code=1))
+        self.assertIn("has not delivered its offsets", self.migrate("--queue silent"))

@@ -210,20 +210,20 @@ impl<'t, 'a, T: Target> Transfer<'t, 'a, T> {
         }
     }
 
-    /// A stalled replica, compressed messages and a stored offset all look the same here.
+    /// A stalled replica, compressed messages and a stored offset all look the same here, and
+    /// the last is by far the most common.
     fn report_undelivered_end(&mut self, count: u64) {
-        let text = format!(
-            "stream {} has not delivered its offsets from {} to {}",
+        let mut text = format!(
+            "stream {} has not delivered its offsets from {} to {}. RabbitMQ keeps consumers' stored \
+             offsets there, which need no copy",
             self.job.queue.source,
             self.next_offset,
             count - 1
         );
-        if self.minds_gaps() && !self.context.options.follow {
-            let advice = "If the source was only stalled, run the command again";
-            self.problem.get_or_insert(Problem::Fatal(format!("{text}, {GAP_ADVICE}. {advice}")));
-        } else {
-            self.context.progress.warn(&text);
+        if self.minds_gaps() {
+            text += ". If they hold messages, run the command again with --from-stream-port";
         }
+        self.context.progress.warn(&text);
     }
 
     fn handle_delivery(&mut self, delivery: Delivery) {
