@@ -75,6 +75,9 @@ pub struct BrokerConfig {
     pub balance: BalanceScope,
     /// The hosts that shovels and federation links may dial. Default: all.
     pub link_hosts: LinkHosts,
+    /// Whether connections remember the deduplication keys that this broker's queues deliver.
+    /// Default: no.
+    pub recall_header_keys: bool,
     /// Advertised addresses.
     pub addresses: Addresses,
     /// Timeouts and intervals.
@@ -337,6 +340,7 @@ impl BrokerConfig {
             plaintext_backups: false,
             providers: Providers::default(),
             coordinator_open: false,
+            recall_header_keys: false,
             ensemble: None,
             open_ports: Vec::new(),
             stream_addresses: Default::default(),

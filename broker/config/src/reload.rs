@@ -91,6 +91,7 @@ pub const RELOADABLE: &[ReloadableSetting] = reloadable! {
     "default-replicas" Immediately replication.default_replicas;
     "min-racks" Immediately replication.min_racks;
     "link-hosts" Immediately link_hosts;
+    "recall-header-keys" Immediately recall_header_keys;
     "websocket-allowed-origins" OnNewConnections protocols.allowed_origins;
     "mqtt-sparkplug" Immediately protocols.mqtt_sparkplug;
     "mqtt-session-expiry-max" Immediately protocols.session_expiry_max;

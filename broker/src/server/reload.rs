@@ -47,6 +47,7 @@ pub(crate) async fn apply_reloads(
         let replace_after = now.timing.replace_after;
         for shard in targets.shards.all() {
             shard.send(ShardInput::UpdateTiming { lag_limit, settle, replace_after }).await;
+            shard.send(ShardInput::RecallHeaderKeys(now.recall_header_keys)).await;
         }
         tokio::select! {
             changed = config.changed() => if changed.is_err() { return },

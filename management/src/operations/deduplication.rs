@@ -17,6 +17,9 @@ pub const MESSAGE_ID_CONDITION: &str = "A worker must retry a job with the heade
     received, or on the connection that received it. A job that is rebuilt unchanged without them, on \
     another connection, is confirmed and dropped as a resend.";
 
+const HOW_TO_RETRY: &str = "To retry a job, requeue it, or publish it with the headers that the \
+    worker received, which include x-deduplication-marks.";
+
 #[must_use]
 pub fn to_json(stats: DeduplicationStats) -> Value {
     json!({
@@ -42,7 +45,7 @@ pub(super) fn add_to(explanation: &mut Explanation, queue: &QueueStats) {
              a retry, that job is lost.",
             counted(stats.dropped_while_held, "copy", "copies"),
         ));
-        explanation.advice.push(MESSAGE_ID_CONDITION.to_owned());
+        explanation.advice.push(HOW_TO_RETRY.to_owned());
     }
     if let Some(window_ms) = stats.shrunk_window_ms {
         explanation.missing.push(format!(

@@ -42,7 +42,7 @@ const ADDED_BYTES_MAX: usize = 1024;
 pub(super) struct Mark {
     pub queue: u32,
     pub key: u64,
-    /// Where the message was. A key by message id needs none, because no connection recalls it.
+    /// Where the message was. A connection recalls only the marks that have an offset.
     pub offset: Option<Offset>,
     /// The publisher's connection has added it for a message that it no longer holds. It then
     /// counts only against that message, and not against a later one with the same key.
@@ -65,22 +65,37 @@ pub enum Marked {
 pub struct Marker {
     queue: u32,
     by: DeduplicateBy,
+    allows_recall: bool,
 }
 
 impl Marker {
     /// The marker of `queue`, which has these settings.
     #[must_use]
     pub fn new(queue: QueueId, settings: &Deduplication) -> Marker {
-        Marker { queue: hash("", queue.0.as_bytes()) as u32, by: settings.by.clone() }
+        let queue = hash("", queue.0.as_bytes()) as u32;
+        Marker { queue, by: settings.by.clone(), allows_recall: true }
+    }
+
+    /// Sets whether the receiver of a mark for a header key remembers it, and adds it to its own
+    /// publishes with that key. The queue thus decides for all brokers and clients.
+    #[must_use]
+    pub fn with_recall(self, allows_recall: bool) -> Marker {
+        Marker { allows_recall, ..self }
     }
 
     /// Marks those of `messages` that have a key. The first one is at the log offset `first`.
     pub fn mark(&self, first: Offset, messages: &mut MessageBlock) {
+        let is_by_header = self.by != DeduplicateBy::MessageId;
         *messages = messages.with_headers(|index, headers| {
-            let headers = headers?;
-            let offset = (self.by != DeduplicateBy::MessageId).then(|| first.plus(index.into()));
+            let headers = headers.filter(|headers| has_room(headers))?;
+            let offset = (is_by_header && self.allows_recall).then(|| first.plus(index.into()));
             let key = self.key_of(headers)?;
-            with_marks(headers, &[Mark { queue: self.queue, key, offset, is_recalled: false }])
+            let mut marks = marks_in(headers);
+            // Frameworks pass a job's headers on to the jobs that it creates. A mark for another
+            // key would exempt that key in all of them.
+            marks.retain(|old| old.queue != self.queue || (old.key != key && !is_by_header));
+            marks.push(Mark { queue: self.queue, key, offset, is_recalled: false });
+            with_only(headers, &marks)
         });
     }
 
@@ -257,6 +272,15 @@ pub(super) mod tests {
         assert_eq!(marker(2).judge(&marked, Offset(9)), Marked::Elsewhere);
         let other_key = with_text_header(&marked, KEY_HEADER, "18").unwrap();
         assert_eq!(marker(1).judge(&other_key, Offset(9)), Marked::No);
+    }
+
+    #[test]
+    fn delivery_replaces_the_marks_of_its_queue_for_other_keys() {
+        let parent = read_from(&marker(2), 1, read_from(&marker(1), 3, keyed(17)));
+        let child = read_from(&marker(1), 4, with_text_header(&parent, KEY_HEADER, "18").unwrap());
+        let link_back = with_text_header(&child, KEY_HEADER, "17").unwrap();
+        assert_eq!(marker(1).judge(&link_back, Offset(3)), Marked::Elsewhere);
+        assert_eq!(marker(2).judge(&link_back, Offset(1)), Marked::Here);
     }
 
     #[test]

@@ -1,5 +1,6 @@
 //! The marks that a connection has received. A worker may build its retry from the body and the key
-//! alone, so the connection puts the marks back (guarantee G26).
+//! alone, so the connection puts the marks back (guarantee G26). It does so only if the queue
+//! [allows that](super::Marker::with_recall), because a new message can have an old key too.
 
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
@@ -136,6 +137,15 @@ mod tests {
         assert_eq!(judged(true, 6), Marked::Here);
         let no_retry = with_text_header(&keyed(17), MARKS_HEADER, NO_RETRY).unwrap();
         assert_eq!(received.recall(&no_retry, |()| true), None);
+    }
+
+    #[test]
+    fn mark_of_a_queue_without_recall_counts_only_where_it_is_copied() {
+        let delivered = read_from(&marker(1).with_recall(false), 5, keyed(17));
+        let mut received = ReceivedMarks::default();
+        received.add(&delivered, &());
+        assert_eq!(received.recall(&keyed(17), |()| true), None);
+        assert_eq!(marker(1).judge(&delivered, Offset(9)), Marked::Here);
     }
 
     #[test]

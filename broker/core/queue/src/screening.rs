@@ -217,8 +217,12 @@ impl Queue {
                 *is_new = match self.duplicate_of(lookup, submission) {
                     Some(original) => {
                         let marked = marker.judge(&lookup.headers, original);
-                        self.is_returning(marked, original, submission)
-                            || is_by_id && self.keeps_possible_retry(original, submission)
+                        let is_kept = self.is_returning(marked, original, submission)
+                            || is_by_id && self.keeps_possible_retry(original, submission);
+                        if !is_kept {
+                            self.count_drop(original);
+                        }
+                        is_kept
                     }
                     None if stored.insert(lookup.key) || lookup.own_ttl_ms == Some(0) => true,
                     // The original is in this batch, and so newer than any recalled mark.
@@ -276,16 +280,18 @@ impl Queue {
 
     /// Whether to store a copy by message id although its publisher has not called it a retry. A
     /// client that cannot say so may be a worker once anyone can have received the original.
-    fn keeps_possible_retry(&mut self, original: Offset, submission: &Submission<'_>) -> bool {
-        let is_held = self.is_held(original);
+    fn keeps_possible_retry(&self, original: Offset, submission: &Submission<'_>) -> bool {
         let cannot_say = submission.sender.is_some_and(|it| it.role == Role::NativeClient);
-        if cannot_say && self.key_window().follows_messages {
-            return is_held || self.has_left(original, submission);
-        }
+        let may_be_received = || self.is_held(original) || self.has_left(original, submission);
+        cannot_say && self.key_window().follows_messages && may_be_received()
+    }
+
+    /// A copy that is dropped while a consumer holds `original` may have been that consumer's retry.
+    fn count_drop(&mut self, original: Offset) {
+        let is_held = self.is_held(original);
         if let Some(tail) = self.serving.as_mut().and_then(|serving| serving.keys.as_mut()) {
             tail.dropped_while_held += u64::from(is_held);
         }
-        false
     }
 
     /// Whether a message is settled, expired or being removed, although its key is still queued.

@@ -67,6 +67,8 @@ pub(crate) struct ShardContext {
     pub logs: Logs,
     /// Starts as the environment's timing and follows settings changes.
     pub timing: Timing,
+    /// The setting `recall-header-keys`.
+    pub recalls_header_keys: bool,
     pub environment: Arc<Environment>,
     pub incarnation: Option<BrokerLife>,
     pub connected: bool,
@@ -128,6 +130,7 @@ impl ShardContext {
             clock: ShardClock::new(environment.cluster_time.agreed()),
             logs,
             timing: environment.timing,
+            recalls_header_keys: false,
             environment,
             incarnation: None,
             connected: false,

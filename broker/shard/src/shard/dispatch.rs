@@ -156,6 +156,7 @@ impl Shard {
                     (lag_limit, settle);
                 self.for_each_queue(|queue, ctx| queue.log_mut().set_timing(ctx));
             }
+            ShardInput::RecallHeaderKeys(is_on) => self.context.recalls_header_keys = is_on,
             ShardInput::Peer(update) => self.handle_peer_event(update),
             ShardInput::SnapshotRequested { queue, epoch, reply } => {
                 let head = match self.queues.get_mut(&queue) {

@@ -153,6 +153,8 @@ pub enum ShardInput {
     /// New settings: the follower lag limit, and how long a preferred leader must be in sync before
     /// it takes over.
     UpdateTiming { lag_limit: Duration, settle: Duration, replace_after: Option<Duration> },
+    /// The value of the setting `recall-header-keys`.
+    RecallHeaderKeys(bool),
 
     /// An event from a peer connection.
     Peer(PeerEvent),

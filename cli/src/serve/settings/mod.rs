@@ -130,6 +130,14 @@ pub struct Settings {
     /// with the host as the link's URI spells it. Running links to other hosts stop.
     #[arg(long, value_name = "HOSTS", env = "BELLWETHER_LINK_HOSTS", default_value = "*")]
     pub link_hosts: LinkHosts,
+    /// Treat a publish as a retry if its connection has received its deduplication key
+    ///
+    /// Turn it on for workers that rebuild a retry without the headers that they received. An
+    /// application that publishes and consumes on one connection then gets no deduplication by
+    /// header. The value of a queue's leader applies, so set it for the whole cluster.
+    #[arg(long, value_name = "BOOL", env = "BELLWETHER_RECALL_HEADER_KEYS", default_value = "false",
+          default_missing_value = "true", num_args = 0..=1, require_equals = true, hide_possible_values = true)]
+    pub recall_header_keys: bool,
     #[command(flatten)]
     pub startup: startup::StartupSettings,
     #[command(flatten)]
@@ -467,6 +475,7 @@ impl Settings {
             Balance::Repairs => BalanceScope::Repairs,
         };
         config.link_hosts.clone_from(&self.link_hosts);
+        config.recall_header_keys = self.recall_header_keys;
         config.timing = self.timing.to_timing();
         config.storage = self.storage.to_storage();
         config.limits = self.limits.to_limits();

@@ -157,8 +157,8 @@ record! {
         shrunk_window_ms: Option<u64>,
     }
     added {
-        /// The copies that the current leader has dropped by message id while a consumer held the
-        /// original. They may have been retries from a second connection.
+        /// The copies that the current leader has dropped while a consumer held the original. They
+        /// may have been retries that lacked the original's headers.
         dropped_while_held: u64,
     }
 }

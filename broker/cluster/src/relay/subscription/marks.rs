@@ -46,9 +46,12 @@ struct Record {
 impl ConnectionMarks {
     /// The caller must not have locked a subscription.
     pub fn add(&self, headers: &Bytes, delivery: &DeliveryRef, metrics: &Arc<Metrics>) {
-        self.has_any.store(true, Ordering::Release);
         let Record { marks, charge } = &mut *self.lock();
         marks.add(headers, delivery);
+        if marks.memory_bytes() == 0 {
+            return;
+        }
+        self.has_any.store(true, Ordering::Release);
         // An idle connection keeps its record, so records must leave room for deliveries.
         let memory = &metrics.memory;
         let half = memory.limit_of(Pool::Outboxes).map_or(u64::MAX, |limit| limit / 2);

@@ -25,7 +25,7 @@ pub struct KeyReport {
     pub forgotten_early: u64,
     /// The age at which a limit last evicted a key, while that key is still missed.
     pub shrunk_window_ms: Option<u64>,
-    /// The copies that this leader has dropped by message id while a consumer held the original.
+    /// The copies that this leader has dropped while a consumer held the original.
     pub dropped_while_held: u64,
 }
 

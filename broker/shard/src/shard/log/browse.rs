@@ -80,7 +80,7 @@ impl<'a> Browser<'a> {
             machine: log.machine(),
             term,
             clock_offsets: log.clock_offsets(),
-            marker: log.marker(),
+            marker: log.marker(ctx),
         })
     }
 

@@ -120,8 +120,9 @@ impl ReplicatedLog {
     }
 
     /// What marks the messages that are read from this queue, if it deduplicates.
-    pub fn marker(&self) -> Option<Marker> {
-        Some(Marker::new(self.id, self.definition.behavior.deduplication.as_ref()?))
+    pub fn marker(&self, ctx: &ShardContext) -> Option<Marker> {
+        let marker = Marker::new(self.id, self.definition.behavior.deduplication.as_ref()?);
+        Some(marker.with_recall(ctx.recalls_header_keys))
     }
 
     pub(super) fn needs_screening(&self, ctx: &ShardContext, publish: &QueuePublish) -> bool {

@@ -411,7 +411,7 @@ impl Reader {
         if runs.is_empty() {
             return Ok(());
         }
-        if let Some(marker) = log.marker() {
+        if let Some(marker) = log.marker(ctx) {
             for run in &mut runs {
                 marker.mark(log.machine().to_log_offset(run.first), &mut run.messages);
             }

@@ -189,7 +189,7 @@ impl Consumers {
         if log.machine().has_annotations() {
             annotate(log, &mut runs);
         }
-        if let Some(marker) = log.marker() {
+        if let Some(marker) = log.marker(ctx) {
             for run in &mut runs {
                 marker.mark(run.first, &mut run.messages);
             }

@@ -107,7 +107,7 @@ impl Reader {
             behind: BTreeSet::new(),
             timeout: ANSWER_TIMEOUT,
             batches,
-            marker: log.marker(),
+            marker: log.marker(ctx),
             memory: MemoryCharge::new(&ctx.environment.metrics, Pool::DeadLetters, bytes),
         }))
     }
