@@ -245,6 +245,9 @@ mod tests {
         definition.amqp = Some(Default::default());
         let by_placed = [1, 3, 4, 5].map(|placed| definition.min_isr_of_fewer(placed));
         assert_eq!(by_placed, [Some(2), Some(2), None, None]);
+        assert_eq!([1, 3, 4, 6].map(|placed| definition.healthy_replicas(placed)), [3, 3, 4, 5]);
+        definition.amqp = None;
+        assert_eq!(definition.healthy_replicas(3), 5);
     }
 
     #[test]

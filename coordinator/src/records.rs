@@ -382,6 +382,8 @@ pub struct QueueBehavior {
 pub struct OperatorCap {
     pub messages: Option<u64>,
     pub bytes: Option<u64>,
+    /// The policy's `overflow` refuses publishes.
+    pub rejects: bool,
 }
 
 /// What an AMQP client stated when it declared a queue or an exchange, beyond its options.

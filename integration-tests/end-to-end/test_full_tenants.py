@@ -173,6 +173,28 @@ class OneBroker(FullTenantTest):
         rows = self.expect(200, self.http.get(f"/api/bellwether/sessions/{self.tenant}"))["items"]
         self.assertEqual([(it["pending"], it["dropped"]) for it in rows], [(3, 7), (1, 0)])
 
+    def test_a_rejecting_cap_confirms_only_what_every_session_has_taken(self):
+        self.cli("operator-policy", "set", "cap", ".*", "--max-length=3", "--overflow=reject-publish")
+        with self.device("full") as device:
+            device.subscribe("alarm")
+        with self.device("awake") as awake, self.device("sender") as sender:
+            awake.subscribe("#")
+
+            def send(number, key="alarm"):
+                confirmed = is_confirmed(self.main, "amq.topic", key, b"%d" % number, delivery_mode=2)
+                self.assertEqual(awake.receive().payload, b"%d" % number)
+                # The answer follows the acknowledgement, which frees the session.
+                awake.subscribe("#")
+                return confirmed
+
+            self.assertEqual([send(number) for number in range(5)], [True] * 3 + [False] * 2)
+            self.assertTrue(send(5, "other"))
+            self.assertFalse(sender.publish("alarm", "6"))
+            with self.assertRaisesRegex(AssertionError, "length limit"):
+                self.cli("publish", "--exchange", "amq.topic", "--key", "alarm", "7")
+        with self.device("full") as device:
+            self.assertEqual([device.receive().payload for _ in range(3)], [b"0", b"1", b"2"])
+
     def test_large_leftovers_of_mixed_batches_count_in_full(self):
         self.limit("vhost", "max-bytes", 1 << 30)
         batches = 10

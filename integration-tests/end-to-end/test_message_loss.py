@@ -119,7 +119,37 @@ class Marks(LossTest):
         self.send("", "jobs", **{MARKS: marks}, **{f"h{number}": "x" * 300 for number in range(120)})
         self.assertEqual(self.depth("jobs"), 1)
 
+    def recall_header_keys(self):
+        def change(words, has_offsets):
+            self.cli(f"cluster config {words}")
+            eventually("the marks show it", lambda: ("@" in json.dumps(self.browse("probe"))) == has_offsets)
+
+        self.declare("probe", message_deduplication=True)
+        self.send("", "probe")
+        self.addCleanup(change, "unset recall-header-keys", False)
+        change("set recall-header-keys true", True)
+
+    def test_a_connection_that_also_consumes_gets_deduplication(self):
+        self.declare("jobs", **FOR_AN_HOUR)
+        self.send("", "jobs", self.worker)
+        tag = self.get("jobs")[0].delivery_tag
+        self.send("", "jobs", self.worker)
+        self.worker.basic_ack(tag)
+        self.send("", "jobs", self.worker)
+        self.assertEqual(self.depth("jobs"), 0)
+        eventually("explain says how to retry", lambda: MARKS in str(self.cli("queue explain jobs")))
+
+    def test_the_headers_of_a_job_exempt_no_earlier_key(self):
+        self.declare("jobs", **FOR_AN_HOUR)
+        headers = {}
+        for key in ("home", "about"):
+            self.send("", "jobs", **headers | {KEY: key})
+            headers = self.get("jobs")[1].headers
+        self.send("", "jobs", **headers | {KEY: "home"})
+        self.assertEqual(self.depth("jobs"), 0)
+
     def test_a_rebuilt_retry_is_stored_by_any_route(self):
+        self.recall_header_keys()
         self.channel.exchange_declare("later", "x-delayed-message", arguments={"x-delayed-type": "fanout"})
         self.cli("exchange declare once --kind x-message-deduplication --cache-size 100")
         self.declare("jobs", "later", **FOR_AN_HOUR)
@@ -134,6 +164,7 @@ class Marks(LossTest):
         self.get("jobs")
 
     def test_a_connection_is_exempt_only_for_what_that_queue_has_delivered_to_it(self):
+        self.recall_header_keys()
         for queue in ("first", "second"):
             self.declare(queue, message_deduplication=True)
             self.send("", queue)
@@ -230,10 +261,16 @@ class Marks(LossTest):
             with self.assertRaisesRegex(pika.exceptions.ChannelClosedByBroker, "30 KiB"):
                 channel.basic_publish(exchange, "a", "job", properties)
 
-    def test_bcc_keys_of_a_delayed_message_are_refused(self):
+    def test_bcc_keys_pass_a_delayed_and_a_deduplicating_exchange(self):
         self.channel.exchange_declare("later", "x-delayed-message", arguments={"x-delayed-type": "direct"})
-        with self.assertRaisesRegex(pika.exceptions.ChannelClosedByBroker, "BCC"):
-            self.publish("later", "a", "job", headers={"x-delay": 10, "BCC": ["b"]})
+        self.channel.exchange_declare("once", "x-message-deduplication", arguments={"x-cache-size": 9})
+        self.declare("blind", "later", "b")
+        self.channel.queue_bind("blind", "once")
+        for exchange in ("later", "once"):
+            self.publish(exchange, "a", exchange, headers={"x-delay": 10, "BCC": ["b"]})
+            _, properties, body = self.get("blind")
+            self.assertEqual(body.decode(), exchange)
+            self.assertNotIn("bcc", str(properties.headers).lower())
 
 
 def policy(name, pattern, priority, length, **more):
@@ -264,6 +301,10 @@ class Policies(LossTest):
     def load(self, *policies, **sections):
         return self.http.post(f"/api/definitions/{self.vhost}", {"policies": policies} | sections)
 
+    def warnings(self, *policies, query="report=true", **sections):
+        path = f"/api/definitions/{self.vhost}?{query}"
+        return str(self.expect(200, self.http.post(path, {"policies": policies} | sections))["notes"])
+
     def expect_nothing_dropped(self):
         self.assertEqual((self.depth("orders"), self.depth("mails")), (10, 10))
 
@@ -271,9 +312,20 @@ class Policies(LossTest):
         self.expect(204, self.load(policy("all", "", 0, 1), policy("both", "orders|mails", 9, 99)))
         self.expect(204, self.load(policy("both", "orders", 9, 99), policy("mails", "mails", 5, 99)))
         self.expect_nothing_dropped()
-        swapped = self.load(policy("both", "mails", 9, 99), policy("mails", "orders", 5, 99))
-        self.assertIn(b"temporary policy", swapped.body)
+        swapped = (policy("both", "mails", 9, 99), policy("mails", "orders", 5, 99))
+        self.assertIn("temporary policy", self.warnings(*swapped, query="dry_run=true"))
         self.expect_nothing_dropped()
+
+    def test_an_import_without_a_safe_order_spares_the_fuller_queue(self):
+        self.expect(204, self.load(policy("all", "", 0, 1), policy("a", "orders", 9, 99), policy("b", "mails", 5, 99)))
+        self.channel.queue_purge("mails")
+        self.assertIn("queue mails", self.warnings(policy("a", "mails", 9, 99), policy("b", "orders", 5, 99)))
+        self.assertEqual(self.depth("orders"), 10)
+
+    def test_an_import_raises_a_limit_and_adds_a_queue_without_a_warning(self):
+        self.expect(204, self.load(policy("all", "", 0, 20, dead_letter_exchange="amq.fanout")))
+        raised = policy("all", "", 0, 99, dead_letter_exchange="amq.fanout")
+        self.assertEqual(self.warnings(raised, queues=[{"name": "new", "durable": True}]), "[]")
 
     def test_a_restore_sets_operator_policies_in_a_safe_order(self):
         self.cli("operator-policy set spared orders|mails --max-length 99 --priority 9")
@@ -292,7 +344,7 @@ class Policies(LossTest):
             self.channel.exchange_declare(exchange)
         self.expect(204, self.load(alternate("a", "shop|billing")))
         self.expect(204, self.load(alternate("a", "billing"), alternate("b", "shop")))
-        self.assertIn(b"in exchange billing", self.load(alternate("a", "shop"), alternate("b", "billing")).body)
+        self.assertIn("exchange billing", self.warnings(alternate("a", "shop"), alternate("b", "billing")))
 
     def test_an_import_never_interrupts_a_federation(self):
         def federated(name, pattern):
@@ -302,12 +354,12 @@ class Policies(LossTest):
             self.channel.exchange_declare(exchange)
         self.expect(204, self.load(federated("a", "shop|billing")))
         self.expect(204, self.load(federated("a", "billing"), federated("b", "shop")))
-        self.assertIn(b"in exchange billing", self.load(federated("a", "shop"), federated("b", "billing")).body)
+        self.assertIn("exchange billing", self.warnings(federated("a", "shop"), federated("b", "billing")))
 
-    def test_a_new_queue_is_not_bound_under_a_limit_that_will_not_apply(self):
+    def test_an_import_warns_of_a_new_queue_under_a_limit_that_will_not_apply(self):
         self.expect(204, self.load(policy("all", "", 0, 20)))
         exception = policy("long", "orders|new", 9, 99, dead_letter_exchange="amq.fanout")
-        self.assertIn(b"in queue new", self.load(exception, queues=[{"name": "new", "durable": True}]).body)
+        self.assertIn("queue new", self.warnings(exception, queues=[{"name": "new", "durable": True}]))
 
     def test_an_imported_limit_finds_the_route_of_its_dead_letters(self):
         limit = policy("short", "orders", 0, 1, dead_letter_exchange="", dead_letter_routing_key="dead")
@@ -495,6 +547,13 @@ class AcrossBrokers(LossTest):
         self.expect(204, self.http.post(f"/api/definitions/{self.vhost}", definitions))
         self.publish("amq.topic", "u.a", "open", delivery_mode=2)
         self.assertEqual(device.receive().payload, b"open")
+
+    def test_a_publish_to_the_former_queue_of_a_session_is_refused(self):
+        self.device("kiosk")
+        with self.assertRaises(pika.exceptions.NackError):
+            self.publish("", "mqtt-subscription-kioskqos1", "show")
+        self.publish("", "mqtt-subscription-nobodyqos1", "unroutable")
+        self.assertIn("publish to amq.topic", Path(self.cluster.broker(1).log).read_text())
 
     def test_an_empty_imported_session_does_not_hide_a_saved_one(self):
         queue = "mqtt-subscription-sleeperqos1"

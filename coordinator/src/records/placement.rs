@@ -80,12 +80,24 @@ impl QueueDefinition {
     #[must_use]
     pub fn min_isr_of_fewer(&self, placed: usize) -> Option<u8> {
         let (wanted, requested) = self.replication();
-        let is_set_by_operator = self.placement.iter().any(|it| it.replicas.is_some());
-        let is_upper_bound =
-            self.amqp.is_some() && self.replicas_wanted == wanted && !is_set_by_operator;
-        let placed =
-            u8::try_from(placed).ok().filter(|placed| is_upper_bound && *placed < wanted)?;
+        let is_fewer = |placed: &u8| self.has_upper_bound() && *placed < wanted;
+        let placed = u8::try_from(placed).ok().filter(is_fewer)?;
         Some(self.replication_with(placed).1.max(2)).filter(|min_isr| *min_isr < requested)
+    }
+
+    /// The in-sync replicas with which a queue that has `placed` replicas is healthy. A group size
+    /// above the default is met by as many as the cluster can place.
+    #[must_use]
+    pub fn healthy_replicas(&self, placed: usize) -> u8 {
+        let (wanted, _) = self.replication();
+        let placed = u8::try_from(placed).unwrap_or(u8::MAX);
+        if self.has_upper_bound() { wanted.min(placed.max(REPLICAS_DEFAULT)) } else { wanted }
+    }
+
+    /// Whether the number of replicas is an AMQP client's group size.
+    fn has_upper_bound(&self) -> bool {
+        let is_set_by_operator = self.placement.iter().any(|it| it.replicas.is_some());
+        self.amqp.is_some() && self.replicas_wanted == self.replication().0 && !is_set_by_operator
     }
 
     /// Whether a confirm needs in-sync replicas in two racks (G27). A queue that is meant to have

@@ -347,6 +347,10 @@ impl PeerPort for Peers {
         self.shared.connection(to, Side::Dialed).is_some()
     }
 
+    fn has_died(&self, broker: BrokerLife, session_timeout: Duration) -> bool {
+        self.shared.outages.is_refused(broker) && !self.may_be_running(broker, session_timeout)
+    }
+
     fn round_trips(&self, to: BrokerId) -> Option<RoundTrips> {
         self.shared.probes.round_trips(to)
     }

@@ -43,6 +43,8 @@ struct Outage {
     has_timed_out: bool,
     /// The peer or its host ended the connection, as happens when a process dies.
     was_reset: bool,
+    /// Nothing listened at the last dial.
+    is_refused: bool,
 }
 
 impl Outages {
@@ -60,10 +62,15 @@ impl Outages {
         self.lock().get(&peer).is_some_and(|outage| outage.was_reset)
     }
 
+    pub fn is_refused(&self, peer: BrokerLife) -> bool {
+        self.lock().get(&peer).is_some_and(|outage| outage.is_refused)
+    }
+
     /// Records why a dial failed.
     pub fn record_failed_dial(&self, peer: BrokerLife, error: &DialError) {
         if let Some(outage) = self.lock().get_mut(&peer) {
             outage.is_host_silent = matches!(error, DialError::Io(io) if is_silence(io.kind()));
+            outage.is_refused = matches!(error, DialError::Refused);
         }
     }
 

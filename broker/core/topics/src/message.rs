@@ -5,7 +5,7 @@ use std::sync::{Arc, OnceLock};
 
 use bellwether_protocol::amqp_properties::{ENVELOPE, Envelope, Property, PropertyList};
 use bellwether_protocol::headers::{HeaderValue, Headers, find_header};
-use bellwether_protocol::message::Properties;
+use bellwether_protocol::message::{MessageBlock, Properties};
 use bellwether_protocol::names::{ExchangeName, RoutingKey};
 use bellwether_protocol::topic_log::SESSION_QUEUE_PREFIX;
 use bytes::Bytes;
@@ -54,6 +54,26 @@ struct Charge {
 }
 
 impl Content {
+    /// The messages of a publish to a topic log, as a reader of that log gets them.
+    pub fn all_of(
+        exchange: &ExchangeName,
+        common_key: &RoutingKey,
+        messages: &MessageBlock,
+    ) -> impl Iterator<Item = Content> {
+        let mut keys = messages.keys();
+        messages.iter().zip(messages.properties()).map(move |(message, properties)| {
+            let content = Content {
+                exchange: exchange.clone(),
+                routing_key: keys.next().unwrap_or_else(|| common_key.clone()),
+                headers: message.headers,
+                properties,
+                body: message.body,
+                address: None,
+            };
+            content.unwrapped()
+        })
+    }
+
     /// Its approximate memory.
     #[must_use]
     pub fn bytes(&self) -> u64 {

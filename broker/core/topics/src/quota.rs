@@ -66,6 +66,8 @@ pub struct Load {
 #[derive(Clone, Copy, Debug)]
 pub struct Sharing {
     pub others: Load,
+    /// How many of the other logs hold anything.
+    pub others_in_use: u64,
     pub memory_budget: u64,
     pub disk_budget: u64,
 }

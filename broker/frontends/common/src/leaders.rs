@@ -54,7 +54,8 @@ impl Leaders for Ports<'_> {
     fn send(&self, attempt: Dispatch) -> bool {
         let Service { catalog, shards, peers, .. } = self.service;
         let leader = attempt.to.incarnation;
-        let publish = attempt.into_publish(Arc::clone(&self.origin));
+        let mut publish = attempt.into_publish(Arc::clone(&self.origin));
+        catalog.apply_session_cap(&mut publish);
         if leader.broker != catalog.me() {
             return peers.forward(leader, publish).is_ok();
         }

@@ -20,6 +20,7 @@ use tokio::sync::{Semaphore, watch};
 
 use super::barriers::Propagation;
 use super::commands::Commands;
+use super::drops::Drops;
 use super::feed::Feed;
 use super::ledger::Account;
 use super::mailboxes::Mailboxes;
@@ -44,6 +45,7 @@ pub(super) struct Hub {
     pub commands: Commands,
     pub mailboxes: Mailboxes,
     pub feed: Feed,
+    pub drops: Drops,
     pub propagation: tokio::sync::Mutex<Propagation>,
     pub snapshots: Mutex<Snapshots>,
     /// Whether the log grows faster than this hub delivers.
@@ -93,6 +95,7 @@ impl Hub {
             queue,
             node,
             feed: Feed::default(),
+            drops: Drops::default(),
             propagation: tokio::sync::Mutex::default(),
             snapshots: Mutex::default(),
             behind: watch::Sender::new(false),

@@ -34,6 +34,8 @@ pub(super) struct Entry {
     unread: u64,
     /// The logs whose connections have unsent messages.
     delivering: u64,
+    /// The logs that hold anything.
+    in_use: u64,
 }
 
 /// One log's figures. They count toward the ledger's sum until the account is dropped.
@@ -58,7 +60,7 @@ impl Ledger {
     pub fn open(self: &Arc<Self>) -> Arc<Account> {
         let account = self.uncounted();
         let load = Load { logs: 1, ..Load::default() };
-        account.replace(Entry { load, unread: 1, delivering: 0 });
+        account.replace(Entry { load, unread: 1, ..Entry::default() });
         account
     }
 
@@ -89,7 +91,8 @@ impl Ledger {
 
 impl Account {
     pub fn record(&self, load: Load, is_delivering: bool) {
-        self.replace(Entry { load, unread: 0, delivering: is_delivering.into() });
+        let in_use = u64::from(load.memory > 0);
+        self.replace(Entry { load, unread: 0, delivering: is_delivering.into(), in_use });
     }
 
     /// Records the load of a log that was offered another share.
@@ -104,8 +107,10 @@ impl Account {
     pub fn sharing(&self) -> Sharing {
         let own = lock(&self.entry);
         let budget = |limit: u64| limit.saturating_add(limit / 2);
+        let others = self.ledger.sum().replacing(*own, Entry::default());
         Sharing {
-            others: self.ledger.sum().replacing(*own, Entry::default()).load,
+            others: others.load,
+            others_in_use: others.in_use,
             memory_budget: budget(self.ledger.default_memory_limit),
             disk_budget: budget(self.ledger.default_disk_limit),
         }
@@ -138,7 +143,12 @@ impl Entry {
             spare_memory: replaced(|it| it.load.spare_memory),
             spare_disk: replaced(|it| it.load.spare_disk),
         };
-        Entry { load, unread: replaced(|it| it.unread), delivering: replaced(|it| it.delivering) }
+        Entry {
+            load,
+            unread: replaced(|it| it.unread),
+            delivering: replaced(|it| it.delivering),
+            in_use: replaced(|it| it.in_use),
+        }
     }
 }
 

@@ -15,6 +15,7 @@ mod compaction;
 mod contents;
 mod delayed_wills;
 mod discards;
+mod drops;
 mod feed;
 mod hub;
 mod ledger;
@@ -46,6 +47,7 @@ use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::QueueId;
 use bellwether_protocol::names::{RoutingKey, VirtualHost};
 use bellwether_shard::publish::{LeaderLookup, Leadership};
+use bellwether_shard::shard::input::QueuePublish;
 use bellwether_topics::Totals;
 use bytes::Bytes;
 pub use commands::Commit;
@@ -243,6 +245,18 @@ impl TopicSubscribers for Hubs {
         let is_behind = log.is_behind();
         let has_subscribers = log.hub.machine().has_subscribers(keys, headers);
         (has_subscribers || !is_behind).then_some(has_subscribers)
+    }
+
+    fn has_session(&self, queue: QueueId, client_id: &str) -> bool {
+        let log = lock(&self.slots).get(&queue).and_then(|slot| slot.borrow().clone());
+        log.is_some_and(|log| log.hub.machine().has_session(client_id))
+    }
+
+    fn watch_for_drops(&self, publish: &mut QueuePublish) {
+        // Without a slot, the log is younger than one round of the monitor.
+        if let Some(slot) = lock(&self.slots).get(&publish.queue) {
+            drops::watch(slot.subscribe(), publish);
+        }
     }
 
     fn is_starting(&self, queue: QueueId) -> bool {

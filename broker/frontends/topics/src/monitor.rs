@@ -24,6 +24,7 @@ const SWEEP_INTERVAL: Duration = Duration::from_secs(5);
 #[derive(PartialEq, Eq)]
 struct Conditions {
     live_brokers: Vec<BrokerId>,
+    dead_brokers: Vec<BrokerId>,
     users_version: u64,
     limits: SessionLimits,
     expiry_max_ms: Option<u64>,
@@ -91,6 +92,7 @@ impl Conditions {
         let catalog = &service.catalog;
         Conditions {
             live_brokers: steward::live_brokers(service),
+            dead_brokers: steward::dead_brokers(service),
             users_version: catalog.users_version(),
             limits: catalog.broker_config().protocols.sessions,
             expiry_max_ms: offline::expiry_max_ms(service),

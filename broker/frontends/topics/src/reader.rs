@@ -162,6 +162,7 @@ impl Reader<'_> {
         let began = Instant::now();
         let mut bytes = 0;
         let uncapped = limits::without_cap(hub);
+        let is_rejecting = hub.service.catalog.operator_cap(hub.queue).is_some_and(|it| it.rejects);
         let mut machine = hub.machine_mut();
         machine.set_cache_capacity(cache_capacity(hub));
         let table = hub.mailboxes.table();
@@ -175,8 +176,16 @@ impl Reader<'_> {
             let limits = limits::in_memory(uncapped.unwrap_or(machine.limits()));
             bytes += record.content.bytes();
             hub.set_time(record.time_ms);
-            let mut handle = |effect: Effect| self.handle(effect, &table, &limits);
+            let watched = is_rejecting.then(|| record.content.clone());
+            let mut has_dropped = false;
+            let mut handle = |effect: Effect| {
+                has_dropped |= matches!(effect, Effect::Count(Count::Dropped));
+                self.handle(effect, &table, &limits);
+            };
             machine.apply(record, &mut handle).map_err(failure)?;
+            if let Some(content) = watched.filter(|_| has_dropped) {
+                hub.drops.add(&content, Instant::now());
+            }
             if bytes >= TURN_BYTES_MAX || began.elapsed() >= TURN_MAX {
                 break true;
             }

@@ -21,6 +21,7 @@ use bellwether_protocol::topic_log::{SNAPSHOT_CURSOR, queue_name};
 use bellwether_shard::publish::{LeaderLookup, Leadership};
 use bellwether_shard::shard::input::ShardInput;
 use bellwether_topics::{Command, Part};
+use futures::future::try_join_all;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
 use tracing::debug;
@@ -35,6 +36,9 @@ const INTERVAL: Duration = Duration::from_millis(200);
 
 /// How often it checks the quota, which should stay ahead of a growing state.
 const QUOTA_INTERVAL: Duration = Duration::from_millis(20);
+
+/// How often it looks for dead brokers, whose clients get their share of messages until then.
+const EVICTION_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A round of timekeeping that takes longer than this shows that the log was unavailable.
 const SLOW_ROUND: Duration = INTERVAL.saturating_mul(10);
@@ -123,6 +127,7 @@ pub(super) async fn run(hub: &Arc<Hub>) -> Result<Infallible, ErrorBody> {
         never = repeat(hub, INTERVAL, no_deadline, || limits::apply(hub)) => Ok(never),
         never = repeat(hub, QUOTA_INTERVAL, no_deadline, || quota::apply(hub)) => Ok(never),
         never = repeat(hub, INTERVAL, no_deadline, || restore_feed(hub)) => Ok(never),
+        never = repeat(hub, EVICTION_INTERVAL, no_deadline, || evict_dead(hub)) => Ok(never),
         never = expiring => Ok(never),
     }
 }
@@ -159,6 +164,20 @@ pub(super) fn lacks_feed(hub: &Hub) -> bool {
 
 pub(super) fn live_brokers(service: &Service) -> Vec<BrokerId> {
     service.catalog.live_brokers().iter().map(|it| it.incarnation.broker).collect()
+}
+
+/// The registered brokers whose process has ended.
+pub(super) fn dead_brokers(service: &Service) -> Vec<BrokerId> {
+    let session_timeout = service.catalog.session_timeout();
+    let registered = service.catalog.live_brokers().into_iter().map(|it| it.incarnation);
+    let dead = registered.filter(|life| service.peers.has_died(*life, session_timeout));
+    dead.map(|life| life.broker).collect()
+}
+
+async fn evict_dead(hub: &Hub) -> Result<(), ErrorBody> {
+    let dead = dead_brokers(&hub.service);
+    let commands = hub.machine().commands_to_evict(&dead);
+    try_join_all(commands.iter().map(|command| hub.commands.ask(command))).await.map(drop)
 }
 
 /// `next_deadline` is read before the duty, so that no deadline passes unnoticed during it.

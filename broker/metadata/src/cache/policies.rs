@@ -15,7 +15,7 @@ use bellwether_coordinator::records::{
 };
 use bellwether_coordinator::users::Pattern;
 use bellwether_protocol::client::{
-    ApplyTo, Component, ExchangeOptions, Policy, PolicyDetails, limit,
+    ApplyTo, Component, ExchangeOptions, Overflow, Policy, PolicyDetails, limit,
 };
 use bellwether_protocol::ids::QueueId;
 use bellwether_protocol::names::{ExchangeName, PolicyName, VirtualHost};
@@ -51,7 +51,8 @@ impl CompiledOperatorPolicy {
     fn length_cap(&self) -> Option<OperatorCap> {
         let messages = self.caps.settings.count(key::MAX_LENGTH);
         let bytes = self.caps.settings.count(key::MAX_BYTES);
-        (messages.is_some() || bytes.is_some()).then_some(OperatorCap { messages, bytes })
+        let rejects = self.caps.settings.limits().overflow == Overflow::RejectPublish;
+        (messages.is_some() || bytes.is_some()).then_some(OperatorCap { messages, bytes, rejects })
     }
 }
 

@@ -10,6 +10,7 @@ use bellwether_protocol::headers::Headers;
 use bellwether_protocol::ids::{QueueId, Seq};
 use bellwether_protocol::message::{Message, MessageBlock};
 use bellwether_protocol::names::{ExchangeName, ProducerName, QueueName, RoutingKey, VirtualHost};
+use bellwether_protocol::topic_log::is_topic_log_id;
 use bellwether_routing::{self as routing, Route, RouteError, RoutingTable, Targets};
 use bellwether_shard::names::reply;
 use bellwether_shard::publish::{CachedRoute, RunLimit};
@@ -70,6 +71,11 @@ impl Catalog {
     /// overflow.
     #[must_use]
     pub fn run_limit(&self, targets: &Targets) -> Option<RunLimit> {
+        let mut logs = targets.queues.iter().filter(|queue| is_topic_log_id(**queue));
+        // A full MQTT session must not cost its neighbours in a run their confirms.
+        if logs.any(|log| self.operator_cap(*log).is_some_and(|cap| cap.rejects)) {
+            return Some(RunLimit { messages: 1, bytes: u64::MAX });
+        }
         let tree = self.shared.tree();
         let limits = targets.queues.iter().filter_map(|id| tree.queue(*id)).map(|(d, ..)| d.limits);
         let refusing = limits.filter(|limits| limits.overflow == Overflow::RejectPublish);

@@ -9,13 +9,14 @@ use bellwether_coordinator::records::{
     FEATURE_LEVEL_VERIFIED_LOGS,
 };
 use bellwether_protocol::delayed_exchange::delay_queue_of;
-use bellwether_protocol::error::{ErrorBody, ErrorCode};
+use bellwether_protocol::error::{ErrorBody, ErrorCode, Outcome};
 use bellwether_protocol::hidden_headers::asks_to_retain;
 use bellwether_protocol::ids::{BrokerId, Epoch, QueueId};
 use bellwether_protocol::names::{ExchangeName, RoutingKey, VirtualHost};
 use bellwether_protocol::sparkplug;
 use bellwether_protocol::topic_log::{EXCHANGE, exchange_name, is_topic_log_id, queue_name};
 use bellwether_shard::publish::Leadership;
+use bellwether_shard::shard::input::QueuePublish;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 
@@ -33,6 +34,14 @@ pub trait TopicSubscribers: Send + Sync {
         headers: Option<&Bytes>,
     ) -> Option<bool>;
 
+    /// Whether this broker has read of a session with this client id.
+    fn has_session(&self, _queue: QueueId, _client_id: &str) -> bool {
+        false
+    }
+
+    /// Makes a publish to a topic log fail with [`is_dropped_copy`] if a full session drops it.
+    fn watch_for_drops(&self, _publish: &mut QueuePublish) {}
+
     /// Changes soon after a subscription was added to any topic log.
     fn version(&self) -> u64;
 
@@ -45,6 +54,12 @@ pub trait TopicSubscribers: Send + Sync {
     fn await_limits(&self) -> BoxFuture<'_, ()> {
         Box::pin(std::future::ready(()))
     }
+}
+
+/// Whether a queue's answer says that it has stored a publish, but that a full MQTT session has not.
+#[must_use]
+pub fn is_dropped_copy(queue: QueueId, error: &ErrorBody) -> bool {
+    is_topic_log_id(queue) && error.code == ErrorCode::Rerouted && error.outcome == Outcome::Unknown
 }
 
 impl Catalog {
@@ -139,6 +154,25 @@ impl Catalog {
 
     pub fn set_topic_subscribers(&self, subscribers: Weak<dyn TopicSubscribers>) {
         self.shared.topic_subscribers.get_or_init(|| subscribers);
+    }
+
+    pub fn has_mqtt_session(&self, host: &VirtualHost, client_id: &str) -> bool {
+        let subscribers = self.shared.topic_subscribers.get().and_then(Weak::upgrade);
+        subscribers
+            .zip(self.topic_log(host))
+            .is_some_and(|(it, log)| it.has_session(log, client_id))
+    }
+
+    /// Prepares a client's publish for its way to a leader. Under an operator's `reject-publish`,
+    /// the topic log's confirm waits until the sessions have taken the message.
+    pub fn apply_session_cap(&self, publish: &mut QueuePublish) {
+        let is_for_subscribers = is_topic_log_id(publish.queue) && !publish.exchange.is_default();
+        if is_for_subscribers
+            && self.operator_cap(publish.queue).is_some_and(|cap| cap.rejects)
+            && let Some(subscribers) = self.shared.topic_subscribers.get().and_then(Weak::upgrade)
+        {
+            subscribers.watch_for_drops(publish);
+        }
     }
 
     /// See [`TopicSubscribers::version`].

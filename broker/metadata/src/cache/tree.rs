@@ -147,10 +147,16 @@ pub(crate) struct Tree {
 pub(crate) type PendingStores = Option<Box<[(BrokerId, Option<StoreId>)]>>;
 
 impl Tree {
-    /// The replicas and the `min_isr` with which a queue is healthy. A standalone broker keeps the
+    /// The replicas and the `min_isr` that a queue should have. A standalone broker keeps the
     /// declared values for the time when it joins a cluster.
     pub fn replication_target(&self, definition: &QueueDefinition) -> (u8, u8) {
         if self.is_standalone { (1, 1) } else { definition.replication() }
+    }
+
+    /// A queue with fewer in-sync replicas is under-replicated.
+    pub fn healthy_replicas(&self, definition: &QueueDefinition, state: &QueueState) -> u8 {
+        let (wanted, _) = self.replication_target(definition);
+        wanted.min(definition.healthy_replicas(state.replicas.len()))
     }
 
     /// The `min_isr` that the controller gives a queue with the replicas that it has.

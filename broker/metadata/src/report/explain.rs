@@ -117,7 +117,7 @@ impl Catalog {
                     &mut attention.below_min_isr,
                 ),
                 (
-                    state.isr.len() < usize::from(tree.replication_target(definition).0),
+                    state.isr.len() < usize::from(tree.healthy_replicas(definition, state)),
                     &mut attention.under_replicated,
                 ),
             ];
@@ -164,7 +164,7 @@ fn condition(
 ) -> QueueCondition {
     let is_live = |incarnation: &BrokerLife| live.is_none_or(|live| live.contains(incarnation));
     let registered = tree.brokers.values().filter(|record| is_live(&record.incarnation));
-    let (replicas_wanted, _) = tree.replication_target(definition);
+    let replicas_wanted = tree.healthy_replicas(definition, state);
     let min_isr_wanted = tree.min_isr_target(definition, state);
     let past = &state.history;
     QueueCondition {

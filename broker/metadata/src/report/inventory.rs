@@ -120,7 +120,7 @@ impl<'a> Inventory<'a> {
 
 fn record(tree: &Tree, id: QueueId) -> Option<QueueRecord> {
     let (definition, state, version) = tree.queue(id)?;
-    let (replicas_needed, _) = tree.replication_target(definition);
+    let replicas_needed = tree.healthy_replicas(definition, state);
     Some(QueueRecord {
         declared: Arc::clone(tree.as_declared(id)?),
         summary: current_summary(tree, (definition, state, version)),

@@ -118,7 +118,7 @@ impl Catalog {
                 None => without_leader += 1,
             }
             under_replicated +=
-                u64::from(state.isr.len() < usize::from(tree.replication_target(definition).0));
+                u64::from(state.isr.len() < usize::from(tree.healthy_replicas(definition, state)));
         }
         ClusterStatus {
             cluster: self.cluster(),

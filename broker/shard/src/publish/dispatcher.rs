@@ -43,17 +43,20 @@ impl Dispatcher {
     }
 
     /// Sends all `dispatches` and reports those that could not be sent to `publisher`.
+    /// `prepare` sees each one first.
     pub fn send(
         &mut self,
         now: Instant,
         dispatches: &mut Vec<Dispatch>,
         publisher: &mut Publisher,
         stalled: &mut Stalled,
+        prepare: impl Fn(&mut QueuePublish),
     ) {
         self.down.clear();
         for dispatch in dispatches.drain(..) {
             let to = dispatch.to.incarnation;
-            let publish = dispatch.into_publish(Arc::clone(&self.origin));
+            let mut publish = dispatch.into_publish(Arc::clone(&self.origin));
+            prepare(&mut publish);
             if to.broker == self.me {
                 self.batches[self.shards.shard_of(publish.queue)].push(publish);
             } else if self.down.contains(&to) {

@@ -60,6 +60,11 @@ pub trait PeerPort: Send + Sync {
     /// Whether the connection to a broker is up.
     fn is_connected(&self, to: BrokerLife) -> bool;
 
+    /// Whether the process of a broker that is still registered has ended.
+    fn has_died(&self, _broker: BrokerLife, _session_timeout: std::time::Duration) -> bool {
+        false
+    }
+
     /// The round trips to a broker in another rack, once they are measured.
     fn round_trips(&self, _to: BrokerId) -> Option<RoundTrips> {
         None

@@ -1,10 +1,13 @@
 //! Sessions, retained messages and wills when brokers die.
 
+use std::time::Duration;
+
 use anyhow::Result;
+use bellwether_integration_tests::cluster::Cluster;
 use bellwether_integration_tests::mqtt::{Ack, Connect, Publish};
 use bellwether_protocol::topic_log::QUEUE;
 
-use super::{client, open, start, subscriber, with_will};
+use super::{client, open, setup, start, subscriber, with_will};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn clients_of_other_brokers_stay_connected_and_a_session_resumes_elsewhere() -> Result<()> {
@@ -72,5 +75,27 @@ async fn qos_2_flows_and_retained_messages_survive_a_crash_of_all_brokers() -> R
     assert_eq!(reader.receive().await?.payload, "third");
     let retained = subscriber(&mut cluster, 1, "a/#").await?.receive().await?;
     assert_eq!((retained.topic.as_str(), retained.retain), ("a/1.0", true));
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn member_of_a_crashed_broker_loses_its_share_before_the_session_expires() -> Result<()> {
+    const FILTER: &str = "$share/billing/orders";
+    let mut setup = setup();
+    setup.options.session_timeout = Duration::from_secs(20);
+    let session_timeout = setup.options.session_timeout;
+    let mut cluster = Cluster::start_with(setup).await?;
+    let mut watcher = subscriber(&mut cluster, 2, "status").await?;
+    cluster.whole(&[QUEUE]).await?;
+    let mut lost = open(&mut cluster, 1, &with_will(Connect::clean("a"), "status", "gone")).await?;
+    lost.subscribe(FILTER, 2).await?;
+    let mut worker = subscriber(&mut cluster, 3, FILTER).await?;
+
+    cluster.broker(1).kill()?;
+    assert_eq!(tokio::time::timeout(session_timeout, watcher.receive()).await??.payload, "gone");
+    for number in 0..4 {
+        watcher.publish(Publish::new("orders", number.to_string(), 2)).await?;
+        assert_eq!(worker.receive().await?.payload, number.to_string());
+    }
     Ok(())
 }

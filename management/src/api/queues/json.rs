@@ -204,13 +204,13 @@ pub(super) fn follower(lag: &ReplicaLag) -> Value {
     json!({ "node": node_name(lag.broker), "lag_records": lag.records, "lag_ms": lag.behind_ms })
 }
 
-/// The nearest of RabbitMQ's states.
+/// The nearest of RabbitMQ's states, because typed tools refuse any other. A queue whose leader has
+/// yet to report, as a new one, counts as running. Its `health` says that.
 fn state(state: QueueState) -> &'static str {
     match state {
-        QueueState::Running | QueueState::UnderReplicated => "running",
+        QueueState::Running | QueueState::UnderReplicated | QueueState::Unknown => "running",
         QueueState::BelowMinIsr => "minority",
-        QueueState::NoLeader => "down",
-        _ => "unknown",
+        _ => "down",
     }
 }
 

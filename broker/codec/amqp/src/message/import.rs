@@ -33,8 +33,6 @@ pub struct Imported {
     pub user_id: Option<Bytes>,
     /// The routing keys in the `CC` and `BCC` headers. They may repeat.
     pub extra_keys: Vec<RoutingKey>,
-    /// Some of them are from `BCC`.
-    pub has_blind_keys: bool,
     /// The `reply-to` property was [`DIRECT_REPLY_TO`].
     pub direct_reply: bool,
 }
@@ -118,7 +116,6 @@ fn convert(
         headers: Some(headers),
         properties: native,
         user_id: decoded.user_id,
-        has_blind_keys: extra_keys.len() > visible_keys,
         extra_keys,
         direct_reply,
     })

@@ -1,5 +1,5 @@
 //! Nodes, and the eviction of one that has died with its clients. A node is evicted only after it
-//! has ignored a probe in the log, so losing the coordinator disconnects nobody.
+//! has ignored a probe in the log or its process has ended, so losing the coordinator disconnects nobody.
 
 use std::collections::BTreeMap;
 
@@ -51,6 +51,15 @@ impl Machine {
             commands.push(Command::Tick);
         }
         commands
+    }
+
+    /// The commands that evict the nodes of brokers whose process has ended. A message for a dead
+    /// member of a shared subscription counts as sent, so at QoS 2 no other member would get it.
+    #[must_use]
+    pub fn commands_to_evict(&self, dead: &[BrokerId]) -> Vec<Command> {
+        let nodes = self.other_nodes().into_iter().filter(|(_, broker)| dead.contains(broker));
+        let with_clients = nodes.filter(|(id, _)| self.sessions_at(*id).next().is_some());
+        with_clients.flat_map(|(id, _)| [Command::Probe(id), Command::Evict(id)]).collect()
     }
 
     /// The log time before which no command is due, unless a record arrives or `live` changes. An

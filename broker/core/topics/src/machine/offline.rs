@@ -42,15 +42,20 @@ impl Machine {
         offline.map(|session| session.disconnected_ms).min()
     }
 
-    /// Whether the log takes 7/8 of what the other logs leave. It then stops growing before its own
-    /// limits would evict anything.
+    /// Whether the log takes 7/8 of what the other logs leave, and no less than an equal share of
+    /// what all hold. It then stops growing before its own limits would evict anything.
     #[must_use]
     pub fn is_crowded_by_others(&self, sharing: &Sharing) -> bool {
         let own = self.totals();
         let shared = self.shared_totals(sharing);
         let is_crowded = |used: u64, left: u64, limit: u64| left < limit && used >= left / 8 * 7;
-        is_crowded(own.bytes, shared.bytes_max, own.bytes_max)
-            || is_crowded(own.disk_bytes, shared.disk_bytes_max, own.disk_bytes_max)
+        let has_its_share =
+            |used: u64, of_others: u64| used.saturating_mul(sharing.others_in_use) >= of_others;
+        let lacks_memory = is_crowded(own.bytes, shared.bytes_max, own.bytes_max)
+            && has_its_share(own.bytes, sharing.others.memory);
+        let lacks_disk = is_crowded(own.disk_bytes, shared.disk_bytes_max, own.disk_bytes_max)
+            && has_its_share(own.disk_bytes, sharing.others.disk);
+        lacks_memory || lacks_disk
     }
 
     /// The oldest of the abandoned sessions, if their space is needed.

@@ -127,7 +127,7 @@ impl Machine {
 
     /// The claims on memory and on disk space, if the rules have quotas.
     fn claims(&self, sharing: &Sharing) -> Option<[Claim; 2]> {
-        let Sharing { others, memory_budget, disk_budget } = *sharing;
+        let Sharing { others, memory_budget, disk_budget, .. } = *sharing;
         let claim =
             |resource: Resource, budget: u64, used_by_others: u64, spare_of_others: u64| Claim {
                 // A log alone can always reach its own limit.

@@ -124,6 +124,11 @@ impl Machine {
         self.state.store.unstored_bytes()
     }
 
+    #[must_use]
+    pub fn has_session(&self, client_id: &str) -> bool {
+        self.index.by_client_id.contains_key(client_id)
+    }
+
     /// The sessions whose client ids follow `after`, in that order.
     pub fn sessions<'a>(&'a self, after: &str) -> impl Iterator<Item = SessionInfo> + use<'a> {
         let ids =

@@ -17,7 +17,8 @@ fn tenant() -> Node {
 }
 
 fn beside(others: Load) -> Sharing {
-    Sharing { others, memory_budget: MEMORY_BUDGET, disk_budget: DISK_BUDGET }
+    let others_in_use = others.logs;
+    Sharing { others, others_in_use, memory_budget: MEMORY_BUDGET, disk_budget: DISK_BUDGET }
 }
 
 fn sum(nodes: &[Node]) -> Load {
@@ -283,7 +284,8 @@ fn quota_keeps_its_bytes_and_stays_out_of_exports_and_older_rules() {
 #[test]
 fn oldest_abandoned_sessions_give_way_only_when_all_logs_need_their_space() {
     const WEEK_MS: u64 = OfflineSessions::ABANDONED_AFTER_MS;
-    let crowd = beside(Load { logs: 9, memory: 99 * MIB, ..Load::default() });
+    let giants = beside(Load { logs: 9, memory: 99 * MIB, ..Load::default() });
+    let crowd = beside(Load { logs: 9_999, ..giants.others });
     let mut node = tenant();
     for device in 0..20 {
         node.sleeper(permanent(&format!("scrapped-{device}")), "news");
@@ -296,6 +298,7 @@ fn oldest_abandoned_sessions_give_way_only_when_all_logs_need_their_space() {
 
     node.wait_ms(2 * WEEK_MS);
     assert_eq!(node.machine.abandoned_sessions(node.now_ms, &beside(Load::default())), None);
+    assert_eq!(node.machine.abandoned_sessions(node.now_ms, &giants), None, "below its share");
     let oldest = node.machine.abandoned_sessions(node.now_ms, &crowd).unwrap();
     assert_eq!(node.machine.count_offline_messages(&oldest), 20);
     assert_eq!(node.run(Command::RemoveOffline(oldest)), Answer::Changed(20));

@@ -125,7 +125,8 @@ impl Routes {
         let lookup_failed = found.as_ref().is_err_and(|error| error.code != ErrorCode::NoSuchQueue);
         let may_be_unwritten =
             server_named.is_some() && flushed.is_some_and(|flushed| !flushed.is_written);
-        let is_uncertain = lookup_failed || may_be_unwritten;
+        let names_session = is_missing_queue && client.check_names_no_session(&key).is_err();
+        let is_uncertain = lookup_failed || may_be_unwritten || names_session;
         let route = route(client, permit, exchange, key, targets);
         let address = Arc::new(Address { mandatory, route, by_headers, is_uncertain });
         if found.is_ok() {
@@ -221,14 +222,6 @@ impl Address {
             ErrorCode::NoSuchExchange => not_found("exchange", exchange.as_str(), &client.host),
             _ => exception(error),
         })?;
-        let routes_later = |queue: &QueueId| {
-            let definition = client.service.catalog.effective_queue(*queue);
-            definition.is_some_and(|it| it.behavior.is_delay_queue)
-        };
-        if message.has_blind_keys && targets.queues.iter().any(routes_later) {
-            let text = "a delayed or deduplicating exchange cannot route by BCC keys; use CC";
-            return Err(precondition(text));
-        }
         Ok(route(client, self.route.permit, exchange.clone(), routing_key.clone(), targets))
     }
 }

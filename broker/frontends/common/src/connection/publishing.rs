@@ -173,6 +173,7 @@ impl Connection {
             match look_up(&client, permit, &exchange, &key, headers.as_ref()) {
                 Ok((route, _)) => Ok(route),
                 Err(_) if exchange.is_default() => {
+                    client.check_names_no_session(&key)?;
                     Ok(Arc::new(Route::new(permit, exchange, key, Vec::new())))
                 }
                 Err(error) if error.code == ErrorCode::NoSuchExchange => {

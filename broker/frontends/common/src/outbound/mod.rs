@@ -22,6 +22,7 @@ pub use batch::{ChannelId, Deduplicating, Receipt};
 use batch::{Open, Sealed};
 use bellwether_admission::MessagePermit;
 use bellwether_cluster::dead_letter::Refused;
+use bellwether_cluster::metadata::is_dropped_copy;
 use bellwether_cluster::relay::AwaitedPublish;
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::{Offset, QueueId, Seq};
@@ -414,6 +415,15 @@ impl Outbound {
             }
             return;
         };
+        if is_dropped_copy(queue, &error) {
+            if let Some(batch) = lane.stored(token) {
+                // A sender that waits at a refusal would only repeat it for the other subscribers.
+                let can_be_told = batch.holders.is_empty() && batch.stamp.is_none();
+                let refusal = ErrorBody::not_done(ErrorCode::LimitReached, error.message);
+                self.answer(queue, &batch, can_be_told.then_some(refusal));
+            }
+            return;
+        }
         self.unsent.insert(queue);
         if error.code == ErrorCode::ProducerForgotten
             && let Some(batch) = lane.batch_of(token)

@@ -12,7 +12,7 @@ mod service;
 mod streams;
 mod topic_log;
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bellwether_admission::{Admission, AdmittedRequest};
@@ -20,9 +20,10 @@ use bellwether_amqp::{Exception, Method, ReplyCode};
 use bellwether_cluster::relay::InboxBudget;
 use bellwether_protocol::client::{Binding, Request};
 use bellwether_protocol::error::ErrorCode;
-use bellwether_protocol::ids::QueueId;
+use bellwether_protocol::ids::{BrokerLife, QueueId};
 use bellwether_protocol::names::{QueueName, RoutingKey, VirtualHost};
 use bellwether_protocol::partitions::next_rank;
+use bellwether_protocol::topic_log::session_of_queue;
 use bellwether_shard::names::QueueKind;
 use bellwether_shard::names::ephemeral;
 use bellwether_shard::publish::{LeaderLookup, RETRY_BACKOFF_MAX, RETRY_TIMEOUT};
@@ -51,6 +52,8 @@ pub struct Client {
     declaring: Arc<tokio::sync::Mutex<()>>,
     /// Sorts this connection's readers alike in the groups of all partitions.
     pub(super) rank: u64,
+    /// The broker's incarnation when this connection opened its first reply queue.
+    pub(super) replies_since: Arc<OnceLock<Option<BrokerLife>>>,
 }
 
 impl Client {
@@ -60,6 +63,7 @@ impl Client {
             host,
             admission,
             inbox_budget: Arc::default(),
+            replies_since: Arc::default(),
             declaring: Arc::default(),
             rank: next_rank(),
         }
@@ -241,14 +245,34 @@ impl Client {
         self.admission.passive_declare(name).map_err(refused)
     }
 
-    /// Fails if the coordinator session that held this connection's exclusive queues has ended.
+    /// Fails if the coordinator session that held this connection's exclusive queues has ended. The
+    /// other brokers then take its reply queues for deleted too, and drop their replies.
     pub fn check_owned_queues(&self) -> Result<(), Exception> {
         let current = self.service.catalog.incarnation();
-        if self.admission.owned_queues().values().all(|queue| queue.incarnation == current) {
+        if self.admission.owned_queues().values().all(|queue| queue.incarnation == current)
+            && self.replies_since.get().is_none_or(|since| *since == current)
+        {
             return Ok(());
         }
-        let text = "the broker lost its coordinator session, and with it this connection's exclusive queues";
+        let text = "the broker lost its coordinator session, and with it this connection's \
+                    exclusive queues and direct reply-to addresses";
         Err(Exception::new(ReplyCode::ConnectionForced, text))
+    }
+
+    /// Fails if a key for the default exchange names no queue, but the one that RabbitMQ has for an
+    /// MQTT session. Its publisher expects the device to get the message.
+    pub fn check_names_no_session(&self, key: &RoutingKey) -> Result<(), Exception> {
+        let Some((client_id, _)) = session_of_queue(key.as_str()) else { return Ok(()) };
+        if !self.service.catalog.has_mqtt_session(&self.host, client_id) {
+            return Ok(());
+        }
+        let text = format!(
+            "there is no queue {:?}, because an MQTT session is no queue; publish to amq.topic with \
+             a topic that the client subscribes to",
+            key.as_str()
+        );
+        self.service.request_refused(&text, self);
+        Err(Exception::new(ReplyCode::PreconditionFailed, text))
     }
 
     /// Deletes the exclusive queues when the connection ends.

@@ -457,6 +457,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
                 &mut self.publishing.dispatches,
                 &mut self.publisher,
                 &mut self.publishing.stalled,
+                |publish| self.service.catalog.apply_session_cap(publish),
             );
         }
     }

@@ -7,7 +7,6 @@ use bellwether_log::Enqueue;
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::Offset;
 use bellwether_protocol::message::{ASKING_MESSAGES_MAX, MessageBlock};
-use bellwether_protocol::names::{ExchangeName, RoutingKey};
 use bellwether_protocol::topic_log::is_topic_log_id;
 use bellwether_topics::Content;
 
@@ -22,7 +21,7 @@ pub(super) fn needs_addresses(ctx: &ShardContext, publish: &QueuePublish) -> boo
     is_topic_log_id(publish.queue)
         && ctx.brokers.escapes_sparkplug
         && broker_below_feature_level(ctx, FEATURE_LEVEL_VERIFIED_LOGS).is_none()
-        && contents(&publish.exchange, &publish.routing_key, &publish.messages)
+        && Content::all_of(&publish.exchange, &publish.routing_key, &publish.messages)
             .any(|content| content.sparkplug_address().is_some())
 }
 
@@ -47,7 +46,9 @@ impl ReplicatedLog {
         mut all: Enqueue,
     ) -> Offset {
         let original = all.clone();
-        for content in contents(&original.exchange, &original.routing_key, &original.messages) {
+        for content in
+            Content::all_of(&original.exchange, &original.routing_key, &original.messages)
+        {
             let mut one = all.split_to(1);
             if let Some(address) = content.sparkplug_address() {
                 let (exchange, body) = address.wrap(&content.exchange, &content.body);
@@ -61,23 +62,4 @@ impl ReplicatedLog {
         }
         ctx.logs.end(self.id)
     }
-}
-
-fn contents(
-    exchange: &ExchangeName,
-    common_key: &RoutingKey,
-    messages: &MessageBlock,
-) -> impl Iterator<Item = Content> {
-    let mut keys = messages.keys();
-    messages.iter().zip(messages.properties()).map(move |(message, properties)| {
-        let content = Content {
-            exchange: exchange.clone(),
-            routing_key: keys.next().unwrap_or_else(|| common_key.clone()),
-            headers: message.headers,
-            properties,
-            body: message.body,
-            address: None,
-        };
-        content.unwrapped()
-    })
 }

@@ -1,0 +1,171 @@
+//! Refusals for full sessions. Under an operator's `reject-publish`, a publisher must not get a
+//! confirm for a message that a session has dropped (guarantee G20).
+//!
+//! The log stores the message for the other sessions, and every hub finds the drop when it applies
+//! that record. The publisher's broker therefore withholds the confirm until its own hub has read
+//! that far. No session ever exceeds its cap.
+
+use std::collections::HashMap;
+use std::hash::{DefaultHasher, Hash, Hasher};
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+use bellwether_protocol::error::{ErrorBody, ErrorCode};
+use bellwether_shard::shard::input::{PublishOrigin, QueuePublish};
+use bellwether_topics::{Command, Content};
+use tokio::sync::watch;
+use tokio::time::timeout;
+
+use super::hub::Hub;
+use super::{TopicLog, lock};
+
+/// The most drops that a hub remembers. It then forgets the older half.
+const DROPS_MAX: usize = 65_536;
+
+/// How long a confirm waits for the hub. The publish is then refused.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The messages that a hub has lately seen dropped.
+#[derive(Default)]
+pub(super) struct Drops {
+    record: Mutex<Record>,
+    /// The hub has applied all that the log had committed at this time.
+    read_up_to: tokio::sync::Mutex<Option<Instant>>,
+}
+
+#[derive(Default)]
+struct Record {
+    /// The last drop of each fingerprint.
+    at: HashMap<u64, Instant>,
+    forgotten_up_to: Option<Instant>,
+}
+
+impl Drops {
+    pub fn add(&self, content: &Content, now: Instant) {
+        let record = &mut *lock(&self.record);
+        if record.at.len() >= DROPS_MAX {
+            let mut times = Vec::from_iter(record.at.values().copied());
+            let (_, median, _) = times.select_nth_unstable(DROPS_MAX / 2);
+            record.at.retain(|_, at| at > median);
+            record.forgotten_up_to = Some(*median);
+        }
+        record.at.insert(fingerprint(content), now);
+    }
+
+    /// Equal messages cannot be told apart, so the drop of one counts for all that were in flight.
+    fn may_include(&self, fingerprints: &[u64], sent_at: Instant) -> bool {
+        let record = lock(&self.record);
+        let drops = fingerprints.iter().filter_map(|it| record.at.get(it));
+        drops.chain(&record.forgotten_up_to).any(|at| *at >= sent_at)
+    }
+}
+
+/// Replaces the receiver of the publish's outcome.
+pub(super) fn watch(log: watch::Receiver<Option<TopicLog>>, publish: &mut QueuePublish) {
+    let contents = Content::all_of(&publish.exchange, &publish.routing_key, &publish.messages);
+    publish.origin = Arc::new(Watched {
+        log,
+        fingerprints: contents.map(|content| fingerprint(&content)).collect(),
+        sent_at: publish.created_at,
+        publisher: Arc::clone(&publish.origin),
+    });
+}
+
+/// One publish on its way. The publishers' credit bounds their number.
+#[derive(Clone)]
+struct Watched {
+    log: watch::Receiver<Option<TopicLog>>,
+    fingerprints: Vec<u64>,
+    sent_at: Instant,
+    publisher: Arc<dyn PublishOrigin>,
+}
+
+impl PublishOrigin for Watched {
+    fn outcomes(&self, outcomes: Vec<(u64, Result<(), ErrorBody>)>) {
+        for (token, result) in outcomes {
+            if result.is_err() {
+                self.publisher.outcomes(vec![(token, result)]);
+                continue;
+            }
+            let (mut watched, committed_at) = (self.clone(), Instant::now());
+            tokio::spawn(async move {
+                let result = watched.check(committed_at).await;
+                watched.publisher.outcomes(vec![(token, result)]);
+            });
+        }
+    }
+}
+
+impl Watched {
+    async fn check(&mut self, committed_at: Instant) -> Result<(), ErrorBody> {
+        let is_dropped = async {
+            let hub = self.log.wait_for(Option::is_some).await.ok()?.clone()?.hub;
+            read_up_to(&hub, committed_at).await.ok()?;
+            Some(hub.drops.may_include(&self.fingerprints, self.sent_at))
+        };
+        let text = match timeout(CHECK_TIMEOUT, is_dropped).await {
+            Ok(Some(false)) => return Ok(()),
+            Ok(Some(true)) => {
+                "an MQTT session is at its operator policy's length limit, and has not taken the \
+                 message; other subscribers have it"
+            }
+            Ok(None) | Err(_) => {
+                "this broker cannot tell whether every MQTT session had room for the message"
+            }
+        };
+        // Native clients resend after any other unknown outcome, and would be confirmed as duplicates.
+        Err(ErrorBody::unknown(ErrorCode::Rerouted, text))
+    }
+}
+
+/// Waits until the hub has applied all that was committed at `time`. Callers share a command.
+async fn read_up_to(hub: &Hub, time: Instant) -> Result<(), ErrorBody> {
+    let mut read_up_to = hub.drops.read_up_to.lock().await;
+    if *read_up_to < Some(time) {
+        let asked_at = Instant::now();
+        hub.commands.ask(&Command::Tick).answer().await?;
+        *read_up_to = Some(asked_at);
+    }
+    Ok(())
+}
+
+fn fingerprint(content: &Content) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    (content.routing_key.as_str(), &content.headers, &content.body).hash(&mut hasher);
+    hasher.finish()
+}
+
+#[cfg(test)]
+mod tests {
+    use bellwether_protocol::topic_log::exchange_name;
+
+    use super::*;
+
+    fn numbered(number: usize) -> Content {
+        Content {
+            exchange: exchange_name(),
+            routing_key: Default::default(),
+            headers: None,
+            properties: Default::default(),
+            body: number.to_string().into(),
+            address: None,
+        }
+    }
+
+    #[test]
+    fn drop_counts_only_against_its_message_until_it_is_forgotten() {
+        let start = Instant::now();
+        let at = |number: usize| start + Duration::from_millis(number as u64);
+        let drops = Drops::default();
+        let includes =
+            |number, sent| drops.may_include(&[fingerprint(&numbered(number))], at(sent));
+        drops.add(&numbered(1), at(1));
+        assert_eq!([includes(1, 0), includes(1, 2), includes(0, 0)], [true, false, false]);
+
+        for number in 2..=DROPS_MAX + 1 {
+            drops.add(&numbered(number), at(number));
+        }
+        assert!(lock(&drops.record).at.len() <= DROPS_MAX / 2);
+        assert_eq!([includes(1, 0), includes(0, DROPS_MAX)], [true, false]);
+    }
+}
