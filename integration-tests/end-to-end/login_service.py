@@ -1,6 +1,10 @@
-"""A login service as RabbitMQ's HTTP backend expects it. It denies what has "secret" in a name."""
+"""A login service as RabbitMQ's HTTP backend expects it.
 
+It denies a name that has "secret" in it, or "-of-" and another user."""
+
+import base64
 import threading
+import time
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from urllib.parse import parse_qsl, urlsplit
 
@@ -15,12 +19,16 @@ class LoginService(ThreadingHTTPServer):
         self.denied = {"secret"}
         # The kinds of request that get status 503.
         self.failing: set[str] = set()
+        # The status of a denial, and the seconds that each answer takes.
+        self.denial_status = 200
+        self.delay = 0.0
+        self.logins: set[str] = set()
         # A request with "slow" in a name waits for this.
         self.released = threading.Event()
         threading.Thread(target=self.serve_forever, daemon=True).start()
 
     def url(self, kind: str) -> str:
-        return f"http://127.0.0.1:{self.server_port}/{kind}"
+        return f"http://broker:key@127.0.0.1:{self.server_port}/{kind}"
 
     def close(self) -> None:
         self.released.set()
@@ -29,12 +37,16 @@ class LoginService(ThreadingHTTPServer):
 
     def decide(self, kind: str, parameters: dict[str, str]) -> str:
         self.requests.append((kind, parameters))
+        time.sleep(self.delay)
         if kind == "user":
-            return "allow management fleet" if parameters.get("password") == PASSWORD else "deny"
+            is_right = parameters.get("password") == PASSWORD
+            return "allow management fleet" if is_right else "deny Token expired"
         names = " ".join(parameters.get(key, "") for key in ("vhost", "name", "routing_key"))
         if "slow" in names:
             self.released.wait()
-        is_denied = parameters["username"] == "stranger" or any(it in names for it in self.denied)
+        user = parameters["username"]
+        is_foreign = "-of-" in names and f"-of-{user}" not in names
+        is_denied = user == "stranger" or is_foreign or any(it in names for it in self.denied)
         return "deny" if is_denied else "allow"
 
 
@@ -52,7 +64,10 @@ class Handler(BaseHTTPRequestHandler):
     def answer(self, query: str) -> None:
         kind = urlsplit(self.path).path[1:]
         body = self.server.decide(kind, dict(parse_qsl(query, keep_blank_values=True))).encode()
-        self.send_response(503 if kind in self.server.failing else 200)
+        if login := self.headers["Authorization"]:
+            self.server.logins.add(base64.b64decode(login.removeprefix("Basic ")).decode())
+        status = self.server.denial_status if body.startswith(b"deny") else 200
+        self.send_response(503 if kind in self.server.failing else status)
         self.send_header("Content-Length", str(len(body)))
         self.end_headers()
         self.wfile.write(body)

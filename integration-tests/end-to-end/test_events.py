@@ -4,10 +4,11 @@ import os
 import shutil
 import signal
 import unittest
+from contextlib import suppress
 
 import pika
 import rabbitmq
-from harness import ClusterTest, eventually
+from harness import ClusterTest, eventually, run_cli
 from server import Server
 
 BINDING = {"source_name": "news", "destination_name": "jobs", "routing_key": "a.#", "vhost": "/"}
@@ -80,6 +81,22 @@ class Events(ClusterTest):
         os.kill(stopping.pid, signal.SIGTERM)
         self.expect_events(listener, {"consumer.deleted": {"queue": "replies"}, "queue.deleted": {"name": "replies"}})
         self.cluster.wait_for_restart(stopping)
+
+    def test_a_user_without_a_tag_may_listen_only_under_the_setting(self):
+        self.expect(201, self.http.put("/api/users/app", {"password": "crocus-bulb", "tags": ""}))
+        self.expect(201, self.http.put("/api/permissions/%2F/app", dict.fromkeys(["configure", "write", "read"], ".*")))
+        broker = self.cluster.broker(1)
+        url = broker.amqp_url.replace("guest:guest", "app:crocus-bulb")
+        with self.assertRaisesRegex(pika.exceptions.ChannelClosedByBroker, "open-events"):
+            self.listen(url)
+        self.addCleanup(run_cli, "cluster", "config", "unset", "open-events", "--connect", broker.address)
+        run_cli("cluster", "config", "set", "open-events", "true", "--connect", broker.address)
+
+        def listens():
+            with suppress(pika.exceptions.ChannelClosedByBroker):
+                return self.listen(url)
+
+        eventually("the setting applies", listens)
 
     def test_policies_are_reported(self):
         listener = self.listen(self.cluster.broker(1).amqp_url)

@@ -2,7 +2,7 @@
 
 import unittest
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing
+from contextlib import closing, suppress
 
 import pika
 import rabbitmq
@@ -44,6 +44,11 @@ class ServiceTest(unittest.TestCase):
     def mqtt(self, client_id, login=ANN):
         client = MqttClient(f"mqtt://127.0.0.1:{self.mqtt_port}", client_id, True, login)
         return self.enterContext(closing(client))
+
+    def change(self, **settings):
+        for name, value in settings.items():
+            self.addCleanup(setattr, self.service, name, getattr(self.service, name))
+            setattr(self.service, name, value)
 
     def stomp(self, login=ANN):
         client = StompClient(f"stomp://127.0.0.1:{self.stomp_port}", login)
@@ -106,6 +111,31 @@ class SameAsRabbitMq(ServiceTest):
         for login in REFUSED_LOGINS:
             self.assertRaises(StompError, self.stomp, login)
 
+    def test_a_login_in_the_url_is_sent_as_basic_authentication(self):
+        self.amqp()
+        self.assertEqual(self.service.logins, {"broker:key"})
+
+    def test_a_service_may_refuse_by_status(self):
+        for status in (401, 403, 404):
+            self.change(denial_status=status)
+            with self.assertRaisesRegex(ConnectionError, "0x86"):
+                self.mqtt("other", (f"user-{status}", "wrong"))
+            self.assertFalse(self.mqtt(f"device-{status}").try_subscribe("secret/#"))
+
+    def test_a_slow_service_still_decides(self):
+        self.change(delay=0.4)
+        device = self.mqtt("patient")
+        device.subscribe("p")
+        self.assertFalse(device.try_subscribe("secret/#"))
+
+    def test_another_user_gets_no_session_whose_queue_is_denied(self):
+        with closing(self.mqtt("phone-of-ann")) as device:
+            device.subscribe("letters")
+        self.assertTrue(self.mqtt("postman").publish("letters", "private"))
+        with self.assertRaises(ConnectionError):
+            self.mqtt("phone-of-ann", ("bob", PASSWORD))
+        self.assertEqual(self.mqtt("phone-of-ann").receive().payload, b"private")
+
 
 @unittest.skipUnless(rabbitmq.PREFIX, "RABBITMQ_PREFIX is not set")
 class OnRabbitMq(SameAsRabbitMq):
@@ -144,3 +174,63 @@ class TroubledService(ServiceTest):
             self.service.released.set()
             for declaration in waiting:
                 declaration.result(TIMEOUT_SECONDS)
+
+
+class Revocations(ServiceTest):
+    settings = 'cache-ttl = "1s"'
+
+    def revoke(self, topic, **settings):
+        """Returns once the allow for `topic` has expired. An answer that was given later shows that."""
+        probe = self.mqtt(f"probe-{topic}")
+        probe.subscribe(f"probe/{topic}")
+        self.change(denied={topic}, denial_status=200)
+        eventually("the answers have expired", lambda: not probe.try_subscribe(f"probe/{topic}"))
+        self.change(**settings)
+
+    def test_a_slow_denial_grants_no_subscription(self):
+        device = self.mqtt("patient")
+        device.subscribe("tides")
+        self.revoke("tides", delay=0.6)
+        self.assertFalse(device.try_subscribe("tides"))
+
+    def test_a_403_denies_and_keeps_the_session(self):
+        with closing(self.mqtt("kept")) as device:
+            device.subscribe("rain")
+        self.assertTrue(self.mqtt("cloud").publish("rain", "drop"))
+        self.revoke("rain", denial_status=403)
+        with self.assertRaisesRegex(ConnectionError, "0x87"):
+            self.mqtt("kept")
+        self.change(denied=set())
+
+        def resume():
+            with suppress(ConnectionError):
+                return self.mqtt("kept")
+
+        self.assertEqual(eventually("it resumes", resume).receive().payload, b"drop")
+
+    def test_a_404_leaves_an_expired_allow_its_grace(self):
+        device = self.mqtt("deployed")
+        device.subscribe("wind")
+        self.revoke("wind", denial_status=404)
+        self.assertTrue(device.try_subscribe("wind"))
+        self.assertFalse(device.try_subscribe("wind/new"))
+
+    def test_failures_of_some_names_keep_no_other_name_out(self):
+        for number in range(20):
+            with self.assertRaisesRegex(ConnectionError, "0x86"):
+                self.mqtt("expired", (f"expired-{number}", "old token"))
+        with ThreadPoolExecutor(8) as pool:
+            list(pool.map(lambda it: self.mqtt(f"valid-{it}", (f"valid-{it}", PASSWORD)), range(16)))
+        self.assertIn("Token expired", self.server.log.read_text())
+
+    def test_a_slash_evades_no_topic_permission(self):
+        self.change(denied={"cmd."})
+        channel = self.amqp()
+        channel.queue_declare("files", durable=True)
+        channel.queue_bind("files", "amq.topic", "cmd/valve")
+        channel.basic_publish("amq.topic", "cmd/valve", "for the queue")
+        self.assertEqual(channel.basic_get("files", True)[2], b"for the queue")
+        self.mqtt("valve").subscribe("+/valve")
+        with self.assertRaisesRegex(pika.exceptions.ChannelClosedByBroker, "403"):
+            channel.basic_publish("amq.topic", "cmd/valve", "open")
+        self.assertRaises(StompError, self.stomp().publish, "/topic/cmd/valve", b"open")

@@ -2,6 +2,7 @@
 
 import json
 import subprocess
+from contextlib import closing
 from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
@@ -315,6 +316,17 @@ class Fleets(SessionTest):
                 self.as_user(f"clean-{user}", readable, persistent=False)
             self.assertEqual(self.sessions()["billing"]["pending"], 1)
         self.assertEqual(self.as_user("rotated", "^(secret|meters)$").receive().topic, "secret")
+
+    def test_permission_for_another_session_queue_takes_no_session(self):
+        with closing(self.connect("billing", persistent=True)) as owner:
+            owner.subscribe("meters")
+        self.retain("meters")
+        for user, persistent in [("reads", True), ("deletes", False)]:
+            with self.assertRaisesRegex(ConnectionError, "0x87"):
+                self.as_user(user, ".*", persistent, names=r"amq\.topic|mqtt-subscription-pump.*")
+        self.assertEqual(self.sessions()["billing"]["pending"], 1)
+        heir = self.as_user("heir", ".*", names=r"amq\.topic|mqtt-subscription-billing.*")
+        self.assertEqual(heir.receive().topic, "meters")
 
     def test_user_without_topic_access_disconnects_nobody(self):
         owner = self.connect("billing")

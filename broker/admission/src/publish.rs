@@ -10,6 +10,7 @@ use bellwether_protocol::message::{
     HEADERS_ALLOWANCE_BYTES, HEADERS_BYTES_MAX, MESSAGE_BYTES_MAX, MessageBlock,
 };
 use bellwether_protocol::names::{ExchangeName, NAME_BYTES_MAX, QueueName, RoutingKey};
+use bellwether_protocol::topic_log::is_topic_log_id;
 use bellwether_shard::telemetry::memory::Pool;
 use bellwether_shard::telemetry::traces::{Parent, Step, Traces};
 use bytes::Bytes;
@@ -20,7 +21,9 @@ use crate::{Admission, Refusal, Rule, WayIn};
 
 /// Proof that the client may publish to an address. It holds until the user changes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct AddressPermit(());
+pub struct AddressPermit {
+    spares_subscribers: bool,
+}
 
 /// Proof that a message has passed the rules for its size and its `user-id`.
 #[derive(Clone, Copy, Debug)]
@@ -28,7 +31,31 @@ pub struct MessagePermit(());
 
 impl AddressPermit {
     /// For what the broker itself sends: dead letters, wills and the topic log's commands.
-    pub const OF_BROKER: AddressPermit = AddressPermit(());
+    pub const OF_BROKER: AddressPermit = AddressPermit::WHOLE;
+
+    const WHOLE: AddressPermit = AddressPermit { spares_subscribers: false };
+
+    /// Whether the key is permitted for queues, but not as a topic for MQTT and STOMP subscribers.
+    #[must_use]
+    pub fn spares_subscribers(self) -> bool {
+        self.spares_subscribers
+    }
+
+    /// Removes the queues that the permit does not cover from a route.
+    pub fn restrict(self, queues: &mut Vec<QueueId>) {
+        if self.spares_subscribers {
+            queues.retain(|queue| !is_topic_log_id(*queue));
+        }
+    }
+}
+
+impl std::ops::BitAnd for AddressPermit {
+    type Output = AddressPermit;
+
+    /// The permit for a message that has both keys.
+    fn bitand(self, other: AddressPermit) -> AddressPermit {
+        AddressPermit { spares_subscribers: self.spares_subscribers || other.spares_subscribers }
+    }
 }
 
 impl MessagePermit {
@@ -52,8 +79,21 @@ impl Admission {
         exchange: &ExchangeName,
         key: &RoutingKey,
     ) -> Result<AddressPermit, Refusal> {
-        let checked = self.rights().may_publish(exchange, key);
-        self.permit("publish to", &target(exchange, key), checked).map(AddressPermit)
+        let rights = self.rights();
+        let checked = rights.may_publish(exchange, key);
+        let spares = checked.and_then(|()| rights.must_spare_subscribers(exchange, key));
+        let spares_subscribers = spares == Ok(true);
+        self.permit("publish to", &target(exchange, key), spares.map(drop))?;
+        Ok(AddressPermit { spares_subscribers })
+    }
+
+    /// Admits a will.
+    pub fn will(&self, exchange: &ExchangeName, key: &RoutingKey) -> Result<(), Refusal> {
+        self.permit(
+            "publish to",
+            &target(exchange, key),
+            self.rights().may_leave_will(exchange, key),
+        )
     }
 
     /// Like [`Admission::address`], and remembers a permitted address.
@@ -64,8 +104,11 @@ impl Admission {
         key: &RoutingKey,
     ) -> Result<AddressPermit, Refusal> {
         // The keys of long MQTT topics would make the cache large.
-        if key.as_str().len() <= NAME_BYTES_MAX && self.access.may_publish(exchange, key).is_ok() {
-            return Ok(AddressPermit(()));
+        if key.as_str().len() <= NAME_BYTES_MAX
+            && self.access.may_publish(exchange, key).is_ok()
+            && self.rights().must_spare_subscribers(exchange, key) == Ok(false)
+        {
+            return Ok(AddressPermit::WHOLE);
         }
         self.address(exchange, key)
     }
@@ -78,7 +121,7 @@ impl Admission {
     ) -> Option<AddressPermit> {
         let is_permitted = !self.rights().depends_on_key(exchange)
             && self.access.may_publish(exchange, key).is_ok();
-        is_permitted.then_some(AddressPermit(()))
+        is_permitted.then_some(AddressPermit::WHOLE)
     }
 
     /// Admits a sender whose messages bring their own keys, each of which is admitted later.
@@ -94,7 +137,7 @@ impl Admission {
     /// the stream itself, and none on the default exchange.
     pub fn stream(&self, stream: &QueueName) -> Result<AddressPermit, Refusal> {
         let checked = self.rights().may_write(ResourceKind::Queue, stream.as_str());
-        self.permit("publish to", stream, checked).map(AddressPermit)
+        self.permit("publish to", stream, checked).map(|()| AddressPermit::WHOLE)
     }
 
     /// Admits a query for a publisher's last id, from a reader or a publisher of the stream.

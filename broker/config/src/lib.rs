@@ -78,6 +78,8 @@ pub struct BrokerConfig {
     /// Whether connections remember the deduplication keys that this broker's queues deliver.
     /// Default: no.
     pub recall_header_keys: bool,
+    /// Whether `read` on the event exchange is enough to bind to it. Default: no, a tag is needed.
+    pub open_events: bool,
     /// Advertised addresses.
     pub addresses: Addresses,
     /// Timeouts and intervals.
@@ -341,6 +343,7 @@ impl BrokerConfig {
             providers: Providers::default(),
             coordinator_open: false,
             recall_header_keys: false,
+            open_events: false,
             ensemble: None,
             open_ports: Vec::new(),
             stream_addresses: Default::default(),

@@ -92,6 +92,7 @@ pub const RELOADABLE: &[ReloadableSetting] = reloadable! {
     "min-racks" Immediately replication.min_racks;
     "link-hosts" Immediately link_hosts;
     "recall-header-keys" Immediately recall_header_keys;
+    "open-events" Immediately open_events;
     "websocket-allowed-origins" OnNewConnections protocols.allowed_origins;
     "mqtt-sparkplug" Immediately protocols.mqtt_sparkplug;
     "mqtt-session-expiry-max" Immediately protocols.session_expiry_max;

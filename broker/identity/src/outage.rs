@@ -72,13 +72,23 @@ impl Outage {
         *state = State::Failed { at: Instant::now(), cause: detail.clone() };
     }
 
+    /// Whether the provider counts as down.
+    pub fn is_open(&self) -> bool {
+        self.cause().is_some()
+    }
+
     fn admit(&self, places: &Arc<Semaphore>) -> Result<Place, LoginError> {
+        let Some(cause) = self.cause() else { return Ok(None) };
+        let place = Arc::clone(places).try_acquire_owned();
+        place.map(Some).map_err(|_| LoginError::unavailable(self.provider, &cause))
+    }
+
+    fn cause(&self) -> Option<String> {
         match &*self.state() {
             State::Failed { at, cause } if at.elapsed() < FORGET_AFTER + self.timeout => {
-                let place = Arc::clone(places).try_acquire_owned();
-                place.map(Some).map_err(|_| LoginError::unavailable(self.provider, cause))
+                Some(cause.clone())
             }
-            State::Failed { .. } | State::Answered { .. } | State::Unknown => Ok(None),
+            State::Failed { .. } | State::Answered { .. } | State::Unknown => None,
         }
     }
 

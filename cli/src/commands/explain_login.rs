@@ -91,11 +91,7 @@ async fn ask_service(
         LoginContext { vhost: client_id.and(Some(vhost)), client_id, has_certificate: false };
     let identity = provider.authenticate_in(context, user, password).await?;
     let service = identity.service.as_ref().expect("the provider is a login service");
-    service.enter(vhost, Some(Ipv4Addr::LOCALHOST.into())).await?;
-    if !service.has_vhost(vhost) {
-        let why = format!("the login service allows the user, but not in virtual host {vhost}");
-        return Err(LoginError::Refused(why));
-    }
+    service.explain_vhost(vhost, Ipv4Addr::LOCALHOST.into()).await?;
     let used = vec![format!("the login service, which allows virtual host {vhost}")];
     Ok(Explanation { identity, used, ignored: Vec::new() })
 }

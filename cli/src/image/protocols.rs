@@ -7,8 +7,9 @@ use std::net::{IpAddr, SocketAddr};
 use super::conf::Entry;
 use super::translate::{keyword, listener};
 
-/// The plugins that open a port, each with the one that it enables too.
-const PLUGINS: [(&str, &str); 6] = [
+/// The plugins that stand for a setting, each with the one that it enables too.
+const PLUGINS: [(&str, &str); 7] = [
+    ("event_exchange", "event_exchange"),
     ("mqtt", "mqtt"),
     ("stomp", "stomp"),
     ("web_mqtt", "mqtt"),

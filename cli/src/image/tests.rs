@@ -75,7 +75,6 @@ fn settings_that_protect_the_broker_or_form_a_cluster_are_refused() {
         ("default_permissions.write = ^$", "logins"),
         ("loopback_users.admin = true", "logins"),
         ("loopback_users.guest = true\ndefault_user = guest", "logins"),
-        ("loopback_users.guest = false", "RABBITMQ_DEFAULT_USER"),
         ("definitions.import_backend = https", "local_filesystem"),
         ("cluster_formation.peer_discovery_backend = k8s", "BELLWETHER_ZOOKEEPER"),
     ] {
@@ -91,6 +90,20 @@ fn settings_that_change_nothing_are_accepted_and_the_others_are_named() {
     let text = "heartbeat = 30\nloopback_users.guest = false\nauth_backends.1 = internal\n\
                 management.listener.ssl = false\ndefault_user = a\ndefault_pass = b";
     assert_eq!(translated(text).unwrap().warnings, ["ignoring heartbeat (a.conf, line 1)"]);
+}
+
+#[test]
+fn common_settings_of_the_first_user_only_warn() {
+    let plan = translated("default_user_tags.management = true\nloopback_users = none").unwrap();
+    let [tags, guest] = &plan.warnings[..] else { panic!("{:?}", plan.warnings) };
+    assert!(tags.contains("is an administrator") && guest.contains("RABBITMQ_DEFAULT_USER"));
+}
+
+#[test]
+fn event_plugin_selects_rabbitmqs_rule_for_events() {
+    let entries = super::protocols::enabled("enabled_plugins", "[rabbitmq_event_exchange].");
+    let plan = translated(&format!("{} = true", entries[0].key)).unwrap();
+    assert_eq!(plan.settings["open-events"], "true");
 }
 
 #[test]

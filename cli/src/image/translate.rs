@@ -152,6 +152,10 @@ impl Translator<'_> {
             (["loopback_users", GUEST], "true") if self.get("default-user") != Some(GUEST) => {
                 Ok(())
             }
+            (["event_exchange", "enabled"], _) => self.set("open-events", "true", entry),
+            (["default_user_tags", tag], _) if *tag != "administrator" => {
+                self.ignore(entry, ", because the first user is an administrator")
+            }
             (key, value) if is_built_in(key, value) => Ok(()),
             (["definitions", "import_backend"], _) => Err("must be local_filesystem"),
             _ => refusal(&entry.key).map_or_else(|| self.ignore(entry, ""), Err),
@@ -189,8 +193,11 @@ impl Translator<'_> {
         match (self.get("default-user"), self.get("definitions")) {
             (Some(GUEST), _) | (Some(_), None) => Ok(()),
             (_, Some(_)) => self.ignore(entry, ": an imported guest logs in only from loopback"),
-            (None, None) => Err("expects a built-in guest, which Bellwether lacks. Remove it, or \
-                                 give a standalone broker RABBITMQ_DEFAULT_USER=guest"),
+            (None, None) => self.ignore(
+                entry,
+                ": there is no built-in guest. To create one on a standalone broker, set \
+                 RABBITMQ_DEFAULT_USER=guest",
+            ),
         }
     }
 

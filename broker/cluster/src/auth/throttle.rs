@@ -4,6 +4,8 @@
 //! logged in from an address is not delayed there by other users' failures. A wrong password that
 //! an address repeats is no new guess, so it counts once.
 
+pub(super) mod by_name;
+
 use std::collections::HashMap;
 use std::hash::Hash;
 use std::net::IpAddr;

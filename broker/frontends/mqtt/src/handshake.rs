@@ -13,6 +13,7 @@ use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::names::VirtualHost;
 use bellwether_topics::{Filter, Resumed, RetainHandling, Subscription, Will};
 use bytes::BytesMut;
+use futures::future::OptionFuture;
 use tokio::sync::Notify;
 
 use super::connection::{Connection, Joined};
@@ -85,6 +86,7 @@ async fn admit(
     }
     let will_key = will.as_ref().map(|will| will.content.published_key());
     let mut permissions = Permissions::new(&admitted.admission, &server.exchange, will_key);
+    permissions.fetch_for_will().await;
     match permissions.check_will() {
         // RabbitMQ accepts such a client, and drops its will.
         Err(error) if error.reason == Reason::NotAuthorized && permissions.has_login_service() => {
@@ -177,9 +179,13 @@ async fn join(
 ) -> Result<Joined, ErrorBody> {
     let (log, wake) = (server.topics.open(host).await?, Arc::new(Notify::new()));
     let client_id = request.client_id.clone();
+    permissions.check_session(&request, &log.session_queues(&client_id)).await?;
     let (session, resumed) = log.connect(request, &permissions, Arc::clone(&wake)).await?;
     let Resumed { is_present, subscriptions, received } = resumed;
     let mut sys = SysTopics::new(server.started_at);
+    let filters = Vec::from_iter(subscriptions.iter().filter_map(|it| it.filter.to_mqtt()));
+    let fetching = permissions.fetch_for_filters(filters.iter().map(|it| (it.as_str(), None)));
+    OptionFuture::from(fetching).await;
     let mut revoked = Vec::new();
     for subscription in subscriptions {
         // A session from RabbitMQ also subscribes to its former queue, which is not a topic.
@@ -193,6 +199,11 @@ async fn join(
         }
     }
     if !revoked.is_empty() {
+        if permissions.was_refused_by_status() {
+            let text = "the login service refuses a subscription of this session; connect with a \
+                        clean start to discard the session";
+            return Err(ErrorBody::not_done(ErrorCode::AccessRefused, text));
+        }
         may_revoke()?;
         session.unsubscribe(revoked).await?;
     }

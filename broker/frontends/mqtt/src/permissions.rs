@@ -9,7 +9,8 @@ use bellwether_mqtt::{Error, Reason, topic};
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::names::{ExchangeName, RoutingKey};
 use bellwether_protocol::topic_log::session_queue;
-use bellwether_topics::{Filter, ForeignSession, Message};
+use bellwether_topics::{Connect, Filter, ForeignSession, Message};
+use futures::future::{BoxFuture, OptionFuture};
 
 use super::errors::of_admission;
 use bellwether_frontends_topics::{Claimant, Session};
@@ -75,7 +76,55 @@ impl Permissions {
 
     pub fn check_will(&self) -> Result<(), Error> {
         let Some(key) = &self.will else { return Ok(()) };
-        self.admission.address(&self.exchange, key).map(drop).map_err(of_admission)
+        self.admission.will(&self.exchange, key).map_err(of_admission)
+    }
+
+    /// Loads a login service's answers for [`Permissions::check_will`].
+    pub async fn fetch_for_will(&self) {
+        let check = |rights: &Rights| {
+            let _unused = self.will.as_ref().map(|key| rights.may_leave_will(&self.exchange, key));
+        };
+        OptionFuture::from(self.admission.rights().fetch_answers(check)).await;
+    }
+
+    /// Loads them for these filters. A filter with a QoS is for a new subscription.
+    pub fn fetch_for_filters<'a>(
+        &self,
+        filters: impl Iterator<Item = (&'a str, Option<u8>)>,
+    ) -> Option<BoxFuture<'static, ()>> {
+        self.admission.rights().fetch_answers(|rights| {
+            let client_id = rights.service().and_then(|it| it.client_id()).unwrap_or_default();
+            for (filter, qos) in filters {
+                let queue = qos.map(|qos| session_queue(client_id, qos));
+                let _unused = queue.map(|queue| rights.may_use_subscription_queue(&queue));
+                let key = topic::binding_key(filter);
+                let _unused = key.map(|key| rights.may_subscribe(&self.exchange, &key));
+            }
+        })
+    }
+
+    /// Checks the queues of a session that the client resumes or replaces. That it may be another
+    /// user's is checked later.
+    pub async fn check_session(
+        &self,
+        request: &Connect,
+        queues: &BTreeSet<String>,
+    ) -> Result<(), ErrorBody> {
+        let check = |rights: &Rights| {
+            let mut all = queues.iter();
+            all.try_for_each(|queue| {
+                rights.may_use_session_queue(queue, request.clean_start, false)
+            })
+        };
+        let rights = self.admission.rights();
+        OptionFuture::from(rights.fetch_answers(|rights| drop(check(rights)))).await;
+        let client_id = &request.client_id;
+        self.admission.permit("use session", client_id, check(rights)).map_err(|it| it.error)
+    }
+
+    /// See `ServiceUser::was_refused_by_status`.
+    pub fn was_refused_by_status(&self) -> bool {
+        self.admission.rights().service().is_some_and(|service| service.was_refused_by_status())
     }
 
     /// Keeps the will only if its permission outlasts the login (MQTT-3.1.2-8).
@@ -242,9 +291,16 @@ impl Permissions {
 impl Claimant for Permissions {
     fn claim_session(
         &mut self,
-        client_id: &str,
+        request: &Connect,
         session: &ForeignSession,
     ) -> Result<(), ErrorBody> {
+        let (client_id, rights) = (&request.client_id, self.admission.rights());
+        for queue in &session.queues {
+            let decision = rights.may_use_session_queue(queue, request.clean_start, true);
+            self.admission
+                .permit("take over session", client_id, decision)
+                .map_err(|it| it.error)?;
+        }
         self.claims_from_user = session.has_user;
         let mut keys = Vec::new();
         for filter in session.filters.iter().filter_map(Filter::to_mqtt) {

@@ -1,5 +1,6 @@
 //! What connections and operators do with a topic log.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
@@ -63,6 +64,11 @@ impl TopicLog {
                 result => return result,
             }
         }
+    }
+
+    /// See [`Machine::session_queues`].
+    pub fn session_queues(&self, client_id: &str) -> BTreeSet<String> {
+        self.hub.machine().session_queues(client_id)
     }
 
     /// Whether its publisher's share of the state has space for a retained message.

@@ -11,8 +11,11 @@ use super::{TopicLog, contents};
 /// The permissions of a user who asks for another user's session.
 pub trait Claimant: Clone + Send + Sync {
     /// Checks the subscriptions and the will. Messages that match those filters are then permitted.
-    fn claim_session(&mut self, client_id: &str, session: &ForeignSession)
-    -> Result<(), ErrorBody>;
+    fn claim_session(
+        &mut self,
+        request: &Connect,
+        session: &ForeignSession,
+    ) -> Result<(), ErrorBody>;
 
     /// Whether [`Claimant::claim_message`] permits every message, so that none needs to be read.
     fn reads_every_topic(&self) -> bool;
@@ -30,7 +33,7 @@ pub(super) async fn check(
     let Some(session) = log.read(|machine| machine.foreign_session(request)).await? else {
         return Ok(None);
     };
-    claimant.claim_session(&request.client_id, &session)?;
+    claimant.claim_session(request, &session)?;
     if !claimant.reads_every_topic() {
         check_backlog(&log.hub, &request.client_id, &claimant).await?;
     }

@@ -8,7 +8,7 @@ use serde_json::Value;
 use tokio::time::timeout;
 use url::{Position, Url};
 
-use crate::http::{HttpConnection, HttpError};
+use crate::http::{HttpError, send_once};
 use crate::network::Network;
 use crate::{LoginError, ProviderKind};
 
@@ -72,5 +72,5 @@ async fn exchange(
         .header(ACCEPT, "application/json")
         .header(USER_AGENT, "bellwether")
         .body(Full::new(Bytes::from(form.map(|form| form.body).unwrap_or_default())))?;
-    HttpConnection::open(network, url).await?.send(request, RESPONSE_BYTES_MAX).await
+    send_once(network, url, request, RESPONSE_BYTES_MAX).await
 }

@@ -1,10 +1,12 @@
 //! The cache of the login service's answers about permissions.
 //!
 //! Permission checks are synchronous on every protocol. After a miss, the connection's task hands
-//! its worker's other tasks to a new thread and blocks, so that it alone waits.
+//! its worker's other tasks to a new thread and blocks, so that it alone waits. A login avoids that:
+//! it [collects](Wait::Collect) its questions, and awaits their answers before it checks.
 //!
-//! *Invariant:* only the service's `deny` withdraws a permission. A failed request leaves the last
-//! `allow` in force for `outage-grace`, and is otherwise reported as temporary.
+//! *Invariants:* only a `deny`, a 401 or a 403 withdraws a permission. A failed request leaves the
+//! last `allow` in force for `outage-grace`, and is otherwise reported as temporary. While the service
+//! works, only a publish goes on under an expired `allow`.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc};
@@ -12,7 +14,7 @@ use std::time::Duration;
 
 use ring::digest::{SHA256, digest};
 use tokio::sync::Semaphore;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use super::client::{Client, Question, Verdict};
 use super::unavailable;
@@ -29,23 +31,47 @@ const GENERATION_ENTRIES_MAX: usize = 100_000;
 /// How long a denial or a failure is cached. A new permission works almost at once.
 const REFUSAL_LIFETIME: Duration = Duration::from_secs(1);
 
-/// How long a check waits for the renewal of an `allow`, before it goes on with the old one.
+/// How long a publish waits for the renewal of an `allow`, before it goes on with the old one.
 const RENEWAL_WAIT_MAX: Duration = Duration::from_millis(250);
 
 /// The digest of a question.
 type Key = [u8; 32];
 
+/// How a check waits for an answer that is not cached.
+#[derive(Clone, Copy)]
+pub enum Wait<'a> {
+    ForAnswer,
+    /// It goes on under an expired `allow`, if the renewal is slow.
+    Briefly,
+    /// It only notes its question, and passes. Its result must not be used.
+    Collect(&'a Questions),
+}
+
+/// The questions that some checks are going to ask.
+#[derive(Default)]
+pub struct Questions(Mutex<Vec<Question>>);
+
 #[derive(Clone, Copy)]
 pub(super) struct Answer {
     outcome: Outcome,
     pub expires_at: Instant,
+    /// A request that renews it is on its way until this time at most.
+    renewing_until: Option<Instant>,
 }
 
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq, Eq)]
 enum Outcome {
     Allowed { grace_ends_at: Instant },
     Denied,
+    RefusedByStatus,
     Failed,
+}
+
+/// What a check does about one question.
+enum Step {
+    Use(Answer),
+    /// Send the request, wait this long, and otherwise use this answer.
+    Ask(Duration, Answer),
 }
 
 pub(super) struct Answers {
@@ -63,17 +89,50 @@ struct Generations {
     older: HashMap<Key, Answer>,
 }
 
+impl Questions {
+    pub(super) fn take(&self) -> Vec<Question> {
+        std::mem::take(&mut self.lock())
+    }
+
+    #[must_use]
+    pub fn is_empty(&self) -> bool {
+        self.lock().is_empty()
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Vec<Question>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+impl std::fmt::Debug for Questions {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Questions").finish_non_exhaustive()
+    }
+}
+
 impl Answer {
     pub fn is_allowed(self) -> Result<bool, LoginError> {
         match self.outcome {
             Outcome::Allowed { .. } => Ok(true),
-            Outcome::Denied => Ok(false),
+            Outcome::Denied | Outcome::RefusedByStatus => Ok(false),
             Outcome::Failed => Err(unavailable("the login service gave no verdict")),
         }
     }
 
-    fn refusal(outcome: Outcome) -> Answer {
-        Answer { outcome, expires_at: Instant::now() + REFUSAL_LIFETIME }
+    pub fn is_refusal_by_status(self) -> bool {
+        self.outcome == Outcome::RefusedByStatus
+    }
+
+    fn brief(outcome: Outcome) -> Answer {
+        Answer { outcome, expires_at: Instant::now() + REFUSAL_LIFETIME, renewing_until: None }
+    }
+
+    /// This `allow` for at most `time` from now, unless its grace has ended.
+    fn extended(self, time: Duration) -> Option<Answer> {
+        let Outcome::Allowed { grace_ends_at } = self.outcome else { return None };
+        let now = Instant::now();
+        let expires_at = grace_ends_at.min(now + time);
+        (now < grace_ends_at).then_some(Answer { expires_at, renewing_until: None, ..self })
     }
 }
 
@@ -90,65 +149,91 @@ impl Answers {
         })
     }
 
-    pub async fn get(&self, question: Question) -> Answer {
+    pub async fn get(self: &Arc<Self>, question: Question) -> Answer {
         let key = key_of(&question);
-        match self.unexpired(&key) {
-            Some(answer) => answer,
-            None => self.fetch(key, question).await,
+        match self.next_step(key, false) {
+            Step::Use(answer) => answer,
+            Step::Ask(limit, fallback) => {
+                let answers = Arc::clone(self);
+                let fetched = tokio::spawn(async move { answers.fetch(key, question).await });
+                timeout(limit, fetched).await.ok().and_then(Result::ok).unwrap_or(fallback)
+            }
         }
     }
 
-    /// Like [`Answers::get`]. The caller must hold no lock that another task takes.
-    pub fn get_blocking(self: &Arc<Self>, question: Question) -> Answer {
+    /// Like [`Answers::get`]. The caller must hold no lock that another task takes. `None` if the
+    /// question is only collected.
+    pub fn get_blocking(self: &Arc<Self>, question: Question, wait: Wait<'_>) -> Option<Answer> {
         let key = key_of(&question);
-        if let Some(answer) = self.unexpired(&key) {
-            return answer;
+        if let Wait::Collect(questions) = wait {
+            let cached = self.entries().get(&key).filter(|it| Instant::now() < it.expires_at);
+            let mut questions = questions.lock();
+            if cached.is_none() && questions.iter().all(|it| it.query != question.query) {
+                questions.push(question);
+            }
+            return cached;
         }
-        // Other checks use the old `allow` while this one renews it.
-        let (fallback, wait) = match self.extend_allow(key) {
-            Some(extended) => (extended, RENEWAL_WAIT_MAX),
-            None => (Answer::refusal(Outcome::Failed), self.client.timeout() + REFUSAL_LIFETIME),
+        let (limit, fallback) = match self.next_step(key, matches!(wait, Wait::Briefly)) {
+            Step::Use(answer) => return Some(answer),
+            Step::Ask(limit, fallback) => (limit, fallback),
         };
-        let Ok(_thread) = self.blocked_threads.try_acquire() else { return fallback };
         let (sender, receiver) = mpsc::sync_channel(1);
-        let answers = Arc::clone(self);
-        tokio::spawn(async move {
-            let _stopped_waiting = sender.send(answers.fetch(key, question).await);
-        });
-        tokio::task::block_in_place(|| receiver.recv_timeout(wait)).unwrap_or(fallback)
+        let thread = self.blocked_threads.try_acquire().ok().filter(|_| !limit.is_zero());
+        if thread.is_some() || fallback.outcome != Outcome::Failed {
+            let answers = Arc::clone(self);
+            tokio::spawn(async move {
+                let _stopped_waiting = sender.send(answers.fetch(key, question).await);
+            });
+        }
+        let block = |_thread| tokio::task::block_in_place(|| receiver.recv_timeout(limit)).ok();
+        Some(thread.and_then(block).unwrap_or(fallback))
+    }
+
+    fn next_step(&self, key: Key, is_publish: bool) -> Step {
+        let (now, is_down) = (Instant::now(), self.client.is_down());
+        let limit = self.client.timeout() + REFUSAL_LIFETIME;
+        let mut entries = self.entries();
+        let known = entries.get(&key);
+        if let Some(answer) = known.filter(|answer| now < answer.expires_at) {
+            return Step::Use(answer);
+        }
+        let usable = known.filter(|_| is_publish || is_down);
+        let Some((old, extended)) = usable.zip(usable.and_then(|it| it.extended(REFUSAL_LIFETIME)))
+        else {
+            return Step::Ask(limit, Answer::brief(Outcome::Failed));
+        };
+        if old.renewing_until.is_some_and(|until| now < until) {
+            return Step::Use(extended);
+        }
+        entries.insert(key, Answer { renewing_until: Some(now + limit), ..old });
+        Step::Ask(if is_down { Duration::ZERO } else { RENEWAL_WAIT_MAX }, extended)
     }
 
     async fn fetch(&self, key: Key, question: Question) -> Answer {
-        let answer = match self.client.ask(&question).await {
+        let verdict = self.client.ask(&question).await;
+        let mut entries = self.entries();
+        let old_or = |outcome| {
+            let time = self.ttl.min(self.client.timeout());
+            entries.get(&key).and_then(|old| old.extended(time)).unwrap_or(Answer::brief(outcome))
+        };
+        let answer = match verdict {
             Ok(Verdict::Allow { .. }) => {
                 let expires_at = Instant::now() + self.ttl;
                 let outcome = Outcome::Allowed { grace_ends_at: expires_at + self.grace };
-                Answer { outcome, expires_at }
+                Answer { outcome, expires_at, renewing_until: None }
             }
-            Ok(Verdict::Deny) => Answer::refusal(Outcome::Denied),
-            Err(_logged) => self.extend_allow(key).unwrap_or(Answer::refusal(Outcome::Failed)),
+            Ok(Verdict::Deny { .. }) => Answer::brief(Outcome::Denied),
+            Ok(Verdict::Forbidden(_)) => Answer::brief(Outcome::RefusedByStatus),
+            Ok(Verdict::Rejected(_)) => old_or(Outcome::RefusedByStatus),
+            Err(_logged) => old_or(Outcome::Failed),
         };
-        self.entries().insert(key, answer);
+        entries.insert(key, answer);
         answer
     }
 
-    fn unexpired(&self, key: &Key) -> Option<Answer> {
-        self.entries().get(key).filter(|answer| Instant::now() < answer.expires_at)
-    }
-
-    /// Keeps an `allow` for the time of one more request, unless its grace has ended.
-    fn extend_allow(&self, key: Key) -> Option<Answer> {
-        let mut entries = self.entries();
-        let outcome = entries.get(&key)?.outcome;
-        let Outcome::Allowed { grace_ends_at } = outcome else { return None };
-        let now = Instant::now();
-        if grace_ends_at <= now {
-            return None;
-        }
-        let expires_at = grace_ends_at.min(now + self.ttl.min(self.client.timeout()));
-        let extended = Answer { outcome, expires_at };
-        entries.insert(key, extended);
-        Some(extended)
+    /// Asks the service, whatever is cached.
+    pub async fn ask(&self, question: &Question) -> Result<Verdict, LoginError> {
+        self.client.ask(question).await
     }
 
     fn entries(&self) -> MutexGuard<'_, Generations> {

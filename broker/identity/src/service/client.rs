@@ -1,32 +1,46 @@
 //! Requests to the login service. Redirects are not followed.
 //!
-//! *Invariant:* no error quotes a query or a response, because either may hold a password.
+//! *Invariant:* no error quotes a query or a response, because either may hold a password. A
+//! denial's reason is passed on without the password.
 
 use std::path::Path;
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use base64::prelude::{BASE64_STANDARD, Engine as _};
 use bytes::Bytes;
 use http_body_util::Full;
-use hyper::header::{CONTENT_TYPE, HOST, USER_AGENT};
+use hyper::header::{AUTHORIZATION, CONNECTION, CONTENT_TYPE, USER_AGENT};
 use hyper::{Request, StatusCode};
+use percent_encoding::percent_decode_str;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout};
-use url::form_urlencoded::Serializer;
-use url::{Origin, Position, Url};
+use tracing::info;
+use url::form_urlencoded::{self, Serializer};
+use url::{Position, Url};
 use zeroize::Zeroizing;
 
 use super::unavailable;
-use crate::http::{HttpConnection, HttpError};
+use crate::http::{HttpClient, HttpError};
 use crate::network::{Network, is_loopback, parse_url};
 use crate::outage::Outage;
+use crate::provider::excerpt;
 use crate::settings::{self, ServiceSettings};
 use crate::{LoginError, ProviderKind};
 
-/// Concurrent requests, and idle connections.
-const CONNECTIONS_MAX: usize = 128;
-/// A connection that has been idle for longer is not reused. Many servers close theirs after 5 s.
-const IDLE_TIME_MAX: Duration = Duration::from_secs(4);
+/// Concurrent requests. Some servers take only 100 connections by default.
+const CONNECTIONS_MAX: usize = 64;
+
+/// One request in this many closes its connection. A server at its limit of connections then gets
+/// to those that wait, also while the others stay busy.
+const CLOSING_INTERVAL: u64 = 16;
+
+const REASON_CHARACTERS_MAX: usize = 200;
+
+/// The shortest time between two log lines about denials, which anyone can cause.
+const DENIAL_LOG_INTERVAL: Duration = Duration::from_millis(100);
+
 const RESPONSE_BYTES_MAX: usize = 16 * 1024;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -45,24 +59,48 @@ pub(super) struct Question {
 
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Verdict {
-    Allow { tags: String },
-    Deny,
+    Allow {
+        tags: String,
+    },
+    /// The text `deny`, and what follows it.
+    Deny {
+        reason: String,
+    },
+    /// Status 401 or 403. A proxy in front of the service may have sent it.
+    Forbidden(StatusCode),
+    /// Another status that blames the request, such as an ingress's 404 during a redeployment.
+    Rejected(StatusCode),
 }
 
 pub(super) struct Client {
     /// In the order of [`Endpoint`].
-    urls: Vec<Url>,
+    targets: Vec<Target>,
     uses_post: bool,
-    network: Network,
+    http: HttpClient,
     outage: Outage,
     turns: Semaphore,
-    idle: Mutex<Vec<IdleConnection>>,
+    requests: AtomicU64,
+    denial_logged_at: Mutex<Option<Instant>>,
 }
 
-struct IdleConnection {
-    origin: Origin,
-    since: Instant,
-    connection: HttpConnection,
+struct Target {
+    /// Without its login.
+    url: Url,
+    /// That login, for basic authentication.
+    authorization: Option<Zeroizing<String>>,
+}
+
+impl Verdict {
+    /// What the service has said beyond its refusal, as the end of a sentence.
+    pub fn explanation(&self) -> String {
+        match self {
+            Verdict::Deny { reason } if !reason.is_empty() => format!(": {reason:?}"),
+            Verdict::Allow { .. } | Verdict::Deny { .. } => String::new(),
+            Verdict::Forbidden(status) | Verdict::Rejected(status) => {
+                format!(", with status {status}")
+            }
+        }
+    }
 }
 
 impl Question {
@@ -77,11 +115,16 @@ impl Question {
         }
         self
     }
+
+    fn parameter(&self, name: &str) -> Option<String> {
+        let mut pairs = form_urlencoded::parse(self.query.as_bytes());
+        pairs.find(|(key, _)| key == name).map(|(_, value)| value.into_owned())
+    }
 }
 
 impl Client {
     pub fn open(settings: &ServiceSettings, files: &Path) -> Result<Client, String> {
-        let mut urls = Vec::new();
+        let mut targets = Vec::new();
         for (key, text) in [
             ("user-path", Some(&settings.user_path)),
             ("vhost-path", Some(&settings.vhost_path)),
@@ -89,7 +132,7 @@ impl Client {
             ("topic-path", settings.topic_path.as_ref()),
         ] {
             if let Some(text) = text {
-                urls.push(checked_url(key, text, settings.plaintext)?);
+                targets.push(target(key, text, settings.plaintext)?);
             }
         }
         let method = settings.http_method.as_deref().unwrap_or("post").to_ascii_lowercase();
@@ -98,130 +141,177 @@ impl Client {
         }
         let limit = settings.timeout.as_deref().unwrap_or("10s");
         let limit = settings::duration("timeout", limit, 1..=60)?;
-        let uses_tls = urls.iter().any(|url| url.scheme() == "https");
+        let uses_tls = targets.iter().any(|target| target.url.scheme() == "https");
+        let network = Network::open(settings.tls_ca.as_deref(), files, uses_tls, limit)?;
         Ok(Client {
-            urls,
+            targets,
             uses_post: method == "post",
-            network: Network::open(settings.tls_ca.as_deref(), files, uses_tls, limit)?,
+            http: HttpClient::new(network),
             outage: Outage::new(ProviderKind::Service, limit),
             turns: Semaphore::new(CONNECTIONS_MAX),
-            idle: Mutex::default(),
+            requests: AtomicU64::new(1),
+            denial_logged_at: Mutex::default(),
         })
     }
 
     /// The longest time that [`Client::ask`] takes.
     pub fn timeout(&self) -> Duration {
-        self.network.timeout
+        self.outage.timeout
+    }
+
+    /// Whether the circuit breaker is open.
+    pub fn is_down(&self) -> bool {
+        self.outage.is_open()
     }
 
     /// Without a `topic-path`, no topic is allowed.
     pub async fn ask(&self, question: &Question) -> Result<Verdict, LoginError> {
-        let Some(url) = self.urls.get(question.endpoint as usize) else { return Ok(Verdict::Deny) };
+        let Some(target) = self.targets.get(question.endpoint as usize) else {
+            return Ok(Verdict::Deny { reason: String::new() });
+        };
         let _place = self.outage.admit_login()?;
         let began = Instant::now();
-        let verdict = match timeout(self.timeout(), self.exchange(url, question)).await {
-            Ok(Ok((status, body))) => parse_verdict(question.endpoint, status, &body),
+        let verdict = match timeout(self.timeout(), self.exchange(target, question)).await {
+            Ok(Ok((status, body))) => parse_verdict(question, status, &body),
             Ok(Err(error)) => Err(error.to_string()),
             Err(_) => Err(format!("no answer within {:?}", self.timeout())),
         };
-        let shown = &url[..Position::AfterPath];
+        let shown = &target.url[..Position::AfterPath];
         let verdict = verdict.map_err(|cause| unavailable(format!("{shown}: {cause}")));
         self.outage.record(began, &verdict);
-        verdict
+        verdict.inspect(|verdict| self.log_denial(shown, question, verdict))
     }
 
     async fn exchange(
         &self,
-        url: &Url,
+        target: &Target,
         question: &Question,
     ) -> Result<(StatusCode, Bytes), HttpError> {
         let _turn = self.turns.acquire().await?;
-        // The service may just have closed an idle connection, so a failure there is retried.
-        if let Some(reused) = self.take_idle(url)
-            && let Ok(response) = self.send(reused, url, question).await
-        {
-            return Ok(response);
-        }
-        self.send(HttpConnection::open(&self.network, url).await?, url, question).await
+        self.http.send(self.request(target, question)?, RESPONSE_BYTES_MAX).await
     }
 
-    async fn send(
+    fn request(
         &self,
-        mut connection: HttpConnection,
-        url: &Url,
+        Target { url, authorization }: &Target,
         question: &Question,
-    ) -> Result<(StatusCode, Bytes), HttpError> {
-        let response = connection.send(self.request(url, question)?, RESPONSE_BYTES_MAX).await?;
-        let mut idle = self.idle();
-        if idle.len() < CONNECTIONS_MAX {
-            idle.push(IdleConnection { origin: url.origin(), since: Instant::now(), connection });
-        }
-        Ok(response)
-    }
-
-    fn request(&self, url: &Url, question: &Question) -> Result<Request<Full<Bytes>>, HttpError> {
-        let target = &url[Position::BeforePath..Position::AfterQuery];
+    ) -> Result<Request<Full<Bytes>>, HttpError> {
+        let uri = &url[..Position::AfterQuery];
         let query = question.query.as_str();
-        let (request, body) = if self.uses_post {
-            (Request::post(target).header(CONTENT_TYPE, "application/x-www-form-urlencoded"), query)
+        let (mut request, body) = if self.uses_post {
+            (Request::post(uri).header(CONTENT_TYPE, "application/x-www-form-urlencoded"), query)
         } else {
             let separator = if url.query().is_some() { '&' } else { '?' };
-            (Request::get(format!("{target}{separator}{query}")), "")
+            (Request::get(format!("{uri}{separator}{query}")), "")
         };
-        let request = request.header(HOST, url.authority()).header(USER_AGENT, "bellwether");
-        Ok(request.body(Full::from(body.to_owned()))?)
+        if let Some(authorization) = authorization {
+            request = request.header(AUTHORIZATION, authorization.as_str());
+        }
+        if self.requests.fetch_add(1, Ordering::Relaxed).is_multiple_of(CLOSING_INTERVAL) {
+            request = request.header(CONNECTION, "close");
+        }
+        Ok(request.header(USER_AGENT, "bellwether").body(Full::from(body.to_owned()))?)
     }
 
-    fn take_idle(&self, url: &Url) -> Option<HttpConnection> {
-        let origin = url.origin();
-        let mut idle = self.idle();
-        idle.retain(|one| one.since.elapsed() < IDLE_TIME_MAX);
-        let newest = idle.iter().rposition(|one| one.origin == origin)?;
-        Some(idle.remove(newest).connection)
-    }
-
-    fn idle(&self) -> MutexGuard<'_, Vec<IdleConnection>> {
-        self.idle.lock().unwrap_or_else(PoisonError::into_inner)
+    /// The name of a refused login is not logged, because people type their password there.
+    fn log_denial(&self, url: &str, question: &Question, verdict: &Verdict) {
+        let explanation = verdict.explanation();
+        let mut logged_at = self.denial_logged_at.lock().unwrap_or_else(PoisonError::into_inner);
+        if explanation.is_empty() || logged_at.is_some_and(|at| at.elapsed() < DENIAL_LOG_INTERVAL)
+        {
+            return;
+        }
+        *logged_at = Some(Instant::now());
+        let user = question.parameter("username").filter(|_| question.endpoint != Endpoint::User);
+        info!(url, ?user, "the login service has refused a request{explanation}");
     }
 }
 
-fn checked_url(key: &str, text: &str, allows_plaintext: bool) -> Result<Url, String> {
-    let url = parse_url(key, text)?;
+fn target(key: &str, text: &str, allows_plaintext: bool) -> Result<Target, String> {
+    let mut url = Url::parse(text).map_err(|error| format!("{key} is not a URL: {error}"))?;
+    let authorization = take_login(&mut url);
+    let url = parse_url(key, if authorization.is_some() { url.as_str() } else { text })?;
     match url.scheme() {
-        "https" => Ok(url),
-        "http" if allows_plaintext || is_loopback(&url) => Ok(url),
+        "https" => Ok(Target { url, authorization }),
+        "http" if allows_plaintext || is_loopback(&url) => Ok(Target { url, authorization }),
         "http" => Err(format!("{key} is not encrypted; use https://, or set plaintext = true")),
         _ => Err(format!("{key} must start with https:// or http://")),
     }
 }
 
-fn parse_verdict(endpoint: Endpoint, status: StatusCode, body: &[u8]) -> Result<Verdict, String> {
-    if status != StatusCode::OK && status != StatusCode::CREATED {
-        return Err(format!("the answer has status {status}"));
+/// Removes the user and the password from `url`, and returns their `Authorization` header.
+fn take_login(url: &mut Url) -> Option<Zeroizing<String>> {
+    if url.username().is_empty() && url.password().is_none() {
+        return None;
     }
-    let text = String::from_utf8_lossy(body).to_lowercase();
-    match Vec::from_iter(text.split_whitespace()).as_slice() {
-        ["deny", ..] => Ok(Verdict::Deny),
-        ["allow", tags @ ..] if tags.is_empty() || endpoint == Endpoint::User => {
-            Ok(Verdict::Allow { tags: tags.join(" ") })
+    let login =
+        Zeroizing::new(format!("{}:{}", url.username(), url.password().unwrap_or_default()));
+    let decoded = Zeroizing::new(Vec::from_iter(percent_decode_str(&login)));
+    url.set_username("").and(url.set_password(None)).ok()?;
+    Some(Zeroizing::new(format!("Basic {}", BASE64_STANDARD.encode(&*decoded))))
+}
+
+fn parse_verdict(question: &Question, status: StatusCode, body: &[u8]) -> Result<Verdict, String> {
+    let is_temporary =
+        matches!(status, StatusCode::REQUEST_TIMEOUT | StatusCode::TOO_MANY_REQUESTS);
+    match status {
+        StatusCode::OK | StatusCode::CREATED => {}
+        StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => return Ok(Verdict::Forbidden(status)),
+        _ if status.is_client_error() && !is_temporary => return Ok(Verdict::Rejected(status)),
+        _ => return Err(format!("the answer has status {status}")),
+    }
+    let text = String::from_utf8_lossy(body);
+    let (word, rest) = text.trim().split_once(char::is_whitespace).unwrap_or((text.trim(), ""));
+    match word.to_lowercase().as_str() {
+        "deny" => Ok(Verdict::Deny { reason: reason(question, rest.trim()) }),
+        "allow" if rest.is_empty() || question.endpoint == Endpoint::User => {
+            let tags = Vec::from_iter(rest.split_whitespace()).join(" ");
+            Ok(Verdict::Allow { tags: tags.to_lowercase() })
         }
         _ => Err("the answer is neither allow nor deny".to_owned()),
     }
+}
+
+/// A denial's reason on one line, without the password that it may quote.
+fn reason(question: &Question, text: &str) -> String {
+    let password = question.parameter("password").filter(|it| !it.is_empty()).map(Zeroizing::new);
+    let hidden = password.map(|password| text.replace(password.as_str(), "***"));
+    excerpt(hidden.as_deref().unwrap_or(text), REASON_CHARACTERS_MAX)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
+    fn parse(endpoint: Endpoint, status: u16, body: &str) -> Result<Verdict, String> {
+        let question = Question::new(endpoint).with("password", "se&same");
+        parse_verdict(&question, StatusCode::from_u16(status).unwrap(), body.as_bytes())
+    }
+
     #[test]
-    fn only_allow_and_deny_with_a_good_status_are_verdicts() {
-        let parse = |body: &str| parse_verdict(Endpoint::User, StatusCode::OK, body.as_bytes());
-        assert_eq!(parse(" Allow  a B\r\n"), Ok(Verdict::Allow { tags: "a b".to_owned() }));
-        assert_eq!(parse("deny unknown device"), Ok(Verdict::Deny));
+    fn only_allow_and_deny_are_verdicts_under_a_good_status() {
+        let of_user = |body| parse(Endpoint::User, 200, body);
+        assert_eq!(of_user(" Allow  a B\r\n"), Ok(Verdict::Allow { tags: "a b".to_owned() }));
+        let reason = "Token *** has expired".to_owned();
+        assert_eq!(of_user("deny Token se&same\nhas expired"), Ok(Verdict::Deny { reason }));
         for body in ["", "allowance", "<html>allow"] {
-            assert!(parse(body).is_err(), "{body}");
+            assert!(of_user(body).is_err(), "{body}");
         }
-        assert!(parse_verdict(Endpoint::Topic, StatusCode::OK, b"allow nothing").is_err());
-        assert!(parse_verdict(Endpoint::User, StatusCode::FOUND, b"allow").is_err());
+        assert!(parse(Endpoint::Topic, 200, "allow nothing").is_err());
+    }
+
+    #[test]
+    fn status_refuses_unless_it_is_temporary() {
+        let of = |status| parse(Endpoint::User, status, "allow");
+        assert_eq!(of(403), Ok(Verdict::Forbidden(StatusCode::FORBIDDEN)));
+        assert_eq!(of(404), Ok(Verdict::Rejected(StatusCode::NOT_FOUND)));
+        assert!([302, 408, 429, 503].into_iter().all(|status| of(status).is_err()));
+    }
+
+    #[test]
+    fn login_in_a_url_becomes_basic_authentication() {
+        let target = target("user-path", "https://ann:p%40ss@example.com/user", false).unwrap();
+        assert_eq!(target.url.as_str(), "https://example.com/user");
+        assert_eq!(target.authorization.unwrap().as_str(), "Basic YW5uOnBAc3M=");
     }
 }

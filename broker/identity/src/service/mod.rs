@@ -14,7 +14,7 @@ use bellwether_protocol::client::tag;
 use bellwether_protocol::names::UserName;
 
 use self::answers::Answers;
-pub use self::answers::BLOCKED_THREADS_MAX;
+pub use self::answers::{BLOCKED_THREADS_MAX, Questions, Wait};
 use self::client::{Client, Endpoint, Question, Verdict};
 pub use self::user::ServiceUser;
 use crate::settings::ServiceSettings;
@@ -64,8 +64,12 @@ impl Provider for LoginService {
             .with("vhost", context.vhost)
             .with("client_id", context.client_id)
             .with("password", Some(password).filter(|_| !context.has_certificate));
-        let Verdict::Allow { tags } = self.client.ask(&question).await? else {
-            return Err(wrong("the login service denies this user or its password"));
+        let tags = match self.client.ask(&question).await? {
+            Verdict::Allow { tags } => tags,
+            refusal @ (Verdict::Deny { .. } | Verdict::Forbidden(_) | Verdict::Rejected(_)) => {
+                let text = "the login service denies this user or its password";
+                return Err(wrong(&format!("{text}{}", refusal.explanation())));
+            }
         };
         let known_tags = tags.split(' ').filter(|name| tag::ALL.contains(name));
         let grants = Grants::parse(known_tags.map(|name| format!("tag:{name}")));

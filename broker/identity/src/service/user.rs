@@ -6,11 +6,12 @@ use std::net::IpAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
+use futures::future::join_all;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::answers::Answers;
-use super::client::{Endpoint, Question};
+use super::answers::{Answers, Questions, Wait};
+use super::client::{Endpoint, Question, Verdict};
 use crate::{LoginError, Permission};
 
 /// The shortest time between two reports that write permissions have expired.
@@ -32,6 +33,7 @@ struct State {
     vhosts: BTreeSet<String>,
     /// When the first of the write permissions expires that the connection may have cached.
     writes_expire_at: Option<Instant>,
+    was_refused_by_status: bool,
 }
 
 impl ServiceUser {
@@ -56,15 +58,36 @@ impl ServiceUser {
     /// # Errors
     /// The service is unavailable.
     pub async fn enter(&self, vhost: &str, from: Option<IpAddr>) -> Result<(), LoginError> {
-        let ip = from.map(|ip| ip.to_canonical().to_string()).unwrap_or_default();
-        let question = self
-            .question(Endpoint::Vhost, vhost)
-            .with("ip", ip.as_str())
-            .with("client_id", self.client_id());
-        if self.answers.get(question).await.is_allowed()? {
+        if self.answers.get(self.vhost_question(vhost, from)).await.is_allowed()? {
             self.state().vhosts.insert(vhost.to_owned());
         }
         Ok(())
+    }
+
+    /// Asks what [`ServiceUser::enter`] asks, for an operator.
+    ///
+    /// # Errors
+    /// The service refuses, with its reason, or is unavailable.
+    pub async fn explain_vhost(&self, vhost: &str, from: IpAddr) -> Result<(), LoginError> {
+        let verdict = self.answers.ask(&self.vhost_question(vhost, Some(from))).await?;
+        if matches!(verdict, Verdict::Allow { .. }) {
+            return Ok(());
+        }
+        Err(LoginError::Refused(format!(
+            "the login service allows the user, but not in virtual host {vhost}{}",
+            verdict.explanation()
+        )))
+    }
+
+    /// Waits until the cache has the answers, so that the checks that follow need no thread.
+    pub async fn fetch(&self, questions: &Questions) {
+        join_all(questions.take().into_iter().map(|question| self.answers.get(question))).await;
+    }
+
+    /// Whether a status has refused one of this login's permissions. It may be a proxy's, so nothing
+    /// that is stored may be removed because of it.
+    pub fn was_refused_by_status(&self) -> bool {
+        self.state().was_refused_by_status
     }
 
     pub fn has_vhost(&self, vhost: &str) -> bool {
@@ -82,7 +105,7 @@ impl ServiceUser {
     /// The service is unavailable.
     pub fn permits(
         &self,
-        permission: Permission,
+        (permission, wait): (Permission, Wait<'_>),
         vhost: &str,
         kind: &str,
         name: &str,
@@ -92,7 +115,7 @@ impl ServiceUser {
             .with("resource", kind)
             .with("name", name)
             .with("client_id", self.client_id());
-        Ok(self.has_vhost(vhost) && self.decide(permission, question)?)
+        Ok(self.has_vhost(vhost) && self.decide(permission, wait, question)?)
     }
 
     /// Like [`ServiceUser::permits`], for a routing key of a topic exchange.
@@ -101,7 +124,7 @@ impl ServiceUser {
     /// The service is unavailable.
     pub fn permits_key(
         &self,
-        permission: Permission,
+        (permission, wait): (Permission, Wait<'_>),
         vhost: &str,
         exchange: &str,
         key: &str,
@@ -114,7 +137,7 @@ impl ServiceUser {
             .with("variable_map.client_id", self.client_id())
             .with("variable_map.username", self.name.as_str())
             .with("variable_map.vhost", vhost);
-        self.decide(permission, question)
+        self.decide(permission, wait, question)
     }
 
     /// Resolves when the connection must forget the addresses that it may publish to. It never does
@@ -142,10 +165,24 @@ impl ServiceUser {
             .with("tags", self.tags.as_str())
     }
 
-    fn decide(&self, permission: Permission, question: Question) -> Result<bool, LoginError> {
-        let answer = self.answers.get_blocking(question.with("permission", permission.name()));
+    fn vhost_question(&self, vhost: &str, from: Option<IpAddr>) -> Question {
+        let ip = from.map(|ip| ip.to_canonical().to_string()).unwrap_or_default();
+        self.question(Endpoint::Vhost, vhost)
+            .with("ip", ip.as_str())
+            .with("client_id", self.client_id())
+    }
+
+    fn decide(
+        &self,
+        permission: Permission,
+        wait: Wait<'_>,
+        question: Question,
+    ) -> Result<bool, LoginError> {
+        let question = question.with("permission", permission.name());
+        let Some(answer) = self.answers.get_blocking(question, wait) else { return Ok(true) };
         let is_allowed = answer.is_allowed()?;
         let mut state = self.state();
+        state.was_refused_by_status |= answer.is_refusal_by_status();
         let expires_first = state.writes_expire_at.is_none_or(|at| answer.expires_at < at);
         if is_allowed && permission == Permission::Write && expires_first {
             state.writes_expire_at = Some(answer.expires_at);

@@ -138,6 +138,13 @@ pub struct Settings {
     #[arg(long, value_name = "BOOL", env = "BELLWETHER_RECALL_HEADER_KEYS", default_value = "false",
           default_missing_value = "true", num_args = 0..=1, require_equals = true, hide_possible_values = true)]
     pub recall_header_keys: bool,
+    /// Let every user with `read` on `amq.rabbitmq.event` bind to it, as in RabbitMQ
+    ///
+    /// Events reveal the users, clients and queues of all virtual hosts. Without this setting, a
+    /// binding also needs the tag `monitoring` or `administrator`.
+    #[arg(long, value_name = "BOOL", env = "BELLWETHER_OPEN_EVENTS", default_value = "false",
+          default_missing_value = "true", num_args = 0..=1, require_equals = true, hide_possible_values = true)]
+    pub open_events: bool,
     #[command(flatten)]
     pub startup: startup::StartupSettings,
     #[command(flatten)]
@@ -476,6 +483,7 @@ impl Settings {
         };
         config.link_hosts.clone_from(&self.link_hosts);
         config.recall_header_keys = self.recall_header_keys;
+        config.open_events = self.open_events;
         config.timing = self.timing.to_timing();
         config.storage = self.storage.to_storage();
         config.limits = self.limits.to_limits();

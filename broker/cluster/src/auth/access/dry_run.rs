@@ -3,7 +3,7 @@
 use bellwether_protocol::client::{DryRun, Request};
 use bellwether_protocol::error::ErrorBody;
 
-use super::Rights;
+use super::{Operation, Rights};
 
 impl Rights {
     pub(super) fn check_dry_run(&self, dry_run: &DryRun) -> Result<(), ErrorBody> {
@@ -16,7 +16,7 @@ impl Rights {
             DryRun::SetPolicy(policy) => Request::SetPolicy(policy),
             DryRun::ChangeSetting { key } => Request::ChangeSetting { key, value: None },
             DryRun::Publish(backlog) => {
-                self.may_publish_to_queue(backlog.queue.as_str())?;
+                self.may_publish_to_queue(Operation::Write, backlog.queue.as_str())?;
                 return self.may_read(&backlog.queue);
             }
         })

@@ -3,6 +3,7 @@
 //! changes.
 
 mod dry_run;
+mod events;
 mod outside;
 mod rabbitmq;
 mod service;
@@ -44,6 +45,8 @@ const PERMITTED_CACHE_MAX: usize = 4_096;
 enum Operation {
     Configure,
     Write,
+    /// Writing a message now. Only this may go on under a login service's expired answer.
+    Publish,
     Read,
 }
 
@@ -51,7 +54,7 @@ impl Operation {
     fn name(self) -> &'static str {
         match self {
             Operation::Configure => "configure",
-            Operation::Write => "write",
+            Operation::Write | Operation::Publish => "write",
             Operation::Read => "read",
         }
     }
@@ -59,7 +62,7 @@ impl Operation {
     fn of(self, permitted: &PermissionPatterns) -> Option<&Pattern> {
         match self {
             Operation::Configure => permitted.configure.as_deref(),
-            Operation::Write => permitted.write.as_deref(),
+            Operation::Write | Operation::Publish => permitted.write.as_deref(),
             Operation::Read => permitted.read.as_deref(),
         }
     }
@@ -112,6 +115,8 @@ pub struct Rights {
     /// What `{client_id}` stands for in topic permissions. Only MQTT clients have one.
     client_id: Option<Arc<str>>,
     catalog: Option<service::CatalogHandle>,
+    /// Set in the copy that [`Rights::fetch_answers`] uses.
+    questions: Option<Arc<bellwether_identity::Questions>>,
 }
 
 impl Rights {
@@ -179,6 +184,9 @@ impl Rights {
             Request::DescribeQueue { queue } if self.can_see(queue.as_str()) => Ok(()),
             Request::DescribeQueue { queue } => self.may_read(queue),
             Request::Bind(binding) | Request::Unbind(binding) => {
+                if matches!(request, Request::Bind(_)) {
+                    self.check_event_binding(&binding.exchange)?;
+                }
                 let end = match &binding.destination {
                     Destination::Queue(queue) => Resource::Queue(queue.as_str()),
                     Destination::Exchange(exchange) => Resource::Exchange(exchange.as_str()),
@@ -348,9 +356,9 @@ impl Rights {
             _ if !exchange.is_default() => {
                 self.may_write(ResourceKind::Exchange, exchange.as_str())
             }
-            Some(key) => self.may_publish_to_queue(key.as_str()),
+            Some(key) => self.may_publish_to_queue(Operation::Write, key.as_str()),
             // A scope that limits the routing key does not cover every queue.
-            None if self.outside().is_some() => self.may_publish_to_queue("*"),
+            None if self.outside().is_some() => self.may_publish_to_queue(Operation::Write, "*"),
             // Each message's own routing key then names the target, which can be any queue. As in
             // RabbitMQ, this needs write permission on the name `amq.default`.
             None => self.may_write(ResourceKind::Exchange, DEFAULT_EXCHANGE),
@@ -408,10 +416,28 @@ impl Rights {
 
     pub fn may_publish(&self, exchange: &ExchangeName, key: &RoutingKey) -> Result<(), ErrorBody> {
         if exchange.is_default() {
-            return self.may_publish_to_queue(key.as_str());
+            return self.may_publish_to_queue(Operation::Publish, key.as_str());
         }
-        self.may_write(ResourceKind::Exchange, exchange.as_str())?;
-        self.check_topic(Operation::Write, exchange, key)
+        self.may_publish_as(Operation::Publish, exchange, key)
+    }
+
+    /// Like [`Rights::may_publish`]. The decision lasts, so it waits for a login service's answer.
+    pub fn may_leave_will(
+        &self,
+        exchange: &ExchangeName,
+        key: &RoutingKey,
+    ) -> Result<(), ErrorBody> {
+        self.may_publish_as(Operation::Write, exchange, key)
+    }
+
+    fn may_publish_as(
+        &self,
+        operation: Operation,
+        exchange: &ExchangeName,
+        key: &RoutingKey,
+    ) -> Result<(), ErrorBody> {
+        self.check_permission(operation, Resource::Exchange(exchange.as_str()))?;
+        self.check_topic(operation, exchange, key)
     }
 
     fn check_permission(
@@ -428,7 +454,7 @@ impl Rights {
             return Ok(());
         }
         if let Some(outside) = user.outside() {
-            return outside::check(outside, operation, self.host_name(), resource);
+            return self.check_outside(outside, operation, resource);
         }
         let pattern = user.permitted(&self.host).and_then(|permitted| operation.of(permitted));
         if pattern.is_some_and(|pattern| pattern.permits(resource.name())) {
@@ -498,7 +524,7 @@ fn permit_command(user: &User, host: &VirtualHost, wanted: Operation, name: &str
     let mut words = vec![format!("bellwether user permit{}", vhost_flag(host))];
     for operation in [Operation::Configure, Operation::Write, Operation::Read] {
         // The name comes first, so that flags such as `(?i)` in the pattern do not apply to it.
-        let added = (operation == wanted).then(|| Pattern::escape(name));
+        let added = (operation.name() == wanted.name()).then(|| Pattern::escape(name));
         let present = user.permitted(host).and_then(|permitted| operation.of(permitted));
         let present = present.map(Pattern::as_str).filter(|text| !text.is_empty());
         let choices: Vec<&str> = added.as_deref().into_iter().chain(present).collect();
@@ -548,7 +574,7 @@ impl Access {
         host: VirtualHost,
         client_id: Option<Arc<str>>,
     ) -> Access {
-        Access::from(Arc::new(Rights { user, host, client_id, catalog: None }))
+        Access::from(Arc::new(Rights { user, host, client_id, catalog: None, questions: None }))
     }
 
     #[must_use]

@@ -4,7 +4,7 @@
 use bellwether_protocol::error::ErrorBody;
 use bellwether_shard::names::reply;
 
-use super::{Operation, ResourceKind, Rights, outside};
+use super::{Operation, Resource, ResourceKind, Rights};
 
 /// The default exchange's name in RabbitMQ's permissions.
 pub(super) const DEFAULT_EXCHANGE: &str = "amq.default";
@@ -35,20 +35,18 @@ impl Rights {
 
     /// Publishing through the default exchange needs write permission on the queue. In RabbitMQ
     /// that only allows binding the queue, and publishing needs it on `amq.default`.
-    pub(super) fn may_publish_to_queue(&self, queue: &str) -> Result<(), ErrorBody> {
+    pub(super) fn may_publish_to_queue(
+        &self,
+        operation: Operation,
+        queue: &str,
+    ) -> Result<(), ErrorBody> {
         let checks_key = self.service().is_none() && !reply::is_reserved(queue);
         if let Some(outside) = self.outside().filter(|_| checks_key) {
-            outside::check_key(
-                outside,
-                Operation::Write,
-                self.host_name(),
-                DEFAULT_EXCHANGE,
-                queue,
-            )?;
+            self.check_outside_key(outside, operation, DEFAULT_EXCHANGE, queue)?;
         }
         match self.has_rabbitmq_rules() {
-            true => self.may_write(ResourceKind::Exchange, DEFAULT_EXCHANGE),
-            false => self.may_write(ResourceKind::Queue, queue),
+            true => self.check_permission(operation, Resource::Exchange(DEFAULT_EXCHANGE)),
+            false => self.check_permission(operation, Resource::Queue(queue)),
         }
     }
 

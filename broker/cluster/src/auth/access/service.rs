@@ -4,11 +4,12 @@ use std::fmt;
 use std::sync::Arc;
 
 use bellwether_amqp::built_in_exchange;
-use bellwether_identity::ServiceUser;
+use bellwether_identity::{Questions, ServiceUser};
 use bellwether_metadata::Catalog;
 use bellwether_protocol::client::ExchangeKind;
 use bellwether_protocol::error::ErrorBody;
 use bellwether_protocol::names::ExchangeName;
+use futures::future::BoxFuture;
 
 use super::{Access, Operation, Resource, Rights};
 
@@ -31,6 +32,18 @@ impl Access {
 impl Rights {
     pub fn service(&self) -> Option<&ServiceUser> {
         self.user()?.service()
+    }
+
+    /// Loads the login service's answers for `checks`, so that the same checks then block no thread.
+    /// `None` if no answer is missing. `checks` pass whatever is not cached, and must only read.
+    pub fn fetch_answers<C: FnOnce(&Rights)>(&self, checks: C) -> Option<BoxFuture<'static, ()>> {
+        let service = Arc::clone(self.user()?.outside()?.identity.service.as_ref()?);
+        let questions = Arc::new(Questions::default());
+        checks(&Rights { questions: Some(Arc::clone(&questions)), ..self.clone() });
+        if questions.is_empty() {
+            return None;
+        }
+        Some(Box::pin(async move { service.fetch(&questions).await }))
     }
 
     /// Asks about the queue that RabbitMQ would declare for an MQTT or STOMP subscription.

@@ -35,7 +35,7 @@ impl Rights {
                 _ => Err(error),
             })
             .and_then(|()| read_keys.iter().try_for_each(|key| self.may_subscribe(&exchange, key)))
-            .and_then(|()| will_key.map_or(Ok(()), |key| self.may_publish(&exchange, key)));
+            .and_then(|()| will_key.map_or(Ok(()), |key| self.may_leave_will(&exchange, key)));
         if !checked.as_ref().is_err_and(|error| error.code == ErrorCode::AccessRefused) {
             return checked;
         }
@@ -45,6 +45,37 @@ impl Rights {
              another client id, or have an administrator run `bellwether session delete`"
         );
         Err(ErrorBody::not_done(ErrorCode::AccessRefused, text))
+    }
+
+    /// Checks the queue in which RabbitMQ would keep an existing session. Resuming it needs `read`
+    /// there, and replacing it needs `configure`. A login service is always asked. Other users are
+    /// checked only for another user's session, and only if their permissions cover such queues.
+    ///
+    /// # Errors
+    /// [`ErrorCode::AccessRefused`], or the login service is unavailable.
+    pub fn may_use_session_queue(
+        &self,
+        queue: &str,
+        is_replaced: bool,
+        is_foreign: bool,
+    ) -> Result<(), ErrorBody> {
+        let operation = if is_replaced { Operation::Configure } else { Operation::Read };
+        if self.service().is_some() || is_foreign && self.names_session_queues(operation) {
+            return self.check_permission(operation, Resource::Queue(queue));
+        }
+        Ok(())
+    }
+
+    /// Whether the user's permissions are written for RabbitMQ's session queues.
+    fn names_session_queues(&self, operation: Operation) -> bool {
+        const PREFIX: &str = "mqtt-";
+        let Some(user) = self.user() else { return false };
+        let pattern = user.permitted(&self.host).and_then(|permitted| operation.of(permitted));
+        let scopes = user.outside().map(|outside| outside.identity.grants.scopes());
+        let own_queue = topic_log::session_queue(user.name.as_str(), 1);
+        pattern.is_some_and(|pattern| pattern.as_str().contains(PREFIX))
+            || scopes.iter().flatten().any(|scope| scope.contains(PREFIX))
+            || self.check_permission(operation, Resource::Queue(&own_queue)).is_ok()
     }
 
     pub(super) fn check_sessions_request(

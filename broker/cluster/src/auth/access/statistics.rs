@@ -16,6 +16,7 @@ impl Rights {
             host: host.clone(),
             client_id: None,
             catalog: None,
+            questions: None,
         })
     }
 

@@ -5,7 +5,8 @@ use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::names::{ExchangeName, RoutingKey};
 use bellwether_protocol::sparkplug;
 
-use super::{Operation, Rights, outside};
+use super::service::CatalogHandle;
+use super::{Operation, Rights};
 
 /// `{client_id}`, as a stored pattern has it.
 const CLIENT_ID: &str = r"\{client_id\}";
@@ -20,6 +21,45 @@ impl Rights {
                 outside.identity.grants.restricts_keys(self.host_name(), exchange.as_str())
             })
             || self.user.as_ref().is_some_and(|user| user.topics(&self.host, exchange).is_some())
+    }
+
+    /// Whether a permitted key must not reach topic subscribers. A permission sees `cmd/valve` as one
+    /// word, but MQTT sees two levels, which the permission calls `cmd.valve`.
+    ///
+    /// # Errors
+    /// The message would reach a subscriber, or the login service is unavailable.
+    pub fn must_spare_subscribers(
+        &self,
+        exchange: &ExchangeName,
+        key: &RoutingKey,
+    ) -> Result<bool, ErrorBody> {
+        let (Some(user), Some(CatalogHandle(catalog))) = (&self.user, &self.catalog) else {
+            return Ok(false);
+        };
+        if !key.as_str().contains('/') || exchange.is_default() {
+            return Ok(false);
+        }
+        // A scope's wildcard matches a dot wherever it matches a slash.
+        let pattern = user.topics(&self.host, exchange).and_then(|keys| keys.write.as_deref());
+        let ignores_slashes = pattern.is_some_and(|pattern| !pattern.as_str().contains('/'));
+        if !ignores_slashes && user.service().is_none()
+            || !catalog.leads_to_topics(&self.host, exchange)
+        {
+            return Ok(false);
+        }
+        let dotted = RoutingKey::for_matching(&key.as_str().replace('/', "."));
+        let dotted = dotted.unwrap_or_else(|_| key.clone());
+        let mut refusal = match self.check_topic(Operation::Publish, exchange, &dotted) {
+            Err(refusal) if refusal.code == ErrorCode::AccessRefused => refusal,
+            checked => return checked.map(|()| false),
+        };
+        let log = catalog.topic_log(&self.host);
+        if log.is_none_or(|log| catalog.is_wanted(&[log], [key], None) != Some(true)) {
+            return Ok(true);
+        }
+        refusal.message +=
+            &format!(". Subscribers would get the key {:?} as that topic", key.as_str());
+        Err(refusal)
     }
 
     pub(super) fn check_topic(
@@ -37,13 +77,7 @@ impl Rights {
         let escaped = sparkplug::escaped(key.as_str(), '.').filter(|_| escapes());
         let key = escaped.as_deref().unwrap_or(key.as_str());
         if let Some(outside) = user.outside() {
-            return outside::check_key(
-                outside,
-                operation,
-                self.host_name(),
-                exchange.as_str(),
-                key,
-            );
+            return self.check_outside_key(outside, operation, exchange.as_str(), key);
         }
         let Some(keys) = user.topics(&self.host, exchange) else { return Ok(()) };
         let client_id = self.client_id.as_deref();

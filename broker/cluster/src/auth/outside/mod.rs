@@ -4,13 +4,14 @@
 //! with `stored-permissions`. The login of a stored user with a password never waits for a provider,
 //! and its password never reaches one.
 
+mod service;
 #[cfg(test)]
 mod tests;
 mod turns;
 mod watch;
 
 use std::net::IpAddr;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bellwether_identity::{
@@ -25,6 +26,7 @@ use turns::AddressTurns;
 pub use watch::LoginWatch;
 
 use super::password::Verdict;
+use super::throttle::by_name::NameThrottle;
 use super::{Login, LoginProof, Outside, OutsideCredentials, PasswordError, User, Users};
 use crate::config::Timing;
 
@@ -46,6 +48,7 @@ pub struct OutsideLogins {
     /// Shorter than a handshake, so that the client learns why its login failed.
     timeout: Duration,
     turns: AddressTurns,
+    names: Mutex<NameThrottle>,
     /// The rechecks of open connections leave half of the directory's look-ups to new logins.
     rechecks: Semaphore,
     metrics: Arc<Metrics>,
@@ -126,10 +129,14 @@ impl Login {
             }
             return Err(PasswordError::Refused);
         };
-        if let Some(kind) = provider.filter(|_| !users.has_password(&name)) {
-            self.check_outside_password(kind, users, source, &name, secret, deadline).await
-        } else {
-            self.check_password(users, source.address, &name, secret).await
+        match provider.filter(|_| !users.has_password(&name)) {
+            Some(ProviderKind::Service) => {
+                self.check_service_password(users, source, &name, secret, deadline).await
+            }
+            Some(kind @ (ProviderKind::Ldap | ProviderKind::OAuth)) => {
+                self.check_outside_password(kind, users, source, &name, secret, deadline).await
+            }
+            None => self.check_password(users, source.address, &name, secret).await,
         }
     }
 
@@ -169,7 +176,7 @@ impl Login {
         Ok(user)
     }
 
-    /// Asks the directory or the login service, under the same throttle as stored users.
+    /// Asks the directory, under the same throttle as stored users.
     async fn check_outside_password(
         &self,
         kind: ProviderKind,
@@ -179,17 +186,14 @@ impl Login {
         password: &str,
         deadline: Instant,
     ) -> Result<Arc<User>, PasswordError> {
-        let LoginSource { address, context } = source;
+        let address = source.address;
         let key = throttle_key(name);
         let Ok(_turn) = timeout_at(deadline, self.outside.turns.acquire(address)).await else {
             return Err(self.report_provider_error(kind, address, &too_slow(kind)));
         };
         // From here on, `_turn` counts the attempt as in progress.
         drop(self.begin_attempt(address, &key).await.ok_or(PasswordError::Throttled)?);
-        // A login service may deny one device, and allow another that has the same password.
-        let device = [context.vhost, context.client_id].map(|it| it.unwrap_or_default().as_bytes());
-        let scope: &[&[u8]] = if kind == ProviderKind::Service { &device } else { &[] };
-        let guess = self.passwords.guess_id(&key, scope, password);
+        let guess = self.passwords.guess_id(&key, &[], password);
         if !self.throttle().may_ask_directory(std::time::Instant::now(), address, guess) {
             return Err(PasswordError::Throttled);
         }
@@ -280,6 +284,7 @@ impl OutsideLogins {
             providers,
             timeout: handshake_timeout * 4 / 5,
             turns: AddressTurns::default(),
+            names: Mutex::default(),
             rechecks: Semaphore::new(LOOK_UPS_MAX / 2),
             metrics,
         }

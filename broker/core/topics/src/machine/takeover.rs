@@ -2,7 +2,10 @@
 //! [`ForeignSession`] and appends its hash. The machine refuses the connect if the session has
 //! changed in between.
 
+use std::collections::BTreeSet;
+
 use bellwether_protocol::names::RoutingKey;
+use bellwether_protocol::topic_log::session_queue;
 
 use super::Machine;
 use crate::session::Session;
@@ -12,6 +15,8 @@ use crate::{Connect, Filter, NameHash};
 #[derive(Debug)]
 pub struct ForeignSession {
     pub filters: Vec<Filter>,
+    /// See [`Machine::session_queues`].
+    pub queues: BTreeSet<String>,
     /// An imported session has none until its first client connects.
     pub has_user: bool,
     pub will_key: Option<RoutingKey>,
@@ -20,6 +25,16 @@ pub struct ForeignSession {
 }
 
 impl Machine {
+    /// The queues in which RabbitMQ would keep this client's session.
+    #[must_use]
+    pub fn session_queues(&self, client_id: &str) -> BTreeSet<String> {
+        let Some(id) = self.index.by_client_id.get(client_id) else { return BTreeSet::new() };
+        let session = &self.state.sessions[id];
+        let of_backlog = (!session.backlog.entries.is_empty()).then_some(1);
+        let levels = session.subscriptions.iter().map(|it| it.qos).chain(of_backlog);
+        levels.map(|qos| session_queue(client_id, qos)).collect()
+    }
+
     /// The session of another user that this request would resume or replace.
     #[must_use]
     pub fn foreign_session(&self, request: &Connect) -> Option<ForeignSession> {
@@ -30,6 +45,7 @@ impl Machine {
         }
         Some(ForeignSession {
             filters: session.subscriptions.iter().map(|it| it.filter.clone()).collect(),
+            queues: self.session_queues(&request.client_id),
             has_user: !session.user.is_empty(),
             will_key: will_key(session),
             hash: self.checked_hash(session),

@@ -129,7 +129,8 @@ impl Routes {
         let is_uncertain = lookup_failed || may_be_unwritten || names_session;
         let route = route(client, permit, exchange, key, targets);
         let address = Arc::new(Address { mandatory, route, by_headers, is_uncertain });
-        if found.is_ok() {
+        // A later subscriber turns such a permit into a refusal.
+        if found.is_ok() && !permit.spares_subscribers() {
             self.addresses.insert(payload[..].into(), Arc::clone(&address));
         }
         Ok(Lookup::Found(address))
@@ -150,8 +151,9 @@ fn route(
     permit: AddressPermit,
     exchange: ExchangeName,
     routing_key: RoutingKey,
-    targets: Targets,
+    mut targets: Targets,
 ) -> Arc<Route> {
+    permit.restrict(&mut targets.queues);
     let run_limit = client.service.catalog.run_limit(&targets);
     let deduplicating = client.deduplicating(&targets.queues);
     Arc::new(Route {
@@ -213,8 +215,9 @@ impl Address {
         let Route { exchange, routing_key, .. } = &*self.route;
         let keys: Vec<_> =
             std::iter::once(routing_key).chain(&message.extra_keys).cloned().collect();
+        let mut permit = self.route.permit;
         for key in &keys {
-            client.admission.cached_address(exchange, key).map_err(refused)?;
+            permit = permit & client.admission.cached_address(exchange, key).map_err(refused)?;
         }
         let headers = message.headers.as_ref();
         let targets = client.service.catalog.route_keys(&client.host, exchange, &keys, headers);
@@ -222,6 +225,6 @@ impl Address {
             ErrorCode::NoSuchExchange => not_found("exchange", exchange.as_str(), &client.host),
             _ => exception(error),
         })?;
-        Ok(route(client, self.route.permit, exchange.clone(), routing_key.clone(), targets))
+        Ok(route(client, permit, exchange.clone(), routing_key.clone(), targets))
     }
 }

@@ -156,10 +156,10 @@ async fn route_keys(
     headers: Option<Bytes>,
 ) -> Result<Arc<Route>, Exception> {
     let catalog = &client.service.catalog;
-    let permit = client.admission.address(&exchange, &keys[0]).map_err(refused)?;
+    let mut permit = client.admission.address(&exchange, &keys[0]).map_err(refused)?;
     let mut missing = Vec::new();
     for key in &keys {
-        client.admission.address(&exchange, key).map_err(refused)?;
+        permit = permit & client.admission.address(&exchange, key).map_err(refused)?;
         if exchange.is_default() && catalog.route(&client.host, &exchange, key).is_err() {
             missing.push(key);
         }
@@ -171,8 +171,9 @@ async fn route_keys(
     }
     client.find_exchange(&exchange).await?;
     client.prepare_to_retain(&exchange, headers.as_ref()).await?;
-    let targets =
+    let mut targets =
         catalog.route_keys(&client.host, &exchange, &keys, headers.as_ref()).map_err(exception)?;
+    permit.restrict(&mut targets.queues);
     let run_limit = catalog.run_limit(&targets);
     Ok(Arc::new(Route {
         exchange,

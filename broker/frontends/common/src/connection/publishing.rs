@@ -340,13 +340,14 @@ fn look_up(
 ) -> Result<(Arc<Route>, bool), ErrorBody> {
     let catalog = &client.service.catalog;
     let host = &client.host;
-    let (targets, is_reusable) = match catalog.route(host, exchange, key)? {
+    let (mut targets, is_reusable) = match catalog.route(host, exchange, key)? {
         // A shortened key could be taken for another one.
         To(targets) => (targets, key.as_str().len() <= NAME_BYTES_MAX),
         ByHeaders => {
             (catalog.route_keys(host, exchange, std::slice::from_ref(key), headers)?, false)
         }
     };
+    permit.restrict(&mut targets.queues);
     let run_limit = catalog.run_limit(&targets);
     let route = Route {
         exchange: exchange.clone(),
@@ -360,5 +361,5 @@ fn look_up(
         run_limit,
         permit,
     };
-    Ok((Arc::new(route), is_reusable))
+    Ok((Arc::new(route), is_reusable && !permit.spares_subscribers()))
 }

@@ -57,6 +57,21 @@ fn unsubscribed_patterns(change: &FilterChange) -> Vec<Filter> {
 
 impl Connection {
     pub(super) fn change_subscriptions(&mut self, changes: Vec<Change>) {
+        let filters = changes.iter().flat_map(|change| match change {
+            Change::Subscribe(packet) => packet.filters.as_slice(),
+            Change::Unsubscribe(..) => &[],
+        });
+        let filters = filters.map(|(text, options)| (text.as_str(), Some(options.max_qos as u8)));
+        match self.permissions.fetch_for_filters(filters) {
+            Some(fetching) => self.start(fetching, |this, ()| {
+                this.apply_changes(changes);
+                Ok(())
+            }),
+            None => self.apply_changes(changes),
+        }
+    }
+
+    fn apply_changes(&mut self, changes: Vec<Change>) {
         // The backlog of an imported filter stays permitted only if the filter is known at its end.
         if changes.iter().any(|change| matches!(change, Change::Unsubscribe(..))) {
             self.permissions.add_imported(&self.session);

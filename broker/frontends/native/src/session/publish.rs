@@ -195,7 +195,8 @@ impl<S: AsyncRead + AsyncWrite + Unpin + Send + 'static> Session<S> {
         route: Result<(AddressPermit, CachedRoute), ErrorBody>,
     ) {
         let sent_bytes = publish.messages.len();
-        let route = route.and_then(|(_, route)| {
+        let route = route.and_then(|(permit, route)| {
+            let route = subscribers::restrict(&self.service.catalog, &self.host, permit, route)?;
             match self.publisher.is_importer(publish.producer) {
                 true => self.admission.imported_block(&publish.messages)?,
                 false => self.admission.block(&mut publish.messages)?,

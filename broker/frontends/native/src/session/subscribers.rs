@@ -1,6 +1,9 @@
 //! Native publishes that reach MQTT and STOMP topic subscribers. A topic log delivers at once, so
 //! the subscribers' copy of a scheduled message waits in the delay queue of `amq.topic` (G15).
 
+use std::sync::Arc;
+
+use bellwether_admission::AddressPermit;
 use bellwether_cluster::metadata::Catalog;
 use bellwether_protocol::client::Publish;
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
@@ -20,6 +23,25 @@ pub(super) fn may_reach(catalog: &Catalog, host: &VirtualHost, route: &CachedRou
         CachedRoute::To(targets) | CachedRoute::InRuns(targets, _) => has_topic_log(targets),
         CachedRoute::ByHeaders => catalog.topic_log(host).is_some(),
     }
+}
+
+/// The part of a route that `permit` covers.
+pub(super) fn restrict(
+    catalog: &Catalog,
+    host: &VirtualHost,
+    permit: AddressPermit,
+    mut route: CachedRoute,
+) -> Result<CachedRoute, ErrorBody> {
+    if !permit.spares_subscribers() || !may_reach(catalog, host, &route) {
+        return Ok(route);
+    }
+    let (CachedRoute::To(targets) | CachedRoute::InRuns(targets, _)) = &mut route else {
+        let text = "this key may reach topic subscribers, for whom it is not permitted; write it \
+                    with dots instead of slashes";
+        return Err(ErrorBody::not_done(ErrorCode::AccessRefused, text));
+    };
+    permit.restrict(&mut Arc::make_mut(targets).queues);
+    Ok(route)
 }
 
 /// Whether any of the messages would reach no queue and no subscriber, and is not to be retained.
