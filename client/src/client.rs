@@ -412,7 +412,8 @@ impl Client {
     }
 
     /// Shuts down gracefully, for all clones. Consumers release the messages that the application
-    /// was not handed. Pending publishes and settles are awaited, which takes at most one deadline.
+    /// was not handed, and readers end. Pending publishes, settles and readers' acknowledgements
+    /// are awaited, which takes at most one deadline.
     ///
     /// Closes that overlap wait together, and get the same result. Not cancel safe: dropping the
     /// future leaves the client partly closed. A clone's `close` finishes it, and has the result.

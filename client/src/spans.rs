@@ -1,14 +1,22 @@
 //! `tracing` spans for publishing and handling, with OpenTelemetry's messaging names.
 
+#[cfg(feature = "opentelemetry")]
+mod context;
+
 use bellwether_protocol::headers::{HeaderValue, find_header};
 use bellwether_protocol::names::{ExchangeName, QueueName, RoutingKey};
 use bytes::Bytes;
+use tracing::field::Empty;
 use tracing::{Level, Span, debug_span, span_enabled};
+
+#[cfg(feature = "opentelemetry")]
+pub(crate) use context::propagate;
 
 use crate::{Delivery, Message};
 
 const TARGET: &str = "bellwether_client::messaging";
 const SYSTEM: &str = "bellwether";
+const TRACEPARENT: &str = "traceparent";
 
 /// Boxed, because every receipt has room for it.
 #[inline]
@@ -27,6 +35,8 @@ fn new_send(exchange: &ExchangeName, key: &RoutingKey, message: &Message) -> Spa
         "send",
         otel.name = format!("send {destination}"),
         otel.kind = "producer",
+        otel.status_code = Empty,
+        otel.status_description = Empty,
         messaging.system = SYSTEM,
         messaging.operation.name = "send",
         "messaging.operation.type" = "send",
@@ -38,11 +48,13 @@ fn new_send(exchange: &ExchangeName, key: &RoutingKey, message: &Message) -> Spa
 }
 
 pub(crate) fn of_handler(queue: &QueueName, delivery: &Delivery) -> Span {
-    debug_span!(
+    let span = debug_span!(
         target: TARGET,
         "process",
         otel.name = format!("process {queue}"),
         otel.kind = "consumer",
+        otel.status_code = Empty,
+        otel.status_description = Empty,
         messaging.system = SYSTEM,
         messaging.operation.name = "process",
         "messaging.operation.type" = "process",
@@ -50,11 +62,22 @@ pub(crate) fn of_handler(queue: &QueueName, delivery: &Delivery) -> Span {
         messaging.bellwether.offset = delivery.offset(),
         messaging.message.body.size = delivery.body().len(),
         traceparent = traceparent(delivery.encoded_headers()),
-    )
+    );
+    #[cfg(feature = "opentelemetry")]
+    context::join(&span, delivery.encoded_headers());
+    span
+}
+
+/// Sets the status of a span to an error.
+pub(crate) fn fail(span: &Span, cause: impl std::fmt::Display) {
+    if !span.is_disabled() {
+        span.record("otel.status_code", "ERROR");
+        span.record("otel.status_description", cause.to_string());
+    }
 }
 
 fn traceparent(headers: Option<&Bytes>) -> Option<String> {
-    match find_header(headers?, "traceparent")? {
+    match find_header(headers?, TRACEPARENT)? {
         HeaderValue::Text(text) => Some(text),
         _ => None,
     }

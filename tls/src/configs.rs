@@ -38,14 +38,14 @@ pub fn server_config(
     clients: ClientCertificates,
 ) -> Result<Arc<ServerConfig>, TlsError> {
     refuse_expired(material)?;
-    let builder = ServerConfig::builder_with_provider(provider())
+    let builder = ServerConfig::builder_with_provider(provider()?)
         .with_safe_default_protocol_versions()
         .map_err(setup)?;
     let builder = match clients {
         ClientCertificates::Ignored => builder.with_no_client_auth(),
         ClientCertificates::Optional | ClientCertificates::Required => {
             let roots = Arc::new(material.ca.clone());
-            let verifier = WebPkiClientVerifier::builder_with_provider(roots, provider());
+            let verifier = WebPkiClientVerifier::builder_with_provider(roots, provider()?);
             let verifier = match clients {
                 ClientCertificates::Optional => verifier.allow_unauthenticated(),
                 _ => verifier,
@@ -80,7 +80,7 @@ pub fn client_config(
     revocations: &Revocations,
     identity: Option<&Material>,
 ) -> Result<Arc<ClientConfig>, TlsError> {
-    let builder = ClientConfig::builder_with_provider(provider())
+    let builder = ClientConfig::builder_with_provider(provider()?)
         .with_safe_default_protocol_versions()
         .map_err(setup)?;
     let builder = match revocations.lists.is_empty() {
@@ -108,8 +108,8 @@ pub fn client_config(
 /// [`TlsError`] if the certificate and key do not match.
 pub fn peer_client_config(material: &Material) -> Result<Arc<ClientConfig>, TlsError> {
     let chain = server_verifier(material.ca.clone(), &material.revocations)?;
-    let verifier = ChainOnly { chain, provider: provider() };
-    let mut config = ClientConfig::builder_with_provider(provider())
+    let verifier = ChainOnly { chain, provider: provider()? };
+    let mut config = ClientConfig::builder_with_provider(provider()?)
         .with_safe_default_protocol_versions()
         .map_err(setup)?
         .dangerous()
@@ -125,7 +125,7 @@ fn server_verifier(
     roots: RootCertStore,
     revocations: &Revocations,
 ) -> Result<Arc<WebPkiServerVerifier>, TlsError> {
-    WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider())
+    WebPkiServerVerifier::builder_with_provider(Arc::new(roots), provider()?)
         .with_crls(revocations.lists.clone())
         .allow_unknown_revocation_status()
         .build()

@@ -44,14 +44,24 @@ pub use tokio_rustls;
 /// it would announce more than 350 MB, so the two cannot be confused.
 pub const TLS_FIRST_BYTE: u8 = 0x16;
 
-/// The crypto provider: ring, which needs only a C compiler to build.
-#[must_use]
-pub fn provider() -> Arc<CryptoProvider> {
-    Arc::new(rustls::crypto::ring::default_provider())
+/// The crypto provider: ring, which needs only a C compiler to build. Without the feature `ring`,
+/// it is the one that the process has installed.
+///
+/// # Errors
+/// [`TlsError::Setup`] if there is none.
+pub fn provider() -> Result<Arc<CryptoProvider>, TlsError> {
+    #[cfg(feature = "ring")]
+    let provider = Some(Arc::new(rustls::crypto::ring::default_provider()));
+    #[cfg(not(feature = "ring"))]
+    let provider = CryptoProvider::get_default().cloned();
+    let missing = "rustls has no crypto provider: call CryptoProvider::install_default first, or \
+                   enable the feature `ring` of bellwether-client";
+    provider.ok_or_else(|| TlsError::Setup(missing.to_owned()))
 }
 
 /// Installs [`provider`] as the process default, for libraries that do not take one explicitly.
 /// Only the first call has an effect.
+#[cfg(feature = "ring")]
 pub fn install_provider() {
     if CryptoProvider::get_default().is_none()
         && rustls::crypto::ring::default_provider().install_default().is_err()

@@ -31,9 +31,9 @@ impl Loopback {
         let ca = authority.pair().certificate.clone();
         let mut roots = RootCertStore::empty();
         roots.add(pem::first(ca.as_bytes())?)?;
-        let clients = WebPkiClientVerifier::builder_with_provider(roots.into(), provider());
+        let clients = WebPkiClientVerifier::builder_with_provider(roots.into(), provider()?);
         let Pair { certificate, key } = authority.server(&["127.0.0.1".to_owned()], validity)?;
-        let server = ServerConfig::builder_with_provider(provider())
+        let server = ServerConfig::builder_with_provider(provider()?)
             .with_safe_default_protocol_versions()?
             .with_client_cert_verifier(clients.build()?)
             .with_single_cert(pem::all(certificate.as_bytes())?, pem::first(key.as_bytes())?)?;
@@ -51,7 +51,7 @@ mod tests {
     async fn accepts(tls: &Loopback, identity: Option<&Pair>) -> bool {
         let mut roots = RootCertStore::empty();
         roots.add(pem::first(tls.ca.as_bytes()).unwrap()).unwrap();
-        let config = ClientConfig::builder_with_provider(provider());
+        let config = ClientConfig::builder_with_provider(provider().unwrap());
         let config =
             config.with_safe_default_protocol_versions().unwrap().with_root_certificates(roots);
         let config = match identity {

@@ -76,7 +76,7 @@ pub struct ServeArgs {
     /// Use the embedded coordinator of `dev` or `demo` at this address instead of ZooKeeper
     #[arg(long, value_name = "HOST:PORT", hide = true, conflicts_with = "zookeeper")]
     pub embedded_coordinator: Option<String>,
-    /// Give the AMQP and HTTP login guest/guest full access from loopback, as `dev` does
+    /// Give the login guest/guest full access from loopback, as `dev` does
     #[arg(long, hide = true, requires = "embedded_coordinator", conflicts_with = "zookeeper")]
     pub amqp_guest: bool,
     /// Exit immediately when standard input closes

@@ -16,6 +16,7 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use tokio::task::JoinHandle;
 use tokio_util::sync::{CancellationToken, DropGuard};
+use tokio_util::task::TaskTracker;
 
 pub(crate) use endpoints::{ConsumerEndpoint, ProducerEndpoint};
 pub(crate) use request::{BrokerResponse, PrepareRequest, Target};
@@ -47,6 +48,8 @@ pub(crate) struct Cluster {
     dialing: Locked<PendingDials>,
     endpoints: Locked<Endpoints>,
     reconnecting: Locked<Option<JoinHandle<()>>>,
+    /// The dropped readers that are still storing their acknowledgements.
+    pub(crate) leaving_readers: TaskTracker,
     closing: CancellationToken,
     /// Closes the connections when the last handle to this client is dropped.
     _closes: DropGuard,
@@ -55,6 +58,9 @@ pub(crate) struct Cluster {
 impl Cluster {
     pub(crate) fn new(config: Config, given: Vec<String>) -> Arc<Cluster> {
         let closing = CancellationToken::new();
+        // A tracker can be awaited only once it is closed. It still takes new members.
+        let leaving_readers = TaskTracker::new();
+        leaving_readers.close();
         Arc::new_cyclic(|me| Cluster {
             me: Weak::clone(me),
             config,
@@ -63,6 +69,7 @@ impl Cluster {
             dialing: Locked::default(),
             endpoints: Locked::default(),
             reconnecting: Locked::default(),
+            leaving_readers,
             _closes: closing.clone().drop_guard(),
             closing,
         })

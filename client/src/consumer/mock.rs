@@ -108,6 +108,10 @@ mod tests {
         assert_eq!(outcome.verdict(), Some(Verdict::Ack));
         assert_eq!(outcome.reply().unwrap().body(), "12");
 
+        let (plain, outcome) = Delivery::mock("price?");
+        plain.reply("13").await.unwrap();
+        assert_eq!(outcome.reply().unwrap().body(), "13");
+
         let (_, dropped) = Delivery::mock("");
         assert_eq!(dropped.verdict(), Some(Verdict::Requeue));
     }

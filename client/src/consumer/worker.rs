@@ -4,17 +4,19 @@
 //! handles one message per commit. A worker starts the next handler at once, and collects the
 //! confirms as they arrive.
 
+use std::any::Any;
 use std::collections::VecDeque;
 use std::future::{Future, pending, poll_fn};
+use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use bellwether_protocol::client::Settlement;
-use futures::StreamExt as _;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
-use tracing::Instrument as _;
+use futures::{FutureExt as _, StreamExt as _};
+use tracing::{Instrument as _, Span};
 
 use super::{Consumer, Delivery, Settled};
 use crate::error::{ConsumeError, SettleError};
@@ -52,6 +54,8 @@ pub struct WorkerSummary {
     pub unconfirmed: u64,
 }
 
+type Panic = Box<dyn Any + Send>;
+
 type SettleErrorCallback<'a> = Box<dyn FnMut(u64, SettleError) + Send + 'a>;
 
 /// Runs a handler for each delivery of a [`Consumer`]. Created by [`Consumer::worker`].
@@ -80,6 +84,7 @@ pub struct Worker<'a> {
     concurrency: usize,
     stop: BoxFuture<'a, ()>,
     on_settle_error: SettleErrorCallback<'a>,
+    on_panic: Option<Verdict>,
 }
 
 impl std::fmt::Debug for Worker<'_> {
@@ -102,6 +107,7 @@ impl<'a> Worker<'a> {
             concurrency: 1,
             stop: Box::pin(pending()),
             on_settle_error: Box::new(log),
+            on_panic: None,
         }
     }
 
@@ -132,6 +138,13 @@ impl<'a> Worker<'a> {
         self
     }
 
+    /// Settles the message of a handler that panics with `verdict`, and goes on. Default: the
+    /// worker ends, as [`run`](Self::run) describes.
+    pub fn on_panic(mut self, verdict: Verdict) -> Self {
+        self.on_panic = Some(verdict);
+        self
+    }
+
     /// Calls `handler` for each delivery and settles it as the handler decides, until the future
     /// given to [`until`](Self::until) completes. Then closes the consumer, and waits up to the
     /// client's deadline for the remaining confirms.
@@ -140,8 +153,13 @@ impl<'a> Worker<'a> {
     /// owned state, clone that for each call: `move |delivery| { let db = db.clone(); async move
     /// { … } }`.
     ///
-    /// Not cancel safe: if this future is dropped or a handler panics, the running handlers are
-    /// dropped and their messages requeued, which counts as an attempt. Use [`until`](Self::until).
+    /// Not cancel safe: if this future is dropped, the running handlers are dropped and their
+    /// messages requeued, which counts as an attempt. Use [`until`](Self::until).
+    ///
+    /// # Panics
+    /// Passes on a handler's panic, unless [`on_panic`](Self::on_panic) is set. First it requeues
+    /// that message, releases the waiting ones, and gives the running handlers the client's
+    /// deadline to finish. So only the message that caused the panic is charged an attempt.
     ///
     /// # Errors
     /// Returns the error that ended the consumer, such as the deletion of its queue. Running
@@ -152,7 +170,7 @@ impl<'a> Worker<'a> {
         self,
         mut handler: impl FnMut(Arc<Delivery>) -> F,
     ) -> Result<WorkerSummary, ConsumeError> {
-        let Worker { mut consumer, concurrency, mut stop, on_settle_error } = self;
+        let Worker { mut consumer, concurrency, mut stop, on_settle_error, on_panic } = self;
         let mut confirms = Confirms::new(on_settle_error);
         let mut running = FuturesUnordered::new();
         let mut ended = None;
@@ -160,11 +178,20 @@ impl<'a> Worker<'a> {
         if consumer.has_default_prefetch {
             consumer.inbox.start_pacing(u32::try_from(concurrency).unwrap_or(u32::MAX));
         }
-        while ended.is_none() || !running.is_empty() {
+        let mut panic = None;
+        while panic.is_none() && (ended.is_none() || !running.is_empty()) {
             let has_room = running.len() < concurrency && confirms.pending.len() < UNCONFIRMED_MAX;
             tokio::select! {
                 biased;
-                Some((delivery, verdict)) = running.next() => {
+                Some((delivery, outcome)) = running.next() => {
+                    let verdict = match (outcome, on_panic) {
+                        (Ok(verdict), _) | (Err(_), Some(verdict)) => verdict,
+                        (Err(cause), None) => {
+                            consumer.inbox.stop();
+                            panic = Some(cause);
+                            Verdict::Requeue
+                        }
+                    };
                     confirms.settle(delivery, verdict);
                     yielder.between_messages().await;
                 }
@@ -177,8 +204,9 @@ impl<'a> Worker<'a> {
                     Some(Ok(delivery)) => {
                         let delivery = Arc::new(delivery);
                         let span = spans::of_handler(&consumer.queue, &delivery);
-                        let verdict = span.in_scope(|| handler(Arc::clone(&delivery)));
-                        running.push(with_delivery(verdict.instrument(span), delivery));
+                        let call = AssertUnwindSafe(|| handler(Arc::clone(&delivery)));
+                        let started = span.in_scope(|| catch_unwind(call));
+                        running.push(finish_handler(started, span, delivery));
                     }
                     Some(Err(error)) => ended = Some(Err(error)),
                     None => ended = Some(Ok(())),
@@ -187,21 +215,49 @@ impl<'a> Worker<'a> {
             // A handler that never waits must not starve the task that sends the settles.
             tokio::task::coop::consume_budget().await;
         }
+        if panic.is_some() {
+            let finishing = async {
+                while let Some((delivery, outcome)) = running.next().await {
+                    confirms.settle(delivery, outcome.unwrap_or(Verdict::Requeue));
+                }
+            };
+            if tokio::time::timeout(consumer.inbox.timeout(), finishing).await.is_err() {
+                tracing::warn!("handlers did not finish in time after another's panic");
+            }
+        }
+        drop(running);
         // Closing resolves every settle within one deadline. Awaiting them first could take one
         // deadline each.
         consumer.close().await;
         while !confirms.pending.is_empty() {
             confirms.next().await;
         }
+        if let Some(panic) = panic {
+            resume_unwind(panic);
+        }
         ended.unwrap_or(Ok(())).map(|()| confirms.summary)
     }
 }
 
-async fn with_delivery(
-    verdict: impl Future<Output = Verdict>,
+/// Awaits the future that a handler has returned, and records a failure in its span.
+async fn finish_handler(
+    started: Result<impl Future<Output = Verdict>, Panic>,
+    span: Span,
     delivery: Arc<Delivery>,
-) -> (Arc<Delivery>, Verdict) {
-    (delivery, as_own_sender(verdict).await)
+) -> (Arc<Delivery>, Result<Verdict, Panic>) {
+    let outcome = match started {
+        Ok(handler) => {
+            AssertUnwindSafe(as_own_sender(handler).instrument(span.clone())).catch_unwind().await
+        }
+        Err(panic) => Err(panic),
+    };
+    match outcome {
+        Ok(Verdict::Ack) => {}
+        Ok(Verdict::Requeue) => spans::fail(&span, "the handler requeued the message"),
+        Ok(Verdict::Reject) => spans::fail(&span, "the handler rejected the message"),
+        Err(_) => spans::fail(&span, "the handler panicked"),
+    }
+    (delivery, outcome)
 }
 
 /// The settles that await their confirm, and the counts of those that are resolved.

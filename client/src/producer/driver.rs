@@ -4,12 +4,13 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use bellwether_protocol::client::{AmqpRequest, Request, Response, limit};
+use bellwether_protocol::client::{AmqpRequest, Request, Response};
 use bellwether_protocol::error::{BrokerAddress, ErrorBody, ErrorCode};
 use bellwether_protocol::ids::{BrokerId, ProducerHandle};
 use bellwether_protocol::names::{ProducerName, QueueName};
 
 use super::pipe::{ProducerCore, Work};
+use super::retry::names_full_host;
 use crate::backoff::{Backoff, LoginRetries};
 use crate::cluster::{Cluster, PrepareRequest, Target};
 use crate::error::CallError;
@@ -115,8 +116,7 @@ impl Driver {
     /// Where to publish instead, if the virtual host is full. It takes messages only from a
     /// connection that also consumes, and so makes room.
     fn beside_consumers(&self, link: &Link) -> Option<BrokerAddress> {
-        // A full queue has the same error code, and only its text names another limit.
-        self.pipe.stall_reason().filter(|reason| reason.contains(limit::BYTES))?;
+        self.pipe.stall_reason().filter(|reason| names_full_host(reason))?;
         self.cluster.next_consuming(link.broker())
     }
 
@@ -203,8 +203,9 @@ impl Driver {
                     CallError::Refused(error) => {
                         let deadline = self.deadline.max(self.cluster.config.deadline);
                         let Some(delay) = logins.delay(&error, deadline) else {
-                            self.pipe.abandon(&error.message);
-                            return None;
+                            self.sit_out(&error).await;
+                            at = Target::Anywhere;
+                            continue;
                         };
                         self.pipe.set_stall_reason(&error.message);
                         tokio::time::sleep(delay).await;
@@ -224,6 +225,19 @@ impl Driver {
         tokio::select! {
             attached = attaching => attached,
             () = finished => None,
+        }
+    }
+
+    /// Fails the waiting messages with a broker's refusal, and returns once new ones wait. An idle
+    /// producer does not ask again, because brokers throttle an address with many refused logins.
+    async fn sit_out(&self, refusal: &ErrorBody) {
+        tracing::warn!(reason = refusal.message, "a broker refuses the producer");
+        self.pipe.refuse_all(refusal);
+        loop {
+            tokio::time::sleep(REFUSAL_PAUSE).await;
+            if self.pipe.stall_reason().is_some() {
+                return;
+            }
         }
     }
 
@@ -331,6 +345,9 @@ impl PrepareRequest for Attach<'_> {
         }
     }
 }
+
+/// The time between two attempts to attach a refused producer.
+const REFUSAL_PAUSE: Duration = Duration::from_secs(1);
 
 /// How long to look for the leader before using any broker.
 const LEADER_LOOKUP_TIMEOUT: Duration = Duration::from_millis(500);

@@ -1,43 +1,26 @@
-//! A producer's failed messages, until they are reported. A receipt reports its own message. A
-//! flush reports the failures of its sender, and those that no flush has reported. Closing the
-//! client reports those that nothing else has.
+//! A producer's failed messages, until they are reported. A receipt reports its own message. The
+//! rules for a flush are on [`Producer::flush`](super::Producer::flush). Closing the client reports
+//! the failures that nothing else has.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
-use tokio::task;
-
-use super::relatives::{Branches, Children};
-use super::sender::{Caller, Sender};
+use super::sender::{Origin, Sender};
 use crate::error::{FlushError, PublishError};
 
-/// The most senders whose failures await their next flush. Many tasks never flush.
-const SCOPES_MAX: usize = 32_768;
+/// The failures of at least this many tasks are kept for their next flush. Many tasks never flush.
+const ORIGINS_KEPT: usize = 32_768;
 
-/// A set of senders. The next flush by any of them reports the failures of them all.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-enum Scope {
-    Producer,
-    Task(Option<task::Id>),
-    Handler(u64),
-    Handle(u64),
-    Future(Sender),
-}
-
-impl Scope {
-    fn all_of(sender: Sender) -> impl Iterator<Item = Scope> {
-        let handler = (sender.handler != 0).then_some(Scope::Handler(sender.handler));
-        [Scope::Producer, Scope::Handle(sender.handle), Scope::Task(sender.task)]
-            .into_iter()
-            .chain(handler)
-            .chain([Scope::Future(sender.on_any_handle())])
-    }
-}
-
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 struct Count {
     failed: u64,
     first: Arc<PublishError>,
+}
+
+impl Count {
+    fn add(count: &mut Option<Count>, error: &Arc<PublishError>) {
+        count.get_or_insert_with(|| Count { failed: 0, first: Arc::clone(error) }).failed += 1;
+    }
 }
 
 impl From<Count> for FlushError {
@@ -46,23 +29,30 @@ impl From<Count> for FlushError {
     }
 }
 
-/// Stands for the scopes that were dropped at [`SCOPES_MAX`]. Every sender that may have been among
-/// them fails one flush.
 #[derive(Debug)]
-struct Overflow {
-    newest_task: Option<task::Id>,
-    newest_handler: u64,
+struct Failure {
     error: Arc<PublishError>,
-    reported_to: HashSet<Sender>,
+    clone: u64,
+    /// Its position among the producer's failures, from 1.
+    number: u64,
 }
 
-/// A failure whose receipt is held.
+/// One clone of the producer.
+#[derive(Debug, Default)]
+struct CloneRecord {
+    /// Its failures since its last flush.
+    unflushed: Option<Count>,
+    /// Its latest failed message whose receipt was dropped unread.
+    unread: Option<(u64, Arc<PublishError>)>,
+    /// Its latest confirmed message, as far as that may follow a failed one.
+    confirmed: u64,
+}
+
+/// The state at the start of a flush.
 #[derive(Debug)]
-struct Unread {
-    error: Arc<PublishError>,
-    sender: Sender,
-    /// [`Failures::flushes`] at its time.
-    flushes: u64,
+pub(super) struct FlushStart {
+    unreported: Option<Count>,
+    total: u64,
 }
 
 #[derive(Debug, Default)]
@@ -70,58 +60,26 @@ pub(super) struct Failures {
     /// How many messages have failed, and the latest error.
     total: u64,
     latest: Option<Arc<PublishError>>,
-    /// How many flushes have completed.
-    flushes: u64,
-    /// By sequence number.
-    of_receipts: HashMap<u64, Unread>,
-    branches: Branches,
-    children: Children,
-    unflushed: HashMap<Scope, Count>,
-    overflow: Option<Overflow>,
-    /// The failures since the last flush whose receipts were dropped unread.
-    unseen: Option<Count>,
+    /// A flush has reported the failures up to this number.
+    reported: u64,
+    /// The later failures whose receipts were dropped unread.
+    dropped: Option<Count>,
+    /// The failures whose receipts are held and unread, by sequence number.
+    held: BTreeMap<u64, Failure>,
+    /// The clones that exist.
+    clones: BTreeMap<u64, CloneRecord>,
+    /// Each origin's failures since its last flush. A full map replaces `older_origins`.
+    origins: HashMap<Origin, Option<Count>>,
+    older_origins: HashMap<Origin, Option<Count>>,
 }
 
 impl Failures {
-    pub fn note_send(&mut self, caller: Caller) {
-        self.branches.note_send(caller);
+    pub fn add_clone(&mut self, clone: u64) {
+        self.clones.insert(clone, CloneRecord::default());
     }
 
-    pub fn record(&mut self, seq: u64, sender: Sender, has_receipt: bool, error: PublishError) {
-        let error = Arc::new(error);
-        self.total += 1;
-        if self.unflushed.len() >= SCOPES_MAX {
-            self.drop_scopes(&error);
-        }
-        for scope in Scope::all_of(sender) {
-            let none_yet = || Count { failed: 0, first: Arc::clone(&error) };
-            self.unflushed.entry(scope).or_insert_with(none_yet).failed += 1;
-        }
-        self.latest = Some(Arc::clone(&error));
-        if has_receipt {
-            self.of_receipts.insert(seq, Unread { error, sender, flushes: self.flushes });
-        } else {
-            self.children.note_unseen(sender, &error);
-            self.add_unseen(error);
-        }
-    }
-
-    /// Takes the error of a receipt.
-    pub fn take(&mut self, seq: u64) -> Option<PublishError> {
-        if self.of_receipts.is_empty() {
-            return None;
-        }
-        self.of_receipts.remove(&seq).map(|unread| Arc::unwrap_or_clone(unread.error))
-    }
-
-    pub fn receipt_dropped(&mut self, seq: u64) {
-        let Some(Unread { error, sender, flushes }) = self.of_receipts.remove(&seq) else { return };
-        if self.unflushed.contains_key(&Scope::Task(sender.task)) {
-            self.children.note_unseen(sender, &error);
-        }
-        if flushes == self.flushes {
-            self.add_unseen(error);
-        }
+    pub fn remove_clone(&mut self, clone: u64) {
+        self.clones.remove(&clone);
     }
 
     /// How many messages have failed so far.
@@ -129,158 +87,215 @@ impl Failures {
         self.total
     }
 
-    /// Completes a flush that began when `total_before` messages had failed. Flushes that wait
-    /// together, as in `join!`, may have one sender, and each reports what failed meanwhile.
-    pub fn flush(&mut self, caller: Caller, total_before: u64) -> Result<(), FlushError> {
-        let sender = caller.sender;
-        let of_relatives = self.take_of_relatives(caller).map(|first| Count { failed: 1, first });
-        self.flushes += 1;
-        self.unseen = None;
-        let recorded = Scope::all_of(sender).map(|scope| self.unflushed.remove(&scope));
-        let failed = self.total - total_before;
-        let meanwhile = self.latest.clone().filter(|_| failed > 0);
-        let meanwhile = meanwhile.map(|first| Count { failed, first });
-        let dropped = self.overflow.as_mut().and_then(|overflow| overflow.report_to(sender));
-        // Of equal counts the last wins, which is that of the narrowest scope.
-        let counts = [of_relatives, dropped, meanwhile].into_iter().chain(recorded).flatten();
+    pub fn record(&mut self, seq: u64, sender: Sender, has_receipt: bool, error: PublishError) {
+        let error = Arc::new(error);
+        self.total += 1;
+        if self.origins.len() >= ORIGINS_KEPT {
+            self.older_origins = std::mem::take(&mut self.origins);
+        }
+        let earlier = || self.older_origins.remove(&sender.origin).flatten();
+        Count::add(self.origins.entry(sender.origin).or_insert_with(earlier), &error);
+        if let Some(clone) = self.clones.get_mut(&sender.clone) {
+            Count::add(&mut clone.unflushed, &error);
+        }
+        self.latest = Some(Arc::clone(&error));
+        let failure = Failure { error, clone: sender.clone, number: self.total };
+        if has_receipt {
+            self.held.insert(seq, failure);
+        } else {
+            self.add_dropped(seq, failure);
+        }
+    }
+
+    /// Records a confirm. The caller may leave out those that no failed message can precede.
+    pub fn record_confirm(&mut self, seq: u64, sender: Sender) {
+        if let Some(clone) = self.clones.get_mut(&sender.clone) {
+            clone.confirmed = clone.confirmed.max(seq);
+        }
+    }
+
+    /// Takes the error of a receipt.
+    pub fn take(&mut self, seq: u64) -> Option<PublishError> {
+        self.held.remove(&seq).map(|failure| Arc::unwrap_or_clone(failure.error))
+    }
+
+    pub fn receipt_dropped(&mut self, seq: u64) {
+        if let Some(failure) = self.held.remove(&seq) {
+            self.add_dropped(seq, failure);
+        }
+    }
+
+    /// Changes nothing, so a flush that is dropped leaves its failures to the next one.
+    pub fn start_flush(&self) -> FlushStart {
+        FlushStart { unreported: self.unreported(), total: self.total }
+    }
+
+    /// Completes a flush, or the flush of a clone that `is_closing`.
+    pub fn finish_flush(
+        &mut self,
+        start: FlushStart,
+        sender: Sender,
+        is_closing: bool,
+    ) -> Result<(), FlushError> {
+        let unread = if is_closing { None } else { self.unread_on(sender.clone) };
+        let of_anyone = self.unreported_since(start);
+        let of_clone = self.clones.get_mut(&sender.clone).and_then(|it| it.unflushed.take());
+        let of_origin = self.origins.remove(&sender.origin);
+        let of_origin = of_origin.or_else(|| self.older_origins.remove(&sender.origin)).flatten();
+        (self.reported, self.dropped) = (self.total, None);
+        // Of equal counts the last wins, which is the caller's own.
+        let counts = [unread, of_anyone, of_clone, of_origin].into_iter().flatten();
         counts.max_by_key(|count| count.failed).map_or(Ok(()), |count| Err(count.into()))
     }
 
-    /// The failures that neither a receipt nor a flush has reported.
+    /// Takes the failures that neither a receipt nor a flush has reported.
     pub fn take_unseen(&mut self) -> Option<FlushError> {
-        let unread = self.of_receipts.iter().filter(|(_, it)| it.flushes == self.flushes);
-        let mut unread: Vec<_> = unread.map(|(seq, it)| (*seq, Arc::clone(&it.error))).collect();
-        unread.sort_unstable_by_key(|(seq, _)| *seq);
-        for (_, error) in unread {
-            self.add_unseen(error);
-        }
-        self.flushes += 1;
-        self.unseen.take().map(FlushError::from)
+        let unreported = self.unreported();
+        (self.reported, self.dropped) = (self.total, None);
+        unreported.map(FlushError::from)
     }
 
     #[cfg(test)]
     pub fn has_receipts(&self) -> bool {
-        !self.of_receipts.is_empty()
+        !self.held.is_empty()
     }
 
-    fn take_of_relatives(&mut self, caller: Caller) -> Option<Arc<PublishError>> {
-        let sender = caller.sender;
-        if self.unflushed.contains_key(&Scope::Producer) {
-            // A child may have returned its receipt to a parent that never reads it.
-            for unread in self.of_receipts.values().filter(|it| it.flushes == self.flushes) {
-                self.children.note_unseen(unread.sender, &unread.error);
+    fn add_dropped(&mut self, seq: u64, failure: Failure) {
+        if failure.number > self.reported {
+            Count::add(&mut self.dropped, &failure.error);
+        }
+        if let Some(clone) = self.clones.get_mut(&failure.clone)
+            && clone.unread.as_ref().is_none_or(|(earlier, _)| *earlier < seq)
+        {
+            clone.unread = Some((seq, failure.error));
+        }
+    }
+
+    fn unreported(&self) -> Option<Count> {
+        if self.reported == self.total {
+            return None;
+        }
+        let mut count = self.dropped.clone();
+        for failure in self.held.values().filter(|failure| failure.number > self.reported) {
+            Count::add(&mut count, &failure.error);
+        }
+        count
+    }
+
+    /// What was unreported at `start`, and everything that has failed since.
+    fn unreported_since(&self, start: FlushStart) -> Option<Count> {
+        let since = self.total - start.total;
+        match start.unreported {
+            Some(Count { failed, first }) => Some(Count { failed: failed + since, first }),
+            None if since == 0 => None,
+            None => {
+                let first = self.unreported().map(|count| count.first).or(self.latest.clone())?;
+                Some(Count { failed: since, first })
             }
         }
-        let of_child = self.children.take_for(sender);
-        let scopes = [Scope::Future(sender.on_any_handle()), Scope::Task(sender.task)];
-        let own = scopes.iter().find_map(|scope| self.unflushed.get(scope));
-        if let Some(error) = own.map(|own| &own.first).or(of_child.as_ref()) {
-            self.branches.note_report(caller, error);
-        }
-        self.branches.take_for(caller).or(of_child)
     }
 
-    fn add_unseen(&mut self, error: Arc<PublishError>) {
-        self.unseen.get_or_insert(Count { failed: 0, first: error }).failed += 1;
-    }
-
-    fn drop_scopes(&mut self, error: &Arc<PublishError>) {
-        let earlier = self.overflow.take().map(|it| (it.newest_task, it.newest_handler));
-        let (mut newest_task, mut newest_handler) = earlier.unwrap_or_default();
-        for scope in self.unflushed.keys() {
-            match scope {
-                Scope::Producer | Scope::Handle(_) => {}
-                Scope::Task(task) => newest_task = newest_task.max(*task),
-                Scope::Handler(handler) => newest_handler = newest_handler.max(*handler),
-                Scope::Future(sender) => {
-                    newest_task = newest_task.max(sender.task);
-                    newest_handler = newest_handler.max(sender.handler);
-                }
-            }
-        }
-        self.unflushed.retain(|scope, _| *scope == Scope::Producer);
-        let (error, reported_to) = (Arc::clone(error), HashSet::new());
-        self.overflow = Some(Overflow { newest_task, newest_handler, error, reported_to });
-    }
-}
-
-impl Overflow {
-    fn report_to(&mut self, sender: Sender) -> Option<Count> {
-        if self.reported_to.len() >= SCOPES_MAX {
-            self.reported_to.clear();
-        }
-        let existed = match sender.handler {
-            0 => sender.task <= self.newest_task,
-            handler => handler <= self.newest_handler,
+    /// A failure on `clone` that no receipt has returned and no confirm has followed.
+    fn unread_on(&self, clone: u64) -> Option<Count> {
+        let record = self.clones.get(&clone)?;
+        let dropped = record.unread.as_ref().filter(|(seq, _)| *seq > record.confirmed);
+        let mut held = self.held.range(record.confirmed..).map(|(_, failure)| failure);
+        let error = match dropped {
+            Some((_, error)) => error,
+            None => &held.find(|failure| failure.clone == clone)?.error,
         };
-        let may_have_failed = existed && self.reported_to.insert(sender);
-        may_have_failed.then(|| Count { failed: 1, first: Arc::clone(&self.error) })
+        Some(Count { failed: 1, first: Arc::clone(error) })
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::producer::as_own_sender;
 
     fn error() -> PublishError {
         PublishError::NoSuchQueue { message: "no queue orders".to_owned() }
     }
 
-    async fn new_task() -> Sender {
-        tokio::spawn(Caller::current()).await.unwrap().sender
+    fn sender(origin: u64, clone: u64) -> Sender {
+        Sender { origin: Origin::Handler(origin), clone }
+    }
+
+    fn with_clones(clones: u64) -> Failures {
+        let mut failures = Failures::default();
+        (0..clones).for_each(|clone| failures.add_clone(clone));
+        failures
     }
 
     fn flush(failures: &mut Failures, sender: Sender) -> Option<u64> {
-        failures
-            .flush(Caller { sender, branch: 0 }, failures.total())
-            .err()
-            .map(|error| error.failed)
+        failures.finish_flush(failures.start_flush(), sender, false).err().map(|it| it.failed)
     }
 
-    #[tokio::test]
-    async fn each_sender_fails_one_flush_even_if_another_has_flushed_first() {
-        let (one, other, bystander) = (new_task().await, new_task().await, new_task().await);
-        let sibling = Sender { waker: other.waker + 1, ..other };
-        let mut failures = Failures::default();
-        for (seq, sender) in (1..).zip([one, other, sibling]) {
-            failures.record(seq, sender, false, error());
+    #[test]
+    fn any_clone_reports_what_nothing_has_reported() {
+        let mut failures = with_clones(2);
+        let (read, held, without_receipt) = (1, 2, 3);
+        for seq in [read, held, without_receipt] {
+            failures.record(seq, sender(1, 0), seq != without_receipt, error());
         }
-        let flushes = [one, bystander, other, sibling, one, other, sibling];
+        assert_eq!(failures.take(read), Some(error()));
+        assert_eq!([(); 2].map(|()| flush(&mut failures, sender(2, 1))), [Some(2), None]);
+    }
+
+    #[test]
+    fn flushes_that_overlap_all_fail() {
+        let mut failures = with_clones(3);
+        failures.record(1, sender(0, 0), false, error());
+        let starts = [1, 2].map(|clone| (failures.start_flush(), sender(clone, clone)));
+        failures.record(2, sender(0, 0), true, error());
+        failures.take(2);
+        for (start, sender) in starts {
+            assert_eq!(failures.finish_flush(start, sender, false).unwrap_err().failed, 2);
+        }
+    }
+
+    #[test]
+    fn a_task_and_a_clone_each_fail_one_flush_after_others_have_seen_the_failure() {
+        let mut failures = with_clones(3);
+        failures.record(1, sender(1, 1), true, error());
+        failures.take(1);
+        let flushes = [sender(0, 0), sender(1, 0), sender(1, 0), sender(2, 1), sender(2, 1)];
         let reported = flushes.map(|sender| flush(&mut failures, sender));
-        assert_eq!(reported, [Some(3), None, Some(2), Some(1), None, None, None]);
+        assert_eq!(reported, [None, Some(1), None, Some(1), None]);
     }
 
-    #[tokio::test]
-    async fn a_handler_fails_its_flush_for_what_its_inner_futures_have_sent() {
-        let handler = as_own_sender(Caller::current()).await.sender;
-        let sibling = as_own_sender(Caller::current()).await.sender;
-        let mut failures = Failures::default();
-        failures.record(1, Sender { waker: handler.waker + 1, ..handler }, false, error());
-        let reported = [sibling, handler, handler].map(|sender| flush(&mut failures, sender));
-        assert_eq!(reported, [Some(1), Some(1), None]);
+    #[test]
+    fn an_unread_failure_fails_its_clone_until_a_later_confirm_there() {
+        for has_receipt in [false, true] {
+            let mut failures = with_clones(2);
+            failures.record(2, sender(0, 0), has_receipt, error());
+            failures.record_confirm(1, sender(0, 0));
+            failures.record_confirm(3, sender(0, 1));
+            for task in 1..4 {
+                assert_eq!(flush(&mut failures, sender(task, 0)), Some(1));
+            }
+            assert_eq!(flush(&mut failures, sender(1, 1)), None);
+            assert_eq!(failures.finish_flush(failures.start_flush(), sender(1, 0), true), Ok(()));
+            failures.record_confirm(4, sender(0, 0));
+            assert_eq!(flush(&mut failures, sender(1, 0)), None);
+        }
     }
 
-    #[tokio::test]
-    async fn no_sender_is_told_of_success_when_there_are_too_many_to_remember() {
-        let mut failures = Failures::default();
-        let mut senders = Vec::new();
-        for seq in 0..SCOPES_MAX as u64 {
-            let sender = new_task().await;
-            failures.record(seq, sender, false, error());
-            senders.push(sender);
+    #[test]
+    fn only_the_latest_tasks_are_remembered() {
+        let (mut failures, tasks) = (with_clones(1), 3 * ORIGINS_KEPT as u64);
+        for task in 1..=tasks {
+            failures.record(task, sender(task, 1), false, error());
         }
-        assert!(failures.unflushed.len() <= SCOPES_MAX + 3);
-        for sender in senders {
-            assert!(flush(&mut failures, sender).is_some());
-            assert_eq!(flush(&mut failures, sender), None);
+        assert!(failures.origins.len() + failures.older_origins.len() <= 2 * ORIGINS_KEPT);
+        assert_eq!(flush(&mut failures, sender(0, 0)), Some(tasks));
+        for task in tasks - ORIGINS_KEPT as u64..=tasks {
+            assert_eq!(flush(&mut failures, sender(task, 0)), Some(1));
         }
-        assert_eq!(flush(&mut failures, new_task().await), None);
     }
 
     #[test]
     fn a_failure_is_unseen_until_its_receipt_or_a_flush_reports_it() {
-        let (mut failures, sender) = (Failures::default(), Sender::default());
+        let (mut failures, sender) = (with_clones(1), Sender::default());
         let (flushed, read, dropped, held, without_receipt) = (1, 2, 3, 4, 5);
         failures.record(flushed, sender, true, error());
         flush(&mut failures, sender);
@@ -294,58 +309,5 @@ mod tests {
         assert_eq!(failures.take_unseen().map(|unseen| unseen.failed), Some(3));
         assert_eq!(failures.take_unseen(), None);
         assert_eq!(failures.take(held), Some(error()));
-    }
-
-    #[tokio::test]
-    async fn a_parent_fails_one_flush_for_a_failure_that_its_child_has_not_seen() {
-        let (parent, child, bystander) = (new_task().await, new_task().await, new_task().await);
-        let mut failures = Failures::default();
-        failures.record(1, child, false, error());
-        let reported = [bystander, parent, parent].map(|sender| flush(&mut failures, sender));
-        assert_eq!(reported, [Some(1), Some(1), None]);
-
-        failures.record(2, child, true, error());
-        assert_eq!(failures.take(2), Some(error()));
-        let reported = [bystander, parent].map(|sender| flush(&mut failures, sender));
-        assert_eq!(reported, [Some(1), None]);
-
-        failures.record(3, child, true, error());
-        let reported = [bystander, parent, parent].map(|sender| flush(&mut failures, sender));
-        assert_eq!(reported, [Some(1), Some(1), None]);
-    }
-
-    #[tokio::test]
-    async fn each_branch_fails_one_flush_for_its_inner_futures_and_its_children() {
-        let (task, child) = (new_task().await, new_task().await);
-        for sender in [Sender { waker: task.waker + 1, ..task }, child] {
-            let mut failures = Failures::default();
-            for branch in [1, 2] {
-                failures.note_send(Caller { sender, branch });
-            }
-            failures.record(1, sender, false, error());
-            let succeeds = |branch| failures.flush(Caller { sender: task, branch }, 1).is_ok();
-            assert_eq!([3, 4, 3, 4].map(succeeds), [false, false, true, true]);
-        }
-    }
-
-    #[test]
-    fn each_clone_fails_one_flush_although_their_callers_look_alike() {
-        let [one, other] = [1, 2].map(|handle| Sender { handle, ..Sender::default() });
-        let mut failures = Failures::default();
-        failures.record(1, one, false, error());
-        failures.record(2, other, false, error());
-        let reported = [one, other, one, other].map(|sender| flush(&mut failures, sender));
-        assert_eq!(reported, [Some(2), Some(1), None, None]);
-    }
-
-    #[tokio::test]
-    async fn as_many_unordered_futures_fail_as_there_are_failed_children() {
-        let task = new_task().await;
-        let mut failures = Failures::default();
-        for seq in [1, 2] {
-            failures.record(seq, new_task().await, false, error());
-        }
-        let fails = |waker| flush(&mut failures, Sender { waker, ..task }).is_some();
-        assert_eq!([1, 1, 2, 2, 3].map(fails), [true, false, true, false, false]);
     }
 }

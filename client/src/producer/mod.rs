@@ -7,7 +7,6 @@ mod failures;
 mod outcome;
 mod pipe;
 mod receipt;
-mod relatives;
 mod reserve;
 mod retry;
 mod route_history;
@@ -35,7 +34,7 @@ use crate::runtime::{FOREVER, spawn_guarded, yield_to_client};
 use crate::spans;
 use driver::{Driver, random_name};
 use pipe::{Offer, ProducerCore};
-use sender::Caller;
+use sender::Sender;
 pub(crate) use sender::as_own_sender;
 use window::{Address, SendCall, Window, WindowLimits};
 
@@ -183,6 +182,7 @@ impl ProducerBuilder {
         };
         let mut window = Window::new(self.limits, Seq(next));
         window.monitor = Arc::clone(&self.cluster.config.monitor);
+        window.failures.add_clone(0);
         let pipe = Arc::new(ProducerCore::new(window, self.deadline, self.fail_fast, mandatory));
         let home = match address.exchange.is_default() {
             true => QueueName::new(address.routing_key.as_str()).ok(),
@@ -216,6 +216,9 @@ impl ProducerBuilder {
 ///
 /// Cloning is cheap, and the clones share one window and one order. The producer closes with its
 /// last clone. Messages that it has accepted are still sent after that.
+///
+/// While brokers refuse the producer, for example because its user has lost a permission, its
+/// messages fail with that cause. It works again as soon as they accept it.
 ///
 /// ```no_run
 /// # async fn example(client: bellwether_client::Client) -> Result<(), Box<dyn std::error::Error>> {
@@ -270,22 +273,30 @@ impl Producer {
         }
         // Yield, so that a sender that never fills the window does not starve the writer task.
         tokio::task::coop::consume_budget().await;
-        let (caller, began) = (Caller::current().await.on_handle(self.handle), Instant::now());
-        let mut call = SendCall { caller, began, now: began };
+        let began = Instant::now();
+        let mut call = SendCall { sender: Sender::current(self.handle), began, now: began };
         let is_retry = self.received.prepare_retry(&mut message);
         let address = self.address_of(&message);
         let span = spans::of_send(&address.exchange, &address.routing_key, &message);
+        #[cfg(feature = "opentelemetry")]
+        if let Some(span) = &span {
+            spans::propagate(span, &mut message, bytes_max);
+        }
+        let fail = |error: &PublishError| span.iter().for_each(|span| spans::fail(span, error));
         let mut may_yield = true;
         loop {
             if let Some(expires) = expires {
                 message.expire_at(expires);
             }
-            match self.pipe.offer(&address, &message, is_retry, (call, may_yield))? {
+            let offer = self.pipe.offer(&address, &message, is_retry, (call, may_yield));
+            match offer.inspect_err(fail)? {
                 Offer::Accepted(seq) => {
                     let by_name = address.exchange.is_default();
                     return Ok(Receipt::new(Arc::clone(&self.pipe), seq, by_name, span));
                 }
-                Offer::Full => self.pipe.wait_for_capacity(&address, bytes, call).await?,
+                Offer::Full => {
+                    self.pipe.wait_for_capacity(&address, bytes, call).await.inspect_err(fail)?;
+                }
                 Offer::YieldFirst => yield_to_client().await,
             }
             (call.now, may_yield) = (Instant::now(), false);
@@ -319,36 +330,38 @@ impl Producer {
     /// Cancel safe: a dropped flush leaves its failures to the next one.
     ///
     /// # Errors
-    /// Fails if a message that the calling task has sent since its last flush has failed, whether
-    /// or not its receipt was awaited. It also reports other tasks' failures that no flush has
-    /// reported yet, or that occur while it waits. Only a receipt tells which message failed.
+    /// A flush errs toward failure, and only a receipt tells which message failed. It fails for:
     ///
-    /// Each call of a [`Worker`](crate::Worker)'s handler counts as a task, and so does each branch
-    /// of a `join!` or `join_all` that awaits this future directly, without boxing it. A task also
-    /// fails one flush for what the tasks that it has spawned have left unseen. In doubt, the flush
-    /// fails: if several places send, each place that flushes may report the same failure once.
+    /// 1. every failure, on any clone, that no receipt or flush had reported when it began;
+    /// 2. the failures of its own clone since that clone's last flush, and those of its own task
+    ///    since that task's last flush. Each call of a [`Worker`](crate::Worker)'s handler counts as
+    ///    a task;
+    /// 3. a failure on its clone whose receipt was not read, until a later message of that clone
+    ///    has been confirmed.
     ///
-    /// A clone always reports the failures of its own messages too. Give one to each of a task's
-    /// boxed futures, such as `#[async_trait]` calls, which otherwise count as one caller.
+    /// One gap remains. The branches of one task, as in `join!`, count as one caller, and a flush
+    /// in another task than the `send` does not know that task. If they share a clone, one flush
+    /// can take the failure of another. Give each its own clone, or await the receipts. The same
+    /// goes for a task that flushes only after the messages of 32,768 other tasks have failed.
     pub async fn flush(&self) -> Result<(), FlushError> {
-        self.pipe.flush(self.handle).await
+        self.pipe.flush(self.handle, false).await
     }
 
     /// Flushes and drops this clone. Cancel safe: its messages are still sent, and
     /// [`Client::close`](crate::Client::close) reports their failures.
     ///
     /// # Errors
-    /// See [`Producer::flush`].
+    /// As for [`Producer::flush`], without its third rule.
     pub async fn close(self) -> Result<(), FlushError> {
         if self.handles.open.load(Ordering::Acquire) == 1 {
             self.pipe.close("it was closed by the application");
         }
-        self.pipe.flush(self.handle).await
+        self.pipe.flush(self.handle, true).await
     }
 
-    /// The reason the broker is withholding publish credit (backpressure), if it has reported one.
-    /// The producer accepts messages until its window is full. They wait for credit and fail only
-    /// at their deadline.
+    /// Why the broker makes this producer wait (backpressure), if it does. A full virtual host
+    /// counts as [`Withheld::Memory`]. The producer accepts messages until its window is full.
+    /// They wait, and fail only at their deadline.
     ///
     /// ```no_run
     /// # async fn example(producer: bellwether_client::Producer) {
@@ -407,10 +420,12 @@ impl Producer {
 impl Clone for Producer {
     fn clone(&self) -> Producer {
         self.handles.open.fetch_add(1, Ordering::Relaxed);
+        let handle = self.handles.last.fetch_add(1, Ordering::Relaxed) + 1;
+        self.pipe.with_window(|window| window.failures.add_clone(handle));
         Producer {
             pipe: Arc::clone(&self.pipe),
             handles: Arc::clone(&self.handles),
-            handle: self.handles.last.fetch_add(1, Ordering::Relaxed) + 1,
+            handle,
             address: self.address.clone(),
             name: self.name.clone(),
             message_bytes_max: self.message_bytes_max,
@@ -421,6 +436,7 @@ impl Clone for Producer {
 
 impl Drop for Producer {
     fn drop(&mut self) {
+        self.pipe.with_window(|window| window.failures.remove_clone(self.handle));
         if self.handles.open.fetch_sub(1, Ordering::AcqRel) == 1 {
             self.pipe.close("it was dropped by the application");
         }

@@ -10,6 +10,7 @@ use tracing::Span;
 
 use super::pipe::ProducerCore;
 use crate::error::PublishError;
+use crate::spans;
 
 /// A future that resolves when a message is confirmed or has failed.
 ///
@@ -30,7 +31,7 @@ pub struct Receipt {
     /// Whether dropping the receipt cancels the message.
     cancels_on_drop: bool,
     /// Ends with the receipt.
-    _span: Option<Box<Span>>,
+    span: Option<Box<Span>>,
 }
 
 /// What became of a confirmed message. Returned by [`Receipt::confirmation`].
@@ -60,7 +61,7 @@ impl Receipt {
             is_duplicate: false,
             by_name,
             cancels_on_drop: false,
-            _span: span,
+            span,
         }
     }
 
@@ -129,6 +130,7 @@ impl Future for Receipt {
         self.is_duplicate |= is_duplicate;
         self.resolved |= polled.is_ready();
         if let Poll::Ready(Err(failure)) = &polled {
+            self.span.iter().for_each(|span| spans::fail(span, failure));
             self.failure = Some(Box::new(failure.clone()));
         }
         polled

@@ -1,5 +1,6 @@
 //! The producer's retry policy for publish errors.
 
+use bellwether_protocol::client::limit;
 use bellwether_protocol::error::{ErrorBody, ErrorCode, Outcome};
 
 /// What to do about a failure.
@@ -36,4 +37,10 @@ impl RetryAction {
             (Outcome::NotDone, _) => RetryAction::Fail,
         }
     }
+}
+
+/// Whether a refusal says that the virtual host is full. A full queue has the same error code, and
+/// only its text names another limit.
+pub(super) fn names_full_host(refusal: &str) -> bool {
+    refusal.contains(limit::BYTES)
 }

@@ -33,7 +33,7 @@ use super::failures::Failures;
 use super::outcome::{PublishOutcome, failure};
 use super::reserve::Reserve;
 use super::route_history::{AddressId, RouteHistory};
-use super::sender::Caller;
+use super::sender::Sender;
 use super::slot::Slot;
 use crate::error::PublishError;
 use crate::monitor::Monitor;
@@ -57,7 +57,7 @@ pub(crate) struct Address {
 /// A call of `send`, at the moment when it offers its message to the window.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct SendCall {
-    pub(crate) caller: Caller,
+    pub(crate) sender: Sender,
     /// The message's deadline counts from here.
     pub(crate) began: Instant,
     pub(crate) now: Instant,
@@ -146,9 +146,8 @@ impl Window {
         open.block.push_key(&open.address.routing_key, &address.routing_key);
         open.block.push_scheduled(headers, body, properties, schedule);
         open.last_began = open.last_began.max(call.began);
-        self.failures.note_send(call.caller);
         self.monitor.count_sent();
-        let slot = Slot::new(address_id, call.caller.sender, bytes);
+        let slot = Slot::new(address_id, call.sender, bytes);
         if let Some(reserve) = &mut self.reserve {
             reserve.add(&slot);
         }
@@ -320,6 +319,8 @@ impl Window {
         wake: &mut Vec<Waker>,
     ) {
         let unresolved_before = self.unresolved;
+        let may_follow_failure = matches!(outcome, PublishOutcome::Confirmed)
+            && (self.failures.total() > 0 || range.first.0 > self.lowest());
         let mut at = self.batches.partition_point(|batch| batch.end() <= range.first.0);
         while let Some(batch) = self.batches.get_mut(at).filter(|batch| batch.first <= range.last.0)
         {
@@ -331,6 +332,8 @@ impl Window {
                 }
                 if let Some(error) = failure(outcome, slot.may_be_stored()) {
                     self.failures.record(seq, slot.sender, slot.receipt, error);
+                } else if may_follow_failure {
+                    self.failures.record_confirm(seq, slot.sender);
                 }
             });
             if batch.unresolved == 0 {
@@ -403,10 +406,10 @@ impl Window {
         }
     }
 
-    /// Fails all unresolved messages when the producer ends.
-    pub(crate) fn abandon(&mut self, why: &str, wake: &mut Vec<Waker>) {
+    /// Applies an outcome to all unresolved messages.
+    pub(crate) fn resolve_all(&mut self, outcome: &PublishOutcome, wake: &mut Vec<Waker>) {
         self.seal();
-        self.resolve(ALL, &PublishOutcome::Abandoned { why: why.to_owned() }, wake);
+        self.resolve(ALL, outcome, wake);
     }
 
     /// Fails the messages that may be stored.

@@ -10,7 +10,7 @@ use bellwether_protocol::message::Properties;
 use bellwether_protocol::names::{ExchangeName, RoutingKey};
 use proptest::prelude::*;
 
-use super::{Address, Caller, Credit, PublishOutcome, SendCall, Window, WindowLimits};
+use super::{Address, Credit, PublishOutcome, SendCall, Sender, Window, WindowLimits};
 use crate::error::PublishError;
 use crate::producer::reserve::STALL_TIME;
 use crate::producer::slot::ROUTE_MIXED;
@@ -35,7 +35,7 @@ fn refusal() -> PublishError {
 }
 
 fn call(now: Instant) -> SendCall {
-    SendCall { caller: Caller::default(), began: now, now }
+    SendCall { sender: Sender::default(), began: now, now }
 }
 
 /// One time for all messages, so that a slow test run splits no batch.
@@ -514,7 +514,7 @@ proptest! {
             let lowest = model.messages.iter().find(|(_, known)| known.outcome.is_none());
             prop_assert_eq!(window.lowest(), lowest.map_or(window.next(), |(seq, _)| *seq));
         }
-        window.abandon("the end", &mut Vec::new());
+        window.resolve_all(&PublishOutcome::Abandoned { why: "the end".to_owned() }, &mut Vec::new());
         for (seq, known) in &model.messages {
             let uncertain = known.in_doubt || known.in_flight > 0;
             let end = if uncertain { Outcome::Unknown } else { Outcome::NotDone };

@@ -12,6 +12,9 @@ use crate::error::{Outcome, ProducerError, PublishError};
 use crate::message::{InvalidMessage, Message};
 use crate::producer::{Producer, ProducerBuilder};
 
+/// Where the reply to a mock delivery goes, unless its message names a queue.
+const MOCK_REPLY_QUEUE: &str = "replies";
+
 /// An error from sending a reply.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
@@ -98,7 +101,8 @@ impl Delivery {
     /// # Errors
     /// Returns [`ReplyError`] if the reply was not confirmed.
     pub async fn reply(&self, message: impl Into<Message>) -> Result<(), ReplyError> {
-        let reply_to = self.reply_to().ok_or(ReplyError::NotAsked)?;
+        let mock_queue = || self.mock_outcome().map(|_| MOCK_REPLY_QUEUE.to_owned());
+        let reply_to = self.reply_to().or_else(mock_queue).ok_or(ReplyError::NotAsked)?;
         let mut message = message.into().to_exchange("")?.with_key(reply_to)?;
         // AMQP clients also use binary correlation ids.
         let id = self.headers().map_err(InvalidMessage::from)?.0.remove(CORRELATION_ID);

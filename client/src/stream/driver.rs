@@ -35,6 +35,7 @@ impl Driver {
         tokio::select! {
             error = self.keep_attached() => self.shared.end(error),
             () = self.shared.ended() => {}
+            () = self.shared.left() => self.shared.end(ConsumeError::Closed),
             () = self.cluster.closed() => self.shared.end(ConsumeError::Closed),
         }
         // An attach that was under way when the reader ended may have succeeded.

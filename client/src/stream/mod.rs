@@ -152,6 +152,8 @@ impl Client {
         cursor: CursorName,
         offset: Option<Offset>,
     ) -> Result<bool, CallError> {
+        // A reader that was just dropped may still hold the cursor.
+        self.cluster.leaving_readers.wait().await;
         let request = BacklogRequest::SetCursor { queue, cursor, offset };
         match self.call_once(Request::Backlog(request)).await? {
             Response::Backlog(BacklogResponse::Changed { messages }) => Ok(messages > 0),

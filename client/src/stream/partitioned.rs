@@ -253,7 +253,7 @@ impl PartitionedReader {
         join_all(flushes).await.into_iter().collect()
     }
 
-    /// Flushes, and leaves the group. Not cancel safe, like [`Reader::close`].
+    /// Flushes, and leaves the group. Cancel safe, like [`Reader::close`].
     ///
     /// # Errors
     /// As for [`Reader::flush`].

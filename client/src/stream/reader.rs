@@ -10,12 +10,13 @@ use bellwether_protocol::names::{CursorName, QueueName};
 use bellwether_protocol::partitions::{GroupMember, next_rank};
 use bellwether_protocol::stream::{ReadTerms, StreamFilter, StreamPosition};
 use futures::Stream;
+use tokio_util::task::TaskTracker;
 
 use super::driver::Driver;
 use super::state::{Item, Shared};
 use crate::browse::{BrowsedMessage, messages_of};
 use crate::cluster::{Cluster, Target};
-use crate::error::{CallError, ConsumeError, aborted};
+use crate::error::{ConsumeError, aborted};
 use crate::received::Received;
 use crate::runtime::{Yielder, spawn_guarded};
 
@@ -138,6 +139,7 @@ impl ReaderBuilder {
             has_ended: false,
             yielder: Yielder::default(),
             received: cluster.config.received.clone(),
+            leaving: cluster.leaving_readers.clone(),
         };
         cluster.track_consumer(&shared);
         let prefetch_bytes = PREFETCH_BYTES / readers as u64;
@@ -176,6 +178,7 @@ pub struct Reader {
     has_ended: bool,
     yielder: Yielder,
     received: Received,
+    leaving: TaskTracker,
 }
 
 type NextItem = Pin<Box<dyn Future<Output = Result<(u64, Item), ConsumeError>> + Send + Sync>>;
@@ -240,7 +243,7 @@ impl Reader {
     }
 
     fn next_of_run(&mut self) -> Option<StreamMessage> {
-        let (generation, messages) = self.run.as_mut()?;
+        let (generation, messages) = self.run.as_mut().filter(|_| !self.shared.is_stopped())?;
         let mut message = messages.next()?;
         // A reader that has lost its cursor to a standby must not go on with what it has.
         if self.has_cursor && !self.shared.hand_out(*generation, Offset(message.offset())) {
@@ -272,8 +275,8 @@ impl Reader {
         self.shared.flush().await
     }
 
-    /// Flushes, and frees the cursor for a standby. Not cancel safe: dropping the future frees the
-    /// cursor at once, and the latest acknowledgements may be lost.
+    /// Flushes, and frees the cursor for a standby. Cancel safe: a dropped reader does the same in
+    /// the background, and [`Client::close`](crate::Client::close) waits for it.
     ///
     /// # Errors
     /// As for [`Reader::flush`].
@@ -300,7 +303,7 @@ impl Stream for Reader {
 
 impl Drop for Reader {
     fn drop(&mut self) {
-        self.shared.end(CallError::Closed.into());
+        self.shared.leave(&self.leaving);
     }
 }
 

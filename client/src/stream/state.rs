@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use bellwether_protocol::Frame;
@@ -18,6 +18,7 @@ use bellwether_protocol::stream::{ReadTerms, ReaderAttached};
 use bytes::BytesMut;
 use futures::future::BoxFuture;
 use tokio::sync::Notify;
+use tokio_util::task::task_tracker::{TaskTracker, TaskTrackerToken};
 
 use crate::cluster::ConsumerEndpoint;
 use crate::error::{CallError, ConsumeError};
@@ -37,6 +38,8 @@ pub(super) struct Shared {
     state: Locked<State>,
     /// Rises whenever an attachment does not resume, which voids what a cursor's reader has.
     generation: AtomicU64,
+    /// The client is closing, so the application gets nothing more.
+    is_stopped: AtomicBool,
     /// Notified when there is an item or a confirm, and at the end.
     progress: Notify,
     /// Notified when an attachment ends, and at the end.
@@ -66,6 +69,8 @@ struct State {
     is_stepping_down: bool,
     /// How often acknowledgements were dropped, because an attachment did not resume.
     ack_losses: u64,
+    /// Held from the drop of the application's handle until the reader ends.
+    leaving: Option<TaskTrackerToken>,
 }
 
 #[derive(Debug)]
@@ -85,6 +90,7 @@ impl Shared {
         let shared = Shared {
             state: Locked::default(),
             generation: AtomicU64::new(0),
+            is_stopped: AtomicBool::new(false),
             progress: Notify::new(),
             losses: Notify::new(),
             deadline,
@@ -95,6 +101,10 @@ impl Shared {
 
     pub fn generation(&self) -> u64 {
         self.generation.load(Ordering::Acquire)
+    }
+
+    pub fn is_stopped(&self) -> bool {
+        self.is_stopped.load(Ordering::Acquire)
     }
 
     pub fn is_standby(&self) -> bool {
@@ -185,6 +195,24 @@ impl Shared {
         self.losses.notify_waiters();
     }
 
+    /// Ends a reader whose handle is dropped. If its cursor lacks acknowledgements, the driver
+    /// stores them first, and the reader counts among the `leaving` ones until then.
+    pub fn leave(&self, leaving: &TaskTracker) {
+        let mut state = self.state.lock();
+        if state.terms.cursor.is_none() || state.is_flushed() || state.ended.is_some() {
+            drop(state);
+            return self.end(ConsumeError::Closed);
+        }
+        state.leaving = Some(leaving.token());
+        self.losses.notify_waiters();
+    }
+
+    /// Waits until the handle is dropped, and then until its acknowledgements are stored.
+    pub async fn left(&self) {
+        self.wait(&self.losses, |state| state.leaving.as_ref().map(drop)).await;
+        self.finish().await;
+    }
+
     /// Ends the reader. The first error is kept.
     pub fn end(&self, error: ConsumeError) {
         let mut state = self.state.lock();
@@ -195,6 +223,7 @@ impl Shared {
         if let Some(attachment) = attached {
             attachment.send_detach();
         }
+        self.state.lock().leaving = None;
         self.progress.notify_waiters();
         self.losses.notify_waiters();
     }
@@ -212,6 +241,7 @@ impl Shared {
     /// Waits for the next item, and returns it with its generation.
     pub async fn next_item(&self) -> Result<(u64, Item), ConsumeError> {
         self.wait(&self.progress, |state| match state.pop() {
+            _ if self.is_stopped() => Some(Err(ConsumeError::Closed)),
             Some(item) => Some(Ok((self.generation(), item))),
             None => state.ended.clone().map(Err),
         })
@@ -248,7 +278,7 @@ impl Shared {
                 let text = "the cursor was reset or passed to another reader; acknowledgements may be lost";
                 Some(Err(CallError::Unknown(text.to_owned()).into()))
             }
-            _ if state.unsent_acks.is_empty() && state.sent_acks.is_empty() => Some(Ok(())),
+            _ if state.is_flushed() => Some(Ok(())),
             ended => ended.clone().map(Err),
         });
         tokio::time::timeout(self.deadline, flushed).await.unwrap_or_else(|_| {
@@ -318,8 +348,11 @@ impl State {
     fn has_stepped_down(&self) -> bool {
         self.is_stepping_down
             && self.held.values().next().is_none_or(|first| *first >= self.taken_to)
-            && self.unsent_acks.is_empty()
-            && self.sent_acks.is_empty()
+            && self.is_flushed()
+    }
+
+    fn is_flushed(&self) -> bool {
+        self.unsent_acks.is_empty() && self.sent_acks.is_empty()
     }
 
     fn receive(&mut self, items: impl IntoIterator<Item = Item>) {
@@ -442,8 +475,10 @@ impl FrameSource for Shared {
 }
 
 impl ConsumerEndpoint for Shared {
-    /// A stream's messages have no attempts to save.
-    fn stop(&self) {}
+    fn stop(&self) {
+        self.is_stopped.store(true, Ordering::Release);
+        self.progress.notify_waiters();
+    }
 
     fn finish(&self) -> BoxFuture<'_, ()> {
         Box::pin(async {

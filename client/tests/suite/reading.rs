@@ -1,10 +1,12 @@
-//! A stream's reader that is sent back to reused offsets (guarantee G24), against a fake broker.
+//! A stream's reader that closes, or is sent back to reused offsets (guarantee G24), against a fake
+//! broker.
 
-use bellwether_client::{Client, QueueId, ReadError, Reader};
+use bellwether_client::{Client, ConsumeError, QueueId, ReadError, Reader};
 use bellwether_protocol::client::{BrokerFrame, Request, Response};
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::{ConsumerHandle, Epoch, Offset, OffsetRange};
 use bellwether_protocol::stream::{Lineage, ReadProgress, ReaderAttached};
+use futures::FutureExt as _;
 use uuid::Uuid;
 
 use crate::support::{FakeBroker, Session, brokers, client_builder, soon};
@@ -91,4 +93,22 @@ async fn member_steps_down_after_the_message_in_hand_and_leaves_the_buffered_one
     let (_, Request::AttachReader(again)) = session.request().await else { panic!("no attach") };
     assert!(!again.terms.progress.unwrap().is_active);
     assert!(futures::FutureExt::now_or_never(reader.next()).is_none());
+}
+
+#[tokio::test]
+async fn closing_the_client_ends_a_reader_and_stores_what_it_acked_before_its_drop() {
+    let [broker] = brokers().await;
+    let (client, mut session, mut reader, consumer) = start(&broker).await;
+    session.deliver(consumer, 1, 0, &["handled", "buffered"]).await;
+    let handled = soon("a message", reader.next()).await.unwrap();
+    reader.ack(&handled);
+    let mut closing = Box::pin(client.close());
+    assert!((&mut closing).now_or_never().is_none());
+    assert!(matches!(reader.next().await, Err(ReadError::Ended(ConsumeError::Closed))));
+    drop(reader);
+    let settle = session.settle().await;
+    assert_eq!(settle.ranges, [OffsetRange::new(Offset(0), Offset(1))]);
+    assert!((&mut closing).now_or_never().is_none(), "the close did not wait for the cursor");
+    session.settled(consumer, settle.number).await;
+    soon("the close", closing).await.unwrap();
 }

@@ -3,12 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use bellwether_client::{Message, Outcome};
-use bellwether_protocol::client::ClientFrame;
+use bellwether_client::{ConnectionState, Event, Message, Outcome, Producer, PublishError};
+use bellwether_protocol::client::{ClientFrame, limit};
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
-use futures::StreamExt as _;
 use futures::future::join_all;
-use futures::stream::FuturesUnordered;
 
 use crate::support::{brokers, client_builder, connected, producing, soon};
 
@@ -27,40 +25,98 @@ async fn every_sender_of_a_failed_message_fails_its_next_flush_only() {
         }
     };
     let tasks = join_all((0..20).map(|_| tokio::spawn(handler())));
-    let in_one_task = FuturesUnordered::from_iter((0..20).map(|_| handler())).collect::<Vec<_>>();
     let refuse = async {
-        session.publishes(40).await;
+        session.publishes(20).await;
         let error = ErrorBody::not_done(ErrorCode::NoSuchQueue, "no queue orders");
-        session.fail_publish(handle, 1, 40, error).await;
+        session.fail_publish(handle, 1, 20, error).await;
     };
-    let all = async { tokio::join!(tasks, in_one_task, refuse) };
-    let (tasks, in_one_task, ()) = soon("the flushes", all).await;
+    let (tasks, ()) = soon("the flushes", async { tokio::join!(tasks, refuse) }).await;
     assert!(tasks.into_iter().all(|flushed| flushed.unwrap().is_err()));
-    assert!(in_one_task.iter().all(Result::is_err));
     assert_eq!(producer.flush().await, Ok(()));
 }
 
 #[tokio::test]
-async fn every_branch_of_a_join_fails_one_flush() {
+async fn every_branch_with_its_own_clone_fails_one_flush() {
     let [broker] = brokers().await;
     let (client, mut session) = connected(&broker, client_builder()).await;
     let (producer, handle) = producing(&mut session, client.producer()).await;
-    let branch = async || {
+    let branch = async |producer: Producer| {
         producer.send_and_confirm("order").await.unwrap_err();
-        let mut succeeded = Vec::new();
-        for _ in 0..2 {
-            succeeded.push(producer.flush().await.is_ok());
-        }
-        succeeded
+        [producer.flush().await.is_ok(), producer.flush().await.is_ok()]
     };
     let refuse = async {
         session.publishes(20).await;
         let error = ErrorBody::not_done(ErrorCode::NoSuchQueue, "no queue orders");
         session.fail_publish(handle, 1, 20, error).await;
     };
-    let all = async { tokio::join!(join_all((0..20).map(|_| branch())), refuse) };
-    let (branches, ()) = soon("the flushes", all).await;
+    let branches = join_all((0..20).map(|_| Box::pin(branch(producer.clone()))));
+    let (branches, ()) = soon("the flushes", async { tokio::join!(branches, refuse) }).await;
     assert_eq!(branches, [[false, true]; 20]);
+}
+
+#[tokio::test]
+async fn an_unread_failure_fails_every_flush_until_a_later_confirm() {
+    let [broker] = brokers().await;
+    let (client, mut session) = connected(&broker, client_builder()).await;
+    let (producer, handle) = producing(&mut session, client.producer()).await;
+    let producer = Arc::new(producer);
+    let spawned_flush = async || {
+        let producer = Arc::clone(&producer);
+        soon("a flush", tokio::spawn(async move { producer.flush().await })).await.unwrap()
+    };
+    let refusal = || ErrorBody::not_done(ErrorCode::NoSuchQueue, "no queue orders");
+    drop(producer.send("refused").await.unwrap());
+    session.publishes(1).await;
+    session.fail_publish(handle, 1, 1, refusal()).await;
+    for _ in 0..3 {
+        spawned_flush().await.unwrap_err();
+    }
+    // The later message may also be confirmed first.
+    drop([producer.send("refused").await.unwrap(), producer.send("stored").await.unwrap()]);
+    session.publishes(2).await;
+    session.confirm(handle, 3, 3).await;
+    session.fail_publish(handle, 2, 2, refusal()).await;
+    spawned_flush().await.unwrap_err();
+    assert_eq!(spawned_flush().await, Ok(()));
+}
+
+#[tokio::test]
+async fn a_refused_producer_fails_its_messages_and_then_works_again() {
+    let [broker] = brokers().await;
+    let (client, mut session) = connected(&broker, client_builder()).await;
+    let (producer, handle) = producing(&mut session, client.producer()).await;
+    let receipt = producer.send("refused").await.unwrap();
+    session.publishes(1).await;
+    session.fail_publish(handle, 1, 1, ErrorBody::not_done(ErrorCode::NoSuchProducer, "")).await;
+    session.request().await;
+    let (attach, _) = session.request().await;
+    session.refuse(attach, ErrorCode::AccessRefused, "no permission").await;
+    let error = soon("the refusal", receipt).await.unwrap_err();
+    assert!(matches!(error, PublishError::Refused { code: ErrorCode::AccessRefused, .. }));
+
+    let receipt = producer.send("stored").await.unwrap();
+    let (handle, ..) = session.attach_producer().await;
+    session.publishes(1).await;
+    session.confirm(handle, 2, 2).await;
+    soon("the confirm", receipt).await.unwrap();
+}
+
+#[tokio::test]
+async fn a_full_virtual_host_blocks_until_a_confirm() {
+    let [broker] = brokers().await;
+    let (client, mut session) = connected(&broker, client_builder()).await;
+    let (producer, handle) = producing(&mut session, client.producer()).await;
+    let mut events = client.events();
+    drop(producer.send("order").await.unwrap());
+    session.publishes(1).await;
+    let full = ErrorBody::not_done(ErrorCode::QueueFull, format!("at its {}", limit::BYTES));
+    session.fail_publish(handle, 1, 1, full).await;
+    assert!(matches!(soon("an event", events.next()).await, Some(Event::Blocked { .. })));
+    assert_eq!(client.state(), ConnectionState::Blocked);
+    session.publishes(1).await;
+    session.confirm(handle, 1, 1).await;
+    assert!(matches!(soon("an event", events.next()).await, Some(Event::Unblocked { .. })));
+    assert_eq!(client.state(), ConnectionState::Connected);
 }
 
 #[tokio::test]

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use bellwether_client::{Client, ClientBuilder, Consumer, Outcome, Verdict};
+use bellwether_client::{Client, ClientBuilder, Consumer, Delivery, Outcome, Verdict};
 use bellwether_protocol::client::{BrokerFrame, Settlement};
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::ConsumerHandle;
@@ -161,9 +161,35 @@ async fn the_error_that_ends_the_consumer_is_returned() {
 }
 
 #[tokio::test]
-async fn a_panicking_handler_acks_nothing() {
-    let (mut leader, consumer) = Leader::delivering(client_builder(), &["a"]).await;
-    let worker = tokio::spawn(consumer.run(async |_| panic!("the handler has a bug")));
-    assert!(soon("the panic", worker).await.unwrap_err().is_panic());
-    assert_eq!(leader.settles(1).await.0, [(100, Settlement::Return)]);
+async fn a_panic_charges_only_its_message_and_then_reaches_the_caller() {
+    let (mut leader, consumer) = Leader::delivering(client_builder(), &["ok", "bad", "ok"]).await;
+    let gate = Arc::new(Semaphore::new(0));
+    let permits = Arc::clone(&gate);
+    let worker = tokio::spawn(async move {
+        let handler = async |delivery: Arc<Delivery>| {
+            assert_ne!(delivery.body(), "bad", "a malformed job");
+            gate.acquire().await.unwrap().forget();
+            Verdict::Ack
+        };
+        consumer.worker().concurrency(2).run(|delivery| handler(delivery)).await
+    });
+    assert_eq!(leader.settles(1).await.0, [(101, Settlement::Return)]);
+    permits.add_permits(1);
+    let (settles, last) = leader.settles(1).await;
+    assert_eq!(settles, [(100, Settlement::Ack)]);
+    leader.session.settled(leader.handle, last).await;
+    leader.session.detach().await;
+    let panic = soon("the end", worker).await.unwrap_err().into_panic();
+    assert!(panic.downcast_ref::<String>().unwrap().contains("a malformed job"));
+}
+
+#[tokio::test]
+async fn on_panic_makes_a_verdict_of_a_panic() {
+    let (mut leader, consumer) = Leader::delivering(client_builder(), &["bad", "ok"]).await;
+    // This handler panics before it returns its future.
+    tokio::spawn(consumer.worker().on_panic(Verdict::Reject).run(|delivery| {
+        assert_ne!(delivery.body(), "bad", "a malformed job");
+        async { Verdict::Ack }
+    }));
+    assert_eq!(leader.settles(2).await.0, [(100, Settlement::Reject), (101, Settlement::Ack)]);
 }

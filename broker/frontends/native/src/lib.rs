@@ -142,7 +142,8 @@ pub struct Service {
     salvager: Option<Arc<Salvager>>,
     balancer: Option<Arc<Balancer>>,
     connector: Option<Arc<dyn Connector>>,
-    /// Whether other brokers may open sessions for the guest of a development cluster.
+    /// Whether local clients and other brokers may open sessions for the guest of a development
+    /// cluster.
     admits_guest: bool,
     /// Whether this copy serves only the import of definitions at the broker's start.
     serves_import: bool,
@@ -246,7 +247,7 @@ impl Service {
         Service { login: Arc::new(login), ..self }
     }
 
-    /// Sets whether this is a development cluster, whose guest has full access over HTTP.
+    /// Sets whether this is a development cluster, whose guest has full access.
     #[must_use]
     pub fn with_guest(self, admits_guest: bool) -> Service {
         Service { admits_guest, ..self }

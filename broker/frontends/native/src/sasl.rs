@@ -9,6 +9,7 @@ use bellwether_cluster::auth::{
     Attempt, LoginProof, Origin, PasswordError, User, Users, being_deleted, loggable_name,
 };
 use bellwether_cluster::stats::login_failure;
+use bellwether_frontends_common::login::GUEST;
 use bellwether_identity::is_token;
 use bellwether_protocol::FrameCodec;
 use bellwether_protocol::client::{
@@ -16,7 +17,7 @@ use bellwether_protocol::client::{
 };
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::names::{UserName, VirtualHost};
-use bellwether_protocol::scram::{self, Asked, ScramError, read_plain};
+use bellwether_protocol::scram::{self, Asked, Credentials, Password, ScramError, read_plain};
 use bytes::BytesMut;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::time::{sleep, timeout};
@@ -113,7 +114,11 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Authenticator<'a, S> {
         let name = asked.user.clone();
         let _attempt = self.wait_for_throttle(&name).await?;
         self.service.login.log_loopback_refusal(users, &name, self.origin.address);
-        let (user, credentials) = users.credentials(&name, self.origin.address);
+        let is_guest = self.is_development_guest(users, &name);
+        let (user, credentials) = match is_guest {
+            true => (None, guest_credentials().map_err(malformed_login)?),
+            false => users.credentials(&name, self.origin.address),
+        };
         let (challenge, pending) = asked.challenge(credentials, rand::random());
         let challenge = BrokerFrame::Challenge(challenge.into());
         send(self.socket, &challenge).await.map_err(|_| HandshakeError::Disconnected)?;
@@ -127,19 +132,21 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Authenticator<'a, S> {
                 )));
             }
         };
-        match (pending.finish(&answer.0), user) {
-            (Ok(proof), Some(user)) => {
+        match pending.finish(&answer.0) {
+            Ok(proof) if user.is_some() || is_guest => {
                 self.service.login.record_success(self.origin.address, &name);
-                Ok(Authenticated {
-                    user: Some(user),
-                    proof: Some(proof.into()),
-                    login: LoginProof::Secret,
-                })
+                Ok(Authenticated { user, proof: Some(proof.into()), login: LoginProof::Secret })
             }
-            (Err(ScramError::Malformed(_) | ScramError::WrongProof), _) | (Ok(_), None) => {
+            Err(ScramError::Malformed(_) | ScramError::WrongProof) | Ok(_) => {
                 Err(self.record_failure(&name))
             }
         }
+    }
+
+    /// The built-in guest exists only for local clients, and a stored user of its name replaces it.
+    fn is_development_guest(&self, users: &Users, name: &UserName) -> bool {
+        let is_local = self.origin.address.is_some_and(|address| address.is_loopback());
+        self.service.admits_guest && is_local && name.as_str() == GUEST && users.get(name).is_none()
     }
 
     async fn plain(
@@ -233,6 +240,14 @@ impl<'a, S: AsyncRead + AsyncWrite + Unpin> Authenticator<'a, S> {
         }
         HandshakeError::Rejected(refusal)
     }
+}
+
+/// The keys of a password that everyone knows, so they need not be slow to derive.
+fn guest_credentials() -> Result<Credentials, ScramError> {
+    let password = Password::new(GUEST).expect("a word of five letters is a valid password");
+    let salt = [0; scram::RANDOM_BYTES];
+    let salted = password.salted(&salt, scram::ITERATIONS_MIN)?;
+    Ok(Credentials::of(&salted, salt.to_vec(), scram::ITERATIONS_MIN))
 }
 
 /// Counts and explains the refusal of a virtual host.

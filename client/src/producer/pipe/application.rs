@@ -9,7 +9,7 @@ use super::{ProducerCore, State};
 use crate::error::{FlushError, PublishError};
 use crate::message::Message;
 use crate::producer::outcome::schedules_unsupported;
-use crate::producer::sender::Caller;
+use crate::producer::sender::Sender;
 use crate::producer::window::{Address, SendCall, Window};
 use crate::runtime::TIME_SLICE;
 
@@ -117,11 +117,14 @@ impl ProducerCore {
     }
 
     /// Waits until everything that was sent before this call is resolved, and reports failures.
-    pub(in crate::producer) async fn flush(&self, handle: u64) -> Result<(), FlushError> {
-        let caller = Caller::current().await.on_handle(handle);
-        let failed_before = self.state.lock().window.failures.total();
+    pub(in crate::producer) async fn flush(
+        &self,
+        clone: u64,
+        is_closing: bool,
+    ) -> Result<(), FlushError> {
+        let start = self.state.lock().window.failures.start_flush();
         self.resolved().await;
-        self.state.lock().window.failures.flush(caller, failed_before)
+        self.state.lock().window.failures.finish_flush(start, Sender::current(clone), is_closing)
     }
 
     /// Waits until everything that was sent before this call is resolved.

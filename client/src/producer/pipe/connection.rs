@@ -14,7 +14,7 @@ use super::{Flow, NO_BROKER_REACHED, NOT_ANSWERED, ProducerCore, Redirect, State
 use crate::error::PublishError;
 use crate::link::{FrameSource, LinkId};
 use crate::producer::outcome::PublishOutcome;
-use crate::producer::retry::RetryAction;
+use crate::producer::retry::{RetryAction, names_full_host};
 
 impl ProducerCore {
     pub(crate) fn on_confirmed(&self, ranges: &[SeqRange]) {
@@ -26,6 +26,7 @@ impl ProducerCore {
         }
         if state.window.lowest() > lowest {
             state.progress_count += 1;
+            state.set_host_full(false);
             NOT_ANSWERED.clone_into(&mut state.stall_reason);
         }
         self.unlock_and_wake(state, wake);
@@ -72,6 +73,9 @@ impl ProducerCore {
                 state.window.resolve(run, &outcome, &mut wake);
             }
         }
+        if remedy == RetryAction::Resend && names_full_host(&error.message) {
+            state.set_host_full(true);
+        }
         // Count a missing queue as progress, so that an RPC responder's backoff does not grow
         // because of requesters that are gone.
         state.progress_count +=
@@ -114,7 +118,7 @@ impl ProducerCore {
             let mut state = self.state.lock();
             if let Some(attachment) = state.attached_to(link, handle) {
                 attachment.granted = granted;
-                attachment.set_withheld(withheld);
+                attachment.set_blocked(withheld, attachment.is_host_full);
                 if state.stall_reason == NO_BROKER_REACHED {
                     NOT_ANSWERED.clone_into(&mut state.stall_reason);
                 }

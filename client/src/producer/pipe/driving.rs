@@ -3,11 +3,13 @@
 use std::sync::Arc;
 use std::time::Instant;
 
+use bellwether_protocol::error::ErrorBody;
 use bellwether_protocol::ids::{ProducerHandle, Seq};
 
 use super::{Attachment, Flow, ProducerCore, Redirect, State, Work};
+use crate::error::PublishError;
 use crate::link::Link;
-use crate::producer::outcome::schedules_unsupported;
+use crate::producer::outcome::{PublishOutcome, schedules_unsupported};
 
 impl ProducerCore {
     pub(in crate::producer) async fn wait_for_work(&self) {
@@ -77,6 +79,7 @@ impl ProducerCore {
             sent: 0,
             resend_end: state.window.next(),
             withheld: None,
+            is_host_full: false,
             flow: Flow::Open,
             approved: !self.mandatory,
         };
@@ -149,12 +152,21 @@ impl ProducerCore {
         self.earlier_deadline.notified().await;
     }
 
+    /// Fails all unresolved messages, because a broker has refused to attach the producer.
+    pub(in crate::producer) fn refuse_all(&self, error: &ErrorBody) {
+        let mut wake = Vec::new();
+        let mut state = self.state.lock();
+        state.stall_reason.clone_from(&error.message);
+        state.window.resolve_all(&PublishOutcome::Refused(PublishError::refused(error)), &mut wake);
+        self.unlock_and_wake(state, wake);
+    }
+
     /// Fails all unresolved messages and closes the producer.
     pub(in crate::producer) fn abandon(&self, why: &str) {
         let mut wake = Vec::new();
         let mut state = self.state.lock();
         state.closed.get_or_insert_with(|| why.to_owned());
-        state.window.abandon(why, &mut wake);
+        state.window.resolve_all(&PublishOutcome::Abandoned { why: why.to_owned() }, &mut wake);
         state.detach();
         self.unlock_and_wake(state, wake);
         self.progress.notify_waiters();

@@ -99,6 +99,8 @@ struct Attachment {
     resend_end: u64,
     /// Why the broker is withholding credit.
     withheld: Option<Withheld>,
+    /// Whether messages wait for room in the virtual host.
+    is_host_full: bool,
     flow: Flow,
     /// Whether the broker supports the producer's options. Known from the attach response, which
     /// may be processed after the first credit.
@@ -130,18 +132,23 @@ impl Flow {
 
 impl Drop for Attachment {
     fn drop(&mut self) {
-        if self.withheld.is_some() {
+        if self.blocked_reason().is_some() {
             self.link.monitor.report(Event::Unblocked { broker: self.link.broker() });
         }
     }
 }
 
 impl Attachment {
-    /// Records whether credit is withheld, and logs each transition.
-    fn set_withheld(&mut self, withheld: Option<Withheld>) {
-        let before = std::mem::replace(&mut self.withheld, withheld);
+    fn blocked_reason(&self) -> Option<Withheld> {
+        self.withheld.or(self.is_host_full.then_some(Withheld::Memory))
+    }
+
+    /// Records why the producer is blocked, and reports each transition.
+    fn set_blocked(&mut self, withheld: Option<Withheld>, is_host_full: bool) {
+        let before = self.blocked_reason();
+        (self.withheld, self.is_host_full) = (withheld, is_host_full);
         let address = self.link.address();
-        match (before, withheld) {
+        match (before, self.blocked_reason()) {
             (None, Some(why)) => {
                 self.link
                     .monitor
@@ -149,6 +156,7 @@ impl Attachment {
                 tracing::warn!(
                     broker.address = address,
                     ?why,
+                    is_host_full,
                     "the broker is withholding publish credit; messages are waiting"
                 );
             }
@@ -228,12 +236,15 @@ impl ProducerCore {
         self.state.lock().progress_count
     }
 
-    /// Why the attached broker is withholding credit.
+    /// Why the attached broker makes the producer wait.
     pub(super) fn withheld(&self) -> Option<Withheld> {
-        self.state.lock().attachment.as_ref()?.withheld
+        self.state.lock().attachment.as_ref()?.blocked_reason()
     }
 
-    fn unlock_and_wake(&self, state: std::sync::MutexGuard<'_, State>, wake: Vec<Waker>) {
+    fn unlock_and_wake(&self, mut state: std::sync::MutexGuard<'_, State>, wake: Vec<Waker>) {
+        if state.window.is_empty() {
+            state.set_host_full(false);
+        }
         let waiting = state.waiting > 0;
         let finished = state.closed.is_some() && state.window.is_empty();
         // Unlock first, because woken tasks take the lock immediately.
@@ -278,6 +289,12 @@ impl State {
 
     fn is_attached(&mut self, link: LinkId, handle: ProducerHandle) -> bool {
         self.attached_to(link, handle).is_some()
+    }
+
+    fn set_host_full(&mut self, is_full: bool) {
+        if let Some(attachment) = &mut self.attachment {
+            attachment.set_blocked(attachment.withheld, is_full);
+        }
     }
 
     /// Sets the flow state, unless the current one is more restrictive.

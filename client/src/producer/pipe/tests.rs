@@ -7,13 +7,13 @@ use super::super::receipt::Receipt;
 use super::super::window::{Address, SendCall, WindowLimits};
 use super::*;
 use crate::message::Message;
-use crate::producer::sender::Caller;
+use crate::producer::sender::Sender;
 
 const DEADLINE: Duration = Duration::from_secs(1);
 
 fn offer(pipe: &Arc<ProducerCore>, address: &Address) -> Offer {
     let now = Instant::now();
-    let call = SendCall { caller: Caller::default(), began: now, now };
+    let call = SendCall { sender: Sender::default(), began: now, now };
     pipe.offer(address, &Message::new("42 apples"), false, (call, false)).unwrap()
 }
 

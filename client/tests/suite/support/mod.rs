@@ -364,6 +364,16 @@ impl Session {
         first: u64,
         bodies: &[&'static str],
     ) {
+        self.deliver_block(consumer, epoch, first, block(bodies)).await;
+    }
+
+    pub async fn deliver_block(
+        &mut self,
+        consumer: ConsumerHandle,
+        epoch: u64,
+        first: u64,
+        messages: MessageBlock,
+    ) {
         let run = DeliveredRun {
             first: Offset(first),
             redelivered: false,
@@ -371,7 +381,7 @@ impl Session {
             time_ms: 1_700_000_000_000,
             exchange: ExchangeName::default(),
             routing_key: RoutingKey::new("orders").unwrap(),
-            messages: block(bodies),
+            messages,
         };
         let deliver = Deliver { consumer, epoch: Epoch(epoch), runs: vec![run] };
         self.send(BrokerFrame::Deliver(deliver)).await;

@@ -104,3 +104,16 @@ async fn workers_integration_test_passes_under_dev() {
     let output = dev.kill_on_drop(true).output().await.unwrap();
     assert!(String::from_utf8_lossy(&output.stdout).contains("ok. 1 passed"), "{output:?}");
 }
+
+#[tokio::test]
+async fn dev_accepts_the_native_login_of_guest() {
+    for (password, is_accepted) in [("guest", true), ("wrong", false)] {
+        let binary = binary::bellwether().unwrap();
+        let list = r#""$0" queue list --connect "bellwether://guest:$1@$BELLWETHER_CONNECT""#;
+        let mut dev = Command::new(&binary);
+        dev.args("dev --brokers=1 --base-port=0 --amqp-base-port=0 --http-base-port=0".split(' '));
+        dev.args(["--", "sh", "-c", list]).arg(&binary).arg(password);
+        let output = dev.kill_on_drop(true).output().await.unwrap();
+        assert_eq!(output.status.success(), is_accepted, "{output:?}");
+    }
+}
