@@ -112,6 +112,12 @@ move_from_rabbitmq() {
         test_stream_migration test_login_service test_events
 }
 
+contract_on_zookeeper_3_9() {
+    local jars
+    jars="$(integration-tests/zookeeper-3.9.sh "$target/tools")" || return
+    BELLWETHER_ZOOKEEPER_CLASSPATH="$jars" run_lane all coordinator_contract:: guarantees::login::
+}
+
 upgrade_from_previous_release() {
     local old refusal=earlier_version_refuses_to_start finalize=upgrade_is_finalized_under_load
     old="$(integration-tests/upgrade.sh --from "$older_format_release" --build-only | tail -n 1)" || return
@@ -298,8 +304,9 @@ if [ "$tier" = full ]; then
     step "Tasks after churn" env SLOW_TESTS=1 integration-tests/end-to-end/run.sh test_churn
     if command -v micromamba >/dev/null; then
         step "Moving from a real RabbitMQ" move_from_rabbitmq
+        step "ZooKeeper 3.9" contract_on_zookeeper_3_9
     else
-        skip "Moving from a real RabbitMQ: it needs micromamba"
+        skip "Moving from a real RabbitMQ, and ZooKeeper 3.9: they need micromamba"
     fi
 else
     skip "Upgrade from the previous release: only with --full"

@@ -9,9 +9,11 @@ COPY . .
 RUN CARGO_PROFILE_RELEASE_DEBUG=line-tables-only cargo build --release --locked -p bellwether-cli && objcopy --compress-debug-sections target/release/bellwether
 
 FROM debian:bookworm-slim
-# Only the health checks use curl, so its version is not pinned.
+# Only the health checks use curl, and an https:// issuer or login service needs the current
+# certificate authorities, so their versions are not pinned.
 # hadolint ignore=DL3008
-RUN apt-get update && apt-get install --yes --no-install-recommends curl && rm -rf /var/lib/apt/lists/* \
+RUN apt-get update && apt-get install --yes --no-install-recommends ca-certificates curl \
+    && rm -rf /var/lib/apt/lists/* \
     && groupadd --gid 10001 bellwether \
     && useradd --uid 10001 --gid 10001 --home-dir /var/lib/bellwether --no-create-home --shell /usr/sbin/nologin bellwether
 COPY --from=build /build/target/release/bellwether /usr/bin/bellwether

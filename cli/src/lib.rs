@@ -42,9 +42,18 @@ const LIGHT_BUILD: &str = "this light build is not optimized; for production and
 /// The blocking threads for files and key derivations, which is tokio's default.
 const FILE_THREADS_MAX: usize = 512;
 
+/// The worker threads of a command that is neither a broker nor a benchmark.
+const COMMAND_THREADS_MAX: usize = 4;
+
 /// Parses the command line, runs the command and returns its exit code.
 #[must_use]
 pub fn main() -> ExitCode {
+    let code = run_command_line();
+    serve::logs::flush();
+    code
+}
+
+fn run_command_line() -> ExitCode {
     let arguments: Vec<_> = std::env::args_os().collect();
     if let Some(command_line) = image::command_line(&arguments) {
         return report(image::enter(&command_line));
@@ -55,6 +64,15 @@ pub fn main() -> ExitCode {
         Err(error) => return exit_with(&error),
     };
     let mut builder = tokio::runtime::Builder::new_multi_thread();
+    if !matches!(understood.command, Command::Serve(_) | Command::Bench(_)) {
+        let cores = std::thread::available_parallelism().map_or(1, usize::from);
+        builder.worker_threads(cores.min(COMMAND_THREADS_MAX));
+    }
+    // Children inherit the choice, and those of `dev` are the user's.
+    #[cfg(target_os = "linux")]
+    if !matches!(understood.command, Command::Dev(_)) {
+        avoid_huge_pages();
+    }
     builder.max_blocking_threads(FILE_THREADS_MAX + bellwether_identity::BLOCKED_THREADS_MAX);
     let runtime = match builder.enable_all().build() {
         Ok(runtime) => runtime,
@@ -66,6 +84,14 @@ pub fn main() -> ExitCode {
     // Do not wait for blocked threads, such as one reading standard input.
     runtime.shutdown_background();
     ended.unwrap_or_else(|failure| report(Err(failure)))
+}
+
+/// Where transparent huge pages are `always`, each thread would hold about 4 MiB. On a host with
+/// many cores, that is more than a small container has.
+#[cfg(target_os = "linux")]
+fn avoid_huge_pages() {
+    // Only a sandbox refuses this, and the process then merely takes more memory.
+    let _refused = rustix::thread::disable_transparent_huge_pages(true);
 }
 
 /// Prints the help, or a usage error, which can quote arguments and environment variables.

@@ -6,6 +6,7 @@ pub use bellwether_management::operations::failure::Failure;
 
 use crate::escape::escaped_lines;
 use crate::secrets::redact;
+use crate::serve::logs;
 use crate::suggestions;
 
 /// Shown at the end of `--help`.
@@ -32,6 +33,6 @@ pub fn report(ended: Result<(), Failure>) -> ExitCode {
             (3, format!("{why}\nIt is unknown whether the operation took effect."))
         }
     };
-    eprintln!("error: {}", escaped_lines(&suggestions::with_flags(&redact(&text))));
+    logs::print(&format!("error: {}", escaped_lines(&suggestions::with_flags(&redact(&text)))));
     ExitCode::from(code)
 }

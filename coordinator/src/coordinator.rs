@@ -285,6 +285,12 @@ pub trait Connector: Send + Sync + fmt::Debug {
     async fn server_states(&self) -> ServerStates {
         Vec::new()
     }
+
+    /// The number of servers in the ensemble's own configuration. 0 for a standalone server, and if
+    /// it is unknown.
+    fn members(&self) -> u32 {
+        0
+    }
 }
 
 /// Each server's address and whether it serves, or `None` if it does not say.

@@ -414,6 +414,37 @@ pub fn directories() -> Vec<Path> {
     ]
 }
 
+/// Znodes that show that brokers have used a tree, although it holds no cluster.
+pub(crate) fn signs_of_use() -> [Path; 7] {
+    [
+        live_brokers(),
+        all_waiting(),
+        rebuild(),
+        generation(),
+        revisions(),
+        outdated(),
+        loss_accepted(),
+    ]
+}
+
+/// Whether Bellwether could have written `path`. Other applications may share the chroot.
+pub(crate) fn is_own(path: &Path) -> bool {
+    let documents = [
+        brokers(),
+        cluster(),
+        controller(),
+        settings(),
+        login(),
+        generation(),
+        outdated(),
+        loss_accepted(),
+    ];
+    let later_directories =
+        [all_reinstated(), all_waiting(), revisions(), rebuild(), all_superseded()];
+    directories().iter().chain(&later_directories).any(|directory| path.is_within(directory))
+        || documents.contains(path)
+}
+
 /// Parses `path`. Returns `None` for directories, buckets and paths that this version does not
 /// know.
 #[must_use]

@@ -22,6 +22,12 @@ use crate::process::{Process, tail};
 
 const JARS: [&str; 2] = ["/usr/share/java/zookeeper.jar", "/usr/share/java/slf4j-simple.jar"];
 
+/// The distribution's jars, unless `BELLWETHER_ZOOKEEPER_CLASSPATH` selects another version.
+fn class_path() -> String {
+    let given = std::env::var("BELLWETHER_ZOOKEEPER_CLASSPATH");
+    given.unwrap_or_else(|_| [JARS.as_slice(), &NETTY].concat().join(":"))
+}
+
 /// The jars that ZooKeeper needs for TLS.
 const NETTY: [&str; 8] = [
     "/usr/share/java/netty-buffer.jar",
@@ -396,7 +402,7 @@ impl Server {
             java.arg("-Djava.net.preferIPv4Stack=true").envs(under(vec![detour(detours)?]));
         }
         java.args(["-Xms192m", "-Xmx1g", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1", "-cp"])
-            .arg([JARS.as_slice(), &NETTY].concat().join(":"))
+            .arg(class_path())
             // Killing a process loses no written data, and without syncs the tests run two to three
             // times as fast.
             .args(["-Dzookeeper.forceSync=no", "-Dzookeeper.preAllocSize=1024"])

@@ -21,6 +21,8 @@ pub struct CertificateInfo {
     pub emails: Vec<String>,
     /// URIs among the subject alternative names.
     pub uris: Vec<String>,
+    /// The first second of validity, as Unix time.
+    pub not_before: i64,
     /// The last second of validity, as Unix time.
     pub not_after: i64,
 }
@@ -55,6 +57,7 @@ impl CertificateInfo {
             common_name: common_name.and_then(|name| name.as_str().ok()).map(str::to_owned),
             emails,
             uris,
+            not_before: parsed.validity().not_before.timestamp(),
             not_after: parsed.validity().not_after.timestamp(),
         })
     }

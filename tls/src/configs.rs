@@ -16,6 +16,7 @@ use rustls::{
 };
 
 use crate::files::{Material, Revocations, TlsError};
+use crate::handshake_errors::cure;
 use crate::provider;
 
 /// Whether clients must present a certificate signed by a CA in [`Material::ca`] (mutual TLS).
@@ -182,7 +183,8 @@ fn key_pair_error(material: &Material, error: Error) -> TlsError {
             key: files.key.clone(),
         },
         Error::InvalidCertificate(why) => {
-            TlsError::BadCertificate { path: files.certificate.clone(), why: format!("{why}") }
+            let why = cure(&why).map_or_else(|| why.to_string(), |cure| format!("it {cure}"));
+            TlsError::BadCertificate { path: files.certificate.clone(), why }
         }
         other => TlsError::NoKey { path: files.key.clone(), why: other.to_string() },
     }

@@ -77,7 +77,28 @@ fn certificate(error: &CertificateError, side: Side) -> String {
             };
             format!("{whose} is not valid for this purpose: its extended key usage lacks {purpose}")
         }
-        other => format!("{whose} is not acceptable: {other}"),
+        other => match cure(other) {
+            Some(cure) => format!("{whose} {cure}"),
+            None => format!("{whose} is not acceptable: {other}"),
+        },
+    }
+}
+
+/// The cause and the cure for certificates that OpenSSL's usual recipes make, and rustls refuses.
+pub(crate) fn cure(error: &CertificateError) -> Option<&'static str> {
+    let CertificateError::Other(other) = error else { return None };
+    match other.0.downcast_ref()? {
+        webpki::Error::UnsupportedCertVersion => Some(
+            "is of X.509 version 1, and version 3 is required. Sign its request again with an \
+             extension: openssl x509 -req -in FILE.csr -CA ca.crt -CAkey ca.key -CAcreateserial \
+             -days 365 -extfile <(echo subjectAltName=DNS:NAME) -out FILE.crt",
+        ),
+        webpki::Error::CaUsedAsEndEntity => Some(
+            "is marked as a CA's, as `openssl req -x509` does by default. Make it again without \
+             that mark: openssl req -x509 -key FILE.key -subj /CN=NAME -days 365 -addext \
+             basicConstraints=critical,CA:FALSE -addext subjectAltName=DNS:NAME -out FILE.crt",
+        ),
+        _ => None,
     }
 }
 
@@ -123,12 +144,17 @@ mod tests {
     #[test]
     fn each_failure_of_a_clients_handshake_says_what_to_do() {
         let certificate = Error::InvalidCertificate;
+        let other = |error: webpki::Error| {
+            certificate(CertificateError::Other(rustls::OtherError(std::sync::Arc::new(error))))
+        };
         for (error, expected) in [
             (certificate(CertificateError::Expired), "Replace it"),
             (certificate(CertificateError::NotValidYet), "Compare the clocks"),
             (certificate(CertificateError::UnknownIssuer), "--tls-ca FILE"),
             (certificate(CertificateError::BadSignature), "--tls-ca FILE"),
             (certificate(CertificateError::NotValidForName), "--tls-server-name NAME"),
+            (other(webpki::Error::UnsupportedCertVersion), "version 3 is required"),
+            (other(webpki::Error::CaUsedAsEndEntity), "CA:FALSE"),
             (Error::AlertReceived(AlertDescription::CertificateRequired), "--tls-cert FILE"),
             (Error::AlertReceived(AlertDescription::UnknownCA), "does not trust"),
             (Error::InvalidMessage(rustls::InvalidMessage::InvalidContentType), "plain"),

@@ -9,8 +9,8 @@ use bellwether_protocol::ids::{BrokerId, ClusterId};
 use bellwether_shard::telemetry::metrics::{Gauge, Metrics};
 use bellwether_tls::rustls::{ClientConfig, ServerConfig};
 use bellwether_tls::{
-    BrokerName, ClientCertificates, Files, Material, ReloadOutcome, Reloadable, Reloading,
-    Revocations, TlsError, client_config, peer_client_config, server_config,
+    BrokerName, CertificateInfo, ClientCertificates, Files, Material, ReloadOutcome, Reloadable,
+    Reloading, Revocations, TlsError, client_config, peer_client_config, server_config,
 };
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
@@ -20,8 +20,10 @@ use tracing::{error, info, warn};
 /// so a few seconds suits both. A poll is six small reads.
 const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
-/// How long before expiry the broker warns: long enough to outlast a weekend.
-const EXPIRY_WARNING_PERIOD: Duration = Duration::from_secs(7 * 24 * 3600);
+/// How long before expiry the broker warns: long enough to outlast a weekend, but at most this part
+/// of the lifetime, because tools renew a short-lived certificate when a third of it is left.
+const EXPIRY_WARNING_SECONDS: i64 = 7 * 24 * 3600;
+const EXPIRY_WARNING_DIVISOR: i64 = 5;
 
 /// The client port's TLS configuration, reloaded when its files change.
 pub type ClientTls = Reloading<Arc<ServerConfig>>;
@@ -221,11 +223,9 @@ enum Port {
     ZooKeeper,
 }
 
-/// The earliest expiry of the certificates in use, in Unix seconds, if it is within the warning
-/// period.
+/// The earliest expiry among the certificates that are due for replacement, in Unix seconds.
 pub fn imminent_expiry(metrics: &Metrics) -> Option<u64> {
-    let first = earliest_expiry(metrics)?;
-    is_within(i64::try_from(first).unwrap_or(i64::MAX), EXPIRY_WARNING_PERIOD).then_some(first)
+    Some(metrics.tls_due_certificate_expires.get()).filter(|ends| *ends > 0)
 }
 
 /// The earliest expiry of the certificates in use, in Unix seconds.
@@ -294,6 +294,9 @@ pub async fn watch_certificates(tls: Tls, metrics: Arc<Metrics>, stop: Cancellat
             }
         };
         metrics.tls_reload_failed.set(u64::from(watched.iter().any(|watched| watched.refused)));
+        let all = watched.iter().map(|watched| watched.certificate.info());
+        let due = all.filter(|info| is_due(info, unix_now())).map(|info| info.not_after).min();
+        metrics.tls_due_certificate_expires.set(due.map_or(0, |ends| ends.max(1).unsigned_abs()));
         watched.iter().for_each(|watched| watched.update_metrics(&metrics));
         at_once = tokio::select! {
             () = tokio::time::sleep(POLL_INTERVAL) => false,
@@ -328,12 +331,12 @@ impl WatchedCertificate {
             ReloadOutcome::Unsettled | ReloadOutcome::StillRefused => {}
         }
         let facts = self.certificate.info();
-        if !self.warned && is_within(facts.not_after, EXPIRY_WARNING_PERIOD) {
+        if !self.warned && is_due(&facts, unix_now()) {
             self.warned = true;
             warn!(
                 port = ?self.port,
                 serial = facts.serial,
-                "the certificate in use expires within a week, or has expired"
+                "the certificate in use expires soon, or has expired"
             );
         }
     }
@@ -344,11 +347,15 @@ impl WatchedCertificate {
     }
 }
 
-/// Whether the Unix time `seconds` has passed, or will pass within `time`.
-fn is_within(seconds: i64, time: Duration) -> bool {
+/// Whether a certificate is due for replacement at the Unix time `now`.
+fn is_due(info: &CertificateInfo, now: i64) -> bool {
+    let lifetime = info.not_after.saturating_sub(info.not_before);
+    now >= info.not_after - EXPIRY_WARNING_SECONDS.min(lifetime / EXPIRY_WARNING_DIVISOR)
+}
+
+fn unix_now() -> i64 {
     let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
-    let then = now.unwrap_or_default() + time;
-    seconds < i64::try_from(then.as_secs()).unwrap_or(i64::MAX)
+    i64::try_from(now.unwrap_or_default().as_secs()).unwrap_or(i64::MAX)
 }
 
 #[cfg(test)]
@@ -356,6 +363,23 @@ mod tests {
     use bellwether_tls::make::{Authority, Pair};
     use tempfile::TempDir;
     use uuid::Uuid;
+
+    #[test]
+    fn a_certificate_is_due_in_its_last_week_and_its_last_fifth() {
+        let is_due_after = |(lifetime_days, hours): (i64, i64)| {
+            let info = CertificateInfo {
+                serial: String::new(),
+                common_name: None,
+                emails: Vec::new(),
+                uris: Vec::new(),
+                not_before: 0,
+                not_after: lifetime_days * 24 * 3600,
+            };
+            is_due(&info, hours * 3600)
+        };
+        let ages = [(6, 115), (6, 116), (100, 93 * 24 - 1), (100, 93 * 24)];
+        assert_eq!(ages.map(is_due_after), [false, true, false, true]);
+    }
 
     use super::*;
 

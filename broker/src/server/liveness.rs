@@ -48,11 +48,12 @@ async fn ping_or_report(shards: &Shards, health: &Health) -> bool {
     if let Ok(answered) = tokio::time::timeout(HUNG_AFTER, &mut round).await {
         return answered;
     }
+    // Before the log line, because the shard may be waiting for the log's disk.
+    health.raise(HealthIssue::ShardHung);
     error!(
         waited_s = HUNG_AFTER.as_secs(),
         "a shard is not responding; /healthz fails until it does"
     );
-    health.raise(HealthIssue::ShardHung);
     let answered = round.await;
     if answered {
         info!("all shards are responding again");

@@ -108,6 +108,7 @@ fn as_json(
         "exposed_to_rack_loss": queue_names(exposed),
         "rack_links": links.collect::<Vec<_>>(),
         "zookeeper_servers": servers.collect::<Vec<_>>(),
+        "zookeeper_members": registered.racks.coordinator_members,
         "open_ports": ports.collect::<Vec<_>>(),
         "retyped_exchanges": retyped.collect::<Vec<_>>(),
         "blocked_transfers": view.transfers.as_json(),

@@ -103,6 +103,7 @@ pub fn enter(command_line: &[OsString]) -> Result<(), Failure> {
         } else if !plan.warnings.is_empty() {
             logs::start(serve.settings.log_format, serve.settings.log.as_deref())?;
             plan.warnings.iter().for_each(|warning| warn!("{warning}"));
+            logs::flush();
         }
     }
     Err(Failure::NotDone(format!("cannot run bellwether: {}", process.exec())))

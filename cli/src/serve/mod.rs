@@ -8,6 +8,7 @@ mod gateway;
 pub mod identity;
 pub mod layers;
 mod log_filter;
+mod log_queue;
 mod log_targets;
 pub mod logs;
 mod notify;

@@ -1,9 +1,9 @@
-//! ZooKeeper ACL enforcement: restricts every znode below the chroot to the configured login. A
+//! ZooKeeper ACL enforcement: restricts Bellwether's znodes to the configured login. A
 //! znode keeps the ACL that it was created with, so those created before a login was configured are
 //! open to anyone who can reach the ensemble.
 //!
 //! *Invariant:* a session with a login relies on no well-known document that others may read or
-//! change.
+//! change. Only a chroot that other applications share stays open, with a warning.
 
 use std::time::Duration;
 
@@ -124,6 +124,8 @@ pub(super) fn acl_for(login: Option<&Login>) -> [zk::Acl; 1] {
 pub(super) struct AclEnforcer<'a> {
     pub(super) client: &'a zk::Client,
     pub(super) chroot: &'a str,
+    /// A znode of another application. If there is one, the chroot itself is not Bellwether's.
+    pub(super) foreign: Option<Path>,
     pub(super) owner: &'a Owner,
     pub(super) acl: &'a [zk::Acl],
     /// The timeout of one response. The whole walk has none.
@@ -147,6 +149,17 @@ impl AclEnforcer<'_> {
     pub(super) async fn restrict_tree(&self) -> Result<(), DialError> {
         let sync = self.with_timeout(self.client.sync("/")).await?;
         sync.map_err(|error| DialError::Unreachable(error.to_string()))?;
+        let root = Path("/".to_owned());
+        if let Some(foreign) = &self.foreign
+            && self.access(&root).await? != Access::Restricted
+        {
+            warn!(
+                chroot = self.chroot,
+                znode = foreign.0,
+                "another application shares the chroot, so its ACL stays as it is. Whoever may \
+                 write there can add and delete Bellwether's top-level documents"
+            );
+        }
         let fixed = self.well_known_paths().await?;
         if self.unrestricted(&fixed).await?.is_empty() {
             return Ok(());
@@ -154,7 +167,6 @@ impl AclEnforcer<'_> {
         self.await_stale_brokers().await?;
         let mut users = self.open_below(&paths::users()).await?;
         users.retain(|(path, _)| *path != paths::users());
-        let root = Path("/".to_owned());
         let mut closed = 0;
         for _ in 0..WALKS_MAX {
             let mut open = self.open_below(&root).await?;
@@ -245,7 +257,7 @@ impl AclEnforcer<'_> {
         }
     }
 
-    /// The unrestricted znodes at and below `top`.
+    /// Bellwether's unrestricted znodes at and below `top`.
     async fn open_below(&self, top: &Path) -> Result<Vec<(Path, Access)>, DialError> {
         let mut open = Vec::new();
         let mut level = vec![top.clone()];
@@ -255,7 +267,9 @@ impl AclEnforcer<'_> {
             for parents in level.chunks(IN_FLIGHT_MAX) {
                 let children = join_all(parents.iter().map(|parent| self.children(parent))).await;
                 for (parent, children) in parents.iter().zip(children) {
-                    next.extend(children?.iter().map(|child| parent.child(child)));
+                    next.extend(
+                        children?.iter().map(|child| parent.child(child)).filter(paths::is_own),
+                    );
                 }
             }
             level = next;
@@ -265,9 +279,11 @@ impl AclEnforcer<'_> {
 
     async fn unrestricted(&self, paths: &[Path]) -> Result<Vec<(Path, Access)>, DialError> {
         let mut open = Vec::new();
+        let paths =
+            Vec::from_iter(paths.iter().filter(|path| path.0 != "/" || self.foreign.is_none()));
         for paths in paths.chunks(IN_FLIGHT_MAX) {
             let found = join_all(paths.iter().map(|path| self.access(path))).await;
-            for (path, access) in paths.iter().zip(found) {
+            for (&path, access) in paths.iter().zip(found) {
                 match access? {
                     Access::Restricted | Access::Absent => {}
                     Access::Hidden => {

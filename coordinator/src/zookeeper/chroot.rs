@@ -30,10 +30,8 @@ pub(super) async fn choose(
     config: &ZooKeeperConfig,
 ) -> Result<String, DialError> {
     let Some(odd) = config.odd_chroot() else { return Ok(config.chroot().to_owned()) };
-    let holds_cluster = match client.check_stat(&format!("{}{}", odd.path, paths::cluster())).await
-    {
-        Ok(found) => found.is_some(),
-        Err(zk::Error::NoAuth) => true,
+    let holds_cluster = match exists(client, &format!("{}{}", odd.path, paths::cluster())).await {
+        Ok(found) => found,
         // ZooKeeper allows no such path.
         Err(zk::Error::BadArguments(_)) => false,
         Err(error) => return Err(unreachable(error)),
@@ -65,7 +63,7 @@ pub(super) async fn ensure(
         zk::Error::BadArguments(_) => rejected(chroot),
         other => unreachable(other),
     };
-    if client.check_stat(chroot).await.map_err(|error| failed(chroot, error))?.is_some() {
+    if exists(client, chroot).await.map_err(|error| failed(chroot, error))? {
         return Ok(());
     }
     if config.chroot_must_exist() {
@@ -74,7 +72,7 @@ pub(super) async fn ensure(
     let ends = chroot.match_indices('/').map(|(at, _)| at).skip(1).chain([chroot.len()]);
     for end in ends {
         let path = &chroot[..end];
-        if client.check_stat(path).await.map_err(|error| failed(path, error))?.is_some() {
+        if exists(client, path).await.map_err(|error| failed(path, error))? {
             continue;
         }
         match client.create(path, b"", &zk::CreateMode::Persistent.with_acls(acls)).await {
@@ -83,6 +81,15 @@ pub(super) async fn ensure(
         }
     }
     Ok(())
+}
+
+async fn exists(client: &zk::Client, path: &str) -> Result<bool, zk::Error> {
+    match client.check_stat(path).await {
+        Ok(stat) => Ok(stat.is_some()),
+        // From version 3.9 on, ZooKeeper checks the ACL of a znode that exists.
+        Err(zk::Error::NoAuth) => Ok(true),
+        Err(error) => Err(error),
+    }
 }
 
 pub(super) fn rejected(chroot: &str) -> DialError {

@@ -3,6 +3,7 @@
 
 use std::fmt;
 use std::net::SocketAddr;
+use std::sync::atomic::AtomicU32;
 use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -15,7 +16,8 @@ use zookeeper_client as zk;
 use super::acl::{AclEnforcer, Owner, acl_for};
 use super::config::host_of;
 use super::link::{Worker, ZooKeeperLink};
-use super::{Digest, Login, ZooKeeperConfig, ZooKeeperConnector, ZooKeeperTls, chroot, tunnel};
+use super::{Digest, Login, ZooKeeperConfig, ZooKeeperConnector, ZooKeeperTls};
+use super::{chroot, ownership, servers, tunnel};
 use crate::coordinator::SessionInfo;
 use crate::session::{Attached, DialError, Dialer};
 
@@ -30,12 +32,16 @@ const CONNECT_TIMEOUT_MIN: Duration = Duration::from_millis(300);
 /// look-up continues, and serves a later attempt.
 const FIRST_LOOKUP_WAIT: Duration = Duration::from_secs(1);
 
+/// How many connect timeouts the inspection of a chroot may take. It makes a few dozen reads.
+const INSPECTION_TIMEOUTS: u32 = 4;
+
 #[derive(Debug)]
 pub(crate) struct ZooKeeperDialer {
     config: ZooKeeperConfig,
     resolver: Resolver,
     /// See [`ZooKeeperConnector`].
     chroot: Arc<OnceLock<String>>,
+    members: Arc<AtomicU32>,
     progress: Mutex<DialState>,
 }
 
@@ -70,8 +76,8 @@ impl fmt::Display for Endpoint<'_> {
 
 impl ZooKeeperDialer {
     pub(crate) fn new(connector: ZooKeeperConnector) -> Self {
-        let ZooKeeperConnector { config, resolver, chroot, .. } = connector;
-        Self { config, resolver, chroot, progress: Mutex::default() }
+        let ZooKeeperConnector { config, resolver, chroot, members, .. } = connector;
+        Self { config, resolver, chroot, members, progress: Mutex::default() }
     }
 
     fn progress(&self) -> std::sync::MutexGuard<'_, DialState> {
@@ -180,24 +186,36 @@ impl ZooKeeperDialer {
                 .await
                 .map_err(silent)??,
         };
-        if chroot.is_empty() {
-            self.chroot.get_or_init(String::new);
-            return Ok(client);
-        }
         let owner = match self.config.login().filter(|_| first) {
             Some(login) => Some(Owner::of(login, &client, timeout).await?),
             None => None,
         };
         let acl = acl_for(self.config.login());
-        if first {
+        if first && !chroot.is_empty() {
             let ensuring = chroot::ensure(&client, &self.config, &chroot, zk::Acls::new(&acl));
             tokio::time::timeout(timeout, ensuring).await.map_err(silent)??;
         }
-        let client = client.chroot(chroot.clone()).map_err(|_| chroot::rejected(&chroot))?;
-        if let Some(owner) = &owner {
-            AclEnforcer { client: &client, chroot: &chroot, owner, acl: &acl, timeout }
-                .restrict_tree()
-                .await?;
+        let client = match chroot.as_str() {
+            "" => client,
+            path => client.chroot(path.to_owned()).map_err(|_| chroot::rejected(path))?,
+        };
+        if self.chroot.get().is_none() || owner.is_some() {
+            let inspecting = ownership::inspect(&client);
+            let longer = timeout * INSPECTION_TIMEOUTS;
+            let contents = tokio::time::timeout(longer, inspecting).await.map_err(silent)??;
+            if let Some(clash) = contents.as_ref().and_then(|contents| contents.clash.as_ref()) {
+                return Err(ownership::clash_error(&chroot, clash));
+            }
+            // A command that needs an existing cluster must not claim a chroot without one.
+            let stays_unused = self.config.chroot_must_exist()
+                && contents.as_ref().is_some_and(|contents| !contents.has_own);
+            if let Some(owner) = owner.as_ref().filter(|_| !stays_unused) {
+                let (client, chroot, acl) = (&client, chroot.as_str(), &acl[..]);
+                let foreign = contents.and_then(|contents| contents.foreign);
+                AclEnforcer { client, chroot, foreign, owner, acl, timeout }
+                    .restrict_tree()
+                    .await?;
+            }
         }
         self.chroot.get_or_init(|| chroot);
         Ok(client)
@@ -239,6 +257,7 @@ impl Dialer for ZooKeeperDialer {
                 Worker::start().map_err(|error| DialError::Unreachable(error.to_string()))?;
             match self.attach(&worker, endpoint).await {
                 Ok(client) => {
+                    servers::count_members(&client, &self.members);
                     let timeout = client.session_timeout();
                     let id = client.session_id().0;
                     let client = match self.enter_chroot(client, first).await {

@@ -8,11 +8,13 @@ mod connect_string;
 mod dialer;
 mod errors;
 mod link;
+mod ownership;
 mod servers;
 mod tls;
 #[cfg_attr(not(feature = "zookeeper-tls"), path = "no_tunnel.rs")]
 mod tunnel;
 
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use async_trait::async_trait;
@@ -34,6 +36,8 @@ pub struct ZooKeeperConnector {
     /// The chroot in use, once the first session is open.
     chroot: Arc<OnceLock<String>>,
     server_states: Arc<servers::Cache>,
+    /// What the server of the latest connection has said.
+    members: Arc<AtomicU32>,
 }
 
 impl ZooKeeperConnector {
@@ -44,6 +48,7 @@ impl ZooKeeperConnector {
             resolver: Resolver::default(),
             chroot: Arc::default(),
             server_states: Arc::default(),
+            members: Arc::default(),
         }
     }
 
@@ -70,5 +75,9 @@ impl Connector for ZooKeeperConnector {
 
     async fn server_states(&self) -> ServerStates {
         self.ask_servers().await
+    }
+
+    fn members(&self) -> u32 {
+        self.members.load(Ordering::Relaxed)
     }
 }

@@ -1,7 +1,10 @@
-//! Which of the ensemble's servers serve, by the `srvr` command that ZooKeeper always allows.
+//! How many servers the ensemble has, and which of them serve, by the `srvr` command that ZooKeeper
+//! always allows.
 
 use std::io;
 use std::net::SocketAddr;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
 use bellwether_tls::rustls::pki_types::ServerName;
@@ -10,6 +13,7 @@ use futures::future::join_all;
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader};
 use tokio::net::TcpStream;
 use tokio::sync::Mutex;
+use zookeeper_client as zk;
 
 use super::ZooKeeperConnector;
 use super::config::host_of;
@@ -22,6 +26,21 @@ const CACHED_FOR: Duration = Duration::from_secs(2);
 
 /// The last answers, and their time.
 pub(super) type Cache = Mutex<Option<(Instant, ServerStates)>>;
+
+/// Counts the ensemble's members in the background, so that a new connection does not wait for it.
+pub(super) fn count_members(client: &zk::Client, members: &Arc<AtomicU32>) {
+    let (config, members) = (client.get_config(), Arc::clone(members));
+    tokio::spawn(async move {
+        match config.await {
+            Ok((config, _)) => {
+                let lines = config.split(|byte| *byte == b'\n');
+                let servers = lines.filter(|line| line.starts_with(b"server.")).count();
+                members.store(u32::try_from(servers).unwrap_or(u32::MAX), Ordering::Relaxed);
+            }
+            Err(error) => tracing::debug!(%error, "cannot read the members of the ensemble"),
+        }
+    });
+}
 
 impl ZooKeeperConnector {
     pub(super) async fn ask_servers(&self) -> ServerStates {

@@ -53,17 +53,26 @@ impl Series {
         self.dir.join(&self.name)
     }
 
-    /// Leaves `keep` complete backups, and an incomplete one only if it is the newest.
-    pub fn finish(self, is_complete: bool, keep: NonZeroUsize) -> io::Result<()> {
+    /// Leaves `keep` complete backups, and an incomplete one only if it is the newest. Returns a
+    /// warning if the link `latest` could not be made.
+    pub fn finish(self, is_complete: bool, keep: NonZeroUsize) -> io::Result<Option<String>> {
         if !self.incomplete_path().exists() {
-            return Ok(());
+            return Ok(None);
         }
+        let mut warning = None;
         let mut outdated = self.others(|suffix| suffix == INCOMPLETE)?;
         if is_complete {
             fs::rename(self.incomplete_path(), self.complete_path())?;
             let link = self.part_path(&self.name);
-            std::os::unix::fs::symlink(&self.name, &link)?;
-            fs::rename(link, self.dir.join(LATEST))?;
+            match std::os::unix::fs::symlink(&self.name, &link) {
+                Ok(()) => fs::rename(link, self.dir.join(LATEST))?,
+                Err(error) => {
+                    warning = Some(format!(
+                        "cannot make the symbolic link {LATEST} ({error}). The latest backup is \
+                         the last one by name"
+                    ));
+                }
+            }
             File::open(&self.dir)?.sync_all()?;
             outdated.extend(self.others(str::is_empty)?.into_iter().rev().skip(keep.get() - 1));
         }
@@ -72,7 +81,8 @@ impl Series {
             fs::rename(self.dir.join(name), &part)?;
             fs::remove_dir_all(part)?;
         }
-        self.lock.unlock()
+        self.lock.unlock()?;
+        Ok(warning)
     }
 
     fn part_path(&self, name: &str) -> PathBuf {
@@ -124,6 +134,18 @@ mod tests {
         assert_eq!(add(dir, 4, false), ".lock 01Z 02Z 04Z.incomplete latest");
         assert_eq!(fs::read_link(dir.join(LATEST)).unwrap(), Path::new("1970-01-01T000002Z"));
         assert_eq!(add(dir, 5, true), ".lock 02Z 05Z latest");
+    }
+
+    #[test]
+    fn old_backups_are_removed_although_the_link_cannot_be_made() {
+        let dir = tempfile::tempdir().unwrap();
+        add(dir.path(), 1, true);
+        let series = Series::open(dir.path(), UNIX_EPOCH + Duration::from_secs(2)).unwrap();
+        fs::create_dir(series.incomplete_path()).unwrap();
+        fs::create_dir(series.part_path(&series.name)).unwrap();
+        let warning = series.finish(true, NonZeroUsize::MIN).unwrap();
+        assert!(warning.unwrap().contains("symbolic link"));
+        assert!(!dir.path().join("1970-01-01T000001Z").exists());
     }
 
     #[test]

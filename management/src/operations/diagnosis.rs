@@ -190,17 +190,25 @@ fn with_leader(facts: &Facts, leader: BrokerId) -> Explanation {
 
 fn unresponsive_leader(facts: &Facts, leader: BrokerId, missing: Vec<String>) -> Explanation {
     let name = &facts.condition.queue.name;
+    let live = facts.condition.live.iter().find(|live| live.life.broker == leader);
+    let address = live.map_or("its advertised address", |live| &live.address);
     Explanation {
         verdict: Verdict::LeaderUnresponsive,
         sentence: format!(
-            "Queue {name} is led by broker {leader}, which does not respond: it is hung or \
-             unreachable from here."
+            "Queue {name} is led by broker {leader}, which does not respond at {address}: it is \
+             hung, or that address is unreachable from here."
         ),
         missing,
-        advice: vec![format!(
-            "If it is hung, another broker takes over within the session timeout, so check \
-             again. If that does not happen, restart broker {leader}."
-        )],
+        advice: vec![
+            format!(
+                "Check that this machine can reach {address}. Through a port forward to one \
+                 broker it cannot, and the queue may be healthy."
+            ),
+            format!(
+                "If the broker is hung, another takes over within the session timeout. Only if \
+                 that does not happen and the address is reachable, restart broker {leader}."
+            ),
+        ],
     }
 }
 

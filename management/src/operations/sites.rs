@@ -50,7 +50,11 @@ impl Conditions {
             found.map(|(address, _)| address.as_str()).collect::<Vec<_>>()
         };
         let serving = with_state(Some(true)).len();
-        let mut parts = vec![format!("ZooKeeper: {serving} of {} servers serving", servers.len())];
+        let members = self.registered.racks.coordinator_members as usize;
+        let mut parts = vec![match members.saturating_sub(servers.len()) {
+            0 => format!("ZooKeeper: {serving} of {} servers serving", servers.len()),
+            rest => format!("ZooKeeper: {members} members, {serving} serving, {rest} not checked"),
+        }];
         for (state, name) in [(Some(false), "not serving"), (None, "unknown (no answer)")] {
             let addresses = with_state(state);
             if !addresses.is_empty() {

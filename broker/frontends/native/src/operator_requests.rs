@@ -62,6 +62,7 @@ pub(super) async fn execute(
                 // A health probe names no queues, and must not wait for a silent server.
                 if let Some(connector) = service.connector.as_ref().filter(|_| limit > 0) {
                     conditions.racks.coordinator_servers = connector.server_states().await;
+                    conditions.racks.coordinator_members = connector.members();
                 }
             }
             Ok(Response::BrokerConditions(conditions))

@@ -115,6 +115,10 @@ impl Connector for Counted<Arc<dyn Connector>> {
         self.inner.server_states().await
     }
 
+    fn members(&self) -> u32 {
+        self.inner.members()
+    }
+
     async fn connect(&self) -> Result<Arc<dyn Coordinator>, ConnectError> {
         let session = self.inner.connect().await?;
         Ok(Arc::new(Counted { inner: session, copy: Arc::clone(&self.copy) }))

@@ -23,7 +23,7 @@ pub async fn backup(args: &BackupArgs, dir: &Path) -> Result<(), Failure> {
     let saved = save(&client, &connections, dir, &Terminal, &mut Signals::catch()?).await?;
     print_backup_report(args, &saved)?;
     let stopped = saved.stopped.iter().map(|(host, queue)| (host.as_str(), queue.as_str()));
-    stopped::check(stopped::INCOMPLETE, &Vec::from_iter(stopped))
+    stopped::check(&client, stopped::INCOMPLETE, &Vec::from_iter(stopped)).await
 }
 
 pub async fn restore(args: &RestoreArgs) -> Result<(), Failure> {

@@ -23,9 +23,9 @@ pub async fn backup(args: &BackupArgs, file: &Path) -> Result<(), Failure> {
     match saved.left_out.join(", ") {
         _ if !saved.kept.is_empty() => {
             print_backup_report(args, &saved)?;
-            stopped::check(stopped::INCOMPLETE, &stopped)
+            stopped::check(&client, stopped::INCOMPLETE, &stopped).await
         }
-        _ if !stopped.is_empty() => stopped::check("nothing was written", &stopped),
+        _ if !stopped.is_empty() => stopped::check(&client, "nothing was written", &stopped).await,
         names if !names.is_empty() => Err(Failure::NotDone(format!(
             "nothing was written: all selected queues were deleted during the backup ({names})"
         ))),

@@ -22,7 +22,7 @@ use self::piped::{Incoming, Outgoing, is_piped};
 use self::terminal::Terminal;
 use super::ClientArgs;
 use super::patterns::warn_if_regex;
-use super::table::{print_json, print_line, print_notice};
+use super::table::{print_json, print_line, print_notice, print_warning};
 use crate::outcome::Failure;
 use crate::serve::reconfigure::ChangeableSettings;
 use crate::signals::Signals;
@@ -206,7 +206,9 @@ async fn add_to_series(args: &BackupArgs, keep: NonZeroUsize) -> Result<(), Fail
     let series = Series::open(&args.file, SystemTime::now()).map_err(failed)?;
     let written = write(args, &series.incomplete_path()).await;
     let path = series.complete_path();
-    series.finish(written.is_ok(), keep).map_err(failed)?;
+    if let Some(warning) = series.finish(written.is_ok(), keep).map_err(failed)? {
+        print_warning(&warning);
+    }
     written?;
     print_notice(&format!("The latest backup is {}.", path.display()));
     Ok(())

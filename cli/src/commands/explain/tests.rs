@@ -191,6 +191,7 @@ fn an_unresponsive_leader_is_not_reported_as_confirming() {
         "{}",
         explanation.sentence
     );
+    assert_mentions(&explanation.advice, "port forward");
     assert_mentions(&explanation.advice, "restart broker 1");
 }
 

@@ -412,12 +412,13 @@ groups:
           description: "{{ $labels.instance }} could not import all of its definitions file at its start. Messages for a missing queue are unroutable."
           runbook_url: docs/runbooks.md#bellwetherdefinitionsnotimported
       - alert: BellwetherCertificateEnds
-        expr: '(bellwether_tls_client_certificate_expires_timestamp_seconds{job="bellwether"} > 0) - time() < 7 * 86400 or (bellwether_tls_peer_certificate_expires_timestamp_seconds{job="bellwether"} > 0) - time() < 7 * 86400 or (bellwether_tls_coordinator_certificate_expires_timestamp_seconds{job="bellwether"} > 0) - time() < 7 * 86400'
+        # The second part is for brokers before 0.1.8, which lack the first metric.
+        expr: '(bellwether_tls_due_certificate_expires_timestamp_seconds{job="bellwether"} > 0) - time() or ((bellwether_tls_client_certificate_expires_timestamp_seconds{job="bellwether"} > 0) - time() < 7 * 86400 or (bellwether_tls_peer_certificate_expires_timestamp_seconds{job="bellwether"} > 0) - time() < 7 * 86400 or (bellwether_tls_coordinator_certificate_expires_timestamp_seconds{job="bellwether"} > 0) - time() < 7 * 86400) unless bellwether_tls_due_certificate_expires_timestamp_seconds{job="bellwether"}'
         for: 0m
         labels:
           severity: warning
         annotations:
-          summary: "A broker's certificate expires within a week"
+          summary: "A broker's certificate expires soon"
           description: "A certificate on {{ $labels.instance }} expires in {{ $value | humanizeDuration }}. New connections that use it will then fail."
           runbook_url: docs/runbooks.md#bellwethercertificateends
       - alert: BellwetherCertificateRefused

@@ -113,12 +113,12 @@ async fn sasl_login_denies_access_to_other_sessions() {
 
     ensemble.restart_with_sasl("bellwether", "right").await.unwrap();
     let unauthenticated = connect(anonymous()).await.unwrap();
-    apply(&unauthenticated, create("/before", "")).await;
+    apply(&unauthenticated, create("/users", "")).await;
     let wrong = connect(sasl("wrong")).await;
     assert!(matches!(wrong, Err(ConnectError::AuthFailed(_))), "{wrong:?}");
     apply(&connect(sasl("right")).await.unwrap(), create("/after", "")).await;
     let second = connect(sasl("right")).await.unwrap();
-    for closed in ["/before", "/after"] {
+    for closed in ["/users", "/after"] {
         assert!(read(&second, closed).await.is_some());
         assert!(matches!(unauthenticated.read(&path(closed)).await, Err(ReadError::Denied(_))));
     }
@@ -160,8 +160,10 @@ async fn an_odd_chroot_is_used_only_if_it_already_holds_a_cluster() {
     let fixture = Fixture::zookeeper("odd-chroots").await;
     let server = fixture.ensemble().address(0);
     let root = connect(config(&server)).await.unwrap();
-    for founded in ["/odd-old /cluster", "/odd-old,h2/cluster"] {
-        root.make_parents(&path(founded)).await.unwrap();
+    for chroot in ["/odd-old ", "/odd-old,h2"] {
+        for founded in ["brokers/live", "cluster"] {
+            root.make_parents(&path(&format!("{chroot}/{founded}"))).await.unwrap();
+        }
     }
     for (given, written) in [
         ("/odd-new ".to_owned(), "/odd-new/0"),

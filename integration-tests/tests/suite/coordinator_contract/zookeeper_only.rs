@@ -82,7 +82,7 @@ async fn first_login_protects_existing_nodes() {
     let fixture = Fixture::zookeeper("closed-later").await;
     let chroot = "/closed-later";
     let before = connect(config(&fixture, chroot)).await;
-    for dir in ["/users", "/queues/3f/one"] {
+    for dir in ["/brokers/live", "/users", "/queues/3f/one"] {
         before.make_parents(&path(dir)).await.unwrap();
     }
     for document in ["/users/root", "/config", "/queues/3f/one/state", "/cluster"] {
@@ -100,6 +100,48 @@ async fn first_login_protects_existing_nodes() {
     }
     let refused = before.write(vec![create("/users/mallory", "")]).await;
     assert!(matches!(refused, Err(WriteError::Invalid(_))), "{refused:?}");
+}
+
+#[tokio::test]
+async fn a_name_that_another_application_uses_is_refused_before_any_write() {
+    let fixture = Fixture::zookeeper("clashes").await;
+    let theirs = ["/cluster/id", "/brokers/ids/0", "/brokers/topics", "/config/app", "/users/bob"];
+    for (number, znode) in theirs.into_iter().enumerate() {
+        let chroot = format!("/clash-{number}");
+        let neighbour = connect(config(&fixture, &chroot)).await;
+        neighbour.make_parents(&path(znode)).await.unwrap();
+        let anonymous = config(&fixture, &chroot);
+        for config in [anonymous.clone().with_login(Login::Digest(digest("right"))), anonymous] {
+            let refused = ZooKeeperConnector::new(config).connect().await;
+            let Err(ConnectError::Invalid(text)) = refused else { panic!("{znode}: {refused:?}") };
+            assert!(text.contains(&chroot) && text.contains("another application"), "{text}");
+        }
+        assert!(can_read(&neighbour, "/").await && can_read(&neighbour, znode).await);
+    }
+}
+
+#[tokio::test]
+async fn a_login_restricts_only_its_own_znodes_and_an_empty_chroot() {
+    let fixture = Fixture::zookeeper("neighbours").await;
+    let login = |chroot| config(&fixture, chroot).with_login(Login::Digest(digest("right")));
+    let neighbour = connect(config(&fixture, "/neighbours")).await;
+    for dir in ["/shared/solr/live", "/shared/brokers/live", "/shared/queues/3f", "/empty"] {
+        neighbour.make_parents(&path(dir)).await.unwrap();
+    }
+    for chroot in ["/neighbours", "/neighbours/empty"] {
+        connect(login(chroot).with_existing_chroot()).await;
+    }
+    connect(login("/neighbours/shared")).await;
+    neighbour.sync().await.unwrap();
+    for open in ["/", "/empty", "/shared", "/shared/solr/live"] {
+        assert!(can_read(&neighbour, open).await, "{open}");
+    }
+    connect(login("/neighbours/empty")).await;
+    neighbour.sync().await.unwrap();
+    for closed in ["/empty", "/shared/brokers", "/shared/queues/3f"] {
+        let read = neighbour.read(&path(closed)).await;
+        assert!(matches!(read, Err(ReadError::Denied(_))), "{closed}: {read:?}");
+    }
 }
 
 #[tokio::test]
@@ -161,7 +203,7 @@ async fn nodes_created_with_a_certificate_login_deny_other_subjects() {
     };
     // Create a node before any login exists.
     let before = connect(with_certificate("broker-1")).await;
-    before.make_parents(&path("/users/root")).await.unwrap();
+    before.make_parents(&path("/users")).await.unwrap();
 
     let owner = connect(with_certificate("test").with_login(Login::Certificate)).await;
     apply(&owner, create("/secret", "x")).await;
@@ -223,6 +265,15 @@ async fn sessions_survive_the_failure_of_one_server_at_a_time() {
     for (n, session) in sessions.iter().enumerate() {
         apply(session, ephemeral(&format!("/session-{n}"))).await;
     }
+    let one_address = ZooKeeperConfig::new(&ensemble.address(0), SESSION_TIMEOUT).unwrap();
+    let connector = ZooKeeperConnector::new(one_address);
+    let _session = connector.connect().await.unwrap();
+    let counted = async {
+        while connector.members() != 3 {
+            tokio::task::yield_now().await;
+        }
+    };
+    timeout(WAIT_TIMEOUT, counted).await.expect("the members are counted");
     let leader = ensemble.leader().await.unwrap();
     ensemble.kill(leader).unwrap();
     wait_until_all_respond(&sessions).await;

@@ -360,7 +360,8 @@ impl Site {
                 }
                 ["install", ..] => {
                     let line = line.replace("-g zookeeper", "").replace("-g bellwether", "");
-                    let line = self.on_machine(id, &line.replace("-1/", &format!("-{id}/")));
+                    let line = line.replace("-2/", "-1/").replace("-1/", &format!("-{id}/"));
+                    let line = self.on_machine(id, &line);
                     self.shell(&format!("cd cluster; {line}")).await?;
                 }
                 _ => ensure!(line.starts_with("apt-get install "), "an unknown step: {line}"),

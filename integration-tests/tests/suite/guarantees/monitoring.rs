@@ -427,7 +427,7 @@ const ALERT_TRIGGERS: [(&str, &[(&str, &str)]); 58] = [
     // The clock of `promtool` starts in 1970.
     (
         "CertificateEnds",
-        &[("bellwether_tls_coordinator_certificate_expires_timestamp_seconds", "100000+0x180")],
+        &[("bellwether_tls_due_certificate_expires_timestamp_seconds", "100000+0x180")],
     ),
     ("CertificateRefused", &[("bellwether_tls_reload_failed", "1+0x180")]),
     ("TlsOptional", &[("bellwether_peer_tls_optional", "1+0x180")]),

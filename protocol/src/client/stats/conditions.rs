@@ -57,6 +57,8 @@ record! {
         /// Each configured ZooKeeper address and whether it serves, or `None` if it does not say.
         /// Empty in an answer about one queue, or with a limit of 0.
         coordinator_servers: Vec<(String, Option<bool>)>,
+        /// The number of servers in ZooKeeper's own configuration, or 0 if that lists none.
+        coordinator_members: u32,
     }
 }
 

@@ -56,6 +56,10 @@ impl Connector for Timed<Arc<dyn Connector>> {
         self.inner.server_states().await
     }
 
+    fn members(&self) -> u32 {
+        self.inner.members()
+    }
+
     async fn connect(&self) -> Result<Arc<dyn Coordinator>, ConnectError> {
         let inner = self.inner.connect().await?;
         Ok(Arc::new(Timed::new(inner, self.metrics.clone())))

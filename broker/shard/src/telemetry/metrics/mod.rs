@@ -342,6 +342,9 @@ metrics! {
         "Expiry of the peer port's certificate as a Unix timestamp; 0 without TLS.";
     Gauge tls_coordinator_certificate_expires "bellwether_tls_coordinator_certificate_expires_timestamp_seconds"
         "Expiry of the certificate presented to ZooKeeper as a Unix timestamp; 0 without one.";
+    Gauge tls_due_certificate_expires "bellwether_tls_due_certificate_expires_timestamp_seconds"
+        "Earliest expiry among the certificates with less than a week and less than a fifth of \
+         their lifetime left, as a Unix timestamp; 0 without one.";
     Gauge peer_tls_optional "bellwether_peer_tls_optional"
         "1 while this broker has a peer certificate but also accepts plaintext peers (peer-tls \
          accept).";
