@@ -137,7 +137,15 @@ impl Settings {
         }
     }
 
-    fn of_variables(variable: impl Fn(&str) -> Option<String>) -> Result<Settings, ConnectError> {
+    /// Replaces a setting, as a typed flag does.
+    pub fn set(&mut self, name: &'static str, value: String) {
+        self.0.insert(name, value);
+    }
+
+    /// The settings of the environment, whose variables `variable` looks up.
+    pub fn of_variables(
+        variable: impl Fn(&str) -> Option<String>,
+    ) -> Result<Settings, ConnectError> {
         let url =
             variable("BELLWETHER_CONNECT").filter(|it| it.contains("://") || it.contains('@'));
         let of_url = url.map(|url| Settings::of_url(&url)).transpose()?.unwrap_or_default();
@@ -174,15 +182,28 @@ impl Settings {
         Ok(())
     }
 
-    async fn connect(&self, mut builder: ClientBuilder) -> Result<Client, ConnectError> {
+    async fn connect(&self, builder: ClientBuilder) -> Result<Client, ConnectError> {
+        self.apply(builder)?.connect(self.brokers()).await
+    }
+
+    pub fn brokers(&self) -> impl Iterator<Item = &str> {
+        self.get("connect").unwrap_or(DEFAULT_BROKERS).split(',')
+    }
+
+    /// Whether nothing is set but the brokers.
+    pub fn is_plain(&self) -> bool {
+        self.0.keys().all(|name| *name == "connect")
+    }
+
+    /// Gives `builder` everything but the brokers.
+    pub fn apply(&self, mut builder: ClientBuilder) -> Result<ClientBuilder, ConnectError> {
         if let Some(virtual_host) = self.get("vhost") {
             builder = builder.virtual_host(virtual_host);
         }
         if self.is_on("send-password")? {
             builder = builder.send_password();
         }
-        let builder = self.add_login(self.add_tls(builder)?)?;
-        builder.connect(self.get("connect").unwrap_or(DEFAULT_BROKERS).split(',')).await
+        self.add_login(self.add_tls(builder)?)
     }
 
     fn add_tls(&self, builder: ClientBuilder) -> Result<ClientBuilder, ConnectError> {

@@ -31,6 +31,31 @@ while True:
     except Exception:
         time.sleep(0.1)
 """
+# Connects once, and is gone long before the next sample.
+BRIEF = """
+import os, pika
+from mqtt_client import MqttClient
+from stomp_client import StompClient
+with pika.BlockingConnection(pika.URLParameters(os.environ["AMQP_URL"])) as connection:
+    connection.channel().basic_publish("", "nowhere", "job")
+device = MqttClient(os.environ["MQTT_URL"], "thermometer", False)
+device.subscribe("readings", 0)
+device.paho.publish("readings", "12")
+device.receive()
+device.close()
+stomp = StompClient(os.environ["STOMP_URL"])
+stomp.subscribe("/topic/news")
+stomp.send("SEND", {"destination": "/topic/news"}, b"rain")
+stomp.receive()
+"""
+# Reports the signals that it gets. It ends only when a second one has had time to arrive.
+COUNTS_SIGNALS = """
+import signal
+wanted = {signal.SIGINT, signal.SIGTERM}
+signal.pthread_sigmask(signal.SIG_BLOCK, wanted)
+print("ready", flush=True)
+print(signal.Signals(signal.sigwait(wanted)).name, "twice" if signal.sigtimedwait(wanted, 2) else "once")
+"""
 
 
 def block(language):
@@ -75,6 +100,37 @@ class Dev(unittest.TestCase):
         output, _ = dev.communicate(timeout=TIMEOUT_SECONDS)
         (jobs,) = json.loads(output.splitlines()[-1])["summary"]["queues"]
         self.assertEqual((dev.returncode, jobs["name"]), (7, "jobs"))
+
+    def test_a_brief_client_is_named_on_every_protocol(self):
+        flags = ["--brokers=1", "--mqtt-base-port=0", "--stomp-base-port=0"]
+        dev = self.dev(*flags, "--", sys.executable, "-c", BRIEF, cwd=Path(__file__).parent)
+        output, _ = dev.communicate(timeout=TIMEOUT_SECONDS)
+        summary = json.loads(output.splitlines()[-1])["summary"]
+
+        def protocols(key):
+            return sorted(re.search(r"\((\w+)", client)[1] for client in summary[key])
+
+        self.assertEqual((dev.returncode, summary["exact"]), (0, False))
+        self.assertEqual(protocols("without_confirms"), ["AMQP", "MQTT", "STOMP"])
+        self.assertIn("MQTT", protocols("with_automatic_acks"))
+        self.assertEqual(protocols("with_clean_sessions"), ["MQTT", "STOMP"])
+
+    def test_faults_wait_for_a_connection_and_a_run_without_one_fails(self):
+        for flags, code in [([], 125), (["--allow-untested"], 0)]:
+            dev = self.dev("--brokers=1", "--chaos", "--interval=1ms", *flags, "--", "sleep", "1")
+            output, _ = dev.communicate(timeout=TIMEOUT_SECONDS)
+            summary = json.loads(output.splitlines()[-1])["summary"]
+            self.assertEqual((dev.returncode, summary["faults"]), (code, 0))
+
+    def test_a_signal_reaches_each_descendant_once(self):
+        script = '"$0" -c "$1"; true'
+        for send, number in [(os.kill, signal.SIGTERM), (os.kill, signal.SIGINT), (os.killpg, signal.SIGINT)]:
+            words = ["--brokers=1", "--", "sh", "-c", script, sys.executable, COUNTS_SIGNALS]
+            dev = self.dev(*words, start_new_session=True)
+            self.assertIn("ready\n", dev.stdout)
+            send(dev.pid, number)
+            self.assertEqual(dev.stdout.readline(), f"{number.name} once\n")
+            dev.communicate(timeout=TIMEOUT_SECONDS)
 
     def test_help_builds_nothing_and_attaching_only_the_driver(self):
         directory = Path(self.enterContext(tempfile.TemporaryDirectory()))

@@ -16,11 +16,13 @@ send() {
     node=$(of_pod .spec.nodeName)
     container=$(of_pod '.status.containerStatuses[?(@.name=="broker")].containerID')
     container=${container##*/}
-    # An empty pattern would match every process of the node.
+    # An empty pattern would match every process of the node. CRI-O's monitor, conmon, has the
+    # container's id in its cgroup too.
     kubectl run "chaos-$$" ${HELPER_NAMESPACE:+"--namespace=$HELPER_NAMESPACE"} --rm --attach \
         --quiet --restart=Never --privileged --image="${HELPER_IMAGE:-busybox}" \
         --overrides="{\"spec\": {\"hostPID\": true, \"nodeName\": \"$node\"}}" -- \
-        sh -c "cd /proc && kill -$1 \$(grep -ls ${container:?} [0-9]*/cgroup | cut -d/ -f1)"
+        sh -c "cd /proc && kill -$1 \$(grep -ls ${container:?} [0-9]*/cgroup |
+            xargs grep -L conmon | cut -d/ -f1)"
 }
 
 case "$*" in

@@ -8,10 +8,11 @@ systemctl_there() {
     ssh -n -o BatchMode=yes -- "$CHAOS_TARGET_HOST" sudo -n systemctl "$@" "${UNIT:-bellwether}"
 }
 
+# Only the main process: systemd 255 can fail on the threads of a process that it has just killed.
 case "$*" in
-    "kill begin") systemctl_there kill --signal=KILL ;;
+    "kill begin") systemctl_there kill --kill-who=main --signal=KILL ;;
     "kill heal") systemctl_there start ;;
-    "freeze begin") systemctl_there kill --signal=STOP ;;
-    "freeze heal") systemctl_there kill --signal=CONT ;;
+    "freeze begin") systemctl_there kill --kill-who=main --signal=STOP ;;
+    "freeze heal") systemctl_there kill --kill-who=main --signal=CONT ;;
     *) echo "usage: --fault-command '$0 kill|freeze'" >&2; exit 2 ;;
 esac

@@ -9,8 +9,8 @@ send() {
 }
 
 case "${0##*/} $*" in
-    "ssh -n -o BatchMode=yes -- 127.0.0."?" sudo -n systemctl kill --signal="*" bellwether")
-        send "${10#*=}" "${5##*.}" ;;
+    "ssh -n -o BatchMode=yes -- 127.0.0."?" sudo -n systemctl kill --kill-who=main --signal="*" bellwether")
+        send "${11#*=}" "${5##*.}" ;;
     "ssh "*" systemctl start bellwether") touch "${5##*.}.start" ;;
     "docker compose kill broker"?) send KILL "${3#broker}" ;;
     "docker compose start broker"?) touch "${3#broker}.start" ;;
@@ -24,6 +24,9 @@ case "${0##*/} $*" in
         for file in ?.pid; do
             mkdir "$processes/$(cat "$file")"
             echo "0::/kubepods/container${file%.pid}.scope" >"$processes/$(cat "$file")/cgroup"
+            # No process has the monitor's id, so a signal for it fails.
+            mkdir "$processes/9999999${file%.pid}"
+            echo "0::/kubepods/crio-conmon-container${file%.pid}.scope" >"$processes/9999999${file%.pid}/cgroup"
         done
         shift $(($# - 1))
         cd "$processes"

@@ -39,10 +39,9 @@ pub struct Reach {
 pub enum Login {
     #[default]
     Nobody,
-    /// A user, and a builder with its password. A run's many clients then share one derived key.
-    Password(String, Box<ClientBuilder>),
-    /// The user that the certificate names.
-    Certificate,
+    /// A builder with the login and any other settings. A run's many clients then share one derived
+    /// key.
+    Prepared(Box<ClientBuilder>),
 }
 
 /// Omits the password.
@@ -50,8 +49,7 @@ impl fmt::Debug for Login {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Login::Nobody => f.write_str("nobody"),
-            Login::Password(user, _) => f.write_str(user),
-            Login::Certificate => f.write_str("by certificate"),
+            Login::Prepared(_) => f.write_str("prepared"),
         }
     }
 }
@@ -114,8 +112,7 @@ impl Driver {
     pub async fn connect(reach: &Reach, name: &str) -> Result<Driver> {
         let builder = match &reach.login {
             Login::Nobody => Client::builder(),
-            Login::Password(_, builder) => ClientBuilder::clone(builder),
-            Login::Certificate => Client::builder().login_by_certificate(),
+            Login::Prepared(builder) => ClientBuilder::clone(builder),
         };
         let mut builder = builder.name(name).deadline(DEADLINE);
         if let Some(tls) = &reach.tls {

@@ -80,6 +80,8 @@ pub struct BrokerConfig {
     pub recall_header_keys: bool,
     /// Whether `read` on the event exchange is enough to bind to it. Default: no, a tag is needed.
     pub open_events: bool,
+    /// Whether clients are reported on standard output, for `bellwether dev`. Default: no.
+    pub reports_clients: bool,
     /// Advertised addresses.
     pub addresses: Addresses,
     /// Timeouts and intervals.
@@ -344,6 +346,7 @@ impl BrokerConfig {
             coordinator_open: false,
             recall_header_keys: false,
             open_events: false,
+            reports_clients: false,
             ensemble: None,
             open_ports: Vec::new(),
             stream_addresses: Default::default(),

@@ -32,4 +32,5 @@ pub(super) fn registry(config: &BrokerConfig) -> Registry {
     let peer = &config.addresses.peer;
     let is_loopback = peer.parse().is_ok_and(|address: SocketAddr| address.ip().is_loopback());
     Registry::new(config.id, is_loopback || peer.starts_with("localhost:"))
+        .with_reports(config.reports_clients)
 }

@@ -38,12 +38,24 @@ pub struct ChaosArgs {
     /// Time without a fault, before each one
     #[arg(long, value_name = "TIME", default_value = "5s", value_parser = humantime::parse_duration, requires = "chaos")]
     interval: Duration,
-    /// Time after which no fault begins. Without a command, the cluster then stops [default: none]
+    /// Time after which no fault begins, counted from a command's first connection. Without a
+    /// command, the cluster then stops [default: none]
     #[arg(long, value_name = "TIME", value_parser = humantime::parse_duration, requires = "chaos")]
     pub duration: Option<Duration>,
     /// The same seed gives the same order of faults [default: random]
     #[arg(long, value_name = "N", requires = "chaos")]
     seed: Option<u64>,
+    /// Succeed although no fault has met the command's connections or queues, instead of exiting
+    /// with 125
+    #[arg(long, requires = "chaos")]
+    pub allow_untested: bool,
+}
+
+/// How many faults were injected, and how many of them an application could notice.
+#[derive(Clone, Copy, Default)]
+pub struct FaultCount {
+    pub all: u64,
+    pub noticed: u64,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -68,14 +80,13 @@ pub struct Chaos<'a> {
 }
 
 impl Chaos<'_> {
-    /// Returns the number of faults.
-    pub async fn run(&self, cluster: &mut LocalCluster) -> Result<u64, Failure> {
+    pub async fn run(&self, cluster: &mut LocalCluster) -> Result<FaultCount, Failure> {
         let seed = self.args.seed.unwrap_or_else(|| rand::random::<u32>().into());
         eprintln!("Injecting faults with --seed {seed}.");
         let mut random = StdRng::seed_from_u64(seed);
         let began = Instant::now();
         let mut round = Vec::new();
-        let mut count = 0;
+        let mut count = FaultCount::default();
         loop {
             let rest = self.stop.run_until_cancelled(self.rest());
             let Some(sample) = supervise(cluster, self.json, rest).await? else { return Ok(count) };
@@ -92,7 +103,8 @@ impl Chaos<'_> {
             let broker = targets[random.random::<u32>() as usize % targets.len()];
             self.print(began.elapsed(), fault, broker, &sample)?;
             self.inject(cluster, fault, broker, &sample).await?;
-            count += 1;
+            count.all += 1;
+            count.noticed += u64::from(is_met(fault, broker, &sample));
         }
     }
 
@@ -173,13 +185,19 @@ impl Chaos<'_> {
     }
 }
 
-/// The brokers at which the application would notice the fault, or else all.
+/// Whether a fault on `broker` meets one of the application's connections or queues.
+fn is_met(fault: Fault, broker: u32, sample: &Sample) -> bool {
+    sample.connections_of(broker).next().is_some()
+        || fault != Fault::Disconnect && sample.queues_of(broker).next().is_some()
+}
+
+/// The brokers with connections or busy queues, or else those with any queue, or else all.
 fn targets(cluster: &LocalCluster, fault: Fault, sample: &Sample) -> Vec<u32> {
     let all = || cluster.brokers().map(|(spec, _)| spec.id);
-    let is_noticed = |broker: &u32| {
-        let leads = fault != Fault::Disconnect && sample.busy_queues_of(*broker) > 0;
-        leads || sample.connections_of(*broker).next().is_some()
+    let met = || all().filter(|broker| is_met(fault, *broker, sample));
+    let is_busy = |broker: &u32| {
+        sample.busy_queues_of(*broker) > 0 || sample.connections_of(*broker).next().is_some()
     };
-    let noticed: Vec<u32> = all().filter(is_noticed).collect();
-    if noticed.is_empty() { all().collect() } else { noticed }
+    let choices: [Vec<u32>; 2] = [met().filter(is_busy).collect(), met().collect()];
+    choices.into_iter().find(|brokers| !brokers.is_empty()).unwrap_or_else(|| all().collect())
 }

@@ -10,10 +10,12 @@ use std::time::Duration;
 
 use bellwether_cluster::config::PortProtocol;
 use rustix::process::{Pid, Signal, kill_process};
-use tokio::io::{AsyncBufReadExt as _, BufReader, Lines};
+use tokio::io::{AsyncBufReadExt as _, BufReader};
 use tokio::process::{Child, ChildStdin, ChildStdout, Command};
+use tokio::sync::oneshot;
 use tokio::time::timeout;
 
+use super::clients::Clients;
 use crate::outcome::Failure;
 use crate::serve::ready::Ready;
 
@@ -42,6 +44,8 @@ pub struct BrokerSpec {
     pub log: PathBuf,
     pub coordinator: String,
     pub session_timeout: Duration,
+    /// Where the broker reports its clients, if it does.
+    pub clients: Option<Clients>,
 }
 
 impl BrokerSpec {
@@ -67,7 +71,7 @@ pub struct BrokerProcess {
     child: Child,
     /// The child's standard input. The broker exits when this pipe closes.
     _lifeline: ChildStdin,
-    output: Lines<BufReader<ChildStdout>>,
+    ready: oneshot::Receiver<Ready>,
 }
 
 impl BrokerProcess {
@@ -81,30 +85,22 @@ impl BrokerProcess {
         let mut child = command(spec, log).map_err(cannot)?.spawn().map_err(cannot)?;
         let lifeline = child.stdin.take().expect("its standard input is piped");
         let output = child.stdout.take().expect("its standard output is piped");
-        Ok(BrokerProcess { child, _lifeline: lifeline, output: BufReader::new(output).lines() })
+        let (announce, ready) = oneshot::channel();
+        tokio::spawn(read_output(output, announce, spec.clients.clone()));
+        Ok(BrokerProcess { child, _lifeline: lifeline, ready })
     }
 
     /// Waits for the broker's ready line and returns its addresses.
     pub async fn ready(&mut self, spec: &BrokerSpec) -> Result<Ready, Failure> {
-        let why = match timeout(READY_TIMEOUT, self.ready_line()).await {
-            Ok(Ok(Some(ready))) => return Ok(ready),
-            Ok(Ok(None)) => format!("it exited with {}", self.wait_for_exit().await),
-            Ok(Err(error)) => error.to_string(),
+        let why = match timeout(READY_TIMEOUT, &mut self.ready).await {
+            Ok(Ok(ready)) => return Ok(ready),
+            Ok(Err(_)) => format!("it exited with {}", self.wait_for_exit().await),
             Err(_) => format!("it was not ready within {READY_TIMEOUT:?}"),
         };
         let (id, log, tail) = (spec.id, spec.log.display(), tail(&spec.log));
         Err(Failure::NotDone(format!(
             "broker {id} did not start: {why}. End of its log, {log}:\n{tail}"
         )))
-    }
-
-    async fn ready_line(&mut self) -> std::io::Result<Option<Ready>> {
-        while let Some(line) = self.output.next_line().await? {
-            if let Ok(ready) = line.parse() {
-                return Ok(Some(ready));
-            }
-        }
-        Ok(None)
     }
 
     /// The process id.
@@ -130,7 +126,9 @@ impl BrokerProcess {
     }
 
     pub fn signal(&self, signal: Signal) {
-        send_signal(&self.child, signal);
+        let pid = self.child.id().and_then(|id| Pid::from_raw(id.cast_signed()));
+        // Ignore the error: the process may have exited already.
+        let _gone = pid.map(|pid| kill_process(pid, signal));
     }
 
     /// Waits for the process to exit and returns its status as text.
@@ -142,10 +140,22 @@ impl BrokerProcess {
     }
 }
 
-pub fn send_signal(child: &Child, signal: Signal) {
-    let pid = child.id().and_then(|id| i32::try_from(id).ok()).and_then(Pid::from_raw);
-    // Ignore the error: the process may have exited already.
-    let _gone = pid.map(|pid| kill_process(pid, signal));
+/// Reads a broker's standard output until it exits: its ready line, and its reports of clients.
+async fn read_output(
+    output: ChildStdout,
+    announce: oneshot::Sender<Ready>,
+    clients: Option<Clients>,
+) {
+    let (mut lines, mut announce) = (BufReader::new(output).lines(), Some(announce));
+    while let Ok(Some(line)) = lines.next_line().await {
+        if let Ok(ready) = line.parse()
+            && let Some(announce) = announce.take()
+        {
+            let _start_was_given_up = announce.send(ready);
+        } else if let Some(clients) = &clients {
+            clients.add_line(&line);
+        }
+    }
 }
 
 fn command(spec: &BrokerSpec, log: File) -> std::io::Result<Command> {
@@ -180,6 +190,9 @@ fn command(spec: &BrokerSpec, log: File) -> std::io::Result<Command> {
         // brokers.
         .process_group(0)
         .kill_on_drop(true);
+    if spec.clients.is_some() {
+        command.arg("--report-clients");
+    }
     if let Some(address) = &spec.amqp_listen {
         command.args(["--amqp-guest", "--amqp-listen", address]);
     }

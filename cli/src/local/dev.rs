@@ -12,7 +12,7 @@ use clap::Args;
 use serde_json::json;
 
 use super::chaos::ChaosArgs;
-use super::ports::{OptionalPorts, Ports, first_port_in_use};
+use super::ports::{Claims, OptionalPorts, Ports};
 use super::{LocalArgs, LocalCluster, test_run, with_cluster};
 use crate::outcome::Failure;
 
@@ -67,20 +67,22 @@ pub struct DevArgs {
 pub async fn run(args: DevArgs) -> Result<ExitCode, Failure> {
     let mut local = args.local.clone();
     let last_port = BASE_PORT + 3 * args.brokers - 1;
-    let mut elsewhere = None;
-    match local.base_port {
-        Some(_) => {}
-        None => match first_port_in_use(BASE_PORT, last_port) {
+    let mut claims = Claims::default();
+    if local.base_port.is_none() {
+        match claims.first_port_in_use(BASE_PORT, last_port) {
             None => local.base_port = Some(BASE_PORT),
-            Some(taken) => elsewhere = Some(port_fallback_notice(taken, last_port)),
-        },
-    }
-    if let Some(text) = &elsewhere {
-        eprintln!("{text}");
+            Some(taken) if args.command.is_empty() => {
+                eprintln!("{}", port_fallback_notice(taken, last_port));
+            }
+            Some(taken) => eprintln!(
+                "Port {taken} is in use, so this cluster uses free ports. The command finds them \
+                 in BELLWETHER_CONNECT."
+            ),
+        }
     }
     let ports = OptionalPorts {
-        amqp: Ports::choose("AMQP", 5672, args.amqp_base_port, args.brokers),
-        http: Ports::choose("HTTP", 15672, args.http_base_port, args.brokers),
+        amqp: Ports::choose("AMQP", 5672, args.amqp_base_port, args.brokers, &mut claims),
+        http: Ports::choose("HTTP", 15672, args.http_base_port, args.brokers, &mut claims),
         mqtt: Ports::if_given(args.mqtt_base_port),
         stomp: Ports::if_given(args.stomp_base_port),
         websocket: Ports::if_given(args.websocket_base_port),
@@ -255,10 +257,17 @@ mod tests {
     use super::*;
 
     #[test]
+    fn a_claimed_port_is_in_use_although_nobody_listens() {
+        let (mut first, mut second) = (Claims::default(), Claims::default());
+        let port = (20_000..21_000).find(|port| first.first_port_in_use(*port, *port).is_none());
+        assert_eq!(second.first_port_in_use(port.unwrap(), port.unwrap()), port);
+    }
+
+    #[test]
     fn a_port_in_use_is_reported_with_advice() {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let port = listener.local_addr().unwrap().port();
-        assert_eq!(first_port_in_use(port, port), Some(port));
+        assert_eq!(Claims::default().first_port_in_use(port, port), Some(port));
         let text = port_fallback_notice(7401, 7408);
         for part in [
             "Port 7401 is in use",

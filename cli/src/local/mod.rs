@@ -3,6 +3,8 @@
 
 mod chaos;
 pub mod child;
+mod clients;
+mod command;
 mod counters;
 mod data_dir;
 pub mod demo;
@@ -22,6 +24,7 @@ use tokio::net::TcpListener;
 use crate::outcome::Failure;
 use crate::signals::Signals;
 use child::{BrokerProcess, BrokerSpec};
+use clients::Clients;
 use data_dir::DataDir;
 use ports::{OptionalPorts, Ports};
 
@@ -45,6 +48,7 @@ pub struct LocalArgs {
 pub struct LocalCluster {
     brokers: Vec<LocalBroker>,
     folder: PathBuf,
+    clients: Clients,
     _coordinator: EmbeddedServer,
 }
 
@@ -92,15 +96,17 @@ impl LocalCluster {
     ) -> Result<LocalCluster, Failure> {
         let coordinator = coordinator(dir).await?;
         let address = coordinator.address().to_string();
+        let clients = Clients::default();
         let brokers = (0..count).map(|index| {
             let mut spec = spec(index, count, args.base_port, dir, &address)?;
             spec.amqp_listen = ports.amqp.address(index);
             spec.http_listen = ports.http.address(index);
             spec.protocols = ports.protocol_addresses(index);
+            spec.clients = Some(clients.clone());
             Ok(LocalBroker { spec, process: None, chosen: Some(ports) })
         });
         let brokers = brokers.collect::<Result<_, Failure>>()?;
-        Ok(LocalCluster { brokers, folder: dir.to_owned(), _coordinator: coordinator })
+        Ok(LocalCluster { brokers, folder: dir.to_owned(), clients, _coordinator: coordinator })
     }
 
     /// Starts all brokers at once and waits until all are ready.
@@ -272,5 +278,6 @@ fn spec(
         log: dir.join(format!("broker-{id}.log")),
         coordinator: coordinator.to_owned(),
         session_timeout: SESSION_TIMEOUT,
+        clients: None,
     })
 }

@@ -1,5 +1,5 @@
 //! What the brokers saw of an application under `dev`. A leader's counters end with it, so they are
-//! sampled, and their sums are lower bounds.
+//! sampled. Their sums are too low after a failover, and appear only in the JSON.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -7,11 +7,13 @@ use std::time::Duration;
 
 use bellwether_client::Client;
 use bellwether_client::stats::{
-    ChannelStats, ClientQuery, ConnectionStats, ConsumerStats, QueueQuery, QueueStats, Rates,
-    Traffic,
+    ClientQuery, ConnectionStats, QueueQuery, QueueStats, Rates, Traffic,
 };
+use bellwether_cluster::stats::Risk;
 use serde_json::{Value, json};
 
+use super::chaos::FaultCount;
+use super::clients::Clients;
 use crate::commands::table::{grouped, print_line, print_table, table};
 use crate::outcome::Failure;
 
@@ -20,15 +22,12 @@ pub const OBSERVER: &str = "bellwether dev";
 
 const SAMPLE_TIMEOUT: Duration = Duration::from_secs(3);
 const QUEUES_MAX: usize = 10_000;
-const CLIENTS_MAX: usize = 100;
 
 /// The cluster at one moment.
 pub struct Sample {
     is_complete: bool,
     queues: Vec<QueueStats>,
     connections: Vec<ConnectionStats>,
-    channels: Vec<ChannelStats>,
-    consumers: Vec<ConsumerStats>,
 }
 
 /// The sum of all samples.
@@ -36,8 +35,6 @@ pub struct Sample {
 pub struct Observed {
     /// By virtual host and name.
     queues: BTreeMap<(String, String), Counts>,
-    without_confirms: BTreeSet<String>,
-    with_automatic_acks: BTreeSet<String>,
     /// The samples that have begun, and the newest that was added.
     begun: u64,
     added: u64,
@@ -53,19 +50,13 @@ struct Counts {
 impl Sample {
     async fn take(client: &Client) -> Result<Sample, Failure> {
         let (queues, clients) = (QueueQuery::default(), ClientQuery::default());
-        let (queues, mut connections, channels, consumers) = tokio::try_join!(
-            client.queue_stats(&queues),
-            client.connections(&clients),
-            client.channels(&clients),
-            client.consumers(&clients),
-        )?;
+        let (queues, mut connections) =
+            tokio::try_join!(client.queue_stats(&queues), client.connections(&clients),)?;
         connections.items.retain(|it| it.client_name.as_deref() != Some(OBSERVER));
         Ok(Sample {
             is_complete: connections.unanswered.is_empty(),
             queues: queues.items,
             connections: connections.items,
-            channels: channels.items,
-            consumers: consumers.items,
         })
     }
 
@@ -75,23 +66,17 @@ impl Sample {
         self.is_complete && self.queues.iter().all(|it| it.activity.is_some() && is_replicated(it))
     }
 
+    pub fn queues_of(&self, broker: u32) -> impl Iterator<Item = &QueueStats> {
+        self.queues.iter().filter(move |it| it.summary.leader.is_some_and(|id| id.0 == broker))
+    }
+
     pub fn busy_queues_of(&self, broker: u32) -> usize {
-        let led =
-            self.queues.iter().filter(|it| it.summary.leader.is_some_and(|id| id.0 == broker));
-        led.filter_map(|it| it.activity).filter(|it| it.rates != Rates::default()).count()
+        let activities = self.queues_of(broker).filter_map(|it| it.activity);
+        activities.filter(|it| it.rates != Rates::default()).count()
     }
 
     pub fn connections_of(&self, broker: u32) -> impl Iterator<Item = &str> {
         self.connections.iter().filter(move |it| it.broker.0 == broker).map(|it| it.name.as_str())
-    }
-
-    /// Describes a connection by what stays the same when it reconnects.
-    fn client_of(&self, connection: &str) -> Option<String> {
-        let found = self.connections.iter().find(|it| it.name == connection)?;
-        let properties: Value = serde_json::from_str(&found.client_properties).unwrap_or_default();
-        let name = found.client_name.as_deref().or(properties["product"].as_str());
-        let (protocol, host) = (found.protocol_name(), &found.virtual_host);
-        Some(format!("{} ({protocol}, vhost {host})", name.unwrap_or("unnamed")))
     }
 }
 
@@ -125,26 +110,9 @@ impl Observed {
                 counts.left = activity.ready + activity.unacked;
             }
         }
-        for channel in &sample.channels {
-            // An AMQP 1.0 session has links, and no confirm mode.
-            let is_unconfirmed =
-                !channel.confirm && !channel.transactional && channel.links.is_none();
-            let has_published = channel.published.is_some_and(|it| it.total > 0);
-            if is_unconfirmed && has_published && self.without_confirms.len() < CLIENTS_MAX {
-                self.without_confirms.extend(sample.client_of(&channel.connection));
-            }
-        }
-        for consumer in &sample.consumers {
-            let is_automatic = !consumer.ack_required && consumer.stream_subscription.is_none();
-            if is_automatic && self.with_automatic_acks.len() < CLIENTS_MAX {
-                let client = sample.client_of(&consumer.connection);
-                self.with_automatic_acks
-                    .extend(client.map(|it| format!("{it} on {}", consumer.queue)));
-            }
-        }
     }
 
-    pub fn to_json(&self, faults: u64) -> Value {
+    pub fn to_json(&self, faults: FaultCount, clients: &Clients) -> Value {
         let queues = self.queues.iter().map(|((host, name), Counts { total, left, .. })| {
             json!({
                 "vhost": host,
@@ -156,31 +124,37 @@ impl Observed {
             })
         });
         json!({ "summary": {
-            "faults": faults,
+            "faults": faults.all,
+            "noticed_faults": faults.noticed,
+            "exact": false,
             "queues": queues.collect::<Vec<_>>(),
-            "without_confirms": self.without_confirms,
-            "with_automatic_acks": self.with_automatic_acks,
+            "without_confirms": clients.with_risk(Risk::Unconfirmed),
+            "with_automatic_acks": clients.with_risk(Risk::AutomaticAcks),
+            "with_clean_sessions": clients.with_risk(Risk::CleanSession),
         }})
     }
 
-    pub fn print(&self, faults: u64) -> Result<(), Failure> {
-        print_line(&format!(
-            "\nFaults: {faults}. The brokers' counts are sampled, so they are lower bounds:\n"
-        ))?;
-        let mut rows = table(&["vhost", "queue", "published", "acked", "redelivered", "left"]);
-        for ((host, name), Counts { total, left, .. }) in &self.queues {
-            let counts = [total.published, total.acked, total.redelivered, *left].map(grouped);
-            rows.add_row([host.clone(), name.clone()].into_iter().chain(counts));
+    pub fn print(&self, faults: FaultCount, clients: &Clients) -> Result<(), Failure> {
+        let FaultCount { all, noticed } = faults;
+        print_line(&format!("\nFaults: {all}, of which {noticed} met a connection or a queue."))?;
+        if !self.queues.is_empty() {
+            let mut rows = table(&["vhost", "queue", "messages left"]);
+            for ((host, name), counts) in &self.queues {
+                rows.add_row([host.clone(), name.clone(), grouped(counts.left)]);
+            }
+            print_line("")?;
+            print_table(&rows)?;
         }
-        print_table(&rows)?;
-        for (clients, what) in [
-            (&self.without_confirms, "published without confirms"),
-            (&self.with_automatic_acks, "consumed with automatic acks"),
+        for (risk, what) in [
+            (Risk::Unconfirmed, "published without confirms or receipts, or with QoS 0"),
+            (Risk::AutomaticAcks, "consumed with automatic acks, or with QoS 0"),
+            (Risk::CleanSession, "subscribed without a persistent session"),
         ] {
-            if !clients.is_empty() {
+            let named = clients.with_risk(risk);
+            if !named.is_empty() {
                 print_line(&format!("\nThese {what}, and can lose messages in a failover:"))?;
             }
-            for client in clients {
+            for client in named {
                 print_line(&format!("  {}", client.replace('\n', " ")))?;
             }
         }

@@ -1,5 +1,7 @@
 //! The choice of the optional ports for a local cluster.
 
+use std::net::{TcpListener, UdpSocket};
+
 use bellwether_cluster::config::PortProtocol;
 
 /// The ports that `dev` opens and `demo` does not.
@@ -61,10 +63,16 @@ impl Ports {
     }
 
     /// Follows `base_port`, or else takes the standard ports if all of them are free.
-    pub fn choose(protocol: &str, standard: u16, base_port: Option<u16>, brokers: u16) -> Ports {
+    pub fn choose(
+        protocol: &str,
+        standard: u16,
+        base_port: Option<u16>,
+        brokers: u16,
+        claims: &mut Claims,
+    ) -> Ports {
         match base_port {
             Some(_) => Ports::if_given(base_port),
-            None => match first_port_in_use(standard, standard + brokers - 1) {
+            None => match claims.first_port_in_use(standard, standard + brokers - 1) {
                 None => Ports::Standard(standard),
                 Some(taken) => {
                     eprintln!(
@@ -89,7 +97,17 @@ impl Ports {
     }
 }
 
-/// The first port in `first..=last` that cannot be bound.
-pub fn first_port_in_use(first: u16, last: u16) -> Option<u16> {
-    (first..=last).find(|port| std::net::TcpListener::bind(("127.0.0.1", *port)).is_err())
+/// The ranges of standard ports that this process has taken. Their TCP ports are free until the
+/// brokers start, and while one is down. So another `dev` goes by the UDP port of the first number.
+#[derive(Default)]
+pub struct Claims(Vec<UdpSocket>);
+
+impl Claims {
+    /// The first port in `first..=last` that is not free. If all are, it claims them.
+    pub fn first_port_in_use(&mut self, first: u16, last: u16) -> Option<u16> {
+        let Ok(claim) = UdpSocket::bind(("127.0.0.1", first)) else { return Some(first) };
+        let in_use = (first..=last).find(|port| TcpListener::bind(("127.0.0.1", *port)).is_err());
+        self.0.extend(in_use.is_none().then_some(claim));
+        in_use
+    }
 }

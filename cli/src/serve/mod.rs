@@ -80,6 +80,9 @@ pub struct ServeArgs {
     /// Give the login guest/guest full access from loopback, as `dev` does
     #[arg(long, hide = true, requires = "embedded_coordinator", conflicts_with = "zookeeper")]
     pub amqp_guest: bool,
+    /// Report each client on standard output, for the summary of `dev`
+    #[arg(long, hide = true, requires = "embedded_coordinator")]
+    pub report_clients: bool,
     /// Exit immediately when standard input closes
     #[arg(long, hide = true)]
     pub exit_with_stdin: bool,
@@ -238,6 +241,7 @@ async fn start(
     config.cluster = cluster;
     config.providers = providers;
     config.amqp.guest = args.amqp_guest;
+    config.reports_clients = args.report_clients;
     let ready = Ready::new(&config, &listeners);
     let health = Arc::new(Health::default());
     let shutdown = CancellationToken::new();

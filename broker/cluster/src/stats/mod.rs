@@ -55,6 +55,7 @@ pub use meters::{ByteMeters, ClientMeters, ExchangeCounts, RateMeter};
 use peers::Peers;
 use queue_days::QueueDays;
 pub use registry::events::{ConnectionConsumers, ConsumerOutline, IndexedConsumer, login_failure};
+pub use registry::reports::{ClientReport, Risk};
 pub use registry::{
     Command, Inspection, ListedConnection, Registration, Registry, ShedOffer, TARGETS_MAX,
 };

@@ -3,10 +3,11 @@
 
 pub(super) mod events;
 mod offer;
+pub(super) mod reports;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::net::SocketAddr;
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU8, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex};
 
 use bellwether_metadata::events::Events;
@@ -68,6 +69,7 @@ pub struct Registry {
     broker: BrokerId,
     /// Whether all brokers run on this host, so that a loopback address identifies one of them.
     shares_host: bool,
+    reports_clients: bool,
     table: Mutex<Table>,
     consumers: ConsumerIndex,
     events: Arc<Events>,
@@ -92,6 +94,8 @@ pub(super) struct Entry {
     pub stats: ConnectionStats,
     channels: AtomicU32,
     has_commands: AtomicBool,
+    /// A bit for each [`reports::Risk`].
+    reported_risks: AtomicU8,
     /// The last queues that it has published to, oldest first.
     targets: Mutex<Vec<QueueId>>,
     /// `None` once the connection has ended.
@@ -128,6 +132,7 @@ impl Registry {
         Registry {
             broker,
             shares_host,
+            reports_clients: false,
             table,
             consumers: ConsumerIndex::default(),
             events: Arc::default(),
@@ -181,11 +186,13 @@ impl Registry {
             stats,
             channels,
             has_commands,
+            reported_risks: AtomicU8::new(0),
             targets: Mutex::default(),
             mailbox,
         });
         table.by_id.insert(id, Arc::clone(&entry));
         drop(table);
+        self.report(&entry, None, None);
         if entry.stats.user.is_some() {
             self.events.report(|| entry.login_event());
         }

@@ -7,7 +7,7 @@
 use std::time::{Duration, Instant};
 
 use bellwether_amqp::{Exception, ReplyCode};
-use bellwether_cluster::stats::ShedOffer;
+use bellwether_cluster::stats::{Risk, ShedOffer};
 use bellwether_frontends_common::AtLimit;
 use bellwether_stomp::{Command, Decoder, Frame, HeartBeats, Version, encode_error};
 use futures::future::{self, FutureExt, TryFutureExt};
@@ -145,6 +145,9 @@ impl Session {
         // A transaction's messages have their memory already, but are routed only now.
         let commit_waits = commits_sends && (!is_told || self.connection.waits_for_routes());
         self.connection.set_at_limit(if is_told { AtLimit::Refuse } else { AtLimit::Wait });
+        if (command == Command::Send || commits_sends) && !is_told {
+            self.connection.note_risk(Risk::Unconfirmed);
+        }
         if command == Command::Send || commit_waits {
             self.until(|this| this.connection.may_publish()).await?;
         }

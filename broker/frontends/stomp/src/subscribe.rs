@@ -5,6 +5,7 @@ use std::sync::Arc;
 use bellwether_admission::Reads;
 use bellwether_amqp::ReplyCode;
 use bellwether_amqp::message::DIRECT_REPLY_TO;
+use bellwether_cluster::stats::Risk;
 use bellwether_protocol::names::QueueName;
 use bellwether_shard::names::reply;
 use bellwether_stomp::{AckMode, Buffer, ConsumerOptions, Destination, Frame, QueueOptions};
@@ -42,6 +43,7 @@ impl Session {
         let slot = self.subscriptions.new_slot(name, &self.connection)?;
         let (source, started) = match plan {
             Plan::Topic(filter) => {
+                self.connection.note_risk(Risk::CleanSession);
                 if let Some(open) =
                     self.subscriptions.feeds.open(&self.topics, &self.connection.client)
                 {

@@ -34,6 +34,9 @@ const FLOWING_WITHIN: Duration = Duration::from_secs(60);
 const RECOVERED_WITHIN: Duration = Duration::from_secs(600);
 /// A shorter freeze would end before a failover.
 const COMMAND_LASTS_MIN: Duration = Duration::from_secs(5);
+/// A fault that changes no leader, such as one of ZooKeeper, has had an effect if it pauses the flow
+/// for this long.
+const NOTICEABLE_PAUSE_MS: u64 = 2_000;
 /// The default of `--rate`.
 const FULL_RATE: usize = 200;
 /// Replicas per queue, if there are enough brokers.
@@ -90,18 +93,18 @@ pub async fn run(
     }
     let load = Load::start(&reach, Arc::clone(&recorder), &scenario.queues(), producers).await?;
     let load = scenario.background(load, (options.rate, options.size), reach.is_plain()).await?;
+    let addresses = reach.addresses.clone();
     let leaders = Leaders::watch(reach, scenario.queue_names(), Arc::clone(&recorder));
     let begun = Instant::now();
     let judged = async {
         flows(&recorder).await.context("before any fault")?;
-        let addresses = &options.attach.attach;
         let at_start = driver.client().cluster_status().await?;
         let queues = scenario.permanent_queues();
         let faults = Attached {
             at_start,
             queues,
             driver: &driver,
-            addresses,
+            addresses: &addresses,
             recorder: &recorder,
             interrupted,
         }
@@ -127,6 +130,13 @@ pub async fn run(
     if faults.failovers.iter().all(|it| it.leader_changes == 0) {
         println!("NO FAILOVER WAS TESTED: no fault has changed a leader");
     }
+    let has_effect = |it: &Failover| {
+        it.leader_changes > 0
+            || it.confirm_pause_ms.max(it.delivery_pause_ms) >= NOTICEABLE_PAUSE_MS
+    };
+    let is_untested = !hooks.is_empty()
+        && !options.attach.allow_untested
+        && !faults.failovers.iter().any(has_effect);
     let kept = !clean || options.keep;
     let summary = Summary {
         facts: format!("seed {seed}, attached to {brokers} brokers, {replicas} replicas"),
@@ -137,12 +147,18 @@ pub async fn run(
         timeline: recorder.timeline(),
         faults,
         verdict,
+        is_untested,
         kept: kept.then_some(dir.clone()),
     };
     summary.print_results(options.report.as_deref())?;
     if !kept {
         std::fs::remove_dir_all(&dir)?;
     }
+    ensure!(
+        !clean || !is_untested,
+        "no fault has changed a leader or paused the load. Check the fault command, raise \
+         --minutes, or add --allow-untested"
+    );
     Ok(clean)
 }
 

@@ -1,12 +1,22 @@
 //! Custom faults: `sh` commands that are called with the argument `begin` and later `heal`. Their
 //! environment describes the cluster.
 
-use std::time::Duration;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
 use rand::{Rng, SeedableRng};
+
+/// The default of `--fault-command-timeout`.
+pub const TIMEOUT_SECONDS: u64 = 120;
+
+static TIMEOUT: AtomicU64 = AtomicU64::new(TIMEOUT_SECONDS);
+
+pub fn set_timeout(seconds: u64) {
+    TIMEOUT.store(seconds, Ordering::Relaxed);
+}
 
 /// A run's fault commands. They have their own random generator, so a seed gives the same built-in
 /// faults with and without them.
@@ -49,12 +59,49 @@ pub type Environment = Vec<(String, String)>;
 
 /// Runs the command with the argument `what`, and waits for it to exit.
 pub async fn call(line: &str, what: &str, environment: &Environment) -> Result<()> {
-    let line = format!("{line} {what}");
-    let mut command = tokio::process::Command::new("sh");
-    let environment = environment.iter().map(|(name, value)| (name, value));
-    let status = command.args(["-c", &line]).envs(environment).status().await?;
-    ensure!(status.success(), "the fault command `{line}` ended with {status}");
+    let mut call = Call::start(line, what, environment)?;
+    while !call.has_ended()? {
+        tokio::time::sleep(Call::CHECK_INTERVAL).await;
+    }
     Ok(())
+}
+
+/// A running command. It is polled, so that a destructor can wait for it too.
+struct Call {
+    line: String,
+    child: std::process::Child,
+    begun: Instant,
+    timeout: Duration,
+}
+
+impl Call {
+    const CHECK_INTERVAL: Duration = Duration::from_millis(10);
+
+    fn start(line: &str, what: &str, environment: &Environment) -> Result<Call> {
+        let line = format!("{line} {what}");
+        let environment = environment.iter().map(|(name, value)| (name, value));
+        let child = std::process::Command::new("sh").args(["-c", &line]).envs(environment).spawn();
+        let child = child.with_context(|| format!("calling `{line}`"))?;
+        let timeout = Duration::from_secs(TIMEOUT.load(Ordering::Relaxed));
+        Ok(Call { line, child, begun: Instant::now(), timeout })
+    }
+
+    /// Fails if the command has failed, or is overdue and has been killed.
+    fn has_ended(&mut self) -> Result<bool> {
+        let Call { line, child, begun, timeout } = self;
+        if let Some(status) = child.try_wait()? {
+            ensure!(status.success(), "the fault command `{line}` ended with {status}");
+            return Ok(true);
+        }
+        if begun.elapsed() >= *timeout {
+            child.kill()?;
+            child.wait()?;
+            bail!(
+                "the fault command `{line}` took more than {timeout:?} (--fault-command-timeout)"
+            );
+        }
+        Ok(false)
+    }
 }
 
 /// A guard that heals a started fault on drop, unless it is already healed. A command's effects
@@ -83,12 +130,10 @@ impl<'a> HealGuard<'a> {
     }
 
     fn heal_now(&self) -> Result<()> {
-        let line = format!("{} heal", self.line);
-        let environment = self.environment.iter().map(|(name, value)| (name, value));
-        let status =
-            std::process::Command::new("sh").args(["-c", &line]).envs(environment).status();
-        let status = status.with_context(|| format!("calling `{line}`"))?;
-        ensure!(status.success(), "`{line}` ended with {status}");
+        let mut call = Call::start(self.line, "heal", self.environment)?;
+        while !call.has_ended()? {
+            std::thread::sleep(Call::CHECK_INTERVAL);
+        }
         Ok(())
     }
 }
@@ -140,6 +185,14 @@ mod tests {
         drop(HealGuard::new(line, &environment));
         assert_eq!(std::fs::read_to_string(&log).unwrap(), "begin\nheal\nheal\n");
         assert!(call("false", "begin", &environment).await.is_err());
+    }
+
+    #[test]
+    fn overdue_command_is_killed() {
+        let mut call = Call::start("exec sleep", "600", &Vec::new()).unwrap();
+        assert!(!call.has_ended().unwrap());
+        call.timeout = Duration::ZERO;
+        assert!(call.has_ended().unwrap_err().to_string().contains("--fault-command-timeout"));
     }
 
     #[tokio::test]

@@ -30,7 +30,16 @@ const VIOLATED: u8 = 2;
 const INTERRUPTED: u8 = 130;
 
 fn main() -> Result<ExitCode> {
-    let options = Options::parse();
+    let options = match Options::try_parse() {
+        Ok(options) => options,
+        // clap's own exit code is that of a violation.
+        Err(error) if error.use_stderr() => {
+            error.print()?;
+            return Ok(ExitCode::FAILURE);
+        }
+        Err(help) => help.exit(),
+    };
+    command::set_timeout(options.fault_command_timeout);
     let seed = options.seed.unwrap_or_else(|| u64::from(rand::random::<u32>()));
     let dir = options.folder.clone().unwrap_or_else(|| PathBuf::from(format!("chaos-{seed}")));
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build()?;

@@ -2,21 +2,24 @@
 
 use std::path::PathBuf;
 
-use anyhow::{Context, Result, bail};
-use bellwether_client::TlsOptions;
+use anyhow::Result;
+use bellwether_client::Client;
+use bellwether_client::settings::Settings;
 use bellwether_integration_tests::driver::{Login, Reach};
 use bellwether_integration_tests::faults::FaultKind;
 use bellwether_integration_tests::sites::Layout;
 use clap::builder::ArgPredicate;
 use clap::{Args, Parser, ValueEnum};
 
+use crate::command;
+
 /// Runs a cluster under load, injects faults, heals them, drains the queues and checks the
 /// guarantees.
 ///
 /// chaos.sh uses the light build of `cargo demo`, or the optimized build with --release.
 ///
-/// Exit codes: 0 no violation; 2 violation found, evidence kept; 1 the run failed; 130 interrupted
-/// before a verdict.
+/// Exit codes: 0 no violation; 2 violation found, evidence kept; 1 the run failed, tested nothing
+/// or had a wrong flag; 130 interrupted before a verdict.
 #[derive(Debug, Parser)]
 #[command(name = "chaos")]
 pub struct Options {
@@ -52,6 +55,9 @@ pub struct Options {
     /// May be repeated
     #[arg(long, value_name = "COMMAND")]
     pub fault_command: Vec<String>,
+    /// How long one call of a fault command may take
+    #[arg(long, value_name = "SECONDS", default_value_t = command::TIMEOUT_SECONDS)]
+    pub fault_command_timeout: u64,
     /// Busy processes that compete for the CPUs from the first fault until the queues are drained
     #[arg(long, value_name = "N", default_value_t = 0, conflicts_with = "attach")]
     pub busy: u8,
@@ -147,7 +153,7 @@ impl Options {
 #[command(next_help_heading = "Against your own cluster")]
 pub struct AttachArgs {
     /// Load this cluster instead of starting one. The run creates its own queues, and deletes them
-    /// if it finds no violation
+    /// if it finds no violation. It takes the CLI's URL and variables too
     #[arg(long, value_name = "HOST:PORT,…", value_delimiter = ',')]
     pub attach: Vec<String>,
     /// Replicas per queue [default: 3, or the number of live brokers if lower]
@@ -156,6 +162,9 @@ pub struct AttachArgs {
     /// Run fault commands although queues are already under-replicated
     #[arg(long, requires = "attach")]
     pub allow_degraded: bool,
+    /// Succeed although no fault had an effect
+    #[arg(long, requires = "attach")]
+    pub allow_untested: bool,
     /// Use TLS. Each --tls-* option implies this
     #[arg(long, requires = "attach")]
     tls: bool,
@@ -175,10 +184,10 @@ pub struct AttachArgs {
     #[arg(long, value_name = "NAME", requires = "attach")]
     tls_server_name: Option<String>,
     /// User to log in as. The password is taken from --password-file or BELLWETHER_PASSWORD
-    #[arg(long, value_name = "NAME", requires = "attach", env = "BELLWETHER_USER")]
+    #[arg(long, value_name = "NAME", requires = "attach")]
     user: Option<String>,
     /// File with the password in its first line
-    #[arg(long, value_name = "FILE", requires = "user")]
+    #[arg(long, value_name = "FILE", requires = "attach")]
     password_file: Option<PathBuf>,
     /// Log in as the user that the certificate (--tls-cert) names
     #[arg(long, requires = "tls_cert", conflicts_with = "user")]
@@ -189,56 +198,34 @@ pub struct AttachArgs {
 }
 
 impl AttachArgs {
-    /// The cluster's addresses and connection settings.
+    /// The cluster's addresses and connection settings. As in the CLI, a flag overrides the URL,
+    /// which overrides the environment.
     pub fn reach(&self) -> Result<Reach> {
-        Ok(Reach {
-            tls: self.tls(),
-            login: self.login()?,
-            virtual_host: self.vhost.clone(),
-            ..Reach::plain(self.attach.clone())
-        })
-    }
-
-    fn tls(&self) -> Option<TlsOptions> {
-        let mut options = TlsOptions::new();
-        let from_environment = std::env::var_os("BELLWETHER_CONNECT_TLS_CA").map(PathBuf::from);
-        if let Some(ca) = self.tls_ca.as_ref().or(from_environment.as_ref()) {
-            options = options.ca_file(ca);
+        let mut settings = Settings::of_variables(|name| match name {
+            "BELLWETHER_CONNECT" => Some(self.attach.join(",")),
+            _ => std::env::var(name).ok(),
+        })?;
+        let path = |path: &Option<PathBuf>| path.as_ref().map(|path| path.display().to_string());
+        let switch = |is_on: bool| is_on.then(|| "true".to_owned());
+        for (name, value) in [
+            ("tls", switch(self.tls)),
+            ("tls-ca", path(&self.tls_ca)),
+            ("tls-crl", path(&self.tls_crl)),
+            ("tls-cert", path(&self.tls_cert)),
+            ("tls-key", path(&self.tls_key)),
+            ("tls-server-name", self.tls_server_name.clone()),
+            ("user", self.user.clone()),
+            ("password-file", path(&self.password_file)),
+            ("external", switch(self.external)),
+            ("vhost", self.vhost.clone()),
+        ] {
+            value.into_iter().for_each(|value| settings.set(name, value));
         }
-        if let Some(crl) = &self.tls_crl {
-            options = options.crl_file(crl);
+        let mut reach = Reach::plain(settings.brokers().map(str::to_owned).collect());
+        if !settings.is_plain() {
+            reach.login = Login::Prepared(Box::new(settings.apply(Client::builder())?));
         }
-        if let (Some(certificate), Some(key)) = (&self.tls_cert, &self.tls_key) {
-            options = options.certificate(certificate, key);
-        }
-        if let Some(name) = &self.tls_server_name {
-            options = options.server_name(name);
-        }
-        (self.tls || options != TlsOptions::new()).then_some(options)
-    }
-
-    fn login(&self) -> Result<Login> {
-        let Some(user) = &self.user else {
-            return Ok(if self.external { Login::Certificate } else { Login::Nobody });
-        };
-        let from_environment = std::env::var_os("BELLWETHER_PASSWORD_FILE").map(PathBuf::from);
-        let password = match self.password_file.as_ref().or(from_environment.as_ref()) {
-            Some(file) => {
-                let text = std::fs::read_to_string(file)
-                    .with_context(|| format!("reading {}", file.display()))?;
-                text.lines().next().unwrap_or_default().to_owned()
-            }
-            None => match std::env::var("BELLWETHER_PASSWORD") {
-                Ok(password) => password,
-                Err(_) => bail!(
-                    "no password for user {user}: give --password-file FILE, or set BELLWETHER_PASSWORD"
-                ),
-            },
-        };
-        Ok(Login::Password(
-            user.clone(),
-            Box::new(bellwether_client::Client::builder().login(user, password)),
-        ))
+        Ok(reach)
     }
 }
 

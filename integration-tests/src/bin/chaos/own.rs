@@ -109,6 +109,7 @@ async fn execute(
         leaderships: leaders.leaderships(),
         timeline: recorder.timeline(),
         faults,
+        is_untested: false,
         verdict,
         kept: kept.then(|| dir.to_owned()),
     })

@@ -118,7 +118,7 @@ impl fmt::Display for Failover {
 /// The final JSON line.
 #[derive(Debug, Serialize)]
 pub struct Report<'a> {
-    ok: bool,
+    pub ok: bool,
     seed: u64,
     seconds: u64,
     faults: Vec<Row>,

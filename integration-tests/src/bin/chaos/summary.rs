@@ -27,6 +27,8 @@ pub struct Summary {
     pub timeline: Timeline,
     pub faults: Faults,
     pub verdict: Verdict,
+    /// Faults were asked for, and none had an effect.
+    pub is_untested: bool,
     /// The run's directory, if it is kept.
     pub kept: Option<PathBuf>,
 }
@@ -51,8 +53,9 @@ impl Summary {
                 .with_context(|| format!("writing {}", file.display()))?;
             println!("page: {}", file.display());
         }
-        let report =
+        let mut report =
             Report::new(self.seed, self.took, &self.faults, &self.verdict, self.kept.as_deref());
+        report.ok &= !self.is_untested;
         println!("{}", serde_json::to_string(&report)?);
         Ok(())
     }

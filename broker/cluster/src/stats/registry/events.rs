@@ -8,6 +8,7 @@ use bellwether_protocol::client::stats::{ClientProtocol, ConnectionStats};
 use bellwether_protocol::names::QueueName;
 use serde_json::{Value, json};
 
+use super::reports::Risk;
 use super::{Entry, Registry};
 use crate::auth::{Origin, loggable_name};
 use crate::stats::consumer_index::IndexEntry;
@@ -40,6 +41,10 @@ impl ConnectionConsumers {
     #[must_use]
     pub fn add(&self, queue: &QueueName, outline: ConsumerOutline) -> IndexedConsumer {
         let indexed = self.registry.consumers.add(queue, self.entry.id);
+        // A stream keeps what it has delivered.
+        if outline.no_ack && self.entry.stats.protocol() != ClientProtocol::Stream {
+            self.registry.report(&self.entry, Some(Risk::AutomaticAcks), Some(queue.as_str()));
+        }
         let consumer = IndexedConsumer { indexed, of: self.clone(), outline: Box::new(outline) };
         self.registry.events.report(|| consumer.event("consumer.created"));
         consumer

@@ -423,7 +423,10 @@ impl Channel {
     fn accept(&mut self, publish: Publish, body: &[u8], cx: &mut Context) -> Result<(), Exception> {
         match &mut self.transaction {
             Some(transaction) => transaction.add_publish(publish, body, cx)?,
-            None => self.publish(&publish, body, &Settling::default(), cx),
+            None => {
+                cx.has_unconfirmed |= !self.confirms.enabled;
+                self.publish(&publish, body, &Settling::default(), cx);
+            }
         }
         if let Some(unused) = self.incoming.awaited.pop_front().flatten() {
             unused.finish();

@@ -15,6 +15,7 @@ use bellwether_amqp10::condition::{
 use bellwether_amqp10::message::Imported;
 use bellwether_amqp10::{DeliveryState, Error, Map, Transfer, Value};
 use bellwether_cluster::relay::AwaitedPublish;
+use bellwether_cluster::stats::Risk;
 use bellwether_protocol::client::Overflow;
 use bellwether_protocol::error::{ErrorBody, ErrorCode, Outcome};
 use bytes::Bytes;
@@ -174,6 +175,9 @@ impl Publisher {
         channel: &mut Channel,
         cx: &mut Context,
     ) {
+        if arrived.delivery.is_none() {
+            cx.connection.note_risk(Risk::Unconfirmed);
+        }
         let Err(error) = self.publish(arrived, found, cx) else { return };
         cx.connection.client.service.metrics.refused_messages.increment();
         self.inflow.credit.answer(0);

@@ -18,7 +18,8 @@ use std::time::{Duration, Instant};
 
 use bellwether_cluster::config::{BrokerConfig, PortProtocol};
 use bellwether_cluster::stats::{
-    ClientMeters, Command, CountedConnection, Inspection, ListedConnection, Registration, ShedOffer,
+    ClientMeters, Command, CountedConnection, Inspection, ListedConnection, Registration, Risk,
+    ShedOffer,
 };
 use bellwether_protocol::client::stats::{ClientKind, ConnectionStats};
 use bellwether_protocol::error::ErrorCode;
@@ -237,6 +238,10 @@ impl Connection {
 
     pub fn registration(&self) -> Option<&Registration> {
         self.signals.registration.as_ref()
+    }
+
+    pub fn note_risk(&self, risk: Risk) {
+        self.signals.registration.iter().for_each(|listed| listed.note_risk(risk));
     }
 
     /// Admits and counts an AMQP 1.0 session.

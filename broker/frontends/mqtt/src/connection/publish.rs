@@ -4,6 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bellwether_amqp::Exception;
+use bellwether_cluster::stats::Risk;
 use bellwether_frontends_common::AtLimit;
 use bellwether_mqtt::{Ack, Error, Message, Publish, Reason, Version};
 use bellwether_topics::{Content, Unreleased};
@@ -89,6 +90,9 @@ impl Connection {
     pub(super) fn publish(&mut self, publish: Publish) -> Result<(), Error> {
         let Publish { id, is_dup, message, .. } = publish;
         let flags = Flags { id, qos: message.qos, retain: message.retain };
+        if flags.qos == 0 {
+            self.transport.note_risk(Risk::Unconfirmed);
+        }
         if flags.qos == 2
             && let Some(earlier) = self.answers.take_inherited(id)
         {

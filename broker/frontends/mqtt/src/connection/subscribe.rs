@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use bellwether_cluster::stats::Risk;
 use bellwether_mqtt::{Error, Reason, RetainHandling as Requested, Subscribe, SubscriptionOptions};
 use bellwether_topics::{Filter, RetainHandling, Subscription};
 
@@ -155,6 +156,12 @@ impl Connection {
                     self.permissions.add(subscription.filter.as_str())?;
                     self.sys.subscribe(&subscription, retained);
                     granted.push(Ok(subscription.qos));
+                    if subscription.qos == 0 {
+                        self.transport.note_risk(Risk::AutomaticAcks);
+                    }
+                    if !self.session.is_persistent() {
+                        self.transport.note_risk(Risk::CleanSession);
+                    }
                 }
                 Ok(_) => granted.push(Err(Reason::QuotaExceeded)),
                 // A client would take a failure in the SUBACK as final.

@@ -1,0 +1,142 @@
+//! The command that `dev` runs, and how a signal ends it with all its descendants. It stays in the
+//! process group of `dev`, so that it can read the terminal.
+
+use std::collections::BTreeSet;
+use std::ffi::OsString;
+use std::os::unix::process::ExitStatusExt as _;
+use std::process::Stdio;
+use std::time::Duration;
+
+use bellwether_cluster::config::PortProtocol;
+use rustix::process::{Pid, Signal, getpgid, getpgrp, kill_process};
+use tokio::process::{Child, Command};
+use tokio::signal::unix::SignalKind;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::LocalCluster;
+use super::child::BrokerSpec;
+use crate::outcome::Failure;
+use crate::signals::Signals;
+
+/// How long the command and its descendants may take to end after a signal.
+const STOP_TIMEOUT: Duration = Duration::from_secs(10);
+const STOP_CHECK_INTERVAL: Duration = Duration::from_millis(50);
+/// How long the witness may take to die of a signal that `dev` has already seen.
+const WITNESS_TIMEOUT: Duration = Duration::from_millis(500);
+
+pub struct RunningCommand {
+    child: Child,
+    /// An idle process of the same group. If a signal ends it, the whole group got that signal, as
+    /// after Ctrl-C. A second one would abort the command's clean-up.
+    witness: Option<(Child, tokio::process::ChildStdin)>,
+}
+
+impl RunningCommand {
+    pub fn start(words: &[OsString], cluster: &LocalCluster) -> Result<Option<Self>, Failure> {
+        let Some((program, arguments)) = words.split_first() else { return Ok(None) };
+        let mut command = Command::new(program);
+        command.args(arguments).kill_on_drop(true);
+        command.env("BELLWETHER_CONNECT", cluster.addresses().join(","));
+        let mut set_urls = |name: &str, url: &dyn Fn(&BrokerSpec) -> Option<String>| {
+            let urls: Vec<String> = cluster.brokers().filter_map(|(spec, _)| url(spec)).collect();
+            if let Some(first) = urls.first() {
+                command
+                    .env(format!("{name}_URL"), first)
+                    .env(format!("{name}_URLS"), urls.join(","));
+            }
+        };
+        set_urls("AMQP", &BrokerSpec::amqp_url);
+        set_urls("MANAGEMENT", &BrokerSpec::http_url);
+        set_urls("MQTT", &|spec| spec.url(PortProtocol::Mqtt));
+        set_urls("STOMP", &|spec| spec.url(PortProtocol::Stomp));
+        set_urls("WEBSOCKET", &|spec| spec.url(PortProtocol::WebSocket));
+        set_urls("STREAM", &|spec| spec.url(PortProtocol::Stream));
+        // Without `cat`, every signal is passed on.
+        let cat = Command::new("/bin/cat").stdin(Stdio::piped()).kill_on_drop(true).spawn().ok();
+        let witness = cat.and_then(|mut cat| cat.stdin.take().map(|input| (cat, input)));
+        let cannot = |error| Failure::usage(format!("cannot run {}: {error}", program.display()));
+        Ok(Some(RunningCommand { child: command.spawn().map_err(cannot)?, witness }))
+    }
+
+    /// Waits for the command or a signal, which it passes on. Returns the exit code.
+    pub async fn wait(mut self, signals: &mut Signals) -> Result<u8, Failure> {
+        tokio::select! {
+            biased;
+            kind = signals.next_kind() => {
+                let is_interrupt = kind == SignalKind::interrupt();
+                self.stop(if is_interrupt { Signal::INT } else { Signal::TERM }).await;
+            }
+            _ = self.child.wait() => {}
+        }
+        let status = self.child.wait().await?;
+        let as_in_a_shell = status.code().or(status.signal().map(|signal| 128 + signal));
+        Ok(as_in_a_shell.and_then(|code| u8::try_from(code).ok()).unwrap_or(1))
+    }
+
+    async fn stop(&mut self, signal: Signal) {
+        let mut family =
+            with_descendants(self.child.id().map(u32::cast_signed).into_iter().collect());
+        let group_has_it = match &mut self.witness {
+            Some((witness, _)) => timeout(WITNESS_TIMEOUT, witness.wait()).await.is_ok(),
+            None => false,
+        };
+        let until = Instant::now() + STOP_TIMEOUT;
+        family = with_descendants(family);
+        send(&family, signal, |pid| !group_has_it || getpgid(Some(pid)) != Ok(getpgrp()));
+        while !family.is_empty() && Instant::now() < until {
+            sleep(STOP_CHECK_INTERVAL).await;
+            family = with_descendants(family);
+        }
+        send(&family, Signal::KILL, |_| true);
+    }
+}
+
+fn send(processes: &BTreeSet<i32>, signal: Signal, is_wanted: impl Fn(Pid) -> bool) {
+    for pid in processes.iter().copied().filter_map(Pid::from_raw).filter(|pid| is_wanted(*pid)) {
+        let _has_just_ended = kill_process(pid, signal);
+    }
+}
+
+/// Those of `family` that still run, and all their descendants.
+fn with_descendants(mut family: BTreeSet<i32>) -> BTreeSet<i32> {
+    let running = running_processes();
+    family.retain(|member| running.iter().any(|(pid, _)| pid == member));
+    let is_new_child = |family: &BTreeSet<i32>, (pid, parent): &(i32, i32)| {
+        family.contains(parent) && !family.contains(pid)
+    };
+    while let Some((child, _)) = running.iter().find(|process| is_new_child(&family, process)) {
+        family.insert(*child);
+    }
+    family
+}
+
+/// The id and the parent's id of every process that is no zombie.
+fn running_processes() -> Vec<(i32, i32)> {
+    let parse = |line: &String| match line.split_whitespace().collect::<Vec<_>>()[..] {
+        [pid, state, parent, ..] if !state.starts_with('Z') => {
+            Some((pid.parse().ok()?, parent.parse().ok()?))
+        }
+        _ => None,
+    };
+    process_table().iter().filter_map(parse).collect()
+}
+
+/// A line for each process, which begins with its id, its state and its parent's id.
+#[cfg(target_os = "linux")]
+fn process_table() -> Vec<String> {
+    let line = |entry: std::fs::DirEntry| {
+        let stat = std::fs::read(entry.path().join("stat")).ok()?;
+        let stat = String::from_utf8_lossy(&stat);
+        // The program's name in between may contain anything.
+        Some(format!("{} {}", stat.split_once(' ')?.0, stat.rsplit_once(')')?.1))
+    };
+    std::fs::read_dir("/proc").into_iter().flatten().flatten().filter_map(line).collect()
+}
+
+#[cfg(not(target_os = "linux"))]
+fn process_table() -> Vec<String> {
+    let columns = ["-A", "-o", "pid=", "-o", "state=", "-o", "ppid="];
+    let listed = std::process::Command::new("ps").args(columns).output();
+    let listed = listed.map(|output| output.stdout).unwrap_or_default();
+    String::from_utf8_lossy(&listed).lines().map(str::to_owned).collect()
+}
