@@ -37,6 +37,7 @@ class MqttClient:
         keep_alive: int = 600,
         will: str = "",
         receive_maximum: int | None = None,
+        packet_bytes_max: int | None = None,
     ) -> None:
         """`will` is the topic of a will that holds the client id."""
         address = urlsplit(url)
@@ -67,6 +68,8 @@ class MqttClient:
         properties.SessionExpiryInterval = SESSION_EXPIRY_SECONDS if persistent else 0
         if receive_maximum:
             properties.ReceiveMaximum = receive_maximum
+        if packet_bytes_max:
+            properties.MaximumPacketSize = packet_bytes_max
         host, port = address.hostname or "", address.port or 0
         self.paho.connect(host, port, keep_alive, clean_start=not persistent, properties=properties)
         self._wait("CONNACK", lambda: self._is_accepted)

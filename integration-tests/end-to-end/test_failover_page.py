@@ -102,8 +102,7 @@ class Dev(unittest.TestCase):
         self.assertEqual((dev.returncode, jobs["name"]), (7, "jobs"))
 
     def test_a_brief_client_is_named_on_every_protocol(self):
-        flags = ["--brokers=1", "--mqtt-base-port=0", "--stomp-base-port=0"]
-        dev = self.dev(*flags, "--", sys.executable, "-c", BRIEF, cwd=Path(__file__).parent)
+        dev = self.dev("--brokers=1", "--", sys.executable, "-c", BRIEF, cwd=Path(__file__).parent)
         output, _ = dev.communicate(timeout=TIMEOUT_SECONDS)
         summary = json.loads(output.splitlines()[-1])["summary"]
 

@@ -736,6 +736,10 @@ class TopicLog(unittest.TestCase):
         self.assertRaisesRegex(AssertionError, "no binding", server.cli, *publish, "--key=other")
         server.restart()
         server.cli(*publish, "--key=wanted")
+        server.restart()
+        with closing(Amqp10Client(f"amqp://{':'.join(login)}@{server.addresses['amqp']}")) as client:
+            unwanted = proton.Message(b"body", address="/exchanges/amq.topic/other", inferred=True)
+            self.assertEqual(client.send(unwanted), proton.Delivery.RELEASED)
 
     def test_a_raised_limit_applies_when_its_command_returns(self):
         login = ("admin", "crocus-bulb")

@@ -1,6 +1,7 @@
 """MQTT sessions and retained messages as an operator sees them, and the stream that stores them."""
 
 import json
+import select
 import subprocess
 from contextlib import closing
 from pathlib import Path
@@ -346,6 +347,19 @@ class Fleets(SessionTest):
         self.assertTrue(owner.publish("gone", "not yet"))
         self.assertFalse(self.as_user("successor", ".*", False, writable="^gone$").session_present)
         self.assertEqual([watcher.receive().payload for _ in range(2)], [b"not yet", b"billing"])
+
+    def test_a_skipped_qos_2_resend_releases_its_packet_id(self):
+        meter = self.connect("meter", persistent=True)
+        meter.subscribe("bill", 2)
+        self.assertTrue(self.connect("source").publish("bill", "x" * 1000, qos=2))
+        # The message arrives, and the client is gone before it has answered.
+        self.assertTrue(select.select([meter.paho.socket()], [], [], TIMEOUT_SECONDS)[0])
+        login = (f"{self.vhost}:guest", "guest")
+        smaller = MqttClient(self.cluster.broker(1).mqtt_url, "meter", True, login, packet_bytes_max=500)
+        self.addCleanup(smaller.close)
+        log = []
+        smaller.paho.on_log = lambda *words: log.append(words[-1])
+        eventually("a PUBREL", lambda: smaller.poll() or any("Received PUBREL" in line for line in log))
 
     def test_restored_qos_2_session_gets_old_and_new_messages_once(self):
         meter = self.connect("meter", persistent=True)

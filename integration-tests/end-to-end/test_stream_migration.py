@@ -336,27 +336,47 @@ class FromBellwether(ClusterTest):
             bodies = [body for _, body in self.deliveries(stream)]
             self.assertEqual(bodies, [b"0", b"1", b"2", b"0", b"3", b"end"])
 
-    def test_a_message_that_reaches_a_finished_stream_is_copied_too(self):
-        self.declare_on_both_sides("early", {})
-        self.old.append("early", [b"0"])
+    def migrate_with_a_late_change(self, stream, change, code=0):
+        """Migrates the stream, and calls `change` once that is done and a queue is not."""
         with self.old.connect() as source, self.new.connect() as target:
             source.channel().queue_declare("slow", durable=True)
             self.old.append("slow", [b"job"] * 10)
-            # The length limit holds this queue up until the stream, which is done, has a new message.
+            # The length limit holds this queue up until the stream has changed.
             worker = target.channel()
             worker.queue_declare("slow", durable=True, arguments={"x-max-length": 3})
             worker.basic_qos(prefetch_count=1)
             tags = []
             worker.basic_consume("slow", lambda _, method, *rest: tags.append(method.delivery_tag))
-            running = self.start_migration("--concurrency 1 --queue early --queue slow")
+            running = self.start_migration(f"--concurrency 1 --queue {stream} --queue slow")
             for number in range(10):
                 eventually("a job arrives", lambda: target.process_data_events(0.01) or tags)
                 if number == 0:
-                    self.old.append("early", [b"end"])
+                    change()
                 worker.basic_ack(tags.pop())
-            self.finish(running)
+            output = self.finish(running, code)
+            for side in (source, target):
+                side.channel().queue_delete("slow")
+            return output
+
+    def test_a_message_that_reaches_a_finished_stream_is_copied_too(self):
+        self.declare_on_both_sides("early", {})
+        self.old.append("early", [b"0"])
+        self.migrate_with_a_late_change("early", lambda: self.old.append("early", [b"end"]))
         described = self.cluster.cli("stream", "describe", "early", "--vhost", "shop", "--json")
         self.assertEqual(json.loads(described)["messages"], 2)
+
+    def test_a_source_that_is_declared_again_during_a_repeated_run_is_not_continued(self):
+        def replace():
+            with self.old.connect() as connection:
+                connection.channel().queue_delete("repeated")
+            self.old.declare("repeated")
+            self.old.append("repeated", [b"new 0", b"new 1"])
+
+        self.declare_on_both_sides("repeated", {})
+        self.old.append("repeated", [b"old 0"])
+        self.migrate("--queue repeated")
+        output = self.migrate_with_a_late_change("repeated", replace, code=1)
+        self.assertIn("is not the one that was copied", output)
 
     def write_audit_entry(self):
         """A dead letter, which both brokers give a history."""
@@ -421,3 +441,15 @@ class FromRabbitMq(FromBellwether):
             eventually("a count", lambda: declare("silent", passive=True).method.message_count > 2)
         del self.environment["BELLWETHER_FROM_STREAM_PORT"]
         self.assertIn("has not delivered its offsets", self.migrate("--queue silent"))
+
+    def test_a_stored_offset_in_the_place_of_the_last_copy_shows_a_new_source(self):
+        self.declare_on_both_sides("offsets", {})
+        self.old.append("offsets", [b"old 0", b"old 1"])
+        self.migrate("--queue offsets")
+        with self.old.connect() as connection:
+            connection.channel().queue_delete("offsets")
+        self.old.declare("offsets")
+        self.old.append("offsets", [b"0"])
+        asyncio.run(self.old.bill("offsets", 1))
+        self.old.append("offsets", [b"1"])
+        self.assertIn("is not the one that was copied", self.migrate("--queue offsets", code=1))

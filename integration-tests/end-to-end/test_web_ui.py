@@ -40,6 +40,16 @@ class WebUi(BrowserTest, QueueTest):
         self.browser.click("", "[aria-label='Log out']")
         self.browser.see("button", "Log in")
 
+    def test_a_native_queue_is_shown_as_one(self):
+        self.cluster.cli("queue", "declare", "by-cli")
+        self.addCleanup(self.cluster.cli, "queue", "delete", "by-cli", "--yes")
+        self.assertRegex(self.cluster.cli("queue", "describe", "by-cli"), r"type +native")
+        self.log_in()
+        self.browser.click("Queues")
+        self.browser.see("td", "native")
+        self.browser.click("by-cli")
+        self.browser.see("dd", "native (classic")
+
     def test_find_a_queue_publish_and_browse(self):
         for name in ["invoices", "orders", "refunds"]:
             self.declare(name)

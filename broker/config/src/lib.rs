@@ -33,8 +33,8 @@ pub use bounds::Bounds;
 pub use file_system::file_system_bytes;
 pub use http::HttpListener;
 pub use protocols::{
-    AllowedOrigins, PortOptions, PortProtocol, ProtocolConfig, ProtocolListener, ProtocolsConfig,
-    SessionLimits,
+    AllowedOrigins, MQTT_SPARKPLUG, PortOptions, PortProtocol, ProtocolConfig, ProtocolListener,
+    ProtocolsConfig, SessionLimits,
 };
 pub use quotas::Quotas;
 

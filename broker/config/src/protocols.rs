@@ -9,6 +9,9 @@ use tokio::net::TcpListener;
 
 use super::{BrokerConfig, InvalidSetting, KIB, MIB, check_duration, check_range};
 
+/// Its cluster-wide value overrides a broker's own, or one topic could have two routing keys.
+pub const MQTT_SPARKPLUG: &str = "mqtt-sparkplug";
+
 /// Ten years.
 const SESSION_EXPIRY_MAX: Duration = Duration::from_secs(315_576_000);
 

@@ -12,9 +12,6 @@ use crate::BrokerConfig;
 /// lift the rack floor in one command (G27).
 pub const MIN_RACKS: &str = "min-racks";
 
-/// The other such setting. Brokers that disagreed on it would give one topic two routing keys.
-pub const MQTT_SPARKPLUG: &str = "mqtt-sparkplug";
-
 /// The configuration of a running broker.
 pub struct LiveConfig {
     /// The configuration in effect. Only the settings in [`RELOADABLE`] may change, and the sender

@@ -97,7 +97,7 @@ pub(super) fn start(
     process.scraper.attach_catalog(catalog.clone());
     process.spawn_until_stop(clock_watch::watch(time.clone(), catalog.clone(), metrics.clone()));
     process.spawn_until_stop(advance_retry_floors(retry_floors.clone(), catalog.clone()));
-    process.spawn_until_stop(declarations.clone().keep_sharing_sparkplug());
+    process.spawn_until_stop(declarations.clone().keep_sharing_routing_setting());
     let dialer = Dialer::new(config.id, peers.clone(), config.timing.session_timeout);
     let relay = Relay::new(catalog.clone(), dialer.clone(), metrics.clone(), stop.clone());
     if !config.standalone {

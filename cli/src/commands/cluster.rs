@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use bellwether_client::{BrokerId, Client, ClusterStatus, Drain, DrainError};
-use bellwether_cluster::config::reload::{MIN_RACKS, MQTT_SPARKPLUG};
+use bellwether_cluster::config::reload::MIN_RACKS;
 use clap::{Args, Subcommand};
 use serde_json::json;
 
@@ -11,6 +11,7 @@ use super::accept_empty::{self, AcceptEmptyArgs};
 use super::explain::diagnosis::brokers;
 use super::rebuild::rejoin::{self, RejoinArgs};
 use super::rebuild::{self, RebuildArgs};
+use super::route_changes::check_route_change;
 use super::set_aside::retirement;
 use super::table::{
     counted, print_json, print_line, print_notice, print_table, print_warning, table,
@@ -128,8 +129,8 @@ enum ConfigCommand {
         key: String,
         /// Value, as in the config file
         value: String,
-        /// Lift min-racks although another rack is registered but unreachable, or change
-        /// mqtt-sparkplug although topic permissions may depend on it
+        /// Lift min-racks although another rack is registered but unreachable, or change a setting
+        /// that respells routing keys although topic permissions may depend on it
         #[arg(long)]
         force: bool,
     },
@@ -211,16 +212,14 @@ async fn configure(client: &Client, json: bool, command: ConfigCommand) -> Resul
             }
             let mut settings = client.settings().await?.into_iter();
             let old = settings.find_map(|(one, old)| (one == key).then_some(old));
-            let is_switched = value.parse() == Ok(old.as_deref() != Some("true"));
-            if key == MQTT_SPARKPLUG && is_switched && !force {
-                super::sparkplug_check::check_permissions(client).await?;
-            }
+            let changes_routes =
+                check_route_change(client, (&key, &value), old.as_deref(), force).await?;
             client.change_setting(&key, Some(&value)).await?;
             if let Some(old) = old.filter(|old| *old != value) {
                 super::table::print_notice(&format!("note: this replaces {key} = {old}"));
             }
             warnings.iter().for_each(|warning| print_warning(warning));
-            let effect = if key == MIN_RACKS || key == MQTT_SPARKPLUG {
+            let effect = if key == MIN_RACKS || changes_routes {
                 "it applies to every broker"
             } else {
                 "it applies to every broker that does not override it in its config file, \

@@ -57,6 +57,7 @@ pub async fn run(client: &Client, name: &QueueName, json: bool) -> Result<(), Fa
         value["pinned"] = placement.as_ref().map(|placement| placement.pinned).into();
         value["replicas_wanted"] = placement.as_ref().map(|placement| placement.replicas).into();
         value["replicas_declared"] = stats.as_ref().ok().map(|it| it.declared.replicas).into();
+        value["native"] = type_of(&stats).map(|kind| kind == "native").into();
         value["paused"] = stats.as_ref().ok().map(|it| it.paused).into();
         value["operator_policy"] = operator_policy(&stats).into();
         print_json(&value)?;
@@ -77,6 +78,13 @@ pub async fn run(client: &Client, name: &QueueName, json: bool) -> Result<(), Fa
 fn effective_options(stats: &Stats) -> Value {
     let text = stats.as_ref().ok().and_then(|stats| stats.effective.as_deref());
     text.and_then(|text| text.parse().ok()).unwrap_or_default()
+}
+
+/// RabbitMQ's type, or `native` for a queue that was declared without AMQP and so has other defaults.
+fn type_of(stats: &Stats) -> Option<&str> {
+    let stats = stats.as_ref().ok()?;
+    let kind = stats.queue_type.as_deref()?;
+    Some(if stats.amqp.is_none() && kind != "stream" { "native" } else { kind })
 }
 
 fn operator_policy(stats: &Stats) -> Option<&str> {
@@ -268,6 +276,7 @@ fn description_table(
     for (what, value) in [
         ("queue", queue.name.to_string()),
         ("id", queue.id.to_string()),
+        ("type", type_of(stats).unwrap_or("unknown").to_owned()),
         ("leader", listed(queue.leader)),
         ("epoch", queue.epoch.to_string()),
         ("in sync", listed(&queue.in_sync)),

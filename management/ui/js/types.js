@@ -65,6 +65,7 @@
 
 /**
  * @typedef {object} QueueFields
+ * @property {boolean} native Declared with the CLI or the Rust client.
  * @property {string} health
  * @property {string} [type]
  * @property {string | null} [node]

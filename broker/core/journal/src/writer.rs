@@ -80,6 +80,8 @@ pub struct Writer {
     preparer: Preparer,
     /// Submitted but not yet written. Bounded by `waiting_bytes_max`, through `has_capacity`.
     queue: VecDeque<Queued>,
+    /// The part of `waiting_bytes` that the writer has taken from the shards.
+    taken_bytes: u64,
     /// The start time of the current round.
     now: Instant,
     last_maintenance: Instant,
@@ -114,6 +116,7 @@ impl Writer {
             compactor,
             preparer,
             queue,
+            taken_bytes: 0,
             now,
             last_maintenance: now,
         }
@@ -135,6 +138,8 @@ impl Writer {
         // A failed journal must not be reported as stalled.
         self.shared.metrics.mark_idle();
         error!(error = %failure, "the journal failed; nothing more will be durable");
+        self.queue.clear();
+        self.shared.metrics.waiting_bytes.fetch_sub(std::mem::take(&mut self.taken_bytes), Relaxed);
         self.segments.persist_sync_failure(&failure.to_string());
         self.shared.notify_failure(&failure.to_string());
     }
@@ -243,6 +248,7 @@ impl Writer {
 
     /// The first half of a round: queues `work` and writes one group, if anything is waiting.
     fn accept_and_write(&mut self, work: Vec<Work>) -> io::Result<Option<Written>> {
+        self.taken_bytes += cost_of(&work);
         for one in work {
             self.accept(one)?;
         }
@@ -354,6 +360,10 @@ impl Writer {
 
     /// Reports a durable group to the shards, the compactor, the metadata index and the manifest.
     fn complete_group(&mut self, segment: &Arc<Segment>, group: Group, positions: &[u32]) {
+        debug_assert!(
+            !self.segments.has_unsynced_group,
+            "a shard is notified only after a sync (G1)"
+        );
         let mut placed: Vec<Vec<u32>> = vec![Vec::new(); self.shared.shards()];
         for (index, position) in positions.iter().enumerate() {
             let (origin, header) = (group.origins[index], group.headers[index]);
@@ -381,6 +391,7 @@ impl Writer {
         }
         group.count_bytes(&self.shared.metrics);
         self.report_writable_bytes();
+        self.taken_bytes -= group.cost;
         self.shared.metrics.waiting_bytes.fetch_sub(group.cost, Relaxed);
         let to_notify =
             placed.into_iter().enumerate().filter(|(_, positions)| !positions.is_empty());
@@ -390,28 +401,24 @@ impl Writer {
     }
 
     fn discard_until_stopped(&mut self) {
-        let costs = self.queue.drain(..).map(|queued| match queued {
-            Queued::Entry(_, entry) => entry.cost(),
-            Queued::Plan { .. } => 0,
-        });
-        let mut refused: u64 = costs.sum();
         loop {
-            self.shared.metrics.waiting_bytes.fetch_sub(refused, Relaxed);
             self.shared.take_probe_request();
             let (work, stopping) = self.shared.take_work(TICK);
             if stopping {
                 return;
             }
-            let costs = work.iter().map(|work| match work {
-                Work::Entries { entries, .. } => entries.iter().map(Entry::cost).sum(),
-                Work::Plan { .. }
-                | Work::Released { .. }
-                | Work::Corrupt { .. }
-                | Work::SyncFailed(_) => 0,
-            });
-            refused = costs.sum();
+            self.shared.metrics.waiting_bytes.fetch_sub(cost_of(&work), Relaxed);
         }
     }
+}
+
+/// What `work` has added to `waiting_bytes`.
+fn cost_of(work: &[Work]) -> u64 {
+    let costs = work.iter().map(|work| match work {
+        Work::Entries { entries, .. } => entries.iter().map(Entry::cost).sum(),
+        Work::Plan { .. } | Work::Released { .. } | Work::Corrupt { .. } | Work::SyncFailed(_) => 0,
+    });
+    costs.sum()
 }
 
 /// The entry kind of a batch copied by compaction.

@@ -525,9 +525,11 @@ impl Replica {
 
     /// Handles one event and appends the resulting effects.
     pub fn step(&mut self, now: Instant, event: Event, effects: &mut Vec<Effect>) {
+        let before = cfg!(debug_assertions).then(|| self.marks());
         self.handle_event(now, event, effects);
-        if cfg!(debug_assertions) {
+        if let Some(before) = before {
             self.assert_invariants();
+            self.assert_progress(before);
         }
     }
 

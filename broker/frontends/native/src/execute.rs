@@ -3,7 +3,6 @@
 
 use bellwether_admission::{Admission, AdmittedRequest};
 use bellwether_cluster::auth::Rights;
-use bellwether_cluster::config::reload::MQTT_SPARKPLUG;
 use bellwether_cluster::metadata::Catalog;
 use bellwether_cluster::stats::Scan;
 use bellwether_coordinator::users::UserChange;
@@ -306,11 +305,7 @@ async fn change_setting(
             return Err(ErrorBody::not_done(ErrorCode::SettingRefused, why));
         }
     }
-    let changes_routes = key == MQTT_SPARKPLUG;
-    if changes_routes && value.is_none() && service.catalog.escapes_sparkplug() {
-        let text = "mqtt-sparkplug cannot be unset while it is on; set it to false";
-        return Err(ErrorBody::not_done(ErrorCode::SettingRefused, text));
-    }
+    let changes_routes = service.catalog.check_route_change(&key, value.as_deref())?;
     let concerns_sessions = key.starts_with("mqtt-") && !changes_routes;
     let config = service.catalog.broker_config();
     declarations.change_setting(key, value).await?;

@@ -27,6 +27,7 @@ mod recent_deletes;
 mod recent_updates;
 pub(super) mod refresh;
 pub(super) mod routing;
+mod sparkplug;
 pub(super) mod topic_logs;
 pub(super) mod tree;
 mod users;

@@ -72,11 +72,6 @@ impl Catalog {
         self.shared.tree().routing.leads_to(host, exchange, EXCHANGE)
     }
 
-    /// Whether the cluster has `mqtt-sparkplug`.
-    pub fn escapes_sparkplug(&self) -> bool {
-        self.shared.tree().routing.escapes_sparkplug
-    }
-
     pub fn topic_logs(&self) -> Vec<(VirtualHost, QueueId)> {
         let tree = self.shared.tree();
         let name = queue_name();

@@ -5,7 +5,6 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 
-use bellwether_config::reload::MQTT_SPARKPLUG;
 use bellwether_coordinator::coordinator::{Document, Path, Version};
 use bellwether_coordinator::paths::{self, PathKind};
 use bellwether_coordinator::racks::Racks;
@@ -86,8 +85,8 @@ pub(crate) struct Changes {
 #[derive(Debug, Default)]
 pub(crate) struct Tree {
     pub is_standalone: bool,
-    /// Whether the cluster-wide settings have a value for `mqtt-sparkplug`.
-    pub has_sparkplug_setting: bool,
+    /// Whether the cluster-wide settings have a value for the one that changes routes.
+    pub has_routing_setting: bool,
     pub routing: RoutingTable,
     /// Incremented on every change to `routing`.
     pub routing_version: u64,
@@ -312,7 +311,7 @@ impl Tree {
             }
             PathKind::Settings => {
                 let settings = bytes.map(SettingsRecord::parse).transpose()?;
-                self.apply_sparkplug(settings.as_ref(), changes);
+                self.apply_routing_setting(settings.as_ref(), changes);
                 self.apply_settings(settings, changes);
             }
             PathKind::BrokerId(_) => {}
@@ -338,20 +337,6 @@ impl Tree {
             self.last_addresses.insert(incarnation.broker, record.client_address.clone());
             self.racks.set(incarnation.broker, record.rack.as_deref());
             self.derive_states_of(incarnation, changes);
-        }
-    }
-
-    /// Without a cluster-wide value, the last one stays, and is stored again if it is `true`.
-    fn apply_sparkplug(&mut self, settings: Option<&SettingsRecord>, changes: &mut Changes) {
-        let value = settings.and_then(|record| record.settings.get(MQTT_SPARKPLUG)?.parse().ok());
-        self.has_sparkplug_setting = value.is_some();
-        if let Some(escapes) = value.filter(|it| *it != self.routing.escapes_sparkplug) {
-            tracing::info!(value = escapes, "applying the cluster's mqtt-sparkplug");
-            self.routing.escapes_sparkplug = escapes;
-            self.users.recheck_topic_permissions();
-            self.bump_routing_version(changes);
-            // The shards get it with the live brokers.
-            changes.brokers = true;
         }
     }
 
@@ -581,7 +566,7 @@ impl Tree {
         }
     }
 
-    fn bump_routing_version(&mut self, changes: &mut Changes) {
+    pub(super) fn bump_routing_version(&mut self, changes: &mut Changes) {
         self.routing_version += 1;
         changes.routing = true;
     }

@@ -2,9 +2,8 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 
-use bellwether_config::reload::{MIN_RACKS, MQTT_SPARKPLUG};
+use bellwether_config::reload::MIN_RACKS;
 use bellwether_coordinator::coordinator::{Coordinator, Document, Write};
 use bellwether_coordinator::paths;
 use bellwether_coordinator::records::{RecordError, SettingsRecord};
@@ -36,28 +35,6 @@ impl Declarations {
             })
             .await?;
         Ok(record(document.as_ref()).map_err(unreadable)?.settings)
-    }
-
-    /// Stores this broker's `mqtt-sparkplug` for the cluster while that has no value, so that all
-    /// brokers follow it, also when this one is down. Runs until it is dropped.
-    pub async fn keep_sharing_sparkplug(self) {
-        const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-        let catalog = &self.catalog;
-        loop {
-            let is_on =
-                catalog.escapes_sparkplug() || catalog.broker_config().protocols.mqtt_sparkplug;
-            let is_due = is_on && catalog.is_up_to_date() && !catalog.tree().has_sparkplug_setting;
-            if is_due
-                && let Err(error) =
-                    self.change_setting(MQTT_SPARKPLUG.to_owned(), Some("true".to_owned())).await
-            {
-                tracing::warn!(
-                    error = error.message,
-                    "could not store mqtt-sparkplug for the cluster"
-                );
-            }
-            tokio::time::sleep(CHECK_INTERVAL).await;
-        }
     }
 
     /// Sets or unsets `key` for the whole cluster. The caller has validated the value.

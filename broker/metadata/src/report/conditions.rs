@@ -140,8 +140,13 @@ pub(super) fn add_queue(queues: &mut Troubled, definition: &QueueDefinition, lim
     }
 }
 
+/// The users' queues, and then the broker's own, such as topic logs. A report names only the first.
 pub(super) fn queues_by_name(tree: &Tree) -> impl Iterator<Item = (&QueueDefinition, &QueueState)> {
     let hosts: BTreeMap<_, _> = tree.names.iter().collect();
-    let ids = hosts.into_values().flat_map(BTreeMap::values);
+    let (own, of_users): (Vec<_>, Vec<_>) = hosts
+        .into_values()
+        .flatten()
+        .partition(|(name, _)| name.as_str().starts_with("amq.bellwether."));
+    let ids = of_users.into_iter().chain(own).map(|(_, id)| id);
     ids.filter_map(|id| tree.queue(*id)).map(|(definition, state, _)| (&**definition, state))
 }

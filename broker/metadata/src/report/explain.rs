@@ -16,6 +16,7 @@ use bellwether_protocol::names::{QueueName, VirtualHost};
 use bellwether_shard::names::QueueKind;
 use tokio::time::Instant;
 
+use super::conditions::{add_queue, queues_by_name};
 use super::listings::{PAGE_MAX, summary};
 use crate::cache::Catalog;
 use crate::cache::lookups::no_such_queue;
@@ -99,14 +100,8 @@ impl Catalog {
         let tree = self.tree();
         let links = self.rack_links(&tree);
         let mut attention = Attention::healthy(self.me());
-        let mut hosts: Vec<_> = tree.names.iter().collect();
-        hosts.sort_unstable_by_key(|(host, _)| *host);
-        for (host, name, id) in hosts
-            .into_iter()
-            .flat_map(|(host, names)| names.iter().map(move |(n, id)| (host, n, id)))
-            .filter(|(_, _, id)| !QueueKind::of(**id).is_ephemeral())
-        {
-            let Some((definition, state, _)) = tree.queue(*id) else { continue };
+        let is_lasting = |queue: QueueId| !QueueKind::of(queue).is_ephemeral();
+        for (definition, state) in queues_by_name(&tree).filter(|(it, _)| is_lasting(it.queue)) {
             let led =
                 state.leader.is_some_and(|incarnation| tree.brokers.contains_key(&incarnation));
             let troubles = [
@@ -122,10 +117,7 @@ impl Catalog {
                 ),
             ];
             for (_, troubled) in troubles.into_iter().filter(|(is_so, _)| *is_so) {
-                troubled.count += 1;
-                if troubled.first.len() < limit {
-                    troubled.first.push((host.clone(), name.clone()));
-                }
+                add_queue(troubled, definition, limit);
             }
         }
         attention

@@ -13,6 +13,7 @@ use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::{BrokerLife, Epoch, Offset, QueueId};
 use bellwether_protocol::peer::{ReadGrant, ReaderReport};
 use bellwether_protocol::stream::ReadTerms;
+use bellwether_protocol::topic_log::is_topic_log_id;
 use bellwether_queue::Queue;
 use bellwether_replication::{Effect, Event, Replica};
 
@@ -26,7 +27,7 @@ use super::removal_log::Removal;
 use super::request::{Request, send_reply};
 use super::salvage::{SalvageStatus, SalvageStep};
 use super::service::{ConsumerSample, KindBehavior, Service};
-use super::stream::{FollowerReads, STREAM, answer_report};
+use super::stream::{FollowerReads, STREAM, TOPIC_LOG, answer_report};
 use super::work_queue::WORK_QUEUE;
 use crate::names::QueueKind;
 
@@ -35,6 +36,7 @@ fn behavior_of(queue: QueueId) -> &'static KindBehavior {
     match QueueKind::of(queue) {
         // A reply queue has no log, so it never gets here.
         QueueKind::Durable | QueueKind::Ephemeral | QueueKind::Reply => &WORK_QUEUE,
+        QueueKind::Stream if is_topic_log_id(queue) => &TOPIC_LOG,
         QueueKind::Stream => &STREAM,
     }
 }

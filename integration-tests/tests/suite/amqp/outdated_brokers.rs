@@ -8,6 +8,7 @@ use bellwether_integration_tests::binary;
 use bellwether_integration_tests::cluster::{Cluster, Setup};
 use bellwether_integration_tests::eventually::eventually;
 use bellwether_integration_tests::outage_probe::OutageProbe;
+use bellwether_integration_tests::stomp;
 use bellwether_integration_tests::users::{output_through, run_through};
 
 use super::{TIMEOUT, connect, declare, get, publish, setup};
@@ -56,6 +57,38 @@ async fn stalled_broker_routes_by_the_binding_that_has_skipped_it() -> Result<()
     service.bind("events", QUEUE, "paid").await?;
     let resume = async { cluster.broker(stalled).resume() };
     tokio::try_join!(publish(&mut publisher, "events", "paid", "routed"), resume)?;
+    assert_eq!(get(&mut service, QUEUE).await?.as_deref(), Some("routed"));
+    Ok(())
+}
+
+/// A transaction's messages are routed only at its commit.
+#[tokio::test(flavor = "multi_thread")]
+async fn stomp_commit_on_a_stalled_broker_routes_by_the_binding_that_has_skipped_it() -> Result<()>
+{
+    let mut setup = Setup { network: true, ..setup() }.with_mqtt_and_stomp();
+    setup.options.session_timeout = Duration::from_secs(20);
+    let mut cluster = Cluster::start_with(setup).await?;
+    let (leader, stalled) = declare(&mut cluster, QUEUE).await?;
+    let mut service = connect(&mut cluster, leader).await?;
+    service.declare_exchange("events", "direct").await?;
+    let mut publisher = stomp::Connection::open(&cluster.broker(stalled).stomp_endpoint()).await?;
+    let transaction = ("transaction", "payment");
+    publisher.call("BEGIN", &[transaction], b"").await?;
+    let send = [transaction, ("destination", "/exchange/events/paid")];
+    publisher.call("SEND", &send, b"routed").await?;
+
+    cluster.network()?.hold_zookeeper(stalled, true);
+    cluster.broker(stalled).pause()?;
+    service.bind("events", QUEUE, "paid").await?;
+    let resume = async {
+        cluster.broker(stalled).resume()?;
+        // The broker serves requests again, and still lacks the binding.
+        cluster.broker(stalled).metric(CONNECTED).await?;
+        cluster.network()?.hold_zookeeper(stalled, false);
+        anyhow::Ok(())
+    };
+    let commit = [transaction];
+    tokio::try_join!(publisher.call("COMMIT", &commit, b""), resume)?;
     assert_eq!(get(&mut service, QUEUE).await?.as_deref(), Some("routed"));
     Ok(())
 }

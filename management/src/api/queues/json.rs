@@ -150,6 +150,7 @@ fn write_declaration(queue: &QueueStats, out: &mut Object<'_>) {
     out.field("name", declared.name.as_str());
     out.field("vhost", queue.virtual_host.as_str());
     out.field("type", &kind);
+    out.field("native", queue.amqp.is_none() && kind != "stream");
     match queue.summary.limits.delivery_limit.filter(|limit| *limit > 0) {
         Some(limit) => out.field("delivery_limit", limit),
         None if kind == "quorum" => out.field("delivery_limit", "unlimited"),

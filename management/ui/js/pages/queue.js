@@ -235,7 +235,7 @@ function settings(queue) {
   const { exclusive, auto_delete, policy, effective_options = {}, ignored = [] } = queue;
   const declared = Object.entries(queue.arguments).filter(([key]) => key !== "x-queue-type");
   return facts([
-    ["Type", queue.type],
+    ["Type", queue.native ? `native (${queue.type} for RabbitMQ's tools)` : queue.type],
     ["Leader", brokerName(queue.node)],
     [
       "Lifetime",

@@ -129,7 +129,7 @@ function columns() {
   return [
     { title: "Name", sort: "name", cell: nameCell },
     vhostColumn(),
-    { title: "Type", style: "roomy", cell: (one) => one.type },
+    { title: "Type", style: "roomy", cell: (one) => (one.native ? "native" : one.type) },
     { title: "Policy", sort: "policy", style: "roomy clipped", cell: policyCell },
     {
       title: "Ready",

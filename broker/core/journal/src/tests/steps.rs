@@ -64,6 +64,7 @@ fn no_sync_follows_a_failed_one() {
     steps.finish_sync();
     assert!(steps.has_failed());
     assert!(logs.poll_events().iter().any(|done| matches!(done, JournalEvent::Failed(_))));
+    assert_eq!(steps.waiting_bytes(), 0);
     logs.append(message(queue(1), 1, 0, "a"));
     logs.flush();
     assert!(!steps.begin_sync(Instant::now()));

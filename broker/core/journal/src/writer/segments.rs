@@ -75,6 +75,8 @@ pub struct Segments {
     segment_bytes: u64,
     pub disk_low_bytes: u64,
     active: ActiveSegment,
+    /// Only for an assertion.
+    pub has_unsynced_group: bool,
     /// The cold segment that receives copies, if one is open.
     cold: Option<ActiveSegment>,
     pub sealed: BTreeMap<SegmentSeq, SealedSegment>,
@@ -214,6 +216,7 @@ impl Segments {
             stalled: false,
             changed: true,
             sync_failed: false,
+            has_unsynced_group: false,
             starved: false,
             starved_logged_at: None,
         })
@@ -232,6 +235,7 @@ impl Segments {
     /// payloads and its length.
     pub fn write(&mut self, group: &Group) -> io::Result<(Vec<u32>, u64)> {
         let zeros = self.zero_fill_after(group);
+        self.has_unsynced_group = true;
         self.active.write(group, zeros)
     }
 
@@ -252,6 +256,7 @@ impl Segments {
 
     pub fn sync(&mut self) -> io::Result<()> {
         let synced = self.active.segment.file.sync();
+        self.has_unsynced_group &= synced.is_err();
         self.record_sync_result(synced)
     }
 

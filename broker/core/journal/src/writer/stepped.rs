@@ -21,6 +21,11 @@ pub struct SteppedJournal {
 }
 
 impl SteppedJournal {
+    #[cfg(test)]
+    pub fn waiting_bytes(&self) -> u64 {
+        self.writer.shared.metrics.waiting_bytes.load(std::sync::atomic::Ordering::Relaxed)
+    }
+
     pub(crate) fn new(
         writer: Writer,
         manifest: ManifestWriter,

@@ -33,6 +33,8 @@ pub struct Node {
     pub life: BrokerLife,
     /// The followers that it streams to.
     streams: BTreeSet<u32>,
+    /// The offsets of the messages that it has appended as leader, and not yet confirmed.
+    unconfirmed: BTreeMap<Offset, u64>,
 }
 
 /// Something that a broker did.
@@ -40,6 +42,15 @@ pub enum Step {
     Effect(Effect),
     Position(Position),
     Record(Offset, (Epoch, Option<u64>)),
+    /// A leader appends a client's message.
+    Append(Offset, u64),
+    /// A leader tells a client whether its message is committed.
+    Answer {
+        message: u64,
+        is_confirm: bool,
+    },
+    /// The coordinator has answered a write with the new version, or refused it.
+    Written(Option<Version>),
 }
 
 pub struct Cluster {
@@ -52,6 +63,10 @@ pub struct Cluster {
     pub isolated: BTreeSet<u32>,
     /// Recorded only if it is set.
     pub steps: Option<Vec<(u32, Step)>>,
+    /// Whether the coordinator answers no write for now.
+    pub holds_writes: bool,
+    /// The writes that have not reached the coordinator.
+    held_writes: Vec<(u32, Version, QueueState)>,
     version: Version,
     now: Instant,
     /// That of the brokers that start next.
@@ -68,6 +83,8 @@ impl Cluster {
             set_aside: BTreeSet::new(),
             isolated: BTreeSet::new(),
             steps: None,
+            holds_writes: false,
+            held_writes: Vec::new(),
             version: Version(0),
             now: Instant::now(),
             incarnation,
@@ -90,7 +107,8 @@ impl Cluster {
         let mut replica = Replica::new(identity, Timing::default(), facts).unverified();
         replica.set_membership(&Membership { is_majority_live: true, ..Membership::default() });
         let life = BrokerLife { broker: BrokerId(broker), incarnation: self.incarnation };
-        self.nodes.insert(broker, Node { replica, log, life, streams: BTreeSet::new() });
+        let (streams, unconfirmed) = Default::default();
+        self.nodes.insert(broker, Node { replica, log, life, streams, unconfirmed });
         self.inbox.push_back((broker, Event::Connected(true)));
         self.send(broker, Event::Incarnation(Some(life)));
     }
@@ -190,7 +208,12 @@ impl Cluster {
     fn perform(&mut self, broker: u32, effect: Effect) {
         self.record(broker, || Step::Effect(effect.clone()));
         match effect {
-            Effect::Cas { .. } if self.isolated.contains(&broker) => {}
+            Effect::Cas { version, state }
+                if self.holds_writes || self.isolated.contains(&broker) =>
+            {
+                self.held_writes.push((broker, version, state));
+            }
+            Effect::HighWatermark { end } => self.answer_clients(broker, end, true),
             Effect::ReadState => self.read_state(broker),
             Effect::Cas { version, state } => self.cas(broker, version, state),
             Effect::RequestPositions { brokers } => self.ask_positions(broker, &brokers),
@@ -204,7 +227,10 @@ impl Cluster {
             Effect::FetchSnapshot { leader, .. } => self.install_snapshot(broker, leader),
             Effect::Stream { to, .. } => _ = self.node(broker).streams.insert(to.broker.0),
             Effect::StopStream { to } => _ = self.node(broker).streams.remove(&to.broker.0),
-            Effect::StopLeading { .. } => self.node(broker).streams.clear(),
+            Effect::StopLeading { .. } => {
+                self.node(broker).streams.clear();
+                self.answer_clients(broker, Offset(u64::MAX), false);
+            }
             other => {
                 let frame = frame_of(self.nodes[&broker].life, &other);
                 let to_live = frame.filter(|(to, _)| {
@@ -213,6 +239,21 @@ impl Cluster {
                 });
                 self.inbox.extend(to_live.map(|(to, event)| (to.broker.0, event)));
             }
+        }
+    }
+
+    fn answer_clients(&mut self, broker: u32, end: Offset, is_confirm: bool) {
+        let later = self.node(broker).unconfirmed.split_off(&end);
+        for message in std::mem::replace(&mut self.node(broker).unconfirmed, later).into_values() {
+            self.record(broker, || Step::Answer { message, is_confirm });
+        }
+    }
+
+    /// Lets the held writes reach the coordinator, in their order.
+    pub fn release_writes(&mut self) {
+        self.holds_writes = false;
+        for (broker, version, state) in std::mem::take(&mut self.held_writes) {
+            self.cas(broker, version, state);
         }
     }
 
@@ -244,6 +285,8 @@ impl Cluster {
             self.version.0 += 1;
             outcome = CasOutcome::Done { version: self.version };
         }
+        let written = (outcome != CasOutcome::Refused).then_some(self.version);
+        self.record(broker, || Step::Written(written));
         self.inbox.push_back((broker, Event::Cas { version, state, outcome }));
         for watcher in Vec::from_iter(self.nodes.keys().copied()) {
             self.read_state(watcher);
@@ -273,7 +316,12 @@ impl Cluster {
         node.log.push(record);
         let end = Offset(node.log.len() as u64);
         node.replica.record_appended(now, end);
-        self.record(broker, || Step::Record(Offset(end.0 - 1), record));
+        let offset = Offset(end.0 - 1);
+        node.unconfirmed.extend(record.1.map(|message| (offset, message)));
+        self.record(broker, || match record.1 {
+            Some(message) => Step::Append(offset, message),
+            None => Step::Record(offset, record),
+        });
         self.inbox.push_back((broker, Event::LocalDurable { end }));
     }
 
@@ -293,7 +341,7 @@ impl Cluster {
     }
 
     fn stream_from(&mut self, leader: u32) {
-        let Node { replica, log, life: from, streams } = &self.nodes[&leader];
+        let Node { replica, log, life: from, streams, .. } = &self.nodes[&leader];
         let Some(epoch) = replica.leader_epoch() else { return };
         let high_watermark = replica.log().high_watermark;
         let from = *from;

@@ -470,3 +470,23 @@ fn a_reply_for_an_unknown_broker_is_confirmed_only_by_a_current_cache() {
         assert_eq!(finished(&mut outbound), [(1, !is_stale)]);
     }
 }
+
+#[test]
+fn a_link_keeps_a_message_whose_only_queue_beside_the_topic_log_is_deleted() {
+    let topic_log = bellwether_protocol::topic_log::id(1).0.as_u128();
+    for (other, is_confirmed) in [(topic_log, false), (2, true)] {
+        let (cluster, now) = (Cluster::default(), Instant::now());
+        let mut outbound = Outbound::new(Arc::default());
+        outbound.serve_link();
+        publish(&mut outbound, now, 1, &[1, other]);
+        outbound.dispatch(now, &cluster);
+        let mut attempts = cluster.in_flight.take();
+        attempts.sort_by_key(|attempt| attempt.queue == queue(1));
+        outbound.handle_outcome(now, (attempts[0].token, Ok(())), &cluster);
+        cluster.deleted.set(true);
+        let gone = ErrorBody::not_done(ErrorCode::NoSuchQueue, "no such queue");
+        outbound.handle_outcome(now, (attempts[1].token, Err(gone)), &cluster);
+        outbound.dispatch(now, &cluster);
+        assert_eq!(finished(&mut outbound), [(1, is_confirmed)]);
+    }
+}

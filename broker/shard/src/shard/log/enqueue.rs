@@ -7,7 +7,7 @@ use bellwether_protocol::ids::{Offset, Seq};
 use bellwether_protocol::message::MessageBlock;
 use bellwether_protocol::names::RoutingKey;
 
-use super::{ReplicatedLog, sparkplug};
+use super::ReplicatedLog;
 use crate::shard::context::ShardContext;
 use crate::shard::input::QueuePublish;
 
@@ -42,9 +42,14 @@ impl ReplicatedLog {
         }
         let mut enqueue = self.enqueue_record(ctx, publish, skip);
         self.add_origin(ctx, publish, &mut enqueue);
-        if sparkplug::needs_addresses(ctx, publish) {
-            return self.append_with_addresses(ctx, enqueue);
-        }
+        self.rules.append(self, ctx, publish, enqueue)
+    }
+
+    pub(super) fn append_with_due_times(
+        &mut self,
+        ctx: &mut ShardContext,
+        mut enqueue: Enqueue,
+    ) -> Offset {
         if enqueue.attributes.len() > 1 && enqueue.has_due_times() {
             let count = enqueue.messages.count();
             let bytes = enqueue.messages.len();
@@ -109,7 +114,7 @@ impl ReplicatedLog {
         }
     }
 
-    pub(super) fn append_enqueue(&mut self, ctx: &mut ShardContext, enqueue: Enqueue) -> Offset {
+    pub fn append_enqueue(&mut self, ctx: &mut ShardContext, enqueue: Enqueue) -> Offset {
         let base = ctx.logs.end(self.id);
         let record = Record::Enqueue(enqueue);
         let end = self.append(ctx, &record);

@@ -36,7 +36,6 @@ mod set_aside;
 mod snapshot;
 mod snapshot_holdings;
 mod space;
-mod sparkplug;
 mod status;
 mod takeover;
 mod tenant_caps;

@@ -3,10 +3,12 @@
 //! | Step | Question | If not |
 //! |---|---|---|
 //! | 1. `check_leader` | Can this broker store messages now? | Refuse it, or hold it |
-//! | 2. `check_content` | Are the messages valid for this queue, as are their source and due times? | Refuse it |
-//! | 3. `find_stored` | Are they all new, by their sequence numbers (G7)? | `complete_resend` |
-//! | 4. `append_new` | Do the queue's and the tenant's limits allow them? | `publish_to_full_queue` |
-//! | 5. `confirm_at_commit` | Is their record committed (G1)? | Wait |
+//! | 2. `check_content` | Are the messages valid for this queue? | Refuse it |
+//! | 3. `check_source` | Can the queue still tell the resends of a transfer's source (G7)? | Refuse it |
+//! | 4. `find_stored` | Are the messages all new, by their sequence numbers (G7)? | `complete_resend` |
+//! | 5. `check_due_times` | Can the due times of the new ones be trusted, also in a resend (G15)? | Refuse it |
+//! | 6. `append_new` | Do the queue's and the tenant's limits allow them? | `publish_to_full_queue` |
+//! | 7. `confirm_at_commit` | Is their record committed (G1)? | Wait |
 //!
 //! *Invariants:* every publish gets one outcome. A refusal precedes any append, so "not done" is
 //! true of this send (G11); the sender knows whether an earlier one is in doubt. Every confirm
@@ -16,7 +18,7 @@
 //! `enqueue.rs` the records. A shovel or federation link numbers its messages differently, so
 //! `link_publish.rs` takes its publishes after step 2.
 
-use bellwether_log::MessageAttributes;
+use bellwether_log::{Enqueue, MessageAttributes};
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::Offset;
 use bellwether_protocol::message::MessageBlock;
@@ -26,7 +28,7 @@ use bellwether_queue::{Admission, DEAD_LETTERS_MAX, LinkProducer};
 use super::availability::retryable_for_amqp;
 use super::coalesce::{FollowingPublishes, coalesce};
 use super::enqueue::Arrival;
-use super::{ReplicatedLog, Waiter, sparkplug};
+use super::{ReplicatedLog, Waiter};
 use crate::shard::context::ShardContext;
 use crate::shard::input::QueuePublish;
 
@@ -48,16 +50,36 @@ pub(crate) trait PublishRules: Sync {
         publish: &QueuePublish,
     ) -> Result<(), ErrorBody>;
 
-    /// Whether publishes may join an admitted one without a check of their own.
-    fn may_coalesce(&self, log: &ReplicatedLog) -> bool;
+    /// Whether the caps of the operator and the tenant let this publish pass.
+    fn is_exempt_from_caps(&self, _: &ReplicatedLog, _: &QueuePublish) -> bool {
+        false
+    }
+
+    /// Whether a publish may share a record. Only the record's first one is checked for capacity.
+    fn may_coalesce(&self, _: &ReplicatedLog, _: &ShardContext, _: &QueuePublish) -> bool {
+        true
+    }
 
     /// The attributes to store with messages.
     fn attributes(
         &self,
-        log: &ReplicatedLog,
-        messages: &MessageBlock,
-        arrival: Arrival<'_>,
-    ) -> Vec<MessageAttributes>;
+        _: &ReplicatedLog,
+        _: &MessageBlock,
+        _: Arrival,
+    ) -> Vec<MessageAttributes> {
+        Vec::new()
+    }
+
+    /// Appends the new messages of a publish, in one or more records. Returns the end of the log.
+    fn append(
+        &self,
+        log: &mut ReplicatedLog,
+        ctx: &mut ShardContext,
+        _: &QueuePublish,
+        enqueue: Enqueue,
+    ) -> Offset {
+        log.append_with_due_times(ctx, enqueue)
+    }
 }
 
 /// Whether a leader can decide about a publish.
@@ -112,7 +134,6 @@ impl ReplicatedLog {
         self.rules
             .check_messages(self, ctx, publish)
             .map_err(|error| retryable_for_amqp(error, publish.producer.as_ref()))?;
-        sparkplug::check_count(ctx, publish)?;
         match &publish.ids {
             Some(ids) => self.check_ids(ctx, ids, &publish.messages),
             None => Ok(()),
@@ -167,13 +188,9 @@ impl ReplicatedLog {
         if let Err(error) = self.check_capacity(ctx, &publish) {
             return self.publish_to_full_queue(ctx, publish, error);
         }
-        // The publishes that join skip steps 3 and 4: `coalesce` takes only new ones, and a queue
-        // with a length limit allows none. They must not share an exemption from the tenant's caps.
-        let may_join = |publish: &QueuePublish| !sparkplug::needs_addresses(ctx, publish);
-        let may_coalesce = self.rules.may_coalesce(self)
-            && !self.may_clear_retained(&publish)
-            && may_join(&publish);
-        let joined = match may_coalesce {
+        // The publishes that join skip steps 3 to 6, and `coalesce` takes only new ones.
+        let may_join = |publish: &QueuePublish| self.rules.may_coalesce(self, ctx, publish);
+        let joined = match may_join(&publish) {
             true => coalesce(&mut publish, following, ctx.brokers.keyed_records, may_join),
             false => Vec::new(),
         };

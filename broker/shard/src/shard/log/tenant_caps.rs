@@ -6,7 +6,6 @@
 
 use bellwether_protocol::client::stats::LimitUse;
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
-use bellwether_protocol::topic_log::is_topic_log_id;
 use bellwether_queue::OwnProducer;
 
 use super::{ReplicatedLog, retryable_for_amqp};
@@ -14,9 +13,6 @@ use crate::shard::context::ShardContext;
 use crate::shard::input::QueuePublish;
 use crate::telemetry::metrics::limits::Stored;
 use crate::telemetry::overshoot::FullHost;
-
-/// The most headers of an empty message that a full topic log still takes.
-const CLEARING_BYTES_MAX: usize = 256;
 
 /// A worker may fill a queue with blocked dead letters to this many caps, or to this many bytes.
 const WORKER_CAP_FACTOR: u64 = 3;
@@ -51,7 +47,7 @@ impl ReplicatedLog {
     }
 
     fn check_caps(&self, ctx: &ShardContext, publish: &QueuePublish) -> Result<(), ErrorBody> {
-        if self.is_topic_command(publish) || self.may_clear_retained(publish) {
+        if self.rules.is_exempt_from_caps(self, publish) {
             return Ok(());
         }
         let producer = publish.producer.as_ref();
@@ -62,15 +58,6 @@ impl ReplicatedLog {
             return Ok(());
         };
         Err(refusal(text, publish, is_transfer))
-    }
-
-    /// An empty message deletes a retained one, and so makes room.
-    pub(super) fn may_clear_retained(&self, publish: &QueuePublish) -> bool {
-        is_topic_log_id(self.id)
-            && publish
-                .messages
-                .iter()
-                .all(|it| it.body.is_empty() && it.size() <= CLEARING_BYTES_MAX)
     }
 
     fn full_host(&self, ctx: &ShardContext) -> Option<String> {

@@ -13,7 +13,7 @@ use crate::shard::input::QueuePublish;
 const GROWTH_BYTES_MAX: u64 = 64 * 1024 * 1024;
 
 impl ReplicatedLog {
-    pub(super) fn is_topic_command(&self, publish: &QueuePublish) -> bool {
+    pub fn is_topic_command(&self, publish: &QueuePublish) -> bool {
         is_topic_log_id(self.id)
             && publish.may_hold_topic_commands()
             && publish.routing_key.as_str().is_empty()

@@ -19,19 +19,16 @@ mod retention;
 mod seek;
 mod selection;
 mod service;
+mod topic_log;
 
-use bellwether_log::MessageAttributes;
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
-use bellwether_protocol::message::MessageBlock;
 pub(super) use follower::FollowerReads;
 pub(super) use remote_readers::answer_report;
 
 use super::context::ShardContext;
 use super::feature_level::tracks_readers;
 use super::input::QueuePublish;
-use super::log::{
-    Arrival, NATIVE_WAIT_MAX, PublishRules, ReplicatedLog, TakeoverRules, retryable_for_amqp,
-};
+use super::log::{NATIVE_WAIT_MAX, PublishRules, ReplicatedLog, TakeoverRules, retryable_for_amqp};
 use super::service::KindBehavior;
 
 pub(super) static STREAM: KindBehavior = KindBehavior {
@@ -40,6 +37,9 @@ pub(super) static STREAM: KindBehavior = KindBehavior {
     takeover_rules: TakeoverRules { trusts_log: tracks_readers, unlogged_wait: NATIVE_WAIT_MAX },
     new_service: |_| Box::new(service::Stream::default()),
 };
+
+pub(super) static TOPIC_LOG: KindBehavior =
+    KindBehavior { publish_rules: &topic_log::TopicLogRules, ..STREAM };
 
 /// A stream is never full, and ignores the TTL and the priority of a message.
 struct StreamRules;
@@ -82,18 +82,5 @@ impl PublishRules for StreamRules {
             ErrorBody::not_done(ErrorCode::QueueFull, text),
             publish.producer.as_ref(),
         ))
-    }
-
-    fn may_coalesce(&self, _: &ReplicatedLog) -> bool {
-        true
-    }
-
-    fn attributes(
-        &self,
-        _: &ReplicatedLog,
-        _: &MessageBlock,
-        _: Arrival<'_>,
-    ) -> Vec<MessageAttributes> {
-        Vec::new()
     }
 }

@@ -1,6 +1,7 @@
 //! Leader changes: what a new leader waits for before serving, and what an outgoing leader rejects.
 
 use bellwether_coordinator::records::{LeaderHistory, UncleanElection};
+use bellwether_log::RemovalReason;
 use bellwether_protocol::client::{Claim, Settlement};
 use bellwether_protocol::ids::{Offset, OffsetRange};
 
@@ -285,14 +286,31 @@ async fn deposed_leader_reports_an_appended_settle_as_unknown() {
 /// confirm the messages as duplicates, and the source would then remove them (guarantee G7).
 #[tokio::test]
 async fn move_at_the_end_of_a_forced_log_returns_to_its_queue() {
-    use bellwether_log::{Record, RemovalReason, Transfer, TransferRun};
+    let mut world = forced_with_transfer(RemovalReason::Moved).await;
+    world.in_time(|world| world.shard.queues[&QUEUE].log().machine().counts().ready == 4).await;
+    assert_eq!(world.transfers_sent(), 0);
+}
+
+/// The same holds for dead letters, which must be sent again under new sequence numbers.
+#[tokio::test]
+async fn dead_letters_at_the_end_of_a_forced_log_are_not_resent_under_their_numbers() {
+    let mut world = forced_with_transfer(RemovalReason::Rejected).await;
+    world
+        .in_time(|world| world.shard.queues[&QUEUE].log().machine().current_transfer().is_none())
+        .await;
+    assert_eq!(world.transfers_sent(), 0);
+}
+
+/// A forced leader whose log ends with an uncommitted transfer of two of its four messages.
+async fn forced_with_transfer(why: RemovalReason) -> World {
+    use bellwether_log::{Record, Transfer, TransferRun};
 
     let run = OffsetRange::new(Offset(1), Offset(3));
     let transfer = Record::Transfer(Transfer {
         first: bellwether_protocol::ids::Seq(1),
         time_ms: 1,
         routes: vec![vec![QueueId(Uuid::from_u128(7))]],
-        runs: vec![TransferRun { run, why: RemovalReason::Moved, route: 0 }],
+        runs: vec![TransferRun { run, why, route: 0 }],
     });
     let mut world = World::follows();
     let log = [
@@ -314,6 +332,5 @@ async fn move_at_the_end_of_a_forced_log_returns_to_its_queue() {
     });
     world.reads(forced, 1);
     world.serves().await;
-    world.in_time(|world| world.shard.queues[&QUEUE].log().machine().counts().ready == 4).await;
-    assert_eq!(world.transfers_sent(), 0);
+    world
 }

@@ -67,7 +67,7 @@ impl PublishRules for WorkQueueRules {
 
     /// Under a length limit or with groups, each publish must be checked. A delay queue splits its
     /// publishes.
-    fn may_coalesce(&self, log: &ReplicatedLog) -> bool {
+    fn may_coalesce(&self, log: &ReplicatedLog, _: &ShardContext, _: &QueuePublish) -> bool {
         let definition = log.definition();
         !has_length_limit(definition)
             && definition.behavior.group_by.is_none()

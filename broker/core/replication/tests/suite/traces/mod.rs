@@ -69,8 +69,11 @@ impl Script {
             ("suspect", &[broker]) => self.report_unreachable(broker),
             ("reconnect", &[broker]) => {
                 self.cluster.isolated.remove(&broker);
+                self.cluster.release_writes();
                 self.cluster.read_state(broker);
             }
+            ("hold", []) => self.cluster.holds_writes = true,
+            ("release", []) => self.cluster.release_writes(),
             ("drain", &[broker]) => self.cluster.send(broker, Event::HandOver),
             ("racks", []) => {
                 let racks =

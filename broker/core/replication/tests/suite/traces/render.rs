@@ -40,6 +40,17 @@ fn describe(step: &Step) -> Option<String> {
             Some(format!("replies: my log ends at {}, in epoch {}", it.log_end, it.last_epoch))
         }
         Step::Record(offset, it) => Some(format!("writes {} at {offset}", record(*it))),
+        Step::Append(offset, message) => Some(format!("appends a client's m{message} at {offset}")),
+        Step::Answer { message, is_confirm: true } => {
+            Some(format!("-> client: m{message} is confirmed"))
+        }
+        Step::Answer { message, is_confirm: false } => {
+            Some(format!("-> client: the outcome of m{message} is unknown"))
+        }
+        Step::Written(Some(version)) => {
+            Some(format!("<- ZooKeeper: written as version {}", version.0))
+        }
+        Step::Written(None) => Some("<- ZooKeeper: refused, the version is outdated".to_owned()),
     }
 }
 

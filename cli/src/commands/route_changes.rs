@@ -3,6 +3,7 @@
 
 use bellwether_client::{Client, TopicPermission};
 use bellwether_cluster::auth::names_sparkplug_namespace;
+use bellwether_cluster::config::MQTT_SPARKPLUG;
 
 use super::table::print_warning;
 use crate::outcome::Failure;
@@ -17,8 +18,17 @@ const UNCHECKED_WARNING: &str = "routing keys switch between spBv1.0 and spBv1__
     LDAP or a login service limits topics, its rules must allow the new spelling, or devices lose \
     their subscriptions when they reconnect";
 
-/// Fails if a stored topic permission may treat the two spellings of a key differently.
-pub async fn check_permissions(client: &Client) -> Result<(), Failure> {
+/// Returns whether `key` changes routes. Without `force`, it fails if a stored topic permission may
+/// treat the two spellings of a routing key differently.
+pub async fn check_route_change(
+    client: &Client,
+    (key, value): (&str, &str),
+    old: Option<&str>,
+    force: bool,
+) -> Result<bool, Failure> {
+    if key != MQTT_SPARKPLUG || force || value.parse() != Ok(old != Some("true")) {
+        return Ok(key == MQTT_SPARKPLUG);
+    }
     let mut affected = Vec::new();
     for account in client.accounts(false).await? {
         for topic in account.topics.iter().filter(|topic| may_depend_on_spelling(topic)) {
@@ -28,7 +38,7 @@ pub async fn check_permissions(client: &Client) -> Result<(), Failure> {
     }
     if affected.is_empty() {
         print_warning(UNCHECKED_WARNING);
-        return Ok(());
+        return Ok(true);
     }
     if affected.len() > NAMED_MAX {
         let others = affected.split_off(NAMED_MAX).len();
