@@ -313,19 +313,21 @@ async fn forced_with_transfer(why: RemovalReason) -> World {
         runs: vec![TransferRun { run, why, route: 0 }],
     });
     let mut world = World::follows();
-    let log = [
-        batch(EPOCH, 0, &epoch_start()),
-        batch(EPOCH, 1, &messages(4)),
-        batch(EPOCH, 5, &transfer),
-    ];
-    world.streamed(&log, 5);
+    let mut log = vec![batch(EPOCH, 0, &epoch_start()), batch(EPOCH, 1, &messages(4))];
+    let mut committed = 5;
+    if why != RemovalReason::Moved {
+        log.push(batch(EPOCH, committed, &Record::DeadLetter { why, ranges: vec![run] }));
+        committed += 1;
+    }
+    log.push(batch(EPOCH, committed, &transfer));
+    world.streamed(&log, committed);
     let epoch = Epoch(EPOCH.0 + 2);
     let mut forced = QueueState { epoch, ..state(Some(1), &[1]) };
     forced.history.unclean_election = Some(UncleanElection {
         epoch,
         by: incarnation(1),
         at_ms: 1,
-        end: Offset(6),
+        end: Offset(committed + 1),
         lost: 2,
         maybe_more_lost: false,
         cleared: None,
