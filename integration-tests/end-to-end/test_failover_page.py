@@ -37,7 +37,10 @@ import os, pika
 from mqtt_client import MqttClient
 from stomp_client import StompClient
 with pika.BlockingConnection(pika.URLParameters(os.environ["AMQP_URL"])) as connection:
-    connection.channel().basic_publish("", "nowhere", "job")
+    channel = connection.channel()
+    channel.queue_declare("jobs", durable=True)
+    channel.basic_publish("", "jobs", "job")
+    channel.basic_get("jobs", auto_ack=True)
 device = MqttClient(os.environ["MQTT_URL"], "thermometer", False)
 device.subscribe("readings", 0)
 device.paho.publish("readings", "12")
@@ -111,7 +114,7 @@ class Dev(unittest.TestCase):
 
         self.assertEqual((dev.returncode, summary["exact"]), (0, False))
         self.assertEqual(protocols("without_confirms"), ["AMQP", "MQTT", "STOMP"])
-        self.assertIn("MQTT", protocols("with_automatic_acks"))
+        self.assertLessEqual({"AMQP", "MQTT"}, set(protocols("with_automatic_acks")))
         self.assertEqual(protocols("with_clean_sessions"), ["MQTT", "STOMP"])
 
     def test_faults_wait_for_a_connection_and_a_run_without_one_fails(self):

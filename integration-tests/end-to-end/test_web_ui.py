@@ -42,7 +42,7 @@ class WebUi(BrowserTest, QueueTest):
 
     def test_a_native_queue_is_shown_as_one(self):
         self.cluster.cli("queue", "declare", "by-cli")
-        self.addCleanup(self.cluster.cli, "queue", "delete", "by-cli", "--yes")
+        self.addCleanup(self.cluster.cli, "queue", "delete", "by-cli")
         self.assertRegex(self.cluster.cli("queue", "describe", "by-cli"), r"type +native")
         self.log_in()
         self.browser.click("Queues")

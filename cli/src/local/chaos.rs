@@ -56,6 +56,8 @@ pub struct ChaosArgs {
 pub struct FaultCount {
     pub all: u64,
     pub noticed: u64,
+    /// Those that have closed a connection.
+    pub disconnecting: u64,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
@@ -105,6 +107,8 @@ impl Chaos<'_> {
             self.inject(cluster, fault, broker, &sample).await?;
             count.all += 1;
             count.noticed += u64::from(is_met(fault, broker, &sample));
+            let has_connections = sample.connections_of(broker).next().is_some();
+            count.disconnecting += u64::from(has_connections && fault != Fault::Freeze);
         }
     }
 

@@ -135,7 +135,7 @@ impl Observed {
     }
 
     pub fn print(&self, faults: FaultCount, clients: &Clients) -> Result<(), Failure> {
-        let FaultCount { all, noticed } = faults;
+        let FaultCount { all, noticed, .. } = faults;
         print_line(&format!("\nFaults: {all}, of which {noticed} met a connection or a queue."))?;
         if !self.queues.is_empty() {
             let mut rows = table(&["vhost", "queue", "messages left"]);

@@ -70,6 +70,11 @@ pub async fn run(
         true => print_json_line(&observed.borrow().to_json(faults, &clients))?,
         false => observed.borrow().print(faults, &clients)?,
     }
+    if faults.noticed > 0 && faults.disconnecting == 0 {
+        print_warning(
+            "no fault has closed a connection, so reconnecting was not tested; run longer",
+        );
+    }
     if !args.chaos.chaos || faults.noticed > 0 || !has_command && faults.all > 0 {
         return Ok(code);
     }

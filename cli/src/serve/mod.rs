@@ -371,10 +371,14 @@ fn announce(ready: &Ready) {
     );
     // Test containers and scripts that were written for RabbitMQ wait for these words.
     info!("Server startup complete");
-    let mut out = std::io::stdout().lock();
-    if let Err(error) = writeln!(out, "{ready}").and_then(|()| out.flush()) {
-        warn!(%error, "cannot write the ready line to standard output");
-    }
+    // The reader of standard output may have stalled, and signals must still be handled.
+    let line = ready.to_string();
+    tokio::task::spawn_blocking(move || {
+        let mut out = std::io::stdout().lock();
+        if let Err(error) = writeln!(out, "{line}").and_then(|()| out.flush()) {
+            warn!(%error, "cannot write the ready line to standard output");
+        }
+    });
 }
 
 fn parent_exited_error() -> Failure {

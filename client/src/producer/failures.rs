@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
-use super::sender::{Origin, Sender};
+use super::sender::{CloneId, Origin, Sender};
 use crate::error::{FlushError, PublishError};
 
 /// The failures of at least this many tasks are kept for their next flush. Many tasks never flush.
@@ -32,7 +32,7 @@ impl From<Count> for FlushError {
 #[derive(Debug)]
 struct Failure {
     error: Arc<PublishError>,
-    clone: u64,
+    clone: CloneId,
     /// Its position among the producer's failures, from 1.
     number: u64,
 }
@@ -78,8 +78,11 @@ impl Failures {
         self.clones.insert(clone, CloneRecord::default());
     }
 
-    pub fn remove_clone(&mut self, clone: u64) {
-        self.clones.remove(&clone);
+    pub fn remove_clone(&mut self, clone: CloneId) {
+        let record = self.clones.remove(&clone.own).filter(|record| record.unflushed.is_some());
+        if let Some((_, error)) = record.and_then(|record| record.unread) {
+            self.leave_to_parent(clone, &error);
+        }
     }
 
     /// How many messages have failed so far.
@@ -95,7 +98,9 @@ impl Failures {
         }
         let earlier = || self.older_origins.remove(&sender.origin).flatten();
         Count::add(self.origins.entry(sender.origin).or_insert_with(earlier), &error);
-        if let Some(clone) = self.clones.get_mut(&sender.clone) {
+        // A worker's handlers mostly share a clone, and must not fail for each other.
+        let is_handler = matches!(sender.origin, Origin::Handler(_));
+        if let Some(clone) = self.clones.get_mut(&sender.clone.own).filter(|_| !is_handler) {
             Count::add(&mut clone.unflushed, &error);
         }
         self.latest = Some(Arc::clone(&error));
@@ -109,7 +114,7 @@ impl Failures {
 
     /// Records a confirm. The caller may leave out those that no failed message can precede.
     pub fn record_confirm(&mut self, seq: u64, sender: Sender) {
-        if let Some(clone) = self.clones.get_mut(&sender.clone) {
+        if let Some(clone) = self.clones.get_mut(&sender.clone.own) {
             clone.confirmed = clone.confirmed.max(seq);
         }
     }
@@ -137,9 +142,9 @@ impl Failures {
         sender: Sender,
         is_closing: bool,
     ) -> Result<(), FlushError> {
-        let unread = if is_closing { None } else { self.unread_on(sender.clone) };
+        let unread = if is_closing { None } else { self.unread_on(sender.clone.own) };
         let of_anyone = self.unreported_since(start);
-        let of_clone = self.clones.get_mut(&sender.clone).and_then(|it| it.unflushed.take());
+        let of_clone = self.clones.get_mut(&sender.clone.own).and_then(|it| it.unflushed.take());
         let of_origin = self.origins.remove(&sender.origin);
         let of_origin = of_origin.or_else(|| self.older_origins.remove(&sender.origin)).flatten();
         (self.reported, self.dropped) = (self.total, None);
@@ -164,10 +169,17 @@ impl Failures {
         if failure.number > self.reported {
             Count::add(&mut self.dropped, &failure.error);
         }
-        if let Some(clone) = self.clones.get_mut(&failure.clone)
-            && clone.unread.as_ref().is_none_or(|(earlier, _)| *earlier < seq)
-        {
+        let Some(clone) = self.clones.get_mut(&failure.clone.own) else {
+            return self.leave_to_parent(failure.clone, &failure.error);
+        };
+        if clone.unread.as_ref().is_none_or(|(earlier, _)| *earlier < seq) {
             clone.unread = Some((seq, failure.error));
+        }
+    }
+
+    fn leave_to_parent(&mut self, dropped: CloneId, error: &Arc<PublishError>) {
+        if let Some(parent) = self.clones.get_mut(&dropped.parent) {
+            Count::add(&mut parent.unflushed, error);
         }
     }
 
@@ -202,7 +214,7 @@ impl Failures {
         let mut held = self.held.range(record.confirmed..).map(|(_, failure)| failure);
         let error = match dropped {
             Some((_, error)) => error,
-            None => &held.find(|failure| failure.clone == clone)?.error,
+            None => &held.find(|failure| failure.clone.own == clone)?.error,
         };
         Some(Count { failed: 1, first: Arc::clone(error) })
     }
@@ -217,7 +229,8 @@ mod tests {
     }
 
     fn sender(origin: u64, clone: u64) -> Sender {
-        Sender { origin: Origin::Handler(origin), clone }
+        let origin = if origin == 0 { Origin::BlockOn } else { Origin::Handler(origin) };
+        Sender { origin, clone: CloneId { own: clone, parent: u64::MAX } }
     }
 
     fn with_clones(clones: u64) -> Failures {
@@ -256,11 +269,34 @@ mod tests {
     #[test]
     fn a_task_and_a_clone_each_fail_one_flush_after_others_have_seen_the_failure() {
         let mut failures = with_clones(3);
-        failures.record(1, sender(1, 1), true, error());
+        failures.record(1, sender(0, 1), true, error());
         failures.take(1);
-        let flushes = [sender(0, 0), sender(1, 0), sender(1, 0), sender(2, 1), sender(2, 1)];
+        let flushes = [sender(1, 0), sender(0, 0), sender(0, 0), sender(2, 1), sender(2, 1)];
         let reported = flushes.map(|sender| flush(&mut failures, sender));
         assert_eq!(reported, [None, Some(1), None, Some(1), None]);
+    }
+
+    #[test]
+    fn a_handler_does_not_fail_for_what_another_has_read() {
+        let mut failures = with_clones(1);
+        failures.record(1, sender(1, 0), true, error());
+        failures.take(1);
+        assert_eq!([2, 1].map(|handler| flush(&mut failures, sender(handler, 0))), [None, Some(1)]);
+    }
+
+    #[test]
+    fn a_dropped_clone_leaves_its_unread_failure_to_its_parent() {
+        for is_dropped_first in [false, true] {
+            let mut failures = with_clones(3);
+            let child = Sender { origin: Origin::BlockOn, clone: CloneId { own: 2, parent: 1 } };
+            if is_dropped_first {
+                failures.remove_clone(child.clone);
+            }
+            failures.record(1, child, false, error());
+            failures.remove_clone(child.clone);
+            let reported = [0, 1, 1].map(|clone| flush(&mut failures, sender(1, clone)));
+            assert_eq!(reported, [Some(1), Some(1), None]);
+        }
     }
 
     #[test]

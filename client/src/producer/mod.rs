@@ -34,8 +34,8 @@ use crate::runtime::{FOREVER, spawn_guarded, yield_to_client};
 use crate::spans;
 use driver::{Driver, random_name};
 use pipe::{Offer, ProducerCore};
-use sender::Sender;
 pub(crate) use sender::as_own_sender;
+use sender::{CloneId, Sender};
 use window::{Address, SendCall, Window, WindowLimits};
 
 /// Default of [`ProducerBuilder::window`], in messages.
@@ -206,7 +206,15 @@ impl ProducerBuilder {
         spawn_guarded(driver.run(link), move |cause| aborted.abandon(cause));
         let received = self.cluster.config.received.clone();
         let handles = Arc::new(Handles { open: AtomicU64::new(1), last: AtomicU64::new(0) });
-        Ok(Producer { pipe, handles, handle: 0, address, name, message_bytes_max, received })
+        Ok(Producer {
+            pipe,
+            handles,
+            handle: CloneId::default(),
+            address,
+            name,
+            message_bytes_max,
+            received,
+        })
     }
 }
 
@@ -231,8 +239,7 @@ impl ProducerBuilder {
 pub struct Producer {
     pipe: Arc<ProducerCore>,
     handles: Arc<Handles>,
-    /// The number of this clone.
-    handle: u64,
+    handle: CloneId,
     address: Address,
     name: ProducerName,
     message_bytes_max: usize,
@@ -334,15 +341,16 @@ impl Producer {
     ///
     /// 1. every failure, on any clone, that no receipt or flush had reported when it began;
     /// 2. the failures of its own clone since that clone's last flush, and those of its own task
-    ///    since that task's last flush. Each call of a [`Worker`](crate::Worker)'s handler counts as
-    ///    a task;
+    ///    since that task's last flush. A [`Worker`](crate::Worker)'s handler has only its own
+    ///    failures. A dropped clone leaves its unread ones to the clone that it was made from;
     /// 3. a failure on its clone whose receipt was not read, until a later message of that clone
     ///    has been confirmed.
     ///
     /// One gap remains. The branches of one task, as in `join!`, count as one caller, and a flush
-    /// in another task than the `send` does not know that task. If they share a clone, one flush
-    /// can take the failure of another. Give each its own clone, or await the receipts. The same
-    /// goes for a task that flushes only after the messages of 32,768 other tasks have failed.
+    /// in another task than the `send` does not know that task. One such flush can take the failure
+    /// of another. To be safe there, await the receipts, or send and flush through the same clone
+    /// and share it with nobody. The same goes for a task that flushes only after the messages of
+    /// 32,768 other tasks have failed.
     pub async fn flush(&self) -> Result<(), FlushError> {
         self.pipe.flush(self.handle, false).await
     }
@@ -420,12 +428,12 @@ impl Producer {
 impl Clone for Producer {
     fn clone(&self) -> Producer {
         self.handles.open.fetch_add(1, Ordering::Relaxed);
-        let handle = self.handles.last.fetch_add(1, Ordering::Relaxed) + 1;
-        self.pipe.with_window(|window| window.failures.add_clone(handle));
+        let own = self.handles.last.fetch_add(1, Ordering::Relaxed) + 1;
+        self.pipe.with_window(|window| window.failures.add_clone(own));
         Producer {
             pipe: Arc::clone(&self.pipe),
             handles: Arc::clone(&self.handles),
-            handle,
+            handle: CloneId { own, parent: self.handle.own },
             address: self.address.clone(),
             name: self.name.clone(),
             message_bytes_max: self.message_bytes_max,

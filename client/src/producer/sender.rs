@@ -29,12 +29,18 @@ pub(super) enum Origin {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Sender {
     pub(super) origin: Origin,
-    /// Which clone of the producer it uses. The original has 0.
-    pub(super) clone: u64,
+    pub(super) clone: CloneId,
+}
+
+/// The number of a clone of the producer, and of the one that it was made from. The original has 0.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(super) struct CloneId {
+    pub own: u64,
+    pub parent: u64,
 }
 
 impl Sender {
-    pub(super) fn current(clone: u64) -> Sender {
+    pub(super) fn current(clone: CloneId) -> Sender {
         let origin = match HANDLER.try_with(|handler| *handler) {
             Ok(handler) => Origin::Handler(handler),
             Err(_) => task::try_id().map_or(Origin::BlockOn, Origin::Task),

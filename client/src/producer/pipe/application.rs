@@ -9,7 +9,7 @@ use super::{ProducerCore, State};
 use crate::error::{FlushError, PublishError};
 use crate::message::Message;
 use crate::producer::outcome::schedules_unsupported;
-use crate::producer::sender::Sender;
+use crate::producer::sender::{CloneId, Sender};
 use crate::producer::window::{Address, SendCall, Window};
 use crate::runtime::TIME_SLICE;
 
@@ -119,7 +119,7 @@ impl ProducerCore {
     /// Waits until everything that was sent before this call is resolved, and reports failures.
     pub(in crate::producer) async fn flush(
         &self,
-        clone: u64,
+        clone: CloneId,
         is_closing: bool,
     ) -> Result<(), FlushError> {
         let start = self.state.lock().window.failures.start_flush();

@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering;
 
 use serde::{Deserialize, Serialize};
 
+use super::events::ConnectionConsumers;
 use super::{Entry, Registration, Registry};
 
 /// A way in which a client can lose messages in a failover.
@@ -55,16 +56,25 @@ impl Registry {
             tracing::debug!(%error, "the parent process does not take reports of clients");
         }
     }
+
+    /// Reports a risk, the first time that the connection takes it.
+    fn report_once(&self, entry: &Entry, risk: Risk) {
+        let bit = 1 << risk as u8;
+        if self.reports_clients && entry.reported_risks.fetch_or(bit, Ordering::Relaxed) & bit == 0
+        {
+            self.report(entry, Some(risk), None);
+        }
+    }
 }
 
 impl Registration {
-    /// Reports a risk, the first time that the connection takes it.
     pub fn note_risk(&self, risk: Risk) {
-        let bit = 1 << risk as u8;
-        if self.registry.reports_clients
-            && self.entry.reported_risks.fetch_or(bit, Ordering::Relaxed) & bit == 0
-        {
-            self.registry.report(&self.entry, Some(risk), None);
-        }
+        self.registry.report_once(&self.entry, risk);
+    }
+}
+
+impl ConnectionConsumers {
+    pub fn note_risk(&self, risk: Risk) {
+        self.registry.report_once(&self.entry, risk);
     }
 }

@@ -6,7 +6,7 @@ use bellwether_amqp::{
     consumer_timeout_ms, read_terms,
 };
 use bellwether_cluster::relay::SubscribeOptions;
-use bellwether_cluster::stats::ConsumerOutline;
+use bellwether_cluster::stats::{ConsumerOutline, Risk};
 use bellwether_protocol::client::{RequeueCause, Settlement};
 use bellwether_protocol::names::QueueName;
 use bellwether_shard::names::reply;
@@ -181,6 +181,9 @@ impl Channel {
     ) -> Result<(), Exception> {
         let name = queue_name(queue)?;
         cx.client.admission.consume_queue(&name).map_err(refused)?;
+        if let Some(listed) = cx.consumer_index.as_ref().filter(|_| no_ack) {
+            listed.note_risk(Risk::AutomaticAcks);
+        }
         let requeues = self.consumers.requeues_committed();
         let current = cx.client.service.catalog.queue_named(&cx.client.host, &name);
         let is_reusable = |one: &Consumer| one.role == Role::Puller && Some(one.queue) == current;

@@ -9,7 +9,7 @@ use bellwether_admission::{MessageOutline, MessagePermit};
 use bellwether_amqp::message::{self, Imported};
 use bellwether_amqp::{ContentHeader, Exception, Frame, Method, ReplyCode, encode_content};
 use bellwether_cluster::relay::AwaitedPublish;
-use bellwether_cluster::stats::TARGETS_MAX;
+use bellwether_cluster::stats::{Risk, TARGETS_MAX};
 use bellwether_protocol::ids::QueueId;
 use bellwether_shard::telemetry::memory::{Pool, SPARE_ENTRIES_MAX, Upload};
 use bytes::Bytes;
@@ -424,7 +424,10 @@ impl Channel {
         match &mut self.transaction {
             Some(transaction) => transaction.add_publish(publish, body, cx)?,
             None => {
-                cx.has_unconfirmed |= !self.confirms.enabled;
+                if let Some(listed) = cx.consumer_index.as_ref().filter(|_| !self.confirms.enabled)
+                {
+                    listed.note_risk(Risk::Unconfirmed);
+                }
                 self.publish(&publish, body, &Settling::default(), cx);
             }
         }

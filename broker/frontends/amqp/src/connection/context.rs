@@ -57,8 +57,6 @@ pub(crate) struct Context {
     pub exchange_counts: ExchangeCounts,
     /// The queues of the publishes since the last update of the metrics.
     pub new_targets: Vec<QueueId>,
-    /// Whether one of them had neither a confirm nor a transaction.
-    pub has_unconfirmed: bool,
     pub meters: ClientMeters,
     /// `None` for a connection that is not listed.
     pub consumer_index: Option<ConnectionConsumers>,

@@ -161,7 +161,6 @@ impl Connection {
             published: Published::default(),
             exchange_counts: Default::default(),
             new_targets: Vec::new(),
-            has_unconfirmed: false,
             meters: Default::default(),
             consumer_index: None,
             blocked_by_memory: false,

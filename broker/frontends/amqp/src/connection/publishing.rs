@@ -2,7 +2,6 @@
 //! channels, and applies backpressure.
 
 use bellwether_amqp::{Exception, Method, ReplyCode};
-use bellwether_cluster::stats::Risk;
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_shard::telemetry::memory::Pool;
 
@@ -38,9 +37,6 @@ impl Connection {
             registration.published_to(&cx.new_targets);
         }
         cx.new_targets.clear();
-        if std::mem::take(&mut cx.has_unconfirmed) {
-            self.registration.iter().for_each(|listed| listed.note_risk(Risk::Unconfirmed));
-        }
         cx.meters.published.add(cx.now, cx.published.messages());
         cx.published.flush(&service.metrics);
         let is_blocked_link = cx.outbound.serves_link() && cx.outbound.is_out_of_space();

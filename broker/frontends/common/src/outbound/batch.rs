@@ -20,6 +20,7 @@ use bellwether_protocol::topic_log::is_topic_log_id;
 use bellwether_shard::publish::RunLimit;
 
 use super::{Holder, Stamp, Terms};
+use crate::publisher::HELD_CHANNEL;
 
 /// A batch is sealed at this size. Larger records must be read whole for any one message.
 const BATCH_BYTES_MAX: u64 = 128 * 1024;
@@ -122,8 +123,11 @@ impl Open {
     }
 
     pub fn accepts(&self, channel: ChannelId, route: &Arc<Route>, bytes: usize) -> bool {
-        let limit =
-            self.route.run_limit.unwrap_or(RunLimit { messages: u64::MAX, bytes: u64::MAX });
+        // A topic log limits runs only to refuse single messages, which held senders never hear of.
+        let is_untold =
+            channel == HELD_CHANNEL && route.queues.iter().all(|it| is_topic_log_id(*it));
+        let limit = self.route.run_limit.filter(|_| !is_untold);
+        let limit = limit.unwrap_or(RunLimit { messages: u64::MAX, bytes: u64::MAX });
         self.receipt.channel == channel
             && self.wrapped.is_none()
             && (&self.route.exchange, &self.route.queues) == (&route.exchange, &route.queues)
