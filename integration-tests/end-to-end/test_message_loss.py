@@ -737,7 +737,7 @@ class TopicLog(unittest.TestCase):
         server.restart()
         server.cli(*publish, "--key=wanted")
         server.restart()
-        with closing(Amqp10Client(f"amqp://{':'.join(login)}@{server.addresses['amqp']}")) as client:
+        with closing(Amqp10Client(f"amqp://{server.addresses['amqp']}", login=login)) as client:
             unwanted = proton.Message(b"body", address="/exchanges/amq.topic/other", inferred=True)
             self.assertEqual(client.send(unwanted), proton.Delivery.RELEASED)
 
