@@ -144,7 +144,7 @@ mod tests {
     fn numbered(number: usize) -> Content {
         Content {
             exchange: exchange_name(),
-            routing_key: Default::default(),
+            routing_key: "orders".parse().unwrap(),
             headers: None,
             properties: Default::default(),
             body: number.to_string().into(),

@@ -84,6 +84,7 @@ fn a_directory_is_marked_after_any_failed_sync_and_opens_again() {
         disk.fail_sync_after(others);
         while !steps.has_failed() {
             let end = logs.end(queue(1));
+            assert!(end < Offset(1_000), "the failed sync went unnoticed");
             logs.append(message(queue(1), 1, end.0, &body));
             if let Some(compaction) = round(&mut logs, &mut steps) {
                 let at = logs.durable(queue(1));
