@@ -1,11 +1,10 @@
 //! The client's spans, as `tracing-opentelemetry` exports them. This is a program of its own,
 //! because its subscriber adds a header to every message of the process.
 
-#[allow(dead_code, reason = "the suite uses the rest")]
 #[path = "suite/support/mod.rs"]
 mod support;
 
-use std::sync::mpsc::{Sender, channel};
+use std::sync::mpsc::{SyncSender, sync_channel};
 
 use bellwether_client::Verdict;
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
@@ -16,7 +15,7 @@ use support::{brokers, client_builder, connected, consuming, producing, soon};
 use tracing_subscriber::prelude::*;
 
 #[derive(Debug)]
-struct InMemory(Sender<SpanData>);
+struct InMemory(SyncSender<SpanData>);
 
 impl SpanExporter for InMemory {
     async fn export(&self, batch: Vec<SpanData>) -> OTelSdkResult {
@@ -27,7 +26,7 @@ impl SpanExporter for InMemory {
 
 #[tokio::test]
 async fn process_is_linked_to_its_send_and_failures_set_the_status() {
-    let (exported, spans) = channel();
+    let (exported, spans) = sync_channel(100);
     let provider = SdkTracerProvider::builder().with_simple_exporter(InMemory(exported)).build();
     let layer = tracing_opentelemetry::layer().with_tracer(provider.tracer("test"));
     tracing_subscriber::registry().with(layer).init();

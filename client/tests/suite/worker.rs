@@ -171,7 +171,7 @@ async fn a_panic_charges_only_its_message_and_then_reaches_the_caller() {
             gate.acquire().await.unwrap().forget();
             Verdict::Ack
         };
-        consumer.worker().concurrency(2).run(|delivery| handler(delivery)).await
+        consumer.worker().concurrency(2).run(handler).await
     });
     assert_eq!(leader.settles(1).await.0, [(101, Settlement::Return)]);
     permits.add_permits(1);

@@ -132,6 +132,7 @@ impl<'a> HealGuard<'a> {
     fn heal_now(&self) -> Result<()> {
         let mut call = Call::start(self.line, "heal", self.environment)?;
         while !call.has_ended()? {
+            #[expect(clippy::disallowed_methods, reason = "a destructor cannot await")]
             std::thread::sleep(Call::CHECK_INTERVAL);
         }
         Ok(())
