@@ -465,7 +465,8 @@ mod tests {
         let (last, soon) = (ends.get(), imminent_expiry(&metrics));
         assert_eq!(soon, None, "a certificate with a month left must not cause a warning");
 
-        put(&dir, &authority.client("bellwether", Duration::from_secs(24 * 3600)).unwrap());
+        // Its validity is backdated, so little of its lifetime is left.
+        put(&dir, &authority.client("bellwether", Duration::from_secs(60)).unwrap());
         tls.reload();
         eventually("the new certificate", || ends.get() != last).await;
         assert_eq!(imminent_expiry(&metrics), Some(ends.get()));

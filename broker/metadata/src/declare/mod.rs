@@ -36,6 +36,7 @@ mod salvage;
 mod scram_keys;
 mod set_aside;
 mod settings;
+mod sparkplug;
 pub(super) mod streams;
 mod tenant_limits;
 mod tombstone_ack;

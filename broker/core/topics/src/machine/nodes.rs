@@ -1,5 +1,6 @@
 //! Nodes, and the eviction of one that has died with its clients. A node is evicted only after it
-//! has ignored a probe in the log or its process has ended, so losing the coordinator disconnects nobody.
+//! has ignored a probe in the log or its process has ended, so losing the coordinator disconnects
+//! nobody.
 
 use std::collections::BTreeMap;
 

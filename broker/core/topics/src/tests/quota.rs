@@ -285,7 +285,7 @@ fn quota_keeps_its_bytes_and_stays_out_of_exports_and_older_rules() {
 fn oldest_abandoned_sessions_give_way_only_when_all_logs_need_their_space() {
     const WEEK_MS: u64 = OfflineSessions::ABANDONED_AFTER_MS;
     let giants = beside(Load { logs: 9, memory: 99 * MIB, ..Load::default() });
-    let crowd = beside(Load { logs: 9_999, ..giants.others });
+    let crowd = Sharing { others_in_use: 9_999, ..giants };
     let mut node = tenant();
     for device in 0..20 {
         node.sleeper(permanent(&format!("scrapped-{device}")), "news");
