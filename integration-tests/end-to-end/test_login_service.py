@@ -179,17 +179,30 @@ class TroubledService(ServiceTest):
 class Revocations(ServiceTest):
     settings = 'cache-ttl = "1s"'
 
+    def once_allowed(self, client_id, topic):
+        """A client without subscriptions, because the broker disconnects one whose own are revoked."""
+        client = self.mqtt(client_id)
+        client.subscribe(topic)
+        client.unsubscribe(topic)
+        return client
+
     def revoke(self, topic, **settings):
         """Returns once the allow for `topic` has expired. An answer that was given later shows that."""
-        probe = self.mqtt(f"probe-{topic}")
-        probe.subscribe(f"probe/{topic}")
+        probe = self.once_allowed(f"probe-{topic}", f"probe/{topic}")
+
+        def is_denied():
+            try:
+                return not probe.try_subscribe(f"probe/{topic}")
+            except ConnectionError as error:
+                self.assertIn("0x87", str(error))
+                return True
+
         self.change(denied={topic}, denial_status=200)
-        eventually("the answers have expired", lambda: not probe.try_subscribe(f"probe/{topic}"))
+        eventually("the answers have expired", is_denied)
         self.change(**settings)
 
     def test_a_slow_denial_grants_no_subscription(self):
-        device = self.mqtt("patient")
-        device.subscribe("tides")
+        device = self.once_allowed("patient", "tides")
         self.revoke("tides", delay=0.6)
         self.assertFalse(device.try_subscribe("tides"))
 
@@ -209,8 +222,7 @@ class Revocations(ServiceTest):
         self.assertEqual(eventually("it resumes", resume).receive().payload, b"drop")
 
     def test_a_404_leaves_an_expired_allow_its_grace(self):
-        device = self.mqtt("deployed")
-        device.subscribe("wind")
+        device = self.once_allowed("deployed", "wind")
         self.revoke("wind", denial_status=404)
         self.assertTrue(device.try_subscribe("wind"))
         self.assertFalse(device.try_subscribe("wind/new"))

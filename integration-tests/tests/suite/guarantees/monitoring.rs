@@ -394,7 +394,6 @@ const ALERT_TRIGGERS: [(&str, &[(&str, &str)]); 58] = [
     ("InSyncSetsFlap", &[("bellwether_isr_shrinks_total", "0+1x180")]),
     ("LeadershipsFlap", &[("bellwether_elections_won_total trigger=\"leader_lost\"", "0+1x180")]),
     ("CoordinatorOutOfReach", &[("bellwether_coordinator_connected", "0+0x180")]),
-    ("DefinitionsNotImported", &[("bellwether_definitions_not_imported", "1+0x180")]),
     ("BrokerLeftBehind", &[("bellwether_left_behind", "1+0x180")]),
     ("SessionsLost", &[("bellwether_coordinator_sessions_total", "1+1x180")]),
     (
@@ -424,6 +423,7 @@ const ALERT_TRIGGERS: [(&str, &[(&str, &str)]); 58] = [
     ("HandshakesFail", &[("bellwether_handshakes_failed_total", "0+120x180")]),
     ("LoginsFail", &[("bellwether_logins_failed_total", "0+20x180")]),
     ("IdentityProviderDown", &[("bellwether_identity_provider_failures_total", "0+5x180")]),
+    ("DefinitionsNotImported", &[("bellwether_definitions_not_imported", "1+0x180")]),
     // The clock of `promtool` starts in 1970.
     (
         "CertificateEnds",
