@@ -152,6 +152,14 @@ async fn a_maximum_size_dead_letter_is_restored_and_a_backup_over_a_limit_is_ref
     cluster.run("queue declare dead --max-length 1").await;
     cluster.refuses("restore --data FILE", "max_length of 2").await;
     cluster.run("cluster config set message-bytes-max 1MiB").await;
+    // The broker applies a setting shortly after the command has stored it.
+    let dry_run = cluster.arguments("restore --data FILE --dry-run");
+    let dry_run: Vec<_> = dry_run.iter().map(String::as_str).collect();
+    let names_setting =
+        |error: Vec<u8>| String::from_utf8_lossy(&error).contains("message-bytes-max");
+    let applied =
+        async { while !names_setting(output(&dry_run, cluster.dir.path()).await.stderr) {} };
+    tokio::time::timeout(std::time::Duration::from_secs(60), applied).await.unwrap();
     cluster.refuses("restore --data FILE", "message-bytes-max of 16777216").await;
     assert_eq!(cluster.ready("dead").await, 0);
     cluster.dev.stop().await;
