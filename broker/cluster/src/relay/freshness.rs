@@ -8,7 +8,7 @@ use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::ids::{BrokerId, BrokerLife};
 use bellwether_protocol::names::VirtualHost;
 use bellwether_routing::freshness::{
-    DECLARATION_WAIT_MAX, Effect, Freshness, Observation, SILENT_PEER_WAIT, SessionState, TICK,
+    DECLARATION_WAIT_MAX, Effect, Freshness, GAP, Observation, SILENT_PEER_WAIT, SessionState, TICK,
 };
 use bellwether_shard::telemetry::health::{Health, HealthIssue};
 use futures::StreamExt;
@@ -113,7 +113,7 @@ impl Relay {
                     Some((peer, Ok(Response::PeerReport(report)))) => {
                         self.freshness().on_report(now(), peer, asked_at, report);
                     }
-                    Some((peer, _)) => self.ask_older_peer(peer, from.broker).await,
+                    Some((peer, _)) => self.ask_older_peer(peer, catalog).await,
                     None => {}
                 }
             }
@@ -126,13 +126,21 @@ impl Relay {
         }
     }
 
-    /// Asks a peer that does not know [`RelayRequest::CheckPeer`]. One of 0.1.6 knows neither.
-    async fn ask_older_peer(&self, peer: BrokerLife, broker: BrokerId) {
-        let Some(within) = self.freshness().outdated_for(now()) else { return };
-        let request = RelayRequest::CheckSkipped { broker, within_ms: within.as_millis() as u64 };
+    /// Asks a peer that does not know [`RelayRequest::CheckPeer`].
+    async fn ask_older_peer(&self, peer: BrokerLife, catalog: &Catalog) {
+        let Some(away) = self.freshness().away_for(now()) else { return };
+        // A connection that hangs counts as current for a part of the session timeout.
+        let within_ms = (away + catalog.session_timeout()).as_millis() as u64;
+        let request = RelayRequest::CheckSkipped { broker: catalog.me(), within_ms };
         let has_skipped = match self.call_peer(peer, request, SILENT_PEER_WAIT).await {
             Some((_, Ok(_))) => false,
             Some((_, Err(error))) if error.code == ErrorCode::Stale => true,
+            // A peer of 0.1.6 records no skips. It may skip whenever it reaches the coordinator.
+            Some((_, Err(_))) if away >= GAP || catalog.is_stuck_reading() => {
+                let answer = self.call_peer(peer, RelayRequest::CatchUp, SILENT_PEER_WAIT).await;
+                let Some((_, Ok(_))) = answer else { return };
+                true
+            }
             Some((_, Err(_))) | None => return,
         };
         self.freshness().on_older_answer(now(), has_skipped);

@@ -204,19 +204,18 @@ impl Freshness {
         }
     }
 
-    /// A peer of 0.1.7 gives no report. While this broker lacks the coordinator, it asks such a peer
-    /// instead whether a declaration has skipped it within this time.
+    /// For how long this broker has known that it lacks the coordinator. An older peer gives no
+    /// report, and is asked meanwhile whether its declarations go on without this broker.
     #[must_use]
-    pub fn outdated_for(&self, now: Instant) -> Option<Duration> {
+    pub fn away_for(&self, now: Instant) -> Option<Duration> {
         let is_away = self.seen.session == SessionState::Disconnected || self.left_behind.is_some();
-        // A connection that hangs counts as current for a part of the session timeout.
-        is_away.then(|| now.saturating_duration_since(self.current_at) + self.seen.session_timeout)
+        is_away.then(|| now.saturating_duration_since(self.current_at))
     }
 
-    /// A peer of 0.1.7 has answered that question. It counts a skip only if it has reached the
-    /// coordinator's quorum afterwards, and its declarations do not wait for the session's end.
+    /// An older peer has answered that question. `has_skipped` implies that it reaches the
+    /// coordinator. Its declarations do not wait for the end of this broker's session.
     pub fn on_older_answer(&mut self, now: Instant, has_skipped: bool) {
-        if self.left_behind.is_some() || has_skipped && self.outdated_for(now).is_some() {
+        if self.left_behind.is_some() || has_skipped && self.away_for(now).is_some() {
             self.left_behind = Some(now);
         }
     }

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bellwether_coordinator::coordinator::{Coordinator, Path, ReadError};
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
+use bellwether_routing::freshness::GAP;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
@@ -19,6 +20,12 @@ pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 pub const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 impl Catalog {
+    /// Whether a read from the coordinator has taken so long that a peer may skip this broker.
+    #[must_use]
+    pub fn is_stuck_reading(&self) -> bool {
+        self.shared.reading_since().is_some_and(|since| since.elapsed() >= GAP)
+    }
+
     /// Catches up for at most `time` after a cache miss, in case the object was just declared
     /// through another broker.
     pub async fn try_catch_up(&self, time: Duration) {

@@ -11,7 +11,6 @@ use bellwether_coordinator::records::RecordError;
 use bellwether_coordinator::users::{LoginRecord, UserRecord};
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 use bellwether_protocol::names::{UserName, VirtualHost};
-use bellwether_routing::freshness::GAP;
 use rand::Rng;
 use sha2::{Digest, Sha256};
 
@@ -190,9 +189,8 @@ impl Catalog {
     /// This broker may have missed a change of the users.
     pub fn check_users_are_current(&self) -> Result<(), ErrorBody> {
         // A broker that a change has skipped is either still trying to load it, or in a hold.
-        let now = Instant::now();
-        let is_stuck = self.shared.reading_since().is_some_and(|since| now >= since + GAP);
-        if self.is_up_to_date() && !is_stuck && self.routing_gate().is_open(now) {
+        let is_routing = self.routing_gate().is_open(Instant::now());
+        if self.is_up_to_date() && !self.is_stuck_reading() && is_routing {
             return Ok(());
         }
         let text = "this broker may lack a new permission, because it has not read ZooKeeper \

@@ -382,7 +382,7 @@ fn unregistered_peer_is_listed_as_left_behind_until_it_falls_silent() {
 fn broker_without_the_coordinator_is_left_behind_once_an_older_peer_has_skipped_it() {
     let mut broker = Broker::disconnected();
     broker.run(4 * SESSION_TIMEOUT);
-    assert!(broker.freshness.outdated_for(broker.now) > Some(5 * SESSION_TIMEOUT));
+    assert!(broker.freshness.away_for(broker.now) >= Some(4 * SESSION_TIMEOUT));
     broker.freshness.on_older_answer(broker.now, false);
     assert!(broker.routes(), "an outage for all sends no client away");
 
@@ -395,7 +395,7 @@ fn broker_without_the_coordinator_is_left_behind_once_an_older_peer_has_skipped_
 #[test]
 fn skip_by_an_older_peer_holds_a_connected_broker_only_briefly() {
     let mut broker = Broker::new();
-    assert_eq!(broker.freshness.outdated_for(broker.now), None);
+    assert_eq!(broker.freshness.away_for(broker.now), None);
     broker.freshness.on_skipped(broker.now);
     assert!(!broker.routes());
     broker.run(HOLD_MAX / 2);
