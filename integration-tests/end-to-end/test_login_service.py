@@ -235,6 +235,14 @@ class Revocations(ServiceTest):
             list(pool.map(lambda it: self.mqtt(f"valid-{it}", (f"valid-{it}", PASSWORD)), range(16)))
         self.assertIn("Token expired", self.server.log.read_text())
 
+    def test_rules_that_are_written_with_slashes_reach_subscribers(self):
+        gauge = self.mqtt("gauge")
+        gauge.subscribe("#")
+        self.addCleanup(gauge.unsubscribe, "#")
+        self.change(key_prefix="state/")
+        self.amqp().basic_publish("amq.topic", "state/valve", "closed")
+        self.assertEqual(gauge.receive().payload, b"closed")
+
     def test_a_slash_evades_no_topic_permission(self):
         self.change(denied={"cmd."})
         channel = self.amqp()

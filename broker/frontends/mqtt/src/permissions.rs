@@ -112,9 +112,7 @@ impl Permissions {
     ) -> Result<(), ErrorBody> {
         let check = |rights: &Rights| {
             let mut all = queues.iter();
-            all.try_for_each(|queue| {
-                rights.may_use_session_queue(queue, request.clean_start, false)
-            })
+            all.try_for_each(|queue| rights.may_use_session_queue(queue, request.clean_start, None))
         };
         let rights = self.admission.rights();
         OptionFuture::from(rights.fetch_answers(|rights| drop(check(rights)))).await;
@@ -296,12 +294,13 @@ impl Claimant for Permissions {
     ) -> Result<(), ErrorBody> {
         let (client_id, rights) = (&request.client_id, self.admission.rights());
         for queue in &session.queues {
-            let decision = rights.may_use_session_queue(queue, request.clean_start, true);
+            let decision =
+                rights.may_use_session_queue(queue, request.clean_start, Some(&session.user));
             self.admission
                 .permit("take over session", client_id, decision)
                 .map_err(|it| it.error)?;
         }
-        self.claims_from_user = session.has_user;
+        self.claims_from_user = !session.user.is_empty();
         let mut keys = Vec::new();
         for filter in session.filters.iter().filter_map(Filter::to_mqtt) {
             // Only an edited backup can hold a filter without a key.

@@ -11,6 +11,9 @@ use super::{Operation, Rights};
 /// `{client_id}`, as a stored pattern has it.
 const CLIENT_ID: &str = r"\{client_id\}";
 
+/// A character that separates nothing, and that permissions do not name.
+const NO_SEPARATOR: &str = "~";
+
 impl Rights {
     /// Whether the permission to publish to an exchange may differ between routing keys.
     #[must_use]
@@ -41,18 +44,11 @@ impl Rights {
         }
         // A scope's wildcard matches a dot wherever it matches a slash.
         let pattern = user.topics(&self.host, exchange).and_then(|keys| keys.write.as_deref());
-        let ignores_slashes = pattern.is_some_and(|pattern| !pattern.as_str().contains('/'));
-        if !ignores_slashes && user.service().is_none()
-            || !catalog.leads_to_topics(&self.host, exchange)
-        {
+        let has_rules = pattern.is_some() || user.service().is_some();
+        if !has_rules || !catalog.leads_to_topics(&self.host, exchange) {
             return Ok(false);
         }
-        let dotted = RoutingKey::for_matching(&key.as_str().replace('/', "."));
-        let dotted = dotted.unwrap_or_else(|_| key.clone());
-        let mut refusal = match self.check_topic(Operation::Publish, exchange, &dotted) {
-            Err(refusal) if refusal.code == ErrorCode::AccessRefused => refusal,
-            checked => return checked.map(|()| false),
-        };
+        let Some(mut refusal) = self.evaded_refusal(exchange, key)? else { return Ok(false) };
         let log = catalog.topic_log(&self.host);
         if log.is_none_or(|log| catalog.is_wanted(&[log], [key], None) != Some(true)) {
             return Ok(true);
@@ -60,6 +56,26 @@ impl Rights {
         refusal.message +=
             &format!(". Subscribers would get the key {:?} as that topic", key.as_str());
         Err(refusal)
+    }
+
+    /// The refusal of a permitted key's dotted form, unless the permission is written with slashes.
+    /// Such a permission also refuses the key with another character in their place.
+    fn evaded_refusal(
+        &self,
+        exchange: &ExchangeName,
+        key: &RoutingKey,
+    ) -> Result<Option<ErrorBody>, ErrorBody> {
+        let refusal_with = |separator: &str| {
+            let respelled = RoutingKey::for_matching(&key.as_str().replace('/', separator));
+            match self.check_topic(Operation::Publish, exchange, respelled.as_ref().unwrap_or(key))
+            {
+                Err(refusal) if refusal.code == ErrorCode::AccessRefused => Ok(Some(refusal)),
+                checked => checked.map(|()| None),
+            }
+        };
+        let Some(refusal) = refusal_with(".")? else { return Ok(None) };
+        let names_slashes = refusal_with(NO_SEPARATOR)?.is_some();
+        Ok((!names_slashes).then_some(refusal))
     }
 
     pub(super) fn check_topic(
@@ -139,7 +155,44 @@ fn permits(pattern: &Pattern, client_id: Option<&str>, key: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
+    use bellwether_coordinator::users::UserRecord;
+    use bellwether_protocol::client::TopicPermission;
+    use bellwether_protocol::names::{UserName, VirtualHost};
+
     use super::*;
+    use crate::auth::{Access, User};
+
+    #[test]
+    fn a_slash_evades_only_a_pattern_that_does_not_permit_it_by_name() {
+        let exchange = ExchangeName::new("amq.topic").unwrap();
+        for (write, key, is_evaded) in [
+            (r"(?!cmd\.).*", "cmd/valve", true),
+            (r"(?!cmd\.).*", "state/valve", false),
+            (r"(?!cmd\.|tmp/).*", "cmd/valve", true),
+            (r"state\.[^.]+", "state.a/b", true),
+            (r"state/.*", "state/valve", false),
+            (r"[^/]+/state", "valve/state", false),
+            (r"[\w/]+", "state/valve", false),
+        ] {
+            let host = VirtualHost::default();
+            let permission = TopicPermission {
+                virtual_host: host.clone(),
+                exchange: exchange.clone(),
+                write: write.to_owned(),
+                read: String::new(),
+            };
+            let mut record = UserRecord::default();
+            record.topics.insert((host.clone(), exchange.clone()), permission);
+            let user = User::new(UserName::new("u").unwrap(), record);
+            let access = Access::new(Some(Arc::new(user)), host);
+            let key = RoutingKey::new(key).unwrap();
+            access.rights().check_topic(Operation::Publish, &exchange, &key).unwrap();
+            let refusal = access.rights().evaded_refusal(&exchange, &key).unwrap();
+            assert_eq!(refusal.is_some(), is_evaded, "{write} {key}");
+        }
+    }
 
     #[test]
     fn a_client_id_is_literal_text_and_stays_within_one_level() {

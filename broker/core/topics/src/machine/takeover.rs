@@ -17,8 +17,8 @@ pub struct ForeignSession {
     pub filters: Vec<Filter>,
     /// See [`Machine::session_queues`].
     pub queues: BTreeSet<String>,
-    /// An imported session has none until its first client connects.
-    pub has_user: bool,
+    /// Empty for an imported session, until its first client connects.
+    pub user: String,
     pub will_key: Option<RoutingKey>,
     /// The hash for [`crate::Command::Adopt`], unless the log's rules lack that command.
     pub hash: Option<NameHash>,
@@ -46,7 +46,7 @@ impl Machine {
         Some(ForeignSession {
             filters: session.subscriptions.iter().map(|it| it.filter.clone()).collect(),
             queues: self.session_queues(&request.client_id),
-            has_user: !session.user.is_empty(),
+            user: session.user.to_string(),
             will_key: will_key(session),
             hash: self.checked_hash(session),
         })
