@@ -10,7 +10,7 @@ use bellwether_coordinator::records::QueueDefinition;
 use bellwether_journal::ReadError;
 use bellwether_log::Batch;
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
-use bellwether_protocol::ids::{BrokerLife, Epoch, Offset, QueueId};
+use bellwether_protocol::ids::{BrokerLife, Epoch, Offset};
 use bellwether_protocol::peer::{ReadGrant, ReaderReport};
 use bellwether_protocol::stream::ReadTerms;
 use bellwether_protocol::topic_log::is_topic_log_id;
@@ -28,15 +28,16 @@ use super::request::{Request, send_reply};
 use super::salvage::{SalvageStatus, SalvageStep};
 use super::service::{ConsumerSample, KindBehavior, Service};
 use super::stream::{FollowerReads, STREAM, TOPIC_LOG, answer_report};
-use super::work_queue::WORK_QUEUE;
+use super::work_queue::{DELAY_QUEUE, WORK_QUEUE};
 use crate::names::QueueKind;
 
 /// How the queue's kind uses the log.
-fn behavior_of(queue: QueueId) -> &'static KindBehavior {
-    match QueueKind::of(queue) {
+fn behavior_of(definition: &QueueDefinition) -> &'static KindBehavior {
+    match QueueKind::of(definition.queue) {
+        _ if definition.behavior.is_delay_queue => &DELAY_QUEUE,
         // A reply queue has no log, so it never gets here.
         QueueKind::Durable | QueueKind::Ephemeral | QueueKind::Reply => &WORK_QUEUE,
-        QueueKind::Stream if is_topic_log_id(queue) => &TOPIC_LOG,
+        QueueKind::Stream if is_topic_log_id(definition.queue) => &TOPIC_LOG,
         QueueKind::Stream => &STREAM,
     }
 }
@@ -56,7 +57,7 @@ impl LocalQueue {
         replica: Replica,
         machine: Queue,
     ) -> LocalQueue {
-        let rules = behavior_of(definition.queue).publish_rules;
+        let rules = behavior_of(&definition).publish_rules;
         let log = ReplicatedLog::new(ctx, definition, rules, replica, machine);
         LocalQueue { log, service: None, follower_reads: None }
     }
@@ -433,7 +434,8 @@ impl LocalQueue {
                 Some(FollowUp::Step(event)) => self.step(ctx, event),
                 Some(FollowUp::Lead) => {
                     self.close_follower_reads(ctx);
-                    self.service = Some((behavior_of(self.log.id()).new_service)(&self.log));
+                    self.service =
+                        Some((behavior_of(self.log.definition()).new_service)(&self.log));
                 }
                 Some(FollowUp::Serve { deliver_from }) => {
                     self.log.serve_when_applied(deliver_from);
@@ -460,7 +462,7 @@ impl LocalQueue {
         if let Some(service) = &mut self.service
             && self.log.begin_serving(ctx)
         {
-            self.log.begin_takeover(ctx, behavior_of(self.log.id()).takeover_rules);
+            self.log.begin_takeover(ctx, behavior_of(self.log.definition()).takeover_rules);
             service.start_serving(&mut self.log, ctx);
         }
     }

@@ -174,13 +174,14 @@ impl ReplicatedLog {
         if self.is_deleting() {
             return settles;
         }
+        let awaits_routing = self.rules.confirms_after_routing(self);
         let Some(term) = &mut self.term else { return settles };
         let CommitWaits { waiting, unrouted, purged } = &mut term.waits;
         while waiting.front().is_some_and(|(end, _)| *end <= committed)
             && let Some((_, waiter)) = waiting.pop_front()
         {
             match waiter {
-                Waiter::Publish { origin, token } if self.definition.behavior.is_exchange_cache => {
+                Waiter::Publish { origin, token } if awaits_routing => {
                     let point = self.machine.undelayed_messages();
                     unrouted.push_back(Unrouted { point, last_transfer: None, origin, token });
                 }

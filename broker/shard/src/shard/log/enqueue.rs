@@ -40,8 +40,7 @@ impl ReplicatedLog {
         if self.needs_screening(ctx, publish) {
             return self.enqueue_screened(ctx, publish, skip);
         }
-        let mut enqueue = self.enqueue_record(ctx, publish, skip);
-        self.add_origin(ctx, publish, &mut enqueue);
+        let enqueue = self.enqueue_record(ctx, publish, skip);
         self.rules.append(self, ctx, publish, enqueue)
     }
 

@@ -55,6 +55,12 @@ pub(crate) trait PublishRules: Sync {
         false
     }
 
+    /// How many of the messages that a publish could add to are outside the length limit.
+    fn held_back(&self, log: &ReplicatedLog, has_schedules: bool, is_transfer: bool) -> u64 {
+        let scheduled = if has_schedules { log.machine.scheduled() } else { 0 };
+        scheduled + log.machine.blocked_dead_letters(is_transfer)
+    }
+
     /// Whether a publish may share a record. Only the record's first one is checked for capacity.
     fn may_coalesce(&self, _: &ReplicatedLog, _: &ShardContext, _: &QueuePublish) -> bool {
         true
@@ -79,6 +85,11 @@ pub(crate) trait PublishRules: Sync {
         enqueue: Enqueue,
     ) -> Offset {
         log.append_with_due_times(ctx, enqueue)
+    }
+
+    /// Whether a committed publish also waits until its messages have reached their queues.
+    fn confirms_after_routing(&self, _: &ReplicatedLog) -> bool {
+        false
     }
 }
 

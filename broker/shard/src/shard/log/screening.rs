@@ -161,15 +161,9 @@ impl ReplicatedLog {
         self.append_screened(ctx, publish, skip, &rest, time_ms)
     }
 
-    /// In a delay queue, stores the publisher for the queues that screen the messages later.
-    pub(super) fn add_origin(
-        &self,
-        ctx: &ShardContext,
-        publish: &QueuePublish,
-        enqueue: &mut Enqueue,
-    ) {
-        if self.definition.behavior.is_delay_queue
-            && ctx.brokers.source_records
+    /// Stores the publisher for the queues that screen the messages later.
+    pub fn add_origin(&self, ctx: &ShardContext, publish: &QueuePublish, enqueue: &mut Enqueue) {
+        if ctx.brokers.source_records
             && let Some(origin) = submission(&self.definition, publish, enqueue.time_ms).origin()
         {
             enqueue.screening.get_or_insert_default().origin = Some(origin);

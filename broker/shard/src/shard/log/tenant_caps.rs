@@ -106,17 +106,7 @@ impl ReplicatedLog {
         has_schedules: bool,
         is_transfer: bool,
     ) -> Option<Stored> {
-        let behavior = &self.definition.behavior;
-        // Its backlogs wait for a backup, and not for full targets.
-        if behavior.is_exchange_cache && self.is_paused() {
-            return None;
-        }
-        let schedules = match behavior.is_delay_queue {
-            true => !behavior.is_exchange_cache,
-            false => has_schedules,
-        };
-        let scheduled = if schedules { self.machine.scheduled() } else { 0 };
-        let messages = scheduled + self.machine.blocked_dead_letters(is_transfer);
+        let messages = self.rules.held_back(self, has_schedules, is_transfer);
         if messages == 0 {
             return None;
         }

@@ -12,6 +12,7 @@ mod barrier;
 mod chosen;
 mod consumers;
 mod dead_letter;
+mod delay_queue;
 mod expiry;
 mod groups;
 mod held_settles;
@@ -40,3 +41,6 @@ pub(super) static WORK_QUEUE: KindBehavior = KindBehavior {
     takeover_rules: TakeoverRules { trusts_log: |_| true, unlogged_wait: UNLOGGED_WAIT },
     new_service: |log| Box::new(service::WorkQueue::new(log)),
 };
+
+pub(super) static DELAY_QUEUE: KindBehavior =
+    KindBehavior { publish_rules: &delay_queue::DelayQueueRules, ..WORK_QUEUE };

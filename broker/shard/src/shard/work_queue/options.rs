@@ -65,13 +65,10 @@ impl PublishRules for WorkQueueRules {
         check_capacity(log, publish.producer.as_ref(), full)
     }
 
-    /// Under a length limit or with groups, each publish must be checked. A delay queue splits its
-    /// publishes.
+    /// Under a length limit or with groups, each publish must be checked.
     fn may_coalesce(&self, log: &ReplicatedLog, _: &ShardContext, _: &QueuePublish) -> bool {
         let definition = log.definition();
-        !has_length_limit(definition)
-            && definition.behavior.group_by.is_none()
-            && !definition.behavior.is_delay_queue
+        !has_length_limit(definition) && definition.behavior.group_by.is_none()
     }
 
     fn attributes(

@@ -1,0 +1,71 @@
+//! The publish rules of the queues behind exchanges: a delayed exchange's delay queue, and a
+//! deduplicating exchange's cache, which is a delay queue without delays.
+
+use bellwether_log::{Enqueue, MessageAttributes};
+use bellwether_protocol::error::ErrorBody;
+use bellwether_protocol::ids::Offset;
+use bellwether_protocol::message::MessageBlock;
+
+use super::options::WorkQueueRules;
+use crate::shard::context::ShardContext;
+use crate::shard::input::QueuePublish;
+use crate::shard::log::{Arrival, PublishRules, ReplicatedLog};
+
+pub(super) struct DelayQueueRules;
+
+impl PublishRules for DelayQueueRules {
+    fn check_messages(
+        &self,
+        log: &ReplicatedLog,
+        ctx: &ShardContext,
+        publish: &QueuePublish,
+    ) -> Result<(), ErrorBody> {
+        WorkQueueRules.check_messages(log, ctx, publish)
+    }
+
+    fn check_capacity(
+        &self,
+        log: &mut ReplicatedLog,
+        publish: &QueuePublish,
+    ) -> Result<(), ErrorBody> {
+        WorkQueueRules.check_capacity(log, publish)
+    }
+
+    fn held_back(&self, log: &ReplicatedLog, _: bool, is_transfer: bool) -> u64 {
+        let is_cache = log.definition().behavior.is_exchange_cache;
+        // A paused cache's backlogs wait for a backup, and not for full targets.
+        if is_cache && log.is_paused() {
+            return 0;
+        }
+        WorkQueueRules.held_back(log, !is_cache, is_transfer)
+    }
+
+    /// A delay queue splits its publishes.
+    fn may_coalesce(&self, _: &ReplicatedLog, _: &ShardContext, _: &QueuePublish) -> bool {
+        false
+    }
+
+    fn attributes(
+        &self,
+        log: &ReplicatedLog,
+        messages: &MessageBlock,
+        arrival: Arrival<'_>,
+    ) -> Vec<MessageAttributes> {
+        WorkQueueRules.attributes(log, messages, arrival)
+    }
+
+    fn append(
+        &self,
+        log: &mut ReplicatedLog,
+        ctx: &mut ShardContext,
+        publish: &QueuePublish,
+        mut enqueue: Enqueue,
+    ) -> Offset {
+        log.add_origin(ctx, publish, &mut enqueue);
+        WorkQueueRules.append(log, ctx, publish, enqueue)
+    }
+
+    fn confirms_after_routing(&self, log: &ReplicatedLog) -> bool {
+        log.definition().behavior.is_exchange_cache
+    }
+}
