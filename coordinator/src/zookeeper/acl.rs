@@ -156,8 +156,9 @@ impl AclEnforcer<'_> {
             warn!(
                 chroot = self.chroot,
                 znode = foreign.0,
-                "another application shares the chroot, so its ACL stays as it is. Whoever may \
-                 write there can add and delete Bellwether's top-level documents"
+                "the chroot's ACL was not restricted, because the chroot has another application's \
+                 znodes; any client that this ACL permits can create and delete Bellwether's \
+                 top-level znodes"
             );
         }
         let fixed = self.well_known_paths().await?;

@@ -152,43 +152,10 @@ impl Batch {
         let number = bytes[KIND_AT];
         let kind = RecordKind::from_number(number).ok_or(BatchError::Kind(number))?;
         let count = u32::from_be_bytes(array(&bytes, COUNT_AT));
-        match kind {
-            RecordKind::Enqueue
-            | RecordKind::EnqueueWithAttributes
-            | RecordKind::EnqueueWithSizes
-            | RecordKind::EnqueueExtended
-            | RecordKind::EnqueueScreened
-            | RecordKind::EnqueueKeyed => {
-                if count == 0 {
-                    return Err(BatchError::Count { kind: number, allowed: "one or more", count });
-                }
-            }
-            RecordKind::EpochStart
-            | RecordKind::Settle
-            | RecordKind::Requeue
-            | RecordKind::Purge
-            | RecordKind::Remove
-            | RecordKind::DeadLetter
-            | RecordKind::Transfer
-            | RecordKind::CompleteTransfer
-            | RecordKind::TransferProgress
-            | RecordKind::DelayedRequeue
-            | RecordKind::Consumers
-            | RecordKind::Release
-            | RecordKind::Trim
-            | RecordKind::Cursors
-            | RecordKind::CursorsWithGaps
-            | RecordKind::Clock
-            | RecordKind::Backup
-            | RecordKind::ForgetProducers
-            | RecordKind::ForgetSources
-            | RecordKind::Annotate
-            | RecordKind::Keys
-            | RecordKind::Move => {
-                if count != 1 {
-                    return Err(BatchError::Count { kind: number, allowed: "one", count });
-                }
-            }
+        let (is_valid, allowed) =
+            if kind.holds_messages() { (count > 0, "one or more") } else { (count == 1, "one") };
+        if !is_valid {
+            return Err(BatchError::Count { kind: number, allowed, count });
         }
         let base = Offset(u64::from_be_bytes(array(&bytes, BASE_AT)));
         if base.0.checked_add(u64::from(count)).is_none() {

@@ -69,37 +69,23 @@ impl Queue {
 /// Parses the sections at the front of `bytes`, highest version first, and advances past them.
 fn take_sections(bytes: &mut &[u8]) -> Result<Sections, RestoreError> {
     let (keys, publishers) = keys::take(bytes).ok_or_else(|| malformed("keys"))?;
-    let redelivered = take_section(bytes, VERSION_REDELIVERED)?.unwrap_or_default();
-    let annotations = take_section(bytes, VERSION_ANNOTATIONS)?.unwrap_or_default();
-    let remains = take_section(bytes, VERSION_PRODUCERS)?.unwrap_or_default();
-    let links = take_section(bytes, VERSION_LINKS)?.unwrap_or_default();
-    let backup = take_section(bytes, VERSION_BACKUP)?.unwrap_or_default();
-    let acked = take_section(bytes, VERSION_CURSOR_GAPS)?;
-    let backlogs = match take_section(bytes, VERSION_BACKLOGS)? {
-        Some(stored) => backlogs::decode(stored).ok_or_else(|| malformed("backlogs"))?,
-        None => Backlogs::default(),
-    };
-    let clock = take_section(bytes, VERSION_CLOCK)?.unwrap_or_default();
-    let cursors = take_section(bytes, VERSION_CURSORS)?.unwrap_or_default();
-    let schedules = take_section(bytes, VERSION_SCHEDULES)?.unwrap_or_default();
-    let consumers = match take_section(bytes, VERSION_CONSUMERS)? {
-        Some(stored) => Some(decode_consumers(stored)?),
-        None => None,
-    };
     Ok(Sections {
         keys,
         publishers,
-        redelivered,
-        annotations,
-        remains,
-        links,
-        backup,
-        acked,
-        backlogs,
-        clock,
-        cursors,
-        schedules,
-        consumers,
+        redelivered: take_section(bytes, VERSION_REDELIVERED)?.unwrap_or_default(),
+        annotations: take_section(bytes, VERSION_ANNOTATIONS)?.unwrap_or_default(),
+        remains: take_section(bytes, VERSION_PRODUCERS)?.unwrap_or_default(),
+        links: take_section(bytes, VERSION_LINKS)?.unwrap_or_default(),
+        backup: take_section(bytes, VERSION_BACKUP)?.unwrap_or_default(),
+        acked: take_section(bytes, VERSION_CURSOR_GAPS)?,
+        backlogs: match take_section(bytes, VERSION_BACKLOGS)? {
+            Some(stored) => backlogs::decode(stored).ok_or_else(|| malformed("backlogs"))?,
+            None => Backlogs::default(),
+        },
+        clock: take_section(bytes, VERSION_CLOCK)?.unwrap_or_default(),
+        cursors: take_section(bytes, VERSION_CURSORS)?.unwrap_or_default(),
+        schedules: take_section(bytes, VERSION_SCHEDULES)?.unwrap_or_default(),
+        consumers: take_section(bytes, VERSION_CONSUMERS)?.map(decode_consumers).transpose()?,
     })
 }
 
