@@ -1,6 +1,6 @@
 //! The batches of the send window: consecutive messages for one exchange, sent as one frame.
 
-use std::ops::Range;
+use std::ops::{Range, RangeInclusive};
 use std::time::{Duration, Instant};
 
 use bellwether_protocol::ids::SeqRange;
@@ -10,6 +10,7 @@ use super::outcome::PublishOutcome;
 use super::route_history::{AddressId, RouteHistory};
 use super::slot::Slot;
 use super::window::{Address, SendCall};
+use crate::runtime::TIME_SLICE;
 
 /// The maximum bytes in a batch, which is sent as one frame. A larger message is sent alone.
 const BATCH_BYTES_MAX: usize = 64 * 1024;
@@ -104,7 +105,11 @@ pub(super) struct OpenBatch {
     pub block: MessageBlockBuilder,
     pub slots: Vec<Slot>,
     pub opened: Instant,
-    pub first_began: Instant,
+    /// When it has waited a time slice for the connection's writer.
+    pub overdue_at: Instant,
+    /// When the `send` of a further message must have begun. Each `send` checks both this and
+    /// `overdue_at`, and comparing instants costs much less than subtracting them.
+    began_within: RangeInclusive<Instant>,
     pub last_began: Instant,
     pub is_retry: bool,
 }
@@ -124,6 +129,7 @@ impl OpenBatch {
         call: SendCall,
         is_retry: bool,
     ) -> OpenBatch {
+        let earliest = call.began.checked_sub(DEADLINE_SPAN_MAX).unwrap_or(call.began);
         OpenBatch {
             first,
             address,
@@ -131,7 +137,8 @@ impl OpenBatch {
             block: MessageBlock::builder(),
             slots: Vec::with_capacity(capacity),
             opened: call.now,
-            first_began: call.began,
+            overdue_at: call.now + TIME_SLICE,
+            began_within: earliest..=call.began + DEADLINE_SPAN_MAX,
             last_began: call.began,
             is_retry,
         }
@@ -152,7 +159,7 @@ impl OpenBatch {
 
     /// Whether a message whose `send` began at `began` may share the batch's deadline.
     pub fn shares_deadline(&self, began: Instant) -> bool {
-        began.max(self.first_began) - began.min(self.first_began) <= DEADLINE_SPAN_MAX
+        self.began_within.contains(&began)
     }
 
     /// Whether a message with another routing key may join. A frame states one expected route, so

@@ -11,7 +11,6 @@ use crate::message::Message;
 use crate::producer::outcome::schedules_unsupported;
 use crate::producer::sender::{CloneId, Sender};
 use crate::producer::window::{Address, SendCall, Window};
-use crate::runtime::TIME_SLICE;
 
 /// What became of a message that was offered to the window.
 #[derive(Debug, PartialEq, Eq)]
@@ -44,8 +43,7 @@ impl ProducerCore {
         {
             return Err(schedules_unsupported());
         }
-        let is_overdue = |since| call.now.saturating_duration_since(since) >= TIME_SLICE;
-        if may_yield && state.window.open_since().is_some_and(is_overdue) {
+        if may_yield && state.window.is_overdue(call.now) {
             return Ok(Offer::YieldFirst);
         }
         let headers = message.headers.as_deref();

@@ -63,12 +63,12 @@ impl Window {
     /// When the window counts as stalled, unless its oldest message is resolved first.
     pub(crate) fn stalls_at(&self) -> Option<Instant> {
         let oldest = self.batches.front().map(|batch| batch.opened);
-        oldest.or(self.open_since()).map(|opened| opened + STALL_TIME)
+        oldest.or(self.open.as_ref().map(|open| open.opened)).map(|opened| opened + STALL_TIME)
     }
 
-    /// Since when the batch that is being filled has waited for the connection's writer.
-    pub(crate) fn open_since(&self) -> Option<Instant> {
-        self.open.as_ref().map(|open| open.opened)
+    /// Whether the batch that is being filled has waited a time slice for the connection's writer.
+    pub(crate) fn is_overdue(&self, now: Instant) -> bool {
+        self.open.as_ref().is_some_and(|open| now >= open.overdue_at)
     }
 
     pub(crate) fn has_several_destinations(&self) -> bool {
