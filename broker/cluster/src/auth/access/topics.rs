@@ -182,6 +182,7 @@ mod tests {
                 exchange: exchange.clone(),
                 write: write.to_owned(),
                 read: String::new(),
+                rabbitmq: Default::default(),
             };
             let mut record = UserRecord::default();
             record.topics.insert((host.clone(), exchange.clone()), permission);
