@@ -3,12 +3,13 @@
 mod accounts;
 
 use bellwether_coordinator::users::UserRecord;
-use bellwether_protocol::client::stats::ShedRequest;
+use bellwether_protocol::client::stats::{ShedRequest, StatsRequest};
 use bellwether_protocol::client::{
-    AmqpDeclaration, Backlog, BacklogRequest, BackupRequest, BackupStep, Binding, Browse,
-    ConsumerTerms, Drain, DryRun, ExchangeKind, ExchangeOptions, Extend, Grant, LeftoversRequest,
-    Permissions, Policy, PolicyOptions, QueueOptions, RESTORE_HOLDER, Recover, RecoveryRequest,
-    SalvageRequest, SessionsRequest,
+    AmqpDeclaration, AmqpRequest, AttachConsumerWith, Backlog, BacklogRequest, BackupRequest,
+    BackupStep, Binding, Browse, ConsumerTerms, Destination, Drain, DryRun, ExchangeKind,
+    ExchangeOptions, Extend, Grant, LeftoversRequest, Permissions, Policy, PolicyOptions,
+    QueueOptions, RESTORE_HOLDER, Recover, RecoveryRequest, Request, SalvageRequest,
+    SessionsRequest,
 };
 use bellwether_protocol::ids::{BrokerId, ConsumerHandle, Epoch, Offset, ProducerHandle, Seq};
 use bellwether_protocol::names::PolicyName;
