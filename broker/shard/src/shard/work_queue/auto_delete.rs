@@ -173,6 +173,12 @@ impl UsageTracker {
                 "queue {name} is not deleted yet: its consumers may be reconnecting, or its dead \
                  letters are waiting; it deletes itself once it is unused"
             )
+        } else if request.if_empty && counts.dead_letters_waiting > 0 {
+            format!(
+                "queue {name} holds messages ({unsettled}) and is not deleted; {} of them are dead \
+                 letters that wait for their target, and `bellwether queue explain` says why",
+                counts.dead_letters_waiting
+            )
         } else if request.if_empty && unsettled > 0 {
             format!(
                 "queue {name} holds messages ({unsettled}) and is not deleted; consume them, or \
