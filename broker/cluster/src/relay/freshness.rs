@@ -13,7 +13,7 @@ use bellwether_routing::freshness::{
 use bellwether_shard::telemetry::health::{Health, HealthIssue};
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use tokio::time::{MissedTickBehavior, timeout};
+use tokio::time::{MissedTickBehavior, sleep, timeout};
 use tracing::{debug, info, warn};
 
 use super::Relay;
@@ -135,15 +135,31 @@ impl Relay {
         let has_skipped = match self.call_peer(peer, request, SILENT_PEER_WAIT).await {
             Some((_, Ok(_))) => false,
             Some((_, Err(error))) if error.code == ErrorCode::Stale => true,
-            // A peer of 0.1.6 records no skips. It may skip whenever it reaches the coordinator.
-            Some((_, Err(_))) if away >= GAP || catalog.is_stuck_reading() => {
-                let answer = self.call_peer(peer, RelayRequest::CatchUp, SILENT_PEER_WAIT).await;
-                let Some((_, Ok(_))) = answer else { return };
+            // A peer of 0.1.6 records no skips, but needs the coordinator for 2 s before one. A
+            // connection that hangs has used up that time before this broker counts as away.
+            Some((_, Err(_))) => {
+                let was_hanging = away < GAP && catalog.is_stuck_reading();
+                let time = if was_hanging { Duration::ZERO } else { GAP - TICK };
+                if !self.reaches_coordinator_for(peer, time).await {
+                    return;
+                }
                 true
             }
-            Some((_, Err(_))) | None => return,
+            None => return,
         };
         self.freshness().on_older_answer(now(), has_skipped);
+    }
+
+    /// Whether `peer` reaches the coordinator both now and after `time`.
+    async fn reaches_coordinator_for(&self, peer: BrokerLife, time: Duration) -> bool {
+        for delay in [Duration::ZERO, time] {
+            sleep(delay).await;
+            let answer = self.call_peer(peer, RelayRequest::CatchUp, SILENT_PEER_WAIT).await;
+            if !matches!(answer, Some((_, Ok(_)))) {
+                return false;
+            }
+        }
+        true
     }
 
     /// Returns who answered, and the answer. A broker without the coordinator does not learn that a
