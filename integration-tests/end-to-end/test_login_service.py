@@ -176,6 +176,17 @@ class TroubledService(ServiceTest):
                 declaration.result(TIMEOUT_SECONDS)
 
 
+class ServiceForSlashes(ServiceTest):
+    def test_a_service_that_fails_on_dots_lets_slashes_reach_queues(self):
+        self.mqtt("bystander").subscribe("unrelated")
+        channel = self.amqp()
+        channel.queue_declare("reports", durable=True)
+        channel.queue_bind("reports", "amq.topic", "reports/daily")
+        self.change(failing_keys={"reports.daily"})
+        channel.basic_publish("amq.topic", "reports/daily", "sums")
+        self.assertEqual(channel.basic_get("reports", True)[2], b"sums")
+
+
 class Revocations(ServiceTest):
     settings = 'cache-ttl = "1s"'
 

@@ -48,9 +48,19 @@ impl Rights {
         if !has_rules || !catalog.leads_to_topics(&self.host, exchange) {
             return Ok(false);
         }
-        let Some(mut refusal) = self.evaded_refusal(exchange, key)? else { return Ok(false) };
         let log = catalog.topic_log(&self.host);
-        if log.is_none_or(|log| catalog.is_wanted(&[log], [key], None) != Some(true)) {
+        // A service that was written for slashes alone may fail on other forms of a key.
+        if log.is_none() && user.service().is_some() {
+            return Ok(true);
+        }
+        let is_wanted = || log.map_or(Some(false), |log| catalog.is_wanted(&[log], [key], None));
+        let mut refusal = match self.evaded_refusal(exchange, key) {
+            Ok(Some(refusal)) => refusal,
+            Ok(None) => return Ok(false),
+            Err(_) if is_wanted() == Some(false) => return Ok(true),
+            Err(outage) => return Err(outage),
+        };
+        if is_wanted() != Some(true) {
             return Ok(true);
         }
         refusal.message +=
