@@ -34,9 +34,10 @@ impl Leaders for AfterMessages<'_> {
         self.ports.dead_letters(queue, route, messages)
     }
 
-    fn send(&self, attempt: Dispatch) -> bool {
+    fn send(&self, attempt: Dispatch, can_be_told: bool) -> bool {
         let unsent_since = self.messages.unsent_since(attempt.queue);
         let is_next = unsent_since.is_none_or(|since| since > attempt.created_at);
-        (is_next || self.messages.lacks_space_in(attempt.queue)) && self.ports.send(attempt)
+        (is_next || self.messages.lacks_space_in(attempt.queue))
+            && self.ports.send(attempt, can_be_told)
     }
 }

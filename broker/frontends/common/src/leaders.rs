@@ -51,11 +51,13 @@ impl Leaders for Ports<'_> {
         self.service.is_about_to_stop()
     }
 
-    fn send(&self, attempt: Dispatch) -> bool {
+    fn send(&self, attempt: Dispatch, can_be_told: bool) -> bool {
         let Service { catalog, shards, peers, .. } = self.service;
         let leader = attempt.to.incarnation;
         let mut publish = attempt.into_publish(Arc::clone(&self.origin));
-        catalog.apply_session_cap(&mut publish);
+        if can_be_told {
+            catalog.apply_session_cap(&mut publish);
+        }
         if leader.broker != catalog.me() {
             return peers.forward(leader, publish).is_ok();
         }

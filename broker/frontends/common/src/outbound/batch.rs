@@ -164,6 +164,12 @@ pub(super) struct Sealed {
 }
 
 impl Sealed {
+    /// Whether a full session may refuse it. A sender that waits at a refusal would only repeat the
+    /// batch for the other subscribers.
+    pub fn can_be_told(&self) -> bool {
+        self.holders.is_empty() && self.stamp.is_none()
+    }
+
     pub fn is_held(&self, refusal: ErrorCode) -> bool {
         self.holders.iter().filter_map(Weak::upgrade).any(|holder| holder.waits_at(refusal))
     }

@@ -69,7 +69,8 @@ pub trait Leaders {
         false
     }
     /// Sends an attempt. Returns `false` if the leader cannot be reached now.
-    fn send(&self, attempt: Dispatch) -> bool;
+    /// `can_be_told` is whether a refusal would reach the sender.
+    fn send(&self, attempt: Dispatch, can_be_told: bool) -> bool;
 }
 
 /// One message to publish.
@@ -362,7 +363,7 @@ impl Outbound {
                 ids: batch.ids.clone(),
                 is_retry: None,
             };
-            if !leaders.send(attempt) {
+            if !leaders.send(attempt, batch.can_be_told()) {
                 return lane.back_off(now);
             }
             lane.sent(self.last_token);
@@ -417,10 +418,8 @@ impl Outbound {
         };
         if is_dropped_copy(queue, &error) {
             if let Some(batch) = lane.stored(token) {
-                // A sender that waits at a refusal would only repeat it for the other subscribers.
-                let can_be_told = batch.holders.is_empty() && batch.stamp.is_none();
                 let refusal = ErrorBody::not_done(ErrorCode::LimitReached, error.message);
-                self.answer(queue, &batch, can_be_told.then_some(refusal));
+                self.answer(queue, &batch, Some(refusal));
             }
             return;
         }

@@ -53,7 +53,7 @@ impl Leaders for Cluster {
         Vec::new()
     }
 
-    fn send(&self, attempt: Dispatch) -> bool {
+    fn send(&self, attempt: Dispatch, _: bool) -> bool {
         self.in_flight.borrow_mut().push(attempt);
         true
     }
