@@ -32,6 +32,8 @@ use crate::target::{Target, Terms};
 /// After a fault has ended, flows that do not resume within this time are stuck (G10).
 const FLOWING_WITHIN: Duration = Duration::from_secs(60);
 const RECOVERED_WITHIN: Duration = Duration::from_secs(600);
+/// How long a drain waits for its first handover.
+const HANDOVER_WITHIN: Duration = Duration::from_secs(30);
 /// A shorter freeze would end before a failover.
 const COMMAND_LASTS_MIN: Duration = Duration::from_secs(5);
 /// A fault that changes no leader, such as one of ZooKeeper, has had an effect if it pauses the flow
@@ -252,7 +254,7 @@ impl Attached<'_> {
             let description = format!("{hook} on {target}");
             let mut begun = faults.begin(self.recorder, &description);
             self.recorder.watch();
-            self.execute(hook, &target, lasts, draw).await?;
+            self.execute(hook, &target, &before, lasts, draw).await?;
             self.recorder.healed();
             if let Err(error) = flows(self.recorder).await {
                 let what = format!("after {description}: {error:#}");
@@ -296,6 +298,7 @@ impl Attached<'_> {
         &self,
         hook: &Hook,
         target: &Target,
+        before: &Terms,
         lasts: Duration,
         draw: u32,
     ) -> Result<()> {
@@ -308,7 +311,7 @@ impl Attached<'_> {
                     return Ok(());
                 }
                 client.drain(id, Some(Drain::Leaderships)).await?;
-                self.rest(lasts).await;
+                tokio::join!(self.rest(lasts), self.await_handover(target, before));
                 eventually("the drain to be cancelled", FLOWING_WITHIN, async || {
                     Ok(client.drain(id, None).await?)
                 })
@@ -323,6 +326,18 @@ impl Attached<'_> {
                 self.rest(lasts.max(COMMAND_LASTS_MIN)).await;
                 guard.heal().await
             }
+        }
+    }
+
+    /// A drain that ends before the controller has acted on it would test nothing.
+    async fn await_handover(&self, target: &Target, before: &Terms) {
+        let handover = eventually("a handover", HANDOVER_WITHIN, async || {
+            let now = Terms::of(self.driver.client(), &self.queues).await?;
+            ensure!(before.ended_on(target.id, &now) > 0, "{target} still leads its queues");
+            Ok(())
+        });
+        if let Some(Err(error)) = self.interrupted.run_until_cancelled(handover).await {
+            tracing::warn!("ending the drain: {error:#}");
         }
     }
 
