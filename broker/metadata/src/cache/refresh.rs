@@ -20,7 +20,7 @@ pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 pub const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 impl Catalog {
-    /// Whether a read from the coordinator has taken so long that a peer may skip this broker.
+    /// Whether a read from the coordinator has lasted 1.5 s. A peer may soon skip this broker.
     #[must_use]
     pub fn is_stuck_reading(&self) -> bool {
         self.shared.reading_since().is_some_and(|since| since.elapsed() >= GAP)
