@@ -19,9 +19,10 @@ class LoginService(ThreadingHTTPServer):
         self.denied = {"secret"}
         # What every routing key must start with.
         self.key_prefix = ""
-        # The kinds of request, and the routing keys, that get status 503.
+        # The kinds of request that get status 503.
         self.failing: set[str] = set()
-        self.failing_keys: set[str] = set()
+        # The status for a routing key without a slash, if the service cannot handle one.
+        self.slashless_status: int | None = None
         # The status of a denial, and the seconds that each answer takes.
         self.denial_status = 200
         self.delay = 0.0
@@ -73,8 +74,9 @@ class Handler(BaseHTTPRequestHandler):
         if login := self.headers["Authorization"]:
             self.server.logins.add(base64.b64decode(login.removeprefix("Basic ")).decode())
         status = self.server.denial_status if body.startswith(b"deny") else 200
-        has_failing_key = parameters.get("routing_key") in self.server.failing_keys
-        self.send_response(503 if kind in self.server.failing or has_failing_key else status)
+        if kind == "topic" and "/" not in parameters["routing_key"]:
+            status = self.server.slashless_status or status
+        self.send_response(503 if kind in self.server.failing else status)
         self.send_header("Content-Length", str(len(body)))
         self.end_headers()
         self.wfile.write(body)

@@ -182,9 +182,22 @@ class ServiceForSlashes(ServiceTest):
         channel = self.amqp()
         channel.queue_declare("reports", durable=True)
         channel.queue_bind("reports", "amq.topic", "reports/daily")
-        self.change(failing_keys={"reports.daily"})
+        self.change(slashless_status=503)
         channel.basic_publish("amq.topic", "reports/daily", "sums")
         self.assertEqual(channel.basic_get("reports", True)[2], b"sums")
+
+    def test_a_service_that_crashes_without_a_slash_lets_slashes_reach_subscribers(self):
+        gauge = self.mqtt("gauge")
+        gauge.subscribe("state/#")
+        self.change(slashless_status=500)
+        self.amqp().basic_publish("amq.topic", "state/valve", "closed")
+        self.assertEqual(gauge.receive().payload, b"closed")
+
+    def test_an_overloaded_service_lets_no_slash_reach_a_subscriber(self):
+        self.mqtt("valve").subscribe("cmd/#")
+        self.change(slashless_status=503)
+        with self.assertRaisesRegex(pika.exceptions.ConnectionClosedByBroker, "541"):
+            self.amqp().basic_publish("amq.topic", "cmd/valve", "open")
 
 
 class Revocations(ServiceTest):
@@ -253,6 +266,19 @@ class Revocations(ServiceTest):
         self.change(key_prefix="state/")
         self.amqp().basic_publish("amq.topic", "state/valve", "closed")
         self.assertEqual(gauge.receive().payload, b"closed")
+        self.change(failing={"topic"})
+
+        def renewals():
+            return sum(it.get("routing_key") == "state.valve" for _, it in self.service.requests)
+
+        before = renewals()
+
+        def has_outlasted_a_failed_renewal():
+            self.amqp().basic_publish("amq.topic", "state/valve", "open")
+            self.assertEqual(gauge.receive().payload, b"open")
+            return renewals() > before + 1
+
+        eventually("the allow is in its grace", has_outlasted_a_failed_renewal)
 
     def test_a_slash_evades_no_topic_permission(self):
         self.change(denied={"cmd."})

@@ -12,7 +12,7 @@ use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, mpsc};
 use std::time::Duration;
 
-use ring::digest::{SHA256, digest};
+use ring::digest::{Context, SHA256};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout};
 
@@ -151,7 +151,7 @@ impl Answers {
 
     pub async fn get(self: &Arc<Self>, question: Question) -> Answer {
         let key = key_of(&question);
-        match self.next_step(key, false) {
+        match self.next_step(key, &question, false) {
             Step::Use(answer) => answer,
             Step::Ask(limit, fallback) => {
                 let answers = Arc::clone(self);
@@ -168,12 +168,13 @@ impl Answers {
         if let Wait::Collect(questions) = wait {
             let cached = self.entries().get(&key).filter(|it| Instant::now() < it.expires_at);
             let mut questions = questions.lock();
-            if cached.is_none() && questions.iter().all(|it| it.query != question.query) {
+            if cached.is_none() && questions.iter().all(|it| key_of(it) != key) {
                 questions.push(question);
             }
             return cached;
         }
-        let (limit, fallback) = match self.next_step(key, matches!(wait, Wait::Briefly)) {
+        let (limit, fallback) = match self.next_step(key, &question, matches!(wait, Wait::Briefly))
+        {
             Step::Use(answer) => return Some(answer),
             Step::Ask(limit, fallback) => (limit, fallback),
         };
@@ -189,9 +190,9 @@ impl Answers {
         Some(thread.and_then(block).unwrap_or(fallback))
     }
 
-    fn next_step(&self, key: Key, is_publish: bool) -> Step {
+    fn next_step(&self, key: Key, question: &Question, is_publish: bool) -> Step {
         let (now, is_down) = (Instant::now(), self.client.is_down());
-        let limit = self.client.timeout() + REFUSAL_LIFETIME;
+        let limit = self.client.timeout() * question.requests_max() + REFUSAL_LIFETIME;
         let mut entries = self.entries();
         let known = entries.get(&key);
         if let Some(answer) = known.filter(|answer| now < answer.expires_at) {
@@ -255,5 +256,10 @@ impl Generations {
 }
 
 fn key_of(question: &Question) -> Key {
-    digest(&SHA256, question.query.as_bytes()).as_ref().try_into().expect("SHA-256 has 32 bytes")
+    let mut digest = Context::new(&SHA256);
+    digest.update(question.query.as_bytes());
+    if let Some(forms) = &question.forms {
+        digest.update(forms.dotted.query.as_bytes());
+    }
+    digest.finish().as_ref().try_into().expect("SHA-256 has 32 bytes")
 }

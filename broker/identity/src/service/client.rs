@@ -16,11 +16,12 @@ use hyper::{Request, StatusCode};
 use percent_encoding::percent_decode_str;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, timeout};
-use tracing::info;
+use tracing::{debug, info};
 use url::form_urlencoded::{self, Serializer};
 use url::{Position, Url};
 use zeroize::Zeroizing;
 
+use super::slashes::{self, KeyForms};
 use super::unavailable;
 use crate::http::{HttpClient, HttpError};
 use crate::network::{Network, is_loopback, parse_url};
@@ -41,6 +42,14 @@ const REASON_CHARACTERS_MAX: usize = 200;
 /// The shortest time between two log lines about denials, which anyone can cause.
 const DENIAL_LOG_INTERVAL: Duration = Duration::from_millis(100);
 
+/// The statuses of a service that is overloaded or being replaced.
+const TEMPORARY_STATUSES: [StatusCode; 4] = [
+    StatusCode::REQUEST_TIMEOUT,
+    StatusCode::TOO_MANY_REQUESTS,
+    StatusCode::SERVICE_UNAVAILABLE,
+    StatusCode::GATEWAY_TIMEOUT,
+];
+
 const RESPONSE_BYTES_MAX: usize = 16 * 1024;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -55,6 +64,8 @@ pub(super) struct Question {
     endpoint: Endpoint,
     /// The parameters, form-encoded. Each endpoint has different ones.
     pub query: Zeroizing<String>,
+    /// If it asks whether a key with slashes may reach topic subscribers, that key's other forms.
+    pub forms: Option<Box<KeyForms<Question>>>,
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -70,6 +81,13 @@ pub(super) enum Verdict {
     Forbidden(StatusCode),
     /// Another status that blames the request, such as an ingress's 404 during a redeployment.
     Rejected(StatusCode),
+}
+
+/// A request that has got no verdict.
+struct Failure {
+    cause: String,
+    /// Whether the service's code may have failed on this request alone.
+    may_be_crash: bool,
 }
 
 pub(super) struct Client {
@@ -90,6 +108,13 @@ struct Target {
     authorization: Option<Zeroizing<String>>,
 }
 
+impl Target {
+    /// The URL for logs and errors.
+    fn shown(&self) -> &str {
+        &self.url[..Position::AfterPath]
+    }
+}
+
 impl Verdict {
     /// What the service has said beyond its refusal, as the end of a sentence.
     pub fn explanation(&self) -> String {
@@ -105,7 +130,16 @@ impl Verdict {
 
 impl Question {
     pub fn new(endpoint: Endpoint) -> Question {
-        Question { endpoint, query: Zeroizing::default() }
+        Question { endpoint, query: Zeroizing::default(), forms: None }
+    }
+
+    pub fn with_forms(self, forms: KeyForms<Question>) -> Question {
+        Question { forms: Some(Box::new(forms)), ..self }
+    }
+
+    /// The most requests that its verdict takes.
+    pub fn requests_max(&self) -> u32 {
+        if self.forms.is_some() { slashes::REQUESTS_MAX } else { 1 }
     }
 
     /// Adds a parameter, unless its value is `None`.
@@ -154,7 +188,7 @@ impl Client {
         })
     }
 
-    /// The longest time that [`Client::ask`] takes.
+    /// The longest time that one request takes.
     pub fn timeout(&self) -> Duration {
         self.outage.timeout
     }
@@ -164,22 +198,54 @@ impl Client {
         self.outage.is_open()
     }
 
-    /// Without a `topic-path`, no topic is allowed.
     pub async fn ask(&self, question: &Question) -> Result<Verdict, LoginError> {
+        match &question.forms {
+            Some(forms) => slashes::ask(self, question, forms).await,
+            None => self.ask_once(question).await,
+        }
+    }
+
+    /// Sends one request, and logs a denial.
+    pub async fn ask_once(&self, question: &Question) -> Result<Verdict, LoginError> {
+        let _place = self.outage.admit_login()?;
+        let began = Instant::now();
+        let verdict = self.fetch_verdict(question).await.map_err(|it| unavailable(it.cause));
+        self.outage.record(began, &verdict);
+        verdict.inspect(|verdict| self.log_denial(question, verdict))
+    }
+
+    /// Sends a request that the service may not have been written for. `None` if it has crashed on
+    /// it, which counts as no outage.
+    pub async fn probe(&self, question: &Question) -> Result<Option<Verdict>, LoginError> {
+        let _place = self.outage.admit_login()?;
+        let began = Instant::now();
+        let verdict = match self.fetch_verdict(question).await {
+            Err(failure) if failure.may_be_crash => {
+                debug!(cause = failure.cause, "the login service has failed on a form of a key");
+                return Ok(None);
+            }
+            fetched => fetched.map_err(|failure| unavailable(failure.cause)),
+        };
+        self.outage.record(began, &verdict);
+        verdict.map(Some)
+    }
+
+    /// Without a `topic-path`, no topic is allowed.
+    async fn fetch_verdict(&self, question: &Question) -> Result<Verdict, Failure> {
         let Some(target) = self.targets.get(question.endpoint as usize) else {
             return Ok(Verdict::Deny { reason: String::new() });
         };
-        let _place = self.outage.admit_login()?;
-        let began = Instant::now();
-        let verdict = match timeout(self.timeout(), self.exchange(target, question)).await {
-            Ok(Ok((status, body))) => parse_verdict(question, status, &body),
-            Ok(Err(error)) => Err(error.to_string()),
-            Err(_) => Err(format!("no answer within {:?}", self.timeout())),
-        };
-        let shown = &target.url[..Position::AfterPath];
-        let verdict = verdict.map_err(|cause| unavailable(format!("{shown}: {cause}")));
-        self.outage.record(began, &verdict);
-        verdict.inspect(|verdict| self.log_denial(shown, question, verdict))
+        let (cause, may_be_crash) =
+            match timeout(self.timeout(), self.exchange(target, question)).await {
+                Ok(Ok((status, body))) => match parse_verdict(question, status, &body) {
+                    Ok(verdict) => return Ok(verdict),
+                    Err(cause) => (cause, !TEMPORARY_STATUSES.contains(&status)),
+                },
+                // Some servers close the connection when a handler crashes.
+                Ok(Err(error)) => (error.to_string(), true),
+                Err(_) => (format!("no answer within {:?}", self.timeout()), false),
+            };
+        Err(Failure { cause: format!("{}: {cause}", target.shown()), may_be_crash })
     }
 
     async fn exchange(
@@ -214,7 +280,7 @@ impl Client {
     }
 
     /// The name of a refused login is not logged, because people type their password there.
-    fn log_denial(&self, url: &str, question: &Question, verdict: &Verdict) {
+    fn log_denial(&self, question: &Question, verdict: &Verdict) {
         let explanation = verdict.explanation();
         let mut logged_at = self.denial_logged_at.lock().unwrap_or_else(PoisonError::into_inner);
         if explanation.is_empty() || logged_at.is_some_and(|at| at.elapsed() < DENIAL_LOG_INTERVAL)
@@ -223,6 +289,7 @@ impl Client {
         }
         *logged_at = Some(Instant::now());
         let user = question.parameter("username").filter(|_| question.endpoint != Endpoint::User);
+        let url = self.targets.get(question.endpoint as usize).map(Target::shown);
         info!(url, ?user, "the login service has refused a request{explanation}");
     }
 }
@@ -252,8 +319,7 @@ fn take_login(url: &mut Url) -> Option<Zeroizing<String>> {
 }
 
 fn parse_verdict(question: &Question, status: StatusCode, body: &[u8]) -> Result<Verdict, String> {
-    let is_temporary =
-        matches!(status, StatusCode::REQUEST_TIMEOUT | StatusCode::TOO_MANY_REQUESTS);
+    let is_temporary = TEMPORARY_STATUSES.contains(&status);
     match status {
         StatusCode::OK | StatusCode::CREATED => {}
         StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => return Ok(Verdict::Forbidden(status)),

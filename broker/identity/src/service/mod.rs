@@ -3,6 +3,7 @@
 
 mod answers;
 mod client;
+mod slashes;
 mod user;
 
 use std::path::Path;
@@ -16,6 +17,7 @@ use bellwether_protocol::names::UserName;
 use self::answers::Answers;
 pub use self::answers::{BLOCKED_THREADS_MAX, Questions, Wait};
 use self::client::{Client, Endpoint, Question, Verdict};
+pub use self::slashes::KeyForms;
 pub use self::user::ServiceUser;
 use crate::settings::ServiceSettings;
 use crate::{Grants, Identity, LoginContext, LoginError, Provider, ProviderKind};

@@ -12,6 +12,7 @@ use tokio::time::{Instant, sleep, timeout_at};
 
 use super::answers::{Answers, Questions, Wait};
 use super::client::{Endpoint, Question, Verdict};
+use super::slashes::KeyForms;
 use crate::{LoginError, Permission};
 
 /// The shortest time between two reports that write permissions have expired.
@@ -114,7 +115,8 @@ impl ServiceUser {
             .question(Endpoint::Resource, vhost)
             .with("resource", kind)
             .with("name", name)
-            .with("client_id", self.client_id());
+            .with("client_id", self.client_id())
+            .with("permission", permission.name());
         Ok(self.has_vhost(vhost) && self.decide(permission, wait, question)?)
     }
 
@@ -129,15 +131,25 @@ impl ServiceUser {
         exchange: &str,
         key: &str,
     ) -> Result<bool, LoginError> {
-        let question = self
-            .question(Endpoint::Topic, vhost)
-            .with("resource", "topic")
-            .with("name", exchange)
-            .with("routing_key", key)
-            .with("variable_map.client_id", self.client_id())
-            .with("variable_map.username", self.name.as_str())
-            .with("variable_map.vhost", vhost);
-        self.decide(permission, wait, question)
+        self.decide(permission, wait, self.key_question(permission, vhost, exchange, key))
+    }
+
+    /// Like [`ServiceUser::permits_key`]: whether a key with slashes may reach topic subscribers.
+    ///
+    /// # Errors
+    /// The service is unavailable.
+    pub fn permits_slashes(
+        &self,
+        wait: Wait<'_>,
+        vhost: &str,
+        exchange: &str,
+        key: &str,
+        forms: &KeyForms<String>,
+    ) -> Result<bool, LoginError> {
+        let about = |key: &str| self.key_question(Permission::Write, vhost, exchange, key);
+        let controls = forms.controls.each_ref().map(|form| about(form));
+        let question = about(key).with_forms(KeyForms { dotted: about(&forms.dotted), controls });
+        self.decide(Permission::Write, wait, question)
     }
 
     /// Resolves when the connection must forget the addresses that it may publish to. It never does
@@ -165,6 +177,23 @@ impl ServiceUser {
             .with("tags", self.tags.as_str())
     }
 
+    fn key_question(
+        &self,
+        permission: Permission,
+        vhost: &str,
+        exchange: &str,
+        key: &str,
+    ) -> Question {
+        self.question(Endpoint::Topic, vhost)
+            .with("resource", "topic")
+            .with("name", exchange)
+            .with("routing_key", key)
+            .with("variable_map.client_id", self.client_id())
+            .with("variable_map.username", self.name.as_str())
+            .with("variable_map.vhost", vhost)
+            .with("permission", permission.name())
+    }
+
     fn vhost_question(&self, vhost: &str, from: Option<IpAddr>) -> Question {
         let ip = from.map(|ip| ip.to_canonical().to_string()).unwrap_or_default();
         self.question(Endpoint::Vhost, vhost)
@@ -178,7 +207,6 @@ impl ServiceUser {
         wait: Wait<'_>,
         question: Question,
     ) -> Result<bool, LoginError> {
-        let question = question.with("permission", permission.name());
         let Some(answer) = self.answers.get_blocking(question, wait) else { return Ok(true) };
         let is_allowed = answer.is_allowed()?;
         let mut state = self.state();

@@ -9,6 +9,7 @@ mod rabbitmq;
 mod requests;
 mod service;
 mod sessions;
+mod slashes;
 mod statistics;
 mod subscribe;
 mod tags;

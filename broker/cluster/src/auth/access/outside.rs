@@ -1,6 +1,6 @@
 //! Permission checks for outside users, whose grants have globs for virtual hosts and exchanges.
 
-use bellwether_identity::{Permission, Wait};
+use bellwether_identity::{KeyForms, Permission, Wait};
 use bellwether_protocol::error::{ErrorBody, ErrorCode};
 
 use super::{Operation, Resource, Rights};
@@ -69,9 +69,38 @@ impl Rights {
         if verdict.map_err(service_unavailable)? {
             return Ok(());
         }
-        let verb = operation.name();
-        let action = format!("{verb} topic {key:?} of exchange {exchange} in virtual host {host}");
-        Err(refusal(user, &action))
+        Err(self.key_refusal(user, operation, exchange, key))
+    }
+
+    /// The login service's refusal of a key with slashes for topic subscribers.
+    pub(super) fn outside_refusal_of_forms(
+        &self,
+        user: &Outside,
+        exchange: &str,
+        key: &str,
+        forms: &KeyForms<String>,
+    ) -> Result<Option<ErrorBody>, ErrorBody> {
+        let Some(service) = &user.identity.service else { return Ok(None) };
+        let (_, wait) = self.asking(Operation::Publish);
+        let verdict = service.permits_slashes(wait, self.host_name(), exchange, key, forms);
+        if verdict.map_err(service_unavailable)? {
+            return Ok(None);
+        }
+        Ok(Some(self.key_refusal(user, Operation::Publish, exchange, &forms.dotted)))
+    }
+
+    fn key_refusal(
+        &self,
+        user: &Outside,
+        operation: Operation,
+        exchange: &str,
+        key: &str,
+    ) -> ErrorBody {
+        let (verb, host) = (operation.name(), self.host_name());
+        refusal(
+            user,
+            &format!("{verb} topic {key:?} of exchange {exchange} in virtual host {host}"),
+        )
     }
 
     fn asking(&self, operation: Operation) -> (Permission, Wait<'_>) {
